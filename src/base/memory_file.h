@@ -49,6 +49,7 @@ class MemoryFile {
     kFilesystem,   // its uuid, in two
     kInit = kFilesystem + 2,
     kInitEnd = kInit + 24,
+    kMountFeatures = 63,  // format features that the INIT reply of this mount supports
     kWords = 64,
   };
 

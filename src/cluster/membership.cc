@@ -21,7 +21,8 @@ meta::Beat Membership::Impl::own_beat() const {
   return {
       epoch,           host.boot_id,    host.machine_id,
       host.device_dev, host.device_ino, proven_from,
-      /*ended=*/false, options.host,    std::chrono::ceil<std::chrono::milliseconds>(options.ttl)};
+      /*ended=*/false, options.host,    std::chrono::ceil<std::chrono::milliseconds>(options.ttl),
+      options.features};
 }
 
 bool Membership::Impl::pause(Nanos duration) {

@@ -40,6 +40,7 @@ struct MembershipOptions {
   // What this node fences others with, as live/<node> says; empty: nothing, and it leaves no
   // intents.
   std::string fence_agent;
+  std::uint64_t features = 0;  // announced in each heartbeat; see meta/schema/features.h
 };
 
 class Membership {

@@ -149,6 +149,7 @@ std::string encode(const Beat& v) {
   m.set_ended(v.ended);
   m.set_host(v.host);
   m.set_ttl_ms(static_cast<std::uint64_t>(v.ttl.count()));
+  m.set_features(v.features);
   return serialize(m);
 }
 Result<Beat> decode_beat(std::string_view bytes) {
@@ -164,7 +165,8 @@ Result<Beat> decode_beat(std::string_view bytes) {
               m.proven_from() ? Epoch{m.proven_from()} : epoch,
               m.ended(),
               m.host(),
-              std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs))};
+              std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs)),
+              m.features()};
 }
 
 std::string encode(const Live& v) {
@@ -227,6 +229,7 @@ std::string encode(const Inode& v) {
   m.set_birth_family(v.birth_family.v);
   m.set_birth_bound(v.birth_bound);
   m.set_next_cookie(v.next_cookie);
+  m.set_flags(v.flags);
   return serialize(m);
 }
 
@@ -251,6 +254,7 @@ Result<Inode> decode_inode(std::string_view bytes) {
   v.birth_family = Family{m.birth_family()};
   v.birth_bound = m.birth_bound();
   v.next_cookie = m.next_cookie();
+  v.flags = m.flags();
   bool ok = get_time(m.atime(), v.atime) && get_time(m.mtime(), v.mtime) &&
             get_time(m.ctime(), v.ctime) && get_time(m.btime(), v.btime);
   ok = ok && (v.mode >> 16) == 0 && known_type((v.mode & kTypeMask) >> 12) &&
@@ -416,8 +420,9 @@ Result<SpaceAnswer> decode_space_answer(std::string_view bytes) {
   return SpaceAnswer{Epoch{m.epoch()}, m.asker(), Revision{m.want()}};
 }
 
-std::string encode_hold(Epoch v) {
+std::string encode_hold(Epoch v, bool executing) {
   pb::Hold m;
+  m.set_executing(executing);
   m.set_epoch(v.v);
   return serialize(m);
 }
@@ -425,6 +430,11 @@ Result<Epoch> decode_hold(std::string_view bytes) {
   pb::Hold m;
   if (!parse(m, bytes)) return Reason::kCorrupt;
   return Epoch{m.epoch()};
+}
+Result<bool> decode_hold_executing(std::string_view bytes) {
+  pb::Hold m;
+  if (!parse(m, bytes)) return Reason::kCorrupt;
+  return m.executing();
 }
 
 static void put_advisory(pb::AdvisoryLock& m, const AdvisoryLock& v) {

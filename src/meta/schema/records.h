@@ -54,6 +54,7 @@ struct Beat {
   bool ended = false;  // `epoch` has, too: it was fenced, and its access cut
   std::string host;
   std::chrono::milliseconds ttl{0};  // for which the node may go on without another beat
+  std::uint64_t features = 0;        // supported by this mount; see features.h
 };
 struct Live {
   Epoch epoch;
@@ -83,6 +84,7 @@ struct Inode {
   Family birth_family;
   std::uint32_t birth_bound = 0;
   std::uint64_t next_cookie = 0;
+  std::uint32_t flags = 0;  // FS_*_FL, for regular files and directories
 };
 inline constexpr std::size_t kInlineExtents = 64;  // more go to x/<ino>/<chunk>
 inline constexpr unsigned kExtentChunkShift = 14;  // file blocks per chunk: 64 MiB
@@ -174,7 +176,7 @@ std::string encode_extents(const std::vector<Extent>& v);  // ExtentChunk
 std::string encode_amap(std::string_view bits);            // kArenaChunkBlocks / 8 bytes
 std::string encode_freed(const std::vector<DeviceRange>& v);
 std::string encode_family_counter(Family next);
-std::string encode_hold(Epoch v);
+std::string encode_hold(Epoch v, bool executing = false);
 std::string encode(const AdvisoryLocks& v);
 inline std::string encode_orphan() { return {}; }
 
@@ -195,6 +197,7 @@ Result<std::string> decode_amap(std::string_view bytes);  // exactly kArenaChunk
 Result<std::vector<DeviceRange>> decode_freed(std::string_view bytes);
 Result<Family> decode_family_counter(std::string_view bytes);
 Result<Epoch> decode_hold(std::string_view bytes);
+Result<bool> decode_hold_executing(std::string_view bytes);
 Result<AdvisoryLocks> decode_advisory(std::string_view bytes);
 
 }  // namespace etcfs::meta
