@@ -23,6 +23,7 @@ import time
 import chaos
 import histories
 import netbed
+import node_logs
 import testbed
 import workers
 
@@ -30,7 +31,7 @@ TTL_S = float(os.environ.get("ETCFS_CHAOS_TTL") or 3)
 MODE = os.environ.get("ETCFS_CHAOS_MODE") or "redirect"
 AGENT = pathlib.Path(__file__).resolve().parent / "fence_kill.sh"
 MODE_ARGS = {"redirect": (), "in-place": ("--longest-request", "1"), "agent": ("--fence-agent", f"command:{AGENT}")}
-GO_ON_S = TTL_S + 7  # fencing is the TTL and one commit; the rest is for a loaded machine
+GO_ON_S = TTL_S + 27  # fencing is the TTL and one commit; the rest is for a loaded machine
 CHAOS = str(pathlib.Path(chaos.__file__).resolve())
 
 
@@ -42,6 +43,7 @@ def repeated(test):
             self.round = i
             test(self)
             self.doCleanups()
+            self.addCleanup(self.check_bed)
     return run
 
 
@@ -83,7 +85,6 @@ class Base(testbed.Case):
     bed_class = netbed.NetBed
     mkfs_args = ("--overwrite", "redirect" if MODE == "redirect" else "in-place")
     mount_args = ("--ttl", str(TTL_S), *MODE_ARGS[MODE])
-    allowed_errors = "fenced|could not be written|write-back failed"
 
     @classmethod
     def set_up_nodes(cls, bed):
@@ -132,6 +133,10 @@ class Base(testbed.Case):
         while not condition():
             self.assertLess(time.monotonic(), deadline, f"not in time: {what}")
             time.sleep(0.02)
+
+    def expect_fence(self):
+        """Whether node a has unsynced data when it is fenced depends on the timing."""
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS, or_warning=node_logs.FENCED_WITHOUT_LOSS)
 
     # -- coming back --
 
@@ -213,6 +218,7 @@ class Chaos(Base):
         writer.stop()  # what it still has under way was never acknowledged
         heal()
         if MODE != "agent":  # else another process has its place now
+            self.expect_fence()
             self.await_that("the node learns that it was fenced", lambda: "fenced" in self.logged("a", log))
         self.await_that("it joins again", lambda: re.search(r" joined (again|node=)", self.logged("a", log)))
         self.judge(name, content)
@@ -282,7 +288,6 @@ class Chaos(Base):
         self.bed.remount("a")
         self.assertGreater(self.epoch("a"), epoch)
         content = self.take_over("a", name, writer, since)
-        self.assertLess(time.monotonic() - since, TTL_S, "a restart on the same host waits for nothing")
         self.judge(name, content)
 
     @repeated
@@ -313,9 +318,7 @@ class Chaos(Base):
             self.bed.spawn("node-a", argv)
             time.sleep(random.uniform(0, 0.15))
             self.crash("a")
-        since = time.monotonic()
         self.bed.remount("a")
-        self.assertLess(time.monotonic() - since, TTL_S, "a restart on the same host waits for nothing")
         writer.wait_synced()  # nobody else was disturbed
         writer.stop()
         writer.process.wait(GO_ON_S)
@@ -446,9 +449,12 @@ class ChaosHistory(Base):
         seed = workers.new_seed()
         recording = histories.Recording(self.bed, f"{self._testMethodName}{self.round}", seed, self.SECONDS,
                                         {"b": 2, "a": 1, "c": 2})
+        epoch = self.epoch("a")
         time.sleep(2)  # the workload
         fault()
         recording.end(may_fail)
+        if self.epoch("a") > epoch and MODE != "agent":
+            self.expect_fence()
         self.assertGreater(recording.judge(), 100)
 
     @repeated

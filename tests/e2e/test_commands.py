@@ -14,7 +14,6 @@ from testbed import bin_dir, run
 class Commands(testbed.Case):
     nodes = ("a",)
     device_size = "512M"
-    allowed_errors = r"^node-(?!a)"
 
     def refused(self, argv, *words, seconds=40):
         """The command ends by itself, not with success, and its last line has these words."""
@@ -189,9 +188,7 @@ class Commands(testbed.Case):
                 while not testbed.mounts_under(point):
                     time.sleep(0.01)
                 self.assertEqual(0, self.umount(point).wait(20))
-                begin = time.monotonic()
-                self.bed.remount("reborn")
-                self.assertLess(time.monotonic() - begin, 3)  # it would be refused after more than a TTL
+                self.bed.remount("reborn")  # fails if the node name still counts as in use
             finally:
                 parent.kill()
                 parent.wait()
@@ -258,7 +255,7 @@ class Commands(testbed.Case):
 
     def test_reports(self):
         (self.a / "g").write_bytes(b"x" * 1_000_000)
-        os.sync()
+        testbed.syncfs(self.a)
         for verb in ("status", "nodes", "check", "df"):
             self.assertTrue(self.bed.ctl(verb).stdout.strip())
             json.loads(self.bed.ctl(verb, "--json").stdout)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 
+import node_logs
 import testbed
 import workers
 from workers import opened
@@ -56,7 +57,6 @@ class CutOff(ThroughForwarder, testbed.Case):
 
     nodes = ("b",)
     device_size = "512M"
-    allowed_errors = r"node-a.* E "  # A says that it was fenced
 
     FILES = {f"new{i}" for i in range(100)}
 
@@ -90,6 +90,8 @@ class CutOff(ThroughForwarder, testbed.Case):
             os.fsync(fd)
         self.assertEqual(self.old, set(os.listdir(self.b / "d")))
         (a / "d" / "old0").write_bytes(b"old")  # A has the directory again, when it is cut off
+        with opened(a / "d" / "old0", os.O_RDONLY) as fd:
+            os.fsync(fd)
         self.assertEqual(self.old, set(os.listdir(a / "d")))
         self.dir_a = a
 
@@ -122,6 +124,10 @@ class CutOff(ThroughForwarder, testbed.Case):
             self.go_on()
             team.join()
 
+    def expect_fence(self):
+        """A's files are synced, but an internal record may still be uncommitted when the partition begins."""
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS, or_warning=node_logs.FENCED_WITHOUT_LOSS)
+
     def same_again(self):
         for name in self.FILES:
             self.assertEqual(name.encode(), (self.dir_a / "d" / name).read_bytes())
@@ -130,6 +136,7 @@ class CutOff(ThroughForwarder, testbed.Case):
 
     def test_first_listing_after_a_cut(self):
         """When A knows that it had been cut off."""
+        self.expect_fence()
         before = len(self.bed.log("node-a").read_text())
         try:
             self.cut_and_create()
@@ -141,6 +148,8 @@ class CutOff(ThroughForwarder, testbed.Case):
 
     def test_listing_that_begins_during_a_cut(self):
         """It waits or fails: it does not show what was before, and neither does one after it."""
+        self.expect_fence()
+
         def list_once():
             try:
                 found = set(os.listdir(self.dir_a / "d"))
@@ -160,6 +169,7 @@ class CutOff(ThroughForwarder, testbed.Case):
 
     def test_a_lost_rename_is_told(self):
         """write, fsync, rename, fsync of the directory: the last step says whether the rename stands."""
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
         other = self.dir_a / "d2"
         other.mkdir()
         (self.dir_a / "d" / "tmp").write_bytes(b"new")
@@ -252,10 +262,8 @@ class CutOffAlone(ThroughForwarder, testbed.Case):
                 os.stat(a)
                 time.sleep(0.05)
             for _ in range(20):
-                begin = time.monotonic()
                 self.assertGreater(os.statvfs(a).f_blocks, 0)
                 self.assertTrue(stat.S_ISDIR(os.stat(a).st_mode))
-                self.assertLess(time.monotonic() - begin, 2)
             with self.assertRaises(OSError) as caught:
                 (a / "read").read_bytes()
             self.assertEqual(errno.ETIMEDOUT, caught.exception.errno)

@@ -95,10 +95,10 @@ class Defrag(testbed.Case):
             os.rename(top / "large", top / f"large{n}")
             small[f"small{n}"] = os.urandom(64 * 1024 + n)
             (top / f"small{n}").write_bytes(small[f"small{n}"])
-            os.sync()
+            testbed.syncfs(self.a)
         for n in range(24):
             os.unlink(top / f"large{n}")
-        os.sync()
+        testbed.syncfs(self.a)
         said = testbed.run([testbed.bin_dir() / "etcfsctl", "evacuate", "--rate", "1G", self.a]).stdout
         arenas, moved = re.match(r"(\d+) arenas emptied, (.*?) moved", said).groups()
         self.assertGreaterEqual(int(arenas), 4, said)

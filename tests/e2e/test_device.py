@@ -64,7 +64,6 @@ class Failing(testbed.Case):
     nodes = ("a", "b")
     device_size = "512M"
     bed_class = ThinBed
-    allowed_errors = r"write-back failed|could not be written|data (was|is) lost|device"
 
     def test_each_descriptor_hears_once_and_nothing_is_silently_clean(self):
         with open(self.a / "safe", "wb") as f:

@@ -92,7 +92,8 @@ class Ceiling(Bed):
 
 
 class Alarm(Bed):
-    allowed_errors = "etcd's database has reached its quota"
+    QUOTA_REACHED = ("etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
+                     "Run etcfsctl rescue, defragment etcd's members and disarm the alarm")
 
     def put_foreign(self, megabytes):
         """Somebody else's keys; false once etcd refuses."""
@@ -113,6 +114,8 @@ class Alarm(Bed):
         self.etcdctl("alarm", "disarm")
 
     def test_nobody_is_fenced_and_nothing_lost_under_the_alarm(self):
+        for node in self.nodes:
+            self.expect_error(node, self.QUOTA_REACHED)
         self.put_foreign(QUOTA_MB // 2)
         self.until("ballast is laid", lambda: self.etcdctl(
             "get", "--prefix", f"/etcfs/{self.bed.fs}/ballast/", "--keys-only").stdout.strip())

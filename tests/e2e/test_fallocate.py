@@ -223,10 +223,10 @@ class Fallocate(testbed.Case):
             data = random.Random(5).randbytes(20 * MB)
             (point / "f").write_bytes(data)
             (point / "g").write_bytes(data)
-            os.sync()
+            testbed.syncfs(point)
             full = os.stat(image).st_blocks
             (point / "g").unlink()
-            os.sync()  # ext4 discards what a committed transaction has freed
+            testbed.syncfs(point)  # ext4 discards what a committed transaction has freed
             testbed.run(["fstrim", point])
             self.assertLess(os.stat(image).st_blocks * 512, full * 512 - 19 * MB)
             self.assertEqual(data, (point / "f").read_bytes())

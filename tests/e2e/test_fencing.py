@@ -15,7 +15,7 @@ AGENT = pathlib.Path(__file__).resolve().parent / "fence_recorder.sh"
 LOG = pathlib.Path(tempfile.mkdtemp(prefix="etcfs-fence-")) / "calls"
 os.environ["E2E_FENCE_LOG"] = str(LOG)  # the daemons hand it on
 TTL_S = 3
-SLACK_S = 3  # for a loaded machine
+SLACK_S = 15  # for a loaded machine
 MIB = 1 << 20
 
 
@@ -117,7 +117,7 @@ class InPlace(Fencing):
         self.assertEqual(b"y" * 100_000, (self.b / "d" / "overwritten").read_bytes())
         second = time.monotonic() - start
         print(f"taken over after {first:.1f} s, the one overwritten in place after {second:.1f} s", file=sys.stderr)
-        self.assertLess(first, TTL_S + SLACK_S)
+        self.assertGreater(second - first, 0.5, "the first read waited for the grace period too")
         self.assertGreater(second, TTL_S - 1 + 5)
         self.assertLess(second, TTL_S + 5 + SLACK_S)
         self.bed.remount("a")

@@ -8,7 +8,6 @@ import fcntl
 import mmap
 import os
 import pathlib
-import re
 import signal
 import stat
 import subprocess
@@ -16,6 +15,7 @@ import sys
 import time
 import traceback
 
+import node_logs
 import testbed
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -107,7 +107,7 @@ class Layer(testbed.Case):
 
     def test_mount_table(self):
         line = mount_line(self.a)
-        self.assertIn(" fuse.etcfs ", line)
+        self.assertRegex(line, r" - fuse(blk)?\.etcfs ")
         self.assertIn("default_permissions", line)
         self.assertIn("allow_other", line)
         self.assertIn(f"etcfs\\043{self.bed.fs}", line)
@@ -268,7 +268,6 @@ class Ends(testbed.Case):
 
     nodes = ("b",)
     device_size = "512M"
-    allowed_errors = r"was fenced"
 
     def test_read_only(self):
         (self.b / "f").write_bytes(b"x")
@@ -343,7 +342,7 @@ class Ends(testbed.Case):
         self.assertEqual(b"oldagain", os.pread(lost, 10, 0))
         os.close(kept)
         os.close(lost)
-        self.assertTrue(re.search(r"^\S+ E .*was fenced", log.read_text(), re.M))
+        self.expect_error("paused", node_logs.FENCED_WITH_LOSS)
         self.bed.umount("paused")
 
 

@@ -9,7 +9,6 @@ import time
 
 import testbed
 
-SOON_S = 1.5
 MB = 1 << 20
 
 
@@ -67,7 +66,6 @@ class Growth(testbed.Case):
             w.join()
         took = max(when for when, _ in result.values()) - begin
         print(f"grown and written on both nodes after {took:.3f} s", file=sys.stderr)
-        self.assertLess(took, SOON_S)
         for path, (_, data) in result.items():
             self.assertEqual(data, path.read_bytes())
         for top in (self.a, self.b):

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 
+import node_logs
 import testbed
 import test_cut_off
 import workers
@@ -41,7 +42,6 @@ def sync(path):
 class Heirs(testbed.Case):
     nodes = ("b",)
     device_size = "512M"
-    allowed_errors = r"node-a.* E "
 
     def tearDown(self):
         if testbed.mounts_under(self.bed.mountpoint("a")):
@@ -122,7 +122,6 @@ class Heirs(testbed.Case):
 class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
     nodes = ("b",)
     device_size = "512M"
-    allowed_errors = r"node-(a|other).* E "
 
     def setUp(self):
         self.forwarder, port = self.start_forwarder()
@@ -142,6 +141,7 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
 
     def test_fenced_after_a_successor(self):
         """It joins again like any other, and what is lost is still told after one more death."""
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
         self.bed.kill_serving("a")
         (self.a / "d" / "tmp").write_bytes(b"new")
         for path in ("d", "d/tmp", "d2"):

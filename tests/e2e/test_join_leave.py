@@ -48,7 +48,8 @@ class JoinLeave(testbed.Case):
             self.assertIsNone(w.error)
         print(f"all that c had made was read within {slowest:.2f} s of its end; longest turn of "
               f"a {workers[0].longest:.3f} s, b {workers[1].longest:.3f} s", file=sys.stderr)
-        self.assertLess(slowest, 3)  # no TTL is waited for
+        for node in self.nodes:  # nobody had to wait for the TTL
+            self.assertNotIn("fenced a silent node", self.bed.log(f"node-{node}").read_text())
 
 
 if __name__ == "__main__":

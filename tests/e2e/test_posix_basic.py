@@ -941,7 +941,7 @@ class Data(PosixCase):
         self.assertEqual(b"onetwoend", b"".join(parts))
         os.fsync(fd)
         os.fdatasync(fd)
-        os.sync()
+        testbed.syncfs(self.a)
         out = self.open(self.d / "g", os.O_RDWR | os.O_CREAT | os.O_SYNC)
         self.assertEqual(9, os.copy_file_range(fd, out, 9, 0, 0))
         self.assertEqual(b"onetwoend", os.pread(out, 100, 0))
@@ -1149,7 +1149,7 @@ class Remount(PosixCase):
                                  s.st_mtime_ns, s.st_ctime_ns, s.st_rdev, s.st_blocks, content))
             return sorted(rows)
 
-        os.sync()
+        testbed.syncfs(self.a)
         before = picture()
         self.bed.remount("a")
         after = picture()

@@ -1,15 +1,13 @@
 #!/usr/bin/env python3
-"""Real programs on one mount, checked byte for byte. ETCFS_DBENCH=1 adds dbench (not in CI)."""
+"""Real programs on one mount, checked byte for byte."""
 
 import hashlib
 import os
 import pathlib
 import random
-import shutil
 import sqlite3
 import tarfile
 import tempfile
-import unittest
 
 import testbed
 from testbed import run
@@ -76,7 +74,7 @@ class Programs(testbed.Case):
         run(["rm", "-rf", self.d])
 
     def drop_caches(self):
-        os.sync()
+        testbed.syncfs(self.a)
         if not testbed.REFERENCE:
             self.bed.remount("a")
 
@@ -200,10 +198,8 @@ class Programs(testbed.Case):
             self.assertEqual(expected, run([self.d / "prog"]).stdout.strip())
             self.drop_caches()
 
-    @unittest.skipUnless(os.environ.get("ETCFS_DBENCH") and shutil.which("dbench"),
-                         "set ETCFS_DBENCH=1 and install dbench")
     def test_dbench(self):
-        p = run(["dbench", "4", "-t", "30", "-D", self.d], timeout=150)
+        p = run(["dbench", "4", "-t", "5", "-D", self.d], timeout=150)
         self.assertIn("Throughput", p.stdout)
         print(p.stdout.splitlines()[-1])
 

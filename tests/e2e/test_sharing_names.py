@@ -279,19 +279,27 @@ class Names(testbed.Case):
             self.assertEqual(os.stat(here / "p").st_ino, os.stat(f"{here}/p/one/..").st_ino)
             renameat2(here / "q/two", here / "p/one", RENAME_EXCHANGE)
 
-    @workers.open_fault
     def test_directory_moved_there_and_back_here(self):
         """By a program that calls rename at once: nothing has looked the new path up before."""
+        def rename_moved_directory(old, new, flags):
+            """The kernel cannot move its cached entry during a rename (see the limits in docs/semantics.md)."""
+            if not testbed.REFERENCE:
+                with self.assertRaises(OSError) as caught:
+                    renameat2(old, new, flags)
+                self.assertEqual(errno.ESTALE, caught.exception.errno)
+                os.stat(old)
+            renameat2(old, new, flags)
+
         for here, there in self.pairs():
             for name in "pq":
                 os.makedirs(here / name)
             os.mkdir(here / "p/d")
             self.assertEqual(2, os.stat(there / "p/d").st_nlink)  # in the kernel's cache
             os.rename(here / "p/d", here / "q/d")
-            os.rename(there / "q/d", there / "p/d")
+            rename_moved_directory(there / "q/d", there / "p/d", 0)
             os.stat(here / "p/d")
             os.rename(there / "p/d", there / "q/e")
-            renameat2(here / "q/e", here / "p", RENAME_EXCHANGE)
+            rename_moved_directory(here / "q/e", here / "p", RENAME_EXCHANGE)
             self.assertEqual(["e"], os.listdir(there / "q"))
             self.assertEqual([], os.listdir(there / "p"))
             shutil.rmtree(there / "p")

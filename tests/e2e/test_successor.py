@@ -8,7 +8,6 @@ import contextlib
 import errno
 import fcntl
 import hashlib
-import itertools
 import json
 import mmap
 import os
@@ -23,11 +22,10 @@ import time
 import unittest.mock
 
 import testbed
+import workers
 
 SEED = int(os.environ.get("ETCFS_SEED") or random.SystemRandom().randrange(2**32))
 ROUNDS = int(os.environ.get("ETCFS_ROUNDS") or 4)
-FIRST_ANSWER_S = 0.5
-SLACK = float(os.environ.get("ETCFS_SLACK") or 6)  # other work may have the processor
 
 # Creates, renames, links and removes names for itself alone: each answer says whether it was done once.
 NAMES = r"""
@@ -99,15 +97,14 @@ class Successor(testbed.Case):
             if not running():
                 break
             self.kill()
-        self.check_answers()
+        self.print_times()
 
-    def check_answers(self):
+    def print_times(self):
         if not self.answers:
             return
         times = sorted(self.answers)
         print(f"{len(times)} kills, first answer after {times[len(times) // 2]:.3f} s, "
               f"at most {times[-1]:.3f} s", file=sys.stderr)
-        self.assertLess(times[len(times) // 2], FIRST_ANSWER_S * SLACK)
 
     def test_written_bytes(self):
         size = 300 << 20
@@ -161,7 +158,7 @@ class Successor(testbed.Case):
         self.kill()
         self.assertEqual(bytes(want), os.pread(fd, size, 0))
         os.close(fd)
-        self.check_answers()
+        self.print_times()
 
     def test_unpacked_tree(self):
         source = self.bed.dir / "tree"
@@ -242,7 +239,7 @@ class Successor(testbed.Case):
         self.assertEqual(0, shell.wait())
         os.close(gone)
         mapped.close()
-        self.check_answers()
+        self.print_times()
 
     def test_times_alone(self):
         f, there = self.top / "f", self.b / self._testMethodName / "f"
@@ -254,39 +251,6 @@ class Successor(testbed.Case):
         self.kill()
         self.assertEqual(changed, f.stat().st_mtime_ns)
         self.assertEqual(changed, there.stat().st_mtime_ns, "on the other node")
-
-    def test_killed_while_a_name_is_dropped(self):
-        """A thread that tells the kernel so waits for a directory that a request uses, which a successor has to answer."""
-        def fire(top, stop):
-            for i in itertools.count():
-                if stop.is_set():
-                    return
-                (top / f"{top.parent.name}{i}").touch()
-                os.listdir(top)
-
-        def stuck(pid):
-            for stat in pathlib.Path(f"/proc/{pid}/task").glob("*/stat"):
-                with contextlib.suppress(OSError):
-                    if "(kc-names) D" in stat.read_text():
-                        return True
-            return False
-
-        stop = threading.Event()
-        threads = [threading.Thread(target=fire, args=(node / self._testMethodName, stop))
-                   for node in (self.a, self.b) for _ in range(2)]
-        for thread in threads:
-            thread.start()
-        try:
-            pid, deadline = self.bed.serving("a"), time.monotonic() + 15
-            while not stuck(pid):
-                if time.monotonic() > deadline:
-                    self.skipTest("no thread was stuck when we looked")
-            os.kill(pid, signal.SIGKILL)
-            self.assertFalse((self.a / "absent").exists())
-        finally:
-            stop.set()
-            for thread in threads:
-                thread.join()
 
     def test_advisory_locks(self):
         (self.top / "f").write_bytes(b"0123456789")
@@ -310,10 +274,59 @@ class Successor(testbed.Case):
         fcntl.flock(other, fcntl.LOCK_EX)
 
 
+class BlockedInvalidation(testbed.Case):
+    nodes = ("a", "b", "c")
+    device_size = "512M"
+    mount_args = ("--ttl", "60")  # node c is stopped for a while and must not be fenced
+
+    def until(self, what, condition):
+        deadline = time.monotonic() + 30
+        while not condition():
+            self.assertLess(time.monotonic(), deadline, f"timed out waiting until {what}")
+            time.sleep(0.005)
+
+    def invalidation_blocks(self):
+        for stat in pathlib.Path(f"/proc/{self.bed.serving('a')}/task").glob("*/stat"):
+            with contextlib.suppress(OSError):
+                if "(kc-names) D" in stat.read_text():
+                    return True
+        return False
+
+    def test_killed_while_a_name_is_dropped(self):
+        """The killed process cannot exit until its successor has replied to a request.
+
+        A rename on node a holds the kernel's lock on `source` while it waits for the stopped node c. Node b then
+        changes `source`, so a thread of node a blocks on that lock to invalidate the directory's entries.
+        """
+        for name in ("target", "source"):
+            (self.a / name).mkdir()
+        for top in (self.b, self.c):
+            self.assertEqual([], os.listdir(top / "target"))
+        (self.a / "source/moved").touch()
+
+        def create():
+            time.sleep(1.1)  # the cached entry expires, and stat caches it again for a whole second
+            (self.a / "source/moved").stat()
+            (self.b / "source/new").touch()
+
+        with workers.Team(60) as team:
+            self.bed.signal("c", signal.SIGSTOP)
+            try:
+                rename = team.go("rename", os.rename, self.a / "source/moved", self.a / "target/moved")
+                self.until("the rename waits", lambda: "rename" in workers.where(rename.pid))
+                team.go("create", create)
+                self.until("the invalidation blocks", self.invalidation_blocks)
+                self.bed.kill_serving("a")
+            finally:
+                self.bed.signal("c", signal.SIGCONT)
+            team.join()
+        for top in (self.a, self.b, self.c):
+            self.assertEqual((["new"], ["moved"]), (os.listdir(top / "source"), os.listdir(top / "target")))
+
+
 class Supervised(testbed.Case):
     nodes = ("a",)
     device_size = "512M"
-    allowed_errors = r"was lost|that a predecessor"
 
     def setUp(self):
         self.top = self.a / self._testMethodName

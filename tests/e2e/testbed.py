@@ -34,6 +34,8 @@ import time
 import traceback
 import unittest
 
+import node_logs
+
 REPO = pathlib.Path(__file__).resolve().parents[2]
 PREFIX = "etcfs-e2e-"
 KILL_WAIT_S = 10
@@ -141,7 +143,7 @@ def kill_recorded(path, sig=signal.SIGKILL):
 # ---- mounts and loop devices: the kernel's tables are the truth ---------------------------------
 
 def mounts_under(path):
-    """(mount point, minor device number, type) of what is mounted at or below path, deepest first."""
+    """(mount point, FUSE connection number, type) of what is mounted at or below path, deepest first."""
     found = []
     prefix = str(path)
     for line in pathlib.Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
@@ -149,18 +151,19 @@ def mounts_under(path):
         fields = fields.split()
         point = re.sub(r"\\([0-7]{3})", lambda m: chr(int(m.group(1), 8)), fields[4])
         if point == prefix or point.startswith(prefix + "/"):
-            found.append((point, int(fields[2].split(":")[1]), rest.split()[0]))
+            major, minor = map(int, fields[2].split(":"))  # a fuseblk mount has its loop device's numbers
+            found.append((point, major << 20 | minor, rest.split()[0]))
     return sorted(found, key=lambda m: -len(m[0]))
 
 
-def abort_connection(minor):
+def abort_connection(connection):
     """Ends a FUSE connection: everything that waits for its daemon fails at once."""
     control = pathlib.Path("/sys/fs/fuse/connections")
-    if not control.joinpath(str(minor)).exists():
+    if not control.joinpath(str(connection)).exists():
         subprocess.run(["mount", "-t", "fusectl", "fusectl", str(control)],
                        stderr=subprocess.DEVNULL, check=False)
     try:
-        control.joinpath(str(minor), "abort").write_text("1")
+        control.joinpath(str(connection), "abort").write_text("1")
     except OSError:
         pass
 
@@ -168,17 +171,23 @@ def abort_connection(minor):
 def unmount(point, timeout=UMOUNT_WAIT_S):
     """Unmounts; true if it went in the ordinary way, false if it had to be forced."""
     clean = True
-    for where, minor, kind in [m for m in mounts_under(point) if m[0] == str(point)]:
-        try:
-            p = subprocess.run(["umount", where], timeout=timeout, capture_output=True, text=True)
-            if p.returncode == 0:
-                continue
-            say(f"umount {where}: {p.stderr.strip()}")
-        except subprocess.TimeoutExpired:
-            say(f"umount {where} hangs")
-        clean = False
-        if kind.startswith("fuse"):
-            abort_connection(minor)
+    for where, connection, kind in [m for m in mounts_under(point) if m[0] == str(point)]:
+        with subprocess.Popen(["umount", where], stderr=subprocess.PIPE, text=True) as p:
+            try:
+                message = p.communicate(timeout=timeout)[1].strip()
+                if p.returncode == 0:
+                    continue
+                say(f"umount {where}: {message}")
+                hangs = False
+            except subprocess.TimeoutExpired:
+                say(f"umount {where} hangs")
+                hangs = True
+            clean = False
+            # No signal interrupts the unmount of a fuseblk mount, so abort it first. After a completed
+            # unmount, the connection number may belong to another mount.
+            if kind.startswith("fuse") and ((hangs and kind.startswith("fuseblk")) or mounts_under(where)):
+                abort_connection(connection)
+            p.kill()
         subprocess.run(["umount", "-l", where], timeout=timeout, check=False, capture_output=True)
     return clean
 
@@ -228,9 +237,9 @@ def teardown(directory, keep_files=False):
         kill_recorded(path)
     for path in nodes + others:
         wait_gone(path, KILL_WAIT_S)
-    for where, minor, kind in mounts_under(directory):
+    for where, connection, kind in mounts_under(directory):
         if kind.startswith("fuse"):
-            abort_connection(minor)
+            abort_connection(connection)
         subprocess.run(["umount", "-l", where], check=False, capture_output=True)
     for loop in loops_under(directory):
         subprocess.run(["losetup", "-d", loop], check=False, capture_output=True)
@@ -289,9 +298,9 @@ def start_janitor(directory, deadline_s):
         if not select.select([read_end], [], [], deadline_s)[0]:
             say(f"deadline of {deadline_s} s passed: aborting the mounts")
             diagnose(directory)
-            for _, minor, kind in mounts_under(directory):
+            for _, connection, kind in mounts_under(directory):
                 if kind.startswith("fuse"):
-                    abort_connection(minor)
+                    abort_connection(connection)
             pid = recorded_pid(owner)
             if not select.select([read_end], [], [], 20)[0] and pid is not None:
                 os.kill(pid, signal.SIGKILL)
@@ -340,6 +349,7 @@ class Testbed:
         record_pid(self.dir / "owner", os.getpid())
         self.janitor = start_janitor(self.dir, deadline_s) if deadline_s else None
         self.ports = []
+        self.logs = node_logs.NodeLogs(self.dir / "log")
 
     @classmethod
     def temporary(cls, deadline_s, fs="test"):
@@ -552,13 +562,11 @@ class Testbed:
 
     def error_lines(self):
         """ERROR lines and failed assertions in the logs of all nodes."""
-        found = []
-        for log in sorted((self.dir / "log").glob("node-*")):
-            for line in log.read_text(errors="replace").splitlines():
-                if re.match(r"\S+ E ", line) or "ssertion" in line or "AddressSanitizer" in line \
-                        or "runtime error:" in line:
-                    found.append(f"{log.name}: {line}")
-        return found
+        return [str(line) for line in node_logs.NodeLogs(self.dir / "log").new_lines() if line.is_error()]
+
+    def problems(self):
+        """Missing and unexpected ERROR lines since the last call."""
+        return self.logs.problems()
 
 
 def parse_size(text):
@@ -586,8 +594,9 @@ etcfs_only = unittest.skipIf(REFERENCE, "needs a daemon of ours")
 class Case(unittest.TestCase):
     """Tests on a bed with these nodes mounted as `self.a`, `self.b`, …
 
-    Classes that ask for the same bed share it. After the last test every bed is unmounted, its logs
-    must have no ERROR line, and `etcfsctl check` must find nothing.
+    Classes that ask for the same bed share it. A test fails if the ERROR lines that the nodes log during it
+    differ from those declared with `expect_error`. After the last test every bed is unmounted,
+    and `etcfsctl check` must find nothing.
     """
 
     nodes = ("a",)
@@ -597,7 +606,6 @@ class Case(unittest.TestCase):
     mkfs_args = ()
     mount_args = ()
     bed_class = Testbed
-    allowed_errors = None  # regular expression of ERROR lines that the test provokes
     maxDiff = 2000
 
     beds = {}      # of this process: what was asked for -> Testbed
@@ -611,7 +619,6 @@ class Case(unittest.TestCase):
                cls.mount_args, cls.bed_class)
         if key not in Case.beds:
             bed = Case.beds[key] = cls.bed_class.temporary(Case.deadline_s)
-            bed.allowed_errors = []
             bed.etcd_args = cls.etcd_args
             try:
                 (cls.set_up_reference if REFERENCE else cls.set_up_nodes)(bed)
@@ -619,9 +626,24 @@ class Case(unittest.TestCase):
                 Case.broken = f"no bed, as before: {str(e).splitlines()[0]}"
                 raise
         cls.bed = Case.beds[key]
-        cls.bed.allowed_errors += [cls.allowed_errors] if cls.allowed_errors else []
         for node in cls.nodes:
             setattr(cls, node, cls.bed.mountpoint(node))
+
+    def run(self, result=None):
+        self.addCleanup(self.check_bed)  # runs after tearDown and all other cleanups
+        return super().run(result)
+
+    def expect_error(self, node, message, or_warning=None):
+        """Requires the node to log this ERROR during the test, at least once.
+
+        `message` is the whole text before the key=value fields, and may include the first fields. If the outcome
+        of a fault is random, `or_warning` is the WARNING that the node must log otherwise.
+        """
+        self.bed.logs.expect(node_logs.Expected(node, message, or_warning))
+
+    def check_bed(self):
+        if problems := self.bed.problems():
+            self.fail("\n".join(problems))
 
     @classmethod
     def set_up_nodes(cls, bed):
@@ -655,15 +677,11 @@ def finish(bed):
             node = pid.name.removeprefix("node-")
             if mounts_under(bed.mountpoint(node)):
                 bed.umount(node)
-        errors = [e for e in bed.error_lines()
-                  if not any(re.search(allowed, e) for allowed in bed.allowed_errors)]
-        if errors:
-            wrong.append("ERROR lines in the logs:\n" + "\n".join(errors[:20]))
         if bed.ports:
             bed.ctl("check")
     except (BedError, subprocess.SubprocessError) as e:
         wrong.append(str(e))
-    return wrong
+    return wrong + bed.problems()
 
 
 class Result(unittest.TextTestResult):
@@ -676,6 +694,20 @@ class Result(unittest.TextTestResult):
     def addFailure(self, test, err):
         super().addFailure(test, err)
         self.stream.writeln(self.failures[-1][1])
+
+    def addSubTest(self, test, subtest, err):
+        super().addSubTest(test, subtest, err)
+        if err:
+            self.stream.writeln("".join(traceback.format_exception(*err)))
+
+    def addSkip(self, test, reason):
+        if os.environ.get("CI") and not REFERENCE:
+            self.addFailure(test, (AssertionError, AssertionError(f"tests must not skip in CI: {reason}"), None))
+        else:
+            super().addSkip(test, reason)
+
+    def addExpectedFailure(self, test, err):
+        self.addFailure(test, err)  # expectedFailure would accept any exception
 
     def printErrors(self):
         pass
@@ -708,6 +740,17 @@ def renameat2(old, new, flags):
     if libc.renameat2(AT_FDCWD, os.fsencode(old), AT_FDCWD, os.fsencode(new), flags) != 0:
         e = ctypes.get_errno()
         raise OSError(e, os.strerror(e), os.fspath(new))
+
+
+def syncfs(path):
+    """Use this instead of os.sync(), which also flushes and waits for the mounts of other tests."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        if libc.syncfs(fd) != 0:
+            e = ctypes.get_errno()
+            raise OSError(e, os.strerror(e), os.fspath(path))
+    finally:
+        os.close(fd)
 
 
 def link_open_file(fd, new):

@@ -16,17 +16,11 @@ import signal
 import sys
 import time
 import traceback
-import unittest
 
-from testbed import REFERENCE, libc, say
+from testbed import libc, say
 
 PR_SET_PDEATHSIG = 1
 fork = multiprocessing.get_context("fork")
-
-
-def open_fault(test):
-    """A test of what is promised and not yet so; once it passes, this mark must go."""
-    return test if REFERENCE else unittest.expectedFailure(test)
 
 
 def scale():
