@@ -1,0 +1,101 @@
+#!/usr/bin/env python3
+"""Runs the linters on the given files, or on every source file that .ci/lint-exempt.txt does not list.
+
+Start it with `./dev lint`, which installs the linters and configures the build directory.
+"""
+
+import argparse
+import concurrent.futures
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+LANGUAGES = {".cc": "c++", ".c": "c++", ".h": "c++", ".py": "python", ".sh": "shell"}
+
+
+def project_files() -> list[Path]:
+    """Lists the files without git, which a source archive lacks."""
+    found = []
+    for directory, subdirectories, names in os.walk("."):
+        subdirectories[:] = [name for name in subdirectories if (name == ".ci" or not name.startswith("."))
+                             and not Path(directory, name, "CMakeCache.txt").exists()]
+        found += [Path(directory, name) for name in names]
+    return sorted(path for path in found if path.is_file() and not path.is_symlink())
+
+
+def language(path: Path) -> str | None:
+    if path.name.endswith(".rules.yml"):
+        return "prometheus"
+    if path.suffix in LANGUAGES:
+        return LANGUAGES[path.suffix]
+    with path.open("rb") as file:
+        first_line = file.readline(200)
+    if re.match(rb"#!.*\bpython", first_line):
+        return "python"
+    return "shell" if re.match(rb"#!.*\b(ba)?sh\b", first_line) else None
+
+
+def is_test(path: Path) -> bool:
+    return path.parts[0] == "tests" or path.name.startswith("test_")
+
+
+def clang_tidy_commands(files: list[Path]) -> list[list[str]]:
+    """One command per source file, and one per header that none of these source files includes."""
+    sources = [path for path in files if path.suffix != ".h"]
+    headers = [path for path in files if path.suffix == ".h"]
+    included = {directory / name for source in sources
+                for name in re.findall(r'^#include "(.+)"', source.read_text(), re.MULTILINE)
+                for directory in (Path(), Path("src"), source.parent)}
+    header_filter = "|".join(f"/{re.escape(str(header))}$" for header in headers) or "^$"
+    # -w: compiler warnings are checked by the build, with the project's compiler.
+    command = ["clang-tidy-16", "-p", "build", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}"]
+    return [[*command, str(path)] for path in sources + [h for h in headers if h not in included]]
+
+
+def commands_for(files: list[Path]) -> list[list[str]]:
+    cxx, python, shell, rules = ([path for path in files if language(path) == wanted]
+                                 for wanted in ("c++", "python", "shell", "prometheus"))
+    linters = [
+        (["clang-format", "--dry-run", "-Werror"], cxx),
+        (["flake8"], python),
+        (["shellcheck"], shell),
+        (["promtool", "check", "rules", "--lint-fatal"], rules),
+        (["mypy", "--strict", "--allow-untyped-calls", "--follow-imports=silent", "--scripts-are-modules",
+          "--cache-dir=.cache/mypy"], [path for path in python if not is_test(path)]),
+    ]
+    return [[*command, *map(str, paths)] for command, paths in linters if paths] + clang_tidy_commands(cxx)
+
+
+def passes(command: list[str]) -> bool:
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
+    if done.returncode != 0:
+        print(f"{command[0]} failed:\n{done.stdout}", flush=True)
+    return done.returncode == 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="./dev lint", description=__doc__)
+    parser.add_argument("--jobs", type=int, default=os.cpu_count())
+    parser.add_argument("files", nargs="*", type=Path, metavar="FILE")
+    args = parser.parse_args()
+    for path in args.files:
+        if not path.is_file():
+            parser.error(f"{path}: not a file")
+    named = [Path(os.path.relpath(path.resolve(), ROOT)) for path in args.files]
+    os.chdir(ROOT)
+    exempt = set(Path(".ci/lint-exempt.txt").read_text().splitlines())
+    for path in named:
+        if str(path) in exempt or not language(path):
+            print(f"{path}: not checked ({'listed in .ci/lint-exempt.txt' if language(path) else 'no linter'})")
+    files = [path for path in named or project_files() if str(path) not in exempt and language(path)]
+    with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
+        results = list(pool.map(passes, commands_for(files)))
+    print(f"lint: {len(files)} files, {results.count(False)} of {len(results)} linter runs failed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
