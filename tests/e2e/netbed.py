@@ -99,5 +99,8 @@ class NetBed(testbed.Testbed):
 
     # -- nodes --
 
+    def address_of(self, node):
+        return self.add_host(f"node-{node}")
+
     def mount_argv(self, node, *args, **kw):
         return [str(a) for a in self.on_host(f"node-{node}", super().mount_argv(node, *args, **kw))]

@@ -35,6 +35,7 @@ import traceback
 import unittest
 
 import node_logs
+import scraper
 
 REPO = pathlib.Path(__file__).resolve().parents[2]
 PREFIX = "etcfs-e2e-"
@@ -145,7 +146,7 @@ def kill_recorded(path, sig=signal.SIGKILL):
 def mounts_under(path):
     """(mount point, FUSE connection number, type) of what is mounted at or below path, deepest first."""
     found = []
-    prefix = str(path)
+    prefix = str(path).rstrip("/")
     for line in pathlib.Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields, _, rest = line.partition(" - ")
         fields = fields.split()
@@ -154,6 +155,21 @@ def mounts_under(path):
             major, minor = map(int, fields[2].split(":"))  # a fuseblk mount has its loop device's numbers
             found.append((point, major << 20 | minor, rest.split()[0]))
     return sorted(found, key=lambda m: -len(m[0]))
+
+
+def isolate_mounts():
+    """Moves this process to its own mount namespace.
+
+    A new namespace keeps a copy of every mount that it can see, and a daemon runs until the last copy is gone.
+    Without isolation, a test that creates a namespace would delay the unmounts of all other tests.
+    """
+    if libc.unshare(CLONE_NEWNS) != 0:
+        raise BedError(f"cannot create a mount namespace (needs root): {os.strerror(ctypes.get_errno())}")
+    run(["mount", "--make-rprivate", "/"])
+    for point, _, kind in mounts_under("/"):
+        needed = any(path.resolve().is_relative_to(point) for path in (REPO, bin_dir(), beds_root()))
+        if kind.endswith(".etcfs") and not needed:
+            libc.umount2(os.fsencode(point), MNT_DETACH)  # only this namespace's copy
 
 
 def abort_connection(connection):
@@ -252,7 +268,10 @@ def teardown(directory, keep_files=False):
 def sweep():
     """Takes down temporary beds whose makers are gone."""
     for directory in sorted(beds_root().glob(PREFIX + "*")):
-        age_s = time.time() - directory.stat().st_mtime
+        try:
+            age_s = time.time() - directory.stat().st_mtime
+        except FileNotFoundError:  # another test has just finished
+            continue
         if recorded_pid(directory / "owner") is None and age_s > 10:  # not one being made just now
             say(f"sweeping {directory}")
             teardown(directory)
@@ -339,6 +358,7 @@ class Testbed:
     """See the module's text. Methods block until the thing is done and raise BedError if it is not."""
 
     children = []  # Popen objects of this process, to be reaped
+    scraped = False  # whether each node gets --metrics and a scraper.py
     etcd_args = ()
 
     def __init__(self, directory, fs="test", deadline_s=None):
@@ -350,6 +370,7 @@ class Testbed:
         self.janitor = start_janitor(self.dir, deadline_s) if deadline_s else None
         self.ports = []
         self.logs = node_logs.NodeLogs(self.dir / "log")
+        self.metrics_addresses = {}  # node -> (host, port)
 
     @classmethod
     def temporary(cls, deadline_s, fs="test"):
@@ -504,7 +525,7 @@ class Testbed:
         pid_file = self.dir / "pids" / f"node-{node}"
         if recorded_pid(pid_file) is not None:  # its record must not be lost: teardown needs it
             raise BedError(f"node {node}: its last daemon still runs")
-        self.spawn(f"node-{node}", json.loads((self.dir / "nodes" / node).read_text()))
+        self.start_node(node, json.loads((self.dir / "nodes" / node).read_text()))
         deadline = time.monotonic() + MOUNT_WAIT_S
         while not mounts_under(point):
             reap()
@@ -517,6 +538,26 @@ class Testbed:
             time.sleep(0.01)
         run(["stat", "-f", point], timeout=MOUNT_WAIT_S)
         return point
+
+    def address_of(self, node):
+        return "127.0.0.1"
+
+    def start_node(self, node, argv):
+        self.metrics_addresses.pop(node, None)
+        if not (self.scraped and accepts_metrics_option(argv)):
+            self.spawn(f"node-{node}", argv)
+            return
+        host, port = self.metrics_addresses[node] = self.address_of(node), free_port()
+        pid = self.spawn(f"node-{node}", [*argv, "--metrics", f"{host}:{port}"]).pid
+        self.spawn(f"scraper-{node}-{pid}", [sys.executable, scraper.__file__, pid, host, port])
+
+    def scrape_idle_nodes(self):
+        """Scrapes each mounted node after more than a second without requests. Returns the failures."""
+        nodes = [node for node in self.metrics_addresses if self.pid(node) and mounts_under(self.mountpoint(node))]
+        if nodes:
+            time.sleep(max(scraper.PAUSES_S))
+        return [f"scraping the idle node {node} failed: {error!r}" for node in nodes
+                if (error := scraper.scrape(*self.metrics_addresses[node]))]
 
     def umount(self, node):
         """Unmounts and waits for the daemon's end: only then has it left the cluster."""
@@ -565,8 +606,20 @@ class Testbed:
         return [str(line) for line in node_logs.NodeLogs(self.dir / "log").new_lines() if line.is_error()]
 
     def problems(self):
-        """Missing and unexpected ERROR lines since the last call."""
-        return self.logs.problems()
+        """Missing and unexpected ERROR lines, and failed scrapes, since the last call."""
+        found = self.logs.problems()
+        for log in sorted((self.dir / "log").glob("scraper-*")):
+            if text := log.read_text():
+                found.append(f"{log.name}: {text}")
+                log.write_text("")
+        return found
+
+
+def accepts_metrics_option(argv):
+    """Whether the command starts etcfs, and leaves the metrics address to the bed."""
+    configs = [pathlib.Path(path) for option, path in zip(argv, argv[1:]) if option == "--config"]
+    texts = [*argv, *(path.read_text(errors="replace") for path in configs if path.is_file())]
+    return "--foreground" in argv and not any(re.search(r"--metrics|\bmetrics\W*=", text) for text in texts)
 
 
 def parse_size(text):
@@ -578,6 +631,7 @@ def load(directory, fs):
     """An existing bed, for a process that did not make it (no janitor, ownership untouched)."""
     bed = Testbed.__new__(Testbed)
     bed.dir, bed.fs, bed.janitor = pathlib.Path(directory).resolve(), fs, None
+    bed.metrics_addresses = {}
     bed.ports = json.loads((bed.dir / "etcd.json").read_text())
     return bed
 
@@ -671,7 +725,7 @@ class Case(unittest.TestCase):
 
 def finish(bed):
     """The last look at a bed that tests have used; says what is wrong."""
-    wrong = []
+    wrong = bed.scrape_idle_nodes()
     try:
         for pid in sorted((bed.dir / "pids").glob("node-*")):
             node = pid.name.removeprefix("node-")
@@ -716,6 +770,7 @@ class Result(unittest.TextTestResult):
 def main(deadline_s=120):
     """Runs the tests of the calling module. Past the deadline everything is taken down by force."""
     Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or deadline_s)
+    isolate_mounts()
     runner = unittest.TextTestRunner(verbosity=2, resultclass=Result)
     result = unittest.main(module="__main__", testRunner=runner, exit=False).result
     wrong = [] if Case.broken else [w for bed in Case.beds.values() for w in finish(bed)]
@@ -732,6 +787,7 @@ def main(deadline_s=120):
 # ---- system calls that Python lacks -------------------------------------------------------------
 
 libc = ctypes.CDLL(None, use_errno=True)
+CLONE_NEWNS, MNT_DETACH = 0x20000, 2
 AT_FDCWD, AT_SYMLINK_FOLLOW = -100, 0x400
 RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT = 1, 2, 4
 
