@@ -8,6 +8,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   set(wait chaos crash commands successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space fuse_layer fuzz device growth)
+  list(APPEND wait stored testbed)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}

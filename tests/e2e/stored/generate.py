@@ -1,0 +1,141 @@
+#!/usr/bin/env python3
+"""Creates the archives that test_stored.py opens, one per overwrite mode.
+
+    ETCFS_BIN=DIRECTORY tests/e2e/stored/generate.py VERSION
+
+DIRECTORY holds the programs of that release (0.1.0 is commit a4e4f35). An existing archive is never replaced.
+"""
+
+import contextlib
+import fcntl
+import os
+import stat
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent))
+import stored_filesystem  # noqa: E402
+import testbed  # noqa: E402
+from workers import opened  # noqa: E402
+
+BLOCK, MIB = 4096, 1 << 20
+DEVICE_MIB = 136  # the last arena is partial
+
+
+def write(path: Path, offset: int, size: int) -> None:
+    """Writes and syncs data that compresses well, but in which no two blocks are equal."""
+    with opened(path, os.O_WRONLY | os.O_CREAT) as fd:
+        label = f"{os.fstat(fd).st_ino}:{offset}:{size}"
+        data = b"".join((f"{label}:{at}\n".encode() * BLOCK)[:BLOCK] for at in range(0, size, BLOCK))
+        assert os.pwrite(fd, data[:size], offset) == size
+        os.fsync(fd)
+
+
+def create_data(top: Path) -> None:
+    for size in (0, 1, BLOCK - 1, BLOCK, BLOCK + 1, MIB + 7, 17 * MIB):
+        write(top / f"size-{size}", 0, size)
+    for offset in (5000, 3 * MIB):
+        write(top / "holes", offset, 9000)
+    os.truncate(top / "holes", 5 * MIB + 1)
+    for offset in (0, (1 << 32) - 100, 1 << 42):
+        write(top / "huge", offset, 5000)
+    for i in range(100):  # more extents than an inode holds, in two chunks
+        write(top / "fragmented", i * 170 * BLOCK, BLOCK)
+    testbed.run(["fallocate", "-l", MIB, top / "unwritten"])
+    write(top / "unwritten", 300_000, 10_000)
+    for name in ("beyond-end", "punched", "truncated", "overwritten"):
+        write(top / name, 0, 100_000)
+    testbed.run(["fallocate", "--keep-size", "-l", MIB, top / "beyond-end"])
+    testbed.run(["fallocate", "--punch-hole", "-o", 5000, "-l", 50_000, top / "punched"])
+    os.truncate(top / "truncated", 5001)
+    write(top / "overwritten", 10_001, 20_000)
+
+
+def create_names(top: Path) -> None:
+    for name in (b" ", b"-rf", b"new\nline", b"\xff\xfe", b'"\\%s*', b"...", b"n" * 255, b"Case", b"case",
+                 "\u00e9".encode(), "e\u0301".encode(), "\U0001f4be".encode()):
+        write(top / os.fsdecode(name), 0, 10)
+    (top / "/".join(["deep"] * 20)).mkdir(parents=True)
+    for name in ("many", "empty", "removed"):
+        (top / name).mkdir()
+    for i in range(300):
+        (top / f"many/{i}").touch()
+    for i in range(0, 300, 7):
+        (top / f"many/{i}").unlink()
+    write(top / "removed/file", 0, 6000)  # outlives the directory in which it was created
+    os.link(top / "removed/file", top / "deep/link")
+    os.rename(top / "removed/file", top / "link")
+    os.rmdir(top / "removed")
+    os.rename(top / "deep/deep/deep", top / "moved")
+
+
+def create_attributes(top: Path) -> None:
+    os.mkfifo(top / "fifo")
+    os.mknod(top / "socket", stat.S_IFSOCK | 0o600)
+    os.mknod(top / "char", stat.S_IFCHR | 0o600, os.makedev(1, 3))
+    os.mknod(top / "block", stat.S_IFBLK | 0o600, os.makedev(4095, 1_000_000))
+    os.symlink("../names/link", top / "symlink")
+    os.symlink(b"\xff/" * 2047 + b"x", top / "longest-symlink")
+    os.lchown(top / "symlink", 7, 8)
+    for mode in (0, 0o640, 0o4755, 0o2750, 0o1777):
+        write(top / f"file-{mode:o}", 0, 3)
+        (top / f"directory-{mode:o}").mkdir()
+        for kind in ("file", "directory"):
+            os.chown(top / f"{kind}-{mode:o}", 1000 + mode, 2**32 - 2)
+            os.chmod(top / f"{kind}-{mode:o}", mode)
+    for time_ns in (0, -1, -2**31 * 10**9 + 5, 2**33 * 10**9 + 999_999_999):
+        (top / f"time{time_ns}").touch()
+        os.utime(top / f"time{time_ns}", ns=(time_ns + 123, time_ns))
+    (top / "xattrs").touch()
+    for name, value in ((b"user.empty", b""), (b"user.large", bytes(range(256)) * 100), (b"user.\xff", b"\0"),
+                        (b"user." + b"n" * 250, b"long"), (b"trusted.t", b"t"), (b"security.s", b"s")):
+        os.setxattr(top / "xattrs", name, value)
+    os.setxattr(top, "user.directory", b"d")
+    os.setxattr(top / "symlink", "trusted.symlink", b"l", follow_symlinks=False)
+
+
+def generate(bed: testbed.Testbed, mode: str, archive: Path) -> None:
+    bed.start_etcd()
+    bed.make_device(f"{DEVICE_MIB}M")
+    bed.mkfs("--overwrite", mode)
+    with opened(bed.device, os.O_WRONLY | os.O_SYNC) as fd:  # unwritten extents must not read as zeros by chance
+        os.pwrite(fd, b"\xaa" * (DEVICE_MIB * MIB - BLOCK), BLOCK)
+    left, dead = (bed.mount(node, *stored_filesystem.MOUNT_ARGS) for node in ("left", stored_filesystem.DEAD_NODE))
+    for name, create in (("data", create_data), ("names", create_names), ("attributes", create_attributes)):
+        (left / name).mkdir()
+        create(left / name)
+
+    # One node unmounts. The other dies with locks, arenas, an advisory lock and an open, unlinked file.
+    (dead / "busy").mkdir()
+    for name in ("locked", "orphan", "overwritten"):
+        write(dead / "busy" / name, 0, 50_000)
+    locked, orphan = (os.open(dead / "busy" / name, os.O_RDWR) for name in ("locked", "orphan"))
+    fcntl.flock(locked, fcntl.LOCK_EX)
+    os.unlink(left / "busy/orphan")
+    write(left / "busy/locked", 0, BLOCK)
+    bed.umount("left")
+    write(dead / "busy/overwritten", BLOCK, BLOCK)
+    manifest = stored_filesystem.manifest_of(dead)
+    bed.kill(stored_filesystem.DEAD_NODE)
+    for fd in (locked, orphan):
+        with contextlib.suppress(OSError):
+            os.close(fd)
+    bed.ctl("check", "--device", bed.device)
+    stored_filesystem.save(bed, manifest, archive)
+    print(f"{archive.name}: {len(manifest)} paths, records:", *sorted(stored_filesystem.record_kinds(bed)))
+
+
+def main() -> None:
+    if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
+        sys.exit(__doc__)
+    for mode in ("redirect", "in-place"):
+        archive = HERE / f"{sys.argv[1]}-{mode}.tar.xz"
+        if archive.exists():
+            sys.exit(f"{archive} exists")
+        with testbed.Testbed.temporary(deadline_s=300) as bed:
+            generate(bed, mode, archive)
+
+
+if __name__ == "__main__":
+    main()

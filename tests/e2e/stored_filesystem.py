@@ -1,0 +1,107 @@
+"""Saves a filesystem (etcd keys, device image and a manifest of its tree) in an archive, and restores it."""
+
+import base64
+import errno
+import hashlib
+import http.client
+import json
+import os
+import re
+import stat
+from pathlib import Path
+from typing import Any
+
+import testbed
+
+Manifest = dict[str, dict[str, Any]]
+
+FIELDS = ("ino", "mode", "nlink", "uid", "gid", "rdev", "size", "blocks", "atime_ns", "mtime_ns", "ctime_ns")
+READ_WHOLE_BELOW = 1 << 30
+DEAD_NODE = "dead"
+# No background defragmentation, and a short grace period for the files that the dead node overwrote in place.
+MOUNT_ARGS = ("--mover-rate", "0", "--longest-request", "10")
+
+
+def data_ranges(fd: int) -> list[list[int]]:
+    ranges: list[list[int]] = []
+    while True:
+        try:
+            start = os.lseek(fd, ranges[-1][1] if ranges else 0, os.SEEK_DATA)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return ranges
+        ranges.append([start, os.lseek(fd, start, os.SEEK_HOLE)])
+
+
+def describe(path: Path) -> dict[str, Any]:
+    status = path.lstat()
+    entry = {field: getattr(status, f"st_{field}") for field in FIELDS}
+    entry["xattrs"] = {name: os.getxattr(path, name, follow_symlinks=False).hex()
+                       for name in os.listxattr(path, follow_symlinks=False)}
+    if stat.S_ISLNK(status.st_mode):
+        entry["target"] = os.readlink(path)
+    elif stat.S_ISDIR(status.st_mode):
+        entry["names"] = sorted(os.listdir(path))
+    elif stat.S_ISREG(status.st_mode):
+        with path.open("rb") as file:
+            entry["data"] = data_ranges(file.fileno())
+            digest = hashlib.sha256()
+            for start, end in [[0, status.st_size]] if status.st_size < READ_WHOLE_BELOW else entry["data"]:
+                digest.update(os.pread(file.fileno(), end - start, start))
+        entry["sha256"] = digest.hexdigest()
+        if status.st_size:  # st_blocks of a fragmented file is an estimate until the node has loaded its extents
+            entry["blocks"] = int(testbed.run(["stat", "--cached=never", "--format=%b", path]).stdout)
+    return entry
+
+
+def manifest_of(top: Path) -> Manifest:
+    manifest = {}
+    pending = [Path(".")]
+    while pending:
+        path = pending.pop()
+        entry = manifest[str(path)] = describe(top / path)
+        pending += [path / name for name in entry.get("names", ())]
+    return manifest
+
+
+def records(bed: testbed.Testbed) -> list[dict[str, str]]:
+    """The filesystem's keys and values in base64, oldest first, without those that expire with a lease."""
+    reply = testbed.run(["etcdctl", "--endpoints", bed.endpoints, "get", "--prefix", f"/etcfs/{bed.fs}/",
+                         "--sort-by=MODIFY", "-w", "json"]).stdout
+    return [{"key": kv["key"], "value": kv.get("value", "")} for kv in json.loads(reply)["kvs"] if "lease" not in kv]
+
+
+def record_kinds(bed: testbed.Testbed) -> set[str]:
+    return {base64.b64decode(record["key"]).split(b"/")[3].decode() for record in records(bed)}
+
+
+def anonymous(record: dict[str, str]) -> dict[str, str]:
+    """Replaces the boot and machine IDs in a heartbeat, so that an archive behaves the same on every machine."""
+    if base64.b64decode(record["key"]).split(b"/")[3] != b"beat":
+        return record
+    value = re.sub(rb"[0-9a-f-]{36}|[0-9a-f]{32}", lambda found: b"1" * len(found[0]),
+                   base64.b64decode(record["value"]))
+    return {**record, "value": base64.b64encode(value).decode()}
+
+
+def save(bed: testbed.Testbed, manifest: Manifest, archive: Path) -> None:
+    (bed.dir / "keys.json").write_text(json.dumps([anonymous(record) for record in records(bed)], indent=1))
+    (bed.dir / "manifest.json").write_text(json.dumps(manifest, indent=1, sort_keys=True))
+    testbed.run(["tar", "--sparse", "-cJf", archive, "-C", bed.dir, "manifest.json", "keys.json", "disk.img"])
+
+
+def restore(bed: testbed.Testbed, archive: Path) -> Manifest:
+    """Fills the bed's running etcd and attaches its device."""
+    testbed.run(["tar", "-xJf", archive, "-C", bed.dir])
+    bed.device = testbed.attach_loop(bed.dir / "disk.img")
+    puts = [{"request_put": record} for record in json.loads((bed.dir / "keys.json").read_text())]
+    etcd = http.client.HTTPConnection("127.0.0.1", bed.ports[0][0], timeout=60)
+    for start in range(0, len(puts), 100):
+        etcd.request("POST", "/v3/kv/txn", json.dumps({"success": puts[start:start + 100]}))
+        reply = json.load(etcd.getresponse())
+        if not reply.get("succeeded"):
+            raise testbed.BedError(f"etcd rejects the keys of {archive}: {reply}")
+    etcd.close()
+    manifest: Manifest = json.loads((bed.dir / "manifest.json").read_text())
+    return manifest
