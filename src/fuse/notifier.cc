@@ -1,5 +1,6 @@
 #include "fuse/notifier.h"
 
+#include <poll.h>
 #include <sys/uio.h>
 
 #include <cerrno>
@@ -9,6 +10,11 @@
 
 namespace etcfs::fuse {
 namespace {
+
+bool disconnected(int fd) {
+  pollfd connection{fd, 0, 0};
+  return ::poll(&connection, 1, 0) == 1 && (connection.revents & POLLERR) != 0;
+}
 
 int send(int fd, int code, std::initializer_list<iovec> parts) {
   fuse_out_header header{};
@@ -23,6 +29,8 @@ int send(int fd, int code, std::initializer_list<iovec> parts) {
   }
   for (;;) {
     if (::writev(fd, iov, count) >= 0) return 0;
+    // Recent kernels reject notifications with EINVAL once the connection has ended.
+    if (errno == EINVAL) return disconnected(fd) ? ENODEV : EINVAL;
     if (errno != EINTR) return errno;
   }
 }

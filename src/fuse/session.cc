@@ -15,6 +15,7 @@
 #include "fuse/init.h"
 #include "fuse/notifier.h"
 #include "fuse/ops.h"
+#include "fuse/raw_ops.h"
 #include "fuse/session_impl.h"
 
 namespace etcfs::fuse {
@@ -55,6 +56,7 @@ std::optional<metrics::Histogram> histogram_of(std::uint32_t opcode) {
       return Histogram::kWrite;
     case FUSE_FSYNC:
     case FUSE_FSYNCDIR:
+    case FUSE_SYNCFS:
       return Histogram::kFsync;
     case FUSE_READDIR:
     case FUSE_READDIRPLUS:
@@ -119,6 +121,7 @@ Result<void> Session::Impl::make_session() {
   add_dir_ops(ops);
   add_file_ops(ops);
   add_lock_ops(ops);
+  add_raw_ops(ops);
   fuse_set_log_func(log_libfuse);
   char name[] = "etcfs";
   char* argv[] = {name, nullptr};

@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "base/log.h"
+#include "fuse/raw_ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
 #include "fuse/session_impl.h"
@@ -148,7 +149,7 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     // the file's list since then: only the handler takes him out.
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
     const bool left = !done && !locks && (header.unique & kResent) != 0 && answer_dying(header);
-    if (!done && !left) fuse_session_process_buf(session, &buf);
+    if (!done && !left) dispatch(session, buf);
     if (--handling == 0) handled.notify_all();
     if (!over) return;
     if (tenure == before && (answer_paused(header) || !keep(header))) return;
