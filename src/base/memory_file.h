@@ -49,6 +49,12 @@ class MemoryFile {
     kFilesystem,   // its uuid, in two
     kInit = kFilesystem + 2,
     kInitEnd = kInit + 24,
+    // Totals over the life of the mount. A file written without them has zeros here.
+    kRestarts = kInitEnd,
+    kFences,
+    kLosses,
+    kLostFiles,
+    kReportedLosses,
     kMountFeatures = 63,  // format features that the INIT reply of this mount supports
     kWords = 64,
   };

@@ -134,6 +134,7 @@ class Space {
   };
 
   Result<SpaceTotals> totals();  // blocks rarely: summaries are re-read at most once a second
+  Result<SpaceTotals> cached_totals() const;  // never blocks; kUnavailable before the first read
   std::uint64_t reserved_blocks() const;
   std::uint64_t allocated_unpublished_blocks() const;
   std::size_t owned_arenas() const;

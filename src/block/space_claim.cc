@@ -391,6 +391,7 @@ void Space::give_back() {
 }
 
 Result<SpaceTotals> Space::totals() {
+  rt::assert_in_fiber();
   Impl& s = *impl_;
   const Time now = rt::now();
   const bool fresh = s.records_at + kRecordsAge >= now || s.totals_asked_at + kRecordsAge >= now;
@@ -404,6 +405,12 @@ Result<SpaceTotals> Space::totals() {
       return reply.error();
     }
   }
+  return cached_totals();
+}
+
+Result<SpaceTotals> Space::cached_totals() const {
+  Impl& s = *impl_;
+  if (!s.records_known) return Reason::kUnavailable;
   SpaceTotals t;
   t.total_blocks = s.super.device_blocks - kIdentityBlocks;
   for (std::uint32_t n = 0; n < s.records.size(); ++n)

@@ -265,6 +265,7 @@ void EtcdCare::publish_metrics() const {
 bool EtcdCare::full() const { return impl_->room == Impl::kFull; }
 
 void EtcdCare::settle() {
+  rt::assert_in_fiber();
   Impl& c = *impl_;
   if (c.room == Impl::kUnsure) c.changed.wait([&c] { return c.room != Impl::kUnsure; });
 }

@@ -97,6 +97,7 @@ std::string MetricsEndpoint::listen(const std::string& where) {
 
 // What the library has put aside for later does not show on its descriptor.
 void MetricsEndpoint::serve() {
+  const rt::NoBlockScope no_block;
   MHD_UNSIGNED_LONG_LONG wait_ms = 0;
   do MHD_run(http_);
   while (MHD_get_timeout(http_, &wait_ms) == MHD_YES && wait_ms == 0);

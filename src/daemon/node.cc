@@ -10,8 +10,11 @@
 #include "block/space.h"
 #include "cluster/etcd_care.h"
 #include "meta/guard.h"
+#include "rt/periodic.h"
 
 namespace etcfs::daemon {
+
+constexpr Nanos kGaugeRefreshInterval = 2s;
 
 struct Node::Impl {
   Impl(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeConfig config)
@@ -37,6 +40,7 @@ struct Node::Impl {
   std::unique_ptr<block::Growth> growth;
   std::unique_ptr<cluster::EtcdCare> care;
   std::unique_ptr<fs::Filesystem> fs;
+  std::optional<rt::Periodic> gauge_refresh;
   std::vector<fs::OpenDescriptor> inherited;
   std::vector<fs::Effect> disowned;
   std::vector<Ino> lost;
@@ -208,7 +212,8 @@ struct Node::Impl {
                                                                .kernel = kernel,
                                                                .super = super,
                                                                .etcd = care.get(),
-                                                               .memory = config.memory},
+                                                               .memory = config.memory,
+                                                               .losses = config.losses},
                                           config.fs);
     if (config.predecessor) inherit();
     ETCFS_CHECK(locks->start());
@@ -219,6 +224,8 @@ struct Node::Impl {
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
     space->restored();
     fencing->start();
+    if (config.metrics)
+      gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
                    log::field("epoch", joined.epoch.v), log::field("txn_ops", limits.txn_ops));
@@ -237,6 +244,7 @@ struct Node::Impl {
     Result<void> written;
     if (fencing) fencing->stop();
     if (fs) written = fs->stop();
+    if (gauge_refresh) gauge_refresh->stop();
     if (care) care->stop();
     if (growth) growth->stop();
     if (locks && !fenced) locks->release_all();
@@ -268,6 +276,7 @@ Node::Node(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeCon
 
 // Bottom-up, whatever of it stands.
 Node::~Node() {
+  impl_->gauge_refresh.reset();
   impl_->fs.reset();
   impl_->care.reset();
   impl_->growth.reset();

@@ -50,9 +50,11 @@ struct NodeConfig {
   cluster::FenceOptions fencing;
   fs::FsOptions fs;
   Nanos start_timeout = std::chrono::seconds(30);
-  bool discard = false;             // what has become free, in whole arenas
-  std::size_t txn_ops_most = 4096;  // upper bound for the probe of etcd's limit
-  MemoryFile* memory = nullptr;     // for a successor of this process; may be null
+  bool discard = false;              // what has become free, in whole arenas
+  std::size_t txn_ops_most = 4096;   // upper bound for the probe of etcd's limit
+  MemoryFile* memory = nullptr;      // for a successor of this process; may be null
+  fs::LossLedger* losses = nullptr;  // outlives the node; may be null
+  bool metrics = false;              // keeps the free-space gauge up to date
   std::shared_ptr<const Predecessor> predecessor;
 };
 

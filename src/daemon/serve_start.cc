@@ -173,6 +173,7 @@ NodeConfig Daemon::node_config() {
   node.fs.cached_inodes = config_.cached_inodes;
   node.fs.mover.rate = config_.mover_rate;
   node.start_timeout = config_.start_timeout;
+  node.metrics = !config_.metrics.empty();
   node.memory = handover_.memory();
   node.predecessor = handover_.predecessor();
   return node;
@@ -306,6 +307,9 @@ std::string Daemon::start_session() {
 
 std::string Daemon::metrics_text() {
   metrics::set(metrics::Gauge::kSuspended, 1);  // unless a node says otherwise
+  for (auto gauge : {metrics::Gauge::kDirtyBytes, metrics::Gauge::kUncommittedSteps,
+                     metrics::Gauge::kCachedInodes})
+    metrics::set(gauge, 0);
   if (session_) metrics::set(metrics::Gauge::kRequests, session_->under_way());
   if (node_) node_->publish_metrics();
   return metrics::text("fs=\"" + config_.fs_name + "\",node=\"" + config_.node + "\"");

@@ -57,9 +57,15 @@ void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
 }
 
 std::vector<Ino> Filesystem::lost() const {
+  const std::vector<Ino> recent = lost_in_this_epoch();
+  std::set<Ino> lost(recent.begin(), recent.end());
+  for (const auto& [ino, kept] : impl_->unheard) lost.insert(ino);
+  return {lost.begin(), lost.end()};
+}
+
+std::vector<Ino> Filesystem::lost_in_this_epoch() const {
   const Impl& c = *impl_;
   std::set<Ino> lost;
-  for (const auto& [ino, kept] : c.unheard) lost.insert(ino);
   for (const std::string& key : c.d.stream.lost_keys())
     if (const auto ino = c.d.keys.parse_inode(key)) lost.insert(*ino);
   for (const auto& [f, fam] : c.families)
@@ -148,18 +154,22 @@ Result<StatFs> Filesystem::statfs() {
 void Filesystem::publish_metrics() {
   using metrics::Gauge;
   Impl& c = *impl_;
-  metrics::set(Gauge::kSuspended, c.suspended);
+  metrics::set(Gauge::kSuspended, !c.proven() || c.d.stream.fenced());
   metrics::set(Gauge::kDirtyBytes, c.io.dirty_bytes());
   metrics::set(Gauge::kCachedInodes, c.cached_inodes);
-  if (const auto space = statfs()) {
-    metrics::set(Gauge::kSizeBytes, space->blocks << kBlockShift);
+  if (const auto space = c.d.space.cached_totals()) {
+    metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
     metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);
   }
 }
 
-Result<void> Filesystem::syncfs() {
+Result<void> Filesystem::sync() {
   if (const auto written = impl_->io.sync_all(); !written) return impl_->failure(written.error());
-  ETCFS_CHECK(impl_->d.stream.sync());
+  return impl_->d.stream.sync();
+}
+
+Result<void> Filesystem::syncfs() {
+  ETCFS_CHECK(sync());
   return impl_->wait_for_proof();  // as in fsync
 }
 

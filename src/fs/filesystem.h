@@ -34,12 +34,15 @@ class EtcdCare;
 
 namespace etcfs::fs {
 
+class LossLedger;
+
 struct MoverOptions {
   std::uint64_t rate = 16 * kMiB;          // bytes a second that it moves by itself; 0: none
   Nanos quiet = std::chrono::seconds(30);  // files published since are left alone
   Nanos look = std::chrono::seconds(10);   // from one look for work to the next
   std::size_t many_pieces = 8;             // least of a file that is worth it
   std::uint64_t free_arenas = 8;  // arenas are emptied where fewer than one in so many is free
+  std::function<bool()> paused;   // true while the mount is read-only; may be empty
 };
 
 struct FsOptions {
@@ -76,6 +79,7 @@ class Filesystem {
     cluster::EtcdCare* etcd =
         nullptr;                   // says when etcd has no room for more records; null: there is
     MemoryFile* memory = nullptr;  // for a successor of this process; may be null
+    LossLedger* losses = nullptr;  // of the whole mount; may be null
   };
   Filesystem(Deps deps, FsOptions options);
   ~Filesystem();
@@ -91,6 +95,7 @@ class Filesystem {
   // nobody has been told. Each open descriptor of theirs, or else the next one, hears so from its
   // fsync.
   std::vector<Ino> lost() const;
+  std::vector<Ino> lost_in_this_epoch() const;  // lost() without the unreported earlier losses
   void inherit_lost(const std::vector<Ino>& inodes);  // before start()
   // The same under the epoch that goes on: what the kernel and the processes here have of the
   // predecessor. Its data comes with restore().
@@ -197,7 +202,10 @@ class Filesystem {
   Result<void> setlk(const Caller& caller, Ino ino, Handle handle, const LockRequest& request,
                      bool wait);
 
-  Result<void> syncfs();  // everything acknowledged so far is durable
+  // Blocks until everything acknowledged so far is on the device and in etcd.
+  Result<void> sync();
+  // sync() for a caller that receives the result: also returns kIo, once, after a loss of data.
+  Result<void> syncfs();
 
   struct Stats {
     std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0;

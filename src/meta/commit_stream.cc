@@ -355,6 +355,7 @@ void CommitStream::stop() {
 }
 
 Result<void> CommitStream::wait_room() {
+  rt::assert_in_fiber();
   Impl& s = *impl_;
   while (true) {
     if (s.is_fenced) return Reason::kFenced;
@@ -390,6 +391,7 @@ StepNo CommitStream::append(Step step) {
 }
 
 Result<void> CommitStream::wait_committed(StepNo step) {
+  rt::assert_in_fiber();
   struct Waiting {
     std::size_t& n;
     explicit Waiting(std::size_t& count) : n(count) { ++n; }

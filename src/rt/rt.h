@@ -93,6 +93,23 @@ void sleep_until(Time deadline);  // blocks
 void yield();                     // blocks
 void yield_to_all();              // blocks; see Runtime
 
+// Aborts outside a fiber. A function that blocks only sometimes calls this first, so that a call
+// from a callback fails every time. Every wait declared in this file makes the same check.
+void assert_in_fiber();
+
+// Aborts if the current fiber blocks or yields during the scope's lifetime. Scopes nest. Outside a
+// fiber, where blocking is never allowed, a scope has no effect.
+class NoBlockScope {
+ public:
+  NoBlockScope();
+  ~NoBlockScope();
+  NoBlockScope(const NoBlockScope&) = delete;
+  NoBlockScope& operator=(const NoBlockScope&) = delete;
+
+ private:
+  Fiber* const fiber_;
+};
+
 // A set of fibers that live and die together: the fibers of one node in the simulator, of one
 // service in the daemon. A group made inside a fiber is a child of that fiber's group: killing a
 // group kills its children too, so the groups of all services of a node die with the node's.
@@ -153,10 +170,12 @@ class Condition {  // level-free: check the predicate in a loop
   bool wait_until(Time deadline);  // blocks; false: deadline
   template <class Pred>
   void wait(Pred pred) {
+    assert_in_fiber();
     while (!pred()) wait();
   }
   template <class Pred>
   bool wait_until(Time deadline, Pred pred) {
+    assert_in_fiber();
     while (!pred())
       if (!wait_until(deadline)) return pred();
     return true;

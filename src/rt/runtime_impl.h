@@ -62,6 +62,7 @@ class Fiber {
   bool timed_out = false;  // the timer woke it
   bool killed = false;     // unwinding, or about to
   bool frozen = false;     // could run, but for its group; its timer says until when
+  unsigned no_block_scopes = 0;
   Context context;
   Context* resumer = nullptr;
   ExceptionState exceptions;

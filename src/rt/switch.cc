@@ -104,6 +104,7 @@ void Runtime::Impl::resume(Fiber* fiber) {
 
 void Runtime::Impl::suspend() {
   Fiber* const fiber = current;
+  ETCFS_ASSERT(fiber->no_block_scopes == 0 && "blocked inside a NoBlockScope");
   announce_leave(&fiber->context, *fiber->resumer);
   const transfer_t back = jump_fcontext(fiber->resumer->fctx, nullptr);
   fiber->resumer->fctx = back.fctx;

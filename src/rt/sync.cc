@@ -9,6 +9,16 @@ namespace {
 Runtime::Impl& rt() { return Runtime::current().impl(); }
 }  // namespace
 
+void assert_in_fiber() { ETCFS_ASSERT(Runtime::in_fiber() && "may block outside a fiber"); }
+
+NoBlockScope::NoBlockScope() : fiber_(Runtime::in_fiber() ? rt().current : nullptr) {
+  if (fiber_) fiber_->no_block_scopes++;
+}
+
+NoBlockScope::~NoBlockScope() {
+  if (fiber_) fiber_->no_block_scopes--;
+}
+
 Mutex::~Mutex() {
   // Handed over to a fiber that was killed before it ran again, and that will find it gone.
   if (owner_ && owner_->acquiring == this) owner_->acquiring = nullptr;

@@ -108,6 +108,7 @@ void Core::take_back(const Promise& late) {
 
 // Past the deadline others may hold what this node still believes to hold.
 Result<void> Core::wait_for_proof() {
+  rt::assert_in_fiber();
   const Time begin = now();
   while (!proven()) {
     if (d.stream.fenced()) return Reason::kFenced;
