@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import time
+import unittest.mock
 
 import testbed
 
@@ -241,7 +242,8 @@ class Crash(testbed.Case):
             self.addCleanup(hung.wait, 30)
         finally:
             start = time.monotonic()
-            self.assertFalse(bed.close())
+            with unittest.mock.patch.multiple(testbed, UMOUNT_WAIT_S=5, KILL_WAIT_S=3):
+                self.assertFalse(bed.close())
             self.assertLess(time.monotonic() - start, 60)
         self.assertFalse(bed.dir.exists())
 

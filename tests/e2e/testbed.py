@@ -242,7 +242,7 @@ def teardown(directory, keep_files=False):
     """Takes down everything that stands under a bed's directory. True if nothing needed force."""
     directory = pathlib.Path(directory).resolve()
     pids = directory / "pids"
-    clean = all([unmount(m[0]) for m in mounts_under(directory)])
+    clean = all([unmount(m[0], UMOUNT_WAIT_S) for m in mounts_under(directory)])
     nodes = sorted(pids.glob("node-*")) if pids.is_dir() else []
     for path in nodes:  # a daemon ends by itself once it is unmounted
         if not wait_gone(path, KILL_WAIT_S):
@@ -673,6 +673,7 @@ class Case(unittest.TestCase):
                cls.mount_args, cls.bed_class)
         if key not in Case.beds:
             bed = Case.beds[key] = cls.bed_class.temporary(Case.deadline_s)
+            bed.scraped = True
             bed.etcd_args = cls.etcd_args
             try:
                 (cls.set_up_reference if REFERENCE else cls.set_up_nodes)(bed)
