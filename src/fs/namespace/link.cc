@@ -1,3 +1,4 @@
+#include "fs/durability/name_barrier.h"
 #include "fs/impl.h"
 
 namespace etcfs::fs {
@@ -15,6 +16,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     StepNo step;
   };
   await_metadata_room(c);
+  NameBarrier barrier(c);
   ETCFS_TRY(Out out, c.run(true, [&](Attempt& a) -> Result<Out> {
     if (c.dead_dirs.contains(new_parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(new_parent.family(), LockMode::kExclusive);
@@ -35,6 +37,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     InodeState& file = **inode;
     if (file.rec.nlink == 0) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
+    ETCFS_CHECK(barrier.require(a, *inode));
     const WallTime when = c.wall();
     meta::Step step;
     file.rec.nlink++;

@@ -2,6 +2,7 @@
 // (its ctime, a directory's parent); what is replaced. A directory that gets another parent also
 // takes the cluster-wide rename lock (family 0), under which the walk to the root that refuses a
 // loop cannot be overtaken.
+#include "fs/durability/name_barrier.h"
 #include "fs/impl.h"
 
 namespace etcfs::fs {
@@ -43,8 +44,8 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
 class Rename {
  public:
   Rename(Core& c, const Caller& caller, Attempt& a, Side from, Side to, RenameMode mode,
-         bool& flushed)
-      : c_(c), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), flushed_(flushed) {}
+         NameBarrier& barrier)
+      : c_(c), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), barrier_(barrier) {}
 
   Result<StepNo> run() {
     if (c_.dead_dirs.contains(from_.parent) || c_.dead_dirs.contains(to_.parent))
@@ -97,14 +98,8 @@ class Rename {
     if (!may_remove(caller_, from_.dir->dir->rec, from_.inode->rec) ||
         (to_.entry && !may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
       return Reason::kPermission;
-    // The new file's bytes go to the device before the step that drops the old one.
-    if (to_.entry && mode_ == RenameMode::kReplace && from_.inode->is_regular() && !flushed_ &&
-        c_.io.is_dirty(*from_.inode)) {
-      flushed_ = true;
-      a_.need_flush(from_.inode);
-      return Reason::kRetry;
-    }
-    return {};
+    if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
+    return barrier_.require(a_, from_.inode);
   }
 
   Result<void> check_parents(bool dir) {
@@ -187,7 +182,7 @@ class Rename {
   Attempt& a_;
   Side from_, to_;
   RenameMode mode_;
-  bool& flushed_;
+  NameBarrier& barrier_;
   bool done_ = false;
   WallTime when_ = c_.wall();
 };
@@ -200,15 +195,20 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
   c.found_names.ended(caller.pid);
-  bool flushed = false;
-  ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+  NameBarrier barrier(c);
+  const auto body = [&](Attempt& a) -> Result<StepNo> {
     auto renamed = Rename(c, caller, a, {.parent = parent, .name = name},
-                          {.parent = new_parent, .name = new_name}, mode, flushed)
+                          {.parent = new_parent, .name = new_name}, mode, barrier)
                        .run();
     if (renamed) c.effect(caller, new_parent);  // nothing has blocked since the step
     return renamed;
-  }));
-  return c.finish(done);
+  };
+  for (;;) {
+    const Result<StepNo> done = c.run(true, body);
+    if (done) return c.finish(*done);
+    if (done.error() != Reason::kWouldBlock) return done.error();
+    ETCFS_CHECK(barrier.flush_tree());
+  }
 }
 
 }  // namespace etcfs::fs

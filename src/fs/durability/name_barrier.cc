@@ -1,0 +1,62 @@
+#include "fs/durability/name_barrier.h"
+
+#include <algorithm>
+#include <deque>
+
+namespace etcfs::fs {
+namespace {
+constexpr std::size_t kMaxEntriesSearched = 4096;
+}
+
+Result<void> NameBarrier::require(Attempt& attempt, const InodeRef& inode) {
+  if (inode->is_dir() && flushed_.insert(inode->ino).second) {
+    tree_known_ = find_dirty_files(inode->ino);
+    if (!tree_known_ || !dirty_.empty()) return Reason::kWouldBlock;
+  }
+  if (inode->is_regular() && core_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
+    attempt.need_flush(inode);
+    return Reason::kRetry;
+  }
+  return {};
+}
+
+bool NameBarrier::find_dirty_files(Ino directory) {
+  dirty_.clear();
+  std::size_t searched = 0;
+  for (std::vector<Ino> todo{directory}; !todo.empty();) {
+    const FamilyState* family = core_.find_family(todo.back().family());
+    todo.pop_back();
+    if (!family || !family->entries_complete) return false;
+    searched += family->entries.size();
+    if (searched > kMaxEntriesSearched) return false;
+    for (const auto& [name, entry] : family->entries) {
+      if (entry.ino.is_directory()) {
+        todo.push_back(entry.ino);
+      } else if (InodeRef file = core_.find_file(entry.ino);
+                 file && file->is_regular() && core_.io.is_dirty(*file)) {
+        dirty_.push_back(std::move(file));
+      }
+    }
+  }
+  return true;
+}
+
+Result<void> NameBarrier::flush_tree() {
+  const GatePass pass(core_.gate);
+  if (!pass) return Reason::kShutdown;
+  const auto held = [this](const InodeRef& file) {
+    return !file->gone && core_.d.locks.usable(file->ino.family()).files.at(file->ino.index()) ==
+                              LockMode::kExclusive;
+  };
+  Result<void> written;
+  if (tree_known_ && std::all_of(dirty_.begin(), dirty_.end(), held)) {
+    std::deque<Pin> pins;
+    for (const InodeRef& file : dirty_) pins.emplace_back(core_, file);
+    written = core_.io.flush_many(dirty_);
+  } else {
+    written = core_.io.sync_all();
+  }
+  return written ? written : core_.failure(written.error());
+}
+
+}  // namespace etcfs::fs

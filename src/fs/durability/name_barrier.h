@@ -1,0 +1,36 @@
+// NameBarrier: orders file data before the rename or link that gives it a new name, so that after
+// the death of this node the name leads to the whole file or does not exist. The caller waits for
+// the device but not for etcd: the commit stream keeps the order.
+//
+// One barrier serves all attempts of one operation. It writes each inode back at most once, so a
+// concurrent writer cannot hold the operation up.
+#pragma once
+
+#include <set>
+#include <vector>
+
+#include "fs/core/core.h"
+
+namespace etcfs::fs {
+
+class NameBarrier {
+ public:
+  explicit NameBarrier(Core& core) : core_(core) {}
+
+  // For the body of the operation; does not block. Returns kRetry if a file must be written back,
+  // which the attempt then does, and kWouldBlock if the caller must run flush_tree() and try again.
+  Result<void> require(Attempt& attempt, const InodeRef& inode);
+  // Writes back the files below the directory that require() refused. Blocks. It runs outside the
+  // attempt because it may wait for lock releases.
+  Result<void> flush_tree();
+
+ private:
+  bool find_dirty_files(Ino directory);  // false: the tree is too large or not fully cached
+
+  Core& core_;
+  std::set<Ino> flushed_;
+  std::vector<InodeRef> dirty_;
+  bool tree_known_ = true;
+};
+
+}  // namespace etcfs::fs
