@@ -119,6 +119,10 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     // Nothing blocks from the new size to the answer: others see all of the change or nothing.
     if (resized->gone) return Reason::kStale;
     change(*resized);
+    if (c.options.sync) {  // the new size is committed with the file's next writeback
+      if (!c.io.flush(resized)) return Reason::kIo;
+      done = c.d.stream.last_appended();
+    }
     if (!c.proven()) {
       ETCFS_CHECK(c.wait_for_proof());
       reply.attr_timeout = Nanos{0};

@@ -36,6 +36,12 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
   return c.wait_for_proof();
 }
 
+// The kernel sends no FSYNC after fallocate or copy_file_range.
+bool is_synchronous(const Core& c, Handle handle) {
+  const auto file = c.handles.find(handle);
+  return c.options.sync || (file != c.handles.end() && (file->second->flags & O_DSYNC));
+}
+
 constexpr std::uint64_t kPieceBytes = kMiB;
 constexpr std::uint64_t kMostCopied = 32 * kMiB;  // of bytes, by one call; more are asked for again
 constexpr std::uint64_t kMostLength = kGiB;       // of a call, holes included
@@ -84,7 +90,8 @@ Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(c.take_lock_loss(handle));
   ETCFS_CHECK(
       change_range(c, caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));
-  return c.finish(c.d.stream.last_appended());
+  if (is_synchronous(c, handle) && !fsync(ino, handle, false)) return Reason::kIo;
+  return {};
 }
 
 // Piece by piece, each read and then written like one of a program's: nothing of the one file is
@@ -125,8 +132,7 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
     if (!n || *n == 0) break;
     done += *n;
   }
-  const auto file = c.handles.find(asked.to_handle);
-  if (c.options.sync || (file != c.handles.end() && (file->second->flags & O_DSYNC)))
+  if (is_synchronous(c, asked.to_handle))
     if (!fsync(asked.to, asked.to_handle, false)) return Reason::kIo;
   c.effect(caller, asked.to, asked.to_handle, done);
   return done;

@@ -116,6 +116,11 @@ static void answer_done(fs::Filesystem& fs, const Kernel& to, const fuse_in_head
       reply_pod(to, header.unique, out);
       break;
     }
+    case FUSE_FALLOCATE:  // the descriptor may be synchronous
+      if (!fs.fsync(effect.ino, static_cast<const fuse_fallocate_in*>(arg)->fh, false))
+        return fail(Reason::kIo);
+      reply(to, header.unique, {});
+      break;
     case FUSE_COPY_FILE_RANGE: {
       fuse_write_out out{};
       out.size = static_cast<std::uint32_t>(effect.value);

@@ -88,7 +88,9 @@ void write(fuse_req_t r, fuse_ino_t ino, const char* data, size_t size, off_t of
       req.caller(), to_ino(ino), fi->fh, static_cast<std::uint64_t>(offset), bytes, flags, buffer);
   if (!done) return req.error(done.error());
   metrics::add(metrics::Counter::kWrittenBytes, *done);
-  if ((flags.sync || flags.dsync) && req.fs().opened_direct(fi->fh))
+  // The kernel sends no FSYNC after an asynchronous O_DIRECT write either.
+  const bool o_direct = (req.arg<fuse_write_in>().flags & O_DIRECT) != 0;
+  if ((flags.sync || flags.dsync) && (o_direct || req.fs().opened_direct(fi->fh)))
     if (auto synced = req.fs().fsync(to_ino(ino), fi->fh, !flags.sync); !synced)
       // The epoch may have ended after the commit: what may have been done is not done again.
       return req.error(synced.error() == Reason::kFenced ? Reason::kIo : synced.error());
