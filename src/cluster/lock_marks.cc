@@ -51,6 +51,7 @@ void LockService::Impl::trim_marks(meta::Step& step, Entry& e, const LockModes& 
 }
 
 Result<void> LockService::mark_in_place(std::span<const Ino> files) {
+  rt::assert_in_fiber();
   Impl& s = *impl_;
   StepNo last;
   for (Ino ino : files) {

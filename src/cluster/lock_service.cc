@@ -169,6 +169,7 @@ const LockModes& LockService::usable(Family family) const {
 }
 
 Result<void> LockService::acquire(std::span<const LockNeed> needs) {
+  rt::assert_in_fiber();
   Impl& s = *impl_;
   ++s.counters.acquires;
   struct Observe {  // also when this fiber is unwound

@@ -99,6 +99,7 @@ void Membership::Impl::fence_self() {
   fenced = true;
   ETCFS_LOG_WARN("this node was fenced", field("node", node), field("epoch", epoch.v));
   wake.notify_all();
+  const rt::NoBlockScope no_block;
   auto fns = std::move(fenced_fns);
   for (auto& fn : fns) fn();
 }
@@ -112,6 +113,7 @@ void Membership::Impl::learn_epoch(const NodeName& name, Epoch seen) {
     if (seen > epoch) fence_self();
     return;
   }
+  const rt::NoBlockScope no_block;
   for (auto& fn : raised_fns) fn(name, seen);
 }
 

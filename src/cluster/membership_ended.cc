@@ -31,6 +31,7 @@ void Membership::Impl::note_ended(const NodeName& name, const meta::Beat& beat) 
   std::erase_if(ended, [&](const auto& r) { return from <= r.first && r.second <= to; });
   ended.emplace_back(from, to);
   if (ended.size() > kMostKept) ended.erase(ended.begin());
+  const rt::NoBlockScope no_block;
   for (auto& fn : ended_fns) fn(name);
 }
 

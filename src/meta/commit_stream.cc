@@ -265,6 +265,7 @@ void CommitStream::Impl::commit_to(StepNo step) {
     queued_bytes -= q.bytes;
     ++committed.v;
     ++counters.steps;
+    const rt::NoBlockScope no_block;
     if (q.step.on_commit) q.step.on_commit();
   }
   if (keeper) keeper->committed(committed);
@@ -291,6 +292,7 @@ void CommitStream::Impl::fence(const char* why) {
   hurry_cond.notify_all();
   committed_cond.notify_all();
   room_cond.notify_all();
+  const rt::NoBlockScope no_block;
   auto fns = std::move(fenced_fns);
   for (auto& fn : fns) fn();
 }
