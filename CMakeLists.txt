@@ -145,7 +145,7 @@ foreach(program daemon:etcfs ctl:etcfsctl)
   endif()
 endforeach()
 if(TARGET etcfs)  # the helpers of mount(8) and umount(8) are the daemon by other names
-  foreach(helper mount.etcfs umount.fuse.etcfs)
+  foreach(helper mount.etcfs umount.fuse.etcfs umount.fuseblk.etcfs)
     add_custom_command(TARGET etcfs POST_BUILD
                        COMMAND ${CMAKE_COMMAND} -E create_symlink etcfs
                                ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/${helper})

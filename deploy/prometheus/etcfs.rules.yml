@@ -2,6 +2,16 @@
 groups:
   - name: etcfs
     rules:
+      # Any target that has served EtcFS metrics within a day, and every target of a job named etcfs.
+      - alert: EtcfsDown
+        expr: up{job="etcfs"} == 0 or (up == 0 and on (job, instance) max_over_time(etcfs_suspended[1d]))
+        for: 1m
+        annotations:
+          summary: "The EtcFS node at {{ $labels.instance }} does not answer scrapes"
+      - alert: EtcfsRestarted
+        expr: increase(etcfs_restarts_total[1h]) > 0
+        annotations:
+          summary: "The serving process of {{ $labels.node }} on {{ $labels.fs }} crashed or was killed"
       - alert: EtcfsSuspended
         expr: etcfs_suspended == 1
         for: 15s
@@ -14,7 +24,7 @@ groups:
       - alert: EtcfsDataLost
         expr: increase(etcfs_lost_files_total[1h]) > 0
         annotations:
-          summary: "{{ $labels.node }} was fenced with {{ $value }} files that nobody had synced: its log and fsync say which"
+          summary: "{{ $labels.node }} lost unsynced changes to {{ $value }} files: see its log"
       - alert: EtcfsDeviceFails
         expr: increase(etcfs_device_errors_total[5m]) > 0
         annotations:

@@ -5,6 +5,7 @@
 
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/sync.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -177,6 +178,14 @@ void add_trim(CLI::App& app, Parsed& p, std::ostream& err) {
   sub->callback([&] { p.local = [&] { return trim(p.mountpoint, err); }; });
 }
 
+void add_sync(CLI::App& app, Parsed& p, std::ostream& err) {
+  CLI::App* sub = app.add_subcommand(
+      "sync", "Wait until all changes made through a mount here are on the device and in etcd");
+  add_mountpoint(*sub, p.mountpoint);
+  sub->footer(kExitStatus);
+  sub->callback([&] { p.local = [&] { return sync_mount(p.mountpoint, err); }; });
+}
+
 void add_plain(CLI::App& app, Parsed& p, const char* name, const char* description,
                int (*command)(const Context&)) {
   CLI::App* sub = app.add_subcommand(name, description);
@@ -205,6 +214,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_defrag(app, p, out, err);
   add_evacuate(app, p, out, err);
   add_trim(app, p, err);
+  add_sync(app, p, err);
   try {
     app.parse(argc, argv);
   } catch (const CLI::Success& e) {  // --help, --version

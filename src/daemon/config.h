@@ -21,6 +21,7 @@ namespace etcfs::daemon {
 struct MountOptions {
   unsigned long flags = 0;  // MS_RDONLY, MS_NOATIME, …
   bool sync = false;        // every operation waits for its commit
+  bool fuseblk = true;      // false: the plain FUSE type, which gets no SYNCFS or DESTROY
   fuse::ReaddirPlus readdirplus = fuse::ReaddirPlus::kAlways;
 };
 

@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "base/log.h"
+#include "base/metrics.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -67,8 +68,12 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   memory_ = MemoryFile::create(fd, std::max<std::size_t>(kLeastBufferBytes, 8 * dirty_bytes));
   if (!memory_) return std::string("no memory file: ") + std::strerror(errno);
   block::Buffer::use_region(memory_->buffers());
+  losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());
   if (!old_) return {};
 
+  const std::uint64_t restarts = old_->get(Word::kRestarts) + supervised.crashes;
+  memory_->set(Word::kRestarts, restarts);
+  metrics::set(metrics::Counter::kRestarts, restarts);
   number_ = old_->get(Word::kSealed) + 1;
   Predecessor before = predecessor_of(*old_);
   before.give_up = before.give_up || supervised.give_up;

@@ -10,6 +10,7 @@
 
 #include "daemon/node.h"
 #include "daemon/supervisor.h"
+#include "fs/durability/loss_ledger.h"
 
 namespace etcfs::daemon {
 
@@ -26,6 +27,7 @@ class Handover {
   std::string open(const Supervised& supervised, std::uint64_t dirty_bytes);
   MemoryFile* memory() const { return memory_.get(); }
   const std::shared_ptr<const Predecessor>& predecessor() const { return predecessor_; }
+  fs::LossLedger* losses() const { return losses_.get(); }
   std::vector<std::byte> init_request() const { return init_; }  // the kernel's, of the mount
   // From here on another process can go on after this one.
   void seal(const Node& node, bool stale = false);
@@ -36,6 +38,7 @@ class Handover {
 
  private:
   std::unique_ptr<MemoryFile> old_, memory_;
+  std::unique_ptr<fs::LossLedger> losses_;
   int old_fd_ = -1;
   std::uint64_t number_ = 1;  // of this process on the mount
   std::shared_ptr<const Predecessor> predecessor_;

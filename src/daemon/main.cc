@@ -37,7 +37,8 @@ static Startup prepare(Config& config) {
 }
 
 int main(int argc, char** argv) {
-  if (argc > 0 && std::string_view(argv[0]).ends_with("umount.fuse.etcfs"))
+  if (argc > 0 && (std::string_view(argv[0]).ends_with("umount.fuse.etcfs") ||
+                   std::string_view(argv[0]).ends_with("umount.fuseblk.etcfs")))
     return umount_helper(argc, argv);
   const std::optional<int> layout = asked_for_layout();
   if (layout && *layout != 0) return *layout;

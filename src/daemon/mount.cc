@@ -13,6 +13,7 @@
 #include <sstream>
 
 #include "base/log.h"
+#include "daemon/fuseblk/fuseblk.h"
 #include "fuse/thread_pool.h"
 #include "rt/post_fd.h"
 
@@ -85,11 +86,19 @@ Resolved resolve_mountpoint(const std::string& path) {
 }
 
 Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags) {
+                   unsigned long flags, bool fuseblk) {
   const int fd = fuse_fd < 0 ? -1 : ::fcntl(fuse_fd, F_DUPFD_CLOEXEC, 3);
   if (fd < 0) return {-1, "/dev/fuse cannot be opened; try modprobe fuse"};
   const std::string data = "fd=" + std::to_string(fd) +
                            ",rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other";
+  if (fuseblk) {
+    const std::string why = mount_fuseblk(source, mountpoint, flags, data);
+    if (why.empty()) return {fd, {}};
+    ETCFS_LOG_WARN(
+        "cannot mount as fuseblk, so sync, syncfs and umount(2) will not wait for EtcFS: use "
+        "etcfsctl sync",
+        log::field("why", why));
+  }
   if (::mount(source.c_str(), mountpoint.c_str(), kType, flags, data.c_str()) != 0) {
     std::string why = describe_mount_error(errno);
     ::close(fd);
@@ -109,14 +118,18 @@ std::string mounted_device(const std::string& mountpoint) {
     while (words >> word && word != "-") {
     }
     words >> word;
-    found = word == kType ? device : std::string{};
+    found = word == kType || word == kFuseblkType ? device : std::string{};
   }
   return found;
 }
 
+std::string bdi_directory(const std::string& device) {
+  return "/sys/class/bdi/" + device + (device.starts_with("0:") ? "" : "-fuseblk");
+}
+
 void set_read_ahead(const std::string& device, unsigned kib) {
   if (device.empty()) return;
-  std::ofstream file("/sys/class/bdi/" + device + "/read_ahead_kb");
+  std::ofstream file(bdi_directory(device) + "/read_ahead_kb");
   file << kib << std::flush;
   if (!file) ETCFS_LOG_INFO("read-ahead stays at the kernel's 128 KiB", log::field("bdi", device));
 }

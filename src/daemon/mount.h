@@ -20,12 +20,16 @@ struct Mounted {
   int fd = -1;      // another one for the same, O_NONBLOCK
   std::string why;  // plain reason when fd < 0
 };
+// fuse_fd: of /dev/fuse; -1: it cannot be opened. With `fuseblk` it tries that type first.
 Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags);  // fuse_fd: of /dev/fuse; -1: it cannot be opened
+                   unsigned long flags, bool fuseblk);
 
 // "major:minor" of the topmost mount at this path when it is one of ours; empty otherwise. Reads
 // /proc/self/mountinfo, so it asks nothing of the mount.
 std::string mounted_device(const std::string& mountpoint);
+
+// The sysfs directory of the mount with this device number. It exists until the last unmount.
+std::string bdi_directory(const std::string& device);
 
 // Lets the kernel read ahead further than the protocol's negotiation allows. Failure costs speed
 // only.

@@ -87,6 +87,8 @@ std::string apply_one(std::string_view option, Config& c, const LongOption& long
       return {};
     }
     if (name == "hard" || name == "soft") return c.is_soft = name == "soft", std::string{};
+    if (name == "fuseblk" || name == "nofuseblk")
+      return c.mount.fuseblk = name == "fuseblk", std::string{};
     if (name == "dirsync") c.mount.sync = true;
     for (const Flag& flag : kFlags) {
       if (flag.name != name) continue;

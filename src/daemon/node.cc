@@ -9,12 +9,26 @@
 #include "block/identity.h"
 #include "block/space.h"
 #include "cluster/etcd_care.h"
+#include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
 
 namespace etcfs::daemon {
 
+namespace {
+
 constexpr Nanos kGaugeRefreshInterval = 2s;
+
+void record_lost_epoch(fs::LossLedger& losses, const std::set<Ino>& lost) {
+  losses.record_fence(lost.size());
+  if (lost.empty()) return;
+  ETCFS_LOG_ERROR(
+      "unsynced data was lost: this node was fenced or crashed repeatedly, and restarts with a new "
+      "epoch",
+      log::field("files", lost.size()), log::field("first_ino", lost.begin()->v));
+}
+
+}  // namespace
 
 struct Node::Impl {
   Impl(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeConfig config)
@@ -116,12 +130,14 @@ struct Node::Impl {
   void inherit() {
     const fs::Legacy& legacy = config.predecessor->fs;
     if (generation != 0) return fs->inherit(legacy);
-    std::set<Ino> lost(legacy.lost.begin(), legacy.lost.end());
+    std::set<Ino> lost;
     for (const fs::LegacyFile& f : legacy.files) lost.insert(f.ino);
     for (const meta::KeptStep& kept : config.predecessor->steps)
       if (kept.number > inherited_seq)
         for (const meta::Mutation& m : kept.step.mutations)
           if (const auto ino = keys.parse_inode(m.key)) lost.insert(*ino);
+    if (config.losses) record_lost_epoch(*config.losses, lost);
+    lost.insert(legacy.lost.begin(), legacy.lost.end());
     std::set<std::pair<Ino, std::uint64_t>> locks;
     for (const fs::LegacyLock& l : legacy.locks) locks.emplace(l.ino, l.lock.owner);
     std::vector<fs::OpenDescriptor> open = legacy.open;

@@ -11,7 +11,6 @@
 #include <utility>
 
 #include "base/log.h"
-#include "base/metrics.h"
 #include "daemon/mount.h"
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
@@ -25,6 +24,19 @@ constexpr auto kStopPatience = 60s;
 constexpr auto kNextTry = 1s;  // by then the next successor has begun, at the latest
 
 }  // namespace
+
+// Every change that a program can see updates an inode, so lost records alone are no loss of data.
+void Daemon::record_fence() {
+  const std::size_t files = node_->fs().lost_in_this_epoch().size();
+  handover_.losses()->record_fence(files);
+  if (files > 0) {
+    ETCFS_LOG_ERROR("this node was fenced: what it had answered last and nobody had synced is lost",
+                    log::field("node", config_.node), log::field("files", files),
+                    log::field("records", node_->stream().lost_keys().size()));
+  } else {
+    ETCFS_LOG_WARN("this node was fenced; nothing is lost", log::field("node", config_.node));
+  }
+}
 
 // The epoch is over: all that the node had goes, and a new one takes its place under the same
 // mount. What was acknowledged and had not reached etcd is lost; each descriptor that has lost
@@ -42,9 +54,7 @@ bool Daemon::rejoin() {
   const std::vector<fs::Effect> done = node_->fs().unanswered();
   const std::vector<Ino> lost = node_->fs().lost();
   const std::vector<Kept> for_successor = fs::keep(handover_.memory(), open, done, lost);
-  const std::size_t steps = node_->stream().lost_keys().size();
-  metrics::add(metrics::Counter::kFenced);
-  metrics::add(metrics::Counter::kLostFiles, lost.size());
+  record_fence();
   last_epoch_ = node_->epoch();
   kernel_.let_go(true);
   session_->forget_filesystem();
@@ -52,13 +62,6 @@ bool Daemon::rejoin() {
   node_.reset();
   kernel_.let_go(false);
   while (device_->requests_in_flight() > 0) rt::sleep_for(kLockRetry);  // then their end is proven
-  if (!lost.empty() || steps > 0) {
-    ETCFS_LOG_ERROR("this node was fenced: what it had answered last and nobody had synced is lost",
-                    log::field("node", config_.node), log::field("files", lost.size()),
-                    log::field("records", steps));
-  } else {
-    ETCFS_LOG_WARN("this node was fenced; nothing is lost", log::field("node", config_.node));
-  }
   for (Nanos pause = kLockRetry; !signalled_ && !gone_; pause = std::min<Nanos>(2 * pause, 1s)) {
     fenced_ = false;
     const std::string disagreed = agree_on_fencing();
@@ -120,6 +123,8 @@ void Daemon::end_in_time() {
   for (;;) {
     rt::sleep_for(1s);
     const Time proven = node_ ? node_->proven_until() : begin;
+    // With all data safe, umount need not wait for an unreachable etcd to record the departure.
+    if (synced_ && session_ && runtime_.now() > proven) session_->hold_unmount(false);
     if (runtime_.now() - std::max(begin, proven) < kStopPatience) continue;
     ETCFS_LOG_ERROR(
         "etcd does not answer: this node ends without leaving the cluster; what is not in etcd is "
@@ -139,11 +144,15 @@ void Daemon::stop() {
   begin_to_end();
   if (fenced_ && session_) session_->refuse(Reason::kFenced);
   if (!mounted_.empty() && !gone_) {
+    if (session_) session_->hold_unmount(false);  // this process is the one that waits
     if (!unmount(runtime_, config_.mountpoint, mounted_, /*force=*/fenced_))
       ETCFS_LOG_WARN("the mount was busy: open files end with an error");
+    if (session_) session_->hold_unmount(true);
   }
   if (session_ && !fenced_) session_->refuse(Reason::kShutdown);
+  if (started_ && gone_ && !fenced_) synced_ = static_cast<bool>(node_->fs().sync());
   if (node_ && !node_->stop()) data_lost_ = true;
+  if (started_ && node_ && fenced_) record_fence();
   if (session_) session_->stop();
   kernel_.detach();
 }
@@ -197,6 +206,8 @@ int Daemon::run() {
   device_.reset();
   if (fenced_) mount_record_.add("the node had been fenced; its log says what is lost");
   if (fenced_) return kWasFenced;
+  if (handover_.losses()->has_unreported())
+    mount_record_.add("unsynced data was lost while it was mounted; see the node's log");
   if (!data_lost_) return kClean;
   mount_record_.add("not all could be written back: it is lost");
   return kDataLost;
@@ -211,7 +222,7 @@ void Daemon::on_signal(int signal) {
   const Time before = std::exchange(last_signal_, runtime_.now());
   if (before != Time{} && last_signal_ - before < kOneSignal) return;
   if ((stopping_ || signalled_) && ++signals_while_stopping_ + (signalled_ ? 1 : 0) >= 2) {
-    ETCFS_LOG_WARN("ends in haste, without leaving the cluster: what is not in etcd is lost");
+    ETCFS_LOG_ERROR("ends in haste, without leaving the cluster: what is not in etcd is lost");
     mount_record_.add("ended in haste: what was not in etcd is lost");
     ::_exit(kLeftInHaste);
   }

@@ -55,6 +55,7 @@ class Daemon {
   Result<void> make_node(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
                          std::vector<Ino> lost);
   bool rejoin();
+  void record_fence();
   [[noreturn]] void cannot_go_on(const std::string& why);
   void drop_pages_without_proof();  // a fiber, while a successor starts
   Time pages_until() const;
@@ -91,6 +92,7 @@ class Daemon {
   Time last_signal_{};
   bool started_ = false, signalled_ = false, gone_ = false, fenced_ = false, stopping_ = false;
   bool ending_ = false;
+  bool synced_ = false;  // after the unmount
   bool data_lost_ = false;
   bool pages_dropped_ = false;
   std::string uuid_;      // of the filesystem

@@ -22,6 +22,7 @@ namespace etcfs::daemon {
 namespace {
 
 constexpr unsigned kReadAheadKib = 8192;
+constexpr unsigned kSyncfsMinor = 45;  // FUSE protocol of Linux 6.18
 constexpr auto kReadyTimeout = 10s;
 constexpr std::size_t kPrepared = 32 * kMiB;     // for what a sequential reader asks for at once
 constexpr std::size_t kMostTrimmed = 64 * kMiB;  // of unused buffers, in a second
@@ -174,6 +175,7 @@ NodeConfig Daemon::node_config() {
   node.fs.mover.rate = config_.mover_rate;
   node.start_timeout = config_.start_timeout;
   node.metrics = !config_.metrics.empty();
+  node.losses = handover_.losses();
   node.memory = handover_.memory();
   node.predecessor = handover_.predecessor();
   return node;
@@ -256,8 +258,8 @@ std::string Daemon::start_session() {
   if (resumed_) {
     mount.fd = ::fcntl(supervised_.fuse_fd, F_DUPFD_CLOEXEC, 3);
   } else {
-    mount =
-        mount_fuse(supervised_.fuse_fd, config_.mountpoint, config_.source, config_.mount.flags);
+    mount = mount_fuse(supervised_.fuse_fd, config_.mountpoint, config_.source, config_.mount.flags,
+                       config_.mount.fuseblk);
   }
   if (mount.fd < 0) return "mount point " + config_.mountpoint + ": " + mount.why;
   if (!resumed_) {
@@ -272,6 +274,7 @@ std::string Daemon::start_session() {
                                       fuse::SessionOptions{.readdirplus = config_.mount.readdirplus,
                                                            .soft = config_.soft(),
                                                            .memory = handover_.memory(),
+                                                           .losses = handover_.losses(),
                                                            .die_one_in = die_one_in()});
   bool stale = false;  // the kernel has pages of an epoch that is over
   if (resumed_) {
@@ -301,6 +304,8 @@ std::string Daemon::start_session() {
     ETCFS_LOG_WARN("an old kernel: sharing directories and writing will be slower",
                    log::field("fuse", session_->kernel().minor));
   }
+  if (!resumed_ && session_->kernel().minor < kSyncfsMinor)
+    ETCFS_LOG_WARN("before Linux 6.18, sync and syncfs do not wait for EtcFS: use etcfsctl sync");
   if (!resumed_) set_read_ahead(mounted_, kReadAheadKib);
   return {};
 }

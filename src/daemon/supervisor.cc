@@ -22,6 +22,7 @@
 
 #include "base/log.h"
 #include "base/memory_file.h"
+#include "fuse/namespace_pin.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -145,7 +146,7 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
   }
 }
 
-Child start(const Supervised& supervised, const sigset_t& before,
+Child start(const Supervised& supervised, const sigset_t& before, int namespace_pin,
             const std::function<int(const Supervised&)>& serve) {
   int alive[2];
   if (::pipe2(alive, O_CLOEXEC) != 0) return {};
@@ -153,6 +154,8 @@ Child start(const Supervised& supervised, const sigset_t& before,
   ::close(alive[child == 0 ? 0 : 1]);
   if (child < 0) ::close(alive[0]);
   if (child != 0) return {child, alive[0]};
+  fuse::pin_mount_namespace();
+  ::close(namespace_pin);
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   ::setpgid(0, 0);  // Ctrl-C is for the supervisor, who passes it on
   if (::getppid() != self) ::_exit(kSignalStatus + SIGKILL);
@@ -194,13 +197,14 @@ int supervise(Startup& startup, const Supervision& how) {
     supervised.fuse_fd = ::open("/dev/fuse", O_RDWR | O_CLOEXEC | O_NONBLOCK);
     for (int& fd : supervised.memory) fd = memory_file();
   }
+  const int namespace_pin = fuse::pin_mount_namespace();
   Crashes crashes;
   Told told;
   std::uint64_t served_before = 0;
   for (bool first = true;; first = false) {
     supervised.last_try = told.signal != 0 && now_s() - told.when >= kPatienceS;
     supervised.goes_on = last_to_serve(supervised) != 0;
-    const Child child = start(supervised, before, how.serve);
+    const Child child = start(supervised, before, namespace_pin, how.serve);
     if (child.pid < 0) {
       ETCFS_LOG_ERROR("the supervisor cannot start a process", log::field("errno", errno));
       if (!supervised.goes_on) return 1;
@@ -214,6 +218,7 @@ int supervise(Startup& startup, const Supervision& how) {
     const Ended ended = wait_for(child, signals, supervised, how, told);
     ::close(child.alive);
     if (ended.to_upgrade) supervised.give_up = false;  // it has served until now
+    if (ended.to_upgrade) supervised.crashes = 0;
     if (ended.to_upgrade && told.signal == 0) {
       ::sigprocmask(SIG_SETMASK, &before, nullptr);
       how.upgrade(supervised);
@@ -228,12 +233,16 @@ int supervise(Startup& startup, const Supervision& how) {
     }
     const std::uint64_t served = last_to_serve(supervised);
     if (served == 0) {
-      ETCFS_LOG_WARN("the serving process has died, and no other can go on",
-                     log::field("signal", WTERMSIG(status)));
+      ETCFS_LOG_ERROR(
+          "the serving process has died, and no other can go on (that needs a completed mount and "
+          "Linux 6.9): any unsynced data is lost",
+          log::field("signal", WTERMSIG(status)));
       return kSignalStatus + WTERMSIG(status);
     }
     // The patience is with those that cannot start, not with one that was busy ending.
     if (told.signal != 0 && served != served_before) told.when = now_s();
+    if (served != served_before) supervised.crashes = 0;
+    supervised.crashes++;
     served_before = served;
     supervised.give_up = crashes.too_many(WTERMSIG(status), served);
     ETCFS_LOG_WARN("the serving process has died; another one goes on",

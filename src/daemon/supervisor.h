@@ -17,6 +17,7 @@ struct Supervised {
   bool goes_on = false;      // another process has served the mount
   bool give_up = false;      // it has died too often on what is there
   bool last_try = false;     // it was to end long ago: if it cannot even start, that is the end
+  unsigned crashes = 0;      // since a process last sealed its memory file
 };
 
 // Exit status of a successor that could not start yet, for want of etcd.

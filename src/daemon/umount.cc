@@ -52,6 +52,14 @@ int fail(const std::string& mountpoint, const char* why, int status) {
   return status;
 }
 
+void wait_for_exit(int pidfd, const std::string& point) {
+  pollfd ended{pidfd, POLLIN, 0};
+  if (::poll(&ended, 1, kQuietMs) == 0)
+    std::fprintf(stderr, "umount.etcfs: %s: waiting until all is written back\n", point.c_str());
+  while (::poll(&ended, 1, -1) < 0 && errno == EINTR) {
+  }
+}
+
 }  // namespace
 
 int umount_helper(int argc, const char* const* argv) {
@@ -72,13 +80,9 @@ int umount_helper(int argc, const char* const* argv) {
     return fail(point, error == EBUSY ? "target is busy" : std::strerror(error), kUmountFailed);
   }
   const bool in_a_hurry = (asked->flags & (MNT_FORCE | MNT_DETACH)) != 0;
-  const bool used_elsewhere = ::access(("/sys/class/bdi/" + device).c_str(), F_OK) == 0;
-  if (in_a_hurry || used_elsewhere || node.pidfd < 0) return 0;
-  pollfd ended{node.pidfd, POLLIN, 0};
-  if (::poll(&ended, 1, kQuietMs) == 0)
-    std::fprintf(stderr, "umount.etcfs: %s: waiting until all is written back\n", point.c_str());
-  while (::poll(&ended, 1, -1) < 0 && errno == EINTR) {
-  }
+  const bool used_elsewhere = ::access(bdi_directory(device).c_str(), F_OK) == 0;
+  if (node.pidfd < 0) return 0;
+  if (!in_a_hurry && !used_elsewhere) wait_for_exit(node.pidfd, point);
   std::string why;
   std::getline(node.rest, why);  // the rest of the first line
   if (!std::getline(node.rest, why)) return 0;

@@ -1,8 +1,6 @@
-// umount(8)'s helper. umount(2) comes back at once: the kernel does not wait for a FUSE daemon,
-// which then still writes back what it has and leaves the cluster. Whoever takes the disk away, or
-// a snapshot of it, would lose that. So the helper waits for the node's end. Which node that is
-// says a RunRecord named after the mount's device number; it also says why an end was not a good
-// one.
+// umount(8)'s helper. umount(2) cannot report a loss of data, and on a plain fuse mount it does not
+// wait for the node. The helper does both. It finds the node, and the reason for a bad end, in the
+// RunRecord named after the mount's device number.
 #pragma once
 
 namespace etcfs::daemon {

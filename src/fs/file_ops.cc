@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "fs/durability/loss_ledger.h"
 #include "fs/impl.h"
 
 namespace etcfs::fs {
@@ -251,7 +252,10 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
                          .direct = direct,
                          .writeback = flags.writeback});
   // Of pages that were dirty when this node's epoch was lost: others may have written there since.
-  if (flags.writeback && c.d.stream.fenced()) return Reason::kIo;
+  if (flags.writeback && c.d.stream.fenced()) {
+    if (c.d.losses) c.d.losses->record_refused_pages(ino);
+    return Reason::kIo;
+  }
   InodeRef target;
   bool waited = false;
   if (c.suspended && !flags.writeback && !direct) {  // as below
@@ -367,6 +371,7 @@ void Core::note_write_error(Ino ino) {
 }
 
 void Core::note_loss(Ino ino) {
+  if (d.losses) d.losses->record(1);
   note_write_error(ino);
   if (!open_info(ino)) unheard[ino].put(d.memory, MemoryFile::Table::kLost, {ino.v});
 }

@@ -163,16 +163,6 @@ void Filesystem::publish_metrics() {
   }
 }
 
-Result<void> Filesystem::sync() {
-  if (const auto written = impl_->io.sync_all(); !written) return impl_->failure(written.error());
-  return impl_->d.stream.sync();
-}
-
-Result<void> Filesystem::syncfs() {
-  ETCFS_CHECK(sync());
-  return impl_->wait_for_proof();  // as in fsync
-}
-
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cached_inodes, impl_->families.size(), impl_->io.dirty_bytes(), impl_->operations};
 }

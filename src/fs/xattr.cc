@@ -2,6 +2,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "fs/durability/sync_request.h"
 #include "fs/impl.h"
 
 namespace etcfs::fs {
@@ -37,6 +38,10 @@ Result<void> trim(Core& c, const Caller& caller) {
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   Impl& c = *impl_;
   if (name == kEvacuateRequest) return c.mover.progress();
+  if (name == kSyncRequest) {
+    ETCFS_CHECK(syncfs());
+    return std::string();
+  }
   ETCFS_CHECK(check_xattr_name(name));
   return c.run(false, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode(ino, LockMode::kShared);
@@ -63,6 +68,7 @@ Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_vie
   Impl& c = *impl_;
   if (name == kMoveRequest) return c.mover.join(caller, value);
   if (name == kEvacuateRequest) return c.mover.evacuate(caller, value);
+  if (name == kSyncRequest) return syncfs();
   if (name == kTrimRequest) return trim(c, caller);
   ETCFS_CHECK(check_xattr_name(name));
   await_metadata_room(c);

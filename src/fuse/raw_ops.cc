@@ -2,7 +2,11 @@
 // to it as BMAP, which EtcFS does not implement, and the BMAP handler looks at the real opcode.
 #include "fuse/raw_ops.h"
 
+#include <sys/syscall.h>
+
 #include <cerrno>
+#include <fstream>
+#include <string>
 
 #include "fuse/ops.h"
 #include "fuse/request.h"
@@ -10,9 +14,24 @@
 namespace etcfs::fuse {
 namespace {
 
+// sync(2) and remounts send SYNCFS too but discard its result, so they must not consume the report
+// of a loss. A caller that cannot be seen counts as syncfs(2).
+bool discards_result(std::int32_t tid) {
+  constexpr int kMaxTries = 1000;
+  for (int i = 0; i < kMaxTries; i++) {
+    std::string call;
+    std::ifstream("/proc/" + std::to_string(tid) + "/syscall") >> call;
+    for (const long discarding : {SYS_sync, SYS_mount, SYS_fsconfig, SYS_umount2})
+      if (call == std::to_string(discarding)) return true;
+    if (call != "running") break;
+    rt::sleep_for(1ms);  // the caller has not gone to sleep yet
+  }
+  return false;
+}
+
 void sync_filesystem(fuse_req_t r) {
   Request req(r);
-  req.result(req.fs().syncfs());
+  req.result(discards_result(req.caller().pid) ? req.fs().sync() : req.fs().syncfs());
 }
 
 struct RawOp {

@@ -12,6 +12,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "fs/durability/loss_ledger.h"
 #include "fuse/init.h"
 #include "fuse/notifier.h"
 #include "fuse/ops.h"
@@ -97,6 +98,7 @@ void log_libfuse(fuse_log_level level, const char* format, va_list args) {
 }  // namespace
 
 ssize_t Session::Impl::write_reply(int fd, iovec* iov, int count, void* userdata) {
+  const rt::NoBlockScope no_block;
   // libfuse gives what fuse_session_new() got: the Context.
   auto& self = *static_cast<Impl*>(static_cast<Context*>(userdata));
   if (self.init && count == 2 && static_cast<fuse_out_header*>(iov[0].iov_base)->error == 0) {
@@ -111,6 +113,7 @@ ssize_t Session::Impl::write_reply(int fd, iovec* iov, int count, void* userdata
     ::raise(SIGKILL);
   const ssize_t written = ::writev(fd, iov, count);
   if (self.fs) self.fs->answered(header.unique & ~kResent);
+  if (self.options.losses) self.options.losses->reply_sent();
   return written;
 }
 
@@ -275,6 +278,13 @@ void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
   counters.requests++;
   if (header.opcode == FUSE_WRITE && bytes >= kWriteHead + kLargeWrite)
     writes_expected = kAfterLargeWrite;
+  if (header.opcode == FUSE_DESTROY) {
+    if (hold_destroy)
+      destroy = header;
+    else
+      reply_raw(header, 0);
+    return end_connection("unmounted");
+  }
   if (answer_refusal(header)) return;
   if (const std::uint32_t opcode = header.opcode; opcode != FUSE_INIT) {
     const Time begin = runtime.now();
@@ -312,6 +322,7 @@ void Session::Impl::end_connection(std::string_view why) {
   }
   ready_changed.notify_all();
   resumed.notify_all();
+  const rt::NoBlockScope no_block;
   if (on_gone) on_gone();
 }
 

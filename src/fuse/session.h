@@ -10,9 +10,8 @@
 // validity, parallel direct writes, flags of opens) is read from and written to the raw messages.
 // Its INIT reply is completed on its way out.
 //
-// sync(2) and syncfs(2) make the kernel write its dirty mapped pages back, but the protocol has no
-// request for a user's mount that reaches us with them: what the daemon keeps goes out with its
-// age.
+// A fuseblk mount ends with DESTROY, for which umount(2) waits. The session reports the mount as
+// gone and leaves that request unanswered: umount returns when the node has exited.
 #pragma once
 
 #include <cstdint>
@@ -35,6 +34,7 @@ struct SessionOptions {
   Nanos soft{0};  // not 0: a request that waits for the next Filesystem gives up after so long
   std::size_t idle_fibers = 32;  // more of them end instead of waiting for work
   MemoryFile* memory = nullptr;  // committed before each answer; keeps the INIT request
+  fs::LossLedger* losses = nullptr;
   unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
 };
 
@@ -81,6 +81,9 @@ class Session {
   // (EIO). Everything else waits, so that nobody gets a lock, or word of anything new, and then
   // reads what is old.
   void pages_are_stale(bool stale);
+  // With false, umount(2) does not wait for the node's exit: DESTROY is answered, now or on
+  // arrival.
+  void hold_unmount(bool hold);
   // Reads no more, waits for the running handlers, closes the descriptor. Blocks.
   void stop();
 

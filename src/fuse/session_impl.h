@@ -73,6 +73,8 @@ struct Session::Impl : Context {
   std::function<void()> on_gone;
   bool gone = false;
   bool stopping = false;
+  bool hold_destroy = true;
+  std::optional<fuse_in_header> destroy;  // not answered yet
   std::optional<Reason> refusal;
   bool paused = false;
   std::uint64_t tenure = 0;  // of how many Filesystems this is the next

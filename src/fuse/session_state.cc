@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "base/log.h"
+#include "fs/durability/loss_ledger.h"
 #include "fuse/raw_ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
@@ -18,17 +19,19 @@ namespace {
 constexpr Nanos kCutPatience = std::chrono::seconds(1);
 constexpr Nanos kLookAtCaller =
     std::chrono::seconds(1);  // is the process of a request being killed?
+
+bool is_mapped_write(const fuse_in_header& header) {
+  return header.opcode == FUSE_WRITE &&
+         (reinterpret_cast<const fuse_write_in*>(&header + 1)->write_flags & FUSE_WRITE_CACHE);
+}
 }  // namespace
 
 // Answers in place of fs where that is what it is for; true if so.
 bool Session::Impl::answer_refusal(const fuse_in_header& header) {
-  const bool mapped =
-      stale_pages && header.opcode == FUSE_WRITE &&
-      (reinterpret_cast<const fuse_write_in*>(&header + 1)->write_flags & FUSE_WRITE_CACHE);
+  const bool mapped = stale_pages && is_mapped_write(header);
   if (!refusal && !mapped) return false;
   switch (header.opcode) {
     case FUSE_INIT:
-    case FUSE_DESTROY:
     case FUSE_INTERRUPT:
     case FUSE_FORGET:
     case FUSE_BATCH_FORGET:
@@ -42,6 +45,8 @@ bool Session::Impl::answer_refusal(const fuse_in_header& header) {
 
 void Session::Impl::reply_raw(const fuse_in_header& header, int error,
                               std::span<const std::byte> payload) {
+  if (error != 0 && options.losses && is_mapped_write(header))
+    options.losses->record_refused_pages(to_ino(header.nodeid));
   fuse_out_header out{};
   out.len = static_cast<std::uint32_t>(sizeof out + payload.size());
   out.error = -error;
@@ -54,7 +59,6 @@ void Session::Impl::reply_raw(const fuse_in_header& header, int error,
 
 // While there is no Filesystem to ask. What is answered here is answered in every state.
 bool Session::Impl::answer_paused(const fuse_in_header& header) {
-  const auto* arg = reinterpret_cast<const std::byte*>(&header + 1);
   if (header.opcode == FUSE_STATFS) {
     fuse_statfs_out out{};
     out.st = to_statfs(last_statfs);
@@ -67,8 +71,7 @@ bool Session::Impl::answer_paused(const fuse_in_header& header) {
     return true;
   }
   // Pages that a mapping made dirty in the epoch that is over; their invalidation waits for this.
-  if (header.opcode == FUSE_WRITE &&
-      (reinterpret_cast<const fuse_write_in*>(arg)->write_flags & FUSE_WRITE_CACHE)) {
+  if (is_mapped_write(header)) {
     reply_raw(header, EIO);
     return true;
   }
@@ -173,6 +176,14 @@ void Session::resume(fs::Filesystem& fs) {
   impl_->paused = false;
   fs.kernel_asks_again();
   impl_->resumed.notify_all();
+}
+
+void Session::hold_unmount(bool hold) {
+  Impl& s = *impl_;
+  s.hold_destroy = hold;
+  if (hold || !s.destroy || !s.session) return;
+  s.reply_raw(*s.destroy, 0);
+  s.destroy.reset();
 }
 
 void Session::refuse(Reason reason) {

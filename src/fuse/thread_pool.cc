@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "base/assert.h"
+#include "fuse/namespace_pin.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -24,6 +25,7 @@ void own_files(const std::set<int>& kept) {
     from = static_cast<unsigned>(fd) + 1;
   }
   ::close_range(from, ~0u, 0);
+  pin_mount_namespace();
 }
 
 }  // namespace

@@ -5,7 +5,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   find_package(Python3 REQUIRED COMPONENTS Interpreter)
   add_executable(e2e_interval_timer interval_timer.c)
   target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
-  set(wait chaos crash commands successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
+  set(wait barriers chaos crash commands successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space fuse_layer fuzz device growth)
   list(APPEND wait stored testbed)
@@ -17,6 +17,8 @@ if(TARGET etcfs AND TARGET etcfsctl)
                            ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
     endforeach()
   endforeach()
+  # It calls sync(2), which would flush the mounts of other tests and wait for their stopped nodes.
+  set_tests_properties(e2e.barriers PROPERTIES RUN_SERIAL TRUE)
   # Dead nodes are cut off here, so another process has their place when they come back.
   add_test(NAME e2e.chaos_agent COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_chaos.py
            Chaos.test_stopped_while_writing)

@@ -10,6 +10,10 @@ CRASH = re.compile(r"[Aa]ssertion|Sanitizer|runtime error:|terminate called|\bsi
 
 FENCED_WITH_LOSS = "this node was fenced: what it had answered last and nobody had synced is lost"
 FENCED_WITHOUT_LOSS = "this node was fenced; nothing is lost"
+RESTARTED_WITH_LOSS = ("unsynced data was lost: this node was fenced or crashed repeatedly, "
+                       "and restarts with a new epoch")
+MAPPED_PAGES_LOST = "data in mapped pages was lost: this node was fenced or is stopping"
+FORCED_SHUTDOWN = "ends in haste, without leaving the cluster: what is not in etcd is lost"
 
 
 @dataclasses.dataclass(frozen=True)

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 
+import node_logs
 import testbed
 from testbed import bin_dir, run
 
@@ -96,7 +97,7 @@ class Commands(testbed.Case):
         """Runs a script where /sbin has our mount helpers, invisible to the rest of the machine."""
         sbin = self.bed.dir / "sbin"
         sbin.mkdir(exist_ok=True)
-        for helper in ("mount.etcfs", "umount.fuse.etcfs"):
+        for helper in ("mount.etcfs", "umount.fuse.etcfs", "umount.fuseblk.etcfs"):
             if not (sbin / helper).is_symlink():
                 (sbin / helper).symlink_to(bin_dir().resolve() / "etcfs")
         overlay = f"mount -t overlay overlay -o lowerdir={sbin}:/usr/sbin /usr/sbin; " + script
@@ -194,6 +195,7 @@ class Commands(testbed.Case):
                 parent.wait()
 
     def test_umount_says_why_not(self):
+        self.expect_error("haste", node_logs.FORCED_SHUTDOWN)
         point = self.bed.mount("haste")
         with open(point / "f", "wb"):
             p = self.umount(point)

@@ -107,7 +107,7 @@ class Layer(testbed.Case):
 
     def test_mount_table(self):
         line = mount_line(self.a)
-        self.assertRegex(line, r" - fuse(blk)?\.etcfs ")
+        self.assertIn(" fuseblk.etcfs ", line)
         self.assertIn("default_permissions", line)
         self.assertIn("allow_other", line)
         self.assertIn(f"etcfs\\043{self.bed.fs}", line)
@@ -121,7 +121,7 @@ class Layer(testbed.Case):
 
     def test_read_ahead_is_raised(self):
         st = os.stat(self.a)
-        bdi = pathlib.Path(f"/sys/class/bdi/{os.major(st.st_dev)}:{os.minor(st.st_dev)}")
+        bdi = pathlib.Path(f"/sys/class/bdi/{os.major(st.st_dev)}:{os.minor(st.st_dev)}-fuseblk")
         if not bdi.exists():
             self.skipTest("no /sys/class/bdi")
         self.assertEqual("8192", (bdi / "read_ahead_kb").read_text().strip())

@@ -191,7 +191,8 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
         (self.a / "f").write_bytes(b"x")
         self.cut()
         supervisor, start = self.bed.pid("a"), len(self.bed.log("node-a").read_text())
-        testbed.run(["umount", self.a])
+        self.expect_error("a", node_logs.FORCED_SHUTDOWN)
+        self.bed.spawn("umount", ["umount", self.a])  # waits for the node
         self.await_log("a", "FUSE connection ended", start)
         self.bed.kill_serving("a")
         os.rename(self.bed.dir / "pids" / "node-a", self.bed.dir / "pids" / "left")

@@ -21,6 +21,7 @@ import threading
 import time
 import unittest.mock
 
+import node_logs
 import testbed
 import workers
 
@@ -371,6 +372,7 @@ class Supervised(testbed.Case):
         self.bed.umount("u")
 
     def test_one_that_cannot_help_dying_gives_its_epoch_up(self):
+        self.expect_error("a", node_logs.RESTARTED_WITH_LOSS)
         synced, lost = (os.open(self.top / n, os.O_RDWR | os.O_CREAT) for n in ("synced", "lost"))
         os.write(synced, b"here")
         os.fsync(synced)

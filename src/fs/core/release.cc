@@ -149,7 +149,10 @@ void Core::drop_unwritten(const Leaving& files) {
       lost.push_back(inode->ino);
     }
   if (lost.empty()) return;
-  if (!d.stream.fenced())  // reported as such by others
+  if (d.stream.fenced() && d.losses)
+    ETCFS_LOG_ERROR("unsynced data was lost: this node was fenced during a lock release",
+                    log::field("files", lost.size()));
+  if (!d.stream.fenced())
     ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
                     log::field("files", lost.size()), log::field("ino", lost.front().v));
   std::sort(lost.begin(), lost.end());
@@ -303,8 +306,9 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     flush_files(files);
     drop_unwritten(files);
   }
-  if (have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive && fam->dir &&
-      fam->dir->rec.birth_family == f && fam->dir->rec.birth_bound > fam->birth_next) {
+  // A node that may be fenced leaves the record alone: the failed update would count as data loss.
+  if (proven() && have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive &&
+      fam->dir && fam->dir->rec.birth_family == f && fam->dir->rec.birth_bound > fam->birth_next) {
     fam->dir->rec.birth_bound = fam->birth_safe = fam->birth_next;
     out.push_back({d.keys.inode(fam->dir->ino), meta::encode(fam->dir->rec)});
   }

@@ -1,0 +1,48 @@
+#include "ctl/sync.h"
+
+#include <fcntl.h>
+#include <sys/xattr.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstring>
+
+#include "check/finding.h"
+#include "ctl/session.h"
+#include "fs/durability/sync_request.h"
+
+namespace etcfs::ctl {
+namespace {
+
+int request_sync(int fd) {
+  if (::fsetxattr(fd, fs::kSyncRequest, "", 0, 0) == 0) return 0;
+  if (errno != EROFS) return errno;
+  return ::fgetxattr(fd, fs::kSyncRequest, nullptr, 0) < 0 ? errno : 0;
+}
+
+// Returns 0 or an errno.
+int sync_path(const std::string& path) {
+  const int fd = ::open(path.c_str(), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+  if (fd < 0) return errno;
+  const int kernel_error = ::syncfs(fd) == 0 ? 0 : errno;
+  const int node_error = request_sync(fd);
+  ::close(fd);
+  return kernel_error != 0 ? kernel_error : node_error;
+}
+
+const char* describe(int error) {
+  if (error == EOPNOTSUPP) return "not an EtcFS mount, or its daemon is too old for this command";
+  if (error == EIO) return "data was lost or cannot be written; see the node's log";
+  return std::strerror(error);
+}
+
+}  // namespace
+
+int sync_mount(const std::string& mountpoint, std::ostream& err) {
+  const int error = sync_path(mountpoint);
+  if (error == 0) return 0;
+  err << "etcfsctl: " << check::printable(mountpoint) << ": " << describe(error) << "\n";
+  return kFailed;
+}
+
+}  // namespace etcfs::ctl

@@ -1,0 +1,41 @@
+// LossLedger: counts the losses of acknowledged data over the life of a mount, and remembers
+// whether syncfs has reported them. It outlives epochs and, through the memory file, processes.
+// No member blocks.
+#pragma once
+
+#include <cstdint>
+#include <set>
+
+#include "base/ids.h"
+#include "base/memory_file.h"
+
+namespace etcfs::fs {
+
+class LossLedger {
+ public:
+  // Stores its state in `file`, starting from that of the previous process (null: the first one).
+  LossLedger(MemoryFile& file, const MemoryFile* previous);
+
+  // Counts one loss that affected so many files. The caller logs the cause at level E.
+  void record(std::uint64_t files);
+  // Counts the end of an epoch, and a loss if any files had unsynced changes.
+  void record_fence(std::uint64_t files);
+  // Counts and logs a refused writeback of mapped pages, once per file until the next report.
+  void record_refused_pages(Ino ino);
+
+  bool has_unreported() const { return reported_ != losses_; }
+  // Returns has_unreported() and clears it. Until reply_sent(), a restarted process still finds
+  // the loss unreported, because the kernel will resend the request.
+  bool take_unreported();
+  void reply_sent();
+
+ private:
+  void store();
+
+  MemoryFile& file_;
+  std::uint64_t fences_ = 0, losses_ = 0, files_ = 0;
+  std::uint64_t reported_ = 0, delivered_ = 0;  // values of losses_
+  std::set<Ino> refused_;
+};
+
+}  // namespace etcfs::fs

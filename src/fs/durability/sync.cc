@@ -1,0 +1,51 @@
+// The barrier for a whole mount: sync, syncfs, remount and unmount.
+#include <set>
+
+#include "fs/durability/loss_ledger.h"
+#include "fs/impl.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Recent kernels start the writeback of a FUSE mount's mapped pages before SYNCFS but do not wait
+// for it. Invalidation does wait. Only a file that is open for both reading and writing can have a
+// writable shared mapping.
+void collect_mapped_pages(Core& c) {
+  std::set<Ino> files;
+  for (const auto& [handle, file] : c.handles) {
+    if ((file->flags & O_ACCMODE) != O_RDWR) continue;
+    if (c.find_file(file->ino) || c.inherited_pages.contains(file->ino)) files.insert(file->ino);
+  }
+  if (!files.empty()) c.drop_pages({files.begin(), files.end()});
+}
+
+// sync_all() times out behind a slow lock release. Only a soft mount may pass that on.
+Result<void> write_back_all(Core& c) {
+  for (;; rt::sleep_for(10ms)) {
+    const Result<void> written = c.io.sync_all();
+    if (written || written.error() != Reason::kTimeout) return written;
+    if (c.options.soft > Nanos{0} || c.gate.closed()) return written;
+    ETCFS_CHECK(c.wait_for_proof());
+  }
+}
+
+}  // namespace
+
+Result<void> Filesystem::sync() {
+  Impl& c = *impl_;
+  const GatePass pass(c.gate);
+  if (!pass) return Reason::kShutdown;
+  collect_mapped_pages(c);
+  const Result<void> written = write_back_all(c);
+  ETCFS_CHECK(c.d.stream.sync());  // one file's error must not keep the others from being durable
+  return written ? written : c.failure(written.error());
+}
+
+Result<void> Filesystem::syncfs() {
+  ETCFS_CHECK(sync());
+  ETCFS_CHECK(impl_->wait_for_proof());  // as in fsync
+  if (impl_->d.losses && impl_->d.losses->take_unreported()) return Reason::kIo;
+  return {};
+}
+
+}  // namespace etcfs::fs

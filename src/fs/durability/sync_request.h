@@ -1,0 +1,10 @@
+// The request behind `etcfsctl sync`.
+#pragma once
+
+namespace etcfs::fs {
+
+// Setting or reading this extended attribute runs Filesystem::syncfs(). Reading also works on a
+// read-only mount. Like syncfs(2), it needs no privilege.
+inline constexpr const char* kSyncRequest = "system.etcfs.sync";
+
+}  // namespace etcfs::fs
