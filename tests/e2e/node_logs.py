@@ -8,7 +8,9 @@ from pathlib import Path
 # No test can declare these as expected. The signals are SIGILL, SIGBUS, SIGFPE and SIGSEGV.
 CRASH = re.compile(r"[Aa]ssertion|Sanitizer|runtime error:|terminate called|\bsignal=(4|7|8|11)\b")
 
-FENCED_WITH_LOSS = "this node was fenced: what it had answered last and nobody had synced is lost"
+# The second message appears if another node's lock request arrives before the node learns that it was fenced.
+FENCED_WITH_LOSS = ("this node was fenced: what it had answered last and nobody had synced is lost",
+                    "unsynced data was lost: this node was fenced during a lock release")
 FENCED_WITHOUT_LOSS = "this node was fenced; nothing is lost"
 RESTARTED_WITH_LOSS = ("unsynced data was lost: this node was fenced or crashed repeatedly, "
                        "and restarts with a new epoch")
@@ -38,13 +40,15 @@ class Line:
 @dataclasses.dataclass(frozen=True)
 class Expected:
     node: str
-    message: str
+    message: str | tuple[str, ...]
     or_warning: str | None = None
 
     def matches(self, line: Line) -> bool:
         if line.node != self.node or line.is_crash():
             return False
-        return line.says("E", self.message) or (self.or_warning is not None and line.says("W", self.or_warning))
+        messages = (self.message,) if isinstance(self.message, str) else self.message
+        return (any(line.says("E", message) for message in messages)
+                or (self.or_warning is not None and line.says("W", self.or_warning)))
 
 
 class NodeLogs:

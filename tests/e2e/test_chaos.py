@@ -211,6 +211,9 @@ class Chaos(Base):
         """A node that is gone for longer than a TTL, and comes back with all that it had under way."""
         name, writer = self.begin()
         epoch, log, pid = self.epoch("a"), self.log_size("a"), self.bed.pid("a")
+        if MODE == "agent":
+            (self.a / name / "unsynced").write_bytes(b"x")  # so that there is always something to lose
+            self.expect_error("a", node_logs.RESTARTED_WITH_LOSS)
         since = time.monotonic()
         fault()
         content = self.take_over("b", name, writer, since)

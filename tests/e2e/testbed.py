@@ -692,7 +692,7 @@ class Case(unittest.TestCase):
         """Requires the node to log this ERROR during the test, at least once.
 
         `message` is the whole text before the key=value fields, and may include the first fields. If the outcome
-        of a fault is random, `or_warning` is the WARNING that the node must log otherwise.
+        of a fault is random, it may be a tuple of messages, and `or_warning` a WARNING: one of them must occur.
         """
         self.bed.logs.expect(node_logs.Expected(node, message, or_warning))
 
