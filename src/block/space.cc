@@ -100,7 +100,9 @@ void Space::Impl::extend_last() {
 void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
   impl_->is_current = std::move(is_current);
 }
-void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting) {
+void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
+                       std::function<bool()> truncating) {
+  impl_->truncating = std::move(truncating);
   impl_->hurry = std::move(hurry);
   impl_->overwriting = std::move(overwriting);
 }
@@ -119,7 +121,7 @@ bool Space::Impl::try_reserve(std::uint64_t blocks) {
 Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
   if (s.device_wrong) return Reason::kWrongDevice;
-  if (!s.try_reserve(blocks)) return s.reserve_slow(blocks);
+  if (!s.try_reserve(blocks)) return s.reserve_slow(blocks, true);
   if (s.low()) s.poke();
   return {};
 }

@@ -9,6 +9,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <span>
 #include <vector>
@@ -28,7 +29,8 @@ using meta::DeviceRange;
 
 struct SpaceTotals {
   std::uint64_t total_blocks = 0;
-  std::uint64_t free_blocks = 0;  // all arenas, less this node's reservations
+  std::uint64_t free_blocks = 0;       // all arenas, less this node's reservations
+  std::uint64_t available_blocks = 0;  // for new data: less the reserve and quarantined arenas
 };
 
 class Space {
@@ -47,10 +49,14 @@ class Space {
   // Before start(). is_current: false only when that epoch of a node is certainly over. Null: none
   // ever is.
   void set_nodes(std::function<bool(const NodeName&, Epoch)> is_current);
+  // Lists the live nodes for commit_pending_frees(). Null: there are no others.
+  void set_members(std::function<std::map<NodeName, Epoch>()> members);
   // Who writes here. hurry: others are short of space, so reservations should become allocations,
   // and these be published; called again and again meanwhile. overwriting: bytes in memory are to
-  // be written there in place. Neither may block; null: nobody.
-  void set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting);
+  // be written there in place. truncating: writeback will free the blocks of a truncate. None may
+  // block; null: nobody.
+  void set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
+                  std::function<bool()> truncating = {});
   // Before start(): then arenas that lie idle and wholly free are discarded before they are given
   // back.
   void set_discard(std::function<Result<void>(DeviceRange)> discard);
@@ -77,11 +83,35 @@ class Space {
   // own frees that are on their way, and asks the other nodes for what they can spare; kNoSpace
   // only when nobody in the cluster has that much left.
   Result<void> reserve(std::uint64_t blocks);
+  // Like reserve(), but uses only own and unowned arenas, and `headroom` more blocks must be free.
+  Result<void> reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom);
   // The same, out of what is at hand and is not short; does not block.
   bool reserve_spare(std::uint64_t blocks);
   void unreserve(std::uint64_t blocks);
   // The arenas of these blocks become ours where they are nobody's; true: one did. Blocks.
   Result<bool> take_over(std::span<const DeviceRange> ranges);
+  // Like take_over(), but also asks live owners to release these arenas. Blocks.
+  Result<void> request_arenas(std::span<const DeviceRange> ranges);
+
+  // How many free blocks new data must leave. Zero until restored(): that data was admitted before.
+  std::uint64_t overwrite_reserve() const;
+  std::uint64_t unreserved_blocks() const;  // free in own arenas
+  // Another node waits for an arena. New reservations should pause, or they would keep it here.
+  bool handing_over() const;
+  // Whether etcd shows this many free blocks outside quarantine, whoever owns them. Blocks.
+  Result<bool> cluster_has_free(std::uint64_t blocks);
+  // Makes every live node commit its truncates and deletions. Blocks.
+  Result<void> commit_pending_frees();
+  // Marks a background deletion, for which commit_pending_frees() waits.
+  class PendingFree {
+   public:
+    explicit PendingFree(Space& space);
+    ~PendingFree();
+    PendingFree(const PendingFree&) = delete;
+
+   private:
+    Space& space_;
+  };
 
   // Turns reserved blocks into allocated ones: as few pieces as possible, first one at `near` (the
   // block after the previous extent, or 0 = anywhere) if it is free. Never blocks, never fails for
@@ -101,7 +131,7 @@ class Space {
   // had begun by then has ended (see ReadGuard). Wraps step.on_commit.
   void release(meta::Step& step, std::span<const DeviceRange> ranges);
   // Published blocks are reserved for a file now, or written: while such blocks of ours are
-  // reserved, their arena is not given back, so that they can be written. Others are passed over.
+  // reserved, their arena is given up only on request. Others are passed over.
   void set_unwritten(DeviceRange range, bool unwritten);
   void note_unwritten(std::span<const meta::Extent> extents);  // as a file's record has them
   // What one map chunk costs in a step is counted by the caller through this: how many keys

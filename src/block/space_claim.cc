@@ -292,7 +292,7 @@ bool Space::Impl::merges_pending() const {
 // --- the calls
 
 // Each call may rely on a search that began after it; so a crowd on a full device searches once.
-Result<void> Space::Impl::reserve_slow(std::uint64_t blocks) {
+Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
   struct Collecting {
     std::uint64_t& sum;
     const std::uint64_t blocks;
@@ -311,6 +311,7 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks) {
     ETCFS_TRY(const bool got, claim_any());
     if (!got) dry_up_to = covered;
   }
+  if (!may_ask) return try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
   Locked lock(ask_mu);
   if (try_reserve(blocks)) return {};
   if (asked_up_to >= call) return Reason::kNoSpace;
@@ -319,6 +320,21 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks) {
   if (!enough) asked_up_to = covered;
   return try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
 }
+
+Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
+  Impl& s = *impl_;
+  if (s.device_wrong) return Reason::kWrongDevice;
+  if (!s.try_reserve(blocks + headroom)) ETCFS_CHECK(s.reserve_slow(blocks + headroom, false));
+  s.reserved -= headroom;
+  if (s.low()) s.poke();
+  return {};
+}
+
+std::uint64_t Space::overwrite_reserve() const {
+  return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->super.device_blocks);
+}
+
+std::uint64_t Space::unreserved_blocks() const { return impl_->free - impl_->reserved; }
 
 Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
@@ -418,6 +434,11 @@ Result<SpaceTotals> Space::cached_totals() const {
   for (const auto& [n, arena] : s.owned)
     t.free_blocks += arena->map.unpublished_blocks() - arena->unpublished;
   t.free_blocks -= std::min(t.free_blocks, s.reserved);
+  std::uint64_t withheld = overwrite_reserve_blocks(s.super.device_blocks);
+  for (std::uint32_t n = 0; n < s.records.size(); ++n)
+    if (!s.find(ArenaNo{n}) && s.quarantined(s.records[n].arena))
+      withheld += s.free_by_record(ArenaNo{n});
+  t.available_blocks = t.free_blocks - std::min(t.free_blocks, withheld);
   return t;
 }
 

@@ -24,6 +24,7 @@
 #include "base/assert.h"
 #include "base/log.h"
 #include "block/arena.h"
+#include "block/overwrite_reserve.h"
 #include "block/space.h"
 #include "rt/rt.h"
 
@@ -145,7 +146,7 @@ struct Space::Impl {
   Result<void> usable() const;  // kFenced, kShutdown
   bool claimable(ArenaNo n) const;
   bool merges_pending() const;
-  Result<void> reserve_slow(std::uint64_t blocks);
+  Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
   Result<void> refresh_records();
   void see_records(const meta::RangeReply& reply, Time at);  // does not block
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
@@ -160,23 +161,34 @@ struct Space::Impl {
   Result<bool> whole_here(ArenaNo n);
   Result<void> load_freed(ArenaNo n);
 
-  // --- space_share.cc. The first five do not block.
+  // --- space_share.cc. The first six do not block.
   void learn(const meta::KeyValue& seen, bool deleted);
   bool lives(const NodeName& node, Epoch epoch) const;
   const std::pair<const NodeName, Asker>* first_asker() const;
   bool my_turn() const;  // nobody has been short for longer than we, or nobody is
   bool all_answered(Revision want, const std::map<NodeName, meta::SpaceAnswer>& heard) const;
+  bool has_answered(const NodeName& node, Epoch epoch, Revision want,
+                    const std::map<NodeName, meta::SpaceAnswer>& heard) const;
   Result<void> load_askers();
+  // Special values of SpaceWant::blocks (docs/format/README.md).
+  static constexpr std::uint64_t kWantFrees = 0, kWantArena = std::uint64_t{1} << 63;
   static constexpr Revision kNoWant{INT64_MAX};
   enum class Found { kEnough, kSome, kNothing, kMustAsk };
   Result<bool> ask(std::uint64_t blocks);
   Result<Revision> put_want(std::uint64_t blocks);
+  void withdraw_want();
   Result<Found> gather(std::uint64_t blocks, Revision want, Time until);
   bool may_go(Owned& arena);  // these three do not block
   void close(Owned& arena);
   Owned* dispensable() const;
+  bool give_blocks(std::uint64_t blocks);  // both return true when the request can be answered
+  bool give_arena(ArenaNo n);
+  bool frees_pending() const { return deletions > 0 || (truncating && truncating()); }
   void serve_asker();
   void forget_shares();  // what stands under our name
+
+  // --- space_full.cc
+  bool quarantined(const meta::Arena& arena) const;
 
   // --- space_discard.cc. Under claim_mu; block.
   Result<void> discard_free(Owned& arena);
@@ -245,7 +257,11 @@ struct Space::Impl {
   std::function<bool(const NodeName&, Epoch)> is_current;
   std::function<void()> hurry;
   std::function<bool(DeviceRange)> overwriting;
-  bool restoring = false;  // what a predecessor had promised is not known yet
+  std::function<bool()> truncating;
+  std::function<std::map<NodeName, Epoch>()> members;
+  std::uint64_t deletions = 0;              // PendingFree objects
+  std::uint64_t frees_committed_up_to = 0;  // the last call that commit_pending_frees() covered
+  bool restoring = false;                   // what a predecessor had promised is not known yet
   std::function<Result<void>(DeviceRange)> discard;
   std::map<NodeName, Asker> askers;
   std::map<NodeName, meta::SpaceAnswer> answers;

@@ -82,11 +82,17 @@ bool Space::Impl::all_answered(Revision want,
                                const std::map<NodeName, meta::SpaceAnswer>& heard) const {
   return std::all_of(records.begin(), records.end(), [&](const Record& record) {
     const meta::Arena& a = record.arena;
-    if (a.owner.empty() || a.owner == guard.node() || !lives(a.owner, a.owner_epoch)) return true;
-    const auto answer = heard.find(a.owner);
-    return answer != heard.end() && answer->second.epoch == a.owner_epoch &&
-           answer->second.asker == guard.node() && answer->second.want >= want;
+    return a.owner.empty() || has_answered(a.owner, a.owner_epoch, want, heard);
   });
+}
+
+// Also true where no answer is due: for this node itself, and for an epoch that is over.
+bool Space::Impl::has_answered(const NodeName& node, Epoch epoch, Revision want,
+                               const std::map<NodeName, meta::SpaceAnswer>& heard) const {
+  if (node == guard.node() || !lives(node, epoch)) return true;
+  const auto answer = heard.find(node);
+  return answer != heard.end() && answer->second.epoch == epoch &&
+         answer->second.asker == guard.node() && answer->second.want >= want;
 }
 
 void Space::Impl::forget_shares() {
@@ -128,15 +134,17 @@ Result<bool> Space::Impl::ask(std::uint64_t blocks) {
     }
     want = *stands;
   }
-  if (asked) {
-    meta::Step step;
-    step.erase(keys.space_want(guard.node()));
-    withdrawn = stream.append(std::move(step));
-    poke();
-  }
+  if (asked) withdraw_want();
   ETCFS_LOG_DEBUG("asked for space", field("blocks", blocks), field("got", enough && *enough),
                   field("free", free), field("reserved", reserved));
   return enough;
+}
+
+void Space::Impl::withdraw_want() {
+  meta::Step step;
+  step.erase(keys.space_want(guard.node()));
+  withdrawn = stream.append(std::move(step));
+  poke();
 }
 
 // Returns when the watch has brought it back, and with it all that came before.
@@ -201,10 +209,6 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
 bool Space::Impl::may_go(Owned& arena) {
   if (!arena.closing || arena.unpublished != 0 || arena.coming_back != 0 || arena.writes != 0)
     return false;
-  if (arena.map.unwritten_blocks() > 0) {  // a file has reserved some of it since it was closed
-    reopen(arena);
-    return false;
-  }
   const auto inbox = inboxes.find(arena.n);
   if (inbox != inboxes.end() && !inbox->second.keys.empty()) return false;
   // Also after that: what could not be written is in memory again.
@@ -225,17 +229,61 @@ void Space::Impl::close(Owned& arena) {
 Space::Impl::Owned* Space::Impl::dispensable() const {
   Owned* best = nullptr;
   const auto rank = [&](const Owned& a) {
-    return std::tuple(a.map.wholly_free(), &a != current, a.map.free_blocks());
+    return std::tuple(a.map.wholly_free(), a.map.unwritten_blocks() == 0, &a != current,
+                      a.map.free_blocks());
   };
   for (const auto& [n, arena] : owned) {
     const std::uint64_t blocks = arena->map.free_blocks();
     if (arena->closing || blocks == 0 || free - reserved < blocks) continue;
-    if (arena->map.unwritten_blocks() > 0)
-      continue;  // what files have reserved is to be written there
     if (arena->claimed_at + kHold > rt::now()) continue;
     if (!best || rank(*arena) > rank(*best)) best = arena.get();
   }
   return best;
+}
+
+bool Space::Impl::give_blocks(std::uint64_t blocks) {
+  std::uint64_t closing = 0;
+  for (const auto& [n, arena] : owned)
+    if (arena->closing) closing += arena->map.free_blocks();
+  while (given + closing < blocks) {
+    Owned* arena = dispensable();
+    if (!arena) break;
+    closing += arena->map.free_blocks();
+    close(*arena);
+  }
+  std::vector<Owned*> ready;
+  for (const auto& [n, arena] : owned)
+    if (may_go(*arena)) ready.push_back(arena.get());
+  for (Owned* arena : ready) {
+    given += arena->map.free_blocks();
+    closing -= arena->map.free_blocks();
+    append_give_back(*arena);
+  }
+  if (given >= blocks) return true;
+  // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
+  const bool writing = hurry && (reserved > 0 || unpublished > 0);
+  return closing == 0 && free == reserved && coming_back == 0 && !merges_pending() && !writing;
+}
+
+bool Space::Impl::give_arena(ArenaNo n) {
+  Owned* arena = find(n);
+  if (!arena) return true;
+  if (!arena->closing && arena->claimed_at + kHold <= rt::now() &&
+      free - reserved >= arena->map.free_blocks())
+    close(*arena);
+  if (!may_go(*arena)) return false;
+  append_give_back(*arena);
+  return true;
+}
+
+// Local writers get kHold after a request has arrived. Then they pause until it is answered.
+bool Space::handing_over() const {
+  const Impl& s = *impl_;
+  if (s.serving == s.answered) return false;
+  const auto asker = s.askers.find(s.serving.first);
+  if (asker == s.askers.end() || asker->second.at != s.serving.second) return false;
+  const Nanos waited = rt::now() - s.serving_since;
+  return asker->second.blocks != Impl::kWantFrees && waited >= kHold && waited < kGivePatience;
 }
 
 // Gives up arenas for the one who is short, and answers when that is enough, or all there is.
@@ -256,25 +304,14 @@ void Space::Impl::serve_asker() {
   Locked lock(claim_mu);  // no claim of ours is under way
   if (coming_back > 0) (void)stream.sync();
   if (!usable()) return;
-  std::uint64_t closing = 0;
-  for (const auto& [n, arena] : owned)
-    if (arena->closing) closing += arena->map.free_blocks();
-  while (given + closing < blocks) {
-    Owned* arena = dispensable();
-    if (!arena) break;
-    closing += arena->map.free_blocks();
-    close(*arena);
-  }
-  std::vector<Owned*> ready;
-  for (const auto& [n, arena] : owned)
-    if (may_go(*arena)) ready.push_back(arena.get());
-  for (Owned* arena : ready) {
-    given += arena->map.free_blocks();
-    closing -= arena->map.free_blocks();
-    append_give_back(*arena);
-  }
-  const bool all = closing == 0 && free == reserved && coming_back == 0 && !merges_pending();
-  if (given < blocks && !all && rt::now() < serving_since + kGivePatience) {
+  bool done = false;
+  if (blocks == kWantFrees)
+    done = !frees_pending();
+  else if (blocks & kWantArena)
+    done = give_arena(ArenaNo{static_cast<std::uint32_t>(blocks)});
+  else
+    done = give_blocks(blocks);
+  if (!done && rt::now() < serving_since + kGivePatience) {
     if (hurry) hurry();  // what is promised becomes allocated, what is allocated published
     look_at = std::min<Time>(look_at, rt::now() + kLook);
     return;

@@ -264,6 +264,13 @@ void EtcdCare::publish_metrics() const {
 
 bool EtcdCare::full() const { return impl_->room == Impl::kFull; }
 
+std::uint64_t EtcdCare::used_bytes() const { return impl_->used; }
+
+std::uint64_t EtcdCare::available_bytes() const {
+  const Impl& c = *impl_;
+  return full() || c.alarmed ? 0 : c.ceiling - std::min(c.ceiling, c.used);
+}
+
 void EtcdCare::settle() {
   rt::assert_in_fiber();
   Impl& c = *impl_;

@@ -48,6 +48,9 @@ class EtcdCare {
   // Blocks while the ceiling has just been reached and it is not known yet whether compaction
   // helps.
   void settle();
+  // The size of etcd's database at the last poll, and how much it may grow until full().
+  std::uint64_t used_bytes() const;
+  std::uint64_t available_bytes() const;
 
   void publish_metrics() const;  // brings the gauges up to date; does not block
 

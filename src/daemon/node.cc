@@ -208,6 +208,7 @@ struct Node::Impl {
     space->continue_epoch(generation);
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
+    space->set_members([this] { return membership->members(); });
     if (config.discard)
       space->set_discard([this](block::DeviceRange range) {
         return device.discard(range.block << kBlockShift, range.blocks << kBlockShift);

@@ -116,6 +116,7 @@ OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   Impl& c = *impl_;
+  c.refused.wait(ino);
   bool cut = !(open_flags & O_TRUNC);
   for (;;) {
     InodeRef target;
@@ -312,7 +313,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!append && offset > target->size) c.drop_last_page(*target);
   if (!flags.writeback && !direct) c.hold_back(*target);
   auto at = c.io.write(target, offset, data, append, buffer);
-  if (!at) return flags.writeback ? at.error() : c.failure(at.error());
+  if (!at && flags.writeback) return c.refused.lose(target, offset, data, at.error());
+  if (!at && !direct) c.refused.invalidate(ino, offset, data.size());
+  if (!at) return c.failure(at.error());
   c.effect(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
   if (auto reads = c.pending_reads.find(ino); reads != c.pending_reads.end())
@@ -386,7 +389,7 @@ Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner)
   }
   c.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
   ETCFS_CHECK(c.wait_for_proof());  // else what is lost with this epoch would go unheard
-  return writer ? c.take_write_error(handle)
+  return writer ? c.refused.take_error(ino, handle)
                 : Result<void>{};  // a reader asks with fsync, if at all
 }
 
@@ -433,7 +436,7 @@ Result<void> Core::close_handle(Handle handle) {
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   Impl& c = *impl_;
   ETCFS_CHECK(c.take_lock_loss(handle));
-  ETCFS_CHECK(c.take_write_error(handle));
+  ETCFS_CHECK(c.refused.take_error(ino, handle));
   // Being given up: that writes everything back and appends it.
   c.released.wait([&] {
     FamilyState* fam = c.find_family(ino.family());

@@ -143,11 +143,18 @@ Result<void> Filesystem::stop() {
 
 Result<StatFs> Filesystem::statfs() {
   Impl& c = *impl_;
-  ETCFS_TRY(auto totals, c.d.space.totals());
+  rt::assert_in_fiber();
+  const bool connected = c.proven() && !c.d.stream.fenced();
+  const std::uint64_t estimate = c.d.etcd ? c.d.etcd->used_bytes() / kEtcdBytesPerInode : 0;
+  if (connected) c.inode_counter.refresh(estimate);
+  ETCFS_TRY(auto totals, connected ? c.d.space.totals() : c.d.space.cached_totals());
+  if (connected) c.inode_counter.wait();
   StatFs s;
   s.blocks = totals.total_blocks;
   s.free_blocks = totals.free_blocks;
-  s.files = s.free_files = std::uint64_t{1} << 40;
+  s.available_blocks = totals.available_blocks;
+  s.free_files = c.d.etcd ? c.d.etcd->available_bytes() / kEtcdBytesPerInode : 0;
+  s.files = c.inode_counter.last().value_or(estimate) + s.free_files;
   return s;
 }
 

@@ -7,7 +7,9 @@
 
 #include "cluster/etcd_care.h"
 #include "fs/core/core.h"
+#include "fs/inode_counter.h"
 #include "fs/mover.h"
+#include "fs/refused_pages.h"
 
 namespace etcfs::fs {
 
@@ -41,6 +43,8 @@ inline constexpr std::string_view kTrimRequest = "system.etcfs.trim";
 struct Filesystem::Impl : Core {
   using Core::Core;
   Mover mover{*this};
+  InodeCounter inode_counter{d.kv, d.keys, d.stream};
+  RefusedPages refused{*this};
 };
 
 }  // namespace etcfs::fs

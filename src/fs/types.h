@@ -118,6 +118,7 @@ using DirFiller = std::function<bool(const DirItem&)>;
 
 struct StatFs {
   std::uint64_t block_bytes = kBlockBytes, blocks = 0, free_blocks = 0, files = 0, free_files = 0;
+  std::uint64_t available_blocks = 0;  // the free blocks that new data may use
   std::uint32_t name_max = 255;
 };
 

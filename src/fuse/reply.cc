@@ -84,7 +84,8 @@ fuse_open_out to_open_out(const fs::OpenReply& reply) {
 fuse_kstatfs to_statfs(const fs::StatFs& stat) {
   fuse_kstatfs out{};
   out.blocks = stat.blocks;
-  out.bfree = out.bavail = stat.free_blocks;
+  out.bfree = stat.free_blocks;
+  out.bavail = stat.available_blocks;
   out.files = stat.files;
   out.ffree = stat.free_files;
   out.bsize = out.frsize = static_cast<std::uint32_t>(stat.block_bytes);

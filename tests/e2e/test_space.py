@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A full device: three nodes fill it together to the last block, every byte that was acknowledged can be read, and
+"""A full device: three nodes fill it together up to the reserve, every byte that was acknowledged can be read, and
 when all of it is deleted every block is free."""
 
 import errno
@@ -13,6 +13,7 @@ import testbed
 
 BLOCK = 4096
 MB = 1 << 20
+RESERVE = 2 * MB  # for overwrites
 
 
 def fill(directory, name, sums):
@@ -45,7 +46,7 @@ class Space(testbed.Case):
 
     def free(self, top):
         stat = os.statvfs(top)
-        return stat.f_bfree * stat.f_frsize
+        return stat.f_bavail * stat.f_frsize
 
     def wait_free(self, top, want):
         deadline = time.monotonic() + 30  # df may be a second old
@@ -54,7 +55,7 @@ class Space(testbed.Case):
         self.assertEqual(want, self.free(top))
 
     def test_three_nodes_fill_the_device_and_empty_it(self):
-        tops, size = (self.a, self.b, self.c), 256 * MB - BLOCK
+        tops, size = (self.a, self.b, self.c), 256 * MB - BLOCK - RESERVE
         for top in tops:
             (top / top.name).mkdir()
         sums, done = {}, {}

@@ -22,6 +22,7 @@ void Core::reap_loop() {
   for (;;) {
     work.wait([&] { return stopping || !reap_queue.empty(); });
     if (reap_queue.empty()) return;
+    const block::Space::PendingFree pending(d.space);
     std::vector<Ino> batch;
     batch.swap(reap_queue);
     for (Ino ino : batch) {
@@ -116,6 +117,7 @@ Result<void> Core::look_at_holds(Ino ino) {
 // The last handle of a file is closed whose family we had given up with it open. The hold goes with
 // step `dropped`: commit first and look afterwards (design section 8).
 void Core::look_for_orphan(Ino ino, StepNo dropped) {
+  const block::Space::PendingFree pending(d.space);
   if (!d.stream.wait_committed(dropped)) return;
   auto orphan = d.kv.range({.key = d.keys.orphan(ino)}, Revision{}, now() + kDeadline);
   if (!orphan || orphan->kvs.empty()) return;  // unreadable: the walk over orphans finds it later

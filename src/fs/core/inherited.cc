@@ -203,6 +203,7 @@ Result<void> Filesystem::restore(const Legacy& legacy) {
     ETCFS_LOG_ERROR("data of a predecessor cannot be taken over", log::field("ino", file.ino.v),
                     log::field("reason", reason_name(done.error())));
     c.note_loss(file.ino);
+    c.refused.invalidate(file.ino, 0, file.size);
   });
   if (!result) return result;
   c.d.locks.restored();

@@ -26,16 +26,7 @@ namespace {
 
 constexpr std::uint64_t kPartBlocks = 64 * kGiB >> kBlockShift;  // steps appended at once are for
 constexpr std::size_t kPartChanges = 256;
-constexpr std::uint64_t kManyBlocks = 64 * kMiB >> kBlockShift;
-constexpr Nanos kTotalsAge = 1100ms;  // Space::totals() is as new as that
 constexpr std::array<std::byte, kBlockBytes> kZeros{};
-
-// As published, but what is dirty counts as data: it has its reservation, and gets its place.
-MapRun placed_at(const InodeState& inode, std::uint64_t block, std::uint64_t end) {
-  const auto memory = inode.data->memory_at(block, end);
-  if (memory.data) return {MapRun::Kind::kData, memory.blocks, 0};
-  return published_at(inode, block, block + memory.blocks);
-}
 
 }  // namespace
 
@@ -112,25 +103,17 @@ Result<void> FileIo::Impl::take_turns(const InodeRef& inode, const Allocation& a
       turns.write.unlock();
     }
     if (d.metadata_full && d.metadata_full()) return Reason::kMetadataFull;
-    ETCFS_CHECK(look_for_space(need - held));
-    ETCFS_CHECK(reserve(inode, need - held));
-    held = need;
-  }
-}
-
-// Who asks for more than there is in all learns so before this node has taken every arena from the
-// others. What has been deleted just now may not be counted yet.
-Result<void> FileIo::Impl::look_for_space(std::uint64_t blocks) {
-  if (blocks < kManyBlocks) return {};
-  for (bool again : {false, true}) {
-    if (again) {
-      ETCFS_CHECK(d.stream.sync());
-      rt::sleep_for(kTotalsAge);
+    d.space.unreserve(std::exchange(held, 0));
+    const Result<void> reserved = admission.reserve(inode, {.blocks = need, .growth = need});
+    if (reserved) {
+      held = need;
+      continue;
     }
-    const auto totals = d.space.totals();
-    if (!totals || blocks <= totals->free_blocks) return {};
+    if (reserved.error() != Reason::kNoSpace) return reserved;
+    // Dirty blocks that are to be zeroed need no second reservation once they are written back.
+    if (auto r = flush_once(inode, false); !r && r.error() != Reason::kRetry) return r;
+    if (needed() >= need) return reserved;
   }
-  return Reason::kNoSpace;
 }
 
 // Whole blocks become holes, or unwritten where they are.

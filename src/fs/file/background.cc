@@ -10,7 +10,8 @@ namespace etcfs::fs {
 
 void FileIo::Impl::start() {
   d.space.set_writer([this] { hurry(); },
-                     [this](block::DeviceRange range) { return overwriting(range); });
+                     [this](block::DeviceRange range) { return overwriting(range); },
+                     [this] { return truncating(); });
   for (unsigned i = 0; i < kWriterFibers; ++i) fibers().spawn([this] { background(); });
 }
 

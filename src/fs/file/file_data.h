@@ -84,6 +84,7 @@ struct WriteSet {
   std::uint64_t limit_block =
       UINT64_MAX;  // an older set failed: nothing from here on goes out before it
   std::uint64_t most_size = UINT64_MAX;  // an older set could not rewrite the block with the end
+  bool truncates = false;                // a cut was pending when it was taken
   SegmentMap segments;
 };
 
@@ -206,5 +207,11 @@ inline std::uint64_t void_block(const InodeState& inode) {
 }
 // map_at() of the published extents, less what is cut.
 MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t end);
+// As published, but what is dirty counts as data: it has its reservation, and gets its place.
+inline MapRun placed_at(const InodeState& inode, std::uint64_t block, std::uint64_t end) {
+  const auto memory = inode.data->memory_at(block, end);
+  if (memory.data) return {MapRun::Kind::kData, memory.blocks, 0};
+  return published_at(inode, block, block + memory.blocks);
+}
 
 }  // namespace etcfs::fs

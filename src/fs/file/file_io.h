@@ -80,6 +80,9 @@ class FileIo {
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> data, bool append,
                               block::Buffer* buffer = nullptr);
+  // After write() has failed for lack of space: tries the parts of the data that fill no hole.
+  void write_allocated(const InodeRef& inode, std::uint64_t offset,
+                       std::span<const std::byte> data);
   // Gives published blocks of [first, end) a new place, in few pieces; nothing else about the file
   // changes. What is dirty is left alone, since it gets one anyway. which: the first part of a
   // range of the device that is to be moved, or one of length 0; null: all of it. Answers how many

@@ -17,6 +17,7 @@
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_io.h"
+#include "fs/file/space_admission.h"
 
 namespace etcfs::fs {
 
@@ -37,7 +38,6 @@ inline constexpr unsigned kDeviceTries = 3;
 inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
 inline constexpr std::size_t kFilesWithCopies = 1024;
 inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
-inline constexpr Nanos kSpacePatience = std::chrono::seconds(15);  // of a write on a full device
 
 // Gives back what has been reserved and not used.
 class HeldReservation {
@@ -116,7 +116,6 @@ struct FileIo::Impl {
     if (s.relocated) return {MapRun::Kind::kHole, s.end() - block, 0};
     return in_place_at(inode, block, s.end(), true);
   }
-  Result<void> reserve(const InodeRef& inode, std::uint64_t blocks);
   bool claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   Segment& segment_for(InodeState& inode, std::uint64_t block, std::uint64_t blocks, bool reserved,
                        WritePlan& plan);
@@ -128,6 +127,14 @@ struct FileIo::Impl {
   void fill_old(InodeState& inode, const WritePlan& plan, std::uint64_t block, std::byte* into);
   void take_bytes(InodeState& inode, WritePlan& plan, std::span<const std::byte> data);
   void take_gap(InodeState& inode, WritePlan& plan);
+
+  // --- reserving space (reserve.cc)
+  SpaceDemand demand_of(const InodeState& inode, const WritePlan& plan) const;
+  Result<void> reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand);
+  std::vector<block::DeviceRange> writable_by_owner(const InodeState& inode, std::uint64_t first,
+                                                    std::uint64_t end) const;
+  Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
+  bool truncating() const;
 
   // --- moving (relocate.cc)
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
@@ -159,7 +166,6 @@ struct FileIo::Impl {
   Result<void> publish_cut(const InodeRef& inode);
   Result<void> take_turns(const InodeRef& inode, const Allocation& asked, Blocks blocks,
                           std::uint64_t& held, Turns& turns);
-  Result<void> look_for_space(std::uint64_t blocks);
   Result<void> clear(const InodeRef& inode, Blocks blocks, bool punch);
   Result<void> fill_holes(const InodeRef& inode, Blocks blocks, std::uint64_t& held);
   void change_map(const InodeRef& inode, const std::vector<MapChange>& changes);
@@ -252,6 +258,8 @@ struct FileIo::Impl {
 
   // set once
   Deps d;
+  SpaceAdmission admission{d.space,
+                           [this](const SpaceAdmission::Writers& w) { return flush_for_space(w); }};
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
   std::optional<rt::Group> group;

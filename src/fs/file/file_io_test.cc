@@ -566,7 +566,7 @@ TEST_P(EachMode, FullDeviceIsReportedByWrite) {
     Result<std::uint64_t> r = std::uint64_t{0};
     while ((r = n.io.write(f, at, Bytes(64 * kKiB, std::byte{1}), false))) at += 64 * kKiB;
     EXPECT_EQ(r.error(), Reason::kNoSpace);
-    EXPECT_GE(at, 15 * kMiB);
+    EXPECT_EQ(at, 14 * kMiB - 64 * kKiB);  // less the reserve and the identity block
     ASSERT_TRUE(n.fsync(f));
     // In place needs no space; truncating gives it back, also before the cut is published.
     if (GetParam() == meta::Overwrite::kInPlace) n.write(f, 0, Bytes(at, std::byte{2}));

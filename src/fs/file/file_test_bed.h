@@ -176,15 +176,15 @@ struct World {
   std::size_t step_changes = SIZE_MAX;
 };
 
-// One incarnation of the node "a". Made and destroyed in a fiber of the test.
+// One incarnation of a node. Made and destroyed in a fiber of the test.
 struct Node {
   Node(World& w, std::uint64_t epoch_number, std::vector<Epoch> proven_dead,
-       std::uint64_t dirty_bytes = 2 * kMiB)
+       std::uint64_t dirty_bytes = 2 * kMiB, const NodeName& name = "a")
       : world(w),
         group(w.runtime, "node"),
         kv(w.server, group),
-        device(w.disk, "a"),
-        guard(w.keys, "a", Epoch{epoch_number}),
+        device(w.disk, name),
+        guard(w.keys, name, Epoch{epoch_number}),
         stream(kv, w.keys, guard, {}),
         space(kv, w.keys, guard, stream, w.super),
         guarded(device, space),
@@ -201,10 +201,10 @@ struct Node {
             .metadata_full = [this] { return metadata_full; },
             .is_open = [this](Ino ino) { return !closed.contains(ino); },
             .step_changes = w.step_changes}) {
-    w.put(w.keys.epoch("a"), meta::encode_epoch(Epoch{epoch_number}));
+    w.put(w.keys.epoch(name), meta::encode_epoch(Epoch{epoch_number}));
     StepNo last{0};
     for (const meta::KeyValue& pair : w.server.dump())
-      if (pair.key == w.keys.seq("a")) last = *meta::decode_sequence(pair.value);
+      if (pair.key == w.keys.seq(name)) last = *meta::decode_sequence(pair.value);
     in_node([&, proven_dead, last] {
       stream.start(last);
       ASSERT_TRUE(space.start(proven_dead));

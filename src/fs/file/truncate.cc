@@ -36,9 +36,9 @@ Result<void> FileIo::Impl::grow(const InodeRef& inode, std::uint64_t new_size) {
       plan.edges.push_back(std::move(edge));
       continue;
     }
-    if (to_reserve(*inode, block, block + 1) <= plan.held) break;
-    ETCFS_CHECK(reserve(inode, 1));
-    plan.held += 1;
+    const SpaceDemand demand = demand_of(*inode, plan);
+    if (demand.blocks <= plan.held) break;
+    ETCFS_CHECK(reserve_for(inode, plan, demand));
   }
   take_gap(*inode, plan);
   return {};

@@ -77,31 +77,15 @@ Result<void> FileIo::Impl::prepare_write(const InodeRef& inode, WritePlan& plan)
       plan.edges.push_back(std::move(edge));
       continue;
     }
-    const auto needed = [&] {
-      const std::uint64_t gap =
-          plan.gap_block ? to_reserve(*inode, *plan.gap_block, *plan.gap_block + 1) : 0;
-      return to_reserve(*inode, plan.first, plan.last) + gap;
-    };
-    const std::uint64_t need = needed();
-    if (need <= plan.held) return {};
-    if (d.metadata_full && d.metadata_full() && needs_record(*inode, plan.first, plan.last))
-      return Reason::kMetadataFull;
-    const std::uint64_t more = need - plan.held;
-    if (auto r = reserve(inode, more); !r) {
-      if (r.error() != Reason::kNoSpace) return r;
-      if (plan.held == 0) {
-        // Blocks that the file has reserved may have become ours to write, or been written
-        // meanwhile.
-        (void)claim_reserved(*inode, plan.first, plan.last);
-        if (needed() < need) continue;
-        return r;
-      }
-      // Two that hold half each would refuse each other: once more from nothing.
-      d.space.unreserve(std::exchange(plan.held, 0));
-      rt::yield();
-      continue;
+    const SpaceDemand demand = demand_of(*inode, plan);
+    if (demand.blocks <= plan.held) return {};
+    if (d.metadata_full && d.metadata_full() && needs_record(*inode, plan.first, plan.last)) {
+      // Preallocated blocks stay writable, whichever node owns their arena by now.
+      const bool preallocated =
+          published_at(*inode, plan.last - 1, plan.last).kind == MapRun::Kind::kUnwritten;
+      if (demand.growth > 0 || !preallocated) return Reason::kMetadataFull;
     }
-    plan.held += more;
+    ETCFS_CHECK(reserve_for(inode, plan, demand));
   }
 }
 
@@ -189,38 +173,8 @@ std::uint64_t FileIo::Impl::to_reserve(const InodeState& inode, std::uint64_t fi
 // Blocks that the file has reserved in arenas that are nobody's: takes those over. True: some can
 // be written now that could not before. Blocks.
 bool FileIo::Impl::claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  std::vector<block::DeviceRange> ranges;
-  for (std::uint64_t b = first; b < end;) {
-    const MapRun run = published_at(inode, b, end);
-    const block::DeviceRange range{run.device_block, run.blocks};
-    if (run.kind == MapRun::Kind::kUnwritten && !d.space.owns(range)) ranges.push_back(range);
-    b += run.blocks;
-  }
+  const auto ranges = writable_by_owner(inode, first, end);
   return !ranges.empty() && d.space.take_over(ranges).value_or(false);
-}
-
-// Space::reserve(); where it says that the device is full, what our own write-back and deletions
-// are about to free is waited for first.
-Result<void> FileIo::Impl::reserve(const InodeRef& inode, std::uint64_t blocks) {
-  constexpr unsigned kMostTries = 64;
-  const Time until =
-      rt::now() + kSpacePatience;  // each try may wait for the answers of other nodes
-  auto r = d.space.reserve(blocks);
-  for (unsigned tries = 0;
-       !r && r.error() == Reason::kNoSpace && tries < kMostTries && rt::now() < until; ++tries) {
-    const std::uint64_t before = next_round;
-    const bool under_way = !rounds.empty();
-    // The caller holds the file's lock and a pin, and no turn: rounds never wait for it.
-    if (auto own = flush_once(inode, false); !own && own.error() != Reason::kRetry) return own;
-    std::vector<Part> parts = pick(true, nullptr);
-    const bool took = !parts.empty();
-    if (took) run_background(std::move(parts), false);
-    round_ended.wait([&] { return rounds.empty() || *rounds.begin() >= before; });
-    ETCFS_CHECK(d.stream.sync());
-    r = d.space.reserve(blocks);
-    if (!took && !under_way) break;
-  }
-  return r;
 }
 
 // The segment into which `block` goes, which is not dirty yet, made or extended by up to `blocks`.

@@ -132,6 +132,7 @@ void FileIo::Impl::take_dirty(Part& part, std::uint64_t most_bytes) {
   auto set = std::make_unique<WriteSet>();
   set->round = data.rounds++;
   set->size = inode.size;
+  set->truncates = data.cut != kNoCut;
   if (data.dirty_blocks * kBlockBytes <= most_bytes) {
     set->segments.swap(data.dirty);
     data.dirty_blocks = 0;

@@ -1,0 +1,100 @@
+// The parts of FileIo that reserve space for a write and that deal with a full device.
+#include <algorithm>
+#include <vector>
+
+#include "fs/file/file_io_impl.h"
+
+namespace etcfs::fs {
+
+SpaceDemand FileIo::Impl::demand_of(const InodeState& inode, const WritePlan& plan) const {
+  SpaceDemand demand{.blocks = to_reserve(inode, plan.first, plan.last)};
+  if (plan.gap_block) demand.blocks += to_reserve(inode, *plan.gap_block, *plan.gap_block + 1);
+  for (std::uint64_t b = plan.first; b < plan.last && demand.growth < demand.blocks;) {
+    const MapRun run = placed_at(inode, b, plan.last);
+    if (run.kind == MapRun::Kind::kHole) demand.growth += run.blocks;
+    b += run.blocks;
+  }
+  return demand;
+}
+
+// Replaces the plan's reservation. Writeback changes the demand while this blocks, so the caller
+// must compute it again after success.
+Result<void> FileIo::Impl::reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand) {
+  // Two writers that each kept a part of the last blocks would wait for each other.
+  if (plan.held > 0) d.space.unreserve(std::exchange(plan.held, 0));
+  const Result<void> reserved = admission.reserve(inode, demand);
+  if (reserved) plan.held = demand.blocks;
+  if (reserved || reserved.error() != Reason::kNoSpace) return reserved;
+  if (demand.growth == 0) {
+    // Not even the reserve is left, but the owner of an arena needs no space to write in place.
+    auto ranges = writable_by_owner(*inode, plan.first, plan.last);
+    if (ranges.empty() && plan.gap_block)
+      ranges = writable_by_owner(*inode, *plan.gap_block, *plan.gap_block + 1);
+    if (!ranges.empty()) ETCFS_CHECK(d.space.request_arenas(ranges));
+  }
+  return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : reserved;
+}
+
+// The device blocks of [first, end) that this node could write in place if it owned their arenas.
+std::vector<block::DeviceRange> FileIo::Impl::writable_by_owner(const InodeState& inode,
+                                                                std::uint64_t first,
+                                                                std::uint64_t end) const {
+  std::vector<block::DeviceRange> ranges;
+  for (std::uint64_t b = first; b < end;) {
+    const MapRun run = published_at(inode, b, end);
+    const block::DeviceRange range{run.device_block, run.blocks};
+    const bool in_place =
+        run.kind == MapRun::Kind::kUnwritten ||
+        (run.kind == MapRun::Kind::kData && d.overwrite == meta::Overwrite::kInPlace);
+    if (in_place && !d.space.owns(range)) ranges.push_back(range);
+    b += run.blocks;
+  }
+  return ranges;
+}
+
+// Commits dirty overwrites, which returns the blocks they replace to the free space. The writers
+// hold their files' locks and no writeback turn, so no writeback waits for them.
+Result<void> FileIo::Impl::flush_for_space(const SpaceAdmission::Writers& writers) {
+  const std::vector<InodeRef> files(writers.begin(), writers.end());
+  if (auto parts = pick(true, nullptr); !parts.empty()) run_background(std::move(parts), false);
+  for (const InodeRef& file : files) {
+    if (!pin || file->gone) continue;
+    if (pin(*file)) {
+      unpin(*file);
+      continue;
+    }
+    // A lock release keeps background writeback out of this family and waits for the writer.
+    const Family family = file->ino.family();
+    if (auto parts = pick(true, &family); !parts.empty()) run_background(std::move(parts), false);
+  }
+  if (auto own = flush_once(files.front(), false); !own && own.error() != Reason::kRetry)
+    return own;
+  const std::uint64_t before = next_round;
+  round_ended.wait([&] { return rounds.empty() || *rounds.begin() >= before; });
+  return d.stream.sync();
+}
+
+bool FileIo::Impl::truncating() const {
+  return std::any_of(on_their_way.begin(), on_their_way.end(),
+                     [](const WriteSet* set) { return set->truncates; }) ||
+         std::any_of(dirty_files.begin(), dirty_files.end(),
+                     [](const InodeRef& inode) { return inode->data->cut != kNoCut; });
+}
+
+void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
+                             std::span<const std::byte> data) {
+  if (!impl_->load_extents(inode)) return;
+  const DataUse use(inode);
+  const std::uint64_t end = offset + data.size();
+  for (std::uint64_t at = offset; at < end;) {
+    const std::uint64_t block = at >> kBlockShift;
+    const MapRun run = placed_at(*inode, block, blocks_of(end));
+    const std::uint64_t next = std::min(end, (block + run.blocks) << kBlockShift);
+    if (run.kind != MapRun::Kind::kHole &&
+        !write(inode, at, data.subspan(at - offset, next - at), false))
+      return;
+    at = next;
+  }
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,92 @@
+#include "fs/file/space_admission.h"
+
+#include <algorithm>
+#include <mutex>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+namespace {
+
+// A demand of this size is checked against the free space first, so that a hopeless one does not
+// claim every arena.
+constexpr std::uint64_t kLargeBlocks = 64 * kMiB / kBlockBytes;
+// A writer gives up on free blocks that their owner does not release only after both limits. Time
+// alone would turn an etcd outage into ENOSPC.
+constexpr unsigned kMinAttempts = 12;
+constexpr Nanos kMinWait = 15s;
+constexpr Nanos kPollInterval = 2ms;
+constexpr Nanos kMaxBackoff = 200ms;
+
+bool no_space(const Result<void>& result) { return !result && result.error() == Reason::kNoSpace; }
+
+class Enqueued {
+ public:
+  Enqueued(SpaceAdmission::Writers& list, const InodeRef& inode)
+      : list_(list), place_(list.insert(list.end(), inode)) {}
+  ~Enqueued() { list_.erase(place_); }
+  Enqueued(const Enqueued&) = delete;
+  Enqueued& operator=(const Enqueued&) = delete;
+
+ private:
+  SpaceAdmission::Writers& list_;
+  SpaceAdmission::Writers::iterator place_;
+};
+
+}  // namespace
+
+// A node admits growth only while its own arenas also hold the whole reserve. The reserve therefore
+// survives any number of nodes that grow files at once, without a shared counter.
+Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) {
+  rt::assert_in_fiber();
+  const bool grows = demand.growth > 0;
+  const std::uint64_t required =
+      std::max(demand.blocks, grows ? demand.growth + space_.overwrite_reserve() : 0);
+  const std::uint64_t headroom = required - demand.blocks;
+  if (demand.blocks >= kLargeBlocks) ETCFS_CHECK(fail_if_full(required));
+  if (waiting_.empty() && !space_.handing_over()) {
+    const Result<void> reserved = space_.reserve_without_asking(demand.blocks, headroom);
+    if (!no_space(reserved)) return reserved;
+  }
+  // Growth that must fail neither delays overwrites nor takes the reserve from the node using it.
+  if (grows) ETCFS_CHECK(fail_if_full(required));
+  ETCFS_CHECK(reserve_in_turn(inode, required, !grows));
+  space_.unreserve(headroom);
+  return {};
+}
+
+Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
+  ETCFS_TRY(const bool enough, space_.cluster_has_free(blocks));
+  if (enough) return {};
+  ETCFS_CHECK(space_.commit_pending_frees());
+  ETCFS_TRY(const bool enough_now, space_.cluster_has_free(blocks));
+  if (enough_now) return {};
+  return Reason::kNoSpace;
+}
+
+// Later writers queue behind this one, so they cannot use up what it has collected.
+Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_t blocks,
+                                             bool flush_first) {
+  const Enqueued enqueued(waiting_, inode);
+  const std::lock_guard turn(turn_);
+  const Time until = rt::now() + kMinWait;
+  for (unsigned attempt = 0; attempt < kMinAttempts || rt::now() < until; ++attempt) {
+    const bool blocked = space_.handing_over() || space_.unreserved_blocks() < blocks;
+    if (blocked && (flush_first || attempt > 0)) ETCFS_CHECK(flush_(waiting_));
+    wait_for_handover();
+    const Result<void> reserved = space_.reserve(blocks);
+    if (!no_space(reserved)) return reserved;
+    ETCFS_CHECK(fail_if_full(blocks));
+    rt::sleep_for(std::min<Nanos>(kMaxBackoff, kPollInterval * attempt * attempt));
+  }
+  ETCFS_LOG_WARN(
+      "a write fails with ENOSPC: the node that owns the free blocks did not release them",
+      log::field("ino", inode->ino.v), log::field("blocks", blocks));
+  return Reason::kNoSpace;
+}
+
+void SpaceAdmission::wait_for_handover() {
+  while (space_.handing_over()) rt::sleep_for(kPollInterval);
+}
+
+}  // namespace etcfs::fs

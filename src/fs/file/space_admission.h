@@ -1,0 +1,45 @@
+// SpaceAdmission decides whether a write gets its blocks, waits for them, or fails with ENOSPC
+// (docs/space.md).
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <list>
+#include <utility>
+
+#include "base/result.h"
+#include "block/space.h"
+#include "fs/cache/inode_state.h"
+#include "rt/rt.h"
+
+namespace etcfs::fs {
+
+struct SpaceDemand {
+  std::uint64_t blocks = 0;  // to reserve
+  std::uint64_t growth = 0;  // how many of them fill holes; each of the others frees an old block
+};
+
+class SpaceAdmission {
+ public:
+  using Writers = std::list<InodeRef>;
+  // Writes back and commits the node's dirty data. The argument lists the files, all pinned, whose
+  // writers are waiting; the first is the caller's.
+  using Flush = std::function<Result<void>(const Writers&)>;
+
+  SpaceAdmission(block::Space& space, Flush flush) : space_(space), flush_(std::move(flush)) {}
+
+  // Reserves demand.blocks. The caller pins the file and holds no other reservation. May block.
+  Result<void> reserve(const InodeRef& inode, SpaceDemand demand);
+
+ private:
+  Result<void> fail_if_full(std::uint64_t blocks);
+  Result<void> reserve_in_turn(const InodeRef& inode, std::uint64_t blocks, bool flush_first);
+  void wait_for_handover();
+
+  block::Space& space_;
+  Flush flush_;
+  rt::Mutex turn_;   // first come, first served
+  Writers waiting_;  // the holder of turn_, then its waiters
+};
+
+}  // namespace etcfs::fs

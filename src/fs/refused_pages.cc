@@ -1,0 +1,58 @@
+#include "fs/refused_pages.h"
+
+#include "base/log.h"
+#include "fs/core/core.h"
+
+namespace etcfs::fs {
+namespace {
+
+// The kernel can delay an invalidation until another request, such as a truncate, has its reply.
+constexpr Nanos kInvalidationTimeout = 5s;
+
+}  // namespace
+
+// The WRITE succeeds, and the FSYNC or FLUSH that follows reports the loss. After a failed WRITE
+// the kernel would send neither: msync() would return while the lost bytes are still readable.
+Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offset,
+                                       std::span<const std::byte> data, Reason cause) {
+  if (core_.d.stream.fenced()) return cause;  // rejoining invalidates all pages
+  if (cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
+    core_.io.write_allocated(inode, offset, data);
+    causes_[inode->ino] = cause;
+  }
+  if (!core_.unheard.contains(inode->ino))  // one line for all losses up to the next report
+    ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),
+                    log::field("offset", offset), log::field("reason", reason_name(cause)));
+  core_.note_loss(inode->ino);
+  // A mapping can outlive its descriptor. Then the next descriptor has to report the loss.
+  core_.unheard[inode->ino].put(core_.d.memory, MemoryFile::Table::kLost, {inode->ino.v});
+  invalidate(inode->ino, offset, data.size());
+  return data.size();
+}
+
+void RefusedPages::invalidate(Ino ino, std::uint64_t offset, std::size_t size) {
+  if (core_.stopping || core_.d.stream.fenced()) return;
+  const auto entry = running_.emplace(ino, ++serial_).first;
+  core_.group.spawn([this, ino, offset, size, entry] {
+    core_.drop_pages_of(ino, offset, size);
+    running_.erase(entry);
+    ended_.notify_all();
+  });
+}
+
+void RefusedPages::wait(Ino ino) {
+  if (running_.empty()) return;
+  ended_.wait_until(rt::now() + kInvalidationTimeout, [this, ino, last = serial_] {
+    return running_.lower_bound({ino, 0}) == running_.upper_bound({ino, last});
+  });
+}
+
+Result<void> RefusedPages::take_error(Ino ino, std::uint64_t handle) {
+  wait(ino);
+  const Result<void> result = core_.take_write_error(handle);
+  if (result) return result;
+  const auto cause = causes_.extract(ino);
+  return cause ? cause.mapped() : result.error();
+}
+
+}  // namespace etcfs::fs
