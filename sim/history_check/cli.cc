@@ -55,15 +55,18 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   CLI::App app{
       "Judges a history of file operations (docs/format/history.md): is there one order that "
       "explains "
-      "all answers? Exit status 0: right, 1: wrong, 2: bad usage or input, 3: not found out in "
-      "time."};
+      "all answers? Exit status 0: right, 1: wrong, 2: bad usage or input, 3: inconclusive "
+      "(a limit was reached)."};
   std::vector<std::string> files;
   double time_limit_s = 0;
   bool quiet = false;
+  Limits limits;
   app.add_option("FILE", files, "files of one history, in any order")->required();
   app.add_option("--time-limit", time_limit_s,
                  "seconds to search for, over all partitions (0: no limit)")
       ->check(CLI::NonNegativeNumber);
+  app.add_option("--max-states", limits.configurations, "states to search per partition")
+      ->capture_default_str();
   app.add_flag("-q,--quiet", quiet, "do not show the partitions that are right");
   try {
     app.parse(argc, argv);
@@ -77,7 +80,6 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     err << *wrong << "\n";
     return kBad;
   }
-  Limits limits;
   if (time_limit_s > 0)
     limits.until = std::chrono::steady_clock::now() +
                    std::chrono::nanoseconds(static_cast<std::int64_t>(time_limit_s * 1e9));
@@ -86,6 +88,8 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     err << report.bad_input << "\n";
     return kBad;
   }
+  if (report.verdict() == Verdict::kUnknown)
+    err << "inconclusive: raise --max-states or --time-limit\n";
   return print(report, events.calls().size(), quiet, out);
 }
 

@@ -72,6 +72,12 @@ TEST_F(Cli, OutOfTimeIs3) {
   did(0, "write", kWrite);
   EXPECT_EQ(3, run_on(text_, {"--time-limit", "0.000000001"})) << out_.str();
 }
+TEST_F(Cli, TooManyStatesIs3AfterARetry) {
+  for (int i = 0; i < 10; i++) did(0, "write", kWrite);
+  EXPECT_EQ(3, run_on(text_, {"--max-states", "2"})) << out_.str();
+  EXPECT_NE(std::string::npos, out_.str().find("inconclusive"));
+  EXPECT_EQ(0, run_on(text_, {"--max-states", "200"})) << out_.str();  // the first pass allows 2
+}
 TEST_F(Cli, TheFilesOfAHistoryMayComeInAnyOrder) {
   did(0, "write", kWrite);
   const std::string first = std::exchange(text_, "");

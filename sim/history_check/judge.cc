@@ -56,22 +56,27 @@ std::string explanation(const Object<Model>& object, const Finding<Model>& findi
   return text;
 }
 
+// Checks the objects that have no verdict yet. `next` is the index of the first one's report.
 template <class Model>
-void judge_all(const Objects<Model>& objects, std::int64_t begin, Limits limits, Report& report) {
+void judge_all(const Objects<Model>& objects, std::int64_t begin, Limits limits, Report& report,
+               std::size_t& next) {
   for (auto& [name, object] : objects) {
+    if (next == report.partitions.size())
+      report.partitions.push_back({.name = name, .verdict = Verdict::kUnknown});
+    PartitionReport& r = report.partitions[next++];
+    if (r.verdict != Verdict::kUnknown) continue;
     const auto start = std::chrono::steady_clock::now();
     Finding<Model> finding;
     if (start > limits.until)
       finding.verdict = Verdict::kUnknown;
     else
       finding = check(object.model, object.operations, limits);
-    PartitionReport& r = report.partitions.emplace_back();
-    r.name = name;
     r.verdict = finding.verdict;
     r.operations = object.operations.size();
+    r.unknown = 0;
     for (const auto& o : object.operations) r.unknown += !o.known();
     r.configurations = finding.configurations;
-    r.seconds = std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
+    r.seconds += std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
     if (finding.verdict == Verdict::kWrong) r.text = explanation(object, finding, begin);
   }
 }
@@ -93,12 +98,18 @@ Report judge(const Events& events, Limits limits) {
   report.bad_input = all.bad_input;
   report.not_judged = all.not_judged;
   if (!all.bad_input.empty()) return report;
-  judge_all(all.cells, events.begin(), limits, report);
-  judge_all(all.sizes, events.begin(), limits, report);
-  judge_all(all.records, events.begin(), limits, report);
-  judge_all(all.names, events.begin(), limits, report);
-  judge_all(all.locks, events.begin(), limits, report);
-  judge_all(all.epochs, events.begin(), limits, report);
+  // A low limit first, so that one hard partition cannot use up the time and hide a violation in
+  // another. The second pass retries the inconclusive partitions with the full limit.
+  for (const std::size_t configurations : {limits.configurations / 100, limits.configurations}) {
+    const Limits pass{limits.until, configurations};
+    std::size_t next = 0;
+    judge_all(all.cells, events.begin(), pass, report, next);
+    judge_all(all.sizes, events.begin(), pass, report, next);
+    judge_all(all.records, events.begin(), pass, report, next);
+    judge_all(all.names, events.begin(), pass, report, next);
+    judge_all(all.locks, events.begin(), pass, report, next);
+    judge_all(all.epochs, events.begin(), pass, report, next);
+  }
   return report;
 }
 
