@@ -40,8 +40,7 @@ bool serves_no_more(const Outcome& out) {
 
 Client::Client(Deps deps, std::uint64_t seed)
     : d_(deps), random_(seed), owner_(random_.next() | 1) {
-  static std::int32_t last_pid = 0;
-  caller_.pid = ++last_pid;
+  caller_.pid = static_cast<std::int32_t>(owner_ & INT32_MAX);
 }
 
 std::optional<Outcome> Client::run(Op op) {

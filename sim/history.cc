@@ -25,6 +25,7 @@ Record& History::call(Op op) {
   events_.push_back({Event::Type::kCall, &record, record.op.node, {}});
   record.called = events_.size();
   mix(to_string(record.op));
+  if (observer_) observer_(record);
   return record;
 }
 
@@ -35,6 +36,7 @@ void History::returned(Record& record, Outcome outcome, StepNo step) {
   events_.push_back({Event::Type::kReturn, &record, record.op.node, {}});
   record.returned = events_.size();
   mix(to_string(record.op, *record.outcome));
+  if (observer_) observer_(record);
 }
 
 void History::crashed(std::vector<Crash> crashes) {
@@ -133,7 +135,8 @@ class Search {
   // `orders`: states are one only if what touches the same inode was also done in the same order,
   // from the same state at the last checkpoint. A crash can tell them apart that look the same; but
   // there are many of them.
-  Search(const History& history, bool orders) : h_(history), orders_(orders) {
+  Search(const History& history, bool orders, std::size_t limit)
+      : h_(history), exact_(orders), limit_(limit) {
     states_.push_back({});
   }
   History::Verdict run();
@@ -144,12 +147,14 @@ class Search {
     std::unordered_multimap<std::size_t, std::size_t> by_hash;
   };
   bool same(const State& a, const State& b) const {
-    return a.hash == b.hash && a.races == b.races && a.early == b.early && a.fs == b.fs &&
-           (!orders_ || (a.order == b.order && a.base == b.base));
+    if (a.hash != b.hash || a.early != b.early || !(a.fs == b.fs)) return false;
+    if (!crash_ahead_) return true;
+    return a.races == b.races && (!exact_ || (a.order == b.order && a.base == b.base));
   }
   std::size_t hash(const State& state) const {
+    if (!crash_ahead_) return state.fs.hash();
     std::size_t h = state.fs.hash() ^ state.races;
-    if (!orders_) return h;
+    if (!exact_) return h;
     for (const auto& [ino, order] : *state.order) h += (ino.v ^ order) * 0xc2b2ae3d27d4eb4full;
     return h + state.base.hash() * 3;
   }
@@ -177,10 +182,13 @@ class Search {
   void choose(const State& state, const Open& open, std::size_t at, Loss& loss,
               States& after) const;
   void fail(std::string text);
+  void give_up();
+  void look_ahead(std::uint64_t position);
 
-  static constexpr std::size_t kMostStates = 20'000;
   const History& h_;
-  const bool orders_;
+  const bool exact_;
+  const std::size_t limit_;   // of states per event
+  bool crash_ahead_ = false;  // before the next checkpoint
   std::vector<State> states_;
   std::vector<const Record*> pending_;  // called, not returned, in order of call
   std::set<Ino> born_;
@@ -235,7 +243,7 @@ bool Search::may_precede(const Record& pending, const Record* returning) const {
 // Reaches every state in which `target` has taken effect (null: every state) by letting pending
 // operations take effect in any order.
 void Search::explore(State state, const Record* target, States& reached, States& seen) const {
-  if (seen.list.size() >= kMostStates) return;
+  if (seen.list.size() >= limit_) return;
   absorb(state);
   if (!add(seen, state)) return;
   if (!target || contains(state.early, target)) add(reached, state);
@@ -252,11 +260,25 @@ void Search::fail(std::string text) {
   verdict_.text = std::move(text);
 }
 
+void Search::give_up() {
+  verdict_.inconclusive = true;
+  fail(fmt::format("the search reached its limit of {} states", limit_));
+}
+
+// Only a crash can tell apart two states that differ in nothing but how they were reached.
+void Search::look_ahead(std::uint64_t position) {
+  using Type = History::Event::Type;
+  const auto next = std::find_if(
+      h_.events_.begin() + static_cast<std::ptrdiff_t>(position), h_.events_.end(),
+      [](const auto& e) { return e.type == Type::kCrash || e.type == Type::kCheckpoint; });
+  crash_ahead_ = next != h_.events_.end() && next->type == Type::kCrash;
+}
+
 void Search::on_return(const Record& record) {
   States reached, seen;
   for (State& state : states_) explore(state, &record, reached, seen);
   std::erase(pending_, &record);
-  if (seen.list.size() >= kMostStates) return fail("too many states");
+  if (seen.list.size() >= limit_) return give_up();
   if (reached.list.empty()) {
     std::string text = "no order explains " + to_string(record.op, *record.outcome);
     for (std::size_t i = 0; i < states_.size() && i < 3; i++) {
@@ -399,6 +421,8 @@ void Search::on_crash(const std::vector<History::Crash>& crashes, std::uint64_t 
   auto unreturned = [&](const Record* r) { return committed.contains(r->op.node) && !r->outcome; };
   States reached, seen, after;
   for (State& state : states_) explore(state, nullptr, reached, seen);
+  if (seen.list.size() >= limit_) return give_up();
+  look_ahead(position);
   half_done_.clear();
   for (const Record* r : pending_)
     if (unreturned(r) && r->op.kind == OpKind::kFallocate) half_done_.insert(r->op.ino);
@@ -454,6 +478,7 @@ void Search::on_left(unsigned node) {
 
 History::Verdict Search::run() {
   std::uint64_t position = 0;
+  look_ahead(position);
   for (const History::Event& e : h_.events_) {
     position++;
     switch (e.type) {
@@ -475,6 +500,7 @@ History::Verdict Search::run() {
         break;
       case History::Event::Type::kCheckpoint:
         on_checkpoint();
+        look_ahead(position);
         break;
     }
     verdict_.most_states = std::max(verdict_.most_states, states_.size());
@@ -504,10 +530,16 @@ History::Verdict Search::run() {
 
 // The quick search takes states for one that only a crash can tell apart, and may so miss the order
 // that explains a history. What it calls wrong is looked at again.
-History::Verdict History::check() const {
-  Verdict quick = Search(*this, false).run();
-  if (quick.right) return quick;
-  Verdict verdict = Search(*this, true).run();
+History::Verdict History::check(std::size_t max_states, std::size_t first_limit) const {
+  const auto search = [&](bool orders) {
+    for (std::size_t limit = first_limit;; limit *= 10) {
+      Verdict verdict = Search(*this, orders, std::min(limit, max_states)).run();
+      if (!verdict.inconclusive || limit >= max_states) return verdict;
+    }
+  };
+  Verdict quick = search(false);
+  if (quick.right || quick.inconclusive) return quick;
+  Verdict verdict = search(true);
   if (!verdict.right) verdict.text += "\n and at the first look: " + quick.text;
   return verdict;
 }

@@ -11,6 +11,7 @@
 
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -30,6 +31,8 @@ struct Record {
 
 class History {
  public:
+  // Calls `observer` after each call() and each returned().
+  void observe(std::function<void(const Record&)> observer) { observer_ = std::move(observer); }
   // Numbers the operation. The reference stays valid.
   Record& call(Op op);
   void returned(Record& record, Outcome outcome, StepNo step);
@@ -50,11 +53,13 @@ class History {
 
   struct Verdict {
     bool right = true;
+    bool inconclusive = false;    // not right, but only because the search reached its limit
     std::string text;             // what is wrong, with the operations before it
     std::size_t most_states = 0;  // how wide the search was
     ModelFs last;                 // one of the states at the end
   };
-  Verdict check() const;
+  // Repeats an inconclusive search with ten times the limit, up to `max_states`.
+  Verdict check(std::size_t max_states = 2'000'000, std::size_t first_limit = 20'000) const;
 
  private:
   struct Event {
@@ -66,6 +71,7 @@ class History {
   void mix(std::string_view bytes);
   void mix(std::uint64_t n);
 
+  std::function<void(const Record&)> observer_;
   std::deque<Record> records_;
   std::vector<Event> events_;
   std::uint64_t hash_ = 0xcbf29ce484222325ull;

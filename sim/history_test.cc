@@ -58,7 +58,24 @@ class HistoryTest : public ::testing::Test {
     for (std::uint64_t i = 0; i < size; i++) s += data_byte(last_write_, i);
     return s;
   }
-  bool right() { return h_.check().right; }
+  Record& call_link(unsigned node, std::string name) {
+    return h_.call(
+        {.node = node, .kind = OpKind::kLink, .ino = kF, .ino2 = kRootIno, .name2 = name});
+  }
+  Record& call_setattr(unsigned node, fs::SetAttr set) {
+    return h_.call({.node = node, .kind = OpKind::kSetattr, .ino = kF, .set = set});
+  }
+  Record& call_write(unsigned node) {
+    return h_.call({.node = node, .kind = OpKind::kWrite, .ino = kF, .size = 100});
+  }
+  void stats(unsigned node, fs::Attr attr) {
+    h_.returned(call(node, OpKind::kGetattr, "", attr.ino), {.attr = attr}, StepNo{});
+  }
+  bool right() {
+    const History::Verdict verdict = h_.check();
+    EXPECT_FALSE(verdict.inconclusive);
+    return verdict.right;
+  }
 
   static constexpr Ino kA{Family{10}, 0}, kB{Family{11}, 0}, kF{kRootFamily, 1};
   std::uint64_t last_write_ = 0;
@@ -230,6 +247,101 @@ TEST_F(HistoryTest, ANumberIsNeverGivenTwiceEvenIfItsBirthWasLost) {
   sees(1, "a", Ino{});
   mkdir(1, "b", kA, 1);
   EXPECT_FALSE(right());
+}
+
+TEST_F(HistoryTest, TooManyStatesIsInconclusiveAndRetried) {
+  for (const bool crash : {false, true}) {
+    h_ = History{};
+    for (const char* name : {"a", "b", "c", "d"}) call(0, OpKind::kMkdir, name);
+    if (crash)
+      h_.crashed({{0, StepNo{0}}});
+    else
+      sees(1, "d", kA);
+    EXPECT_FALSE(h_.check(4, 4).right);
+    EXPECT_TRUE(h_.check(4, 4).inconclusive);
+    EXPECT_TRUE(h_.check(4000, 4).right);
+  }
+}
+
+TEST_F(HistoryTest, ACrashMayLoseEitherOfTwoConcurrentOperations) {
+  Record &first = call(0, OpKind::kMkdir, "a"), &second = call(0, OpKind::kMkdir, "b");
+  ret(first, kA, 2);
+  ret(second, kB, 2);
+  h_.crashed({{0, StepNo{0}}});
+  sees(1, "a", Ino{});
+  sees(1, "b", kB);
+  EXPECT_TRUE(right());
+}
+
+TEST_F(HistoryTest, ACachedNegativeEntryOutlivesItsDirectory) {
+  mkdir(0, "a", kA);
+  ret(call(0, OpKind::kRmdir, "a"));
+  ret(h_.call({.kind = OpKind::kLookup, .ino = kA, .name = "x", .cached = true}));
+  EXPECT_TRUE(right());
+}
+
+TEST_F(HistoryTest, ALostUnlinkRevealsAConcurrentChmod) {
+  ret(call(0, OpKind::kMknod, "f"), kF, 1);
+  Record& chmod = call_setattr(0, {.mode = 0600});
+  ret(call(0, OpKind::kUnlink, "f"), {}, 3);
+  ret(chmod, {}, 3);
+  h_.crashed({{0, StepNo{1}}});
+  sees(1, "f", kF);
+  stats(1, {.ino = kF, .mode = S_IFREG | 0600, .nlink = 1});
+  EXPECT_TRUE(right());
+}
+
+TEST_F(HistoryTest, ARenameWithoutEffectGainsNoneInACrash) {
+  ret(call(0, OpKind::kMknod, "f"), kF, 1);
+  Record& rename = h_.call(
+      {.kind = OpKind::kRename, .ino = kRootIno, .ino2 = kRootIno, .name = "f", .name2 = "g"});
+  ret(call_link(0, "g"), kF, 2);
+  ret(rename, {}, 2);
+  h_.crashed({{0, StepNo{1}}});
+  sees(1, "g", kF);
+  EXPECT_TRUE(right());
+  sees(1, "f", Ino{});
+  EXPECT_FALSE(right());
+}
+
+TEST_F(HistoryTest, ALostUtimeRevealsEitherEarlierTime) {
+  for (const std::int64_t seconds : {1000, 5000}) {  // set explicitly, or by the write
+    h_ = History{};
+    ret(call(0, OpKind::kMknod, "f"), kF, 1);
+    Record& write = call_write(1);
+    ret(call_setattr(2, {.mtime = fs::SetAttr::When{false, {1000, 0}}}));
+    h_.returned(write, {.number = 100}, StepNo{});
+    ret(call_setattr(0, {.mtime = fs::SetAttr::When{false, {2000, 0}}}), {}, 2);
+    h_.crashed({{0, StepNo{1}}});
+    stats(1, {.ino = kF, .mode = S_IFREG | 0644, .nlink = 1, .size = 100, .mtime = {seconds, 0}});
+    EXPECT_TRUE(right());
+  }
+}
+
+TEST_F(HistoryTest, ALostUnlinkRevealsEitherOrderOfWrites) {
+  for (const bool first_wins : {false, true}) {
+    h_ = History{};
+    ret(call(0, OpKind::kMknod, "f"), kF, 1);
+    Record &first = call_write(1), &second = call_write(2);
+    for (Record* write : {&first, &second}) h_.returned(*write, {.number = 100}, StepNo{});
+    ret(call(0, OpKind::kUnlink, "f"), {}, 2);
+    h_.crashed({{0, StepNo{1}}});
+    sees(1, "f", kF);
+    last_write_ = (first_wins ? first : second).op.number;
+    reads(1, kF, written(100));
+    EXPECT_TRUE(right());
+  }
+}
+
+TEST_F(HistoryTest, ATruncateMayOutliveALinkThatItsReplyCounted) {
+  ret(call(0, OpKind::kMknod, "f"), kF, 1);
+  ret(call_link(0, "g"), kF, 2);
+  fs::Attr attr{.ino = kF, .mode = S_IFREG | 0644, .nlink = 2, .size = 50};
+  h_.returned(call_setattr(0, {.size = 50}), {.attr = attr}, StepNo{2});
+  h_.crashed({{0, StepNo{1}}});
+  attr.nlink = 1;
+  stats(1, attr);
+  EXPECT_TRUE(right());
 }
 
 TEST_F(HistoryTest, HashIsOfEverything) {

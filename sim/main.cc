@@ -1,15 +1,21 @@
 // etcfs_sim: runs simulated clusters, one seed after the other, until one goes wrong.
+#include <spdlog/fmt/fmt.h>
+
 #include <CLI/CLI.hpp>
 #include <cstdio>
 #include <map>
 #include <string>
 
 #include "rt/rt.h"
-#include "sim/world.h"
+#include "sim/simulate.h"
 
 namespace {
 
+using etcfs::sim::SimOptions;
+using etcfs::sim::SimReport;
 using Faults = std::map<std::string, std::size_t>;
+
+constexpr int kViolation = 1, kInconclusive = 3;
 
 std::string list(const Faults& faults) {
   std::string text;
@@ -17,56 +23,66 @@ std::string list(const Faults& faults) {
   return text;
 }
 
+int run_seeds(const std::string& program, SimOptions options, std::uint64_t runs, bool keep_going) {
+  std::uint64_t done = 0, wrong = 0, inconclusive = 0, operations = 0;
+  double seconds = 0;
+  Faults faults;
+  std::string replays;
+  for (; done < runs && (keep_going || wrong == 0); done++, options.seed++) {
+    // Printed first, so that it also precedes an assertion, a sanitizer report or a timeout.
+    const std::string command = program + " " + replay_arguments(options);
+    fmt::print("{}  # ", command);
+    std::fflush(stdout);
+    const SimReport r = simulate(options);
+    const char* verdict = r.right ? "right" : r.inconclusive ? "INCONCLUSIVE" : "WRONG";
+    fmt::print("{}, trace {:016x}, {} operations, {} images, {} states, {:.1f} s{}\n", verdict,
+               r.trace_hash, r.operations, r.images_checked, r.most_states, r.virtual_seconds,
+               list(r.faults));
+    operations += r.operations;
+    seconds += r.virtual_seconds;
+    for (const auto& [fault, times] : r.faults) faults[fault] += times;
+    if (r.right) continue;
+    fmt::print("{}\n", r.text);
+    (r.inconclusive ? inconclusive : wrong)++;
+    replays += fmt::format("{}; replay with: {}\n", verdict, command);
+  }
+  fmt::print("{} runs, {} wrong, {} inconclusive, {} operations, {:.1f} virtual hours{}\n{}", done,
+             wrong, inconclusive, operations, seconds / 3600, list(faults), replays);
+  return wrong > 0 ? kViolation : inconclusive > 0 ? kInconclusive : 0;
+}
+
 }  // namespace
 
 int main(int argc, char** argv) {
   CLI::App app{
-      "Runs whole EtcFS clusters in a deterministic simulation and judges what they answer."};
-  etcfs::sim::SimOptions options;
+      "Runs whole EtcFS clusters in a deterministic simulation and checks their answers.\n"
+      "Exit status 0: all runs are right, 1: a violation, 3: a run is inconclusive."};
+  SimOptions options;
   std::uint64_t runs = 1;
-  unsigned tolerated = 0;
   bool fresh = false, no_crashes = false, no_faults = false, no_caches = false, keep_going = false;
   app.add_option("--seed", options.seed, "seed of the first run; the next runs count up from it");
   app.add_flag("--new-seeds", fresh, "begin at a seed that nobody has chosen");
   app.add_option("--runs", runs, "number of runs");
+  app.add_option("--workload", options.workload,
+                 "mixed (default): all operations, with faults; contention: progress on one busy "
+                 "file; preallocation: ENOSPC on a device filled by fallocate")
+      ->check(CLI::IsMember({"mixed", "contention", "preallocation"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
+  app.add_option("--max-states", options.max_states,
+                 "a run is inconclusive if the checker needs this many states")
+      ->capture_default_str();
   app.add_flag("--no-crashes", no_crashes, "nodes do not crash");
   app.add_flag("--no-etcd-faults", no_faults, "no requests or replies of etcd are lost");
   app.add_flag("--no-kernel-caches", no_caches, "clients ask the filesystem every time");
   app.add_flag("--lying-agents", options.lying_agents,
                "fence agents do nothing and say that they have: the runs must go wrong");
   app.add_flag("--keep-going", keep_going, "go on after a run that went wrong");
-  app.add_option("--tolerate", tolerated, "runs that may go wrong before the exit status says so");
   app.add_flag("-v,--verbose", options.verbose, "print the log of each run with virtual times");
   CLI11_PARSE(app, argc, argv);
   options.crashes = !no_crashes;
   options.etcd_faults = !no_faults;
   options.kernel_caches = !no_caches;
   if (fresh) options.seed = etcfs::rt::Runtime().random();
-  unsigned wrong = 0;
-  std::uint64_t done = 0, operations = 0;
-  double seconds = 0;
-  Faults faults;
-  for (; done < runs; options.seed++) {
-    done++;
-    const etcfs::sim::SimReport r = etcfs::sim::simulate(options);
-    std::printf("seed %llu: %s, trace %016llx, %zu operations, %zu images, %zu states, %.1f s%s\n",
-                static_cast<unsigned long long>(options.seed), r.right ? "right" : "WRONG",
-                static_cast<unsigned long long>(r.trace_hash), r.operations, r.images_checked,
-                r.most_states, r.virtual_seconds, list(r.faults).c_str());
-    operations += r.operations;
-    seconds += r.virtual_seconds;
-    for (const auto& [fault, times] : r.faults) faults[fault] += times;
-    if (!r.right) {
-      std::printf("%s\n", r.text.c_str());
-      wrong++;
-      if (!keep_going) break;
-    }
-    std::fflush(stdout);
-  }
-  std::printf("%llu runs, %u wrong, %llu operations, %.1f virtual hours%s\n",
-              static_cast<unsigned long long>(done), wrong,
-              static_cast<unsigned long long>(operations), seconds / 3600, list(faults).c_str());
-  return wrong > tolerated ? 1 : 0;
+  return run_seeds(argv[0], options, runs, keep_going);
 }

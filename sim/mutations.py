@@ -1,17 +1,24 @@
 #!/usr/bin/env python3
-"""Shows that the simulator finds faults: builds it with one rule of a protocol broken at a time and
-counts the seeds until a run is judged wrong. Needs a build (./dev build).
+"""Shows that the tests can fail: breaks one rule at a time and expects a test to notice.
 
-  sim/mutations.py [--seeds N] [--build DIR] [NAME ...]    1 if a mutation is not found
-  sim/mutations.py --check                                 do all of them still fit the source?
+Each mutation recompiles one object and relinks one program of an existing build (./dev build). It runs
+the mutation's directed test if it has one, and otherwise simulator seeds until the first violation.
+
+  sim/mutations.py [--seeds N] [--jobs N] [--build DIR] [NAME ...]    exits 1 if a mutation survives
+  sim/mutations.py --check                                            checks that all of them still apply
 """
 import argparse
+import concurrent.futures
+import functools
+import os
 import pathlib
 import re
+import resource
 import shlex
 import subprocess
 import sys
 import tempfile
+import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 
@@ -92,81 +99,142 @@ MUTATIONS = [
     ("a failed fence counts as done", "src/cluster/fence_service.cc",
      "  conclude(node, intent, *dead, done.has_value());\n",
      "  conclude(node, intent, *dead, true);\n"),
+    ("takeover without a flush", "src/cluster/lock_acquire.cc", "!client->settle_late_writes()", "false"),
+    ("dead locks removed without a flush", "src/cluster/lock_janitor.cc", "!client->settle_late_writes()", "false"),
+    ("uncommitted deletion forgotten", "src/fs/core/core.cc",
+     "  fam.deleted.insert_or_assign(", "  if (!fam.files_complete) fam.deleted.insert_or_assign("),
+    # Bugs of the checker, which cause false verdicts.
+    ("checker: no exact search", "sim/history.cc", "search(true)", "search(false)"),
+    ("checker: concurrent operations lost in order", "sim/history.cc",
+     " && before->returned && before->returned < r->called;", ";"),
+    ("checker: chmod of a deleted file dropped", "sim/history.cc", "if (may_later || ", "if ("),
+    ("checker: operations without effect replayed", "sim/history.cc",
+     "(record.op.kind == OpKind::kSetattr && ", "(ModelFs::changes_tree(record.op) && "),
+    ("checker: truncate lost with a link", "sim/history.cc", "if (!fs && dead && data)", "if (false)"),
+    ("checker: negative entry dies with its directory", "sim/model_fs.cc",
+     "if (op_.cached && !s_.find(op_.ino) && told_absent)", "if (false)"),
 ]
 
+# The test that must catch a mutation: program and GoogleTest filter. Random seeds catch the others early.
+DIRECTED = {
+    "names recalled without a count": "scenario_test Lookup.SeesChangesToALargeDirectory",
+    "answers past the deadline": "scenario_test Protocol.PartitionedNodeDropsPagesAndStopsAnswering",
+    "pages kept past the deadline": "scenario_test Protocol.PartitionedNodeDropsPagesAndStopsAnswering",
+    "commits without the epoch": "meta_test CommitStream.FencedStepsGoNowhere",
+    "grant for a want that has gone": "scenario_test Protocol.WithdrawnLockRequestIsNotGranted",
+    "published before it is flushed": "scenario_test Protocol.FsyncLeavesNothingInTheDeviceCache",
+    "a single request is not made durable": "scenario_test Protocol.FsyncLeavesNothingInTheDeviceCache",
+    "the map in a step of its own": "scenario_test Protocol.ExtentsAndFreeMapCommitTogether",
+    "blocks free before the commit": "block_test Space.BlocksComeBackOnlyAfterTheCommitAndOldReads",
+    "no grace for writes in place": "sim_test LateWrite.NeverArrivesInAFileThatWasTakenOver",
+    "overwritten without a mark": "sim_test LateWrite.NeverArrivesInAFileThatWasTakenOver",
+    "the kernel is not taught a size": "scenario_test Protocol.KernelLearnsTheSizeAfterARemoteAppend",
+    "takeover without a flush": "scenario_test Protocol.TakeoverFlushesLateWrites",
+    "dead locks removed without a flush": "scenario_test Protocol.CleanupOfDeadLocksFlushesLateWrites",
+    "uncommitted deletion forgotten": "scenario_test Protocol.UncommittedDeletionIsNotReloaded",
+    "checker: no exact search": "sim_model_test *.ALostUnlinkRevealsEitherOrderOfWrites",
+    "checker: concurrent operations lost in order": "sim_model_test *.ACrashMayLoseEitherOfTwoConcurrentOperations",
+    "checker: chmod of a deleted file dropped": "sim_model_test *.ALostUnlinkRevealsAConcurrentChmod",
+    "checker: operations without effect replayed": "sim_model_test *.ARenameWithoutEffectGainsNoneInACrash",
+    "checker: truncate lost with a link": "sim_model_test *.ATruncateMayOutliveALinkThatItsReplyCounted",
+    "checker: negative entry dies with its directory": "sim_model_test *.ACachedNegativeEntryOutlivesItsDirectory",
+}
 
-def mutated(file, old, new):
+TIMEOUT_S = 600
+INCONCLUSIVE = 3  # exit status of etcfs_sim
+
+
+class NotCaught(Exception):
+    """The mutation survived, or could not be tested."""
+
+
+def mutated(file: str, old: str, new: str) -> str:
     text = (ROOT / file).read_text()
     if text.count(old) != 1:
-        sys.exit(f"{file}: stands there {text.count(old)} times, not once:\n{old}")
+        raise NotCaught(f"{file} contains this {text.count(old)} times, not once:\n{old}")
     return text.replace(old, new)
 
 
-def build(build_dir, file, text, out):
-    """Compiles `text` as `file` and links the simulator with that in the place of the member of its
-    library: an object on the command line comes before what archives offer."""
-    commands = subprocess.run(["ninja", "-C", build_dir, "-t", "commands", "etcfs_sim"], text=True,
-                              check=True, capture_output=True).stdout.splitlines()
-    compile_ = shlex.split(next(c for c in commands if f" -c {ROOT / file}" in c))
-    link = re.search(r"&& (.*) && :$", commands[-1])
-    if not link:
-        sys.exit("the link command of etcfs_sim is not understood:\n" + commands[-1])
-    link = shlex.split(link.group(1))
-    source = out.with_suffix(".cc")
-    source.write_text(text)
-    made = str(out.with_suffix(".o"))
-    compile_[compile_.index("-c") + 1] = str(source)
-    compile_[compile_.index("-o") + 1] = made
-    for option in ("-MF", "-MT"):
-        compile_[compile_.index(option) + 1] = str(out.with_suffix(".d"))
-    compile_ += ["-Wno-error", "-I" + str((ROOT / file).parent)]
-    subprocess.run(compile_, check=True, cwd=build_dir, stderr=subprocess.DEVNULL)
-    first = next(i for i, word in enumerate(link) if word.endswith(".o"))
-    link[first:first] = [made]
-    link[link.index("-o") + 1] = str(out)
-    subprocess.run(link, check=True, cwd=build_dir)
+def run(command: list[str], directory: pathlib.Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, cwd=directory, text=True, errors="replace", timeout=TIMEOUT_S,
+                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
 
 
-def first_wrong(program, seeds):
-    """Runs until a verdict that is not `right`. None, or the seed and what was wrong."""
-    done = subprocess.run([program, "--seed", "1", "--runs", str(seeds), "--nodes", "3"],
-                          text=True, errors="replace", capture_output=True)
-    lines = done.stdout.splitlines()
-    for at, line in enumerate(lines):
-        found = re.match(r"seed (\d+): WRONG", line)
-        if found:
-            return int(found.group(1)), (lines[at + 1:at + 2] or [""])[0]
-    if done.returncode != 0:  # an assertion of the program itself
-        return sum(line.startswith("seed ") for line in lines) + 1, \
-            (done.stderr.splitlines() or [f"status {done.returncode}"])[-1]
-    return None
+def must_run(command: list[str], directory: pathlib.Path) -> str:
+    done = run(command, directory)
+    if done.returncode != 0:
+        raise NotCaught(f"{shlex.join(command)} failed:\n{done.stdout[-3000:]}")
+    return done.stdout
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+@functools.cache
+def build_commands(build_dir: pathlib.Path, program: str) -> list[str]:
+    return must_run(["ninja", "-t", "commands", program], build_dir).splitlines()
+
+
+def build(build_dir: pathlib.Path, file: str, text: str, out: pathlib.Path) -> None:
+    """Compiles `text` as `file` and links the program `out`. The linker prefers the new object to the
+    archive member that defines the same symbols."""
+    commands = build_commands(build_dir, out.name)
+    compiler = shlex.split(next(c for c in commands if f" -c {ROOT / file}" in c))
+    source, made = out.with_suffix(".cc"), out.with_suffix(".o")
+    source.write_text(f'#line 1 "{file}"\n{text}')
+    for option, path in {"-c": source, "-o": made, "-MT": made, "-MF": out.with_suffix(".d")}.items():
+        compiler[compiler.index(option) + 1] = str(path)
+    must_run(["env", "CCACHE_DISABLE=1", *compiler, "-w", "-O0", "-g0"], build_dir)
+    linker = shlex.split(next(c for c in commands[-1].split(" && ") if " -o " in c))
+    linker[linker.index("-o") + 1] = str(out)
+    linker.insert(linker.index("-o"), str(made))
+    must_run([*linker, "-s", "-fuse-ld=gold"], build_dir)
+
+
+def catch(build_dir: pathlib.Path, name: str, file: str, text: str, seeds: int) -> str:
+    """Returns the command that fails with the mutation and passes without it."""
+    program, _, test = DIRECTED.get(name, "etcfs_sim").partition(" ")
+    arguments = [f"--gtest_filter={test}"] if test else ["--runs", str(seeds), "--nodes", "3", "--max-states", "2000"]
+    with tempfile.TemporaryDirectory() as directory:
+        mutant = pathlib.Path(directory) / program
+        build(build_dir, file, text, mutant)
+        done = run([str(mutant), *arguments], build_dir)
+    if done.returncode in (0, INCONCLUSIVE):
+        raise NotCaught(f"survived {shlex.join([program, *arguments])}")
+    if not test:
+        arguments = ["--seed", re.findall(r"--seed (\d+)", done.stdout)[-1], "--nodes", "3"]
+    must_run([f"bin/{program}", *arguments], build_dir)
+    return shlex.join([program, *arguments])
+
+
+def try_mutation(args: argparse.Namespace, mutation: tuple[str, str, str, str]) -> bool:
+    name, file, old, new = mutation
+    begin = time.monotonic()
+    try:
+        text = mutated(file, old, new)
+        if not args.check:
+            command = catch(args.build, name, file, text, args.seeds)
+            print(f"caught  {name}: {command} ({time.monotonic() - begin:.0f} s)", flush=True)
+    except (NotCaught, OSError, subprocess.TimeoutExpired) as error:
+        print(f"FAILED  {name}: {error}", flush=True)
+        return False
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seeds", type=int, default=500)
-    parser.add_argument("--build", default=str(ROOT / "build"))
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--build", type=pathlib.Path, default=ROOT / "build")
     parser.add_argument("--check", action="store_true")
     parser.add_argument("names", nargs="*")
     args = parser.parse_args()
-    unknown = set(args.names) - {m[0] for m in MUTATIONS}
+    unknown = {*args.names, *DIRECTED} - {m[0] for m in MUTATIONS}
     if unknown:
         parser.error(f"no such mutation: {', '.join(sorted(unknown))}")
-    missed = 0
-    for name, file, old, new in MUTATIONS:
-        if args.names and name not in args.names:
-            continue
-        text = mutated(file, old, new)
-        if args.check:
-            continue
-        with tempfile.TemporaryDirectory() as d:
-            program = pathlib.Path(d) / "etcfs_sim"
-            build(args.build, file, text, program)
-            found = first_wrong(str(program), args.seeds)
-        missed += found is None
-        print(f"{name:30} " + (f"seed {found[0]:4}: {found[1][:100]}" if found
-                               else f"not found in {args.seeds} seeds"), flush=True)
-    return 1 if missed else 0
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # many mutants end in an assertion
+    chosen = [m for m in MUTATIONS if not args.names or m[0] in args.names]
+    with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
+        passed = sum(pool.map(functools.partial(try_mutation, args), chosen))
+    print(f"{passed} of {len(chosen)} mutations {'apply' if args.check else 'were caught'}")
+    return 0 if passed == len(chosen) else 1
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
-// Whole clusters in simulation, by seed. A seed that went wrong once stands in WereWrong for good.
+// Whole clusters in simulation, by seed. Any change to the code changes what a seed does, so a
+// regression test belongs in sim/scenarios, with a mutation in sim/mutations.py.
 #include <gtest/gtest.h>
 
 #include <map>
 #include <set>
 #include <string>
 
-#include "sim/world.h"
+#include "sim/simulate.h"
 
 namespace etcfs::sim {
 namespace {
@@ -20,26 +21,13 @@ SimOptions options(std::uint64_t seed) {
 class Seeds : public ::testing::TestWithParam<std::uint64_t> {};
 
 TEST_P(Seeds, RunsRight) {
+  std::printf("replay with: ./dev sim %s\n", replay_arguments(options(GetParam())).c_str());
+  std::fflush(stdout);
   const SimReport r = simulate(options(GetParam()));
-  std::printf("seed %llu: %zu operations, %.1f virtual seconds\n",
-              static_cast<unsigned long long>(GetParam()), r.operations, r.virtual_seconds);
-  EXPECT_TRUE(r.right) << "seed " << GetParam() << ": " << r.text;
+  EXPECT_TRUE(r.right) << r.text;
   EXPECT_GE(r.operations, 200u);
 }
 INSTANTIATE_TEST_SUITE_P(Sim, Seeds, ::testing::Range<std::uint64_t>(1, 31));
-
-// As long as etcfs_sim runs them.
-class WereWrong : public ::testing::TestWithParam<std::uint64_t> {};
-
-TEST_P(WereWrong, RunsRight) {
-  SimOptions o;
-  o.seed = GetParam();
-  const SimReport r = simulate(o);
-  EXPECT_TRUE(r.right) << "seed " << GetParam() << ": " << r.text;
-}
-INSTANTIATE_TEST_SUITE_P(Sim, WereWrong,
-                         ::testing::Values(54, 72, 406, 471, 1069, 1332, 1765, 1996, 2357, 573,
-                                           4661, 8665, 301644));
 
 TEST(Sim, SameSeedSameRun) {
   for (std::uint64_t seed : {1, 2, 3, 4, 5}) {
@@ -63,6 +51,8 @@ TEST(Sim, RunsExerciseWhatTheyShould) {
   for (std::uint64_t seed = 1; seed <= 40; seed++) {
     const SimReport r = simulate(options(seed));
     for (const auto& [fault, times] : r.faults) faults[fault] += times;
+    EXPECT_TRUE(r.right) << r.text << "\nreplay with: ./dev sim "
+                         << replay_arguments(options(seed));
     images += r.images_checked;
   }
   for (const char* fault :

@@ -35,12 +35,16 @@ constexpr const char* kFsName = "sim";
 // A write that is under way when its node dies arrives within late_max of the device; with its
 // latency.
 constexpr Nanos kInPlaceGrace = std::chrono::milliseconds(8'400);
+constexpr const char* kQuotaError =
+    "etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
+    "Run etcfsctl rescue, defragment etcd's members and disarm the alarm";
 
 }  // namespace
 
 World::World(rt::Runtime& runtime, const SimOptions& options)
     : runtime_(runtime),
       options_(options),
+      errors_(runtime, options.verbose),
       random_(options.seed * 0x9e3779b97f4a7c15ull + 1),
       keys_(kFsName),
       etcd_(runtime),
@@ -60,8 +64,10 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
     kv_options_.lose_reply = static_cast<unsigned>(below(100));
     kv_options_.late = static_cast<unsigned>(below(50));
   }
+  history_.observe([this](const Record& record) { check_operation(record); });
   etcd_.set_observer([this](const meta::WatchEvent& event) {
     epoch_raised(event);
+    space_.sample();
     if (closely(options_.seed) &&
         std::exchange(checked_, event.kv.mod_revision) != event.kv.mod_revision)
       check_image("after a commit");
@@ -269,6 +275,7 @@ void World::client_loop(Slot& slot, Client& client) {
 
 void World::bury(Slot& slot) {
   if (slot.group) slot.group->kill();
+  space_.drop_node(slot.number);
   slot.clients.clear();
   slot.node.reset();
   slot.agent.reset();
@@ -496,6 +503,7 @@ void World::trouble_etcd() {
       break;
     case 1:
       count("NOSPACE alarm");
+      errors_.allow(kQuotaError);
       etcd_.set_nospace(true);
       rt::sleep_for(lasts);
       etcd_.set_nospace(false);
@@ -602,6 +610,43 @@ void World::check_image(const char* when) {
   fail(std::move(text));
 }
 
+void World::check_operation(const Record& record) {
+  std::uint64_t message_faults = 0;
+  for (const auto& [fault, times] : etcd_.faults()) message_faults += times;
+  progress_.count_message_faults(message_faults, rt::now());
+  if (!record.outcome) {
+    progress_.called(record.op, rt::now());
+    space_.called(record.op);
+    return;
+  }
+  if (record.outcome->error == Reason::kNoSpace) count("ENOSPC");
+  if (const auto violation = progress_.returned(record.op, rt::now())) fail(*violation);
+  if (space_.returned(record.op, *record.outcome)) count("unjustified ENOSPC");
+}
+
+std::uint64_t World::available_blocks() {
+  // After the device has grown, a node uses only the part that it has seen.
+  std::uint64_t total =
+      meta::decode_super(etcd_.range({keys_.super(), {}}, {})->kvs.at(0).value)->device_blocks;
+  std::uint64_t taken = enospc_allowance(total);
+  std::set<std::pair<NodeName, Epoch>> reachable;
+  for (const Slot* slot : running()) {
+    if (!slot->node) continue;
+    total = std::min(total, slot->device->size_bytes() / kBlockBytes);
+    const block::Space& space = slot->node->space();
+    taken += space.reserved_blocks() + space.allocated_unpublished_blocks();
+    if (slot != cut_) reachable.emplace(slot->name, slot->node->epoch());
+  }
+  const std::string prefix = keys_.all("arena");
+  const auto arenas = etcd_.range({prefix, meta::prefix_end(prefix)}, {});
+  for (const meta::KeyValue& kv : arenas->kvs) {
+    const meta::Arena arena = *meta::decode_arena(kv.value);
+    const bool usable = arena.owner.empty() || reachable.contains({arena.owner, arena.owner_epoch});
+    taken += usable ? arena.used_blocks : kArenaBlocks;
+  }
+  return total - std::min(total, taken);
+}
+
 // I5: whatever reaches the device lies in arenas of its sender's epoch, also long after the
 // sender's death.
 void World::check_write(const std::string& life, std::uint64_t block, std::uint64_t blocks) {
@@ -688,7 +733,9 @@ void World::run(SimReport& report) {
     }
     if (!report.right) return;
     check_image("at some moment");
+    progress_.fault_began();
     disturb();
+    progress_.fault_ended(rt::now());
   }
   if (!report.right || !drain() || !recheck()) return;
   for (auto& slot : slots_) {
@@ -703,7 +750,7 @@ void World::run(SimReport& report) {
   check_image("at the end");
 }
 
-SimReport simulate(const SimOptions& options) {
+SimReport simulate_world(const SimOptions& options) {
   rt::Options o;
   o.simulated = true;
   o.seed = options.seed;
@@ -711,15 +758,6 @@ SimReport simulate(const SimOptions& options) {
   SimReport report;
   rt::Runtime runtime(o);
   const Time begin = runtime.now();
-  std::string error_lines;
-  log::set_sink([&](log::Level level, const std::string& line) {
-    // The alarm is ours: the operator is told, as he should be.
-    const bool alarm = line.find("has reached its quota") != std::string::npos;
-    if (level == log::Level::kError && !alarm) error_lines += "\n  " + line;
-    if (options.verbose)
-      std::fprintf(stderr, "%12.6f %s\n",
-                   std::chrono::duration<double>(runtime.now() - begin).count(), line.c_str());
-  });
   {
     World world(runtime, options);
     rt::Group group(runtime, "world");
@@ -730,11 +768,6 @@ SimReport simulate(const SimOptions& options) {
     runtime.run();
     group.kill();
     world.finish(report);
-  }
-  log::set_sink({});
-  if (!error_lines.empty() && report.right) {
-    report.right = false;
-    report.text = "ERROR lines were logged:" + error_lines;
   }
   report.virtual_seconds = std::chrono::duration<double>(runtime.now() - begin).count();
   report.trace_hash ^= runtime.schedule_hash();
@@ -751,11 +784,12 @@ void World::finish(SimReport& report) {
         !report.faults.contains("NOSPACE alarm"))
       fail("etcd was never full: " + to_string(r.op, *r.outcome));
   report.trace_hash = history_.hash() * 31;
-  const History::Verdict verdict = history_.check();
+  if (std::string lines = errors_.violations(); !lines.empty()) fail(std::move(lines));
+  if (!report.right) return;
+  const History::Verdict verdict = history_.check(options_.max_states);
   report.most_states = verdict.most_states;
-  if (verdict.right) return;
-  report.text = verdict.text + (report.right ? "" : "\n and before that: " + report.text);
-  report.right = false;
+  report.inconclusive = verdict.inconclusive;
+  if (!verdict.right) fail(verdict.text);
 }
 
 }  // namespace etcfs::sim

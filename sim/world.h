@@ -7,7 +7,8 @@
 // from etcd, in one direction or both, after which it goes on or has been fenced); then, with the
 // others drained, a survivor or the restarted node reads the whole tree. The clocks of the nodes go
 // at different speeds. What was asked and answered is judged afterwards against ModelFs (History),
-// the contents of etcd at many moments by check/, and no ERROR line may have been logged.
+// the contents of etcd at many moments by check/, and ERROR lines, ENOSPC and the duration of
+// operations by sim/checks.
 #pragma once
 
 #include <cstdint>
@@ -22,38 +23,21 @@
 #include "daemon/node.h"
 #include "rt/random.h"
 #include "rt/rt.h"
+#include "sim/checks/error_log.h"
+#include "sim/checks/progress_check.h"
+#include "sim/checks/space_check.h"
 #include "sim/client.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_fence_agent.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/history.h"
+#include "sim/simulate.h"
 
 namespace etcfs::sim {
 
-struct SimOptions {
-  std::uint64_t seed = 1;
-  unsigned nodes = 0;    // 0: the seed chooses 1 to 3
-  unsigned steps = 300;  // operations of clients, at least
-  bool crashes = true;
-  bool etcd_faults = true;  // lost requests, lost and late replies
-  bool lying_agents =
-      false;  // in runs with fence agents: they say that they are done and do nothing
-  bool kernel_caches = true;  // clients answer from the kernel's cache where they may
-  bool verbose = false;       // prints the log with virtual times
-};
-
-struct SimReport {
-  bool right = true;
-  std::string text;              // what went wrong
-  std::uint64_t trace_hash = 0;  // of all calls, answers and scheduling decisions
-  std::size_t operations = 0, images_checked = 0, most_states = 0;
-  double virtual_seconds = 0;
-  std::map<std::string, std::size_t> faults;  // how often, by kind
-};
-
-// Runs one simulation to its end in this thread.
-SimReport simulate(const SimOptions& options);
+// Runs the mixed workload to its end in this thread.
+SimReport simulate_world(const SimOptions& options);
 
 class World {
  public:
@@ -106,6 +90,8 @@ class World {
   void kill_somewhere(const std::vector<Slot*>& victims);
   bool overwriting(const Slot& slot);  // bytes of a file, where they are
   void check_image(const char* when);
+  void check_operation(const Record& record);  // at its call and at its return
+  std::uint64_t available_blocks();            // see SpaceCheck
   void check_no_waits();
   void check_write(const std::string& life, std::uint64_t block, std::uint64_t blocks);
   check::Image image_now();
@@ -118,12 +104,15 @@ class World {
 
   rt::Runtime& runtime_;
   const SimOptions options_;
+  ErrorLog errors_;
   rt::Random random_;
   meta::Keys keys_;
   SimKvServer etcd_;
   SimDisk disk_;
   meta::Super super_;
   History history_;
+  ProgressCheck progress_;
+  SpaceCheck space_{[this] { return available_blocks(); }};
   std::vector<std::unique_ptr<Slot>> slots_;
   std::vector<std::unique_ptr<SimDevice>> dead_devices_;  // whose requests may still be carried out
   std::map<std::string, std::pair<NodeName, Epoch>> lives_;  // by the name that their devices have

@@ -1,0 +1,9 @@
+# Scripted scenarios and fault-free workloads on complete nodes.
+add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc preallocation.cc)
+target_link_libraries(etcfs_sim_scenarios PUBLIC etcfs_simmodel etcfs_simfakes etcfs_daemon)
+target_compile_options(etcfs_sim_scenarios PRIVATE -O0)  # the run time is spent in the nodes
+
+file(GLOB tests CONFIGURE_DEPENDS *_test.cc)
+add_executable(scenario_test ${tests})
+target_link_libraries(scenario_test PRIVATE etcfs_sim_scenarios GTest::gtest_main)
+etcfs_tests(scenario_test 300)

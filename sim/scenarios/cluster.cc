@@ -1,0 +1,103 @@
+#include "sim/scenarios/cluster.h"
+
+#include <sys/stat.h>
+
+#include <cstring>
+
+#include "block/identity.h"
+#include "check/check.h"
+#include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_kv.h"
+
+namespace etcfs::sim {
+
+Cluster::Cluster(rt::Runtime& runtime, ClusterOptions options)
+    : options_(std::move(options)),
+      errors_(runtime, options_.verbose),
+      keys_(std::make_unique<meta::Keys>("sim")),
+      etcd_(std::make_unique<SimKvServer>(runtime)),
+      disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)) {}
+
+Cluster::~Cluster() = default;
+
+ScenarioReport Cluster::run(const ClusterOptions& options,
+                            const std::function<void(Cluster&)>& script) {
+  rt::Runtime runtime({.simulated = true, .seed = options.seed, .stack_bytes = 256 * kKiB});
+  const Time begin = runtime.now();
+  rt::Group group(runtime, "scenario");
+  Cluster cluster(runtime, options);
+  group.spawn([&] {
+    cluster.format();
+    script(cluster);
+    for (const auto& mount : cluster.mounts_)
+      if (mount->running()) cluster.require(mount->unmount(), "unmount");
+    cluster.check_image();
+    runtime.stop();
+  });
+  group.spawn([&] {
+    rt::sleep_for(std::chrono::hours(1));
+    cluster.fail("the scenario did not end within a simulated hour");
+  });
+  runtime.run();
+  group.kill();
+  ScenarioReport report{.failure = cluster.failure_ + cluster.errors_.violations(),
+                        .trace_hash = runtime.schedule_hash(),
+                        .duration = runtime.now() - begin};
+  for (const auto& mount : cluster.mounts_) report.operations += mount->operations();
+  return report;
+}
+
+void Cluster::format() {
+  meta::Super super;
+  super.uuid = std::string(16, 'u');
+  super.arena_blocks = 16 * kMiB / kBlockBytes;
+  super.device_blocks = options_.device_bytes / kBlockBytes;
+  super.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
+  super.overwrite = options_.in_place ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
+  meta::Inode root;
+  root.mode = S_IFDIR | 0755;
+  root.nlink = 2;
+  root.parent = kRootIno;
+  root.birth_family = kRootFamily;
+  root.birth_bound = 1;
+  root.next_cookie = meta::kFirstCookie;
+  meta::Txn txn;
+  txn.success.emplace_back(meta::PutOp{keys_->super(), meta::encode(super), 0});
+  txn.success.emplace_back(meta::PutOp{keys_->family_counter(),
+                                       meta::encode_family_counter(Family{kRootFamily.v + 1}), 0});
+  txn.success.emplace_back(meta::PutOp{keys_->inode(kRootIno), meta::encode(root), 0});
+  if (!etcd_->txn(txn).done()) fail("cannot format the filesystem");
+}
+
+Mount& Cluster::add_node(const std::string& name) {
+  return *mounts_.emplace_back(std::make_unique<Mount>(*this, name));
+}
+
+Mount& Cluster::mount(const std::string& name) {
+  Mount& node = add_node(name);
+  require(node.start(), "start of " + name);
+  return node;
+}
+
+void Cluster::fail(const std::string& text) {
+  if (failure_.empty()) failure_ = text + "\n";
+  rt::Runtime::current().stop();
+  for (;;) rt::Runtime::current().park();  // until run() kills the fiber
+}
+
+void Cluster::require(int error, const std::string& what) {
+  if (error != 0) fail(what + " failed with " + strerrorname_np(error));
+}
+
+void Cluster::check_image() {
+  if (!failure_.empty()) return;
+  check::Image image(*keys_);
+  for (const meta::KeyValue& kv : etcd_->dump())
+    if (kv.key.starts_with(keys_->prefix())) image.add(kv);
+  image.revision = etcd_->revision();
+  image.device_blocks = disk_->size_bytes() / kBlockBytes;
+  for (const auto& finding : check::check_all(image))
+    failure_ += "inconsistent image: " + to_string(finding) + "\n";
+}
+
+}  // namespace etcfs::sim

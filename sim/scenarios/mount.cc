@@ -1,0 +1,279 @@
+#include "sim/scenarios/mount.h"
+
+#include <algorithm>
+
+#include "daemon/node.h"
+#include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_kernel_cache.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/cluster.h"
+
+namespace etcfs::sim {
+namespace {
+
+using Status = Result<void>;
+
+template <class T>
+Status status(const Result<T>& result) {
+  return result ? Status() : result.error();
+}
+
+std::string_view last_name(std::string_view path) { return path.substr(path.rfind('/') + 1); }
+
+}  // namespace
+
+Mount::Mount(Cluster& cluster, std::string name)
+    : cluster_(cluster),
+      name_(std::move(name)),
+      group_(rt::Runtime::current(), name_),
+      kv_(std::make_unique<SimKv>(cluster.etcd(), group_)),
+      device_(std::make_unique<SimDevice>(cluster.disk(), name_)),
+      kernel_(std::make_unique<SimKernelCache>(rt::Runtime::current(),
+                                               SimKernelOptions{.latency_max = 200us})) {}
+
+Mount::~Mount() { crash(); }
+
+fs::Filesystem& Mount::fs() { return node_->fs(); }
+
+int Mount::call(const std::string& what, const std::function<Status()>& body) {
+  operations_++;
+  rt::Future<Status> done;
+  group_.spawn([&] { done.set(body()); });
+  const Nanos limit = cluster_.options().operation_limit;
+  if (!done.wait_until(rt::now() + limit))
+    cluster_.fail("no progress for " + std::to_string(limit / 1ms) + " ms: " + what + " on " +
+                  name_);
+  const Status result = done.get();
+  return result ? 0 : reason_errno(result.error());
+}
+
+void Mount::must(const std::string& what, const std::function<Status()>& body) {
+  cluster_.require(call(what, body), what + " on " + name_);
+}
+
+int Mount::start() {
+  daemon::NodeConfig config;
+  config.fs_name = "sim";
+  config.name = name_;
+  config.host = {"boot", "machine-" + name_, 1, 1, true};
+  if (cluster_.options().configure) cluster_.options().configure(config);
+  return call("start", [&] {
+    node_ = std::make_unique<daemon::Node>(*kv_, *device_, *kernel_, config);
+    return node_->start();
+  });
+}
+
+int Mount::unmount() {
+  const int error = call("unmount", [&] { return node_->stop(); });
+  crash();
+  return error;
+}
+
+void Mount::crash() {
+  group_.kill();
+  node_.reset();
+}
+
+void Mount::spawn(std::function<void()> process) { group_.spawn(std::move(process)); }
+
+void Mount::set_user(std::uint32_t uid, std::uint32_t gid) {
+  caller_.uid = uid;
+  caller_.gid = gid;
+  caller_.capable = [uid](int) { return uid == 0; };
+}
+
+void Mount::chdir(const std::string& path) { directory_ = stat(path).ino; }
+
+Result<Ino> Mount::parent_of(std::string_view path) {
+  const std::size_t slash = path.rfind('/');
+  return resolve(path.substr(0, slash == std::string_view::npos ? 0 : slash));
+}
+
+Result<Ino> Mount::resolve(std::string_view path) {
+  Ino at = directory_;
+  while (!path.empty()) {
+    const std::string_view name = path.substr(0, path.find('/'));
+    ETCFS_TRY(const fs::Entry entry, fs().lookup(caller_, at, name));
+    if (entry.ino == Ino{}) return Reason::kNotFound;
+    at = entry.ino;
+    path.remove_prefix(std::min(path.size(), name.size() + 1));
+  }
+  return at;
+}
+
+int Mount::lookup(const std::string& path) {
+  return call("lookup " + path, [&] { return status(resolve(path)); });
+}
+
+fs::Attr Mount::stat(const std::string& path) {
+  File file;
+  must("stat " + path, [&]() -> Status {
+    ETCFS_TRY(file.ino, resolve(path));
+    return {};
+  });
+  return fstat(file);
+}
+
+std::vector<std::string> Mount::list(const std::string& path) {
+  std::vector<std::string> names;
+  must("list " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino ino, resolve(path));
+    ETCFS_TRY(const fs::OpenReply opened, fs().opendir(ino));
+    ETCFS_CHECK(fs().readdir(ino, opened.handle, 0, false, [&](const fs::DirItem& item) {
+      if (item.name != "." && item.name != "..") names.emplace_back(item.name);
+      return true;
+    }));
+    return fs().releasedir(ino, opened.handle);
+  });
+  std::sort(names.begin(), names.end());
+  return names;
+}
+
+std::string Mount::readlink(const std::string& path) {
+  std::string target;
+  must("readlink " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino ino, resolve(path));
+    ETCFS_TRY(target, fs().readlink(ino));
+    return {};
+  });
+  return target;
+}
+
+int Mount::create(const std::string& path, int flags) {
+  return call("create " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    ETCFS_TRY(const auto made, fs().create(caller_, parent, last_name(path), 0644, flags));
+    return fs().release(made.entry.ino, made.open.handle, 0);
+  });
+}
+
+int Mount::mknod(const std::string& path, std::uint32_t mode, std::uint64_t rdev) {
+  return call("mknod " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    return status(fs().mknod(caller_, parent, last_name(path), mode, rdev));
+  });
+}
+
+int Mount::mkdir(const std::string& path, std::uint32_t mode) {
+  return call("mkdir " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    return status(fs().mkdir(caller_, parent, last_name(path), mode));
+  });
+}
+
+int Mount::symlink(const std::string& target, const std::string& path) {
+  return call("symlink " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    return status(fs().symlink(caller_, parent, last_name(path), target));
+  });
+}
+
+int Mount::link(const std::string& from, const std::string& to) {
+  return call("link " + from, [&]() -> Status {
+    ETCFS_TRY(const Ino ino, resolve(from));
+    ETCFS_TRY(const Ino parent, parent_of(to));
+    return status(fs().link(caller_, ino, parent, last_name(to)));
+  });
+}
+
+int Mount::unlink(const std::string& path) {
+  return call("unlink " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    return fs().unlink(caller_, parent, last_name(path));
+  });
+}
+
+int Mount::rmdir(const std::string& path) {
+  return call("rmdir " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino parent, parent_of(path));
+    return fs().rmdir(caller_, parent, last_name(path));
+  });
+}
+
+int Mount::rename(const std::string& from, const std::string& to, fs::RenameMode mode) {
+  return call("rename " + from, [&]() -> Status {
+    ETCFS_TRY(const Ino source, parent_of(from));
+    ETCFS_TRY(const Ino target, parent_of(to));
+    return fs().rename(caller_, source, last_name(from), target, last_name(to), mode);
+  });
+}
+
+File Mount::open(const std::string& path, int flags) {
+  if (flags & O_CREAT) cluster_.require(create(path, flags), "create " + path);
+  File file;
+  must("open " + path, [&]() -> Status {
+    ETCFS_TRY(const Ino ino, resolve(path));
+    ETCFS_TRY(const fs::OpenReply opened, fs().open(caller_, ino, flags));
+    file = {ino, opened.handle, opened.direct_io || (flags & O_DIRECT) != 0};
+    return {};
+  });
+  return file;
+}
+
+void Mount::close(const File& file) {
+  must("close", [&]() -> Status {
+    ETCFS_CHECK(fs().flush(file.ino, file.handle, 0));
+    return fs().release(file.ino, file.handle, 0);
+  });
+}
+
+fs::Attr Mount::fstat(const File& file) {
+  fs::AttrReply reply;
+  must("getattr", [&]() -> Status {
+    ETCFS_TRY(reply, fs().getattr(file.ino));
+    return {};
+  });
+  return reply.attr;
+}
+
+std::string Mount::read(const File& file, std::uint64_t offset, std::size_t size) {
+  std::string data;
+  must("read", [&]() -> Status {
+    ETCFS_TRY(const auto reply, fs().read(file.ino, file.handle, offset, size, file.direct));
+    for (const auto piece : reply.pieces)
+      data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
+    return {};
+  });
+  return data;
+}
+
+int Mount::write(const File& file, std::uint64_t offset, std::string_view data,
+                 fs::WriteFlags flags) {
+  return call("write", [&] {
+    return status(
+        fs().write(caller_, file.ino, file.handle, offset, std::as_bytes(std::span(data)), flags));
+  });
+}
+
+int Mount::truncate(const File& file, std::uint64_t size) {
+  return call("truncate", [&] { return status(fs().setattr(caller_, file.ino, {.size = size})); });
+}
+
+int Mount::fallocate(const File& file, int mode, std::uint64_t offset, std::uint64_t length) {
+  return call("fallocate",
+              [&] { return fs().fallocate(caller_, file.ino, file.handle, mode, offset, length); });
+}
+
+int Mount::fsync(const File& file) {
+  return call("fsync", [&] { return fs().fsync(file.ino, file.handle, false); });
+}
+
+int Mount::syncfs() {
+  return call("syncfs", [&] { return fs().syncfs(); });
+}
+
+void Mount::put(const std::string& path, std::string_view data) {
+  const File file = open(path, O_CREAT | O_WRONLY | O_TRUNC);
+  for (std::size_t at = 0; at < data.size(); at += kMiB)
+    cluster_.require(write(file, at, data.substr(at, kMiB)), "write to " + path);
+  close(file);
+}
+
+std::string Mount::get(const std::string& path) {
+  const File file = open(path, O_RDONLY);
+  std::string data = read(file, 0, fstat(file).size + 1);
+  close(file);
+  return data;
+}
+
+}  // namespace etcfs::sim

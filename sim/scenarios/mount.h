@@ -1,0 +1,108 @@
+// Mount: one node of a Cluster, with the operations of its Filesystem addressed by path.
+//
+// Paths are relative to the root, which is "". Methods that return int return 0 or an errno
+// value. Any other method ends the scenario if it fails. No answer comes from the kernel's cache.
+// The node's classes are only declared here, which keeps the tests quick to compile.
+#pragma once
+
+#include <fcntl.h>
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "fs/types.h"
+#include "rt/rt.h"
+
+namespace etcfs::daemon {
+class Node;
+struct NodeConfig;
+}  // namespace etcfs::daemon
+namespace etcfs::fs {
+class Filesystem;
+}
+
+namespace etcfs::sim {
+
+class Cluster;
+class SimDevice;
+class SimKernelCache;
+class SimKv;
+
+struct File {  // an open file
+  Ino ino;
+  fs::Handle handle = 0;
+  bool direct = false;  // bypasses the page cache
+};
+
+class Mount {
+ public:
+  Mount(Cluster& cluster, std::string name);
+  ~Mount();
+  Mount(const Mount&) = delete;
+  Mount& operator=(const Mount&) = delete;
+
+  int start();
+  int unmount();
+  void crash();
+  bool running() const { return node_ != nullptr; }
+  void spawn(std::function<void()> process);  // the process dies with the node
+  void set_user(std::uint32_t uid, std::uint32_t gid);
+  void chdir(const std::string& path);  // later paths are relative to this directory
+
+  int lookup(const std::string& path);
+  fs::Attr stat(const std::string& path);
+  std::vector<std::string> list(const std::string& path);  // sorted, without "." and ".."
+  std::string readlink(const std::string& path);
+  int create(const std::string& path, int flags = O_RDWR | O_EXCL);  // and closes the file
+  int mknod(const std::string& path, std::uint32_t mode, std::uint64_t rdev = 0);
+  int mkdir(const std::string& path, std::uint32_t mode = 0755);
+  int symlink(const std::string& target, const std::string& path);
+  int link(const std::string& from, const std::string& to);
+  int unlink(const std::string& path);
+  int rmdir(const std::string& path);
+  int rename(const std::string& from, const std::string& to,
+             fs::RenameMode mode = fs::RenameMode::kReplace);
+
+  File open(const std::string& path, int flags);
+  void close(const File& file);
+  fs::Attr fstat(const File& file);
+  std::string read(const File& file, std::uint64_t offset, std::size_t size);
+  int write(const File& file, std::uint64_t offset, std::string_view data,
+            fs::WriteFlags flags = {});
+  int truncate(const File& file, std::uint64_t size);
+  int fallocate(const File& file, int mode, std::uint64_t offset, std::uint64_t length);
+  int fsync(const File& file);
+  int syncfs();
+
+  void put(const std::string& path, std::string_view data);  // creates or replaces the contents
+  std::string get(const std::string& path);
+
+  fs::Filesystem& fs();
+  daemon::Node& node() { return *node_; }
+  SimKv& kv() { return *kv_; }
+  SimDevice& device() { return *device_; }
+  SimKernelCache& kernel() { return *kernel_; }
+  std::size_t operations() const { return operations_; }
+
+ private:
+  // Runs `body` in a fiber of the node, and ends the scenario if it exceeds the time limit.
+  int call(const std::string& what, const std::function<Result<void>()>& body);
+  void must(const std::string& what, const std::function<Result<void>()>& body);
+  Result<Ino> resolve(std::string_view path);
+  Result<Ino> parent_of(std::string_view path);
+
+  Cluster& cluster_;
+  const std::string name_;
+  rt::Group group_;
+  std::unique_ptr<SimKv> kv_;
+  std::unique_ptr<SimDevice> device_;
+  std::unique_ptr<SimKernelCache> kernel_;
+  std::unique_ptr<daemon::Node> node_;
+  fs::Caller caller_;
+  Ino directory_ = kRootIno;
+  std::size_t operations_ = 0;
+};
+
+}  // namespace etcfs::sim

@@ -1,0 +1,111 @@
+// Tests of src/fs/namespace/rename.cc.
+#include "sim/scenarios/fixture.h"
+
+namespace etcfs::sim {
+namespace {
+
+TEST(Rename, MovesTheInodeAndUpdatesTimes) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    ASSERT_EQ(a.mkdir("d"), 0);
+    a.put("f", "data");
+    const fs::Attr file = a.stat("f"), directory = a.stat("d");
+    rt::sleep_for(2s);
+    ASSERT_EQ(b.rename("f", "d/g"), 0);
+    EXPECT_EQ(a.lookup("f"), ENOENT);
+    EXPECT_EQ(a.get("d/g"), "data");
+    EXPECT_EQ(a.stat("d/g").ino, file.ino);
+    EXPECT_EQ(a.stat("d/g").mtime, file.mtime);
+    EXPECT_GT(a.stat("d/g").ctime.sec, file.ctime.sec);
+    EXPECT_GT(a.stat("d").mtime.sec, directory.mtime.sec);
+  });
+}
+
+TEST(Rename, ReplacedFileStaysReadableWhileOpen) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    a.put("f", "old");
+    const File old = a.open("f", O_RDONLY);
+    b.put("tmp", "new");
+    ASSERT_EQ(b.rename("tmp", "f"), 0);
+    EXPECT_EQ(a.list(""), NameList{"f"});
+    EXPECT_EQ(a.get("f"), "new");
+    EXPECT_EQ(a.read(old, 0, 10), "old");
+    EXPECT_EQ(a.fstat(old).nlink, 0U);
+    a.close(old);
+  });
+}
+
+TEST(Rename, BetweenLinksOfOneFileChangesNothing) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    ASSERT_EQ(a.create("f"), 0);
+    ASSERT_EQ(a.link("f", "g"), 0);
+    EXPECT_EQ(b.rename("f", "g"), 0);
+    EXPECT_EQ(a.list(""), (NameList{"f", "g"}));
+    EXPECT_EQ(a.stat("g").nlink, 2U);
+  });
+}
+
+TEST(Rename, DirectoryReplacesAnEmptyDirectory) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    for (const char* path : {"p", "p/d", "p/d/child", "q", "q/empty"}) ASSERT_EQ(a.mkdir(path), 0);
+    ASSERT_EQ(b.rename("p/d", "q/empty"), 0);
+    EXPECT_EQ(a.list("q/empty"), NameList{"child"});
+    EXPECT_EQ(a.stat("p").nlink, 2U);
+    EXPECT_EQ(a.stat("q").nlink, 3U);
+  });
+}
+
+TEST(Rename, ExchangesAFileAndADirectory) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    for (const char* path : {"p", "p/d", "q"}) ASSERT_EQ(a.mkdir(path), 0);
+    a.put("q/f", "data");
+    ASSERT_EQ(b.rename("p/d", "q/f", fs::RenameMode::kExchange), 0);
+    EXPECT_EQ(a.get("p/d"), "data");
+    EXPECT_EQ(a.stat("q/f").mode, S_IFDIR | 0755U);
+    EXPECT_EQ(a.stat("p").nlink, 2U);
+    EXPECT_EQ(a.stat("q").nlink, 3U);
+  });
+}
+
+TEST(Rename, ErrorsChangeNothing) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    for (const char* path : {"d", "d/sub", "e"}) ASSERT_EQ(a.mkdir(path), 0);
+    for (const char* path : {"f", "g"}) ASSERT_EQ(a.create(path), 0);
+    EXPECT_EQ(b.rename("missing", "f"), ENOENT);
+    EXPECT_EQ(b.rename("f", "e"), EISDIR);
+    EXPECT_EQ(b.rename("e", "f"), ENOTDIR);
+    EXPECT_EQ(b.rename("e", "d"), ENOTEMPTY);
+    EXPECT_EQ(b.rename("d", "d/sub/x"), EINVAL);
+    EXPECT_EQ(b.rename("f", std::string(256, 'n')), ENAMETOOLONG);
+    EXPECT_EQ(b.rename("f", "g", fs::RenameMode::kNoReplace), EEXIST);
+    EXPECT_EQ(b.rename("f", "missing", fs::RenameMode::kExchange), ENOENT);
+    EXPECT_EQ(b.rename("d/sub", "d", fs::RenameMode::kExchange), EINVAL);
+    EXPECT_EQ(a.list(""), (NameList{"d", "e", "f", "g"}));
+  });
+}
+
+TEST(Rename, ConcurrentMovesCreateNoLoop) {
+  on_one_and_two_nodes([](Mount& a, Mount& b) {
+    for (const char* path : {"p", "p/x", "q", "q/y"}) ASSERT_EQ(a.mkdir(path), 0);
+    rt::Future<int> other;
+    a.spawn([&] { other.set(a.rename("p/x", "q/y/x")); });
+    const bool moved = b.rename("q/y", "p/x/y") == 0;
+    EXPECT_NE(other.get() == 0, moved);
+    EXPECT_EQ(a.lookup(moved ? "p/x/y" : "q/y/x"), 0);
+  });
+}
+
+TEST(Rename, CommittedReplacementHasItsDataAfterACrash) {
+  scenario({}, [](Cluster& cluster) {
+    Mount &a = cluster.mount("a"), &b = cluster.mount("b");
+    a.put("f", "old");
+    ASSERT_EQ(a.syncfs(), 0);
+    a.put("tmp", "new");
+    ASSERT_EQ(a.rename("tmp", "f"), 0);
+    rt::sleep_for(200ms);  // after the commit, before background writeback
+    a.crash();
+    EXPECT_EQ(b.get("f"), "new");
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::sim

@@ -1,0 +1,48 @@
+#include "sim/simulate.h"
+
+#include "rt/random.h"
+#include "sim/scenarios/contention.h"
+#include "sim/scenarios/preallocation.h"
+#include "sim/world.h"
+
+namespace etcfs::sim {
+
+SimReport simulate(const SimOptions& options) {
+  if (options.workload == "mixed") return simulate_world(options);
+  rt::Random random(options.seed);
+  const unsigned nodes =
+      options.nodes > 0 ? options.nodes : 2 + static_cast<unsigned>(random.below(2));
+  const ClusterOptions setup{.seed = options.seed,
+                             .device_bytes = (64 + random.below(192)) * kMiB,
+                             .in_place = random.below(3) == 0,
+                             .verbose = options.verbose};
+  const ScenarioReport report = Cluster::run(setup, [&](Cluster& cluster) {
+    if (options.workload == "contention")
+      run_contention(cluster, random_contention_plan(nodes), 500us * (1 << random.below(8)));
+    else
+      run_preallocation(cluster, nodes);
+  });
+  return {.right = report.failure.empty(),
+          .text = report.failure,
+          .trace_hash = report.trace_hash,
+          .operations = report.operations,
+          .images_checked = report.failure.empty() ? 1U : 0U,
+          .virtual_seconds = std::chrono::duration<double>(report.duration).count()};
+}
+
+std::string replay_arguments(const SimOptions& options) {
+  const SimOptions defaults;
+  std::string text = "--seed " + std::to_string(options.seed);
+  if (options.workload != defaults.workload) text += " --workload " + options.workload;
+  if (options.nodes != defaults.nodes) text += " --nodes " + std::to_string(options.nodes);
+  if (options.steps != defaults.steps) text += " --steps " + std::to_string(options.steps);
+  if (options.max_states != defaults.max_states)
+    text += " --max-states " + std::to_string(options.max_states);
+  if (!options.crashes) text += " --no-crashes";
+  if (!options.etcd_faults) text += " --no-etcd-faults";
+  if (!options.kernel_caches) text += " --no-kernel-caches";
+  if (options.lying_agents) text += " --lying-agents";
+  return text;
+}
+
+}  // namespace etcfs::sim
