@@ -5,6 +5,8 @@
 
 #include <atomic>
 
+#include "base/text.h"
+
 namespace etcfs::log {
 namespace {
 std::atomic<Level> threshold{Level::kInfo};
@@ -46,6 +48,7 @@ void write(Level level, std::string_view message, std::initializer_list<Field> f
   if (level == Level::kError) errors++;
   std::string line(message);
   for (const Field& f : fields) line += f.text;
+  line = escape_controls(line);
   if (sink()) {
     sink()(level, line);
   } else {
