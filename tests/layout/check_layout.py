@@ -18,7 +18,7 @@ import re
 import sys
 import tempfile
 
-ORDER = ("base", "rt", "meta", "block", "check", "cluster", "fs", "fuse", "daemon")
+ORDER = ("base", "input", "rt", "meta", "block", "check", "cluster", "fs", "fuse", "daemon")
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 # Headers of a library, and the folders whose own headers may include them. Sources (.cc) of other

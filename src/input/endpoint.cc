@@ -1,0 +1,97 @@
+#include "input/endpoint.h"
+
+#include <algorithm>
+#include <cctype>
+#include <charconv>
+#include <optional>
+
+#include "base/text.h"
+#include "input/values.h"
+
+namespace etcfs::input {
+namespace {
+
+constexpr std::size_t kMaxHostBytes = 255;
+
+struct Parts {
+  std::string_view host, port;
+  bool tls = false;
+};
+
+bool is_number(std::string_view text) {
+  return !text.empty() && text.find_first_not_of("0123456789") == std::string_view::npos;
+}
+
+bool is_host(std::string_view host, std::string_view punctuation) {
+  return !host.empty() && host.size() <= kMaxHostBytes &&
+         std::all_of(host.begin(), host.end(), [&](char c) {
+           return std::isalnum(static_cast<unsigned char>(c)) != 0 ||
+                  punctuation.find(c) != std::string_view::npos;
+         });
+}
+
+std::optional<Parts> split_address(std::string_view text, std::string_view default_port) {
+  text = trimmed(text);
+  const std::string scheme = lower_case(text.substr(0, 8));
+  const bool tls = scheme == "https://";
+  if (tls || scheme.starts_with("http://")) text.remove_prefix(text.find('/') + 2);
+  while (text.ends_with('/')) text.remove_suffix(1);
+  const std::size_t colon = text.ends_with(']') ? std::string_view::npos : text.rfind(':');
+  Parts parts{text.substr(0, colon),
+              colon == std::string_view::npos ? default_port : text.substr(colon + 1), tls};
+  const bool ipv6 = parts.host.starts_with('[') && parts.host.ends_with(']');
+  if (ipv6) parts.host = parts.host.substr(1, parts.host.size() - 2);
+  if (!is_host(parts.host, ipv6 ? ":%.-_" : ".-_") || !is_number(parts.port)) return std::nullopt;
+  return parts;
+}
+
+Checked<Endpoint> with_valid_port(const Parts& parts, std::string_view text) {
+  std::uint16_t port = 0;
+  const auto read = std::from_chars(parts.port.data(), parts.port.data() + parts.port.size(), port);
+  if (read.ec != std::errc() || port == 0)
+    return Invalid{"the port of " + in_quotes(text) + " is not between 1 and 65535"};
+  return Endpoint{std::string(parts.host), port, parts.tls};
+}
+
+Checked<Endpoint> parse_in_list(std::string_view text, std::string_view list) {
+  if (const auto parts = split_address(text, "2379")) return with_valid_port(*parts, text);
+  return Invalid{escape_controls(list.substr(0, kMaxHostBytes)) +
+                 " is not a list of etcd endpoints: --etcd takes HOST:PORT[,HOST:PORT...]"};
+}
+
+}  // namespace
+
+std::string Endpoint::authority() const {
+  const bool ipv6 = host.find(':') != std::string::npos;
+  return (ipv6 ? '[' + host + ']' : host) + ':' + std::to_string(port);
+}
+
+Checked<Endpoint> parse_endpoint(std::string_view text) { return parse_in_list(text, text); }
+
+Checked<std::vector<std::string>> parse_endpoints(std::string_view list) {
+  std::string separated(list);
+  std::replace_if(
+      separated.begin(), separated.end(), [](unsigned char c) { return std::isspace(c) != 0; },
+      ',');
+  std::vector<std::string> items = split_list(separated);
+  if (items.empty()) return Invalid{"the list of etcd endpoints is empty"};
+  for (const std::string& item : items) {
+    if (const auto one = parse_in_list(item, list); !one) return Invalid{one.error()};
+    if (is_number(item))
+      return Invalid{"etcd endpoint " + in_quotes(item) + " has no host: write HOST:PORT"};
+  }
+  return items;
+}
+
+Checked<Endpoint> parse_listen_address(std::string_view text) {
+  std::string address(trimmed(text));
+  if (is_number(address)) address = "127.0.0.1:" + address;
+  if (address.starts_with(':') || address.starts_with("*:"))
+    address = "0.0.0.0" + address.substr(address.find(':'));
+  const auto parts = split_address(address, "");
+  if (!parts || parts->tls)
+    return Invalid{in_quotes(text) + " is not PORT, :PORT, HOST:PORT or [ADDRESS]:PORT"};
+  return with_valid_port(*parts, text);
+}
+
+}  // namespace etcfs::input

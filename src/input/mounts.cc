@@ -1,0 +1,98 @@
+#include "input/mounts.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/vfs.h>
+
+#include <cerrno>
+#include <cstdio>
+#include <fstream>
+#include <sstream>
+#include <system_error>
+
+#include "input/values.h"
+
+namespace etcfs::input {
+namespace {
+
+std::string settings_path(const std::string& device) {
+  return "/run/etcfs/" + device + ".settings";
+}
+
+// The kernel reuses device numbers, so a record names the process that it belongs to.
+std::string owner_of(const std::string& device) {
+  std::ifstream file("/run/etcfs/" + device);
+  std::string line;
+  std::getline(file, line);
+  return line;
+}
+
+// A record is a line with its owner, then NAME=VALUE items that each end with a NUL byte.
+std::optional<MountSettings> read_record(const std::string& device) {
+  std::ifstream file(settings_path(device));
+  std::string owner;
+  if (!std::getline(file, owner) || owner != owner_of(device)) return std::nullopt;
+  MountSettings settings;
+  for (std::string name; std::getline(file, name, '=');) std::getline(file, settings[name], '\0');
+  return settings;
+}
+
+}  // namespace
+
+std::optional<Mount> mount_of_device(const std::string& device) {
+  std::ifstream table("/proc/self/mountinfo");
+  for (std::string line; std::getline(table, line);) {
+    if (line.find(" - fuse.etcfs ") == std::string::npos &&
+        line.find(" - fuseblk.etcfs ") == std::string::npos)
+      continue;
+    Mount mount;
+    std::string id;
+    std::istringstream(line) >> id >> id >> mount.device;
+    if (mount.device != device) continue;
+    for (const std::string& option : split_list(line.substr(line.rfind(' ')))) {
+      if (option == "ro") mount.read_only = true;
+      if (option == "sync") mount.sync = true;
+    }
+    return mount;
+  }
+  return std::nullopt;
+}
+
+Checked<Mount> mount_of_path(const std::string& path) {
+  struct statx status {};
+  if (::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, 0, &status) != 0) {
+    const int error = errno;
+    return Invalid{path + ": " + std::generic_category().message(error)};
+  }
+  const auto mount = mount_of_device(std::to_string(status.stx_dev_major) + ':' +
+                                     std::to_string(status.stx_dev_minor));
+  if (!mount) return Invalid{path + ": not on an EtcFS mount"};
+  return *mount;
+}
+
+bool record_mount_settings(const std::string& device, const MountSettings& settings) {
+  const std::string path = settings_path(device);
+  const std::string temporary = path + ".new";
+  std::ofstream file(temporary);
+  if (::chmod(temporary.c_str(), 0644) != 0) return false;
+  file << owner_of(device) << '\n';
+  for (const auto& [name, value] : settings) file << name << '=' << value << '\0';
+  file.close();
+  return !file.fail() && std::rename(temporary.c_str(), path.c_str()) == 0;
+}
+
+Checked<MountSettings> read_mount_settings(const std::string& path) {
+  const auto mount = mount_of_path(path);
+  if (!mount) return Invalid{mount.error()};
+  // A new mount appears before its record and replies to its first request after it, so statfs()
+  // waits for the record. It fails at once if the daemon is dead, whose record is still right.
+  const std::string owner = owner_of(mount->device);
+  const bool owner_runs =
+      std::ifstream("/proc/" + owner.substr(0, owner.find(' ')) + "/status").good();
+  struct statfs ignored {};
+  if (!owner_runs || !read_record(mount->device)) (void)::statfs(path.c_str(), &ignored);
+  if (const auto settings = read_record(mount->device)) return *settings;
+  return Invalid{path + ": the daemon of this mount has not recorded its settings in /run/etcfs"};
+}
+
+}  // namespace etcfs::input

@@ -1,0 +1,33 @@
+// The EtcFS mounts of this host and the settings that they run with. A daemon records its settings
+// in /run/etcfs/MAJOR:MINOR.settings, where etcfsctl and a remount find them. The record names the
+// key and password files but holds no secret.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+
+#include "input/checked.h"
+
+namespace etcfs::input {
+
+struct Mount {
+  std::string device;  // MAJOR:MINOR
+  // Of the filesystem, whatever a bind mount adds:
+  bool read_only = false;
+  bool sync = false;
+};
+
+// Reads the mount table and sends no request to the mount.
+std::optional<Mount> mount_of_device(const std::string& device);
+// The mount that holds `path`. A mount point is found even if its daemon is dead.
+Checked<Mount> mount_of_path(const std::string& path);
+
+using MountSettings = std::map<std::string, std::string>;  // by option name
+
+// The daemon's process record, /run/etcfs/MAJOR:MINOR, must exist already.
+bool record_mount_settings(const std::string& device, const MountSettings& settings);
+// The settings of the mount that holds `path`.
+Checked<MountSettings> read_mount_settings(const std::string& path);
+
+}  // namespace etcfs::input
