@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "base/text.h"
 
 namespace etcfs::meta::etcd {
 namespace {
@@ -36,8 +37,12 @@ gpr_timespec to_deadline(rt::Runtime& runtime, Time deadline) {
                       gpr_time_from_nanos(left.count(), GPR_TIMESPAN));
 }
 
-Connection::Connection(rt::Runtime& runtime, EtcdOptions options, std::vector<Endpoint> endpoints)
-    : runtime_(runtime), options_(std::move(options)), endpoints_(std::move(endpoints)) {
+Connection::Connection(rt::Runtime& runtime, EtcdOptions options, Credentials credentials,
+                       std::vector<Endpoint> endpoints)
+    : runtime_(runtime),
+      options_(std::move(options)),
+      endpoints_(std::move(endpoints)),
+      credentials_(std::move(credentials)) {
   current_ = runtime_.random_below(endpoints_.size());  // so that nodes spread over the members
   thread_ = std::thread([this] { run(); });
 }
@@ -79,6 +84,8 @@ void Connection::leave_silent(std::size_t index, Time begun) {
 
 void Connection::note_answer(Nanos took) {
   last_answer_ = runtime_.now();
+  next_diagnosis_ = Time::max();
+  explain({});
   silence_ =
       std::clamp<Nanos>(std::max<Nanos>(4 * took, silence_ * 9 / 10), kFirstSilence, kLastSilence);
 }
@@ -98,7 +105,32 @@ Result<void> Connection::log_in(Time deadline) {
   return authenticate(deadline);
 }
 
-Result<void> Connection::authenticate(Time deadline) {
+void Connection::explain(const std::string& cause) const {
+  if (options_.explain) options_.explain(cause);
+}
+
+bool Connection::diagnose(const grpc::Status& status, Time deadline) {
+  constexpr Nanos kLimit = 2s, kInterval = 3s;
+  const Time now = runtime_.now();
+  if (!options_.explain || now < next_diagnosis_ || ++failures_ < endpoints_.size() ||
+      status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED ||
+      status.error_code() == grpc::StatusCode::CANCELLED ||
+      status.error_message().starts_with("etcdserver: "))
+    return false;
+  if (status.error_message().starts_with("DNS resolution failed")) {
+    explain(status.error_message());
+    return false;
+  }
+  next_diagnosis_ = now + kInterval;
+  std::vector<input::Endpoint> servers;
+  for (const Endpoint& endpoint : endpoints_) servers.push_back(endpoint.server);
+  const Diagnosis found =
+      diagnose_tls(servers, credentials_.tls_files(), std::min<Nanos>(kLimit, deadline - now));
+  if (!found.cause.empty()) explain(found.cause);
+  return found.permanent;
+}
+
+grpc::Status Connection::request_token(Time deadline) {
   std::string token;
   grpc::Status status = attempt<pb::AuthenticateRequest, pb::AuthenticateResponse>(
       [](Endpoint& e, auto* context, const auto& request, auto* queue) {
@@ -106,14 +138,26 @@ Result<void> Connection::authenticate(Time deadline) {
       },
       [&](pb::AuthenticateRequest* request) {
         request->set_name(options_.user);
-        request->set_password(options_.password);
+        request->set_password(credentials_.password());
       },
       +[](pb::AuthenticateResponse& reply) { return std::move(*reply.mutable_token()); }, deadline,
       token);
-  if (status.ok()) {
-    token_ = std::move(token);
-    return {};
-  }
+  if (status.ok()) token_ = std::move(token);
+  return status;
+}
+
+Result<void> Connection::authenticate(Time deadline) {
+  grpc::Status status = request_token(deadline);
+  const auto rejected = [&] {
+    return status.error_message().starts_with("etcdserver: authentication failed");
+  };
+  while (rejected() && credentials_.try_next_password()) status = request_token(deadline);
+  if (status.ok()) return {};
+  if (rejected())
+    explain(credentials_.password().empty()
+                ? "user " + in_quotes(options_.user) + " needs a password: give --password-file"
+                : "wrong password for user " + in_quotes(options_.user) + ", or no such user");
+  if (diagnose(status, deadline)) return Reason::kAccess;
   Verdict verdict = judge(status);
   if (verdict.reason == Reason::kNotSupported) return {};  // etcd does not ask for a login
   ETCFS_LOG_WARN("etcd refused the login", log::field("user", options_.user),
@@ -138,7 +182,10 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
       Verdict verdict = judge(status);
       last = verdict.reason;
       why = status.error_message();
+      if (last == Reason::kAccess && options_.user.empty())
+        explain("the server requires a login with the right role: give --user and --password-file");
       if (verdict.kind == Verdict::Kind::kRefused) return last;
+      if (diagnose(status, deadline)) return Reason::kAccess;
       if (verdict.kind == Verdict::Kind::kStaleToken) {
         drop_token(token);
         if (options_.user.empty() || ++logins > 2) return Reason::kAccess;

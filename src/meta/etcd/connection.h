@@ -17,6 +17,7 @@
 
 #include "base/result.h"
 #include "etcd_rpc.grpc.pb.h"
+#include "meta/etcd/credentials.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/etcd/messages.h"
 #include "rt/rt.h"
@@ -35,6 +36,7 @@ CompletionTag* posted_tag(rt::Runtime& runtime, std::function<void(bool)> fn);
 
 struct Endpoint {
   std::string address;
+  input::Endpoint server;
   std::shared_ptr<grpc::Channel> channel;
   std::unique_ptr<pb::KV::Stub> kv;
   std::unique_ptr<pb::Watch::Stub> watch;
@@ -80,7 +82,8 @@ struct UnaryCall final : CompletionTag {
 
 class Connection {
  public:
-  Connection(rt::Runtime& runtime, EtcdOptions options, std::vector<Endpoint> endpoints);
+  Connection(rt::Runtime& runtime, EtcdOptions options, Credentials credentials,
+             std::vector<Endpoint> endpoints);
   ~Connection();  // cancels what is under way and waits for the completion thread
 
   rt::Runtime& runtime() { return runtime_; }
@@ -132,6 +135,10 @@ class Connection {
  private:
   void run();  // completion thread
   Result<void> authenticate(Time deadline);
+  grpc::Status request_token(Time deadline);
+  void explain(const std::string& cause) const;
+  // Called after a failed try. Returns whether waiting cannot help; see EtcdOptions::explain.
+  bool diagnose(const grpc::Status& status, Time deadline);
 
   // set once
   rt::Runtime& runtime_;
@@ -145,6 +152,9 @@ class Connection {
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
+  Credentials credentials_;
+  std::size_t failures_ = 0;  // before the first reply
+  Time next_diagnosis_{};     // Time::max() after the first reply
   std::string token_;
   rt::Mutex login_;
   std::size_t callers_ = 0;                               // fibers inside a call

@@ -4,9 +4,6 @@
 #include <grpc/support/log.h>
 
 #include <algorithm>
-#include <cctype>
-#include <fstream>
-#include <iterator>
 #include <optional>
 #include <utility>
 
@@ -26,8 +23,10 @@ namespace pb = etcdserverpb;
 
 class EtcdKv final : public Kv {
  public:
-  EtcdKv(rt::Runtime& runtime, const EtcdOptions& options, std::vector<Endpoint> endpoints)
-      : connection_(runtime, options, std::move(endpoints)), watches_(connection_) {
+  EtcdKv(rt::Runtime& runtime, const EtcdOptions& options, etcd::Credentials credentials,
+         std::vector<Endpoint> endpoints)
+      : connection_(runtime, options, std::move(credentials), std::move(endpoints)),
+        watches_(connection_) {
     connection_.on_endpoint_changed([this] { watches_.endpoint_changed(); });
   }
 
@@ -176,45 +175,6 @@ class EtcdKv final : public Kv {
 
 // --- connect ---
 
-struct Address {
-  std::string target;  // host:port
-  bool tls = false;
-};
-
-std::optional<Address> parse_endpoint(std::string text) {
-  Address address;
-  if (text.starts_with("https://")) {
-    address.tls = true;
-    text.erase(0, 8);
-  } else if (text.starts_with("http://")) {
-    text.erase(0, 7);
-  }
-  while (text.ends_with('/')) text.pop_back();
-  auto colon = text.rfind(':');
-  if (colon != std::string::npos && text.find(']', colon) != std::string::npos)
-    colon = std::string::npos;  // of an IPv6 address without a port
-  std::string host = text.substr(0, colon);
-  std::string port = colon == std::string::npos ? "2379" : text.substr(colon + 1);
-  bool digits = !port.empty() && port.size() <= 5 &&
-                std::all_of(port.begin(), port.end(), [](unsigned char c) { return isdigit(c); });
-  if (host.empty() || !digits || host.find_first_of("/,@ ") != std::string::npos ||
-      (host.find(':') != std::string::npos && host.front() != '['))
-    return std::nullopt;
-  address.target = host + ":" + port;
-  return address;
-}
-
-Result<std::string> read_file(const std::string& path) {
-  if (path.empty()) return std::string();
-  std::ifstream in(path, std::ios::binary);
-  std::string text((std::istreambuf_iterator<char>(in)), std::istreambuf_iterator<char>());
-  if (!in.is_open() || in.bad()) {
-    ETCFS_LOG_WARN("cannot read a TLS file", log::field("path", path));
-    return Reason::kNotFound;
-  }
-  return text;
-}
-
 grpc::ChannelArguments channel_arguments() {
   grpc::ChannelArguments args;
   args.SetMaxReceiveMessageSize(-1);
@@ -246,22 +206,29 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
   // Debian builds abseil with the detector on, for each mutex that gRPC locks: a tenth of a call's
   // CPU.
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
-  ETCFS_TRY(std::string ca, read_file(options.ca_file));
-  ETCFS_TRY(std::string cert, read_file(options.cert_file));
-  ETCFS_TRY(std::string key, read_file(options.key_file));
+  const auto refuse = [&](Reason reason, const std::string& cause) {
+    if (options.explain) {
+      options.explain(cause);
+    } else {
+      ETCFS_LOG_WARN("cannot connect to etcd", log::field("why", cause));
+    }
+    return reason;
+  };
+  const auto credentials = etcd::Credentials::load(options);
+  if (!credentials) return refuse(Reason::kNotFound, credentials.error());
+  const etcd::TlsFiles& pem = credentials->tls_files();
   std::vector<Endpoint> endpoints;
   for (const std::string& text : options.endpoints) {
-    auto address = parse_endpoint(text);
-    if (!address) {
-      ETCFS_LOG_WARN("malformed etcd endpoint", log::field("endpoint", text));
-      return Reason::kInvalid;
-    }
-    bool tls = address->tls || !ca.empty() || !cert.empty() || !key.empty();
+    const auto server = input::parse_endpoint(text);
+    if (!server) return refuse(Reason::kInvalid, server.error());
     Endpoint& endpoint = endpoints.emplace_back();
     endpoint.address = text;
+    endpoint.server = *server;
+    endpoint.server.tls = server->tls || credentials->has_tls_files();
     endpoint.channel = grpc::CreateCustomChannel(
-        address->target,
-        tls ? grpc::SslCredentials({ca, key, cert}) : grpc::InsecureChannelCredentials(),
+        server->authority(),
+        endpoint.server.tls ? grpc::SslCredentials({pem.ca.text, pem.key.text, pem.cert.text})
+                            : grpc::InsecureChannelCredentials(),
         channel_arguments());
     endpoint.kv = pb::KV::NewStub(endpoint.channel);
     endpoint.watch = pb::Watch::NewStub(endpoint.channel);
@@ -270,8 +237,8 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
     endpoint.auth = pb::Auth::NewStub(endpoint.channel);
   }
   if (endpoints.empty()) return Reason::kInvalid;
-  return std::unique_ptr<Kv>(
-      std::make_unique<EtcdKv>(rt::Runtime::current(), options, std::move(endpoints)));
+  return std::unique_ptr<Kv>(std::make_unique<EtcdKv>(rt::Runtime::current(), options, *credentials,
+                                                      std::move(endpoints)));
 }
 
 }  // namespace etcfs::meta

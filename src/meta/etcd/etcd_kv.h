@@ -7,6 +7,7 @@
 // (txn) or tried again with jitter until the deadline (everything else).
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
@@ -22,12 +23,19 @@ struct EtcdOptions {
   std::string ca_file, cert_file, key_file;  // PEM; any of them, or https://, means TLS
   std::string user, password;                // empty user: no authentication
   Nanos attempt = 2s;                        // how long one try of a repeatable call may take
+  std::string password_file;  // instead of `password`; read again when etcd rejects the login
+
+  // Optional. Receives the cause, as a message for the user, when connect() or a login fails, and
+  // an empty string when a later call succeeds. Until etcd first replies, failures to connect are
+  // diagnosed too, which blocks the thread for up to two seconds. If the TLS settings cannot work,
+  // the call then ends at once with kAccess.
+  std::function<void(const std::string&)> explain;
 };
 
 // Does not block and sends nothing yet: whether etcd answers is seen at the first call. Belongs to
 // the current Runtime and must be destroyed on its thread, when no fiber is inside a call (killed
 // ones are not). kInvalid: no endpoint, or one that is malformed; kNotFound: a file that cannot be
-// read (both are logged).
+// read.
 Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options);
 
 }  // namespace etcfs::meta

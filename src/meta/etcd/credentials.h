@@ -1,0 +1,32 @@
+// The TLS files and the password of a connection to etcd, read from where EtcdOptions says.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "input/checked.h"
+#include "meta/etcd/etcd_kv.h"
+#include "meta/etcd/tls_diagnosis.h"
+
+namespace etcfs::meta::etcd {
+
+class Credentials {
+ public:
+  static input::Checked<Credentials> load(const EtcdOptions& options);
+
+  const TlsFiles& tls_files() const { return tls_; }
+  bool has_tls_files() const;
+
+  const std::string& password() const { return passwords_[current_]; }
+  // Call after etcd has rejected password(). Moves on to another reading of the password file, or
+  // to its new contents if it has changed. Returns false, and starts over, when all were tried.
+  bool try_next_password();
+
+ private:
+  TlsFiles tls_;
+  std::string password_file_;
+  std::vector<std::string> passwords_{""};
+  std::size_t current_ = 0;
+};
+
+}  // namespace etcfs::meta::etcd
