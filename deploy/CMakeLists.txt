@@ -6,7 +6,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   # mount(8) looks for helpers in /sbin alone, which on Debian 12 is /usr/sbin.
   install(CODE "
     file(MAKE_DIRECTORY \"\$ENV{DESTDIR}/usr/sbin\")
-    foreach(helper mount.etcfs umount.fuse.etcfs umount.fuseblk.etcfs)
+    foreach(helper mount.etcfs mount.fuse.etcfs mount.fuseblk.etcfs umount.fuse.etcfs umount.fuseblk.etcfs)
       file(CREATE_LINK \"\${CMAKE_INSTALL_PREFIX}/${CMAKE_INSTALL_SBINDIR}/etcfs\"
            \"\$ENV{DESTDIR}/usr/sbin/\${helper}\" SYMBOLIC)
     endforeach()")

@@ -9,6 +9,8 @@
 #include <cstdlib>
 #include <cstring>
 
+#include "base/text.h"
+
 namespace etcfs::daemon {
 namespace {
 
@@ -40,7 +42,8 @@ void write_all(int fd, std::string_view text) {
   }
   int status = 0;
   ::waitpid(child, &status, 0);
-  write_all(STDERR_FILENO, "etcfs: the daemon ended while it started; see " + log_file + "\n");
+  write_all(STDERR_FILENO,
+            "etcfs: the daemon ended while it started; see " + escape_controls(log_file) + "\n");
   ::_exit(kStartFailed);
 }
 
@@ -100,7 +103,7 @@ void Startup::leave_to_child() {
 }
 
 void Startup::fail(const std::string& why, int status) {
-  const std::string line = "etcfs: " + why + "\n";
+  const std::string line = "etcfs: " + escape_controls(why) + "\n";
   if (pipe_ >= 0 && !told_) {
     write_all(pipe_, std::string(1, static_cast<char>(status)) + line);
     ::close(pipe_);

@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -23,6 +24,13 @@ struct MountOptions {
   bool sync = false;        // every operation waits for its commit
   bool fuseblk = true;      // false: the plain FUSE type, which gets no SYNCFS or DESTROY
   fuse::ReaddirPlus readdirplus = fuse::ReaddirPlus::kAlways;
+  bool remount = false;
+  std::vector<std::string> selinux;  // context=LABEL and its kin
+
+  // For mount(2). Always noatime, because reads never update atime.
+  unsigned long kernel_flags() const;
+  // For mount(2). Empty on a host without SELinux, where mount(8) drops the labels too.
+  std::string kernel_data() const;
 };
 
 struct Config {
@@ -47,10 +55,11 @@ struct Config {
   Nanos longest_request = std::chrono::seconds(30);  // of the device, timeouts and retries included
   std::uint64_t dirty_bytes = 256 * kMiB;
   std::size_t cached_inodes = 400'000;
-  std::uint64_t mover_rate = 0;  // bytes a second
-  std::string metrics;           // where they are served; empty: nowhere
+  std::uint64_t mover_rate = 16 * kMiB;  // bytes a second
+  std::string metrics;                   // where they are served; empty: nowhere
   bool power_saving = false;
   bool discard = false;
+  std::set<std::string> given;  // names of the options that the user has set
 
   std::string fence_command() const;  // PATH of command:PATH; else empty
   void make_paths_absolute();         // of the files and the device, by the present directory
@@ -61,9 +70,11 @@ struct Parsed {
   std::optional<Config> config;
   std::string text;
   int status = 0;
+  std::vector<std::string> warnings;
 };
 
-// argv[0] ending in "mount.etcfs" selects the manner of mount(8)'s helpers.
+// argv[0] named mount.etcfs, mount.fuse.etcfs or mount.fuseblk.etcfs selects the manner of
+// mount(8)'s helpers.
 Parsed parse_command_line(int argc, const char* const* argv);
 
 // Applies a comma-separated -o list. What is no mount option, NAME or NAME=VALUE, goes to
@@ -78,8 +89,5 @@ struct MountSource {
   std::string fs_name;
 };
 std::optional<MountSource> parse_mount_source(std::string_view source);
-
-// 4096, 64K, 256M, 1.5G (binary units); nullopt when it is none.
-std::optional<std::uint64_t> parse_bytes(std::string_view text);
 
 }  // namespace etcfs::daemon

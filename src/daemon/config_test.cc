@@ -158,18 +158,6 @@ TEST(MountSource, IsEndpointsSlashName) {
   EXPECT_FALSE(parse_mount_source("http://data"));
 }
 
-TEST(ParseBytes, BinaryUnits) {
-  EXPECT_EQ(parse_bytes("4096"), 4096u);
-  EXPECT_EQ(parse_bytes("64K"), 65536u);
-  EXPECT_EQ(parse_bytes("1.5GiB"), 3 * kGiB / 2);
-  EXPECT_EQ(parse_bytes("2m"), 2 * kMiB);
-  EXPECT_FALSE(parse_bytes(""));
-  EXPECT_FALSE(parse_bytes("M"));
-  EXPECT_FALSE(parse_bytes("-1K"));
-  EXPECT_FALSE(parse_bytes("1X"));
-  EXPECT_FALSE(parse_bytes("1Kx"));
-}
-
 TEST(MountOptions, LaterOnesWin) {
   Config c;
   const LongOption none = [](const std::string& option) { return option; };

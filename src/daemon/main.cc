@@ -8,16 +8,31 @@
 #include <string_view>
 
 #include "base/log.h"
+#include "base/text.h"
 #include "daemon/background.h"
 #include "daemon/config.h"
 #include "daemon/host.h"
 #include "daemon/mount.h"
+#include "daemon/options/remount.h"
 #include "daemon/serve.h"
 #include "daemon/supervisor.h"
 #include "daemon/umount.h"
 #include "daemon/upgrade.h"
 
 using namespace etcfs::daemon;
+
+static void print_warnings(const std::vector<std::string>& warnings) {
+  for (const std::string& warning : warnings)
+    std::fprintf(stderr, "etcfs: warning: %s\n", etcfs::escape_controls(warning).c_str());
+}
+
+[[noreturn]] static void remount_and_exit(const Config& config, int failed) {
+  std::vector<std::string> warnings;
+  const std::string why = remount(config, warnings);
+  print_warnings(warnings);
+  if (!why.empty()) Startup().fail("cannot remount " + config.mountpoint + ": " + why, failed);
+  ::_exit(0);
+}
 
 // Of a first start: paths may be relative, and these refusals need no daemon.
 static Startup prepare(Config& config) {
@@ -27,6 +42,9 @@ static Startup prepare(Config& config) {
   if (!point.why.empty()) Startup().fail(point.why, failed);
   config.mountpoint = point.path;
   config.make_paths_absolute();
+  if (config.mount.remount) remount_and_exit(config, failed);
+  if (already_mounted(config))
+    Startup().fail(config.source + " is already mounted on " + config.mountpoint, failed);
   if (!config.foreground) {
     if (config.log_file.empty()) config.log_file = "/var/log/etcfs-" + config.node + ".log";
     return Startup::in_background(config.log_file);
@@ -45,6 +63,7 @@ int main(int argc, char** argv) {
   const std::optional<Continued> before = continued();
   const Program program(argc, argv);
   Parsed parsed = parse_command_line(argc, argv);
+  if (!layout) print_warnings(parsed.warnings);
   if (!parsed.config) {
     std::fputs(parsed.text.c_str(), parsed.status == 0 ? stdout : stderr);
     return layout ? 1 : parsed.status;

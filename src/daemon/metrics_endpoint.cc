@@ -1,42 +1,34 @@
 #include "daemon/metrics_endpoint.h"
 
-#include <arpa/inet.h>
 #include <microhttpd.h>
+#include <netdb.h>
 #include <netinet/in.h>
 
 #include <cerrno>
-#include <charconv>
 #include <cstring>
-#include <optional>
 #include <string_view>
 
 #include "base/log.h"
+#include "input/endpoint.h"
 
 namespace etcfs::daemon {
 namespace {
 
 constexpr unsigned kConnections = 16, kIdleS = 30;
 
-std::optional<sockaddr_storage> parse(std::string_view where) {
+// Prefers IPv4 where a name has addresses of both kinds, as localhost does.
+input::Checked<sockaddr_storage> resolve(std::string_view where) {
+  const auto parsed = input::parse_listen_address(where);
+  if (!parsed) return input::Invalid{parsed.error()};
+  const addrinfo hints{.ai_socktype = SOCK_STREAM};
+  addrinfo* found = nullptr;
+  const std::string port = std::to_string(parsed->port);
+  if (const int error = ::getaddrinfo(parsed->host.c_str(), port.c_str(), &hints, &found))
+    return input::Invalid{"cannot resolve '" + parsed->host + "': " + ::gai_strerror(error)};
   sockaddr_storage out{};
-  const std::size_t colon = where.rfind(':');
-  std::string host(colon == std::string_view::npos ? "127.0.0.1" : where.substr(0, colon));
-  const std::string_view port = where.substr(colon == std::string_view::npos ? 0 : colon + 1);
-  std::uint16_t number = 0;
-  const auto [end, error] = std::from_chars(port.data(), port.data() + port.size(), number);
-  if (error != std::errc() || end != port.data() + port.size() || number == 0) return std::nullopt;
-  auto& v4 = reinterpret_cast<sockaddr_in&>(out);
-  auto& v6 = reinterpret_cast<sockaddr_in6&>(out);
-  if (host.starts_with('[') && host.ends_with(']')) {
-    host = host.substr(1, host.size() - 2);
-    if (::inet_pton(AF_INET6, host.c_str(), &v6.sin6_addr) != 1) return std::nullopt;
-    v6.sin6_family = AF_INET6;
-    v6.sin6_port = htons(number);
-    return out;
-  }
-  if (::inet_pton(AF_INET, host.c_str(), &v4.sin_addr) != 1) return std::nullopt;
-  v4.sin_family = AF_INET;
-  v4.sin_port = htons(number);
+  for (const addrinfo* a = found; a && out.ss_family != AF_INET; a = a->ai_next)
+    std::memcpy(&out, a->ai_addr, a->ai_addrlen);
+  ::freeaddrinfo(found);
   return out;
 }
 
@@ -80,8 +72,8 @@ MetricsEndpoint::~MetricsEndpoint() {
 }
 
 std::string MetricsEndpoint::listen(const std::string& where) {
-  const auto address = parse(where);
-  if (!address) return "'" + where + "' is not PORT, ADDRESS:PORT or [ADDRESS]:PORT";
+  const auto address = resolve(where);
+  if (!address) return address.error();
   const unsigned flags = MHD_USE_EPOLL | (address->ss_family == AF_INET6 ? MHD_USE_IPv6 : 0);
   http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &text_, MHD_OPTION_SOCK_ADDR,
                            &*address, MHD_OPTION_CONNECTION_LIMIT, kConnections,

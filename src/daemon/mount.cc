@@ -86,11 +86,12 @@ Resolved resolve_mountpoint(const std::string& path) {
 }
 
 Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags, bool fuseblk) {
+                   unsigned long flags, bool fuseblk, const std::string& more_data) {
   const int fd = fuse_fd < 0 ? -1 : ::fcntl(fuse_fd, F_DUPFD_CLOEXEC, 3);
   if (fd < 0) return {-1, "/dev/fuse cannot be opened; try modprobe fuse"};
   const std::string data = "fd=" + std::to_string(fd) +
-                           ",rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other";
+                           ",rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other" +
+                           (more_data.empty() ? "" : ",") + more_data;
   if (fuseblk) {
     const std::string why = mount_fuseblk(source, mountpoint, flags, data);
     if (why.empty()) return {fd, {}};

@@ -22,7 +22,7 @@ struct Mounted {
 };
 // fuse_fd: of /dev/fuse; -1: it cannot be opened. With `fuseblk` it tries that type first.
 Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags, bool fuseblk);
+                   unsigned long flags, bool fuseblk, const std::string& more_data);
 
 // "major:minor" of the topmost mount at this path when it is one of ours; empty otherwise. Reads
 // /proc/self/mountinfo, so it asks nothing of the mount.

@@ -1,11 +1,14 @@
 // The -o list: what mount(8), fstab and people put there.
 #include <sys/mount.h>
+#include <unistd.h>
 
+#include <algorithm>
 #include <array>
-#include <cmath>
 #include <string>
 
+#include "base/text.h"
 #include "daemon/config.h"
+#include "input/values.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -32,20 +35,44 @@ constexpr std::array kFlags{
     Flag{"exec", 0, MS_NOEXEC},
     Flag{"dirsync", MS_DIRSYNC, 0},
     Flag{"nosymfollow", 256 /* MS_NOSYMFOLLOW */, 0},
+    Flag{"symfollow", 0, 256},
+    Flag{"nostrictatime", 0, MS_STRICTATIME},
+    Flag{"lazytime", MS_LAZYTIME, 0},
+    Flag{"nolazytime", 0, MS_LAZYTIME},
 };
 
 // For mount(8), systemd and people, or what is so anyway.
-constexpr std::array<std::string_view, 15> kIgnored{
-    "defaults", "_netdev", "auto",  "noauto", "nofail", "user",        "nouser",
-    "users",    "nousers", "owner", "group",  "async",  "allow_other", "default_permissions",
-    "_rnetdev"};
+constexpr std::string_view kIgnored[]{"defaults",    "_netdev",
+                                      "auto",        "noauto",
+                                      "nofail",      "user",
+                                      "nouser",      "users",
+                                      "nousers",     "owner",
+                                      "group",       "async",
+                                      "allow_other", "default_permissions",
+                                      "_rnetdev",    "noowner",
+                                      "nogroup",     "acl",
+                                      "user_xattr",  "seclabel",
+                                      "silent",      "loud",
+                                      "nomand",      "iversion",
+                                      "noiversion",  "user_id=0",
+                                      "group_id=0",  "subtype=etcfs"};
+// On a remount, mount(8) also passes on what the mount table shows.
+constexpr std::string_view kIgnoredPrefixes[]{
+    "x-", "X-", "comment=", "blksize=", "helper=", "uhelper="};
 
-bool is_ignored(std::string_view name, bool has_value) {
-  if (name.starts_with("x-") || name.starts_with("X-") || (has_value && name == "comment"))
-    return true;
+bool is_ignored(std::string_view option) {
+  for (std::string_view prefix : kIgnoredPrefixes)
+    if (option.starts_with(prefix)) return true;
   for (std::string_view ignored : kIgnored)
-    if (!has_value && ignored == name) return true;
+    if (ignored == option) return true;
   return false;
+}
+
+// The name under which fixed_settings() lists what this option sets.
+std::string setting_name(std::string_view name) {
+  if (name == "username") return "user";
+  if (name == "hard") return "soft";
+  return std::string(name.starts_with("no") && name != "node" ? name.substr(2) : name);
 }
 
 // Those that have a value and are no long option of the same name.
@@ -54,18 +81,26 @@ std::string apply_value(std::string_view name, const std::string& value, Config&
   if (name == "username") return c.user = value, std::string{};  // mount(8) has "user" for itself
   if (name == "fsname") return c.source = value, std::string{};
   if (name == "timeout") {  // of soft
-    char* end = nullptr;
-    const double seconds = std::strtod(value.c_str(), &end);
-    if (*end != 0 || !(seconds >= 1 && seconds <= 86400))
-      return "timeout is a number of seconds from 1 on";
-    return c.soft_timeout = std::chrono::milliseconds(std::llround(seconds * 1000)), std::string{};
+    const auto timeout = input::parse_duration(value);
+    if (!timeout || *timeout < 1s || *timeout > 86400s)
+      return "mount option timeout: " + in_quotes(value) +
+             " is not a duration between 1s and 86400s";
+    return c.soft_timeout = *timeout, std::string{};
+  }
+  if (name == "context" || name == "fscontext" || name == "defcontext" || name == "rootcontext") {
+    if (value.empty() || std::count(value.begin(), value.end(), '"') % 2 != 0)
+      return "mount option " + std::string(name) + ": " + in_quotes(value) +
+             " is not an SELinux label";
+    c.mount.selinux.push_back(std::string(name) + '=' + value);
+    return {};
   }
   if (name == "readdirplus") {
-    if (value == "always")
+    const std::string mode = lower_case(value);
+    if (mode == "always")
       c.mount.readdirplus = fuse::ReaddirPlus::kAlways;
-    else if (value == "auto")
+    else if (mode == "auto")
       c.mount.readdirplus = fuse::ReaddirPlus::kAuto;
-    else if (value == "never")
+    else if (mode == "never")
       c.mount.readdirplus = fuse::ReaddirPlus::kNever;
     else
       return "readdirplus is always, auto or never";
@@ -79,7 +114,12 @@ std::string apply_one(std::string_view option, Config& c, const LongOption& long
   const std::size_t equals = option.find('=');
   const bool has_value = equals != std::string_view::npos;
   const std::string_view name = option.substr(0, equals);
-  if (is_ignored(name, has_value)) return {};
+  if (is_ignored(option)) return {};
+  if (option == "remount") return c.mount.remount = true, std::string{};
+  if (option == "noacl" || option == "nouser_xattr")
+    return "mount option " + in_quotes(option) +
+           " is not supported: the feature cannot be turned off";
+  c.given.insert(setting_name(name));
   if (!has_value) {
     if (name == "sync") {
       c.mount.sync = true;
@@ -107,14 +147,17 @@ std::string apply_one(std::string_view option, Config& c, const LongOption& long
 
 std::string apply_mount_options(std::string_view list, Config& config,
                                 const LongOption& long_option) {
-  while (!list.empty()) {
-    const std::size_t comma = std::min(list.find(','), list.size());
-    if (comma > 0)
-      if (std::string why = apply_one(list.substr(0, comma), config, long_option); !why.empty())
-        return why;
-    list.remove_prefix(std::min(list.size(), comma + 1));
-  }
+  for (const std::string& option : input::split_list(list))
+    if (std::string why = apply_one(option, config, long_option); !why.empty()) return why;
   return {};
+}
+
+unsigned long MountOptions::kernel_flags() const {
+  return (flags & ~static_cast<unsigned long>(MS_RELATIME | MS_STRICTATIME)) | MS_NOATIME;
+}
+
+std::string MountOptions::kernel_data() const {
+  return ::access("/sys/fs/selinux/enforce", F_OK) == 0 ? input::join_list(selinux) : "";
 }
 
 }  // namespace etcfs::daemon

@@ -78,6 +78,7 @@ class Daemon {
   Handover handover_;
   const bool resumed_ = supervised_.goes_on;  // another process has served this mount before
   std::unique_ptr<block::UringDevice> device_;
+  std::string etcd_cause_;  // see EtcdOptions::explain
   std::unique_ptr<meta::Kv> kv_;
   fuse::KernelCache kernel_;
   FenceChoice fence_;

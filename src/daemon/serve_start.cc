@@ -1,9 +1,9 @@
 // From nothing to a mount that is served, or why not.
 #include <fcntl.h>
+#include <sys/mount.h>
 
 #include <algorithm>
 #include <cstdlib>
-#include <fstream>
 #include <thread>
 
 #include "base/log.h"
@@ -12,8 +12,10 @@
 #include "cluster/margin.h"
 #include "daemon/host.h"
 #include "daemon/mount.h"
+#include "daemon/options/long_options.h"
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
+#include "input/mounts.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
@@ -40,8 +42,8 @@ unsigned die_one_in() {
 }  // namespace
 
 std::string Daemon::etcd_failed(Reason reason) const {
-  return "etcd at " + endpoints_text(config_) +
-         " cannot be used: " + std::string(reason_text(reason));
+  return "etcd at " + endpoints_text(config_) + " cannot be used: " +
+         (etcd_cause_.empty() ? std::string(reason_text(reason)) : etcd_cause_);
 }
 
 std::string Daemon::open_device() {
@@ -97,16 +99,11 @@ std::string Daemon::connect() {
   options.cert_file = config_.cert_file;
   options.key_file = config_.key_file;
   options.user = config_.user;
-  if (!config_.password_file.empty()) {
-    std::ifstream file(config_.password_file);
-    if (!std::getline(file, options.password))
-      return "password file " + config_.password_file + " cannot be read";
-  }
+  options.password_file = config_.password_file;
+  // A diagnosis blocks the thread, which must keep running once there is a mount.
+  if (!resumed_) options.explain = [this](const std::string& cause) { etcd_cause_ = cause; };
   auto kv = meta::connect(options);
-  if (!kv) {
-    if (kv.error() == Reason::kNotFound) return "a TLS file (--ca, --cert, --key) cannot be read";
-    return "--etcd " + endpoints_text(config_) + ": " + std::string(reason_text(kv.error()));
-  }
+  if (!kv) return resumed_ ? etcd_failed(kv.error()) : etcd_cause_;
   kv_ = std::move(*kv);
   return {};
 }
@@ -173,6 +170,10 @@ NodeConfig Daemon::node_config() {
   node.discard = config_.discard;
   node.fs.cached_inodes = config_.cached_inodes;
   node.fs.mover.rate = config_.mover_rate;
+  node.fs.mover.paused = [this] {  // FUSE does not tell a daemon about a remount
+    const auto mount = input::mount_of_device(mounted_);
+    return mount ? mount->read_only : (config_.mount.flags & MS_RDONLY) != 0;
+  };
   node.start_timeout = config_.start_timeout;
   node.metrics = !config_.metrics.empty();
   node.losses = handover_.losses();
@@ -258,8 +259,9 @@ std::string Daemon::start_session() {
   if (resumed_) {
     mount.fd = ::fcntl(supervised_.fuse_fd, F_DUPFD_CLOEXEC, 3);
   } else {
-    mount = mount_fuse(supervised_.fuse_fd, config_.mountpoint, config_.source, config_.mount.flags,
-                       config_.mount.fuseblk);
+    mount = mount_fuse(supervised_.fuse_fd, config_.mountpoint, config_.source,
+                       config_.mount.kernel_flags(), config_.mount.fuseblk,
+                       config_.mount.kernel_data());
   }
   if (mount.fd < 0) return "mount point " + config_.mountpoint + ": " + mount.why;
   if (!resumed_) {
@@ -267,6 +269,8 @@ std::string Daemon::start_session() {
     mount_record_.make(mounted_);
     kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
   }
+  if (!input::record_mount_settings(mounted_, fixed_settings(config_)))
+    ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
   handover_.note_mount(mounted_);
   kernel_.set_mount({config_.mountpoint, mounted_});
   session_ =

@@ -11,7 +11,9 @@
 #include <string>
 #include <string_view>
 
+#include "base/text.h"
 #include "daemon/mount.h"
+#include "daemon/options/remount.h"
 #include "daemon/run_record.h"
 
 namespace etcfs::daemon {
@@ -48,14 +50,15 @@ std::optional<Options> parse(int argc, const char* const* argv) {
 }
 
 int fail(const std::string& mountpoint, const char* why, int status) {
-  std::fprintf(stderr, "umount.etcfs: %s: %s\n", mountpoint.c_str(), why);
+  std::fprintf(stderr, "umount.etcfs: %s: %s\n", escape_controls(mountpoint).c_str(), why);
   return status;
 }
 
 void wait_for_exit(int pidfd, const std::string& point) {
   pollfd ended{pidfd, POLLIN, 0};
   if (::poll(&ended, 1, kQuietMs) == 0)
-    std::fprintf(stderr, "umount.etcfs: %s: waiting until all is written back\n", point.c_str());
+    std::fprintf(stderr, "umount.etcfs: %s: waiting until all is written back\n",
+                 escape_controls(point).c_str());
   while (::poll(&ended, 1, -1) < 0 && errno == EINTR) {
   }
 }
@@ -74,9 +77,10 @@ int umount_helper(int argc, const char* const* argv) {
   RunRecord::Supervisor node = RunRecord::read(device);  // the number is free afterwards
   if (::umount2(point.c_str(), asked->flags) != 0) {
     const int error = errno;
-    if (error == EBUSY && asked->read_only_instead &&
-        ::mount(nullptr, point.c_str(), nullptr, MS_REMOUNT | MS_RDONLY, nullptr) == 0)
-      return 0;
+    if (error == EBUSY && asked->read_only_instead) {
+      const std::string why = remount_read_only(point);
+      return why.empty() ? 0 : fail(point, why.c_str(), kUmountFailed);
+    }
     return fail(point, error == EBUSY ? "target is busy" : std::strerror(error), kUmountFailed);
   }
   const bool in_a_hurry = (asked->flags & (MNT_FORCE | MNT_DETACH)) != 0;

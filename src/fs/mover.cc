@@ -50,6 +50,8 @@ Result<bool> used_elsewhere(Core& c, Ino ino) {
                      [&](const meta::KeyValue& kv) { return others(c.d.keys.parse_want(kv.key)); });
 }
 
+bool paused(const MoverOptions& options) { return options.paused && options.paused(); }
+
 }  // namespace
 
 // --- one file
@@ -86,6 +88,7 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
                               const FileIo::Which& which) {
   unsigned tries = 0;
   for (std::uint64_t block = first; block < end && !c_.stopping;) {
+    if (paused(c_.options.mover)) return Reason::kReadOnly;
     const Result<std::uint64_t> moved = move_part(ino, &block, end, which);
     if (!moved) {
       if (moved.error() != Reason::kWouldBlock || ++tries == kTries) return moved.error();
@@ -119,7 +122,7 @@ void Mover::run() {
       job_.reset();
       continue;
     }
-    if (o.rate == 0 || c_.suspended) continue;
+    if (o.rate == 0 || c_.suspended || paused(o)) continue;
     join_noted();
     if (c_.now() < next_emptying || !c_.d.space.pieces_scarce(o.free_arenas)) continue;
     empty_arenas({kSparsePercent, o.rate});

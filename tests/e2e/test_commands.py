@@ -150,7 +150,7 @@ class Commands(testbed.Case):
         self.assertIn("/metrics", testbed.http_get(port, "/"))
         argv = self.bed.mount_argv("n", "--metrics", port, mountpoint=self.point("n"))
         self.refused(argv, "--metrics", "in use")
-        self.refused([*argv[:-1], "nowhere:1"], "--metrics", "nowhere")
+        self.refused([*argv[:-1], "nowhere"], "--metrics", "nowhere")
         self.bed.kill_serving("m")
         self.assertEqual(1_000_000, (point / "f").stat().st_size)  # by the next one
         self.assertEqual(0, self.metrics(port)["etcfs_written_bytes_total"])

@@ -1,0 +1,192 @@
+#include "daemon/options/long_options.h"
+
+#include <sys/mount.h>
+
+#include <algorithm>
+#include <array>
+
+#include "base/text.h"
+#include "input/endpoint.h"
+#include "input/values.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::daemon {
+namespace {
+
+constexpr Nanos kDay = std::chrono::hours(24);
+constexpr std::array<std::string_view, 4> kLevels{"debug", "info", "warn", "error"};
+
+std::string show_switch(bool on) { return on ? "true" : "false"; }
+std::string show_duration(Nanos duration) {
+  return fmt::format("{}s", std::chrono::duration<double>(duration).count());
+}
+std::string show_size(std::uint64_t bytes) {
+  if (bytes == 0 || bytes % kMiB != 0) return std::to_string(bytes);
+  return bytes % kGiB == 0 ? fmt::format("{}G", bytes / kGiB) : fmt::format("{}M", bytes / kMiB);
+}
+
+// `parse` returns an optional value; `expected` completes the message "'x' is not ...".
+template <class T, class Parse, class Show>
+OptionValue field(const char* type, T Config::*member, Parse parse, Show show,
+                  const std::string& expected) {
+  const auto set = [=](Config& config, const std::string& text) -> std::string {
+    const auto value = parse(text);
+    if (!value) return in_quotes(text) + " is not " + expected;
+    config.*member = *value;
+    return {};
+  };
+  return {type, set, [=](const Config& config) { return std::string(show(config.*member)); }};
+}
+
+OptionValue text(const char* type, std::string Config::*member,
+                 bool (*valid)(const std::string&) = nullptr, const std::string& expected = {}) {
+  const auto parse = [=](const std::string& value) {
+    return valid == nullptr || valid(value) ? std::optional(value) : std::nullopt;
+  };
+  return field(type, member, parse, std::identity(), expected);
+}
+
+OptionValue on_off(bool Config::*member) {
+  return field("", member, input::parse_switch, show_switch, "true or false");
+}
+
+OptionValue duration(Nanos Config::*member, Nanos least = 1ms, Nanos most = kDay) {
+  const auto parse = [=](const std::string& value) {
+    const auto parsed = input::parse_duration(value);
+    return parsed && *parsed >= least && *parsed <= most ? parsed : std::nullopt;
+  };
+  return field("DURATION", member, parse, show_duration,
+               "a duration between " + show_duration(least) + " and " + show_duration(most));
+}
+
+OptionValue size(std::uint64_t Config::*member) {
+  const auto parse = [](const std::string& value) {
+    const auto bytes = input::parse_size(value);
+    return bytes && *bytes >= kMiB ? bytes : std::nullopt;
+  };
+  return field("SIZE", member, parse, show_size, "a size of at least 1M, such as 256M or 8G");
+}
+
+OptionValue rate(std::uint64_t Config::*member) {
+  const auto parse = [](const std::string& value) {
+    const auto bytes = input::parse_rate(value);
+    return bytes && (*bytes == 0 || *bytes >= kMiB) ? bytes : std::nullopt;
+  };
+  return field("SIZE", member, parse, show_size, "0 or a size of at least 1M, such as 16M");
+}
+
+OptionValue count(std::size_t Config::*member) {
+  const auto show = [](std::size_t n) { return std::to_string(n); };
+  return field("COUNT", member, input::parse_count, show, "a whole number of 0 or more");
+}
+
+OptionValue log_level() {
+  const auto parse = [](const std::string& value) -> std::optional<log::Level> {
+    const std::string word = lower_case(trimmed(value));
+    const auto* found =
+        std::find(kLevels.begin(), kLevels.end(), word == "warning" ? "warn" : word);
+    if (found == kLevels.end()) return std::nullopt;
+    return static_cast<log::Level>(found - kLevels.begin());
+  };
+  const auto show = [](log::Level level) { return kLevels.at(static_cast<std::size_t>(level)); };
+  return field("LEVEL", &Config::log_level, parse, show, "one of debug, info, warn, error");
+}
+
+OptionValue endpoints() {
+  const auto set = [](Config& config, const std::string& list) {
+    const auto parsed = input::parse_endpoints(list);
+    if (parsed) config.endpoints = *parsed;
+    return parsed.error();
+  };
+  return {"E[,E...]", set, [](const Config& config) { return input::join_list(config.endpoints); }};
+}
+
+OptionValue metrics_address() {
+  const auto set = [](Config& config, const std::string& value) -> std::string {
+    if (value.empty()) return {};
+    const auto parsed = input::parse_listen_address(value);
+    if (parsed) config.metrics = parsed->authority();
+    return parsed.error();
+  };
+  return {"[HOST:]PORT", set, [](const Config& config) { return config.metrics; }};
+}
+
+bool is_fs_name(const std::string& name) { return meta::valid_fs_name(name); }
+bool is_node_name(const std::string& name) { return name.empty() || meta::valid_node_name(name); }
+bool is_fence_agent(const std::string& agent) {
+  return agent == "none" || agent == "pr" || (agent.starts_with("command:") && agent != "command:");
+}
+
+}  // namespace
+
+const std::vector<OptionSpec>& long_options() {
+  constexpr const char* kName = "a name (1 to 63 letters, digits, '.', '_' or '-')";
+  static const std::vector<OptionSpec> options{
+      {"etcd", endpoints(), "etcd endpoints, host:port, separated by commas"},
+      {"fs", text("NAME", &Config::fs_name, is_fs_name, kName),
+       "Name of the filesystem, as given to etcfsctl mkfs"},
+      {"device", text("PATH", &Config::device),
+       "The shared block device (or an image file, for a single host)"},
+      {"node", text("NAME", &Config::node, is_node_name, kName),
+       "Name of this node, unique among the running ones (default: the host name)"},
+      {"mountpoint", text("PATH", &Config::mountpoint), "Directory to mount on"},
+      {"foreground", on_off(&Config::foreground),
+       "Stay in the foreground and log to standard error"},
+      {"ca", text("PATH", &Config::ca_file),
+       "PEM file with the CA of etcd's certificate (means TLS)"},
+      {"cert", text("PATH", &Config::cert_file), "PEM file with this client's certificate"},
+      {"key", text("PATH", &Config::key_file), "PEM file with this client's key"},
+      {"user", text("NAME", &Config::user), "etcd user"},
+      {"password-file", text("PATH", &Config::password_file), "File with the etcd user's password"},
+      {"ttl", duration(&Config::ttl, 500ms, 600s), "Time after which a silent node is fenced"},
+      {"start-timeout", duration(&Config::start_timeout), "Time to wait for etcd at the start"},
+      {"etcd-quota", size(&Config::etcd_quota),
+       "etcd's --quota-backend-bytes; at 80 % of it nothing new is created"},
+      {"fence-agent",
+       text("AGENT", &Config::fence_agent, is_fence_agent, "none, pr or command:PATH"),
+       "What ends a dead node's access to the device: none, pr (persistent reservations), or "
+       "command:PATH"},
+      {"fence-timeout", duration(&Config::fence_timeout),
+       "Time limit for one run of the fence agent"},
+      {"longest-request", duration(&Config::longest_request),
+       "Time limit for a device request: a node that waits longer lets itself be fenced. Without a "
+       "fence agent, files that a dead node overwrote in place stay locked for this long"},
+      {"dirty-bytes", size(&Config::dirty_bytes), "Limit on written data kept in memory"},
+      {"cached-inodes", count(&Config::cached_inodes), "Limit on inodes kept in memory"},
+      {"mover-rate", rate(&Config::mover_rate),
+       "Bytes per second for background defragmentation and arena evacuation; 0: off"},
+      {"metrics", metrics_address(),
+       "Serve Prometheus metrics on PORT (loopback), :PORT (all addresses) or HOST:PORT"},
+      {"power-saving", on_off(&Config::power_saving),
+       "Let idle CPUs sleep even while requests follow each other closely (slower)"},
+      {"discard", on_off(&Config::discard), "Discard arenas on the device when they become free"},
+      {"log-level", log_level(), "debug, info, warn or error"},
+      {"log-file", text("PATH", &Config::log_file),
+       "Log file (default: standard error in the foreground, else /var/log/etcfs-NODE.log)"},
+  };
+  return options;
+}
+
+const OptionSpec* find_long_option(std::string_view name) {
+  for (const OptionSpec& option : long_options())
+    if (option.name == name) return &option;
+  return nullptr;
+}
+
+input::MountSettings fixed_settings(const Config& config) {
+  const fuse::ReaddirPlus plus = config.mount.readdirplus;
+  const char* const sometimes = plus == fuse::ReaddirPlus::kAuto ? "auto" : "never";
+  input::MountSettings settings{
+      {"fsname", config.source},
+      {"fuseblk", show_switch(config.mount.fuseblk)},
+      {"soft", show_switch(config.is_soft)},
+      {"timeout", show_duration(config.soft_timeout)},
+      {"sync", show_switch((config.mount.flags & MS_SYNCHRONOUS) != 0)},
+      {"dirsync", show_switch((config.mount.flags & MS_DIRSYNC) != 0)},
+      {"readdirplus", plus == fuse::ReaddirPlus::kAlways ? "always" : sometimes},
+  };
+  for (const OptionSpec& option : long_options()) settings[option.name] = option.value.get(config);
+  return settings;
+}
+
+}  // namespace etcfs::daemon

@@ -1,0 +1,107 @@
+#include "daemon/options/remount.h"
+
+#include <sys/mount.h>
+#include <sys/statvfs.h>
+#include <sys/xattr.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <filesystem>
+#include <system_error>
+
+#include "base/text.h"
+#include "daemon/mount.h"
+#include "daemon/options/long_options.h"
+#include "daemon/run_record.h"
+#include "fs/durability/sync_request.h"
+#include "input/mounts.h"
+
+namespace etcfs::daemon {
+namespace {
+
+std::string error_text(int error) { return std::generic_category().message(error); }
+
+// Paths such as /dev/disk/by-id/x and /dev/sdb can name one file.
+bool same_value(const std::string& a, const std::string& b) {
+  if (a == b) return true;
+  if (!a.starts_with('/') || !b.starts_with('/')) return false;
+  std::error_code ignored;
+  const auto real = std::filesystem::canonical(a, ignored);
+  return !real.empty() && real == std::filesystem::canonical(b, ignored);
+}
+
+std::string refuse_changes(const Config& config, const input::MountSettings& current) {
+  for (const auto& [name, wanted] : fixed_settings(config)) {
+    const auto found = current.find(name);
+    if (!config.given.contains(name) || found == current.end() || same_value(wanted, found->second))
+      continue;
+    return fmt::format("a remount cannot change option '{}' from {} to {}; unmount and mount again",
+                       name, in_quotes(found->second), in_quotes(wanted));
+  }
+  return {};
+}
+
+// The daemon replies to this request when the device and etcd have every acknowledged write.
+std::string make_durable(const std::string& mountpoint) {
+  if (::getxattr(mountpoint.c_str(), fs::kSyncRequest, nullptr, 0) >= 0) return {};
+  if (errno == EOPNOTSUPP || errno == ENODATA)
+    return "the running daemon is too old for that; upgrade it with SIGUSR2, or unmount";
+  return error_text(errno);
+}
+
+}  // namespace
+
+bool already_mounted(const Config& config) {
+  const std::string device = mounted_device(config.mountpoint);
+  if (device.empty()) return false;
+  const int supervisor = RunRecord::read(device).pidfd;
+  if (supervisor < 0) return false;
+  ::close(supervisor);
+  const auto recorded = input::read_mount_settings(config.mountpoint);
+  if (!recorded) return true;
+  input::MountSettings current = *recorded;
+  return current["node"] == config.node && current["fs"] == config.fs_name &&
+         same_value(current["device"], config.device);
+}
+
+std::string remount(const Config& config, std::vector<std::string>& warnings) {
+  const std::string& point = config.mountpoint;
+  const auto mount = input::mount_of_device(mounted_device(point));
+  if (!mount) return "no EtcFS filesystem is mounted there";
+  if (const auto current = input::read_mount_settings(point); !current) {
+    warnings.push_back(current.error() + "; only the kernel's mount flags are applied");
+  } else if (std::string why = refuse_changes(config, *current); !why.empty()) {
+    return why;
+  }
+  auto flags = config.mount.kernel_flags() | MS_REMOUNT;
+  // mount(8) passes `async` on by leaving out `sync`.
+  if (mount->sync && (flags & MS_SYNCHRONOUS) == 0)
+    return "a remount cannot change option 'sync'; repeat it, or unmount and mount again";
+  const bool read_only = (flags & MS_RDONLY) != 0;
+  if (const std::string why = read_only ? make_durable(point) : ""; !why.empty())
+    return "earlier writes cannot be made durable: " + why;
+  if (::mount(nullptr, point.c_str(), nullptr, flags, config.mount.kernel_data().c_str()) != 0)
+    return errno == EBUSY
+               ? "mount point is busy: files are open for writing, or deleted and still open"
+               : error_text(errno);
+  // Programs could write until the kernel changed the flag.
+  if (const std::string why = read_only ? make_durable(point) : ""; !why.empty())
+    return "the mount is read-only now, but its last writes cannot be made durable: " + why;
+  return {};
+}
+
+std::string remount_read_only(const std::string& mountpoint) {
+  // statvfs(3) and mount(2) use the same bits for all of these flags but nosymfollow.
+  constexpr unsigned long kSameBits = MS_NOSUID | MS_NODEV | MS_NOEXEC | MS_SYNCHRONOUS;
+  constexpr unsigned long kStatNoSymfollow = 0x2000;
+  struct statvfs status {};
+  if (::statvfs(mountpoint.c_str(), &status) != 0) return error_text(errno);
+  Config config;
+  config.mountpoint = mountpoint;
+  config.mount.flags = (status.f_flag & kSameBits) | MS_RDONLY;
+  if ((status.f_flag & kStatNoSymfollow) != 0) config.mount.flags |= MS_NOSYMFOLLOW;
+  std::vector<std::string> warnings;  // only about options, and there are none
+  return remount(config, warnings);
+}
+
+}  // namespace etcfs::daemon

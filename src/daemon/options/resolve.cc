@@ -1,0 +1,123 @@
+#include "daemon/options/resolve.h"
+
+#include <cstdint>
+
+#include "base/text.h"
+#include "daemon/host.h"
+#include "daemon/options/long_options.h"
+#include "input/values.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::daemon {
+namespace {
+
+// Stores NAME or NAME=VALUE from the -o list `list` as the long option of that name.
+std::string add_long_option(const std::string& option, const input::Setting& list,
+                            input::Settings& settings) {
+  const std::size_t equals = option.find('=');
+  const bool has_value = equals != std::string::npos;
+  const bool negated = option == "nodiscard";
+  const std::string name = negated ? "discard" : option.substr(0, equals);
+  const std::string subject = "mount option " + in_quotes(option);
+  const OptionSpec* const spec = find_long_option(name);
+  if (name == "user") return "unknown " + subject + " (the etcd user is username=NAME)";
+  if (spec == nullptr || name == "etcd" || name == "fs" || name == "mountpoint" ||
+      name == "foreground")
+    return "unknown " + subject;
+  if (spec->is_switch() == has_value)
+    return subject + (has_value ? " takes no value" : " needs a value");
+  const std::string on = negated ? "false" : "true";
+  settings[name] = {{has_value ? option.substr(equals + 1) : on},
+                    (list.from_file ? list.origin + ": " : "mount option ") + name,
+                    list.from_file};
+  return {};
+}
+
+std::string expand_mount_options(input::Settings& settings, Config& config) {
+  const input::Setting list = settings["options"];
+  const std::string error = apply_mount_options(
+      input::join_list(list.values), config,
+      [&](const std::string& option) { return add_long_option(option, list, settings); });
+  if (!config.user.empty()) settings.erase("user");  // username= overrides it
+  return !error.empty() && list.from_file ? list.origin + ": " + error : error;
+}
+
+std::string expand_source(const std::string& text, input::Settings& settings, Config& config) {
+  const auto source = parse_mount_source(text);
+  if (!source)
+    return in_quotes(text) + " is no source; it has the form host:port[,host:port...]/NAME";
+  settings["etcd"] = {source->endpoints, "source"};
+  settings["fs"] = {{source->fs_name}, "source"};
+  if (config.source.empty()) config.source = text;
+  return {};
+}
+
+// Version 0.1.0 read a negative count as "no limit" and an empty one as 0. Files keep that meaning.
+void keep_legacy_count(input::Settings& settings, std::vector<std::string>& warnings) {
+  const auto found = settings.find("cached-inodes");
+  if (found == settings.end() || !found->second.from_file) return;
+  std::string& value = found->second.values.front();
+  const bool negative = value.starts_with('-') && input::parse_count(value.substr(1));
+  if (!negative && !value.empty()) return;
+  warnings.push_back(found->second.origin + ": " + in_quotes(value) +
+                     " is not a valid count; it is read as " + (negative ? "no limit" : "0"));
+  value = std::to_string(negative ? SIZE_MAX : 0);
+}
+
+void set_long_options(const input::Settings& settings, Resolution& out) {
+  for (const auto& [name, setting] : settings) {
+    const OptionSpec* const spec = find_long_option(name);
+    if (spec == nullptr) continue;  // the -o list
+    const std::string value = input::join_list(setting.values);
+    const std::string error = setting.values.size() > 1 && name != "etcd"
+                                  ? "takes one value but has several: " + in_quotes(value)
+                                  : spec->value.set(out.config, value);
+    if (error.empty()) continue;
+    out.error = setting.origin + ": " + error;
+    out.bad_address = name == "etcd" || name == "metrics";
+    return;
+  }
+}
+
+std::string complete(Config& config) {
+  constexpr std::size_t kMaxNodeName = 63;
+  if (config.endpoints.empty()) return "--etcd is missing: where does etcd listen (host:port)?";
+  if (config.fs_name.empty()) return "--fs is missing: which filesystem is to be mounted?";
+  if (config.device.empty())
+    return std::string(config.helper ? "option device=PATH" : "--device") +
+           " is missing: which block device holds the data?";
+  if (config.node.empty()) config.node = host_name().substr(0, kMaxNodeName);
+  if (!meta::valid_node_name(config.node))
+    return "the host name " + in_quotes(config.node) + " is not a valid node name: give --node";
+  if (config.source.empty()) config.source = "etcfs#" + config.fs_name;
+  return {};
+}
+
+}  // namespace
+
+Resolution resolve_settings(input::Settings settings, const std::string& source) {
+  Resolution out;
+  Config& config = out.config;
+  config.helper = !source.empty();
+  out.error = expand_mount_options(settings, config);
+  const bool new_mount = !config.mount.remount;  // a remount needs only the mount point
+  if (out.error.empty() && new_mount && config.helper)
+    out.error = expand_source(source, settings, config);
+  keep_legacy_count(settings, out.warnings);
+  if (out.error.empty()) set_long_options(settings, out);
+  if (out.error.empty() && new_mount) out.error = complete(config);
+  if (out.error.empty() && config.mountpoint.empty())
+    out.error = "the directory to mount on is missing";
+  for (const auto& [name, setting] : settings)
+    if (name != "mountpoint" && name != "foreground") config.given.insert(name);
+  return out;
+}
+
+bool is_mount_option_list(const std::string& text) {
+  input::Settings settings;
+  settings["options"].values = {text};
+  Config scratch;
+  return expand_mount_options(settings, scratch).empty();
+}
+
+}  // namespace etcfs::daemon

@@ -1,0 +1,91 @@
+#include "daemon/options/resolve.h"
+
+#include <gtest/gtest.h>
+#include <sys/mount.h>
+
+#include "daemon/options/long_options.h"
+
+namespace etcfs::daemon {
+namespace {
+
+using Strings = std::vector<std::string>;
+
+Parsed parse(std::vector<const char*> args) {
+  return parse_command_line(static_cast<int>(args.size()), args.data());
+}
+
+Config accepted(const std::vector<const char*>& args) {
+  const Parsed parsed = parse(args);
+  EXPECT_EQ(parsed.text, "");
+  return parsed.config.value_or(Config());
+}
+
+Resolution from_file(const std::string& lines) {
+  const auto file = input::parse_config_file(
+      lines + "\netcd = 'e:1'\nfs = 't'\ndevice = '/d'\nmountpoint = '/m'", "f");
+  return resolve_settings(file->settings, "");
+}
+
+TEST(Options, EveryLongOptionIsAKeyOfTheFile) {
+  for (const OptionSpec& option : long_options())
+    EXPECT_EQ(input::parse_config_file(option.name + " = 1", "f").error(), "");
+}
+
+TEST(Options, TheMountPointMayFollowAList) {
+  for (const char* point : {"/mnt/data", "mnt", "sync"}) {
+    const Config a =
+        accepted({"etcfs", "--etcd", "a", "b", "--fs", "t", "--device", "/d", "-o", "ro", point});
+    EXPECT_EQ(a.mountpoint, point);
+    EXPECT_EQ(a.endpoints, (Strings{"a", "b"}));
+    EXPECT_EQ(a.mount.flags, MS_RDONLY);
+    const Config b = accepted({"etcfs", "--etcd=a:1, b:1", point, "--fs", "t", "--device", "/d"});
+    EXPECT_EQ(b.mountpoint, point);
+    EXPECT_EQ(b.endpoints, (Strings{"a:1", "b:1"}));
+  }
+}
+
+TEST(Options, TheLastFormOfASwitchWins) {
+  const Config config = accepted(
+      {"etcfs", "e/t", "/m", "--device=/d", "--discard", "--nodiscard", "-f", "--power-saving=no"});
+  EXPECT_FALSE(config.discard);
+  EXPECT_FALSE(config.power_saving);
+  EXPECT_TRUE(config.foreground);
+}
+
+TEST(Options, EveryHelperTakesWhatFstabHolds) {
+  const char* const options =
+      R"(acl,user_xattr,lazytime,strictatime,context="u:r:t:s0:c1,c2",device=/d,ttl=5s,soft,timeout=1m,)"
+      "log-level=WARNING,etcd-quota=8gb,metrics=:9555";
+  for (const char* helper : {"mount.etcfs", "mount.fuse.etcfs", "mount.fuseblk.etcfs", "etcfs"}) {
+    const Config config = accepted({helper, "a:1,b:2:/t", "/m", "-o", options});
+    EXPECT_EQ(config.endpoints, (Strings{"a:1", "b:2"}));
+    EXPECT_EQ(config.mount.kernel_flags(), MS_NOATIME | MS_LAZYTIME);
+    EXPECT_EQ(config.mount.selinux, Strings{R"(context="u:r:t:s0:c1,c2")"});
+    EXPECT_EQ(config.ttl, 5s);
+    EXPECT_EQ(config.soft(), 60s);
+    EXPECT_EQ(config.log_level, log::Level::kWarn);
+    EXPECT_EQ(config.etcd_quota, 8 * kGiB);
+    EXPECT_EQ(config.metrics, "0.0.0.0:9555");
+  }
+}
+
+TEST(Options, ErrorsSayWhereTheValueCameFrom) {
+  EXPECT_EQ(parse({"mount.etcfs", "e/t", "/m", "-o", "noatme,device=/d"}).text,
+            "mount.etcfs: unknown mount option 'noatme'\n");
+  EXPECT_EQ(parse({"mount.etcfs", "e/t", "/m", "-o", "cached-inodes=-1"}).text,
+            "mount.etcfs: mount option cached-inodes: '-1' is not a whole number of 0 or more\n");
+  EXPECT_EQ(from_file("\nttl = '3x'").error,
+            "f:2: ttl: '3x' is not a duration between 0.5s and 600s");
+  EXPECT_EQ(from_file("options = ['r0']").error, "f:1: options: unknown mount option 'r0'");
+  EXPECT_EQ(from_file("node = a b").error, "f:1: node: takes one value but has several: 'a,b'");
+}
+
+TEST(Options, ANegativeCountInAFileStillMeansNoLimit) {
+  const Resolution resolved = from_file("cached-inodes = -1");
+  EXPECT_EQ(resolved.config.cached_inodes, SIZE_MAX);
+  EXPECT_EQ(resolved.warnings,
+            Strings{"f:1: cached-inodes: '-1' is not a valid count; it is read as no limit"});
+}
+
+}  // namespace
+}  // namespace etcfs::daemon
