@@ -1,11 +1,16 @@
 // The command line of etcfsctl.
 #include <CLI/CLI.hpp>
+#include <algorithm>
 #include <functional>
 #include <memory>
 
+#include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/sync.h"
+#include "ctl/target.h"
+#include "input/mounts.h"
+#include "input/values.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -21,17 +26,31 @@ std::string valid_name(const std::string& name) {
                                    : "a name has 1 to 63 of the characters a-z A-Z 0-9 . _ -";
 }
 
+// Rewrites a duration as a number of seconds.
+CLI::Validator seconds_up_to(int most) {
+  const auto convert = [most](std::string& text) -> std::string {
+    const auto duration = input::parse_duration(text);
+    if (!duration || *duration < 100ms || *duration > most * 1s)
+      return in_quotes(text) + " is not a duration between 0.1s and " + std::to_string(most) + "s";
+    text = std::to_string(std::chrono::duration<double>(*duration).count());
+    return {};
+  };
+  return {convert, ""};
+}
+
+std::string without_percent_sign(std::string text) {
+  if (text.ends_with('%')) text.pop_back();
+  return text;
+}
+
 void add_common(CLI::App& app, Common& common, bool json) {
   app.add_option("--etcd", common.endpoints,
-                 "etcd endpoints, separated by commas; or in the environment")
+                 "etcd endpoints, separated by commas (default: $ETCFS_ETCD)")
       ->delimiter(',')
-      ->type_name("HOST:PORT[,...]")
-      ->envname("ETCFS_ETCD")
-      ->required();
+      ->type_name("HOST:PORT[,...]");
   app.add_option("--fs", common.fs_name, "Name of the filesystem")
       ->type_name("NAME")
-      ->check(valid_name)
-      ->required();
+      ->check(valid_name);
   app.add_option("--cacert,--ca", common.ca_file,
                  "PEM file with the CA of etcd's certificate (means TLS)")
       ->type_name("FILE");
@@ -41,9 +60,9 @@ void add_common(CLI::App& app, Common& common, bool json) {
   app.add_option("--user", common.user, "etcd user")->type_name("NAME[:PASSWORD]");
   app.add_option("--password-file", common.password_file, "File with the etcd user's password")
       ->type_name("FILE");
-  app.add_option("--timeout", common.timeout_s, "Seconds to wait for an answer of etcd")
-      ->type_name("SECONDS")
-      ->check(CLI::Range(0.1, 3600.0))
+  app.add_option("--timeout", common.timeout_s, "Time to wait for an answer of etcd")
+      ->type_name("DURATION")
+      ->transform(seconds_up_to(3600))
       ->capture_default_str();
   if (json) app.add_flag("--json", common.json, "Print JSON");
 }
@@ -56,7 +75,8 @@ struct Parsed {
   FencedOptions fenced;
   DefragOptions defrag;
   EvacuateOptions evacuate;
-  std::string arena_size, overwrite = "redirect", file, rate = "50M", mountpoint;
+  std::string arena_size, overwrite = "redirect", file, rate = "50M", mountpoint, config_file;
+  bool file_on_mount = false;
   double ttl_s = 3, fenced_ttl_s = 3;
   std::function<int(const Context&)> command;
   std::function<int()> local;  // a command that does not need etcd
@@ -89,7 +109,8 @@ void add_mkfs(CLI::App& app, Parsed& p) {
                 "mounted");
   sub->add_option("--ttl", p.ttl_s,
                   "With --force: seconds after which a silent node counts as dead")
-      ->check(CLI::Range(0.1, 600.0))
+      ->type_name("DURATION")
+      ->transform(seconds_up_to(600))
       ->capture_default_str();
   sub->footer(kExitStatus);
   sub->callback([&p] { p.command = [&p](const Context& c) { return mkfs(c, p.mkfs); }; });
@@ -118,7 +139,8 @@ void add_fenced(CLI::App& app, Parsed& p) {
   sub->add_flag("--earlier", p.fenced.earlier,
                 "Only its earlier lives, on machines that have no access any more; it may live");
   sub->add_option("--ttl", p.fenced_ttl_s, "Seconds after which a silent node counts as dead")
-      ->check(CLI::Range(0.1, 600.0))
+      ->type_name("DURATION")
+      ->transform(seconds_up_to(600))
       ->capture_default_str();
   sub->footer(kExitStatus);
   sub->callback([&p] { p.command = [&p](const Context& c) { return fenced(c, p.fenced); }; });
@@ -127,11 +149,14 @@ void add_fenced(CLI::App& app, Parsed& p) {
 void add_extents(CLI::App& app, Parsed& p) {
   CLI::App* sub = app.add_subcommand("extents", "Where the blocks of a file lie on the device");
   add_common(*sub, p.common, true);
-  sub->add_option("file", p.file, "Inode number (stat -c %i), or path from the filesystem's root")
+  sub->add_option(
+         "file", p.file,
+         "Path on a mount; or inode number (stat -c %i), or path from the filesystem's root")
       ->type_name("INO|PATH")
       ->required();
   sub->footer(kExitStatus);
-  sub->callback([&p] { p.command = [&p](const Context& c) { return extents(c, p.file); }; });
+  sub->callback(
+      [&p] { p.command = [&p](const Context& c) { return extents(c, p.file, p.file_on_mount); }; });
 }
 
 void add_rate(CLI::App& sub, Parsed& p) {
@@ -163,6 +188,7 @@ void add_evacuate(CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err
       "evacuate", "Move what lies in arenas that hold little, so that free space comes together");
   add_mountpoint(*sub, p.evacuate.mountpoint);
   sub->add_option("--used", p.evacuate.percent, "Percent of an arena that may be in use, at most")
+      ->transform(without_percent_sign)
       ->check(CLI::Range(1, 100))
       ->capture_default_str();
   add_rate(*sub, p);
@@ -194,10 +220,98 @@ void add_plain(CLI::App& app, Parsed& p, const char* name, const char* descripti
   sub->callback([&p, command] { p.command = command; });
 }
 
+// Every command that connects to etcd can take its options from a file or a mount.
+void add_targets(CLI::App& app, Parsed& p) {
+  for (CLI::App* sub : app.get_subcommands({})) {
+    if (!sub->get_option_no_throw("--etcd")) continue;
+    sub->add_option("--config", p.config_file,
+                    "Take the connection options from this file of etcfs")
+        ->type_name("FILE");
+    if (sub->get_name() == "mkfs") continue;
+    sub->add_option("mountpoint", p.mountpoint, "Take the connection options from this mount")
+        ->type_name("DIRECTORY");
+  }
+}
+
+bool takes_value(CLI::App& app, const std::string& word) {
+  for (CLI::App* sub : app.get_subcommands({}))
+    if (const CLI::Option* option = sub->get_option_no_throw(word))
+      return option->get_items_expected_max() > 0;
+  return false;
+}
+
+// Moves options that precede the command behind it, and turns `help [COMMAND]` into --help.
+// Returns the message for an unknown command, or an empty string.
+std::string put_command_first(CLI::App& app, std::vector<std::string>& args) {
+  auto command = args.begin();
+  for (; command != args.end() && command->starts_with('-'); ++command)
+    if (*command == "--version") {
+      return {};
+    } else if (takes_value(app, *command) && command + 1 != args.end()) {
+      ++command;
+    }
+  if (command == args.end()) return {};
+  if (*command == "help" || *command == "version") {
+    command->insert(0, "--");
+    return put_command_first(app, args);
+  }
+  std::string names;
+  for (const CLI::App* sub : app.get_subcommands({})) {
+    if (sub->get_name() == *command) {
+      std::rotate(args.begin(), command, std::find(command, args.end(), "--"));
+      return {};
+    }
+    names += (names.empty() ? "" : ", ") + sub->get_name();
+  }
+  return "unknown command " + in_quotes(*command) + "; the commands are " + names;
+}
+
+// Sorts out which argument is the mount point.
+void find_mountpoint(const CLI::App& sub, Parsed& p) {
+  auto& endpoints = p.common.endpoints;  // --etcd takes several words
+  if (sub.get_option_no_throw("mountpoint") && p.mountpoint.empty() && endpoints.size() > 1 &&
+      (endpoints.back().starts_with('/') || endpoints.back().starts_with('.'))) {
+    p.mountpoint = endpoints.back();
+    endpoints.pop_back();
+  }
+  if (!p.mountpoint.empty()) {
+    if (p.fenced.node.find('/') != std::string::npos) std::swap(p.fenced.node, p.mountpoint);
+    if (!p.file.empty() && !input::mount_of_path(p.mountpoint) && input::mount_of_path(p.file))
+      std::swap(p.file, p.mountpoint);
+  } else if (!p.file.empty() && p.common.fs_name.empty() && p.config_file.empty()) {
+    p.mountpoint = p.file;
+    p.file_on_mount = true;
+  }
+}
+
+// Completes the connection options. Returns what is wrong, or an empty string.
+std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
+  find_mountpoint(sub, p);
+  const auto target = find_target(p.common, p.mountpoint, p.config_file);
+  if (!target) return target.error();
+  for (const std::string& warning : target->warnings)
+    err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
+  p.common = target->common;
+  const CLI::Option* ttl = sub.get_option_no_throw("--ttl");
+  if (ttl && ttl->empty() && target->ttl)
+    p.ttl_s = p.fenced_ttl_s =
+        std::max(p.ttl_s, std::chrono::duration<double>(*target->ttl).count());
+  const std::string hint = p.config_file.empty() ? "" : ": " + p.config_file + " does not set it";
+  if (p.common.endpoints.empty()) return "--etcd is required" + hint;
+  return p.common.fs_name.empty() ? "--fs is required" + hint : "";
+}
+
+int usage_error(const CLI::App& app, const std::string& why, std::ostream& err) {
+  const auto chosen = app.get_subcommands();
+  err << "etcfsctl: " << escape_controls(why) << " (see etcfsctl"
+      << (chosen.empty() ? "" : " " + chosen[0]->get_name()) << " --help)\n";
+  return kUsage;
+}
+
 }  // namespace
 
 int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err) {
-  CLI::App app("etcfsctl: makes, watches and checks EtcFS filesystems");
+  CLI::App app("etcfsctl: makes, watches and checks EtcFS filesystems", "etcfsctl");
   app.set_version_flag("--version", std::string("etcfsctl ") + kVersion);
   app.require_subcommand(1);
   app.footer("etcfsctl COMMAND --help tells the options of a command.");
@@ -215,33 +329,35 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_evacuate(app, p, out, err);
   add_trim(app, p, err);
   add_sync(app, p, err);
+  add_targets(app, p);
+  std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
+  if (const auto why = put_command_first(app, args); !why.empty())
+    return usage_error(app, why, err);
   try {
-    app.parse(argc, argv);
+    // CLI11 takes the arguments in reverse order.
+    app.parse(std::vector<std::string>(args.rbegin(), args.rend()));
   } catch (const CLI::Success& e) {  // --help, --version
     app.exit(e, out, err);
     return 0;
   } catch (const CLI::ParseError& e) {
-    const auto chosen = app.get_subcommands();
-    err << "etcfsctl: " << e.what() << " (see etcfsctl"
-        << (chosen.empty() ? "" : " " + chosen[0]->get_name()) << " --help)\n";
-    return kUsage;
+    return usage_error(app, e.what(), err);
   }
   if (p.local) {
-    const auto rate = parse_bytes(p.rate);
+    const auto rate = input::parse_rate(p.rate);
     if (!rate || *rate < kMiB) {
-      err << "etcfsctl: --rate: '" << p.rate << "' is not a size of at least 1M, such as 50M\n";
+      err << "etcfsctl: --rate: " << in_quotes(p.rate)
+          << " is not a size of at least 1M, such as 50M\n";
       return kUsage;
     }
     p.defrag.rate_bytes = p.evacuate.rate_bytes = *rate;
     return p.local();
   }
-  // The environment is looked at for every command, and all of them share this list.
-  p.common.endpoints =
-      app.get_subcommands().at(0)->get_option("--etcd")->as<std::vector<std::string>>();
+  if (const auto why = apply_target(*app.get_subcommands().at(0), p, err); !why.empty())
+    return usage_error(app, why, err);
   if (!p.arena_size.empty()) {
-    p.mkfs.arena_bytes = parse_bytes(p.arena_size);
+    p.mkfs.arena_bytes = input::parse_size(p.arena_size);
     if (!p.mkfs.arena_bytes) {
-      err << "etcfsctl: --arena-size: '" << p.arena_size << "' is not a size like 64M\n";
+      err << "etcfsctl: --arena-size: " << in_quotes(p.arena_size) << " is not a size like 64M\n";
       return kUsage;
     }
   }

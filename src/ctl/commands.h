@@ -56,8 +56,9 @@ int status(const Context& context);
 int nodes(const Context& context);
 int df(const Context& context);
 int rescue(const Context& context);
-// file: an inode number, or a path from the root of the filesystem.
-int extents(const Context& context, const std::string& file);
+// file: an inode number, or a path from the root of the filesystem, or else a path on a local
+// mount of it. With `on_mount` it is only the last.
+int extents(const Context& context, const std::string& file, bool on_mount);
 
 // The whole program: parses, runs, returns the exit status.
 int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err);

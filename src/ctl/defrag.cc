@@ -10,6 +10,7 @@
 #include <cstring>
 #include <filesystem>
 
+#include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "rt/rt.h"
@@ -93,7 +94,7 @@ class Defrag {
   }
 
   bool fail(const std::string& path, int error) {
-    err_ << "etcfsctl: " << path << ": "
+    err_ << "etcfsctl: " << escape_controls(path) << ": "
          << (error == EOPNOTSUPP ? "not on an EtcFS mount" : std::strerror(error)) << "\n";
     return false;
   }
@@ -111,7 +112,7 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
   const std::string request =
       std::to_string(options.percent) + ' ' + std::to_string(options.rate_bytes);
   const auto fail = [&](int error) {
-    err << "etcfsctl: " << path << ": "
+    err << "etcfsctl: " << escape_controls(path) << ": "
         << (error == EOPNOTSUPP ? "not an EtcFS mount"
             : error == EBUSY    ? "this node is emptying arenas already"
                                 : std::strerror(error))
@@ -158,9 +159,10 @@ int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& er
 
 int trim(const std::string& mountpoint, std::ostream& err) {
   if (::setxattr(mountpoint.c_str(), "system.etcfs.trim", "", 0, 0) == 0) return 0;
-  err << "etcfsctl: " << mountpoint << ": "
-      << (errno == EOPNOTSUPP ? "not an EtcFS mount with --discard, or the device cannot do it"
-                              : std::strerror(errno))
+  const int error = errno;
+  err << "etcfsctl: " << escape_controls(mountpoint) << ": "
+      << (error == EOPNOTSUPP ? "not an EtcFS mount with --discard, or the device cannot do it"
+                              : std::strerror(error))
       << "\n";
   return kFailed;
 }

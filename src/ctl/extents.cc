@@ -6,6 +6,7 @@
 
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/target.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::ctl {
@@ -13,6 +14,7 @@ namespace {
 
 // A path from the root of the filesystem, or the number that `stat` shows.
 Result<Ino> find_file(const Context& context, const std::string& file) {
+  if (file.empty()) return Reason::kNotFound;
   if (file.find_first_not_of("0123456789") == std::string::npos && file.size() < 20)
     return Ino(std::stoull(file));
   Ino at = kRootIno;
@@ -20,7 +22,7 @@ Result<Ino> find_file(const Context& context, const std::string& file) {
     const std::size_t end = std::min(file.find('/', from), file.size());
     const std::string name = file.substr(from, end - from);
     from = end + 1;
-    if (name.empty()) continue;
+    if (name.empty() || name == ".") continue;
     ETCFS_TRY(const meta::RangeReply found,
               context.kv.range({context.keys.dirent(at, name), {}}, {}, context.deadline()));
     if (found.kvs.empty()) return Reason::kNotFound;
@@ -53,8 +55,10 @@ Result<meta::Inode> load(const Context& context, Ino ino) {
 
 }  // namespace
 
-int extents(const Context& context, const std::string& file) {
-  const Result<Ino> ino = find_file(context, file);
+int extents(const Context& context, const std::string& file, bool on_mount) {
+  Result<Ino> ino = on_mount ? Reason::kNotFound : find_file(context, file);
+  if (!ino && ino.error() == Reason::kNotFound)
+    if (const auto local = inode_on_mount(context.common, file)) ino = *local;
   const Result<meta::Inode> inode = ino ? load(context, *ino) : ino.error();
   if (!inode && inode.error() == Reason::kNotFound)
     return context.fail(fmt::format("no file {} in {}", file, context.common.fs_name));

@@ -6,6 +6,7 @@
 #include <iostream>
 #include <optional>
 
+#include "base/text.h"
 #include "cluster/fence_records.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_etcd.h"
@@ -44,7 +45,8 @@ Result<Standing> look(const Context& context, const NodeName& node) {
 }
 
 bool confirmed(const Context& context, const NodeName& node, const Standing& s, bool earlier) {
-  const std::string host = s.beat && !s.beat->host.empty() ? s.beat->host : "its last one";
+  const std::string host =
+      s.beat && !s.beat->host.empty() ? escape_controls(s.beat->host) : "its last one";
   context.out << fmt::format(
                      "This frees the space of {}'{}' for others. It is right only if no machine on "
                      "which it ran, {} {}, can write to\n"

@@ -8,6 +8,7 @@
 #include <bit>
 #include <map>
 
+#include "base/text.h"
 #include "block/identity.h"
 #include "block/uring_device.h"
 #include "ctl/commands.h"
@@ -210,11 +211,12 @@ class Mkfs {
       endpoints += (endpoints.empty() ? "" : ",") + e;
     c_.out << fmt::format(
                   "filesystem '{}' made on {}: {} in {} arenas of {}, overwrite {}, uuid {}\n",
-                  c_.common.fs_name, o_.device, human_bytes(super_.device_blocks * kBlockBytes),
-                  super_.arenas(), human_bytes(super_.arena_blocks * kBlockBytes),
+                  c_.common.fs_name, escape_controls(o_.device),
+                  human_bytes(super_.device_blocks * kBlockBytes), super_.arenas(),
+                  human_bytes(super_.arena_blocks * kBlockBytes),
                   in_place ? "in-place" : "redirect", uuid_text(super_.uuid))
            << fmt::format("mount it with: etcfs --etcd {} --fs {} --device {} MOUNTPOINT\n",
-                          endpoints, c_.common.fs_name, o_.device);
+                          endpoints, c_.common.fs_name, escape_controls(o_.device));
   }
 
   const Context& c_;

@@ -2,36 +2,18 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include <charconv>
-#include <cmath>
 #include <ctime>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "check/finding.h"
 
 namespace etcfs::ctl {
 namespace {
 
 bool valid_utf8(std::string_view s) {
-  for (std::size_t i = 0; i < s.size();) {
-    const auto c = static_cast<unsigned char>(s[i]);
-    const std::size_t n = c < 0x80                ? 1
-                          : c >= 0xc2 && c < 0xe0 ? 2
-                          : c >= 0xe0 && c < 0xf0 ? 3
-                          : c >= 0xf0 && c < 0xf5 ? 4
-                                                  : 0;
-    if (n == 0 || i + n > s.size()) return false;
-    for (std::size_t j = 1; j < n; ++j)
-      if ((static_cast<unsigned char>(s[i + j]) & 0xc0) != 0x80) return false;
-    if (n >= 3) {  // overlong forms, surrogates, beyond U+10FFFF
-      const auto d = static_cast<unsigned char>(s[i + 1]);
-      if ((c == 0xe0 && d < 0xa0) || (c == 0xed && d >= 0xa0) || (c == 0xf0 && d < 0x90) ||
-          (c == 0xf4 && d >= 0x90))
-        return false;
-    }
-    i += n;
-  }
-  return true;
+  while (const std::size_t length = utf8_length(s)) s.remove_prefix(length);
+  return s.empty();
 }
 
 }  // namespace
@@ -112,6 +94,11 @@ Json& Json::item(std::string_view value) {
   return *this;
 }
 
+void Table::row(std::vector<std::string> cells) {
+  for (std::string& cell : cells) cell = escape_controls(cell);
+  rows_.push_back(std::move(cells));
+}
+
 std::string Table::text() const {
   std::vector<std::size_t> widths;
   for (const auto& row : rows_)
@@ -142,29 +129,6 @@ std::string human_bytes(std::uint64_t bytes) {
     unit = next;
   }
   return fmt::format("{:.1f} {}", value, unit);
-}
-
-std::optional<std::uint64_t> parse_bytes(std::string_view text) {
-  double value = 0;
-  auto [rest, error] =
-      std::from_chars(text.data(), text.data() + text.size(), value, std::chars_format::fixed);
-  if (error != std::errc{} || value < 0) return std::nullopt;
-  std::string_view unit(rest, static_cast<std::size_t>(text.data() + text.size() - rest));
-  if (unit.ends_with("iB"))
-    unit.remove_suffix(2);
-  else if (unit == "B")
-    unit.remove_suffix(1);
-  constexpr std::string_view kUnits = "KMGTPE";
-  if (unit.size() == 1) {
-    const char upper = static_cast<char>(unit[0] & ~0x20);
-    const std::size_t at = kUnits.find(upper);
-    if (at == std::string_view::npos) return std::nullopt;
-    value = std::ldexp(value, 10 * static_cast<int>(at + 1));
-  } else if (!unit.empty()) {
-    return std::nullopt;
-  }
-  if (value >= 0x1p63 || value != std::floor(value)) return std::nullopt;
-  return static_cast<std::uint64_t>(value);
 }
 
 std::string utc(WallTime time) {

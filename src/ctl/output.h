@@ -2,7 +2,6 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -40,17 +39,14 @@ class Json {
 class Table {
  public:
   explicit Table(std::vector<std::string> head) { rows_.push_back(std::move(head)); }
-  void row(std::vector<std::string> cells) { rows_.push_back(std::move(cells)); }
+  void row(std::vector<std::string> cells);  // escapes control characters
   std::string text() const;
 
  private:
   std::vector<std::vector<std::string>> rows_;
 };
 
-std::string human_bytes(std::uint64_t bytes);  // "512 B", "16.0 MiB", "1.5 TiB"
-// 4096, 64K, 256M, 1.5G, 16MiB, 1T (powers of 1024); nullopt when it is none or has a fraction of a
-// byte.
-std::optional<std::uint64_t> parse_bytes(std::string_view text);
+std::string human_bytes(std::uint64_t bytes);   // "512 B", "16.0 MiB", "1.5 TiB"
 std::string utc(WallTime time);                 // "2026-11-30T20:47:16Z"
 std::string uuid_text(std::string_view bytes);  // 8-4-4-4-12, of 16 bytes
 

@@ -32,19 +32,6 @@ TEST(Output, Table) {
   EXPECT_EQ(table.text(), "NAME    N\na       10\nlonger\n");
 }
 
-TEST(Output, ParseBytes) {
-  EXPECT_EQ(parse_bytes("4096"), 4096u);
-  EXPECT_EQ(parse_bytes("64K"), 65536u);
-  EXPECT_EQ(parse_bytes("16m"), 16u << 20);
-  EXPECT_EQ(parse_bytes("16MiB"), 16u << 20);
-  EXPECT_EQ(parse_bytes("1.5G"), 3ull << 29);
-  EXPECT_EQ(parse_bytes("2T"), 2ull << 40);
-  EXPECT_EQ(parse_bytes("10B"), 10u);
-  for (const char* bad :
-       {"", "K", "-1", "1.5", "1X", "1KK", "12 M", "1e3", "16E", "nan", "0x10", "1MB"})
-    EXPECT_FALSE(parse_bytes(bad)) << bad;
-}
-
 TEST(Output, HumanBytes) {
   EXPECT_EQ(human_bytes(0), "0 B");
   EXPECT_EQ(human_bytes(1023), "1023 B");

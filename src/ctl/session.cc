@@ -1,11 +1,11 @@
 #include "ctl/session.h"
 
 #include <spdlog/fmt/fmt.h>
-
-#include <fstream>
-#include <sstream>
+#include <unistd.h>
 
 #include "base/log.h"
+#include "base/text.h"
+#include "input/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
 
 namespace etcfs::ctl {
@@ -45,36 +45,36 @@ std::string explain(Reason reason, const Common& common) {
 
 Result<meta::EtcdOptions> etcd_options(const Common& common, std::string& why) {
   meta::EtcdOptions options;
-  options.endpoints = common.endpoints;
+  const auto endpoints = input::parse_endpoints(join(common.endpoints, ","));
+  if (!endpoints) {
+    why = endpoints.error();
+    return Reason::kInvalid;
+  }
+  options.endpoints = *endpoints;
   options.ca_file = common.ca_file;
   options.cert_file = common.cert_file;
   options.key_file = common.key_file;
   for (const std::string* path : {&common.ca_file, &common.cert_file, &common.key_file})
-    if (!path->empty() && !std::ifstream(*path).is_open()) {
+    if (!path->empty() && ::access(path->c_str(), R_OK) != 0) {
       why = fmt::format("cannot read {}: check the path and its permissions", *path);
       return Reason::kNotFound;
     }
   const std::size_t colon = common.user.find(':');
   options.user = common.user.substr(0, colon);
   if (colon != std::string::npos) options.password = common.user.substr(colon + 1);
-  if (!common.password_file.empty()) {
-    std::ifstream in(common.password_file);
-    if (!in.is_open() || !std::getline(in, options.password)) {
-      why = fmt::format("cannot read a password from {}: check the path and its permissions",
-                        common.password_file);
-      return Reason::kNotFound;
-    }
-  }
+  options.password_file = common.password_file;
   return options;
 }
 
 }  // namespace
 
 int Context::fail(std::string_view line, int status) const {
-  err << "etcfsctl: " << line << '\n';
+  err << "etcfsctl: " << escape_controls(line) << '\n';
   return status;
 }
 int Context::fail_etcd(Reason reason, int status) const {
+  if (etcd_cause && !etcd_cause->empty())
+    return fail(fmt::format("etcd at {}: {}", join(common.endpoints, ","), *etcd_cause), status);
   return fail(explain(reason, common), status);
 }
 int Context::fail_absent(int status) const {
@@ -94,20 +94,22 @@ int run_session(const Common& common, std::ostream& out, std::ostream& err,
   std::string why;
   auto options = etcd_options(common, why);
   if (!options) {
-    err << "etcfsctl: " << why << '\n';
+    err << "etcfsctl: " << escape_controls(why) << '\n';
     return failed;
   }
+  options->explain = [&why](const std::string& cause) { why = cause; };
+  Common checked = common;
+  checked.endpoints = options->endpoints;
   int status = failed;
   rt::Runtime runtime({.stack_bytes = 1024 * 1024});
   rt::Group group(runtime, "etcfsctl");
   group.spawn([&] {
     auto kv = meta::connect(*options);
     if (!kv) {
-      err << "etcfsctl: " << join(common.endpoints, ",")
-          << " is not a list of etcd endpoints: --etcd takes HOST:PORT[,HOST:PORT...]\n";
+      err << "etcfsctl: " << escape_controls(why) << '\n';
     } else {
       const meta::Keys keys(common.fs_name);
-      status = command(Context{**kv, keys, common, out, err});
+      status = command(Context{**kv, keys, checked, out, err, &why});
     }
     runtime.stop();
   });

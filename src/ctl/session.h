@@ -31,6 +31,7 @@ struct Context {
   const Common& common;
   std::ostream& out;
   std::ostream& err;
+  const std::string* etcd_cause = nullptr;  // see EtcdOptions::explain
   Time deadline() const {
     return rt::now() +
            std::chrono::duration_cast<Nanos>(std::chrono::duration<double>(common.timeout_s));

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 
+#include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
@@ -88,9 +89,12 @@ int status(const Context& context) {
     if (node.state != NodeInfo::State::kLeft)
       context.out << fmt::format(
           "  {} {}, epoch {}{}{}\n", node.name, state_name(node.state), node.epoch.v,
-          node.live ? fmt::format(", on {} at {}", node.live->host, node.live->mountpoint) : "",
-          node.live && !node.live->fence_agent.empty() ? ", fences by " + node.live->fence_agent
-                                                       : "");
+          node.live ? fmt::format(", on {} at {}", escape_controls(node.live->host),
+                                  escape_controls(node.live->mountpoint))
+                    : "",
+          node.live && !node.live->fence_agent.empty()
+              ? ", fences by " + escape_controls(node.live->fence_agent)
+              : "");
   context.out << quarantine_text(o.nodes);
   return 0;
 }

@@ -1,0 +1,29 @@
+// Which filesystem a command is about, and how to reach its etcd. Options on the command line come
+// first, then a mount or a configuration file, then the environment.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "base/ids.h"
+#include "ctl/session.h"
+#include "input/checked.h"
+
+namespace etcfs::ctl {
+
+struct Target {
+  Common common;
+  std::optional<Nanos> ttl;  // of the mount or the file
+  std::vector<std::string> warnings;
+};
+
+// `path` is any path on a mount. It and `config_file` may be empty.
+input::Checked<Target> find_target(const Common& given, const std::string& path,
+                                   const std::string& config_file);
+
+// The inode of `path` if it is on a local mount of the filesystem that `common` names. The file is
+// synced first, so that etcd has its extents.
+std::optional<Ino> inode_on_mount(const Common& common, const std::string& path);
+
+}  // namespace etcfs::ctl
