@@ -210,7 +210,7 @@ class Fallocate(testbed.Case):
         """fio with preallocation, and ext4 on an image in the mount: mkfs discards, fstrim punches."""
         fio = testbed.run(["fio", "--name=f", f"--filename={self.path}", "--fallocate=posix", "--size=16m",
                            "--rw=randwrite", "--bs=16k", "--verify=crc32c", "--ioengine=psync",
-                           "--output-format=json"])
+                           "--verify_state_save=0", "--output-format=json"])
         report = json.loads(fio.stdout[fio.stdout.index("{"):])
         self.assertEqual(0, report["jobs"][0]["error"])
         os.unlink(self.path)

@@ -56,7 +56,7 @@ _check_dmesg() {
 
 # The suite knows these properties only for the filesystem types on its lists.
 _require_names_are_bytes() { true; }
-_require_atime() { _notrun "EtcFS is always mounted noatime"; }
+_require_relatime() { _notrun "EtcFS does not update access times"; }
 
 # Tests lower the file size limit and raise it again. Without CAP_SYS_RESOURCE, only the soft limit can be raised.
 ulimit() {
