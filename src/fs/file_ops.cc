@@ -34,6 +34,9 @@ struct Registered {  // a READ or WRITE from its arrival to its answer
     r.serial = serial = ++c.request_serial;
     c.requests_changed.notify_all();
   }
+  void admit(LockMode mode) const {
+    if (std::exchange(request().admitted, mode) > mode) c.requests_changed.notify_all();
+  }
   Core& c;
   Requests& requests;
   const Ino ino;
@@ -185,6 +188,7 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
   };
   bool looked_around = false;
   for (;;) {
+    registered.admit(LockMode::kNone);
     c.requests_changed.wait([&] { return (!overlaps() && !too_early()) || c.d.stream.fenced(); });
     InodeRef target;
     LockMode mode{};
@@ -203,22 +207,25 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     end = target->size;
     if (too_early()) continue;
     Pin pin(c, target, Pin::For::kRead);
+    FamilyState& fam = c.family(ino.family());
+    // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
+    // nothing, and its pin keeps the lock.
+    const auto in_time = [&] {
+      return direct || meta::covers(c.d.locks.usable(ino.family()).files.at(ino.index()), mode);
+    };
+    if (!direct && (!fam.closing || meta::covers(fam.keep.files.at(ino.index()), mode)))
+      registered.admit(mode);
     c.hold_back(*target);
+    if (!in_time()) continue;
     std::unique_ptr<cluster::LockService::Reservation> kept;  // else it may never come to an end
     if (!direct && offset + size > target->size && !c.is_size_taught(ino)) {
       kept = c.d.locks.reserve({{ino.family()}});
       c.teach_size(target);
     }
-    registered.request().overtaken = false;
     auto data = c.io.read(target, offset, size);
     if (!data) return c.failure(data.error());
-    if (registered.request().overtaken) continue;
-    // Given up meanwhile: an answer now would be cached behind the pass that drops the pages. Past
-    // the cache it is right: the lock goes when the pin has ended. (To begin again with the next
-    // turn would be for ever, where two nodes read what takes longer than the other needs to ask.)
-    const LockMode held = c.d.locks.usable(ino.family()).files.at(ino.index());
-    const bool in_time = direct || meta::covers(held, mode);
-    if (!in_time || target->gone || overlaps() || !c.proven()) continue;
+    if (!in_time() || target->gone || overlaps() || !c.proven()) continue;
+    if (!direct) fam.read_replied = c.now();
     c.has_pages(*target);
     target->kernel_tail = target->kernel_tail ||
                           (!direct && offset + size > target->size - target->size % kBlockBytes);
@@ -263,23 +270,26 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     waited = true;
     c.drop_full_pages(ino, offset, data.size());
   }
-  const auto acquire = [&] {
-    return c.run(
-        !flags.writeback,
-        [&](Attempt& a) -> Result<void> {
-          if (flags.writeback && (target = c.pinned_for_change(ino))) return {};
-          auto inode = a.inode(ino, LockMode::kExclusive);
-          if (!inode && inode.error() == Reason::kRetry && !waited && !flags.writeback && !direct) {
-            // Parked: others may read these pages in the kernel; they are not the file's yet.
-            waited = true;
-            c.drop_full_pages(ino, offset, data.size());
-          }
-          if (!inode) return inode.error();
-          if (!(*inode)->is_regular()) return Reason::kInvalid;
-          target = *inode;
-          return {};
-        },
-        flags.writeback);
+  const auto acquire = [&]() -> Result<void> {
+    for (target = nullptr;;) {
+      ETCFS_CHECK(c.run(
+          !flags.writeback,
+          [&](Attempt& a) -> Result<void> {
+            if (flags.writeback && (target = c.pinned_for_change(ino))) return {};
+            auto inode = a.inode(ino, LockMode::kExclusive);
+            if (!inode && inode.error() == Reason::kRetry && !waited && !flags.writeback && !direct)
+              return {};
+            if (!inode) return inode.error();
+            if (!(*inode)->is_regular()) return Reason::kInvalid;
+            target = *inode;
+            return {};
+          },
+          flags.writeback));
+      if (target) return {};
+      // Parked: others may read these pages in the kernel; they are not the file's yet.
+      waited = true;
+      c.drop_full_pages(ino, offset, data.size());
+    }
   };
   ETCFS_CHECK(acquire());
   std::uint64_t expected = offset;
@@ -318,9 +328,6 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!at) return c.failure(at.error());
   c.effect(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
-  if (auto reads = c.pending_reads.find(ino); reads != c.pending_reads.end())
-    for (PendingRequest& r : reads->second)
-      if (r.begin < *at + data.size() && *at < r.end) r.overtaken = true;
   take_privileges(c, *target, flags.kill_suidgid);
   if (direct) {
     if (*at != expected) c.drop_pages_of(ino, *at, data.size());

@@ -122,7 +122,9 @@ struct PendingRequest {  // a READ or WRITE from its arrival to its answer
   std::uint64_t begin = 0, end = 0, serial = 0;
   bool direct = false;     // past the kernel's page cache: locks no page of it
   bool writeback = false;  // a WRITE of pages of a mapping
-  bool overtaken = false;  // a READ: bytes of its range have changed since it began to look at them
+  // A READ that started on its data under this mode before the lock release began. The release
+  // waits for its reply.
+  LockMode admitted = LockMode::kNone;
 };
 
 struct Core : cluster::LockClient {
@@ -339,6 +341,7 @@ struct Core : cluster::LockClient {
   void expire_names(FamilyState& fam);
   void wait_until_taken(FamilyState& fam);  // CREATEs, or too long ago; blocks
   void hold_back(const InodeState& inode);  // an answer, while it is being given up; blocks
+  void drain_reads(FamilyState& fam);       // blocks
   void drop_names_copies(FamilyState& fam);
   struct Leaving {  // files of a family under release
     std::vector<InodeRef> going, to_shared;

@@ -109,6 +109,7 @@ struct FamilyState {
   bool ahead = false;           // got by walking ahead and not used yet
   bool listing_cached = false;  // the kernel's listing, if it has one, is of this tenure
   Time listed_at{};             // when a part of it was last answered
+  Time read_replied{};          // when a READ last filled pages of the kernel
   Time small_read_at{};         // when a small file was last read from the device
   bool walked = false;          // its subdirectories were queued for the walk
 

@@ -17,6 +17,10 @@ namespace {
 // expire_entry can be overtaken by the answer to a revalidating LOOKUP given this shortly before.
 constexpr Nanos kOvertaken = std::chrono::milliseconds(50);
 constexpr Nanos kRunOutMargin = std::chrono::milliseconds(20);
+// Time for a reader to wake up and copy the pages of a READ before they are invalidated.
+constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
+// Invalidation passes during which READ and WRITE are still served.
+constexpr unsigned kOpenPasses = 2;
 constexpr Nanos kLatelyFound = std::chrono::seconds(1);
 constexpr Nanos kBusyFor = std::chrono::seconds(1);
 constexpr std::size_t kMostGivenUp = 8192;             // directories remembered
@@ -159,14 +163,34 @@ void Core::drop_unwritten(const Leaving& files) {
   drop_pages(lost);
 }
 
-// An answer given now would make another pass necessary: give the pass its moment.
+// A reply sent now would require another invalidation pass. The first passes only delay requests,
+// because a pass may be blocked on their pages. After that, requests wait for the close, so that
+// steady local I/O cannot starve the other node. The caller's pin keeps the family alive.
 void Core::hold_back(const InodeState& inode) {
   const FamilyState* fam = find_family(inode.ino.family());
   if (!fam || !fam->closing) return;
   const std::uint32_t index = inode.ino.index();
   if (meta::covers(fam->keep.files.at(index), d.locks.usable(inode.ino.family()).files.at(index)))
     return;
-  rt::sleep_for(std::chrono::milliseconds(std::min(1 + fam->passes, 20u)));
+  rt::sleep_for(std::chrono::milliseconds(1 + std::min(fam->passes, kOpenPasses)));
+  released.wait([&] {
+    return !fam->closing || fam->passes < kOpenPasses || !fam->closed.none() || d.stream.fenced();
+  });
+}
+
+// Lets the READs that started before this release finish. If they restarted instead, a READ that
+// takes longer than another node needs to request the lock would never complete.
+void Core::drain_reads(FamilyState& fam) {
+  const auto in_flight = [&](const auto& file) {
+    const auto& [ino, reads] = file;
+    if (ino.family() != fam.family) return false;
+    const LockMode kept = fam.keep.files.at(ino.index());
+    return std::any_of(reads.begin(), reads.end(),
+                       [kept](const PendingRequest& r) { return r.admitted > kept; });
+  };
+  requests_changed.wait(
+      [&] { return std::none_of(pending_reads.begin(), pending_reads.end(), in_flight); });
+  if (fam.read_replied + kReaderWakeUp > now()) rt::sleep_until(fam.read_replied + kReaderWakeUp);
 }
 
 void Core::drop_names_copies(FamilyState& fam) {
@@ -270,6 +294,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   const LockModes have = d.locks.usable(f);
   fam->closing = true;
   fam->keep = keep;
+  fam->passes = 0;
   const bool names_go = have.names != LockMode::kNone && keep.names == LockMode::kNone;
   const FileModes lost = FileModes::combine(have.files, keep.files, [](LockMode h, LockMode k) {
     return k < h ? LockMode::kExclusive : LockMode::kNone;
@@ -283,6 +308,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   const Time dropped = now();
   if (names_go) drop_names_copies(*fam);
   if (files_lost) wait_until_taken(*fam);
+  if (files_lost) drain_reads(*fam);
   do {
     // A rename may have moved entries here that the kernel still answers.
     while (names_go && fam->names_until > now()) expire_names(*fam);
@@ -291,6 +317,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   // From the end of the pass to here nothing blocks.
   fam->closed = lost;
   d.locks.close(f, keep);
+  released.notify_all();
   // Through a directory that has been open since before the kernel may have taken a new listing
   // meanwhile.
   if (names_go && fam->listed_at >= dropped) d.kernel.invalidate(Ino(f, 0), 0, 0);
