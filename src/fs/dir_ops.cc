@@ -1,6 +1,7 @@
-// Listings. Offsets are cookies: unique in the directory, never reused, so a listing goes on at the
-// right place whatever happened meanwhile. 1 and 2 stand behind "." and "..".
+// Listings. Offsets hold cookies: unique in the directory, never reused, so a listing goes on at
+// the right place whatever happened meanwhile. 1 and 2 stand behind "." and "..".
 #include "fs/impl.h"
+#include "fs/namespace/listing_position.h"
 
 namespace etcfs::fs {
 
@@ -29,21 +30,27 @@ Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->close_ha
 static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus,
                       const DirFiller& fill) {
   const Ino self = dir.dir->ino;
-  if (offset < 1 &&
-      !fill({.name = ".", .ino = self, .type = FileType::kDirectory, .next_offset = 1}))
+  const ListingPosition from =
+      offset == 0 ? ListingPosition{0, dir.dir->rec.next_cookie} : ListingPosition::decode(offset);
+  const auto after = [&](std::uint64_t cookie) {
+    return ListingPosition{cookie, from.end}.encode();
+  };
+  if (from.cookie < 1 &&
+      !fill({.name = ".", .ino = self, .type = FileType::kDirectory, .next_offset = after(1)}))
     return;
-  if (offset < 2 && !fill({.name = "..",
-                           .ino = dir.dir->rec.parent,
-                           .type = FileType::kDirectory,
-                           .next_offset = 2}))
+  if (from.cookie < 2 && !fill({.name = "..",
+                                .ino = dir.dir->rec.parent,
+                                .type = FileType::kDirectory,
+                                .next_offset = after(2)}))
     return;
   dir.keep_order();
-  for (auto it = dir.order.upper_bound(offset); it != dir.order.end(); ++it) {
+  for (auto it = dir.order.upper_bound(from.cookie); it != dir.order.end() && it->first < from.end;
+       ++it) {
     auto& [name, entry] = *it->second;
     DirItem item{.name = name,
                  .ino = entry.ino,
                  .type = static_cast<FileType>(entry.type),
-                 .next_offset = it->first};
+                 .next_offset = after(it->first)};
     Entry full;
     if (plus) {
       InodeRef inode;

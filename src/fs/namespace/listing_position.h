@@ -1,0 +1,24 @@
+// The directory offset that the kernel and telldir(3) see.
+//
+// A listing shows only entries whose cookie existed when it began, so it ends however many names
+// the reader creates. The offset carries that limit. The daemon therefore keeps no state for a
+// listing, and the kernel never joins parts of listings with different limits in its cache.
+#pragma once
+
+#include <cstdint>
+
+namespace etcfs::fs {
+
+struct ListingPosition {
+  std::uint64_t cookie = 0;  // of the last entry returned; below `end`
+  std::uint64_t end = 0;     // cookies from here on are not listed
+
+  // A positive off_t. It fits 31 bits while `end` is below 2^15. From 2^28 on, `end` is rounded up.
+  std::uint64_t encode() const;
+  // A bare cookie, as release 0.1 hands out, decodes to a position without a limit.
+  static ListingPosition decode(std::uint64_t offset);
+
+  friend bool operator==(const ListingPosition&, const ListingPosition&) = default;
+};
+
+}  // namespace etcfs::fs
