@@ -382,7 +382,7 @@ Outcome Client::ask_xattr(const Op& op) {
     case OpKind::kGetxattr:
       return bytes(fs.getxattr(op.ino, op.name));
     case OpKind::kListxattr:
-      return bytes(fs.listxattr(op.ino));
+      return bytes(fs.listxattr(caller_, op.ino));
     case OpKind::kSetxattr:
       return plain(fs.setxattr(caller_, op.ino, op.name, op.name2, op.xattr));
     case OpKind::kRemovexattr:

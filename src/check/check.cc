@@ -2,6 +2,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "meta/schema/features.h"
+
 namespace etcfs::check {
 
 void check_super(const Image& image, Findings& out) {
@@ -16,7 +18,7 @@ void check_super(const Image& image, Findings& out) {
   if (s.format_version != 1)
     out.push_back(
         {Code::kSuperUnsupported, key, fmt::format("format version {}", s.format_version)});
-  if (s.incompatible_features != 0)
+  if ((s.incompatible_features & ~meta::kKnownFeatures) != 0)
     out.push_back({Code::kSuperUnsupported, key,
                    fmt::format("incompatible features {:#x}", s.incompatible_features)});
   if (image.device_blocks && *image.device_blocks < s.device_blocks)

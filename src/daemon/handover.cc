@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -67,6 +68,9 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   }
   memory_ = MemoryFile::create(fd, std::max<std::size_t>(kLeastBufferBytes, 8 * dirty_bytes));
   if (!memory_) return std::string("no memory file: ") + std::strerror(errno);
+  mount_features_ = meta::kKnownFeatures;
+  if (old_) mount_features_ &= old_->get(Word::kMountFeatures);
+  memory_->set(Word::kMountFeatures, mount_features_);
   block::Buffer::use_region(memory_->buffers());
   losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());
   if (!old_) return {};

@@ -35,8 +35,12 @@ class Handover {
   // It may be told less than is true.
   void note_mount(const std::string& device);
   void note_proof(Time until);
+  // The format features that this mount supports. The kernel learns of ACL support once, at mount,
+  // so a live upgrade adds none.
+  std::uint64_t mount_features() const { return mount_features_; }
 
  private:
+  std::uint64_t mount_features_ = 0;
   std::unique_ptr<MemoryFile> old_, memory_;
   std::unique_ptr<fs::LossLedger> losses_;
   int old_fd_ = -1;

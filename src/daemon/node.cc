@@ -78,7 +78,9 @@ struct Node::Impl {
               kv.range({.key = keys.super()}, Revision{}, rt::now() + config.start_timeout));
     if (reply.kvs.empty()) return Reason::kNotFound;
     ETCFS_TRY(super, meta::decode_super(reply.kvs[0].value));
-    if (super.format_version != 1 || super.incompatible_features != 0) return Reason::kNotSupported;
+    if (super.format_version != 1 ||
+        (super.incompatible_features & ~config.membership.features) != 0)
+      return Reason::kNotSupported;
     // Another one of the same name has its own device, and gives the same numbers to other files.
     if (!config.uuid.empty() && super.uuid != config.uuid) return Reason::kWrongDevice;
     ETCFS_TRY(const std::uint64_t device_bytes, device.poll_size());

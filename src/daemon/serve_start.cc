@@ -152,6 +152,7 @@ NodeConfig Daemon::node_config() {
   node.membership.ttl = config_.ttl;
   node.membership.beat_interval = std::min<Nanos>(500ms, config_.ttl / 6);
   node.membership.version = kVersion;
+  node.membership.features = handover_.mount_features();
   node.membership.host = host_name();
   node.membership.mountpoint = config_.mountpoint;
   node.membership.device_answers = [this] {
@@ -222,6 +223,8 @@ Result<void> Daemon::make_node(std::vector<fs::OpenDescriptor> open, std::vector
   if (!uuid_.empty() && why == Reason::kWrongDevice)
     no_way_on_ = "another filesystem has the name '" + config_.fs_name +
                  "' now, or another one is on the device";
+  if (!uuid_.empty() && why == Reason::kNotSupported)
+    no_way_on_ = "the filesystem was upgraded to features that this mount lacks; mount it again";
   if (!uuid_.empty() && why == Reason::kCorrupt) no_way_on_ = kHistoryLost;
   // It has taken itself down; with a predecessor this process ends here, and another one tries.
   if (!started && !handover_.predecessor()) node_.reset();

@@ -1,35 +1,50 @@
-// Attributes: getattr, setattr, readlink.
+// Attributes: getattr, setattr, inode flags, readlink.
 #include <sys/stat.h>
 
 #include "fs/impl.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::fs {
 namespace {
 
-void apply(meta::Inode& rec, const SetAttr& set, WallTime now) {
-  if (set.kill_suidgid) kill_suidgid(rec);
-  if ((set.uid || set.gid) && !S_ISDIR(rec.mode) && !set.mode) kill_suidgid(rec);
-  if (set.uid || set.gid || set.size) kill_capability(rec);
-  if (set.mode) rec.mode = (rec.mode & S_IFMT) | (*set.mode & 07777);
-  if (set.uid) rec.uid = *set.uid;
-  if (set.gid) rec.gid = *set.gid;
+void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime now) {
+  permissions::set_mode_and_owner(caller, rec, set);
   if (set.atime) rec.atime = set.atime->now ? now : set.atime->time;
   if (set.mtime) rec.mtime = set.mtime->now ? now : set.mtime->time;
   rec.ctime = set.ctime ? *set.ctime : now;
 }
 
-// Only the owner may; but who writes takes set-id bits away, and with older kernels as a new mode.
-bool may_set(const Caller& caller, const meta::Inode& rec, const SetAttr& set) {
-  constexpr std::uint32_t kSetId = S_ISUID | S_ISGID;
-  const std::uint32_t mode = rec.mode & 07777;
-  const bool other_mode = set.mode && *set.mode != mode && *set.mode != (mode & ~kSetId) &&
-                          *set.mode != (mode & ~std::uint32_t{S_ISUID});
-  const bool times = (set.atime && !set.atime->now) || (set.mtime && !set.mtime->now);
-  if (!other_mode && !times && !set.uid && !set.gid) return true;
-  return acts_as_owner(caller, rec.uid) || ((set.uid || set.gid) && caller.capable(CAP_CHOWN));
+// Makes the kernel send what shared mappings have stored, so that those WRITEs precede the
+// caller's change. Without the exclusive lock the kernel has no dirty page. Blocks.
+void write_back_mappings(Core& c, Ino ino) {
+  const OpenInfo* info = c.open_info(ino);
+  if (!info || info->read_writers == 0) return;
+  const InodeRef file = c.find_file(ino);
+  if (file && (file->kernel_pages || c.dropping > 0)) c.drop_pages({ino});
 }
 
 }  // namespace
+
+StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
+  if (inode.gone) return {};
+  meta::Step step;
+  c.put_inode(step, inode);
+  c.effect(caller, inode.ino);
+  return c.append(std::move(step));
+}
+
+// Every node honours the records of a feature that it supports. Only their creation needs the bit,
+// so a node learns of an upgrade here.
+Result<void> require_feature(Core& c, std::uint64_t feature) {
+  std::uint64_t& enabled = c.d.super.incompatible_features;
+  if (enabled & feature) return {};
+  ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.super()}));
+  if (reply.kvs.empty()) return Reason::kCorrupt;
+  ETCFS_TRY(const meta::Super super, meta::decode_super(reply.kvs[0].value));
+  enabled |= super.incompatible_features;
+  if (enabled & feature) return {};
+  return Reason::kNotSupported;
+}
 
 Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
@@ -42,13 +57,8 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
   }
   const auto answer = [&](InodeRef* untaught) {
     return c.run(false, [&](Attempt& a) -> Result<AttrReply> {
-      if (auto dead = c.dead_dirs.find(ino); dead != c.dead_dirs.end()) {
-        InodeState gone;
-        gone.ino = ino;
-        gone.rec = dead->second;
-        return AttrReply{c.attr_of(gone), Nanos{0}};
-      }
-      auto inode = a.inode(ino, LockMode::kShared);
+      auto inode = a.inode_or_removed(ino, LockMode::kShared);
+      if (inode && (*inode)->gone) return AttrReply{c.attr_of(**inode), Nanos{0}};
       if (!inode) {
         // A single inode of a family that nobody has touched: names come along (most walks want
         // both).
@@ -88,19 +98,17 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   StepNo done;
   AttrReply reply;
   const auto change = [&](InodeState& file) {
-    apply(file.rec, set, c.wall());
-    meta::Step step;
-    c.put_inode(step, file);
-    done = c.append(std::move(step));
-    c.effect(caller, ino);
-    reply = c.reply_of(file);
+    apply(caller, file.rec, set, c.wall());
+    done = commit_attributes(c, caller, file);
+    reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
   };
+  // During a truncate the kernel writes no mapped page back.
+  if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);
   ETCFS_CHECK(c.run(true, [&](Attempt& a) -> Result<void> {
-    if (c.dead_dirs.contains(ino)) return Reason::kNotFound;
-    auto inode = a.inode(ino, LockMode::kExclusive);
+    auto inode = a.inode_or_removed(ino, LockMode::kExclusive);
     if (!inode) return inode.error();
     InodeState& file = **inode;
-    if (!may_set(caller, file.rec, set)) return Reason::kPermission;
+    if (!permissions::may_set_attributes(caller, file.rec, set)) return Reason::kPermission;
     if (set.size && !file.is_regular())
       return file.is_dir() ? Reason::kIsDirectory : Reason::kInvalid;
     if (set.size) {
@@ -131,6 +139,29 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   ETCFS_CHECK(c.finish(done));
   if (c.options.sync) reply.attr_timeout = Nanos{0};
   return reply;
+}
+
+Result<std::uint32_t> Filesystem::flags(Ino ino) {
+  return impl_->run(false, [&](Attempt& a) -> Result<std::uint32_t> {
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
+    return inode->rec.flags;
+  });
+}
+
+Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
+  Impl& c = *impl_;
+  if (flags & ~permissions::kSupportedFlags) return Reason::kNotSupported;
+  if (flags != 0) ETCFS_CHECK(require_feature(c, meta::kFeatureInodeFlags));
+  write_back_mappings(c, ino);
+  ETCFS_TRY(const StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+    if (!permissions::may_set_flags(caller, inode->rec, flags)) return Reason::kPermission;
+    inode->rec.flags = flags;
+    inode->rec.ctime = c.wall();
+    c.d.kernel.invalidate_attributes(ino);
+    return commit_attributes(c, caller, *inode);
+  }));
+  return c.finish(done);
 }
 
 Result<std::string> Filesystem::readlink(Ino ino) {

@@ -67,10 +67,8 @@ Result<InodeRef> regular_for_change(Core& c, Ino ino) {
   return target;
 }
 
-void take_privileges(Core& c, InodeState& inode, bool suidgid) {
-  bool taken = suidgid && kill_suidgid(inode.rec);
-  taken = kill_capability(inode.rec) || taken;
-  if (!taken) return;
+void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id) {
+  if (!permissions::remove_privileges(caller, inode.rec, set_id)) return;
   meta::Step step;
   c.put_inode(step, inode);
   c.append(std::move(step));
@@ -103,8 +101,7 @@ OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
   file->directory = directory;
   file->direct = !directory && writes_direct(ino, flags);
   OpenInfo& info = opens[ino];
-  info.handles++;
-  if (!directory && writes(flags)) info.writers++;
+  info.count(flags, 1);
   const std::uint64_t untold = unheard.count(ino);
   info.write_errors = std::max(info.write_errors, untold);
   file->errors_seen = info.write_errors - untold;
@@ -128,6 +125,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
           a.inode(ino, writes(open_flags) || !cut ? LockMode::kExclusive : LockMode::kShared);
       if (!inode) return inode.error();
       if ((*inode)->is_dir()) return Reason::kIsDirectory;
+      if (!permissions::flags_allow_open((*inode)->rec, open_flags)) return Reason::kPermission;
       if (!cut && (*inode)->is_regular()) {
         target = *inode;
         return OpenReply{};
@@ -139,7 +137,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
     if (!target) return reply;
     Pin pin(c, target);
     if (const auto r = c.io.truncate(target, 0); !r) return c.failure(r.error());
-    if (caller.uid != 0) kill_suidgid(target->rec);
+    take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
     c.io.keep(*target);
     c.effect(caller, ino);  // whoever is asked again does not cut once more
     cut = true;
@@ -308,6 +306,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
       ETCFS_CHECK(acquire());
     }
   }
+  if (!permissions::may_write(target->rec, append)) return Reason::kPermission;
   Pin pin(c, target);
   // While a release drops pages the mark is gone before they are.
   const FamilyState* fam = c.find_family(ino.family());
@@ -328,7 +327,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!at) return c.failure(at.error());
   c.effect(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
-  take_privileges(c, *target, flags.kill_suidgid);
+  take_privileges(c, caller, *target, flags.kill_suidgid);
   if (direct) {
     if (*at != expected) c.drop_pages_of(ino, *at, data.size());
   } else {
@@ -419,12 +418,12 @@ Result<void> Core::close_handle(Handle handle) {
   auto it = handles.find(handle);
   if (it == handles.end()) return Reason::kInvalid;
   const Ino ino = it->second->ino;
-  const bool writer = !it->second->directory && writes(it->second->flags);
+  const int flags = it->second->flags;
   handles.erase(it);
   OpenInfo& info = opens[ino];
   ETCFS_ASSERT(info.handles > 0);
-  if (writer) info.writers--;
-  if (--info.handles > 0) return {};
+  info.count(flags, -1);
+  if (info.handles > 0) return {};
   const bool held = info.held;
   opens.erase(ino);
   if (ino.is_directory()) return {};

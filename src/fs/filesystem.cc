@@ -25,8 +25,7 @@ void Filesystem::inherit(const std::vector<OpenDescriptor>& open) {
     file->directory = o.directory;
     file->direct = o.direct;
     OpenInfo& info = c.opens[o.ino];
-    info.handles++;
-    if (!o.directory && writes(o.flags)) info.writers++;
+    info.count(o.flags, 1);
     info.write_errors = 1;  // which those have seen that have lost nothing
     if (!o.directory) info.kernel_size = OpenInfo::kUnknown;
     file->errors_seen = o.lost ? 0 : 1;

@@ -136,6 +136,8 @@ class Filesystem {
   // block. kStale: not in memory, or never asked for (the root).
   Result<AttrReply> known_attributes(Ino ino) const;
   Result<AttrReply> setattr(const Caller& caller, Ino ino, const SetAttr& set);
+  Result<std::uint32_t> flags(Ino ino);  // of chattr(1)
+  Result<void> set_flags(const Caller& caller, Ino ino, std::uint32_t flags);
   Result<std::string> readlink(Ino ino);
   // mode carries S_IFMT (regular, fifo, socket, devices)
   Result<Entry> mknod(const Caller& caller, Ino parent, std::string_view name, std::uint32_t mode,
@@ -191,7 +193,7 @@ class Filesystem {
   Result<StatFs> statfs();  // answered from memory in every state
   void publish_metrics();   // brings the gauges up to date; does not block
   Result<std::string> getxattr(Ino ino, std::string_view name);
-  Result<std::string> listxattr(Ino ino);  // NUL-terminated names
+  Result<std::string> listxattr(const Caller& caller, Ino ino);  // NUL-terminated names
   Result<void> setxattr(const Caller& caller, Ino ino, std::string_view name,
                         std::string_view value, XattrMode mode);
   Result<void> removexattr(const Caller& caller, Ino ino, std::string_view name);

@@ -27,11 +27,13 @@ std::optional<Allocation::What> what_of(int mode) {
 
 Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocation& asked) {
   ETCFS_TRY(const InodeRef target, regular_for_change(c, ino));
+  if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
+    return Reason::kPermission;
   const Pin pin(c, target);
   if (!asked.keep_size && asked.offset + asked.length > target->size) c.drop_last_page(*target);
   if (const auto r = c.io.allocate(target, asked); !r) return c.failure(r.error());
   if (target->gone) return Reason::kStale;
-  take_privileges(c, *target, caller.uid != 0);
+  take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
   c.effect(caller, ino);
   return c.wait_for_proof();
 }
@@ -123,7 +125,9 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
     bytes.reserve(n);
     for (const auto& part : reply.pieces) bytes.insert(bytes.end(), part.begin(), part.end());
     copied += bytes.size();
-    return write(unnoted, asked.to, asked.to_handle, to, bytes, {.kill_suidgid = caller.uid != 0});
+    ETCFS_TRY(const InodeRef target, regular_for_change(c, asked.to));
+    const bool clears = permissions::write_clears_set_id(caller, target->rec);
+    return write(unnoted, asked.to, asked.to_handle, to, bytes, {.kill_suidgid = clears});
   };
   while (done < length && copied < kMostCopied) {
     const Result<std::uint64_t> n = piece();

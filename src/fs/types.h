@@ -13,19 +13,19 @@
 #include "base/result.h"
 #include "base/units.h"
 #include "block/device.h"
+#include "fs/permissions/credentials.h"
 
 namespace etcfs::fs {
 
-// Who asks. Permission bits are checked by the kernel (default_permissions); what is left for us is
-// ownership of new inodes and the clearing of setuid/setgid.
+// Who asks. The rules that apply to a caller are in permissions/permissions.h.
 struct Caller {
   std::uint32_t uid = 0, gid = 0;
   std::int32_t pid = 0;
   std::uint32_t umask = 0;
   std::uint64_t request = 0;          // the kernel's number; 0: none, or nobody would ask again
   std::function<bool()> interrupted;  // polled where a wait may be broken off; may be empty
-  // Has it this capability (CAP_…) over the whole machine? Empty: the kernel has asked already.
-  std::function<bool(int)> capable;
+  // Loaded on first use. Empty, or returns null, if they are unknown.
+  std::function<const Credentials*()> credentials;
 };
 
 struct Attr {

@@ -4,6 +4,8 @@
 #include "base/log.h"
 #include "fs/durability/sync_request.h"
 #include "fs/impl.h"
+#include "meta/schema/features.h"
+#include "meta/schema/xattrs.h"
 
 namespace etcfs::fs {
 namespace {
@@ -14,16 +16,49 @@ Result<void> check_xattr_name(std::string_view name) {
   if (name.empty() || name.size() > 255) return Reason::kRange;
   for (std::string_view ns : {"user.", "trusted.", "security."})
     if (name.starts_with(ns)) return {};
-  return Reason::kNotSupported;  // system.posix_acl_*: no ACLs in this form
+  if (is_acl_name(name)) return {};
+  return Reason::kNotSupported;
 }
 
-auto position(meta::Inode& rec, std::string_view name) {
-  return std::lower_bound(rec.xattrs.begin(), rec.xattrs.end(), name,
-                          [](const auto& x, std::string_view n) { return x.first < n; });
+Result<void> check_room(const Core& c, const meta::Inode& rec, std::string_view name,
+                        std::string_view value) {
+  std::size_t bytes = name.size() + value.size();
+  for (const auto& x : rec.xattrs)
+    if (x.first != name) bytes += x.first.size() + x.second.size();
+  if (bytes > kMostXattrBytes) return Reason::kNoSpace;
+  const std::string* old = meta::find_xattr(rec, name);
+  if ((!old || value.size() > old->size()) && metadata_full(c)) return Reason::kMetadataFull;
+  return {};
 }
 
-bool is_at(const meta::Inode& rec, auto it, std::string_view name) {
-  return it != rec.xattrs.end() && it->first == name;
+// Runs `edit` on the record under its exclusive lock and commits the result. Blocks.
+Result<void> change_xattr(Core& c, const Caller& caller, Ino ino, std::string_view name,
+                          const std::function<Result<void>(meta::Inode&)>& edit) {
+  ETCFS_TRY(const StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+    if (!permissions::may_change_xattr(caller, inode->rec, name)) return Reason::kPermission;
+    ETCFS_CHECK(edit(inode->rec));
+    inode->rec.ctime = c.wall();
+    return commit_attributes(c, caller, *inode);
+  }));
+  return c.finish(done);
+}
+
+Result<void> set_acl(Core& c, const Caller& caller, Ino ino, std::string_view name,
+                     std::string_view value) {
+  ETCFS_TRY(const Acl acl, Acl::decode(value));
+  const bool stored = name == kDefaultAcl || acl.extended();  // otherwise it is a chmod
+  if (stored) ETCFS_CHECK(require_feature(c, meta::kFeatureAcl));
+  return change_xattr(c, caller, ino, name, [&](meta::Inode& rec) -> Result<void> {
+    if (name == kDefaultAcl && !S_ISDIR(rec.mode)) return Reason::kAccess;
+    if (stored) ETCFS_CHECK(check_room(c, rec, name, value));
+    if (name == kDefaultAcl)
+      meta::put_xattr(rec, name, value);
+    else
+      permissions::set_access_acl(caller, rec, acl);
+    c.d.kernel.invalidate_attributes(ino);  // a mount made without ACL support keeps the old mode
+    return {};
+  });
 }
 
 Result<void> trim(Core& c, const Caller& caller) {
@@ -44,21 +79,22 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   }
   ETCFS_CHECK(check_xattr_name(name));
   return c.run(false, [&](Attempt& a) -> Result<std::string> {
-    auto inode = a.inode(ino, LockMode::kShared);
-    if (!inode) return inode.error();
-    auto it = position((*inode)->rec, name);
-    if (!is_at((*inode)->rec, it, name)) return Reason::kNoAttribute;
-    return it->second;
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
+    if (is_acl_name(name)) inode->kernel_acl = true;
+    const std::string* value = meta::find_xattr(inode->rec, name);
+    if (!value) return Reason::kNoAttribute;
+    return *value;
   });
 }
 
-Result<std::string> Filesystem::listxattr(Ino ino) {
+Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
   Impl& c = *impl_;
   return c.run(false, [&](Attempt& a) -> Result<std::string> {
-    auto inode = a.inode(ino, LockMode::kShared);
+    auto inode = a.inode_or_removed(ino, LockMode::kShared);
     if (!inode) return inode.error();
     std::string names;
-    for (const auto& [name, value] : (*inode)->rec.xattrs) names.append(name).push_back('\0');
+    for (const auto& [name, value] : (*inode)->rec.xattrs)
+      if (permissions::may_list_xattr(caller, name)) names.append(name).push_back('\0');
     return names;
   });
 }
@@ -72,51 +108,23 @@ Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_vie
   if (name == kTrimRequest) return trim(c, caller);
   ETCFS_CHECK(check_xattr_name(name));
   await_metadata_room(c);
-  ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
-    auto inode = a.inode(ino, LockMode::kExclusive);
-    if (!inode) return inode.error();
-    meta::Inode& rec = (*inode)->rec;
-    auto it = position(rec, name);
-    const bool there = is_at(rec, it, name);
+  if (is_acl_name(name)) return set_acl(c, caller, ino, name, value);
+  return change_xattr(c, caller, ino, name, [&](meta::Inode& rec) -> Result<void> {
+    const bool there = meta::find_xattr(rec, name) != nullptr;
     if (there && mode == XattrMode::kCreate) return Reason::kExists;
     if (!there && mode == XattrMode::kReplace) return Reason::kNoAttribute;
-    std::size_t bytes = name.size() + value.size();
-    for (const auto& x : rec.xattrs)
-      if (x.first != name) bytes += x.first.size() + x.second.size();
-    if (bytes > kMostXattrBytes) return Reason::kNoSpace;
-    const bool grows = !there || value.size() > it->second.size();
-    if (grows && metadata_full(c)) return Reason::kMetadataFull;
-    if (there) {
-      it->second = value;
-    } else {
-      rec.xattrs.emplace(it, std::string(name), std::string(value));
-    }
-    rec.ctime = c.wall();
-    meta::Step step;
-    c.put_inode(step, **inode);
-    c.effect(caller, ino);
-    return c.append(std::move(step));
-  }));
-  return c.finish(done);
+    ETCFS_CHECK(check_room(c, rec, name, value));
+    meta::put_xattr(rec, name, value);
+    return {};
+  });
 }
 
 Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
-  Impl& c = *impl_;
   ETCFS_CHECK(check_xattr_name(name));
-  ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
-    auto inode = a.inode(ino, LockMode::kExclusive);
-    if (!inode) return inode.error();
-    meta::Inode& rec = (*inode)->rec;
-    auto it = position(rec, name);
-    if (!is_at(rec, it, name)) return Reason::kNoAttribute;
-    rec.xattrs.erase(it);
-    rec.ctime = c.wall();
-    meta::Step step;
-    c.put_inode(step, **inode);
-    c.effect(caller, ino);
-    return c.append(std::move(step));
-  }));
-  return c.finish(done);
+  return change_xattr(*impl_, caller, ino, name, [name](meta::Inode& rec) -> Result<void> {
+    if (!meta::erase_xattr(rec, name) && !is_acl_name(name)) return Reason::kNoAttribute;
+    return {};
+  });
 }
 
 }  // namespace etcfs::fs

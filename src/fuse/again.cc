@@ -133,6 +133,9 @@ static void answer_done(fs::Filesystem& fs, const Kernel& to, const fuse_in_head
       reply_pod(to, header.unique, to_attr_out({.attr = now->attr}));
       break;
     }
+    case FUSE_IOCTL:
+      reply_pod(to, header.unique, fuse_ioctl_out{});
+      break;
     default:  // removals, renames, extended attributes: success says it all
       reply(to, header.unique, std::span<const std::byte>{});
       break;

@@ -11,14 +11,14 @@ namespace {
 constexpr std::uint64_t kWanted =
     FUSE_ASYNC_READ | FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS | FUSE_ATOMIC_O_TRUNC | FUSE_BIG_WRITES |
     FUSE_PARALLEL_DIROPS | FUSE_HANDLE_KILLPRIV_V2 | FUSE_CACHE_SYMLINKS | FUSE_ASYNC_DIO |
-    FUSE_MAX_PAGES | FUSE_INIT_EXT | FUSE_HAS_EXPIRE_ONLY | kInitDirectIoAllowMmap;
-// Pages are dropped by notifications only; write-through only; the kernel applies the umask; no
-// ACLs, no old killpriv; a handle for every open, since open counts are ours to keep.
+    FUSE_MAX_PAGES | FUSE_INIT_EXT | FUSE_HAS_EXPIRE_ONLY | kInitDirectIoAllowMmap |
+    FUSE_POSIX_ACL | FUSE_DONT_MASK | FUSE_HAS_IOCTL_DIR;
+// Pages are dropped by notifications only; write-through only; no old killpriv; a handle for every
+// open, since open counts are ours to keep.
 constexpr std::uint64_t kUnwanted =
-    FUSE_AUTO_INVAL_DATA | FUSE_EXPLICIT_INVAL_DATA | FUSE_WRITEBACK_CACHE | FUSE_DONT_MASK |
-    FUSE_POSIX_ACL | FUSE_HANDLE_KILLPRIV | FUSE_NO_OPEN_SUPPORT | FUSE_NO_OPENDIR_SUPPORT |
-    FUSE_SPLICE_READ | FUSE_SPLICE_WRITE | FUSE_SPLICE_MOVE | FUSE_EXPORT_SUPPORT |
-    FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO;
+    FUSE_AUTO_INVAL_DATA | FUSE_EXPLICIT_INVAL_DATA | FUSE_WRITEBACK_CACHE | FUSE_HANDLE_KILLPRIV |
+    FUSE_NO_OPEN_SUPPORT | FUSE_NO_OPENDIR_SUPPORT | FUSE_SPLICE_READ | FUSE_SPLICE_WRITE |
+    FUSE_SPLICE_MOVE | FUSE_EXPORT_SUPPORT | FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO;
 constexpr std::uint16_t kMaxPages = kMaxTransfer / 4096;
 constexpr unsigned kExpireMinor = 38;
 

@@ -26,12 +26,12 @@ TEST(Init, TakesWhatIsOfferedAndWanted) {
        {std::uint64_t{FUSE_HANDLE_KILLPRIV_V2}, std::uint64_t{FUSE_PARALLEL_DIROPS},
         std::uint64_t{FUSE_ATOMIC_O_TRUNC}, std::uint64_t{FUSE_POSIX_LOCKS},
         std::uint64_t{FUSE_FLOCK_LOCKS}, std::uint64_t{FUSE_CACHE_SYMLINKS},
-        std::uint64_t{FUSE_HAS_EXPIRE_ONLY}, std::uint64_t{FUSE_DO_READDIRPLUS}})
+        std::uint64_t{FUSE_HAS_EXPIRE_ONLY}, std::uint64_t{FUSE_POSIX_ACL},
+        std::uint64_t{FUSE_DONT_MASK}, std::uint64_t{FUSE_DO_READDIRPLUS}})
     EXPECT_NE(flags & wanted, 0u) << std::hex << wanted;
   for (std::uint64_t unwanted :
        {std::uint64_t{FUSE_WRITEBACK_CACHE}, std::uint64_t{FUSE_AUTO_INVAL_DATA},
-        std::uint64_t{FUSE_EXPLICIT_INVAL_DATA}, std::uint64_t{FUSE_POSIX_ACL},
-        std::uint64_t{FUSE_DONT_MASK}, std::uint64_t{FUSE_NO_OPEN_SUPPORT},
+        std::uint64_t{FUSE_EXPLICIT_INVAL_DATA}, std::uint64_t{FUSE_NO_OPEN_SUPPORT},
         std::uint64_t{FUSE_HANDLE_KILLPRIV}, std::uint64_t{FUSE_READDIRPLUS_AUTO}})
     EXPECT_EQ(flags & unwanted, 0u) << std::hex << unwanted;
   EXPECT_EQ(out.max_pages, 256u);

@@ -25,6 +25,7 @@ void add_namespace_ops(fuse_lowlevel_ops& ops);
 void add_attr_ops(fuse_lowlevel_ops& ops);
 void add_dir_ops(fuse_lowlevel_ops& ops);
 void add_file_ops(fuse_lowlevel_ops& ops);
+void add_ioctl_ops(fuse_lowlevel_ops& ops);
 void add_lock_ops(fuse_lowlevel_ops& ops);
 
 }  // namespace etcfs::fuse

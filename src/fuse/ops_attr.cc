@@ -46,7 +46,7 @@ void getxattr(fuse_req_t r, fuse_ino_t ino, const char* name, size_t size) {
 
 void listxattr(fuse_req_t r, fuse_ino_t ino, size_t size) {
   Request req(r);
-  reply_value(req, req.fs().listxattr(to_ino(ino)), size);
+  reply_value(req, req.fs().listxattr(req.caller(), to_ino(ino)), size);
 }
 
 void setxattr(fuse_req_t r, fuse_ino_t ino, const char* name, const char* value, size_t size,

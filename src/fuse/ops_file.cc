@@ -13,19 +13,6 @@
 namespace etcfs::fuse {
 namespace {
 
-// Opening with O_TRUNC by one who may not keep setuid and setgid: the kernel asks for their
-// clearing with the open (killpriv v2). What fs answered before is not current any more after this
-// blocking call, so the caller of this lets the kernel keep nothing of it.
-Result<bool> kill_suidgid(Request& req, Ino ino, std::uint32_t open_flags, std::uint32_t flags) {
-  if (!(open_flags & FUSE_OPEN_KILL_SUIDGID) || !(flags & O_TRUNC)) return false;
-  fs::SetAttr set;
-  set.kill_suidgid = true;
-  fs::Caller caller = req.caller();
-  caller.request = 0;  // what the request is about is the open
-  ETCFS_CHECK(req.fs().setattr(caller, ino, set));
-  return true;
-}
-
 void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info*) {
   Request req(r);
   const auto& in = req.arg<fuse_create_in>();
@@ -33,17 +20,6 @@ void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse
       req.fs().create(req.caller(), to_ino(parent), name, mode, static_cast<int>(in.flags));
   if (!made) return req.error(made.error());
   const Ino ino = made->entry.ino;
-  if (made->entry.attr.mode & (S_ISUID | S_ISGID)) {  // it was there: a new one has what was asked
-    const Result<bool> killed = kill_suidgid(req, ino, in.open_flags, in.flags);
-    if (!killed) {
-      (void)req.fs().release(ino, made->open.handle, 0);
-      return req.error(killed.error());
-    }
-    if (*killed) {
-      made->entry.entry_timeout = made->entry.attr_timeout = Nanos{0};
-      made->open.keep_cache = false;
-    }
-  }
   struct {
     fuse_entry_out entry;
     fuse_open_out open;
@@ -58,12 +34,6 @@ void open(fuse_req_t r, fuse_ino_t node, fuse_file_info*) {
   const auto& in = req.arg<fuse_open_in>();
   Result<fs::OpenReply> open = req.fs().open(req.caller(), ino, static_cast<int>(in.flags));
   if (!open) return req.error(open.error());
-  const Result<bool> killed = kill_suidgid(req, ino, in.open_flags, in.flags);
-  if (!killed) {
-    (void)req.fs().release(ino, open->handle, 0);
-    return req.error(killed.error());
-  }
-  if (*killed) open->keep_cache = false;
   if (!req.payload(to_open_out(*open))) (void)req.fs().release(ino, open->handle, 0);
 }
 
@@ -153,12 +123,6 @@ void copy_file_range(fuse_req_t r, fuse_ino_t from, off_t from_offset, fuse_file
   req.payload(out);
 }
 
-// FS_IOC_GETFLAGS and the like: there are no such flags.
-void ioctl(fuse_req_t r, fuse_ino_t, unsigned int, void*, fuse_file_info*, unsigned, const void*,
-           size_t, size_t) {
-  fuse_reply_err(r, ENOTTY);
-}
-
 }  // namespace
 
 // Without a handler libfuse answers ENOSYS, and the kernel does what it can by itself and asks no
@@ -174,7 +138,6 @@ void add_file_ops(fuse_lowlevel_ops& ops) {
   ops.lseek = lseek;
   ops.fallocate = fallocate;
   ops.copy_file_range = copy_file_range;
-  ops.ioctl = ioctl;
 }
 
 }  // namespace etcfs::fuse

@@ -1,15 +1,9 @@
 #include "fuse/request.h"
 
-#include <fcntl.h>
 #include <sys/uio.h>
-#include <unistd.h>
 
 #include <cerrno>
-#include <cstdlib>
-#include <cstring>
-#include <filesystem>
 #include <optional>
-#include <string>
 #include <utility>
 #include <vector>
 
@@ -17,36 +11,6 @@
 #include "fuse/reply.h"
 
 namespace etcfs::fuse {
-
-namespace {
-// A mask of /proc/TID/status. None: the thread is in another pid namespace, or gone.
-std::optional<std::uint64_t> mask_of(std::int32_t tid, const char* field) {
-  char text[4096];
-  const std::string path = "/proc/" + std::to_string(tid) + "/status";
-  const int fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
-  if (fd < 0) return std::nullopt;
-  const ssize_t n = ::read(fd, text, sizeof text - 1);
-  ::close(fd);
-  if (n <= 0) return std::nullopt;
-  text[n] = 0;
-  const char* line = std::strstr(text, field);
-  if (!line) return std::nullopt;
-  return std::strtoull(line + std::strlen(field), nullptr, 16);
-}
-}  // namespace
-
-bool is_dying(std::int32_t tid) {
-  constexpr std::uint64_t kSigkillBit = 1ull << (9 - 1);              // set for every fatal signal
-  return (mask_of(tid, "\nSigPnd:").value_or(0) & kSigkillBit) != 0;  // unseen: like any other
-}
-
-bool is_capable(std::int32_t tid, int capability) {
-  std::error_code none, other;
-  const auto space =
-      std::filesystem::read_symlink("/proc/" + std::to_string(tid) + "/ns/user", none);
-  if (none || space != std::filesystem::read_symlink("/proc/self/ns/user", other)) return false;
-  return (mask_of(tid, "\nCapEff:").value_or(0) >> capability & 1) != 0;
-}
 
 Request::Request(fuse_req_t req, bool lock_wait) : req_(req) {
   Context& context = *static_cast<Context*>(fuse_req_userdata(req));
@@ -57,9 +21,13 @@ Request::Request(fuse_req_t req, bool lock_wait) : req_(req) {
   caller_.uid = header_->uid;
   caller_.gid = header_->gid;
   caller_.pid = static_cast<std::int32_t>(header_->pid);
-  caller_.umask = fuse_req_ctx(req)->umask;  // already applied by the kernel
+  caller_.umask = fuse_req_ctx(req)->umask;
   caller_.request = header_->unique & ~kResent;
-  caller_.capable = [this](int capability) { return is_capable(caller_.pid, capability); };
+  caller_.credentials = [this]() -> const fs::Credentials* {
+    if (!std::exchange(credentials_read_, true))
+      credentials_ = read_credentials(caller_.pid, caller_.uid);
+    return credentials_ ? &*credentials_ : nullptr;
+  };
   if (lock_wait) {
     caller_.interrupted = [req] { return fuse_req_interrupted(req) != 0; };
   } else {

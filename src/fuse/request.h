@@ -13,14 +13,10 @@
 #include "base/result.h"
 #include "fs/filesystem.h"
 #include "fs/types.h"
+#include "fuse/caller_info.h"
 #include "fuse/protocol.h"
 
 namespace etcfs::fuse {
-
-// True when the thread has a SIGKILL (or another fatal signal) waiting.
-bool is_dying(std::int32_t tid);
-// It has that capability (CAP_…) and is in our user namespace. False where it cannot be seen.
-bool is_capable(std::int32_t tid, int capability);
 
 class Request {
  public:
@@ -61,6 +57,8 @@ class Request {
   block::Buffer* written_;
   const fuse_in_header* header_;
   fs::Caller caller_;
+  bool credentials_read_ = false;
+  std::optional<fs::Credentials> credentials_;
 };
 
 }  // namespace etcfs::fuse

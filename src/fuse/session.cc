@@ -123,6 +123,7 @@ Result<void> Session::Impl::make_session() {
   add_attr_ops(ops);
   add_dir_ops(ops);
   add_file_ops(ops);
+  add_ioctl_ops(ops);
   add_lock_ops(ops);
   add_raw_ops(ops);
   fuse_set_log_func(log_libfuse);

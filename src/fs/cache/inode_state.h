@@ -28,6 +28,7 @@ struct InodeState {
   bool kernel_pages = false;   // a READ or WRITE was answered: the kernel may have pages
   bool kernel_tail = false;    // the page of the end may be among them, with bytes behind the end
   bool kernel_attrs = false;   // attributes were handed out with a timeout
+  bool kernel_acl = false;     // the kernel has read an ACL, which it caches without a timeout
   Kept kept_pages;             // says so to a successor of this process
   std::uint32_t pins = 0;      // operations under way which use this object across a blocking call
   std::uint32_t writer_pins = 0;  // those of them that change something

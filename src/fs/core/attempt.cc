@@ -118,6 +118,12 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   return Reason::kRetry;
 }
 
+Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
+  const auto removed = core_.dead_dirs.find(ino);
+  if (removed != core_.dead_dirs.end()) return removed->second;
+  return inode(ino, mode);
+}
+
 bool Attempt::complete(FamilyState& family) {
   if (family.entries_complete) return true;
   complete_ = family.family;

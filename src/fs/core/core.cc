@@ -28,16 +28,10 @@ bool valid_name(std::string_view name) {
          name.find('\0') == std::string_view::npos;
 }
 
-bool kill_suidgid(meta::Inode& rec) {
-  const auto before = rec.mode;
-  rec.mode &= ~static_cast<std::uint32_t>(S_ISUID);
-  if (rec.mode & S_IXGRP) rec.mode &= ~static_cast<std::uint32_t>(S_ISGID);
-  return rec.mode != before;
-}
-
-bool kill_capability(meta::Inode& rec) {
-  return std::erase_if(rec.xattrs, [](const auto& x) { return x.first == "security.capability"; }) >
-         0;
+void OpenInfo::count(int open_flags, int change) {
+  handles += change;
+  if (writes(open_flags)) writers += change;
+  if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
 }
 
 Result<void> check_name(std::string_view name) {
@@ -229,7 +223,10 @@ void Core::note_looked_up(Ino file) {
 void Core::bury(Ino directory, meta::Inode rec) {
   rec.nlink = 0;
   if (dead_dirs.size() >= kMostRemembered) dead_dirs.erase(dead_dirs.begin());
-  dead_dirs.insert_or_assign(directory, std::move(rec));
+  InodeRef& removed = dead_dirs[directory] = std::make_shared<InodeState>();
+  removed->ino = directory;
+  removed->rec = std::move(rec);
+  removed->gone = true;
 }
 
 void Filesystem::answered(std::uint64_t request) {

@@ -65,6 +65,8 @@ class Attempt {
   Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
   // Inode whose lock is at hand (directories: names part, else files part). kStale: no such inode.
   Result<InodeRef> inode(Ino ino, LockMode mode);
+  // The same, or the last state of a removed directory, with InodeState::gone set.
+  Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
   bool complete(FamilyState& family);  // entries and, where held, inodes
   std::optional<Family> new_family();  // an unused family number
   void need(Family family, const LockModes& modes);
@@ -105,8 +107,11 @@ struct OpenFile {
       lock_owners;  // who has locked through it and has not closed it since
   Kept kept;
 };
-struct OpenInfo {  // per inode that is open here
+struct OpenInfo {                          // per inode that is open here
+  void count(int open_flags, int change);  // a handle is opened (1) or closed (-1)
+
   std::uint32_t handles = 0, writers = 0;
+  std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
   Time written{};                  // when it was last written through one of these
   bool held = false;               // hold/<ino>/<me> stands or is on its way
   std::uint64_t write_errors = 0;  // failed write-backs so far; a handle that saw fewer reports one
@@ -150,7 +155,7 @@ struct Core : cluster::LockClient {
   // Directories that are gone but may still be somebody's working directory, as they were last; and
   // those given up lately, to know them again if another node has removed them. Also fifos, sockets
   // and devices that are gone.
-  std::unordered_map<Ino, meta::Inode> dead_dirs;
+  std::unordered_map<Ino, InodeRef> dead_dirs;
   std::map<Ino, meta::Inode> given_up_dirs;
   // The names of large directories that were known whole when they were given up, and a revision
   // before which they were as they stand here but for what has been put since.
@@ -342,6 +347,7 @@ struct Core : cluster::LockClient {
   void wait_until_taken(FamilyState& fam);  // CREATEs, or too long ago; blocks
   void hold_back(const InodeState& inode);  // an answer, while it is being given up; blocks
   void drain_reads(FamilyState& fam);       // blocks
+  void invalidate_acl(InodeState& inode);
   void drop_names_copies(FamilyState& fam);
   struct Leaving {  // files of a family under release
     std::vector<InodeRef> going, to_shared;
@@ -435,12 +441,6 @@ auto Core::run(bool changes, F&& body, bool in_every_state)
     if (const auto r = attempt.satisfy(); !r) return failure(r.error());
   }
 }
-
-// chown, and write and truncate by the unprivileged, take setuid away, and setgid where the group
-// may execute. True: something was taken.
-bool kill_suidgid(meta::Inode& rec);
-bool kill_capability(
-    meta::Inode& rec);  // security.capability, which no write may leave; true if it was there
 
 bool valid_name(std::string_view name);
 Result<void> check_name(std::string_view name);

@@ -193,6 +193,10 @@ void Core::drain_reads(FamilyState& fam) {
   if (fam.read_replied + kReaderWakeUp > now()) rt::sleep_until(fam.read_replied + kReaderWakeUp);
 }
 
+void Core::invalidate_acl(InodeState& inode) {
+  if (std::exchange(inode.kernel_acl, false)) d.kernel.invalidate_attributes(inode.ino);
+}
+
 void Core::drop_names_copies(FamilyState& fam) {
   expire_names(fam);
   d.kernel.invalidate(Ino(fam.family, 0), 0, 0);
@@ -321,8 +325,11 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   // Through a directory that has been open since before the kernel may have taken a new listing
   // meanwhile.
   if (names_go && fam->listed_at >= dropped) d.kernel.invalidate(Ino(f, 0), 0, 0);
+  // The kernel discards an ACL whose reply is overtaken by this invalidation.
+  if (names_go && fam->dir) invalidate_acl(*fam->dir);
   if (files_lost) {
     const Leaving files = leaving(*fam, keep.files);
+    for (const InodeRef& file : files.going) invalidate_acl(*file);
     fam->unpinned.wait([&] {
       std::erase_if(fam->forgotten, [](const InodeRef& i) { return i->pins == 0; });
       return !files.pinned() &&

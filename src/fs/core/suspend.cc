@@ -54,7 +54,9 @@ void Core::drop_kernel_copies() {
     for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
     files = inherited;
     for (auto& [f, fam] : families) {
+      if (fam->dir) invalidate_acl(*fam->dir);
       for (auto& [index, inode] : fam->files) {
+        invalidate_acl(*inode);
         if (!inode->kernel_pages) continue;
         inode->kernel_pages = inode->kernel_attrs = false;
         files.push_back(inode->ino);

@@ -99,6 +99,8 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
   const bool is_dir = S_ISDIR(what.mode);
   InodeState& pdir = *dir->dir;
   if (is_dir && pdir.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
+  if (permissions::is_immutable(pdir.rec)) return Reason::kPermission;
+  ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, pdir.rec, what.mode));
 
   // From here on nothing can be found missing except a fresh family number, asked for first.
   meta::Step step;
@@ -123,14 +125,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
 
   auto inode = std::make_shared<InodeState>();
   inode->ino = ino;
-  meta::Inode& rec = inode->rec;
-  rec.mode = what.mode;
-  rec.uid = caller.uid;
-  rec.gid = caller.gid;
-  if (pdir.rec.mode & S_ISGID) {
-    rec.gid = pdir.rec.gid;
-    if (is_dir) rec.mode |= S_ISGID;
-  }
+  meta::Inode& rec = inode->rec = std::move(initial);
   rec.nlink = is_dir ? 2 : 1;
   rec.atime = rec.mtime = rec.ctime = rec.btime = c.wall();
   rec.rdev = what.rdev;
@@ -203,19 +198,6 @@ Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_
   return c.finish(born.step, born.entry);
 }
 
-// The kernel has only seen that the caller may write in the directory: it believed the file absent,
-// and looks at nothing of it any more. What is not certain here it finds out when it walks again.
-static bool surely_may_open(const Caller& caller, const InodeState& directory,
-                            const InodeState& file, int open_flags) {
-  if (caller.uid == 0) return true;
-  const bool own = caller.uid == file.rec.uid;
-  if ((directory.rec.mode & S_ISVTX) && !own) return false;  // fs.protected_regular
-  std::uint32_t asked = writes(open_flags) || (open_flags & O_TRUNC) ? S_IWOTH : 0;
-  if ((open_flags & O_ACCMODE) != O_WRONLY) asked |= S_IROTH;
-  const std::uint32_t owner = file.rec.mode >> 6, group = file.rec.mode >> 3, other = file.rec.mode;
-  return ((own ? owner : group & other) & asked) == asked;
-}
-
 // By name, in one moment: the entry, the handle and the attributes belong together. A file that is
 // to be cut is opened first, which blocks, and must still have the name afterwards.
 static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const Caller& caller,
@@ -245,7 +227,9 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
         opened.reset();
       }
       ETCFS_TRY(InodeRef inode, a.named_inode(**entry, mode));
-      if (!surely_may_open(caller, *dir->dir, *inode, open_flags)) return Reason::kStale;
+      if (!permissions::flags_allow_open(inode->rec, open_flags)) return Reason::kPermission;
+      if (!permissions::certainly_may_open(caller, dir->dir->rec, inode->rec, open_flags))
+        return Reason::kStale;
       if ((open_flags & O_TRUNC) && !opened) {
         to_cut = (*entry)->ino;
         return Filesystem::Created{};

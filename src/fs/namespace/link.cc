@@ -35,6 +35,8 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     }
     if (metadata_full(c)) return Reason::kMetadataFull;
     InodeState& file = **inode;
+    if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))
+      return Reason::kPermission;
     if (file.rec.nlink == 0) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
     ETCFS_CHECK(barrier.require(a, *inode));

@@ -95,8 +95,9 @@ class Rename {
       }
     }
     if (cross()) ETCFS_CHECK(check_parents(dir));
-    if (!may_remove(caller_, from_.dir->dir->rec, from_.inode->rec) ||
-        (to_.entry && !may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
+    if (permissions::is_immutable(to_.dir->dir->rec)) return Reason::kPermission;
+    if (!permissions::may_remove(caller_, from_.dir->dir->rec, from_.inode->rec) ||
+        (to_.entry && !permissions::may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
       return Reason::kPermission;
     if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
     return barrier_.require(a_, from_.inode);

@@ -55,7 +55,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     ETCFS_TRY(DirEntry * entry, a.existing(*dir, name));
     if (entry->type == static_cast<std::uint8_t>(FileType::kDirectory)) return Reason::kIsDirectory;
     ETCFS_TRY(InodeRef inode, a.named_inode(*entry, LockMode::kExclusive));
-    if (!may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
+    if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
     const WallTime when = c.wall();
     meta::Step step;
     step.erase(c.d.keys.dirent(parent, name));
@@ -105,9 +105,10 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     FamilyState* victim = a.names(entry->ino.family(), LockMode::kExclusive);
     if (!victim) return Reason::kRetry;
     if (!victim->dir) return Reason::kCorrupt;
+    if (!permissions::may_remove(caller, dir->dir->rec, victim->dir->rec))
+      return Reason::kPermission;
     if (!victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;
-    if (!may_remove(caller, dir->dir->rec, victim->dir->rec)) return Reason::kPermission;
     const WallTime when = c.wall();
     meta::Step step;
     step.erase(c.d.keys.dirent(parent, name));

@@ -1,0 +1,21 @@
+// What /proc says about the thread that sent a request. A thread outside the daemon's pid namespace
+// has tid 0 in its requests, and nothing is known about it.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+
+#include "fs/permissions/credentials.h"
+
+namespace etcfs::fuse {
+
+// True if a fatal signal is pending for the thread.
+bool is_dying(std::int32_t tid);
+// True if the thread is past the point of no return in exit(2) or in its death by a signal.
+bool is_exiting(std::int32_t tid);
+
+// Absent if the thread is not visible, or if it acts under another identity than its own, as
+// overlayfs and the kernel's NFS server do. `uid` is the one in the request.
+std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid);
+
+}  // namespace etcfs::fuse

@@ -1,0 +1,78 @@
+// The ioctls behind lsattr(1) and chattr(1). Linux has two encodings of the same inode flags.
+#include <linux/fs.h>
+
+#include <algorithm>
+#include <array>
+#include <cerrno>
+#include <cstring>
+
+#include "fuse/ops.h"
+#include "fuse/request.h"
+
+namespace etcfs::fuse {
+namespace {
+
+struct FlagPair {
+  std::uint32_t flag, xflag;
+};
+constexpr std::array kFlagPairs{
+    FlagPair{FS_IMMUTABLE_FL, FS_XFLAG_IMMUTABLE}, FlagPair{FS_APPEND_FL, FS_XFLAG_APPEND},
+    FlagPair{FS_NODUMP_FL, FS_XFLAG_NODUMP}, FlagPair{FS_NOATIME_FL, FS_XFLAG_NOATIME}};
+
+fsxattr to_fsxattr(std::uint32_t flags) {
+  fsxattr attributes{};
+  for (const FlagPair pair : kFlagPairs)
+    if (flags & pair.flag) attributes.fsx_xflags |= pair.xflag;
+  return attributes;
+}
+
+Result<std::uint32_t> to_flags(const fsxattr& attributes) {
+  std::uint32_t flags = 0;
+  for (const FlagPair pair : kFlagPairs)
+    if (attributes.fsx_xflags & pair.xflag) flags |= pair.flag;
+  if (to_fsxattr(flags).fsx_xflags != attributes.fsx_xflags || attributes.fsx_projid != 0 ||
+      attributes.fsx_extsize != 0 || attributes.fsx_cowextsize != 0)
+    return Reason::kNotSupported;
+  return flags;
+}
+
+template <class T>
+T argument(const void* input, std::size_t size) {
+  T value{};
+  if (size > 0) std::memcpy(&value, input, std::min(size, sizeof value));
+  return value;
+}
+
+template <class T>
+void reply_with(Request& req, const T& value) {
+  const struct {
+    fuse_ioctl_out header;
+    T value;
+  } out{{}, value};
+  req.payload(out);
+}
+
+void set_flags(Request& req, const Result<std::uint32_t>& flags) {
+  if (!flags) return req.error(flags.error());
+  const Result<void> done = req.fs().set_flags(req.caller(), req.ino(), *flags);
+  if (!done) return req.error(done.error());
+  req.payload(fuse_ioctl_out{});
+}
+
+void ioctl(fuse_req_t r, fuse_ino_t, unsigned int command, void*, fuse_file_info*, unsigned,
+           const void* input, size_t size, size_t) {
+  Request req(r);
+  if (command == FS_IOC_SETFLAGS) return set_flags(req, argument<std::uint32_t>(input, size));
+  if (command == FS_IOC_FSSETXATTR) return set_flags(req, to_flags(argument<fsxattr>(input, size)));
+  if (command != FS_IOC_GETFLAGS && command != FS_IOC_FSGETXATTR) return req.error(ENOTTY);
+  const Result<std::uint32_t> flags = req.fs().flags(req.ino());
+  if (!flags) return req.error(flags.error());
+  if (command == FS_IOC_GETFLAGS) return reply_with(req, *flags);
+  reply_with(req, to_fsxattr(*flags));
+}
+
+}  // namespace
+
+void add_ioctl_ops(fuse_lowlevel_ops& ops) { ops.ioctl = ioctl; }
+
+}  // namespace etcfs::fuse
