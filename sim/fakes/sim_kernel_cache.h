@@ -25,6 +25,7 @@
 #include "fs/cache/kernel_cache.h"
 #include "fs/types.h"
 #include "rt/rt.h"
+#include "sim/fakes/sim_inode_table.h"
 
 namespace etcfs::sim {
 
@@ -44,8 +45,16 @@ class SimKernelCache final : public fs::KernelCache {
   void invalidate_attributes(Ino ino) override;
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
+  bool has_inode(Ino ino) override { return inodes_.contains(ino); }
+  bool can_evict() override { return inodes_.prunes(); }
+  std::vector<Ino> evict(std::vector<Ino> inodes) override {
+    std::erase_if(inodes, [this](Ino ino) { return inodes_.evict(ino); });
+    return inodes;
+  }
   std::optional<RenameStep> rename_step(std::int32_t pid) const override;
   bool maps_direct() const override { return true; }
+
+  SimInodeTable& inodes() { return inodes_; }
 
   // --- what was asked of it, for unit tests
   struct Call {
@@ -140,6 +149,7 @@ class SimKernelCache final : public fs::KernelCache {
 
   rt::Runtime& runtime_;
   SimKernelOptions options_;
+  SimInodeTable inodes_;
   std::vector<Call> calls_;
   std::function<void(const Call&)> hook_;
   std::map<std::pair<Ino, std::string>, Name> names_;

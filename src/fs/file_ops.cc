@@ -382,7 +382,7 @@ void Core::note_write_error(Ino ino) {
 void Core::note_loss(Ino ino) {
   if (d.losses) d.losses->record(1);
   note_write_error(ino);
-  if (!open_info(ino)) unheard[ino].put(d.memory, MemoryFile::Table::kLost, {ino.v});
+  if (!open_by_user(ino)) unheard[ino].put(d.memory, MemoryFile::Table::kLost, {ino.v});
 }
 
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
@@ -420,6 +420,7 @@ Result<void> Core::close_handle(Handle handle) {
   const Ino ino = it->second->ino;
   const int flags = it->second->flags;
   handles.erase(it);
+  if (!ino.is_directory() && !(flags & O_PATH) && opens[ino].handles == 1) retainer.protect(ino);
   OpenInfo& info = opens[ino];
   ETCFS_ASSERT(info.handles > 0);
   info.count(flags, -1);
@@ -435,7 +436,7 @@ Result<void> Core::close_handle(Handle handle) {
     group.spawn([this, ino, done] { look_for_orphan(ino, done); });
     return {};
   }
-  if (const InodeRef file = find_file(ino); file && file->rec.nlink == 0) queue_reap(ino);
+  if (const InodeRef file = find_file(ino); file && file->rec.nlink == 0) delete_orphan(file);
   return {};
 }
 

@@ -32,6 +32,7 @@ void Filesystem::inherit(const std::vector<OpenDescriptor>& open) {
     file->unlocked = o.unlocked;
     c.keep_open(o.handle, *file);
     c.handles.emplace(o.handle, std::move(file));
+    if (o.flags & O_PATH) c.retainer.adopt(o.ino, o.handle);
     c.next_handle = std::max(c.next_handle, o.handle + 1);
   }
 }
@@ -96,6 +97,7 @@ Result<void> Filesystem::start() {
   Impl& c = *impl_;
   c.io.start();
   c.group.spawn([&c] { c.reap_loop(); });
+  c.group.spawn([&c] { c.retainer.run(); });
   for (int i = 0; i < 3; ++i) c.group.spawn([&c] { c.walk_loop(); });
   c.group.spawn([&c] { c.budget_loop(); });
   c.group.spawn([&c] { c.suspend_loop(); });
@@ -127,6 +129,7 @@ Result<void> Filesystem::start() {
 Result<void> Filesystem::stop() {
   Impl& c = *impl_;
   c.gate.close();
+  c.retainer.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
     ETCFS_LOG_ERROR("write-back failed at the end",

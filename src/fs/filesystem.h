@@ -131,6 +131,10 @@ class Filesystem {
   Result<void> stop();
 
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name);
+  // The kernel has accepted an entry of `ino` in `parent`, or Ino{} if the entry has no name. The
+  // inode stays usable until forget() has balanced all such calls. Neither blocks.
+  void add_reference(Ino ino, Ino parent);
+  void forget(Ino ino, std::uint64_t lookups);
   Result<AttrReply> getattr(Ino ino);  // of the root: in every state
   // For KernelCache::teach_size() and on its way there (the root): without a lock, and does not
   // block. kStale: not in memory, or never asked for (the root).

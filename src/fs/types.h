@@ -43,6 +43,9 @@ struct Entry {
   Ino ino;
   Attr attr;
   Nanos attr_timeout{0}, entry_timeout{0};
+  // A directory that another node has moved, looked up by a rename. The kernel cannot move its
+  // cached entry during a rename and would fail with ESTALE, so it gets a node id for one use.
+  bool stand_in = false;
 };
 
 // Fields of chmod/chown/truncate/utimens; set ones only.

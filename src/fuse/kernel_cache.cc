@@ -37,6 +37,15 @@ void log_unless_gone(const char* what, Ino ino, int error) {
                  log::field("ino", ino.v), log::field("error", std::strerror(error)));
 }
 
+void prune_all(int fd, std::span<const Ino> inodes) {
+  for (std::size_t i = 0; i < inodes.size(); i += kPrunePerCall) {
+    const auto some = inodes.subspan(i, std::min(kPrunePerCall, inodes.size() - i));
+    if (notify_prune(fd, some) != 0) break;  // older kernels: EINVAL, they forget by themselves
+  }
+}
+
+bool is_in_kernel(int fd, Ino ino) { return notify_inval_inode(fd, ino, -1, 0) == 0; }
+
 }  // namespace
 
 struct KernelCache::Impl {
@@ -286,13 +295,35 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
   return t->known;
 }
 
+bool KernelCache::has_inode(Ino ino) {
+  return impl_->descriptor >= 0 && is_in_kernel(impl_->descriptor, ino);
+}
+
+// The root is always in use, so pruning it only tests for the notification.
+bool KernelCache::can_evict() {
+  return impl_->descriptor >= 0 && notify_prune(impl_->descriptor, std::span(&kRootIno, 1)) == 0;
+}
+
+std::vector<Ino> KernelCache::evict(std::vector<Ino> inodes) {
+  if (impl_->descriptor < 0) return {};
+  struct Eviction {
+    std::vector<Ino> inodes;
+    std::atomic<bool> done{false};
+  };
+  const auto job = std::make_shared<Eviction>();
+  job->inodes = inodes;
+  impl_->run_and_wait(impl_, {[fd = impl_->descriptor, job] {
+                        prune_all(fd, job->inodes);
+                        std::erase_if(job->inodes, [fd](Ino i) { return !is_in_kernel(fd, i); });
+                        job->done = true;
+                      }});
+  return job->done ? job->inodes : inodes;  // not done: let_go() ended the wait
+}
+
 void KernelCache::prune(std::vector<Ino> inodes) {
   if (impl_->descriptor < 0 || inodes.empty() || impl_->pruning.exchange(true)) return;
   impl_->background.submit([impl = impl_, fd = impl_->descriptor, inodes = std::move(inodes)] {
-    for (std::size_t i = 0; i < inodes.size(); i += kPrunePerCall) {
-      const auto some = std::span(inodes).subspan(i, std::min(kPrunePerCall, inodes.size() - i));
-      if (notify_prune(fd, some) != 0) break;  // older kernels: EINVAL, they forget by themselves
-    }
+    prune_all(fd, inodes);
     impl->pruning = false;
   });
 }

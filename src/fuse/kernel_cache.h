@@ -49,6 +49,9 @@ class KernelCache final : public fs::KernelCache {
   void invalidate_attributes(Ino ino) override;
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
+  bool has_inode(Ino ino) override;
+  bool can_evict() override;
+  std::vector<Ino> evict(std::vector<Ino> inodes) override;
   std::optional<RenameStep> rename_step(std::int32_t pid) const override;
   bool maps_direct() const override;
 

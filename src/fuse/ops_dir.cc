@@ -21,11 +21,16 @@ void list(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_inf
   const fs::Handle handle = fi->fh;
   std::vector<std::byte> buffer(std::min<std::size_t>(size, kMaxTransfer));
   DirPacker packer(buffer.data(), buffer.size(), plus);
-  const Result<void> done =
-      req.fs().readdir(to_ino(ino), handle, static_cast<std::uint64_t>(offset), plus,
-                       [&packer](const fs::DirItem& item) { return packer.add(item); });
+  std::vector<Ino> referenced;
+  const Result<void> done = req.fs().readdir(
+      to_ino(ino), handle, static_cast<std::uint64_t>(offset), plus, [&](const fs::DirItem& item) {
+        if (!packer.add(item)) return false;
+        if (item.entry) referenced.push_back(item.ino);
+        return true;
+      });
   if (!done) return req.error(done.error());
-  req.bytes(std::span<const std::byte>(buffer.data(), packer.bytes()));
+  if (!req.bytes(std::span<const std::byte>(buffer.data(), packer.bytes()))) return;
+  for (const Ino child : referenced) req.fs().add_reference(child, to_ino(ino));
 }
 
 void readdir(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_info* fi) {

@@ -25,7 +25,10 @@ void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse
     fuse_open_out open;
   } out{to_entry_out(made->entry), to_open_out(made->open)};
   static_assert(sizeof out == sizeof(fuse_entry_out) + sizeof(fuse_open_out));
-  if (!req.payload(out)) (void)req.fs().release(ino, made->open.handle, 0);
+  if (req.payload(out))
+    req.fs().add_reference(ino, req.ino());
+  else
+    (void)req.fs().release(ino, made->open.handle, 0);
 }
 
 void open(fuse_req_t r, fuse_ino_t node, fuse_file_info*) {

@@ -13,9 +13,18 @@ void lookup(fuse_req_t r, fuse_ino_t parent, const char* name) {
   req.entry(req.fs().lookup(req.caller(), to_ino(parent), name));
 }
 
-// Node ids are inode numbers and stay valid by themselves: nothing is counted.
-void forget(fuse_req_t r, fuse_ino_t, uint64_t) { fuse_reply_none(r); }
-void forget_multi(fuse_req_t r, size_t, fuse_forget_data*) { fuse_reply_none(r); }
+void forget_multi(fuse_req_t r, size_t count, fuse_forget_data* nodes) {
+  // Between two epochs there is no Filesystem, and the next one starts without counts.
+  if (fs::Filesystem* fs = static_cast<Context*>(fuse_req_userdata(r))->fs)
+    for (const fuse_forget_data& node : std::span(nodes, count))
+      if (!is_stand_in(node.ino)) fs->forget(to_ino(node.ino), node.nlookup);
+  fuse_reply_none(r);
+}
+
+void forget(fuse_req_t r, fuse_ino_t ino, uint64_t lookups) {
+  fuse_forget_data node{ino, lookups};
+  forget_multi(r, 1, &node);
+}
 
 void readlink(fuse_req_t r, fuse_ino_t ino) {
   Request req(r);
@@ -57,6 +66,8 @@ void rmdir(fuse_req_t r, fuse_ino_t parent, const char* name) {
 void rename(fuse_req_t r, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
             const char* new_name, unsigned int flags) {
   Request req(r);
+  // Invalidations do not reach what the kernel caches under a stand-in.
+  if (is_stand_in(parent) || is_stand_in(new_parent)) return req.error(ESTALE);
   fs::RenameMode mode;
   switch (flags) {
     case 0:

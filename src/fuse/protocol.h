@@ -31,8 +31,15 @@ struct NotifyPruneOut {  // followed by `count` node ids
   std::uint64_t spare = 0;
 };
 
+// The node id for fs::Entry::stand_in: this bit, the directory's family, and a serial as the index.
+inline constexpr std::uint64_t kStandInBit = 1ull << 63;
+constexpr bool is_stand_in(std::uint64_t node) { return (node & kStandInBit) != 0; }
+
 // The root of the mount is node 1 for the kernel; every other node id is the inode number.
-constexpr Ino to_ino(std::uint64_t node) { return node == FUSE_ROOT_ID ? kRootIno : Ino{node}; }
+constexpr Ino to_ino(std::uint64_t node) {
+  if (is_stand_in(node)) return Ino(Ino{node & ~kStandInBit}.family(), 0);
+  return node == FUSE_ROOT_ID ? kRootIno : Ino{node};
+}
 constexpr std::uint64_t to_node(Ino ino) { return ino == kRootIno ? FUSE_ROOT_ID : ino.v; }
 
 }  // namespace etcfs::fuse

@@ -80,11 +80,14 @@ void Request::pieces(const fs::ReadReply& reply) {
 
 void Request::none() { fuse_reply_none(std::exchange(req_, nullptr)); }
 
-void Request::entry(const Result<fs::Entry>& entry) {
+void Request::entry(const Result<fs::Entry>& entry, bool named) {
   if (!entry) return error(entry.error());
   // Absence without a time to keep it: plain ENOENT, which the kernel forgets at once.
   if (entry->ino.v == 0 && entry->entry_timeout <= Nanos{0}) return error(ENOENT);
-  payload(to_entry_out(*entry));
+  fuse_entry_out out = to_entry_out(*entry);
+  if (entry->stand_in) out.nodeid |= kStandInBit | (header_->unique >> 1 & kMaxIndex);
+  if (payload(out) && entry->ino.v != 0 && !entry->stand_in)
+    fs_->add_reference(entry->ino, named ? ino() : Ino{});
 }
 
 void Request::attr(const Result<fs::AttrReply>& attr) {

@@ -47,7 +47,7 @@ class Request {
   void pieces(const fs::ReadReply& reply);
   void none();
 
-  void entry(const Result<fs::Entry>& entry);
+  void entry(const Result<fs::Entry>& entry, bool named = true);  // named: an entry of ino()
   void attr(const Result<fs::AttrReply>& attr);
 
  private:

@@ -59,7 +59,7 @@ Result<void> Core::reap(Ino ino) {
     }
     InodeRef ref = *inode;
     FamilyState& fam = family(ino.family());
-    if (ref->rec.nlink > 0 || is_open(ino)) return {};
+    if (ref->rec.nlink > 0 || is_open(ino) || retainer.protect(ino)) return {};
     if (fam.held_elsewhere(ino)) {
       // So it was when we got the lock. The orphan key is committed first: whoever closes the file
       // after our look finds it.

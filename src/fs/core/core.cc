@@ -12,7 +12,6 @@
 namespace etcfs::fs {
 
 namespace {
-constexpr std::size_t kMostRemembered = 8192;  // directories
 constexpr Nanos kMostAttrTimeout = std::chrono::seconds(10);
 // The kernel counts a timeout from when it takes the answer; the deadline must not be passed by
 // that.
@@ -30,6 +29,7 @@ bool valid_name(std::string_view name) {
 
 void OpenInfo::count(int open_flags, int change) {
   handles += change;
+  if (!(open_flags & O_PATH)) user_handles += change;
   if (writes(open_flags)) writers += change;
   if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
 }
@@ -218,15 +218,6 @@ void Core::note_looked_up(Ino file) {
   const auto changed = changed_names.find(file.family());
   if (changed != changed_names.end() && file.index() >= changed->second.next)
     changed->second.looked_up = true;
-}
-
-void Core::bury(Ino directory, meta::Inode rec) {
-  rec.nlink = 0;
-  if (dead_dirs.size() >= kMostRemembered) dead_dirs.erase(dead_dirs.begin());
-  InodeRef& removed = dead_dirs[directory] = std::make_shared<InodeState>();
-  removed->ino = directory;
-  removed->rec = std::move(rec);
-  removed->gone = true;
 }
 
 void Filesystem::answered(std::uint64_t request) {

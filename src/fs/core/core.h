@@ -19,6 +19,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "fs/cache/inode_retainer.h"
 #include "fs/core/advisory.h"
 #include "fs/core/family.h"
 #include "fs/core/found_names.h"
@@ -112,6 +113,7 @@ struct OpenInfo {                          // per inode that is open here
 
   std::uint32_t handles = 0, writers = 0;
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
+  std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
   Time written{};                  // when it was last written through one of these
   bool held = false;               // hold/<ino>/<me> stands or is on its way
   std::uint64_t write_errors = 0;  // failed write-backs so far; a handle that saw fewer reports one
@@ -157,6 +159,7 @@ struct Core : cluster::LockClient {
   // and devices that are gone.
   std::unordered_map<Ino, InodeRef> dead_dirs;
   std::map<Ino, meta::Inode> given_up_dirs;
+  std::size_t dead_dirs_sweep = kLeastSweep, given_up_dirs_sweep = kLeastSweep;
   // The names of large directories that were known whole when they were given up, and a revision
   // before which they were as they stand here but for what has been put since.
   struct KnownNames {
@@ -176,6 +179,8 @@ struct Core : cluster::LockClient {
   };
   std::unordered_map<Family, ChangedNames> changed_names;
   Advisory advisory{*this};
+  KernelReferences references;
+  InodeRetainer retainer{d.kernel, references, retainer_files()};
   // For a successor of this process, and from its predecessor (inherited.cc).
   struct Done {
     Effect effect;
@@ -262,8 +267,7 @@ struct Core : cluster::LockClient {
   void put_inode(meta::Step& step, InodeState& inode);  // replaces an earlier put of it in the step
   void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
   void note_looked_up(Ino file);
-  void bury(Ino directory, meta::Inode rec);  // into dead_dirs
-  Result<void> finish(StepNo step);           // waits with -o sync; StepNo 0: nothing
+  Result<void> finish(StepNo step);  // waits with -o sync; StepNo 0: nothing
   // The same for an answer: what was allowed before the wait may be over, so nothing is cached.
   Result<Entry> finish(StepNo step, Entry entry);
   StepNo append(meta::Step step);
@@ -287,6 +291,16 @@ struct Core : cluster::LockClient {
   Result<void> take_lock_loss(Handle handle);    // the same of advisory locks
   void note_write_error(Ino ino);
   void note_loss(Ino ino);  // the same; where nobody has it open the next one to open it hears so
+
+  // lifetime.cc
+  InodeRetainer::Files retainer_files();
+  bool open_by_user(Ino ino);
+  void bury(Ino directory, meta::Inode rec);                // into dead_dirs
+  void remember_directory(Ino directory, meta::Inode rec);  // into given_up_dirs
+  // Adds the deletion of a file without links to `step`, which the caller appends before it blocks.
+  // False, with nothing done, if the file is in use or its deletion would block.
+  bool try_delete(const InodeRef& inode, meta::Step& step);
+  void delete_orphan(const InodeRef& inode);  // now, or by the reaper
 
   // suspend.cc
   // Nobody can have fenced this node yet, and it is not about to be suspended. Asked before each

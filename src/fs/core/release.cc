@@ -23,7 +23,6 @@ constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
 constexpr unsigned kOpenPasses = 2;
 constexpr Nanos kLatelyFound = std::chrono::seconds(1);
 constexpr Nanos kBusyFor = std::chrono::seconds(1);
-constexpr std::size_t kMostGivenUp = 8192;             // directories remembered
 constexpr std::size_t kMostAlong = 16;                 // dirty files
 constexpr std::size_t kMostInUse = 8, kMostKept = 16;  // ranges
 
@@ -329,7 +328,12 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   if (names_go && fam->dir) invalidate_acl(*fam->dir);
   if (files_lost) {
     const Leaving files = leaving(*fam, keep.files);
-    for (const InodeRef& file : files.going) invalidate_acl(*file);
+    std::vector<Ino> unlocked;
+    for (const InodeRef& file : files.going) {
+      invalidate_acl(*file);
+      unlocked.push_back(file->ino);
+    }
+    retainer.protect_unlocked(std::move(unlocked));
     fam->unpinned.wait([&] {
       std::erase_if(fam->forgotten, [](const InodeRef& i) { return i->pins == 0; });
       return !files.pinned() &&
@@ -368,8 +372,7 @@ void Core::on_released(Family f, const LockModes& keep) {
       if (const auto changed = changed_names.find(f); changed != changed_names.end())
         changed->second.next = fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex;
       cached_inodes--;
-      if (given_up_dirs.size() >= kMostGivenUp) given_up_dirs.erase(given_up_dirs.begin());
-      given_up_dirs.insert_or_assign(fam->dir->ino, fam->dir->rec);
+      remember_directory(fam->dir->ino, fam->dir->rec);
       // Whoever gets the directory may give the indices of its second birth family from the bound
       // on.
       if (FamilyState* birth = find_family(fam->dir->rec.birth_family); birth && birth != fam)

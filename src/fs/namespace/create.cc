@@ -85,7 +85,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});
     return Reason::kRetry;
   }
-  if (!dir->dir) return Reason::kStale;
+  if (!dir->dir) return Reason::kNotFound;
   DirEntry* there = nullptr;
   switch (a.entry(*dir, name, &there)) {
     case Attempt::Found::kMissing:
@@ -217,10 +217,11 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
     auto made = c.run(true, [&](Attempt& a) -> Result<Filesystem::Created> {
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) return Reason::kRetry;
-      if (!dir->dir) return Reason::kStale;
-      // Gone again, or not for us to open: the kernel walks the path again, and does what is right.
+      if (!dir->dir) return Reason::kNotFound;
       auto entry = a.existing(*dir, name);
-      if (!entry) return entry.error() == Reason::kNotFound ? Reason::kStale : entry.error();
+      if (!entry) return entry.error();
+      if ((*entry)->ino.is_directory()) return Reason::kIsDirectory;
+      // Not for us to open: the kernel walks the path again, and does what is right.
       if ((*entry)->type != static_cast<std::uint8_t>(FileType::kRegular)) return Reason::kStale;
       if (opened && opened->first != (*entry)->ino) {
         (void)c.close_handle(opened->second.handle);
@@ -242,45 +243,42 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
       return out;
     });
     if (!to_cut) return made;
-    ETCFS_TRY(OpenReply reply, fs.open(caller, *to_cut, open_flags));
-    opened = {*to_cut, reply};
+    const Result<OpenReply> reply = fs.open(caller, *to_cut, open_flags);
+    if (!reply && reply.error() != Reason::kStale) return reply.error();
+    if (reply) opened = {*to_cut, *reply};
   }
+}
+
+static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller, Ino parent,
+                                                   std::string_view name, std::uint32_t mode,
+                                                   int open_flags) {
+  OpenReply open;
+  await_metadata_room(c);
+  ETCFS_TRY(const Born made, c.run(true, [&](Attempt& a) -> Result<Born> {
+    auto born = give_birth(c, a, caller, parent, name, {.mode = (mode & 07777) | S_IFREG});
+    if (!born) return born;
+    open = c.open_handle(born->inode->ino, open_flags, false);
+    c.effect(caller, born->inode->ino, open.handle);
+    c.created(born->entry, *born->inode, open.handle);
+    return born;
+  }));
+  const auto entry = c.finish(made.step, made.entry);
+  if (entry) return Filesystem::Created{*entry, open};
+  (void)c.close_handle(open.handle);
+  return entry.error();
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
                                                std::string_view name, std::uint32_t mode,
                                                int open_flags) {
-  Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
-  mode = (mode & 07777) | S_IFREG;
-  struct Outcome {
-    Born born;
-    OpenReply open;
-    bool there = false;
-  };
-  await_metadata_room(c);
-  ETCFS_TRY(Outcome out, c.run(true, [&](Attempt& a) -> Result<Outcome> {
-    Outcome o;
-    auto born = give_birth(c, a, caller, parent, name, {.mode = mode, .rdev = 0, .symlink = {}});
-    if (!born && born.error() == Reason::kExists && !(open_flags & O_EXCL)) {
-      o.there = true;
-      return o;
-    }
-    if (!born) return born.error();
-    o.born = std::move(*born);
-    o.open = c.open_handle(o.born.inode->ino, open_flags, false);
-    c.effect(caller, o.born.inode->ino, o.open.handle);
-    c.created(o.born.entry, *o.born.inode, o.open.handle);
-    return o;
-  }));
-  if (!out.there) {
-    auto entry = c.finish(out.born.step, out.born.entry);
-    if (entry) return Created{*entry, out.open};
-    (void)c.close_handle(out.open.handle);
-    return entry.error();
+  for (;;) {
+    auto made = create_and_open(*impl_, caller, parent, name, mode, open_flags);
+    if (made || made.error() != Reason::kExists || (open_flags & O_EXCL)) return made;
+    // Another node was faster: what the kernel thought absent exists. Open that.
+    made = open_existing(*this, *impl_, caller, parent, name, open_flags);
+    if (made || made.error() != Reason::kNotFound) return made;
   }
-  // Another node was faster: what the kernel thought absent exists. Open that.
-  return open_existing(*this, c, caller, parent, name, open_flags);
 }
 
 }  // namespace etcfs::fs

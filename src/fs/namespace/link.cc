@@ -23,7 +23,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     auto inode = a.inode(ino, LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
     if (!inode) return inode.error();
-    if (!dir->dir) return Reason::kStale;
+    if (!dir->dir) return Reason::kNotFound;
     DirEntry* there = nullptr;
     switch (a.entry(*dir, new_name, &there)) {
       case Attempt::Found::kMissing:

@@ -59,7 +59,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         a.hint(parent.family(), {LockMode::kShared, LockMode::kShared});
         return Reason::kRetry;
       }
-      if (!dir->dir) return Reason::kStale;
+      if (!dir->dir) return Reason::kNotFound;
       DirEntry* entry = nullptr;
       switch (a.entry(*dir, name, &entry)) {
         case Attempt::Found::kMissing:
@@ -80,6 +80,10 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         if (*step == RenameStep::kLookup) c.found_names.walks_again(caller.pid, asked, c.now());
         return Reason::kStale;
       }
+      const bool moved =
+          entry->ino.is_directory() && c.references.cached_elsewhere(entry->ino, parent);
+      must_know = moved && !step;
+      if (must_know) return Entry{};
       // A directory that another node holds need not be waited for: number and type, zero timeout.
       // But in a sticky directory the kernel looks at the owner without asking again.
       InodeRef inode;
@@ -103,7 +107,10 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         answer.attr.mode = seen->second.mode;
         answer.attr.uid = seen->second.uid;
         answer.attr.gid = seen->second.gid;
+        c.remember_directory(entry->ino, seen->second);
       }
+      answer.stand_in = moved && *step == RenameStep::kLookup;
+      if (answer.stand_in) answer.entry_timeout = answer.attr_timeout = Nanos{0};
       c.found_names.told(caller.pid, asked, answer.ino, answer.entry_timeout.count() > 0, c.now());
       return answer;
     });

@@ -36,7 +36,7 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
     if (at == kRootIno) return {};
     FamilyState* fam = a.names(at.family(), LockMode::kShared);
     if (!fam) return Reason::kRetry;
-    if (!fam->dir) return Reason::kStale;
+    if (!fam->dir) return Reason::kNotFound;
     at = fam->dir->rec.parent;
   }
 }
@@ -56,7 +56,7 @@ class Rename {
       for (const Side* side : {&from_, &to_}) a_.foresee_change(side->parent.family(), side->name);
       return Reason::kRetry;
     }
-    if (!from_.dir->dir || !to_.dir->dir) return Reason::kStale;
+    if (!from_.dir->dir || !to_.dir->dir) return Reason::kNotFound;
     auto found = find(a_, from_);
     auto target = find(a_, to_);
     for (auto* r : {&found, &target})
@@ -122,7 +122,8 @@ class Rename {
 
   void moved(meta::Step& step, InodeState& inode, Ino parent) {
     inode.rec.ctime = when_;
-    if (inode.is_dir()) inode.rec.parent = parent;
+    if (inode.is_dir())
+      c_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
     c_.put_inode(step, inode);
   }
 

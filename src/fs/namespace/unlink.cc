@@ -5,8 +5,8 @@
 namespace etcfs::fs {
 
 // Takes one link from a file whose entry goes away, in the same step. The last one: the inode and
-// its blocks go too, unless it is open somewhere, or busy, or has more to free than the step should
-// carry; then it becomes an orphan, and the reaper does the rest. Does not block.
+// its blocks go too, unless it is in use somewhere, or busy, or has more to free than the step
+// should carry; then it becomes an orphan, and the reaper does the rest. Does not block.
 void Core::drop_entry_target(InodeRef inode, WallTime when, meta::Step& step) {
   InodeState& file = *inode;
   ETCFS_ASSERT(file.rec.nlink > 0);
@@ -17,24 +17,7 @@ void Core::drop_entry_target(InodeRef inode, WallTime when, meta::Step& step) {
     return;
   }
   const Ino ino = file.ino;
-  FamilyState& fam = family(ino.family());
-  const bool used = is_open(ino) || fam.held_elsewhere(ino);
-  const bool simple = !file.is_regular() || !io.deletion_may_block(file);
-  if (simple && !used && file.pins == 0) {
-    if (file.is_regular()) {
-      const StepNo before = d.stream.last_appended();
-      ETCFS_ASSERT(io.add_deletion(inode, step));
-      ETCFS_ASSERT(d.stream.last_appended() == before);  // nothing of it comes before the name goes
-    } else {
-      step.erase(d.keys.inode(ino));
-      // The kernel opens fifos and devices itself: whoever has one open may ask for its attributes.
-      if (!S_ISLNK(file.rec.mode)) bury(ino, file.rec);
-    }
-    if (fam.plocks.erase(ino)) step.erase(d.keys.plock(ino));  // nobody has it open: no locks
-    forget_file(file,
-                StepNo{d.stream.last_appended().v + 1});  // nothing blocks until `step` is appended
-    return;
-  }
+  if (!is_open(ino) && !retainer.protect(ino) && try_delete(inode, step)) return;
   step.put(d.keys.orphan(ino), meta::encode_orphan());
   put_inode(step, file);
   if (!is_open(ino)) queue_reap(ino);
@@ -51,7 +34,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
       a.foresee_change(parent.family(), name);
       return Reason::kRetry;
     }
-    if (!dir->dir) return Reason::kStale;
+    if (!dir->dir) return Reason::kNotFound;
     ETCFS_TRY(DirEntry * entry, a.existing(*dir, name));
     if (entry->type == static_cast<std::uint8_t>(FileType::kDirectory)) return Reason::kIsDirectory;
     ETCFS_TRY(InodeRef inode, a.named_inode(*entry, LockMode::kExclusive));
@@ -98,7 +81,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
-    if (!dir->dir) return Reason::kStale;
+    if (!dir->dir) return Reason::kNotFound;
     ETCFS_TRY(DirEntry * entry, a.existing(*dir, name));
     if (entry->type != static_cast<std::uint8_t>(FileType::kDirectory))
       return Reason::kNotDirectory;

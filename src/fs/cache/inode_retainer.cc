@@ -1,0 +1,124 @@
+#include "fs/cache/inode_retainer.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace etcfs::fs {
+namespace {
+
+// A reply to a lookup counts as use for this long, whatever else is known.
+constexpr Nanos kLookupGrace = 2s;
+constexpr Nanos kForgetLatency = 1ms;  // from the kernel's queue to on_forget()
+constexpr Nanos kFirstCheck = 20ms, kMaxCheckInterval = 2s;
+// Files retained by one lock release, the most recently looked up first. Each costs an etcd key.
+constexpr std::size_t kMaxPerRelease = 1024, kMaxPerReleaseWithoutEviction = 32;
+
+}  // namespace
+
+InodeRetainer::InodeRetainer(KernelCache& kernel, KernelReferences& references, Files files)
+    : kernel_(kernel), references_(references), files_(std::move(files)) {}
+
+bool InodeRetainer::in_use(Ino ino) {
+  const KernelReferences::Reference* reference = references_.find(ino);
+  if (reference && rt::now() < reference->last_lookup + kLookupGrace) return true;
+  // Without eviction, a cached name that another node has removed would keep the file for ever.
+  const bool names_are_current = reference && !reference->unlocked;
+  return kernel_.has_inode(ino) && (names_are_current || kernel_.can_evict());
+}
+
+bool InodeRetainer::protect(Ino ino) {
+  if (retained_.contains(ino)) return true;
+  if (stopped_ || !files_.at_risk(ino) || !in_use(ino)) return false;
+  adopt(ino, files_.open(ino));
+  return true;
+}
+
+void InodeRetainer::adopt(Ino ino, Handle handle) {
+  const Time now = rt::now();
+  retained_[newest_ = ino] = {handle, now, now + kFirstCheck};
+  if (idle_) work_.notify_all();
+}
+
+void InodeRetainer::release(Ino ino) {
+  if (auto node = retained_.extract(ino)) files_.close(node.mapped().handle);
+}
+
+// Returns the files that the kernel may still use.
+std::vector<Ino> InodeRetainer::evict_idle(std::vector<Ino> files) {
+  const auto forgotten = [this](Ino ino) { return !references_.find(ino); };
+  std::vector<Ino> busy;
+  if (kernel_.can_evict()) {
+    busy = kernel_.evict(files);
+    std::erase_if(files, [&](Ino ino) {
+      return forgotten(ino) || std::binary_search(busy.begin(), busy.end(), ino);
+    });
+    // For the rest, either a FORGET is queued or the kernel has yet to process a lookup reply.
+    while (!files.empty()) {
+      forgotten_.wait_until(rt::now() + kForgetLatency, [&] { return forgotten(files.back()); });
+      if (std::erase_if(files, forgotten) == 0) break;
+    }
+  }
+  std::erase_if(files, forgotten);
+  files.insert(files.end(), busy.begin(), busy.end());
+  return files;
+}
+
+void InodeRetainer::protect_unlocked(std::vector<Ino> files) {
+  for (const Ino ino : files) references_.note_unlocked(ino);
+  std::erase_if(files, files_.open_by_user);  // their last close calls protect()
+  if (stopped_ || files.empty()) return;
+  std::sort(files.begin(), files.end());
+  std::vector<std::pair<Time, Ino>> used;
+  for (const Ino ino : evict_idle(std::move(files))) {
+    const KernelReferences::Reference* reference = references_.find(ino);
+    used.emplace_back(reference ? reference->last_lookup : Time{}, ino);
+  }
+  std::sort(used.rbegin(), used.rend());
+  used.resize(
+      std::min(used.size(), kernel_.can_evict() ? kMaxPerRelease : kMaxPerReleaseWithoutEviction));
+  for (const auto& [last_lookup, ino] : used) protect(ino);
+}
+
+void InodeRetainer::on_forget(Ino ino) {
+  if (retained_.contains(ino) && !in_use(ino)) release(ino);
+  forgotten_.notify_all();
+}
+
+bool InodeRetainer::await_forgets() {
+  const Ino ino = newest_;
+  if (!retained_.contains(ino) || files_.open_by_user(ino) || kernel_.has_inode(ino)) return false;
+  return forgotten_.wait_until(rt::now() + kFirstCheck, [&] { return !retained_.contains(ino); });
+}
+
+// The kernel sends no FORGET when its last user leaves a name in the cache, so it must be asked.
+void InodeRetainer::check_due() {
+  const Time now = rt::now();
+  std::vector<Ino> unneeded;
+  std::vector<Ino> to_evict;
+  for (auto& [ino, retained] : retained_) {
+    if (now < retained.next_check) continue;
+    retained.next_check = now + std::min<Nanos>(now - retained.since, kMaxCheckInterval);
+    const bool needed = files_.at_risk(ino) && !files_.open_by_user(ino) && in_use(ino);
+    (needed ? to_evict : unneeded).push_back(ino);
+  }
+  for (const Ino ino : unneeded) release(ino);
+  if (!to_evict.empty() && kernel_.can_evict()) kernel_.evict(std::move(to_evict));
+}
+
+void InodeRetainer::run() {
+  while (!stopped_) {
+    idle_ = true;
+    work_.wait([this] { return stopped_ || !retained_.empty(); });
+    idle_ = false;
+    work_.wait_until(rt::now() + kFirstCheck, [this] { return stopped_; });
+    check_due();
+  }
+}
+
+void InodeRetainer::stop() {
+  stopped_ = true;
+  while (!retained_.empty()) release(retained_.begin()->first);
+  work_.notify_all();
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,64 @@
+// KernelReferences: FUSE's lookup counts. Each reply that carries an entry adds one, and FORGET
+// subtracts. A restarted process and a node that has rejoined start without counts, so an inode
+// that is missing here may still be in the kernel.
+#pragma once
+
+#include <cstdint>
+#include <unordered_map>
+
+#include "base/ids.h"
+#include "base/units.h"
+
+namespace etcfs::fs {
+
+class KernelReferences {
+ public:
+  struct Reference {
+    std::uint64_t lookups = 0;
+    Time last_lookup{};
+    Ino parent;             // where the kernel first saw the inode
+    bool moved = false;     // a later entry had another parent
+    bool unlocked = false;  // its lock was released: the kernel may cache names that are gone
+  };
+
+  // `parent` is Ino{} for an entry without a name.
+  void add(Ino ino, Ino parent, Time now) {
+    Reference& reference = references_[ino];
+    ++reference.lookups;
+    reference.last_lookup = now;
+    if (reference.parent == Ino{}) reference.parent = parent;
+    if (parent != Ino{} && parent != reference.parent) reference.moved = true;
+  }
+  void forget(Ino ino, std::uint64_t lookups) {
+    const auto it = references_.find(ino);
+    if (it == references_.end()) return;
+    if (it->second.lookups > lookups)
+      it->second.lookups -= lookups;
+    else
+      references_.erase(it);
+  }
+  // A local rename, which the kernel applies to its own entry.
+  void note_renamed(Ino ino, Ino from, Ino to) {
+    const auto it = references_.find(ino);
+    if (it != references_.end() && it->second.parent == from) it->second.parent = to;
+  }
+  void note_unlocked(Ino ino) {
+    if (const auto it = references_.find(ino); it != references_.end()) it->second.unlocked = true;
+  }
+
+  const Reference* find(Ino ino) const {
+    const auto it = references_.find(ino);
+    return it == references_.end() ? nullptr : &it->second;
+  }
+  // True if the kernel may cache the directory under another parent than this one.
+  bool cached_elsewhere(Ino directory, Ino parent) const {
+    const Reference* reference = find(directory);
+    return reference &&
+           (reference->moved || (reference->parent != Ino{} && reference->parent != parent));
+  }
+
+ private:
+  std::unordered_map<Ino, Reference> references_;
+};
+
+}  // namespace etcfs::fs

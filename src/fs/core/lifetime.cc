@@ -1,0 +1,92 @@
+// The end of an inode's life: when a file without links is deleted, and what remains of a removed
+// directory (docs/protocol/inode-lifetime.md).
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include <utility>
+
+#include "fs/impl.h"
+
+namespace etcfs::fs {
+namespace {
+
+template <class Map>
+void sweep_unreferenced(Core& c, Map& map, std::size_t& at) {
+  sweep(map, at, [&c](const auto& entry) {
+    return !c.references.find(entry.first) && !c.d.kernel.has_inode(entry.first);
+  });
+}
+
+}  // namespace
+
+void Filesystem::add_reference(Ino ino, Ino parent) {
+  impl_->references.add(ino, parent, impl_->now());
+}
+
+void Filesystem::forget(Ino ino, std::uint64_t lookups) {
+  impl_->references.forget(ino, lookups);
+  impl_->retainer.on_forget(ino);
+}
+
+// The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.
+InodeRetainer::Files Core::retainer_files() {
+  return {.open = [this](Ino ino) { return open_handle(ino, O_PATH, false).handle; },
+          .close = [this](Handle handle) { (void)close_handle(handle); },
+          .at_risk =
+              [this](Ino ino) {
+                const InodeRef file = find_file(ino);
+                return !file || file->rec.nlink == 0 ||
+                       d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kNone;
+              },
+          .open_by_user = [this](Ino ino) { return open_by_user(ino); }};
+}
+
+bool Core::open_by_user(Ino ino) {
+  const OpenInfo* info = open_info(ino);
+  return info && info->user_handles > 0;
+}
+
+void Core::bury(Ino directory, meta::Inode rec) {
+  sweep_unreferenced(*this, dead_dirs, dead_dirs_sweep);
+  const InodeRef& removed = dead_dirs[directory] = std::make_shared<InodeState>();
+  removed->ino = directory;
+  removed->rec = std::move(rec);
+  removed->rec.nlink = 0;
+  removed->gone = true;
+}
+
+void Core::remember_directory(Ino directory, meta::Inode rec) {
+  sweep_unreferenced(*this, given_up_dirs, given_up_dirs_sweep);
+  given_up_dirs.insert_or_assign(directory, std::move(rec));
+}
+
+bool Core::try_delete(const InodeRef& inode, meta::Step& step) {
+  InodeState& file = *inode;
+  const Ino ino = file.ino;
+  FamilyState& fam = family(ino.family());
+  if (is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
+  const StepNo before = d.stream.last_appended();
+  if (file.is_regular()) {
+    if (io.deletion_may_block(file)) return false;
+    const Result<void> added = io.add_deletion(inode, step);
+    ETCFS_ASSERT(added && d.stream.last_appended() == before);
+  } else {
+    step.erase(d.keys.inode(ino));
+    // An open FIFO or device node outlives its retention on a kernel that cannot evict.
+    if (!S_ISLNK(file.rec.mode)) bury(ino, file.rec);
+  }
+  if (fam.plocks.erase(ino) > 0) step.erase(d.keys.plock(ino));
+  forget_file(file, StepNo{before.v + 1});
+  return true;
+}
+
+void Core::delete_orphan(const InodeRef& inode) {
+  const Ino ino = inode->ino;
+  const LockMode held = d.locks.usable(ino.family()).files.at(ino.index());
+  meta::Step step;
+  if (held != LockMode::kExclusive || !proven() || !try_delete(inode, step)) return queue_reap(ino);
+  step.erase(d.keys.orphan(ino));
+  append(std::move(step));
+}
+
+}  // namespace etcfs::fs
