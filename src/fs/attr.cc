@@ -102,6 +102,8 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     done = commit_attributes(c, caller, file);
     reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
   };
+  if (const OpenInfo* open = c.open_info(ino); set.size && !(open && open->writers > 0))
+    ETCFS_CHECK(refuse_running_program(c, ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);
   ETCFS_CHECK(c.run(true, [&](Attempt& a) -> Result<void> {

@@ -102,6 +102,7 @@ OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
   file->direct = !directory && writes_direct(ino, flags);
   OpenInfo& info = opens[ino];
   info.count(flags, 1);
+  if (flags & kOpenForExec) publish_execution(ino);
   const std::uint64_t untold = unheard.count(ino);
   info.write_errors = std::max(info.write_errors, untold);
   file->errors_seen = info.write_errors - untold;
@@ -118,6 +119,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
   Impl& c = *impl_;
   c.refused.wait(ino);
   bool cut = !(open_flags & O_TRUNC);
+  if (writes(open_flags) || !cut) ETCFS_CHECK(refuse_running_program(c, ino));
   for (;;) {
     InodeRef target;
     ETCFS_TRY(OpenReply reply, c.run(!cut, [&](Attempt& a) -> Result<OpenReply> {
@@ -424,6 +426,7 @@ Result<void> Core::close_handle(Handle handle) {
   OpenInfo& info = opens[ino];
   ETCFS_ASSERT(info.handles > 0);
   info.count(flags, -1);
+  if (flags & kOpenForExec) publish_execution(ino);
   if (info.handles > 0) return {};
   const bool held = info.held;
   opens.erase(ino);

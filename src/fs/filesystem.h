@@ -131,6 +131,10 @@ class Filesystem {
   Result<void> stop();
 
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name);
+  // For file handles: the inode with this number, which may be any value, or the parent of a
+  // directory. kStale if there is none.
+  Result<Entry> lookup_handle(Ino ino);
+  Result<Entry> lookup_parent(Ino directory);
   // The kernel has accepted an entry of `ino` in `parent`, or Ino{} if the entry has no name. The
   // inode stays usable until forget() has balanced all such calls. Neither blocks.
   void add_reference(Ino ino, Ino parent);
@@ -153,7 +157,7 @@ class Filesystem {
   Result<void> unlink(const Caller& caller, Ino parent, std::string_view name);
   Result<void> rmdir(const Caller& caller, Ino parent, std::string_view name);
   Result<void> rename(const Caller& caller, Ino parent, std::string_view name, Ino new_parent,
-                      std::string_view new_name, RenameMode mode);
+                      std::string_view new_name, RenameMode mode, bool whiteout = false);
 
   struct Created {
     Entry entry;
@@ -161,6 +165,8 @@ class Filesystem {
   };
   Result<Created> create(const Caller& caller, Ino parent, std::string_view name,
                          std::uint32_t mode, int open_flags);
+  // O_TMPFILE: a file without a name, which link() can give it once.
+  Result<Created> tmpfile(const Caller& caller, Ino parent, std::uint32_t mode, int open_flags);
   Result<OpenReply> open(const Caller& caller, Ino ino, int open_flags);  // O_TRUNC is honoured
   // `direct`: a read past the kernel's page cache.
   Result<ReadReply> read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,

@@ -32,7 +32,7 @@ struct Attr {
   Ino ino;
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
   std::uint64_t size = 0, blocks512 = 0, rdev = 0;
-  WallTime atime, mtime, ctime;
+  WallTime atime, mtime, ctime, btime;
 };
 struct AttrReply {
   Attr attr;
@@ -70,6 +70,8 @@ enum class FileType : std::uint8_t {
   kSymlink = 10,
   kSocket = 12
 };  // as DT_*
+
+inline constexpr int kOpenForExec = 0x20;  // __FMODE_EXEC, in the open flags of execve(2)
 
 using Handle = std::uint64_t;  // of an open file or directory; never 0
 struct OpenReply {

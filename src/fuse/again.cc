@@ -44,6 +44,7 @@ std::uint32_t mode_of(const fuse_in_header& header) {
       return S_IFDIR | (static_cast<const fuse_mkdir_in*>(arg)->mode & 07777);
     case FUSE_SYMLINK:
       return S_IFLNK | 0777;
+    case FUSE_TMPFILE:
     case FUSE_CREATE:
       return S_IFREG | (static_cast<const fuse_create_in*>(arg)->mode & 07777);
     default:
@@ -90,6 +91,7 @@ static void answer_done(fs::Filesystem& fs, const Kernel& to, const fuse_in_head
     case FUSE_LINK:
       reply_pod(to, header.unique, entry_again(fs, header, effect.ino));
       break;
+    case FUSE_TMPFILE:
     case FUSE_CREATE: {
       const auto open = open_again(fs, effect, static_cast<const fuse_create_in*>(arg)->flags);
       if (!open) return fail(open.error());

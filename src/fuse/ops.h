@@ -21,6 +21,10 @@ struct Context {
 // earlier Filesystem: answers it as that would have. False: it has not been done. Blocks.
 bool answer_again(fs::Filesystem& fs, MemoryFile* memory, int fd, const fuse_in_header& header);
 
+// Handlers of opcodes that libfuse does not know (raw_ops.h).
+void handle_statx(fuse_req_t r);
+void handle_tmpfile(fuse_req_t r);
+
 void add_namespace_ops(fuse_lowlevel_ops& ops);
 void add_attr_ops(fuse_lowlevel_ops& ops);
 void add_dir_ops(fuse_lowlevel_ops& ops);

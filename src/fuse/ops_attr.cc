@@ -85,6 +85,13 @@ void statfs(fuse_req_t r, fuse_ino_t) {
 
 }  // namespace
 
+void handle_statx(fuse_req_t r) {
+  Request req(r);
+  const Result<fs::AttrReply> attributes = req.fs().getattr(req.ino());
+  if (!attributes) return req.error(attributes.error());
+  req.payload(to_statx_out(*attributes));
+}
+
 void add_attr_ops(fuse_lowlevel_ops& ops) {
   ops.getattr = getattr;
   ops.setattr = setattr;

@@ -13,11 +13,7 @@
 namespace etcfs::fuse {
 namespace {
 
-void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info*) {
-  Request req(r);
-  const auto& in = req.arg<fuse_create_in>();
-  Result<fs::Filesystem::Created> made =
-      req.fs().create(req.caller(), to_ino(parent), name, mode, static_cast<int>(in.flags));
+void reply_created(Request& req, const Result<fs::Filesystem::Created>& made) {
   if (!made) return req.error(made.error());
   const Ino ino = made->entry.ino;
   struct {
@@ -29,6 +25,12 @@ void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse
     req.fs().add_reference(ino, req.ino());
   else
     (void)req.fs().release(ino, made->open.handle, 0);
+}
+
+void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info*) {
+  Request req(r);
+  const auto flags = static_cast<int>(req.arg<fuse_create_in>().flags);
+  reply_created(req, req.fs().create(req.caller(), to_ino(parent), name, mode, flags));
 }
 
 void open(fuse_req_t r, fuse_ino_t node, fuse_file_info*) {
@@ -127,6 +129,14 @@ void copy_file_range(fuse_req_t r, fuse_ino_t from, off_t from_offset, fuse_file
 }
 
 }  // namespace
+
+void handle_tmpfile(fuse_req_t r) {
+  Request req(r);
+  const auto& in = req.arg<fuse_create_in>();
+  fs::Caller caller = req.caller();
+  caller.umask = in.umask;
+  reply_created(req, req.fs().tmpfile(caller, req.ino(), in.mode, static_cast<int>(in.flags)));
+}
 
 // Without a handler libfuse answers ENOSYS, and the kernel does what it can by itself and asks no
 // more: poll, bmap, access.

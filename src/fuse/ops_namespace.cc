@@ -2,6 +2,7 @@
 #include <cerrno>
 #include <string>
 
+#include "fuse/kernel_size.h"
 #include "fuse/ops.h"
 #include "fuse/request.h"
 
@@ -10,6 +11,11 @@ namespace {
 
 void lookup(fuse_req_t r, fuse_ino_t parent, const char* name) {
   Request req(r);
+  const std::string_view asked = name;
+  // The daemon's own open by handle is meant for cached inodes and must not wait for a lock.
+  if (asked == "." && is_own_question(req.caller().pid)) return req.error(ESTALE);
+  if (asked == ".") return req.entry(req.fs().lookup_handle(to_ino(parent)), /*named=*/false);
+  if (asked == "..") return req.entry(req.fs().lookup_parent(to_ino(parent)), /*named=*/false);
   req.entry(req.fs().lookup(req.caller(), to_ino(parent), name));
 }
 
@@ -69,7 +75,8 @@ void rename(fuse_req_t r, fuse_ino_t parent, const char* name, fuse_ino_t new_pa
   // Invalidations do not reach what the kernel caches under a stand-in.
   if (is_stand_in(parent) || is_stand_in(new_parent)) return req.error(ESTALE);
   fs::RenameMode mode;
-  switch (flags) {
+  const bool whiteout = (flags & RENAME_WHITEOUT) != 0;
+  switch (flags & ~RENAME_WHITEOUT) {
     case 0:
       mode = fs::RenameMode::kReplace;
       break;
@@ -80,10 +87,10 @@ void rename(fuse_req_t r, fuse_ino_t parent, const char* name, fuse_ino_t new_pa
       mode = fs::RenameMode::kExchange;
       break;
     default:
-      return req.error(EINVAL);  // RENAME_WHITEOUT among them
+      return req.error(EINVAL);
   }
-  req.result(
-      req.fs().rename(req.caller(), to_ino(parent), name, to_ino(new_parent), new_name, mode));
+  req.result(req.fs().rename(req.caller(), to_ino(parent), name, to_ino(new_parent), new_name, mode,
+                             whiteout));
 }
 
 }  // namespace

@@ -9,6 +9,7 @@
 #endif
 #include <fuse3/fuse_lowlevel.h>
 #include <linux/fuse.h>
+#include <sys/stat.h>
 
 #include <cstdint>
 
@@ -24,6 +25,15 @@ inline constexpr int kNotifyResend = 7;                         // FUSE_NOTIFY_R
 inline constexpr std::uint64_t kResent = 1ull << 63;  // in the number of a request that comes again
 inline constexpr std::uint32_t kMaxTransfer = 1024 * 1024;  // of one READ or WRITE
 inline constexpr std::size_t kRequestBufferBytes = kMaxTransfer + 4096;
+
+inline constexpr std::uint32_t kOpStatx = 52;  // FUSE_STATX, 7.39
+struct StatxOut {
+  std::uint64_t attr_valid = 0;
+  std::uint32_t attr_valid_nsec = 0, flags = 0;
+  std::uint64_t spare[2] = {};
+  struct statx stat {};  // the protocol's structure has the same layout
+};
+static_assert(sizeof(StatxOut) == 288);
 
 struct NotifyPruneOut {  // followed by `count` node ids
   std::uint32_t count = 0;

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 
 #include <algorithm>
 #include <cstring>
@@ -56,6 +57,29 @@ fuse_attr_out to_attr_out(const fs::AttrReply& reply) {
   out.attr_valid_nsec = v.nsec;
   out.attr = to_attr(reply.attr);
   return out;
+}
+
+StatxOut to_statx_out(const fs::AttrReply& reply) {
+  const auto timestamp = [](WallTime t) { return statx_timestamp{t.sec, t.nsec}; };
+  const fs::Attr& a = reply.attr;
+  const Validity v = validity_of(reply.attr_timeout);
+  return {.attr_valid = v.sec,
+          .attr_valid_nsec = v.nsec,
+          .stat = {.stx_mask = STATX_BASIC_STATS | STATX_BTIME,
+                   .stx_blksize = kBlockBytes,
+                   .stx_nlink = a.nlink,
+                   .stx_uid = a.uid,
+                   .stx_gid = a.gid,
+                   .stx_mode = static_cast<std::uint16_t>(a.mode),
+                   .stx_ino = a.ino.v,
+                   .stx_size = a.size,
+                   .stx_blocks = a.blocks512,
+                   .stx_atime = timestamp(a.atime),
+                   .stx_btime = timestamp(a.btime),
+                   .stx_ctime = timestamp(a.ctime),
+                   .stx_mtime = timestamp(a.mtime),
+                   .stx_rdev_major = major(a.rdev),
+                   .stx_rdev_minor = minor(a.rdev)}};
 }
 
 fuse_entry_out to_entry_out(const fs::Entry& entry) {

@@ -24,6 +24,7 @@ Validity validity_of(Nanos timeout);
 
 fuse_attr to_attr(const fs::Attr& attr);
 fuse_attr_out to_attr_out(const fs::AttrReply& reply);
+StatxOut to_statx_out(const fs::AttrReply& reply);
 // Of an entry that exists, or (ino 0) of the name's absence.
 fuse_entry_out to_entry_out(const fs::Entry& entry);
 fuse_open_out to_open_out(const fs::OpenReply& reply);

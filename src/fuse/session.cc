@@ -40,6 +40,7 @@ std::optional<metrics::Histogram> histogram_of(std::uint32_t opcode) {
       return std::nullopt;
     case FUSE_LOOKUP:
       return Histogram::kLookup;
+    case kOpStatx:
     case FUSE_GETATTR:
       return Histogram::kGetattr;
     case FUSE_SETATTR:
@@ -62,6 +63,7 @@ std::optional<metrics::Histogram> histogram_of(std::uint32_t opcode) {
     case FUSE_READDIR:
     case FUSE_READDIRPLUS:
       return Histogram::kReaddir;
+    case FUSE_TMPFILE:
     case FUSE_CREATE:
     case FUSE_MKNOD:
     case FUSE_MKDIR:

@@ -32,6 +32,8 @@ void OpenInfo::count(int open_flags, int change) {
   if (!(open_flags & O_PATH)) user_handles += change;
   if (writes(open_flags)) writers += change;
   if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
+  if (open_flags & kOpenForExec) executors += change;
+  if (change > 0 && (open_flags & O_TMPFILE) == O_TMPFILE) linkable = true;
 }
 
 Result<void> check_name(std::string_view name) {
@@ -92,6 +94,7 @@ Attr Core::attr_of(const InodeState& inode) const {
   a.atime = rec.atime;
   a.mtime = rec.mtime;
   a.ctime = rec.ctime;
+  a.btime = rec.btime;
   if (inode.is_regular()) {
     a.size = inode.size;
     a.blocks512 = io.blocks512(inode);

@@ -114,6 +114,8 @@ struct OpenInfo {                          // per inode that is open here
   std::uint32_t handles = 0, writers = 0;
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
   std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
+  std::uint32_t executors = 0;     // opened by execve(2)
+  bool linkable = false;           // made with O_TMPFILE and not linked since
   Time written{};                  // when it was last written through one of these
   bool held = false;               // hold/<ino>/<me> stands or is on its way
   std::uint64_t write_errors = 0;  // failed write-backs so far; a handle that saw fewer reports one
@@ -295,6 +297,9 @@ struct Core : cluster::LockClient {
   // lifetime.cc
   InodeRetainer::Files retainer_files();
   bool open_by_user(Ino ino);
+  meta::Mutation own_hold(Ino ino) const;  // the hold/ key of a file that is open here
+  // After an open or close by execve(2): rewrites that key, if it exists.
+  void publish_execution(Ino ino);
   void bury(Ino directory, meta::Inode rec);                // into dead_dirs
   void remember_directory(Ino directory, meta::Inode rec);  // into given_up_dirs
   // Adds the deletion of a file without links to `step`, which the caller appends before it blocks.

@@ -111,9 +111,7 @@ void Filesystem::inherit(const Legacy& legacy) {
   for (auto& [ino, info] : c.opens) {
     if (ino.is_directory()) continue;
     info.held = true;
-    meta::Step step;
-    step.put(c.d.keys.hold(ino, c.d.guard.node()), meta::encode_hold(c.d.guard.epoch()));
-    c.append(std::move(step));
+    c.append({.mutations = {c.own_hold(ino)}});
   }
   for (const LockOwner& o : legacy.lock_owners) c.add_lock_owner(o.handle, o.owner);
   c.advisory.inherit(legacy.locks);

@@ -46,6 +46,16 @@ bool Core::open_by_user(Ino ino) {
   return info && info->user_handles > 0;
 }
 
+meta::Mutation Core::own_hold(Ino ino) const {
+  return {d.keys.hold(ino, d.guard.node()),
+          meta::encode_hold(d.guard.epoch(), opens.at(ino).executors > 0)};
+}
+
+void Core::publish_execution(Ino ino) {
+  const OpenInfo& info = opens.at(ino);
+  if (info.held && info.executors <= 1) append({.mutations = {own_hold(ino)}});
+}
+
 void Core::bury(Ino directory, meta::Inode rec) {
   sweep_unreferenced(*this, dead_dirs, dead_dirs_sweep);
   const InodeRef& removed = dead_dirs[directory] = std::make_shared<InodeState>();

@@ -357,7 +357,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     for (auto it = opens.lower_bound(Ino(f, 1)); it != opens.end() && it->first.family() == f; ++it)
       if (!it->second.held && goes(it->first)) {
         it->second.held = true;
-        out.push_back({d.keys.hold(it->first, d.guard.node()), meta::encode_hold(d.guard.epoch())});
+        out.push_back(own_hold(it->first));
       }
   }
   advisory.publish(f, have.files, keep.files, out);

@@ -1,5 +1,7 @@
 // Births: mknod, mkdir, symlink, create. One step: the inode, its entry, the directory (times,
 // counts, bounds) and for a directory the lock record of its family, which is ours from birth.
+#include "fs/namespace/create.h"
+
 #include <fcntl.h>
 #include <sys/stat.h>
 
@@ -12,12 +14,6 @@ namespace {
 
 constexpr std::uint32_t kMaxSubdirectories = 0xfffffff0;
 constexpr std::uint32_t kBirthAhead = 8192;
-
-struct Birth {
-  std::uint32_t mode = 0;
-  std::uint64_t rdev = 0;
-  std::string_view symlink;
-};
 
 }  // namespace
 
@@ -77,33 +73,16 @@ static Ino next_ino(Core& c, FamilyState& dir, FamilyState& birth, meta::Step& s
   return Ino(birth.family, index);
 }
 
-static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino parent,
-                               std::string_view name, const Birth& what) {
-  if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
-  FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
-  if (!dir) {
-    a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});
-    return Reason::kRetry;
-  }
-  if (!dir->dir) return Reason::kNotFound;
-  DirEntry* there = nullptr;
-  switch (a.entry(*dir, name, &there)) {
-    case Attempt::Found::kMissing:
-      return Reason::kRetry;
-    case Attempt::Found::kYes:
-      return Reason::kExists;
-    case Attempt::Found::kNo:
-      break;
-  }
+Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyState& dir,
+                              const Birth& what, meta::Step& step) {
   if (metadata_full(c)) return Reason::kMetadataFull;
   const bool is_dir = S_ISDIR(what.mode);
-  InodeState& pdir = *dir->dir;
+  InodeState& pdir = *dir.dir;
   if (is_dir && pdir.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
   if (permissions::is_immutable(pdir.rec)) return Reason::kPermission;
   ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, pdir.rec, what.mode));
 
   // From here on nothing can be found missing except a fresh family number, asked for first.
-  meta::Step step;
   FamilyState* home = nullptr;
   Ino ino;
   if (is_dir) {
@@ -117,10 +96,10 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     home->last_used = c.now();
     ino = Ino(*family, 0);
   } else {
-    auto birth = birth_family(c, a, *dir, step);
+    auto birth = birth_family(c, a, dir, step);
     if (!birth) return birth.error();
     home = *birth;
-    ino = next_ino(c, *dir, *home, step);
+    ino = next_ino(c, dir, *home, step);
   }
 
   auto inode = std::make_shared<InodeState>();
@@ -131,7 +110,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
   rec.rdev = what.rdev;
   rec.symlink = what.symlink;
   if (is_dir) {
-    rec.parent = parent;
+    rec.parent = pdir.ino;
     rec.birth_family = home->family;
     rec.birth_bound = 1 + kBirthAhead;
     rec.next_cookie = meta::kFirstCookie;
@@ -141,19 +120,50 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     home->files.emplace(ino.index(), inode);
   }
   c.cached_inodes++;
+  return inode;
+}
 
-  const auto type = static_cast<std::uint8_t>((what.mode & S_IFMT) >> 12);
-  DirEntry entry{ino, pdir.rec.next_cookie++, type, Time{}};
-  dir->insert(name, entry);
-  c.touch_dir(pdir, rec.mtime);
+// With an empty name the file starts as an orphan.
+static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino parent,
+                               std::string_view name, const Birth& what) {
+  if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
+  FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
+  if (!dir) {
+    a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});
+    return Reason::kRetry;
+  }
+  if (!dir->dir) return Reason::kNotFound;
+  DirEntry* there = nullptr;
+  switch (name.empty() ? Attempt::Found::kNo : a.entry(*dir, name, &there)) {
+    case Attempt::Found::kMissing:
+      return Reason::kRetry;
+    case Attempt::Found::kYes:
+      return Reason::kExists;
+    case Attempt::Found::kNo:
+      break;
+  }
+  meta::Step step;
+  ETCFS_TRY(const InodeRef inode, create_inode(c, a, caller, *dir, what, step));
+  const Ino ino = inode->ino;
+  InodeState& pdir = *dir->dir;
+  if (name.empty()) {
+    inode->rec.nlink = 0;
+    step.put(c.d.keys.orphan(ino), meta::encode_orphan());
+  } else {
+    const auto type = static_cast<std::uint8_t>((what.mode & S_IFMT) >> 12);
+    const DirEntry entry{ino, pdir.rec.next_cookie++, type, Time{}};
+    dir->insert(name, entry);
+    c.touch_dir(pdir, inode->rec.mtime);
+    step.put(c.d.keys.dirent(parent, name), meta::encode(meta::Dirent{ino, type, entry.cookie}));
+  }
   c.put_inode(step, *inode);
-  step.put(c.d.keys.dirent(parent, name), meta::encode(meta::Dirent{ino, type, entry.cookie}));
   c.put_inode(step, pdir);
   Born born;
   born.step = c.append(std::move(step));
   c.effect(caller, ino);
   born.inode = inode;
-  born.entry = c.entry_of(*dir, *dir->find(name), inode);
+  born.entry =
+      name.empty() ? Entry{ino, c.attr_of(*inode)} : c.entry_of(*dir, *dir->find(name), inode);
   return born;
 }
 
@@ -266,6 +276,11 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
   if (entry) return Filesystem::Created{*entry, open};
   (void)c.close_handle(open.handle);
   return entry.error();
+}
+
+Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
+                                                std::uint32_t mode, int open_flags) {
+  return create_and_open(*impl_, caller, parent, {}, mode, open_flags | O_TMPFILE);
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,

@@ -37,12 +37,16 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     InodeState& file = **inode;
     if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))
       return Reason::kPermission;
-    if (file.rec.nlink == 0) return Reason::kNotFound;
+    OpenInfo* open = c.open_info(ino);
+    if (file.rec.nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
     ETCFS_CHECK(barrier.require(a, *inode));
     const WallTime when = c.wall();
     meta::Step step;
-    file.rec.nlink++;
+    if (file.rec.nlink++ == 0) {
+      step.erase(c.d.keys.orphan(ino));
+      open->linkable = false;
+    }
     file.rec.ctime = when;
     const auto type = static_cast<std::uint8_t>((file.rec.mode & 0170000) >> 12);
     DirEntry entry{ino, dir->dir->rec.next_cookie++, type, Time{}};

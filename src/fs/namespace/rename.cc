@@ -4,6 +4,7 @@
 // loop cannot be overtaken.
 #include "fs/durability/name_barrier.h"
 #include "fs/impl.h"
+#include "fs/namespace/create.h"
 
 namespace etcfs::fs {
 namespace {
@@ -16,6 +17,7 @@ struct Side {
   FamilyState* dir = nullptr;
   DirEntry* entry = nullptr;
   InodeRef inode;
+  bool whiteout = false;  // of the source: a character device 0:0 takes its place, for overlayfs
 };
 
 // kNotFound where it does not exist.
@@ -66,7 +68,8 @@ class Rename {
     if (!target) to_.entry = nullptr;
     ETCFS_CHECK(check());
     if (done_) return StepNo{};
-    return mode_ == RenameMode::kExchange ? exchange() : replace();
+    if (mode_ == RenameMode::kExchange) return exchange();
+    return replace();
   }
 
  private:
@@ -134,8 +137,12 @@ class Rename {
     if (cross()) c_.put_inode(step, *to_.dir->dir);
   }
 
-  StepNo replace() {
+  Result<StepNo> replace() {
     meta::Step step;
+    InodeRef whiteout;
+    if (from_.whiteout) {
+      ETCFS_TRY(whiteout, create_inode(c_, a_, caller_, *from_.dir, {.mode = S_IFCHR}, step));
+    }
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
     std::uint64_t cookie;
@@ -152,7 +159,14 @@ class Rename {
       cookie = to_.dir->dir->rec.next_cookie++;
     }
     from_.dir->erase(from_.name);
-    step.erase(c_.d.keys.dirent(from_.parent, from_.name));
+    if (whiteout) {
+      const DirEntry entry{.ino = whiteout->ino,
+                           .type = static_cast<std::uint8_t>(FileType::kChar)};
+      put_entry(step, from_, entry, source.cookie);
+      c_.put_inode(step, *whiteout);
+    } else {
+      step.erase(c_.d.keys.dirent(from_.parent, from_.name));
+    }
     put_entry(step, to_, source, cookie);
     if (dir && cross()) {
       from_.dir->dir->rec.nlink--;
@@ -192,14 +206,15 @@ class Rename {
 }  // namespace
 
 Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
-                                Ino new_parent, std::string_view new_name, RenameMode mode) {
+                                Ino new_parent, std::string_view new_name, RenameMode mode,
+                                bool whiteout) {
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
   c.found_names.ended(caller.pid);
   NameBarrier barrier(c);
   const auto body = [&](Attempt& a) -> Result<StepNo> {
-    auto renamed = Rename(c, caller, a, {.parent = parent, .name = name},
+    auto renamed = Rename(c, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
                           {.parent = new_parent, .name = new_name}, mode, barrier)
                        .run();
     if (renamed) c.effect(caller, new_parent);  // nothing has blocked since the step
