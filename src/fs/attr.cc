@@ -48,13 +48,7 @@ Result<void> require_feature(Core& c, std::uint64_t feature) {
 
 Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
-  // So that `df`, and who looks after mounts, never hangs.
-  if (ino == kRootIno && c.root.ino == ino && (c.d.stream.fenced() || !c.proven())) {
-    // It has been changed here since, perhaps.
-    if (const FamilyState* fam = c.find_family(ino.family()); fam && fam->dir)
-      c.root = c.attr_of(*fam->dir);
-    return AttrReply{c.root, Nanos{0}};
-  }
+  if (ino == kRootIno && c.root_unreachable()) return known_attributes(ino);
   const auto answer = [&](InodeRef* untaught) {
     return c.run(false, [&](Attempt& a) -> Result<AttrReply> {
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
@@ -70,9 +64,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
         *untaught = *inode;
         return AttrReply{};
       }
-      AttrReply reply = c.getattr_reply(**inode);
-      if (ino == kRootIno) c.root = reply.attr;
-      return reply;
+      return c.getattr_reply(**inode);
     });
   };
   for (;;) {
@@ -86,8 +78,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
   Impl& c = *impl_;
-  if (ino == kRootIno && c.root.ino == ino) return AttrReply{c.root, Nanos{0}};
-  const InodeRef file = c.find_file(ino);
+  const InodeRef file = ino == kRootIno ? c.root : c.find_file(ino);
   if (!file) return Reason::kStale;
   return AttrReply{c.attr_of(*file), Nanos{0}};
 }

@@ -7,6 +7,8 @@ namespace etcfs::fs {
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   Impl& c = *impl_;
+  if (ino == kRootIno && c.root_unreachable())
+    return OpenReply{.handle = c.open_handle(ino, 0, true).handle};
   return c.run(false, [&](Attempt& a) -> Result<OpenReply> {
     if (c.dead_dirs.contains(ino)) return c.open_handle(ino, 0, true);
     FamilyState* dir = a.names(ino.family(), LockMode::kShared);

@@ -360,6 +360,7 @@ Result<void> Core::take_write_error(Handle handle) {
   if (it == handles.end()) return {};
   OpenInfo* info = open_info(it->second->ino);
   if (!info || it->second->errors_seen == info->write_errors) return {};
+  if (rt::cancelled()) return Reason::kIo;  // nobody receives it, so it stays unreported
   it->second->errors_seen = info->write_errors;
   unheard.erase(it->second->ino);
   if (d.memory) told.push_back(handle);

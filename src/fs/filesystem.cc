@@ -108,6 +108,7 @@ Result<void> Filesystem::start() {
     c.suspend_work.notify_all();
   });
   ETCFS_CHECK(c.load_families());
+  ETCFS_CHECK(c.load_root());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.
     for (auto& [f, fam] : c.families) {

@@ -126,6 +126,8 @@ class Filesystem {
   void kernel_asks_again();
   OpenReply open_reply(Handle handle) const;  // of an open descriptor
   void note_pages(Ino ino);                   // the kernel may have some, of that answer
+  // For a change that the kernel believes to have failed. Runs in the background.
+  void invalidate_kernel_copy(Ino ino);
   // Refuses new operations, waits for running ones, writes all data back; blocks. An error: some
   // data could not be written, and is lost with the node.
   Result<void> stop();
@@ -141,7 +143,7 @@ class Filesystem {
   void forget(Ino ino, std::uint64_t lookups);
   Result<AttrReply> getattr(Ino ino);  // of the root: in every state
   // For KernelCache::teach_size() and on its way there (the root): without a lock, and does not
-  // block. kStale: not in memory, or never asked for (the root).
+  // block. kStale: not in memory.
   Result<AttrReply> known_attributes(Ino ino) const;
   Result<AttrReply> setattr(const Caller& caller, Ino ino, const SetAttr& set);
   Result<std::uint32_t> flags(Ino ino);  // of chattr(1)

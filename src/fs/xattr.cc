@@ -20,6 +20,12 @@ Result<void> check_xattr_name(std::string_view name) {
   return Reason::kNotSupported;
 }
 
+Result<std::string> value_of(const meta::Inode& rec, std::string_view name) {
+  const std::string* value = meta::find_xattr(rec, name);
+  if (!value) return Reason::kNoAttribute;
+  return *value;
+}
+
 Result<void> check_room(const Core& c, const meta::Inode& rec, std::string_view name,
                         std::string_view value) {
   std::size_t bytes = name.size() + value.size();
@@ -78,12 +84,12 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
     return std::string();
   }
   ETCFS_CHECK(check_xattr_name(name));
+  if (ino == kRootIno && name == kAccessAcl && c.root_unreachable())
+    return value_of(c.root->rec, name);
   return c.run(false, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
     if (is_acl_name(name)) inode->kernel_acl = true;
-    const std::string* value = meta::find_xattr(inode->rec, name);
-    if (!value) return Reason::kNoAttribute;
-    return *value;
+    return value_of(inode->rec, name);
   });
 }
 

@@ -14,10 +14,7 @@ namespace {
 
 void getattr(fuse_req_t r, fuse_ino_t ino, fuse_file_info*) {
   Request req(r);
-  if (is_own_question(req.caller().pid)) {
-    const Result<fs::AttrReply> known = req.fs().known_attributes(to_ino(ino));
-    if (known || to_ino(ino) != kRootIno) return req.attr(known);
-  }
+  if (is_own_question(req.caller().pid)) return req.attr(req.fs().known_attributes(to_ino(ino)));
   req.attr(req.fs().getattr(to_ino(ino)));
 }
 

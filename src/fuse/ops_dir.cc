@@ -48,7 +48,13 @@ void releasedir(fuse_req_t r, fuse_ino_t ino, fuse_file_info* fi) {
 
 void fsyncdir(fuse_req_t r, fuse_ino_t ino, int, fuse_file_info* fi) {
   Request req(r);
-  req.result(req.fs().fsyncdir(to_ino(ino), fi->fh));
+  if (fi->fh != 0) return req.result(req.fs().fsyncdir(to_ino(ino), fi->fh));
+  // The root was opened between two epochs, without a handle. Only a handle is told of a loss.
+  const Result<fs::OpenReply> open = req.fs().opendir(to_ino(ino));
+  if (!open) return req.error(open.error());
+  const Result<void> synced = req.fs().fsyncdir(to_ino(ino), open->handle);
+  (void)req.fs().releasedir(to_ino(ino), open->handle);
+  req.result(synced);
 }
 
 }  // namespace

@@ -14,6 +14,8 @@
 
 #include "base/assert.h"
 #include "block/device.h"
+#include "fuse/caller_info.h"
+#include "fuse/kill_watch.h"
 #include "fuse/ops.h"
 #include "fuse/session.h"
 
@@ -57,6 +59,7 @@ struct Session::Impl : Context {
   bool answer_refusal(const fuse_in_header& header);
   bool keep(const fuse_in_header& header);
   bool answer_dying(const fuse_in_header& header);
+  void answer_root_probe(const fuse_in_header& header);
   bool answer_paused(const fuse_in_header& header);
   void reply_raw(const fuse_in_header& header, int error, std::span<const std::byte> payload = {});
   void end_connection(std::string_view why);
@@ -82,7 +85,10 @@ struct Session::Impl : Context {
   rt::Condition handled, resumed;
   fs::StatFs last_statfs;
   std::optional<fs::AttrReply> last_root;
+  Result<std::string> last_root_acl = Reason::kNoAttribute;
   bool stale_pages = false;
+  KillWatch kill_watch{
+      {is_dying, is_exiting, [this](const auto& header) { reply_raw(header, EINTR); }}};
   Counters counters;
 
   std::vector<Worker*> idle;  // the last to come is the first to go: its stack is warm

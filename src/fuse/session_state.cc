@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/permissions/acl.h"
 #include "fuse/raw_ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
@@ -57,6 +58,30 @@ void Session::Impl::reply_raw(const fuse_in_header& header, int error,
     ETCFS_LOG_WARN("FUSE reply failed", log::field("error", std::strerror(errno)));
 }
 
+// The requests by which stat(1) and df(1) look at the mount point.
+static bool is_root_probe(const fuse_in_header& header) {
+  if (header.nodeid != FUSE_ROOT_ID) return false;
+  if (header.opcode == FUSE_GETXATTR)
+    return reinterpret_cast<const char*>(&header + 1) + sizeof(fuse_getxattr_in) == fs::kAccessAcl;
+  return header.opcode == FUSE_GETATTR || header.opcode == kOpStatx ||
+         header.opcode == FUSE_OPENDIR;
+}
+
+void Session::Impl::answer_root_probe(const fuse_in_header& header) {
+  const auto reply = [&](const auto& out) {
+    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
+  };
+  if (header.opcode == FUSE_GETATTR) return reply(to_attr_out({last_root->attr}));
+  if (header.opcode == kOpStatx) return reply(to_statx_out({last_root->attr}));
+  if (header.opcode == FUSE_OPENDIR) return reply(fuse_open_out{});  // handle 0: see ops_dir.cc
+  if (!last_root_acl) return reply_raw(header, errno_of(last_root_acl.error()));
+  const auto size = static_cast<std::uint32_t>(last_root_acl->size());
+  const std::uint32_t room = reinterpret_cast<const fuse_getxattr_in*>(&header + 1)->size;
+  if (room == 0) return reply(fuse_getxattr_out{.size = size});
+  if (room < size) return reply_raw(header, ERANGE);
+  reply_raw(header, 0, std::as_bytes(std::span(*last_root_acl)));
+}
+
 // While there is no Filesystem to ask. What is answered here is answered in every state.
 bool Session::Impl::answer_paused(const fuse_in_header& header) {
   if (header.opcode == FUSE_STATFS) {
@@ -65,9 +90,8 @@ bool Session::Impl::answer_paused(const fuse_in_header& header) {
     reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
     return true;
   }
-  if (header.opcode == FUSE_GETATTR && to_ino(header.nodeid) == kRootIno && last_root) {
-    const fuse_attr_out out = to_attr_out({last_root->attr, Nanos{0}});
-    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
+  if (is_root_probe(header) && last_root) {
+    answer_root_probe(header);
     return true;
   }
   // Pages that a mapping made dirty in the epoch that is over; their invalidation waits for this.
@@ -134,12 +158,13 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
   fuse_buf buf{};
   buf.mem = buffer;
   buf.size = bytes;
+  KillWatch::Watched watched(kill_watch, header);
+  watched.wait_for_abandoned();
   for (;;) {
     if (paused && !plain && (answer_paused(header) || !keep(header) || answer_dying(header)))
       return;
     const bool served = header.opcode == FUSE_READ || header.opcode == FUSE_WRITE ||
-                        header.opcode == FUSE_STATFS ||
-                        (header.opcode == FUSE_GETATTR && to_ino(header.nodeid) == kRootIno);
+                        header.opcode == FUSE_STATFS || is_root_probe(header);
     if (stale_pages && !plain && !served && (!keep(header) || answer_dying(header))) return;
     bool over = false;
     const std::uint64_t before = tenure;
@@ -153,8 +178,11 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
     const bool left = !done && !locks && (header.unique & kResent) != 0 && answer_dying(header);
     if (!done && !left) dispatch(session, buf);
+    if (watched.abandoned() && !over && file_changed_by(header) != Ino{})
+      fs->invalidate_kernel_copy(file_changed_by(header));
     if (--handling == 0) handled.notify_all();
     if (!over) return;
+    if (watched.abandoned() && locks) return;  // the locks of that epoch are gone
     if (tenure == before && (answer_paused(header) || !keep(header))) return;
     if (answer_dying(header)) return;
   }
@@ -164,6 +192,7 @@ void Session::pause() {
   Impl& s = *impl_;
   if (auto stat = s.fs->statfs()) s.last_statfs = *stat;
   if (auto root = s.fs->getattr(kRootIno)) s.last_root = *root;
+  s.last_root_acl = s.fs->getxattr(kRootIno, fs::kAccessAcl);
   s.paused = true;
   s.handled.wait([&s] { return s.handling == 0; });
 }

@@ -25,6 +25,7 @@
 #include "fs/core/found_names.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "rt/cancel.h"
 
 namespace etcfs::fs {
 
@@ -134,6 +135,8 @@ struct PendingRequest {  // a READ or WRITE from its arrival to its answer
   // A READ that started on its data under this mode before the lock release began. The release
   // waits for its reply.
   LockMode admitted = LockMode::kNone;
+  // Its handler. If that is cancelled, the kernel has had a reply and has unlocked the pages.
+  const rt::Fiber* fiber = rt::Runtime::current().self();
 };
 
 struct Core : cluster::LockClient {
@@ -228,7 +231,7 @@ struct Core : cluster::LockClient {
   std::size_t dropping_copies =
       0;  // calls under way, by suspension, which takes the marks away first
   rt::Condition suspend_work;
-  Attr root;  // as it was answered last
+  InodeRef root;  // its last known state; set from start() on
 
   // in_every_state: also where this node cannot prove that it still holds what it holds.
   template <class F>
@@ -306,6 +309,11 @@ struct Core : cluster::LockClient {
   // False, with nothing done, if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, meta::Step& step);
   void delete_orphan(const InodeRef& inode);  // now, or by the reaper
+
+  // mount_point.cc; both block
+  Result<void> load_root();
+  // Waits until this node holds the root's lock (false) or has no lease (true).
+  bool root_unreachable();
 
   // suspend.cc
   // Nobody can have fenced this node yet, and it is not about to be suspended. Asked before each
@@ -445,14 +453,19 @@ class Pin {
 template <class F>
 auto Core::run(bool changes, F&& body, bool in_every_state)
     -> decltype(body(std::declval<Attempt&>())) {
+  rt::assert_in_fiber();
   const GatePass pass(gate);
   if (!pass) return Reason::kShutdown;
   operations++;
   if (changes) ETCFS_CHECK(d.stream.wait_room());
   for (;;) {
     if (!in_every_state && !proven()) ETCFS_CHECK(wait_for_proof());
+    if (rt::cancelled()) return Reason::kInterrupted;
     Attempt attempt(*this);
-    auto result = body(attempt);
+    auto result = [&] {
+      const rt::NoBlockScope atomic;
+      return body(attempt);
+    }();
     if (result || result.error() != Reason::kRetry) {
       attempt.served();
       return result;

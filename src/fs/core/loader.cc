@@ -20,6 +20,7 @@ Result<meta::RangeReply> Core::must_range(const meta::RangeOp& op) {
   return meta::patient_range(d.kv, op, Revision{}, [this]() -> Result<void> {
     if (d.stream.fenced()) return Reason::kFenced;
     if (gate.closed()) return Reason::kShutdown;
+    if (rt::cancelled()) return Reason::kInterrupted;
     return {};
   });
 }
@@ -65,6 +66,7 @@ InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
     if (inode->rec.birth_family == fam.family)
       fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
     fam.dir = inode;
+    if (ino == kRootIno) root = inode;
   } else {
     fam.files.emplace(ino.index(), inode);
   }

@@ -79,7 +79,7 @@ Core::LockedPages Core::locked_pages(const std::vector<Ino>& inodes) const {
   for (const auto& [ino, reads] : pending_reads) {
     if (!among(ino)) continue;
     for (const PendingRequest& r : reads)
-      if (!r.direct)
+      if (!r.direct && !rt::cancelled(r.fiber))
         out[ino].push_back({page_of(r.begin), page_of(r.end + kBlockBytes - 1), false});
   }
   for (auto& [ino, ranges] : out) disjoin(ranges);

@@ -115,6 +115,7 @@ Result<void> Core::wait_for_proof() {
   while (!proven()) {
     if (d.stream.fenced()) return Reason::kFenced;
     if (gate.closed()) return Reason::kShutdown;
+    if (rt::cancelled()) return Reason::kInterrupted;
     if (options.soft > Nanos{0} && now() - begin >= options.soft) return Reason::kTimeout;
     rt::sleep_for(kLook);
   }
@@ -133,6 +134,14 @@ void Filesystem::abandon() {
   c.drop_kernel_copies();
   // Others may have begun it, and taken the marks away.
   c.requests_changed.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
+}
+
+void Filesystem::invalidate_kernel_copy(Ino ino) {
+  Impl& c = *impl_;
+  if (OpenInfo* info = c.open_info(ino); info && !ino.is_directory())
+    info->kernel_size = OpenInfo::kUnknown;
+  c.d.kernel.invalidate_attributes(ino);
+  if (!c.stopping) c.group.spawn([&c, ino] { c.drop_pages({ino}); });
 }
 
 void Filesystem::keep_locked(const Parked& request) {

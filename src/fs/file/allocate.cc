@@ -38,6 +38,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
   ETCFS_CHECK(load_extents(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
   ETCFS_CHECK(room_far_out(inode, end));
   ETCFS_CHECK(publish_cut(inode));
   const Blocks touched{asked.offset >> kBlockShift, blocks_of(end)};

@@ -18,6 +18,7 @@
 #include "fs/file/file_data.h"
 #include "fs/file/file_io.h"
 #include "fs/file/space_admission.h"
+#include "rt/cancel.h"
 
 namespace etcfs::fs {
 

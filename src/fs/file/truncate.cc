@@ -13,6 +13,7 @@ Result<void> FileIo::Impl::truncate(const InodeRef& inode, std::uint64_t new_siz
   ETCFS_CHECK(load_extents(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
   if (new_size > inode->size)
     ETCFS_CHECK(grow(inode, new_size));
   else

@@ -21,6 +21,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
   ETCFS_CHECK(load_extents(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
   if (append) offset = inode->size;
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
   ETCFS_CHECK(room_far_out(inode, offset + bytes.size()));

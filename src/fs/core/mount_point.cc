@@ -1,0 +1,41 @@
+// The root directory answers stat(2) and open(2) in every state, so that df(1) and programs that
+// monitor mounts never hang. Without a lease the reply is the root's last known state.
+#include <memory>
+
+#include "fs/core/core.h"
+
+namespace etcfs::fs {
+namespace {
+constexpr Nanos kLeaseCheck = 20ms;
+}  // namespace
+
+Result<void> Core::load_root() {
+  ETCFS_TRY(const auto reply, must_range({.key = d.keys.inode(kRootIno)}));
+  if (root) return {};
+  if (reply.kvs.empty()) return Reason::kCorrupt;
+  ETCFS_TRY(meta::Inode record, meta::decode_inode(reply.kvs[0].value));
+  root = std::make_shared<InodeState>();
+  root->ino = kRootIno;
+  root->rec = std::move(record);
+  return {};
+}
+
+// The lock request runs in a fiber of its own, because it waits for as long as etcd is away.
+bool Core::root_unreachable() {
+  for (std::shared_ptr<Tasks> request;;) {
+    if (d.stream.fenced() || !proven()) return true;
+    if (gate.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared)) return false;
+    if (!request) request = std::make_shared<Tasks>();
+    if (request->left == 0)
+      start_task(request, [this] {
+        const GatePass pass(gate);
+        Attempt attempt(*this);
+        if (!pass || attempt.names(kRootFamily, LockMode::kShared)) return;
+        attempt.hint(kRootFamily, {LockMode::kShared, LockMode::kShared});
+        if (!attempt.satisfy()) rt::sleep_for(kLeaseCheck);
+      });
+    request->ended.wait_until(now() + kLeaseCheck);
+  }
+}
+
+}  // namespace etcfs::fs
