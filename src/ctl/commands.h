@@ -16,6 +16,7 @@ struct MkfsOptions {
   std::string device;
   std::optional<std::uint64_t> arena_bytes;
   meta::Overwrite overwrite = meta::Overwrite::kRedirect;
+  bool no_features = false;  // nodes of release 0.1 can mount it
   bool force = false;
   bool foreign = false;                 // also what this etcd does not know
   Nanos ttl = std::chrono::seconds(3);  // of the nodes: so long a living one may seem dead
@@ -56,6 +57,7 @@ int status(const Context& context);
 int nodes(const Context& context);
 int df(const Context& context);
 int rescue(const Context& context);
+int upgrade(const Context& context);
 // file: an inode number, or a path from the root of the filesystem, or else a path on a local
 // mount of it. With `on_mount` it is only the last.
 int extents(const Context& context, const std::string& file, bool on_mount);

@@ -15,6 +15,7 @@
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -177,6 +178,7 @@ class Mkfs {
     }
     super_.identity_hash = std::move(*hash);
     super_.overwrite = o_.overwrite;
+    super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
     super_.created = rt::Runtime::current().wall_now();
     for (int i = 0; i < 2; ++i) {
       const std::uint64_t random = rt::Runtime::current().random();

@@ -1,0 +1,106 @@
+// upgrade: enables all features of this release, once every mounted node supports them.
+//
+// A node joins by raising its epoch/ key and reads super again afterwards. The transaction below
+// requires all epoch/ keys to be unchanged since the heartbeats were read. A joining node therefore
+// either fails that transaction or sees the new bits.
+#include <spdlog/fmt/fmt.h>
+
+#include "ctl/commands.h"
+#include "ctl/output.h"
+#include "meta/schema/features.h"
+
+namespace etcfs::ctl {
+namespace {
+
+constexpr int kAttempts = 5;
+
+struct State {
+  meta::Super super;
+  Revision read_at, super_modified;
+  std::vector<NodeName> outdated;  // members whose mounts lack a feature
+};
+
+Result<bool> is_outdated_member(const Context& context, const NodeName& node,
+                                const meta::KeyValue& heartbeat) {
+  ETCFS_TRY(const meta::Beat beat, meta::decode_beat(heartbeat.value));
+  if ((meta::kKnownFeatures & ~beat.features) == 0) return false;
+  ETCFS_TRY(const auto stored,
+            context.kv.range({.key = context.keys.epoch(node)}, {}, context.deadline()));
+  if (stored.kvs.empty()) return true;
+  ETCFS_TRY(const Epoch current, meta::decode_epoch(stored.kvs[0].value));
+  return beat.epoch >= current;  // otherwise it is fenced, and must join again
+}
+
+Result<State> read_state(const Context& context) {
+  ETCFS_TRY(const auto super,
+            context.kv.range({.key = context.keys.super()}, {}, context.deadline()));
+  if (super.kvs.empty()) return Reason::kNotFound;
+  State state{.read_at = super.revision, .super_modified = super.kvs[0].mod_revision};
+  ETCFS_TRY(state.super, meta::decode_super(super.kvs[0].value));
+  const std::string prefix = context.keys.all("beat");
+  ETCFS_TRY(
+      const auto heartbeats,
+      context.kv.range({.key = prefix, .end = meta::prefix_end(prefix)}, {}, context.deadline()));
+  for (const meta::KeyValue& heartbeat : heartbeats.kvs) {
+    const auto node = context.keys.parse_node("beat", heartbeat.key);
+    if (!node) return Reason::kCorrupt;
+    ETCFS_TRY(const bool outdated, is_outdated_member(context, *node, heartbeat));
+    if (outdated) state.outdated.push_back(*node);
+  }
+  return state;
+}
+
+meta::TxnOutcome enable_features(const Context& context, const State& state) {
+  meta::Super upgraded = state.super;
+  upgraded.incompatible_features = meta::kKnownFeatures;
+  const std::string epochs = context.keys.all("epoch");
+  meta::Txn txn;
+  txn.compares.push_back({.key = context.keys.super(), .number = state.super_modified.v});
+  txn.compares.push_back({.op = meta::Compare::Op::kLess,
+                          .key = epochs,
+                          .end = meta::prefix_end(epochs),
+                          .number = state.read_at.v + 1});
+  txn.success.emplace_back(meta::PutOp{context.keys.super(), meta::encode(upgraded)});
+  return context.kv.txn(txn, context.deadline());
+}
+
+int report(const Context& context, bool changed) {
+  std::vector<std::string_view> names;
+  for (const meta::FeatureName& feature : meta::kFeatureNames) names.push_back(feature.name);
+  if (!context.common.json) {
+    context.out << fmt::format("filesystem '{}' {} the features {}\n", context.common.fs_name,
+                               changed ? "now has" : "already has", fmt::join(names, ", "));
+    return 0;
+  }
+  Json json;
+  json.begin_object().field("fs", context.common.fs_name).field("changed", changed);
+  json.begin_array("features");
+  for (const std::string_view name : names) json.item(name);
+  context.out << json.end().end().text();
+  return 0;
+}
+
+}  // namespace
+
+int upgrade(const Context& context) {
+  for (int attempt = 0; attempt < kAttempts; ++attempt) {
+    const Result<State> state = read_state(context);
+    if (!state && state.error() == Reason::kNotFound) return context.fail_absent();
+    if (!state) return context.fail_etcd(state.error());
+    const std::uint64_t enabled = state->super.incompatible_features;
+    if (state->super.format_version != 1 || (enabled & ~meta::kKnownFeatures) != 0)
+      return context.fail("the filesystem has a newer format than this etcfsctl knows");
+    if (enabled == meta::kKnownFeatures) return report(context, /*changed=*/false);
+    if (!state->outdated.empty())
+      return context.fail(fmt::format(
+          "these nodes were mounted by an older release: {}. Unmount each and mount it with this "
+          "release; for a node that is dead, run etcfsctl fenced",
+          fmt::join(state->outdated, ", ")));
+    const meta::TxnOutcome outcome = enable_features(context, *state);
+    if (!outcome.done()) return context.fail_etcd(outcome.reason);
+    if (outcome.reply.succeeded) return report(context, /*changed=*/true);
+  }
+  return context.fail("nodes keep joining or leaving; nothing was changed, try again");
+}
+
+}  // namespace etcfs::ctl
