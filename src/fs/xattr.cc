@@ -11,6 +11,9 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMostXattrBytes = 32 * kKiB;  // of one inode, names and values
+// Few attributes may take more, so that a value of Linux's maximum size fits. This limit includes
+// the overhead of each attribute, which keeps the record within what a transaction allows for it.
+constexpr std::size_t kMaxXattrRecordBytes = 66 * kKiB, kXattrOverhead = 16;
 
 Result<void> check_xattr_name(std::string_view name) {
   if (name.empty() || name.size() > 255) return Reason::kRange;
@@ -31,8 +34,10 @@ Result<void> check_room(const Core& c, const meta::Inode& rec, std::string_view 
   std::size_t bytes = name.size() + value.size();
   for (const auto& x : rec.xattrs)
     if (x.first != name) bytes += x.first.size() + x.second.size();
-  if (bytes > kMostXattrBytes) return Reason::kNoSpace;
   const std::string* old = meta::find_xattr(rec, name);
+  const std::size_t count = rec.xattrs.size() + (old ? 0 : 1);
+  if (bytes > kMostXattrBytes && bytes + count * kXattrOverhead > kMaxXattrRecordBytes)
+    return Reason::kNoSpace;
   if ((!old || value.size() > old->size()) && metadata_full(c)) return Reason::kMetadataFull;
   return {};
 }

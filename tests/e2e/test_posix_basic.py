@@ -417,12 +417,8 @@ class Create(PosixCase):
         self.assertEqual(3, os.write(fd, b"abc"))
         self.assertEqual(b"abc", (self.d / "f").read_bytes())
 
-    def test_tmpfile_works_or_says_no(self):
-        try:
-            fd = self.open(self.d, os.O_TMPFILE | os.O_RDWR, 0o600)
-        except OSError as e:
-            self.assertIn(e.errno, (errno.EOPNOTSUPP, errno.EISDIR))
-            return
+    def test_tmpfile(self):
+        fd = self.open(self.d, os.O_TMPFILE | os.O_RDWR, 0o600)
         os.write(fd, b"hidden")
         testbed.link_open_file(fd, self.d / "shown")
         self.assertEqual(b"hidden", (self.d / "shown").read_bytes())
@@ -759,9 +755,9 @@ class Xattrs(PosixCase):
         self.assertEqual(b"x", os.getxattr(f, "user.k"))
 
     @testbed.not_on_ext4
-    def test_32_kib_in_all(self):
+    def test_66_kib_in_all(self):
         f = self.file()
-        value = random.Random(3).randbytes(20_000)
+        value = random.Random(3).randbytes(65536)
         os.setxattr(f, "user.one", value)
         with self.errno(errno.ENOSPC):
             os.setxattr(f, "user.two", value)
