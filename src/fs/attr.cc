@@ -93,15 +93,17 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     done = commit_attributes(c, caller, file);
     reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
   };
-  if (const OpenInfo* open = c.open_info(ino); set.size && !(open && open->writers > 0))
-    ETCFS_CHECK(refuse_running_program(c, ino));
+  const OpenInfo* open = c.open_info(ino);
+  const bool open_for_writing = open && open->writers > 0;
+  if (set.size && !open_for_writing) ETCFS_CHECK(refuse_running_program(c, ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);
   ETCFS_CHECK(c.run(true, [&](Attempt& a) -> Result<void> {
     auto inode = a.inode_or_removed(ino, LockMode::kExclusive);
     if (!inode) return inode.error();
     InodeState& file = **inode;
-    if (!permissions::may_set_attributes(caller, file.rec, set)) return Reason::kPermission;
+    if (!permissions::may_set_attributes(caller, file.rec, set, open_for_writing))
+      return Reason::kPermission;
     if (set.size && !file.is_regular())
       return file.is_dir() ? Reason::kIsDirectory : Reason::kInvalid;
     if (set.size) {

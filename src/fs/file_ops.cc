@@ -213,9 +213,11 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     const auto in_time = [&] {
       return direct || meta::covers(c.d.locks.usable(ino.family()).files.at(ino.index()), mode);
     };
-    if (!direct && (!fam.closing || meta::covers(fam.keep.files.at(ino.index()), mode)))
+    if (!direct && (!fam.closing || c.now() < fam.admits_reads_until ||
+                    meta::covers(fam.keep.files.at(ino.index()), mode)))
       registered.admit(mode);
-    c.hold_back(*target);
+    else
+      c.hold_back(*target);
     if (!in_time()) continue;
     std::unique_ptr<cluster::LockService::Reservation> kept;  // else it may never come to an end
     if (!direct && offset + size > target->size && !c.is_size_taught(ino)) {
@@ -410,10 +412,11 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
   c.taken(handle);
   if (flock_owner) c.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
   // Processes drop what they have locked as they close; what is left are OFD locks, which the
-  // kernel does not mention again.
+  // kernel does not mention again, and a flock that was granted after its caller was killed.
   if (auto it = c.handles.find(handle); it != c.handles.end())
     for (const auto& [owner, kept] : std::exchange(it->second->lock_owners, {}))
-      c.advisory.drop_owner(ino, LockRequest::Kind::kPosix, owner);
+      for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
+        c.advisory.drop_owner(ino, kind, owner);
   return c.close_handle(handle);
 }
 

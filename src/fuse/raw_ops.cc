@@ -40,6 +40,8 @@ struct RawOp {
 };
 
 constexpr RawOp kRawOps[] = {
+    {FUSE_TMPFILE, handle_tmpfile},
+    {kOpStatx, handle_statx},
     {FUSE_SYNCFS, sync_filesystem},
 };
 

@@ -132,8 +132,7 @@ struct PendingRequest {  // a READ or WRITE from its arrival to its answer
   std::uint64_t begin = 0, end = 0, serial = 0;
   bool direct = false;     // past the kernel's page cache: locks no page of it
   bool writeback = false;  // a WRITE of pages of a mapping
-  // A READ that started on its data under this mode before the lock release began. The release
-  // waits for its reply.
+  // A READ that started on its data under this mode in time. A lock release waits for its reply.
   LockMode admitted = LockMode::kNone;
   // Its handler. If that is cancelled, the kernel has had a reply and has unlocked the pages.
   const rt::Fiber* fiber = rt::Runtime::current().self();

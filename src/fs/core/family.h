@@ -99,6 +99,7 @@ struct FamilyState {
   bool closing = false;       // zero timeouts
   cluster::LockModes keep;    // while closing: what stays
   cluster::FileModes closed;  // non-none: no operation starts there any more under what was held
+  Time admits_reads_until{};  // while closing: a READ that starts before then is waited for
   unsigned passes = 0;        // passes over the kernel's pages of the present release
   unsigned pins = 0;          // operations under way across a blocking call
   rt::Condition unpinned;

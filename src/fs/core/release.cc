@@ -19,6 +19,7 @@ constexpr Nanos kOvertaken = std::chrono::milliseconds(50);
 constexpr Nanos kRunOutMargin = std::chrono::milliseconds(20);
 // Time for a reader to wake up and copy the pages of a READ before they are invalidated.
 constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
+constexpr Nanos kReadersTurn = std::chrono::milliseconds(100);
 // Invalidation passes during which READ and WRITE are still served.
 constexpr unsigned kOpenPasses = 2;
 constexpr Nanos kLatelyFound = std::chrono::seconds(1);
@@ -178,7 +179,8 @@ void Core::hold_back(const InodeState& inode) {
 }
 
 // Lets the READs that started before this release finish. If they restarted instead, a READ that
-// takes longer than another node needs to request the lock would never complete.
+// takes longer than another node needs to request the lock would never complete. A reader that
+// keeps the device busy gets a turn, because the invalidation discards its readahead.
 void Core::drain_reads(FamilyState& fam) {
   const auto in_flight = [&](const auto& file) {
     const auto& [ino, reads] = file;
@@ -187,9 +189,17 @@ void Core::drain_reads(FamilyState& fam) {
     return std::any_of(reads.begin(), reads.end(),
                        [kept](const PendingRequest& r) { return r.admitted > kept; });
   };
-  requests_changed.wait(
-      [&] { return std::none_of(pending_reads.begin(), pending_reads.end(), in_flight); });
-  if (fam.read_replied + kReaderWakeUp > now()) rt::sleep_until(fam.read_replied + kReaderWakeUp);
+  const auto drained = [&] {
+    return std::none_of(pending_reads.begin(), pending_reads.end(), in_flight);
+  };
+  fam.admits_reads_until = now() + kReadersTurn;
+  for (;;) {
+    requests_changed.wait(drained);
+    if (fam.read_replied + kReaderWakeUp <= now()) break;
+    rt::sleep_until(fam.read_replied + kReaderWakeUp);
+    if (drained()) break;
+  }
+  fam.admits_reads_until = {};
 }
 
 void Core::invalidate_acl(InodeState& inode) {

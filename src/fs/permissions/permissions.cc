@@ -59,10 +59,10 @@ bool may_add_setgid(const Caller& caller, const meta::Inode& inode) {
   return may_keep_setgid(caller, inode) || !credentials_of(caller);
 }
 
-void clear_set_id(const Caller& caller, meta::Inode& inode) {
-  inode.mode &= ~kSetUid;
-  if ((inode.mode & kSetGid) && ((inode.mode & S_IXGRP) || !may_keep_setgid(caller, inode)))
-    inode.mode &= ~kSetGid;
+std::uint32_t without_set_id(const Caller& caller, const meta::Inode& inode) {
+  const bool setgid_goes =
+      (inode.mode & kSetGid) && ((inode.mode & S_IXGRP) || !may_keep_setgid(caller, inode));
+  return inode.mode & ~(kSetUid | (setgid_goes ? kSetGid : 0));
 }
 
 Result<Acl> access_acl(const meta::Inode& inode) {
@@ -127,12 +127,15 @@ bool certainly_may_open(const Caller& caller, const meta::Inode& directory, cons
                      {file.uid, file.gid}, wanted);
 }
 
-bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set) {
-  if (is_empty(set)) return true;
+bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set,
+                        bool open_for_writing) {
+  if (is_immutable(inode)) return false;
+  if (is_empty(set))
+    return open_for_writing || S_ISDIR(inode.mode) || without_set_id(caller, inode) == inode.mode ||
+           acts_as_owner(caller, inode);
   const bool chosen_times = (set.atime && !set.atime->now) || (set.mtime && !set.mtime->now);
   const bool chown = set.uid || set.gid;
-  if (is_protected(inode))
-    return !is_immutable(inode) && !set.mode && !chown && !set.size && !chosen_times;
+  if (is_protected(inode)) return !set.mode && !chown && !set.size && !chosen_times;
   // Kernels before 5.11 send a writer's clearing of set-id bits as a chmod.
   const std::uint32_t mode = set.mode.value_or(inode.mode) & ALLPERMS;
   const std::uint32_t old_mode = inode.mode & ALLPERMS;
@@ -208,7 +211,7 @@ bool write_clears_set_id(const Caller& caller, const meta::Inode& inode) {
 
 bool remove_privileges(const Caller& caller, meta::Inode& inode, bool set_id) {
   const std::uint32_t before = inode.mode;
-  if (set_id) clear_set_id(caller, inode);
+  if (set_id) inode.mode = without_set_id(caller, inode);
   return meta::erase_xattr(inode, kFileCapabilities) || inode.mode != before;
 }
 

@@ -38,7 +38,8 @@ bool flags_allow_open(const meta::Inode& inode, int open_flags);
 // forbidden or that only the kernel can decide.
 bool certainly_may_open(const Caller& caller, const meta::Inode& directory, const meta::Inode& file,
                         int open_flags);
-bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set);
+bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set,
+                        bool open_for_writing);
 bool may_set_flags(const Caller& caller, const meta::Inode& inode, std::uint32_t flags);
 bool may_change_xattr(const Caller& caller, const meta::Inode& inode, std::string_view name);
 bool may_list_xattr(const Caller& caller, std::string_view name);
