@@ -20,8 +20,6 @@ import testbed
 
 libc = ctypes.CDLL(None, use_errno=True)
 NOBODY = 65534
-RENAME_WHITEOUT = 4
-AT_FDCWD = -100
 ROOT_INO = 1 << 24
 
 
@@ -182,14 +180,10 @@ class Layer(testbed.Case):
         f = self.d / "f"
         f.write_bytes(b"x")
         with open(f, "r+b") as w:
-            with self.assertRaises(OSError) as caught:
-                fcntl.ioctl(w, 0x80086601, bytes(8))  # FS_IOC_GETFLAGS
-            self.assertIn(caught.exception.errno, (errno.ENOTTY, errno.EOPNOTSUPP))
+            with self.errno(errno.EOPNOTSUPP):
+                fcntl.ioctl(w, 0x40086602, (4).to_bytes(8, sys.byteorder))  # FS_IOC_SETFLAGS, compression
             with self.errno(errno.ENOTTY):
                 fcntl.ioctl(w, 0x12345678, bytes(8))
-        renamed = libc.renameat2(AT_FDCWD, os.fsencode(f), AT_FDCWD, os.fsencode(self.d / "g"),
-                                 RENAME_WHITEOUT)
-        self.assertEqual((-1, errno.EINVAL), (renamed, ctypes.get_errno()))
 
     def test_copy_file_range_copies(self):
         data = os.urandom(300_000)

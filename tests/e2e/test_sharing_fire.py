@@ -54,7 +54,6 @@ class Fire:
         self.regions, self.slots, self.grown = Log(REGIONS), Log(SLOTS), Log(2)
         self.stop, self.roles = Counters(1), []
         self.since, self.count, self.longest = Counters(64), Counters(64), Counters(64)
-        self.stale = Counters(2)  # ESTALE for names that come and go: an open fault, counted by node
 
     def roles_of(self, node):
         yield "writer", self.writer
@@ -165,16 +164,10 @@ class Fire:
         assert good, f"{who}: slot {s} is at {seen}, not {low} to {high}"
 
     def look(self, top, s):
-        while True:
-            try:
-                slot, version = (top / f"slot{s}").read_text().split()
-                break
-            except FileNotFoundError:
-                return None
-            except OSError as e:
-                if e.errno != errno.ESTALE:
-                    raise
-                self.stale[self.tops.index(top)] += 1
+        try:
+            slot, version = (top / f"slot{s}").read_text().split()
+        except FileNotFoundError:
+            return None
         assert int(slot) == s, (slot, s)
         return int(version)
 
@@ -201,8 +194,6 @@ class Fire:
     def check_listing(self, sizes, slots, grown, who):
         """sizes: {name: size}; slots and grown: what was acknowledged before."""
         for s in range(SLOTS):
-            if sizes.get(f"slot{s}", 0) is None:
-                continue
             seen = "some" if f"slot{s}" in sizes else None
             self.check_slot(s, seen, slots[s], self.slots.begun[s], who)
         for n in range(2):
@@ -225,10 +216,7 @@ class Fire:
                 try:
                     sizes[name] = os.lstat(top / name).st_size
                 except OSError as e:  # it has gone meanwhile
-                    assert e.errno in (errno.ENOENT, errno.ESTALE) and name[:4] in ("slot", "temp"), e
-                    self.stale[node] += e.errno == errno.ESTALE
-                    if e.errno == errno.ESTALE and name.startswith("slot"):
-                        sizes[name] = None  # there or not: this look did not tell
+                    assert e.errno == errno.ENOENT and name[:4] in ("slot", "temp"), e
             self.check_listing(sizes, slots, grown, f"lister {node}")
             yield
 
@@ -236,17 +224,12 @@ class Fire:
         while True:
             slots, grown = self.slots.done.values.tolist(), self.grown.done.values.tolist()
             p = subprocess.run(["ls", "-l", top], capture_output=True, text=True, check=False)
-            stale = []
             for line in p.stderr.splitlines():  # names that went between listing and look
                 name = line.split(": ")[-2].rpartition("/")[2].rstrip("'")
-                assert line.endswith(("No such file or directory", "Stale file handle")), p.stderr
+                assert line.endswith("No such file or directory"), p.stderr
                 assert name[:4] in ("slot", "temp"), p.stderr
-                if line.endswith("Stale file handle"):
-                    self.stale[node] += 1
-                    stale.append(name)
             sizes = {f[8]: int(f[4]) for f in map(str.split, p.stdout.splitlines())
                      if len(f) > 8 and f[4] != "?"}
-            sizes.update({name: None for name in stale})
             self.check_listing(sizes, slots, grown, f"ls {node}")
             yield
 
@@ -292,7 +275,6 @@ class UnderFire(testbed.Case):
             team.join()
         rows = [f"{fire.count[i]:8} {fire.longest[i] / 1e9:8.2f} s  {role}"
                 for i, role in enumerate(fire.roles)]
-        rows.append(f"ESTALE for names that come and go: {fire.stale[0]}, {fire.stale[1]}")
         print("\n   calls  longest\n" + "\n".join(rows), file=sys.stderr, flush=True)
         for i, role in enumerate(fire.roles):
             self.assertGreater(fire.count[i], 0, role)

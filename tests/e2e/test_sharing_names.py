@@ -249,15 +249,7 @@ class Names(testbed.Case):
 
         def exchange(top):
             for _ in range(count):
-                while True:
-                    try:
-                        renameat2(top / "p/one", top / "q/two", RENAME_EXCHANGE)
-                        break
-                    except OSError as e:  # open fault: test_directory_moved_there_and_back_here
-                        if e.errno != errno.ESTALE:
-                            raise
-                    os.stat(top / "p/one")
-                    os.stat(top / "q/two")
+                renameat2(top / "p/one", top / "q/two", RENAME_EXCHANGE)
 
         def look(top):
             """One moment or another: each name is the one or the other."""
@@ -281,25 +273,16 @@ class Names(testbed.Case):
 
     def test_directory_moved_there_and_back_here(self):
         """By a program that calls rename at once: nothing has looked the new path up before."""
-        def rename_moved_directory(old, new, flags):
-            """The kernel cannot move its cached entry during a rename (see the limits in docs/semantics.md)."""
-            if not testbed.REFERENCE:
-                with self.assertRaises(OSError) as caught:
-                    renameat2(old, new, flags)
-                self.assertEqual(errno.ESTALE, caught.exception.errno)
-                os.stat(old)
-            renameat2(old, new, flags)
-
         for here, there in self.pairs():
             for name in "pq":
                 os.makedirs(here / name)
             os.mkdir(here / "p/d")
             self.assertEqual(2, os.stat(there / "p/d").st_nlink)  # in the kernel's cache
             os.rename(here / "p/d", here / "q/d")
-            rename_moved_directory(there / "q/d", there / "p/d", 0)
+            renameat2(there / "q/d", there / "p/d", 0)
             os.stat(here / "p/d")
             os.rename(there / "p/d", there / "q/e")
-            rename_moved_directory(here / "q/e", here / "p", RENAME_EXCHANGE)
+            renameat2(here / "q/e", here / "p", RENAME_EXCHANGE)
             self.assertEqual(["e"], os.listdir(there / "q"))
             self.assertEqual([], os.listdir(there / "p"))
             shutil.rmtree(there / "p")

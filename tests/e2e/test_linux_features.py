@@ -1,0 +1,64 @@
+#!/usr/bin/env python3
+"""Birth time, overlayfs, running programs and the times of mapped files, across two nodes."""
+
+import mmap
+import os
+import shutil
+import stat
+import subprocess
+
+import testbed
+from linux_calls import outcome
+from testbed import run
+from workers import opened
+
+
+class LinuxFeatures(testbed.Case):
+    nodes = ("a", "b")
+
+    def test_birth_time_stays(self):
+        os.mknod(self.a / "born", stat.S_IFCHR, os.makedev(300, 70000))
+        created = run(["stat", "-c", "%.9Y", self.a / "born"]).stdout.strip()
+        os.utime(self.a / "born", (1, 2))
+        os.rename(self.a / "born", self.a / "moved")
+        for top in (self.a, self.b):
+            self.assertEqual(f"{created} 1 2 300 70000\n", run(["stat", "-c", "%.9W %X %Y %Hr %Lr", top / "moved"]).stdout)
+
+    def test_upper_layer_of_overlayfs(self):
+        lower, merged = self.bed.dir / "lower", self.bed.mountpoint("merged")
+        for path in (lower / "d", merged, self.a / "upper", self.a / "work"):
+            os.makedirs(path)
+        for name in ("f", "g", "h", "d/x"):
+            (lower / name).write_bytes(b"1")
+        run(["mount", "-t", "overlay", "none", "-o", f"lowerdir={lower},upperdir={self.a}/upper,workdir={self.a}/work",
+             merged])
+        try:
+            run(["sh", "-ec", "printf 2 >>f; rm -r g d; mv h i"], cwd=merged)
+            self.assertEqual({"f": b"12", "i": b"1"}, {path.name: path.read_bytes() for path in merged.iterdir()})
+        finally:
+            run(["umount", merged])
+        whiteout = (self.b / "upper/h").stat()
+        self.assertEqual((stat.S_IFCHR, 0), (whiteout.st_mode, whiteout.st_rdev))
+
+    def test_a_program_that_runs_on_another_node_is_busy(self):
+        for name, already_open in (("plain", os.devnull), ("also-open", self.b / "also-open")):
+            shutil.copy(shutil.which("cat"), self.a / name)
+            with opened(already_open, os.O_RDONLY):
+                os.chmod(self.a / name, 0o755)
+                with subprocess.Popen([self.b / name], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+                    self.assertEqual("ETXTBSY", outcome((self.a / name).write_bytes, b"x"))
+                    self.assertEqual("ETXTBSY", outcome(os.truncate, self.a / name, 0))
+                    self.assertEqual(b"alive", program.communicate(b"alive")[0])
+                self.assertEqual(1, (self.a / name).write_bytes(b"x"))
+
+    def test_a_time_set_after_mapped_stores_stays(self):
+        with opened(self.a / "mapped", os.O_CREAT | os.O_RDWR) as fd:
+            os.ftruncate(fd, 8192)
+            with mmap.mmap(fd, 0) as mapping:
+                mapping[:4] = b"data"
+                os.utime(fd, (1000, 1000))
+        self.assertEqual((1000, b"data"), ((self.b / "mapped").stat().st_mtime, (self.b / "mapped").read_bytes()[:4]))
+
+
+if __name__ == "__main__":
+    testbed.main()
