@@ -310,7 +310,11 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
       ETCFS_CHECK(acquire());
     }
   }
-  if (!permissions::may_write(target->rec, append)) return Reason::kPermission;
+  if (!permissions::may_write(target->rec, append)) {
+    if (flags.writeback) return c.refused.lose(target, offset, data, Reason::kPermission);
+    if (!direct) c.refused.invalidate(ino, offset, data.size());
+    return Reason::kPermission;
+  }
   Pin pin(c, target);
   // While a release drops pages the mark is gone before they are.
   const FamilyState* fam = c.find_family(ino.family());

@@ -147,6 +147,7 @@ Result<void> Filesystem::stop() {
 Result<StatFs> Filesystem::statfs() {
   Impl& c = *impl_;
   rt::assert_in_fiber();
+  c.retainer.await_forget();
   const bool connected = c.proven() && !c.d.stream.fenced();
   const std::uint64_t estimate = c.d.etcd ? c.d.etcd->used_bytes() / kEtcdBytesPerInode : 0;
   if (connected) c.inode_counter.refresh(estimate);

@@ -10,6 +10,7 @@ namespace {
 constexpr Nanos kLookupGrace = 2s;
 constexpr Nanos kForgetLatency = 1ms;  // from the kernel's queue to on_forget()
 constexpr Nanos kFirstCheck = 20ms, kMaxCheckInterval = 2s;
+constexpr Nanos kShortRetention = 100ms;
 // Files retained by one lock release, the most recently looked up first. Each costs an etcd key.
 constexpr std::size_t kMaxPerRelease = 1024, kMaxPerReleaseWithoutEviction = 32;
 
@@ -35,7 +36,7 @@ bool InodeRetainer::protect(Ino ino) {
 
 void InodeRetainer::adopt(Ino ino, Handle handle) {
   const Time now = rt::now();
-  retained_[newest_ = ino] = {handle, now, now + kFirstCheck};
+  retained_[newest_ = ino] = {handle, now, now + kFirstCheck, files_.expect_free()};
   if (idle_) work_.notify_all();
 }
 
@@ -84,10 +85,10 @@ void InodeRetainer::on_forget(Ino ino) {
   forgotten_.notify_all();
 }
 
-bool InodeRetainer::await_forgets() {
+void InodeRetainer::await_forget() {
   const Ino ino = newest_;
-  if (!retained_.contains(ino) || files_.open_by_user(ino) || kernel_.has_inode(ino)) return false;
-  return forgotten_.wait_until(rt::now() + kFirstCheck, [&] { return !retained_.contains(ino); });
+  if (!retained_.contains(ino) || files_.open_by_user(ino) || kernel_.has_inode(ino)) return;
+  forgotten_.wait_until(rt::now() + kFirstCheck, [&] { return !retained_.contains(ino); });
 }
 
 // The kernel sends no FORGET when its last user leaves a name in the cache, so it must be asked.
@@ -98,6 +99,7 @@ void InodeRetainer::check_due() {
   for (auto& [ino, retained] : retained_) {
     if (now < retained.next_check) continue;
     retained.next_check = now + std::min<Nanos>(now - retained.since, kMaxCheckInterval);
+    if (now > retained.since + kShortRetention) retained.expected_free.reset();
     const bool needed = files_.at_risk(ino) && !files_.open_by_user(ino) && in_use(ino);
     (needed ? to_evict : unneeded).push_back(ino);
   }

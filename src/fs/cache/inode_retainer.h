@@ -8,6 +8,7 @@
 
 #include <functional>
 #include <map>
+#include <memory>
 #include <vector>
 
 #include "fs/cache/kernel_cache.h"
@@ -24,6 +25,8 @@ class InodeRetainer {
     std::function<void(Handle)> close;
     std::function<bool(Ino)> at_risk;       // it has no link, or this node holds no lock on it
     std::function<bool(Ino)> open_by_user;  // it has a handle other than the retainer's
+    // While the result lives, a writer that is short of space waits before it gets ENOSPC.
+    std::function<std::shared_ptr<void>()> expect_free;
   };
   InodeRetainer(KernelCache& kernel, KernelReferences& references, Files files);
 
@@ -34,9 +37,8 @@ class InodeRetainer {
   void protect_unlocked(std::vector<Ino> files);
   void adopt(Ino ino, Handle handle);  // a handle of a previous process or epoch
   void on_forget(Ino ino);
-  // Waits briefly for the FORGET that follows an unlink, which later requests can overtake. True if
-  // that released a file.
-  bool await_forgets();
+  // Waits briefly for the FORGET that follows an unlink, which later requests can overtake.
+  void await_forget();
 
   void run();   // the background fiber, until stop()
   void stop();  // closes all handles
@@ -45,6 +47,7 @@ class InodeRetainer {
   struct Retained {
     Handle handle = 0;
     Time since{}, next_check{};
+    std::shared_ptr<void> expected_free;  // most files are retained for a moment only
   };
   bool in_use(Ino ino);
   void release(Ino ino);

@@ -38,7 +38,8 @@ InodeRetainer::Files Core::retainer_files() {
                 return !file || file->rec.nlink == 0 ||
                        d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kNone;
               },
-          .open_by_user = [this](Ino ino) { return open_by_user(ino); }};
+          .open_by_user = [this](Ino ino) { return open_by_user(ino); },
+          .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); }};
 }
 
 bool Core::open_by_user(Ino ino) {

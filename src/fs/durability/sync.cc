@@ -35,6 +35,7 @@ Result<void> Filesystem::sync() {
   Impl& c = *impl_;
   const GatePass pass(c.gate);
   if (!pass) return Reason::kShutdown;
+  c.retainer.await_forget();
   collect_mapped_pages(c);
   const Result<void> written = write_back_all(c);
   ETCFS_CHECK(c.d.stream.sync());  // one file's error must not keep the others from being durable
@@ -43,7 +44,8 @@ Result<void> Filesystem::sync() {
 
 Result<void> Filesystem::syncfs() {
   ETCFS_CHECK(sync());
-  ETCFS_CHECK(impl_->wait_for_proof());  // as in fsync
+  ETCFS_CHECK(impl_->wait_for_proof());              // as in fsync
+  if (rt::cancelled()) return Reason::kInterrupted;  // nobody would receive the report
   if (impl_->d.losses && impl_->d.losses->take_unreported()) return Reason::kIo;
   return {};
 }
