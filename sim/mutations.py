@@ -48,7 +48,7 @@ MUTATIONS = [
      "  if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};\n",
      ""),
     ("hold not written", "src/fs/core/release.cc",
-     "        out.push_back({d.keys.hold(it->first, d.guard.node()), meta::encode_hold(d.guard.epoch())});\n",
+     "        out.push_back(own_hold(it->first));\n",
      ""),
     ("answers past the deadline", "src/fs/core/suspend.cc",
      "  while (!proven()) {\n",

@@ -79,7 +79,6 @@ void Mount::spawn(std::function<void()> process) { group_.spawn(std::move(proces
 void Mount::set_user(std::uint32_t uid, std::uint32_t gid) {
   caller_.uid = uid;
   caller_.gid = gid;
-  caller_.capable = [uid](int) { return uid == 0; };
 }
 
 void Mount::chdir(const std::string& path) { directory_ = stat(path).ino; }

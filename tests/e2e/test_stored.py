@@ -64,6 +64,7 @@ class Redirect(testbed.Case):
         for node in self.nodes:
             self.bed.umount(node)
         self.bed.ctl("fenced", "--yes", f"node-{stored_filesystem.DEAD_NODE}")
+        self.bed.ctl("upgrade")
         self.check()
         self.assert_tree(self.manifest, self.bed.remount("b"))
 
