@@ -280,7 +280,8 @@ void find_mountpoint(const CLI::App& sub, Parsed& p) {
     if (p.fenced.node.find('/') != std::string::npos) std::swap(p.fenced.node, p.mountpoint);
     if (!p.file.empty() && !input::mount_of_path(p.mountpoint) && input::mount_of_path(p.file))
       std::swap(p.file, p.mountpoint);
-  } else if (!p.file.empty() && p.common.fs_name.empty() && p.config_file.empty()) {
+  } else if (!p.file.empty() && p.common.fs_name.empty() && p.config_file.empty() &&
+             (endpoints.empty() || input::mount_of_path(p.file))) {
     p.mountpoint = p.file;
     p.file_on_mount = true;
   }

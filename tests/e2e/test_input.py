@@ -54,6 +54,7 @@ class Arguments(InputCase):
         for args in ([path], ["1"], [*flags, path], [*flags, "/1"], [self.a, path.stat().st_ino]):
             found = self.report("extents", *args, cwd=self.a)
             self.assertEqual((path.stat().st_ino, 10), (found["ino"], sum(e["blocks"] for e in found["extents"])))
+        self.refused(call("etcfsctl", "extents", "5", "--etcd", self.bed.endpoints), 2, "--fs is required")
 
     def test_control_characters_are_escaped(self):
         name, shown = "x\x1b[2J\ny", r"x\x1b[2J\x0ay"
