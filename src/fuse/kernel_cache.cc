@@ -50,7 +50,8 @@ bool is_in_kernel(int fd, Ino ino) { return notify_inval_inode(fd, ino, -1, 0) =
 
 struct KernelCache::Impl {
   explicit Impl(rt::Runtime& r) : runtime(r) {
-    for (ThreadPool* pool : {&names, &pages, &background, &sizes}) pool->keep(rt::post_fd(r));
+    for (ThreadPool* pool : {&names, &pages, &background, &sizes, &writers})
+      pool->keep(rt::post_fd(r));
   }
 
   struct Expiry {
@@ -86,6 +87,7 @@ struct KernelCache::Impl {
   ThreadPool pages{"kc-pages", kMostPageThreads};
   ThreadPool background{"kc-back", kMostBackgroundThreads};
   ThreadPool sizes{"kc-size", kMostSizeThreads};
+  ThreadPool writers{"kc-write", kMostBackgroundThreads};
   OwnMount mount;
   std::set<std::shared_ptr<Batch>> waiting;  // for its end; the order has no effect
   bool nobody_waits = false;
@@ -155,7 +157,8 @@ void KernelCache::detach() {
     std::lock_guard lock(impl_->post_mu);
     impl_->closed = true;
   }
-  for (ThreadPool* pool : {&impl_->names, &impl_->pages, &impl_->background, &impl_->sizes})
+  for (ThreadPool* pool :
+       {&impl_->names, &impl_->pages, &impl_->background, &impl_->sizes, &impl_->writers})
     pool->stop(kStopPatienceMs);
   if (fd >= 0) ::close(fd);
 }
@@ -196,6 +199,7 @@ void KernelCache::Impl::start_next_expiry(const std::shared_ptr<Impl>& self, Ino
 }
 
 bool KernelCache::expire_names(Ino directory, std::vector<std::string> names, Time deadline) {
+  rt::assert_in_fiber();
   if (impl_->descriptor < 0 || names.empty()) return true;
   if (!impl_->expire_entries) return false;
   auto expiry = std::make_shared<Impl::Expiry>();
@@ -234,6 +238,7 @@ void KernelCache::let_go(bool on) {
 }
 
 void KernelCache::invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) {
+  rt::assert_in_fiber();
   if (impl_->descriptor < 0) return;
   impl_->run_and_wait(impl_, {[fd = impl_->descriptor, ino, offset, length] {
                         log_unless_gone(
@@ -244,6 +249,7 @@ void KernelCache::invalidate(Ino ino, std::uint64_t offset, std::uint64_t length
 }
 
 void KernelCache::invalidate_all(std::vector<Ino> inodes) {
+  rt::assert_in_fiber();
   if (impl_->descriptor < 0 || inodes.empty()) return;
   std::vector<std::function<void()>> jobs;
   for (std::size_t i = 0; i < inodes.size(); i += kInodesPerJob) {
@@ -257,12 +263,28 @@ void KernelCache::invalidate_all(std::vector<Ino> inodes) {
   impl_->run_and_wait(impl_, std::move(jobs));
 }
 
+// The thread holds no descriptor of /dev/fuse, so it cannot keep a killed node's connection open.
+bool KernelCache::write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) {
+  rt::assert_in_fiber();
+  if (impl_->descriptor < 0) return true;
+  const auto done = std::make_shared<rt::Future<bool>>();
+  impl_->writers.submit([impl = impl_, mount = impl_->mount, files, done] {
+    const bool written = std::all_of(files.begin(), files.end(),
+                                     [&](Ino ino) { return write_pages_back(mount, ino); });
+    impl->post([done, written] { done->set(written); });
+  });
+  while (!done->wait_until(rt::now() + 50ms))
+    if (give_up()) return false;
+  return done->get();
+}
+
 void KernelCache::invalidate_attributes(Ino ino) {
   if (impl_->descriptor < 0) return;
   log_unless_gone("inval_attributes", ino, notify_inval_inode(impl_->descriptor, ino, -1, 0));
 }
 
 bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
+  rt::assert_in_fiber();
   if (impl_->descriptor < 0) return true;
   struct Teaching {
     std::atomic<bool> over{false};

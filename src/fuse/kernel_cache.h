@@ -46,6 +46,7 @@ class KernelCache final : public fs::KernelCache {
   bool expire_names(Ino directory, std::vector<std::string> names, Time deadline) override;
   void invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) override;
   void invalidate_all(std::vector<Ino> inodes) override;
+  bool write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) override;
   void invalidate_attributes(Ino ino) override;
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;

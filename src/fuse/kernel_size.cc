@@ -51,7 +51,7 @@ std::optional<struct statx> look_at(int fd, int flags) {
 
 // A descriptor that keeps the mount busy no longer than it is open, as the file is anyway; -1:
 // there is none.
-int open_inode(const OwnMount& mount, Ino ino) {
+int open_inode(const OwnMount& mount, Ino ino, int flags = O_PATH) {
   // The kernel takes no O_PATH descriptor for the mount, and to open it would be a request. So this
   // thread goes there.
   thread_local const bool own_directory = ::unshare(CLONE_FS) == 0;
@@ -69,11 +69,12 @@ int open_inode(const OwnMount& mount, Ino ino) {
     handle->handle_bytes = sizeof words;
     handle->handle_type = kNodeHandle;
     std::memcpy(handle->f_handle, words, sizeof words);
-    fd = ::open_by_handle_at(AT_FDCWD, handle, O_PATH | O_CLOEXEC);
+    fd = ::open_by_handle_at(AT_FDCWD, handle, flags | O_CLOEXEC);
   }
   const int error = errno;
   ETCFS_ASSERT(::chdir("/") == 0);
-  if (static std::atomic_flag said; fd < 0 && error != ESTALE && !said.test_and_set())
+  if (static std::atomic_flag said;
+      fd < 0 && flags == O_PATH && error != ESTALE && !said.test_and_set())
     ETCFS_LOG_WARN(
         "the kernel cannot be told the size of files that other nodes change: reads may end "
         "wrongly",
@@ -99,6 +100,14 @@ bool look_until_known(const OwnMount& mount, Ino ino, std::chrono::microseconds 
 }
 
 }  // namespace
+
+bool write_pages_back(const OwnMount& mount, Ino ino) {
+  const Asking mark;
+  const int fd = open_inode(mount, ino, O_RDONLY | O_NONBLOCK);
+  if (fd < 0) return false;
+  const bool written = ::sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0;
+  return ::close(fd) == 0 && written;  // older kernels wait for the WRITEs only in close
+}
 
 bool is_own_question(std::int32_t tid) {
   return tid > 0 && std::any_of(asking.begin(), asking.end(),

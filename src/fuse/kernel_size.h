@@ -26,6 +26,10 @@ bool ask_for_size(const OwnMount& mount, Ino ino, const std::function<bool()>& o
 bool watch_size(const OwnMount& mount, Ino ino, std::uint64_t size,
                 const std::function<bool()>& over);
 
+// Opens the file in the same way and waits until the kernel has sent its dirty pages. Blocks the
+// thread.
+bool write_pages_back(const OwnMount& mount, Ino ino);
+
 // This GETATTR is of a thread in ask_for_size(): it must be answered from memory. (A caller of
 // another PID namespace is 0.)
 bool is_own_question(std::int32_t tid);

@@ -108,6 +108,14 @@ class Barriers(Base):
             os.sync()
             self.assert_survives_death(self.f, data)
 
+    def test_syncfs_keeps_the_page_cache(self):
+        self.mount()
+        fd = self.open(self.f, os.O_RDWR)
+        os.write(fd, DATA)
+        self.assertEqual(0, syncfs(self.d))
+        self.assertTrue(DATA == os.pread(fd, len(DATA), 0))
+        self.assertEqual([0], self.metrics("read_bytes_total"))
+
     def test_remount_read_only(self):
         self.mount()
         self.f.write_bytes(DATA)
@@ -313,6 +321,7 @@ class Metrics(Base):
             self.bed.signal(self.node, signal.SIGCONT)
         self.wait_for(lambda: self.metrics("fenced_total", "suspended") == [1, 0])
         self.assertEqual(0, syncfs(self.point))
+        self.assertEqual(os.stat(other).st_nlink, os.stat(self.point).st_nlink)
         self.bed.umount("other")
         with self.etcd_stopped():
             self.wait_for(lambda: self.metrics("suspended") == [1])

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 #include <vector>
@@ -24,6 +25,12 @@ class KernelCache {
   virtual void invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) = 0;
   // invalidate() of whole inodes, many at once.
   virtual void invalidate_all(std::vector<Ino> inodes) = 0;
+  // Has the kernel write these files' dirty mapped pages back and keep them cached. Blocks until it
+  // has, or until `give_up` returns true. False: the caller must invalidate them instead.
+  virtual bool write_back(const std::vector<Ino>& /*files*/,
+                          const std::function<bool()>& /*give_up*/) {
+    return false;
+  }
   virtual void invalidate_attributes(Ino ino) = 0;
   // Has the kernel ask for the attributes of a file that is open here until it knows its size,
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or

@@ -7,8 +7,10 @@
 namespace etcfs::fs {
 namespace {
 
+constexpr Nanos kKernelWritebackTimeout = 10s;
+
 // Recent kernels start the writeback of a FUSE mount's mapped pages before SYNCFS but do not wait
-// for it. Invalidation does wait. Only a file that is open for both reading and writing can have a
+// for it. Only a file that is open for both reading and writing can have a
 // writable shared mapping.
 void collect_mapped_pages(Core& c) {
   std::set<Ino> files;
@@ -16,7 +18,14 @@ void collect_mapped_pages(Core& c) {
     if ((file->flags & O_ACCMODE) != O_RDWR) continue;
     if (c.find_file(file->ino) || c.inherited_pages.contains(file->ino)) files.insert(file->ino);
   }
-  if (!files.empty()) c.drop_pages({files.begin(), files.end()});
+  if (files.empty()) return;
+  const std::vector<Ino> sorted(files.begin(), files.end());
+  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
+  // state.
+  const auto give_up = [&c, deadline = c.now() + kKernelWritebackTimeout] {
+    return !c.proven() || c.d.stream.fenced() || c.now() >= deadline;
+  };
+  if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.drop_pages(sorted);
 }
 
 // sync_all() times out behind a slow lock release. Only a soft mount may pass that on.
