@@ -33,7 +33,8 @@ class Client {
     // meanwhile.
     std::function<bool()> just_woken = [] { return false; };
     std::function<bool()> device_failed = [] { return false; };
-    MemoryFile* memory = nullptr;  // committed before each answer, as the session does
+    std::uint64_t preallocation_bytes = 0;  // the maximum of large preallocations; 0: none
+    MemoryFile* memory = nullptr;           // committed before each answer, as the session does
   };
   Client(Deps deps, std::uint64_t seed);
 

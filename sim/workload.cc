@@ -224,6 +224,12 @@ bool Client::with_open_file() {
   op.size = 1 + random_.below(kMostSize);
   if (pick(30)) op.offset &= ~(kBlockBytes - 1);
   if (pick(30)) op.size = kBlockBytes * (1 + random_.below(2));
+  if (d_.preallocation_bytes > 0 && pick(25)) {
+    op.kind = OpKind::kFallocate;
+    op.flags = FALLOC_FL_KEEP_SIZE;
+    if (pick(50)) op.size = 1 + random_.below(d_.preallocation_bytes);
+    return alive(run(op));
+  }
   switch (open_.size() > kMostOpen ? 13 : random_.below(20)) {
     case 0:
     case 1:

@@ -25,6 +25,10 @@ constexpr bool tiny(std::uint64_t seed) { return seed % 16 == 11; }
 constexpr std::uint64_t device_bytes(std::uint64_t seed) {
   return tiny(seed) ? 400 * kKiB : (seed % 8 == 3 ? 32 : 256) * kMiB;
 }
+// In half of the runs on a small device, large preallocations fill it.
+constexpr std::uint64_t preallocation_bytes(std::uint64_t seed) {
+  return seed % 8 == 3 && seed % 32 >= 16 ? device_bytes(seed) / 2 : 0;
+}
 constexpr std::uint64_t kArenaBlocks = 4096;  // 16 MiB
 // Every revision of etcd is checked (I1), and what is appended together often does not commit
 // together.
@@ -35,6 +39,8 @@ constexpr const char* kFsName = "sim";
 // A write that is under way when its node dies arrives within late_max of the device; with its
 // latency.
 constexpr Nanos kInPlaceGrace = std::chrono::milliseconds(8'400);
+constexpr const char* kFencedLossError =
+    "unsynced data was lost: this node was fenced during a lock release";
 constexpr const char* kQuotaError =
     "etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
     "Run etcfsctl rescue, defragment etcd's members and disarm the alarm";
@@ -243,7 +249,7 @@ void World::start_clients(Slot& slot) {
                          slot.woken = false;
                        return slot.woken;
                      },
-                     [&slot] { return slot.device_failed; }},
+                     [&slot] { return slot.device_failed; }, preallocation_bytes(options_.seed)},
         random_.next()));
   for (auto& client : slot.clients) {
     client->attach(*slot.node, *slot.memory);
@@ -444,6 +450,7 @@ void World::epoch_raised(const meta::WatchEvent& event) {
   if (!cut_ || cut_->over || event.kv.key != keys_.epoch(cut_->name)) return;
   cut_->over = true;
   count("fenced");
+  errors_.allow(kFencedLossError);
   // Who has stood still could not drop anything.
   for (const auto& client : cut_->clients)
     if (const Ino ino = client->readable_past_us(); ino != Ino{} && !cut_->woken)
@@ -486,6 +493,7 @@ void World::cut_off(Slot& slot) {
     return fail(slot.name + " does not learn that it was fenced");
   cut_ = nullptr;
   bury(slot);
+  errors_.forbid(kFencedLossError);
   check_image("after a fence");
   if (!drain()) return;
   if (!running().empty() && below(2) == 0 && !recheck()) return;
@@ -621,7 +629,7 @@ void World::check_operation(const Record& record) {
   }
   if (record.outcome->error == Reason::kNoSpace) count("ENOSPC");
   if (const auto violation = progress_.returned(record.op, rt::now())) fail(*violation);
-  if (space_.returned(record.op, *record.outcome)) count("unjustified ENOSPC");
+  if (const auto violation = space_.returned(record.op, *record.outcome)) fail(*violation);
 }
 
 std::uint64_t World::available_blocks() {

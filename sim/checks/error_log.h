@@ -16,9 +16,10 @@ class ErrorLog {
   ErrorLog(const ErrorLog&) = delete;
   ErrorLog& operator=(const ErrorLog&) = delete;
 
-  // Both take a complete log message without its fields, and apply to later lines only.
+  // These take a complete log message without its fields, and apply to later lines only.
   void allow(const std::string& message);   // the message may occur
   void expect(const std::string& message);  // the message must occur
+  void forbid(const std::string& message) { allowed_.erase(message); }
 
   // Lists the unexpected and the missing lines. Empty if there are none.
   std::string violations() const;
