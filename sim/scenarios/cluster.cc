@@ -4,19 +4,39 @@
 
 #include <cstring>
 
+#include "base/log.h"
 #include "block/identity.h"
 #include "check/check.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 
 namespace etcfs::sim {
+namespace {
+
+// Logs changes to locks and lock requests, which show why an operation waits.
+void log_lock_change(const meta::Keys& keys, const meta::WatchEvent& event) {
+  if (!keys.parse_lock(event.kv.key) && !keys.parse_want(event.kv.key)) return;
+  const auto letter = [](meta::LockMode mode) { return "-SX"[static_cast<int>(mode)]; };
+  std::string modes = "deleted";
+  if (const auto record = meta::decode_lock(event.kv.value); record && !event.kv.value.empty()) {
+    modes = fmt::format("names:{}", letter(record->names));
+    for (const meta::FileRange& range : record->files)
+      modes += fmt::format(",{}-{}:{}", range.first, range.last, letter(range.mode));
+  }
+  ETCFS_LOG_INFO("etcd", log::field("key", event.kv.key), log::field("modes", modes));
+}
+
+}  // namespace
 
 Cluster::Cluster(rt::Runtime& runtime, ClusterOptions options)
     : options_(std::move(options)),
       errors_(runtime, options_.verbose),
       keys_(std::make_unique<meta::Keys>("sim")),
       etcd_(std::make_unique<SimKvServer>(runtime)),
-      disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)) {}
+      disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)) {
+  if (options_.verbose)
+    etcd_->set_observer([this](const meta::WatchEvent& event) { log_lock_change(*keys_, event); });
+}
 
 Cluster::~Cluster() = default;
 
