@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "block/identity.h"
 #include "check/check.h"
+#include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 
@@ -74,6 +75,7 @@ void Cluster::format() {
   super.device_blocks = options_.device_bytes / kBlockBytes;
   super.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
   super.overwrite = options_.in_place ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
+  super.incompatible_features = meta::kKnownFeatures;
   meta::Inode root;
   root.mode = S_IFDIR | 0755;
   root.nlink = 2;

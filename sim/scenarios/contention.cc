@@ -72,7 +72,8 @@ class Process {
 
   void run_round() {
     std::unique_lock lock(pages_, std::defer_lock);
-    if (!file_.direct) lock.lock();
+    const bool metadata_only = activity_ == Activity::kStat || activity_ == Activity::kNamespace;
+    if (!file_.direct && !metadata_only) lock.lock();
     cluster_.require(operate(), "an operation of " + name_);
   }
   void close() { mount_.close(file_); }

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "daemon/node.h"
+#include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
@@ -55,6 +56,7 @@ int Mount::start() {
   daemon::NodeConfig config;
   config.fs_name = "sim";
   config.name = name_;
+  config.membership.features = meta::kKnownFeatures;
   config.host = {"boot", "machine-" + name_, 1, 1, true};
   if (cluster_.options().configure) cluster_.options().configure(config);
   return call("start", [&] {
