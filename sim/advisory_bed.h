@@ -12,6 +12,7 @@
 #include <string>
 #include <vector>
 
+#include "base/log.h"
 #include "block/identity.h"
 #include "daemon/node.h"
 #include "sim/fakes/sim_device.h"
@@ -156,6 +157,7 @@ inline void run(std::uint64_t seed, const std::function<void(Bed&)>& body) {
   options.seed = seed;
   options.stack_bytes = 256 * 1024;
   rt::Runtime runtime(options);
+  const unsigned long errors_before = log::error_count();
   std::optional<Bed> bed;
   rt::Group group(runtime, "test");
   bed.emplace(runtime);
@@ -166,6 +168,7 @@ inline void run(std::uint64_t seed, const std::function<void(Bed&)>& body) {
   runtime.run();
   group.kill();
   bed.reset();
+  EXPECT_EQ(log::error_count(), errors_before) << "a node logged an ERROR line";
 }
 inline void run(const std::function<void(Bed&)>& body) { run(1, body); }
 
