@@ -55,6 +55,8 @@ class MemoryFile {
     kLosses,
     kLostFiles,
     kReportedLosses,
+    kSummary,  // fs::MountSummary
+    kSummaryEnd = kSummary + 18,
     kMountFeatures = 63,  // format features that the INIT reply of this mount supports
     kWords = 64,
   };

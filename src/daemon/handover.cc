@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "fuse/standby/probes.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::daemon {
@@ -109,6 +110,15 @@ void Handover::note_mount(const std::string& device) {
   std::uint64_t major = 0, minor = 0;
   if (std::sscanf(device.c_str(), "%lu:%lu", &major, &minor) != 2) return;
   memory_->set(Word::kMount, major << 32 | minor);
+}
+
+void Handover::note_summary(const fs::MountSummary& summary) {
+  fuse::store_summary(*memory_, summary);
+  memory_->commit();
+}
+
+std::optional<fs::MountSummary> Handover::previous_summary() const {
+  return old_ ? fuse::load_summary(*old_) : std::nullopt;
 }
 
 void Handover::note_proof(Time until) {

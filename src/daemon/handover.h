@@ -35,6 +35,8 @@ class Handover {
   // It may be told less than is true.
   void note_mount(const std::string& device);
   void note_proof(Time until);
+  void note_summary(const fs::MountSummary& summary);
+  std::optional<fs::MountSummary> previous_summary() const;  // before seal()
   // The format features that this mount supports. The kernel learns of ACL support once, at mount,
   // so a live upgrade adds none.
   std::uint64_t mount_features() const { return mount_features_; }

@@ -97,6 +97,9 @@ void Daemon::drop_pages_without_proof() {
   while (!session_ && runtime_.now() < pages_until()) rt::sleep_until(pages_until());
   if (session_) return;  // who goes on sees to it
   ETCFS_LOG_WARN("no proof of life from etcd yet: the kernel drops what it has of this mount");
+  if (auto summary = handover_.previous_summary())
+    standby_ =
+        std::make_unique<fuse::Standby>(supervised_.fuse_fd, std::move(*summary), before->fs);
   kernel_.invalidate_all(before->fs.pages);
   pages_dropped_ = true;
   changed_.notify_all();

@@ -16,6 +16,7 @@
 #include "daemon/serve.h"
 #include "fuse/kernel_cache.h"
 #include "fuse/session.h"
+#include "fuse/standby/standby.h"
 #include "rt/rt.h"
 
 namespace etcfs::daemon {
@@ -84,7 +85,8 @@ class Daemon {
   FenceChoice fence_;
   std::unique_ptr<Node> node_;
   std::unique_ptr<fuse::Session> session_;
-  std::string mounted_;  // "major:minor" of our mount
+  std::unique_ptr<fuse::Standby> standby_;  // before session_, if the start is slow
+  std::string mounted_;                     // "major:minor" of our mount
   RunRecord mount_record_, name_record_;
   rt::Condition changed_;
   rt::Group beside_;

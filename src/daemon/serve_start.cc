@@ -274,7 +274,9 @@ std::string Daemon::start_session() {
   }
   if (!input::record_mount_settings(mounted_, fixed_settings(config_)))
     ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
+  standby_.reset();
   handover_.note_mount(mounted_);
+  handover_.note_summary(node_->fs().summary());
   kernel_.set_mount({config_.mountpoint, mounted_});
   session_ =
       std::make_unique<fuse::Session>(runtime_, node_->fs(),
@@ -283,6 +285,9 @@ std::string Daemon::start_session() {
                                                            .memory = handover_.memory(),
                                                            .losses = handover_.losses(),
                                                            .die_one_in = die_one_in()});
+  beside_.spawn([this] {
+    for (; !stopping_; rt::sleep_for(1s)) handover_.note_summary(session_->summary());
+  });
   bool stale = false;  // the kernel has pages of an epoch that is over
   if (resumed_) {
     stale = node_->generation() == 0 && !handover_.predecessor()->fs.pages.empty();

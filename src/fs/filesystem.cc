@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "fs/impl.h"
+#include "meta/schema/xattrs.h"
 
 namespace etcfs::fs {
 
@@ -144,22 +145,36 @@ Result<void> Filesystem::stop() {
   return written;
 }
 
-Result<StatFs> Filesystem::statfs() {
-  Impl& c = *impl_;
-  rt::assert_in_fiber();
-  c.retainer.await_forget();
-  const bool connected = c.proven() && !c.d.stream.fenced();
-  const std::uint64_t estimate = c.d.etcd ? c.d.etcd->used_bytes() / kEtcdBytesPerInode : 0;
-  if (connected) c.inode_counter.refresh(estimate);
-  ETCFS_TRY(auto totals, connected ? c.d.space.totals() : c.d.space.cached_totals());
-  if (connected) c.inode_counter.wait();
+static std::uint64_t estimated_inodes(const Core& c) {
+  return c.d.etcd ? c.d.etcd->used_bytes() / kEtcdBytesPerInode : 0;
+}
+
+static StatFs usage_of(const Filesystem::Impl& c, const block::SpaceTotals& totals) {
   StatFs s;
   s.blocks = totals.total_blocks;
   s.free_blocks = totals.free_blocks;
   s.available_blocks = totals.available_blocks;
   s.free_files = c.d.etcd ? c.d.etcd->available_bytes() / kEtcdBytesPerInode : 0;
-  s.files = c.inode_counter.last().value_or(estimate) + s.free_files;
+  s.files = c.inode_counter.last().value_or(estimated_inodes(c)) + s.free_files;
   return s;
+}
+
+Result<StatFs> Filesystem::statfs() {
+  Impl& c = *impl_;
+  rt::assert_in_fiber();
+  c.retainer.await_forget();
+  const bool connected = c.proven() && !c.d.stream.fenced();
+  if (connected) c.inode_counter.refresh(estimated_inodes(c));
+  ETCFS_TRY(auto totals, connected ? c.d.space.totals() : c.d.space.cached_totals());
+  if (connected) c.inode_counter.wait();
+  return usage_of(c, totals);
+}
+
+MountSummary Filesystem::summary() const {
+  const Impl& c = *impl_;
+  const auto totals = c.d.space.cached_totals();
+  const std::string* acl = meta::find_xattr(c.root->rec, kAccessAcl);
+  return {totals ? usage_of(c, *totals) : StatFs{}, c.attr_of(*c.root), acl ? *acl : ""};
 }
 
 void Filesystem::publish_metrics() {

@@ -202,8 +202,9 @@ class Filesystem {
   Result<void> releasedir(Ino ino, Handle handle);
   Result<void> fsyncdir(Ino ino, Handle handle);
 
-  Result<StatFs> statfs();  // answered from memory in every state
-  void publish_metrics();   // brings the gauges up to date; does not block
+  Result<StatFs> statfs();       // answered from memory in every state
+  MountSummary summary() const;  // after start(); does not block
+  void publish_metrics();        // brings the gauges up to date; does not block
   Result<std::string> getxattr(Ino ino, std::string_view name);
   Result<std::string> listxattr(const Caller& caller, Ino ino);  // NUL-terminated names
   Result<void> setxattr(const Caller& caller, Ino ino, std::string_view name,

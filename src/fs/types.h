@@ -127,6 +127,13 @@ struct StatFs {
   std::uint32_t name_max = 255;
 };
 
+// The last known answers to df(1) and to stat(1) of the mount point.
+struct MountSummary {
+  StatFs usage;
+  Attr root;
+  std::optional<std::string> root_acl;  // empty: the root has none; absent: not known
+};
+
 enum class XattrMode { kAny, kCreate, kReplace };
 enum class RenameMode { kReplace, kNoReplace, kExchange };
 enum class SeekWhat { kData, kHole };

@@ -8,6 +8,7 @@
 #include <cstring>
 
 #include "base/log.h"
+#include "fuse/notifier.h"
 #include "fuse/ops.h"
 #include "fuse/reply.h"
 
@@ -22,13 +23,7 @@ struct Kernel {
 void reply(const Kernel& to, std::uint64_t unique, std::span<const std::byte> payload,
            int error = 0) {
   if (to.memory) to.memory->commit();
-  fuse_out_header out{};
-  out.len = static_cast<std::uint32_t>(sizeof out + payload.size());
-  out.error = -error;
-  out.unique = unique;
-  iovec iov[] = {{&out, sizeof out}, {const_cast<std::byte*>(payload.data()), payload.size()}};
-  if (::writev(to.fd, iov, payload.empty() ? 1 : 2) < 0 && errno != ENOENT && errno != ENODEV)
-    ETCFS_LOG_WARN("FUSE reply failed", log::field("error", std::strerror(errno)));
+  send_reply(to.fd, unique, error, payload);
 }
 
 template <class T>

@@ -26,6 +26,8 @@ bool must_complete(const fuse_in_header& header) {
   return is_close(header) || header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
 }
 
+}  // namespace
+
 // The writeback of a mapping carries data that is already acknowledged, and an unmount ends the
 // node.
 bool can_abandon(const fuse_in_header& header) {
@@ -34,8 +36,6 @@ bool can_abandon(const fuse_in_header& header) {
     return false;
   return header.pid != 0 && header.opcode != FUSE_DESTROY;
 }
-
-}  // namespace
 
 Ino file_changed_by(const fuse_in_header& header) {
   switch (header.opcode) {

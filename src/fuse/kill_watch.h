@@ -20,6 +20,8 @@
 
 namespace etcfs::fuse {
 
+// False for a request that must not fail because of what happens to its caller.
+bool can_abandon(const fuse_in_header& header);
 // The file whose contents a request may change, or Ino{}.
 Ino file_changed_by(const fuse_in_header& header);
 

@@ -4,8 +4,10 @@
 #include <sys/uio.h>
 
 #include <cerrno>
+#include <cstring>
 #include <vector>
 
+#include "base/log.h"
 #include "fuse/protocol.h"
 
 namespace etcfs::fuse {
@@ -67,6 +69,14 @@ int notify_prune(int fd, std::span<const Ino> inodes) {
   out.count = static_cast<std::uint32_t>(nodes.size());
   return send(fd, kNotifyPrune,
               {bytes_of(&out, sizeof out), bytes_of(nodes.data(), nodes.size() * sizeof nodes[0])});
+}
+
+void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload) {
+  const fuse_out_header out{static_cast<std::uint32_t>(sizeof out + payload.size()), -error,
+                            unique};
+  const iovec iov[] = {bytes_of(&out, sizeof out), bytes_of(payload.data(), payload.size())};
+  if (::writev(fd, iov, payload.empty() ? 1 : 2) < 0 && errno != ENOENT && errno != ENODEV)
+    ETCFS_LOG_WARN("FUSE reply failed", log::field("error", std::strerror(errno)));
 }
 
 bool means_nothing_cached(int error) {

@@ -23,4 +23,7 @@ int notify_prune(int fd, std::span<const Ino> inodes);
 // Whether the errno says that the kernel has nothing of what was to be dropped.
 bool means_nothing_cached(int error);
 
+// Replies to a request without libfuse. `error` is 0 or a positive errno.
+void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload);
+
 }  // namespace etcfs::fuse

@@ -87,6 +87,7 @@ class Session {
   // Reads no more, waits for the running handlers, closes the descriptor. Blocks.
   void stop();
 
+  fs::MountSummary summary() const;  // in every state; does not block
   const Counters& counters() const;
   std::size_t under_way() const;  // requests
 

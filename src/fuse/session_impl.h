@@ -59,7 +59,7 @@ struct Session::Impl : Context {
   bool answer_refusal(const fuse_in_header& header);
   bool keep(const fuse_in_header& header);
   bool answer_dying(const fuse_in_header& header);
-  void answer_root_probe(const fuse_in_header& header);
+  fs::MountSummary current_summary() const { return paused ? summary : fs->summary(); }
   bool answer_paused(const fuse_in_header& header);
   void reply_raw(const fuse_in_header& header, int error, std::span<const std::byte> payload = {});
   void end_connection(std::string_view why);
@@ -83,9 +83,7 @@ struct Session::Impl : Context {
   std::uint64_t tenure = 0;  // of how many Filesystems this is the next
   std::size_t handling = 0;  // handlers that may use fs
   rt::Condition handled, resumed;
-  fs::StatFs last_statfs;
-  std::optional<fs::AttrReply> last_root;
-  Result<std::string> last_root_acl = Reason::kNoAttribute;
+  fs::MountSummary summary;  // while paused
   bool stale_pages = false;
   KillWatch kill_watch{
       {is_dying, is_exiting, [this](const auto& header) { reply_raw(header, EINTR); }}};

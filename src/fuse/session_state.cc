@@ -8,11 +8,12 @@
 
 #include "base/log.h"
 #include "fs/durability/loss_ledger.h"
-#include "fs/permissions/acl.h"
+#include "fuse/notifier.h"
 #include "fuse/raw_ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
 #include "fuse/session_impl.h"
+#include "fuse/standby/probes.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -48,50 +49,13 @@ void Session::Impl::reply_raw(const fuse_in_header& header, int error,
                               std::span<const std::byte> payload) {
   if (error != 0 && options.losses && is_mapped_write(header))
     options.losses->record_refused_pages(to_ino(header.nodeid));
-  fuse_out_header out{};
-  out.len = static_cast<std::uint32_t>(sizeof out + payload.size());
-  out.error = -error;
-  out.unique = header.unique;
-  const iovec iov[] = {{&out, sizeof out},
-                       {const_cast<std::byte*>(payload.data()), payload.size()}};
-  if (::writev(fd, iov, payload.empty() ? 1 : 2) < 0 && errno != ENOENT && errno != ENODEV)
-    ETCFS_LOG_WARN("FUSE reply failed", log::field("error", std::strerror(errno)));
-}
-
-// The requests by which stat(1) and df(1) look at the mount point.
-static bool is_root_probe(const fuse_in_header& header) {
-  if (header.nodeid != FUSE_ROOT_ID) return false;
-  if (header.opcode == FUSE_GETXATTR)
-    return reinterpret_cast<const char*>(&header + 1) + sizeof(fuse_getxattr_in) == fs::kAccessAcl;
-  return header.opcode == FUSE_GETATTR || header.opcode == kOpStatx ||
-         header.opcode == FUSE_OPENDIR;
-}
-
-void Session::Impl::answer_root_probe(const fuse_in_header& header) {
-  const auto reply = [&](const auto& out) {
-    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
-  };
-  if (header.opcode == FUSE_GETATTR) return reply(to_attr_out({last_root->attr}));
-  if (header.opcode == kOpStatx) return reply(to_statx_out({last_root->attr}));
-  if (header.opcode == FUSE_OPENDIR) return reply(fuse_open_out{});  // handle 0: see ops_dir.cc
-  if (!last_root_acl) return reply_raw(header, errno_of(last_root_acl.error()));
-  const auto size = static_cast<std::uint32_t>(last_root_acl->size());
-  const std::uint32_t room = reinterpret_cast<const fuse_getxattr_in*>(&header + 1)->size;
-  if (room == 0) return reply(fuse_getxattr_out{.size = size});
-  if (room < size) return reply_raw(header, ERANGE);
-  reply_raw(header, 0, std::as_bytes(std::span(*last_root_acl)));
+  send_reply(fd, header.unique, error, payload);
 }
 
 // While there is no Filesystem to ask. What is answered here is answered in every state.
 bool Session::Impl::answer_paused(const fuse_in_header& header) {
-  if (header.opcode == FUSE_STATFS) {
-    fuse_statfs_out out{};
-    out.st = to_statfs(last_statfs);
-    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
-    return true;
-  }
-  if (is_root_probe(header) && last_root) {
-    answer_root_probe(header);
+  if (const auto reply = reply_to_probe(header, current_summary())) {
+    reply_raw(header, reply->error, std::as_bytes(std::span(reply->payload)));
     return true;
   }
   // Pages that a mapping made dirty in the epoch that is over; their invalidation waits for this.
@@ -163,8 +127,8 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
   for (;;) {
     if (paused && !plain && (answer_paused(header) || !keep(header) || answer_dying(header)))
       return;
-    const bool served = header.opcode == FUSE_READ || header.opcode == FUSE_WRITE ||
-                        header.opcode == FUSE_STATFS || is_root_probe(header);
+    const bool served =
+        header.opcode == FUSE_READ || header.opcode == FUSE_WRITE || is_probe(header);
     if (stale_pages && !plain && !served && (!keep(header) || answer_dying(header))) return;
     bool over = false;
     const std::uint64_t before = tenure;
@@ -190,12 +154,12 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
 
 void Session::pause() {
   Impl& s = *impl_;
-  if (auto stat = s.fs->statfs()) s.last_statfs = *stat;
-  if (auto root = s.fs->getattr(kRootIno)) s.last_root = *root;
-  s.last_root_acl = s.fs->getxattr(kRootIno, fs::kAccessAcl);
+  s.summary = s.fs->summary();
   s.paused = true;
   s.handled.wait([&s] { return s.handling == 0; });
 }
+
+fs::MountSummary Session::summary() const { return impl_->current_summary(); }
 
 void Session::forget_filesystem() { impl_->fs = nullptr; }
 

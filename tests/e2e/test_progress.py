@@ -93,13 +93,32 @@ class EtcdAway(testbed.Case):
         finally:
             testbed.kill_recorded(pid, signal.SIGCONT)
 
+    def assert_mount_point_answers(self):
+        for user in (0, 1000):
+            for command in (["stat"], ["stat", "-f"], ["df"]):
+                self.assertIn(str(self.b), run([*command, self.b], timeout=20, user=user).stdout)
+
     def test_the_mount_point_answers(self):
         self.bed.remount("b")
         os.chmod(self.a, 0o755)  # node a has the root's lock
         with self.etcd_stopped():
-            for user in (0, 1000):
-                for command in (["stat"], ["stat", "-f"], ["df"]):
-                    self.assertIn(str(self.b), run([*command, self.b], timeout=20, user=user).stdout)
+            self.assert_mount_point_answers()
+
+    def test_while_a_restarted_process_waits_for_etcd(self):
+        (self.b / "kept").write_bytes(b"kept")
+        testbed.syncfs(self.b)
+        blocks = os.statvfs(self.b).f_blocks
+        with Team() as team, Team() as victims:
+            with self.etcd_stopped():
+                self.bed.kill_serving("b")
+                team.go("patient", os.mkdir, self.b / "made")
+                killed = victims.go("killed", os.truncate, self.b / "kept", 0)
+                self.assert_mount_point_answers()
+                self.assertEqual(blocks, os.statvfs(self.b).f_blocks)
+                os.kill(killed.pid, signal.SIGKILL)
+                self.assertTrue(killed.read(15))
+            team.join()
+        self.assertEqual((True, b"kept"), ((self.a / "made").is_dir(), (self.a / "kept").read_bytes()))
 
     def test_waiting_processes_can_be_killed(self):
         calls = {
