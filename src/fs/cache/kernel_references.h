@@ -40,7 +40,9 @@ class KernelReferences {
   // A local rename, which the kernel applies to its own entry.
   void note_renamed(Ino ino, Ino from, Ino to) {
     const auto it = references_.find(ino);
-    if (it != references_.end() && it->second.parent == from) it->second.parent = to;
+    if (it == references_.end()) return;
+    if (it->second.parent != from) it->second.moved = true;
+    it->second.parent = to;
   }
   void note_unlocked(Ino ino) {
     if (const auto it = references_.find(ino); it != references_.end()) it->second.unlocked = true;
