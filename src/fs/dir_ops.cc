@@ -1,9 +1,18 @@
 // Listings. Offsets hold cookies: unique in the directory, never reused, so a listing goes on at
 // the right place whatever happened meanwhile. 1 and 2 stand behind "." and "..".
+#include <unistd.h>
+
 #include "fs/impl.h"
 #include "fs/namespace/listing_position.h"
 
 namespace etcfs::fs {
+
+static ListingCache::Layout layout_of(const FamilyState& dir) {
+  ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
+  for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
+  for (const auto& [cookie, entry] : dir.order) layout.add(entry->first.size());
+  return layout;
+}
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   Impl& c = *impl_;
@@ -19,9 +28,10 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
     if (!ino.is_directory()) return Reason::kNotDirectory;
     if (!dir->dir) return Reason::kStale;
     OpenReply reply = c.open_handle(ino, 0, true);
-    reply.cache_readdir = !dir->closing;
-    reply.keep_cache = reply.cache_readdir && dir->listing_cached;
-    dir->listing_cached = reply.cache_readdir;
+    reply.cache_readdir = !dir->closing && c.open_info(ino)->handles == 1;
+    reply.keep_cache =
+        reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
+                                                 [dir] { return layout_of(*dir); });
     return reply;
   });
 }
@@ -72,6 +82,7 @@ static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus
     }
     if (!fill(item)) return;
   }
+  dir.listing.note_listed();
 }
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,

@@ -80,6 +80,23 @@ class Progress(testbed.Case):
                     change(node / f"d{n}", entry.name)
             self.assertEqual(names, sorted(seen))
 
+    def test_a_listing_is_whole_beside_a_newer_cached_one(self):
+        """With "." and "..", 2,046 short names fill the kernel's listing cache to a page boundary."""
+        top = self.a / "boundary"
+        top.mkdir()
+        for n in range(2045):
+            (top / str(n)).touch()
+        with opened(top, os.O_RDONLY) as fd, os.scandir(fd) as listing:
+            next(listing)
+            offset = os.lseek(fd, 0, os.SEEK_CUR)
+            (top / "new").touch()
+            self.assertEqual([2046] * 2, [len(os.listdir(top)) for _ in range(2)])
+            self.assertEqual(2044, len(list(listing)))
+        self.assertEqual([2046] * 3, [len(os.listdir(top)) for _ in range(3)])
+        with opened(top, os.O_RDONLY) as fd:  # as an NFS server continues a listing
+            os.lseek(fd, offset, os.SEEK_SET)
+            self.assertIn("2044", os.listdir(fd))
+
 
 class EtcdAway(testbed.Case):
     nodes = ("a", "b")

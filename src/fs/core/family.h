@@ -24,6 +24,7 @@
 #include "base/units.h"
 #include "cluster/lock_service.h"
 #include "fs/cache/inode_state.h"
+#include "fs/cache/listing_cache.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -107,12 +108,12 @@ struct FamilyState {
   // void. Never the same twice, also not in the next life of the family.
   std::uint64_t names_generation = next_generation(), files_generation = next_generation();
   Time last_used{};
-  bool ahead = false;           // got by walking ahead and not used yet
-  bool listing_cached = false;  // the kernel's listing, if it has one, is of this tenure
-  Time listed_at{};             // when a part of it was last answered
-  Time read_replied{};          // when a READ last filled pages of the kernel
-  Time small_read_at{};         // when a small file was last read from the device
-  bool walked = false;          // its subdirectories were queued for the walk
+  bool ahead = false;    // got by walking ahead and not used yet
+  ListingCache listing;  // of this tenure
+  Time listed_at{};      // when a part of it was last answered
+  Time read_replied{};   // when a READ last filled pages of the kernel
+  Time small_read_at{};  // when a small file was last read from the device
+  bool walked = false;   // its subdirectories were queued for the walk
 
   bool held_elsewhere(Ino ino) const {  // another node has it open
     auto it = holds.lower_bound({ino, NodeName()});
@@ -149,7 +150,8 @@ struct FamilyState {
   }
   void drop_names() {
     names_generation = next_generation();
-    names_loaded = entries_complete = listed = walked = listing_cached = false;
+    names_loaded = entries_complete = listed = walked = false;
+    listing.clear();
     order.clear();
     entries.clear();
     absent.clear();

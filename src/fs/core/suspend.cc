@@ -61,7 +61,7 @@ void Core::drop_kernel_copies() {
         inode->kernel_pages = inode->kernel_attrs = false;
         files.push_back(inode->ino);
       }
-      if (std::exchange(fam->listing_cached, false)) listings.push_back(Ino(f, 0));
+      if (fam->listing.clear()) listings.push_back(Ino(f, 0));
     }
     if (files.empty() && listings.empty()) return;
     std::sort(files.begin(), files.end());
