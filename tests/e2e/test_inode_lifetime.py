@@ -4,14 +4,18 @@
 import itertools
 import os
 import pathlib
+import select
+import signal
 import stat
 import struct
 import time
 
 import testbed
-from linux_calls import handle_of, open_by_handle, outcome
+from linux_calls import checked, handle_of, open_by_handle, outcome
 from testbed import run
 from workers import Counters, opened, rounds, together
+
+IN_DELETE_SELF = 0x400
 
 
 def reopen(fd):
@@ -85,6 +89,27 @@ class InodeLifetime(testbed.Case):
             os.rename(self.there / "new", self.there / "done")
             os.unlink(self.here / "done")
         self.assertEqual([], os.listdir(self.there))
+
+    def test_a_watch_does_not_keep_a_file(self):
+        (self.here / "watched").write_bytes(b"data")
+        with open(checked("inotify_init"), "rb", buffering=0) as events:
+            checked("inotify_add_watch", events.fileno(), os.fsencode(self.here / "watched"), IN_DELETE_SELF)
+            os.unlink(self.there / "watched")
+            self.assertEqual([events], select.select([events], [], [], 30)[0])
+            self.assertEqual(IN_DELETE_SELF, struct.unpack_from("iI", events.read(4096))[1])
+
+    def test_o_path_outlives_a_fence(self):
+        (self.here / "f").write_bytes(b"data")
+        with opened(self.here / "f", os.O_PATH) as fd:
+            testbed.syncfs(self.a)
+            self.bed.signal("a", signal.SIGSTOP)
+            try:
+                (self.there / "needs the lock of node a").touch()
+            finally:
+                self.bed.signal("a", signal.SIGCONT)
+            (self.here / "needs the next epoch").touch()
+            os.unlink(self.there / "f")
+            self.assertEqual(b"data", reopen(fd).read_bytes())
 
     def race(self, change, uses, count):
         """Both nodes run `change` while both run all of `uses`: pairs of a call and its allowed errors."""

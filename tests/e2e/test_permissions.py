@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 import stat
+import time
 
 import testbed
 from linux_calls import as_namespace_root, as_user, outcome
@@ -134,6 +135,18 @@ class Permissions(testbed.Case):
                 results[name, command] = as_user(STRANGER, rights, there / name, groups=[77]), state(there / name)
             return results
         self.assert_as_ext4(script)
+
+    def test_an_acl_cached_before_a_restart_is_invalidated(self):
+        make_file(self.b / "granted", 0o600)
+        run(["setfacl", "-m", f"u:{STRANGER}:r,u:7:r", self.b / "granted"])
+        with opened(self.a / "granted", os.O_RDONLY):
+            self.assertTrue(as_user(STRANGER, os.access, self.a / "granted", os.R_OK))
+            self.bed.kill_serving("a")
+            time.sleep(4)  # the previous process's attributes expire; an ACL does not
+            run(["setfacl", "-x", f"u:{STRANGER}", self.b / "granted"])
+            os.rename(self.b / "granted", self.b / "revoked")
+            time.sleep(4)  # without contention, a lookup's attributes are cached
+            self.assertFalse(as_user(STRANGER, os.access, self.a / "revoked", os.R_OK))
 
     def test_root_of_a_user_namespace(self):
         calls = {**CHANGES, "unlink": os.unlink, "rename": lambda path: os.rename(path, f"{path}.new")}

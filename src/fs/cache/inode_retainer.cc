@@ -10,7 +10,7 @@ namespace {
 constexpr Nanos kLookupGrace = 2s;
 constexpr Nanos kForgetLatency = 1ms;  // from the kernel's queue to on_forget()
 constexpr Nanos kFirstCheck = 20ms, kMaxCheckInterval = 2s;
-constexpr Nanos kShortRetention = 100ms;
+constexpr Nanos kShortRetention = 100ms, kLongRetention = 1s;
 // Files retained by one lock release, the most recently looked up first. Each costs an etcd key.
 constexpr std::size_t kMaxPerRelease = 1024, kMaxPerReleaseWithoutEviction = 32;
 
@@ -104,7 +104,13 @@ void InodeRetainer::check_due() {
     (needed ? to_evict : unneeded).push_back(ino);
   }
   for (const Ino ino : unneeded) release(ino);
-  if (!to_evict.empty() && kernel_.can_evict()) kernel_.evict(std::move(to_evict));
+  if (to_evict.empty() || !kernel_.can_evict()) return;
+  std::vector<Ino> pinned = kernel_.evict(std::move(to_evict));
+  std::erase_if(pinned, [&](Ino ino) {
+    const auto it = retained_.find(ino);
+    return it == retained_.end() || now < it->second.since + kLongRetention;
+  });
+  if (!pinned.empty()) files_.announce_orphans(pinned);
 }
 
 void InodeRetainer::run() {

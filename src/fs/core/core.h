@@ -299,6 +299,7 @@ struct Core : cluster::LockClient {
   // lifetime.cc
   InodeRetainer::Files retainer_files();
   bool open_by_user(Ino ino);
+  void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
   meta::Mutation own_hold(Ino ino) const;  // the hold/ key of a file that is open here
   // After an open or close by execve(2): rewrites that key, if it exists.
   void publish_execution(Ino ino);
@@ -362,7 +363,8 @@ struct Core : cluster::LockClient {
   void effect(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
   void keep_open(Handle handle, OpenFile& file);
   void add_lock_owner(Handle handle, std::uint64_t owner);
-  void has_pages(InodeState& inode);  // the kernel, from this answer on
+  void journal_kernel_copy(InodeState& inode);  // so that a restarted process invalidates it
+  void has_pages(InodeState& inode);            // the kernel, from this answer on
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out

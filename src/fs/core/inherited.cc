@@ -68,6 +68,10 @@ void Core::add_lock_owner(Handle handle, std::uint64_t owner) {
 void Core::has_pages(InodeState& inode) {
   inode.kernel_pages = true;
   late_pages = late_pages || suspended;  // they are dropped once more
+  journal_kernel_copy(inode);
+}
+
+void Core::journal_kernel_copy(InodeState& inode) {
   if (!inode.kept_pages) inode.kept_pages.put(d.memory, Table::kPages, {inode.ino.v});
 }
 
@@ -130,6 +134,9 @@ void Core::drop_inherited(Family f, bool files) {
        it != inherited_pages.end() && it->first.family() == f; ++it)
     some.push_back(it->first);
   drop_inherited_pages(some);
+  // The release itself protects only the files that this process has loaded.
+  std::erase_if(some, [this](Ino ino) { return ino.is_directory() || find_file(ino); });
+  retainer.protect_unlocked(std::move(some));
 }
 
 void Core::drop_inherited_pages(const std::vector<Ino>& files) {

@@ -39,12 +39,30 @@ InodeRetainer::Files Core::retainer_files() {
                        d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kNone;
               },
           .open_by_user = [this](Ino ino) { return open_by_user(ino); },
-          .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); }};
+          .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
+          .announce_orphans = [this](const std::vector<Ino>& files) { announce_orphans(files); }};
 }
 
 bool Core::open_by_user(Ino ino) {
   const OpenInfo* info = open_info(ino);
   return info && info->user_handles > 0;
+}
+
+// An inotify watch pins an inode until the kernel drops a name of it while it knows the link count
+// to be zero. teach_size() makes both happen.
+void Core::announce_orphans(const std::vector<Ino>& files) {
+  constexpr Nanos kTimeout = 1s;
+  const meta::RangeOp range{.key = d.keys.orphan(files.front()),
+                            .end = d.keys.orphan(files.back()) + '\0',
+                            .keys_only = true};
+  const auto orphans = d.kv.range(range, Revision{}, now() + kTimeout);
+  if (!orphans) return;  // the retainer asks again
+  for (const meta::KeyValue& orphan : orphans->kvs) {
+    const auto ino = d.keys.parse_orphan(orphan.key);
+    if (!ino || !std::binary_search(files.begin(), files.end(), *ino)) continue;
+    const auto file = run(false, [&](Attempt& a) { return a.inode(*ino, LockMode::kShared); });
+    if (file) d.kernel.teach_size(*ino, (*file)->size, now() + kTimeout);
+  }
 }
 
 meta::Mutation Core::own_hold(Ino ino) const {

@@ -134,6 +134,11 @@ void Filesystem::abandon() {
   c.drop_kernel_copies();
   // Others may have begun it, and taken the marks away.
   c.requests_changed.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
+  // The next epoch starts without locks, and inherits only handles.
+  std::vector<Ino> files;
+  for (const auto& [f, fam] : c.families)
+    for (const auto& [index, inode] : fam->files) files.push_back(inode->ino);
+  c.retainer.protect_unlocked(std::move(files));
 }
 
 void Filesystem::invalidate_kernel_copy(Ino ino) {
