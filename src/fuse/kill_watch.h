@@ -42,7 +42,7 @@ class KillWatch {
     Watched& operator=(const Watched&) = delete;
 
     void wait_for_abandoned();  // the earlier requests that this one must follow; blocks
-    bool abandoned() const { return abandoned_; }
+    const bool& abandoned() const { return abandoned_; }
 
    private:
     friend class KillWatch;

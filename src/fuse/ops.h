@@ -13,6 +13,7 @@ struct Context {
   fs::Filesystem* fs = nullptr;
   const void* raw = nullptr;
   block::Buffer* written = nullptr;  // where the bytes of this WRITE are; null: behind its header
+  const bool* abandoned = nullptr;   // see kill_watch.h; valid for as long as the handler runs
   bool* again =
       nullptr;  // to be set instead of an answer: the node's epoch was over before it began
 };

@@ -29,7 +29,9 @@ Request::Request(fuse_req_t req, bool lock_wait) : req_(req) {
     return credentials_ ? &*credentials_ : nullptr;
   };
   if (lock_wait) {
-    caller_.interrupted = [req] { return fuse_req_interrupted(req) != 0; };
+    caller_.interrupted = [req, abandoned = context.abandoned] {
+      return *abandoned || fuse_req_interrupted(req) != 0;
+    };
   } else {
     caller_.interrupted = [this] {
       return fuse_req_interrupted(req_) != 0 && is_dying(caller_.pid);

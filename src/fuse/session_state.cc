@@ -137,6 +137,7 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     raw = buffer;
     written = large;
     again = &over;
+    abandoned = &watched.abandoned();
     // Read by a process that died before it had begun with it. Who waits for a lock may stand in
     // the file's list since then: only the handler takes him out.
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
