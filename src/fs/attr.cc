@@ -20,7 +20,7 @@ void write_back_mappings(Core& c, Ino ino) {
   const OpenInfo* info = c.open_info(ino);
   if (!info || info->read_writers == 0) return;
   const InodeRef file = c.find_file(ino);
-  if (file && (file->kernel_pages || c.dropping > 0)) c.drop_pages({ino});
+  if (file && (file->kernel_pages || c.dropping > 0)) c.launder_pages({ino});
 }
 
 }  // namespace

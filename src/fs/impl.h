@@ -34,6 +34,9 @@ StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode);
 // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.
 Result<void> require_feature(Core& c, std::uint64_t feature);
 
+// durability/sync.cc: writes all dirty data back. Blocks.
+Result<void> write_back_all(Core& c);
+
 // running_program.cc: kTextBusy if another node runs this file. Blocks.
 Result<void> refuse_running_program(Core& c, Ino ino);
 

@@ -20,10 +20,13 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
     core_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }
-  if (!core_.unheard.contains(inode->ino))  // one line for all losses up to the next report
+  if (core_.unheard.contains(inode->ino)) {  // one line and one count up to the next report
+    core_.note_write_error(inode->ino);
+  } else {
     ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),
                     log::field("offset", offset), log::field("reason", reason_name(cause)));
-  core_.note_loss(inode->ino);
+    core_.note_loss(inode->ino);
+  }
   // A mapping can outlive its descriptor. Then the next descriptor has to report the loss.
   core_.unheard[inode->ino].put(core_.d.memory, MemoryFile::Table::kLost, {inode->ino.v});
   invalidate(inode->ino, offset, data.size());

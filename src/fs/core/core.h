@@ -409,6 +409,7 @@ struct Core : cluster::LockClient {
   void wait_for_perhaps_locked(Tasks& perhaps);                                // blocks
   bool wait_for_dropping(Tasks& tasks, const std::function<bool()>& changed);  // blocks
   void drop_pages(const std::vector<Ino>& inodes);
+  void launder_pages(const std::vector<Ino>& inodes);  // ascending; blocks
   void drop_file_pages(const Leaving& files);
   void drop_last_page(InodeState& inode);  // blocks
   bool is_size_taught(Ino ino);

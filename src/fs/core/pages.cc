@@ -158,6 +158,15 @@ void Core::drop_pages(const std::vector<Ino>& inodes) {
   }
 }
 
+// Makes the kernel write back what mappings have stored so far, for a caller that holds no pin. One
+// pass is enough. Only without a lease can the pass be stuck behind a READ, and must go around it.
+void Core::launder_pages(const std::vector<Ino>& inodes) {
+  auto pass = std::make_shared<Tasks>();
+  start_dropping(inodes, {}, pass);
+  if (!wait_for_dropping(*pass, [this] { return !proven() || d.stream.fenced(); }))
+    drop_pages(inodes);
+}
+
 // The pages that a WRITE hands to the kernel whole: readable there before the answer.
 void Core::drop_full_pages(Ino ino, std::uint64_t offset, std::size_t size) {
   drop_range(ino, (offset + kBlockBytes - 1) & ~(kBlockBytes - 1), page_of(offset + size));

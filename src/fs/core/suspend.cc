@@ -146,7 +146,7 @@ void Filesystem::invalidate_kernel_copy(Ino ino) {
   if (OpenInfo* info = c.open_info(ino); info && !ino.is_directory())
     info->kernel_size = OpenInfo::kUnknown;
   c.d.kernel.invalidate_attributes(ino);
-  if (!c.stopping) c.group.spawn([&c, ino] { c.drop_pages({ino}); });
+  if (!c.stopping) c.group.spawn([&c, ino] { c.launder_pages({ino}); });
 }
 
 void Filesystem::keep_locked(const Parked& request) {

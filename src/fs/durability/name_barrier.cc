@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <deque>
 
+#include "fs/impl.h"
+
 namespace etcfs::fs {
 namespace {
 constexpr std::size_t kMaxEntriesSearched = 4096;
@@ -54,7 +56,7 @@ Result<void> NameBarrier::flush_tree() {
     for (const InodeRef& file : dirty_) pins.emplace_back(core_, file);
     written = core_.io.flush_many(dirty_);
   } else {
-    written = core_.io.sync_all();
+    written = write_back_all(core_);
   }
   return written ? written : core_.failure(written.error());
 }

@@ -25,8 +25,10 @@ void collect_mapped_pages(Core& c) {
   const auto give_up = [&c, deadline = c.now() + kKernelWritebackTimeout] {
     return !c.proven() || c.d.stream.fenced() || c.now() >= deadline;
   };
-  if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.drop_pages(sorted);
+  if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.launder_pages(sorted);
 }
+
+}  // namespace
 
 // sync_all() times out behind a slow lock release. Only a soft mount may pass that on.
 Result<void> write_back_all(Core& c) {
@@ -37,8 +39,6 @@ Result<void> write_back_all(Core& c) {
     ETCFS_CHECK(c.wait_for_proof());
   }
 }
-
-}  // namespace
 
 Result<void> Filesystem::sync() {
   Impl& c = *impl_;
