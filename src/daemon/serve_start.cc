@@ -284,6 +284,7 @@ std::string Daemon::start_session() {
                                                            .soft = config_.soft(),
                                                            .memory = handover_.memory(),
                                                            .losses = handover_.losses(),
+                                                           .fuseblk = config_.mount.fuseblk,
                                                            .die_one_in = die_one_in()});
   beside_.spawn([this] {
     for (; !stopping_; rt::sleep_for(1s)) handover_.note_summary(session_->summary());

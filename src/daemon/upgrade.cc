@@ -13,6 +13,7 @@
 
 #include "base/log.h"
 #include "base/memory_file.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -22,10 +23,16 @@ constexpr const char* kGoOn =
 constexpr const char* kLayout = "ETCFS_MEMORY_LAYOUT";
 constexpr std::size_t kLayoutWord = MemoryFile::kWords;  // the first behind the named ones
 
-std::uint64_t layout_of(int fd) {
+std::uint64_t word_of(int fd, std::size_t index) {
   std::uint64_t word = 0;
-  return ::pread(fd, &word, sizeof word, kLayoutWord * sizeof word) == sizeof word ? word : 0;
+  return ::pread(fd, &word, sizeof word, index * sizeof word) == sizeof word ? word : 0;
 }
+
+std::uint64_t layout_of(int fd) { return word_of(fd, kLayoutWord); }
+
+// Follows the layout if the mount supports ACLs. The kernel then leaves the umask to the daemon,
+// which release 0.1 does not apply; that release rejects the suffix.
+constexpr const char* kAclSuffix = "+acl";
 
 void inherit(int fd) { ::fcntl(fd, F_SETFD, 0); }
 
@@ -42,9 +49,13 @@ bool Program::can_replace_us(const Supervised& supervised) const {
   std::uint64_t layout = 0;
   for (int fd : supervised.memory)
     if (layout == 0) layout = layout_of(fd);
+  const std::uint64_t features = word_of(supervised.memory[0], MemoryFile::kMountFeatures) |
+                                 word_of(supervised.memory[1], MemoryFile::kMountFeatures);
+  const std::string wanted =
+      std::to_string(layout) + (features & meta::kFeatureAcl ? kAclSuffix : "");
   const pid_t child = ::fork();
   if (child == 0) {
-    ::setenv(kLayout, std::to_string(layout).c_str(), 1);
+    ::setenv(kLayout, wanted.c_str(), 1);
     const int null = ::open("/dev/null", O_RDWR);
     for (int fd : {0, 1}) ::dup2(null, fd);  // what it does not like it says in our log
     if (::chdir(directory_.c_str()) == 0) run();
@@ -106,7 +117,8 @@ std::optional<int> asked_for_layout() {
   if (!wanted) return std::nullopt;
   const int fd = ::memfd_create("layout", MFD_CLOEXEC);
   const auto file = MemoryFile::create(fd, 1);
-  return file && std::to_string(layout_of(fd)) == wanted ? 0 : 1;
+  const std::string ours = std::to_string(layout_of(fd));
+  return file && (ours == wanted || ours + kAclSuffix == wanted) ? 0 : 1;
 }
 
 }  // namespace etcfs::daemon

@@ -21,6 +21,7 @@ constexpr std::uint64_t kUnwanted =
     FUSE_SPLICE_MOVE | FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO;
 constexpr std::uint16_t kMaxPages = kMaxTransfer / 4096;
 constexpr unsigned kExpireMinor = 38;
+constexpr unsigned kAsyncReleaseMinor = 45;
 
 }  // namespace
 
@@ -46,6 +47,10 @@ void complete_init(const fuse_init_in& in, const SessionOptions& options, fuse_i
   std::uint64_t flags = out.flags | static_cast<std::uint64_t>(out.flags2) << 32;
   flags |= kWanted;
   flags &= ~kUnwanted;
+  // On fuseblk, older kernels send RELEASE synchronously from the thread that drops the last
+  // reference. After an AIO on a closed descriptor that is our own thread, which would wait for
+  // itself.
+  if (options.fuseblk && in.minor < kAsyncReleaseMinor) flags &= ~std::uint64_t{FUSE_ASYNC_DIO};
   switch (options.readdirplus) {
     case ReaddirPlus::kAlways:
       flags |= FUSE_DO_READDIRPLUS;

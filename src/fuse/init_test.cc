@@ -56,6 +56,17 @@ TEST(Init, TakesAwayWhatLibfuseSetsByItself) {
             0u);
 }
 
+TEST(Init, NoAsynchronousDirectIoWhereReleaseIsSynchronous) {
+  const auto asynchronous = [](bool fuseblk, unsigned minor) {
+    fuse_init_out out{};
+    complete_init(kernel_offering(~0ull, minor), {.fuseblk = fuseblk}, out);
+    return (flags_of(out) & FUSE_ASYNC_DIO) != 0;
+  };
+  EXPECT_FALSE(asynchronous(true, 44));
+  EXPECT_TRUE(asynchronous(true, 45));
+  EXPECT_TRUE(asynchronous(false, 44));
+}
+
 TEST(Init, FeaturesOfOldKernels) {
   EXPECT_TRUE(features_of(kernel_offering(~0ull)).expire_entries);
   EXPECT_FALSE(features_of(kernel_offering(~0ull, 37)).expire_entries);

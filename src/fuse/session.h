@@ -35,6 +35,7 @@ struct SessionOptions {
   std::size_t idle_fibers = 32;  // more of them end instead of waiting for work
   MemoryFile* memory = nullptr;  // committed before each answer; keeps the INIT request
   fs::LossLedger* losses = nullptr;
+  bool fuseblk = false;     // the type of the mount
   unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
 };
 
