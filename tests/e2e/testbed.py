@@ -370,7 +370,6 @@ class Testbed:
         self.janitor = start_janitor(self.dir, deadline_s) if deadline_s else None
         self.ports = []
         self.logs = node_logs.NodeLogs(self.dir / "log")
-        self.metrics_addresses = {}  # node -> (host, port)
 
     @classmethod
     def temporary(cls, deadline_s, fs="test"):
@@ -542,12 +541,18 @@ class Testbed:
     def address_of(self, node):
         return "127.0.0.1"
 
+    @property
+    def metrics_addresses(self):
+        return {path.name.removeprefix("metrics-"): json.loads(path.read_text()) for path in self.dir.glob("metrics-*")}
+
     def start_node(self, node, argv):
-        self.metrics_addresses.pop(node, None)
+        record = self.dir / f"metrics-{node}"  # a file, because another process may remount the node
+        record.unlink(missing_ok=True)
         if not (self.scraped and accepts_metrics_option(argv)):
             self.spawn(f"node-{node}", argv)
             return
-        host, port = self.metrics_addresses[node] = self.address_of(node), free_port()
+        host, port = self.address_of(node), free_port()
+        record.write_text(json.dumps([host, port]))
         pid = self.spawn(f"node-{node}", [*argv, "--metrics", f"{host}:{port}"]).pid
         self.spawn(f"scraper-{node}-{pid}", [sys.executable, scraper.__file__, pid, host, port])
 
@@ -631,7 +636,7 @@ def load(directory, fs):
     """An existing bed, for a process that did not make it (no janitor, ownership untouched)."""
     bed = Testbed.__new__(Testbed)
     bed.dir, bed.fs, bed.janitor = pathlib.Path(directory).resolve(), fs, None
-    bed.metrics_addresses = {}
+    bed.scraped = bool(bed.metrics_addresses)
     bed.ports = json.loads((bed.dir / "etcd.json").read_text())
     return bed
 
