@@ -100,6 +100,8 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
         return Reason::kRetry;
       }
       if (!dir->dir) return {};  // removed elsewhere, so it was empty
+      if (!ListingPosition::decode(offset).plausible(dir->dir->rec.next_cookie))
+        return Reason::kInvalid;
       if (!a.complete(*dir)) return Reason::kRetry;
       if (plus && !tried_files && c.d.locks.usable(ino.family()).files.none()) {
         want.push_back(ino.family());  // only if it disturbs nobody

@@ -120,6 +120,7 @@ class EtcdAway(testbed.Case):
         os.chmod(self.a, 0o755)  # node a has the root's lock
         with self.etcd_stopped():
             self.assert_mount_point_answers()
+            self.assertIn(str(self.b), run(["ls", "-ld", self.b], timeout=20).stdout)
 
     def test_while_a_restarted_process_waits_for_etcd(self):
         (self.b / "kept").write_bytes(b"kept")

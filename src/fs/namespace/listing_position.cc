@@ -1,4 +1,4 @@
-// Short form: bit 30 set, 15 bits of end, 15 bits of cookie.
+// Short form: bit 30 set, 10 bits of end, 10 bits of cookie.
 // Long form: the width W of a cookie from bit 57 up, the leading bits of end - 1, W bits of cookie.
 #include "fs/namespace/listing_position.h"
 
@@ -7,7 +7,8 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr unsigned kShortWidth = 15;
+constexpr unsigned kShortWidth = 10;
+constexpr std::uint64_t kShortMark = std::uint64_t{1} << 30;
 constexpr unsigned kPayloadBits = 57;
 
 constexpr std::uint64_t low_bits(unsigned count) { return (std::uint64_t{1} << count) - 1; }
@@ -21,14 +22,13 @@ constexpr unsigned dropped_bits(unsigned width) {
 
 std::uint64_t ListingPosition::encode() const {
   const auto width = static_cast<unsigned>(std::bit_width(end));
-  if (width <= kShortWidth)
-    return std::uint64_t{1} << 2 * kShortWidth | end << kShortWidth | cookie;
+  if (width <= kShortWidth) return kShortMark | end << kShortWidth | cookie;
   if (width > kPayloadBits) return cookie;
   return std::uint64_t{width} << kPayloadBits | (end - 1) >> dropped_bits(width) << width | cookie;
 }
 
 ListingPosition ListingPosition::decode(std::uint64_t offset) {
-  if (offset >> 2 * kShortWidth == 1)
+  if ((offset & ~low_bits(2 * kShortWidth)) == kShortMark)
     return {offset & low_bits(kShortWidth), offset >> kShortWidth & low_bits(kShortWidth)};
   const auto width = static_cast<unsigned>(offset >> kPayloadBits);
   if (width == 0 || width > kPayloadBits) return {offset, UINT64_MAX};

@@ -13,10 +13,14 @@ struct ListingPosition {
   std::uint64_t cookie = 0;  // of the last entry returned; below `end`
   std::uint64_t end = 0;     // cookies from here on are not listed
 
-  // A positive off_t. It fits 31 bits while `end` is below 2^15. From 2^28 on, `end` is rounded up.
+  // A positive off_t. It fits 31 bits while `end` is below 2^10. From 2^28 on, `end` is rounded up.
   std::uint64_t encode() const;
   // A bare cookie, as release 0.1 hands out, decodes to a position without a limit.
   static ListingPosition decode(std::uint64_t offset);
+  // False if no listing of a directory with this next cookie can have reached the position.
+  bool plausible(std::uint64_t next_cookie) const {
+    return cookie < (end == UINT64_MAX ? next_cookie : end);
+  }
 
   friend bool operator==(const ListingPosition&, const ListingPosition&) = default;
 };

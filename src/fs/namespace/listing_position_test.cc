@@ -6,11 +6,11 @@ namespace etcfs::fs {
 namespace {
 
 TEST(ListingPosition, IsExactForOrdinaryDirectories) {
-  for (const std::uint64_t end : {16U, 17U, 32767U, 32768U, 1000003U, (1U << 28) - 1})
+  for (const std::uint64_t end : {16U, 17U, 1023U, 1024U, 1000003U, (1U << 28) - 1})
     for (const std::uint64_t cookie : {std::uint64_t{1}, end - 1}) {
       const ListingPosition position{cookie, end};
       EXPECT_EQ(ListingPosition::decode(position.encode()), position);
-      EXPECT_LE(position.encode(), std::uint64_t(end < 32768 ? INT32_MAX : INT64_MAX));
+      EXPECT_LE(position.encode(), std::uint64_t(end < 1024 ? INT32_MAX : INT64_MAX));
     }
 }
 
@@ -29,6 +29,8 @@ TEST(ListingPosition, ABareCookieHasNoLimit) {
   const ListingPosition bare{4711, UINT64_MAX};
   EXPECT_EQ(ListingPosition::decode(4711), bare);
   EXPECT_EQ(bare.encode(), 4711U);
+  EXPECT_TRUE(bare.plausible(4712));
+  EXPECT_FALSE(bare.plausible(4711));
 }
 
 }  // namespace
