@@ -15,7 +15,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr const char* kVersion = "0.1.0";
+constexpr const char* kVersion = "0.2.0";
 constexpr const char* kExitStatus =
     "Exit status: 0 done, 1 failed (one line on standard error says why), 2 wrong usage.";
 constexpr const char* kCheckExitStatus =

@@ -7,6 +7,7 @@
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -33,6 +34,9 @@ std::string status_json(const Context& context, const Overview& o, const meta::K
       .field("free_bytes", o.space.free_blocks * kBlockBytes)
       .field("inodes", o.inodes)
       .field("revision", static_cast<std::uint64_t>(o.revision.v));
+  json.begin_array("features");
+  for (const auto name : meta::feature_names(o.super.incompatible_features)) json.item(name);
+  json.end();
   json.begin_object("etcd").field("version", etcd.version);
   json.field("db_bytes", static_cast<std::uint64_t>(etcd.db_bytes))
       .field("db_used_bytes", static_cast<std::uint64_t>(etcd.db_used_bytes))
@@ -67,10 +71,13 @@ int status(const Context& context) {
   for (const std::string& e : context.common.endpoints)
     endpoints += (endpoints.empty() ? "" : ",") + e;
   for (const std::string& a : etcd->alarms) alarms += (alarms.empty() ? "" : ", ") + a;
+  const auto features = meta::feature_names(o.super.incompatible_features);
   std::uint64_t counts[4] = {};
   for (const NodeInfo& node : o.nodes) ++counts[static_cast<int>(node.state)];
   context.out << fmt::format("filesystem  {} ({}), made {}\n", context.common.fs_name,
                              uuid_text(o.super.uuid), utc(o.super.created))
+              << fmt::format("features    {}{}\n", fmt::join(features, ", "),
+                             features.empty() ? "none" : "")
               << fmt::format("etcd        {} at {}, database {}, {} of it in use{}\n",
                              etcd->version, endpoints,
                              human_bytes(static_cast<std::uint64_t>(etcd->db_bytes)),

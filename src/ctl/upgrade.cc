@@ -65,8 +65,7 @@ meta::TxnOutcome enable_features(const Context& context, const State& state) {
 }
 
 int report(const Context& context, bool changed) {
-  std::vector<std::string_view> names;
-  for (const meta::FeatureName& feature : meta::kFeatureNames) names.push_back(feature.name);
+  const std::vector<std::string_view> names = meta::feature_names(meta::kKnownFeatures);
   if (!context.common.json) {
     context.out << fmt::format("filesystem '{}' {} the features {}\n", context.common.fs_name,
                                changed ? "now has" : "already has", fmt::join(names, ", "));

@@ -92,7 +92,9 @@ Checked<MountSettings> read_mount_settings(const std::string& path) {
   struct statfs ignored {};
   if (!owner_runs || !read_record(mount->device)) (void)::statfs(path.c_str(), &ignored);
   if (const auto settings = read_record(mount->device)) return *settings;
-  return Invalid{path + ": the daemon of this mount has not recorded its settings in /run/etcfs"};
+  return Invalid{path +
+                 ": the daemon of this mount has not recorded its settings in /run/etcfs; if it is "
+                 "of release 0.1, upgrade it or pass --etcd and --fs"};
 }
 
 }  // namespace etcfs::input

@@ -504,7 +504,7 @@ TEST_F(Ctl, HelpAndVersion) {
         EXPECT_NE(outcome.out.find(option), std::string::npos) << args[0] << " " << option;
     }
   }
-  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.1.0\n");
+  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.2.0\n");
 }
 
 TEST_F(Ctl, EndpointsComeFromTheEnvironment) {

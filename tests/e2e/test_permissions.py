@@ -216,9 +216,11 @@ class Upgrade(testbed.Case):
         self.assertIn("mounted by an older release: old.", refused.stdout)
         run([*etcdctl, "put", f"{prefix}epoch/old", "\x08\x02"])
 
+        self.assertEqual([], self.bed.status()["features"])
         for changed in (True, False):
             self.assertEqual({"fs": "test", "changed": changed, "features": ["acl", "inode-flags"]},
                              json.loads(self.bed.ctl("upgrade", "--json").stdout))
+        self.assertEqual(["acl", "inode-flags"], self.bed.status()["features"])
         self.assertEqual("EACCES", as_user(STRANGER, (self.b / "f").read_bytes))
         run(["setfacl", "-m", f"u:{STRANGER}:r", path])
         self.assertEqual(b"data", as_user(STRANGER, (self.b / "f").read_bytes))

@@ -2,9 +2,9 @@
 // node does not support (docs/format/README.md).
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <string_view>
+#include <vector>
 
 namespace etcfs::meta {
 
@@ -12,11 +12,12 @@ inline constexpr std::uint64_t kFeatureAcl = 1;
 inline constexpr std::uint64_t kFeatureInodeFlags = 2;
 inline constexpr std::uint64_t kKnownFeatures = kFeatureAcl | kFeatureInodeFlags;
 
-struct FeatureName {
-  std::uint64_t bit;
-  std::string_view name;
-};
-inline constexpr std::array kFeatureNames{FeatureName{kFeatureAcl, "acl"},
-                                          FeatureName{kFeatureInodeFlags, "inode-flags"}};
+inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
+  std::vector<std::string_view> names;
+  if (bits & kFeatureAcl) names.emplace_back("acl");
+  if (bits & kFeatureInodeFlags) names.emplace_back("inode-flags");
+  if (bits & ~kKnownFeatures) names.emplace_back("unknown");
+  return names;
+}
 
 }  // namespace etcfs::meta
