@@ -68,7 +68,11 @@ int main(int argc, char** argv) {
     std::fputs(parsed.text.c_str(), parsed.status == 0 ? stdout : stderr);
     return layout ? 1 : parsed.status;
   }
-  if (layout) return 0;
+  if (layout) {
+    const std::string why = check_reload(std::move(*parsed.config), mounted_uuid());
+    if (!why.empty()) ETCFS_LOG_WARN("reload refused", etcfs::log::field("why", why));
+    return why.empty() ? 0 : 1;
+  }
   Config config = std::move(*parsed.config);
   Startup startup;
   if (before) {

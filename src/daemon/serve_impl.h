@@ -37,8 +37,9 @@ class Daemon {
         metrics_(runtime, [this] { return metrics_text(); }) {}
   ~Daemon() { beside_.kill(); }
 
-  int run();                   // in a fiber
-  void on_signal(int signal);  // outside any fiber
+  int run();                                            // in a fiber
+  void on_signal(int signal);                           // outside any fiber
+  std::string check_settings(const std::string& uuid);  // in place of run(); see check_reload()
 
  private:
   // Each returns the plain reason why not, or an empty string.

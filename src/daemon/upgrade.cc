@@ -21,6 +21,7 @@ namespace {
 constexpr const char* kGoOn =
     "ETCFS_GO_ON";  // three descriptors, 1 for the background, directory, node, mount point
 constexpr const char* kLayout = "ETCFS_MEMORY_LAYOUT";
+constexpr const char* kUuid = "ETCFS_MOUNTED_UUID";
 constexpr std::size_t kLayoutWord = MemoryFile::kWords;  // the first behind the named ones
 
 std::uint64_t word_of(int fd, std::size_t index) {
@@ -33,6 +34,14 @@ std::uint64_t layout_of(int fd) { return word_of(fd, kLayoutWord); }
 // Follows the layout if the mount supports ACLs. The kernel then leaves the umask to the daemon,
 // which release 0.1 does not apply; that release rejects the suffix.
 constexpr const char* kAclSuffix = "+acl";
+
+std::string uuid_of(const Supervised& supervised) {
+  const int fd = supervised.memory[word_of(supervised.memory[0], MemoryFile::kSealed) != 0 ? 0 : 1];
+  const std::uint64_t words[] = {word_of(fd, MemoryFile::kFilesystem),
+                                 word_of(fd, MemoryFile::kFilesystem + 1)};
+  const auto* bytes = reinterpret_cast<const unsigned char*>(words);
+  return fmt::format("{:02x}", fmt::join(bytes, bytes + sizeof words, ""));
+}
 
 void inherit(int fd) { ::fcntl(fd, F_SETFD, 0); }
 
@@ -56,6 +65,7 @@ bool Program::can_replace_us(const Supervised& supervised) const {
   const pid_t child = ::fork();
   if (child == 0) {
     ::setenv(kLayout, wanted.c_str(), 1);
+    ::setenv(kUuid, uuid_of(supervised).c_str(), 1);
     const int null = ::open("/dev/null", O_RDWR);
     for (int fd : {0, 1}) ::dup2(null, fd);  // what it does not like it says in our log
     if (::chdir(directory_.c_str()) == 0) run();
@@ -65,7 +75,7 @@ bool Program::can_replace_us(const Supervised& supervised) const {
   while (::waitpid(child, &status, 0) < 0 && errno == EINTR) {
   }
   if (WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
-  ETCFS_LOG_WARN("this program cannot go on with what the running one has; unmount and mount again",
+  ETCFS_LOG_WARN("this program cannot go on with what the running one has; the running one stays",
                  log::field("path", path_));
   return false;
 }
@@ -110,6 +120,11 @@ std::optional<Continued> continued() {
   for (int fd : {out.supervised.fuse_fd, out.supervised.memory[0], out.supervised.memory[1]})
     ::fcntl(fd, F_SETFD, FD_CLOEXEC);
   return out;
+}
+
+std::string mounted_uuid() {
+  const char* uuid = std::getenv(kUuid);
+  return uuid ? uuid : "";
 }
 
 std::optional<int> asked_for_layout() {

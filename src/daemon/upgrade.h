@@ -38,5 +38,7 @@ std::optional<Continued> continued();
 // We have only been asked whether we could go on with these memory files: 0 if their layout is
 // ours, else 1.
 std::optional<int> asked_for_layout();
+// In the same case: the mounted filesystem's uuid in hexadecimal. Release 0.1 passes none.
+std::string mounted_uuid();
 
 }  // namespace etcfs::daemon

@@ -1,0 +1,33 @@
+// A reload reads the configuration file again and then kills the serving process. The new program
+// therefore first proves that its settings lead to the filesystem that is mounted.
+#include <utility>
+
+#include "daemon/serve_impl.h"
+
+namespace etcfs::daemon {
+
+std::string Daemon::check_settings(const std::string& uuid) {
+  for (const auto step : {&Daemon::open_device, &Daemon::connect, &Daemon::load_super})
+    if (std::string why = (this->*step)(); !why.empty()) return why;
+  if (!run_name_.starts_with(uuid))
+    return "the settings name another filesystem than the mounted one";
+  // Choosing reservations sends commands to the device, which the running node must do alone.
+  return config_.fence_agent == "pr" ? std::string() : choose_fence_agent();
+}
+
+std::string check_reload(Config config, const std::string& uuid) {
+  config.start_timeout = 5s;  // the supervisor waits for this check
+  config.make_paths_absolute();
+  std::string why;
+  rt::Runtime runtime;
+  rt::Group group(runtime, "reload check");
+  group.spawn([&] {
+    Startup startup;
+    why = Daemon(runtime, std::move(config), startup, {}).check_settings(uuid);
+    runtime.stop();
+  });
+  runtime.run();
+  return why;
+}
+
+}  // namespace etcfs::daemon
