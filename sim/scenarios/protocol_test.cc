@@ -1,6 +1,7 @@
 // Interleavings that random runs reach rarely. sim/mutations.py shows that these tests can fail.
 #include "daemon/node.h"
 #include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_fence_agent.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
@@ -87,6 +88,57 @@ TEST(Protocol, WithdrawnLockRequestIsNotGranted) {
       EXPECT_FALSE(lock && lock->node == "b") << kv.key;
     }
   });
+}
+
+TEST(Protocol, LateCommitOfAFencedNodeIsRefused) {
+  scenario({}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    ASSERT_EQ(a.mkdir("early"), 0);
+    ASSERT_EQ(a.syncfs(), 0);
+    a.kv().set_options({.latency_min = 500ms, .latency_max = 500ms});
+    ASSERT_EQ(a.mkdir("late"), 0);
+    rt::sleep_for(100ms);  // the transaction is now in flight
+    meta::Txn fence;
+    fence.success.emplace_back(meta::PutOp{cluster.keys().epoch("a"),
+                                           meta::encode_epoch(Epoch{a.node().epoch().v + 1}), 0});
+    a.crash();
+    ASSERT_TRUE(cluster.etcd().txn(fence).done());
+    rt::sleep_for(1s);
+    EXPECT_EQ(cluster.mount("b").list(""), NameList{"early"});
+  });
+}
+
+TEST(Protocol, FreedBlocksAreNotReusedBeforeTheCommit) {
+  scenario({.device_bytes = 16 * kMiB}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    a.put("f", "data");
+    ASSERT_EQ(a.syncfs(), 0);
+    const std::uint64_t before = a.node().space().unreserved_blocks();
+    a.kv().set_partitioned(true);
+    ASSERT_EQ(a.unlink("f"), 0);
+    rt::sleep_for(500ms);
+    EXPECT_EQ(a.node().space().unreserved_blocks(), before);
+    a.kv().set_partitioned(false);
+    rt::sleep_for(10s);
+    EXPECT_EQ(a.node().space().unreserved_blocks(), before + 1);
+  });
+}
+
+TEST(Protocol, FailedFenceIsRetried) {
+  unsigned successes = 0;
+  SimFenceAgent agent([&](const cluster::FenceTarget&) { successes++; });
+  agent.fail_next(1);
+  const auto configure = [&](daemon::NodeConfig& config) {
+    config.fence_agent = &agent;
+    config.membership.fence_agent = "simulated";
+  };
+  scenario({.configure = configure}, [](Cluster& cluster) {
+    cluster.mount("survivor");
+    cluster.mount("victim").crash();
+    rt::sleep_for(60s);
+  });
+  EXPECT_EQ(agent.calls().size(), 2U);
+  EXPECT_EQ(successes, 1U);
 }
 
 // Small transactions put a commit boundary between most pairs of steps.
