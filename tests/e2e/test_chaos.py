@@ -25,6 +25,7 @@ import histories
 import netbed
 import node_logs
 import testbed
+from linux_calls import outcome
 import workers
 
 TTL_S = float(os.environ.get("ETCFS_CHAOS_TTL") or 3)
@@ -226,6 +227,11 @@ class Chaos(Base):
         self.await_that("it joins again", lambda: re.search(r" joined (again|node=)", self.logged("a", log)))
         self.judge(name, content)
         self.assertEqual(pid, self.bed.pid("a"), "the mount has not outlived the fence")
+        if MODE == "agent":
+            # If the killed writer exited before the restart, the next descriptor gets the report, once.
+            for path in (self.a / name).glob("f*"):
+                with open(path, "rb") as file:
+                    self.assertIn([outcome(os.fsync, file) for _ in range(2)], ([None, None], ["EIO", None]))
         content.overwrite(self.a / name, "a.again")
         self.judge(name, content)
 
