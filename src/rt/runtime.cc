@@ -1,3 +1,4 @@
+#include <poll.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
 #include <sys/random.h>
@@ -36,6 +37,22 @@ timespec read_clock(clockid_t clock) {
   timespec ts{};
   ETCFS_ASSERT(::clock_gettime(clock, &ts) == 0);
   return ts;
+}
+
+// epoll_pwait2() needs Linux 5.11, and some seccomp profiles forbid it. epoll_wait() counts in
+// milliseconds, so the fallback waits in ppoll().
+int wait_for_events(int epoll_fd, epoll_event* events, int capacity, const timespec* timeout) {
+  thread_local bool has_pwait2 = true;
+  if (has_pwait2) {
+    const int n = ::epoll_pwait2(epoll_fd, events, capacity, timeout, nullptr);
+    if (n >= 0 || errno == EINTR) return n;
+    has_pwait2 = false;
+  }
+  if (timeout && (timeout->tv_sec != 0 || timeout->tv_nsec != 0)) {
+    pollfd readable{epoll_fd, POLLIN, 0};
+    if (const int n = ::ppoll(&readable, 1, timeout, nullptr); n <= 0) return n;
+  }
+  return ::epoll_wait(epoll_fd, events, capacity, timeout ? 0 : -1);
 }
 
 }  // namespace
@@ -202,7 +219,7 @@ bool Runtime::Impl::poll(bool may_block) {
     sleeping = true;
   }
   epoll_event events[32];
-  const int n = ::epoll_pwait2(epoll_fd, events, 32, forever ? nullptr : &timeout, nullptr);
+  const int n = wait_for_events(epoll_fd, events, 32, forever ? nullptr : &timeout);
   ETCFS_ASSERT(n >= 0 || errno == EINTR);
   if (may_block) {
     {
