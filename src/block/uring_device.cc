@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "block/identity.h"
+#include "block/uring_fallback.h"
 #include "block/uring_files.h"
 #include "rt/rt.h"
 
@@ -48,13 +49,8 @@ void observe(int opcode, Nanos took) {
 struct UringDevice::Impl {
   struct Request;
   // One submission. Lives in the frame of the fiber that waits for it.
-  struct Transfer {
+  struct Transfer : DeviceOp {  // its pieces are consumed as it goes on
     Request* request = nullptr;
-    int opcode = IORING_OP_NOP;
-    std::uint64_t offset = 0, length = 0;
-    iovec* pieces = nullptr;  // read and write; consumed as the transfer goes on
-    unsigned count = 0;
-    bool durable = false;
   };
   struct Request {
     rt::Fiber* fiber = nullptr;  // while it is parked here
@@ -71,7 +67,8 @@ struct UringDevice::Impl {
   Impl(rt::Runtime& rt_in, DeviceFile file_in)
       : runtime(rt_in), file(std::move(file_in)), alive(std::make_shared<char>()) {}
   ~Impl();
-  Result<void> open_ring();
+  void start();
+  bool on_threads(int opcode) const { return !ring_open || opcode == IORING_OP_FALLOCATE; }
   void queue(Transfer& t);  // has a slot; does not block
   void submit();
   void void_late();
@@ -89,9 +86,10 @@ struct UringDevice::Impl {
   // set once
   rt::Runtime& runtime;
   DeviceFile file;
-  bool polled = false, ring_open = false;
+  bool ring_open = false;
   const std::shared_ptr<char> alive;
 
+  IoThreads threads{runtime, file, kDepth};
   io_uring ring{};
   std::vector<Queued> queued;  // in the ring, not yet submitted
   unsigned in_flight = 0;      // transfers that have a slot
@@ -110,25 +108,24 @@ struct UringDevice::Impl {
 
 UringDevice::Impl::~Impl() {
   ETCFS_ASSERT(in_flight == 0 && requests == 0);
-  if (polled) runtime.remove_poll(ring.ring_fd);
+  runtime.remove_poll(threads.ready_fd());
+  if (ring_open) runtime.remove_poll(ring.ring_fd);
   if (ring_open) ::io_uring_queue_exit(&ring);
 }
 
-Result<void> UringDevice::Impl::open_ring() {
-  // Completions are run when this thread enters the kernel anyway, rather than interrupting it.
-  int rc = ::io_uring_queue_init(kDepth, &ring, IORING_SETUP_COOP_TASKRUN);
-  if (rc == -EINVAL) rc = ::io_uring_queue_init(kDepth, &ring, 0);
-  if (rc < 0) {
-    ETCFS_LOG_WARN("io_uring is not available", field("error", std::strerror(-rc)));
-    return Reason::kNotSupported;
+void UringDevice::Impl::start() {
+  runtime.add_poll(threads.ready_fd(), [this] { reap(); });
+  if (const int error = set_up_ring(ring, kDepth)) {
+    ETCFS_LOG_INFO("io_uring is not available, so threads do the device I/O",
+                   field("error", std::strerror(error)));
+    return;
   }
   ring_open = true;
   runtime.add_poll(ring.ring_fd, [this] { reap(); });  // readable while there are completions
-  polled = true;
-  return {};
 }
 
 void UringDevice::Impl::queue(Transfer& t) {
+  if (on_threads(t.opcode)) return threads.submit(t, t.request->not_after);
   io_uring_sqe* sqe = ::io_uring_get_sqe(&ring);
   if (!sqe) {
     submit();
@@ -153,10 +150,6 @@ void UringDevice::Impl::queue(Transfer& t) {
       break;
     case IORING_OP_FSYNC:
       ::io_uring_prep_fsync(sqe, file.fd.get(), IORING_FSYNC_DATASYNC);
-      break;
-    case IORING_OP_FALLOCATE:
-      ::io_uring_prep_fallocate(sqe, file.fd.get(), FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
-                                static_cast<off_t>(t.offset), static_cast<off_t>(t.length));
       break;
     default:
       ETCFS_ASSERT(false);
@@ -200,6 +193,12 @@ void UringDevice::Impl::submit() {
 }
 
 void UringDevice::Impl::reap() {
+  for (const IoThreads::Completion& done : threads.take_completions()) {
+    auto& t = static_cast<Transfer&>(*done.op);
+    if (done.late) t.request->late = true;
+    complete(t, done.result);
+  }
+  if (!ring_open) return;
   io_uring_cqe* cqes[32];
   while (const unsigned n = ::io_uring_peek_batch_cqe(&ring, cqes, 32)) {
     struct Done {
@@ -261,6 +260,7 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
     Impl& impl;
     Request& request;
     std::multiset<Time>::iterator begin;
+    bool on_threads;
     ~Under() {
       --impl.requests;
       impl.started.erase(begin);
@@ -268,11 +268,14 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
         impl.turn_submits = false;
         impl.submit();
         io_uring_cqe* cqe = nullptr;
-        ::io_uring_wait_cqe(&impl.ring, &cqe);
+        if (on_threads)
+          impl.threads.wait_for_completion();
+        else
+          ::io_uring_wait_cqe(&impl.ring, &cqe);
         impl.reap();
       }
     }
-  } under{*this, request, started.insert(runtime.now())};
+  } under{*this, request, started.insert(runtime.now()), on_threads(opcode)};
   ++requests;
   for (Transfer& t : transfers) {
     while (in_flight >= kDepth) {
@@ -287,7 +290,7 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
     queue(t);
   }
   // Alone: now. In company: together, when everybody who is ready has had a turn.
-  if (in_flight > queued.size() && queued.size() < kSubmitAt) {
+  if (!under.on_threads && in_flight > queued.size() && queued.size() < kSubmitAt) {
     if (!turn_submits) {
       turn_submits = true;
       struct Reset {
@@ -367,7 +370,7 @@ Result<std::unique_ptr<UringDevice>> UringDevice::open(const std::string& path, 
   ETCFS_TRY(DeviceFile file,
             open_device_file(path, options.allow_file, options.read_only, options.exclusive));
   auto impl = std::make_unique<Impl>(rt::Runtime::current(), std::move(file));
-  ETCFS_CHECK(impl->open_ring());
+  impl->start();
   return std::unique_ptr<UringDevice>(new UringDevice(std::move(impl)));
 }
 

@@ -1,7 +1,8 @@
 // UringDevice: a block device, or a regular file that only this node uses, through io_uring with
 // O_DIRECT. Everything happens on the runtime's thread: requests are queued by the calling fiber,
 // submitted at once when the device is idle and otherwise together once per turn of the loop, and
-// completed from an eventfd that the runtime polls.
+// completed from an eventfd that the runtime polls. Without io_uring, worker threads make the
+// system calls (uring_fallback.h).
 //
 // flush() is what makes written data stable: nothing where the device has no volatile cache, else
 // one fdatasync that concurrent callers share if it started after they called.
@@ -24,7 +25,7 @@ class UringDevice final : public Device {
   };
   // Belongs to Runtime::current(), which must not be simulated; destroyed on its thread, when no
   // request is under way. kNotFound, kAccess, kBusy; kInvalid: neither a block device nor an
-  // allowed file, or empty; kNotSupported: no O_DIRECT in 4 KiB, or no io_uring. Does not block.
+  // allowed file, or empty; kNotSupported: no O_DIRECT in 4 KiB. Does not block.
   static Result<std::unique_ptr<UringDevice>> open(const std::string& path, Options options);
   ~UringDevice() override;
 

@@ -17,6 +17,6 @@ target_link_libraries(etcd_kv_test PRIVATE etcfs_kvbed GTest::gtest_main)
 etcfs_tests(etcd_kv_test 240)
 
 # The Device seam: the simulated device, a file and a loop device (needs root, else skipped).
-add_executable(device_contract device_contract.cc device_bed.cc sim_device_test.cc)
+add_executable(device_contract device_contract.cc device_bed.cc device_threads_test.cc sim_device_test.cc)
 target_link_libraries(device_contract PRIVATE etcfs_simfakes)
 etcfs_tests(device_contract 240)

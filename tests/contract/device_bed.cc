@@ -12,6 +12,7 @@
 
 #include "base/assert.h"
 #include "block/uring_device.h"
+#include "tests/support/seccomp.h"
 
 namespace etcfs::testing {
 namespace {
@@ -32,6 +33,8 @@ std::optional<std::string> output_of(const std::string& command) {
 }  // namespace
 
 std::string side_name(DeviceSide side) {
+  if (side == DeviceSide::kFileWithoutUring) return "FileWithoutUring";
+  if (side == DeviceSide::kLoopWithoutUring) return "LoopWithoutUring";
   return side == DeviceSide::kSimulated ? "Simulated" : side == DeviceSide::kFile ? "File" : "Loop";
 }
 
@@ -75,7 +78,7 @@ DeviceBed::DeviceBed(DeviceSide side, std::uint64_t bytes, std::uint64_t seed) :
     return;
   }
   image_ = std::make_unique<ImageFile>(bytes);
-  if (side != DeviceSide::kLoop) return;
+  if (side != DeviceSide::kLoop && side != DeviceSide::kLoopWithoutUring) return;
   loop_ = std::make_unique<LoopDevice>(*image_);
   problem_ = loop_->problem();
 }
@@ -89,7 +92,19 @@ void DeviceBed::grow(std::uint64_t bytes) {
 }
 
 void DeviceBed::run(const std::function<void(block::Device&)>& body) {
-  rt::Group group(*runtime_, "test");
+  const auto on_own_runtime = [&] {
+    rt::Runtime runtime;
+    run_on(runtime, body);
+  };
+  if (side_ == DeviceSide::kFileWithoutUring)
+    return without_syscall(SYS_io_uring_enter, EPERM, on_own_runtime);
+  if (side_ == DeviceSide::kLoopWithoutUring)
+    return without_syscall(SYS_io_uring_setup, EPERM, on_own_runtime);
+  run_on(*runtime_, body);
+}
+
+void DeviceBed::run_on(rt::Runtime& runtime, const std::function<void(block::Device&)>& body) {
+  rt::Group group(runtime, "test");
   bool ended = false;
   group.spawn([&] {
     std::unique_ptr<block::Device> device;
@@ -97,7 +112,7 @@ void DeviceBed::run(const std::function<void(block::Device&)>& body) {
       device = std::make_unique<sim::SimDevice>(*disk_, "a");
     } else {
       block::UringDevice::Options options;
-      options.allow_file = side_ == DeviceSide::kFile;
+      options.allow_file = !loop_;
       auto opened = block::UringDevice::open(loop_ ? loop_->path() : image_->path(), options);
       ASSERT_TRUE(opened) << reason_name(opened.error());
       device = std::move(*opened);
@@ -106,12 +121,12 @@ void DeviceBed::run(const std::function<void(block::Device&)>& body) {
     device.reset();
     ended = true;
   });
-  rt::Group waiter(*runtime_, "waiter");
+  rt::Group waiter(runtime, "waiter");
   waiter.spawn([&] {
     group.wait();
-    runtime_->stop();
+    runtime.stop();
   });
-  runtime_->run();
+  runtime.run();
   EXPECT_TRUE(ended);
 }
 

@@ -1,4 +1,4 @@
-// What the tests of the Device seam stand on: a runtime and a device of one of three kinds.
+// What the tests of the Device seam stand on: a runtime and a device of one of several kinds.
 #pragma once
 
 #include <functional>
@@ -11,7 +11,7 @@
 
 namespace etcfs::testing {
 
-enum class DeviceSide { kSimulated, kFile, kLoop };
+enum class DeviceSide { kSimulated, kFile, kLoop, kFileWithoutUring, kLoopWithoutUring };
 std::string side_name(DeviceSide side);
 
 // A sparse file in the directory for temporary files; gone with the object.
@@ -48,6 +48,8 @@ class DeviceBed {
   void grow(std::uint64_t bytes);
 
  private:
+  void run_on(rt::Runtime& runtime, const std::function<void(block::Device&)>& body);
+
   const DeviceSide side_;
   std::string problem_;
   std::unique_ptr<ImageFile> image_;

@@ -1,5 +1,5 @@
 // The Device seam: one suite for the simulated device, a regular file and a loop device, both of
-// the latter through io_uring. The loop device is skipped only where none can be set up.
+// the latter with and without io_uring. The loop device is skipped only where none can be set up.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -296,7 +296,8 @@ TEST_P(DeviceContract, RandomRequestsAgreeWithMemory) {
 
 INSTANTIATE_TEST_SUITE_P(Sides, DeviceContract,
                          ::testing::Values(DeviceSide::kSimulated, DeviceSide::kFile,
-                                           DeviceSide::kLoop),
+                                           DeviceSide::kLoop, DeviceSide::kFileWithoutUring,
+                                           DeviceSide::kLoopWithoutUring),
                          [](const auto& info) { return side_name(info.param); });
 
 }  // namespace
