@@ -8,11 +8,12 @@
 #include <fstream>
 #include <string>
 
+#include "daemon/environment/oom_score.h"
+
 namespace etcfs::daemon {
 namespace {
 
 constexpr int kNice = -5;
-constexpr const char* kOomScoreAdjust = "-800";
 
 std::string first_line(const char* path) {
   std::ifstream file(path);
@@ -43,7 +44,7 @@ void set_process_limits() {
     ::setrlimit(RLIMIT_NOFILE, &files);
   }
   ::setpriority(PRIO_PROCESS, 0, kNice);
-  std::ofstream("/proc/self/oom_score_adj") << kOomScoreAdjust;
+  set_oom_score(serving_oom_score(oom_score()));
   ::prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0);
 }
 

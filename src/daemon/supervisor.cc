@@ -22,6 +22,7 @@
 
 #include "base/log.h"
 #include "base/memory_file.h"
+#include "daemon/environment/oom_score.h"
 #include "fuse/namespace_pin.h"
 
 namespace etcfs::daemon {
@@ -147,7 +148,7 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
 }
 
 Child start(const Supervised& supervised, const sigset_t& before, int namespace_pin,
-            const std::function<int(const Supervised&)>& serve) {
+            int serving_score, const std::function<int(const Supervised&)>& serve) {
   int alive[2];
   if (::pipe2(alive, O_CLOEXEC) != 0) return {};
   const pid_t self = ::getpid(), child = ::fork();
@@ -156,6 +157,7 @@ Child start(const Supervised& supervised, const sigset_t& before, int namespace_
   if (child != 0) return {child, alive[0]};
   fuse::pin_mount_namespace();
   ::close(namespace_pin);
+  set_oom_score(serving_score);
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   ::setpgid(0, 0);  // Ctrl-C is for the supervisor, who passes it on
   if (::getppid() != self) ::_exit(kSignalStatus + SIGKILL);
@@ -198,29 +200,29 @@ int supervise(Startup& startup, const Supervision& how) {
     for (int& fd : supervised.memory) fd = memory_file();
   }
   const int namespace_pin = fuse::pin_mount_namespace();
+  const int serving_score = oom_score();
   Crashes crashes;
   Told told;
   std::uint64_t served_before = 0;
   for (bool first = true;; first = false) {
     supervised.last_try = told.signal != 0 && now_s() - told.when >= kPatienceS;
     supervised.goes_on = last_to_serve(supervised) != 0;
-    const Child child = start(supervised, before, namespace_pin, how.serve);
+    const Child child = start(supervised, before, namespace_pin, serving_score, how.serve);
     if (child.pid < 0) {
       ETCFS_LOG_ERROR("the supervisor cannot start a process", log::field("errno", errno));
       if (!supervised.goes_on) return 1;
       ::nanosleep(&kRetryPause, nullptr);
       continue;
     }
-    if (first) {
-      startup.leave_to_child();
-      std::ofstream("/proc/self/oom_score_adj") << "-1000";
-    }
+    if (first) startup.leave_to_child();
+    set_oom_score(kOomExempt);
     const Ended ended = wait_for(child, signals, supervised, how, told);
     ::close(child.alive);
     if (ended.to_upgrade) supervised.give_up = false;  // it has served until now
     if (ended.to_upgrade) supervised.crashes = 0;
     if (ended.to_upgrade && told.signal == 0) {
       ::sigprocmask(SIG_SETMASK, &before, nullptr);
+      set_oom_score(serving_score);  // the new program inherits it
       how.upgrade(supervised);
       ::sigprocmask(SIG_BLOCK, &signals, nullptr);
       continue;
