@@ -11,6 +11,7 @@
 #include "base/text.h"
 #include "daemon/background.h"
 #include "daemon/config.h"
+#include "daemon/environment/dead_mount.h"
 #include "daemon/host.h"
 #include "daemon/mount.h"
 #include "daemon/options/remount.h"
@@ -38,7 +39,8 @@ static void print_warnings(const std::vector<std::string>& warnings) {
 static Startup prepare(Config& config) {
   const int failed = config.helper ? kMountFailed : kFailedToStart;
   if (::geteuid() != 0) Startup().fail("mounting needs root", failed);
-  auto point = resolve_mountpoint(config.mountpoint);
+  auto point = config.mount.remount ? resolve_mountpoint(config.mountpoint)
+                                    : resolve_new_mountpoint(config.mountpoint);
   if (!point.why.empty()) Startup().fail(point.why, failed);
   config.mountpoint = point.path;
   config.make_paths_absolute();

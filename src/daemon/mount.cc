@@ -74,13 +74,12 @@ bool take_away(const std::string& mountpoint, const std::string& device, bool fo
 
 Resolved resolve_mountpoint(const std::string& path) {
   char absolute[PATH_MAX];
-  if (!::realpath(path.c_str(), absolute)) {
+  struct stat st {};
+  if (!::realpath(path.c_str(), absolute) || ::stat(absolute, &st) != 0) {
     if (errno == ENOTCONN)
       return {{}, "mount point " + path + ": a dead mount is there; umount it first (umount -l)"};
     return {{}, "mount point " + path + ": " + std::strerror(errno)};
   }
-  struct stat st {};
-  if (::stat(absolute, &st) != 0) return {{}, "mount point " + path + ": " + std::strerror(errno)};
   if (!S_ISDIR(st.st_mode)) return {{}, "mount point " + path + " is not a directory"};
   return {absolute, {}};
 }

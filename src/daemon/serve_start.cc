@@ -10,6 +10,8 @@
 #include "base/metrics.h"
 #include "block/identity.h"
 #include "cluster/margin.h"
+#include "daemon/environment/confinement.h"
+#include "daemon/environment/dead_mount.h"
 #include "daemon/host.h"
 #include "daemon/mount.h"
 #include "daemon/options/long_options.h"
@@ -26,6 +28,7 @@ namespace {
 constexpr unsigned kReadAheadKib = 8192;
 constexpr unsigned kSyncfsMinor = 45;  // FUSE protocol of Linux 6.18
 constexpr auto kReadyTimeout = 10s;
+constexpr auto kDeviceRetry = 100ms;
 constexpr std::size_t kPrepared = 32 * kMiB;     // for what a sequential reader asks for at once
 constexpr std::size_t kMostTrimmed = 64 * kMiB;  // of unused buffers, in a second
 
@@ -39,6 +42,18 @@ unsigned die_one_in() {
   return text ? static_cast<unsigned>(std::strtoul(text, nullptr, 10)) : 0;
 }
 
+// At boot, an iSCSI or NVMe-oF device can appear after the network is up. Blocks.
+Result<std::unique_ptr<block::UringDevice>> open_when_present(const std::string& path,
+                                                              Nanos timeout) {
+  const Time deadline = rt::now() + timeout;
+  for (bool first = true;; first = false) {
+    auto device = block::UringDevice::open(path, {.allow_file = true});
+    if (device || device.error() != Reason::kNotFound || rt::now() >= deadline) return device;
+    if (first) ETCFS_LOG_WARN("waiting for the device to appear", log::field("device", path));
+    rt::sleep_for(kDeviceRetry);
+  }
+}
+
 }  // namespace
 
 std::string Daemon::etcd_failed(Reason reason) const {
@@ -47,14 +62,14 @@ std::string Daemon::etcd_failed(Reason reason) const {
 }
 
 std::string Daemon::open_device() {
-  auto device = block::UringDevice::open(config_.device, {.allow_file = true});
+  auto device = open_when_present(config_.device, resumed_ ? Nanos{0} : config_.start_timeout);
   if (!device) {
     std::string why = "device " + config_.device + ": ";
     switch (device.error()) {
       case Reason::kInvalid:
         return why + "neither a block device nor a regular file, or empty";
       case Reason::kNotSupported:
-        return why + "no direct I/O, or this kernel has no io_uring";
+        return why + "no direct I/O in 4 KiB blocks";
       default:
         return why + std::string(reason_text(device.error()));
     }
@@ -262,6 +277,8 @@ std::string Daemon::start_session() {
   if (resumed_) {
     mount.fd = ::fcntl(supervised_.fuse_fd, F_DUPFD_CLOEXEC, 3);
   } else {
+    warn_about_confinement();
+    detach_dead_mounts(config_.mountpoint);
     mount = mount_fuse(supervised_.fuse_fd, config_.mountpoint, config_.source,
                        config_.mount.kernel_flags(), config_.mount.fuseblk,
                        config_.mount.kernel_data());

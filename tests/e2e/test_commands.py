@@ -48,7 +48,7 @@ class Commands(testbed.Case):
         argv = lambda device: self.bed.mount_argv("w", device=device, mountpoint=self.point("w"))
         self.refused(argv(other), "device")
         self.refused(argv("/dev/null"), "device")
-        self.refused(argv(self.bed.dir / "nothing"), "nothing")
+        self.refused([*argv(self.bed.dir / "nothing"), "--start-timeout", "1s"], "nothing")
         run([bin_dir() / "etcfsctl", "mkfs", "--etcd", self.bed.endpoints, "--fs", "second",
              "--device", other])
         self.refused(argv(other), "device")

@@ -1,0 +1,87 @@
+#include "daemon/environment/dead_mount.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <sys/mount.h>
+#include <sys/vfs.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstring>
+#include <filesystem>
+
+#include "base/log.h"
+#include "daemon/run_record.h"
+
+namespace etcfs::daemon {
+namespace {
+
+constexpr int kProbeTimeoutMs = 5000;
+
+// This is no proof of death: the supervisor may run in another pid namespace.
+bool is_ours_without_supervisor(const std::string& mountpoint) {
+  const std::string device = mounted_device(mountpoint);
+  if (device.empty()) return false;
+  const int supervisor = RunRecord::read(device).pidfd;
+  if (supervisor >= 0) ::close(supervisor);
+  return supervisor < 0;
+}
+
+// The kernel never answers statfs() from a cache.
+bool is_disconnected(const std::string& mountpoint) {
+  struct statfs ignored {};
+  return ::statfs(mountpoint.c_str(), &ignored) != 0 &&
+         (errno == ENOTCONN || errno == ECONNABORTED);
+}
+
+bool hangs(const std::string& mountpoint) {
+  int ends[2];
+  if (::pipe2(ends, O_CLOEXEC) != 0) return false;
+  const pid_t child = ::fork();
+  if (child == 0) ::_exit(is_disconnected(mountpoint));
+  ::close(ends[1]);
+  pollfd exited{ends[0], POLLIN, 0};
+  const bool timed_out = child > 0 && ::poll(&exited, 1, kProbeTimeoutMs) == 0;
+  ::close(ends[0]);
+  if (timed_out) ::kill(child, SIGKILL);
+  if (child > 0) ::waitpid(child, nullptr, timed_out ? WNOHANG : 0);
+  return timed_out;
+}
+
+// Unlike realpath(), this sends no request to a mount at `path`. Empty on failure.
+std::string canonical_path(const std::string& path) {
+  const int fd = ::open(path.c_str(), O_PATH | O_CLOEXEC);
+  if (fd < 0) return {};
+  std::error_code ignored;
+  std::string name = std::filesystem::read_symlink("/proc/self/fd/" + std::to_string(fd), ignored);
+  ::close(fd);
+  return name;
+}
+
+}  // namespace
+
+Resolved resolve_new_mountpoint(const std::string& path) {
+  const std::string point = canonical_path(path);
+  if (is_ours_without_supervisor(point)) {
+    if (hangs(point))
+      return {{},
+              "mount point " + path +
+                  ": the EtcFS mount there does not answer; if its node is dead, run umount -f -l"};
+    if (is_disconnected(point)) return {point, {}};
+  }
+  return resolve_mountpoint(path);
+}
+
+void detach_dead_mounts(const std::string& mountpoint) {
+  while (is_ours_without_supervisor(mountpoint) && is_disconnected(mountpoint)) {
+    if (::umount2(mountpoint.c_str(), MNT_DETACH | UMOUNT_NOFOLLOW) != 0) {
+      ETCFS_LOG_WARN("cannot detach a dead mount", log::field("error", std::strerror(errno)));
+      return;
+    }
+    ETCFS_LOG_INFO("detached a dead mount", log::field("mountpoint", mountpoint));
+  }
+}
+
+}  // namespace etcfs::daemon

@@ -1,0 +1,18 @@
+// The mount that a killed node leaves behind. A mount counts as dead only if it has one of our
+// types and the kernel reports that its FUSE connection has ended.
+#pragma once
+
+#include <string>
+
+#include "daemon/mount.h"
+
+namespace etcfs::daemon {
+
+// Like resolve_mountpoint(), but accepts a dead mount. Forks, so call it before any thread starts.
+Resolved resolve_new_mountpoint(const std::string& path);
+
+// Call this directly before mount(2). A start that fails earlier then leaves the dead mount in
+// place, and programs get errors instead of writing to the directory below it.
+void detach_dead_mounts(const std::string& mountpoint);
+
+}  // namespace etcfs::daemon
