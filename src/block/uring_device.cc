@@ -231,12 +231,13 @@ bool UringDevice::Impl::advance(Transfer& t, std::uint64_t done) {
 
 void UringDevice::Impl::complete(Transfer& t, int res) {
   Request& request = *t.request;
+  const bool repeats = res == -EAGAIN || res == -EINTR;
+  if (res < 0 && !repeats && (t.opcode == IORING_OP_FSYNC || t.durable)) ++failed_flushes;
   if (request.late) {
     // Whatever has become of this part: the caller does all of it once more.
-  } else if (res == -EAGAIN || res == -EINTR) {
+  } else if (repeats) {
     return queue(t);
   } else if (res < 0) {
-    if (t.opcode == IORING_OP_FSYNC || t.durable) ++failed_flushes;
     if (request.error == 0) request.error = -res;
   } else if (t.opcode == IORING_OP_READV || t.opcode == IORING_OP_WRITEV) {
     // Direct I/O goes on at a whole block.
