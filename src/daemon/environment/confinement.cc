@@ -29,17 +29,14 @@ void warn_about_confinement() {
   if (in_child_pid_namespace())
     ETCFS_LOG_WARN(
         "the daemon is not in the host's pid namespace: for callers outside its namespace, the "
-        "same "
-        "rename can succeed on two nodes, waits cannot be killed, and capabilities and "
-        "supplementary "
-        "groups may be ignored");
+        "same rename can succeed on two nodes, waits cannot be killed, and capabilities and "
+        "supplementary groups may be ignored");
   if (lacks(CAP_SYS_PTRACE))
     ETCFS_LOG_WARN("the daemon lacks CAP_SYS_PTRACE: the same rename can succeed on two nodes");
   if (lacks(CAP_DAC_READ_SEARCH))
     ETCFS_LOG_WARN(
         "the daemon lacks CAP_DAC_READ_SEARCH: reads of a file that another node resizes can end "
-        "at "
-        "the wrong offset");
+        "at the wrong offset");
 }
 
 }  // namespace etcfs::daemon
