@@ -22,7 +22,8 @@ class LinuxFeatures(testbed.Case):
         os.utime(self.a / "born", (1, 2))
         os.rename(self.a / "born", self.a / "moved")
         for top in (self.a, self.b):
-            self.assertEqual(f"{created} 1 2 300 70000\n", run(["stat", "-c", "%.9W %X %Y %Hr %Lr", top / "moved"]).stdout)
+            shown = run(["stat", "-c", "%.9W %X %Y %Hr %Lr", top / "moved"]).stdout
+            self.assertEqual(f"{created} 1 2 300 70000\n", shown)
 
     def test_upper_layer_of_overlayfs(self):
         lower, merged = self.bed.dir / "lower", self.bed.mountpoint("merged")

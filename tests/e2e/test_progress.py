@@ -67,7 +67,8 @@ class Progress(testbed.Case):
             self.assertIn(f"{name}+", os.listdir(top))
 
         names = sorted(f"{n:0200}" for n in range(200))
-        for n, (change, node) in enumerate(((away_and_back, self.a), (create_and_list, self.a), (away_and_back, self.b))):
+        cases = ((away_and_back, self.a), (create_and_list, self.a), (away_and_back, self.b))
+        for n, (change, node) in enumerate(cases):
             (self.a / f"d{n}").mkdir()
             for name in names:
                 (self.a / f"d{n}" / name).touch()
