@@ -45,7 +45,7 @@ bool known_bad_server(std::string_view version) {
   const auto [major, minor, patch] = part;
   if (major != 3) return major < 3;
   if (minor < 4) return true;
-  return patch < (minor == 4 ? 38u : minor == 5 ? 23u : minor == 6 ? 5u : 0u);
+  return patch < (minor == 4 ? 42u : minor == 5 ? 28u : minor == 6 ? 9u : 0u);
 }
 
 struct EtcdCare::Impl {
@@ -65,6 +65,7 @@ struct EtcdCare::Impl {
   Result<meta::Kv::Status> look();
   void note_version(const meta::Kv::Status& s);  // do not block
   void note_alarm(const meta::Kv::Status& s);
+  void note_corruption(const meta::Kv::Status& s);
   void note_size(const meta::Kv::Status& s);
   void set_room(int room_in);
   bool my_turn() const;
@@ -85,7 +86,7 @@ struct EtcdCare::Impl {
   std::uint64_t used = 0;             // bytes in use, as of the last look
   std::uint64_t lowest = UINT64_MAX;  // since the last compaction, or while unsure
   Time unsure_since{}, relief_until{};
-  bool version_known = false, alarmed = false;
+  bool version_known = false, alarmed = false, corrupt = false;
   bool sizeless = false, cannot_compact = false;  // for want of rights
   std::deque<Sample> samples;                     // ascending, of revisions that were new
   Time compacted_at{};                            // when we last did it
@@ -101,6 +102,7 @@ void EtcdCare::Impl::run() {
     if (const auto status = look()) {
       note_version(*status);
       note_alarm(*status);
+      note_corruption(*status);
       note_size(*status);
       compact(*status);
       if (used >= options.quota_bytes / 4 && room == kRoom && !alarmed && my_turn()) lay_ballast();
@@ -116,7 +118,8 @@ Result<meta::Kv::Status> EtcdCare::Impl::look() {
   if (!std::exchange(sizeless, true))
     ETCFS_LOG_WARN(
         "etcd does not tell this user its state: nobody here sees its database fill up. Give the "
-        "user the role root, or watch etcd yourself");
+        "user the role root, or monitor etcd yourself and start it with "
+        "--auto-compaction-retention=5m");
   ETCFS_TRY(const meta::RangeReply reply,
             kv.range({.key = keys.super()}, {}, rt::now() + kDeadline));
   meta::Kv::Status unknown;
@@ -127,8 +130,7 @@ Result<meta::Kv::Status> EtcdCare::Impl::look() {
 void EtcdCare::Impl::note_version(const meta::Kv::Status& s) {
   if (std::exchange(version_known, true) || !known_bad_server(s.version)) return;
   ETCFS_LOG_WARN(
-      "this etcd is known to revoke leases wrongly or to lose watch events, which costs time, not "
-      "data: use 3.4.38, 3.5.23, 3.6.5 or later",
+      "this etcd version has known faults, such as stale reads: use 3.4.42, 3.5.28, 3.6.9 or later",
       field("version", s.version));
 }
 
@@ -145,6 +147,17 @@ void EtcdCare::Impl::note_alarm(const meta::Kv::Status& s) {
         field("db_bytes", s.db_bytes), field("used_bytes", s.db_used_bytes));
   else
     ETCFS_LOG_INFO("etcd takes commits again");
+}
+
+void EtcdCare::Impl::note_corruption(const meta::Kv::Status& s) {
+  const bool now = std::find(s.alarms.begin(), s.alarms.end(), "CORRUPT") != s.alarms.end();
+  if (std::exchange(corrupt, now) == now) return;
+  if (now)
+    ETCFS_LOG_ERROR(
+        "etcd has raised the alarm CORRUPT and refuses all commits: replace the damaged member, "
+        "then disarm the alarm");
+  else
+    ETCFS_LOG_INFO("etcd's alarm CORRUPT is cleared");
 }
 
 void EtcdCare::Impl::set_room(int room_in) {
@@ -211,7 +224,9 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   compacted_at = now;
   if (const auto done = kv.compact(target, now + kDeadline); !done) {
     if (done.error() == Reason::kAccess && !std::exchange(cannot_compact, true))
-      ETCFS_LOG_WARN("etcd does not let this user compact its history: see that somebody does");
+      ETCFS_LOG_WARN(
+          "etcd does not let this user compact its history, so its database will fill up: give the "
+          "user the role root, or start etcd with --auto-compaction-retention=5m");
     return;
   }
   compacted = target;

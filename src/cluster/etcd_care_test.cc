@@ -62,9 +62,9 @@ struct Bed {
 constexpr EtcdCareOptions kSmall{.quota_bytes = 16 * kMiB, .poll = 1s, .compact_every = 300s};
 
 TEST(EtcdCare, KnownBadServers) {
-  for (const char* bad : {"3.4.23", "3.4.37", "3.5.0", "3.5.22", "3.6.4", "3.3.27", "3.5.9+git"})
+  for (const char* bad : {"3.4.23", "3.4.41", "3.5.0", "3.5.27", "3.6.8", "3.3.27", "3.5.9+git"})
     EXPECT_TRUE(known_bad_server(bad)) << bad;
-  for (const char* good : {"3.4.38", "3.5.23", "3.6.5", "3.7.0", "4.0.0", "", "unknown"})
+  for (const char* good : {"3.4.42", "3.5.28", "3.6.9", "3.7.0", "4.0.0", "", "unknown"})
     EXPECT_FALSE(known_bad_server(good)) << good;
 }
 
