@@ -37,8 +37,13 @@ int rescue(const Context& context) {
       meta::DeleteOp{context.keys.all("ballast"), meta::prefix_end(context.keys.all("ballast"))});
   const meta::TxnOutcome deleted = context.kv.txn(txn, context.deadline());
   if (!deleted.done()) return context.fail_etcd(deleted.reason);
-  if (auto r = context.kv.compact(deleted.reply.revision, context.deadline()); !r)
-    return context.fail_etcd(r.error());
+  if (auto r = context.kv.compact(deleted.reply.revision, context.deadline()); !r) {
+    if (r.error() != Reason::kAccess) return context.fail_etcd(r.error());
+    return context.fail(fmt::format(
+        "the reserve is deleted, but etcd does not let this user compact. As etcd's root, run "
+        "'etcdctl compact --physical {}', 'etcdctl defrag --cluster' and 'etcdctl alarm disarm'",
+        deleted.reply.revision.v));
+  }
   if (sizeless) {
     context.err << "etcfsctl: done, but etcd does not tell this user the size of its database\n";
     return 0;

@@ -18,7 +18,22 @@ std::string_view overwrite_name(meta::Overwrite overwrite) {
   return overwrite == meta::Overwrite::kInPlace ? "in-place" : "redirect";
 }
 
-std::string status_json(const Context& context, const Overview& o, const meta::Kv::Status& etcd) {
+// Here and below, `etcd` is an error if the user may not read etcd's status.
+std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& etcd) {
+  std::string endpoints, alarms;
+  for (const std::string& e : context.common.endpoints)
+    endpoints += (endpoints.empty() ? "" : ",") + e;
+  if (!etcd)
+    return fmt::format("etcd        at {}; its size and alarms need the role root\n", endpoints);
+  for (const std::string& a : etcd->alarms) alarms += (alarms.empty() ? "" : ", ") + a;
+  return fmt::format("etcd        {} at {}, database {}, {} of it in use{}\n", etcd->version,
+                     endpoints, human_bytes(static_cast<std::uint64_t>(etcd->db_bytes)),
+                     human_bytes(static_cast<std::uint64_t>(etcd->db_used_bytes)),
+                     alarms.empty() ? "" : ", ALARMS: " + alarms);
+}
+
+std::string status_json(const Context& context, const Overview& o,
+                        const Result<meta::Kv::Status>& etcd) {
   Json json;
   json.begin_object()
       .field("fs", context.common.fs_name)
@@ -37,14 +52,20 @@ std::string status_json(const Context& context, const Overview& o, const meta::K
   json.begin_array("features");
   for (const auto name : meta::feature_names(o.super.incompatible_features)) json.item(name);
   json.end();
-  json.begin_object("etcd").field("version", etcd.version);
-  json.field("db_bytes", static_cast<std::uint64_t>(etcd.db_bytes))
-      .field("db_used_bytes", static_cast<std::uint64_t>(etcd.db_used_bytes))
-      .begin_array("endpoints");
+  json.begin_object("etcd");
+  if (etcd)
+    json.field("version", etcd->version)
+        .field("db_bytes", static_cast<std::uint64_t>(etcd->db_bytes))
+        .field("db_used_bytes", static_cast<std::uint64_t>(etcd->db_used_bytes));
+  json.begin_array("endpoints");
   for (const std::string& endpoint : context.common.endpoints) json.item(endpoint);
-  json.end().begin_array("alarms");
-  for (const std::string& alarm : etcd.alarms) json.item(alarm);
-  json.end().end().begin_array("nodes");
+  json.end();
+  if (etcd) {
+    json.begin_array("alarms");
+    for (const std::string& alarm : etcd->alarms) json.item(alarm);
+    json.end();
+  }
+  json.end().begin_array("nodes");
   for (const NodeInfo& node : o.nodes)
     json.begin_object()
         .field("name", node.name)
@@ -61,16 +82,12 @@ int status(const Context& context) {
   if (!overview && overview.error() == Reason::kNotFound) return context.fail_absent();
   if (!overview) return context.fail_etcd(overview.error());
   auto etcd = context.kv.status(context.deadline());
-  if (!etcd) return context.fail_etcd(etcd.error());
+  if (!etcd && etcd.error() != Reason::kAccess) return context.fail_etcd(etcd.error());
   if (context.common.json) {
-    context.out << status_json(context, *overview, *etcd);
+    context.out << status_json(context, *overview, etcd);
     return 0;
   }
   const Overview& o = *overview;
-  std::string endpoints, alarms;
-  for (const std::string& e : context.common.endpoints)
-    endpoints += (endpoints.empty() ? "" : ",") + e;
-  for (const std::string& a : etcd->alarms) alarms += (alarms.empty() ? "" : ", ") + a;
   const auto features = meta::feature_names(o.super.incompatible_features);
   std::uint64_t counts[4] = {};
   for (const NodeInfo& node : o.nodes) ++counts[static_cast<int>(node.state)];
@@ -78,11 +95,7 @@ int status(const Context& context) {
                              uuid_text(o.super.uuid), utc(o.super.created))
               << fmt::format("features    {}{}\n", fmt::join(features, ", "),
                              features.empty() ? "none" : "")
-              << fmt::format("etcd        {} at {}, database {}, {} of it in use{}\n",
-                             etcd->version, endpoints,
-                             human_bytes(static_cast<std::uint64_t>(etcd->db_bytes)),
-                             human_bytes(static_cast<std::uint64_t>(etcd->db_used_bytes)),
-                             alarms.empty() ? "" : ", ALARMS: " + alarms)
+              << etcd_line(context, etcd)
               << fmt::format("device      {} in {} arenas of {}, {} owned; overwrite {}\n",
                              human_bytes(o.super.device_blocks * kBlockBytes), o.space.arenas,
                              human_bytes(o.super.arena_blocks * kBlockBytes), o.space.owned_arenas,
