@@ -38,10 +38,11 @@ gpr_timespec to_deadline(rt::Runtime& runtime, Time deadline) {
 }
 
 Connection::Connection(rt::Runtime& runtime, EtcdOptions options, Credentials credentials,
-                       std::vector<Endpoint> endpoints)
+                       std::vector<EndpointPtr> endpoints)
     : runtime_(runtime),
       options_(std::move(options)),
       endpoints_(std::move(endpoints)),
+      surveyed_(endpoints_.size() == 1),
       credentials_(std::move(credentials)) {
   current_ = runtime_.random_below(endpoints_.size());  // so that nodes spread over the members
   thread_ = std::thread([this] { run(); });
@@ -68,22 +69,49 @@ void Connection::leave_endpoint(std::size_t index) {
   if (index != current_ || endpoints_.size() == 1) return;
   current_ = (current_ + 1) % endpoints_.size();
   last_answer_ = {};
-  ETCFS_LOG_INFO("etcd endpoint left for the next", log::field("left", endpoints_[index].address),
-                 log::field("now", endpoints_[current_].address));
+  probed_.notify_all();
+  ETCFS_LOG_INFO("etcd endpoint left for the next", log::field("left", endpoints_[index]->address),
+                 log::field("now", endpoints_[current_]->address));
   if (endpoint_changed_) endpoint_changed_();
 }
 
 void Connection::leave_silent(std::size_t index, Time begun) {
   if (index != current_ || last_answer_ > begun) return;
   silence_ = std::min<Nanos>(silence_ * 3 / 2, kLastSilence);
-  if (endpoints_.size() == 1) return;
+  if (endpoints_.size() == 1) return try_other_member();
   leave_endpoint(index);
+  cancel_calls(index);
+  endpoints_[index] = new_channel(index);
+}
+
+void Connection::cancel_calls(std::size_t index) {
   for (const auto& [context, endpoint] : contexts_)
     if (endpoint == index) context->TryCancel();
 }
 
-void Connection::note_answer(Nanos took) {
-  last_answer_ = runtime_.now();
+void Connection::await_reply(rt::Condition& finished, const bool& done, std::size_t index,
+                             Time begun) {
+  const auto is_done = [&] { return done; };
+  if (finished.wait_until(begun + silence_, is_done)) return;
+  leave_silent(index, begun);
+  while (!finished.wait_until(runtime_.now() + kReconnectInterval, is_done))
+    if (last_answer_ <= begun) try_other_member();
+}
+
+void Connection::note_failure(const grpc::Status& status, Nanos took) {
+  if (judge(status).kind != Verdict::Kind::kUnknown) return;
+  if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED && took < kShortestFairWait)
+    return;
+  if (status.error_message() == "etcdserver: no leader") {
+    try_other_member();
+  } else if (status.error_code() == grpc::StatusCode::UNAVAILABLE) {
+    endpoints_[current_]->cluster_id.reset();  // gRPC may be reconnecting by itself
+  }
+  leave_endpoint(current_);
+}
+
+void Connection::note_answer(Nanos took, bool by_quorum) {
+  if (by_quorum) last_answer_ = runtime_.now();
   next_diagnosis_ = Time::max();
   explain({});
   silence_ =
@@ -95,14 +123,26 @@ void Connection::prepare(grpc::ClientContext& context) {
 }
 
 Result<void> Connection::log_in(Time deadline) {
-  if (options_.user.empty() || !token_.empty()) return {};
+  if (!needs_login()) return {};
+  if (runtime_.now() < next_login_) rt::sleep_until(std::min(deadline, next_login_));
   login_.lock();
   struct Unlock {
     rt::Mutex& mutex;
     ~Unlock() { mutex.unlock(); }
   } unlock{login_};
-  if (!token_.empty()) return {};
-  return authenticate(deadline);
+  if (!needs_login()) return {};
+  if (runtime_.now() < next_login_) return Reason::kAccess;
+  const Result<void> result = authenticate(deadline);
+  next_login_ =
+      !result && result.error() == Reason::kAccess ? runtime_.now() + kLoginPause : Time{};
+  return result;
+}
+
+Verdict Connection::judge_call(const grpc::Status& status, const std::string& token) const {
+  Verdict verdict = judge(status);
+  if (verdict.reason == Reason::kAccess && token.empty() && !options_.user.empty())
+    verdict.kind = Verdict::Kind::kStaleToken;
+  return verdict;
 }
 
 void Connection::explain(const std::string& cause) const {
@@ -123,7 +163,7 @@ bool Connection::diagnose(const grpc::Status& status, Time deadline) {
   }
   next_diagnosis_ = now + kInterval;
   std::vector<input::Endpoint> servers;
-  for (const Endpoint& endpoint : endpoints_) servers.push_back(endpoint.server);
+  for (const EndpointPtr& endpoint : endpoints_) servers.push_back(endpoint->server);
   const Diagnosis found =
       diagnose_tls(servers, credentials_.tls_files(), std::min<Nanos>(kLimit, deadline - now));
   if (!found.cause.empty()) explain(found.cause);
@@ -153,13 +193,15 @@ Result<void> Connection::authenticate(Time deadline) {
   };
   while (rejected() && credentials_.try_next_password()) status = request_token(deadline);
   if (status.ok()) return {};
+  if (status.error_message().starts_with(kMixedClusters)) return judge(status).reason;
   if (rejected())
     explain(credentials_.password().empty()
                 ? "user " + in_quotes(options_.user) + " needs a password: give --password-file"
                 : "wrong password for user " + in_quotes(options_.user) + ", or no such user");
   if (diagnose(status, deadline)) return Reason::kAccess;
   Verdict verdict = judge(status);
-  if (verdict.reason == Reason::kNotSupported) return {};  // etcd does not ask for a login
+  auth_disabled_ = verdict.reason == Reason::kNotSupported;
+  if (auth_disabled_) return {};
   ETCFS_LOG_WARN("etcd refused the login", log::field("user", options_.user),
                  log::field("why", status.error_message()));
   return verdict.kind == Verdict::Kind::kUnknown ? verdict.reason : Reason::kAccess;
@@ -174,12 +216,12 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
     Time until = std::min<Time>(deadline, runtime_.now() + patience);
     if (auto ready = log_in(until); !ready) {
       last = ready.error();
-      if (last == Reason::kAccess) return last;
+      if (last == Reason::kAccess || last == Reason::kInvalid) return last;
     } else {
       std::string token = token_;
       grpc::Status status = once(until);
       if (status.ok()) return {};
-      Verdict verdict = judge(status);
+      Verdict verdict = judge_call(status, token);
       last = verdict.reason;
       why = status.error_message();
       if (last == Reason::kAccess && options_.user.empty())
@@ -198,7 +240,7 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
     pause = pause / 2 + Nanos(runtime_.random_below(static_cast<std::uint64_t>(pause.count())));
     rt::sleep_until(std::min<Time>(deadline, runtime_.now() + pause));
   }
-  ETCFS_LOG_WARN("etcd does not answer", log::field("endpoint", endpoints_[current_].address),
+  ETCFS_LOG_WARN("etcd does not answer", log::field("endpoint", endpoints_[current_]->address),
                  log::field("why", why));
   return last;
 }

@@ -10,6 +10,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <thread>
 #include <utility>
@@ -18,6 +19,7 @@
 #include "base/result.h"
 #include "etcd_rpc.grpc.pb.h"
 #include "meta/etcd/credentials.h"
+#include "meta/etcd/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/etcd/messages.h"
 #include "rt/rt.h"
@@ -33,17 +35,6 @@ class CompletionTag {
 
 // A tag that runs fn(ok) on the runtime thread, once, and then is gone.
 CompletionTag* posted_tag(rt::Runtime& runtime, std::function<void(bool)> fn);
-
-struct Endpoint {
-  std::string address;
-  input::Endpoint server;
-  std::shared_ptr<grpc::Channel> channel;
-  std::unique_ptr<pb::KV::Stub> kv;
-  std::unique_ptr<pb::Watch::Stub> watch;
-  std::unique_ptr<pb::Lease::Stub> lease;
-  std::unique_ptr<pb::Maintenance::Stub> maintenance;
-  std::unique_ptr<pb::Auth::Stub> auth;
-};
 
 gpr_timespec to_deadline(rt::Runtime& runtime, Time deadline);
 
@@ -83,7 +74,7 @@ struct UnaryCall final : CompletionTag {
 class Connection {
  public:
   Connection(rt::Runtime& runtime, EtcdOptions options, Credentials credentials,
-             std::vector<Endpoint> endpoints);
+             std::vector<EndpointPtr> endpoints);
   ~Connection();  // cancels what is under way and waits for the completion thread
 
   rt::Runtime& runtime() { return runtime_; }
@@ -91,14 +82,21 @@ class Connection {
   const EtcdOptions& options() const { return options_; }
 
   std::size_t current() const { return current_; }
-  Endpoint& endpoint(std::size_t index) { return endpoints_[index]; }
+  Endpoint& endpoint(std::size_t index) { return *endpoints_[index]; }
+  // Blocks until current() is connected to a member of the pinned cluster. Every call must follow
+  // this without blocking in between. The first use compares all endpoints and pins the cluster id.
+  grpc::Status select_endpoint(Time until);
+  // Fails if the reply comes from another cluster. Otherwise records its revision.
+  grpc::Status check_reply(Endpoint& endpoint, const pb::ResponseHeader& header);
+  Revision newest_revision() const { return newest_revision_; }
+  void rewind_revision(Revision revision) { newest_revision_ = revision; }
+
   // Leaves that endpoint for the next one, unless somebody did already.
   void leave_endpoint(std::size_t index);
   // The same where nothing has been answered there since `begun`: a member that hangs (its disk,
   // its machine) keeps its connections. What waits for it is cancelled, its outcome unknown. So
   // beats and commits find another member long before the TTL is over.
   void leave_silent(std::size_t index, Time begun);
-  void note_answer(Nanos took);
   void on_endpoint_changed(std::function<void()> fn) { endpoint_changed_ = std::move(fn); }
 
   // The header fields of every call: the token. Then, for the time it is under way, so that the
@@ -112,8 +110,14 @@ class Connection {
   Result<void> log_in(Time deadline);
   const std::string& token() const { return token_; }
   void drop_token(const std::string& used) {
-    if (token_ == used) token_.clear();
+    if (token_ != used) return;
+    token_.clear();
+    auth_disabled_ = false;
   }
+  bool needs_login() const { return !options_.user.empty() && token_.empty() && !auth_disabled_; }
+  // As judge(), for a call sent with `token`. If a call without a token is denied, authentication
+  // has been enabled since the last login.
+  Verdict judge_call(const grpc::Status& status, const std::string& token) const;
 
   // One try on the present endpoint; blocks until answered or `until`. unpack() runs on the
   // completion thread. `out` is set with an OK status only.
@@ -139,23 +143,47 @@ class Connection {
   void explain(const std::string& cause) const;
   // Called after a failed try. Returns whether waiting cannot help; see EtcdOptions::explain.
   bool diagnose(const grpc::Status& status, Time deadline);
+  void await_reply(rt::Condition& finished, const bool& done, std::size_t index, Time begun);
+  void note_answer(Nanos took, bool by_quorum);
+  void note_failure(const grpc::Status& status, Nanos took);  // of the current endpoint
+  void cancel_calls(std::size_t index);
+
+  // connection_probe.cc; only survey() blocks.
+  void probe(std::size_t index, const EndpointPtr& endpoint, std::function<void()> then = {});
+  bool usable(const Endpoint& endpoint) const;
+  grpc::Status survey(Time until);
+  EndpointPtr new_channel(std::size_t index) const;
+  void reload_tls(std::size_t index);
+  // A single endpoint may be a load balancer: connects again, and switches if another member
+  // replies.
+  void try_other_member();
 
   // set once
   rt::Runtime& runtime_;
   const EtcdOptions options_;
-  std::vector<Endpoint> endpoints_;
   std::function<void()> endpoint_changed_;
   grpc::CompletionQueue queue_;
   std::thread thread_;
 
   static constexpr Nanos kFirstSilence = 600ms, kLastSilence = 10s;
+  // A deadline so short that any server may miss it says nothing about this one.
+  static constexpr Nanos kShortestFairWait = 500ms;
+  static constexpr Nanos kReconnectInterval = 300ms, kLoginPause = 500ms;
+  std::vector<EndpointPtr> endpoints_;  // a new channel replaces an element
+  bool surveyed_;
+  std::uint64_t cluster_id_ = 0;
+  Revision newest_revision_;
+  std::set<std::string> reported_;  // cluster id mismatches that are in the log
+  rt::Condition probed_;
+  Time next_reconnect_{}, next_tls_reload_{}, next_login_{};
   std::size_t current_ = 0;
-  Time last_answer_{};             // of the present endpoint
+  Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
   Credentials credentials_;
   std::size_t failures_ = 0;  // before the first reply
   Time next_diagnosis_{};     // Time::max() after the first reply
   std::string token_;
+  bool auth_disabled_ = false;
   rt::Mutex login_;
   std::size_t callers_ = 0;                               // fibers inside a call
   std::map<grpc::ClientContext*, std::size_t> contexts_;  // and their endpoints
@@ -166,11 +194,16 @@ template <class Request, class Reply, class Out, class Start, class Fill>
 grpc::Status Connection::attempt(Start start, Fill fill, Out (*unpack)(Reply&), Time until,
                                  Out& out) {
   ETCFS_ASSERT(!*closed_);
-  std::size_t index = current_;
-  Time begun = runtime_.now();
+  Inside inside(callers_);
   auto call = std::make_shared<UnaryCall<Request, Reply, Out>>(runtime_);
   fill(call->request);
   prepare(call->context);
+  const bool by_quorum = needs_quorum(*call->request);
+  if (by_quorum) call->context.AddMetadata("hasleader", "true");
+  if (grpc::Status ready = select_endpoint(until); !ready.ok()) return ready;
+  const std::size_t index = current_;
+  const EndpointPtr used = endpoints_[index];
+  const Time begun = runtime_.now();
   call->context.set_deadline(to_deadline(runtime_, until));
   call->unpack = unpack;
   track(&call->context, index);
@@ -178,24 +211,16 @@ grpc::Status Connection::attempt(Start start, Fill fill, Out (*unpack)(Reply&), 
     if (!*closed) untrack(context);
   };
   call->self = call;
-  call->reader = start(endpoints_[index], &call->context, *call->request, &queue_);
+  call->reader = start(*used, &call->context, *call->request, &queue_);
   call->reader->Finish(call->reply, &call->status, call.get());
-  {
-    Inside inside(callers_);
-    const auto done = [&] { return call->done; };
-    if (!call->finished.wait_until(begun + silence_, done)) {
-      leave_silent(index, begun);
-      call->finished.wait(done);
-    }
-  }
-  if (index == current_ && call->status.ok()) note_answer(runtime_.now() - begun);
+  await_reply(call->finished, call->done, index, begun);
+  if (call->status.ok()) call->status = check_reply(*used, call->reply->header());
+  if (call->status.ok()) out = std::move(call->out);
+  if (used != endpoints_[current_]) return call->status;
   if (call->status.ok()) {
-    out = std::move(call->out);
-  } else if (judge(call->status).kind == Verdict::Kind::kUnknown) {
-    // A deadline so short that any server may miss it says nothing about this one.
-    bool hasty = call->status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED &&
-                 runtime_.now() - begun < 500ms;
-    if (!hasty) leave_endpoint(index);
+    note_answer(runtime_.now() - begun, by_quorum);
+  } else {
+    note_failure(call->status, runtime_.now() - begun);
   }
   return call->status;
 }

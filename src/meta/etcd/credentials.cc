@@ -5,6 +5,15 @@
 #include "input/small_file.h"
 
 namespace etcfs::meta::etcd {
+namespace {
+
+// Reading a pipe or a terminal again would block.
+bool can_read_again(const std::string& path) {
+  struct stat status {};
+  return ::stat(path.c_str(), &status) == 0 && S_ISREG(status.st_mode);
+}
+
+}  // namespace
 
 input::Checked<Credentials> Credentials::load(const EtcdOptions& options) {
   Credentials out;
@@ -30,11 +39,23 @@ bool Credentials::has_tls_files() const {
   return !tls_.ca.path.empty() || !tls_.cert.path.empty() || !tls_.key.path.empty();
 }
 
+bool Credentials::reload_tls_files() {
+  bool changed = false;
+  for (PemFile* file : {&tls_.ca, &tls_.cert, &tls_.key}) {
+    if (!can_read_again(file->path)) continue;
+    const auto text = input::read_small_file(file->path);
+    if (!text || text->empty() || *text == file->text) continue;
+    file->text = *text;
+    changed = true;
+  }
+  if (changed) ++tls_version_;
+  return changed;
+}
+
 bool Credentials::try_next_password() {
   if (++current_ < passwords_.size()) return true;
   current_ = 0;
-  struct stat status {};  // reading a pipe or a terminal again would block
-  if (::stat(password_file_.c_str(), &status) != 0 || !S_ISREG(status.st_mode)) return false;
+  if (!can_read_again(password_file_)) return false;
   const auto passwords = input::read_passwords(password_file_);
   if (!passwords || *passwords == passwords_) return false;
   passwords_ = *passwords;

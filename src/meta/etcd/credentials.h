@@ -16,6 +16,10 @@ class Credentials {
 
   const TlsFiles& tls_files() const { return tls_; }
   bool has_tls_files() const;
+  // Reads the TLS files again and returns whether one has changed. A file that is missing or empty
+  // keeps its old contents.
+  bool reload_tls_files();
+  unsigned tls_version() const { return tls_version_; }  // counts the changes
 
   const std::string& password() const { return passwords_[current_]; }
   // Call after etcd has rejected password(). Moves on to another reading of the password file, or
@@ -24,6 +28,7 @@ class Credentials {
 
  private:
   TlsFiles tls_;
+  unsigned tls_version_ = 0;
   std::string password_file_;
   std::vector<std::string> passwords_{""};
   std::size_t current_ = 0;

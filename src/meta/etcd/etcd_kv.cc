@@ -21,16 +21,30 @@ using etcd::Endpoint;
 using etcd::Verdict;
 namespace pb = etcdserverpb;
 
+bool only_reads(const Txn& txn) {
+  const auto is_read = [](const KvOp& op) { return std::holds_alternative<RangeOp>(op); };
+  return std::ranges::all_of(txn.success, is_read) && std::ranges::all_of(txn.failure, is_read);
+}
+
 class EtcdKv final : public Kv {
  public:
   EtcdKv(rt::Runtime& runtime, const EtcdOptions& options, etcd::Credentials credentials,
-         std::vector<Endpoint> endpoints)
+         std::vector<etcd::EndpointPtr> endpoints)
       : connection_(runtime, options, std::move(credentials), std::move(endpoints)),
         watches_(connection_) {
     connection_.on_endpoint_changed([this] { watches_.endpoint_changed(); });
   }
 
   Result<RangeReply> range(const RangeOp& op, Revision at, Time deadline) override {
+    for (;;) {
+      const Revision seen = connection_.newest_revision();
+      Result<RangeReply> reply = try_range(op, at, deadline);
+      if (!reply || at.v != 0 || reply->revision >= seen) return reply;
+      catch_up(reply->revision, deadline);
+    }
+  }
+
+  Result<RangeReply> try_range(const RangeOp& op, Revision at, Time deadline) {
     RangeReply out;
     ETCFS_CHECK(connection_.retry(deadline, [&](Time until) {
       return connection_.attempt<pb::RangeRequest, pb::RangeResponse>(
@@ -44,12 +58,40 @@ class EtcdKv final : public Kv {
   }
 
   TxnOutcome txn(const Txn& txn, Time deadline) override {
-    if (txn.as_of.v == 0) return try_txn(txn, deadline);
+    if (txn.as_of.v == 0) return linearizable_txn(txn, deadline);
     TxnOutcome outcome = try_txn(txn, deadline);
     if (outcome.done() && outcome.reply.revision >= txn.as_of) return outcome;
     Txn newest = txn;  // the member that was asked is behind, or out of order
     newest.as_of = {};
-    return try_txn(newest, deadline);
+    return linearizable_txn(newest, deadline);
+  }
+
+  TxnOutcome linearizable_txn(const Txn& txn, Time deadline) {
+    for (;;) {
+      const Revision seen = connection_.newest_revision();
+      TxnOutcome outcome = try_txn(txn, deadline);
+      if (!outcome.done() || outcome.reply.revision >= seen || !only_reads(txn)) return outcome;
+      catch_up(outcome.reply.revision, deadline);
+    }
+  }
+
+  // A read has returned an older revision than one seen before it was sent. Either the read was
+  // stale (etcd issue 20418) or etcd was restored. A nested transaction tells which: it goes
+  // through the Raft log even if it is empty, so its revision is never stale. After a restore,
+  // callers must get the old state, from which they detect the loss.
+  void catch_up(Revision read_at, Time deadline) {
+    const Revision seen = connection_.newest_revision();
+    ETCFS_LOG_WARN("etcd returned an old revision; repeating the read",
+                   log::field("revision", read_at.v), log::field("seen", seen.v));
+    Txn barrier;
+    barrier.success.emplace_back(TxnOp{std::make_shared<Txn>()});
+    const TxnOutcome outcome =
+        try_txn(barrier, std::min<Time>(deadline, rt::now() + connection_.options().attempt));
+    if (!outcome.done()) {
+      rt::sleep_until(std::min<Time>(deadline, rt::now() + 100ms));
+    } else if (outcome.reply.revision < seen) {
+      connection_.rewind_revision(outcome.reply.revision);
+    }
   }
 
   TxnOutcome try_txn(const Txn& txn, Time deadline) {
@@ -71,7 +113,7 @@ class EtcdKv final : public Kv {
         outcome.kind = TxnOutcome::Kind::kDone;
         return outcome;
       }
-      Verdict verdict = etcd::judge(status);
+      Verdict verdict = connection_.judge_call(status, token);
       outcome.reason = verdict.reason;
       if (verdict.kind == Verdict::Kind::kUnknown) return outcome;
       outcome.kind = TxnOutcome::Kind::kRefused;
@@ -175,25 +217,6 @@ class EtcdKv final : public Kv {
 
 // --- connect ---
 
-grpc::ChannelArguments channel_arguments() {
-  grpc::ChannelArguments args;
-  args.SetMaxReceiveMessageSize(-1);
-  args.SetMaxSendMessageSize(-1);
-  // A transaction is sent once; what is to be repeated is decided here and not below.
-  args.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
-  args.SetInt(GRPC_ARG_SERVICE_CONFIG_DISABLE_RESOLUTION, 1);
-  args.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);
-  args.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
-  // etcd hangs up on whoever pings more often than every 5 s.
-  args.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, 6'000);
-  args.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, 2'000);
-  args.SetInt(GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);
-  args.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 50);
-  args.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, 1'000);  // so long may connecting take
-  args.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 1'000);
-  return args;
-}
-
 // gRPC's own lines are for its developers; what matters of them comes back in a status.
 void log_of_grpc(gpr_log_func_args* line) {
   ETCFS_LOG_DEBUG("grpc", log::field("says", line->message));
@@ -216,25 +239,11 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
   };
   const auto credentials = etcd::Credentials::load(options);
   if (!credentials) return refuse(Reason::kNotFound, credentials.error());
-  const etcd::TlsFiles& pem = credentials->tls_files();
-  std::vector<Endpoint> endpoints;
+  std::vector<etcd::EndpointPtr> endpoints;
   for (const std::string& text : options.endpoints) {
     const auto server = input::parse_endpoint(text);
     if (!server) return refuse(Reason::kInvalid, server.error());
-    Endpoint& endpoint = endpoints.emplace_back();
-    endpoint.address = text;
-    endpoint.server = *server;
-    endpoint.server.tls = server->tls || credentials->has_tls_files();
-    endpoint.channel = grpc::CreateCustomChannel(
-        server->authority(),
-        endpoint.server.tls ? grpc::SslCredentials({pem.ca.text, pem.key.text, pem.cert.text})
-                            : grpc::InsecureChannelCredentials(),
-        channel_arguments());
-    endpoint.kv = pb::KV::NewStub(endpoint.channel);
-    endpoint.watch = pb::Watch::NewStub(endpoint.channel);
-    endpoint.lease = pb::Lease::NewStub(endpoint.channel);
-    endpoint.maintenance = pb::Maintenance::NewStub(endpoint.channel);
-    endpoint.auth = pb::Auth::NewStub(endpoint.channel);
+    endpoints.push_back(etcd::make_endpoint(text, *server, *credentials));
   }
   if (endpoints.empty()) return Reason::kInvalid;
   return std::unique_ptr<Kv>(std::make_unique<EtcdKv>(rt::Runtime::current(), options, *credentials,

@@ -136,6 +136,13 @@ WatchEvent from_proto(pb::Event& in) {
   return event;
 }
 
+bool needs_quorum(const pb::TxnRequest& request) {
+  for (const auto* ops : {&request.success(), &request.failure()})
+    for (const pb::RequestOp& op : *ops)
+      if (!op.has_request_range() || !op.request_range().serializable()) return true;
+  return false;
+}
+
 // Only etcd's own words count as a refusal: the same codes may come from a proxy or from gRPC
 // itself, which do not know what became of the request.
 Verdict judge(const grpc::Status& status) {
@@ -175,6 +182,7 @@ Verdict judge(const grpc::Status& status) {
       if (own) return {Kind::kStaleToken, Reason::kAccess};
       break;
     case grpc::StatusCode::FAILED_PRECONDITION:
+      if (text.starts_with(kMixedClusters)) return {Kind::kRefused, Reason::kInvalid};
       if (own && contains(text, "authentication is not enabled"))
         return {Kind::kRefused, Reason::kNotSupported};
       break;

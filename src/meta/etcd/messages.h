@@ -4,6 +4,8 @@
 
 #include <grpcpp/support/status.h>
 
+#include <string_view>
+
 #include "etcd_rpc.pb.h"
 #include "meta/kv.h"
 
@@ -18,6 +20,15 @@ void to_proto(const Txn& txn, pb::TxnRequest* out);
 RangeReply from_proto(pb::RangeResponse& in);
 TxnReply from_proto(pb::TxnResponse& in);
 WatchEvent from_proto(pb::Event& in);
+
+// Whether a reply shows that the member is in contact with a quorum.
+inline bool needs_quorum(const google::protobuf::Message&) { return true; }
+inline bool needs_quorum(const pb::StatusRequest&) { return false; }
+bool needs_quorum(const pb::TxnRequest& request);
+
+// The start of the message with which Connection itself refuses a call.
+inline constexpr std::string_view kMixedClusters =
+    "the endpoints belong to different etcd clusters";
 
 // What a call that did not succeed has come to.
 struct Verdict {

@@ -179,11 +179,12 @@ void WatchMux::run() {
       rt::sleep_for(pause / 2 +
                     Nanos(runtime.random_below(static_cast<std::uint64_t>(pause.count()))));
     }
-    if (!connection_.log_in(runtime.now() + connection_.options().attempt)) {
+    const Time until = runtime.now() + connection_.options().attempt;
+    if (!connection_.log_in(until) || !connection_.select_endpoint(until).ok()) {
       failures_++;
       continue;
     }
-    if (watchers_.empty()) continue;
+    if (watchers_.empty() || connection_.needs_login()) continue;
     stream_token_ = connection_.token();
     stream_ = std::make_shared<Stream>(*this, connection_.current());
     stream_->start();
@@ -191,9 +192,7 @@ void WatchMux::run() {
   }
 }
 
-void WatchMux::endpoint_changed() {
-  if (stream_ && stream_->endpoint() != connection_.current()) restart_stream();
-}
+void WatchMux::endpoint_changed() { restart_stream(); }
 
 // The old stream may still say something; nobody listens. The fiber opens the next one.
 void WatchMux::restart_stream() {
@@ -219,6 +218,10 @@ void WatchMux::ended(const grpc::Status& status, std::size_t endpoint) {
 // --- what comes back ---
 
 void WatchMux::handle(pb::WatchResponse& response) {
+  const std::size_t index = stream_->endpoint();
+  const grpc::Status checked =
+      connection_.check_reply(connection_.endpoint(index), response.header());
+  if (!checked.ok()) return ended(checked, index);
   if (response.created()) {
     if (auto id = stream_->next_unconfirmed()) created(response, *id);
     return;

@@ -1,0 +1,181 @@
+// How a Connection finds out which cluster and member is behind a channel before it uses the
+// channel.
+#include <algorithm>
+
+#include "base/log.h"
+#include "meta/etcd/connection.h"
+#include "meta/etcd/exchange.h"
+
+namespace etcfs::meta::etcd {
+namespace {
+
+constexpr Nanos kSurveyGrace = 1s;  // how long the other endpoints get after the first has replied
+constexpr Nanos kTlsReloadInterval = 500ms;
+
+grpc::Status timed_out() { return {grpc::StatusCode::DEADLINE_EXCEEDED, "Deadline Exceeded"}; }
+
+bool has_replied(const EndpointPtr& endpoint) { return endpoint->cluster_id.has_value(); }
+bool is_probing(const EndpointPtr& endpoint) { return endpoint->probing; }
+
+// The number of endpoints that have reported each cluster id.
+std::map<std::uint64_t, std::size_t> count_ids(const std::vector<EndpointPtr>& endpoints) {
+  std::map<std::uint64_t, std::size_t> counts;
+  for (const EndpointPtr& endpoint : endpoints)
+    if (const std::uint64_t id = endpoint->cluster_id.value_or(0)) ++counts[id];
+  return counts;
+}
+
+std::uint64_t majority_id(const std::vector<EndpointPtr>& endpoints) {
+  for (const auto& [id, count] : count_ids(endpoints))
+    if (2 * count > endpoints.size()) return id;
+  return 0;
+}
+
+std::string describe_ids(const std::vector<EndpointPtr>& endpoints) {
+  std::string text;
+  for (const EndpointPtr& endpoint : endpoints)
+    if (const std::uint64_t id = endpoint->cluster_id.value_or(0))
+      text +=
+          fmt::format("{}{} has cluster id {:x}", text.empty() ? "" : ", ", endpoint->address, id);
+  return text;
+}
+
+}  // namespace
+
+// The probe creates a watch. Unlike Status, that gets a response header without a login or a role:
+// etcd sends one even when it denies the watch.
+void Connection::probe(std::size_t index, const EndpointPtr& endpoint, std::function<void()> then) {
+  if (std::exchange(endpoint->probing, true)) return;
+  auto call = std::make_shared<Exchange<pb::WatchRequest, pb::WatchResponse>>(
+      *this, runtime_.now() + options_.attempt + silence_);
+  call->request().mutable_create_request()->set_key("/etcfs/");
+  call->start(index, endpoint->watch->PrepareAsyncWatch(&call->context(), &queue_),
+              [this, endpoint, then = std::move(then)](const grpc::Status& status,
+                                                       const pb::WatchResponse& reply) {
+                endpoint->probing = false;
+                endpoint->probe_status = status;
+                endpoint->cluster_id.reset();
+                if (status.ok()) {
+                  endpoint->cluster_id = reply.header().cluster_id();
+                  endpoint->member_id = reply.header().member_id();
+                  if (surveyed_) endpoint->probe_status = check_reply(*endpoint, reply.header());
+                }
+                if (then) then();
+                probed_.notify_all();
+              });
+}
+
+grpc::Status Connection::check_reply(Endpoint& endpoint, const pb::ResponseHeader& header) {
+  const std::uint64_t id = header.cluster_id();
+  if (cluster_id_ == 0) cluster_id_ = id;
+  if (id == 0 || id == cluster_id_) {
+    newest_revision_ = std::max(newest_revision_, Revision{header.revision()});
+    return grpc::Status::OK;
+  }
+  endpoint.cluster_id = id;
+  if (reported_.insert(fmt::format("{} {}", endpoint.address, id)).second)
+    ETCFS_LOG_ERROR(
+        "an etcd endpoint belongs to another cluster and is not used; see 'Restoring etcd' in "
+        "operating.md",
+        log::field("endpoint", endpoint.address), log::field("cluster_id", fmt::format("{:x}", id)),
+        log::field("expected", fmt::format("{:x}", cluster_id_)));
+  return {grpc::StatusCode::UNAVAILABLE, endpoint.address + " belongs to another etcd cluster"};
+}
+
+// A channel that has lost its connection stays idle until the next call. That call must be a probe,
+// because another server may have the address by then.
+bool Connection::usable(const Endpoint& endpoint) const {
+  return surveyed_ && !endpoint.probing &&
+         (endpoint.cluster_id == cluster_id_ || endpoint.cluster_id == 0U) &&
+         endpoint.channel->GetState(false) == GRPC_CHANNEL_READY;
+}
+
+// A new mount or a command has a user to explain a mismatch to, and fails. A process that takes
+// over a mount follows the majority of the listed endpoints, or waits.
+grpc::Status Connection::survey(Time until) {
+  const bool strict = static_cast<bool>(options_.explain);
+  for (std::size_t i = 0; i < endpoints_.size(); i++) probe(i, endpoints_[i]);
+  const auto any_reply = [&] { return std::ranges::any_of(endpoints_, has_replied); };
+  const auto complete = [&] {
+    return surveyed_ || std::ranges::none_of(endpoints_, is_probing) ||
+           (!strict && majority_id(endpoints_) != 0);
+  };
+  if (!probed_.wait_until(until, [&] { return complete() || any_reply(); })) return timed_out();
+  const Time now = runtime_.now();
+  probed_.wait_until(now + std::min<Nanos>(kSurveyGrace, (until - now) / 2), complete);
+  if (surveyed_) return grpc::Status::OK;
+  if (!any_reply()) {
+    const grpc::Status failure = endpoints_[current_]->probe_status;
+    for (std::size_t i = 0; i < endpoints_.size(); i++) reload_tls(i);
+    return failure.ok() ? timed_out() : failure;
+  }
+  const auto ids = count_ids(endpoints_);
+  if (ids.size() > 1 && (strict || majority_id(endpoints_) == 0)) {
+    const std::string cause = std::string(kMixedClusters) + ": " + describe_ids(endpoints_);
+    explain(cause);
+    if (strict) return {grpc::StatusCode::FAILED_PRECONDITION, cause};
+    if (reported_.insert(cause).second)
+      ETCFS_LOG_ERROR("cannot use etcd", log::field("why", cause));
+    return {grpc::StatusCode::UNAVAILABLE, cause};
+  }
+  cluster_id_ = ids.size() == 1 ? ids.begin()->first : majority_id(endpoints_);
+  surveyed_ = true;
+  while (!has_replied(endpoints_[current_])) current_ = (current_ + 1) % endpoints_.size();
+  probed_.notify_all();
+  return grpc::Status::OK;
+}
+
+grpc::Status Connection::select_endpoint(Time until) {
+  if (!surveyed_)
+    if (grpc::Status status = survey(until); !status.ok()) return status;
+  for (std::size_t failures = 0; !usable(*endpoints_[current_]);) {
+    const std::size_t index = current_;
+    const EndpointPtr endpoint = endpoints_[index];
+    const Time begun = runtime_.now();
+    const auto left = [&] { return endpoint != endpoints_[current_]; };
+    probe(index, endpoint);
+    if (!probed_.wait_until(std::min<Time>(until, begun + silence_),
+                            [&] { return !endpoint->probing || left(); })) {
+      if (runtime_.now() - begun >= kShortestFairWait) leave_silent(index, begun);
+    } else if (!left() && !endpoint->probe_status.ok()) {
+      if (has_replied(endpoint)) try_other_member();
+      reload_tls(index);
+      leave_endpoint(index);
+      if (++failures >= endpoints_.size()) return endpoint->probe_status;
+    }
+    if (runtime_.now() >= until) return timed_out();
+  }
+  return grpc::Status::OK;
+}
+
+EndpointPtr Connection::new_channel(std::size_t index) const {
+  return make_endpoint(endpoints_[index]->address, endpoints_[index]->server, credentials_);
+}
+
+void Connection::reload_tls(std::size_t index) {
+  if (runtime_.now() >= next_tls_reload_) {
+    next_tls_reload_ = runtime_.now() + kTlsReloadInterval;
+    if (credentials_.reload_tls_files()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
+  }
+  if (endpoints_[index]->tls_version != credentials_.tls_version())
+    endpoints_[index] = new_channel(index);
+}
+
+// If the new connection leads to the same member, that member is only slow, and its calls go on.
+void Connection::try_other_member() {
+  const Time begun = runtime_.now();
+  if (endpoints_.size() != 1 || begun < next_reconnect_) return;
+  next_reconnect_ = begun + kReconnectInterval;
+  const EndpointPtr fresh = new_channel(0);
+  probe(0, fresh, [this, fresh, begun, old = endpoints_[0]] {
+    if (old != endpoints_[0] || last_answer_ > begun || !usable(*fresh) ||
+        fresh->member_id == old->member_id)
+      return;
+    ETCFS_LOG_INFO("reconnected to another etcd member", log::field("endpoint", fresh->address));
+    endpoints_[0] = fresh;
+    cancel_calls(0);
+    if (endpoint_changed_) endpoint_changed_();
+  });
+}
+
+}  // namespace etcfs::meta::etcd

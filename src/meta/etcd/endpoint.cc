@@ -1,0 +1,48 @@
+#include "meta/etcd/endpoint.h"
+
+namespace etcfs::meta::etcd {
+namespace {
+
+grpc::ChannelArguments channel_arguments() {
+  grpc::ChannelArguments args;
+  args.SetMaxReceiveMessageSize(-1);
+  args.SetMaxSendMessageSize(-1);
+  // A transaction is sent once; what is to be repeated is decided here and not below.
+  args.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
+  args.SetInt(GRPC_ARG_SERVICE_CONFIG_DISABLE_RESOLUTION, 1);
+  args.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);
+  args.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
+  // etcd hangs up on whoever pings more often than every 5 s.
+  args.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, 6'000);
+  args.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, 2'000);
+  args.SetInt(GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);
+  args.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 50);
+  args.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, 1'000);  // so long may connecting take
+  args.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 1'000);
+  return args;
+}
+
+}  // namespace
+
+EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
+                          const Credentials& credentials) {
+  const TlsFiles& pem = credentials.tls_files();
+  auto endpoint = std::make_shared<Endpoint>();
+  endpoint->tls_version = credentials.tls_version();
+  endpoint->address = address;
+  endpoint->server = server;
+  endpoint->server.tls = server.tls || credentials.has_tls_files();
+  endpoint->channel = grpc::CreateCustomChannel(
+      server.authority(),
+      endpoint->server.tls ? grpc::SslCredentials({pem.ca.text, pem.key.text, pem.cert.text})
+                           : grpc::InsecureChannelCredentials(),
+      channel_arguments());
+  endpoint->kv = pb::KV::NewStub(endpoint->channel);
+  endpoint->watch = pb::Watch::NewStub(endpoint->channel);
+  endpoint->lease = pb::Lease::NewStub(endpoint->channel);
+  endpoint->maintenance = pb::Maintenance::NewStub(endpoint->channel);
+  endpoint->auth = pb::Auth::NewStub(endpoint->channel);
+  return endpoint;
+}
+
+}  // namespace etcfs::meta::etcd

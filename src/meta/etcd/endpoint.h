@@ -1,0 +1,40 @@
+// One gRPC channel to an address of etcd, and what the last probe found out about the server there.
+#pragma once
+
+#include <grpcpp/grpcpp.h>
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "etcd_rpc.grpc.pb.h"
+#include "input/endpoint.h"
+#include "meta/etcd/credentials.h"
+#include "meta/etcd/messages.h"
+
+namespace etcfs::meta::etcd {
+
+struct Endpoint {
+  std::string address;
+  input::Endpoint server;
+  unsigned tls_version = 0;  // Credentials::tls_version() when the channel was made
+  std::shared_ptr<grpc::Channel> channel;
+  std::unique_ptr<pb::KV::Stub> kv;
+  std::unique_ptr<pb::Watch::Stub> watch;
+  std::unique_ptr<pb::Lease::Stub> lease;
+  std::unique_ptr<pb::Maintenance::Stub> maintenance;
+  std::unique_ptr<pb::Auth::Stub> auth;
+
+  bool probing = false;
+  grpc::Status probe_status;
+  std::optional<std::uint64_t> cluster_id;  // empty: needs a probe; 0: a proxy left the id out
+  std::uint64_t member_id = 0;
+};
+using EndpointPtr = std::shared_ptr<Endpoint>;
+
+// The channel connects at its first call and shares its connection with no other channel.
+EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
+                          const Credentials& credentials);
+
+}  // namespace etcfs::meta::etcd
