@@ -373,6 +373,52 @@ TEST(EtcdKv, AUserWithoutAuthenticationOnTheServerIsFine) {
   });
 }
 
+// The number of logins that etcd has received, from its metrics.
+int logins(const EtcdServer& etcd) {
+  return etcd.metric("grpc_server_started_total{grpc_method=\"Authenticate\"");
+}
+
+TEST(EtcdKv, LogsInOnceUntilAuthenticationIsEnabled) {
+  EtcdServer etcd({.arguments = {"--bcrypt-cost", "4"}});
+  ASSERT_TRUE(etcd.start()) << etcd.log();
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    const EtcdOptions options{.endpoints = {etcd.endpoint()},
+                              .user = "root",
+                              .password = "root-password",
+                              .attempt = 30s};
+    Client writer(runtime, options), reader(runtime, options), watcher(runtime, options);
+    for (int i = 0; i < 5; i++)
+      for (Client* client : {&writer, &reader, &watcher}) EXPECT_EQ(get(**client, "a"), "<absent>");
+    EXPECT_EQ(logins(etcd), 3);
+    enable_auth(etcd.endpoint());
+    Recorder seen;
+    auto watch = watcher->watch("a", {}, Revision{}, seen.on_batch(), seen.on_lost(), soon());
+    ASSERT_TRUE(watch);
+    put(*writer, "a", "1");
+    EXPECT_EQ(get(*reader, "a"), "1");
+    EXPECT_TRUE(seen.wait_events(1));
+  });
+}
+
+TEST(EtcdKv, PausesAfterARejectedLogin) {
+  EtcdServer etcd({.arguments = {"--bcrypt-cost", "4"}});
+  ASSERT_TRUE(etcd.start()) << etcd.log();
+  enable_auth(etcd.endpoint());
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(runtime,
+                  EtcdOptions{.endpoints = {etcd.endpoint()}, .user = "root", .password = "wrong"});
+    const Time begun = rt::now();
+    for (int i = 0; i < 20; i++)
+      client.group().spawn([&] { EXPECT_FALSE(client->txn(put_txn("a", "1"), soon()).done()); });
+    client.group().wait();
+    EXPECT_EQ(client->txn(put_txn("a", "1"), soon()).reason, Reason::kAccess);
+    EXPECT_GE(logins(etcd), 2);
+    EXPECT_LE(logins(etcd), 1 + (rt::now() - begun) / 500ms);
+  });
+}
+
 // --- TLS ---
 
 bool make_certificates(const std::string& dir) {
@@ -416,6 +462,31 @@ TEST(EtcdKv, TlsWithCertificatesOnBothSides) {
     }
     Client client(runtime, good);
     EXPECT_EQ(get(*client, "a"), "1");
+  });
+}
+
+TEST(EtcdKv, ReadsReplacedTlsFiles) {
+  EtcdServer etcd({.tls = true});
+  const std::string& dir = etcd.directory();
+  ASSERT_TRUE(make_certificates(dir));
+  ASSERT_TRUE(etcd.start()) << etcd.log();
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(runtime, EtcdOptions{.endpoints = {etcd.endpoint()},
+                                       .ca_file = dir + "/ca.crt",
+                                       .cert_file = dir + "/client.crt",
+                                       .key_file = dir + "/client.key"});
+    Recorder seen;
+    auto watch = client->watch("a", {}, Revision{}, seen.on_batch(), seen.on_lost(), soon());
+    ASSERT_TRUE(watch);
+    etcd.kill();
+    std::ofstream(dir + "/client.key") << "half written";
+    EXPECT_FALSE(client->range(RangeOp{"a", {}}, Revision{}, rt::now() + 300ms));
+    ASSERT_TRUE(make_certificates(dir));
+    ASSERT_TRUE(etcd.start()) << etcd.log();
+    ASSERT_EQ(get(*client, "a"), "<absent>");
+    put(*client, "a", "1");
+    EXPECT_TRUE(seen.wait_events(1));
   });
 }
 

@@ -32,16 +32,16 @@ sockaddr_in loopback(int port) {
   return address;
 }
 
-// GET /health of the metrics port, which speaks plain HTTP in every configuration.
-bool healthy(int port) {
+// GET from the metrics port, which speaks plain HTTP in every configuration.
+std::string http_get(int port, const std::string& path, int timeout_s) {
   int fd = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  if (fd < 0) return false;
-  timeval patience{1, 0};
+  if (fd < 0) return {};
+  timeval patience{timeout_s, 0};
   ::setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
   sockaddr_in address = loopback(port);
   std::string answer;
   if (::connect(fd, reinterpret_cast<sockaddr*>(&address), sizeof address) == 0) {
-    const std::string request = "GET /health HTTP/1.0\r\n\r\n";
+    const std::string request = "GET " + path + " HTTP/1.0\r\n\r\n";
     if (::write(fd, request.data(), request.size()) == static_cast<ssize_t>(request.size())) {
       char buffer[512];
       for (ssize_t n; (n = ::read(fd, buffer, sizeof buffer)) > 0;)
@@ -49,7 +49,11 @@ bool healthy(int port) {
     }
   }
   ::close(fd);
-  return answer.find("\"health\":\"true\"") != std::string::npos;
+  return answer;
+}
+
+bool healthy(int port) {
+  return http_get(port, "/health", 1).find("\"health\":\"true\"") != std::string::npos;
 }
 
 std::string make_directory() {
@@ -194,6 +198,12 @@ void EtcdServer::resume() {
 std::string EtcdServer::log() const {
   std::ifstream in(directory_ + "/log");
   return {std::istreambuf_iterator<char>(in), std::istreambuf_iterator<char>()};
+}
+
+int EtcdServer::metric(const std::string& prefix) const {
+  const std::string text = http_get(metrics_port_, "/metrics", 30);
+  const std::size_t line = text.find("\n" + prefix);
+  return line == std::string::npos ? -1 : std::stoi(text.substr(text.find(' ', line)));
 }
 
 EtcdCluster::EtcdCluster(std::size_t members) {

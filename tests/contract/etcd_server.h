@@ -41,7 +41,8 @@ class EtcdServer {
   std::string endpoint() const;  // "127.0.0.1:port"
   std::string peer_url() const;
   const std::string& directory() const { return directory_; }
-  std::string log() const;  // what it has written
+  std::string log() const;                      // what it has written
+  int metric(const std::string& prefix) const;  // the first series that starts so, or -1
 
  private:
   EtcdServerOptions options_;

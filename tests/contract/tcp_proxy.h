@@ -23,6 +23,7 @@ class TcpProxy {
   void cut();                     // ends all connections and refuses new ones
   void restore();                 // lets everything pass again
   void swallow_replies(bool on);  // what the server sends is thrown away; connections stay
+  void retarget(int port) { target_port_ = port; }  // for new connections only
 
  private:
   struct Pair {
@@ -32,7 +33,7 @@ class TcpProxy {
   void run();
   bool relay(int from, int to, bool throw_away);
 
-  const int target_port_;
+  std::atomic<int> target_port_;
   int listener_ = -1, port_ = 0, wake_[2] = {-1, -1};
   std::atomic<bool> stop_{false}, cut_{false}, swallow_{false};
   std::vector<Pair> pairs_;  // of the thread
