@@ -2,6 +2,7 @@
 
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "fs/durability/loss_ledger.h"
 
 namespace etcfs::fs {
 namespace {
@@ -20,7 +21,8 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
     core_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }
-  if (core_.unheard.contains(inode->ino)) {  // one line and one count up to the next report
+  // One line and one count up to the next report, by a descriptor or by syncfs.
+  if (core_.unheard.contains(inode->ino) && (!core_.d.losses || core_.d.losses->has_unreported())) {
     core_.note_write_error(inode->ino);
   } else {
     ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),

@@ -135,6 +135,20 @@ class MappedHoles(Base):
         self.bed.remount("a")
         self.assertTrue(expected == (self.a / "f").read_bytes())
 
+    def test_syncfs_reports_each_new_loss(self):
+        self.expect_error("a", "data loss: writeback of mapped pages failed")
+        preallocate(self.a / "f", BLOCK)
+        os.truncate(self.a / "f", MIB)
+        self.fill(BLOCK)
+        with open_raw(self.a / "f") as f, mmap.mmap(f.fileno(), MIB) as mapping:
+            for page in (10, 20):
+                mapping[page * BLOCK] = 1
+                with self.assertRaises(OSError) as caught:
+                    testbed.syncfs(self.a)
+                self.assertEqual(errno.EIO, caught.exception.errno)
+            self.assert_no_space(mapping.flush)
+        testbed.syncfs(self.a)
+
 
 class Statfs(Base):
     def await_inodes(self, expected):
