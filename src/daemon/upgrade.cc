@@ -1,6 +1,7 @@
 #include "daemon/upgrade.h"
 
 #include <fcntl.h>
+#include <poll.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -43,6 +44,24 @@ std::string uuid_of(const Supervised& supervised) {
   return fmt::format("{:02x}", fmt::join(bytes, bytes + sizeof words, ""));
 }
 
+// The check may hang on the device, and the supervisor must not: it gives up after a time, or as
+// soon as its serving process has ended.
+bool check_succeeds(pid_t checker) {
+  constexpr int kPollMs = 5, kLimitMs = 15'000;
+  for (int waited = 0; waited < kLimitMs; waited += kPollMs) {
+    siginfo_t ended{};
+    if (::waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) != 0) break;
+    if (int status = -1; ended.si_pid == checker)
+      return ::waitpid(checker, &status, 0) == checker && status == 0;
+    if (ended.si_pid != 0) break;
+    ::poll(nullptr, 0, kPollMs);
+  }
+  ETCFS_LOG_WARN("reload refused",
+                 log::field("why", "its check timed out or was interrupted by a restart"));
+  ::kill(checker, SIGKILL);
+  return false;
+}
+
 void inherit(int fd) { ::fcntl(fd, F_SETFD, 0); }
 
 }  // namespace
@@ -71,10 +90,7 @@ bool Program::can_replace_us(const Supervised& supervised) const {
     if (::chdir(directory_.c_str()) == 0) run();
     ::_exit(127);
   }
-  int status = -1;
-  while (::waitpid(child, &status, 0) < 0 && errno == EINTR) {
-  }
-  if (WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
+  if (child > 0 && check_succeeds(child)) return true;
   ETCFS_LOG_WARN("this program cannot go on with what the running one has; the running one stays",
                  log::field("path", path_));
   return false;
