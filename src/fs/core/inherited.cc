@@ -134,15 +134,16 @@ void Core::drop_inherited(Family f, bool files) {
        it != inherited_pages.end() && it->first.family() == f; ++it)
     some.push_back(it->first);
   drop_inherited_pages(some);
-  // The release itself protects only the files that this process has loaded.
-  std::erase_if(some, [this](Ino ino) { return ino.is_directory() || find_file(ino); });
-  retainer.protect_unlocked(std::move(some));
 }
 
 void Core::drop_inherited_pages(const std::vector<Ino>& files) {
   if (files.empty()) return;
   drop_pages(files);
   for (Ino ino : files) inherited_pages.erase(ino);
+  // A lock release protects only the files that this process has loaded.
+  std::vector<Ino> unloaded = files;
+  std::erase_if(unloaded, [this](Ino ino) { return ino.is_directory() || find_file(ino); });
+  retainer.protect_unlocked(std::move(unloaded));
 }
 
 // All that the predecessor had made stands in etcd since this process has started, and what it had

@@ -40,7 +40,11 @@ InodeRetainer::Files Core::retainer_files() {
               },
           .open_by_user = [this](Ino ino) { return open_by_user(ino); },
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
-          .announce_orphans = [this](const std::vector<Ino>& files) { announce_orphans(files); }};
+          .announce_orphans =
+              [this, running = std::make_shared<Tasks>()](const std::vector<Ino>& files) {
+                if (running->left == 0 && !stopping)
+                  start_task(running, [this, files] { announce_orphans(files); });
+              }};
 }
 
 bool Core::open_by_user(Ino ino) {
