@@ -31,7 +31,7 @@ struct EtcdCareOptions {
       std::chrono::minutes(5);  // where nothing presses; so much history stays, too
 };
 
-// Servers that revoke leases wrongly or lose watch events: before 3.4.38, 3.5.23 and 3.6.5. A
+// Servers that have known faults, such as stale reads: before 3.4.42, 3.5.28 and 3.6.9. A
 // version that cannot be read is none.
 bool known_bad_server(std::string_view version);
 

@@ -20,14 +20,14 @@ namespace etcfs::fs {
 
 class InodeRetainer {
  public:
-  struct Files {
+  struct Files {  // none of these blocks
     std::function<Handle(Ino)> open;
     std::function<void(Handle)> close;
     std::function<bool(Ino)> at_risk;       // it has no link, or this node holds no lock on it
     std::function<bool(Ino)> open_by_user;  // it has a handle other than the retainer's
     // While the result lives, a writer that is short of space waits before it gets ENOSPC.
     std::function<std::shared_ptr<void>()> expect_free;
-    // Tells the kernel which of these files, in ascending order, have no link. Only this blocks.
+    // Tells the kernel which of these files, in ascending order, have no link.
     std::function<void(const std::vector<Ino>&)> announce_orphans;
   };
   InodeRetainer(KernelCache& kernel, KernelReferences& references, Files files);
