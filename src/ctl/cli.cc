@@ -9,6 +9,7 @@
 #include "ctl/output.h"
 #include "ctl/sync.h"
 #include "ctl/target.h"
+#include "ctl/verb.h"
 #include "input/mounts.h"
 #include "input/values.h"
 
@@ -72,15 +73,15 @@ struct Parsed {
   Common common;
   MkfsOptions mkfs;
   CheckOptions check;
-  FencedOptions fenced;
   DefragOptions defrag;
   EvacuateOptions evacuate;
   std::string arena_size, overwrite = "redirect", file, rate = "50M", mountpoint, config_file;
   bool file_on_mount = false;
-  double ttl_s = 3, fenced_ttl_s = 3;
+  double ttl_s = 3;
   std::function<int(const Context&)> command;
   std::function<int()> local;  // a command that does not need etcd
   int failed = kFailed;
+  const Verb* verb = nullptr;  // if the command is one of declared_verbs()
 };
 
 void add_mkfs(CLI::App& app, Parsed& p) {
@@ -130,22 +131,6 @@ void add_check(CLI::App& app, Parsed& p) {
     p.failed = kCheckUnreadable;
     p.command = [&p](const Context& c) { return check(c, p.check); };
   });
-}
-
-void add_fenced(CLI::App& app, Parsed& p) {
-  CLI::App* sub = app.add_subcommand(
-      "fenced", "Say that a dead node can write to the device no more: it is off, or detached");
-  add_common(*sub, p.common, false);
-  sub->add_option("node", p.fenced.node, "Name of the node")->type_name("NODE")->required();
-  sub->add_flag("--yes", p.fenced.yes, "Do not ask");
-  sub->add_flag("--earlier", p.fenced.earlier,
-                "Only its earlier lives, on machines that have no access any more; it may live");
-  sub->add_option("--ttl", p.fenced_ttl_s, "Seconds after which a silent node counts as dead")
-      ->type_name("DURATION")
-      ->transform(seconds_up_to(600))
-      ->capture_default_str();
-  sub->footer(kExitStatus);
-  sub->callback([&p] { p.command = [&p](const Context& c) { return fenced(c, p.fenced); }; });
 }
 
 void add_extents(CLI::App& app, Parsed& p) {
@@ -222,9 +207,41 @@ void add_plain(CLI::App& app, Parsed& p, const char* name, const char* descripti
   sub->callback([&p, command] { p.command = command; });
 }
 
+void add_option(CLI::App& sub, const Option& option) {
+  const auto set = [&option](const std::string& text) {
+    if (const auto why = option.set(text); !why.empty())
+      throw CLI::ValidationError(option.name, why);
+  };
+  if (option.value_name.empty())
+    sub.add_flag_callback(
+        option.name, [set] { set("yes"); }, option.help);
+  else
+    sub.add_option_function<std::string>(option.name, set, option.help)
+        ->type_name(option.value_name);
+}
+
+void add_verb(CLI::App& app, Parsed& p, const Verb& verb) {
+  CLI::App* sub = app.add_subcommand(verb.name, verb.help);
+  sub->footer(verb.exit_help.empty() ? kExitStatus : verb.exit_help);
+  sub->preparse_callback([&p, &verb](std::size_t) { p.verb = &verb; });
+  if (!verb.sub_verbs.empty()) {
+    sub->require_subcommand(1);
+    for (const Verb& inner : verb.sub_verbs) add_verb(*sub, p, inner);
+    return;
+  }
+  add_common(*sub, p.common, true);
+  for (const Option& option : verb.options) add_option(*sub, option);
+  if (verb.operands == Operands::kPath)
+    sub->add_option("path", p.file, "Path on a mount, or path from the filesystem's root")
+        ->type_name("PATH");
+  else if (verb.operands != Operands::kNone)
+    sub->add_option("node", p.common.operands, "Name of the node")->type_name("NODE")->required();
+}
+
 // Every command that connects to etcd can take its options from a file or a mount.
 void add_targets(CLI::App& app, Parsed& p) {
   for (CLI::App* sub : app.get_subcommands({})) {
+    add_targets(*sub, p);
     if (!sub->get_option_no_throw("--etcd")) continue;
     sub->add_option("--config", p.config_file,
                     "Take the connection options from this file of etcfs")
@@ -268,8 +285,24 @@ std::string put_command_first(CLI::App& app, std::vector<std::string>& args) {
   return "unknown command " + in_quotes(*command) + "; the commands are " + names;
 }
 
+// The list of nodes takes all arguments, including the mount point.
+void take_mountpoint_from_nodes(Parsed& p) {
+  auto& words = p.common.operands;
+  auto found = std::find_if(words.begin(), words.end(), [](const std::string& word) {
+    return word.find('/') != std::string::npos;
+  });
+  if (found == words.end() && words.size() > 1)
+    found = std::find_if(words.begin(), words.end(), [&p](const std::string& word) {
+      return p.common.fs_name.empty() && p.config_file.empty() && input::mount_of_path(word);
+    });
+  if (found == words.end()) return;
+  p.mountpoint = *found;
+  words.erase(found);
+}
+
 // Sorts out which argument is the mount point.
 void find_mountpoint(const CLI::App& sub, Parsed& p) {
+  take_mountpoint_from_nodes(p);
   auto& endpoints = p.common.endpoints;  // --etcd takes several words
   if (sub.get_option_no_throw("mountpoint") && p.mountpoint.empty() && endpoints.size() > 1 &&
       (endpoints.back().starts_with('/') || endpoints.back().starts_with('.'))) {
@@ -277,7 +310,6 @@ void find_mountpoint(const CLI::App& sub, Parsed& p) {
     endpoints.pop_back();
   }
   if (!p.mountpoint.empty()) {
-    if (p.fenced.node.find('/') != std::string::npos) std::swap(p.fenced.node, p.mountpoint);
     if (!p.file.empty() && !input::mount_of_path(p.mountpoint) && input::mount_of_path(p.file))
       std::swap(p.file, p.mountpoint);
   } else if (!p.file.empty() && p.common.fs_name.empty() && p.config_file.empty() &&
@@ -297,18 +329,39 @@ std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
   p.common = target->common;
   const CLI::Option* ttl = sub.get_option_no_throw("--ttl");
   if (ttl && ttl->empty() && target->ttl)
-    p.ttl_s = p.fenced_ttl_s =
-        std::max(p.ttl_s, std::chrono::duration<double>(*target->ttl).count());
+    p.ttl_s = std::max(p.ttl_s, std::chrono::duration<double>(*target->ttl).count());
+  if (p.verb && p.verb->run_local) return {};
   const std::string hint = p.config_file.empty() ? "" : ": " + p.config_file + " does not set it";
   if (p.common.endpoints.empty()) return "--etcd is required" + hint;
   return p.common.fs_name.empty() ? "--fs is required" + hint : "";
 }
 
-int usage_error(const CLI::App& app, const std::string& why, std::ostream& err) {
+const CLI::App& chosen_command(const CLI::App& app) {
   const auto chosen = app.get_subcommands();
-  err << "etcfsctl: " << escape_controls(why) << " (see etcfsctl"
-      << (chosen.empty() ? "" : " " + chosen[0]->get_name()) << " --help)\n";
-  return kUsage;
+  return chosen.empty() ? app : chosen_command(*chosen[0]);
+}
+
+int usage_error(const CLI::App& app, const std::string& why, std::ostream& err,
+                int status = kUsage) {
+  std::string command;
+  for (const CLI::App* level = &chosen_command(app); level; level = level->get_parent())
+    command.insert(0, level->get_name() + " ");
+  err << "etcfsctl: " << escape_controls(why) << " (see " << command << "--help)\n";
+  return status;
+}
+
+int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
+  const Verb& verb = *p.verb;
+  std::string why = apply_target(chosen_command(app), p, err);
+  auto& operands = p.common.operands;
+  if (why.empty() && verb.operands == Operands::kNodes && operands.empty())
+    why = "node is required";
+  if (why.empty() && verb.operands == Operands::kNode && operands.size() != 1)
+    why = "exactly one node is required";
+  if (!why.empty()) return usage_error(app, why, err, verb.usage_status);
+  if (!p.file.empty() && !p.file_on_mount) operands = {p.file};
+  if (verb.run_local) return verb.run_local(p.common, out, err);
+  return run_session(p.common, out, err, verb.run, verb.failed_status);
 }
 
 }  // namespace
@@ -323,7 +376,6 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_plain(app, p, "status", "One look: etcd, device, space, nodes", &status);
   add_plain(app, p, "nodes", "All nodes and what they are doing", &nodes);
   add_check(app, p);
-  add_fenced(app, p);
   add_extents(app, p);
   add_plain(app, p, "df", "Space and inodes, without a mount", &df);
   add_plain(app, p, "upgrade",
@@ -335,6 +387,8 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_evacuate(app, p, out, err);
   add_trim(app, p, err);
   add_sync(app, p, err);
+  const std::vector<Verb> verbs = declared_verbs();
+  for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
   std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
   if (const auto why = put_command_first(app, args); !why.empty())
@@ -346,8 +400,9 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     app.exit(e, out, err);
     return 0;
   } catch (const CLI::ParseError& e) {
-    return usage_error(app, e.what(), err);
+    return usage_error(app, e.what(), err, p.verb ? p.verb->usage_status : kUsage);
   }
+  if (p.verb) return run_verb(app, p, out, err);
   if (p.local) {
     const auto rate = input::parse_rate(p.rate);
     if (!rate || *rate < kMiB) {
@@ -370,7 +425,6 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   p.mkfs.overwrite =
       p.overwrite == "in-place" ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
   p.mkfs.ttl = std::chrono::duration_cast<Nanos>(std::chrono::duration<double>(p.ttl_s));
-  p.fenced.ttl = std::chrono::duration_cast<Nanos>(std::chrono::duration<double>(p.fenced_ttl_s));
   return run_session(p.common, out, err, p.command, p.failed);
 }
 

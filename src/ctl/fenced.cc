@@ -10,6 +10,7 @@
 #include "cluster/fence_records.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_etcd.h"
+#include "ctl/verb.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -131,6 +132,25 @@ int fenced(const Context& context, const FencedOptions& options) {
   if (!arenas) return context.fail_etcd(arenas.error());
   context.out << fmt::format("node '{}': {} arenas are free again\n", node, *arenas);
   return 0;
+}
+
+Verb fenced_verb() {
+  auto options = std::make_shared<FencedOptions>(FencedOptions{.ttl = {}});
+  return {.name = "fenced",
+          .help = "Say that a dead node can write to the device no more: it is off, or detached",
+          .options =
+              {flag_option("--yes", options->yes, "Do not ask"),
+               flag_option(
+                   "--earlier", options->earlier,
+                   "Only its earlier lives, on machines that have no access any more; it may live"),
+               duration_option("--ttl", options->ttl,
+                               "Seconds after which a silent node counts as dead (default: 3)")},
+          .operands = Operands::kNode,
+          .run = [options](const Context& context) {
+            options->node = context.common.operands.at(0);
+            if (options->ttl == Nanos{}) options->ttl = context.common.ttl;
+            return fenced(context, *options);
+          }};
 }
 
 }  // namespace etcfs::ctl

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <map>
 #include <ostream>
 #include <string>
 #include <vector>
@@ -22,6 +23,14 @@ struct Common {
   std::string password_file;  // instead of a password on the command line
   double timeout_s = 10;      // for one answer of etcd
   bool json = false;
+  std::string mountpoint;  // the path that selected the mount, if any
+  std::vector<std::string> operands;
+  Nanos ttl = 3s;  // raised to that of the mount or the configuration file
+  std::map<std::string, std::string> settings;  // of the mount or the configuration file
+  std::string setting(const std::string& name) const {
+    const auto found = settings.find(name);
+    return found == settings.end() ? std::string() : found->second;
+  }
 };
 
 // Where a command runs: in a fiber.

@@ -29,6 +29,7 @@ void expand_mount_options(input::Settings& settings) {
 // Sets what the command line has left open. Returns what is wrong with the value, if anything.
 std::string fill(Target& target, const std::string& name, const std::string& value) {
   Common& common = target.common;
+  common.settings[name] = value;
   if (name == "etcd" && common.endpoints.empty()) {
     const auto endpoints = input::parse_endpoints(value);
     if (!endpoints) return endpoints.error();
@@ -42,6 +43,7 @@ std::string fill(Target& target, const std::string& name, const std::string& val
     target.ttl = input::parse_duration(value);
     if (!target.ttl || *target.ttl < 500ms || *target.ttl > 600s)
       return in_quotes(value) + " is not a duration between 0.5s and 600s";
+    common.ttl = std::max(common.ttl, *target.ttl);
   }
   if (name == "password-file" && common.user.find(':') != std::string::npos) return {};
   for (const auto& [key, field] : {std::pair{"ca", &common.ca_file},
@@ -67,6 +69,7 @@ bool share_an_endpoint(const std::vector<std::string>& some,
 input::Checked<Target> find_target(const Common& given, const std::string& path,
                                    const std::string& config_file) {
   Target target{given};
+  target.common.mountpoint = path;
   input::Settings settings;
   if (!path.empty() && !config_file.empty())
     return input::Invalid{"give either a mount point or --config, not both"};

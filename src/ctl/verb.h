@@ -1,0 +1,68 @@
+// Declares a verb of etcfsctl without CLI11. Define `Verb NAME_verb()` in the verb's own file and
+// list NAME in verbs.def:
+//
+//   Verb destroy_verb() {
+//     auto yes = std::make_shared<bool>();
+//     return {.name = "destroy",
+//             .help = "Delete a filesystem",
+//             .options = {flag_option("--yes", *yes, "Do not ask")},
+//             .run = [yes](const Context& context) { return destroy(context, *yes); }};
+//   }
+//
+// Every verb also accepts a mount point, --config, the connection options and --json.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "ctl/session.h"
+
+namespace etcfs::ctl {
+
+struct Option {
+  std::string name;        // "--dry-run" or "-n,--dry-run"
+  std::string value_name;  // "FILE"; empty for a flag
+  std::string help;
+  // Stores the value. Returns what is wrong with it, or an empty string.
+  std::function<std::string(const std::string&)> set;
+};
+
+// Each option writes to `value`, which must live as long as the verb. State defaults in `help`.
+Option flag_option(std::string name, bool& value, std::string help);
+Option text_option(std::string name, std::string value_name, std::string& value, std::string help);
+Option count_option(std::string name, std::uint64_t& value, std::string help);
+Option size_option(std::string name, std::uint64_t& bytes, std::string help);  // 64K, 50M/s
+Option duration_option(std::string name, Nanos& value, std::string help, Nanos least = 100ms,
+                       Nanos most = 600s);
+
+// The arguments besides the mount point. They arrive in Common::operands.
+enum class Operands {
+  kNone,
+  kNode,   // exactly one
+  kNodes,  // one or more
+  kPath,   // optional; a path that also selects the mount arrives in Common::mountpoint instead
+};
+
+struct Verb {
+  std::string name;
+  std::string help;
+  std::vector<Option> options;
+  Operands operands = Operands::kNone;
+
+  std::string exit_help;  // replaces the standard "Exit status: ..." line of --help
+  int usage_status = kUsage;
+  int failed_status = kFailed;  // when the etcd client cannot be set up
+
+  // Set exactly one of the next three. The functions return the exit status.
+  std::function<int(const Context&)> run;  // in a fiber, connected to etcd
+  // Outside any runtime. --etcd and --fs may be missing. The function may call run_session().
+  std::function<int(const Common&, std::ostream& out, std::ostream& err)> run_local;
+  std::vector<Verb> sub_verbs;
+};
+
+// The verbs listed in verbs.def.
+std::vector<Verb> declared_verbs();
+
+}  // namespace etcfs::ctl
