@@ -33,12 +33,16 @@ pkg_check_modules(TOML REQUIRED IMPORTED_TARGET tomlplusplus)
 # Line tables only: full debug information is a third of the time to compile.
 string(REPLACE "-g " "-g1 " CMAKE_CXX_FLAGS_RELWITHDEBINFO "${CMAKE_CXX_FLAGS_RELWITHDEBINFO}")
 
+# The presets turn both on. A plain build needs no test library and survives a newer compiler's warnings.
+option(BUILD_TESTING "The tests, the simulator and the benchmarks" OFF)
+option(ETCFS_WERROR "Treat warnings as errors" ${BUILD_TESTING})
 option(ETCFS_ASAN "AddressSanitizer and UBSan" OFF)
 option(ETCFS_TSAN "ThreadSanitizer" OFF)
 
-# Warnings are errors; NDEBUG is never set (assertions stay on in release).
+# NDEBUG is never set (assertions stay on in release).
 add_library(etcfs_options INTERFACE)
-target_compile_options(etcfs_options INTERFACE -Wall -Wextra -Wno-missing-field-initializers -Werror -fno-omit-frame-pointer)
+target_compile_options(etcfs_options INTERFACE -Wall -Wextra -Wno-missing-field-initializers
+                       $<$<BOOL:${ETCFS_WERROR}>:-Werror> -fno-omit-frame-pointer)
 target_include_directories(etcfs_options INTERFACE ${CMAKE_SOURCE_DIR} ${CMAKE_SOURCE_DIR}/src)
 if(ETCFS_ASAN)
   target_compile_options(etcfs_options INTERFACE -fsanitize=address,undefined -fno-sanitize-recover=undefined)
@@ -55,7 +59,6 @@ foreach(cfg RELEASE RELWITHDEBINFO MINSIZEREL)
   string(REPLACE "-DNDEBUG" "" CMAKE_C_FLAGS_${cfg} "${CMAKE_C_FLAGS_${cfg}}")
 endforeach()
 
-option(BUILD_TESTING "The tests, the simulator and the benchmarks" ON)
 if(BUILD_TESTING)
   find_package(GTest REQUIRED)
   find_package(benchmark REQUIRED)
@@ -132,7 +135,7 @@ etcfs_module(ctl DEPS etcfs_cluster CLI11::CLI11 PkgConfig::BLKID)
 file(GLOB fakes CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/sim/fakes/*.cc)
 list(FILTER fakes EXCLUDE REGEX "_test\\.cc$")
 if(fakes)
-  add_library(etcfs_simfakes STATIC ${fakes})
+  add_library(etcfs_simfakes STATIC EXCLUDE_FROM_ALL ${fakes})
   target_link_libraries(etcfs_simfakes PUBLIC etcfs_fs)
 else()
   add_library(etcfs_simfakes INTERFACE)
