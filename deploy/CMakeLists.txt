@@ -1,20 +1,21 @@
-# `cmake --install build [--prefix /usr]`: the programs, and the daemon once more as the helper of mount(8) and umount(8).
-if(TARGET etcfs AND TARGET etcfsctl)
-  include(GNUInstallDirs)
-  install(TARGETS etcfs RUNTIME DESTINATION ${CMAKE_INSTALL_SBINDIR})
-  install(TARGETS etcfsctl RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
-  # mount(8) looks for helpers in /sbin alone, which on Debian 12 is /usr/sbin.
-  install(CODE "
-    file(MAKE_DIRECTORY \"\$ENV{DESTDIR}/usr/sbin\")
-    foreach(helper mount.etcfs mount.fuse.etcfs mount.fuseblk.etcfs umount.fuse.etcfs umount.fuseblk.etcfs)
-      file(CREATE_LINK \"\${CMAKE_INSTALL_PREFIX}/${CMAKE_INSTALL_SBINDIR}/etcfs\"
-           \"\$ENV{DESTDIR}/usr/sbin/\${helper}\" SYMBOLIC)
-    endforeach()")
-  install(CODE "
-    set(CMAKE_INSTALL_SBINDIR \"${CMAKE_INSTALL_SBINDIR}\")
-    configure_file(\"${CMAKE_CURRENT_SOURCE_DIR}/systemd/etcfs@.service.in\"
-                   \"\$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/lib/systemd/system/etcfs@.service\" @ONLY)")
-  install(FILES etcfs.toml.example DESTINATION share/etcfs)
-  install(FILES prometheus/etcfs.rules.yml DESTINATION share/etcfs/prometheus)
-  install(PROGRAMS fence/ebs-force-detach DESTINATION share/etcfs/fence)
-endif()
+# `cmake --install build [--prefix /usr]`. The packages are made from the same rules (packaging/make-packages).
+include(GNUInstallDirs)
+install(TARGETS etcfs RUNTIME DESTINATION ${CMAKE_INSTALL_SBINDIR})
+install(TARGETS etcfsctl RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
+install(PROGRAMS running-mounts DESTINATION libexec/etcfs)
+install(FILES etcfs.toml.example needrestart.conf DESTINATION share/etcfs)
+install(PROGRAMS fence/ebs-force-detach DESTINATION share/etcfs/fence)
+install(DIRECTORY prometheus DESTINATION share/etcfs PATTERN "*test*" EXCLUDE)
+install(DIRECTORY grafana DESTINATION share/etcfs OPTIONAL)
+foreach(program etcfs etcfsctl)
+  install(FILES completion/etcfs.bash DESTINATION share/bash-completion/completions RENAME ${program})
+endforeach()
+install(FILES completion/etcfs.zsh DESTINATION share/zsh/site-functions RENAME _etcfs)
+install(FILES ../README.md ../CHANGELOG.md DESTINATION share/doc/etcfs)
+install(DIRECTORY ../docs DESTINATION share/doc/etcfs)
+
+install(CODE "
+  set(CMAKE_INSTALL_SBINDIR \"${CMAKE_INSTALL_SBINDIR}\")
+  set(programs \"$<TARGET_FILE_DIR:etcfs>\")
+  set(generated \"${CMAKE_CURRENT_BINARY_DIR}\")")
+install(SCRIPT install_generated.cmake)
