@@ -3,3 +3,5 @@ find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME deploy.ebs_force_detach
          COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_ebs_force_detach.py)
 set_tests_properties(deploy.ebs_force_detach PROPERTIES TIMEOUT 60)
+add_test(NAME deploy.help_texts COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_help_texts.py)
+set_tests_properties(deploy.help_texts PROPERTIES TIMEOUT 120 ENVIRONMENT ETCFS_BIN=${CMAKE_RUNTIME_OUTPUT_DIRECTORY})

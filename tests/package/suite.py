@@ -1,0 +1,313 @@
+#!/usr/bin/env python3
+"""Installs EtcFS in minimal Debian roots and uses it there. Needs root and a Debian mirror.
+
+  deb       install, upgrade under a mount, log rotation, removal and purge on Debian 12
+  tarball   install, upgrade and removal on Debian 11 (an older glibc) and 13, without EtcFS's libraries
+  guide     the commands of docs/install.md: three TLS etcd members and two hosts
+  source12  git clone of HEAD, cmake, build, install and mount on Debian 12
+  source13  the same on Debian 13
+
+Environment: ETCFS_ROOTS (cache of roots and compiler output, default .cache/roots), ETCFS_MIRROR (Debian mirror).
+"""
+
+import argparse
+import functools
+import os
+import pathlib
+import re
+import shlex
+import shutil
+import sys
+import tempfile
+import unittest
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "e2e"))
+import roots  # noqa: E402
+import testbed  # noqa: E402
+from testbed import REPO, run  # noqa: E402
+from writer import Writer  # noqa: E402
+
+DEADLINE_S = 3600
+options = argparse.Namespace()
+
+
+@functools.cache
+def package(kind, version=None):
+    output = options.scratch / f"{kind}-{version}"
+    run([REPO / "packaging/make-packages", "--build", options.build, "--output", output, kind,
+         *(["--version", version] if version else [])], timeout=600)
+    run(["sha256sum", "--check", "SHA256SUMS"], cwd=output)
+    return next(output.glob("etcfs*"))
+
+
+@functools.cache
+def debian12_with_package():
+    root = roots.Root(options.shared_bed, "installed", roots.minimal("bookworm"))
+    root.install(root.copy_in(package("deb")))
+    return root.path
+
+
+def guide_step(name):
+    return re.search(rf"<!-- step: {name} -->\n```sh\n(.*?)```", (REPO / "docs/install.md").read_text(), re.S)[1]
+
+
+class Case(unittest.TestCase):
+    """Two nodes in one root: /mnt/a mounted from fstab, and /mnt/b started as the unit starts it."""
+
+    def setUp(self):
+        self.bed = self.enterContext(testbed.Testbed.temporary(DEADLINE_S))
+
+    def enter(self, base):
+        self.root = roots.Root(self.bed, "root", base)
+        self.sh = self.root.sh
+
+    def create_and_mount(self):
+        self.bed.start_etcd()
+        device, etcd = self.bed.make_device(), self.bed.endpoints
+        self.sh(f"mkdir -p /mnt/a /mnt/b /etc/etcfs; etcfsctl mkfs --etcd {etcd} --fs test --device {device}")
+        (self.root / "etc/fstab").write_text(
+            f"{etcd}/test /mnt/a etcfs device={device},node=a,ttl=10,power-saving,_netdev 0 0\n")
+        (self.root / "etc/etcfs/b.toml").write_text(
+            f'etcd = "{etcd}"\nfs = "test"\ndevice = "{device}"\nnode = "b"\nmountpoint = "/mnt/b"\n'
+            'ttl = 10\npower-saving = true\n')
+        self.mount()
+        self.assertEqual(self.sh("echo hello >/mnt/a/greeting; cat /mnt/b/greeting"), "hello\n")
+
+    def mount(self):
+        self.sh("mount /mnt/a; etcfs --config /etc/etcfs/b.toml")
+        self.pids = {}
+        for node in "ab":
+            device = self.sh(f"mountpoint -d /mnt/{node}").strip()
+            self.pids[node] = int((self.root / "run/etcfs" / device).read_text().split()[0])
+            testbed.record_pid(self.bed.dir / "pids" / f"node-{node}", self.pids[node])
+
+    def unmount(self):
+        for node in "ab":
+            self.sh(f"umount /mnt/{node}")
+            self.assertTrue(testbed.wait_gone(self.bed.dir / "pids" / f"node-{node}", 60))
+
+    def unmount_and_check(self):
+        self.unmount()
+        self.sh("etcfsctl check --config /etc/etcfs/b.toml")
+        logs = testbed.node_logs.NodeLogs(self.bed.dir / "log")
+        for node in "ab":
+            self.bed.log(f"node-{node}").write_text(self.sh(f"cat /var/log/etcfs-{node}.log*"))
+        self.assertEqual(logs.problems(), [])
+
+    def outdated_nodes(self):
+        return [node for node, pid in self.pids.items() if os.readlink(f"/proc/{pid}/exe").endswith(" (deleted)")]
+
+    def upgrade_under_writer(self, command, outdated=()):
+        with Writer(self.root / "mnt/a/upgrade") as writer:
+            output = self.sh(command)
+        self.assertEqual(output.count("etcfs: reloading"), 2, output)
+        self.assertEqual(output.count("stays mounted with the previous version"), len(outdated), output)
+        self.assertEqual(self.outdated_nodes(), list(outdated))
+        self.assertEqual((self.root / "mnt/b/upgrade").read_bytes(), writer.written())
+
+    def remove_under_writer(self, remove, reinstall):
+        with Writer(self.root / "mnt/a/removal") as writer:
+            output = self.sh(remove)
+        self.assertIn("/mnt/a stays mounted", output)
+        self.assertNotIn("could not sync", output)
+        self.assertEqual(self.root.etcfs_files(), ["/etc/etcfs", "/var/log/etcfs-a.log", "/var/log/etcfs-b.log"])
+        self.unmount()
+        self.sh(reinstall)
+        self.mount()
+        self.assertEqual((self.root / "mnt/b/removal").read_bytes(), writer.written())
+
+
+class Deb(Case):
+    def setUp(self):
+        base = debian12_with_package()
+        super().setUp()
+        self.enter(base)
+
+    def test_upgrade_and_removal(self):
+        self.assertEqual(self.sh("dpkg --verify etcfs"), "")
+        self.create_and_mount()
+        install = f"dpkg -i {self.root.copy_in(package('deb', '999'))}"
+        self.sh("echo '# edited' >>/etc/logrotate.d/etcfs")
+        self.upgrade_under_writer(install)
+        self.upgrade_under_writer(f"dpkg --remove etcfs; {install}")
+        self.assertEqual(self.sh("tail -n1 /etc/logrotate.d/etcfs"), "# edited\n")
+        self.remove_under_writer("dpkg --purge etcfs", install)
+        self.unmount_and_check()
+        self.sh("rm /etc/etcfs/b.toml; dpkg --purge etcfs")
+        self.assertEqual(self.root.etcfs_files(), [])
+
+    def test_refused_reload_keeps_the_mount(self):
+        self.create_and_mount()
+        bystander = self.bed.spawn("bystander", ["sleep", DEADLINE_S])
+        (self.root / "run/etcfs/0:1").write_text(f"{bystander.pid} 1\n")  # a stale record whose pid was reused
+        self.sh("echo 'unknown = 1' >>/etc/etcfs/b.toml")
+        self.upgrade_under_writer("dpkg -i /tmp/etcfs_*.deb", outdated="b")
+        self.sh("sed -i /unknown/d /etc/etcfs/b.toml; cd /usr/libexec/etcfs; "
+                "./running-mounts reload; ./running-mounts reopen-logs")
+        self.assertEqual(self.outdated_nodes(), [])
+        self.unmount_and_check()
+        self.assertIsNone(bystander.poll())
+
+    def test_log_rotation(self):
+        self.root.install("logrotate")
+        self.create_and_mount()
+        self.sh("logrotate --force /etc/logrotate.d/etcfs")
+        self.unmount_and_check()
+        self.sh("for log in /var/log/etcfs-{a,b}.log{,.1}; do test -s $log; done")
+
+
+class Previous(Case):
+    """Mounts made by the programs of an earlier release move to the packages."""
+
+    def mount_previous(self, prefix):
+        self.enter(debian12_with_package())
+        self.sh("dpkg --purge etcfs")
+        self.root.install("libmicrohttpd12")
+        shutil.copy(options.previous / "etcfs", self.root / prefix / "sbin")
+        shutil.copy(options.previous / "etcfsctl", self.root / prefix / "bin")
+        self.sh(f"for helper in mount.etcfs umount.fuse.etcfs; do ln -s /{prefix}/sbin/etcfs /sbin/$helper; done")
+        self.create_and_mount()
+
+    def test_to_deb(self):
+        self.mount_previous("usr")
+        self.upgrade_under_writer("dpkg -i /tmp/etcfs_*.deb")
+        self.remove_under_writer("dpkg --purge etcfs", "dpkg -i /tmp/etcfs_*.deb")
+        self.unmount_and_check()
+
+    def test_to_tarball(self):
+        self.mount_previous("usr/local")
+        self.upgrade_under_writer(f"tar -C /tmp -xf {self.root.copy_in(package('tarball'))}; /tmp/etcfs-*/install")
+        self.unmount_and_check()
+
+
+class Tarball(Case):
+    def check(self, release):
+        self.enter(roots.minimal(release))
+        self.root.install("mount")
+        install = "'/tmp/un packed'/etcfs-*/install"
+        self.sh(f"mkdir '/tmp/un packed'; tar -C '/tmp/un packed' -xf {self.root.copy_in(package('tarball'))}")
+        self.sh(install)
+        self.create_and_mount()
+        self.sh(f"etcfsctl status --fs test --etcd {self.bed.endpoints.replace('127.0.0.1', 'localhost')}")
+        maps = pathlib.Path(f"/proc/{self.bed.serving('a')}/maps").read_text()
+        (libraries,) = (self.root / "usr/local/lib/etcfs").iterdir()
+        self.assertEqual(set(re.findall(r"(/.*)/.*\.so", maps)), {str(libraries)})
+        # Give the next version another library directory, as an update of any library does.
+        self.sh(f"cd '/tmp/un packed'/etcfs-*/files; mv lib/etcfs/{{{libraries.name},000000000000}}; "
+                f"sed -i s/{libraries.name}/000000000000/g sbin/etcfs bin/etcfsctl")
+        self.upgrade_under_writer(install)
+        self.assertEqual(os.listdir(libraries.parent), ["000000000000"])
+        self.remove_under_writer("/usr/local/libexec/etcfs/uninstall", install)
+        self.unmount_and_check()
+
+    def test_debian11(self):
+        self.check("bullseye")
+
+    def test_debian13(self):
+        self.check("trixie")
+
+
+class Guide(Case):
+    """Each host is a root with its own host name. They share the loopback of a private network namespace."""
+
+    MEMBERS = {f"etcd{i}": f"127.0.0.1{i}" for i in (1, 2, 3)}
+
+    def host(self, name):
+        root = roots.Root(self.bed, name, debian12_with_package())
+        for program in ("etcd", "etcdctl"):
+            shutil.copy(shutil.which(program), root / "usr/bin")
+        (root / "etc/hosts").write_text("".join(f"{ip} {member}\n" for member, ip in self.MEMBERS.items()))
+        shutil.copytree(self.bed.dir / "pki", root / "pki")
+        root.wrapper = ["nsenter", f"--net={self.bed.dir}/net", "unshare", "--uts",
+                        "sh", "-c", 'hostname "$0" && exec "$@"', name]
+        return root
+
+    def test_two_hosts_with_tls(self):
+        (self.bed.dir / "net").touch()
+        run(["unshare", f"--net={self.bed.dir}/net", "ip", "link", "set", "lo", "up"])
+        run(["bash", "-ec", guide_step("certificates")], cwd=self.bed.dir)
+        for name, ip in self.MEMBERS.items():
+            member = self.host(name)
+            member.sh(f"useradd --system etcd; cd /pki; NAME={name} IP={ip}\n{guide_step('member')}")
+            member.sh("install -d -o etcd /var/lib/etcd")
+            start = "set -a; . /etc/default/etcd; exec setpriv --reuid etcd --regid etcd --clear-groups etcd"
+            self.bed.spawn(name, member.argv(start), env={"PATH": roots.ENVIRONMENT["PATH"]})
+        member.sh(f"cd /pki; export ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s\n{guide_step('auth')}")
+        device = self.bed.make_device()
+        first, second = hosts = [self.host("host1"), self.host("host2")]
+        for host, steps in ((first, ("config", "mkfs", "fstab")), (second, ("config",))):
+            host.sh(f"cd /pki; DEVICE={device} FENCE=none\n" + "".join(map(guide_step, steps)))
+        unit = (second / "usr/lib/systemd/system/etcfs@.service").read_text()
+        second.sh(re.search("ExecStart=(.*)", unit)[1].replace("%i", "data"))
+        first.sh(guide_step("write"))
+        report = second.sh(guide_step("verify"))
+        print(report)
+        self.assertRegex(report, "(?s)^hello from host1\n.*host1.*host2")
+        with self.assertRaisesRegex(testbed.BedError, "(?i)permission"):
+            second.sh("etcfsctl status --config /etc/etcfs/data.toml --fs other")
+        for host in hosts:
+            host.sh("umount /mnt/data")
+
+
+class Source(Case):
+    def check(self, release):
+        packages = guide_step("dependencies").replace("\\", "").split()[2:]
+        self.enter(roots.minimal(release, [*packages, "ccache"]))
+        self.root.install(*packages)  # the cached root may predate a new dependency
+        for directory in (roots.CACHE / "ccache", self.root / "ccache"):
+            directory.mkdir(exist_ok=True)
+        run(["mount", "--bind", roots.CACHE / "ccache", self.root / "ccache"])
+        run(["git", "clone", "--quiet", REPO, self.root / "src"])
+        configure = f"cmake -B build {shlex.join(options.cmake)}\n" if options.cmake else ""
+        output = self.sh(f"cd /src; export CCACHE_DIR=/ccache MAKEFLAGS=-k\n{configure}{guide_step('build')}",
+                         DEADLINE_S)
+        print(*sorted(set(re.findall(r".*warning: .*", output))), sep="\n")
+        run([sys.executable, REPO / "tests/deploy/test_help_texts.py"],
+            env={**os.environ, "ETCFS_BIN": str(self.wrap_programs())})
+        self.create_and_mount()
+        self.upgrade_under_writer("cd /src; touch build/bin/etcfs; cmake --install build; "
+                                  "/usr/local/libexec/etcfs/running-mounts reload")
+        self.unmount_and_check()
+
+    def wrap_programs(self):
+        """Makes the root's programs callable from outside: their help depends on the root's version of CLI11."""
+        for name in ("etcfs", "etcfsctl"):
+            (self.bed.dir / name).write_text(f'#!/bin/sh\nexec chroot "{self.root.path}" /src/build/bin/{name} "$@"\n')
+            (self.bed.dir / name).chmod(0o755)
+        return self.bed.dir
+
+    def test_debian12(self):
+        self.check("bookworm")
+
+    def test_debian13(self):
+        self.check("trixie")
+
+
+PARTS = {"deb": "Deb", "tarball": "Tarball", "guide": "Guide",
+         "source12": "Source.test_debian12", "source13": "Source.test_debian13"}
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="./dev suite package", description=__doc__,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*", metavar="PART", help="default: all")
+    parser.add_argument("--build", type=pathlib.Path, default=REPO / "build", help="the build directory to package")
+    parser.add_argument("--previous", type=pathlib.Path, metavar="DIR",
+                        help="also upgrade from the etcfs and etcfsctl of an earlier release in DIR")
+    parser.add_argument("--cmake", action="append", default=[], metavar="ARG",
+                        help="for the source builds, such as --cmake=-DCMAKE_BUILD_TYPE=None (unoptimized)")
+    parser.parse_intermixed_args(namespace=options)
+    if unknown := set(options.parts) - set(PARTS):
+        parser.error(f"unknown part {min(unknown)}; the parts are {', '.join(PARTS)}")
+    if os.geteuid() != 0:
+        parser.error("run it as root")
+    names = [PARTS[part] for part in options.parts or PARTS] + (["Previous"] if options.previous else [])
+    testbed.isolate_mounts()
+    with tempfile.TemporaryDirectory() as scratch, testbed.Testbed.temporary(3 * DEADLINE_S) as options.shared_bed:
+        options.scratch = pathlib.Path(scratch)
+        tests = unittest.defaultTestLoader.loadTestsFromNames(names, sys.modules[__name__])
+        return not unittest.TextTestRunner(verbosity=2, resultclass=testbed.Result).run(tests).wasSuccessful()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
