@@ -5,6 +5,7 @@
 // what the watch has brought up to that revision, and a re-read waits until every merge has
 // committed.
 #include "block/space_impl.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::block {
 namespace {
@@ -148,18 +149,17 @@ void Space::Impl::rename_freed() {
 // Of a predecessor of this process under the same epoch: its reads have ended with it.
 Result<void> Space::Impl::inherit_freed() {
   const std::string end = meta::prefix_end(keys.all("freed"));
-  meta::RangeOp op{keys.all("freed"), end};
-  op.limit = 1000;
+  meta::PagedRange pages({.key = keys.all("freed"), .end = end, .limit = 1000});
   while (true) {
-    ETCFS_TRY(const meta::RangeReply reply, must_range(op));
+    ETCFS_TRY(const meta::RangeReply reply, must_range(pages.request()));
     for (const meta::KeyValue& found : reply.kvs) {
       const auto key = keys.parse_freed(found.key);
       const auto freer = key ? parse_held(key->unique) : std::nullopt;
       if (!freer || freer->node != guard.node() || freer->epoch != guard.epoch()) continue;
       renames.push_back({found.key.substr(0, found.key.size() - kHeldSuffix.size()), found.value});
     }
-    if (!reply.more || reply.kvs.empty()) return {};
-    op.key = reply.kvs.back().key + '\0';
+    pages.advance(reply);
+    if (pages.done()) return {};
   }
 }
 

@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "block/space_impl.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::block {
 namespace {
@@ -192,21 +193,17 @@ Result<void> Space::Impl::load_freed(ArenaNo n) {
   while (true) {
     std::vector<meta::KeyValue> found;
     Revision at;
-    std::string from = prefix;
     bool compacted = false;
-    while (true) {
-      meta::RangeOp op{from, end};
-      op.limit = kFreedPage;
-      Result<meta::RangeReply> page = must_range(op, at);
+    for (meta::PagedRange pages({prefix, end, kFreedPage}); !pages.done();) {
+      Result<meta::RangeReply> page = must_range(pages.request(), at);
       if (!page && page.error() == Reason::kCompacted) {
         compacted = true;
         break;
       }
       if (!page) return page.error();
       if (at == Revision{}) at = page->revision;
+      pages.advance(*page);
       for (meta::KeyValue& kv_pair : page->kvs) found.push_back(std::move(kv_pair));
-      if (!page->more || found.empty()) break;
-      from = found.back().key + '\0';
     }
     if (compacted) continue;
     Inbox& inbox = inboxes[n];

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "block/space_impl.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::block {
 namespace {
@@ -45,19 +46,18 @@ FreeCount count_summaries(const Space::Impl& s, const meta::RangeReply& summarie
 Result<void> count_freed(Space::Impl& s, Revision at, std::uint64_t enough, FreeCount& count) {
   meta::RangeOp op{s.keys.all("freed"), meta::prefix_end(s.keys.all("freed"))};
   op.limit = kFreedPage;
-  while (count.blocks < enough) {
-    ETCFS_TRY(const meta::RangeReply page, s.must_range(op, at));
+  for (meta::PagedRange pages(op); !pages.done() && count.blocks < enough;) {
+    ETCFS_TRY(const meta::RangeReply page, s.must_range(pages.request(), at));
+    pages.advance(page);
     for (const meta::KeyValue& found : page.kvs) {
-      op.key = found.key + '\0';
       const auto key = s.keys.parse_freed(found.key);
       if (!key) continue;
       if (key->arena.v >= count.obtainable.size() || !count.obtainable[key->arena.v]) {
-        op.key = meta::prefix_end(s.keys.arena_freed(key->arena));
+        pages.skip_to(meta::prefix_end(s.keys.arena_freed(key->arena)));
       } else if (const auto ranges = meta::decode_freed(found.value)) {
         for (const DeviceRange range : *ranges) count.blocks += range.blocks;
       }
     }
-    if (!page.more) break;
   }
   return {};
 }

@@ -4,6 +4,7 @@
 // any more.
 #include "base/log.h"
 #include "cluster/lock_service_impl.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::cluster {
 
@@ -34,12 +35,12 @@ bool LockService::Impl::sweep() {
     for (const auto& [id, want] : of_family)
       if (!is_live(id)) keys_void.push_back(keys.want(family, id.node, id.epoch));
   const std::string prefix = keys.all("lock"), end = meta::prefix_end(prefix);
-  std::string from = prefix;
+  meta::PagedRange pages({prefix, end, kPage});
   std::size_t removed = 0;
   bool marks = false;
   marks_over = Time::max();
   while (!dead()) {
-    const auto page = kv.range(meta::RangeOp{from, end, kPage}, Revision{}, rt::now() + 5s);
+    const auto page = kv.range(pages.request(), Revision{}, rt::now() + 5s);
     if (!page) return false;
     for (const meta::KeyValue& found : page->kvs) {
       const auto id = keys.parse_lock(found.key);
@@ -61,8 +62,8 @@ bool LockService::Impl::sweep() {
     removed += keys_void.size();
     if (!remove_void(std::move(keys_void))) return false;
     keys_void.clear();
-    if (!page->more || page->kvs.empty()) break;
-    from = page->kvs.back().key + '\0';
+    pages.advance(*page);
+    if (pages.done()) break;
     rt::sleep_for(kPagePause);
   }
   if (removed > 0)

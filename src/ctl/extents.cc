@@ -7,6 +7,7 @@
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/target.h"
+#include "meta/paged_range.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::ctl {
@@ -39,16 +40,15 @@ Result<meta::Inode> load(const Context& context, Ino ino) {
   ETCFS_TRY(meta::Inode inode, meta::decode_inode(found.kvs[0].value));
   if (!inode.external_extents) return inode;
   const std::string prefix = context.keys.extents_of(ino);
-  meta::RangeOp op{.key = prefix, .end = meta::prefix_end(prefix), .limit = 64};
-  for (bool more = true; more;) {
+  meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 64});
+  while (!pages.done()) {
     ETCFS_TRY(const meta::RangeReply page,
-              context.kv.range(op, found.revision, context.deadline()));
+              context.kv.range(pages.request(), found.revision, context.deadline()));
     for (const meta::KeyValue& kv : page.kvs) {
       ETCFS_TRY(const std::vector<meta::Extent> chunk, meta::decode_extents(kv.value));
       inode.extents.insert(inode.extents.end(), chunk.begin(), chunk.end());
     }
-    more = page.more && !page.kvs.empty();
-    if (more) op.key = page.kvs.back().key + '\0';
+    pages.advance(page);
   }
   return inode;
 }

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <map>
 
+#include "meta/paged_range.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -44,35 +45,48 @@ Result<std::map<NodeName, Revision>> load_beats(meta::Kv& kv, const meta::Keys& 
 
 // Removes [begin, end) by pieces; each piece may be repeated, so an unknown outcome is tried again.
 // An earlier try may still arrive when the next filesystem stands there: so only without a super.
-Result<void> remove_span(meta::Kv& kv, const meta::Keys& keys, const Span& span,
-                         Nanos call_timeout) {
+Result<void> remove_pages(meta::Kv& kv, const meta::Keys& keys, meta::PagedRange& pages,
+                          Nanos call_timeout) {
   int tries = 0;
-  for (;;) {
-    meta::RangeOp op;
-    op.key = span.begin;
-    op.end = span.end;
-    op.limit = kKeysPerPiece;
-    op.keys_only = true;
-    ETCFS_TRY(const meta::RangeReply reply, kv.range(op, Revision{}, rt::now() + call_timeout));
-    if (reply.kvs.empty()) return {};
+  while (!pages.done()) {
+    ETCFS_TRY(const meta::RangeReply reply,
+              kv.range(pages.request(), Revision{}, rt::now() + call_timeout));
+    if (reply.kvs.empty()) {
+      pages.advance(reply);
+      continue;
+    }
     meta::Txn txn;
     meta::Compare removed;
     removed.key = keys.super();
     txn.compares.push_back(removed);
-    txn.success.emplace_back(meta::DeleteOp{span.begin, reply.kvs.back().key + '\0'});
+    txn.success.emplace_back(meta::DeleteOp{pages.request().key, reply.kvs.back().key + '\0'});
     const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + call_timeout);
     if (outcome.done()) {
       if (!outcome.reply.succeeded) return Reason::kBusy;  // somebody else makes one
       tries = 0;
+      pages.advance(reply);
     } else if (outcome.kind == meta::TxnOutcome::Kind::kRefused || ++tries == kTries) {
       return outcome.reason;
     }
   }
+  return {};
+}
+
+Result<void> remove_span(meta::Kv& kv, const meta::Keys& keys, const Span& span,
+                         Nanos call_timeout) {
+  const meta::RangeOp op{
+      .key = span.begin, .end = span.end, .limit = kKeysPerPiece, .keys_only = true};
+  for (meta::PagedRange& pages : meta::PagedRange::of_filesystem(keys, op))
+    ETCFS_CHECK(remove_pages(kv, keys, pages, call_timeout));
+  return {};
 }
 
 }  // namespace
 
 Result<bool> name_taken(meta::Kv& kv, const meta::Keys& keys, Time deadline) {
+  // The usual case, which spares etcd a count of all keys.
+  ETCFS_TRY(const meta::RangeReply super, kv.range({keys.super()}, Revision{}, deadline));
+  if (!super.kvs.empty()) return true;
   for (const Span& span : spans(keys)) {
     meta::RangeOp op;
     op.key = span.begin;

@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "fs/impl.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::fs {
 namespace {
@@ -145,8 +146,8 @@ void Mover::empty_arenas(const Job& job) {
   if (chosen && *chosen > 0) {
     // What has been published by now is in etcd, and nothing new comes to these arenas.
     Result<void> done = c_.d.stream.sync();
-    if (done) done = scan(c_.d.keys.all("i"), job);
-    if (done) done = scan(c_.d.keys.all("x"), job);
+    if (done) done = scan("i", job);
+    if (done) done = scan("x", job);
   }
   progress_.arenas = c_.d.space.stop_emptying();
   if (chosen && *chosen > 0)
@@ -157,13 +158,12 @@ void Mover::empty_arenas(const Job& job) {
 }
 
 // Looks through all inodes, or all lists of further extents, for what lies in these arenas.
-Result<void> Mover::scan(const std::string& prefix, const Job& job) {
+Result<void> Mover::scan(const std::string& kind, const Job& job) {
   const auto which = [this](block::DeviceRange range) { return c_.d.space.emptied_part(range); };
-  const std::string end = meta::prefix_end(prefix);
-  std::string key = prefix;
+  auto pages = meta::PagedRange::of_families(c_.d.keys, kind, {.limit = kPage});
   while (!c_.stopping) {
-    ETCFS_TRY(const meta::RangeReply reply,
-              c_.must_range({.key = key, .end = end, .limit = kPage}));
+    ETCFS_TRY(const meta::RangeReply reply, c_.must_range(pages.request()));
+    pages.advance(reply);
     for (const meta::KeyValue& kv : reply.kvs) {
       Ino ino;
       std::vector<meta::Extent> extents;
@@ -189,9 +189,8 @@ Result<void> Mover::scan(const std::string& prefix, const Job& job) {
       }
       if (c_.stopping) return Reason::kShutdown;
     }
-    if (!reply.more || reply.kvs.empty()) return {};
-    key = reply.kvs.back().key + '\0';
-    rest(kPagePause);
+    if (pages.done()) return {};
+    rest(kPagePause * std::ssize(reply.kvs) / kPage);
   }
   return Reason::kShutdown;
 }

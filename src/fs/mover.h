@@ -48,7 +48,7 @@ class Mover {
                          const FileIo::Which& which);
   void join_noted();
   void empty_arenas(const Job& job);
-  Result<void> scan(const std::string& prefix, const Job& job);
+  Result<void> scan(const std::string& kind, const Job& job);
   void rest(Nanos duration);  // blocks; ends early when the filesystem stops
 
   Core& c_;

@@ -3,6 +3,7 @@
 
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "meta/paged_range.h"
 
 namespace etcfs::fs {
 namespace {
@@ -126,14 +127,14 @@ void Core::look_for_orphan(Ino ino, StepNo dropped) {
 
 Result<void> Core::walk_orphans() {
   const std::string prefix = d.keys.all("orphan");
-  std::string key = prefix, end = meta::prefix_end(prefix);
+  meta::PagedRange pages(
+      {.key = prefix, .end = meta::prefix_end(prefix), .limit = 1000, .keys_only = true});
   for (;;) {
-    ETCFS_TRY(auto reply, d.kv.range({.key = key, .end = end, .limit = 1000, .keys_only = true},
-                                     Revision{}, now() + kDeadline));
+    ETCFS_TRY(auto reply, d.kv.range(pages.request(), Revision{}, now() + kDeadline));
     for (const auto& kv : reply.kvs)
       if (auto ino = d.keys.parse_orphan(kv.key)) queue_reap(*ino);
-    if (!reply.more || reply.kvs.empty()) return {};
-    key = reply.kvs.back().key + '\0';
+    pages.advance(reply);
+    if (pages.done()) return {};
   }
 }
 

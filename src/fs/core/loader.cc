@@ -3,11 +3,12 @@
 // deleted) wins: etcd may lag behind this node's own steps.
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "meta/paged_range.h"
 #include "meta/patient_range.h"
 
 namespace etcfs::fs {
 namespace {
-constexpr std::uint64_t kFamilyBlock = 8192;
+using meta::kFamilyBlock;
 // Names of a directory given up: to look through more for what is new costs the store more than to
 // ask for a few names.
 constexpr std::size_t kMostKnown = 20'000, kMostKnownInAll = 100'000;
@@ -243,14 +244,14 @@ struct Core::Loading {
     FamilyState* fam = c.find_family(f);
     if (!fam) return false;
     const std::uint64_t generation = fam->*part;
-    std::string key = prefix, end = meta::prefix_end(prefix);
+    meta::PagedRange range({prefix, meta::prefix_end(prefix), c.options.load_page});
     for (;;) {
-      ETCFS_TRY(auto reply, c.must_range({.key = key, .end = end, .limit = c.options.load_page}));
+      ETCFS_TRY(auto reply, c.must_range(range.request()));
+      range.advance(reply);
       fam = c.find_family(f);
       if (!fam || fam->*part != generation) return false;
       for (auto& kv : reply.kvs) ETCFS_CHECK(take(*fam, kv));
-      if (!reply.more || reply.kvs.empty()) return true;
-      key = reply.kvs.back().key + '\0';
+      if (range.done()) return true;
     }
   }
   Core& c;

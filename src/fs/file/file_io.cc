@@ -3,6 +3,7 @@
 
 #include "base/log.h"
 #include "fs/file/file_io_impl.h"
+#include "meta/paged_range.h"
 #include "meta/patient_range.h"
 
 namespace etcfs::fs {
@@ -119,13 +120,14 @@ Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
   if (inode->extents_loaded) return {};
   Extents extents;
   const std::string prefix = d.keys.extents_of(inode->ino);
-  meta::RangeOp op{.key = prefix, .end = meta::prefix_end(prefix), .limit = 64};
+  const meta::RangeOp op{.key = prefix, .end = meta::prefix_end(prefix), .limit = 64};
+  meta::PagedRange pages(op);
   Revision at{};
-  while (true) {
-    const auto page = must_range(op, at);
+  while (!pages.done()) {
+    const auto page = must_range(pages.request(), at);
     if (!page && page.error() == Reason::kCompacted) {  // all of it once more, at a later revision
       extents.clear();
-      op.key = prefix;
+      pages = meta::PagedRange(op);
       at = {};
       continue;
     }
@@ -135,8 +137,7 @@ Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
       ETCFS_TRY(const Extents chunk, meta::decode_extents(kv.value));
       extents.insert(extents.end(), chunk.begin(), chunk.end());
     }
-    if (!reply.more || reply.kvs.empty()) break;
-    op.key = reply.kvs.back().key + '\0';
+    pages.advance(reply);
   }
   if (!valid_extents(extents)) {
     ETCFS_LOG_ERROR("extents of a file overlap or are out of order", field("ino", inode->ino.v));
