@@ -145,6 +145,8 @@ class Space {
   // nothing is promised and nothing is written.
   void set_device_wrong(bool wrong);
 
+  bool has_published(DeviceRange range) const;  // owns() it, and the map in memory shows it as used
+
   bool owns(DeviceRange range) const;  // wholly within arenas of ours that we mean to keep
   bool may_write(
       DeviceRange range) const;  // … or that go once all that is in memory for them is written

@@ -141,6 +141,15 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
   return {};
 }
 
+bool Space::has_published(DeviceRange range) const {
+  if (!owns(range)) return false;
+  bool all = true;
+  impl_->each_piece({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
+    all = all && impl_->find(n)->map.all_published(piece);
+  });
+  return all;
+}
+
 void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {
   impl_->members = std::move(members);
 }

@@ -128,6 +128,8 @@ Result<void> Filesystem::start() {
   return c.walk_orphans();
 }
 
+void Filesystem::reclaim_orphan(Ino ino) { impl_->queue_reap(ino); }
+
 Result<void> Filesystem::stop() {
   Impl& c = *impl_;
   c.gate.close();

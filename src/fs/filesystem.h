@@ -222,6 +222,9 @@ class Filesystem {
   // sync() for a caller that receives the result: also returns kIo, once, after a loss of data.
   Result<void> syncfs();
 
+  // Deletes the inode in the background unless it has a name or is in use. Does not block.
+  void reclaim_orphan(Ino ino);
+
   struct Stats {
     std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0;
   };
