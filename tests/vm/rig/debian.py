@@ -1,0 +1,70 @@
+"""Everything that the rig downloads: a Debian 12 root and Debian's kernels, verified by apt."""
+
+import re
+import shutil
+from pathlib import Path
+from typing import Sequence
+
+from .host import Failure, cached, run
+
+KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+KERNEL_SUITES = {"5.10": "bullseye", "6.1": "bookworm", "recent": "trixie-backports"}
+ROOT_PACKAGES = ("systemd-sysv", "udev", "kmod", "iproute2", "procps", "mount", "fdisk", "python3", "busybox-static",
+                 "open-iscsi", "sg3-utils", "nvme-cli", "multipath-tools", "fuse3", "strace")
+DRIVERS = ("block", "char", "dax", "md", "net", "nvme", "scsi", "target", "virtio")
+
+
+def mirror() -> str:
+    """The host's Debian mirror, or Debian's default."""
+    found = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()
+    return found[0] if found else "http://deb.debian.org/debian"
+
+
+def root_tree(extra_packages: Sequence[str]) -> Path:
+    packages = sorted({*ROOT_PACKAGES, *extra_packages})
+
+    def build(entry: Path) -> None:
+        run("unshare", "--mount", "mmdebstrap", "--mode=root", "--variant=apt", "--architectures=amd64",
+            f"--keyring={KEYRING}", "--include=" + ",".join(packages), "--dpkgopt=force-unsafe-io",
+            "--dpkgopt=path-exclude=/usr/share/locale/*", "--skip=cleanup/apt/lists",
+            "bookworm", entry / "tree", mirror())
+
+    return cached("root", packages, build) / "tree"
+
+
+def download_kernel(suite: str, directory: Path) -> None:
+    """Downloads the packages behind the metapackage, without touching the host's apt state."""
+    (directory / "lists/partial").mkdir(parents=True)
+    (directory / "sources.list").write_text(f"deb [arch=amd64 signed-by={KEYRING}] {mirror()} {suite} main\n")
+    options = [f"-oDir::Etc::SourceList={directory}/sources.list", "-oDir::Etc::SourceParts=-",
+               f"-oDir::State::Lists={directory}/lists", "-oDir::State::Status=/dev/null", f"-oDir::Cache={directory}",
+               "-oAcquire::Retries=3", "-oAcquire::Languages=none"]
+    run("apt-get", *options, "--error-on=any", "update")
+    packages = ["linux-image-amd64"]
+    for package in packages:  # Recent kernels are split into several packages.
+        depends = run("apt-cache", *options, "depends", package)
+        packages += set(re.findall(r"Depends: (linux-(?:base|binary|image|modules)-\d\S+)", depends)) - set(packages)
+    if len(packages) == 1:
+        raise Failure(f"linux-image-amd64 of {suite} depends on no kernel package")
+    run("apt-get", *options, "download", *packages[1:], cwd=directory)
+
+
+def kernel_tree(name: str) -> Path:
+    """Returns a directory with `vmlinuz` and `lib/modules/RELEASE`."""
+    def build(entry: Path) -> None:
+        work = entry / "work"
+        download_kernel(KERNEL_SUITES[name], work)
+        for package in work.glob("*.deb"):
+            run("dpkg-deb", "-x", package, work / "files")
+        shutil.copy(next(path for path in work.glob("files/**/vmlinuz*") if not path.is_symlink()), entry / "vmlinuz")
+        modules = next(work.glob("files/**/lib/modules/*"))
+        for path in [modules / "kernel/sound", *modules.glob("kernel/drivers/*"), *modules.glob("kernel/*/net/*")]:
+            if path.is_dir() and path.name not in DRIVERS:
+                shutil.rmtree(path)
+        (entry / "lib/modules").mkdir(parents=True)
+        modules.rename(entry / "lib/modules" / modules.name)
+        shutil.rmtree(work)
+        run("find", entry / "lib", "-name", "*.ko.xz", "-exec", "unxz", "{}", "+")  # Slow under emulation.
+        run("depmod", "-b", entry, modules.name)
+
+    return cached(f"linux-{name}", (KERNEL_SUITES[name], DRIVERS), build)

@@ -1,0 +1,56 @@
+"""Disk images and initramfs, built from the downloads."""
+
+import re
+import shutil
+from pathlib import Path
+from typing import Sequence
+
+from . import debian
+from .host import GUEST_FILES, cached, digest, run
+
+BOOT_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_rng", "virtio_console", "ext4")
+
+
+def kernel_release(name: str) -> str:
+    return next(debian.kernel_tree(name).glob("lib/modules/*")).name
+
+
+def boot_files(name: str) -> Path:
+    """Returns a directory with `vmlinuz`, `initrd` and `modules.img`."""
+    tree = debian.kernel_tree(name)
+
+    def build(entry: Path) -> None:
+        work = entry / "work"
+        (work / "modules").mkdir(parents=True)
+        shutil.copy(debian.root_tree([]) / "bin/busybox", work)
+        shutil.copy(GUEST_FILES / "init", work)
+        listing = run("modprobe", "-C", "/dev/null", "-d", tree, "-S", kernel_release(name), "--show-depends", "-a",
+                      *BOOT_MODULES)
+        for index, module in enumerate(dict.fromkeys(re.findall(r"^insmod (.*\.ko)", listing, re.M))):
+            shutil.copy(module, work / f"modules/{index:02}-{Path(module).name}")
+        run("sh", "-c", "find . | cpio -o -H newc >../initrd", cwd=work)
+        shutil.rmtree(work)
+        shutil.copy(tree / "vmlinuz", entry)
+        run("mkfs.ext4", "-O", "^has_journal", "-d", tree / "lib/modules", entry / "modules.img", "1G")
+
+    return cached(f"boot-{name}", (kernel_release(name), BOOT_MODULES, digest(GUEST_FILES / "init")), build)
+
+
+def root_image(debs: Sequence[Path] = (), packages: Sequence[str] = ()) -> Path:
+    """Returns an ext4 image with `packages` and `debs` installed. The files of `debs` stay in /rig."""
+    depends = [name for deb in debs
+               for name in re.findall(r"(?:^|, )([\w.+-]+)", run("dpkg-deb", "-f", deb, "Depends"))]
+    tree = debian.root_tree([*packages, *depends])
+    files = [GUEST_FILES / "agent.py", GUEST_FILES / "customize", *debs]
+
+    def build(entry: Path) -> None:
+        work = entry / "work"
+        run("cp", "-a", "--reflink=auto", tree, work)
+        (work / "rig").mkdir()
+        for file in files:
+            shutil.copy(file, work / "rig")
+        run("unshare", "--net", "--pid", "--fork", "chroot", work, "/rig/customize")
+        run("mkfs.ext4", "-E", "lazy_itable_init=0", "-d", work, entry / "root.img", "2G")
+        shutil.rmtree(work)
+
+    return cached("image", (tree, [digest(file) for file in files]), build) / "root.img"

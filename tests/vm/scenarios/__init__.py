@@ -1,0 +1,56 @@
+"""The list of scenarios. A scenario is a function of a started `Cluster` whose disk is attached and empty."""
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Callable
+
+from cluster import Cluster
+
+from . import fencing, reservations, restarts, sharing
+
+OLD = ("6.1", "5.10")
+NEW = ("6.1", "recent")
+
+
+@dataclass(frozen=True)
+class Scenario:
+    name: str
+    device: str
+    kernels: tuple[str, str]
+    function: Callable[[Cluster], None]
+
+
+SCENARIOS = [
+    Scenario("coherence-scsi", "scsi", OLD, sharing.coherence),
+    Scenario("coherence-nvme", "nvme", NEW, sharing.coherence),
+    Scenario("append-mapping", "scsi", OLD, sharing.append_mapping),
+    Scenario("growth-scsi", "scsi", OLD, sharing.growth),
+    Scenario("growth-nvme", "nvme", NEW, sharing.growth),
+    Scenario("control-scsi", "scsi", OLD, partial(fencing.control, pause=True)),
+    Scenario("control-nvme", "nvme", NEW, partial(fencing.control, pause=False)),
+    Scenario("fence-scsi-in-place", "scsi", OLD, partial(fencing.rounds, overwrite="in-place")),
+    Scenario("fence-scsi-redirect", "scsi", NEW, partial(fencing.rounds, overwrite="redirect")),
+    Scenario("fence-nvme-in-place", "nvme", NEW, partial(fencing.rounds, overwrite="in-place")),
+    Scenario("fence-nvme-redirect", "nvme", OLD, partial(fencing.rounds, overwrite="redirect")),
+    Scenario("last-survivor-scsi", "scsi", OLD, fencing.last_survivor),
+    Scenario("last-survivor-nvme", "nvme", OLD, fencing.last_survivor),
+    Scenario("lost-path", "multipath", OLD, fencing.lost_path),
+    Scenario("reattach", "scsi", OLD, fencing.reattach),
+    Scenario("part-of-disk", "scsi", NEW, reservations.part_of_disk),
+    Scenario("second-node", "scsi", OLD, reservations.second_node),
+    Scenario("shut-out-scsi", "scsi", OLD, reservations.shut_out),
+    Scenario("shut-out-nvme", "nvme", NEW, reservations.shut_out),
+    Scenario("missing-key", "scsi", OLD, reservations.missing_key),
+    Scenario("leftover-key-scsi", "scsi", OLD, reservations.leftover_key),
+    Scenario("leftover-key-nvme", "nvme", OLD, reservations.leftover_key),
+    Scenario("power-cut-scsi", "scsi", OLD, restarts.power_cut),
+    Scenario("power-cut-nvme", "nvme", OLD, restarts.power_cut),
+    Scenario("sync", "scsi", NEW, restarts.sync_then_power_off),
+    Scenario("boot", "scsi", OLD, restarts.boot_and_shutdown),
+    Scenario("crash", "scsi", OLD, restarts.crash),
+    Scenario("upgrade", "scsi", OLD, restarts.package_upgrade),
+    Scenario("removal", "scsi", OLD, restarts.package_removal),
+    Scenario("service-killed", "scsi", OLD, partial(restarts.service_killed, whom="all")),
+    Scenario("supervisor-killed", "scsi", OLD, partial(restarts.service_killed, whom="main")),
+    Scenario("oom", "nvme", NEW, restarts.oom_kill),
+]
