@@ -1,82 +1,54 @@
 #include "base/metrics.h"
 
-#include <spdlog/fmt/fmt.h>
+#include <prometheus/text_serializer.h>
 
 #include <algorithm>
 #include <array>
 #include <bit>
 #include <iterator>
+#include <numeric>
 
 namespace etcfs::metrics {
 namespace {
 
-struct Row {
-  std::string_view name, label, help;
-};
-
-constexpr Row kCounters[] = {
+constexpr Definition kCounters[] = {
 #define ETCFS_COUNTER(id, name, label, help) {name, label, help},
 #include "base/metrics.def"
 };
-constexpr Row kGauges[] = {
+constexpr Definition kGauges[] = {
 #define ETCFS_GAUGE(id, name, label, help) {name, label, help},
 #include "base/metrics.def"
 };
-constexpr Row kHistograms[] = {
+constexpr Definition kHistograms[] = {
 #define ETCFS_HISTOGRAM(id, name, label, help) {name, label, help},
 #include "base/metrics.def"
 };
 
-constexpr std::size_t kBuckets = 11;  // bucket i: at most 4^i times this; then the rest
-constexpr std::uint64_t kFirstNanos = 16'000;
+constexpr std::size_t kFirstExportedBucket = 4;  // and every second one after it
 
-struct Distribution {
-  std::array<std::uint64_t, kBuckets + 1> counts{};
-  std::uint64_t nanos = 0;
-};
-
+// prometheus-cpp's own Counter and Histogram use atomics and a mutex, which one thread does not
+// need. The values are converted to its data model for each scrape.
 std::array<std::uint64_t, std::size(kCounters)> counters;
 std::array<std::uint64_t, std::size(kGauges)> gauges;
 std::array<Distribution, std::size(kHistograms)> histograms;
 
-class Text {
- public:
-  explicit Text(std::string_view labels) : labels_(labels) {}
+double seconds(Nanos duration) { return std::chrono::duration<double>(duration).count(); }
 
-  // Prometheus wants one head for all rows of a name.
-  void head(const Row& row, std::string_view type) {
-    if (row.name == last_) return;
-    last_ = row.name;
-    fmt::format_to(std::back_inserter(out_), "# HELP etcfs_{0} {1}\n# TYPE etcfs_{0} {2}\n",
-                   row.name, row.help, type);
-  }
-  template <class Value>
-  void line(const Row& row, std::string_view suffix, const std::string& more, const Value& value) {
-    std::string labels;
-    for (std::string_view part : {labels_, row.label, std::string_view(more)})
-      if (!part.empty()) labels.append(labels.empty() ? "" : ",").append(part);
-    fmt::format_to(std::back_inserter(out_), "etcfs_{}{}{}{}{} {}\n", row.name, suffix,
-                   labels.empty() ? "" : "{", labels, labels.empty() ? "" : "}", value);
-  }
-  std::string take() { return std::move(out_); }
+double exported(const Definition& metric, std::uint64_t stored) {
+  const bool in_nanos = metric.name.find("_seconds") != std::string_view::npos &&
+                        !metric.name.ends_with("timestamp_seconds");
+  return in_nanos ? seconds(Nanos(stored)) : static_cast<double>(stored);
+}
 
- private:
-  const std::string_view labels_;
-  std::string_view last_;
-  std::string out_;
-};
-
-void add_histogram(Text& text, const Row& row, const Distribution& d) {
-  text.head(row, "histogram");
-  std::uint64_t count = 0, most = kFirstNanos;
-  for (std::size_t i = 0; i < kBuckets; ++i, most *= 4) {
-    count += d.counts[i];
-    text.line(row, "_bucket", fmt::format("le=\"{}\"", static_cast<double>(most) / 1e9), count);
+prometheus::ClientMetric::Histogram exported(const Distribution& distribution) {
+  prometheus::ClientMetric::Histogram out;
+  out.sample_sum = seconds(Nanos(distribution.nanos));
+  for (std::size_t i = 0; i < distribution.counts.size(); ++i) {
+    out.sample_count += distribution.counts[i];
+    if (i >= kFirstExportedBucket && i < Distribution::kBounds && i % 2 == 0)
+      out.bucket.push_back({out.sample_count, seconds(Distribution::bound(i))});
   }
-  count += d.counts[kBuckets];
-  text.line(row, "_bucket", "le=\"+Inf\"", count);
-  text.line(row, "_sum", "", static_cast<double>(d.nanos) / 1e9);
-  text.line(row, "_count", "", count);
+  return out;
 }
 
 }  // namespace
@@ -92,26 +64,76 @@ void set(Gauge gauge, std::uint64_t value) { gauges[static_cast<std::size_t>(gau
 void observe(Histogram histogram, Nanos took) {
   Distribution& d = histograms[static_cast<std::size_t>(histogram)];
   const auto nanos = static_cast<std::uint64_t>(std::max<Nanos>(took, Nanos::zero()).count());
-  // Two bits for each factor of four, rounded up.
-  const std::uint64_t units = nanos == 0 ? 0 : (nanos - 1) / kFirstNanos;
-  const auto bucket = static_cast<std::size_t>(std::bit_width(units) + 1) / 2;
-  ++d.counts[std::min(bucket, kBuckets)];
+  const std::uint64_t units = nanos == 0 ? 0 : (nanos - 1) / Distribution::bound(0).count();
+  ++d.counts[std::min<std::size_t>(std::bit_width(units), Distribution::kBounds)];
   d.nanos += nanos;
 }
 
-std::string text(std::string_view labels) {
-  Text text(labels);
-  for (std::size_t i = 0; i < std::size(kCounters); ++i) {
-    text.head(kCounters[i], "counter");
-    text.line(kCounters[i], "", "", counters[i]);
+std::uint64_t Distribution::count() const { return std::reduce(counts.begin(), counts.end()); }
+
+Nanos Distribution::mean() const { return Nanos(nanos / std::max<std::uint64_t>(count(), 1)); }
+
+Nanos Distribution::quantile(double q) const {
+  if (count() <= 1) return mean();
+  double rank = q * static_cast<double>(count());
+  for (std::size_t i = 0; i < kBounds; ++i) {
+    const auto here = static_cast<double>(counts[i]);
+    const Nanos lower = i == 0 ? Nanos(0) : bound(i - 1);
+    if (here > 0 && rank <= here)
+      return lower + std::chrono::round<Nanos>((bound(i) - lower) * (rank / here));
+    rank -= here;
   }
-  for (std::size_t i = 0; i < std::size(kGauges); ++i) {
-    text.head(kGauges[i], "gauge");
-    text.line(kGauges[i], "", "", gauges[i]);
-  }
+  return std::max(bound(kBounds - 1), mean());
+}
+
+Distribution Distribution::since(const Distribution& earlier) const {
+  Distribution difference{.nanos = nanos - earlier.nanos};
+  for (std::size_t i = 0; i < counts.size(); ++i)
+    difference.counts[i] = counts[i] - earlier.counts[i];
+  return difference;
+}
+
+std::uint64_t value(Counter counter) { return counters[static_cast<std::size_t>(counter)]; }
+std::uint64_t value(Gauge gauge) { return gauges[static_cast<std::size_t>(gauge)]; }
+const Distribution& value(Histogram histogram) {
+  return histograms[static_cast<std::size_t>(histogram)];
+}
+
+std::string_view Definition::label_name() const { return label.substr(0, label.find('=')); }
+std::string_view Definition::label_value() const {
+  const std::string_view rest = label.substr(label.find('"') + 1);
+  return rest.substr(0, rest.find('"'));
+}
+
+const Definition& definition(Counter counter) {
+  return kCounters[static_cast<std::size_t>(counter)];
+}
+const Definition& definition(Gauge gauge) { return kGauges[static_cast<std::size_t>(gauge)]; }
+const Definition& definition(Histogram histogram) {
+  return kHistograms[static_cast<std::size_t>(histogram)];
+}
+
+std::string text(const std::string& fs, const std::string& node) {
+  using prometheus::MetricType;
+  std::vector<prometheus::MetricFamily> families;
+  const auto add_series = [&](const Definition& metric, MetricType type) -> auto& {
+    const std::string name = "etcfs_" + std::string(metric.name);
+    if (families.empty() || families.back().name != name)
+      families.push_back({name, std::string(metric.help), type});
+    prometheus::ClientMetric& series = families.back().metric.emplace_back();
+    series.label = {{"fs", fs}, {"node", node}};
+    if (!metric.label.empty())
+      series.label.push_back({std::string(metric.label_name()), std::string(metric.label_value())});
+    return series;
+  };
+  for (std::size_t i = 0; i < std::size(kCounters); ++i)
+    add_series(kCounters[i], MetricType::Counter).counter.value =
+        exported(kCounters[i], counters[i]);
+  for (std::size_t i = 0; i < std::size(kGauges); ++i)
+    add_series(kGauges[i], MetricType::Gauge).gauge.value = exported(kGauges[i], gauges[i]);
   for (std::size_t i = 0; i < std::size(kHistograms); ++i)
-    add_histogram(text, kHistograms[i], histograms[i]);
-  return text.take();
+    add_series(kHistograms[i], MetricType::Histogram).histogram = exported(histograms[i]);
+  return prometheus::TextSerializer().Serialize(families);
 }
 
 }  // namespace etcfs::metrics

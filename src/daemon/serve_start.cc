@@ -347,7 +347,7 @@ std::string Daemon::metrics_text() {
     metrics::set(gauge, 0);
   if (session_) metrics::set(metrics::Gauge::kRequests, session_->under_way());
   if (node_) node_->publish_metrics();
-  return metrics::text("fs=\"" + config_.fs_name + "\",node=\"" + config_.node + "\"");
+  return metrics::text(config_.fs_name, config_.node);
 }
 
 // Where another process has served the mount, it goes on without them rather than not at all.

@@ -62,7 +62,7 @@ class Base(testbed.Case):
     def metrics(self, *names):
         lines = testbed.http_get(self.port, "/metrics").splitlines()
         values = {line.partition("{")[0]: line.rpartition(" ")[2] for line in lines}
-        return [int(values["etcfs_" + name]) for name in names]
+        return [float(values["etcfs_" + name]) for name in names]
 
     def wait_for(self, condition):
         deadline = time.monotonic() + 30
