@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <ctime>
+#include <nlohmann/json.hpp>
 
 #include "base/assert.h"
 #include "base/text.h"
@@ -16,83 +17,74 @@ bool valid_utf8(std::string_view s) {
   return s.empty();
 }
 
+std::string as_utf8(std::string_view text) {
+  return valid_utf8(text) ? std::string(text) : check::printable(text);
+}
+
+using Value = nlohmann::ordered_json;
+
 }  // namespace
 
-void Json::comma(std::string_view key) {
-  if (!first_) out_ += ',';
-  if (!closers_.empty()) out_ += '\n' + std::string(2 * closers_.size(), ' ');
-  first_ = false;
-  if (!key.empty()) {
-    quote(key);
-    out_ += ": ";
+class Json::Builder {
+ public:
+  Value& add(std::string_view key, Value value) {
+    if (open_.empty()) return root_ = std::move(value);
+    Value& parent = *open_.back();
+    if (parent.is_array()) return parent.emplace_back(std::move(value));
+    return parent[as_utf8(key)] = std::move(value);
   }
-}
+  void open(std::string_view key, Value container) {
+    open_.push_back(&add(key, std::move(container)));
+  }
+  // Returns the document once its outermost level is closed.
+  std::string close() {
+    ETCFS_ASSERT(!open_.empty());
+    open_.pop_back();
+    return open_.empty() ? root_.dump(2) + '\n' : std::string();
+  }
 
-void Json::quote(std::string_view value) {
-  const std::string safe = valid_utf8(value) ? std::string(value) : check::printable(value);
-  out_ += '"';
-  for (char c : safe) {
-    if (c == '"' || c == '\\') {
-      out_ += '\\';
-      out_ += c;
-    } else if (static_cast<unsigned char>(c) < 0x20 || c == 0x7f) {
-      out_ += fmt::format("\\u{:04x}", static_cast<unsigned>(c));
-    } else {
-      out_ += c;
-    }
-  }
-  out_ += '"';
-}
+ private:
+  Value root_;
+  std::vector<Value*> open_;  // stay valid, because only the innermost container grows
+};
+
+Json::Json() : builder_(std::make_unique<Builder>()) {}
+Json::Json(Json&&) noexcept = default;
+Json::~Json() = default;
 
 Json& Json::begin_object(std::string_view key) {
-  comma(key);
-  out_ += '{';
-  closers_ += '}';
-  first_ = true;
+  builder_->open(key, Value::object());
   return *this;
 }
 Json& Json::begin_array(std::string_view key) {
-  comma(key);
-  out_ += '[';
-  closers_ += ']';
-  first_ = true;
+  builder_->open(key, Value::array());
   return *this;
 }
 Json& Json::end() {
-  ETCFS_ASSERT(!closers_.empty());
-  const char closer = closers_.back();
-  closers_.pop_back();
-  if (!first_) out_ += '\n' + std::string(2 * closers_.size(), ' ');
-  out_ += closer;
-  first_ = false;
-  if (closers_.empty()) out_ += '\n';
+  out_ = builder_->close();
   return *this;
 }
 Json& Json::field(std::string_view key, std::string_view value) {
-  comma(key);
-  quote(value);
+  builder_->add(key, as_utf8(value));
   return *this;
 }
 Json& Json::field(std::string_view key, std::uint64_t value) {
-  comma(key);
-  out_ += std::to_string(value);
+  builder_->add(key, value);
   return *this;
 }
 Json& Json::field(std::string_view key, bool value) {
-  comma(key);
-  out_ += value ? "true" : "false";
+  builder_->add(key, value);
+  return *this;
+}
+Json& Json::real_field(std::string_view key, double value) {
+  builder_->add(key, value);
   return *this;
 }
 Json& Json::null_field(std::string_view key) {
-  comma(key);
-  out_ += "null";
+  builder_->add(key, nullptr);
   return *this;
 }
-Json& Json::item(std::string_view value) {
-  comma({});
-  quote(value);
-  return *this;
-}
+Json& Json::item(std::string_view value) { return field({}, value); }
 
 void Table::row(std::vector<std::string> cells) {
   for (std::string& cell : cells) cell = escape_controls(cell);

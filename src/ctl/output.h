@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -14,6 +15,10 @@ namespace etcfs::ctl {
 // check::printable() has them.
 class Json {
  public:
+  Json();
+  Json(Json&&) noexcept;
+  ~Json();
+
   Json& begin_object(std::string_view key = {});
   Json& begin_array(std::string_view key = {});
   Json& end();  // of the innermost object or array
@@ -23,16 +28,15 @@ class Json {
   }
   Json& field(std::string_view key, std::uint64_t value);
   Json& field(std::string_view key, bool value);
+  Json& real_field(std::string_view key, double value);
   Json& null_field(std::string_view key);
   Json& item(std::string_view value);
   const std::string& text() const { return out_; }  // all closed; ends with a newline
 
  private:
-  void comma(std::string_view key);
-  void quote(std::string_view value);
+  class Builder;
+  std::unique_ptr<Builder> builder_;
   std::string out_;
-  std::string closers_;  // what ends each open level
-  bool first_ = true;
 };
 
 // Columns are as wide as their widest cell; the last is not padded.

@@ -11,7 +11,7 @@ TEST(Json, WritesNestedDocuments) {
   json.field("yes", true).null_field("none").begin_array("list").item("1").item("2").end();
   json.begin_array("empty").end().begin_object("o").field("no", false).end().end();
   EXPECT_EQ(json.text(),
-            "{\n  \"a\": \"x\\\"\\\\\\u000a\",\n  \"n\": 18446744073709551615,\n  \"yes\": true,\n"
+            "{\n  \"a\": \"x\\\"\\\\\\n\",\n  \"n\": 18446744073709551615,\n  \"yes\": true,\n"
             "  \"none\": null,\n  \"list\": [\n    \"1\",\n    \"2\"\n  ],\n  \"empty\": [],\n"
             "  \"o\": {\n    \"no\": false\n  }\n}\n");
 }
