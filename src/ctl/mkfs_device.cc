@@ -15,7 +15,8 @@
 #include <fstream>
 #include <memory>
 #include <set>
-#include <sstream>
+
+#include "input/mounts.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -95,21 +96,18 @@ Result<std::string> find_mount(const std::string& path, std::string& why) {
   std::set<std::string> numbers;
   add_stacked("/sys/dev/block/" + number_of(st.st_rdev), numbers);
   numbers.insert(number_of(st.st_rdev));
-  std::ifstream mounts("/proc/self/mountinfo");
-  if (!mounts) return fail(why, "/proc/self/mountinfo", "cannot tell what is mounted");
-  for (std::string line; std::getline(mounts, line);) {
-    // id parent major:minor root mountpoint options [fields] - type source options. The number of
-    // some filesystems is not their device's, so the source counts as well.
-    std::istringstream words(line);
-    std::string id, parent, number, root, point, word, source;
-    words >> id >> parent >> number >> root >> point;
-    while (words >> word && word != "-") {
-    }
-    words >> word >> source;
+  const auto mounts = input::mount_table();
+  if (!mounts) {
+    why = "cannot tell what is mounted: " + mounts.error();
+    return Reason::kIo;
+  }
+  for (const input::Mount& mount : *mounts) {
+    // The number of some filesystems is not their device's, so the source counts as well.
+    const std::string& source = mount.source;
     struct stat other {};
     const bool same = source.starts_with('/') && ::stat(source.c_str(), &other) == 0 &&
                       S_ISBLK(other.st_mode) && numbers.contains(number_of(other.st_rdev));
-    if (numbers.contains(number) || same) return point;
+    if (numbers.contains(mount.device) || same) return mount.mountpoint;
   }
   std::ifstream swaps("/proc/swaps");
   for (std::string line; std::getline(swaps, line);) {

@@ -10,31 +10,17 @@
 #include <cstdlib>
 #include <cstring>
 #include <fstream>
-#include <sstream>
 
 #include "base/log.h"
 #include "daemon/fuseblk/fuseblk.h"
 #include "fuse/thread_pool.h"
+#include "input/mounts.h"
 #include "rt/post_fd.h"
 
 namespace etcfs::daemon {
 namespace {
 
 constexpr const char* kType = "fuse.etcfs";
-
-// mountinfo writes space, tab, newline and backslash as \ooo.
-std::string unescape(const std::string& text) {
-  std::string out;
-  for (std::size_t i = 0; i < text.size(); i++) {
-    if (text[i] == '\\' && i + 3 < text.size()) {
-      out += static_cast<char>(std::strtol(text.substr(i + 1, 3).c_str(), nullptr, 8));
-      i += 3;
-    } else {
-      out += text[i];
-    }
-  }
-  return out;
-}
 
 std::string describe_mount_error(int error) {
   switch (error) {
@@ -108,18 +94,11 @@ Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string
 }
 
 std::string mounted_device(const std::string& mountpoint) {
-  std::ifstream table("/proc/self/mountinfo");
-  std::string found, line;
-  while (std::getline(table, line)) {  // the topmost of several comes last
-    std::istringstream words(line);
-    std::string id, parent, device, root, point, word;
-    words >> id >> parent >> device >> root >> point;
-    if (unescape(point) != mountpoint) continue;
-    while (words >> word && word != "-") {
-    }
-    words >> word;
-    found = word == kType || word == kFuseblkType ? device : std::string{};
-  }
+  const auto mounts = input::mount_table();
+  if (!mounts) return {};
+  std::string found;
+  for (const input::Mount& mount : *mounts)
+    if (mount.mountpoint == mountpoint) found = mount.is_etcfs() ? mount.device : std::string{};
   return found;
 }
 

@@ -1,16 +1,16 @@
 #include "input/mounts.h"
 
 #include <fcntl.h>
+#include <libmount/libmount.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <sys/vfs.h>
 
 #include <cerrno>
 #include <cstdio>
 #include <fstream>
-#include <sstream>
+#include <memory>
 #include <system_error>
-
-#include "input/values.h"
 
 namespace etcfs::input {
 namespace {
@@ -37,24 +37,42 @@ std::optional<MountSettings> read_record(const std::string& device) {
   return settings;
 }
 
+Mount to_mount(libmnt_fs* entry) {
+  const auto text = [](const char* field) { return std::string(field ? field : ""); };
+  const std::string options = text(::mnt_fs_get_fs_options(entry));
+  const auto has = [&](const char* option) {
+    return ::mnt_optstr_get_option(options.c_str(), option, nullptr, nullptr) == 0;
+  };
+  const dev_t device = ::mnt_fs_get_devno(entry);
+  return {.device = std::to_string(major(device)) + ':' + std::to_string(minor(device)),
+          .read_only = has("ro"),
+          .sync = has("sync"),
+          .mountpoint = text(::mnt_fs_get_target(entry)),
+          .source = text(::mnt_fs_get_source(entry)),
+          .type = text(::mnt_fs_get_fstype(entry))};
+}
+
 }  // namespace
 
+// The table has no path cache, so libmount does not touch the mount points, which might hang.
+Checked<std::vector<Mount>> mount_table() {
+  const std::unique_ptr<libmnt_table, void (*)(libmnt_table*)> table(
+      ::mnt_new_table_from_file("/proc/self/mountinfo"), ::mnt_unref_table);
+  const std::unique_ptr<libmnt_iter, void (*)(libmnt_iter*)> position(
+      ::mnt_new_iter(MNT_ITER_FORWARD), ::mnt_free_iter);
+  if (!table || !position)
+    return Invalid{"/proc/self/mountinfo: " + std::generic_category().message(errno)};
+  std::vector<Mount> mounts;
+  for (libmnt_fs* entry = nullptr; ::mnt_table_next_fs(table.get(), position.get(), &entry) == 0;)
+    mounts.push_back(to_mount(entry));
+  return mounts;
+}
+
 std::optional<Mount> mount_of_device(const std::string& device) {
-  std::ifstream table("/proc/self/mountinfo");
-  for (std::string line; std::getline(table, line);) {
-    if (line.find(" - fuse.etcfs ") == std::string::npos &&
-        line.find(" - fuseblk.etcfs ") == std::string::npos)
-      continue;
-    Mount mount;
-    std::string id;
-    std::istringstream(line) >> id >> id >> mount.device;
-    if (mount.device != device) continue;
-    for (const std::string& option : split_list(line.substr(line.rfind(' ')))) {
-      if (option == "ro") mount.read_only = true;
-      if (option == "sync") mount.sync = true;
-    }
-    return mount;
-  }
+  const auto mounts = mount_table();
+  if (!mounts) return std::nullopt;
+  for (const Mount& mount : *mounts)
+    if (mount.is_etcfs() && mount.device == device) return mount;
   return std::nullopt;
 }
 

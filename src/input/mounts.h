@@ -6,6 +6,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "input/checked.h"
 
@@ -16,7 +17,13 @@ struct Mount {
   // Of the filesystem, whatever a bind mount adds:
   bool read_only = false;
   bool sync = false;
+  std::string mountpoint, source, type;
+
+  bool is_etcfs() const { return type == "fuse.etcfs" || type == "fuseblk.etcfs"; }
 };
+
+// The mounts of all types in this namespace. Of several on one mount point, the topmost is last.
+Checked<std::vector<Mount>> mount_table();
 
 // Reads the mount table and sends no request to the mount.
 std::optional<Mount> mount_of_device(const std::string& device);

@@ -1,10 +1,13 @@
 #include "input/values.h"
 
+#include <libmount/libmount.h>
+
 #include <algorithm>
 #include <cctype>
 #include <charconv>
 #include <cmath>
 #include <cstdlib>
+#include <cstring>
 #include <initializer_list>
 
 #include "base/text.h"
@@ -122,15 +125,30 @@ std::optional<bool> parse_switch(std::string_view text) {
   return number > 0;
 }
 
+// Returns the first item and moves `rest` behind it. libmount would drop everything after an
+// unmatched quote, and would pair a quote inside a file name with a later one. Such an item ends at
+// the next comma instead.
+static std::string_view take_item(char*& rest) {
+  const std::string_view plain(rest, std::strcspn(rest, ","));
+  const std::size_t quote = plain.find('"');
+  const bool literal_quote = quote != std::string_view::npos && quote != plain.find('=') + 1;
+  char *name = nullptr, *value = nullptr;
+  std::size_t name_size = 0, value_size = 0;
+  if (!literal_quote &&
+      ::mnt_optstr_next_option(&rest, &name, &name_size, &value, &value_size) == 0)
+    return {name, value ? value + value_size : name + name_size};
+  rest += plain.size();
+  return plain;
+}
+
 std::vector<std::string> split_list(std::string_view list) {
   std::vector<std::string> items;
-  while (!list.empty()) {
-    constexpr std::string_view kLabel = "context=\"";
-    std::size_t end = list.find(',');
-    if (const std::size_t label = list.substr(0, end).find(kLabel); label != std::string_view::npos)
-      end = list.find(',', list.find('"', label + kLabel.size()));
-    if (const auto item = trimmed(list.substr(0, end)); !item.empty()) items.emplace_back(item);
-    list.remove_prefix(end == std::string_view::npos ? list.size() : end + 1);
+  std::string text(list);
+  for (char* rest = text.data(); rest < text.data() + text.size();) {
+    if (*rest == ',' || *rest == '\0')
+      ++rest;
+    else if (const auto item = trimmed(take_item(rest)); !item.empty())
+      items.emplace_back(item);
   }
   return items;
 }

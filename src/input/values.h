@@ -23,7 +23,7 @@ std::optional<std::uint64_t> parse_count(std::string_view text);
 // true/false, yes/no, on/off, 1/0.
 std::optional<bool> parse_switch(std::string_view text);
 
-// The trimmed, non-empty items of a comma-separated list. The commas in a quoted SELinux label
+// The trimmed, non-empty items of a comma-separated list. The commas in a quoted value
 // (context="a,b") do not separate.
 std::vector<std::string> split_list(std::string_view list);
 std::string join_list(const std::vector<std::string>& items);

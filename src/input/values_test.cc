@@ -44,6 +44,8 @@ TEST(Values, CountsAndSwitches) {
 TEST(Values, Lists) {
   EXPECT_EQ(split_list(R"(ro, a=b",,context="u:r:t:s0:c1,c2",rw )"),
             (Strings{"ro", "a=b\"", R"(context="u:r:t:s0:c1,c2")", "rw"}));
+  EXPECT_EQ(split_list(R"(,x-note="a,b",empty=,open="c,ro)"),
+            (Strings{R"(x-note="a,b")", "empty=", R"(open="c)", "ro"}));
 }
 
 TEST(Values, Endpoints) {
