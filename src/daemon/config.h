@@ -52,6 +52,7 @@ struct Config {
   std::uint64_t etcd_quota = 2 * kGiB;  // its --quota-backend-bytes
   std::string fence_agent = "none";     // none, pr, command:PATH
   Nanos fence_timeout = std::chrono::seconds(60);
+  Nanos slow_threshold = std::chrono::seconds(1);    // 0: no slow-operation log
   Nanos longest_request = std::chrono::seconds(30);  // of the device, timeouts and retries included
   std::uint64_t dirty_bytes = 256 * kMiB;
   std::size_t cached_inodes = 400'000;

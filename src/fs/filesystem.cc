@@ -191,6 +191,31 @@ void Filesystem::publish_metrics() {
   }
 }
 
+// Directories have no index by inode number, so `budget` limits the entries that are examined.
+static const std::string* cached_name(const FamilyState& directory, Ino ino, int& budget) {
+  for (const auto& [name, entry] : directory.entries) {
+    if (--budget < 0) break;
+    if (entry.ino == ino) return &name;
+  }
+  return nullptr;
+}
+
+std::string Filesystem::cached_path(Ino ino) const {
+  constexpr std::size_t kMaxBytes = 1024;
+  int budget = 10'000;
+  std::string path;
+  while (ino != kRootIno) {
+    const auto* reference = impl_->references.find(ino);
+    const FamilyState* parent =
+        reference ? impl_->find_family(reference->parent.family()) : nullptr;
+    const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
+    if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
+    path.insert(0, '/' + *name);
+    ino = reference->parent;
+  }
+  return path.empty() ? "/" : path;
+}
+
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cached_inodes, impl_->families.size(), impl_->io.dirty_bytes(), impl_->operations};
 }

@@ -229,6 +229,9 @@ class Filesystem {
     std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0;
   };
   Stats stats() const;
+  // For diagnostics: the path as far as it is cached, such as "/a/b" or "<inode 7>/b". Never
+  // blocks.
+  std::string cached_path(Ino ino) const;
 
   struct Impl;
 

@@ -26,6 +26,8 @@ namespace etcfs::fuse {
 
 enum class ReaddirPlus { kAlways, kAuto, kNever };
 
+class RequestTracker;
+
 struct SessionOptions {
   ReaddirPlus readdirplus = ReaddirPlus::kAlways;
   // As many as the kernel can count. Readers beyond it would lock pages of which this process knows
@@ -35,6 +37,7 @@ struct SessionOptions {
   std::size_t idle_fibers = 32;  // more of them end instead of waiting for work
   MemoryFile* memory = nullptr;  // committed before each answer; keeps the INIT request
   fs::LossLedger* losses = nullptr;
+  RequestTracker* tracker = nullptr;
   bool fuseblk = false;     // the type of the mount
   unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
 };
