@@ -92,10 +92,14 @@ def boot_and_shutdown(cluster):
     cluster.mkfs()
     cluster.a.put("/etc/fstab", f"{ETCD}/{FS} {MOUNT} etcfs {cluster.mount_options()} 0 0\n".encode())
     cluster.configure_service(cluster.b)
-    for node, units in ((cluster.a, ""), (cluster.b, SERVICE)):
+
+    def enable(node):
+        unit = SERVICE if node is cluster.b else ""
         node.put("/etc/systemd/system/application.service", APPLICATION.encode())
-        node.run(f"systemctl enable --no-reload iscsid open-iscsi application {units}")
-    reboot_both(cluster)
+        node.run(f"systemctl enable iscsid open-iscsi application {unit}; systemctl start open-iscsi; "
+                 f"systemctl start {unit or MOUNT}; systemctl start application")
+
+    cluster.on_both(enable)
     reboot_both(cluster)
     data = "".join(f"{number + 1}\n" for number in range(20000)).encode()
     expect_files(cluster, {f"{MOUNT}/{node.name}": data for node in cluster.nodes})
@@ -176,6 +180,7 @@ def package_upgrade(cluster):
 
 def package_removal(cluster):
     """A service outlives its package and still stops in order, by command on node a and at shutdown on node b."""
+    cluster.b.run("systemctl start open-iscsi")  # Logs out at shutdown.
     start_services(cluster)
     cluster.on_both(lambda node: node.run("dpkg -r etcfs"))
     cluster.a.run(f"echo a >{MOUNT}/a; systemctl stop {SERVICE}")
