@@ -82,7 +82,8 @@ void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_
 // still reads what was there before.
 bool Core::writes_direct(Ino ino, int flags) {
   if (!writes(flags)) return false;
-  if (flags & O_APPEND) return true;
+  // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
+  if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d.kernel.maps_direct();
   const FamilyState* fam = find_family(ino.family());
   return fam && fam->held_elsewhere(ino) && d.kernel.maps_direct();
 }
@@ -277,7 +278,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
       ETCFS_CHECK(c.run(
           !flags.writeback,
           [&](Attempt& a) -> Result<void> {
-            if (flags.writeback && (target = c.pinned_for_change(ino))) return {};
+            const bool second_part =
+                append && !direct && offset % kBlockBytes == 0 && c.split_appends.expects_more(ino);
+            if ((flags.writeback || second_part) && (target = c.pinned_for_change(ino))) return {};
             auto inode = a.inode(ino, LockMode::kExclusive);
             if (!inode && inode.error() == Reason::kRetry && !waited && !flags.writeback && !direct)
               return {};
@@ -358,6 +361,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     ETCFS_CHECK(c.wait_for_proof());
     c.has_pages(*target);  // the mark has gone with those that were dropped meanwhile
   }
+  if (append && !direct) c.split_appends.appended(target, offset, data.size());
   return data.size();
 }
 
@@ -414,6 +418,8 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
   if (auto it = c.handles.find(handle); it != c.handles.end() && it->second->ino != ino)
     return Reason::kInvalid;
   c.taken(handle);
+  if (const OpenInfo* info = c.open_info(ino); info && info->user_handles == 1)
+    c.split_appends.end(ino);
   if (flock_owner) c.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
   // Processes drop what they have locked as they close; what is left are OFD locks, which the
   // kernel does not mention again, and a flock that was granted after its caller was killed.
@@ -453,6 +459,7 @@ Result<void> Core::close_handle(Handle handle) {
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   Impl& c = *impl_;
+  c.split_appends.end(ino);
   ETCFS_CHECK(c.take_lock_loss(handle));
   ETCFS_CHECK(c.refused.take_error(ino, handle));
   // Being given up: that writes everything back and appends it.

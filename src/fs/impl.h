@@ -10,6 +10,7 @@
 #include "fs/mover.h"
 #include "fs/permissions/permissions.h"
 #include "fs/refused_pages.h"
+#include "fs/split_appends.h"
 
 namespace etcfs::fs {
 
@@ -48,6 +49,7 @@ struct Filesystem::Impl : Core {
   Mover mover{*this};
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
   RefusedPages refused{*this};
+  SplitAppends split_appends{*this};
 };
 
 }  // namespace etcfs::fs

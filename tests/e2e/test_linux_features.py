@@ -1,16 +1,18 @@
 #!/usr/bin/env python3
 """Birth time, overlayfs, running programs and the times of mapped files, across two nodes."""
 
+import fcntl
 import mmap
 import os
 import shutil
 import stat
 import subprocess
+import time
 
 import testbed
 from linux_calls import outcome
 from testbed import run
-from workers import opened
+from workers import opened, together
 
 
 class LinuxFeatures(testbed.Case):
@@ -24,6 +26,18 @@ class LinuxFeatures(testbed.Case):
         for top in (self.a, self.b):
             shown = run(["stat", "-c", "%.9W %X %Y %Hr %Lr", top / "moved"]).stdout
             self.assertEqual(f"{created} 1 2 300 70000\n", shown)
+
+    def test_appends_through_the_page_cache_stay_whole(self):
+        records = [letter * 2999 + b"\n" for letter in (b"a", b"b")]
+        with opened(self.a / "log", os.O_WRONLY | os.O_CREAT) as first, opened(self.b / "log", os.O_WRONLY) as second:
+            def append(fd, record):
+                fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND)
+                for _ in range(200):
+                    os.write(fd, record)
+                    time.sleep(0.001)
+            together(("a", append, first, records[0]), ("b", append, second, records[1]))
+        lines = (self.b / "log").read_bytes().splitlines(keepends=True)
+        self.assertEqual([200, 200, 400], [*map(lines.count, records), len(lines)])
 
     def test_upper_layer_of_overlayfs(self):
         lower, merged = self.bed.dir / "lower", self.bed.mountpoint("merged")

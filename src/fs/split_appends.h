@@ -1,0 +1,45 @@
+// SplitAppends keeps a file's lock between the two WRITE requests of one append.
+//
+// The kernel splits a write through the page cache after a partly written page that it has not
+// cached, and does not say that more follows. Another node's append could land between the parts.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+
+#include "fs/core/core.h"
+
+namespace etcfs::fs {
+
+class SplitAppends {
+ public:
+  explicit SplitAppends(Core& core) : core_(core) {}
+
+  // Records a cached append, at the kernel's offset. The caller pins the file.
+  void appended(const InodeRef& file, std::uint64_t offset, std::size_t size) {
+    end(file->ino);
+    if (offset % kBlockBytes == 0 || (offset + size) % kBlockBytes != 0) return;
+    const auto ended = open_[file->ino] = std::make_shared<rt::Future<bool>>();
+    core_.group.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_, file)] {
+      ended->wait_until(rt::now() + kLongestGap);
+      if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
+        open_.erase(it);
+    });
+  }
+  // True if the file is pinned for a second part, which must not wait for a lock release.
+  bool expects_more(Ino ino) const { return open_.contains(ino); }
+  // No second part follows: the kernel sends FSYNC and the last RELEASE only between write calls.
+  void end(Ino ino) {
+    if (const auto entry = open_.extract(ino)) entry.mapped()->set(true);
+  }
+
+ private:
+  // An append that merely ends at a page boundary can delay another node this long.
+  static constexpr Nanos kLongestGap = std::chrono::seconds(1);
+
+  Core& core_;
+  std::map<Ino, std::shared_ptr<rt::Future<bool>>> open_;
+};
+
+}  // namespace etcfs::fs
