@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "fuse/recovery/request_journal.h"
 #include "fuse/standby/probes.h"
 #include "meta/schema/features.h"
 
@@ -76,6 +77,8 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());
   if (!old_) return {};
 
+  fuse::RequestJournal(supervised.request_journal, supervised.fuse_fd)
+      .recover_payloads(old_->buffers());
   const std::uint64_t restarts = old_->get(Word::kRestarts) + supervised.crashes;
   memory_->set(Word::kRestarts, restarts);
   metrics::set(metrics::Counter::kRestarts, restarts);

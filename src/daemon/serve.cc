@@ -68,7 +68,7 @@ bool Daemon::rejoin() {
     const Result<void> started =
         disagreed.empty() ? make_node(open, done, lost) : Result<void>(Reason::kUnavailable);
     if (started) {
-      if (session_->kernel().resends) handover_.seal(*node_);
+      handover_.seal(*node_);
       session_->resume(node_->fs());
       ETCFS_LOG_INFO("joined again; the mount goes on", log::field("node", config_.node));
       return true;
@@ -98,8 +98,8 @@ void Daemon::drop_pages_without_proof() {
   if (session_) return;  // who goes on sees to it
   ETCFS_LOG_WARN("no proof of life from etcd yet: the kernel drops what it has of this mount");
   if (auto summary = handover_.previous_summary())
-    standby_ =
-        std::make_unique<fuse::Standby>(supervised_.fuse_fd, std::move(*summary), before->fs);
+    standby_ = std::make_unique<fuse::Standby>(supervised_.fuse_fd, supervised_.request_journal,
+                                               std::move(*summary), before->fs);
   kernel_.invalidate_all(before->fs.pages);
   pages_dropped_ = true;
   changed_.notify_all();
@@ -164,17 +164,20 @@ void Daemon::stop() {
 // unless there is to be none. The next one may fail as soon as this one: so whoever is there when
 // the kernel's pages must go sees to that.
 void Daemon::cannot_go_on(const std::string& why) {
+  const auto await_dropped_pages = [this] {
+    changed_.wait_until(std::max(pages_until(), runtime_.now()) + config_.ttl / 4,
+                        [this] { return pages_dropped_; });
+  };
   if (!no_way_on_.empty() || supervised_.last_try) {
     ETCFS_LOG_ERROR("this node ends; what is not in etcd is lost", log::field("why", why));
     mount_record_.add(why + ": what was not in etcd is lost");
+    if (handover_.predecessor()) await_dropped_pages();  // an aborted mount keeps its page cache
     abort_our_mount();
     std::fflush(nullptr);
     ::_exit(no_way_on_.empty() ? kLeftInHaste : kWasFenced);
   }
   ETCFS_LOG_WARN("cannot go on yet", log::field("why", why));
-  if (const Time until = pages_until(); runtime_.now() + kNextTry >= until)
-    changed_.wait_until(std::max(until, runtime_.now()) + config_.ttl / 4,
-                        [this] { return pages_dropped_; });
+  if (runtime_.now() + kNextTry >= pages_until()) await_dropped_pages();
   std::fflush(nullptr);
   ::_exit(kTryAgain);
 }

@@ -295,14 +295,15 @@ std::string Daemon::start_session() {
   handover_.note_mount(mounted_);
   handover_.note_summary(node_->fs().summary());
   kernel_.set_mount({config_.mountpoint, mounted_});
-  session_ =
-      std::make_unique<fuse::Session>(runtime_, node_->fs(),
-                                      fuse::SessionOptions{.readdirplus = config_.mount.readdirplus,
-                                                           .soft = config_.soft(),
-                                                           .memory = handover_.memory(),
-                                                           .losses = handover_.losses(),
-                                                           .fuseblk = config_.mount.fuseblk,
-                                                           .die_one_in = die_one_in()});
+  session_ = std::make_unique<fuse::Session>(
+      runtime_, node_->fs(),
+      fuse::SessionOptions{.readdirplus = config_.mount.readdirplus,
+                           .soft = config_.soft(),
+                           .memory = handover_.memory(),
+                           .request_journal = supervised_.request_journal,
+                           .losses = handover_.losses(),
+                           .fuseblk = config_.mount.fuseblk,
+                           .die_one_in = die_one_in()});
   beside_.spawn([this] {
     for (; !stopping_; rt::sleep_for(1s)) handover_.note_summary(session_->summary());
   });
@@ -322,7 +323,7 @@ std::string Daemon::start_session() {
   if (!started) return std::string("FUSE session: ") + std::string(reason_text(started.error()));
   if (!session_->wait_ready(runtime_.now() + kReadyTimeout))
     return "the kernel did not finish the mount";
-  if (!resumed_ && session_->kernel().resends) handover_.seal(*node_);
+  if (!resumed_) handover_.seal(*node_);
   if (stale) {
     node_->fs().drop_noted_pages();
     handover_.seal(*node_);

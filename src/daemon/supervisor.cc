@@ -17,6 +17,7 @@
 #include <cstdlib>
 #include <deque>
 #include <fstream>
+#include <optional>
 #include <string>
 #include <utility>
 
@@ -24,6 +25,8 @@
 #include "base/memory_file.h"
 #include "daemon/environment/oom_score.h"
 #include "fuse/namespace_pin.h"
+#include "fuse/recovery/mount_guard.h"
+#include "fuse/recovery/request_journal.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -32,7 +35,7 @@ constexpr std::size_t kCrashes = 3;     // so many …
 constexpr time_t kCrashesWithinS = 60;  // … in this time: what is there is to blame
 constexpr timespec kRetryPause{0, 200'000'000};
 constexpr time_t kPatienceS = 60;  // with successors that cannot start and are to end
-constexpr int kReapTries = 50;
+constexpr int kReapTries = 50, kStopTries = 100;
 constexpr timespec kReapPause{0, 2'000'000};
 constexpr int kSignalStatus = 128;  // as a shell says it
 
@@ -40,18 +43,6 @@ time_t now_s() {
   timespec t{};
   ::clock_gettime(CLOCK_BOOTTIME, &t);
   return t.tv_sec;
-}
-
-// The last process that has come to serve; another can go on after it. 0: none has. (It is the
-// first word of the file.)
-std::uint64_t last_to_serve(const Supervised& s) {
-  std::uint64_t last = 0;
-  for (int fd : s.memory) {
-    std::uint64_t sealed = 0;
-    static_assert(MemoryFile::kSealed == 0);
-    if (::pread(fd, &sealed, sizeof sealed, 0) == sizeof sealed) last = std::max(last, sealed);
-  }
-  return last;
 }
 
 // Who is killed has done nothing wrong, unless one after the other dies before it could serve; who
@@ -109,6 +100,18 @@ int status_of_the_stuck(pid_t child) {
   return status;
 }
 
+// SIGKILL can interrupt the kernel while it copies a request or reply, which then fails with EIO.
+// SIGSTOP takes effect only after the copy.
+void kill_between_calls(pid_t child) {
+  ::kill(child, SIGSTOP);
+  for (int i = 0; i < kStopTries; ++i, ::nanosleep(&kReapPause, nullptr)) {
+    std::string stat;
+    std::getline(std::ifstream("/proc/" + std::to_string(child) + "/stat"), stat);
+    if (stat.empty() || stat.find(") T ") != std::string::npos) break;
+  }
+  ::kill(child, SIGKILL);
+}
+
 // Waits for the child's end and passes signals on meanwhile. The end is when its files are closed:
 // a thread that tells the kernel to drop a name or page may be stuck there until a successor has
 // answered who uses it, and until then the kernel does not report the death (fuse/thread_pool.h).
@@ -138,7 +141,7 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
       if (told.signal != 0) continue;  // it is ending
       if (last_to_serve(supervised) == 0 || !how.can_upgrade(supervised)) continue;
       ended.to_upgrade = true;
-      ::kill(child.pid, SIGKILL);
+      kill_between_calls(child.pid);
       continue;
     }
     if (signal == SIGHUP) how.reopen_log();
@@ -148,12 +151,14 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
 }
 
 Child start(const Supervised& supervised, const sigset_t& before, int namespace_pin,
-            int serving_score, const std::function<int(const Supervised&)>& serve) {
+            int serving_score, fuse::MountGuard& guard,
+            const std::function<int(const Supervised&)>& serve) {
   int alive[2];
   if (::pipe2(alive, O_CLOEXEC) != 0) return {};
   const pid_t self = ::getpid(), child = ::fork();
   ::close(alive[child == 0 ? 0 : 1]);
   if (child < 0) ::close(alive[0]);
+  if (child >= 0) guard.after_fork(child == 0);
   if (child != 0) return {child, alive[0]};
   fuse::pin_mount_namespace();
   ::close(namespace_pin);
@@ -187,27 +192,50 @@ int memory_file() {
   return file >= 0 ? file : ::memfd_create("etcfs", MFD_CLOEXEC);
 }
 
+// Opens the descriptors that the replaced program, if any, has not passed on.
+Supervised with_descriptors(Supervised supervised) {
+  if (supervised.memory[0] < 0) {
+    supervised.fuse_fd = ::open("/dev/fuse", O_RDWR | O_CLOEXEC | O_NONBLOCK);
+    for (int& fd : supervised.memory) fd = memory_file();
+  } else if (supervised.request_journal < 0) {
+    fuse::requeue_unjournaled_requests(supervised.fuse_fd);
+  }
+  if (supervised.request_journal < 0) supervised.request_journal = memory_file();
+  return supervised;
+}
+
 }  // namespace
+
+std::uint64_t last_to_serve(const Supervised& s) {
+  std::uint64_t last = 0;
+  for (int fd : s.memory) {
+    std::uint64_t sealed = 0;
+    static_assert(MemoryFile::kSealed == 0);
+    if (::pread(fd, &sealed, sizeof sealed, 0) == sizeof sealed) last = std::max(last, sealed);
+  }
+  return last;
+}
 
 int supervise(Startup& startup, const Supervision& how) {
   sigset_t signals, before;
   sigemptyset(&signals);
   for (int s : {SIGTERM, SIGINT, SIGHUP, SIGUSR2, SIGCHLD}) sigaddset(&signals, s);
   ::sigprocmask(SIG_BLOCK, &signals, &before);
-  Supervised supervised = how.left;
-  if (supervised.memory[0] < 0) {
-    supervised.fuse_fd = ::open("/dev/fuse", O_RDWR | O_CLOEXEC | O_NONBLOCK);
-    for (int& fd : supervised.memory) fd = memory_file();
-  }
+  Supervised supervised = with_descriptors(how.left);
   const int namespace_pin = fuse::pin_mount_namespace();
   const int serving_score = oom_score();
+  std::optional<fuse::MountGuard> guard;
   Crashes crashes;
   Told told;
   std::uint64_t served_before = 0;
   for (bool first = true;; first = false) {
     supervised.last_try = told.signal != 0 && now_s() - told.when >= kPatienceS;
     supervised.goes_on = last_to_serve(supervised) != 0;
-    const Child child = start(supervised, before, namespace_pin, serving_score, how.serve);
+    set_oom_score(kOomExempt);
+    if (!guard)
+      guard.emplace(fuse::MountGuard::Descriptors{supervised.fuse_fd, supervised.request_journal,
+                                                  std::to_array(supervised.memory)});
+    const Child child = start(supervised, before, namespace_pin, serving_score, *guard, how.serve);
     if (child.pid < 0) {
       ETCFS_LOG_ERROR("the supervisor cannot start a process", log::field("errno", errno));
       if (!supervised.goes_on) return 1;
@@ -215,7 +243,6 @@ int supervise(Startup& startup, const Supervision& how) {
       continue;
     }
     if (first) startup.leave_to_child();
-    set_oom_score(kOomExempt);
     const Ended ended = wait_for(child, signals, supervised, how, told);
     ::close(child.alive);
     if (ended.to_upgrade) supervised.give_up = false;  // it has served until now
@@ -223,6 +250,8 @@ int supervise(Startup& startup, const Supervision& how) {
     if (ended.to_upgrade && told.signal == 0) {
       ::sigprocmask(SIG_SETMASK, &before, nullptr);
       set_oom_score(serving_score);  // the new program inherits it
+      guard->dismiss();
+      guard.reset();
       how.upgrade(supervised);
       ::sigprocmask(SIG_BLOCK, &signals, nullptr);
       continue;
@@ -235,10 +264,8 @@ int supervise(Startup& startup, const Supervision& how) {
     }
     const std::uint64_t served = last_to_serve(supervised);
     if (served == 0) {
-      ETCFS_LOG_ERROR(
-          "the serving process has died, and no other can go on (that needs a completed mount and "
-          "Linux 6.9): any unsynced data is lost",
-          log::field("signal", WTERMSIG(status)));
+      ETCFS_LOG_ERROR("the serving process has died before the mount was complete",
+                      log::field("signal", WTERMSIG(status)));
       return kSignalStatus + WTERMSIG(status);
     }
     // The patience is with those that cannot start, not with one that was busy ending.

@@ -1,9 +1,10 @@
 // The supervisor: the process that the command becomes. It has one thread and no state but
-// descriptors: that of the mount and two memory files. The node runs in a child; when that dies by
-// a signal or a failed assertion, another one goes on where it was (docs/protocol/successor.md).
+// descriptors: that of the mount and three memory files. The node runs in a child; when that dies
+// by a signal or a failed assertion, another one goes on where it was (docs/protocol/successor.md).
 // The death of the supervisor is that of the node: the kernel ends the child with it.
 #pragma once
 
+#include <cstdint>
 #include <functional>
 #include <string>
 
@@ -14,11 +15,15 @@ namespace etcfs::daemon {
 struct Supervised {
   int fuse_fd = -1;          // of /dev/fuse; the first process mounts it
   int memory[2] = {-1, -1};  // memory files: one holds what the last process has left
+  int request_journal = -1;  // see fuse::RequestJournal
   bool goes_on = false;      // another process has served the mount
   bool give_up = false;      // it has died too often on what is there
   bool last_try = false;     // it was to end long ago: if it cannot even start, that is the end
   unsigned crashes = 0;      // since a process last sealed its memory file
 };
+
+// The number of the last process that has come to serve; another can go on after it. 0: none has.
+std::uint64_t last_to_serve(const Supervised& supervised);
 
 // Exit status of a successor that could not start yet, for want of etcd.
 inline constexpr int kTryAgain = 75;

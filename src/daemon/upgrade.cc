@@ -21,6 +21,7 @@ namespace {
 
 constexpr const char* kGoOn =
     "ETCFS_GO_ON";  // three descriptors, 1 for the background, directory, node, mount point
+constexpr const char* kJournal = "ETCFS_REQUEST_JOURNAL";  // descriptor, last_to_serve()
 constexpr const char* kLayout = "ETCFS_MEMORY_LAYOUT";
 constexpr const char* kUuid = "ETCFS_MOUNTED_UUID";
 constexpr std::size_t kLayoutWord = MemoryFile::kWords;  // the first behind the named ones
@@ -64,6 +65,18 @@ bool check_succeeds(pid_t checker) {
 
 void inherit(int fd) { ::fcntl(fd, F_SETFD, 0); }
 
+// Release 0.1 has no request journal. After a downgrade to it, it passes on an outdated one.
+int inherited_journal(const Supervised& supervised) {
+  const char* text = std::getenv(kJournal);
+  int fd = -1;
+  unsigned long long writer = 0;
+  if (!text || std::sscanf(text, "%d %llu", &fd, &writer) != 2) return -1;
+  ::unsetenv(kJournal);
+  if (writer == last_to_serve(supervised) && ::fcntl(fd, F_SETFD, FD_CLOEXEC) == 0) return fd;
+  ::close(fd);
+  return -1;
+}
+
 }  // namespace
 
 Program::Program(int argc, char** argv) : args_(argv, argv + argc) {
@@ -105,7 +118,8 @@ void Program::run() const {
 
 void Program::become(const Supervised& s, const std::string& mountpoint, const std::string& node,
                      bool background) const {
-  for (int fd : {s.fuse_fd, s.memory[0], s.memory[1]}) inherit(fd);
+  for (int fd : {s.fuse_fd, s.memory[0], s.memory[1], s.request_journal}) inherit(fd);
+  ::setenv(kJournal, fmt::format("{} {}", s.request_journal, last_to_serve(s)).c_str(), 1);
   const std::string left = std::to_string(s.fuse_fd) + ' ' + std::to_string(s.memory[0]) + ' ' +
                            std::to_string(s.memory[1]) + ' ' + (background ? '1' : '0') + ' ' +
                            directory_ + '\n' + node + '\n' + mountpoint;
@@ -135,6 +149,7 @@ std::optional<Continued> continued() {
   if (::chdir(rest.substr(0, line).c_str()) != 0 && ::chdir("/") != 0) return std::nullopt;
   for (int fd : {out.supervised.fuse_fd, out.supervised.memory[0], out.supervised.memory[1]})
     ::fcntl(fd, F_SETFD, FD_CLOEXEC);
+  out.supervised.request_journal = inherited_journal(out.supervised);
   return out;
 }
 

@@ -38,7 +38,6 @@ KernelFeatures features_of(const fuse_init_in& in) {
   kernel.expire_entries = in.minor >= kExpireMinor && (offered & FUSE_HAS_EXPIRE_ONLY) != 0;
   kernel.killpriv_v2 = (offered & FUSE_HANDLE_KILLPRIV_V2) != 0;
   kernel.maps_direct = (offered & kInitDirectIoAllowMmap) != 0;
-  kernel.resends = (offered & kInitHasResend) != 0;
   return kernel;
 }
 

@@ -17,11 +17,6 @@ const T& argument(const fuse_in_header& header) {
   return *reinterpret_cast<const T*>(&header + 1);
 }
 
-bool is_close(const fuse_in_header& header) {
-  return header.opcode == FUSE_FLUSH || header.opcode == FUSE_RELEASE ||
-         header.opcode == FUSE_RELEASEDIR;
-}
-
 bool must_complete(const fuse_in_header& header) {
   return is_close(header) || header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
 }

@@ -20,7 +20,6 @@ namespace etcfs::fuse {
 inline constexpr std::uint64_t kInitDirectIoAllowMmap = 1ull
                                                         << 36;  // FUSE_DIRECT_IO_ALLOW_MMAP, 7.39
 inline constexpr int kNotifyPrune = 9;                          // FUSE_NOTIFY_PRUNE, 7.45
-inline constexpr std::uint64_t kInitHasResend = 1ull << 39;     // FUSE_HAS_RESEND, 7.40
 inline constexpr int kNotifyResend = 7;                         // FUSE_NOTIFY_RESEND
 inline constexpr std::uint64_t kResent = 1ull << 63;  // in the number of a request that comes again
 inline constexpr std::uint32_t kMaxTransfer = 1024 * 1024;  // of one READ or WRITE
@@ -40,6 +39,16 @@ struct NotifyPruneOut {  // followed by `count` node ids
   std::uint32_t padding = 0;
   std::uint64_t spare = 0;
 };
+
+constexpr bool takes_no_reply(const fuse_in_header& request) {
+  return request.opcode == FUSE_FORGET || request.opcode == FUSE_BATCH_FORGET ||
+         request.opcode == FUSE_INTERRUPT;
+}
+
+constexpr bool is_close(const fuse_in_header& request) {
+  return request.opcode == FUSE_FLUSH || request.opcode == FUSE_RELEASE ||
+         request.opcode == FUSE_RELEASEDIR;
+}
 
 // The node id for fs::Entry::stand_in: this bit, the directory's family, and a serial as the index.
 inline constexpr std::uint64_t kStandInBit = 1ull << 63;

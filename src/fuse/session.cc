@@ -25,9 +25,7 @@ namespace {
 constexpr unsigned kSlicesBetweenYields = 4;  // requests that a fiber serves before others run
 constexpr unsigned kProbeEvery = 32;          // served requests between looks for a second one
 constexpr int kHintAfterHit = 8, kHintPerMiss = 8;
-constexpr std::size_t kKeptBuffers = 64;
 constexpr std::size_t kLargeWrite = kMaxTransfer / 2;
-constexpr std::size_t kWriteHead = sizeof(fuse_in_header) + sizeof(fuse_write_in);
 constexpr int kAfterLargeWrite = 8;  // requests
 
 // None for what has no answer, or not when it is done.
@@ -145,15 +143,26 @@ Result<void> Session::Impl::make_session() {
   return {};
 }
 
-std::unique_ptr<RequestBuffer> Session::Impl::take_buffer() {
-  if (buffers.empty()) return std::make_unique<RequestBuffer>();
-  auto buffer = std::move(buffers.back());
-  buffers.pop_back();
-  return buffer;
+// An ending session leaves requests unanswered, DESTROY among them. They stay in the journal.
+void Session::Impl::release(const RequestBuffer& buffer) {
+  if (!gone && !stopping) journal->release(buffer.slot);
 }
 
-void Session::Impl::give_buffer(std::unique_ptr<RequestBuffer> buffer) {
-  if (buffers.size() < kKeptBuffers) buffers.push_back(std::move(buffer));
+// Repeats INIT for libfuse, and starts the requests that earlier processes left unanswered.
+void Session::Impl::resume_mount() {
+  RequestBuffer first{journal->acquire()};
+  std::memcpy(first.data(), inherited_init.data(), inherited_init.size());
+  swallow = true;
+  serve(first, inherited_init.size());
+  swallow = false;
+  release(first);
+  for (const RequestJournal::Slot slot : journal->take_unanswered())
+    group.spawn([this, slot] {
+      RequestBuffer buffer{.slot = slot, .replayed = true};
+      written = nullptr;
+      serve(buffer, slot.header().len);
+      release(buffer);
+    });
 }
 
 // The descriptor is readable (level-triggered: called again as long as nobody reads).
@@ -181,11 +190,20 @@ bool Session::Impl::wait_for_work(Worker& self) {
   return !stopping && !gone;
 }
 
+// True if the next payload goes to buffer.written, which must then outlive this process.
+bool Session::Impl::expect_large_write(RequestBuffer& buffer) {
+  buffer.slot.set_payload_position(std::nullopt);
+  if (writes_expected == 0) return false;
+  writes_expected--;
+  if (!buffer.written) buffer.written = block::Buffer::allocate(kMaxTransfer);
+  if (!options.memory || !options.memory->has(buffer.written.data())) return false;
+  buffer.slot.set_payload_position(options.memory->position(buffer.written.data()));
+  return true;
+}
+
 // What a large WRITE brings goes where the file can keep it. Any other request is put together
 // again.
 ssize_t Session::Impl::read_expecting(RequestBuffer& buffer) {
-  writes_expected--;
-  if (!buffer.written) buffer.written = block::Buffer::allocate(kMaxTransfer);
   const iovec parts[] = {{buffer.data(), kWriteHead},
                          {buffer.written.data(), buffer.written.size()}};
   const ssize_t n = ::readv(fd, parts, 2);
@@ -196,6 +214,7 @@ ssize_t Session::Impl::read_expecting(RequestBuffer& buffer) {
     written = &buffer.written;
   } else {
     std::memcpy(buffer.data() + kWriteHead, buffer.written.data(), rest);
+    buffer.slot.set_payload_position(std::nullopt);
   }
   return n;
 }
@@ -204,8 +223,8 @@ Session::Impl::Got Session::Impl::read_request(RequestBuffer& buffer, std::size_
   for (;;) {
     counters.reads++;
     written = nullptr;
-    const ssize_t n = writes_expected > 0 ? read_expecting(buffer)
-                                          : ::read(fd, buffer.data(), kRequestBufferBytes);
+    const ssize_t n = expect_large_write(buffer) ? read_expecting(buffer)
+                                                 : ::read(fd, buffer.data(), kRequestBufferBytes);
     if (n >= static_cast<ssize_t>(sizeof(fuse_in_header))) {
       bytes = static_cast<std::size_t>(n);
       return Got::kRequest;
@@ -243,10 +262,10 @@ Session::Impl::Got Session::Impl::read_request(RequestBuffer& buffer, std::size_
 
 void Session::Impl::work() {
   Worker self{runtime.self()};
-  std::unique_ptr<RequestBuffer> buffer = take_buffer();
+  RequestBuffer buffer{journal->acquire()};
   for (unsigned served = 0;;) {
     std::size_t bytes = 0;
-    const Got got = stopping || gone ? Got::kGone : read_request(*buffer, bytes);
+    const Got got = stopping || gone ? Got::kGone : read_request(buffer, bytes);
     if (got == Got::kGone) {
       readers--;
       break;
@@ -259,7 +278,7 @@ void Session::Impl::work() {
     }
     if (served > 0) more_hint = kHintAfterHit;
     readers--;
-    serve(*buffer, bytes);
+    serve(buffer, bytes);
     readers++;
     served++;
     // Another fiber may have become the reader while this one waited. And where requests come one
@@ -272,7 +291,7 @@ void Session::Impl::work() {
       runtime.yield();
     }
   }
-  give_buffer(std::move(buffer));
+  release(buffer);
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
@@ -300,7 +319,7 @@ void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
   std::memcpy(&in, buffer + sizeof header, std::min(sizeof in, bytes - sizeof header));
   init = in;
   kernel = features_of(in);
-  if (options.memory && kernel.resends) keep_init(*options.memory, buffer, bytes);
+  if (options.memory) keep_init(*options.memory, buffer, bytes);
   fuse_buf buf{};
   buf.mem = buffer;
   buf.size = bytes;
@@ -344,20 +363,10 @@ Result<void> Session::start(int fd, std::function<void()> gone) {
     ::close(fd);
     return made;
   }
-  const std::size_t inherited = impl_->inherited_init.size();
-  if (inherited > 0) {
-    const auto buffer = impl_->take_buffer();
-    std::memcpy(buffer->data(), impl_->inherited_init.data(), inherited);
-    impl_->swallow = true;
-    impl_->serve(*buffer, inherited);
-    impl_->swallow = false;
-  }
+  impl_->journal.emplace(impl_->options.request_journal, fd);
+  if (!impl_->inherited_init.empty()) impl_->resume_mount();
   impl_->runtime.add_poll(fd, [impl = impl_.get()] { impl->wake_reader(); });
-  const int error = inherited > 0 ? notify_resend(fd) : 0;
   impl_->fs->kernel_asks_again();
-  if (error != 0 && !means_nothing_cached(error))
-    ETCFS_LOG_ERROR("requests that were read before do not come again",
-                    log::field("error", std::strerror(error)));
   return {};
 }
 

@@ -36,6 +36,7 @@ struct SessionOptions {
   Nanos soft{0};  // not 0: a request that waits for the next Filesystem gives up after so long
   std::size_t idle_fibers = 32;  // more of them end instead of waiting for work
   MemoryFile* memory = nullptr;  // committed before each answer; keeps the INIT request
+  int request_journal = -1;      // the file of the RequestJournal
   fs::LossLedger* losses = nullptr;
   RequestTracker* tracker = nullptr;
   bool fuseblk = false;     // the type of the mount
@@ -48,7 +49,6 @@ struct KernelFeatures {
   bool expire_entries = false;  // names can be expired without unmounting what is below
   bool killpriv_v2 = false;
   bool maps_direct = false;  // what is opened for direct I/O can be mapped shared
-  bool resends = false;      // requests that a dead process had read come again
 };
 
 class Session {

@@ -4,7 +4,6 @@
 
 #include <sys/uio.h>
 
-#include <cstdlib>
 #include <functional>
 #include <memory>
 #include <optional>
@@ -17,24 +16,18 @@
 #include "fuse/caller_info.h"
 #include "fuse/kill_watch.h"
 #include "fuse/ops.h"
+#include "fuse/recovery/request_journal.h"
 #include "fuse/session.h"
 
 namespace etcfs::fuse {
 
-// A page-aligned request buffer, mapped lazily: a request that is small touches a page or two.
-class RequestBuffer {
- public:
-  RequestBuffer() : bytes_(static_cast<std::byte*>(std::aligned_alloc(4096, kRequestBufferBytes))) {
-    ETCFS_ASSERT(bytes_);
-  }
-  ~RequestBuffer() { std::free(bytes_); }
-  RequestBuffer(const RequestBuffer&) = delete;
-  std::byte* data() { return bytes_; }
+struct RequestBuffer {
+  std::byte* data() const { return slot.data(); }
+
+  RequestJournal::Slot slot;
+  bool replayed = false;  // an earlier process has read the request
   // Where the bytes of a large WRITE are, if it was expected: the file takes them over as they are.
   block::Buffer written;
-
- private:
-  std::byte* bytes_;
 };
 
 struct Session::Impl : Context {
@@ -53,6 +46,7 @@ struct Session::Impl : Context {
   bool wait_for_work(Worker& self);
   enum class Got { kRequest, kNothing, kGone };
   Got read_request(RequestBuffer& buffer, std::size_t& bytes);
+  bool expect_large_write(RequestBuffer& buffer);
   ssize_t read_expecting(RequestBuffer& buffer);
   void serve(RequestBuffer& buffer, std::size_t bytes);
   void handle(RequestBuffer& buffer, std::size_t bytes);
@@ -65,11 +59,12 @@ struct Session::Impl : Context {
   void end_connection(std::string_view why);
   static ssize_t write_reply(int fd, iovec* iov, int count, void* userdata);
 
-  std::unique_ptr<RequestBuffer> take_buffer();
-  void give_buffer(std::unique_ptr<RequestBuffer> buffer);
+  void resume_mount();
+  void release(const RequestBuffer& buffer);
 
   rt::Runtime& runtime;
   const SessionOptions options;
+  std::optional<RequestJournal> journal;  // from start() on
   rt::Group group;
   fuse_session* session = nullptr;
   int fd = -1;
@@ -92,8 +87,7 @@ struct Session::Impl : Context {
   std::vector<Worker*> idle;  // the last to come is the first to go: its stack is warm
   unsigned readers = 0;       // fibers that are about to read
   int more_hint = 0;          // > 0: a second read after a request has paid lately
-  std::vector<std::unique_ptr<RequestBuffer>> buffers;
-  int writes_expected = 0;  // > 0: large WRITEs have come lately
+  int writes_expected = 0;    // > 0: large WRITEs have come lately
 
   KernelFeatures kernel;
   std::optional<fuse_init_in> init;       // while INIT is being answered

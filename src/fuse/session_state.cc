@@ -69,9 +69,7 @@ bool Session::Impl::answer_paused(const fuse_in_header& header) {
 // What has not begun yet is not begun for a process that is being killed: others may have written
 // since.
 bool Session::Impl::answer_dying(const fuse_in_header& header) {
-  const bool closes = header.opcode == FUSE_RELEASE || header.opcode == FUSE_RELEASEDIR ||
-                      header.opcode == FUSE_FLUSH;
-  if (closes || !is_dying(static_cast<std::int32_t>(header.pid))) return false;
+  if (is_close(header) || !is_dying(static_cast<std::int32_t>(header.pid))) return false;
   reply_raw(header, EINTR);
   return true;
 }
@@ -91,8 +89,6 @@ bool Session::Impl::keep(const fuse_in_header& header) {
   }
   const std::uint64_t before = tenure;
   const Time begin = runtime.now();
-  const bool closes = header.opcode == FUSE_RELEASE || header.opcode == FUSE_RELEASEDIR ||
-                      header.opcode == FUSE_FLUSH;
   // Until it is answered the kernel writes none of the file's mapped pages back, and so drops none.
   const bool cuts = header.opcode == FUSE_SETATTR &&
                     (reinterpret_cast<const fuse_setattr_in*>(arg)->valid & FATTR_SIZE) != 0;
@@ -104,7 +100,8 @@ bool Session::Impl::keep(const fuse_in_header& header) {
     } else if (cuts && fs && tenure == before && runtime.now() - begin >= kCutPatience) {
       reply_raw(header, EIO);
       return false;
-    } else if (!closes && options.soft > Nanos{0} && runtime.now() - begin >= options.soft) {
+    } else if (!is_close(header) && options.soft > Nanos{0} &&
+               runtime.now() - begin >= options.soft) {
       reply_raw(header, errno_of(Reason::kTimeout));
       return false;
     }
@@ -117,8 +114,7 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
   std::byte* const buffer = request.data();
   block::Buffer* const large = std::exchange(written, nullptr);
   const auto& header = *reinterpret_cast<const fuse_in_header*>(buffer);
-  const bool plain = header.opcode == FUSE_FORGET || header.opcode == FUSE_BATCH_FORGET ||
-                     header.opcode == FUSE_INTERRUPT;
+  const bool plain = takes_no_reply(header);
   fuse_buf buf{};
   buf.mem = buffer;
   buf.size = bytes;
@@ -141,7 +137,8 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     // Read by a process that died before it had begun with it. Who waits for a lock may stand in
     // the file's list since then: only the handler takes him out.
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
-    const bool left = !done && !locks && (header.unique & kResent) != 0 && answer_dying(header);
+    const bool repeated = request.replayed || (header.unique & kResent) != 0;
+    const bool left = !done && !locks && repeated && answer_dying(header);
     if (!done && !left) dispatch(session, buf);
     if (watched.abandoned() && !over && file_changed_by(header) != Ino{})
       fs->invalidate_kernel_copy(file_changed_by(header));

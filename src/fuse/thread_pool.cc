@@ -15,9 +15,9 @@
 namespace etcfs::fuse {
 namespace {
 constexpr auto kIdleTime = std::chrono::seconds(10);
+}  // namespace
 
-// From here on this thread has no files but these and the standard ones.
-void own_files(const std::set<int>& kept) {
+void keep_only_files(const std::set<int>& kept) {
   ETCFS_ASSERT(::unshare(CLONE_FILES) == 0);
   unsigned from = STDERR_FILENO + 1;
   for (int fd : kept) {
@@ -27,8 +27,6 @@ void own_files(const std::set<int>& kept) {
   ::close_range(from, ~0u, 0);
   pin_mount_namespace();
 }
-
-}  // namespace
 
 ThreadPool::ThreadPool(std::string name, unsigned most) : shared_(std::make_shared<Shared>()) {
   shared_->name = std::move(name);
@@ -40,7 +38,7 @@ ThreadPool::~ThreadPool() { stop(0); }
 void ThreadPool::run(std::shared_ptr<Shared> s) {
   pthread_setname_np(pthread_self(), s->name.c_str());
   std::unique_lock lock(s->mu);
-  own_files(s->kept);
+  keep_only_files(s->kept);
   for (;;) {
     if (s->jobs.empty()) {
       if (s->stopping) break;

@@ -212,6 +212,27 @@ class Successor(testbed.Case):
         print(f"{out.strip()} operations", file=sys.stderr)
         self.bed.umount("dying")
 
+    def test_a_waiting_large_write_keeps_its_bytes(self):
+        """The payload is read into the memory file, which each new process replaces."""
+        data = self.rng.randbytes(900 << 10)
+        elsewhere = self.bed.mount("holder", "--ttl", "30") / self._testMethodName / "f"
+        with open(self.top / "f", "wb", 0) as target, open(self.a / "stream", "wb", 0) as stream:
+            elsewhere.write_bytes(b"x")
+            self.bed.signal("holder", signal.SIGSTOP)
+            stream.write(bytes(2 << 20))  # the daemon now expects large writes
+            writer = threading.Thread(target=target.write, args=(data,))
+            writer.start()
+            for _ in range(3):
+                time.sleep(0.2)
+                self.bed.kill_serving("a")
+                os.fsync(stream.fileno())
+            waited = writer.is_alive()
+            self.bed.signal("holder", signal.SIGCONT)
+            writer.join()
+        self.assertTrue(waited)
+        self.assertTrue(data == elsewhere.read_bytes())
+        self.bed.umount("holder")
+
     def test_what_processes_hold(self):
         """An unlinked file, a working directory, a mapping."""
         os.mkdir(self.top / "home")

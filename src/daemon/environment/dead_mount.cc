@@ -1,9 +1,12 @@
 #include "daemon/environment/dead_mount.h"
 
 #include <fcntl.h>
+#include <glob.h>
 #include <poll.h>
 #include <signal.h>
 #include <sys/mount.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/vfs.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -11,6 +14,7 @@
 #include <cerrno>
 #include <cstring>
 #include <filesystem>
+#include <span>
 
 #include "base/log.h"
 #include "daemon/run_record.h"
@@ -60,6 +64,32 @@ std::string canonical_path(const std::string& path) {
   return name;
 }
 
+void drop_pages_of_descriptor(long pid, long descriptor) {
+  const int process = static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
+  if (process < 0) return;
+  if (const int fd = static_cast<int>(::syscall(SYS_pidfd_getfd, process, descriptor, 0));
+      fd >= 0) {
+    ::posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    ::close(fd);
+  }
+  ::close(process);
+}
+
+// Needed if the mount guard was killed together with its node. A dead mount can open no file, so
+// this borrows the descriptors of other processes. Mapped pages stay.
+void drop_pages_of_open_files(const std::string& device) {
+  glob_t links{};
+  ::glob("/proc/[0-9]*/fd/*", GLOB_NOSORT, nullptr, &links);
+  for (const char* link : std::span(links.gl_pathv, links.gl_pathc)) {
+    struct statx file {};
+    if (::statx(AT_FDCWD, link, AT_STATX_DONT_SYNC, STATX_TYPE, &file) == 0 &&
+        fmt::format("{}:{}", file.stx_dev_major, file.stx_dev_minor) == device)
+      drop_pages_of_descriptor(std::stol(link + std::strlen("/proc/")),
+                               std::stol(std::strrchr(link, '/') + 1));
+  }
+  ::globfree(&links);
+}
+
 }  // namespace
 
 Resolved resolve_new_mountpoint(const std::string& path) {
@@ -76,6 +106,7 @@ Resolved resolve_new_mountpoint(const std::string& path) {
 
 void detach_dead_mounts(const std::string& mountpoint) {
   while (is_ours_without_supervisor(mountpoint) && is_disconnected(mountpoint)) {
+    drop_pages_of_open_files(mounted_device(mountpoint));
     if (::umount2(mountpoint.c_str(), MNT_DETACH | UMOUNT_NOFOLLOW) != 0) {
       ETCFS_LOG_WARN("cannot detach a dead mount", log::field("error", std::strerror(errno)));
       return;

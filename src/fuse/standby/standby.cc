@@ -11,15 +11,14 @@
 
 namespace etcfs::fuse {
 
-Standby::Standby(int fd, fs::MountSummary summary, const fs::Legacy& legacy)
-    : fd_(fd), summary_(std::move(summary)), buffer_(kRequestBufferBytes), checker_(500ms, [this] {
-        std::erase_if(waiting_,
-                      [this](const Waiting& request) { return release_if_dying(request); });
+Standby::Standby(int fd, int request_journal, fs::MountSummary summary, const fs::Legacy& legacy)
+    : fd_(fd), summary_(std::move(summary)), journal_(request_journal, fd), checker_(500ms, [this] {
+        std::erase_if(waiting_, [this](Slot slot) { return release_if_dying(slot); });
       }) {
   for (const fs::Effect& effect : legacy.effects) applied_.insert(effect.request);
   for (const fs::LockOwner& owner : legacy.lock_owners) lock_owners_.insert(owner.owner);
   rt::Runtime::current().add_poll(fd_, [this] { read_request(); });
-  notify_resend(fd_);  // what earlier processes have read
+  for (const Slot slot : journal_.take_unanswered()) attend(slot);
 }
 
 Standby::~Standby() { stop_reading(); }
@@ -29,16 +28,24 @@ void Standby::stop_reading() {
 }
 
 void Standby::read_request() {
-  const ssize_t bytes = ::read(fd_, buffer_.data(), buffer_.size());
-  if (bytes < 0 && (errno == EAGAIN || errno == EINTR || errno == ENOENT)) return;
-  if (bytes < static_cast<ssize_t>(sizeof(fuse_in_header))) return stop_reading();
-  const auto& request = *reinterpret_cast<const fuse_in_header*>(buffer_.data());
-  if (const auto reply = reply_to_probe(request, summary_))
-    return send_reply(fd_, request.unique, reply->error, std::as_bytes(std::span(reply->payload)));
-  if (needs_handler(request)) return;
-  const Waiting waiting{request.unique, static_cast<std::int32_t>(request.pid),
-                        request.opcode == FUSE_FLUSH};
-  if (!release_if_dying(waiting)) waiting_.push_back(waiting);
+  const Slot slot = journal_.acquire();
+  slot.set_payload_position(std::nullopt);
+  const ssize_t bytes = ::read(fd_, slot.data(), kRequestBufferBytes);
+  if (bytes >= static_cast<ssize_t>(sizeof(fuse_in_header))) return attend(slot);
+  if (bytes >= 0 || (errno != EAGAIN && errno != EINTR && errno != ENOENT)) stop_reading();
+  journal_.release(slot);
+}
+
+void Standby::attend(Slot slot) {
+  const fuse_in_header& request = slot.header();
+  if (const auto reply = reply_to_probe(request, summary_)) {
+    send_reply(fd_, request.unique, reply->error, std::as_bytes(std::span(reply->payload)));
+    journal_.release(slot);
+  } else if (takes_no_reply(request)) {
+    journal_.release(slot);
+  } else if (!needs_handler(request) && !release_if_dying(slot)) {
+    waiting_.push_back(slot);
+  }
 }
 
 // A request that is answered here never reaches a handler, so it must have nothing to release.
@@ -58,9 +65,12 @@ bool Standby::needs_handler(const fuse_in_header& request) const {
   }
 }
 
-bool Standby::release_if_dying(const Waiting& request) const {
-  if (!is_dying(request.tid) && !(request.closes && is_exiting(request.tid))) return false;
+bool Standby::release_if_dying(Slot slot) {
+  const fuse_in_header& request = slot.header();
+  const auto tid = static_cast<std::int32_t>(request.pid);
+  if (!is_dying(tid) && !(request.opcode == FUSE_FLUSH && is_exiting(tid))) return false;
   send_reply(fd_, request.unique, EINTR, {});
+  journal_.release(slot);
   return true;
 }
 

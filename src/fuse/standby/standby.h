@@ -1,7 +1,7 @@
 // Standby: attends to the mount while a restarted serving process waits for etcd or for its epoch.
 //
 // It answers probes (probes.h) and lets killed callers go. It reads all other requests and leaves
-// them unanswered; the kernel sends them again when the session starts.
+// them in the request journal, from which the session replays them.
 #pragma once
 
 #include <cstdint>
@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "fs/legacy.h"
+#include "fuse/recovery/request_journal.h"
 #include "fuse/standby/probes.h"
 #include "rt/periodic.h"
 
@@ -18,27 +19,24 @@ namespace etcfs::fuse {
 class Standby {
  public:
   // `fd` is the non-blocking FUSE device. Standby must be destroyed before a session reads it.
-  Standby(int fd, fs::MountSummary summary, const fs::Legacy& legacy);
+  Standby(int fd, int request_journal, fs::MountSummary summary, const fs::Legacy& legacy);
   ~Standby();
   Standby(const Standby&) = delete;
   Standby& operator=(const Standby&) = delete;
 
  private:
-  struct Waiting {
-    std::uint64_t unique;
-    std::int32_t tid;
-    bool closes;
-  };
+  using Slot = RequestJournal::Slot;
+  void attend(Slot slot);
   void read_request();
   void stop_reading();
   bool needs_handler(const fuse_in_header& request) const;
-  bool release_if_dying(const Waiting& request) const;
+  bool release_if_dying(Slot slot);
 
   const int fd_;
   const fs::MountSummary summary_;
   std::set<std::uint64_t> applied_, lock_owners_;  // of the previous process
-  std::vector<std::byte> buffer_;
-  std::vector<Waiting> waiting_;
+  RequestJournal journal_;
+  std::vector<Slot> waiting_;
   bool reading_ = true;
   rt::Periodic checker_;
 };

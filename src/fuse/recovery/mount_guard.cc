@@ -1,0 +1,115 @@
+#include "fuse/recovery/mount_guard.h"
+
+#include <poll.h>
+#include <signal.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <cerrno>
+#include <chrono>
+#include <thread>
+#include <utility>
+
+#include "base/assert.h"
+#include "base/log.h"
+#include "base/memory_file.h"
+#include "fuse/notifier.h"
+#include "fuse/protocol.h"
+#include "fuse/recovery/request_journal.h"
+#include "fuse/thread_pool.h"
+
+namespace etcfs::fuse {
+namespace {
+
+using Descriptors = MountGuard::Descriptors;
+
+constexpr int kFinishTimeoutMs = 5000, kPollMs = 5;
+// A killed thread that is blocked in a notification keeps the connection open. The guard's replies
+// unblock it, and this is its time to exit.
+constexpr std::chrono::milliseconds kLinger{20};
+
+void invalidate_cached_files(const Descriptors& fds) {
+  for (const int fd : fds.memory)
+    if (const auto memory = MemoryFile::open(fd))
+      memory->each(MemoryFile::Table::kPages, [&](const MemoryFile::Record& record) {
+        notify_inval_inode(fds.fuse, Ino{record[0]}, 0, 0);
+      });
+}
+
+// False if the request is that of an unmount, which has emptied the cache.
+bool fail_request(int fuse_fd, const fuse_in_header& request) {
+  if (request.opcode == FUSE_DESTROY) return false;
+  send_reply(fuse_fd, request.unique, ENOTCONN, {});
+  return true;
+}
+
+// An invalidation waits for requests that have locked pages, so it has a thread of its own.
+[[noreturn]] void close_mount(const Descriptors& fds) {
+  RequestJournal journal(fds.request_journal, fds.fuse);
+  for (const auto slot : journal.take_unanswered())
+    if (!fail_request(fds.fuse, slot.header())) ::_exit(0);
+  std::atomic<bool> done{false};
+  std::thread([&] {
+    invalidate_cached_files(fds);
+    std::this_thread::sleep_for(kLinger);
+    done = true;
+  }).detach();
+  const auto slot = journal.acquire();
+  while (!done) {
+    pollfd connection{fds.fuse, POLLIN, 0};
+    ::poll(&connection, 1, kPollMs);
+    if (connection.revents & (POLLERR | POLLNVAL)) break;
+    if (::read(fds.fuse, slot.data(), kRequestBufferBytes) > 0 &&
+        !fail_request(fds.fuse, slot.header()))
+      break;
+  }
+  ::_exit(0);
+}
+
+[[noreturn]] void run_guard(const Descriptors& fds, int socket) {
+  sigset_t all;
+  sigfillset(&all);
+  ::sigprocmask(SIG_SETMASK, &all, nullptr);
+  ::setsid();
+  ::prctl(PR_SET_NAME, "mount-guard");  // so that "pkill -9 etcfs" spares it
+  keep_only_files({fds.fuse, fds.request_journal, fds.memory[0], fds.memory[1], socket});
+  ::close_range(STDIN_FILENO, STDERR_FILENO, 0);
+  (void)!::chdir("/");
+  char dismissal = 0;
+  if (TEMP_FAILURE_RETRY(::read(socket, &dismissal, 1)) == 0) close_mount(fds);
+  ::_exit(0);
+}
+
+}  // namespace
+
+MountGuard::MountGuard(const Descriptors& descriptors) : descriptors_(descriptors) {
+  int ends[2];
+  ETCFS_ASSERT(::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0);
+  socket_ = ends[0];
+  guard_socket_ = ends[1];
+}
+
+void MountGuard::after_fork(bool in_child) {
+  if (guard_socket_ < 0) return;
+  if (in_child && descriptors_.fuse >= 0) {
+    const pid_t guard = ::fork();
+    if (guard == 0) run_guard(descriptors_, guard_socket_);
+    if (guard < 0)
+      ETCFS_LOG_WARN("cannot start the mount guard: open files keep cached data if this node dies");
+  }
+  ::close(std::exchange(guard_socket_, -1));
+}
+
+MountGuard::~MountGuard() {
+  if (guard_socket_ >= 0) ::close(guard_socket_);
+  ::shutdown(socket_, SHUT_WR);
+  pollfd exited{socket_, POLLIN, 0};
+  ::poll(&exited, 1, kFinishTimeoutMs);
+  ::close(socket_);
+}
+
+void MountGuard::dismiss() const { ::send(socket_, "", 1, MSG_NOSIGNAL); }
+
+}  // namespace etcfs::fuse

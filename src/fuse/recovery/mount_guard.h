@@ -1,0 +1,37 @@
+// MountGuard: a sleeping process that empties the page cache of a mount whose node has ended.
+//
+// The kernel serves cached pages without asking, even after the connection is closed. Programs
+// with open descriptors or mappings would read old bytes while other nodes change the files. The
+// guard wakes when the supervisor and its serving process have both exited, in any way. It fails
+// all requests with ENOTCONN, invalidates the files that the memory files list, and exits.
+#pragma once
+
+#include <array>
+
+namespace etcfs::fuse {
+
+class MountGuard {
+ public:
+  struct Descriptors {
+    int fuse, request_journal;
+    std::array<int, 2> memory;
+  };
+  explicit MountGuard(const Descriptors& descriptors);
+  // Wakes the guard and waits a few seconds at most for it to finish.
+  ~MountGuard();
+  MountGuard(const MountGuard&) = delete;
+  MountGuard& operator=(const MountGuard&) = delete;
+
+  // The first serving process forks the guard, while it has one thread. The supervisor thus keeps
+  // a single child, and systemd finds a single main process. Call in both processes after a fork.
+  void after_fork(bool in_child);
+  // Makes the guard exit without touching the mount. A live upgrade starts a new one.
+  void dismiss() const;
+
+ private:
+  const Descriptors descriptors_;
+  int socket_ = -1;        // serving processes inherit it
+  int guard_socket_ = -1;  // until the guard runs
+};
+
+}  // namespace etcfs::fuse
