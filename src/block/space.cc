@@ -277,10 +277,12 @@ void Space::Impl::drop_published(meta::Step& step, Owned& arena, DeviceRange pie
     // From a record that contradicts the map: what is not published must not be freed a second
     // time. Said once the step has committed: a node that has been fenced and does not know it yet
     // sees what others have made of its files since.
-    step.on_commit = [before = std::move(step.on_commit), n = arena.n, piece] {
+    step.on_commit = [this, token = std::weak_ptr<char>(alive), before = std::move(step.on_commit),
+                      n = arena.n, piece] {
       if (before) before();
       ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", field("arena", n.v),
                       field("block", piece.block), field("blocks", piece.blocks));
+      if (!token.expired()) quarantine(n);
     };
     return;
   }
@@ -418,7 +420,7 @@ void Space::Impl::poke() {
 
 bool Space::Impl::has(DeviceRange range, bool in_memory) const {
   bool all = range.blocks > 0 && range.block >= kIdentityBlocks && range.end() <= visible;
-  if (!all) return false;
+  if (!all || in_damaged_arena(range)) return false;
   each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
     const Owned* arena = find(n);
     all = all && arena && (!arena->closing || (in_memory && !arena->settled));
@@ -430,6 +432,7 @@ bool Space::may_write(DeviceRange range) const { return impl_->has(range, true);
 
 std::uint64_t Space::reserved_blocks() const { return impl_->reserved; }
 std::uint64_t Space::allocated_unpublished_blocks() const { return impl_->unpublished; }
+std::uint64_t Space::device_changes() const { return impl_->device_changes; }
 std::size_t Space::owned_arenas() const { return impl_->owned.size(); }
 
 Space::Space(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
@@ -461,6 +464,7 @@ Result<void> GuardedDevice::write(std::uint64_t block,
   if (s.device_wrong) return Reason::kWrongDevice;
   const DeviceRange range{block, blocks_of(bytes)};
   ETCFS_ASSERT(range.block >= kIdentityBlocks && range.end() <= s.visible);
+  if (s.in_damaged_arena(range)) return Reason::kIo;
   // Counts the write in its arenas, so that none of them is given back before it has ended.
   struct Counted {
     Space::Impl& s;
@@ -474,6 +478,7 @@ Result<void> GuardedDevice::write(std::uint64_t block,
       });
     }
     ~Counted() {
+      ++s.device_changes;
       s.each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
         if (Space::Impl::Owned* arena = s.find(n)) --arena->writes;  // else: left meanwhile
       });

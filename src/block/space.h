@@ -144,6 +144,10 @@ class Space {
   // The device is smaller than the filesystem, or not the one it was: until it is right again
   // nothing is promised and nothing is written.
   void set_device_wrong(bool wrong);
+  // The arena's map is known to be wrong: no node allocates there until fsck has run. kBusy: its
+  // owner has not released it. Blocks.
+  Result<void> quarantine(ArenaNo n);
+  std::uint64_t device_changes() const;  // how many writes and discards have ended
 
   bool has_published(DeviceRange range) const;  // owns() it, and the map in memory shows it as used
 

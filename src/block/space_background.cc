@@ -61,6 +61,7 @@ void Space::Impl::background() {
     if (!usable()) return;
     rename_freed();
     merge_freed();
+    release_damaged();
     serve_asker();
     claim_wanted();
     claim_ahead();
@@ -192,14 +193,15 @@ bool Space::Impl::merge_step(Owned& arena, Inbox& inbox) {
     auto ranges = meta::decode_freed(*it->second.value);
     it = inbox.keys.erase(it);
     if (!ranges) {
-      ETCFS_LOG_ERROR("a record of freed blocks does not decode", field("arena", arena.n.v));
+      ETCFS_LOG_ERROR("a record of freed blocks does not decode; run etcfsctl fsck",
+                      field("key", key));
       continue;
     }
     any = true;
     std::vector<DeviceRange> rest;  // for another step: its put comes back to us by the watch
     each_piece(*ranges, [&](ArenaNo n, DeviceRange piece) {
       if (n != arena.n || piece.end() > arena.map.span().end()) {
-        ETCFS_LOG_ERROR("a record of freed blocks names another arena's", field("arena", arena.n.v),
+        ETCFS_LOG_ERROR("a record of freed blocks names another arena's", field("key", key),
                         field("block", piece.block));
         return;
       }
@@ -344,7 +346,7 @@ void Space::Impl::close_idle() {
 
 void Space::Impl::reopen() {
   for (auto& [n, arena] : owned)
-    if (arena->closing) reopen(*arena);
+    if (arena->closing && !arena->damaged) reopen(*arena);
 }
 
 void Space::Impl::reopen(Owned& arena) {
@@ -358,7 +360,8 @@ void Space::Impl::append_give_back(Owned& arena) {
     ETCFS_LOG_WARN("an arena is left with allocations that were never published",
                    field("arena", n.v), field("writes", arena.writes),
                    field("unpublished", arena.unpublished));
-  const std::uint64_t used = arena.map.published_blocks();
+  // A summary that differs from the map makes the next node quarantine the arena too.
+  const std::uint64_t used = arena.map.published_blocks() + (arena.damaged ? 1 : 0);
   const bool writing = arena.writes != 0;  // then nobody else may have it
   if (!arena.closing) free -= arena.map.free_blocks();
   coming_back -= arena.coming_back;

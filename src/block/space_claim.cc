@@ -62,9 +62,7 @@ void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
     if (!n || n->v >= records.size()) continue;  // of a device that has grown since we looked
     Result<meta::Arena> arena = meta::decode_arena(kv_pair.value);
     if (!arena) {
-      if (broken.insert(*n).second)
-        ETCFS_LOG_ERROR("an arena's record does not decode; it is left alone",
-                        field("arena", n->v));
+      report_broken(*n, "the summary does not decode");
       records[n->v] = {{"?", {}, super.arena_blocks}, kv_pair.mod_revision};
       continue;
     }
@@ -76,7 +74,7 @@ void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
 
 // Ours for the taking, as far as the record seen last says.
 bool Space::Impl::claimable(ArenaNo n) const {
-  if (find(n) || leaving.contains(n) || broken.contains(n)) return false;
+  if (n.v >= records.size() || find(n) || leaving.contains(n) || broken.contains(n)) return false;
   if (span_here(n).blocks < arena_span(super, n).blocks)
     return false;  // not all of it is on our device yet
   const meta::Arena& a = records[n.v].arena;
@@ -101,8 +99,12 @@ Result<bool> Space::Impl::claim_refused(ArenaNo n, const meta::TxnReply& reply) 
     record = {};
     return false;
   }
-  ETCFS_TRY(meta::Arena arena, meta::decode_arena(arenas->kvs[0].value));
-  record = {std::move(arena), arenas->kvs[0].mod_revision};
+  Result<meta::Arena> arena = meta::decode_arena(arenas->kvs[0].value);
+  if (!arena) {
+    report_broken(n, "the summary does not decode");
+    return false;
+  }
+  record = {std::move(*arena), arenas->kvs[0].mod_revision};
   return record.arena.owner == guard.node() && record.arena.owner_epoch == guard.epoch() &&
          !leaving.contains(n);
 }
@@ -132,16 +134,17 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
     if (!ours) return false;
     break;
   }
+  const std::uint64_t summary = record.arena.used_blocks;
   ETCFS_TRY(const bool whole, whole_here(n));
   if (!whole) {
-    append_unowned(n, record.arena.used_blocks);
+    append_unowned(n, summary);
     return false;
   }
-  if (Result<void> loaded = load(n, record.arena.used_blocks); !loaded) {
+  if (Result<void> loaded = load(n, summary); !loaded) {
     inboxes.erase(n);
     if (loaded.error() != Reason::kCorrupt) return loaded.error();
-    broken.insert(n);
-    ETCFS_LOG_ERROR("an arena's free map does not decode; it is left alone", field("arena", n.v));
+    report_broken(n, "the map does not decode");
+    append_unowned(n, summary);
     return false;
   }
   ETCFS_LOG_DEBUG("arena claimed", field("arena", n.v), field("free", find(n)->map.free_blocks()));
@@ -153,9 +156,9 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
 Result<bool> Space::Impl::whole_here(ArenaNo n) {
   if (span_here(n).blocks == super.arena_blocks) return true;
   ETCFS_TRY(const meta::RangeReply reply, must_range({keys.super(), {}}));
-  if (reply.kvs.empty()) return Reason::kCorrupt;
-  ETCFS_TRY(const meta::Super now, meta::decode_super(reply.kvs[0].value));
-  resize(now.device_blocks);
+  const auto now = meta::decode_super(reply.kvs.empty() ? "" : reply.kvs[0].value);
+  if (!now) return false;
+  resize(now->device_blocks);
   return span_here(n).blocks == arena_span(super, n).blocks;
 }
 
@@ -172,9 +175,11 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
     ETCFS_CHECK(arena->map.load_chunk(key->chunk, bits));
   }
   ETCFS_CHECK(load_freed(n));
-  if (arena->map.published_blocks() != summary_used)
-    ETCFS_LOG_ERROR("an arena's summary is not what its map says", field("arena", n.v),
-                    field("summary", summary_used), field("map", arena->map.published_blocks()));
+  if (arena->map.published_blocks() != summary_used) {
+    report_broken(n, fmt::format("the summary counts {} used blocks, the map {}", summary_used,
+                                 arena->map.published_blocks()));
+    return Reason::kCorrupt;
+  }
   arena->used_at = tick;
   arena->claimed_at = rt::now();
   free += arena->map.free_blocks();
@@ -254,7 +259,8 @@ Result<bool> Space::Impl::claim_with_freed(std::set<ArenaNo>& tried) {
     ETCFS_TRY(const meta::RangeReply reply, must_range(op));
     if (reply.kvs.empty()) return false;
     const auto key = keys.parse_freed(reply.kvs[0].key);
-    if (!key) return Reason::kCorrupt;
+    from = reply.kvs[0].key + '\0';
+    if (!key) continue;
     from = meta::prefix_end(keys.arena_freed(key->arena));
     if (key->arena.v >= records.size() || !claimable(key->arena)) continue;
     if (!tried.insert(key->arena).second) continue;
@@ -433,7 +439,7 @@ Result<SpaceTotals> Space::cached_totals() const {
   t.free_blocks -= std::min(t.free_blocks, s.reserved);
   std::uint64_t withheld = overwrite_reserve_blocks(s.super.device_blocks);
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
-    if (!s.find(ArenaNo{n}) && s.quarantined(s.records[n].arena))
+    if (!s.find(ArenaNo{n}) && (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
       withheld += s.free_by_record(ArenaNo{n});
   t.available_blocks = t.free_blocks - std::min(t.free_blocks, withheld);
   return t;

@@ -20,6 +20,7 @@ Result<void> Space::Impl::discard_free(Owned& arena) {
   if (!discard) return Reason::kNotSupported;
   if (stream.fenced()) return Reason::kFenced;
   if (device_wrong) return Reason::kWrongDevice;
+  if (arena.damaged) return Reason::kCorrupt;
   ETCFS_ASSERT(arena.map.wholly_free() && arena.writes == 0);
   DeviceRange range = arena.map.span();
   if (range.block < kIdentityBlocks) {
@@ -27,6 +28,7 @@ Result<void> Space::Impl::discard_free(Owned& arena) {
     range.block = kIdentityBlocks;
   }
   const Result<void> done = discard(range);
+  ++device_changes;
   if (!done)
     ETCFS_LOG_WARN("the device did not discard", field("reason", reason_name(done.error())));
   if (!done && done.error() == Reason::kNotSupported) discard = nullptr;
@@ -59,7 +61,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   }
   Owned& arena = *find(n);
   const std::uint64_t blocks = arena.map.free_blocks();
-  if (!arena.map.wholly_free()) return 0;
+  if (arena.damaged || !arena.map.wholly_free()) return 0;
   if (!arena.closing) {
     if (free - reserved < blocks) return 0;
     close(arena);

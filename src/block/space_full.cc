@@ -130,6 +130,7 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
   s.each_piece(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
   const Locked lock(s.ask_mu);
   for (const ArenaNo n : arenas) {
+    if (n.v >= s.records.size() || s.broken.contains(n)) continue;
     const meta::Arena arena = s.records[n.v].arena;
     if (s.find(n) != nullptr || arena.owner.empty() || s.quarantined(arena)) continue;
     const Result<void> replied =

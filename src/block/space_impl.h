@@ -57,6 +57,7 @@ struct Space::Impl {
     Time claimed_at{};
     bool closing = false;   // is being given back: no allocation, not owns()
     bool emptying = false;  // no allocation while there is room elsewhere
+    bool damaged = false;   // quarantined: no writes, and released as soon as possible
     bool open() const { return !closing && !emptying; }
     bool settled =
         false;  // since then nothing is in memory any more that is to be written in place
@@ -190,6 +191,12 @@ struct Space::Impl {
   // --- space_full.cc
   bool quarantined(const meta::Arena& arena) const;
 
+  // --- space_quarantine.cc. Only the last one blocks.
+  void report_broken(ArenaNo n, std::string_view problem);
+  void quarantine(ArenaNo n);
+  bool in_damaged_arena(DeviceRange range) const;
+  void release_damaged();
+
   // --- space_discard.cc. Under claim_mu; block.
   Result<void> discard_free(Owned& arena);
   Result<std::uint64_t> trim_one(ArenaNo n);
@@ -226,6 +233,7 @@ struct Space::Impl {
   std::uint64_t visible;        // of the filesystem, and on our own device
   std::uint64_t watermark;      // below: claim in the background
   bool device_wrong = false;
+  std::uint64_t device_changes = 0;
 
   // arenas
   std::map<ArenaNo, std::unique_ptr<Owned>> owned;
@@ -239,7 +247,7 @@ struct Space::Impl {
   std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
   std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
   std::set<ArenaNo> leaving;    // given back by a step that has not committed yet
-  std::set<ArenaNo> broken;     // ours, but its records do not decode
+  std::set<ArenaNo> broken;     // their records disagree or do not decode
   std::set<Epoch> proven_dead;  // epochs of this node whose device writes have ended
 
   // counters over arenas that are not closing / over all owned
