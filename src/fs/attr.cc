@@ -53,6 +53,11 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
     return c.run(false, [&](Attempt& a) -> Result<AttrReply> {
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
       if (inode && (*inode)->gone) return AttrReply{c.attr_of(**inode), Nanos{0}};
+      if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
+        // rm(1) calls rmdir only for what it can stat.
+        const DirEntry entry{ino, 0, static_cast<std::uint8_t>(FileType::kDirectory)};
+        return AttrReply{c.attr_of(*Damage::substitute(entry, ino)), Nanos{0}};
+      }
       if (!inode) {
         // A single inode of a family that nobody has touched: names come along (most walks want
         // both).

@@ -26,7 +26,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
       return Reason::kRetry;
     }
     if (!ino.is_directory()) return Reason::kNotDirectory;
-    if (!dir->dir) return Reason::kStale;
+    if (!dir->dir) return c.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
     OpenReply reply = c.open_handle(ino, 0, true);
     reply.cache_readdir = !dir->closing && c.open_info(ino)->handles == 1;
     reply.keep_cache =
@@ -41,6 +41,7 @@ Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->close_ha
 // Fills entries of a complete directory; attributes where their inode is at hand.
 static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus,
                       const DirFiller& fill) {
+  dir.keep_order();
   const Ino self = dir.dir->ino;
   const ListingPosition from =
       offset == 0 ? ListingPosition{0, dir.dir->rec.next_cookie} : ListingPosition::decode(offset);
@@ -55,7 +56,6 @@ static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus
                                 .type = FileType::kDirectory,
                                 .next_offset = after(2)}))
     return;
-  dir.keep_order();
   for (auto it = dir.order.upper_bound(from.cookie); it != dir.order.end() && it->first < from.end;
        ++it) {
     auto& [name, entry] = *it->second;
@@ -75,7 +75,7 @@ static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus
           if (found != fam->files.end()) inode = found->second;
         }
       }
-      if (inode) {
+      if (inode && inode->rec.nlink > 0) {
         full = c.entry_of(dir, entry, inode);
         item.entry = &full;
       }
@@ -99,6 +99,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
         if (!tried_files) a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
         return Reason::kRetry;
       }
+      if (!dir->dir && c.damage.affects(ino)) return Reason::kCorrupt;
       if (!dir->dir) return {};  // removed elsewhere, so it was empty
       if (!ListingPosition::decode(offset).plausible(dir->dir->rec.next_cookie))
         return Reason::kInvalid;

@@ -168,11 +168,10 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
       Ino ino;
       std::vector<meta::Extent> extents;
       if (const auto inode = c_.d.keys.parse_inode(kv.key)) {
-        ETCFS_TRY(meta::Inode record, meta::decode_inode(kv.value));
         ino = *inode;
-        extents = std::move(record.extents);
+        if (auto record = meta::decode_inode(kv.value)) extents = std::move(record->extents);
       } else if (const auto chunk = c_.d.keys.parse_extents(kv.key)) {
-        ETCFS_TRY(extents, meta::decode_extents(kv.value));
+        if (auto stored = meta::decode_extents(kv.value)) extents = std::move(*stored);
         ino = chunk->ino;
       }
       std::uint64_t first = UINT64_MAX, last = 0;

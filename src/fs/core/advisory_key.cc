@@ -189,7 +189,7 @@ Result<void> Advisory::adopt(File& file, const meta::KeyValue& kv) {
     return {};
   auto list = meta::decode_advisory(kv.value);
   if (!list) {
-    ETCFS_LOG_ERROR("a record of advisory locks does not decode", log::field("ino", file.ino.v));
+    c_.damage.report(kv.key, "invalid advisory locks", file.ino);
     return list.error();
   }
   if (kv.value != file.own_value) {

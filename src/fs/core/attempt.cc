@@ -50,7 +50,7 @@ void Attempt::foresee_change(Family directory, std::string_view name) {
   FamilyState* state = core_.find_family(directory);
   if (!state || core_.d.locks.usable(directory).names == LockMode::kNone) return;
   const DirEntry* there = state->find(name);
-  if (there && !there->ino.is_directory())
+  if (there && !there->ino.is_directory() && !Damage::is_placeholder(there->ino))
     (void)file(there->ino.family(), there->ino.index(), LockMode::kExclusive);
 }
 
@@ -89,15 +89,25 @@ Result<DirEntry*> Attempt::existing(FamilyState& family, std::string_view name) 
 
 Result<InodeRef> Attempt::named_inode(const DirEntry& entry, LockMode mode) {
   auto found = inode(entry.ino, mode);
-  if (!found && found.error() == Reason::kStale) return Reason::kCorrupt;
+  const bool usable = found && ((*found)->rec.nlink > 0 || (*found)->is_dir());
+  if (usable || (!found && found.error() == Reason::kRetry)) return found;
+  core_.damage.note_unusable(entry.ino);
+  return Reason::kCorrupt;
+}
+
+Result<InodeRef> Attempt::named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode) {
+  auto found = named_inode(entry, mode);
+  if (!found && found.error() == Reason::kCorrupt) return Damage::substitute(entry, parent);
   return found;
 }
 
 Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
+  if (Damage::is_placeholder(ino)) return Reason::kCorrupt;
+  const auto absent = [&] { return core_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale; };
   if (ino.is_directory()) {
     FamilyState* fam = names(ino.family(), mode);
     if (!fam) return Reason::kRetry;
-    if (!fam->dir) return Reason::kStale;
+    if (!fam->dir) return absent();
     return fam->dir;
   }
   FamilyState* fam = file(ino.family(), ino.index(), mode);
@@ -110,10 +120,12 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   }
   auto it = fam->files.find(ino.index());
   if (it != fam->files.end()) {
+    // Its last close would delete a file that still has a name.
+    if (it->second->rec.nlink == 0 && core_.damage.affects(ino)) return Reason::kCorrupt;
     it->second->used = core_.now();
     return it->second;
   }
-  if (fam->files_complete || fam->deleted.contains(ino.index())) return Reason::kStale;
+  if (fam->files_complete || fam->deleted.contains(ino.index())) return absent();
   inode_ = ino;
   return Reason::kRetry;
 }

@@ -46,6 +46,7 @@ Result<void> Core::reap(Ino ino) {
       ETCFS_CHECK(a.satisfy());
       continue;
     }
+    if (!inode && inode.error() == Reason::kCorrupt) return Reason::kCorrupt;
     if (!inode) {  // already gone: somebody else was faster; the key must not stay
       meta::Step step;
       step.erase(d.keys.orphan(ino));

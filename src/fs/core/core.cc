@@ -61,7 +61,11 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
           .is_open = [this](Ino ino) { return opens.contains(ino); },
           .memory = deps.memory,
           .many_pieces = opts.mover.many_pieces,
-          .step_changes = opts.step_changes}),
+          .step_changes = opts.step_changes,
+          .on_damaged_extents =
+              [this](const std::string& key, Ino ino) {
+                damage.report(key, "missing or invalid extents", ino);
+              }}),
       group(rt::Runtime::current(), "fs") {
   if (opts.generation != 0) {
     inherited_until = now() + opts.copies_last;

@@ -23,6 +23,7 @@
 #include "fs/core/advisory.h"
 #include "fs/core/family.h"
 #include "fs/core/found_names.h"
+#include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "rt/cancel.h"
@@ -65,6 +66,8 @@ class Attempt {
   Result<DirEntry*> existing(FamilyState& family, std::string_view name);  // kNotFound
   // Inode that an entry names: it must be there (kCorrupt).
   Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
+  // The same, with Damage::substitute() in place of that error.
+  Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
   // Inode whose lock is at hand (directories: names part, else files part). kStale: no such inode.
   Result<InodeRef> inode(Ino ino, LockMode mode);
   // The same, or the last state of a removed directory, with InodeState::gone set.
@@ -183,6 +186,7 @@ struct Core : cluster::LockClient {
   };
   std::unordered_map<Family, ChangedNames> changed_names;
   Advisory advisory{*this};
+  Damage damage{*this};
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // For a successor of this process, and from its predecessor (inherited.cc).
@@ -351,12 +355,12 @@ struct Core : cluster::LockClient {
   void keep_names(FamilyState& fam);  // into given_up_names
   struct Loading;                     // one load of a whole family at a time
   Result<void> load_families();
-  // Of a stored record; what memory knows already stays. kCorrupt.
-  Result<void> take_inode(FamilyState& fam, const meta::KeyValue& kv);
-  Result<void> take_entry(FamilyState& fam, const meta::KeyValue& kv);
+  // Of a stored record; what memory knows already stays.
+  void take_inode(FamilyState& fam, const meta::KeyValue& kv);
+  void take_entry(FamilyState& fam, const meta::KeyValue& kv);
   InodeRef make_inode(FamilyState& fam, Ino ino, meta::Inode rec);
-  Result<void> decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                               const cluster::FamilyContents& contents);
+  void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
+                       const cluster::FamilyContents& contents);
 
   // inherited.cc
   // In the same moment as the change: what the request asked for is done.

@@ -143,11 +143,7 @@ struct FamilyState {
     entries.erase(it);
     if (!entries_complete) absent.emplace(name);
   }
-  void keep_order() {
-    if (listed) return;
-    for (auto& e : entries) order[e.second.cookie] = &e;
-    listed = true;
-  }
+  void keep_order();
   void drop_names() {
     names_generation = next_generation();
     names_loaded = entries_complete = listed = walked = false;

@@ -3,6 +3,7 @@
 // deleted) wins: etcd may lag behind this node's own steps.
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "fs/damage/vital_records.h"
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
 
@@ -44,14 +45,12 @@ InodeRef Core::find_file(Ino ino) {
   return it == fam->files.end() ? nullptr : it->second;
 }
 
-Result<void> Core::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
-  if (fam.entries_complete) return {};  // what was removed since is not remembered any more
+void Core::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
+  if (fam.entries_complete) return;  // what was removed since is not remembered any more
   auto key = d.keys.parse_dirent(kv.key);
-  if (!key) return Reason::kCorrupt;
-  ETCFS_TRY(auto rec, meta::decode_dirent(kv.value));
+  if (!key) return damage.report(kv.key, "invalid key", Ino(fam.family, 0));
   if (!fam.find(key->name) && !fam.absent.contains(key->name))
-    fam.insert(key->name, {rec.ino, rec.cookie, static_cast<std::uint8_t>(rec.type), Time{}});
-  return {};
+    fam.insert(key->name, damage.decode_entry(key->directory, key->name, kv.value));
 }
 
 InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
@@ -74,39 +73,38 @@ InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   return inode;
 }
 
-Result<void> Core::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
+void Core::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
   auto key = d.keys.parse_inode(kv.key);
-  if (!key) return Reason::kCorrupt;
+  if (!key) return damage.report(kv.key, "invalid key", Ino(fam.family, 0));
   const Ino ino = *key;
-  ETCFS_TRY(auto rec, meta::decode_inode(kv.value));
   if (ino.is_directory()) {
-    if (fam.dir) return {};
+    if (fam.dir) return;
   } else if (fam.files_complete || fam.files.contains(ino.index()) ||
              fam.deleted.contains(ino.index()) ||
              d.locks.usable(fam.family).files.at(ino.index()) == LockMode::kNone) {
-    return {};
+    return;
   }
-  make_inode(fam, ino, std::move(rec));
-  return {};
+  if (auto rec = damage.decode_inode(ino, kv.value)) make_inode(fam, ino, std::move(*rec));
 }
 
 // What came with a grant; of the inodes those that were not held before.
-Result<void> Core::decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                                   const cluster::FamilyContents& contents) {
+void Core::decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
+                           const cluster::FamilyContents& contents) {
   const bool names = before.names == LockMode::kNone && now.names != LockMode::kNone;
   for (const auto& kv : contents.inodes) {
     auto ino = d.keys.parse_inode(kv.key);
-    if (!ino) return Reason::kCorrupt;
+    if (!ino) {
+      damage.report(kv.key, "invalid key", Ino(fam.family, 0));
+      continue;
+    }
     if (ino->is_directory() ? !names
                             : before.files.at(ino->index()) != LockMode::kNone ||
                                   now.files.at(ino->index()) == LockMode::kNone)
       continue;
-    ETCFS_TRY(auto rec, meta::decode_inode(kv.value));
-    make_inode(fam, *ino, std::move(rec));
+    if (auto rec = damage.decode_inode(*ino, kv.value)) make_inode(fam, *ino, std::move(*rec));
   }
   if (names)
-    for (const auto& kv : contents.entries) ETCFS_CHECK(take_entry(fam, kv));
-  return {};
+    for (const auto& kv : contents.entries) take_entry(fam, kv);
 }
 
 void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
@@ -115,10 +113,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
   fam.closing = false;
   fam.closed = {};
   fam.last_used = Core::now();
-  const Result<void> decoded = decode_contents(fam, before, now, contents);
-  // Then what follows it was not taken: it is missing, not absent, and asking for it tells.
-  if (!decoded)
-    ETCFS_LOG_ERROR("a record of this family does not decode", log::field("family", f.v));
+  decode_contents(fam, before, now, contents);
   if (before.names == LockMode::kNone && now.names != LockMode::kNone) {
     fam.names_loaded = true;
     fam.read_at = contents.at;
@@ -128,10 +123,10 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
       changed->second.unchanged_turns++;  // until one changes
     }
     if (const auto known = given_up_dirs.find(Ino(f, 0)); known != given_up_dirs.end()) {
-      if (decoded && !fam.dir) bury(known->first, std::move(known->second));
+      if (!fam.dir && !damage.affects(known->first)) bury(known->first, std::move(known->second));
       given_up_dirs.erase(known);
     }
-    fam.entries_complete = decoded && !contents.entries_more;
+    fam.entries_complete = !contents.entries_more;
   }
   // Newly held, or X now: others may have put holds that we have not seen.
   const FileModes fresh =
@@ -143,7 +138,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
   if (fresh.none()) return;
   fam.files_generation = next_generation();
   const bool had_all = before.files.none() || fam.files_complete;
-  fam.files_complete = had_all && decoded && !contents.inodes_more;
+  fam.files_complete = had_all && !contents.inodes_more;
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
   std::erase_if(fam.holds, [&](const auto& hold) { return is_fresh(hold.first.first); });
   std::erase_if(fam.plocks, is_fresh);
@@ -155,6 +150,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
     auto epoch = meta::decode_hold(kv.value);
     if (!key || !is_fresh(key->ino)) continue;
     if (!epoch) {  // whose it may be is not known: it counts
+      damage.report(kv.key, "invalid open reference", key->ino);
       fam.holds.emplace(std::pair(key->ino, key->node), Epoch{UINT64_MAX});
       continue;
     }
@@ -195,8 +191,8 @@ Result<void> Core::load_entry(Ino directory, const std::string& name) {
   fam = find_family(directory.family());
   if (!fam || fam->names_generation != generation || fam->find(name) || fam->entries_complete)
     return {};
-  if (!reply.kvs.empty()) return take_entry(*fam, reply.kvs[0]);
-  fam->absent.insert(name);
+  if (!reply.kvs.empty()) take_entry(*fam, reply.kvs[0]);
+  if (!fam->find(name)) fam->absent.insert(name);
   return {};
 }
 
@@ -219,10 +215,8 @@ Result<void> Core::load_inode(Ino ino) {
   const std::string key = d.keys.inode(ino);
   bool there = false;
   for (const auto& kv : reply.kvs) {
-    const Result<void> taken = take_inode(*fam, kv);
-    if (kv.key != key) continue;  // a neighbour that does not decode is its own reader's affair
-    there = true;
-    ETCFS_CHECK(taken);
+    take_inode(*fam, kv);
+    if (kv.key == key) there = !damage.affects(ino);
   }
   if (!there && !fam->files.contains(ino.index())) fam->deleted.try_emplace(ino.index(), StepNo{});
   return {};
@@ -237,10 +231,10 @@ struct Core::Loading {
     c.loading.erase(f);
     c.loaded.notify_all();
   }
-  // Calls `take` for each record, until that or the store fails, or `part` (a generation) has
+  // Calls `take` for each record, until the store fails, or `part` (a generation) has
   // changed: then false.
   Result<bool> pages(std::uint64_t FamilyState::*part, const std::string& prefix,
-                     const std::function<Result<void>(FamilyState&, const meta::KeyValue&)>& take) {
+                     const std::function<void(FamilyState&, const meta::KeyValue&)>& take) {
     FamilyState* fam = c.find_family(f);
     if (!fam) return false;
     const std::uint64_t generation = fam->*part;
@@ -250,7 +244,7 @@ struct Core::Loading {
       range.advance(reply);
       fam = c.find_family(f);
       if (!fam || fam->*part != generation) return false;
-      for (auto& kv : reply.kvs) ETCFS_CHECK(take(*fam, kv));
+      for (auto& kv : reply.kvs) take(*fam, kv);
       if (range.done()) return true;
     }
   }
@@ -270,7 +264,7 @@ Result<void> Core::load_names(Family f) {
   if (!missing()) return {};  // or given up meanwhile
   ETCFS_TRY(bool valid, loading.pages(&FamilyState::names_generation, d.keys.entries(Ino(f, 0)),
                                       [&](FamilyState& fam, const meta::KeyValue& kv) {
-                                        return take_entry(fam, kv);
+                                        take_entry(fam, kv);
                                       }));
   if (!valid) return {};
   FamilyState* fam = find_family(f);
@@ -284,13 +278,12 @@ Result<void> Core::load_complete(Family f) {
   Loading loading(*this, f);
   FamilyState* fam = find_family(f);
   if (!fam || d.locks.usable(f).files.none() || fam->files_complete) return {};
-  ETCFS_TRY(bool valid,
-            loading.pages(&FamilyState::files_generation, d.keys.family_inodes(f),
-                          [&](FamilyState& fam, const meta::KeyValue& kv) -> Result<void> {
-                            auto ino = d.keys.parse_inode(kv.key);
-                            if (ino && ino->is_directory()) return {};  // the names part's
-                            return take_inode(fam, kv);
-                          }));
+  ETCFS_TRY(bool valid, loading.pages(&FamilyState::files_generation, d.keys.family_inodes(f),
+                                      [&](FamilyState& fam, const meta::KeyValue& kv) {
+                                        auto ino = d.keys.parse_inode(kv.key);
+                                        if (ino && ino->is_directory()) return;  // the names part's
+                                        take_inode(fam, kv);
+                                      }));
   if (!valid) return {};
   fam = find_family(f);
   fam->files_complete = true;
@@ -333,11 +326,11 @@ Result<void> Core::recall_names(Family f) {
   std::size_t fresh = 0;
   for (const auto& kv : reply.kvs) {
     auto key = d.keys.parse_dirent(kv.key);
-    if (!key) return Reason::kCorrupt;
+    if (!key) return {};
     if (!known.entries.contains(key->name)) fresh++;
   }
   if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};
-  for (const auto& kv : reply.kvs) ETCFS_CHECK(take_entry(*fam, kv));
+  for (const auto& kv : reply.kvs) take_entry(*fam, kv);
   for (const auto& [name, entry] : known.entries)
     if (!fam->find(name) && !fam->absent.contains(name)) fam->insert(name, entry);
   fam->entries_complete = true;
@@ -355,14 +348,16 @@ Result<void> Core::load_families() {
   } unlock{family_mutex};
   while (family_next >= family_end) {
     if (d.stream.fenced()) return Reason::kFenced;
-    ETCFS_TRY(auto reply, must_range({.key = d.keys.family_counter()}));
-    if (reply.kvs.empty()) return Reason::kCorrupt;
-    ETCFS_TRY(Family next, meta::decode_family_counter(reply.kvs[0].value));
+    const auto counter = read_family_counter([this](auto& op) { return must_range(op); }, d.keys);
+    if (!counter && counter.error() == Reason::kCorrupt)
+      damage.report(d.keys.family_counter(), "missing or invalid counter", kRootIno);
+    if (!counter) return counter.error();
+    const Family next = counter->next;
     meta::Txn txn;
     txn.compares.push_back(d.guard.compare());
     txn.compares.push_back({.target = meta::Compare::Target::kModRevision,
                             .key = d.keys.family_counter(),
-                            .number = reply.kvs[0].mod_revision.v});
+                            .number = counter->modified.v});
     txn.success.push_back(meta::PutOp{d.keys.family_counter(),
                                       meta::encode_family_counter(Family(next.v + kFamilyBlock))});
     auto outcome = d.kv.txn(txn, now() + std::chrono::seconds(10));

@@ -118,6 +118,11 @@ Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
   DataUse data(inode);
   std::lock_guard turn(data->load_turn);
   if (inode->extents_loaded) return {};
+  const auto damaged = [&](const std::string& key) {
+    // Without a lease, the records may be those of another node's later changes.
+    if (d.on_damaged_extents && rt::now() < d.deadline()) d.on_damaged_extents(key, inode->ino);
+    return Reason::kCorrupt;
+  };
   Extents extents;
   const std::string prefix = d.keys.extents_of(inode->ino);
   const meta::RangeOp op{.key = prefix, .end = meta::prefix_end(prefix), .limit = 64};
@@ -134,19 +139,18 @@ Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
     ETCFS_TRY(const meta::RangeReply reply, page);
     at = reply.revision;
     for (const meta::KeyValue& kv : reply.kvs) {
-      ETCFS_TRY(const Extents chunk, meta::decode_extents(kv.value));
-      extents.insert(extents.end(), chunk.begin(), chunk.end());
+      const Result<Extents> chunk = meta::decode_extents(kv.value);
+      if (!chunk || chunk->empty()) return damaged(kv.key);
+      extents.insert(extents.end(), chunk->begin(), chunk->end());
     }
     pages.advance(reply);
   }
-  if (!valid_extents(extents)) {
-    ETCFS_LOG_ERROR("extents of a file overlap or are out of order", field("ino", inode->ino.v));
-    return Reason::kCorrupt;
-  }
+  if (!valid_extents(extents)) return damaged(prefix);
   if (!inode->rec.external_extents) {
     inode->extents_loaded = true;
     return {};
   }
+  if (extents.empty() && inode->rec.size > 0 && inode->rec.nlink > 0) return damaged(prefix);
   d.space.note_unwritten(extents);
   data->external = std::move(extents);
   data->external_mapped.reset();

@@ -60,6 +60,7 @@ class FileIo {
     MemoryFile* memory = nullptr;      // for what is not published; null: it ends with this process
     std::size_t many_pieces = 8;       // from so many on take_noted() may name a file
     std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
+    std::function<void(const std::string& key, Ino)> on_damaged_extents;  // may be null
   };
   explicit FileIo(Deps deps);
   ~FileIo();

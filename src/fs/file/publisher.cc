@@ -274,7 +274,7 @@ void Publisher::put_extents(meta::Step& step, bool last) {
     rec.external_extents = true;
     inode_.extents_loaded = true;
     add_chunks_of_all();
-  } else if (last && extents().size() <= meta::kInlineExtents / 2) {
+  } else if (extents().size() <= (last ? meta::kInlineExtents / 2 : 0)) {
     const std::size_t ops = 1 + 2 * device_chunks_.size();
     const std::set<std::uint32_t> touched = chunks_;
     add_chunks_of_all();

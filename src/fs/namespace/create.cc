@@ -46,6 +46,10 @@ static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, 
   birth = a.file(f, std::min(next, kMaxIndex), LockMode::kExclusive);
   if (!birth) return Reason::kRetry;
   if (birth->birth_next == 0) birth->birth_next = birth->birth_safe = dir.dir->rec.birth_bound;
+  if (birth->files.contains(birth->birth_next)) {
+    c.damage.report(c.d.keys.inode(dir.dir->ino), "the next inode number is in use", dir.dir->ino);
+    return Reason::kCorrupt;
+  }
   if (birth->birth_next <= kMaxIndex && birth->birth_next >= birth->birth_safe) {
     // The bound comes first: an index above the committed one could be given again after a crash.
     meta::Step bound;

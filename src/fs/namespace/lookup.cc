@@ -59,7 +59,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         a.hint(parent.family(), {LockMode::kShared, LockMode::kShared});
         return Reason::kRetry;
       }
-      if (!dir->dir) return Reason::kNotFound;
+      if (!dir->dir) return c.damage.affects(parent) ? Reason::kCorrupt : Reason::kNotFound;
       DirEntry* entry = nullptr;
       switch (a.entry(*dir, name, &entry)) {
         case Attempt::Found::kMissing:
@@ -99,7 +99,9 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
           return Entry{};
         }
       } else {
-        ETCFS_TRY(inode, a.named_inode(*entry, LockMode::kShared));
+        ETCFS_TRY(inode, a.named_or_substitute(*entry, parent, LockMode::kShared));
+        // The kernel sends UNLINK and RENAME only after a successful LOOKUP.
+        if (inode->gone) return Entry{entry->ino, c.attr_of(*inode)};
       }
       if (inode && !inode->is_dir()) c.note_looked_up(inode->ino);
       Entry answer = c.entry_of(*dir, *entry, inode);
@@ -122,10 +124,9 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       ETCFS_CHECK(c.acquire_free(ahead, c.reading_mode()));
     } else if (look_at) {
       ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.inode(*look_at)}));
-      auto rec = reply.kvs.empty() ? Result<meta::Inode>(meta::Inode{.mode = S_IFDIR})
-                                   : meta::decode_inode(reply.kvs[0].value);
-      if (!rec) return rec.error();
-      seen.emplace(*look_at, std::move(*rec));
+      const auto rec =
+          reply.kvs.empty() ? std::nullopt : c.damage.decode_inode(*look_at, reply.kvs[0].value);
+      seen.emplace(*look_at, rec.value_or(meta::Inode{.mode = S_IFDIR}));
     } else {
       if (second_walk && (!result || result->ino == Ino{}))
         c.found_names.missed(caller.pid, asked, c.now());

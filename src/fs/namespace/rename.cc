@@ -23,7 +23,7 @@ struct Side {
 // kNotFound where it does not exist.
 Result<void> find(Attempt& a, Side& side) {
   ETCFS_TRY(side.entry, a.existing(*side.dir, side.name));
-  ETCFS_TRY(side.inode, a.named_inode(*side.entry, LockMode::kExclusive));
+  ETCFS_TRY(side.inode, a.named_or_substitute(*side.entry, side.parent, LockMode::kExclusive));
   return {};
 }
 
@@ -77,8 +77,11 @@ class Rename {
 
   Result<void> check() {
     const bool dir = from_.entry->type == kDir;
+    if (Damage::is_placeholder(from_.entry->ino)) return Reason::kCorrupt;
     if (to_.entry) {
       if (mode_ == RenameMode::kNoReplace) return Reason::kExists;
+      if (to_.inode->gone && (to_.inode->is_dir() || mode_ == RenameMode::kExchange))
+        return Reason::kCorrupt;
       if (to_.entry->ino == from_.entry->ino) {
         done_ = true;  // the same file under both names: nothing happens
         return {};
@@ -103,6 +106,7 @@ class Rename {
         (to_.entry && !permissions::may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
       return Reason::kPermission;
     if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
+    if (from_.inode->gone) return {};
     return barrier_.require(a_, from_.inode);
   }
 
@@ -127,7 +131,7 @@ class Rename {
     inode.rec.ctime = when_;
     if (inode.is_dir())
       c_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
-    c_.put_inode(step, inode);
+    if (!inode.gone) c_.put_inode(step, inode);
   }
 
   void finish_dirs(meta::Step& step) {
@@ -146,7 +150,7 @@ class Rename {
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
     std::uint64_t cookie;
-    if (to_.entry) {
+    if (to_.entry && !Damage::is_placeholder(to_.entry->ino)) {
       // The name keeps its place in listings, so that none of them misses it.
       cookie = to_.entry->cookie;
       if (to_.entry->type == kDir) {

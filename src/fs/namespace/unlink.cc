@@ -9,6 +9,7 @@ namespace etcfs::fs {
 // should carry; then it becomes an orphan, and the reaper does the rest. Does not block.
 void Core::drop_entry_target(InodeRef inode, WallTime when, meta::Step& step) {
   InodeState& file = *inode;
+  if (file.gone) return;  // damaged: its records stay for fsck
   ETCFS_ASSERT(file.rec.nlink > 0);
   file.rec.nlink--;
   file.rec.ctime = when;
@@ -37,7 +38,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     if (!dir->dir) return Reason::kNotFound;
     ETCFS_TRY(DirEntry * entry, a.existing(*dir, name));
     if (entry->type == static_cast<std::uint8_t>(FileType::kDirectory)) return Reason::kIsDirectory;
-    ETCFS_TRY(InodeRef inode, a.named_inode(*entry, LockMode::kExclusive));
+    ETCFS_TRY(InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
     if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
     const WallTime when = c.wall();
     meta::Step step;
@@ -87,16 +88,16 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
       return Reason::kNotDirectory;
     FamilyState* victim = a.names(entry->ino.family(), LockMode::kExclusive);
     if (!victim) return Reason::kRetry;
-    if (!victim->dir) return Reason::kCorrupt;
-    if (!permissions::may_remove(caller, dir->dir->rec, victim->dir->rec))
-      return Reason::kPermission;
-    if (!victim->entries.empty()) return Reason::kNotEmpty;
+    ETCFS_TRY(const InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
+    if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
+    // A damaged directory loses only its name; fsck reconnects its entries.
+    if (victim->dir && !victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;
     const WallTime when = c.wall();
     meta::Step step;
     step.erase(c.d.keys.dirent(parent, name));
     dir->erase(name);
-    c.drop_directory(*victim, step);
+    if (victim->dir) c.drop_directory(*victim, step);
     dir->dir->rec.nlink--;
     c.touch_dir(*dir->dir, when);
     c.put_inode(step, *dir->dir);

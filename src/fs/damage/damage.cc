@@ -1,0 +1,162 @@
+#include "fs/damage/damage.h"
+
+#include <sys/stat.h>
+
+#include <mutex>
+
+#include "base/log.h"
+#include "base/metrics.h"
+#include "fs/core/core.h"
+#include "meta/paged_range.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kMaxLogged = 1000;
+constexpr unsigned kMaxDepth = 2048;       // damaged parent fields can form a cycle
+constexpr std::uint64_t kAfterDotDot = 3;  // the lowest cookie that a listing returns
+
+bool plausible(Ino ino, const meta::Inode& inode) {
+  if (S_ISDIR(inode.mode) != ino.is_directory()) return false;
+  if (ino.is_directory()) return inode.birth_family != kRenameFamily;
+  return std::none_of(inode.extents.begin(), inode.extents.end(),
+                      [](const meta::Extent& extent) { return extent.device_block == 0; });
+}
+
+bool plausible(const meta::Dirent& entry) {
+  return !Damage::is_placeholder(entry.ino) && entry.ino != kRootIno &&
+         S_ISDIR(entry.type << 12) == entry.ino.is_directory();
+}
+
+}  // namespace
+
+// A damaged entry has no cookie, or one that is taken or out of range. It is listed at an unused
+// one.
+void FamilyState::keep_order() {
+  const bool all_placed = order.size() == entries.size() && !order.contains(0);
+  if (std::exchange(listed, true) && all_placed) return;
+  order.clear();
+  const std::uint64_t end = dir ? dir->rec.next_cookie : UINT64_MAX;
+  std::map<std::string_view, Entries::value_type*> unplaced;
+  for (auto& entry : entries) {
+    const std::uint64_t cookie = entry.second.cookie;
+    if (cookie < kAfterDotDot || cookie >= end || !order.emplace(cookie, &entry).second)
+      unplaced.emplace(entry.first, &entry);
+  }
+  std::uint64_t cookie = kAfterDotDot;
+  for (const auto& [name, entry] : unplaced) {
+    while (!order.emplace(cookie, entry).second) ++cookie;
+    entry->second.cookie = cookie;
+    if (cookie >= end) dir->rec.next_cookie = cookie + 1;  // the limit itself was damaged
+  }
+}
+
+std::optional<meta::Inode> Damage::decode_inode(Ino ino, std::string_view value) {
+  auto inode = meta::decode_inode(value);
+  if (inode && plausible(ino, *inode)) {
+    if (inode->nlink > 0) inodes_.erase(ino);
+    return std::move(*inode);
+  }
+  if (inodes_.insert(ino).second) report(core_.d.keys.inode(ino), "invalid inode", ino);
+  return std::nullopt;
+}
+
+DirEntry Damage::decode_entry(Ino directory, const std::string& name, std::string_view value) {
+  if (const auto entry = meta::decode_dirent(value); entry && plausible(*entry))
+    return {entry->ino, entry->cookie, static_cast<std::uint8_t>(entry->type)};
+  const std::string key = core_.d.keys.dirent(directory, name);
+  report(key, "invalid directory entry", directory, name);
+  // Family 0 has no inodes. Number 1 is FUSE's name for the root.
+  const auto index = static_cast<std::uint32_t>(2 + StringHash{}(key) % (kMaxIndex - 1));
+  return {Ino(kRenameFamily, index), 0, static_cast<std::uint8_t>(FileType::kRegular)};
+}
+
+void Damage::note_unusable(Ino ino) {
+  if (is_placeholder(ino)) return;
+  inodes_.insert(ino);
+  core_.dead_dirs.erase(ino);  // it has not been removed
+  report(core_.d.keys.inode(ino), "missing or invalid inode", ino);
+}
+
+void Damage::report(const std::string& key, std::string_view problem, Ino ino, std::string name) {
+  const auto [known, first] = reported_.try_emplace(key, false);
+  if (first) metrics::add(metrics::Counter::kDamagedRecords);
+  if (first && reported_.size() == kMaxLogged + 1)
+    ETCFS_LOG_ERROR("further damaged records are not logged; etcfsctl fsck lists them all");
+  if (known->second || reported_.size() > kMaxLogged || core_.stopping) return;
+  if (!first && !cached_link(ino)) return;
+  known->second = true;
+  core_.group.spawn(
+      [this, key, ino, again = !first, problem = std::string(problem), name = std::move(name)] {
+        const std::lock_guard one_at_a_time(resolving_);
+        std::string path = path_of(ino);
+        if (!name.empty() || path.empty()) path += "/" + name;
+        reported_[key] = again || path.starts_with('/');
+        ETCFS_LOG_ERROR("damaged record; unmount all nodes and run etcfsctl fsck --repair",
+                        log::field("key", key), log::field("path", path),
+                        log::field("problem", problem));
+      });
+}
+
+InodeRef Damage::substitute(const DirEntry& entry, Ino parent) {
+  auto inode = std::make_shared<InodeState>();
+  inode->ino = entry.ino;
+  inode->gone = true;
+  // The mode lets every caller reach the daemon, which replies EIO.
+  inode->rec = {.mode = std::uint32_t{entry.type} << 12 | 0555, .nlink = 1, .parent = parent};
+  return inode;
+}
+
+std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
+  const auto search = [ino](const FamilyState& family) -> std::optional<Link> {
+    for (const auto& [name, entry] : family.entries)
+      if (entry.ino == ino) return Link{Ino(family.family, 0), name};
+    return std::nullopt;
+  };
+  const FamilyState* own = core_.find_family(ino.family());
+  if (own != nullptr && own->dir && ino.is_directory()) {
+    const FamilyState* parent = core_.find_family(own->dir->rec.parent.family());
+    return parent != nullptr ? search(*parent) : std::nullopt;
+  }
+  if (auto link = own != nullptr ? search(*own) : std::nullopt) return link;
+  for (const auto& [number, family] : core_.families)
+    if (auto link = search(*family)) return link;
+  return std::nullopt;
+}
+
+// Searches a directory's parent, or the directory in which a file was created.
+Result<Damage::Link> Damage::stored_link(Ino ino) {
+  Ino directory(ino.family(), 0);
+  if (ino.is_directory()) {
+    ETCFS_TRY(const auto stored, core_.must_range({.key = core_.d.keys.inode(ino)}));
+    if (stored.kvs.empty()) return Reason::kNotFound;
+    ETCFS_TRY(const meta::Inode inode, meta::decode_inode(stored.kvs[0].value));
+    directory = inode.parent;
+  }
+  const std::string prefix = core_.d.keys.entries(directory);
+  for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), core_.options.load_page});
+       !pages.done();) {
+    ETCFS_TRY(const auto page, core_.must_range(pages.request()));
+    pages.advance(page);
+    for (const meta::KeyValue& stored : page.kvs)
+      if (const auto entry = meta::decode_dirent(stored.value); entry && entry->ino == ino)
+        return Link{directory, stored.key.substr(prefix.size())};
+  }
+  return Reason::kNotFound;
+}
+
+// Empty for the root. Begins with "<inode N>" if a name on the way cannot be found.
+std::string Damage::path_of(Ino ino) {
+  std::string path;
+  for (unsigned depth = 0; ino != kRootIno; ++depth) {
+    rt::yield();
+    const std::optional<Link> cached = cached_link(ino);
+    const Result<Link> link = cached ? Result<Link>(*cached) : stored_link(ino);
+    if (!link || depth == kMaxDepth) return fmt::format("<inode {}>{}", ino.v, path);
+    path.insert(0, "/" + link->name);
+    ino = link->directory;
+  }
+  return path;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,50 @@
+// Damage: confines a damaged or missing record to its own file (docs/architecture/containment.md).
+// The loader skips such an inode and lists a placeholder for such an entry. Nothing here blocks.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <string_view>
+
+#include "fs/core/family.h"
+#include "meta/kv.h"
+
+namespace etcfs::fs {
+
+struct Core;
+
+class Damage {
+ public:
+  explicit Damage(Core& core) : core_(core) {}
+
+  // Both report a record that does not decode or contradicts its key.
+  std::optional<meta::Inode> decode_inode(Ino ino, std::string_view value);
+  DirEntry decode_entry(Ino directory, const std::string& name, std::string_view value);
+  // An entry names this inode, which is missing or has no links.
+  void note_unusable(Ino ino);
+  // Logs the key with the path of `ino`, or of `name` in that directory. Once per key.
+  void report(const std::string& key, std::string_view problem, Ino ino, std::string name = {});
+
+  static bool is_placeholder(Ino ino) { return ino.family() == kRenameFamily; }
+  bool affects(Ino ino) const { return is_placeholder(ino) || inodes_.contains(ino); }
+  // Takes the place of an unusable inode in checks and replies. It is `gone`, and is never stored.
+  static InodeRef substitute(const DirEntry& entry, Ino parent);
+
+ private:
+  struct Link {
+    Ino directory;
+    std::string name;
+  };
+  std::optional<Link> cached_link(Ino ino) const;
+  Result<Link> stored_link(Ino ino);  // blocks
+  std::string path_of(Ino ino);       // blocks
+
+  Core& core_;
+  std::set<Ino> inodes_;
+  std::map<std::string, bool> reported_;  // by key; false: its path was not found
+  rt::Mutex resolving_;
+};
+
+}  // namespace etcfs::fs
