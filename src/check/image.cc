@@ -1,5 +1,6 @@
 #include "check/image.h"
 
+#include "meta/schema/stamps.h"
 #include "rt/rt.h"
 
 namespace etcfs::check {
@@ -24,6 +25,8 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
   } else if (kv.key == image.keys.family_counter()) {
     decoded(image, kv, meta::decode_family_counter(kv.value),
             [&](Family v) { image.family_counter = v; });
+  } else if (kv.key == meta::stamp_key(image.keys)) {
+    decoded(image, kv, meta::decode_stamps(kv.value), [](const meta::StampRecord&) {});
   } else if (kv.key.starts_with(image.keys.all("ballast"))) {
     // Bytes that mean nothing: see cluster/etcd_care.h.
   } else {

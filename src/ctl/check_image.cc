@@ -2,7 +2,9 @@
 // image that cannot be read whole is a failure, never "clean".
 #include <spdlog/fmt/fmt.h>
 
+#include "block/uring_device.h"
 #include "check/check.h"
+#include "ctl/check_device.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/output.h"
@@ -36,7 +38,48 @@ std::string check_json(const Context& context, const check::Image& image,
   return json.end().end().text();
 }
 
+std::optional<check::Code> code_of(block::DeviceVerdict verdict) {
+  switch (verdict) {
+    case block::DeviceVerdict::kMatches:
+      break;
+    case block::DeviceVerdict::kIdentityDamaged:
+    case block::DeviceVerdict::kStampDamaged:
+      return check::Code::kIdentityDamaged;
+    case block::DeviceVerdict::kSuperDiffers:
+      return check::Code::kRecordCorrupt;
+    case block::DeviceVerdict::kForeign:
+      return check::Code::kDeviceForeign;
+    case block::DeviceVerdict::kIdentityMissing:
+      return check::Code::kIdentityMissing;
+    case block::DeviceVerdict::kDeviceOlder:
+      return check::Code::kDeviceStale;
+    case block::DeviceVerdict::kEtcdOlder:
+      return check::Code::kEtcdStale;
+  }
+  return std::nullopt;
+}
+
 }  // namespace
+
+Result<block::DeviceState> inspect_device(const Context& context, const std::string& path,
+                                          std::string& why) {
+  const auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
+  auto state =
+      device ? block::read_device_state(context.kv, context.keys, **device, context.deadline())
+             : Result<block::DeviceState>(device.error());
+  if (!state)
+    why = fmt::format("cannot compare {} with etcd: {}", path, reason_text(state.error()));
+  return state;
+}
+
+std::optional<check::Finding> device_finding(const Context& context,
+                                             const block::DeviceState& state) {
+  const std::optional<check::Code> code = code_of(state.verdict());
+  if (!code) return std::nullopt;
+  const bool stale = code == check::Code::kDeviceStale || code == check::Code::kEtcdStale;
+  return check::Finding{*code, stale ? meta::stamp_key(context.keys) : context.keys.super(),
+                        "the device " + state.explain(context.common.fs_name)};
+}
 
 int check(const Context& context, const CheckOptions& options) {
   std::optional<std::uint64_t> device_blocks;
@@ -50,7 +93,13 @@ int check(const Context& context, const CheckOptions& options) {
   if (!image) return context.fail_etcd(image.error(), kCheckUnreadable);
   if (image->key_count == 0) return context.fail_absent(kCheckUnreadable);
   image->device_blocks = device_blocks;
-  const check::Findings findings = check::check_all(*image);
+  check::Findings findings = check::check_all(*image);
+  if (image->super && device_blocks.value_or(0) > 0) {
+    std::string why;
+    const auto state = inspect_device(context, options.device, why);
+    if (!state) return context.fail(why, kCheckUnreadable);
+    if (auto finding = device_finding(context, *state)) findings.insert(findings.begin(), *finding);
+  }
   if (context.common.json) {
     context.out << check_json(context, *image, findings);
     return findings.empty() ? 0 : kCheckFindings;

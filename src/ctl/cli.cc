@@ -123,7 +123,7 @@ void add_check(CLI::App& app, Parsed& p) {
   CLI::App* sub = app.add_subcommand(
       "check", "Read the whole filesystem at one moment and check its invariants; changes nothing");
   add_common(*sub, p.common, true);
-  sub->add_option("--device", p.check.device, "Compare the size of this device, too")
+  sub->add_option("--device", p.check.device, "Also check this device's size, identity and stamp")
       ->type_name("PATH");
   sub->add_option("--most", p.check.most, "Print at most so many findings")->capture_default_str();
   sub->footer(kCheckExitStatus);

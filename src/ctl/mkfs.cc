@@ -1,4 +1,4 @@
-// mkfs: a new filesystem on a device: an identity in block 0, and three keys in etcd. Everything
+// mkfs: a new filesystem on a device: an identity in block 0, and a few keys in etcd. Everything
 // that could be lost is looked for first; the first byte is written when nothing more is to be
 // refused but by a race, and the keys come last: they name the identity that is already on the
 // device.
@@ -100,7 +100,7 @@ class Mkfs {
 
   // --force over the device of another filesystem in this etcd: not while that one lives.
   int look_at_former_filesystem() {
-    const std::string hash = block::sha256(signature_.block0);
+    const std::string hash = block::identity_hash(signature_.block0);
     auto names = list_filesystems(c_.kv, c_.deadline());
     if (!names) return c_.fail_etcd(names.error());
     bool known = o_.foreign;
@@ -161,7 +161,14 @@ class Mkfs {
     std::string why;
     if (!signature_.what.empty() && !signature_.etcfs)
       if (!wipe_signatures(o_.device, why)) return c_.fail(why);
-    auto hash = block::write_identity(*device_);
+    super_.overwrite = o_.overwrite;
+    super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
+    super_.created = rt::Runtime::current().wall_now();
+    for (int i = 0; i < 2; ++i) {
+      const std::uint64_t random = rt::Runtime::current().random();
+      super_.uuid.append(reinterpret_cast<const char*>(&random), sizeof random);
+    }
+    auto hash = block::write_identity(*device_, &super_);
     if (!hash)
       return c_.fail(
           fmt::format("{}: cannot write the identity: {}", o_.device, reason_text(hash.error())));
@@ -177,13 +184,6 @@ class Mkfs {
                         life->may_write.front(), name));
     }
     super_.identity_hash = std::move(*hash);
-    super_.overwrite = o_.overwrite;
-    super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
-    super_.created = rt::Runtime::current().wall_now();
-    for (int i = 0; i < 2; ++i) {
-      const std::uint64_t random = rt::Runtime::current().random();
-      super_.uuid.append(reinterpret_cast<const char*>(&random), sizeof random);
-    }
     auto created = create_filesystem(c_.kv, c_.keys, super_, timeout);
     if (created) return 0;
     if (created.error() == Reason::kExists)

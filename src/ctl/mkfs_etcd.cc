@@ -6,6 +6,8 @@
 #include <map>
 
 #include "meta/paged_range.h"
+#include "meta/schema/features.h"
+#include "meta/schema/stamps.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -206,6 +208,8 @@ Result<void> create_filesystem(meta::Kv& kv, const meta::Keys& keys, const meta:
   txn.success.emplace_back(meta::PutOp{keys.inode(kRootIno), encode(root), 0});
   txn.success.emplace_back(meta::PutOp{keys.family_counter(),
                                        meta::encode_family_counter(Family{kRootFamily.v + 1}), 0});
+  if (super.incompatible_features & meta::kFeatureStamps)
+    txn.success.emplace_back(meta::PutOp{meta::stamp_key(keys), encode(meta::StampRecord::of({}))});
   meta::RangeOp look;
   look.key = keys.super();
   txn.failure.emplace_back(look);

@@ -78,6 +78,13 @@ int Context::fail_etcd(Reason reason, int status) const {
   return fail(explain(reason, common), status);
 }
 int Context::fail_absent(int status) const {
+  const std::string inodes = keys.all("i");
+  const auto left = kv.range({inodes, meta::prefix_end(inodes), 1}, Revision{}, deadline());
+  if (!left) return fail_etcd(left.error(), status);
+  if (!left->kvs.empty())
+    return fail(
+        "the key " + keys.super() + " is missing; run etcfsctl fsck --repair --device DEVICE",
+        status);
   auto names = list_filesystems(kv, deadline());
   if (!names) return fail_etcd(names.error(), status);
   return fail(fmt::format("etcd at {} has no filesystem '{}' ({}): check --fs, or make it with "

@@ -8,6 +8,7 @@
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "meta/schema/features.h"
+#include "meta/schema/stamps.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -61,6 +62,9 @@ meta::TxnOutcome enable_features(const Context& context, const State& state) {
                           .end = meta::prefix_end(epochs),
                           .number = state.read_at.v + 1});
   txn.success.emplace_back(meta::PutOp{context.keys.super(), meta::encode(upgraded)});
+  if ((state.super.incompatible_features & meta::kFeatureStamps) == 0)
+    txn.success.emplace_back(
+        meta::PutOp{meta::stamp_key(context.keys), meta::encode(meta::StampRecord::of({}))});
   return context.kv.txn(txn, context.deadline());
 }
 

@@ -8,6 +8,7 @@
 #include "block/growth.h"
 #include "block/identity.h"
 #include "block/space.h"
+#include "block/stamps/stamper.h"
 #include "cluster/etcd_care.h"
 #include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
@@ -52,6 +53,7 @@ struct Node::Impl {
   std::unique_ptr<cluster::FenceService> fencing;
   std::unique_ptr<block::Space> space;
   std::unique_ptr<block::Growth> growth;
+  std::optional<block::Stamper> stamper;
   std::unique_ptr<cluster::EtcdCare> care;
   std::unique_ptr<fs::Filesystem> fs;
   std::optional<rt::Periodic> gauge_refresh;
@@ -194,6 +196,7 @@ struct Node::Impl {
       return same;
     }
     ETCFS_CHECK(enter_device());
+    ETCFS_CHECK(start_stamper());
     // What is read from here on, arenas above all, is as the predecessor has left it.
     if (generation != 0) ETCFS_CHECK(stream->sync());
     config.locks.generation = config.fs.generation = generation;
@@ -259,6 +262,33 @@ struct Node::Impl {
     return config.fence_agent->enter(config.name, guard->epoch());
   }
 
+  Result<void> start_stamper() {
+    using Mount = block::Stamper::Mount;
+    stamper.emplace(block::Stamper::Deps{
+        .kv = kv,
+        .keys = keys,
+        .guard = *guard,
+        .device = device,
+        .fs_name = config.fs_name,
+        .is_current = [this](auto& node, Epoch e) { return membership->is_current(node, e); },
+        .writes_ended = [this](
+                            auto& node,
+                            Epoch e) { return membership->writes_over_at(node, e, 1s) == Time{}; },
+        .lease_deadline = [this] { return fenced ? Time{} : membership->deadline(); },
+        .device_changes = [this] { return space ? space->device_changes() : 0; },
+        .on_diverged =
+            [this] {
+              stream->fence_now();
+              on_fenced();
+            }});
+    const Mount fresh = config.read_only ? Mount::kReadOnly : Mount::kReadWrite;
+    const Result<void> verified =
+        stamper->start(generation != 0 ? Mount::kResumed : fresh, rt::now() + config.start_timeout);
+    if (!verified && !config.predecessor && membership->leave() && config.fence_agent)
+      config.fence_agent->leave();
+    return verified;
+  }
+
   Result<void> stop() {
     Result<void> written;
     if (fencing) fencing->stop();
@@ -269,6 +299,7 @@ struct Node::Impl {
     if (locks && !fenced) locks->release_all();
     if (space && !fenced) space->give_back();
     if (locks) locks->stop();
+    if (stamper) stamper->stop(/*clean=*/!fenced);
     if (stream) {
       stream->stop();
       const auto& n = stream->counters();
@@ -299,6 +330,7 @@ Node::~Node() {
   impl_->fs.reset();
   impl_->care.reset();
   impl_->growth.reset();
+  impl_->stamper.reset();
   impl_->fencing.reset();
   impl_->space.reset();
   impl_->locks.reset();

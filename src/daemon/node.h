@@ -50,6 +50,7 @@ struct NodeConfig {
   cluster::FenceOptions fencing;
   fs::FsOptions fs;
   Nanos start_timeout = std::chrono::seconds(30);
+  bool read_only = false;            // when the node starts
   bool discard = false;              // what has become free, in whole arenas
   std::size_t txn_ops_most = 4096;   // upper bound for the probe of etcd's limit
   MemoryFile* memory = nullptr;      // for a successor of this process; may be null

@@ -23,7 +23,7 @@ namespace etcfs::daemon {
 
 constexpr auto kLockRetry = 5ms;
 constexpr const char* kHistoryLost =
-    "etcd has lost what it had committed; see 'Restoring etcd' in operating.md";
+    "etcd has lost what it had committed; see runbooks/backup-and-restore.md";
 
 class Daemon {
  public:
@@ -48,7 +48,9 @@ class Daemon {
   std::string open_device();
   std::string lock_node_name();
   std::string connect();
+  std::string check_vital_keys();
   std::string load_super();
+  std::string check_device();
   std::string choose_fence_agent();
   std::string agree_on_fencing();
   std::string start_node();

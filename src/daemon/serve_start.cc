@@ -8,7 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
-#include "block/identity.h"
+#include "block/stamps/device_check.h"
 #include "cluster/margin.h"
 #include "daemon/environment/confinement.h"
 #include "daemon/environment/dead_mount.h"
@@ -17,6 +17,7 @@
 #include "daemon/options/long_options.h"
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
+#include "fs/damage/vital_records.h"
 #include "input/mounts.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/schema/keys.h"
@@ -34,6 +35,11 @@ constexpr std::size_t kMostTrimmed = 64 * kMiB;  // of unused buffers, in a seco
 
 std::string endpoints_text(const Config& config) {
   return fmt::format("{}", fmt::join(config.endpoints, ","));
+}
+
+std::string damaged_key_text(const std::string& key, const Config& config) {
+  return "the key " + key + " is missing or damaged; run etcfsctl fsck --repair --device " +
+         config.device;
 }
 
 // Of tests: see SessionOptions.
@@ -135,7 +141,7 @@ std::string Daemon::load_super() {
            "'; make it with etcfsctl mkfs";
   }
   auto super = meta::decode_super(reply->kvs[0].value);
-  if (!super) return "the record of filesystem '" + config_.fs_name + "' is damaged";
+  if (!super) return damaged_key_text(keys.super(), config_);
   for (const unsigned char c : super->uuid) run_name_ += fmt::format("{:02x}", c);
   run_name_ += "-" + config_.node;
   if (resumed_) {
@@ -147,11 +153,33 @@ std::string Daemon::load_super() {
   if (device_->size_bytes() >> kBlockShift < super->device_blocks)
     return "device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
            "': has it grown, and this host must look at it anew, or is it another one?";
-  if (const Result<void> right = block::verify_device(*device_, *super); !right) {
-    return "device " + config_.device + " is not the one of filesystem '" + config_.fs_name +
-           "': " + std::string(reason_text(right.error()));
-  }
+  return check_device();
+}
+
+std::string Daemon::check_device() {
+  const auto state = block::read_device_state(*kv_, meta::Keys(config_.fs_name), *device_,
+                                              runtime_.now() + config_.start_timeout);
+  if (!state && state.error() == Reason::kIo) return "device " + config_.device + " cannot be read";
+  if (!state) return etcd_failed(state.error());
+  const block::DeviceVerdict verdict = state->verdict();
+  if (verdict == block::DeviceVerdict::kStampDamaged && resumed_) return {};  // keep the mount
+  if (verdict != block::DeviceVerdict::kMatches)
+    return "device " + config_.device + " " + state->explain(config_.fs_name);
+  if (!state->stamps_enabled())
+    ETCFS_LOG_INFO(
+        "run etcfsctl upgrade to enable the detection of a stale device or restored etcd");
   return {};
+}
+
+// Before the join, so that a refused mount leaves no dead node behind.
+std::string Daemon::check_vital_keys() {
+  if (resumed_) return {};
+  const auto read = [this](const meta::RangeOp& op) {
+    return kv_->range(op, Revision{}, runtime_.now() + config_.start_timeout);
+  };
+  const auto key = fs::find_damaged_vital_key(read, meta::Keys(config_.fs_name), config_.node);
+  if (!key) return key.error() == Reason::kNotFound ? "" : etcd_failed(key.error());
+  return key->empty() ? "" : damaged_key_text(*key, config_);
 }
 
 NodeConfig Daemon::node_config() {
@@ -190,6 +218,7 @@ NodeConfig Daemon::node_config() {
     const auto mount = input::mount_of_device(mounted_);
     return mount ? mount->read_only : (config_.mount.flags & MS_RDONLY) != 0;
   };
+  node.read_only = node.fs.mover.paused();
   node.start_timeout = config_.start_timeout;
   node.metrics = !config_.metrics.empty();
   node.losses = handover_.losses();
@@ -237,7 +266,7 @@ Result<void> Daemon::make_node(std::vector<fs::OpenDescriptor> open, std::vector
     no_way_on_ = "the filesystem is not in etcd any more";
   if (!uuid_.empty() && why == Reason::kWrongDevice)
     no_way_on_ = "another filesystem has the name '" + config_.fs_name +
-                 "' now, or another one is on the device";
+                 "' now, or another one is on the device, or the device or etcd is a stale copy";
   if (!uuid_.empty() && why == Reason::kNotSupported)
     no_way_on_ = "the filesystem was upgraded to features that this mount lacks; mount it again";
   if (!uuid_.empty() && why == Reason::kCorrupt) no_way_on_ = kHistoryLost;
@@ -252,6 +281,8 @@ std::string Daemon::start_node() {
     uuid_ = node_->super().uuid;
     return {};
   }
+  if (started.error() == Reason::kWrongDevice)
+    if (std::string why = check_device(); !why.empty()) return why;
   switch (started.error()) {
     case Reason::kBusy:
       return "node name '" + config_.node + "' is in use by a live process; choose another --node";
@@ -376,10 +407,10 @@ std::string Daemon::start() {
     mount_record_.find(mounted_);
     beside_.spawn([this] { drop_pages_without_proof(); });
   }
-  for (Step step :
-       {&Daemon::serve_metrics, &Daemon::open_device, &Daemon::connect, &Daemon::load_super,
-        &Daemon::lock_node_name, &Daemon::choose_fence_agent, &Daemon::agree_on_fencing,
-        &Daemon::start_node, &Daemon::agree_on_fencing, &Daemon::start_session}) {
+  for (Step step : {&Daemon::serve_metrics, &Daemon::open_device, &Daemon::connect,
+                    &Daemon::check_vital_keys, &Daemon::load_super, &Daemon::lock_node_name,
+                    &Daemon::choose_fence_agent, &Daemon::agree_on_fencing, &Daemon::start_node,
+                    &Daemon::agree_on_fencing, &Daemon::start_session}) {
     if (std::string why = (this->*step)(); !why.empty()) return why;
   }
   std::thread([] { block::Buffer::prepare(kPrepared); }).detach();  // layout: takes 50 ms

@@ -152,7 +152,7 @@ TEST_F(Ctl, MkfsMakesAFilesystemThatCheckFindsClean) {
   Outcome check = ctl("check", {"--device", device});
   EXPECT_EQ(check.status, 0) << check.out << check.err;
   EXPECT_TRUE(std::regex_match(
-      check.out, std::regex(name + ": 3 keys at revision [0-9]+, 1 inodes, 0 entries: clean\n")))
+      check.out, std::regex(name + ": 4 keys at revision [0-9]+, 1 inodes, 0 entries: clean\n")))
       << check.out;
   Outcome df = ctl("df");
   EXPECT_EQ(df.status, 0);

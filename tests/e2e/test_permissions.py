@@ -218,9 +218,9 @@ class Upgrade(testbed.Case):
 
         self.assertEqual([], self.bed.status()["features"])
         for changed in (True, False):
-            self.assertEqual({"fs": "test", "changed": changed, "features": ["acl", "inode-flags"]},
+            self.assertEqual({"fs": "test", "changed": changed, "features": ["acl", "inode-flags", "stamps"]},
                              json.loads(self.bed.ctl("upgrade", "--json").stdout))
-        self.assertEqual(["acl", "inode-flags"], self.bed.status()["features"])
+        self.assertEqual(["acl", "inode-flags", "stamps"], self.bed.status()["features"])
         self.assertEqual("EACCES", as_user(STRANGER, (self.b / "f").read_bytes))
         run(["setfacl", "-m", f"u:{STRANGER}:r", path])
         self.assertEqual(b"data", as_user(STRANGER, (self.b / "f").read_bytes))

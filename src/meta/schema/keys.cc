@@ -5,6 +5,7 @@
 
 #include "base/assert.h"
 #include "meta/kv.h"
+#include "meta/schema/stamps.h"
 
 namespace etcfs::meta {
 namespace {
@@ -116,6 +117,7 @@ std::string Keys::all(std::string_view kind) const {
   return out;
 }
 
+std::string stamp_key(const Keys& keys) { return keys.prefix() + "stamp"; }
 std::string Keys::super() const { return prefix_ + "super"; }
 std::string Keys::beat(std::string_view node) const { return all("beat") += node; }
 std::string Keys::live(std::string_view node) const { return all("live") += node; }
