@@ -24,6 +24,15 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 # name, file, what stands there once, what is put in its place
 MUTATIONS = [
+    ("a stamp in flight is retired", "src/block/stamps/stamper.cc",
+     "valid.writer.empty() && valid.stamp.generation <", "valid.stamp.generation <"),
+    ("a stamp is not made durable", "src/block/identity.cc", ".durable = true", ".durable = false"),
+    ("a joining node stamps first", "src/block/stamps/stamper.cc",
+     "if (!proven && wait_for_others)", "if (!proven && wait_for_others && false)"),
+    ("no stamp at unmount", "src/block/stamps/stamper.cc",
+     "Trigger::kUnmount) return needed_ > record.confirmed;", "Trigger::kUnmount) return false;"),
+    ("a map that contradicts its summary is used", "src/block/space_claim.cc",
+     "published_blocks() != summary_used)", "published_blocks() > summary_used)"),
     ("names are not invalidated", "src/fs/core/release.cc",
      "  if (fam.names_until + kLatelyFound <= start) return;\n",
      "  fam.names_until = {};\n  return;\n"),
@@ -121,6 +130,11 @@ MUTATIONS = [
 
 # The test that must catch a mutation: program and GoogleTest filter. Random seeds catch the others early.
 DIRECTED = {
+    "a stamp in flight is retired": "scenario_test Stamps.LateStampOfAFencedNodeIsNoMismatch",
+    "a stamp is not made durable": "scenario_test Stamps.PowerCutAtAnyStepIsNoMismatch",
+    "a joining node stamps first": "scenario_test Stamps.FreshCopyIsRefusedBesideTheOriginal",
+    "no stamp at unmount": "scenario_test Stamps.RestoredEtcdIsRefused",
+    "a map that contradicts its summary is used": "scenario_test Damage.ArenaWithALostMapIsNotReused",
     "names recalled without a count": "scenario_test Lookup.SeesChangesToALargeDirectory",
     "answers past the deadline": "scenario_test Protocol.PartitionedNodeDropsPagesAndStopsAnswering",
     "pages kept past the deadline": "scenario_test Protocol.PartitionedNodeDropsPagesAndStopsAnswering",

@@ -11,10 +11,11 @@
 #include <set>
 
 #include "base/log.h"
-#include "block/identity.h"
+#include "block/stamps/device_check.h"
 #include "check/check.h"
 #include "check/image.h"
 #include "daemon/handover.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::sim {
 namespace {
@@ -82,6 +83,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.arena_blocks = kArenaBlocks;
   super_.device_blocks = disk_.size_bytes() / kBlockBytes;
   super_.overwrite = below(3) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
+  super_.incompatible_features = meta::kFeatureStamps;
   super_.created = runtime_.wall_now();
   fence_agents_ = below(2) == 0;
   if (super_.overwrite == meta::Overwrite::kInPlace) device_options_.late_writes = 10'000;
@@ -112,7 +114,7 @@ void World::format() {
   root.birth_bound = options_.seed % 8 == 3 ? kMaxIndex + 1 : 1;
   root.next_cookie = meta::kFirstCookie;
   SimDevice device(disk_, "mkfs");
-  const auto identity = block::write_identity(device);
+  const auto identity = block::write_identity(device, &super_);
   ETCFS_ASSERT(identity);
   super_.identity_hash = *identity;
   meta::Txn txn;
@@ -121,6 +123,7 @@ void World::format() {
   };
   put(keys_.super(), meta::encode(super_));
   put(keys_.family_counter(), meta::encode_family_counter(Family{kRootFamily.v + 1}));
+  put(meta::stamp_key(keys_), meta::encode(meta::StampRecord::of({})));
   put(keys_.inode(kRootIno), meta::encode(root));
   ETCFS_ASSERT(etcd_.txn(txn).done());
 }
@@ -155,6 +158,7 @@ bool World::boot(Slot& slot, bool succeeds) {
       .device_lock_taken = std::all_of(dead_devices_.begin(), dead_devices_.end(),
                                        [](const auto& d) { return d->unfinished() == 0; })};
   config.txn_ops_most = closely(options_.seed) ? 24 : 512;
+  config.membership.features = meta::kKnownFeatures;
   config.membership.ttl = slot.ttl;
   config.locks.in_place_grace = kInPlaceGrace;
   // In half the runs a directory of four names is a large one, known in part.
@@ -611,6 +615,14 @@ void World::check_image(const char* when) {
   image.device_blocks = disk_.size_bytes() / kBlockBytes;
   const check::Findings findings = check::check_all(image);
   report_->images_checked++;
+  const auto stamps = etcd_.range({.key = meta::stamp_key(keys_)}, {});
+  for (const SimDisk::Block& first : {disk_.peek(0), disk_.peek_stable(0)}) {
+    const block::DeviceState state{super_,
+                                   {reinterpret_cast<const char*>(first.data()), first.size()},
+                                   *meta::decode_stamps(stamps->kvs.at(0).value)};
+    if (state.verdict() != block::DeviceVerdict::kMatches)
+      fail(fmt::format("{}, the device {}", when, state.explain(kFsName)));
+  }
   if (findings.empty()) return;
   std::string text = fmt::format("the image {} (revision {}) is wrong:", when, image.revision.v);
   for (std::size_t i = 0; i < findings.size() && i < 20; i++)
@@ -659,7 +671,7 @@ std::uint64_t World::available_blocks() {
 // sender's death.
 void World::check_write(const std::string& life, std::uint64_t block, std::uint64_t blocks) {
   const auto sender = lives_.find(life);
-  if (sender == lives_.end()) return;
+  if (sender == lives_.end() || (block == 0 && blocks == 1)) return;  // any node writes stamps
   const auto& [node, epoch] = sender->second;
   const bool alive = std::any_of(slots_.begin(), slots_.end(), [&](const auto& slot) {
     return slot->device && slot->device->node() == life;

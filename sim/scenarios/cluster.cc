@@ -91,6 +91,11 @@ void Cluster::format() {
   if (!etcd_->txn(txn).done()) fail("cannot format the filesystem");
 }
 
+SimDisk& Cluster::add_disk() {
+  return *other_disks_.emplace_back(
+      std::make_unique<SimDisk>(rt::Runtime::current(), options_.device_bytes));
+}
+
 Mount& Cluster::add_node(const std::string& name) {
   return *mounts_.emplace_back(std::make_unique<Mount>(*this, name));
 }

@@ -58,6 +58,7 @@ class Cluster {
   const meta::Keys& keys() const { return *keys_; }
   SimKvServer& etcd() { return *etcd_; }
   SimDisk& disk() { return *disk_; }
+  SimDisk& add_disk();  // another one of the same size, empty
   ErrorLog& errors() { return errors_; }
 
  private:
@@ -69,6 +70,7 @@ class Cluster {
   std::unique_ptr<meta::Keys> keys_;
   std::unique_ptr<SimKvServer> etcd_;
   std::unique_ptr<SimDisk> disk_;
+  std::vector<std::unique_ptr<SimDisk>> other_disks_;
   std::vector<std::unique_ptr<Mount>> mounts_;
   std::string failure_;
 };

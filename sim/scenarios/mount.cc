@@ -52,6 +52,8 @@ void Mount::must(const std::string& what, const std::function<Status()>& body) {
   cluster_.require(call(what, body), what + " on " + name_);
 }
 
+void Mount::use_disk(SimDisk& disk) { device_ = std::make_unique<SimDevice>(disk, name_); }
+
 int Mount::start() {
   daemon::NodeConfig config;
   config.fs_name = "sim";

@@ -27,6 +27,7 @@ namespace etcfs::sim {
 
 class Cluster;
 class SimDevice;
+class SimDisk;
 class SimKernelCache;
 class SimKv;
 
@@ -43,6 +44,7 @@ class Mount {
   Mount(const Mount&) = delete;
   Mount& operator=(const Mount&) = delete;
 
+  void use_disk(SimDisk& disk);  // before start(), in place of the cluster's
   int start();
   int unmount();
   void crash();

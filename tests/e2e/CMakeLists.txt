@@ -11,6 +11,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
       space full_device fuse_layer fuzz device growth)
   list(APPEND wait stored testbed hosts)
   list(APPEND work permissions inode_lifetime linux_features progress reload)
+  list(APPEND wait containment)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
