@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "meta/schema/features.h"
+#include "meta/schema/repair_mark.h"
 
 namespace etcfs::check {
 
@@ -18,7 +19,10 @@ void check_super(const Image& image, Findings& out) {
   if (s.format_version != 1)
     out.push_back(
         {Code::kSuperUnsupported, key, fmt::format("format version {}", s.format_version)});
-  if ((s.incompatible_features & ~meta::kKnownFeatures) != 0)
+  if ((s.incompatible_features & meta::kRepairInProgress) != 0)
+    out.push_back(
+        {Code::kRepairUnfinished, key, "no node can mount until the repair has finished"});
+  if ((s.incompatible_features & ~(meta::kKnownFeatures | meta::kRepairInProgress)) != 0)
     out.push_back({Code::kSuperUnsupported, key,
                    fmt::format("incompatible features {:#x}", s.incompatible_features)});
   if (image.device_blocks && *image.device_blocks < s.device_blocks)

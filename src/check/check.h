@@ -16,6 +16,8 @@ Findings check_all(const Image& image);
 void check_super(const Image& image, Findings& out);
 // Entries, inodes, link counts, parents, reachability, cookies, birth.
 void check_tree(const Image& image, Findings& out);
+// The part of check_tree that needs only one inode: its fields against its type and number.
+void check_inode_shape(const meta::Keys& keys, Ino ino, const meta::Inode& inode, Findings& out);
 // Extents of each file against its size and against the form in which they are stored.
 void check_files(const Image& image, Findings& out);
 // Extents, freed keys and free maps against each other and the device.

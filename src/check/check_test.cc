@@ -4,6 +4,7 @@
 
 #include <gtest/gtest.h>
 
+#include "check/paths.h"
 #include "check/test_image.h"
 
 namespace etcfs::check {
@@ -431,6 +432,28 @@ TEST_F(Check, ArenaRecordLostWhileItsMapIsNotEmpty) {
 TEST_F(Check, AnUntouchedArenaNeedsNoRecord) {
   t.kvs.erase(k.arena(ArenaNo{2}));
   expect({});
+}
+
+// ---- paths
+
+List paths_of_findings(const Image& image) {
+  List out;
+  for (const Finding& finding : check_all(image))
+    for (const std::string& path : Paths(image).of(finding)) out.push_back(path);
+  return out;
+}
+TEST_F(Check, SharedBlocksNameBothFiles) {
+  t.change(t.h, [](meta::Inode& v) { v.size = 1, v.extents = {{0, 109, 1, 0, 0}}; });
+  EXPECT_EQ(paths_of_findings(t.image()), (List{"/d/h", "/big"}));
+}
+TEST_F(Check, ALostMapNamesTheFilesInIt) {
+  t.kvs.erase(k.amap(ArenaNo{0}, 0));
+  EXPECT_EQ(paths_of_findings(t.image()), (List{"/f", "/big", "/big"}));
+}
+TEST_F(Check, APathInACycleBeginsWithAnInodeNumber) {
+  t.kvs.erase(k.dirent(t.root, "d"));
+  t.put_entry(t.e, "d", t.d, 4, 16);
+  EXPECT_EQ(Paths(t.image()).of(t.h), "#33554432/e/d/h");
 }
 
 // ---- holders

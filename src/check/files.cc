@@ -15,12 +15,12 @@ class Files {
     for (const auto& [ino, inode] : image_.inodes)
       if (!inode.extents.empty() || inode.external_extents) check_file(ino, inode);
     for (const auto& [ino, chunks] : image_.external) {
-      auto it = image_.inodes.find(ino);
+      const auto inode = image_.inodes.find(ino);
       const std::string key = keys_.extents(ino, chunks.begin()->first);
-      if (it == image_.inodes.end()) {
+      if (!inode) {
         if (!image_.broken.contains(keys_.inode(ino)))
           report(Code::kExtentsWithoutInode, key, fmt::format("there is no inode {:016x}", ino.v));
-      } else if (!it->second.external_extents) {
+      } else if (!inode->external_extents) {
         report(Code::kExtentsShape, key, "the inode says that it has no external extents");
       }
     }

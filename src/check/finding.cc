@@ -24,6 +24,23 @@ std::string_view code_meaning(Code code) {
   return "?";
 }
 
+std::string_view next_step(Code code) {
+  switch (code) {
+    case Code::kKeyUnknown:
+      return "repair leaves unknown keys alone: check with the newest etcfsctl, and remove keys "
+             "that no release wrote with 'etcdctl del'";
+    case Code::kSuperUnsupported:
+      return "use a newer etcfsctl; if no newer release has used this filesystem, run 'etcfsctl "
+             "fsck --repair --device DEVICE --rebuild-super'";
+    case Code::kDeviceTooSmall:
+      return "check that this is the right device, and rescan it if it has grown";
+    case Code::kRepairUnfinished:
+      return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair' again";
+    default:
+      return "unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE'";
+  }
+}
+
 std::string printable(std::string_view bytes) {
   static constexpr char kDigits[] = "0123456789abcdef";
   std::string out;

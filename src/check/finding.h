@@ -5,6 +5,8 @@
 #include <string_view>
 #include <vector>
 
+#include "base/ids.h"
+
 namespace etcfs::check {
 
 enum class Code : int {
@@ -15,11 +17,13 @@ enum class Code : int {
 
 std::string_view code_name(Code code);     // "link-count"
 std::string_view code_meaning(Code code);  // one line
+std::string_view next_step(Code code);     // what the operator should do
 
 struct Finding {
   Code code;
-  std::string key;      // the etcd key at fault, raw bytes; of two, the later one
-  std::string message;  // what is there and what should be; printable ASCII
+  std::string key;         // the etcd key at fault, raw bytes; of two, the later one
+  std::string message;     // what is there and what should be; printable ASCII
+  std::vector<Ino> files;  // affected besides the one that `key` belongs to; see paths.h
 };
 using Findings = std::vector<Finding>;
 

@@ -1,5 +1,8 @@
 #include "check/image.h"
 
+#include "meta/paged_range.h"
+#include "meta/schema/features.h"
+#include "meta/schema/repair_mark.h"
 #include "meta/schema/stamps.h"
 #include "rt/rt.h"
 
@@ -22,6 +25,8 @@ void decoded(Image& image, const meta::KeyValue& kv, Result<T> record, Put put) 
 bool add_single(Image& image, const meta::KeyValue& kv) {
   if (kv.key == image.keys.super()) {
     decoded(image, kv, meta::decode_super(kv.value), [&](meta::Super v) { image.super = v; });
+  } else if (kv.key == meta::repair_key(image.keys)) {
+    // check_super() reports an unfinished repair.
   } else if (kv.key == image.keys.family_counter()) {
     decoded(image, kv, meta::decode_family_counter(kv.value),
             [&](Family v) { image.family_counter = v; });
@@ -35,15 +40,28 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
   return true;
 }
 
+void add_inode(Image& image, Ino ino, meta::Inode inode) {
+  if (inode.flags != 0) image.features_used |= meta::kFeatureInodeFlags;
+  for (const auto& [name, value] : inode.xattrs)
+    if (name.starts_with("system.posix_acl_")) image.features_used |= meta::kFeatureAcl;
+  image.inodes.add(ino, std::move(inode));
+}
+
+void add_entry(Image& image, Ino directory, const Entry& entry) {
+  const auto [list, first] = image.entries.try_emplace(directory);
+  if (first && list != image.entries.begin()) std::prev(list)->second.shrink_to_fit();
+  list->second.push_back(entry);
+  ++image.entry_count;
+}
+
 bool add_tree(Image& image, const meta::KeyValue& kv) {
   const meta::Keys& keys = image.keys;
   if (auto ino = keys.parse_inode(kv.key)) {
-    decoded(image, kv, meta::decode_inode(kv.value), [&](meta::Inode v) {
-      image.inodes.emplace_hint(image.inodes.end(), *ino, std::move(v));
-    });
+    decoded(image, kv, meta::decode_inode(kv.value),
+            [&](meta::Inode v) { add_inode(image, *ino, std::move(v)); });
   } else if (auto d = keys.parse_dirent(kv.key)) {
     decoded(image, kv, meta::decode_dirent(kv.value), [&](meta::Dirent v) {
-      image.entries[d->directory].push_back({std::move(d->name), v});
+      add_entry(image, d->directory, {image.names.copy(d->name), v, kv.mod_revision});
     });
   } else if (auto x = keys.parse_extents(kv.key)) {
     decoded(image, kv, meta::decode_extents(kv.value),
@@ -126,20 +144,24 @@ bool add_node(Image& image, const meta::KeyValue& kv) {
 }
 
 Result<Image> load_once(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout,
-                        std::int64_t page_keys) {
+                        std::int64_t page_keys, const KeyObserver& on_key) {
   Image image(keys);
-  meta::RangeOp op;
-  op.key = keys.prefix();
-  op.end = meta::prefix_end(keys.prefix());
-  op.limit = page_keys;
-  for (;;) {
-    ETCFS_TRY(meta::RangeReply page, kv.range(op, image.revision, rt::now() + page_timeout));
-    if (image.revision == Revision{}) image.revision = page.revision;  // all later pages read there
-    for (const meta::KeyValue& item : page.kvs) image.add(item);
-    if (!page.more) return image;
-    if (page.kvs.empty()) return Reason::kCorrupt;  // "more" without progress would never end
-    op.key = page.kvs.back().key + '\0';
-  }
+  ETCFS_TRY(const meta::RangeReply first,
+            kv.range({.key = keys.family_counter()}, Revision{}, rt::now() + page_timeout));
+  image.revision = first.revision;  // all pages read there
+  const Family counter =
+      first.kvs.empty() ? Family{} : meta::decode_family_counter(first.kvs[0].value).value_or({});
+  for (auto& pages : meta::PagedRange::of_filesystem(keys, {.limit = page_keys}, counter))
+    while (!pages.done()) {
+      ETCFS_TRY(const meta::RangeReply page,
+                kv.range(pages.request(), image.revision, rt::now() + page_timeout));
+      pages.advance(page);
+      for (const meta::KeyValue& item : page.kvs) {
+        image.add(item);
+        if (on_key) on_key(image, item);
+      }
+    }
+  return image;
 }
 
 }  // namespace
@@ -152,10 +174,10 @@ void Image::add(const meta::KeyValue& kv) {
 }
 
 Result<Image> load_image(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout,
-                         std::int64_t page_keys) {
+                         std::int64_t page_keys, const KeyObserver& on_key) {
   constexpr int kTries = 3;
   for (int tries = 1;; ++tries) {
-    auto image = load_once(kv, keys, page_timeout, page_keys);
+    auto image = load_once(kv, keys, page_timeout, page_keys, on_key);
     if (image || image.error() != Reason::kCompacted || tries == kTries) return image;
   }
 }

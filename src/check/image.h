@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <optional>
 #include <set>
@@ -13,6 +14,7 @@
 
 #include "base/result.h"
 #include "check/finding.h"
+#include "check/inode_table.h"
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
@@ -20,8 +22,9 @@
 namespace etcfs::check {
 
 struct Entry {
-  std::string name;
+  std::string_view name;  // in Image::names
   meta::Dirent dirent;
+  Revision modified;
 };
 struct Holder {  // lock/ or want/
   meta::Keys::HolderKey key;
@@ -36,12 +39,14 @@ struct Image {
   explicit Image(meta::Keys k) : keys(std::move(k)) {}
   meta::Keys keys;
   Revision revision;
-  std::uint64_t key_count = 0;
+  std::uint64_t key_count = 0, entry_count = 0;
   std::optional<std::uint64_t> device_blocks;  // of the device itself, where it was looked at
 
   std::optional<meta::Super> super;
   std::optional<Family> family_counter;
-  std::map<Ino, meta::Inode> inodes;
+  InodeTable inodes;
+  std::uint64_t features_used = 0;  // by the inodes
+  StringPool names;
   std::map<Ino, std::vector<Entry>> entries;  // by directory; names ascending
   std::map<Ino, std::map<std::uint32_t, std::vector<meta::Extent>>> external;
   std::set<Ino> orphans;
@@ -70,8 +75,10 @@ struct Image {
 // Reads every key of the filesystem at one revision, by pages of at most page_keys. Blocks. Each
 // page must come within page_timeout. Any error is an error: an image is whole or there is none.
 // Starts again, a few times, when the revision is compacted away underneath (kCompacted at last).
+// `on_key` sees each key after the image has taken it; key_count is 1 again after such a restart.
+using KeyObserver = std::function<void(const Image&, const meta::KeyValue&)>;
 Result<Image> load_image(meta::Kv& kv, const meta::Keys& keys,
                          Nanos page_timeout = std::chrono::seconds(30),
-                         std::int64_t page_keys = 10'000);
+                         std::int64_t page_keys = 2'000, const KeyObserver& on_key = {});
 
 }  // namespace etcfs::check

@@ -5,6 +5,8 @@
 
 #include <algorithm>
 #include <bit>
+#include <deque>
+#include <tuple>
 
 #include "check/check.h"
 
@@ -38,13 +40,14 @@ class SpaceCheck {
   }
 
  private:
-  void report(Code code, std::string key, std::string message) {
-    out_.push_back({code, std::move(key), std::move(message)});
+  void report(Code code, std::string key, std::string message, std::vector<Ino> files = {}) {
+    std::erase(files, Ino{});  // of freed keys
+    out_.push_back({code, std::move(key), std::move(message), std::move(files)});
   }
   std::string key_of(const Reference& r) const {
     if (r.freed != nullptr) return keys_.freed(r.freed->key.arena, r.freed->key.unique);
-    auto it = image_.inodes.find(r.ino);
-    const bool inlined = it != image_.inodes.end() && !it->second.external_extents;
+    const auto inode = image_.inodes.find(r.ino);
+    const bool inlined = inode && !inode->external_extents;
     return inlined ? keys_.inode(r.ino) : keys_.extents(r.ino, meta::extent_chunk(r.file_block));
   }
 
@@ -56,8 +59,11 @@ class SpaceCheck {
         for (const meta::Extent& e : extents) add_extent(ino, e);
     for (const Freed& freed : image_.freed)
       for (const meta::DeviceRange& range : freed.ranges) add_freed(freed, range);
-    std::stable_sort(references_.begin(), references_.end(),
-                     [](const Reference& a, const Reference& b) { return a.block < b.block; });
+    // A total order, because a stable sort would need a second copy in memory.
+    std::sort(references_.begin(), references_.end(), [](const Reference& a, const Reference& b) {
+      if (a.block != b.block) return a.block < b.block;
+      return std::tie(a.freed, a.ino, a.file_block) < std::tie(b.freed, b.ino, b.file_block);
+    });
   }
   void add_extent(Ino ino, const meta::Extent& e) {
     add({e.device_block, e.device_block + e.blocks, ino, e.file_block, nullptr});
@@ -90,7 +96,8 @@ class SpaceCheck {
       if (last != nullptr && r.block < last->end)
         report(Code::kBlocksShared, key_of(r),
                fmt::format("blocks {} to {} belong also to {}", r.block, std::min(r.end, last->end),
-                           printable(key_of(*last))));
+                           printable(key_of(*last))),
+               {last->ino});
       if (last == nullptr || r.end > last->end) last = &r;
     }
   }
@@ -149,9 +156,19 @@ class SpaceCheck {
       if (want != have)
         report(want ? Code::kMapMissing : Code::kMapLeak, keys_.amap(n, chunk),
                fmt::format("blocks {} to {} are {}", first + i, first + end,
-                           want ? "in use but free in the map" : "used in the map but by nothing"));
+                           want ? "in use but free in the map" : "used in the map but by nothing"),
+               want ? files_in(first + i, first + end, from) : std::vector<Ino>());
       i = end;
     }
+  }
+
+  // Advances `from` past the references that end before `block`.
+  std::vector<Ino> files_in(std::uint64_t block, std::uint64_t end, std::size_t& from) const {
+    while (from < references_.size() && references_[from].end <= block) ++from;
+    std::set<Ino> files;
+    for (std::size_t i = from; i < references_.size() && references_[i].block < end; ++i)
+      if (references_[i].end > block) files.insert(references_[i].ino);
+    return {files.begin(), files.end()};
   }
 
   void check_places() {
@@ -209,7 +226,7 @@ class SpaceCheck {
   const meta::Super& super_;
   const std::uint64_t arenas_;
   Findings& out_;
-  std::vector<Reference> references_;
+  std::deque<Reference> references_;
 };
 
 }  // namespace

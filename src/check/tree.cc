@@ -23,13 +23,15 @@ struct Links {
 
 class Tree {
  public:
-  Tree(const Image& image, Findings& out) : image_(image), keys_(image.keys), out_(out) {}
+  Tree(const Image& image, Findings& out)
+      : image_(image), keys_(image.keys), out_(out), file_links_(image.inodes.size()) {}
 
   void check() {
     for (const auto& [directory, list] : image_.entries) check_directory(directory, list);
     check_root();
     for (const auto& [ino, inode] : image_.inodes) {
-      check_shape(ino, inode);
+      check_inode_shape(keys_, ino, inode, out_);
+      if (is_dir(inode)) directories_.push_back(ino);
       if (image_.orphans.contains(ino))
         check_orphan(ino, inode);
       else
@@ -47,15 +49,17 @@ class Tree {
   void report(Code code, std::string key, std::string message) {
     out_.push_back({code, std::move(key), std::move(message)});
   }
-  const meta::Inode* find(Ino ino) const {
-    auto it = image_.inodes.find(ino);
-    return it == image_.inodes.end() ? nullptr : &it->second;
+  std::optional<meta::Inode> find(Ino ino) const { return image_.inodes.find(ino); }
+  Links links_of(Ino ino, const meta::Inode& inode) const {
+    if (!is_dir(inode)) return {.entries = file_links_[*image_.inodes.row_of(ino)]};
+    const auto it = links_.find(ino);
+    return it == links_.end() ? Links{} : it->second;
   }
 
   void check_directory(Ino directory, const std::vector<Entry>& list) {
-    const meta::Inode* inode = find(directory);
+    const auto inode = find(directory);
     const std::string first = keys_.dirent(directory, list.front().name);
-    if (inode == nullptr) {
+    if (!inode) {
       if (!image_.broken.contains(keys_.inode(directory)))
         report(Code::kEntryNoDirectory, first,
                fmt::format("{} entries in directory {:016x}, which does not exist", list.size(),
@@ -96,19 +100,21 @@ class Tree {
 
   void check_entry(Ino directory, const Entry& entry) {
     const Ino ino = entry.dirent.ino;
-    const meta::Inode* target = find(ino);
+    const auto target = find(ino);
     auto key = [&] { return keys_.dirent(directory, entry.name); };
     if (ino == kRootIno) {
       report(Code::kRootHasEntry, key(), "names the root directory");
       return;
     }
-    Links& links = links_[ino];
-    if (links.entries++ == 0) links.directory = directory;
-    if (target == nullptr && image_.broken.contains(keys_.inode(ino))) {
+    if (target && !is_dir(*target))
+      ++file_links_[*image_.inodes.row_of(ino)];
+    else if (Links& links = links_[ino]; links.entries++ == 0)
+      links.directory = directory;
+    if (!target && image_.broken.contains(keys_.inode(ino))) {
       if (entry.dirent.type == kDirectoryType) ++links_[directory].subdirectories;
       return;
     }
-    if (target == nullptr) {
+    if (!target) {
       report(Code::kEntryWithoutInode, key(), fmt::format("names inode {:016x}", ino.v));
       return;
     }
@@ -120,9 +126,9 @@ class Tree {
   }
 
   void check_root() {
-    const meta::Inode* root = find(kRootIno);
+    const auto root = find(kRootIno);
     const std::string key = keys_.inode(kRootIno);
-    if (root == nullptr) {
+    if (!root) {
       if (!image_.broken.contains(key)) report(Code::kRootMissing, key, "no such key");
     } else if (!is_dir(*root)) {
       report(Code::kRootMissing, key, fmt::format("has mode {:o}", root->mode));
@@ -131,44 +137,15 @@ class Tree {
     }
   }
 
-  void check_shape(Ino ino, const meta::Inode& inode) {
-    const std::uint32_t type = type_of(inode);
-    auto bad = [&](std::string message) {
-      report(Code::kInodeShape, keys_.inode(ino), std::move(message));
-    };
-    if (ino.family() == kRenameFamily) bad("family 0 has no inodes");
-    if (is_dir(inode) != ino.is_directory() && ino != kRootIno)
-      bad(fmt::format("mode {:o} at index {}", inode.mode, ino.index()));
-    if (type == 10) {
-      if (inode.symlink.empty() || inode.symlink.size() > 4095 ||
-          inode.symlink.find('\0') != std::string::npos)
-        bad(fmt::format("a symbolic link whose target has {} bytes, or a NUL byte",
-                        inode.symlink.size()));
-    } else if (!inode.symlink.empty()) {
-      bad("a target, but no symbolic link");
-    }
-    if (inode.size != 0 && type != 8) bad("a size, but no regular file");
-    if (inode.rdev != 0 && type != 2 && type != 6) bad("a device number, but no device");
-    if (type != 8 && (!inode.extents.empty() || inode.external_extents))
-      bad("extents, but no regular file");
-    if (is_dir(inode) && inode.next_cookie < meta::kFirstCookie)
-      bad(fmt::format("next_cookie is {}", inode.next_cookie));
-    if (!is_dir(inode) && (inode.parent != Ino{} || inode.birth_family != Family{} ||
-                           inode.birth_bound != 0 || inode.next_cookie != 0))
-      bad("a directory's fields, but no directory");
-  }
-
   void check_orphan(Ino ino, const meta::Inode& inode) {
-    auto it = links_.find(ino);
-    const std::uint64_t entries = it == links_.end() ? 0 : it->second.entries;
+    const std::uint64_t entries = links_of(ino, inode).entries;
     if (entries != 0 || inode.nlink != 0 || ino == kRootIno)
       report(Code::kOrphanLinked, keys_.orphan(ino),
              fmt::format("the inode has nlink {} and {} entries", inode.nlink, entries));
   }
 
   void check_links(Ino ino, const meta::Inode& inode) {
-    auto it = links_.find(ino);
-    const Links links = it == links_.end() ? Links{} : it->second;
+    const Links links = links_of(ino, inode);
     if (ino != kRootIno && links.entries == 0) {
       report(Code::kInodeWithoutEntry, keys_.inode(ino), fmt::format("nlink is {}", inode.nlink));
       return;
@@ -192,8 +169,7 @@ class Tree {
   void check_cycles() {
     enum class Mark { kNew, kOnWay, kDone };
     std::unordered_map<Ino, Mark> marks;
-    for (const auto& [start, inode] : image_.inodes) {
-      if (!is_dir(inode)) continue;
+    for (const Ino start : directories_) {
       std::vector<Ino> way;
       Ino at = start;
       while (at != kRootIno && marks[at] == Mark::kNew) {
@@ -202,7 +178,7 @@ class Tree {
         auto it = links_.find(at);
         if (it == links_.end() || it->second.entries == 0) break;
         at = it->second.directory;
-        if (const meta::Inode* up = find(at); up == nullptr || !is_dir(*up)) break;
+        if (const auto up = find(at); !up || !is_dir(*up)) break;
       }
       if (at != kRootIno && marks[at] == Mark::kOnWay) report_cycle(way, at);
       for (Ino ino : way) marks[ino] = Mark::kDone;
@@ -248,15 +224,15 @@ class Tree {
   void check_births() {
     std::map<Family, std::pair<Ino, std::uint32_t>>
         births;  // family -> who gives birth there, bound
-    for (const auto& [ino, inode] : image_.inodes) {
-      if (!is_dir(inode)) continue;
+    for (const Ino ino : directories_) {
+      const meta::Inode inode = image_.inodes.at(ino);
       const Family family = inode.birth_family;
       auto bad = [&](std::string message) {
         report(Code::kBirthFamily, keys_.inode(ino), std::move(message));
       };
       if (family == kRenameFamily) {
         bad("gives birth in no family");
-      } else if (family != ino.family() && find(Ino(family, 0)) != nullptr) {
+      } else if (family != ino.family() && image_.inodes.contains(Ino(family, 0))) {
         bad(fmt::format("gives birth in family {:010x}, which is another directory's", family.v));
       } else if (auto [it, fresh] = births.try_emplace(family, ino, inode.birth_bound); !fresh) {
         bad(fmt::format("gives birth in family {:010x}, and so does {:016x}", family.v,
@@ -277,10 +253,39 @@ class Tree {
   const Image& image_;
   const meta::Keys& keys_;
   Findings& out_;
-  std::unordered_map<Ino, Links> links_;
+  std::vector<std::uint32_t> file_links_;  // by row of the inode table
+  std::unordered_map<Ino, Links> links_;   // of directories
+  std::vector<Ino> directories_;
 };
 
 }  // namespace
+
+void check_inode_shape(const meta::Keys& keys, Ino ino, const meta::Inode& inode, Findings& out) {
+  const std::uint32_t type = type_of(inode);
+  auto bad = [&](std::string message) {
+    out.push_back({Code::kInodeShape, keys.inode(ino), std::move(message)});
+  };
+  if (ino.family() == kRenameFamily) bad("family 0 has no inodes");
+  if (is_dir(inode) != ino.is_directory() && ino != kRootIno)
+    bad(fmt::format("mode {:o} at index {}", inode.mode, ino.index()));
+  if (type == 10) {
+    if (inode.symlink.empty() || inode.symlink.size() > 4095 ||
+        inode.symlink.find('\0') != std::string::npos)
+      bad(fmt::format("a symbolic link whose target has {} bytes, or a NUL byte",
+                      inode.symlink.size()));
+  } else if (!inode.symlink.empty()) {
+    bad("a target, but no symbolic link");
+  }
+  if (inode.size != 0 && type != 8) bad("a size, but no regular file");
+  if (inode.rdev != 0 && type != 2 && type != 6) bad("a device number, but no device");
+  if (type != 8 && (!inode.extents.empty() || inode.external_extents))
+    bad("extents, but no regular file");
+  if (is_dir(inode) && inode.next_cookie < meta::kFirstCookie)
+    bad(fmt::format("next_cookie is {}", inode.next_cookie));
+  if (!is_dir(inode) && (inode.parent != Ino{} || inode.birth_family != Family{} ||
+                         inode.birth_bound != 0 || inode.next_cookie != 0))
+    bad("a directory's fields, but no directory");
+}
 
 void check_tree(const Image& image, Findings& out) { Tree(image, out).check(); }
 

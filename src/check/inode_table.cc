@@ -1,0 +1,67 @@
+#include "check/inode_table.h"
+
+#include <algorithm>
+#include <cstring>
+
+namespace etcfs::check {
+
+std::string_view StringPool::copy(std::string_view bytes) {
+  if (slabs_.empty() || bytes.size() > free_) {
+    free_ = std::max<std::size_t>(bytes.size(), 64 * kKiB);
+    slabs_.push_back(std::make_unique_for_overwrite<char[]>(free_));
+  }
+  free_ -= bytes.size();
+  char* const place = slabs_.back().get() + free_;
+  return {place, bytes.copy(place, bytes.size())};
+}
+
+void InodeTable::add(Ino ino, meta::Inode inode) {
+  if (!ino.is_directory()) {
+    inode.atime = inode.mtime = inode.ctime = inode.btime = {};
+    inode.xattrs.clear();
+  }
+  std::string packed = encode(inode);
+  const auto length = static_cast<std::uint32_t>(packed.size());
+  packed.insert(0, reinterpret_cast<const char*>(&length), sizeof length);
+  const std::size_t row = rows_up_to(ino);
+  if (row > 0 && rows_[row - 1].ino == ino) return;
+  rows_.insert(rows_.begin() + static_cast<std::ptrdiff_t>(row), {ino, pool_.copy(packed).data()});
+}
+
+std::size_t InodeTable::rows_up_to(Ino ino) const {
+  if (rows_.empty() || rows_.back().ino <= ino) return rows_.size();
+  const auto after = std::partition_point(rows_.begin(), rows_.end(),
+                                          [ino](const Row& row) { return row.ino.v <= ino.v; });
+  return static_cast<std::size_t>(after - rows_.begin());
+}
+
+meta::Inode InodeTable::unpack(std::size_t row) const {
+  std::uint32_t length = 0;
+  std::memcpy(&length, rows_[row].packed, sizeof length);
+  return meta::decode_inode({rows_[row].packed + sizeof length, length}).value();
+}
+
+std::optional<std::size_t> InodeTable::row_of(Ino ino) const {
+  const std::size_t count = rows_up_to(ino);
+  if (count == 0 || rows_[count - 1].ino != ino) return std::nullopt;
+  return count - 1;
+}
+
+std::optional<meta::Inode> InodeTable::find(Ino ino) const {
+  const auto row = row_of(ino);
+  return row ? std::optional(unpack(*row)) : std::nullopt;
+}
+
+meta::Inode InodeTable::at(Ino ino) const {
+  const auto row = row_of(ino);
+  ETCFS_ASSERT(row.has_value());
+  return unpack(*row);
+}
+
+std::optional<std::uint32_t> InodeTable::last_index(Family family) const {
+  const std::size_t count = rows_up_to(Ino(family, kMaxIndex));
+  if (count == 0 || rows_[count - 1].ino.family() != family) return std::nullopt;
+  return rows_[count - 1].ino.index();
+}
+
+}  // namespace etcfs::check

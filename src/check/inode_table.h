@@ -1,0 +1,66 @@
+// The inodes of an image, packed so that millions fit in memory: about 55 bytes for a small file.
+#pragma once
+
+#include <cstddef>
+#include <memory>
+#include <optional>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "meta/schema/records.h"
+
+namespace etcfs::check {
+
+// Stores short strings back to back. The copies stay valid when the pool is moved.
+class StringPool {
+ public:
+  std::string_view copy(std::string_view bytes);
+
+ private:
+  std::vector<std::unique_ptr<char[]>> slabs_;
+  std::size_t free_ = 0;  // bytes at the start of the last slab
+};
+
+// Sorted by inode number. Only directories keep their times and extended attributes, which no
+// invariant depends on.
+class InodeTable {
+ public:
+  class Iterator {
+   public:
+    Iterator(const InodeTable& table, std::size_t row) : table_(&table), row_(row) {}
+    std::pair<Ino, meta::Inode> operator*() const {
+      return {table_->rows_[row_].ino, table_->unpack(row_)};
+    }
+    void operator++() { ++row_; }
+    friend bool operator==(const Iterator&, const Iterator&) = default;
+
+   private:
+    const InodeTable* table_;
+    std::size_t row_;
+  };
+
+  void add(Ino ino, meta::Inode inode);  // constant time in ascending order
+
+  std::size_t size() const { return rows_.size(); }
+  Iterator begin() const { return {*this, 0}; }
+  Iterator end() const { return {*this, size()}; }
+  std::optional<std::size_t> row_of(Ino ino) const;  // below size()
+  bool contains(Ino ino) const { return row_of(ino).has_value(); }
+  std::optional<meta::Inode> find(Ino ino) const;
+  meta::Inode at(Ino ino) const;                          // the inode must exist
+  std::optional<std::uint32_t> last_index(Family) const;  // of the family's inodes
+
+ private:
+  struct Row {
+    Ino ino;
+    const char* packed;  // a 32-bit length and the encoded record
+  };
+  std::size_t rows_up_to(Ino ino) const;
+  meta::Inode unpack(std::size_t row) const;
+
+  std::vector<Row> rows_;
+  StringPool pool_;
+};
+
+}  // namespace etcfs::check

@@ -1,0 +1,53 @@
+#include "check/paths.h"
+
+#include <algorithm>
+#include <set>
+
+namespace etcfs::check {
+
+Paths::Paths(const Image& image) : image_(image) {}
+
+const Paths::Link* Paths::first_link(Ino ino) const {
+  if (links_.empty()) {
+    links_.reserve(image_.entry_count);
+    for (const auto& [directory, list] : image_.entries)
+      for (const Entry& entry : list) links_.push_back({directory, &entry});
+    std::stable_sort(links_.begin(), links_.end(), [](const Link& a, const Link& b) {
+      return a.entry->dirent.ino < b.entry->dirent.ino;
+    });
+  }
+  const auto link = std::partition_point(
+      links_.begin(), links_.end(), [ino](const Link& l) { return l.entry->dirent.ino < ino; });
+  return link != links_.end() && link->entry->dirent.ino == ino ? &*link : nullptr;
+}
+
+std::string Paths::of(Ino ino) const {
+  std::string path;
+  for (std::set<Ino> seen; ino != kRootIno;) {
+    const Link* link = first_link(ino);
+    if (link == nullptr || !seen.insert(ino).second) return '#' + std::to_string(ino.v) + path;
+    path = '/' + std::string(link->entry->name) + path;
+    ino = link->directory;
+  }
+  return path.empty() ? "/" : path;
+}
+
+std::string Paths::of(Ino directory, std::string_view name) const {
+  return (directory == kRootIno ? "/" : of(directory) + '/') += name;
+}
+
+std::vector<std::string> Paths::of(const Finding& finding) const {
+  const meta::Keys& keys = image_.keys;
+  const std::string& key = finding.key;
+  std::vector<std::string> paths;
+  if (const auto entry = keys.parse_dirent(key)) paths.push_back(of(entry->directory, entry->name));
+  if (const auto chunk = keys.parse_extents(key)) paths.push_back(of(chunk->ino));
+  if (const auto hold = keys.parse_hold(key)) paths.push_back(of(hold->ino));
+  for (const auto& ino : {keys.parse_inode(key), keys.parse_orphan(key), keys.parse_plock(key)})
+    if (ino) paths.push_back(of(*ino));
+  for (const Ino ino : finding.files) paths.push_back(of(ino));
+  paths.erase(std::unique(paths.begin(), paths.end()), paths.end());
+  return paths;
+}
+
+}  // namespace etcfs::check
