@@ -2,10 +2,44 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "block/stamps/device_check.h"
 #include "meta/schema/features.h"
 #include "meta/schema/repair_mark.h"
 
 namespace etcfs::check {
+namespace {
+
+std::optional<Code> code_of(block::DeviceVerdict verdict) {
+  switch (verdict) {
+    case block::DeviceVerdict::kMatches:
+      break;
+    case block::DeviceVerdict::kIdentityDamaged:
+    case block::DeviceVerdict::kStampDamaged:
+      return Code::kIdentityDamaged;
+    case block::DeviceVerdict::kSuperDiffers:
+      return Code::kRecordCorrupt;
+    case block::DeviceVerdict::kForeign:
+      return Code::kDeviceForeign;
+    case block::DeviceVerdict::kIdentityMissing:
+      return Code::kIdentityMissing;
+    case block::DeviceVerdict::kDeviceOlder:
+      return Code::kDeviceStale;
+    case block::DeviceVerdict::kEtcdOlder:
+      return Code::kEtcdStale;
+  }
+  return std::nullopt;
+}
+
+}  // namespace
+
+std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state) {
+  const std::optional<Code> code = code_of(state.verdict());
+  if (!code) return std::nullopt;
+  const bool stale = code == Code::kDeviceStale || code == Code::kEtcdStale;
+  const std::string root = keys.prefix().substr(0, keys.prefix().size() - 1);  // "/etcfs/NAME"
+  return Finding{*code, stale ? meta::stamp_key(keys) : keys.super(),
+                 "the device " + state.explain(root.substr(root.rfind('/') + 1))};
+}
 
 void check_super(const Image& image, Findings& out) {
   const std::string key = image.keys.super();

@@ -8,6 +8,10 @@
 #include "check/finding.h"
 #include "check/image.h"
 
+namespace etcfs::block {
+struct DeviceState;
+}
+
 namespace etcfs::check {
 
 // All of the below, with the image's own findings first. Empty = clean.
@@ -24,5 +28,8 @@ void check_files(const Image& image, Findings& out);
 void check_space(const Image& image, Findings& out);
 // Locks, wants, holds, advisory locks, beats, arenas: epochs that exist, and I3.
 void check_holders(const Image& image, Findings& out);
+
+// Nullopt if the device matches etcd. No part of check_all().
+std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state);
 
 }  // namespace etcfs::check

@@ -306,6 +306,10 @@ TEST_F(Check, ExtentInTheWrongChunk) {
   t.kvs[k.extents(t.big, 2)] = chunk;
   expect({with("extents-shape", k.extents(t.big, 2))});
 }
+TEST_F(Check, ExtentsMissing) {
+  t.change(t.h, [](meta::Inode& v) { v.size = 1, v.external_extents = true; });
+  expect({with("extents-missing", k.inode(t.h))});
+}
 TEST_F(Check, EmptyChunk) {
   t.kvs[k.extents(t.big, 7)] = meta::encode_extents({});
   expect({with("extents-shape", k.extents(t.big, 7))});

@@ -31,6 +31,13 @@ class Files {
     out_.push_back({code, std::move(key), std::move(message)});
   }
 
+  bool has_chunks(Ino ino) const {
+    const std::string prefix = keys_.extents_of(ino);
+    const auto broken = image_.broken.lower_bound(prefix);
+    return image_.external.contains(ino) ||
+           (broken != image_.broken.end() && broken->starts_with(prefix));
+  }
+
   void check_file(Ino ino, const meta::Inode& inode) {
     const std::string key = keys_.inode(ino);
     if (inode.external_extents && !inode.extents.empty())
@@ -39,6 +46,9 @@ class Files {
       report(Code::kExtentsShape, key,
              fmt::format("{} extents inline, {} are allowed", inode.extents.size(),
                          meta::kInlineExtents));
+    if (inode.extents.empty() && inode.size > 0 && inode.nlink > 0 && !has_chunks(ino))
+      report(Code::kExtentsMissing, key,
+             "the inode refers to external extents, and there are none");
     std::uint64_t end = 0;
     bool beyond = false;
     for (const meta::Extent& e : inode.extents) check_extent(inode, key, e, end, beyond);

@@ -34,6 +34,13 @@ std::string_view next_step(Code code) {
              "fsck --repair --device DEVICE --rebuild-super'";
     case Code::kDeviceTooSmall:
       return "check that this is the right device, and rescan it if it has grown";
+    case Code::kDeviceForeign:
+    case Code::kIdentityMissing:
+      return "check the device path before any repair";
+    case Code::kDeviceStale:
+    case Code::kEtcdStale:
+      return "use a device and an etcd of the same moment; 'etcfsctl fsck --dry-run --device "
+             "DEVICE --accept-restored' lists the files at risk otherwise";
     case Code::kRepairUnfinished:
       return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair' again";
     default:

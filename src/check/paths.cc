@@ -50,4 +50,14 @@ std::vector<std::string> Paths::of(const Finding& finding) const {
   return paths;
 }
 
+std::vector<Problem> locate(const Image& image, Findings findings) {
+  const Paths paths(image);
+  std::vector<Problem> problems(findings.size());
+  for (std::size_t i = 0; i < findings.size(); ++i) {
+    problems[i].paths = paths.of(findings[i]);
+    problems[i].finding = std::move(findings[i]);
+  }
+  return problems;
+}
+
 }  // namespace etcfs::check

@@ -30,4 +30,10 @@ class Paths {
   mutable std::vector<Link> links_;  // by target; built on first use
 };
 
+struct Problem {
+  Finding finding;
+  std::vector<std::string> paths;
+};
+std::vector<Problem> locate(const Image& image, Findings findings);
+
 }  // namespace etcfs::check

@@ -22,6 +22,7 @@
 #include "meta/etcd/etcd_kv.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
+#include "meta/schema/repair_mark.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -142,6 +143,9 @@ std::string Daemon::load_super() {
   }
   auto super = meta::decode_super(reply->kvs[0].value);
   if (!super) return damaged_key_text(keys.super(), config_);
+  if ((super->incompatible_features & meta::kRepairInProgress) != 0)
+    return "filesystem '" + config_.fs_name +
+           "' is being repaired; if that was interrupted, run etcfsctl fsck --repair again";
   for (const unsigned char c : super->uuid) run_name_ += fmt::format("{:02x}", c);
   run_name_ += "-" + config_.node;
   if (resumed_) {

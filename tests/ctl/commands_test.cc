@@ -333,9 +333,12 @@ TEST_F(Ctl, CheckReportsFindings) {
   EXPECT_EQ(check.status, 1);
   EXPECT_EQ(check.err, "");
   const std::string key = "/etcfs/" + name + "/d/0000000001000000/a\\x0a\\xff";
+  const std::string path = "  path /a\\x0a\\xff\n";
   EXPECT_TRUE(check.out.starts_with(
-      "cookie-range " + key + ": cookie 16, not within [16, 16)\n" + "entry-without-inode " + key +
-      ": names inode 0000000001000001\n" + name + ": 4 keys at revision "))
+      "cookie-range " + key + ": cookie 16, not within [16, 16)\n" + path + "entry-without-inode " +
+      key + ": names inode 0000000001000001\n" + path +
+      "next step: unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE'\n" + name +
+      ": 4 keys at revision "))
       << check.out;
   EXPECT_TRUE(check.out.ends_with(", 1 inodes, 1 entries: 2 findings\n")) << check.out;
   EXPECT_TRUE(ctl("check", {"--most", "1"}).out.find("... and 1 more (--most, --json)\n") !=

@@ -12,6 +12,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   list(APPEND wait stored testbed hosts)
   list(APPEND work permissions inode_lifetime linux_features progress reload)
   list(APPEND wait containment)
+  list(APPEND work fsck)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
