@@ -1,7 +1,7 @@
 # Judges histories of file operations, recorded on real mounts or made by tests; knows nothing of a node.
 add_library(etcfs_history_check STATIC json.cc events.cc bytes.cc names.cc locks.cc epochs.cc objects.cc
                                        judge.cc cli.cc)
-target_link_libraries(etcfs_history_check PUBLIC etcfs_base CLI11::CLI11)
+target_link_libraries(etcfs_history_check PUBLIC etcfs_base CLI11::CLI11 PRIVATE nlohmann_json::nlohmann_json)
 
 add_executable(etcfs_history_check_main main.cc)
 set_target_properties(etcfs_history_check_main PROPERTIES OUTPUT_NAME etcfs_history_check)
@@ -12,7 +12,7 @@ target_link_libraries(history_check_test PRIVATE etcfs_history_check etcfs_histo
 etcfs_tests(history_check_test 300)
 
 add_library(etcfs_history_client STATIC recorder.cc client.cc)
-target_link_libraries(etcfs_history_client PUBLIC etcfs_rt)
+target_link_libraries(etcfs_history_client PUBLIC etcfs_rt etcfs_history_check)
 add_executable(etcfs_history_client_main client_main.cc)
 set_target_properties(etcfs_history_client_main PROPERTIES OUTPUT_NAME etcfs_history_client)
 target_link_libraries(etcfs_history_client_main PRIVATE etcfs_history_client CLI11::CLI11)

@@ -87,6 +87,15 @@ TEST_F(Cli, TheFilesOfAHistoryMayComeInAnyOrder) {
   EXPECT_EQ(0, run_on(text_, {file.c_str()}));
   EXPECT_EQ(1, run_on(text_));
 }
+TEST(HistoryJson, EveryByteSurvivesARoundTrip) {
+  std::string name;
+  for (int byte = 0; byte < 256; ++byte) name += static_cast<char>(byte);
+  EXPECT_EQ(*Json::parse(Members().add("n", name).line(), nullptr).value().find_string("n"), name);
+  EXPECT_EQ(*Json::parse("{\"n\":\"\xff\\u00ff\"}", nullptr).value().find_string("n"), "\xff\xff");
+  for (const char* bad : {R"({"n":"\u0100"})", R"({"n":1,"n":2})", R"({"n":9223372036854775808})",
+                          R"({"n":[1,"a"]})", R"({"n":{}})"})
+    EXPECT_FALSE(Json::parse(bad, nullptr)) << bad;
+}
 TEST_F(Cli, NamesMayHaveAnyByte) {
   did(0, "create", R"("name":"d/\u0001\"\\\u00ff")", R"("ino":1)");
   did(0, "list", R"("dir":"d")", R"("names":["\u0001\"\\\u00ff"],"inos":[1])");

@@ -1,133 +1,81 @@
 #include "sim/history_check/json.h"
 
-#include <charconv>
+#include <algorithm>
+#include <nlohmann/json.hpp>
 
 namespace etcfs::history_check {
 namespace {
 
-class Parser {
- public:
-  explicit Parser(std::string_view text) : text_(text) {}
-  bool object(std::map<std::string, Value>& members);
-  std::string error() const { return "at column " + std::to_string(at_ + 1) + ": " + error_; }
+using Document = nlohmann::ordered_json;
 
- private:
-  bool fail(const char* what) {
-    if (error_.empty()) error_ = what;
-    return false;
+// File names are bytes and JSON strings are Unicode, so byte N stands for code point N (Latin-1).
+std::string to_utf8(std::string_view bytes) {
+  std::string text;
+  for (const unsigned char byte : bytes) {
+    if (byte >= 0x80) text += static_cast<char>(0xc0 | byte >> 6);
+    text += static_cast<char>(byte >= 0x80 ? byte & 0xbf : byte);
   }
-  void space() {
-    while (at_ < text_.size() && (text_[at_] == ' ' || text_[at_] == '\t' || text_[at_] == '\r'))
-      at_++;
-  }
-  bool peek(char c) {
-    space();
-    return at_ < text_.size() && text_[at_] == c;
-  }
-  bool accept(char c) {
-    if (!peek(c)) return false;
-    at_++;
-    return true;
-  }
-  bool word(std::string_view w) {
-    if (text_.substr(at_, w.size()) != w) return false;
-    at_ += w.size();
-    return true;
-  }
-  bool string(std::string& out);
-  bool escape(std::string& out);
-  bool integer(std::int64_t& out);
-  bool array(Value& out);
-  bool value(std::optional<Value>& out);
+  return text;
+}
 
-  std::string_view text_;
-  std::size_t at_ = 0;
-  std::string error_;
-};
-
-bool Parser::escape(std::string& out) {
-  if (at_ >= text_.size()) return fail("a string does not end");
-  const char c = text_[at_++];
-  static constexpr std::string_view kFrom = "\"\\/bfnrt", kTo = "\"\\/\b\f\n\r\t";
-  if (const std::size_t i = kFrom.find(c); i != std::string_view::npos) {
-    out += kTo[i];
-    return true;
+bool read(const Document& value, std::string& bytes) {
+  if (!value.is_string()) return false;
+  const auto& text = value.get_ref<const std::string&>();
+  for (std::size_t i = 0; i < text.size(); ++i) {
+    const auto first = static_cast<unsigned char>(text[i]);
+    if (first > 0xc3) return false;
+    bytes += static_cast<char>(first < 0x80 ? first : first << 6 | (text[++i] & 0x3f));
   }
-  unsigned code = 0;  // \u00XX: a byte; names of files are bytes, not text
-  const char* begin = text_.data() + at_;
-  if (c != 'u' || at_ + 4 > text_.size() ||
-      std::from_chars(begin, begin + 4, code, 16).ptr != begin + 4 || code > 0xff)
-    return fail("an escape that is not supported");
-  at_ += 4;
-  out += static_cast<char>(code);
   return true;
 }
 
-bool Parser::string(std::string& out) {
-  if (!accept('"')) return fail("a string is expected");
-  while (at_ < text_.size()) {
-    const char c = text_[at_++];
-    if (c == '"') return true;
-    if (c != '\\')
-      out += c;
-    else if (!escape(out))
-      return false;
+bool read(const Document& value, std::int64_t& number) {
+  if (!value.is_number_integer() && !value.is_boolean()) return false;
+  number = value.is_boolean() ? value.get<bool>() : value.get<std::int64_t>();
+  return number >= 0 || !value.is_number_unsigned();
+}
+
+template <class T>
+bool read(const Document& array, std::vector<T>& items) {
+  return std::all_of(array.begin(), array.end(),
+                     [&](const Document& item) { return read(item, items.emplace_back()); });
+}
+
+bool read(const Document& value, Value& out) {
+  if (value.is_string()) return read(value, out.emplace<std::string>());
+  if (!value.is_array()) return read(value, out.emplace<std::int64_t>());
+  if (!value.empty() && value[0].is_string()) return read(value, out.emplace<Strings>());
+  return read(value, out.emplace<Integers>());
+}
+
+// Returns an error message or an empty string.
+std::string read_members(std::string_view line, std::map<std::string, Value>& members) {
+  std::size_t keys = 0;
+  const auto count_keys = [&](int depth, Document::parse_event_t event, const Document&) {
+    if (depth == 1 && event == Document::parse_event_t::key) ++keys;
+    return true;
+  };
+  Document object;
+  try {
+    object = Document::parse(to_utf8(line), count_keys);
+  } catch (const Document::exception& error) {
+    return error.what();
   }
-  return fail("a string does not end");
+  if (!object.is_object()) return "an object is expected";
+  if (keys != object.size()) return "a member occurs twice";
+  for (const auto& member : object.items())
+    if (!member.value().is_null() && !read(member.value(), members[member.key()]))
+      return '"' + member.key() + "\" is not a 64-bit integer, a byte string or an array of either";
+  return {};
 }
 
-bool Parser::integer(std::int64_t& out) {
-  space();
-  const char* end = text_.data() + text_.size();
-  const auto [stop, error] = std::from_chars(text_.data() + at_, end, out);
-  if (error != std::errc() || (stop != end && (*stop == '.' || *stop == 'e' || *stop == 'E')))
-    return fail("an integer of 64 bits is expected");
-  at_ = static_cast<std::size_t>(stop - text_.data());
-  return true;
-}
-
-bool Parser::array(Value& out) {
-  accept('[');
-  out = Integers{};
-  if (accept(']')) return true;
-  const bool strings = peek('"');
-  if (strings) out = Strings{};
-  do {
-    if (strings) {
-      if (!string(std::get<Strings>(out).emplace_back())) return false;
-    } else if (!integer(std::get<Integers>(out).emplace_back())) {
-      return false;
-    }
-  } while (accept(','));
-  return accept(']') || fail("',' or ']' is expected");
-}
-
-bool Parser::value(std::optional<Value>& out) {
-  if (peek('"')) return string(std::get<std::string>(out.emplace(std::string())));
-  if (peek('[')) return array(out.emplace());
-  if (word("true")) return out = Value(std::int64_t{1}), true;
-  if (word("false")) return out = Value(std::int64_t{0}), true;
-  if (word("null")) return true;
-  return integer(std::get<std::int64_t>(out.emplace(std::int64_t{0})));
-}
-
-bool Parser::object(std::map<std::string, Value>& members) {
-  if (!accept('{')) return fail("an object is expected");
-  if (!accept('}')) {
-    do {
-      std::string name;
-      std::optional<Value> v;
-      space();
-      if (!string(name)) return false;
-      if (!accept(':')) return fail("':' is expected");
-      if (!value(v)) return false;
-      if (v && !members.emplace(std::move(name), std::move(*v)).second)
-        return fail("a member stands there twice");
-    } while (accept(','));
-    if (!accept('}')) return fail("',' or '}' is expected");
-  }
-  space();
-  return at_ == text_.size() || fail("something follows the object");
+Document encode(std::int64_t number) { return number; }
+Document encode(const std::string& bytes) { return to_utf8(bytes); }
+template <class T>
+Document encode(const std::vector<T>& items) {
+  Document array = Document::array();
+  for (const T& item : items) array.push_back(encode(item));
+  return array;
 }
 
 template <class T>
@@ -157,10 +105,17 @@ std::string list(const std::vector<T>& items, F&& show) {
 
 std::optional<Json> Json::parse(std::string_view line, std::string* why) {
   Json json;
-  Parser parser(line);
-  if (parser.object(json.members_)) return json;
-  if (why) *why = parser.error();
+  const std::string error = read_members(line, json.members_);
+  if (error.empty()) return json;
+  if (why) *why = error;
   return std::nullopt;
+}
+
+std::string Members::line() const {
+  Document object = Document::object();
+  for (const auto& [name, value] : members_)
+    object[name] = std::visit([](const auto& item) { return encode(item); }, value);
+  return object.dump(-1, ' ', /*ensure_ascii=*/true) + '\n';
 }
 
 const std::int64_t* Json::find_integer(const std::string& name) const {

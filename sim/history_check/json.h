@@ -36,6 +36,29 @@ class Json {
   std::map<std::string, Value> members_;
 };
 
+// An object to be written. The members keep their order.
+class Members {
+ public:
+  template <class T>
+  Members& add(const char* name, const T& value) {
+    if constexpr (std::is_integral_v<T>)
+      members_.emplace_back(name, static_cast<std::int64_t>(value));
+    else if constexpr (std::is_convertible_v<T, std::string_view>)
+      members_.emplace_back(name, std::string(value));
+    else
+      members_.emplace_back(name, value);
+    return *this;
+  }
+  Members& add(const Members& more) {
+    members_.insert(members_.end(), more.members_.begin(), more.members_.end());
+    return *this;
+  }
+  std::string line() const;
+
+ private:
+  std::vector<std::pair<std::string, Value>> members_;
+};
+
 std::string to_string(const Value& value);  // for people; long arrays are shortened
 
 }  // namespace etcfs::history_check

@@ -8,22 +8,9 @@
 #include <string_view>
 #include <vector>
 
+#include "sim/history_check/json.h"
+
 namespace etcfs::history_check {
-
-// Members of a JSON object; names are taken as they are.
-class Members {
- public:
-  Members& add(const char* name, std::int64_t value);
-  Members& add(const char* name, std::string_view text);
-  Members& add(const char* name, const std::vector<std::int64_t>& values);
-  Members& add(const char* name, const std::vector<std::string>& texts);
-  const std::string& text() const { return text_; }
-
- private:
-  void begin(const char* name);
-  void quote(std::string_view text);
-  std::string text_;  // each member with a comma before it
-};
 
 class Recorder {
  public:
@@ -31,7 +18,7 @@ class Recorder {
   Recorder(int fd, std::string node, std::int64_t process);
 
   void invoke(const char* op, const Members& args);
-  void ok(const Members& results = {}) { end("ok", results); }
+  void ok(const Members& results = {}) { write_line("ok", results); }
   // How a call of the system ended that failed with this errno: with no effect, or nobody knows.
   void failed(int error);
   // What a call of the system returned, right after it: with -1 as failed(errno), else ok(), and
@@ -44,11 +31,10 @@ class Recorder {
   }  // a call failed as on a mount whose daemon ended
 
  private:
-  void end(const char* event, const Members& members);
-  void write_line(const char* event, const std::string& members);
+  void write_line(const char* event, const Members& members);
 
   const int fd_;
-  const std::string head_;
+  const Members head_;
   std::size_t calls_ = 0;
   bool mount_is_gone_ = false;
 };
