@@ -22,6 +22,7 @@
 #include "block/uring_fallback.h"
 #include "block/uring_files.h"
 #include "rt/rt.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::block {
 namespace {
@@ -277,6 +278,7 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
       }
     }
   } under{*this, request, started.insert(runtime.now()), on_threads(opcode)};
+  const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   ++requests;
   for (Transfer& t : transfers) {
     while (in_flight >= kDepth) {
@@ -408,6 +410,7 @@ Result<void> UringDevice::flush() {
   const std::uint64_t needed = d.syncs_started + 1;  // the one under way started too early
   while (d.syncs_ended < needed) {
     if (d.syncs_started > d.syncs_ended) {
+      const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
       d.sync_ended.wait();
       continue;
     }

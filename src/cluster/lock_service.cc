@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "cluster/lock_service_impl.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::cluster {
 namespace {
@@ -171,6 +172,7 @@ const LockModes& LockService::usable(Family family) const {
 Result<void> LockService::acquire(std::span<const LockNeed> needs) {
   rt::assert_in_fiber();
   Impl& s = *impl_;
+  const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   ++s.counters.acquires;
   struct Observe {  // also when this fiber is unwound
     const Time begin = rt::now();

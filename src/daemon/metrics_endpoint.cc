@@ -3,6 +3,9 @@
 #include <microhttpd.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <cstring>
@@ -32,18 +35,18 @@ input::Checked<sockaddr_storage> resolve(std::string_view where) {
   return out;
 }
 
-MHD_Result reply(MHD_Connection* connection, unsigned status, std::string text) {
+MHD_Result reply(MHD_Connection* connection, MetricsEndpoint::Page page) {
   MHD_Response* const response =
-      MHD_create_response_from_buffer(text.size(), text.data(), MHD_RESPMEM_MUST_COPY);
+      MHD_create_response_from_buffer(page.body.size(), page.body.data(), MHD_RESPMEM_MUST_COPY);
   if (!response) return MHD_NO;
-  MHD_add_response_header(response, "Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-  const MHD_Result queued = MHD_queue_response(connection, status, response);
+  MHD_add_response_header(response, "Content-Type", page.content_type);
+  const MHD_Result queued = MHD_queue_response(connection, page.status, response);
   MHD_destroy_response(response);
   return queued;
 }
 
 // Called once with the head of a request, and again when all of it is there.
-MHD_Result answer(void* text, MHD_Connection* connection, const char* url, const char* method,
+MHD_Result answer(void* handler, MHD_Connection* connection, const char* url, const char* method,
                   const char*, const char*, std::size_t* body, void** seen) {
   static int once;
   if (!*seen) {
@@ -54,16 +57,15 @@ MHD_Result answer(void* text, MHD_Connection* connection, const char* url, const
     *body = 0;
     return MHD_YES;
   }
-  if (std::strcmp(method, "GET") != 0) return reply(connection, MHD_HTTP_METHOD_NOT_ALLOWED, "");
-  if (std::strcmp(url, "/metrics") != 0)
-    return reply(connection, MHD_HTTP_NOT_FOUND, "see /metrics\n");
-  return reply(connection, MHD_HTTP_OK, (*static_cast<std::function<std::string()>*>(text))());
+  if (std::strcmp(method, "GET") != 0 && std::strcmp(method, "HEAD") != 0)
+    return reply(connection, {MHD_HTTP_METHOD_NOT_ALLOWED});
+  return reply(connection, (*static_cast<MetricsEndpoint::Handler*>(handler))(url));
 }
 
 }  // namespace
 
-MetricsEndpoint::MetricsEndpoint(rt::Runtime& runtime, std::function<std::string()> text)
-    : runtime_(runtime), text_(std::move(text)), group_(runtime, "metrics") {}
+MetricsEndpoint::MetricsEndpoint(rt::Runtime& runtime, Handler handler)
+    : runtime_(runtime), handler_(std::move(handler)), group_(runtime, "metrics") {}
 
 MetricsEndpoint::~MetricsEndpoint() {
   group_.kill();
@@ -75,24 +77,49 @@ std::string MetricsEndpoint::listen(const std::string& where) {
   const auto address = resolve(where);
   if (!address) return address.error();
   const unsigned flags = MHD_USE_EPOLL | (address->ss_family == AF_INET6 ? MHD_USE_IPv6 : 0);
-  http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &text_, MHD_OPTION_SOCK_ADDR,
+  http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &handler_, MHD_OPTION_SOCK_ADDR,
                            &*address, MHD_OPTION_CONNECTION_LIMIT, kConnections,
                            MHD_OPTION_CONNECTION_TIMEOUT, kIdleS, MHD_OPTION_END);
   if (!http_) return "cannot listen on " + where + ": " + std::strerror(errno);
+  poll();
+  return {};
+}
+
+std::string MetricsEndpoint::listen_unix(const std::string& path) {
+  sockaddr_un address{.sun_family = AF_UNIX};
+  path.copy(address.sun_path, sizeof address.sun_path - 1);
+  ::unlink(path.c_str());
+  const int fd = ::socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+  if (fd < 0 || ::bind(fd, reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0 ||
+      ::chmod(path.c_str(), 0600) != 0 || ::listen(fd, kConnections) != 0) {
+    const std::string cause = std::strerror(errno);
+    if (fd >= 0) ::close(fd);
+    return "cannot listen on " + path + ": " + cause;
+  }
+  http_ = MHD_start_daemon(MHD_USE_EPOLL, 0, nullptr, nullptr, &answer, &handler_,
+                           MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, kConnections,
+                           MHD_OPTION_CONNECTION_TIMEOUT, kIdleS, MHD_OPTION_END);
+  if (!http_) return "cannot serve on " + path + ": " + std::strerror(errno);
+  poll();
+  return {};
+}
+
+void MetricsEndpoint::poll() {
   fd_ = MHD_get_daemon_info(http_, MHD_DAEMON_INFO_EPOLL_FD)->epoll_fd;
   runtime_.add_poll(fd_, [this] { serve(); });
   group_.spawn([this] {  // nothing else tells that a connection has been idle for too long
     for (;; serve()) rt::sleep_for(std::chrono::seconds(kIdleS));
   });
-  return {};
 }
 
 // What the library has put aside for later does not show on its descriptor.
 void MetricsEndpoint::serve() {
   const rt::NoBlockScope no_block;
   MHD_UNSIGNED_LONG_LONG wait_ms = 0;
-  do MHD_run(http_);
-  while (MHD_get_timeout(http_, &wait_ms) == MHD_YES && wait_ms == 0);
+  do {
+    MHD_run(http_);
+    MHD_run(http_);  // after the connection limit, only a further run resumes listening
+  } while (MHD_get_timeout(http_, &wait_ms) == MHD_YES && wait_ms == 0);
 }
 
 }  // namespace etcfs::daemon

@@ -1,9 +1,10 @@
-// GET /metrics for Prometheus, over libmicrohttpd, which runs on the runtime's own loop: so the
-// metrics need no locks. Whoever reaches the address may read them; nothing else can be asked.
+// A read-only HTTP server for monitoring. libmicrohttpd runs on the runtime's own loop, so the
+// metrics need no locks.
 #pragma once
 
 #include <functional>
 #include <string>
+#include <string_view>
 
 #include "rt/rt.h"
 
@@ -13,20 +14,29 @@ namespace etcfs::daemon {
 
 class MetricsEndpoint {
  public:
-  // `text` answers each request; it must not block.
-  MetricsEndpoint(rt::Runtime& runtime, std::function<std::string()> text);
+  struct Page {
+    unsigned status = 200;
+    std::string body;
+    const char* content_type = "text/plain; charset=utf-8";
+  };
+  using Handler = std::function<Page(std::string_view path)>;  // must not block
+
+  MetricsEndpoint(rt::Runtime& runtime, Handler handler);
   ~MetricsEndpoint();
   MetricsEndpoint(const MetricsEndpoint&) = delete;
 
   // PORT (on loopback), ADDRESS:PORT or [ADDRESS]:PORT. Returns the plain reason why not, or an
   // empty string.
   std::string listen(const std::string& where);
+  // The same on a Unix socket for this user only. Replaces an existing socket.
+  std::string listen_unix(const std::string& path);
 
  private:
+  void poll();
   void serve();
 
   rt::Runtime& runtime_;
-  std::function<std::string()> text_;
+  Handler handler_;
   MHD_Daemon* http_ = nullptr;
   int fd_ = -1;  // of the library's epoll
   rt::Group group_;

@@ -48,6 +48,7 @@ bool Daemon::rejoin() {
     no_way_on_ = kHistoryLost;
     return false;
   }
+  rejoining_ = true;
   session_->pause();
   node_->fs().abandon();
   const std::vector<fs::OpenDescriptor> open = node_->fs().open_descriptors();
@@ -70,6 +71,7 @@ bool Daemon::rejoin() {
     if (started) {
       handover_.seal(*node_);
       session_->resume(node_->fs());
+      rejoining_ = false;
       ETCFS_LOG_INFO("joined again; the mount goes on", log::field("node", config_.node));
       return true;
     }

@@ -10,7 +10,7 @@
 #include "block/uring_device.h"
 #include "daemon/fence.h"
 #include "daemon/handover.h"
-#include "daemon/metrics_endpoint.h"
+#include "daemon/monitoring/monitor.h"
 #include "daemon/node.h"
 #include "daemon/run_record.h"
 #include "daemon/serve.h"
@@ -34,7 +34,7 @@ class Daemon {
         supervised_(supervised),
         kernel_(runtime),
         beside_(runtime, "beside"),
-        metrics_(runtime, [this] { return metrics_text(); }) {}
+        monitor_(runtime, config_, [this] { return monitored(); }) {}
   ~Daemon() { beside_.kill(); }
 
   int run();                                            // in a fiber
@@ -71,7 +71,7 @@ class Daemon {
   }
   void end_in_time();  // a fiber
   NodeConfig node_config();
-  std::string metrics_text();
+  Monitor::Subject monitored() const;
   std::string etcd_failed(Reason reason) const;
   void stop();
 
@@ -93,11 +93,11 @@ class Daemon {
   RunRecord mount_record_, name_record_;
   rt::Condition changed_;
   rt::Group beside_;
-  MetricsEndpoint metrics_;
+  Monitor monitor_;
   int signals_while_stopping_ = 0;
   Time last_signal_{};
   bool started_ = false, signalled_ = false, gone_ = false, fenced_ = false, stopping_ = false;
-  bool ending_ = false;
+  bool ending_ = false, rejoining_ = false;
   bool synced_ = false;  // after the unmount
   bool data_lost_ = false;
   bool pages_dropped_ = false;

@@ -7,7 +7,6 @@
 #include <thread>
 
 #include "base/log.h"
-#include "base/metrics.h"
 #include "block/stamps/device_check.h"
 #include "cluster/margin.h"
 #include "daemon/environment/confinement.h"
@@ -322,6 +321,7 @@ std::string Daemon::start_session() {
   if (!resumed_) {
     mounted_ = mounted_device(config_.mountpoint);
     mount_record_.make(mounted_);
+    monitor_.listen_locally(mounted_);
     kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
   }
   if (!input::record_mount_settings(mounted_, fixed_settings(config_)))
@@ -337,6 +337,7 @@ std::string Daemon::start_session() {
                            .memory = handover_.memory(),
                            .request_journal = supervised_.request_journal,
                            .losses = handover_.losses(),
+                           .tracker = &monitor_.tracker(),
                            .fuseblk = config_.mount.fuseblk,
                            .die_one_in = die_one_in()});
   beside_.spawn([this] {
@@ -376,20 +377,18 @@ std::string Daemon::start_session() {
   return {};
 }
 
-std::string Daemon::metrics_text() {
-  metrics::set(metrics::Gauge::kSuspended, 1);  // unless a node says otherwise
-  for (auto gauge : {metrics::Gauge::kDirtyBytes, metrics::Gauge::kUncommittedSteps,
-                     metrics::Gauge::kCachedInodes})
-    metrics::set(gauge, 0);
-  if (session_) metrics::set(metrics::Gauge::kRequests, session_->under_way());
-  if (node_) node_->publish_metrics();
-  return metrics::text(config_.fs_name, config_.node);
+Monitor::Subject Daemon::monitored() const {
+  using enum Monitor::Phase;
+  Monitor::Phase phase = fenced_ || rejoining_ ? kFenced : kServing;
+  if (!started_) phase = kStarting;
+  if (ending_) phase = kStopping;
+  return {phase, node_.get(), session_ ? session_->under_way() : 0};
 }
 
 // Where another process has served the mount, it goes on without them rather than not at all.
 std::string Daemon::serve_metrics() {
   if (config_.metrics.empty()) return {};
-  const std::string why = metrics_.listen(config_.metrics);
+  const std::string why = monitor_.listen(config_.metrics);
   if (why.empty()) return {};
   if (!resumed_) return "--metrics: " + why;
   ETCFS_LOG_WARN("no metrics", log::field("why", why));
@@ -409,6 +408,7 @@ std::string Daemon::start() {
     kernel_.attach(supervised_.fuse_fd);
     mounted_ = handover_.predecessor()->mount;
     mount_record_.find(mounted_);
+    if (mount_is_ours()) monitor_.listen_locally(mounted_);
     beside_.spawn([this] { drop_pages_without_proof(); });
   }
   for (Step step : {&Daemon::serve_metrics, &Daemon::open_device, &Daemon::connect,

@@ -20,6 +20,7 @@
 #include "fuse/notifier.h"
 #include "fuse/thread_pool.h"
 #include "rt/post_fd.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -227,6 +228,7 @@ void KernelCache::Impl::run_and_wait(const std::shared_ptr<Impl>& self,
   }
   if (nobody_waits) return;
   waiting.insert(batch);
+  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
   batch->changed.wait([&] { return batch->left == 0 || !waiting.contains(batch); });
   waiting.erase(batch);
 }
@@ -309,6 +311,7 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
   const auto ended = [&] { return t->known || t->left == 0; };
   const OwnMount& mount = impl_->mount;
   start([=] { return ask_for_size(mount, ino, over); });
+  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
   if (!t->changed.wait_until(std::min(deadline, rt::now() + kMostlyTaught), ended)) {
     start([=] { return watch_size(mount, ino, size, over); });
     t->changed.wait_until(deadline, ended);

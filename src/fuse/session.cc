@@ -18,6 +18,7 @@
 #include "fuse/ops.h"
 #include "fuse/raw_ops.h"
 #include "fuse/session_impl.h"
+#include "fuse/tracking/request_tracker.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -27,61 +28,6 @@ constexpr unsigned kProbeEvery = 32;          // served requests between looks f
 constexpr int kHintAfterHit = 8, kHintPerMiss = 8;
 constexpr std::size_t kLargeWrite = kMaxTransfer / 2;
 constexpr int kAfterLargeWrite = 8;  // requests
-
-// None for what has no answer, or not when it is done.
-std::optional<metrics::Histogram> histogram_of(std::uint32_t opcode) {
-  using metrics::Histogram;
-  switch (opcode) {
-    case FUSE_FORGET:
-    case FUSE_BATCH_FORGET:
-    case FUSE_INTERRUPT:
-      return std::nullopt;
-    case FUSE_LOOKUP:
-      return Histogram::kLookup;
-    case kOpStatx:
-    case FUSE_GETATTR:
-      return Histogram::kGetattr;
-    case FUSE_SETATTR:
-      return Histogram::kSetattr;
-    case FUSE_OPEN:
-    case FUSE_OPENDIR:
-      return Histogram::kOpen;
-    case FUSE_FLUSH:
-    case FUSE_RELEASE:
-    case FUSE_RELEASEDIR:
-      return Histogram::kRelease;
-    case FUSE_READ:
-      return Histogram::kRead;
-    case FUSE_WRITE:
-      return Histogram::kWrite;
-    case FUSE_FSYNC:
-    case FUSE_FSYNCDIR:
-    case FUSE_SYNCFS:
-      return Histogram::kFsync;
-    case FUSE_READDIR:
-    case FUSE_READDIRPLUS:
-      return Histogram::kReaddir;
-    case FUSE_TMPFILE:
-    case FUSE_CREATE:
-    case FUSE_MKNOD:
-    case FUSE_MKDIR:
-    case FUSE_SYMLINK:
-    case FUSE_LINK:
-      return Histogram::kCreate;
-    case FUSE_UNLINK:
-    case FUSE_RMDIR:
-      return Histogram::kUnlink;
-    case FUSE_RENAME:
-    case FUSE_RENAME2:
-      return Histogram::kRename;
-    case FUSE_GETLK:
-    case FUSE_SETLK:
-    case FUSE_SETLKW:
-      return Histogram::kLock;
-    default:
-      return Histogram::kOther;
-  }
-}
 
 void log_libfuse(fuse_log_level level, const char* format, va_list args) {
   char text[512];
@@ -308,11 +254,9 @@ void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
     return end_connection("unmounted");
   }
   if (answer_refusal(header)) return;
-  if (const std::uint32_t opcode = header.opcode; opcode != FUSE_INIT) {
-    const Time begin = runtime.now();
+  if (header.opcode != FUSE_INIT) {
+    const TrackedRequest tracked(options.tracker, {buffer, bytes});
     handle(request, bytes);
-    if (const auto histogram = histogram_of(opcode))
-      metrics::observe(*histogram, runtime.now() - begin);
     return;
   }
   fuse_init_in in{};

@@ -14,6 +14,7 @@
 #include "fuse/request.h"
 #include "fuse/session_impl.h"
 #include "fuse/standby/probes.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -92,6 +93,7 @@ bool Session::Impl::keep(const fuse_in_header& header) {
   // Until it is answered the kernel writes none of the file's mapped pages back, and so drops none.
   const bool cuts = header.opcode == FUSE_SETATTR &&
                     (reinterpret_cast<const fuse_setattr_in*>(arg)->valid & FATTR_SIZE) != 0;
+  const rt::WaitScope wait_scope(rt::WaitCause::kRejoin);
   while (tenure == before && !refusal && !stopping && !gone)
     if (resumed.wait_until(runtime.now() + kLookAtCaller)) {
       continue;

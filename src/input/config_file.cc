@@ -14,7 +14,7 @@
 namespace etcfs::input {
 namespace {
 
-constexpr std::array<std::string_view, 26> kKeys{"etcd",          "fs",
+constexpr std::array<std::string_view, 27> kKeys{"etcd",          "fs",
                                                  "device",        "node",
                                                  "mountpoint",    "options",
                                                  "foreground",    "ca",
@@ -26,7 +26,8 @@ constexpr std::array<std::string_view, 26> kKeys{"etcd",          "fs",
                                                  "dirty-bytes",   "cached-inodes",
                                                  "mover-rate",    "metrics",
                                                  "power-saving",  "discard",
-                                                 "log-level",     "log-file"};
+                                                 "log-level",     "log-file",
+                                                 "slow-threshold"};
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 
 bool is_key(std::string_view key) {

@@ -16,6 +16,7 @@
 #include "meta/commit_batch.h"
 #include "meta/group_commit.h"
 #include "meta/schema/records.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::meta {
 namespace {
@@ -364,6 +365,7 @@ Result<void> CommitStream::wait_room() {
     if (s.stopping) return Reason::kShutdown;
     if (!s.full()) return {};
     s.hurry();
+    const rt::WaitScope wait_scope(rt::WaitCause::kCommit);
     s.room_cond.wait();
   }
 }
@@ -404,6 +406,7 @@ Result<void> CommitStream::wait_committed(StepNo step) {
   if (step <= s.committed) return {};
   Waiting waiting(s.waiting);
   s.hurry();
+  const rt::WaitScope wait_scope(rt::WaitCause::kCommit);
   s.committed_cond.wait([&] { return s.is_fenced || step <= s.committed; });
   if (step <= s.committed) return {};
   return Reason::kFenced;

@@ -50,6 +50,7 @@ struct ExceptionState {
 inline constexpr std::size_t kNoTimer = SIZE_MAX;
 
 class ReadyQueue;
+class WaitAccount;
 
 class Fiber {
  public:
@@ -63,6 +64,7 @@ class Fiber {
   bool killed = false;     // unwinding, or about to
   bool frozen = false;     // could run, but for its group; its timer says until when
   unsigned no_block_scopes = 0;
+  WaitAccount* wait_account = nullptr;
   Context context;
   Context* resumer = nullptr;
   ExceptionState exceptions;

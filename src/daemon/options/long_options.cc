@@ -157,7 +157,10 @@ const std::vector<OptionSpec>& long_options() {
       {"mover-rate", rate(&Config::mover_rate),
        "Bytes per second for background defragmentation and arena evacuation; 0: off"},
       {"metrics", metrics_address(),
-       "Serve Prometheus metrics on PORT (loopback), :PORT (all addresses) or HOST:PORT"},
+       "Serve /metrics, /healthz and /readyz on PORT (loopback), :PORT (all addresses) or "
+       "HOST:PORT"},
+      {"slow-threshold", duration(&Config::slow_threshold, 0s),
+       "Log operations that take at least this long; 0: off"},
       {"power-saving", on_off(&Config::power_saving),
        "Let idle CPUs sleep even while requests follow each other closely (slower)"},
       {"discard", on_off(&Config::discard), "Discard arenas on the device when they become free"},

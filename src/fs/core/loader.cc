@@ -6,6 +6,7 @@
 #include "fs/damage/vital_records.h"
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -224,6 +225,7 @@ Result<void> Core::load_inode(Ino ino) {
 
 struct Core::Loading {
   Loading(Core& core, Family family) : c(core), f(family) {
+    const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
     c.loaded.wait([&] { return !c.loading.contains(f); });
     c.loading.insert(f);
   }

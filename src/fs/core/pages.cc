@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "fs/core/core.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -132,6 +133,7 @@ void Core::wait_for_perhaps_locked(Tasks& perhaps) {
 // True: all of them have ended; false: what they had to go around has changed meanwhile.
 bool Core::wait_for_dropping(Tasks& tasks, const std::function<bool()>& changed) {
   const auto done = [&] { return tasks.left == 0; };
+  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
   while (!tasks.ended.wait_until(now() + kPatience, done))
     if (changed()) return done();
   return true;

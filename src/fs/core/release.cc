@@ -11,6 +11,7 @@
 
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -172,6 +173,7 @@ void Core::hold_back(const InodeState& inode) {
   const std::uint32_t index = inode.ino.index();
   if (meta::covers(fam->keep.files.at(index), d.locks.usable(inode.ino.family()).files.at(index)))
     return;
+  const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   rt::sleep_for(std::chrono::milliseconds(1 + std::min(fam->passes, kOpenPasses)));
   released.wait([&] {
     return !fam->closing || fam->passes < kOpenPasses || !fam->closed.none() || d.stream.fenced();

@@ -11,6 +11,7 @@
 
 #include "base/log.h"
 #include "fs/impl.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -117,6 +118,7 @@ Result<void> Core::wait_for_proof() {
     if (gate.closed()) return Reason::kShutdown;
     if (rt::cancelled()) return Reason::kInterrupted;
     if (options.soft > Nanos{0} && now() - begin >= options.soft) return Reason::kTimeout;
+    const rt::WaitScope wait_scope(rt::WaitCause::kHeartbeat);
     rt::sleep_for(kLook);
   }
   return {};

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/file/file_io_impl.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 
@@ -154,6 +155,7 @@ void FileIo::Impl::run_background(std::vector<Part> parts, bool data_only) {
 // Blocks until everything that was dirty at the call is in appended steps.
 Result<void> FileIo::Impl::sync_all() {
   const std::uint64_t before = next_round;
+  const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
   Result<void> result = sync_listed([](const FileData&) { return true; });
   round_ended.wait([&] { return rounds.empty() || *rounds.begin() >= before; });
   // What these could not write is dirty again, also where something else of the file went out

@@ -5,6 +5,7 @@
 #include "fs/file/file_io_impl.h"
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 
@@ -91,6 +92,7 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
     if (d.stream.fenced()) return Reason::kFenced;
     if (failures >= kFailuresUntilRefusal) return Reason::kIo;
     if (space_failures >= kFailuresUntilRefusal) return Reason::kNoSpace;
+    const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
     wake.notify_all();
     const std::uint64_t before = dirty_blocks;
     if (room.wait_until(rt::now() + 50ms, [&] { return enough() || dirty_blocks < before; }))

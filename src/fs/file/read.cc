@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include "fs/file/file_io_impl.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -121,6 +122,7 @@ Result<void> FileIo::Impl::read_published(const InodeState& inode, std::uint64_t
   };
   auto shared = std::make_shared<Shared>();
   shared->reads = std::move(reads);
+  const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   fan_out(fibers(), shared->reads.size(), kRequestsInFlight, [this, shared](std::size_t i) {
     auto r = d.device.read(shared->reads[i].device_block, shared->reads[i].into);
     if (!r) shared->result = r;

@@ -4,6 +4,7 @@
 #include <mutex>
 
 #include "base/log.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -58,6 +59,7 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
 Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
   ETCFS_TRY(const bool enough, space_.cluster_has_free(blocks));
   if (enough) return {};
+  const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
   ETCFS_CHECK(space_.commit_pending_frees());
   ETCFS_TRY(const bool enough_now, space_.cluster_has_free(blocks));
   if (enough_now) return {};
@@ -67,6 +69,7 @@ Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
 // Later writers queue behind this one, so they cannot use up what it has collected.
 Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_t blocks,
                                              bool flush_first) {
+  const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
   const Enqueued enqueued(waiting_, inode);
   const std::lock_guard turn(turn_);
   const Time until = rt::now() + kMinWait;

@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "fs/file/file_io_impl.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 
@@ -363,6 +364,7 @@ Result<void> FileIo::Impl::flush(const InodeRef& inode, bool data_only) {
       return {};
   }
   DataUse use(inode);
+  const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
   const std::uint64_t failed_before = use->failed_total;
   Result<void> result = flush_once(inode, data_only);
   for (unsigned tries = 1; !result && result.error() == Reason::kRetry; ++tries) {

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::meta::etcd {
 namespace {
@@ -91,6 +92,7 @@ void Connection::cancel_calls(std::size_t index) {
 
 void Connection::await_reply(rt::Condition& finished, const bool& done, std::size_t index,
                              Time begun) {
+  const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
   const auto is_done = [&] { return done; };
   if (finished.wait_until(begun + silence_, is_done)) return;
   leave_silent(index, begun);
@@ -208,6 +210,7 @@ Result<void> Connection::authenticate(Time deadline) {
 }
 
 Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(Time until)>& once) {
+  const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
   Reason last = Reason::kTimeout;
   std::string why = "no time left";
   Nanos patience = options_.attempt;
