@@ -1,4 +1,4 @@
-# Alerts for Prometheus (rule_files), over what `etcfs --metrics` serves. Check changes with `promtool check rules`.
+# Alerts for Prometheus (rule_files), over what `etcfs --metrics` serves. docs/monitoring.md says what to do about each.
 groups:
   - name: etcfs
     rules:
@@ -44,3 +44,41 @@ groups:
         for: 5m
         annotations:
           summary: "etcd takes long for the commits of {{ $labels.node }}, and fsync at least as long"
+      - alert: EtcfsRestartLoop
+        expr: increase(etcfs_restarts_total[15m]) >= 3
+        annotations:
+          summary: "The serving process of {{ $labels.node }} on {{ $labels.fs }} keeps restarting"
+      # Every node exports the values of the whole cluster: max gives one alert per filesystem.
+      - alert: EtcfsNodeDead
+        expr: max by (fs) (etcfs_dead_nodes) > 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.fs }} has {{ $value }} dead nodes"
+      - alert: EtcfsDeadNodesHoldSpace
+        expr: max by (fs) (etcfs_dead_node_bytes) > 0
+        for: 15m
+        annotations:
+          summary: "Dead nodes hold {{ $value | humanize1024 }}B of {{ $labels.fs }}: see etcfsctl nodes"
+      - alert: EtcfsScrubFindings
+        expr: max by (fs) (etcfs_scrub_findings) > 0
+        annotations:
+          summary: "The scrubber has {{ $value }} findings on {{ $labels.fs }}: see etcfsctl scrub status"
+      - alert: EtcfsScrubOverdue
+        expr: time() - (max by (fs) (etcfs_scrub_last_completed_timestamp_seconds) > 0) > 7 * 86400
+        for: 1h
+        annotations:
+          summary: "No scrub of {{ $labels.fs }} has completed for a week"
+      # Not increase(): damage lasts until it is repaired, and may be found before the first scrape.
+      - alert: EtcfsDamagedRecords
+        expr: etcfs_damaged_records_total > 0
+        annotations:
+          summary: "{{ $labels.node }} found damaged records in {{ $labels.fs }}: its log names them"
+      - alert: EtcfsArenasQuarantined
+        expr: etcfs_quarantined_arenas > 0
+        annotations:
+          summary: "{{ $labels.node }} avoids {{ $value }} arenas of {{ $labels.fs }} whose records disagree"
+      - alert: EtcfsRequestStuck
+        expr: etcfs_oldest_request_seconds > 60 unless etcfs_suspended == 1
+        for: 1m
+        annotations:
+          summary: "A request on {{ $labels.node }} of {{ $labels.fs }} is stuck: see etcfsctl top"

@@ -5,3 +5,9 @@ add_test(NAME deploy.ebs_force_detach
 set_tests_properties(deploy.ebs_force_detach PROPERTIES TIMEOUT 60)
 add_test(NAME deploy.help_texts COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_help_texts.py)
 set_tests_properties(deploy.help_texts PROPERTIES TIMEOUT 120 ENVIRONMENT ETCFS_BIN=${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
+# ./dev setup unpacks promtool into .cache/ unless it is installed.
+add_test(NAME deploy.alerts
+         COMMAND ${CMAKE_COMMAND} -E env --modify PATH=path_list_append:${CMAKE_SOURCE_DIR}/.cache/prometheus/usr/bin
+                 promtool test rules alerts_test.yml alerts_weekly_test.yml
+         WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
+set_tests_properties(deploy.alerts PROPERTIES TIMEOUT 120)
