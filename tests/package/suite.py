@@ -75,11 +75,13 @@ class Case(unittest.TestCase):
 
     def mount(self):
         self.sh("mount /mnt/a; etcfs --config /etc/etcfs/b.toml")
-        self.pids = {}
-        for node in "ab":
-            device = self.sh(f"mountpoint -d /mnt/{node}").strip()
-            self.pids[node] = int((self.root / "run/etcfs" / device).read_text().split()[0])
-            testbed.record_pid(self.bed.dir / "pids" / f"node-{node}", self.pids[node])
+        self.pids = {node: self.adopt(self.root, node, f"/mnt/{node}") for node in "ab"}
+
+    def adopt(self, root, node, mountpoint):
+        """Returns the pid of a mount's supervisor, which the bed will end."""
+        pid = int(root.sh(f"cat /run/etcfs/$(mountpoint -d {mountpoint})").split()[0])
+        testbed.record_pid(self.bed.dir / "pids" / f"node-{node}", pid)
+        return pid
 
     def unmount(self):
         for node in "ab":
@@ -208,45 +210,58 @@ class Tarball(Case):
 
 
 class Guide(Case):
-    """Each host is a root with its own host name. They share the loopback of a private network namespace."""
+    """Each host is a root with its own host name and network namespace. A bridge in another one joins them."""
 
-    MEMBERS = {f"etcd{i}": f"127.0.0.1{i}" for i in (1, 2, 3)}
+    MEMBERS = {f"etcd{i}": f"192.0.2.1{i}" for i in (1, 2, 3)}
 
-    def host(self, name):
+    def network(self, name, script):
+        """Creates a network namespace and runs the script in it."""
+        path = self.bed.dir / f"{name}.net"
+        path.touch()
+        run(["unshare", f"--net={path}", "sh", "-ec", script])
+        return path
+
+    def host(self, name, address):
+        net = self.network(name, f"ip link add eth0 type veth peer name {name} netns {self.switch}; "
+                                 f"ip address add {address}/24 dev eth0; ip link set eth0 up; ip link set lo up; "
+                                 f"nsenter --net={self.switch} ip link set {name} master br0 up")
         root = roots.Root(self.bed, name, debian12_with_package())
         for program in ("etcd", "etcdctl"):
             shutil.copy(shutil.which(program), root / "usr/bin")
         (root / "etc/hosts").write_text("".join(f"{ip} {member}\n" for member, ip in self.MEMBERS.items()))
         shutil.copytree(self.bed.dir / "pki", root / "pki")
-        root.wrapper = ["nsenter", f"--net={self.bed.dir}/net", "unshare", "--uts",
+        root.wrapper = ["nsenter", f"--net={net}", "env", "no_proxy=*", "unshare", "--uts",
                         "sh", "-c", 'hostname "$0" && exec "$@"', name]
         return root
 
     def test_two_hosts_with_tls(self):
-        (self.bed.dir / "net").touch()
-        run(["unshare", f"--net={self.bed.dir}/net", "ip", "link", "set", "lo", "up"])
+        self.switch = self.network("switch", "ip link add br0 up type bridge")
         run(["bash", "-ec", guide_step("certificates")], cwd=self.bed.dir)
         for name, ip in self.MEMBERS.items():
-            member = self.host(name)
-            member.sh(f"useradd --system etcd; cd /pki; NAME={name} IP={ip}\n{guide_step('member')}")
+            member = self.host(name, ip)
+            member.sh(f"useradd --system etcd; cd /pki; NAME={name}\n{guide_step('member')}")
             member.sh("install -d -o etcd /var/lib/etcd")
             start = "set -a; . /etc/default/etcd; exec setpriv --reuid etcd --regid etcd --clear-groups etcd"
-            self.bed.spawn(name, member.argv(start), env={"PATH": roots.ENVIRONMENT["PATH"]})
+            etcd = self.bed.spawn(name, member.argv(start), env={"PATH": roots.ENVIRONMENT["PATH"]})
+            self.addCleanup(etcd.wait)
+            self.addCleanup(etcd.kill)
         member.sh(f"cd /pki; export ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s\n{guide_step('auth')}")
         device = self.bed.make_device()
-        first, second = hosts = [self.host("host1"), self.host("host2")]
+        first, second = hosts = [self.host("host1", "192.0.2.21"), self.host("host2", "192.0.2.22")]
         for host, steps in ((first, ("config", "mkfs", "fstab")), (second, ("config",))):
             host.sh(f"cd /pki; DEVICE={device} FENCE=none\n" + "".join(map(guide_step, steps)))
         unit = (second / "usr/lib/systemd/system/etcfs@.service").read_text()
         second.sh(re.search("ExecStart=(.*)", unit)[1].replace("%i", "data"))
+        for host in hosts:
+            self.adopt(host, host.path.name, "/mnt/data")
         first.sh(guide_step("write"))
         report = second.sh(guide_step("verify"))
-        print(report)
         self.assertRegex(report, "(?s)^hello from host1\n.*host1.*host2")
-        with self.assertRaisesRegex(testbed.BedError, "(?i)permission"):
+        with self.assertRaisesRegex(testbed.BedError, "role"):
             second.sh("etcfsctl status --config /etc/etcfs/data.toml --fs other")
         for host in hosts:
             host.sh("umount /mnt/data")
+            self.assertTrue(testbed.wait_gone(self.bed.dir / "pids" / f"node-{host.path.name}", 60))
 
 
 class Source(Case):
