@@ -25,6 +25,7 @@ section == "subcommands:" || (whole && /^ +\\-h,/) { next }
   term = substr($0, 1, end)
   gsub(/^ +| +$|[{]false[}]/, "", term)
   gsub(/,\\-/, ", \\-", term)
+  if (term ~ / \[[^ ]*\]$/ && sub(/ +\[/, "=", term)) sub(/\]$/, "", term)  # a default, in newer CLI11
   if (sub(/=/, "\\fR (default: ", term)) term = term ")"
   print ".TP\n\\fB" term "\\fR"
   text(substr($0, end + 1))
