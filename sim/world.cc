@@ -516,7 +516,7 @@ void World::trouble_etcd() {
     case 1:
       count("NOSPACE alarm");
       errors_.allow(kQuotaError);
-      etcd_.set_nospace(true);
+      etcd_.cross_quota();
       rt::sleep_for(lasts);
       etcd_.set_nospace(false);
       break;

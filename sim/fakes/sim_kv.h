@@ -64,8 +64,10 @@ class SimKvServer {
   void set_available(bool available);  // false: no quorum; nothing is served, watches stall
   bool available() const { return available_; }
   void set_nospace(bool nospace);  // the NOSPACE alarm
-  void new_leader();               // prolongs every lease to its full TTL, as etcd does
-  void revoke_leases();            // all of them, as a sick leader may
+  // The nth next transaction with a put is applied, is answered with NOSPACE and raises the alarm.
+  void cross_quota(unsigned nth = 1) { puts_until_quota_ = nth; }
+  void new_leader();     // prolongs every lease to its full TTL, as etcd does
+  void revoke_leases();  // all of them, as a sick leader may
   // What has befallen single requests, by kind.
   const std::map<std::string, std::size_t>& faults() const { return faults_; }
 
@@ -126,6 +128,7 @@ class SimKvServer {
   std::function<void(const meta::WatchEvent&)> observer_;
   // faults
   bool available_ = true, nospace_ = false;
+  unsigned puts_until_quota_ = 0;
   std::map<std::string, std::size_t> faults_;
 
   rt::Condition leases_changed_;

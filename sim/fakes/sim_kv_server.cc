@@ -28,7 +28,7 @@ constexpr std::chrono::seconds kMinLease{2};
 
 TxnOutcome refused(Reason reason) {
   TxnOutcome outcome;
-  outcome.kind = TxnOutcome::Kind::kRefused;
+  if (reason != Reason::kMetadataFull) outcome.kind = TxnOutcome::Kind::kRefused;
   outcome.reason = reason;
   return outcome;
 }
@@ -336,6 +336,10 @@ TxnOutcome SimKvServer::txn(const Txn& txn) {
   outcome.kind = TxnOutcome::Kind::kDone;
   outcome.reply = apply(txn, path);
   commit();
+  if (puts_until_quota_ > 0 && has_put(txn) && --puts_until_quota_ == 0) {
+    nospace_ = true;
+    return refused(Reason::kMetadataFull);
+  }
   set_revision(outcome.reply, Revision{revision_});
   return outcome;
 }
@@ -483,6 +487,9 @@ void SimKvServer::set_available(bool available) {
   if (available) wake_watches();
 }
 
-void SimKvServer::set_nospace(bool nospace) { nospace_ = nospace; }
+void SimKvServer::set_nospace(bool nospace) {
+  nospace_ = nospace;
+  puts_until_quota_ = 0;
+}
 
 }  // namespace etcfs::sim

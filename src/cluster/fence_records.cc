@@ -39,7 +39,9 @@ Result<std::size_t> free_arenas(meta::Kv& kv, const meta::Keys& keys, const Node
     if (txns.empty()) return freed;
     for (const meta::Txn& txn : txns) {
       const meta::TxnOutcome outcome = kv.txn(txn, deadline);
-      if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
+      if (outcome.kind == meta::TxnOutcome::Kind::kRefused ||
+          outcome.reason == Reason::kMetadataFull)
+        return outcome.reason;
       if (outcome.done() && outcome.reply.succeeded) freed += txn.success.size();
     }
     if (rt::now() >= deadline) return Reason::kTimeout;

@@ -189,13 +189,17 @@ void CommitStream::Impl::send() {
     case TxnOutcome::Kind::kRefused:
       return refused(outcome.reason);
     case TxnOutcome::Kind::kUnknown:
+      if (outcome.reason == Reason::kMetadataFull) {
+        refused(outcome.reason);
+        return resolve();
+      }
       ++counters.unknown;
       patience = std::min<Nanos>(patience * 2, 4 * kPatience);
       return resolve();
   }
 }
 
-// Nothing of the batch was or will be applied.
+// etcd has answered the batch with an error.
 void CommitStream::Impl::refused(Reason reason) {
   const bool too_many = reason == Reason::kTooManyOps;
   if (too_many && batch.steps() > 1) {

@@ -281,6 +281,17 @@ TEST(CommitStream, NospaceIsWaitedOut) {
   });
 }
 
+TEST(CommitStream, TheBatchThatCrossesTheQuotaCommitsUnderTheAlarm) {
+  run_sim(8, [](rt::Runtime& runtime) {
+    Bed bed(runtime);
+    bed.server.cross_quota();
+    bed.step("a", "1");
+    rt::sleep_for(10s);
+    EXPECT_EQ(bed.get("a"), "1");
+    EXPECT_EQ(bed.stream.counters().steps, 1U);
+  });
+}
+
 // etcd was restored from a backup: to join anew would not bring back what is gone.
 TEST(CommitStream, AnOlderStoreIsNoFence) {
   run_sim(9, [](rt::Runtime& runtime) {

@@ -90,7 +90,8 @@ struct TxnReply {
 };
 
 // What a commit can come back as: the third is not an error to be shrugged off. kRefused means that
-// etcd certainly did not and will not apply it (invalid request, too many operations, NOSPACE).
+// etcd certainly did not and will not apply it (invalid request, too many operations).
+// NOSPACE is kUnknown with kMetadataFull: etcd may apply the transaction that crosses its quota.
 struct TxnOutcome {
   enum class Kind { kDone, kRefused, kUnknown } kind = Kind::kUnknown;
   TxnReply reply;  // with kDone

@@ -146,12 +146,14 @@ TEST(SimKv, NospaceRefusesPutsAndGrantsButNotDeletes) {
   w.run([&] {
     auto node = w.client();
     put(**node, "a", "1");
-    w.server.set_nospace(true);
+    w.server.cross_quota();
+    EXPECT_EQ((*node)->txn(put_txn("a", "2"), soon()).reason, Reason::kMetadataFull);
+    EXPECT_EQ(get(**node, "a"), "2");
     meta::Txn in_failure;
     in_failure.failure = {meta::PutOp{"b", "1"}};
     for (const meta::Txn& txn : {put_txn("b", "1"), in_failure}) {
       TxnOutcome outcome = (*node)->txn(txn, soon());
-      EXPECT_EQ(outcome.kind, Kind::kRefused);
+      EXPECT_EQ(outcome.kind, Kind::kUnknown);
       EXPECT_EQ(outcome.reason, Reason::kMetadataFull);
     }
     EXPECT_EQ((*node)->lease_grant(5s, soon()).error(), Reason::kMetadataFull);

@@ -51,10 +51,7 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
     const auto sent = send(file, &next);
     if (!sent) {
       if (sent.error() == Reason::kFenced || sent.error() == Reason::kCorrupt) return sent.error();
-      // Under etcd's alarm this waits, as everything does.
-      const bool alarm = sent.error() == Reason::kMetadataFull;
-      if (refusal == Refusal::kIsAnError && !alarm && file.revision != doubtful)
-        return Reason::kNoLocks;
+      if (refusal == Refusal::kIsAnError && file.revision != doubtful) return Reason::kNoLocks;
       rt::sleep_for(5 * kPause);
       continue;
     }
@@ -128,6 +125,7 @@ Result<Advisory::Sent> Advisory::send(File& file, const AdvisoryLocks* next) {
   txn.failure.emplace_back(c_.d.guard.read());
   txn.failure.emplace_back(meta::RangeOp{key});
   const meta::TxnOutcome outcome = c_.d.kv.txn(txn, c_.now() + kTxnDeadline);
+  if (outcome.reason == Reason::kMetadataFull) rt::sleep_for(4 * kPause);  // the alarm lasts
   if (outcome.kind == meta::TxnOutcome::Kind::kUnknown) return Sent::kUnknown;
   if (!outcome.done()) {
     ETCFS_LOG_WARN("etcd refuses a change of advisory locks", log::field("ino", file.ino.v),

@@ -115,7 +115,8 @@ class EtcdKv final : public Kv {
       }
       Verdict verdict = connection_.judge_call(status, token);
       outcome.reason = verdict.reason;
-      if (verdict.kind == Verdict::Kind::kUnknown) return outcome;
+      if (verdict.kind == Verdict::Kind::kUnknown || verdict.reason == Reason::kMetadataFull)
+        return outcome;
       outcome.kind = TxnOutcome::Kind::kRefused;
       if (verdict.kind == Verdict::Kind::kRefused) return outcome;
       connection_.drop_token(token);
