@@ -57,6 +57,7 @@ class MemoryFile {
     kReportedLosses,
     kSummary,  // fs::MountSummary
     kSummaryEnd = kSummary + 18,
+    kEtcdClusterId = 59,  // 0: not known
     kMountFeatures = 63,  // format features that the INIT reply of this mount supports
     kWords = 64,
   };

@@ -82,6 +82,7 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   const std::uint64_t restarts = old_->get(Word::kRestarts) + supervised.crashes;
   memory_->set(Word::kRestarts, restarts);
   metrics::set(metrics::Counter::kRestarts, restarts);
+  note_cluster_id(old_->get(Word::kEtcdClusterId));
   number_ = old_->get(Word::kSealed) + 1;
   Predecessor before = predecessor_of(*old_);
   before.give_up = before.give_up || supervised.give_up;
@@ -113,6 +114,11 @@ void Handover::note_mount(const std::string& device) {
   std::uint64_t major = 0, minor = 0;
   if (std::sscanf(device.c_str(), "%lu:%lu", &major, &minor) != 2) return;
   memory_->set(Word::kMount, major << 32 | minor);
+}
+
+void Handover::note_cluster_id(std::uint64_t id) {
+  cluster_id_ = id;
+  if (memory_) memory_->set(Word::kEtcdClusterId, id);
 }
 
 void Handover::note_summary(const fs::MountSummary& summary) {

@@ -40,9 +40,12 @@ class Handover {
   // The format features that this mount supports. The kernel learns of ACL support once, at mount,
   // so a live upgrade adds none.
   std::uint64_t mount_features() const { return mount_features_; }
+  // The etcd cluster of this mount; 0 until a serving process has reached etcd.
+  std::uint64_t cluster_id() const { return cluster_id_; }
+  void note_cluster_id(std::uint64_t id);
 
  private:
-  std::uint64_t mount_features_ = 0;
+  std::uint64_t mount_features_ = 0, cluster_id_ = 0;
   std::unique_ptr<MemoryFile> old_, memory_;
   std::unique_ptr<fs::LossLedger> losses_;
   int old_fd_ = -1;

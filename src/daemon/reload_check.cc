@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "daemon/serve_impl.h"
+#include "input/mounts.h"
 
 namespace etcfs::daemon {
 
@@ -11,6 +12,10 @@ std::string Daemon::check_settings(const std::string& uuid) {
     if (std::string why = (this->*step)(); !why.empty()) return why;
   if (!run_name_.starts_with(uuid))
     return "the settings name another filesystem than the mounted one";
+  const auto mounted = input::read_mount_settings(config_.mountpoint);
+  if (mounted && mounted->contains("cluster-id") && mounted->at("cluster-id") != "0" &&
+      mounted->at("cluster-id") != std::to_string(handover_.cluster_id()))
+    return "the settings name another etcd cluster than that of the mount";
   // Choosing reservations sends commands to the device, which the running node must do alone.
   return config_.fence_agent == "pr" ? std::string() : choose_fence_agent();
 }

@@ -121,6 +121,8 @@ std::string Daemon::connect() {
   options.key_file = config_.key_file;
   options.user = config_.user;
   options.password_file = config_.password_file;
+  options.cluster_id = handover_.cluster_id();
+  options.on_cluster_id = [this](std::uint64_t id) { handover_.note_cluster_id(id); };
   // A diagnosis blocks the thread, which must keep running once there is a mount.
   if (!resumed_) options.explain = [this](const std::string& cause) { etcd_cause_ = cause; };
   auto kv = meta::connect(options);
@@ -324,7 +326,9 @@ std::string Daemon::start_session() {
     monitor_.listen_locally(mounted_);
     kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
   }
-  if (!input::record_mount_settings(mounted_, fixed_settings(config_)))
+  input::MountSettings settings = fixed_settings(config_);
+  settings["cluster-id"] = std::to_string(handover_.cluster_id());
+  if (!input::record_mount_settings(mounted_, settings))
     ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
   standby_.reset();
   handover_.note_mount(mounted_);

@@ -43,7 +43,8 @@ Connection::Connection(rt::Runtime& runtime, EtcdOptions options, Credentials cr
     : runtime_(runtime),
       options_(std::move(options)),
       endpoints_(std::move(endpoints)),
-      surveyed_(endpoints_.size() == 1),
+      surveyed_(endpoints_.size() == 1 || options_.cluster_id != 0),
+      cluster_id_(options_.cluster_id),
       credentials_(std::move(credentials)) {
   current_ = runtime_.random_below(endpoints_.size());  // so that nodes spread over the members
   thread_ = std::thread([this] { run(); });

@@ -69,14 +69,14 @@ grpc::Status Connection::check_reply(Endpoint& endpoint, const pb::ResponseHeade
   const std::uint64_t id = header.cluster_id();
   if (cluster_id_ == 0) cluster_id_ = id;
   if (id == 0 || id == cluster_id_) {
+    if (id != 0 && newest_revision_.v == 0 && options_.on_cluster_id) options_.on_cluster_id(id);
     newest_revision_ = std::max(newest_revision_, Revision{header.revision()});
     return grpc::Status::OK;
   }
   endpoint.cluster_id = id;
   if (reported_.insert(fmt::format("{} {}", endpoint.address, id)).second)
     ETCFS_LOG_ERROR(
-        "an etcd endpoint belongs to another cluster and is not used; see 'Restoring etcd' in "
-        "operating.md",
+        "an etcd endpoint belongs to another cluster and is not used; see docs/runbooks/etcd.md",
         log::field("endpoint", endpoint.address), log::field("cluster_id", fmt::format("{:x}", id)),
         log::field("expected", fmt::format("{:x}", cluster_id_)));
   return {grpc::StatusCode::UNAVAILABLE, endpoint.address + " belongs to another etcd cluster"};
@@ -91,7 +91,7 @@ bool Connection::usable(const Endpoint& endpoint) const {
 }
 
 // A new mount or a command has a user to explain a mismatch to, and fails. A process that takes
-// over a mount follows the majority of the listed endpoints, or waits.
+// over a mount without an id follows the majority of the listed endpoints, or waits.
 grpc::Status Connection::survey(Time until) {
   const bool strict = static_cast<bool>(options_.explain);
   for (std::size_t i = 0; i < endpoints_.size(); i++) probe(i, endpoints_[i]);

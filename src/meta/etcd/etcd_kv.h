@@ -30,6 +30,11 @@ struct EtcdOptions {
   // diagnosed too, which blocks the thread for up to two seconds. If the TLS settings cannot work,
   // the call then ends at once with kAccess. Endpoints of different clusters are fatal too.
   std::function<void(const std::string&)> explain;
+
+  // Only endpoints of this cluster are used. With 0 the first replies decide, and the optional
+  // callback receives the id.
+  std::uint64_t cluster_id = 0;
+  std::function<void(std::uint64_t)> on_cluster_id;
 };
 
 // Does not block and sends nothing yet: whether etcd answers is seen at the first call. Belongs to
