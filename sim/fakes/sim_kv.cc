@@ -179,12 +179,15 @@ Result<void> SimKv::lease_revoke(std::int64_t lease, Time deadline) {
 }
 
 Result<void> SimKv::compact(Revision revision, Time deadline) {
+  if (!link_->options.may_compact) return Reason::kAccess;
   return retry<void>([revision](SimKvServer& s) { return s.compact(revision); }, deadline);
 }
 
 Result<meta::Kv::Status> SimKv::status(Time deadline) {
   if (!link_->options.may_see_status) return Reason::kAccess;
-  return retry<Status>([](SimKvServer& s) { return Result<Status>(s.status()); }, deadline);
+  auto status = retry<Status>([](SimKvServer& s) { return Result<Status>(s.status()); }, deadline);
+  if (status) status->quota_bytes = link_->options.reported_quota;
+  return status;
 }
 
 Result<std::unique_ptr<meta::Watch>> SimKv::watch(std::string key, std::string end, Revision from,

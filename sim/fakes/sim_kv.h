@@ -149,6 +149,8 @@ struct SimKvOptions {
   // How often, per 10,000 requests.
   unsigned lose_request = 0, lose_reply = 0, late = 0;
   bool may_see_status = true;  // as a user with the role root
+  bool may_compact = true;
+  std::int64_t reported_quota = 0;  // as etcd 3.6
 };
 
 class SimKv final : public meta::Kv {

@@ -48,18 +48,28 @@ bool known_bad_server(std::string_view version) {
   return patch < (minor == 4 ? 42u : minor == 5 ? 28u : minor == 6 ? 9u : 0u);
 }
 
+// etcd checks the role before it rejects the future revision.
+Result<bool> may_compact(meta::Kv& kv, Time deadline) {
+  const Result<void> reply = kv.compact(Revision{INT64_MAX}, deadline);
+  if (reply || reply.error() == Reason::kInvalid) return true;
+  if (reply.error() == Reason::kAccess) return false;
+  return reply.error();
+}
+
 struct EtcdCare::Impl {
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
        Membership& membership_in, EtcdCareOptions options_in)
-      : kv(kv_in),
-        keys(keys_in),
-        guard(guard_in),
-        membership(membership_in),
-        options(options_in),
-        // Often enough to see the last fifth of a small quota fill at 200 MB a second.
-        poll(std::clamp<Nanos>(Nanos(options.quota_bytes), kLeastPoll, options.poll)),
-        ceiling(options.quota_bytes / 10 * 8),
-        ends_below(options.quota_bytes / 100 * 72) {}
+      : kv(kv_in), keys(keys_in), guard(guard_in), membership(membership_in), options(options_in) {
+    set_quota(options.quota_bytes);
+  }
+
+  void set_quota(std::uint64_t bytes) {
+    options.quota_bytes = bytes;
+    // Often enough to see the last fifth of a small quota fill at 200 MB a second.
+    poll = std::clamp<Nanos>(Nanos(bytes), kLeastPoll, options.poll);
+    ceiling = bytes / 10 * 8;
+    ends_below = bytes / 100 * 72;
+  }
 
   void run();  // the fiber; those with a status block
   Result<meta::Kv::Status> look();
@@ -67,6 +77,7 @@ struct EtcdCare::Impl {
   void note_alarm(const meta::Kv::Status& s);
   void note_corruption(const meta::Kv::Status& s);
   void note_size(const meta::Kv::Status& s);
+  void note_cannot_compact();
   void set_room(int room_in);
   bool my_turn() const;
   void compact(const meta::Kv::Status& s);
@@ -77,9 +88,11 @@ struct EtcdCare::Impl {
   const meta::Keys& keys;
   const meta::Guard& guard;
   Membership& membership;
-  const EtcdCareOptions options;
-  const Nanos poll;
-  const std::uint64_t ceiling, ends_below;
+
+  // follow the quota
+  EtcdCareOptions options;
+  Nanos poll{};
+  std::uint64_t ceiling = 0, ends_below = 0;
 
   enum Room { kRoom, kUnsure, kFull };
   int room = kRoom;
@@ -98,13 +111,21 @@ struct EtcdCare::Impl {
 
 void EtcdCare::Impl::run() {
   compacted_at = rt::now();
+  bool rights_known = options.external_compaction;
   while (true) {
     if (const auto status = look()) {
+      if (options.use_reported_quota && status->quota_bytes > 0)
+        set_quota(std::max(kMiB, static_cast<std::uint64_t>(status->quota_bytes)));
       note_version(*status);
       note_alarm(*status);
       note_corruption(*status);
       note_size(*status);
-      compact(*status);
+      if (!rights_known) {
+        const Result<bool> allowed = may_compact(kv, rt::now() + kDeadline);
+        rights_known = allowed.has_value();
+        if (allowed && !*allowed) note_cannot_compact();
+      }
+      if (!options.external_compaction) compact(*status);
       if (used >= options.quota_bytes / 4 && room == kRoom && !alarmed && my_turn()) lay_ballast();
     }
     rt::sleep_for(room == kUnsure ? std::min(poll, kHastyPoll) : poll);
@@ -158,6 +179,14 @@ void EtcdCare::Impl::note_corruption(const meta::Kv::Status& s) {
         "then disarm the alarm");
   else
     ETCFS_LOG_INFO("etcd's alarm CORRUPT is cleared");
+}
+
+void EtcdCare::Impl::note_cannot_compact() {
+  if (std::exchange(cannot_compact, true)) return;
+  ETCFS_LOG_WARN(
+      "etcd does not let this user compact its history, so its database will fill up: give the "
+      "user the role root, or start etcd with --auto-compaction-retention=5m and mount with "
+      "--external-compaction");
 }
 
 void EtcdCare::Impl::set_room(int room_in) {
@@ -223,10 +252,7 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   if (!due || target <= compacted || !my_turn()) return;
   compacted_at = now;
   if (const auto done = kv.compact(target, now + kDeadline); !done) {
-    if (done.error() == Reason::kAccess && !std::exchange(cannot_compact, true))
-      ETCFS_LOG_WARN(
-          "etcd does not let this user compact its history, so its database will fill up: give the "
-          "user the role root, or start etcd with --auto-compaction-retention=5m");
+    if (done.error() == Reason::kAccess) note_cannot_compact();
     return;
   }
   compacted = target;

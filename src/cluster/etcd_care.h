@@ -25,15 +25,20 @@
 namespace etcfs::cluster {
 
 struct EtcdCareOptions {
-  std::uint64_t quota_bytes = 2 * kGiB;  // etcd's --quota-backend-bytes, which it does not tell
+  std::uint64_t quota_bytes = 2 * kGiB;  // etcd's --quota-backend-bytes
   Nanos poll = std::chrono::seconds(1);
   Nanos compact_every =
-      std::chrono::minutes(5);  // where nothing presses; so much history stays, too
+      std::chrono::minutes(5);       // where nothing presses; so much history stays, too
+  bool use_reported_quota = true;    // instead of quota_bytes, if etcd reports one
+  bool external_compaction = false;  // this node never compacts
 };
 
 // Servers that have known faults, such as stale reads: before 3.4.42, 3.5.28 and 3.6.9. A
 // version that cannot be read is none.
 bool known_bad_server(std::string_view version);
+
+// Whether etcd lets this user compact. Compacts nothing. Blocks.
+Result<bool> may_compact(meta::Kv& kv, Time deadline);
 
 class EtcdCare {
  public:

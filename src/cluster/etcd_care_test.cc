@@ -5,6 +5,7 @@
 
 #include <memory>
 
+#include "base/log.h"
 #include "rt/rt.h"
 #include "sim/fakes/sim_kv.h"
 
@@ -82,6 +83,49 @@ TEST(EtcdCare, HistoryIsCompactedAndSomeOfItStays) {
     EXPECT_GT(bed.server.revision().v - bed.server.compacted().v, 300);
     EXPECT_LT(bed.server.revision().v - bed.server.compacted().v, 600 * 6);
   });
+}
+
+TEST(EtcdCare, ExternalCompactionKeepsAllHistory) {
+  Bed bed;
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a",
+           {.quota_bytes = kMiB, .compact_every = 5s, .external_compaction = true});
+    for (int i = 0; i < 10; ++i) a.put("k", 100 * kKiB);
+    rt::sleep_for(20s);
+    EXPECT_EQ(bed.server.compacted().v, 0);
+    EXPECT_TRUE(a.care->full());
+  });
+}
+
+TEST(EtcdCare, AUserWhoMayNotCompactIsWarnedOnceAtTheStart) {
+  Bed bed;
+  static int warnings;
+  warnings = 0;
+  log::set_sink([](log::Level, const std::string& line) {
+    warnings += line.find("does not let this user compact") != std::string::npos;
+  });
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a", {.compact_every = 5s});
+    a.kv.set_options({.may_compact = false});
+    rt::sleep_for(1s);
+    EXPECT_EQ(warnings, 1);
+    rt::sleep_for(20s);
+    EXPECT_EQ(warnings, 1);
+  });
+  log::set_sink(nullptr);
+}
+
+TEST(EtcdCare, TheReportedQuotaCountsUnlessOneWasGiven) {
+  for (const bool reported : {true, false}) {
+    Bed bed;
+    bed.run([&] {
+      Node a(bed.runtime, bed.server, "a",
+             {.quota_bytes = 10 * kMiB, .use_reported_quota = reported});
+      a.kv.set_options({.reported_quota = 10 * kGiB});
+      rt::sleep_for(2s);
+      EXPECT_EQ(a.care->used_bytes() + a.care->available_bytes(), 8 * (reported ? kGiB : kMiB));
+    });
+  }
 }
 
 TEST(EtcdCare, HistoryIsCompactedWhereTheUserMayNotSeeEtcdsState) {

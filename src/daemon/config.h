@@ -50,7 +50,8 @@ struct Config {
   Nanos soft() const { return is_soft ? soft_timeout : Nanos::zero(); }  // 0: hard
   Nanos start_timeout = std::chrono::seconds(30);
   std::uint64_t etcd_quota = 2 * kGiB;  // its --quota-backend-bytes
-  std::string fence_agent = "none";     // none, pr, command:PATH
+  bool external_compaction = false;
+  std::string fence_agent = "none";  // none, pr, command:PATH
   Nanos fence_timeout = std::chrono::seconds(60);
   Nanos slow_threshold = std::chrono::seconds(1);    // 0: no slow-operation log
   Nanos longest_request = std::chrono::seconds(30);  // of the device, timeouts and retries included

@@ -210,6 +210,8 @@ NodeConfig Daemon::node_config() {
   node.membership.healthy = [this] { return device_->longest_wait() < config_.longest_request; };
   node.fs.soft = node.locks.soft = config_.soft();
   node.etcd.quota_bytes = config_.etcd_quota;
+  node.etcd.use_reported_quota = !config_.given.contains("etcd-quota");
+  node.etcd.external_compaction = config_.external_compaction;
   node.membership.fence_agent = fence_.agent ? fence_.said : "";
   node.fence_agent = fence_.agent.get();
   node.fencing.time_limit = config_.fence_timeout;

@@ -14,20 +14,34 @@
 namespace etcfs::input {
 namespace {
 
-constexpr std::array<std::string_view, 27> kKeys{"etcd",          "fs",
-                                                 "device",        "node",
-                                                 "mountpoint",    "options",
-                                                 "foreground",    "ca",
-                                                 "cert",          "key",
-                                                 "user",          "password-file",
-                                                 "ttl",           "start-timeout",
-                                                 "etcd-quota",    "fence-agent",
-                                                 "fence-timeout", "longest-request",
-                                                 "dirty-bytes",   "cached-inodes",
-                                                 "mover-rate",    "metrics",
-                                                 "power-saving",  "discard",
-                                                 "log-level",     "log-file",
-                                                 "slow-threshold"};
+constexpr std::array<std::string_view, 28> kKeys{"etcd",
+                                                 "fs",
+                                                 "device",
+                                                 "node",
+                                                 "mountpoint",
+                                                 "options",
+                                                 "foreground",
+                                                 "ca",
+                                                 "cert",
+                                                 "key",
+                                                 "user",
+                                                 "password-file",
+                                                 "ttl",
+                                                 "start-timeout",
+                                                 "etcd-quota",
+                                                 "fence-agent",
+                                                 "fence-timeout",
+                                                 "longest-request",
+                                                 "dirty-bytes",
+                                                 "cached-inodes",
+                                                 "mover-rate",
+                                                 "metrics",
+                                                 "power-saving",
+                                                 "discard",
+                                                 "log-level",
+                                                 "log-file",
+                                                 "slow-threshold",
+                                                 "external-compaction"};
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 
 bool is_key(std::string_view key) {

@@ -156,6 +156,7 @@ class Kv {
     std::int64_t db_bytes = 0, db_used_bytes = 0;
     Revision revision;
     std::vector<std::string> alarms;
+    std::int64_t quota_bytes = 0;  // positive if the server reports it (etcd 3.6)
   };
   virtual Result<Status> status(Time deadline) = 0;
 };

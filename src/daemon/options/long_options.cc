@@ -143,6 +143,8 @@ const std::vector<OptionSpec>& long_options() {
        "Time to wait for the device, and for etcd, at the start"},
       {"etcd-quota", size(&Config::etcd_quota),
        "etcd's --quota-backend-bytes; at 80 % of it nothing new is created"},
+      {"external-compaction", on_off(&Config::external_compaction),
+       "Never compact etcd's history: etcd itself or another program does"},
       {"fence-agent",
        text("AGENT", &Config::fence_agent, is_fence_agent, "none, pr or command:PATH"),
        "What ends a dead node's access to the device: none, pr (persistent reservations), or "

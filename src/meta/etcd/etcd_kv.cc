@@ -198,6 +198,7 @@ class EtcdKv final : public Kv {
     out.version = reply.version();
     out.db_bytes = reply.dbsize();
     out.db_used_bytes = reply.dbsizeinuse();
+    out.quota_bytes = reply.dbsizequota();
     out.revision = Revision{reply.header().revision()};
     for (const std::string& error : reply.errors()) {
       bool known = false;
