@@ -2,8 +2,10 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "fs/core/lock_report.h"
 #include "fs/durability/sync_request.h"
 #include "fs/impl.h"
+#include "input/values.h"
 #include "meta/schema/features.h"
 #include "meta/schema/xattrs.h"
 
@@ -84,6 +86,9 @@ Result<void> trim(Core& c, const Caller& caller) {
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   Impl& c = *impl_;
   if (name == kEvacuateRequest) return c.mover.progress();
+  if (name.starts_with(kLocksRequest))
+    if (const auto first = input::parse_count(name.substr(kLocksRequest.size())))
+      return c.advisory.report(*first);
   if (name == kSyncRequest) {
     ETCFS_CHECK(syncfs());
     return std::string();

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/core/core.h"
+#include "fs/core/lock_report.h"
 
 namespace etcfs::fs {
 namespace {
@@ -310,6 +311,22 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
 bool Advisory::held_here(Ino ino) const {
   const auto it = files_.find(ino);
   return it != files_.end() && it->second->mode == Mode::kLocal && !it->second->list.empty();
+}
+
+std::string Advisory::report(std::uint64_t first) const {
+  std::string text;
+  std::uint64_t number = 0;
+  for (const auto& [ino, file] : files_) {
+    if (file->mode != Mode::kLocal) continue;
+    for (const bool waiting : {false, true})
+      for (const AdvisoryLock& lock : waiting ? file->list.waiting : file->list.held) {
+        if (number++ < first) continue;
+        if (number - first > kLocksPerReply) return text;
+        text += fmt::format("{} {:d} {:d} {:d} {} {} {}\n", ino.v, waiting, lock.flock,
+                            lock.exclusive, lock.start, lock.end, lock.pid);
+      }
+  }
+  return text;
 }
 
 bool Advisory::held_by(Ino ino, std::uint64_t owner) const {

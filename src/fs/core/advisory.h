@@ -49,6 +49,8 @@ class Advisory {
                std::vector<meta::Mutation>& out);
   bool held_here(Ino ino) const;                     // there are locks, in memory
   bool held_by(Ino ino, std::uint64_t owner) const;  // by a process here, as far as is known
+  // The reply to kLocksRequest (lock_report.h), from entry `first` on. Does not block.
+  std::string report(std::uint64_t first) const;
   // Of a predecessor of this process, by file; before anything else. Does not block.
   void inherit(const std::vector<LegacyLock>& locks);
   void forget(Ino ino);    // the file is deleted
