@@ -9,6 +9,7 @@
 #include "block/identity.h"
 #include "block/space.h"
 #include "block/stamps/stamper.h"
+#include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
 #include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
@@ -55,6 +56,7 @@ struct Node::Impl {
   std::unique_ptr<block::Growth> growth;
   std::optional<block::Stamper> stamper;
   std::unique_ptr<cluster::EtcdCare> care;
+  std::optional<cluster::DeadSpaceMonitor> dead_space;
   std::unique_ptr<fs::Filesystem> fs;
   std::optional<rt::Periodic> gauge_refresh;
   std::vector<fs::OpenDescriptor> inherited;
@@ -245,6 +247,7 @@ struct Node::Impl {
     ETCFS_CHECK(fs->start());
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
     space->restored();
+    dead_space.emplace(kv, keys, *membership);
     fencing->start();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
@@ -295,6 +298,7 @@ struct Node::Impl {
     if (fs) written = fs->stop();
     if (gauge_refresh) gauge_refresh->stop();
     if (care) care->stop();
+    dead_space.reset();
     if (growth) growth->stop();
     if (locks && !fenced) locks->release_all();
     if (space && !fenced) space->give_back();
@@ -329,6 +333,7 @@ Node::~Node() {
   impl_->gauge_refresh.reset();
   impl_->fs.reset();
   impl_->care.reset();
+  impl_->dead_space.reset();
   impl_->growth.reset();
   impl_->stamper.reset();
   impl_->fencing.reset();
