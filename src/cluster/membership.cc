@@ -72,7 +72,7 @@ void Membership::Impl::beat_once() {
     else
       ETCFS_LOG_WARN("the device does not answer: this node gives no beat", field("node", node));
   }
-  if (!was_healthy) return;
+  if (!was_healthy || rt::now() < withhold_until) return;
   meta::Txn txn;
   txn.compares.push_back(guard->compare());
   txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(own_beat()), 0});

@@ -71,6 +71,7 @@ struct Membership::Impl {
   void fence_loop();
   Result<void> load_peers();  // blocks; also starts the watches
   void apply_beat(const meta::KeyValue& kv, bool deleted);
+  void note_fence_request(const meta::KeyValue& put);
   void apply_epoch(const meta::KeyValue& kv);
   std::optional<NodeName> silent_peer() const;
   void fence(const NodeName& name);  // blocks
@@ -92,7 +93,8 @@ struct Membership::Impl {
   bool lease_lost = false;
   // Own proven beats: start of the last one, and since when none was more than TTL/2 after another.
   Time last_beat{}, steady_since{};
-  Nanos outage{0};  // what came before that: so long etcd may have served nobody
+  Time withhold_until{};  // no heartbeats before then
+  Nanos outage{0};        // what came before that: so long etcd may have served nobody
   bool was_healthy = true;
   bool fenced = false, leaving = false, stopping = false;
   std::map<NodeName, Peer> peers;  // whose beat stands, without us

@@ -64,7 +64,10 @@ Result<void> Membership::Impl::load_peers() {
                              raises, meta::prefix_end(raises), next,
                              [this](const meta::WatchBatch& batch) {
                                for (const auto& e : batch.events)
-                                 if (e.type == meta::WatchEvent::Type::kPut) apply_epoch(e.kv);
+                                 if (e.type == meta::WatchEvent::Type::kPut) {
+                                   note_fence_request(e.kv);
+                                   apply_epoch(e.kv);
+                                 }
                              },
                              lost, limit));
   ETCFS_TRY(beat_watch, kv.watch(
@@ -82,6 +85,13 @@ void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {
   const Result<Epoch> value = meta::decode_epoch(seen.value);
   if (name && value) return learn_epoch(*name, *value);
   ETCFS_LOG_WARN("unreadable epoch record", field("key", seen.key));
+}
+
+// `etcfsctl fence` puts the unchanged epoch. If nobody then fences this node, it resumes.
+void Membership::Impl::note_fence_request(const meta::KeyValue& put) {
+  if (put.key != keys.epoch(node) || put.value != meta::encode_epoch(epoch)) return;
+  withhold_until = rt::now() + 2 * options.ttl + 1s;
+  ETCFS_LOG_WARN("an operator is fencing this node: it sends no heartbeats", field("node", node));
 }
 
 void Membership::Impl::apply_beat(const meta::KeyValue& seen, bool deleted) {

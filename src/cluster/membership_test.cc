@@ -272,6 +272,22 @@ TEST(Membership, SilenceUnderNospaceProvesNothing) {
   });
 }
 
+TEST(Membership, AFenceRequestExpiresIfNobodyFences) {
+  run_sim(5, [](rt::Runtime& runtime) {
+    sim::SimKvServer server(runtime);
+    Process a(server, "a", host("a"));
+    a.join_and_start();
+    ASSERT_TRUE(
+        server.txn({.success = {meta::PutOp{kKeys.epoch("a"), meta::encode_epoch(Epoch{1})}}})
+            .done());
+    rt::sleep_for(4s);
+    EXPECT_LT(a.membership.deadline(), rt::now());
+    rt::sleep_for(4s);
+    EXPECT_GT(a.membership.deadline(), rt::now());
+    EXPECT_EQ(a.fenced, 0);
+  });
+}
+
 TEST(Membership, SurvivorFencesADeadNodeAfterOneTtl) {
   for (std::uint64_t seed = 1; seed <= 20; ++seed) {
     SCOPED_TRACE(seed);
