@@ -32,7 +32,8 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
             [&](Family v) { image.family_counter = v; });
   } else if (kv.key == meta::stamp_key(image.keys)) {
     decoded(image, kv, meta::decode_stamps(kv.value), [](const meta::StampRecord&) {});
-  } else if (kv.key.starts_with(image.keys.all("ballast"))) {
+  } else if (kv.key.starts_with(image.keys.all("ballast")) ||
+             image.keys.parse_node("forgotten", kv.key)) {
     // Bytes that mean nothing: see cluster/etcd_care.h.
   } else {
     return false;

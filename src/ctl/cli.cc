@@ -350,8 +350,23 @@ int usage_error(const CLI::App& app, const std::string& why, std::ostream& err,
   return status;
 }
 
+// Sorts out [PATH] [MOUNTPOINT], in either order. Returns the path below the mount point.
+std::string take_path(Parsed& p) {
+  if (p.file.empty()) return {};
+  if (!p.mountpoint.empty() && split_at_mount(p.file).second.size() <= 1)
+    std::swap(p.file, p.mountpoint);
+  const auto [mount, rest] = split_at_mount(std::exchange(p.file, {}));
+  if (!mount.empty()) {
+    if (p.config_file.empty()) p.mountpoint = mount;
+  } else if (p.mountpoint.empty() && p.config_file.empty() && p.common.fs_name.empty()) {
+    p.mountpoint = rest;  // find_target() explains what is wrong with it
+  }
+  return rest;
+}
+
 int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
   const Verb& verb = *p.verb;
+  const std::string path = take_path(p);
   std::string why = apply_target(chosen_command(app), p, err);
   auto& operands = p.common.operands;
   if (why.empty() && verb.operands == Operands::kNodes && operands.empty())
@@ -359,7 +374,7 @@ int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& er
   if (why.empty() && verb.operands == Operands::kNode && operands.size() != 1)
     why = "exactly one node is required";
   if (!why.empty()) return usage_error(app, why, err, verb.usage_status);
-  if (!p.file.empty() && !p.file_on_mount) operands = {p.file};
+  if (verb.operands == Operands::kPath) operands = {path};
   if (verb.run_local) return verb.run_local(p.common, out, err);
   return run_session(p.common, out, err, verb.run, verb.failed_status);
 }

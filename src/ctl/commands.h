@@ -31,14 +31,6 @@ struct CheckOptions {
 int check(const Context& context, const CheckOptions& options);
 inline constexpr int kCheckFindings = 1, kCheckUnreadable = 2;
 
-struct FencedOptions {
-  NodeName node;
-  bool yes = false;                     // without a question
-  bool earlier = false;                 // it may live: only what its earlier lives have left
-  Nanos ttl = std::chrono::seconds(3);  // so long a living one may seem dead
-};
-int fenced(const Context& context, const FencedOptions& options);
-
 // These two ask a mount on this machine, not etcd.
 struct DefragOptions {
   std::vector<std::string> paths;  // files, or directories with all that is below them

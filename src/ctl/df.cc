@@ -20,23 +20,28 @@ int df(const Context& context) {
                        .field("total_bytes", s.total_blocks * kBlockBytes)
                        .field("used_bytes", used * kBlockBytes)
                        .field("free_bytes", s.free_blocks * kBlockBytes)
+                       .field("available_bytes", s.available_blocks * kBlockBytes)
+                       .field("dead_node_bytes", s.dead_node_bytes)
                        .field("inodes", overview->inodes)
                        .field("arenas", s.arenas)
                        .field("owned_arenas", s.owned_arenas)
                        .field("unmerged_freed_lists", s.freed_keys)
                        .end()
                        .text();
-    return 0;
+    return report_damage(context, *overview);
   }
+  const std::uint64_t usable = used + s.available_blocks;
   const std::uint64_t percent =
-      s.total_blocks == 0 ? 0 : (used * 100 + s.total_blocks - 1) / s.total_blocks;  // as df rounds
-  Table table({"FILESYSTEM", "SIZE", "USED", "FREE", "USE%", "INODES", "ARENAS", "OWNED"});
+      usable == 0 ? 100 : (used * 100 + usable - 1) / usable;  // as df rounds
+  Table table({"FILESYSTEM", "SIZE", "USED", "FREE", "USE%", "INODES", "ARENAS", "OWNED",
+               "AVAILABLE", "DEAD"});
   table.row({context.common.fs_name, human_bytes(s.total_blocks * kBlockBytes),
              human_bytes(used * kBlockBytes), human_bytes(s.free_blocks * kBlockBytes),
              fmt::format("{}%", percent), std::to_string(overview->inodes),
-             std::to_string(s.arenas), std::to_string(s.owned_arenas)});
+             std::to_string(s.arenas), std::to_string(s.owned_arenas),
+             human_bytes(s.available_blocks * kBlockBytes), human_bytes(s.dead_node_bytes)});
   context.out << table.text();
-  return 0;
+  return report_damage(context, *overview);
 }
 
 }  // namespace etcfs::ctl

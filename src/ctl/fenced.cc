@@ -3,24 +3,17 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
-#include <iostream>
 #include <optional>
 
 #include "base/text.h"
 #include "cluster/fence_records.h"
-#include "ctl/commands.h"
 #include "ctl/mkfs_etcd.h"
+#include "ctl/node_records.h"
+#include "ctl/output.h"
 #include "ctl/verb.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
-namespace {
-
-struct Standing {
-  Epoch epoch;
-  std::optional<meta::Beat> beat;
-  Revision beat_mod, fence_mod;  // 0: absent
-};
 
 Result<Standing> look(const Context& context, const NodeName& node) {
   const meta::Keys& keys = context.keys;
@@ -45,25 +38,7 @@ Result<Standing> look(const Context& context, const NodeName& node) {
   return out;
 }
 
-bool confirmed(const Context& context, const NodeName& node, const Standing& s, bool earlier) {
-  const std::string host =
-      s.beat && !s.beat->host.empty() ? escape_controls(s.beat->host) : "its last one";
-  context.out << fmt::format(
-                     "This frees the space of {}'{}' for others. It is right only if no machine on "
-                     "which it ran, {} {}, can write to\n"
-                     "the device any more: it is off, has booted since, or the device is detached "
-                     "from it. Else data is lost.\n"
-                     "Type the name of the node to go on: ",
-                     earlier ? "the earlier lives of " : "", node, earlier ? "but for" : "last",
-                     host)
-              << std::flush;
-  std::string answer;
-  return std::getline(std::cin, answer) && answer == node;
-}
-
-// One transaction: the epoch is over, its writes have ended, and no intent stands.
-Result<bool> declare(const Context& context, const NodeName& node, const Standing& s) {
-  const meta::Keys& keys = context.keys;
+meta::Txn if_unchanged(const meta::Keys& keys, const NodeName& node, const Standing& s) {
   meta::Txn txn;
   const auto unchanged = [&](std::string key, Revision mod) {
     meta::Compare c;
@@ -78,6 +53,45 @@ Result<bool> declare(const Context& context, const NodeName& node, const Standin
   same_epoch.key = keys.epoch(node);
   same_epoch.value = meta::encode_epoch(s.epoch);
   txn.compares.push_back(std::move(same_epoch));
+  return txn;
+}
+
+int require_known_nodes(const Context& context) {
+  for (const NodeName& node : context.common.operands) {
+    const auto found = meta::valid_node_name(node) ? look(context, node) : Standing{};
+    if (!found) return context.fail_etcd(found.error());
+    if (found->epoch.v != 0) continue;
+    if (const int status = context.require_filesystem()) return status;
+    return context.fail(fmt::format("no node '{}' was ever here", node));
+  }
+  return 0;
+}
+
+namespace {
+
+struct FencedOptions {
+  bool yes = false;      // without a question
+  bool earlier = false;  // it may live: only what its earlier lives have left
+  Nanos ttl{};           // so long a living one may seem dead
+};
+
+bool confirmed(const Context& context, const NodeName& node, const Standing& s, bool earlier) {
+  const std::string host =
+      s.beat && !s.beat->host.empty() ? escape_controls(s.beat->host) : "its last one";
+  const std::string question = fmt::format(
+      "This frees the space of {}'{}' for others. It is right only if no machine on "
+      "which it ran, {} {}, can write to\n"
+      "the device any more: it is off, has booted since, or the device is detached "
+      "from it. Else data is lost.\n"
+      "Type the name of the node to go on: ",
+      earlier ? "the earlier lives of " : "", node, earlier ? "but for" : "including", host);
+  return context.confirm(question, node);
+}
+
+// One transaction: the epoch is over, its writes have ended, and no intent stands.
+Result<bool> declare(const Context& context, const NodeName& node, const Standing& s) {
+  const meta::Keys& keys = context.keys;
+  meta::Txn txn = if_unchanged(keys, node, s);
   if (s.beat) {
     if (s.beat->epoch >= s.epoch)
       txn.success.emplace_back(
@@ -93,16 +107,11 @@ Result<bool> declare(const Context& context, const NodeName& node, const Standin
   return outcome.reply.succeeded;
 }
 
-}  // namespace
-
-int fenced(const Context& context, const FencedOptions& options) {
-  const NodeName& node = options.node;
+int fenced(const Context& context, const NodeName& node, const FencedOptions& options, Json& json) {
   auto first = look(context, node);
   if (!first) return context.fail_etcd(first.error());
-  if (first->epoch.v == 0) return context.fail(fmt::format("no node '{}' was ever here", node));
-  const bool holds = first->beat && first->beat->epoch >= first->epoch;
   const Nanos ttl = std::max<Nanos>(options.ttl, first->beat ? Nanos(first->beat->ttl) : Nanos());
-  if (holds && !options.earlier) {
+  if (first->holds_epoch() && !options.earlier) {
     const auto moved = listen(ttl, [&]() -> Result<bool> {
       ETCFS_TRY(const Standing now, look(context, node));
       return now.epoch != first->epoch || now.beat_mod != first->beat_mod;
@@ -130,12 +139,28 @@ int fenced(const Context& context, const FencedOptions& options) {
   auto arenas =
       cluster::free_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
   if (!arenas) return context.fail_etcd(arenas.error());
-  context.out << fmt::format("node '{}': {} arenas are free again\n", node, *arenas);
+  json.begin_object().field("name", node).field("freed_arenas", std::uint64_t{*arenas}).end();
+  if (!context.common.json)
+    context.out << fmt::format("node '{}': {} arenas are free again\n", node, *arenas);
   return 0;
 }
 
+int fenced_all(const Context& context, FencedOptions options) {
+  int status = require_known_nodes(context);
+  if (status != 0) return status;
+  if (options.ttl == Nanos{}) options.ttl = context.common.ttl;
+  Json json;
+  json.begin_object().field("fs", context.common.fs_name).begin_array("nodes");
+  for (const NodeName& node : context.common.operands)
+    status = std::max(status, fenced(context, node, options, json));
+  if (context.common.json) context.out << json.end().end().text();
+  return status;
+}
+
+}  // namespace
+
 Verb fenced_verb() {
-  auto options = std::make_shared<FencedOptions>(FencedOptions{.ttl = {}});
+  auto options = std::make_shared<FencedOptions>();
   return {.name = "fenced",
           .help = "Say that a dead node can write to the device no more: it is off, or detached",
           .options =
@@ -145,12 +170,8 @@ Verb fenced_verb() {
                    "Only its earlier lives, on machines that have no access any more; it may live"),
                duration_option("--ttl", options->ttl,
                                "Seconds after which a silent node counts as dead (default: 3)")},
-          .operands = Operands::kNode,
-          .run = [options](const Context& context) {
-            options->node = context.common.operands.at(0);
-            if (options->ttl == Nanos{}) options->ttl = context.common.ttl;
-            return fenced(context, *options);
-          }};
+          .operands = Operands::kNodes,
+          .run = [options](const Context& context) { return fenced_all(context, *options); }};
 }
 
 }  // namespace etcfs::ctl

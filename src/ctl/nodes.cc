@@ -19,7 +19,9 @@ std::string nodes_json(const Context& context, const Overview& o) {
         .field("state", state_name(node.state))
         .field("epoch", node.epoch.v)
         .field("arenas", node.arenas)
-        .field("quarantined_arenas", node.quarantined);
+        .field("quarantined_arenas", node.quarantined)
+        .field("dead_bytes", node.dead.bytes());
+    if (!node.live && node.beat) json.field("host", node.beat->host);
     if (node.fence)
       json.begin_object("fence")
           .field("epoch", node.fence->epoch.v)
@@ -46,19 +48,20 @@ int nodes(const Context& context) {
   if (!overview) return context.fail_etcd(overview.error());
   if (context.common.json) {
     context.out << nodes_json(context, *overview);
-    return 0;
+    return report_damage(context, *overview);
   }
   Table table(
       {"NODE", "STATE", "EPOCH", "ARENAS", "HOST", "ADDRESS", "VERSION", "STARTED", "MOUNTPOINT"});
   for (const NodeInfo& node : overview->nodes) {
-    const meta::Live live = node.live.value_or(meta::Live{});
+    const meta::Live live =
+        node.live.value_or(meta::Live{.host = node.beat ? node.beat->host : ""});
     table.row({node.name, std::string(state_name(node.state)), std::to_string(node.epoch.v),
-               std::to_string(node.arenas), or_dash(live.host), or_dash(live.address),
-               or_dash(live.version), node.live ? utc(live.started) : "-",
+               std::to_string(node.arenas + node.quarantined), or_dash(live.host),
+               or_dash(live.address), or_dash(live.version), node.live ? utc(live.started) : "-",
                or_dash(live.mountpoint)});
   }
   context.out << table.text() << quarantine_text(overview->nodes);
-  return 0;
+  return report_damage(context, *overview);
 }
 
 }  // namespace etcfs::ctl

@@ -4,6 +4,8 @@
 
 #include <algorithm>
 
+#include "block/overwrite_reserve.h"
+#include "ctl/output.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -35,24 +37,31 @@ class Loader {
     ETCFS_TRY(const meta::RangeReply epochs, read_all("epoch"));
     for (const meta::KeyValue& kv : epochs.kvs)
       if (auto node = keys_.parse_node("epoch", kv.key)) {
-        ETCFS_TRY(nodes[*node].epoch, meta::decode_epoch(kv.value));
+        take(kv, meta::decode_epoch(kv.value), nodes[*node].epoch);
       }
     ETCFS_TRY(const meta::RangeReply beat, read_all("beat"));
     for (const meta::KeyValue& kv : beat.kvs)
       if (auto node = keys_.parse_node("beat", kv.key)) {
         beats[*node] = kv.mod_revision;
-        ETCFS_TRY(nodes[*node].beat, meta::decode_beat(kv.value));
+        take(kv, meta::decode_beat(kv.value), nodes[*node].beat);
       }
     ETCFS_TRY(const meta::RangeReply live, read_all("live"));
     for (const meta::KeyValue& kv : live.kvs)
       if (auto node = keys_.parse_node("live", kv.key)) {
-        ETCFS_TRY(nodes[*node].live, meta::decode_live(kv.value));
+        take(kv, meta::decode_live(kv.value), nodes[*node].live);
       }
     ETCFS_TRY(const meta::RangeReply fences, read_all("fence"));
     for (const meta::KeyValue& kv : fences.kvs)
       if (auto node = keys_.parse_node("fence", kv.key)) {
-        ETCFS_TRY(nodes[*node].fence, meta::decode_fence(kv.value));
+        take(kv, meta::decode_fence(kv.value), nodes[*node].fence);
       }
+    ETCFS_TRY(const meta::RangeReply forgotten, read_all("forgotten"));
+    for (const meta::KeyValue& kv : forgotten.kvs) {
+      const auto node = nodes.find(keys_.parse_node("forgotten", kv.key).value_or(""));
+      if (node != nodes.end() && !node->second.beat &&
+          kv.value == meta::encode_epoch(node->second.epoch))
+        nodes.erase(node);
+    }
     for (auto& [name, node] : nodes) node.name = name;
     return {};
   }
@@ -60,13 +69,16 @@ class Loader {
   Result<void> load_space(const meta::Super& super, std::map<NodeName, NodeInfo>& nodes,
                           SpaceInfo& space) {
     space.arenas = super.arenas();
+    space.records.resize(space.arenas);
     space.total_blocks = super.device_blocks - 1;  // block 0 is the identity
     space.free_blocks = space.total_blocks;
     ETCFS_TRY(const meta::RangeReply arenas, read_all("arena"));
     for (const meta::KeyValue& kv : arenas.kvs) {
       auto n = keys_.parse_arena(kv.key);
-      if (!n || n->v >= super.arenas()) continue;  // check reports it
-      ETCFS_TRY(const meta::Arena arena, meta::decode_arena(kv.value));
+      if (!n || n->v >= super.arenas()) continue;            // check reports it
+      meta::Arena arena{.used_blocks = super.arena_blocks};  // a damaged one offers no space
+      take(kv, meta::decode_arena(kv.value), arena);
+      space.records[n->v] = arena;
       space.free_blocks -= std::min(space.free_blocks, arena.used_blocks);
       if (arena.owner.empty()) continue;
       ++space.owned_arenas;
@@ -80,7 +92,29 @@ class Loader {
     return {};
   }
 
+  Result<void> load_dead_space(Overview& out, Time deadline) {
+    ETCFS_TRY(auto dead, cluster::load_dead_space(kv_, keys_, out.super, live_epochs(out.nodes),
+                                                  revision_, deadline));
+    std::uint64_t withheld = block::overwrite_reserve_blocks(out.super.device_blocks);
+    for (const auto& [name, space] : dead) {
+      withheld += space.free_blocks;
+      out.space.dead_node_bytes += space.bytes();
+    }
+    out.space.available_blocks = out.space.free_blocks - std::min(out.space.free_blocks, withheld);
+    for (NodeInfo& node : out.nodes) node.dead = dead[node.name];
+    return {};
+  }
+
+  const std::vector<std::string>& damaged() const { return damaged_; }
+
  private:
+  template <class Record, class Field>
+  void take(const meta::KeyValue& kv, const Result<Record>& decoded, Field& field) {
+    if (!decoded) return damaged_.push_back(kv.key);
+    field = *decoded;
+  }
+
+  std::vector<std::string> damaged_;
   meta::Kv& kv_;
   const meta::Keys& keys_;
   const Time deadline_;
@@ -103,13 +137,23 @@ std::string_view state_name(NodeInfo::State state) {
   return "?";
 }
 
+std::map<NodeName, Epoch> live_epochs(const std::vector<NodeInfo>& nodes) {
+  std::map<NodeName, Epoch> epochs;
+  for (const NodeInfo& node : nodes)
+    if (node.live || node.state == NodeInfo::State::kAlive) epochs[node.name] = node.epoch;
+  return epochs;
+}
+
 std::string quarantine_text(const std::vector<NodeInfo>& nodes) {
-  std::string out;
+  std::string out, dead, returned;
   for (const NodeInfo& node : nodes) {
-    if (node.quarantined == 0 && !node.fence) continue;
-    out +=
-        fmt::format("{}: {} arenas of its earlier lives are not used until their writes have ended",
-                    node.name, node.quarantined);
+    if (node.dead.arenas == 0 && !node.fence) continue;
+    const bool earlier =
+        node.dead.arenas == node.quarantined && node.beat && node.beat->epoch == node.epoch;
+    (earlier ? returned : dead) += " " + node.name;
+    out += fmt::format("{}: {} in {} arenas{} cannot be used until its writes have ended",
+                       node.name, human_bytes(node.dead.bytes()), node.dead.arenas,
+                       earlier ? " of earlier epochs" : "");
     if (node.fence && !node.fence->worker.empty())
       out += fmt::format("; {} is fencing it", node.fence->worker);
     else if (node.fence)
@@ -118,7 +162,17 @@ std::string quarantine_text(const std::vector<NodeInfo>& nodes) {
       out += fmt::format(", {} tries have failed", node.fence->failed);
     out += '\n';
   }
+  if (!dead.empty())
+    out += "Once these hosts are off or detached from the device: etcfsctl fenced" + dead + '\n';
+  if (!returned.empty())
+    out += "Once the former hosts are off or detached: etcfsctl fenced --earlier" + returned + '\n';
   return out;
+}
+
+int report_damage(const Context& context, const Overview& overview) {
+  if (overview.damaged.empty()) return 0;
+  return context.fail(fmt::format("{}: {}; run 'etcfsctl check'", fmt::join(overview.damaged, ", "),
+                                  reason_text(Reason::kCorrupt)));
 }
 
 Result<Overview> load_overview(meta::Kv& kv, const meta::Keys& keys, Nanos look, Time deadline) {
@@ -134,6 +188,7 @@ Result<Overview> load_overview(meta::Kv& kv, const meta::Keys& keys, Nanos look,
   ETCFS_TRY(const meta::RangeReply inodes, loader.read_all("i", true));
   out.inodes = static_cast<std::uint64_t>(inodes.count);
   out.revision = loader.revision();
+  out.damaged = loader.damaged();
 
   if (look > Nanos{} && !beats.empty()) {
     rt::sleep_for(look);
@@ -157,6 +212,7 @@ Result<Overview> load_overview(meta::Kv& kv, const meta::Keys& keys, Nanos look,
     }
     out.nodes.push_back(std::move(node));
   }
+  ETCFS_CHECK(loader.load_dead_space(out, deadline + look));
   return out;
 }
 

@@ -3,8 +3,11 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
+#include <iostream>
+
 #include "base/log.h"
 #include "base/text.h"
+#include "ctl/mkfs_etcd.h"
 #include "input/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
 
@@ -94,6 +97,18 @@ int Context::fail_absent(int status) const {
               status);
 }
 
+int Context::require_filesystem() const {
+  const auto reply = kv.range({.key = keys.super()}, {}, deadline());
+  if (!reply) return fail_etcd(reply.error());
+  return reply->kvs.empty() ? fail_absent() : 0;
+}
+
+bool Context::confirm(std::string_view question, std::string_view expected) const {
+  (common.json ? err : out) << question << std::flush;
+  std::string answer;
+  return std::getline(std::cin, answer) && answer == expected;
+}
+
 int run_session(const Common& common, std::ostream& out, std::ostream& err,
                 const std::function<int(const Context&)>& command, int failed) {
   // What goes wrong is said in one line of our own.
@@ -142,7 +157,11 @@ Result<std::vector<std::string>> list_filesystems(meta::Kv& kv, Time deadline) {
       continue;
     }
     const std::string name = key.substr(kRoot.size(), slash - kRoot.size());
-    if (meta::valid_fs_name(name)) names.push_back(name);
+    if (meta::valid_fs_name(name)) {
+      ETCFS_TRY(const bool exists,
+                name_taken(kv, meta::Keys(name), deadline));  // epochs outlive it
+      if (exists) names.push_back(name);
+    }
     op.key = meta::prefix_end(std::string(kRoot) + name + "/");
   }
 }

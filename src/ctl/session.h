@@ -51,6 +51,10 @@ struct Context {
   int fail_etcd(Reason reason, int status = 1) const;
   // There is no filesystem of that name: says so, and which there are.
   int fail_absent(int status = 1) const;
+  // Returns 0 if the filesystem exists, and fails otherwise.
+  int require_filesystem() const;
+  // Whether the user replies to the question with `expected`.
+  bool confirm(std::string_view question, std::string_view expected) const;
 };
 
 inline constexpr int kFailed = 1, kUsage = 2;

@@ -47,6 +47,8 @@ std::string status_json(const Context& context, const Overview& o,
       .field("owned_arenas", o.space.owned_arenas)
       .field("total_bytes", o.space.total_blocks * kBlockBytes)
       .field("free_bytes", o.space.free_blocks * kBlockBytes)
+      .field("available_bytes", o.space.available_blocks * kBlockBytes)
+      .field("dead_node_bytes", o.space.dead_node_bytes)
       .field("inodes", o.inodes)
       .field("revision", static_cast<std::uint64_t>(o.revision.v));
   json.begin_array("features");
@@ -85,7 +87,7 @@ int status(const Context& context) {
   if (!etcd && etcd.error() != Reason::kAccess) return context.fail_etcd(etcd.error());
   if (context.common.json) {
     context.out << status_json(context, *overview, etcd);
-    return 0;
+    return report_damage(context, *overview);
   }
   const Overview& o = *overview;
   const auto features = meta::feature_names(o.super.incompatible_features);
@@ -103,6 +105,9 @@ int status(const Context& context) {
               << fmt::format("space       {} free of {}, {} inodes\n",
                              human_bytes(o.space.free_blocks * kBlockBytes),
                              human_bytes(o.space.total_blocks * kBlockBytes), o.inodes)
+              << fmt::format("available   {}; dead nodes hold {}\n",
+                             human_bytes(o.space.available_blocks * kBlockBytes),
+                             human_bytes(o.space.dead_node_bytes))
               << fmt::format("nodes       {} alive, {} silent, {} fenced, {} left\n", counts[0],
                              counts[1], counts[2], counts[3]);
   for (const NodeInfo& node : o.nodes)
@@ -116,7 +121,7 @@ int status(const Context& context) {
               ? ", fences by " + escape_controls(node.live->fence_agent)
               : "");
   context.out << quarantine_text(o.nodes);
-  return 0;
+  return report_damage(context, *overview);
 }
 
 }  // namespace etcfs::ctl

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <cstdlib>
+#include <filesystem>
 
 #include "base/text.h"
 #include "input/config_file.h"
@@ -95,6 +96,17 @@ input::Checked<Target> find_target(const Common& given, const std::string& path,
   if (target.common.endpoints.empty() && environment != nullptr)
     target.common.endpoints = input::split_list(environment);
   return target;
+}
+
+std::pair<std::string, std::string> split_at_mount(const std::string& path) {
+  std::error_code ignored;
+  const std::string full =
+      std::filesystem::absolute(path, ignored).lexically_normal().string() + '/';
+  for (auto slash = full.find('/', 1); slash != std::string::npos;
+       slash = full.find('/', slash + 1))
+    if (input::mount_of_path(full.substr(0, slash)))
+      return {full.substr(0, slash), full.substr(slash, full.size() - slash - 1)};
+  return {"", path};
 }
 
 std::optional<Ino> inode_on_mount(const Common& common, const std::string& path) {

@@ -22,6 +22,10 @@ struct Target {
 input::Checked<Target> find_target(const Common& given, const std::string& path,
                                    const std::string& config_file);
 
+// Splits a path into the mount point and the rest, without a lookup on the mount, which could wait
+// for a lock. The mount point is empty if the path leads to none.
+std::pair<std::string, std::string> split_at_mount(const std::string& path);
+
 // The inode of `path` if it is on a local mount of the filesystem that `common` names. The file is
 // synced first, so that etcd has its extents.
 std::optional<Ino> inode_on_mount(const Common& common, const std::string& path);

@@ -42,7 +42,7 @@ enum class Operands {
   kNone,
   kNode,   // exactly one
   kNodes,  // one or more
-  kPath,   // optional; a path that also selects the mount arrives in Common::mountpoint instead
+  kPath,   // optional; relative to Common::mountpoint, or else to the root of the filesystem
 };
 
 struct Verb {

@@ -157,7 +157,7 @@ TEST_F(Ctl, MkfsMakesAFilesystemThatCheckFindsClean) {
   Outcome df = ctl("df");
   EXPECT_EQ(df.status, 0);
   EXPECT_EQ(df.out.substr(df.out.find('\n') + 1),
-            name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0\n");
+            name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0      254.0 MiB  0 B\n");
   Outcome nodes = ctl("nodes");
   EXPECT_EQ(nodes.status, 0);
   EXPECT_EQ(nodes.out, "NODE  STATE  EPOCH  ARENAS  HOST  ADDRESS  VERSION  STARTED  MOUNTPOINT\n");
@@ -406,8 +406,9 @@ TEST_F(Ctl, StatesOfNodes) {
       "alive   left    2      0       -      -         -        -                     -\n"
       "fenced  fenced  5      0       -      -         -        -                     -\n"
       "left    left    6      0       -      -         -        -                     -\n"
-      "silent  silent  3      1       host1  10.0.0.1  0.1.0    1970-01-01T00:00:00Z  /mnt\n"
-      "silent: 1 arenas of its earlier lives are not used until their writes have ended\n");
+      "silent  silent  3      2       host1  10.0.0.1  0.1.0    1970-01-01T00:00:00Z  /mnt\n"
+      "silent: 0 B in 1 arenas of earlier epochs cannot be used until its writes have ended\n"
+      "Once the former hosts are off or detached: etcfsctl fenced --earlier silent\n");
   Beating beating(server->endpoint(), keys().beat("alive"), "\\010\\002");
   while (get(keys().beat("alive")) == "(absent)") ::usleep(50'000);
   Outcome alive = ctl("nodes");
@@ -415,6 +416,8 @@ TEST_F(Ctl, StatesOfNodes) {
   put(keys().beat("broken"), "\xff");
   Outcome broken = ctl("nodes");
   EXPECT_EQ(broken.status, 1);  // said, not skipped
+  EXPECT_NE(broken.out.find("host1"), std::string::npos) << broken.out;
+  EXPECT_NE(broken.err.find(keys().beat("broken")), std::string::npos) << broken.err;
   EXPECT_NE(broken.err.find("a stored record does not decode"), std::string::npos) << broken.err;
 }
 
@@ -462,6 +465,7 @@ TEST_F(Ctl, StatusTellsAll) {
   EXPECT_NE(
       status.out.find("device      64.0 MiB in 4 arenas of 16.0 MiB, 1 owned; overwrite redirect\n"
                       "space       63.6 MiB free of 64.0 MiB, 1 inodes\n"
+                      "available   46.0 MiB; dead nodes hold 15.6 MiB\n"
                       "nodes       0 alive, 1 silent, 0 fenced, 0 left\n"
                       "  n silent, epoch 3\n"),
       std::string::npos)

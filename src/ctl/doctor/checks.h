@@ -1,0 +1,31 @@
+// The checks of `etcfsctl doctor`. None of them changes etcd's keys or the device.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "ctl/session.h"
+
+namespace etcfs::ctl::doctor {
+
+enum class Level { kOk, kSkipped, kWarning, kError };
+
+struct Check {
+  std::string name;
+  Level level = Level::kOk;
+  std::string detail, advice;
+};
+using Checks = std::vector<Check>;
+
+// The level and the advice apply only if the check has not passed.
+inline Check verdict(std::string name, bool passed, Level level, std::string detail,
+                     std::string advice) {
+  return {std::move(name), passed ? Level::kOk : level, std::move(detail),
+          passed ? "" : std::move(advice)};
+}
+
+// Checks etcd, then calls `connected` if it can be used. Runs its own sessions.
+void check_etcd(const Common& common, Checks& checks,
+                const std::function<void(const Context&)>& connected);
+
+}  // namespace etcfs::ctl::doctor

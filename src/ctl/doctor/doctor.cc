@@ -1,0 +1,212 @@
+// etcfsctl doctor: the checks of the host, the device and the filesystem, and the report.
+#include <fcntl.h>
+#include <spdlog/fmt/fmt.h>
+#include <sys/syscall.h>
+#include <sys/utsname.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <array>
+#include <sstream>
+#include <system_error>
+
+#include "base/log.h"
+#include "block/identity.h"
+#include "block/uring_device.h"
+#include "ctl/doctor/checks.h"
+#include "ctl/mkfs_device.h"
+#include "ctl/mkfs_etcd.h"
+#include "ctl/output.h"
+#include "ctl/overview.h"
+#include "ctl/verb.h"
+#include "input/values.h"
+#include "meta/schema/features.h"
+
+namespace etcfs::ctl {
+namespace doctor {
+namespace {
+
+using enum Level;
+constexpr block::UringDevice::Options kReadOnly{.allow_file = true, .read_only = true};
+constexpr Nanos kHeartbeatWait = 1200ms;
+
+Check check_kernel() {
+  utsname host{};
+  ::uname(&host);
+  std::pair<int, int> version;
+  char dot = 0;
+  std::istringstream(host.release) >> version.first >> dot >> version.second;
+  const std::string detail = fmt::format("Linux {}", host.release);
+  if (version < std::pair(5, 10)) return {"kernel", kError, detail, "Use Linux 5.10 or later."};
+  return verdict(
+      "kernel", version >= std::pair(6, 18), kWarning, detail,
+      "Before Linux 6.18, sync and syncfs do not wait for EtcFS. Use fsync or 'etcfsctl sync'.");
+}
+
+Check check_control_file(const char* name, const std::string& path, Level level,
+                         const char* advice) {
+  const int fd = ::open(path.c_str(), O_RDWR | O_CLOEXEC);
+  const int error = errno;
+  if (fd < 0) return {name, level, path + ": " + std::generic_category().message(error), advice};
+  ::close(fd);
+  return {name, kOk, path};
+}
+
+// A kernel that allows io_uring gets as far as rejecting the null pointer.
+Check check_io_uring() {
+  const int error = ::syscall(SYS_io_uring_setup, 1, nullptr) < 0 ? errno : 0;
+  if (error == EFAULT) return {"io-uring", kOk, "available"};
+  return {
+      "io-uring", kWarning, std::generic_category().message(error),
+      "Device I/O falls back to threads. Check kernel.io_uring_disabled and the seccomp profile."};
+}
+
+Check check_reading(const std::string& path) {
+  const char* const advice =
+      "Check the path, run as root, and use a device that allows direct I/O in 4 KiB blocks.";
+  const auto device = block::UringDevice::open(path, kReadOnly);
+  block::Buffer buffer = block::Buffer::allocate(kBlockBytes);
+  const Time begin = rt::now();
+  const Result<void> read = device ? (*device)->read(0, buffer.span()) : device.error();
+  if (!read)
+    return {"device", kError, fmt::format("{}: {}", path, reason_text(read.error())), advice};
+  const std::chrono::duration<double, std::milli> took = rt::now() - begin;
+  return verdict("device", (*device)->is_block_device(), kWarning,
+                 fmt::format("{}: {}, one read took {:.1f} ms", path,
+                             human_bytes((*device)->size_bytes()), took.count()),
+                 "Other hosts cannot share a regular file. Use a shared block device.");
+}
+
+// Returns whether the device can be read.
+bool check_device(const std::string& path, Checks& checks) {
+  bool readable = false;
+  rt::Runtime runtime({.stack_bytes = kMiB});
+  rt::Group group(runtime, "doctor");
+  group.spawn([&] {
+    checks.push_back(check_reading(path));
+    readable = checks.back().level != kError;
+    runtime.stop();
+  });
+  runtime.run();
+  return readable;
+}
+
+Check check_identity(const std::string& path, const meta::Super& super) {
+  const auto device = block::UringDevice::open(path, kReadOnly);
+  const Result<void> same = device ? block::verify_device(**device, super) : device.error();
+  if (same) return {"identity", kOk, "the device belongs to this filesystem"};
+  return {"identity", kError, std::string(reason_text(same.error())),
+          "Run 'etcfsctl check --device'."};
+}
+
+void check_before_mkfs(const Context& context, const std::string& device, Checks& checks) {
+  const auto taken = name_taken(context.kv, context.keys, context.deadline());
+  if (!taken || *taken)
+    return checks.push_back({"filesystem", kError, "its record 'super' is missing",
+                             "Run 'etcfsctl fsck', or repeat an interrupted 'etcfsctl destroy'."});
+  checks.push_back({"filesystem", kWarning,
+                    fmt::format("'{}' does not exist", context.common.fs_name),
+                    "Check --fs, or create it with 'etcfsctl mkfs'."});
+  if (device.empty()) return;
+  std::string why;
+  const auto found = find_signature(device, why);
+  if (found) why = found->what;
+  checks.push_back(
+      verdict("device-contents", why.empty(), kWarning, why.empty() ? "no signature found" : why,
+              "Make sure that this is the right device: 'mkfs --force' destroys its data."));
+}
+
+Check check_nodes(const Overview& overview) {
+  std::vector<std::string> dead;
+  for (const NodeInfo& node : overview.nodes)
+    if (node.dead.arenas > 0 || node.fence || node.state == NodeInfo::State::kSilent)
+      dead.push_back(node.name);
+  if (dead.empty()) return {"dead-nodes", kOk, "none holds space"};
+  return {"dead-nodes", kWarning,
+          fmt::format("{} held by {}", human_bytes(overview.space.dead_node_bytes),
+                      fmt::join(dead, ", ")),
+          "See 'etcfsctl nodes'. Once a host is off or detached, run 'etcfsctl fenced NODE'."};
+}
+
+void check_filesystem(const Context& context, const std::string& device, Checks& checks) {
+  const auto overview = load_overview(context.kv, context.keys, kHeartbeatWait, context.deadline());
+  if (!overview && overview.error() == Reason::kNotFound)
+    return check_before_mkfs(context, device, checks);
+  if (!overview || !overview->damaged.empty())
+    return checks.push_back(
+        {"filesystem", kError,
+         std::string(reason_text(overview ? Reason::kCorrupt : overview.error())),
+         "Run 'etcfsctl check'."});
+  const meta::Super& super = overview->super;
+  const SpaceInfo& space = overview->space;
+  checks.push_back(
+      verdict("filesystem", (meta::kKnownFeatures & ~super.incompatible_features) == 0, kWarning,
+              fmt::format("'{}', {} inodes", context.common.fs_name, overview->inodes),
+              "Some features are off. Run 'etcfsctl upgrade' once all nodes run this release."));
+  checks.push_back(
+      verdict("space", space.available_blocks >= space.total_blocks / 10, kWarning,
+              fmt::format("{} of {} available", human_bytes(space.available_blocks * kBlockBytes),
+                          human_bytes(space.total_blocks * kBlockBytes)),
+              "Delete files, grow the device or free the space of dead nodes."));
+  checks.push_back(check_nodes(*overview));
+  if (device.empty()) return;
+  checks.push_back(check_identity(device, super));
+}
+
+int report(const Checks& checks, bool as_json, std::ostream& out) {
+  constexpr std::array kLevels{"ok", "skipped", "warning", "error"};
+  const bool healthy = std::ranges::count(checks, kError, &Check::level) == 0;
+  Table table({"RESULT", "CHECK", "DETAIL"});
+  Json json;
+  json.begin_object().field("ok", healthy).begin_array("checks");
+  for (const Check& check : checks) {
+    const char* const level = kLevels.at(static_cast<std::size_t>(check.level));
+    json.begin_object()
+        .field("name", check.name)
+        .field("result", level)
+        .field("detail", check.detail)
+        .field("advice", check.advice)
+        .end();
+    table.row({level, check.name, check.detail});
+    if (!check.advice.empty()) table.row({"", "", "-> " + check.advice});
+  }
+  out << (as_json ? json.end().end().text() : table.text());
+  return healthy ? 0 : kFailed;
+}
+
+int examine(const Common& common, std::string device, std::ostream& out) {
+  log::set_sink([](log::Level, const std::string&) {});
+  Checks checks{check_kernel(),
+                check_control_file("fuse", "/dev/fuse", kError,
+                                   "Run 'modprobe fuse', or give the container this device."),
+                check_control_file("loop", "/dev/loop-control", kWarning,
+                                   "Without loop devices, umount and syncfs do not wait for EtcFS. "
+                                   "Run 'modprobe loop' as root."),
+                check_io_uring()};
+  if (device.empty()) device = common.setting("device");
+  if (device.empty()) {
+    checks.push_back({"device", kSkipped, "give a mount point, --config or --device"});
+  } else if (!check_device(device, checks)) {
+    device.clear();
+  }
+  check_etcd(common, checks,
+             [&](const Context& context) { check_filesystem(context, device, checks); });
+  return report(checks, common.json, out);
+}
+
+}  // namespace
+}  // namespace doctor
+
+Verb doctor_verb() {
+  auto device = std::make_shared<std::string>();
+  return {.name = "doctor",
+          .help = "Check the kernel, the device and etcd, and give advice; also works before mkfs",
+          .options = {text_option("--device", "PATH", *device,
+                                  "The shared device (default: that of the mount or --config)")},
+          .exit_help = "Exit status: 0 no errors (warnings are possible), 1 errors, 2 wrong usage.",
+          .run_local = [device](const Common& common, std::ostream& out, std::ostream&) {
+            return doctor::examine(common, *device, out);
+          }};
+}
+
+}  // namespace etcfs::ctl

@@ -1,0 +1,160 @@
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <sstream>
+
+#include "cluster/etcd_care.h"
+#include "ctl/doctor/checks.h"
+#include "ctl/output.h"
+#include "input/values.h"
+
+namespace etcfs::ctl::doctor {
+namespace {
+
+using enum Level;
+constexpr int kSamples = 21;
+constexpr Nanos kSlowCommit = 25ms;
+
+// Runs `body` once etcd has replied. Returns why it has not, or an empty string.
+std::string with_etcd(Common common, const std::function<void(const Context&)>& body) {
+  if (common.fs_name.empty()) common.fs_name = "doctor";  // only read, to get a reply
+  std::ostringstream said;
+  const int status = run_session(common, said, said, [&](const Context& context) {
+    const auto reply = context.kv.range({.key = context.keys.super()}, {}, context.deadline());
+    // kAccess without a cause means a good login without rights, which check_rights() reports.
+    if (!reply && (reply.error() != Reason::kAccess || !context.etcd_cause->empty()))
+      return context.fail_etcd(reply.error());
+    body(context);
+    return 0;
+  });
+  std::string program, why;
+  std::istringstream line(said.str());
+  if (status != 0) std::getline(line >> program >> std::ws, why);
+  return why;
+}
+
+Check failed(std::string name, Reason reason) {
+  return {std::move(name), kError, std::string(reason_text(reason)),
+          "Check 'etcdctl endpoint health'."};
+}
+
+// An empty nested transaction changes nothing, but is written to the Raft log like any commit.
+Check check_latency(const Context& context) {
+  meta::Txn empty;
+  empty.success.emplace_back(meta::TxnOp{std::make_shared<meta::Txn>()});
+  std::vector<std::chrono::duration<double, std::milli>> times;
+  for (int i = 0; i < kSamples; ++i) {
+    const Time begin = rt::now();
+    const meta::TxnOutcome outcome = context.kv.txn(empty, context.deadline());
+    if (!outcome.done()) return failed("etcd-latency", outcome.reason);
+    times.emplace_back(rt::now() - begin);
+  }
+  std::ranges::sort(times);
+  const auto median = times[kSamples / 2], slowest = times.back();
+  return verdict(
+      "etcd-latency", median < kSlowCommit && slowest < context.common.ttl / 6, kWarning,
+      fmt::format("{} commits: median {:.1f} ms, slowest {:.1f} ms", kSamples, median.count(),
+                  slowest.count()),
+      "Each fsync and lock transfer waits for a commit. Give etcd its own SSD near the nodes.");
+}
+
+// etcd checks the rights for both branches, and a transaction without compares never fails.
+Check check_rights(const Context& context) {
+  const std::string& prefix = context.keys.prefix();
+  meta::Txn txn;
+  txn.failure = {meta::RangeOp{prefix, meta::prefix_end(prefix)}, meta::DeleteOp{prefix + "!", {}},
+                 meta::DeleteOp{prefix + "~", {}}};
+  const meta::TxnOutcome outcome = context.kv.txn(txn, context.deadline());
+  if (!outcome.done() && outcome.reason != Reason::kAccess)
+    return failed("etcd-rights", outcome.reason);
+  return verdict(
+      "etcd-rights", outcome.done(), kError,
+      fmt::format("this user may {}read and write {}", outcome.done() ? "" : "not ", prefix),
+      "Run 'etcdctl role grant-permission ROLE --prefix=true readwrite " + prefix + "'.");
+}
+
+Check check_compaction(const Context& context) {
+  if (input::parse_switch(context.common.setting("external-compaction")).value_or(false))
+    return {"etcd-compaction", kSkipped, "left to others by external-compaction"};
+  const auto allowed = cluster::may_compact(context.kv, context.deadline());
+  if (!allowed) return failed("etcd-compaction", allowed.error());
+  return verdict("etcd-compaction", *allowed, kWarning,
+                 *allowed ? "this user may compact"
+                          : "this user may not compact, so heartbeats will fill the database",
+                 "Give the user the role root, or start etcd with --auto-compaction-retention=5m "
+                 "and mount with --external-compaction.");
+}
+
+Check check_quota(const Common& common, const meta::Kv::Status& status) {
+  const std::uint64_t standard = cluster::EtcdCareOptions().quota_bytes;
+  const std::uint64_t configured =
+      input::parse_size(common.setting("etcd-quota")).value_or(standard);
+  const bool reported = status.quota_bytes > 0 && configured == standard;
+  const std::uint64_t quota =
+      reported ? static_cast<std::uint64_t>(status.quota_bytes) : configured;
+  const auto used = static_cast<std::uint64_t>(status.db_used_bytes);
+  const auto file = static_cast<std::uint64_t>(status.db_bytes);
+  const std::string detail =
+      fmt::format("{} in use, file {}, quota {} ({})", human_bytes(used), human_bytes(file),
+                  human_bytes(quota), reported ? "reported by etcd" : "the option etcd-quota");
+  if (used >= quota / 10 * 7)
+    return {
+        "etcd-quota", used >= quota / 10 * 8 ? kError : kWarning, detail,
+        "New files fail from 80 %. Delete files, or raise --quota-backend-bytes and etcd-quota."};
+  if (status.quota_bytes > 0 && quota > static_cast<std::uint64_t>(status.quota_bytes))
+    return {"etcd-quota", kWarning, detail,
+            "etcd reports a smaller quota. Check its --quota-backend-bytes."};
+  return verdict("etcd-quota", file < quota / 10 * 9, kWarning, detail,
+                 "Run 'etcdctl defrag' on one member at a time.");
+}
+
+void check_status(const Context& context, Checks& checks) {
+  const auto status = context.kv.status(context.deadline());
+  if (!status && status.error() == Reason::kAccess)
+    return checks.push_back({"etcd-status", kWarning,
+                             "this user may not read etcd's version, size and alarms",
+                             "Nodes cannot see the database fill up. Give the user the role root, "
+                             "or monitor etcd itself."});
+  if (!status) return checks.push_back(failed("etcd-status", status.error()));
+  checks.push_back(verdict(
+      "etcd-version", !cluster::known_bad_server(status->version), kWarning, status->version,
+      "This version can return stale reads. Use 3.4.42, 3.5.28, 3.6.9 or later."));
+  checks.push_back(check_quota(context.common, *status));
+  checks.push_back(
+      verdict("etcd-alarms", status->alarms.empty(), kError,
+              status->alarms.empty() ? "none" : input::join_list(status->alarms),
+              "For NOSPACE run 'etcfsctl rescue'. For CORRUPT replace the damaged member."));
+}
+
+void check_members(Common common, const std::vector<std::string>& endpoints, Checks& checks) {
+  common.timeout_s = std::min(common.timeout_s, 3.0);
+  for (const std::string& endpoint : endpoints) {
+    common.endpoints = {endpoint};
+    const std::string why = with_etcd(common, [](const Context&) {});
+    checks.push_back(verdict("etcd-member", why.empty(), kWarning, why.empty() ? endpoint : why,
+                             "Restart or replace this member before another one fails."));
+  }
+}
+
+}  // namespace
+
+void check_etcd(const Common& common, Checks& checks,
+                const std::function<void(const Context&)>& connected) {
+  if (common.endpoints.empty())
+    return checks.push_back({"etcd", kSkipped, "give a mount point, --config or --etcd"});
+  std::vector<std::string> endpoints;
+  const std::string why = with_etcd(common, [&](const Context& context) {
+    endpoints = context.common.endpoints;
+    checks.push_back({"etcd", kOk, input::join_list(endpoints)});
+    checks.push_back(check_latency(context));
+    check_status(context, checks);
+    checks.push_back(check_compaction(context));
+    checks.push_back(common.fs_name.empty() ? Check{"etcd-rights", kSkipped, "give --fs"}
+                                            : check_rights(context));
+    if (checks.back().level == kOk) connected(context);
+  });
+  if (!why.empty()) checks.push_back({"etcd", kError, why, "No node can mount until this works."});
+  if (endpoints.size() > 1) check_members(common, endpoints, checks);
+}
+
+}  // namespace etcfs::ctl::doctor

@@ -1,0 +1,276 @@
+// etcfsctl locks: the holders and waiters of cluster locks and advisory locks, by path.
+#include <fcntl.h>
+#include <spdlog/fmt/fmt.h>
+#include <sys/stat.h>
+#include <sys/xattr.h>
+
+#include <algorithm>
+#include <sstream>
+#include <tuple>
+
+#include "ctl/inspect/paths.h"
+#include "ctl/output.h"
+#include "ctl/verb.h"
+#include "fs/core/lock_report.h"
+#include "meta/schema/records.h"
+
+namespace etcfs::ctl {
+namespace {
+
+struct Lock {
+  Ino ino;                // for "inodes", the directory of the family
+  std::string_view type;  // rename, entries, inode, inodes, flock or posix
+  bool waiting = false, exclusive = false;
+  NodeName node;
+  std::uint64_t first = 0, last = 0;  // inode numbers; bytes for advisory locks
+  std::uint64_t pid = 0;
+  std::string path;
+
+  bool advisory() const { return type == "flock" || type == "posix"; }
+  const char* state() const { return waiting ? "waiting" : "held"; }
+  const char* mode() const { return exclusive ? "exclusive" : "shared"; }
+};
+
+// Collects the locks of current epochs: all of them, or those that cover one file.
+class LockReader {
+ public:
+  LockReader(const Context& context, std::optional<Ino> file) : context_(context), file_(file) {}
+
+  Result<void> read_cluster_locks() {
+    const meta::Keys& keys = context_.keys;
+    ETCFS_CHECK(
+        for_each_key(context_, keys.all("epoch"), [&](const meta::KeyValue& item) -> Result<void> {
+          ETCFS_TRY(const Epoch epoch, meta::decode_epoch(item.value));
+          if (const auto node = keys.parse_node("epoch", item.key)) epochs_[*node] = epoch;
+          return {};
+        }));
+    const auto add = [this](const meta::KeyValue& item) { return add_cluster_lock(item); };
+    ETCFS_CHECK(
+        for_each_key(context_, file_ ? keys.family_locks(file_->family()) : keys.all("lock"), add));
+    return for_each_key(context_, file_ ? keys.family_wants(file_->family()) : keys.all("want"),
+                        add);
+  }
+
+  Result<void> read_advisory_locks() {
+    return for_each_key(context_, file_ ? context_.keys.plock(*file_) : context_.keys.all("plock"),
+                        [this](const meta::KeyValue& item) { return add_advisory_locks(item); });
+  }
+
+  // False if there is no mount, or it does not reply.
+  bool read_mount() {
+    for (std::size_t count = 0;;) {
+      std::string reply(64 * kKiB, '\0');
+      const std::string request = fmt::format("{}{}", fs::kLocksRequest, count);
+      const ssize_t size = ::getxattr(context_.common.mountpoint.c_str(), request.c_str(),
+                                      reply.data(), reply.size());
+      if (size < 0) return false;
+      std::istringstream lines(reply.substr(0, static_cast<std::size_t>(size)));
+      const std::size_t before = count;
+      Lock lock{.node = context_.common.setting("node")};
+      for (bool flock = false; lines >> lock.ino.v >> lock.waiting >> flock >> lock.exclusive >>
+                               lock.first >> lock.last >> lock.pid;
+           ++count) {
+        lock.type = flock ? "flock" : "posix";
+        if (!file_ || lock.ino == *file_) locks_.push_back(lock);
+      }
+      if (count - before < fs::kLocksPerReply) return true;
+    }
+  }
+
+  const std::vector<Lock>& locks() const { return locks_; }
+
+ private:
+  Result<void> add_cluster_lock(const meta::KeyValue& item) {
+    const auto request = context_.keys.parse_want(item.key);
+    const auto key = request ? request : context_.keys.parse_lock(item.key);
+    if (!key || epochs_[key->node] != key->epoch) return {};
+    ETCFS_TRY(const meta::LockRecord record, meta::decode_lock(item.value));
+    const Ino directory(key->family, 0);
+    const auto add = [&](Ino ino, std::string_view type, meta::LockMode mode, Ino first, Ino last) {
+      if (mode == meta::LockMode::kNone) return;
+      locks_.push_back({ino, type, request.has_value(), mode == meta::LockMode::kExclusive,
+                        key->node, first.v, last.v});
+    };
+    const bool rename = key->family == kRenameFamily;
+    if (!file_) add(directory, rename ? "rename" : "entries", record.names, {}, {});
+    if (rename) return {};
+    for (const meta::FileRange& range : record.files) {
+      const Ino first(key->family, std::max(range.first, 1U)), last(key->family, range.last);
+      if (file_) {
+        if (first <= *file_ && *file_ <= last) add(*file_, "inode", range.mode, {}, {});
+      } else if (first == last) {
+        add(first, "inode", range.mode, {}, {});
+      } else if (first < last) {
+        add(directory, "inodes", range.mode, first, last);
+      }
+    }
+    return {};
+  }
+
+  Result<void> add_advisory_locks(const meta::KeyValue& item) {
+    const auto ino = context_.keys.parse_plock(item.key);
+    if (!ino) return {};
+    ETCFS_TRY(const meta::AdvisoryLocks list, meta::decode_advisory(item.value));
+    for (const bool waiting : {false, true})
+      for (const meta::AdvisoryLock& lock : waiting ? list.waiting : list.held)
+        if (epochs_[lock.node] == lock.epoch)
+          locks_.push_back({*ino, lock.flock ? "flock" : "posix", waiting, lock.exclusive,
+                            lock.node, lock.start, lock.end, static_cast<std::uint64_t>(lock.pid)});
+    return {};
+  }
+
+  const Context& context_;
+  const std::optional<Ino> file_;
+  std::map<NodeName, Epoch> epochs_;
+  std::vector<Lock> locks_;
+};
+
+std::string path_argument(const Common& common) {
+  return common.operands.empty() ? "" : common.operands[0];
+}
+
+Result<Ino> find_argument(const Context& context) {
+  const std::string& mount = context.common.mountpoint;
+  const std::string path = path_argument(context.common);
+  if (mount.empty()) return resolve_path(context, kRootIno, path);
+  struct statx top {
+  }, target{};
+  if (::statx(AT_FDCWD, mount.c_str(), AT_STATX_DONT_SYNC, STATX_INO, &top) != 0)
+    return Reason::kNotFound;
+  // The kernel calls the root 1 until it has read its attributes.
+  const auto ino = resolve_path(context, std::max(Ino(top.stx_ino), kRootIno), path);
+  if (ino || ino.error() != Reason::kNotFound) return ino;
+  // Only the mount knows symbolic links and names that are not committed yet.
+  if (::statx(AT_FDCWD, (mount + "/" + path).c_str(), AT_STATX_DONT_SYNC, STATX_INO, &target) !=
+          0 ||
+      target.stx_dev_major != top.stx_dev_major || target.stx_dev_minor != top.stx_dev_minor)
+    return Reason::kNotFound;
+  return Ino(target.stx_ino);
+}
+
+// A node with the exclusive lock of a file keeps its advisory locks in memory until another node
+// calls stat(). That call would hang behind existing waiters.
+bool make_holder_publish(const Common& common, const std::vector<Lock>& locks) {
+  if (common.mountpoint.empty() || std::ranges::any_of(locks, &Lock::waiting)) return false;
+  const auto remote = [&](const Lock& lock) {
+    return lock.exclusive && lock.node != common.setting("node");
+  };
+  struct stat ignored {};
+  return std::ranges::any_of(locks, remote) &&
+         ::stat((common.mountpoint + "/" + path_argument(common)).c_str(), &ignored) == 0;
+}
+
+void keep_contended(std::vector<Lock>& locks) {
+  const auto unit = [](const Lock& lock) {
+    return lock.advisory() ? lock.ino : Ino(lock.ino.family(), 0);
+  };
+  std::set<Ino> contended;
+  for (const Lock& lock : locks)
+    if (lock.waiting) contended.insert(unit(lock));
+  std::erase_if(locks, [&](const Lock& lock) { return !contended.contains(unit(lock)); });
+}
+
+// Fills in the paths, drops the locks outside `top` and sorts the rest.
+Result<void> arrange_by_path(const Context& context, Ino top, std::vector<Lock>& locks) {
+  std::set<Ino> inodes{top};
+  for (const Lock& lock : locks) inodes.insert(lock.ino);
+  PathFinder finder(context, std::move(inodes));
+  for (Lock& lock : locks) {
+    ETCFS_TRY(lock.path, finder.path_of(lock.type == "rename" ? kRootIno : lock.ino));
+  }
+  ETCFS_TRY(const std::string base, finder.path_of(top));
+  if (top != kRootIno)
+    std::erase_if(locks, [&](const Lock& lock) {
+      return lock.ino != top && (base.empty() || !lock.path.starts_with(base + "/"));
+    });
+  std::ranges::stable_sort(locks, {}, [](const Lock& lock) {
+    return std::tie(lock.path, lock.ino, lock.type, lock.waiting);
+  });
+  return {};
+}
+
+std::string table_text(const std::vector<Lock>& locks, const std::set<NodeName>& unasked) {
+  Table table({"TYPE", "STATE", "MODE", "NODE", "PID", "RANGE", "PATH"});
+  for (const Lock& lock : locks) {
+    std::string range = "-";
+    if (lock.type == "posix" || lock.type == "inodes")
+      range = fmt::format("{}-{}", lock.first,
+                          lock.last >= INT64_MAX ? "EOF" : std::to_string(lock.last));
+    if (lock.type == "inodes" && lock.last - lock.first == kMaxIndex - 1) range = "all";
+    table.row({std::string(lock.type), lock.state(), lock.mode(), lock.node,
+               lock.pid != 0 ? std::to_string(lock.pid) : "-", range,
+               lock.path.empty() ? fmt::format("(inode {})", lock.ino.v) : lock.path});
+  }
+  if (unasked.empty()) return table.text();
+  return table.text() +
+         fmt::format(
+             "Not shown: advisory locks on files held exclusively by {}. Name a file on a mount, "
+             "or run this as root on that node's mount.\n",
+             fmt::join(unasked, ", "));
+}
+
+std::string json_text(const Common& common, const std::vector<Lock>& locks,
+                      const std::set<NodeName>& unasked) {
+  Json json;
+  json.begin_object().field("fs", common.fs_name).begin_array("locks");
+  for (const Lock& lock : locks) {
+    json.begin_object()
+        .field("path", lock.path)
+        .field("ino", lock.ino.v)
+        .field("type", lock.type)
+        .field("state", lock.state())
+        .field("mode", lock.mode())
+        .field("node", lock.node);
+    if (lock.advisory()) json.field("pid", lock.pid);
+    if (lock.type == "posix" || lock.type == "inodes")
+      json.field("first", lock.first).field("last", lock.last);
+    json.end();
+  }
+  json.end().begin_array("nodes_not_asked");
+  for (const NodeName& node : unasked) json.item(node);
+  return json.end().end().text();
+}
+
+Result<std::string> report(const Context& context, Ino top, bool only_contended) {
+  LockReader reader(context, top.is_directory() ? std::nullopt : std::optional(top));
+  ETCFS_CHECK(reader.read_cluster_locks());
+  const bool published = !top.is_directory() && make_holder_publish(context.common, reader.locks());
+  ETCFS_CHECK(reader.read_advisory_locks());
+  const NodeName asked = reader.read_mount() ? context.common.setting("node") : "";
+  std::vector<Lock> locks = reader.locks();
+  if (only_contended) keep_contended(locks);
+  ETCFS_CHECK(arrange_by_path(context, top, locks));
+  std::set<NodeName> unasked;
+  for (const Lock& lock : locks)
+    if (!published && lock.type.starts_with("inode") && lock.exclusive && !lock.waiting &&
+        lock.node != asked)
+      unasked.insert(lock.node);
+  return context.common.json ? json_text(context.common, locks, unasked)
+                             : table_text(locks, unasked);
+}
+
+int list_locks(const Context& context, bool only_contended) {
+  if (const int status = context.require_filesystem()) return status;
+  const auto top = find_argument(context);
+  if (!top && top.error() == Reason::kNotFound)
+    return context.fail(
+        fmt::format("no file {} in {}", path_argument(context.common), context.common.fs_name));
+  const Result<std::string> text = top ? report(context, *top, only_contended) : top.error();
+  if (!text) return context.fail_etcd(text.error());
+  context.out << *text;
+  return 0;
+}
+
+}  // namespace
+
+Verb locks_verb() {
+  auto contended = std::make_shared<bool>();
+  return {.name = "locks",
+          .help = "List the holders and waiters of cluster locks and advisory locks",
+          .options = {flag_option("--contended", *contended,
+                                  "Only files and directories with a waiter")},
+          .operands = Operands::kPath,
+          .run = [contended](const Context& context) { return list_locks(context, *contended); }};
+}
+
+}  // namespace etcfs::ctl

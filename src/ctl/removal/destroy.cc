@@ -1,0 +1,121 @@
+// etcfsctl destroy. `super` is deleted first, so nobody can mount what an interrupted run leaves,
+// and a second run deletes the rest.
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+
+#include "block/identity.h"
+#include "block/uring_device.h"
+#include "ctl/mkfs_etcd.h"
+#include "ctl/output.h"
+#include "ctl/verb.h"
+
+namespace etcfs::ctl {
+namespace {
+
+struct DestroyOptions {
+  bool yes = false;
+  std::string device;
+};
+
+// Returns an exit status. With 0, no heartbeat is newer than `heartbeats`.
+int require_unmounted(const Context& context, Revision& heartbeats) {
+  auto life = look_for_life(context.kv, context.keys, Nanos{}, context.deadline());
+  if (life && !life->may_write.empty())
+    life = look_for_life(context.kv, context.keys, context.common.ttl, context.deadline());
+  if (!life) return context.fail_etcd(life.error());
+  if (!life->alive.empty())
+    return context.fail(
+        fmt::format("filesystem '{}' is mounted by node '{}': unmount it on all nodes first",
+                    context.common.fs_name, life->alive.front()));
+  if (!life->may_write.empty())
+    return context.fail(fmt::format(
+        "some nodes did not unmount and may still write to the device: make sure that they "
+        "cannot, then run 'etcfsctl fenced {}'",
+        fmt::join(life->may_write, " ")));
+  heartbeats = life->beats;
+  return 0;
+}
+
+Result<std::unique_ptr<block::UringDevice>> open_own_device(const std::string& path,
+                                                            const meta::Super& super) {
+  ETCFS_TRY(auto device, block::UringDevice::open(path, {.allow_file = true, .exclusive = true}));
+  ETCFS_CHECK(block::verify_device(*device, super));
+  return device;
+}
+
+Result<void> erase_identity(const std::string& path, const meta::Super& super) {
+  ETCFS_TRY(const auto device, open_own_device(path, super));
+  block::Buffer zeros = block::Buffer::allocate(kBlockBytes);
+  std::ranges::fill(zeros.span(), std::byte{});
+  const std::span<const std::byte> piece = zeros.span();
+  ETCFS_CHECK(device->write(0, {&piece, 1}));
+  return device->flush();
+}
+
+void report(const Context& context, bool erased) {
+  const std::string& name = context.common.fs_name;
+  if (context.common.json) {
+    Json json;
+    context.out
+        << json.begin_object().field("fs", name).field("identity_erased", erased).end().text();
+    return;
+  }
+  context.out << fmt::format("filesystem '{}' is destroyed\n", name);
+  if (!erased)
+    context.out << "The device was not changed: mkfs needs --force --foreign to reuse it.\n";
+}
+
+int destroy(const Context& context, const DestroyOptions& options) {
+  const std::string& name = context.common.fs_name;
+  const auto taken = name_taken(context.kv, context.keys, context.deadline());
+  if (!taken) return context.fail_etcd(taken.error());
+  if (!*taken) return context.fail_absent();
+  Revision heartbeats;
+  if (const int status = require_unmounted(context, heartbeats)) return status;
+  const auto stored = context.kv.range({.key = context.keys.super()}, {}, context.deadline());
+  if (!stored) return context.fail_etcd(stored.error());
+  const Result<meta::Super> super =
+      stored->kvs.empty() ? Reason::kNotFound : meta::decode_super(stored->kvs[0].value);
+  if (super && !options.device.empty())
+    if (const auto device = open_own_device(options.device, *super); !device)
+      return context.fail(
+          fmt::format("{}: {}; nothing was done", options.device, reason_text(device.error())));
+  if (!options.yes && !context.confirm(fmt::format("This deletes all files of '{}' for good.\n"
+                                                   "Type the name of the filesystem to go on: ",
+                                                   name),
+                                       name))
+    return context.fail("nothing was done");
+
+  const auto removed =
+      remove_filesystem(context.kv, context.keys, heartbeats, context.deadline() - rt::now());
+  if (!removed && removed.error() == Reason::kBusy)
+    return context.fail(fmt::format("filesystem '{}' was mounted or created meanwhile", name));
+  if (!removed) return context.fail_etcd(removed.error());
+  const std::string device =
+      options.device.empty() ? context.common.setting("device") : options.device;
+  const Result<void> erased =
+      super && !device.empty() ? erase_identity(device, *super) : Reason::kNotFound;
+  if (!erased && super && !options.device.empty())
+    return context.fail(
+        fmt::format("the filesystem is destroyed, but its identity on {} cannot be erased: {}",
+                    device, reason_text(erased.error())));
+  report(context, erased.has_value());
+  return 0;
+}
+
+}  // namespace
+
+Verb destroy_verb() {
+  auto options = std::make_shared<DestroyOptions>();
+  return {.name = "destroy",
+          .help = "Delete an unmounted filesystem with all its files",
+          .options =
+              {flag_option("--yes", options->yes, "Do not ask"),
+               text_option(
+                   "--device", "PATH", options->device,
+                   "Erase the filesystem's identity on this device (default: that of --config)")},
+          .run = [options](const Context& context) { return destroy(context, *options); }};
+}
+
+}  // namespace etcfs::ctl

@@ -1,0 +1,43 @@
+"""What the tests of etcfsctl's operator verbs share."""
+
+import json
+import subprocess
+import time
+
+import testbed
+
+
+class CtlCase(testbed.Case):
+    def ctl(self, *args, status=0, typed=""):
+        """Runs etcfsctl with exactly these arguments and checks its exit status."""
+        done = subprocess.run([testbed.bin_dir() / "etcfsctl", *args], input=typed, capture_output=True, text=True,
+                              timeout=90)
+        self.assertEqual(status, done.returncode, done.stdout + done.stderr)
+        return done
+
+    def report(self, *args, **options):
+        return json.loads(self.ctl(*args, "--json", **options).stdout)
+
+    def refused(self, cause, *args, **options):
+        self.assertIn(cause, self.ctl(*args, status=1, **options).stderr)
+
+    def doctor(self, *args, status=0):
+        return {check["name"]: check["result"] for check in self.report("doctor", *args, status=status)["checks"]}
+
+    def etcdctl(self, *args):
+        return testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, *args]).stdout
+
+    def config(self, name, **changes):
+        settings = {"etcd": self.bed.endpoints, "fs": self.bed.fs, "device": self.bed.device, **changes}
+        path = self.bed.dir / f"{name}.toml"
+        path.write_text("".join(f"{key} = {json.dumps(str(value))}\n" for key, value in settings.items()))
+        return "--config", path
+
+    def eventually(self, expected, read):
+        deadline = time.monotonic() + 40
+        while (found := read()) != expected and time.monotonic() < deadline:
+            time.sleep(0.1)
+        self.assertEqual(expected, found)
+
+    def await_log(self, node, text):
+        self.eventually(text, lambda: text if text in (log := self.bed.log(f"node-{node}").read_text()) else log)

@@ -1,0 +1,80 @@
+#!/usr/bin/env python3
+"""A user without the role root, and a copy of etcd that is another cluster."""
+
+import re
+import signal
+
+import testbed
+from ctl_case import CtlCase
+
+
+class EtcdSetup(CtlCase):
+    nodes = ()
+    etcd_args = ("--bcrypt-cost", "4")
+
+    def mount(self, node, config):
+        return self.bed.mount_by(node, [testbed.bin_dir() / "etcfs", "--foreground", *config, "--node", f"node-{node}",
+                                        self.bed.mountpoint(node)])
+
+    def test_a_user_with_rights_on_the_prefix_only(self):
+        version = tuple(map(int, re.findall(r"\d+", self.report("status", *self.config("fs"))["etcd"]["version"])))
+        root_only = version >= {4: (3, 4, 42), 5: (3, 5, 28)}.get(version[1], (3, 6, 9))
+        for command in ("user add root:secret", "role add root", "user grant-role root root", "user add app:word",
+                        "role add app", "role grant-permission app --prefix=true readwrite /etcfs/test/",
+                        "role grant-permission app --prefix=true read /etcfs/readable/",
+                        "user grant-role app app", "auth enable"):
+            self.etcdctl(*command.split())
+        self.addCleanup(self.etcdctl, "--user", "root:secret", "auth", "disable")
+        (self.bed.dir / "password").write_text("word")
+        login = {"user": "app", "password-file": self.bed.dir / "password"}
+        config = self.config("app", **login)
+        point = self.mount("a", config)
+        quiet = self.mount("b", self.config("external", **login, **{"external-compaction": "true"}))
+        found = self.doctor(point)
+        self.assertEqual(("ok", "warning" if root_only else "ok"), (found["etcd-rights"], found["etcd-compaction"]))
+        self.assertEqual("skipped", self.doctor(quiet)["etcd-compaction"])
+        for name in ("readable", "closed"):
+            self.assertEqual("error", self.doctor(*config, "--fs", name, status=1)["etcd-rights"])
+        self.ctl("status", point)
+        self.assertEqual(root_only, "etcdctl compact" in self.ctl("rescue", point, status=int(root_only)).stderr)
+        for node, warnings in (("a", int(root_only)), ("b", 0)):
+            self.bed.umount(node)
+            self.assertEqual(warnings, self.bed.log(f"node-{node}").read_text().count("let this user compact"))
+
+    def restart_etcd(self, swap_with):
+        record = self.bed.dir / "pids/etcd-0"
+        testbed.kill_recorded(record)
+        testbed.wait_gone(record, 10)
+        data = self.bed.dir / "etcd-0"
+        aside = data.rename(self.bed.dir / "aside")
+        swap_with.rename(data)
+        aside.rename(swap_with)
+        self.bed.start_member(0)
+        self.bed.wait_member(0)
+
+    def test_neither_a_reload_nor_a_crash_moves_the_mount_to_another_cluster(self):
+        point = self.mount("c", self.config("pinned", ttl=60))
+        (point / "f").write_text("kept")
+        snapshot, copy = self.bed.dir / "snapshot", self.bed.dir / "copy"
+        peer = f"http://127.0.0.1:{self.bed.ports[0][1]}"
+        self.etcdctl("snapshot", "save", snapshot)
+        self.etcdctl("snapshot", "restore", snapshot, "--data-dir", copy, "--name", "m0",
+                     "--initial-cluster", f"m0={peer}", "--initial-advertise-peer-urls", peer)
+        error = "an etcd endpoint belongs to another cluster and is not used; see docs/runbooks/etcd.md"
+        self.expect_error("c", error)
+        self.restart_etcd(swap_with=copy)
+        revision = self.bed.etcd_revision()
+        self.await_log("c", error)
+        self.bed.signal("c", signal.SIGUSR2)
+        self.await_log("c", "another etcd cluster than that of the mount")
+        self.await_log("c", "the running one stays")
+        self.bed.kill_serving("c")
+        self.eventually(2, lambda: self.bed.log("node-c").read_text().count(error))
+        self.assertEqual([], [key for deleted, key in self.bed.etcd_events(revision) if not deleted])
+        self.restart_etcd(swap_with=copy)
+        self.ctl("sync", point)
+        self.assertEqual("kept", (point / "f").read_text())
+
+
+if __name__ == "__main__":
+    testbed.main()
