@@ -14,6 +14,7 @@
 #include "block/stamps/device_check.h"
 #include "check/check.h"
 #include "check/image.h"
+#include "cluster/reservation_agent.h"
 #include "daemon/handover.h"
 #include "meta/schema/features.h"
 
@@ -86,6 +87,8 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.incompatible_features = meta::kFeatureStamps;
   super_.created = runtime_.wall_now();
   fence_agents_ = below(2) == 0;
+  if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)
+    reserved_disk_.emplace(options_.seed % 5 == 0 ? SimTarget::kScsi : SimTarget::kNvme);
   if (super_.overwrite == meta::Overwrite::kInPlace) device_options_.late_writes = 10'000;
   disk_.on_write([this](const std::string& life, std::uint64_t block, std::uint64_t blocks) {
     check_write(life, block, blocks);
@@ -133,6 +136,20 @@ std::vector<World::Slot*> World::running() {
   for (auto& slot : slots_)
     if (slot->up) up.push_back(slot.get());
   return up;
+}
+
+void World::use_reservations(Slot& slot, bool succeeds) {
+  // The daemon waits for the node's lock, which the requests of its last process hold.
+  const auto busy = [&](const auto& device) {
+    return device->node().starts_with(slot.name + '/') && device->unfinished() > 0;
+  };
+  while (std::ranges::any_of(dead_devices_, busy)) rt::sleep_for(10ms);
+  slot.reservations = std::make_unique<SimReservations>(*reserved_disk_, slot.name);
+  slot.agent = std::make_unique<cluster::ReservationAgent>(*slot.reservations, *slot.kv, kFsName);
+  slot.device->set_write_filter([this, &slot] { return reserved_disk_->may_write(slot.name); });
+  if (succeeds)
+    slot.reservations->before_next(block::ReservationAction::kRegister,
+                                   [this] { fail("a successor registered again"); });
 }
 
 bool World::boot(Slot& slot, bool succeeds) {
@@ -198,6 +215,7 @@ bool World::boot(Slot& slot, bool succeeds) {
     };
     slot.agent = std::make_unique<SimFenceAgent>(
         cut, SimFenceOptions{.latency_max = 1s, .failures = 2'000, .lies = options_.lying_agents});
+    if (reserved_disk_) use_reservations(slot, succeeds);
     config.fence_agent = slot.agent.get();
     config.fencing = {.time_limit = 3s, .first_pause = 200ms, .last_pause = 2s};
     config.membership.fence_agent = "simulated";

@@ -31,6 +31,7 @@
 #include "sim/fakes/sim_fence_agent.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
+#include "sim/fakes/sim_reservations.h"
 #include "sim/history.h"
 #include "sim/simulate.h"
 
@@ -55,7 +56,8 @@ class World {
     std::unique_ptr<SimKv> kv;
     std::unique_ptr<SimDevice> device;
     std::unique_ptr<SimKernelCache> kernel;
-    std::unique_ptr<SimFenceAgent> agent;
+    std::unique_ptr<SimReservations> reservations;
+    std::unique_ptr<cluster::FenceAgent> agent;
     std::unique_ptr<daemon::Node> node;
     std::vector<std::unique_ptr<Client>> clients;
     // What a successor of the process finds (docs/protocol/successor.md).
@@ -72,6 +74,7 @@ class World {
   // Blocks until it serves; false: it does not. succeeds: under the same mount, with what the last
   // process has left.
   bool boot(Slot& slot, bool succeeds = false);
+  void use_reservations(Slot& slot, bool succeeds);
   void replace(Slot& slot);
   void start_clients(Slot& slot);
   void bury(Slot& slot);  // kills and destroys
@@ -119,6 +122,7 @@ class World {
   SimKvOptions kv_options_;
   SimDeviceOptions device_options_;
   bool fence_agents_ = false;
+  std::optional<SimReservedDisk> reserved_disk_;  // if the agents use reservations
   SimReport* report_ = nullptr;
   Revision checked_;
   void count(const char* fault) { report_->faults[fault]++; }

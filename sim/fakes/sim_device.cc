@@ -93,6 +93,7 @@ void SimDisk::observe(const std::string& node, std::uint64_t block, std::uint64_
 // What requests need of their device after it is gone.
 struct SimDevice::Shared {
   bool cut_off = false;
+  std::function<bool()> write_allowed = [] { return true; };
   std::size_t unfinished = 0;
   std::uint64_t failed_flushes = 0;
 };
@@ -120,6 +121,9 @@ SimDevice::SimDevice(SimDisk& disk, std::string node, SimDeviceOptions options)
 
 SimDevice::~SimDevice() { ETCFS_ASSERT(in_flight_ == 0); }
 
+void SimDevice::set_write_filter(std::function<bool()> allowed) {
+  shared_->write_allowed = std::move(allowed);
+}
 void SimDevice::cut_off() { shared_->cut_off = true; }
 std::uint64_t SimDevice::failed_flushes() const { return shared_->failed_flushes; }
 std::size_t SimDevice::unfinished() const { return shared_->unfinished; }
@@ -175,8 +179,12 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
         rt::sleep_for(between(Nanos::zero(), r->options.late_max));
       }
     }
+    const auto refused = [&] {
+      if (!shared->write_allowed()) r->result = Reason::kConflict;
+      return !r->result;
+    };
     const auto write = [&](std::uint64_t from, std::uint64_t to) {
-      if (gone() || from == to) return;
+      if (gone() || from == to || refused()) return;
       for (std::uint64_t i = from; i < to; ++i)
         disk->write_block(r->block + i, r->bytes.data() + i * kBlockBytes, r->durable);
       disk->observe(node, r->block + from, to - from);
@@ -196,7 +204,7 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
         break;
       case Request::Kind::kFlush:
         wait();
-        if (!r->fails && !gone()) disk->flush_up_to(flush_seq);
+        if (!r->fails && !gone() && !refused()) disk->flush_up_to(flush_seq);
         break;
     }
     if (r->fails || gone()) {

@@ -114,6 +114,8 @@ class SimDevice final : public block::Device {
   // Nothing of this node reaches the device any more, late writes included (a fence agent has cut
   // it off); its requests fail.
   void cut_off();
+  // Asked when a write or flush reaches the disk. False is a reservation conflict (kConflict).
+  void set_write_filter(std::function<bool()> allowed);
   // Requests of this device, dead senders' included, that may still be carried out.
   std::size_t unfinished() const;
   const std::string& node() const { return node_; }

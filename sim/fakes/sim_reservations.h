@@ -1,10 +1,10 @@
-// The simulated side of block::Reservations. SimReservedDisk is the device, with the rules of SPC
-// for "write exclusive, all registrants"; SimReservations a host's way to it.
+// The simulated side of block::Reservations. SimReservedDisk is the target, and SimReservations is
+// one host with its paths.
 #pragma once
 
-#include <cstdint>
 #include <functional>
 #include <map>
+#include <set>
 #include <string>
 #include <utility>
 
@@ -12,33 +12,51 @@
 
 namespace etcfs::sim {
 
+enum class SimTarget {
+  kScsi,  // SPC-4: a registration per path, and every registrant may reserve again
+  kNvme,  // Linux's nvmet: a registration per host, and only the first holder may reserve again
+};
+
 class SimReservedDisk {
  public:
-  // Called when a registration is taken away: the host's requests are aborted.
-  void on_preempted(std::function<void(const std::string& host)> fn) { preempted_ = std::move(fn); }
-  bool may_write(const std::string& host) const { return !reserved_ || keys_.contains(host); }
-  std::size_t registered() const { return keys_.size(); }
+  explicit SimReservedDisk(SimTarget kind) : kind_(kind) {}
+  Result<void> execute(const std::string& host, const std::string& path,
+                       const block::ReservationCommand& command);
+  block::ReservationState state() const;
+  bool may_write(const std::string& host, const std::string& path = "sda") const;
+  void reject(block::ReservationAction action) { rejected_.insert(action); }
+  void forget_everything();  // a restart of a target without persistence
 
  private:
-  friend class SimReservations;
-  std::map<std::string, std::uint64_t> keys_;  // by host
-  bool reserved_ = false;
-  std::function<void(const std::string&)> preempted_;
+  std::string registrant(const std::string& host, const std::string& path) const;
+  Result<void> apply(const std::string& sender, const block::ReservationCommand& command);
+
+  const SimTarget kind_;
+  std::map<std::string, block::ReservationKey> keys_;  // by registrant
+  std::string holder_;                                 // empty: not reserved
+  std::set<block::ReservationAction> rejected_;
 };
 
 class SimReservations final : public block::Reservations {
  public:
+  enum class Path { kUp, kDown, kFailing };  // the kernel has not noticed a failing path yet
+
   SimReservations(SimReservedDisk& disk, std::string host) : disk_(disk), host_(std::move(host)) {}
-  Result<void> probe() override { return {}; }
-  Result<void> register_key(std::uint64_t key) override;
-  Result<void> reserve(std::uint64_t key) override;
-  Result<void> preempt(std::uint64_t own, std::uint64_t other) override;
-  Result<void> unregister(std::uint64_t key) override;
+  std::vector<std::string> paths() override;
+  Result<block::ReservationState> read(const std::string& path) override;
+  Result<void> send(const std::string& path, const block::ReservationCommand& command) override;
+
+  void set_path(const std::string& path, Path state) { paths_[path] = state; }
+  // `hook` runs before the next command of that kind reaches the target, and may block.
+  void before_next(block::ReservationAction action, std::function<void()> hook) {
+    hooks_[action] = std::move(hook);
+  }
 
  private:
-  bool registered(std::uint64_t key) const;
   SimReservedDisk& disk_;
   const std::string host_;
+  std::map<std::string, Path> paths_{{"sda", Path::kUp}};
+  std::map<block::ReservationAction, std::function<void()>> hooks_;
 };
 
 }  // namespace etcfs::sim

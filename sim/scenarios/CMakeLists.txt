@@ -5,5 +5,5 @@ target_compile_options(etcfs_sim_scenarios PRIVATE -O0)  # the run time is spent
 
 file(GLOB tests CONFIGURE_DEPENDS *_test.cc)
 add_executable(scenario_test ${tests})
-target_link_libraries(scenario_test PRIVATE etcfs_sim_scenarios GTest::gtest_main)
+target_link_libraries(scenario_test PRIVATE etcfs_sim_scenarios etcfs_ctl GTest::gtest_main)
 etcfs_tests(scenario_test 300)

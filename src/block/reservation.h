@@ -1,31 +1,62 @@
-// Reservations: the seam to the persistent reservations of a shared device (SCSI-3 and NVMe alike).
-// Real: daemon/device_reservations, through the kernel's ioctls; simulated:
+// Reservations: the seam to the persistent reservations of a SCSI or NVMe device. One call is one
+// command on one path. Real: block/reservations/device_reservations; simulated:
 // sim/fakes/sim_reservations.
 //
-// The device keeps a key for each path of a host that has registered. While the reservation stands
-// it takes writes from those alone. All block; kNotSupported: the device has none.
+// SCSI keeps a key for each registered path, NVMe for each registered host.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
+#include <string>
+#include <vector>
 
 #include "base/result.h"
 
 namespace etcfs::block {
 
+using ReservationKey = std::uint64_t;
+
+enum class ReservationType {
+  kNone,
+  // "Write exclusive, all registrants", which EtcFS uses. It lasts until the last key is removed.
+  kAllRegistrants,
+  kOther,
+};
+
+struct ReservationState {
+  ReservationType type = ReservationType::kNone;
+  std::vector<ReservationKey> keys;  // one for each registration, so keys can repeat
+  bool persistent = false;           // the state survives a power loss of the target
+
+  bool has(ReservationKey key) const { return std::ranges::count(keys, key) > 0; }
+};
+
+enum class ReservationAction {
+  kRegister,  // conflicts if the path has another key
+  kReplace,   // whatever key the path has; on NVMe it can conflict if the path has none
+  // The others conflict unless the path is registered with the key.
+  kVerify,  // changes nothing
+  kUnregister,
+  kReserve,  // can conflict if the reservation exists
+  kPreempt,  // removes the victim's key and aborts its commands; can conflict if the key is absent
+  kClear,    // removes all keys and the reservation
+};
+
+struct ReservationCommand {
+  ReservationAction action;
+  ReservationKey key = 0;
+  ReservationKey victim = 0;
+};
+
+// Commands block. kConflict: reservation conflict. kNotSupported: the target rejects the command.
+// kAccess: the kernel does. After any other error the command may or may not have been executed,
+// and all but kRegister and kReplace may still be.
 class Reservations {
  public:
   virtual ~Reservations() = default;
-  // Changes nothing.
-  virtual Result<void> probe() = 0;
-  // Registers this host under the key, in place of whatever it was registered under.
-  virtual Result<void> register_key(std::uint64_t key) = 0;
-  // "Write exclusive, all registrants": holds as long as anybody is registered, whoever made it.
-  // Done where it stands already.
-  virtual Result<void> reserve(std::uint64_t key) = 0;
-  // Takes the registration of `other` away and aborts its requests. kNotFound: nobody has that key
-  // (and we are registered).
-  virtual Result<void> preempt(std::uint64_t own, std::uint64_t other) = 0;
-  virtual Result<void> unregister(std::uint64_t key) = 0;
+  virtual std::vector<std::string> paths() = 0;  // without those that are known to be down
+  virtual Result<ReservationState> read(const std::string& path) = 0;
+  virtual Result<void> send(const std::string& path, const ReservationCommand& command) = 0;
 };
 
 }  // namespace etcfs::block

@@ -102,7 +102,8 @@ struct UringDevice::Impl {
 
   // flush: generations; a caller needs one that starts after its call
   std::uint64_t syncs_started = 0, syncs_ended = 0;
-  std::uint64_t sync_failed = 0;  // the last generation that failed
+  std::uint64_t sync_failed = 0;   // the last generation that failed
+  std::uint64_t sync_refused = 0;  // the last one with a reservation conflict
   std::uint64_t failed_flushes = 0;
   rt::Condition sync_ended;
 };
@@ -233,7 +234,9 @@ bool UringDevice::Impl::advance(Transfer& t, std::uint64_t done) {
 void UringDevice::Impl::complete(Transfer& t, int res) {
   Request& request = *t.request;
   const bool repeats = res == -EAGAIN || res == -EINTR;
-  if (res < 0 && !repeats && (t.opcode == IORING_OP_FSYNC || t.durable)) ++failed_flushes;
+  const bool refused = res == -EBADE;  // reservation conflict: the device's cache is untouched
+  if (res < 0 && !repeats && !refused && (t.opcode == IORING_OP_FSYNC || t.durable))
+    ++failed_flushes;
   if (request.late) {
     // Whatever has become of this part: the caller does all of it once more.
   } else if (repeats) {
@@ -314,6 +317,12 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
   if (request.late) return Reason::kTooLate;
   observe(opcode, runtime.now() - *under.begin);
   if (request.error == 0) return {};
+  if (request.error == EBADE) {
+    metrics::add(metrics::Counter::kDeviceErrors);
+    ETCFS_LOG_WARN("device request failed", field("offset", transfers.front().offset),
+                   field("error", "reservation conflict"));
+    return opcode == IORING_OP_READV ? Reason::kIo : Reason::kConflict;
+  }
   const Reason reason = request.error == EOPNOTSUPP ? Reason::kNotSupported : Reason::kIo;
   if (reason == Reason::kIo) metrics::add(metrics::Counter::kDeviceErrors);
   if (reason == Reason::kIo)
@@ -426,11 +435,14 @@ Result<void> UringDevice::flush() {
       }
     } end{d, mine};
     const Result<void> result = d.sync();
-    end.ok = result.has_value();
+    const bool refused = !result && result.error() == Reason::kConflict;
+    if (refused) d.sync_refused = mine;
+    end.ok = result.has_value() || refused;
     return result;
   }
   // Somebody else's. A later one may have failed as well: that is no worse to report.
   if (d.sync_failed >= needed) return Reason::kIo;
+  if (d.sync_refused >= needed) return Reason::kConflict;
   return {};
 }
 
@@ -459,6 +471,7 @@ std::size_t UringDevice::requests_in_flight() const { return impl_->requests; }
 Nanos UringDevice::longest_wait() const {
   return impl_->started.empty() ? Nanos{0} : impl_->runtime.now() - *impl_->started.begin();
 }
+int UringDevice::descriptor() const { return impl_->file.fd.get(); }
 bool UringDevice::is_block_device() const { return impl_->file.block_device; }
 bool UringDevice::has_volatile_cache() const { return impl_->file.volatile_cache; }
 std::uint64_t UringDevice::node_dev() const { return impl_->file.dev; }

@@ -6,6 +6,8 @@
 //
 // flush() is what makes written data stable: nothing where the device has no volatile cache, else
 // one fdatasync that concurrent callers share if it started after they called.
+//
+// A write, flush or discard that a persistent reservation refuses returns kConflict.
 #pragma once
 
 #include <memory>
@@ -41,6 +43,7 @@ class UringDevice final : public Device {
   // How long the oldest request has been under way; 0: none is.
   Nanos longest_wait() const;
 
+  int descriptor() const;  // holds the locks of try_lock_node()
   bool is_block_device() const;
   bool has_volatile_cache() const;
   // The device node (or file) itself: st_dev and st_ino.

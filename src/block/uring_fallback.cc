@@ -50,6 +50,8 @@ int execute(const DeviceFile& file, const DeviceOp& op) {
   return result < 0 ? -errno : static_cast<int>(result);
 }
 
+}  // namespace
+
 // ThreadSanitizer would take close() for closing the descriptor of all threads.
 void close_in_thread(int fd) { ::syscall(SYS_close, fd); }
 
@@ -63,8 +65,6 @@ bool keep_only_descriptors(int a, int b) {
     if (fd != a && fd != b) close_in_thread(fd);
   return true;
 }
-
-}  // namespace
 
 int set_up_ring(io_uring& ring, unsigned depth) {
   // Completions are run when this thread enters the kernel anyway, rather than interrupting it.

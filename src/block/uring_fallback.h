@@ -21,6 +21,10 @@ namespace etcfs::block {
 // Sets up `ring` and checks that it accepts a request. Returns 0, or an errno and no ring.
 int set_up_ring(io_uring& ring, unsigned depth);
 
+// Gives the calling thread a descriptor table with only `a`, `b` and the standard descriptors.
+bool keep_only_descriptors(int a, int b);
+void close_in_thread(int fd);
+
 struct DeviceOp {
   int opcode = 0;  // IORING_OP_READV, _WRITEV, _FSYNC, or _FALLOCATE for a discard
   std::uint64_t offset = 0, length = 0;

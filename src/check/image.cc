@@ -35,6 +35,8 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
   } else if (kv.key.starts_with(image.keys.all("ballast")) ||
              image.keys.parse_node("forgotten", kv.key)) {
     // Bytes that mean nothing: see cluster/etcd_care.h.
+  } else if (kv.key.starts_with(image.keys.all("host"))) {
+    // Free text: see cluster/fencing/host_records.h.
   } else {
     return false;
   }

@@ -18,6 +18,16 @@ struct FenceTarget {
   std::string host, machine_id, boot_id;
 };
 
+// This host's permission to write, for agents that must obtain one. Both methods block.
+class Registration {
+ public:
+  enum class Status { kIntact, kNeedsRepair, kLost };
+  virtual ~Registration() = default;
+  virtual Status check(bool after_conflict) = 0;
+  // No write may be in flight from this call until one returns kIntact.
+  virtual Status repair() = 0;
+};
+
 class FenceAgent {
  public:
   virtual ~FenceAgent() = default;
@@ -27,10 +37,11 @@ class FenceAgent {
   virtual Result<void> fence(const FenceTarget& target, Time deadline) = 0;
   // This node has joined under that epoch and has not yet anything of the device: makes it one that
   // can be fenced. Blocks.
-  virtual Result<void> enter(const NodeName& node, Epoch epoch) {
-    (void)node, (void)epoch;
-    return {};
-  }
+  virtual Result<void> enter(const FenceTarget& /*self*/) { return {}; }
+  // Replaces enter() in a process that continues its predecessor's epoch. Does not block.
+  virtual void resume(const FenceTarget& /*self*/) {}
+  virtual std::string problem() const { return {}; }  // why the last enter() failed, if known
+  virtual Registration* registration() { return nullptr; }
   // It has left, its writes have ended. Blocks.
   virtual void leave() {}
 };

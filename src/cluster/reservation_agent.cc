@@ -6,44 +6,258 @@
 #include "block/identity.h"
 
 namespace etcfs::cluster {
+namespace {
 
+using block::key_text;
+using block::ReservationKey;
+using block::ReservationState;
+using block::ReservationType;
 using log::field;
+using enum block::ReservationAction;
 
-std::uint64_t ReservationAgent::key_of(const NodeName& node, Epoch epoch) const {
-  constexpr unsigned kEpochBits = 24;
-  const std::string hash = block::sha256(fs_ + '/' + node);
-  std::uint64_t key = 0;
-  for (char byte : hash.substr(0, 5)) key = key << 8 | static_cast<unsigned char>(byte);
-  key = std::max<std::uint64_t>(key, 1);
-  return key << kEpochBits | (epoch.v & ((1u << kEpochBits) - 1));
+constexpr unsigned kEpochBits = 24;
+constexpr ReservationKey kEpochMask = (1U << kEpochBits) - 1;
+constexpr ReservationKey kUnusedKey = kEpochMask;  // no node's hash is 0
+
+bool same_node(ReservationKey a, ReservationKey b) { return a >> kEpochBits == b >> kEpochBits; }
+
+// Whether `key` is of the same node as `last`, and not of a later epoch. Epochs wrap around.
+bool up_to(ReservationKey key, ReservationKey last) {
+  return same_node(key, last) && ((last - key) & kEpochMask) <= kEpochMask / 2;
 }
 
-// The reservation is everybody's: it stands before anybody writes, and until the last has left.
-Result<void> ReservationAgent::enter(const NodeName& node, Epoch epoch) {
-  const std::uint64_t key = key_of(node, epoch);
-  ETCFS_CHECK(device_.register_key(key));
-  own_ = key;
-  ETCFS_CHECK(device_.reserve(key));
-  ETCFS_LOG_INFO("registered with the device's reservations", field("node", node),
-                 field("epoch", epoch.v), field("key", fmt::format("{:016x}", key)));
+Result<void> ignoring_conflict(Result<void> result) {
+  return !result && result.error() == Reason::kConflict ? Result<void>() : result;
+}
+
+}  // namespace
+
+ReservationKey reservation_key(const std::string& fs, const NodeName& node, Epoch epoch) {
+  const std::string hash = block::sha256(fs + '/' + node);
+  ReservationKey key = 0;
+  for (char byte : hash.substr(0, 5)) key = key << 8 | static_cast<unsigned char>(byte);
+  return std::max<ReservationKey>(key, 1) << kEpochBits | (epoch.v & kEpochMask);
+}
+
+std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes,
+                                  ReservationKey key) {
+  for (const auto& [name, node] : nodes)
+    if (same_node(key, reservation_key(fs, name, {}))) return name;
+  return std::nullopt;
+}
+
+std::string ReservationAgent::refusal(const NodeName& node,
+                                      const block::ReservationReport& report) {
+  if (!report.unusable.empty()) return report.unusable;
+  Result<KnownNodes> nodes = records_.nodes();
+  if (!nodes) return "has reservation keys that cannot be checked, because etcd does not answer";
+  (*nodes)[node] = {};
+  std::vector<ReservationKey> unknown;
+  for (const ReservationKey key : report.state->keys) {
+    const std::optional<NodeName> owner = key_owner(fs_, *nodes, key);
+    if (key != report.host_key) {
+      if (!owner) unknown.push_back(key);
+    } else if (owner && nodes->at(*owner).has_lease) {
+      return "has one registration per host, and node '" + *owner +
+             "' uses this host's; if that node runs elsewhere, give each host its own initiator "
+             "name or NVMe host id";
+    }
+  }
+  if (unknown.empty()) return {};
+  return "has reservation keys that belong to no node of this filesystem (" +
+         block::keys_text(unknown) + "), so no fence could be verified; see etcfsctl reservations";
+}
+
+// Succeeds if any path is registered. check() finds the others when they come up.
+Result<void> ReservationAgent::register_paths() {
+  Reason failure = Reason::kIo;
+  for (const std::string& path : device_.paths()) {
+    if (registered_.contains(path)) continue;
+    if (!device_.read(path)) continue;  // unlike a registration, a read gives up on a hung path
+    if (const Result<void> done = block::register_path(device_, path, own_); !done) {
+      failure = done.error();
+      continue;
+    }
+    registered_.insert(path);
+    ETCFS_LOG_INFO("registered a path", field("path", path), field("key", key_text(own_)));
+  }
+  if (registered_.empty()) return failure;
   return {};
 }
 
+void ReservationAgent::unregister_paths() {
+  for (const std::string& path : device_.paths()) (void)device_.send(path, {kUnregister, own_});
+  registered_.clear();
+}
+
+// A registration is unconditional, so it may have undone a preempt. A fence raises the epoch first:
+// if the epoch still stands now, any preempt is yet to come and will remove the new paths too.
+Result<void> ReservationAgent::confirm_registration() {
+  const Result<void> current = records_.confirm_epoch(self_);
+  if (!current && current.error() == Reason::kFenced) unregister_paths();
+  return current;
+}
+
+// A conflict means that another node was faster. Callers read the state again.
+Result<void> ReservationAgent::reserve(const ReservationState& state) {
+  if (state.type != ReservationType::kNone) return {};
+  return ignoring_conflict(block::send_on_any_path(device_, {kReserve, own_}));
+}
+
+// A conflict means that either key is missing. Callers read the state again.
+Result<void> ReservationAgent::preempt(ReservationKey victim) {
+  return ignoring_conflict(block::send_on_any_path(device_, {kPreempt, own_, victim}));
+}
+
+// Earlier epochs leave keys on paths that are down, and on iSCSI sessions from before a reboot.
+// `state` must be older than the last confirmation of our epoch, so that it has no later epoch.
+Result<void> ReservationAgent::remove_earlier_keys(const ReservationState& state) {
+  bool removed = false, others = false;
+  for (const ReservationKey key : std::set(state.keys.begin(), state.keys.end())) {
+    others = others || !same_node(key, own_);
+    if (key == own_ || !same_node(key, own_)) continue;
+    ETCFS_CHECK(preempt(key));
+    removed = true;
+  }
+  if (!removed || !others) return {};
+  // Once one session of an initiator loses its key, LIO refuses the writes of its other sessions
+  // until one registers anew. The keys of the other nodes keep the reservation meanwhile.
+  unregister_paths();
+  ETCFS_CHECK(register_paths());
+  return confirm_registration();
+}
+
+Result<void> ReservationAgent::step(const char* command, Result<void> result) {
+  if (result) return {};
+  problem_ = fmt::format(
+      "{} failed ({})", command,
+      result.error() == Reason::kConflict ? "reservation conflict" : reason_text(result.error()));
+  if (result.error() == Reason::kNotSupported) {
+    problem_ +=
+        "; the target must support APTPL, PREEMPT AND ABORT and the reservation type "
+        "'write exclusive, all registrants'";
+    leave();
+  }
+  ETCFS_LOG_WARN("cannot register with the device", field("why", problem_));
+  return Reason::kIo;  // callers take other reasons for statements about the filesystem
+}
+
+Result<void> ReservationAgent::enter(const FenceTarget& self) {
+  resume(self);
+  ReservationState state;
+  const auto read = [&]() -> Result<void> {
+    ETCFS_TRY(state, block::read_state(device_));
+    return {};
+  };
+  ETCFS_CHECK(step("REGISTER", register_paths()));
+  ETCFS_CHECK(step("READ KEYS", read()));
+  ETCFS_CHECK(confirm_registration());
+  ETCFS_CHECK(step("RESERVE", reserve(state)));
+  // A target that cannot fence must fail now, and not at the first death of a node.
+  ETCFS_CHECK(step("PREEMPT AND ABORT", preempt(kUnusedKey)));
+  ETCFS_CHECK(step("removing this node's earlier keys", remove_earlier_keys(state)));
+  ETCFS_CHECK(step("READ KEYS", read()));
+  if (state.type != ReservationType::kAllRegistrants || !state.has(own_))
+    return step("RESERVE", Reason::kConflict);
+  ETCFS_LOG_INFO("registered with the device's reservations", field("node", self.node),
+                 field("epoch", self.epoch.v), field("key", fmt::format("{:016x}", own_)));
+  if (!state.persistent)
+    ETCFS_LOG_WARN("the target forgets reservations when it restarts, which ends a fence");
+  return {};
+}
+
+void ReservationAgent::resume(const FenceTarget& self) {
+  self_ = self;
+  own_ = reservation_key(fs_, self.node, self.epoch);
+  registered_.clear();
+  problem_.clear();
+}
+
+// Every node stays, because two that leave together could each count on the other's key.
 void ReservationAgent::leave() {
   if (own_ == 0) return;
-  if (const auto left = device_.unregister(own_); !left)
-    ETCFS_LOG_WARN("the device keeps our registration", field("reason", reason_name(left.error())));
+  if (const auto preempted = records_.preempted(); !preempted || !preempted->empty()) {
+    ETCFS_LOG_INFO("keeping the registration, because a fenced host may still have writes queued",
+                   field("key", key_text(own_)));
+  } else {
+    unregister_paths();
+    if (const auto state = block::read_state(device_); !state || state->has(own_))
+      ETCFS_LOG_WARN("the device keeps our registration", field("key", key_text(own_)));
+  }
   own_ = 0;
 }
 
-// Nobody has the key: an earlier try, or another's, has taken it away. It was there before that
-// epoch could own any of the device (enter), and a node registers once in an epoch, so it does not
-// come later either.
+// Why the target's host may still be able to write. Empty if it cannot.
+std::string ReservationAgent::doubt(const FenceTarget& target, const ReservationState& state,
+                                    const KnownNodes& nodes) const {
+  if (state.type != ReservationType::kAllRegistrants) return "the device is not reserved";
+  if (!state.has(own_)) return "this node is not registered";
+  for (const ReservationKey key : state.keys) {
+    if (up_to(key, reservation_key(fs_, target.node, target.epoch)))
+      return "its key " + key_text(key) + " is still registered";
+    const std::optional<NodeName> owner = key_owner(fs_, nodes, key);
+    if (!owner) return "its host may be registered with the unknown key " + key_text(key);
+    const KnownNode& other = nodes.at(*owner);
+    if (*owner != target.node && !target.boot_id.empty() && other.boot_id == target.boot_id &&
+        other.machine_id == target.machine_id)
+      return "its host is registered for node '" + *owner + "'";
+  }
+  return {};
+}
+
 Result<void> ReservationAgent::fence(const FenceTarget& target, Time) {
   if (own_ == 0) return Reason::kNotSupported;
-  const Result<void> done = device_.preempt(own_, key_of(target.node, target.epoch));
-  if (!done && done.error() == Reason::kNotFound) return {};
-  return done;
+  const ReservationKey victim = reservation_key(fs_, target.node, target.epoch);
+  ETCFS_CHECK(records_.add_preempted(target));
+  ETCFS_TRY(const ReservationState before, block::read_state(device_));
+  // The victim is preempted even if its key is gone: another node's abort may still be in progress.
+  std::set<ReservationKey> victims{victim};
+  for (const ReservationKey key : before.keys)
+    if (up_to(key, victim)) victims.insert(key);
+  for (const ReservationKey key : victims) ETCFS_CHECK(preempt(key));
+  ETCFS_TRY(const ReservationState after, block::read_state(device_));
+  ETCFS_TRY(const KnownNodes nodes, records_.nodes());  // after the keys, to know a new node's
+  const std::string why = doubt(target, after, nodes);
+  if (why.empty()) return {};
+  ETCFS_LOG_WARN("fencing: the fence cannot be verified", field("node", target.node),
+                 field("why", why));
+  return Reason::kIo;
+}
+
+bool ReservationAgent::excluded_by(const ReservationState& state) const {
+  return state.type != ReservationType::kNone && !state.has(own_);
+}
+
+Registration::Status ReservationAgent::check(bool after_conflict) {
+  const Result<ReservationState> state = block::read_state(device_);
+  if (!state) return Status::kIntact;  // a device that does not answer is not a conflict
+  if (excluded_by(*state)) return Status::kLost;
+  const bool reserved = state->type != ReservationType::kNone;
+  const std::vector<std::string> paths = device_.paths();
+  std::erase_if(registered_, [&](const std::string& path) {
+    return after_conflict || !reserved || std::ranges::count(paths, path) == 0;
+  });
+  bool complete = reserved;
+  for (const std::string& path : paths) {
+    if (registered_.contains(path)) continue;
+    const Result<void> verified = device_.send(path, {kVerify, own_});
+    if (verified) registered_.insert(path);
+    if (!verified && verified.error() == Reason::kConflict) complete = false;
+  }
+  return complete ? Status::kIntact : Status::kNeedsRepair;
+}
+
+Registration::Status ReservationAgent::repair() {
+  Result<void> current = confirm_registration();
+  if (const auto state = block::read_state(device_); current && state) {
+    if (excluded_by(*state)) return Status::kLost;
+    if (state->type == ReservationType::kNone)
+      ETCFS_LOG_WARN("the device has lost its reservation; reserving it again");
+    if (register_paths()) (void)reserve(*state);  // the next check finds what has failed
+    current = confirm_registration();
+  }
+  if (current) return Status::kIntact;
+  return current.error() == Reason::kFenced ? Status::kLost : Status::kNeedsRepair;
 }
 
 }  // namespace etcfs::cluster

@@ -1,32 +1,59 @@
-// Fences with the persistent reservations of the device itself: no other machinery is needed, and
-// what is on its way is aborted. A host has one registration per device, so one node per host and
-// device.
+// Fences with the persistent reservations of the device (docs/protocol/fencing.md).
 #pragma once
 
-#include <cstdint>
+#include <optional>
+#include <set>
 #include <string>
+#include <vector>
 
-#include "block/reservation.h"
+#include "block/reservations/operations.h"
 #include "cluster/fence_agent.h"
+#include "cluster/fencing/host_records.h"
 
 namespace etcfs::cluster {
 
-class ReservationAgent final : public FenceAgent {
+// 40 bits of a hash of filesystem and node, 24 bits of the epoch; never 0.
+block::ReservationKey reservation_key(const std::string& fs, const NodeName& node, Epoch epoch);
+std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes,
+                                  block::ReservationKey key);
+
+class ReservationAgent final : public FenceAgent, public Registration {
  public:
-  // fs: the filesystem's name, so that two on parts of one device do not take each other's keys.
-  ReservationAgent(block::Reservations& device, std::string fs)
-      : device_(device), fs_(std::move(fs)) {}
-  Result<void> enter(const NodeName& node, Epoch epoch) override;
+  ReservationAgent(block::Reservations& device, meta::Kv& kv, const std::string& fs)
+      : device_(device), records_(kv, fs), fs_(fs) {}
+
+  // Why `node` must not mount on this host, to follow the device's name; empty if it may. Blocks.
+  std::string refusal(const NodeName& node, const block::ReservationReport& report);
+
+  Result<void> enter(const FenceTarget& self) override;
+  void resume(const FenceTarget& self) override;
+  std::string problem() const override { return problem_; }
   void leave() override;
   Result<void> fence(const FenceTarget& target, Time deadline) override;
+  Registration* registration() override { return this; }
 
-  // 40 bits of a hash of filesystem and node, 24 bits of the epoch; never 0.
-  std::uint64_t key_of(const NodeName& node, Epoch epoch) const;
+  Status check(bool after_conflict) override;
+  Status repair() override;
 
  private:
+  Result<void> register_paths();
+  void unregister_paths();
+  Result<void> confirm_registration();
+  Result<void> reserve(const block::ReservationState& state);
+  Result<void> preempt(block::ReservationKey victim);
+  Result<void> remove_earlier_keys(const block::ReservationState& state);
+  Result<void> step(const char* command, Result<void> result);
+  bool excluded_by(const block::ReservationState& state) const;
+  std::string doubt(const FenceTarget& target, const block::ReservationState& state,
+                    const KnownNodes& nodes) const;
+
   block::Reservations& device_;
+  HostRecords records_;
   const std::string fs_;
-  std::uint64_t own_ = 0;  // 0: not registered
+  FenceTarget self_;
+  block::ReservationKey own_ = 0;     // 0: not registered
+  std::set<std::string> registered_;  // paths that had `own_` when last checked
+  std::string problem_;
 };
 
 }  // namespace etcfs::cluster

@@ -6,7 +6,9 @@
 #include <optional>
 
 #include "base/text.h"
+#include "block/reservations/operations.h"
 #include "cluster/fence_records.h"
+#include "cluster/fencing/host_records.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/node_records.h"
 #include "ctl/output.h"
@@ -136,6 +138,13 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
     if (!*done) return context.fail(fmt::format("node '{}' has moved meanwhile: look again", node));
     last = s->epoch;
   }
+  s = look(context, node);  // the node may have been preempted while the operator was asked
+  if (!s) return context.fail_etcd(s.error());
+  if (!options.earlier || s->holds_epoch()) {
+    const auto done =
+        cluster::HostRecords(context.kv, context.common.fs_name).forget_preempted(node);
+    if (!done) return context.fail_etcd(done.error());
+  }
   auto arenas =
       cluster::free_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
   if (!arenas) return context.fail_etcd(arenas.error());
@@ -153,6 +162,11 @@ int fenced_all(const Context& context, FencedOptions options) {
   json.begin_object().field("fs", context.common.fs_name).begin_array("nodes");
   for (const NodeName& node : context.common.operands)
     status = std::max(status, fenced(context, node, options, json));
+  const std::string device = context.common.setting("device");
+  if (status == 0 && !context.common.json &&
+      (device.empty() || block::inspect_reservations(device).reserved()))
+    context.err << "note: with --fence-agent pr, keys and the reservation stay on the device; see "
+                   "etcfsctl reservations\n";
   if (context.common.json) context.out << json.end().end().text();
   return status;
 }

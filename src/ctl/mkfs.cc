@@ -10,6 +10,7 @@
 
 #include "base/text.h"
 #include "block/identity.h"
+#include "block/reservations/operations.h"
 #include "block/uring_device.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_device.h"
@@ -34,7 +35,10 @@ class Mkfs {
 
   int run() {
     if (int status = look_at_device()) return status;
+    if (int status = look_at_reservations()) return status;
     if (int status = look_at_etcd()) return status;
+    if (device_->is_block_device() && !c_.common.json)
+      c_.err << "persistent reservations: " << reservations_.summary() << '\n';
     if (int status = write()) return status;
     report();
     return 0;
@@ -82,6 +86,15 @@ class Mkfs {
                                  signature->what));
     signature_ = std::move(*signature);
     return 0;
+  }
+
+  int look_at_reservations() {
+    reservations_ = block::inspect_reservations(o_.device);
+    if (!reservations_.shuts_out_this_host()) return 0;
+    return c_.fail(fmt::format(
+        "{} has a persistent reservation of other hosts (keys {}), so nothing was changed: if they "
+        "no longer use it, run etcfsctl reservations --clear",
+        o_.device, block::keys_text(reservations_.state->keys)));
   }
 
   int look_at_etcd() {
@@ -204,6 +217,7 @@ class Mkfs {
                     .field("arena_bytes", super_.arena_blocks * kBlockBytes)
                     .field("arenas", std::uint64_t{super_.arenas()})
                     .field("overwrite", in_place ? "in-place" : "redirect")
+                    .field("reservations", reservations_.unusable.empty())
                     .end()
                     .text();
       return;
@@ -226,6 +240,7 @@ class Mkfs {
   meta::Super super_;
   std::unique_ptr<block::UringDevice> device_;
   Signature signature_;
+  block::ReservationReport reservations_;
   // Those that had the name or the device, and when nobody had moved there.
   std::map<std::string, Revision> former_;
 };

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <fstream>
 #include <memory>
 #include <optional>
 
@@ -86,11 +87,33 @@ Result<int> run_program(const std::vector<std::string>& argv,
   return *child->status;
 }
 
+std::string ec2_instance_id(const std::string& file) {
+  std::string tag;
+  std::getline(std::ifstream(file), tag);
+  const bool valid = tag.starts_with("i-") && tag.size() > 2 &&
+                     tag.find_first_not_of("0123456789abcdef", 2) == std::string::npos;
+  return valid ? tag : "";
+}
+
+void CommandAgent::share_instance_ids(cluster::HostRecords records, std::string own_id) {
+  records_.emplace(std::move(records));
+  instance_id_ = std::move(own_id);
+}
+
+Result<void> CommandAgent::enter(const cluster::FenceTarget& self) {
+  if (instance_id_.empty()) return {};
+  return records_->put_instance_id(self, instance_id_);
+}
+
 Result<void> CommandAgent::fence(const cluster::FenceTarget& target, Time deadline) {
   const std::string epoch = std::to_string(target.epoch.v);
   std::vector<std::string> environment{
       "ETCFS_NODE=" + target.node, "ETCFS_EPOCH=" + epoch, "ETCFS_HOST=" + target.host,
       "ETCFS_MACHINE_ID=" + target.machine_id, "ETCFS_BOOT_ID=" + target.boot_id};
+  if (records_) {
+    ETCFS_TRY(const std::string id, records_->instance_id(target));
+    if (!id.empty()) environment.push_back("ETCFS_INSTANCE_ID=" + id);
+  }
   for (const auto& [name, value] : environment_) environment.push_back(name + '=' + value);
   for (char** inherited = ::environ; *inherited; ++inherited)
     if (std::string_view(*inherited).substr(0, 6) != "ETCFS_") environment.emplace_back(*inherited);

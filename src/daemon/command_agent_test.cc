@@ -10,7 +10,9 @@
 #include <fstream>
 #include <sstream>
 
+#include "meta/schema/records.h"
 #include "rt/rt.h"
+#include "sim/fakes/sim_kv.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -58,6 +60,31 @@ TEST_F(CommandAgentTest, TellsWhomToFence) {
             "ETCFS_BOOT_ID=boot\nETCFS_DEVICE=/dev/shared\nETCFS_EPOCH=7\nETCFS_HOST=host a\n"
             "ETCFS_MACHINE_ID=machine\nETCFS_NODE=a\n");
   EXPECT_EQ(text("fds"), "4\n");  // the standard ones, and that of ls
+}
+
+TEST_F(CommandAgentTest, PassesTheInstanceIdThatTheTargetRecorded) {
+  std::ofstream(dir + "/ec2") << "i-0abc\n";
+  std::ofstream(dir + "/other") << "Default string\n";
+  EXPECT_EQ(ec2_instance_id(dir + "/other"), "");
+  const std::string path = script("echo \"${ETCFS_INSTANCE_ID-unset}\" >> " + dir + "/calls\n");
+  rt::Runtime runtime;
+  rt::Group group(runtime, "test");
+  sim::SimKvServer etcd(runtime);
+  sim::SimKv kv(etcd, group);
+  group.spawn([&] {
+    const meta::PutOp epoch{meta::Keys("fs").epoch("a"), meta::encode_epoch(Epoch{7})};
+    EXPECT_TRUE(etcd.txn({.success = {epoch}}).done());
+    CommandAgent a(path, {}), b(path, {});
+    a.share_instance_ids({kv, "fs"}, ec2_instance_id(dir + "/ec2"));
+    b.share_instance_ids({kv, "fs"}, "i-0def");
+    EXPECT_TRUE(a.enter({"a", Epoch{7}, "host", "machine", "boot"}));
+    EXPECT_TRUE(b.fence({"a", Epoch{7}, "host", "machine", "boot"}, rt::now() + 20s));
+    EXPECT_TRUE(b.fence({"a", Epoch{9}, "host", "machine", "another"}, rt::now() + 20s));
+    runtime.stop();
+  });
+  runtime.run();
+  group.kill();
+  EXPECT_EQ(text("calls"), "i-0abc\nunset\n");  // mounting does not run the program
 }
 
 TEST_F(CommandAgentTest, OnlyStatusZeroIsSuccess) {

@@ -5,8 +5,10 @@
 #include <string>
 
 #include "block/reservation.h"
+#include "block/uring_device.h"
 #include "cluster/fence_agent.h"
 #include "daemon/config.h"
+#include "meta/kv.h"
 
 namespace etcfs::daemon {
 
@@ -19,7 +21,20 @@ struct FenceChoice {
 // Why nodes with these two agents, as live/<node> says them, cannot be mounted together; empty:
 // they can.
 std::string why_not_together(const std::string& one, const std::string& other);
-// Asks the device whether it has reservations, where they are wanted. Blocks.
-FenceChoice fence_agent(const Config& config);
+
+enum class Occasion {
+  kMount,
+  kReloadCheck,  // beside the running node
+  kResume,       // the mount exists, and a refusal would lose its unsynced data
+};
+// Checks the device's reservations against the configuration. `device` must outlive the result.
+// Blocks.
+FenceChoice fence_agent(const Config& config, meta::Kv& kv, block::UringDevice& device,
+                        Occasion occasion);
+
+// Why a node that does not register cannot use the device; empty if it can. Blocks.
+std::string why_shut_out(const Config& config);
+// Logs the kernel's settings that break the assumption behind in-place overwrites.
+void warn_about_io_timeouts(const Config& config);
 
 }  // namespace etcfs::daemon

@@ -47,7 +47,7 @@ Predecessor predecessor_of(MemoryFile& file) {
 }
 
 void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale) {
-  file.set(Word::kEpoch, stale ? Epoch{}.v : node.epoch().v);
+  file.set(Word::kEpoch, stale || node.fenced() ? Epoch{}.v : node.epoch().v);
   file.set(Word::kGeneration, node.generation());
   file.set(Word::kTxnOps, node.txn_ops());
   file.set(Word::kProvenUntil, ticks(node.proven_until()));

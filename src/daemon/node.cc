@@ -11,6 +11,7 @@
 #include "block/stamps/stamper.h"
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
+#include "cluster/fencing/guarded_device.h"
 #include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
@@ -35,13 +36,13 @@ void record_lost_epoch(fs::LossLedger& losses, const std::set<Ino>& lost) {
 struct Node::Impl {
   Impl(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeConfig config)
       : kv(kv),
-        device(device),
+        device(device, [this] { on_shut_out(); }),
         kernel(kernel),
         config(std::move(config)),
         keys(this->config.fs_name) {}
 
   meta::Kv& kv;
-  block::Device& device;
+  cluster::GuardedDevice device;
   fs::KernelCache& kernel;
   NodeConfig config;
   meta::Keys keys;
@@ -75,6 +76,16 @@ struct Node::Impl {
     ETCFS_LOG_WARN("this node was fenced: nothing it still has reaches the cluster",
                    log::field("node", config.name), log::field("epoch", guard->epoch().v));
     if (fenced_fn) fenced_fn();
+  }
+
+  // The epoch may still stand in etcd. A successor must not continue it without the dropped steps.
+  void on_shut_out() {
+    if (fenced || !stream) return;
+    if (config.memory) {
+      config.memory->set(MemoryFile::Word::kEpoch, 0);
+      config.memory->commit();
+    }
+    stream->fence_now();
   }
 
   Result<void> load_super() {
@@ -262,7 +273,14 @@ struct Node::Impl {
   Result<void> enter_device() {
     if (!config.fence_agent) return {};
     while (device.requests_in_flight() > 0) rt::sleep_for(10ms);
-    return config.fence_agent->enter(config.name, guard->epoch());
+    const cluster::FenceTarget self{config.name, guard->epoch(), config.membership.host,
+                                    config.host.machine_id, config.host.boot_id};
+    if (generation != 0)
+      config.fence_agent->resume(self);
+    else
+      ETCFS_CHECK(config.fence_agent->enter(self));
+    if (auto* registration = config.fence_agent->registration()) device.monitor(*registration);
+    return {};
   }
 
   Result<void> start_stamper() {
@@ -311,6 +329,7 @@ struct Node::Impl {
                      log::field("steps", n.steps), log::field("mutations", n.mutations),
                      log::field("folded", n.folded), log::field("unknown", n.unknown));
     }
+    device.stop();
     if (membership) {
       if (started && !fenced) {
         if (auto r = membership->leave(); !r)

@@ -16,8 +16,7 @@ std::string Daemon::check_settings(const std::string& uuid) {
   if (mounted && mounted->contains("cluster-id") && mounted->at("cluster-id") != "0" &&
       mounted->at("cluster-id") != std::to_string(handover_.cluster_id()))
     return "the settings name another etcd cluster than that of the mount";
-  // Choosing reservations sends commands to the device, which the running node must do alone.
-  return config_.fence_agent == "pr" ? std::string() : choose_fence_agent();
+  return fence_agent(config_, *kv_, *device_, Occasion::kReloadCheck).why;
 }
 
 std::string check_reload(Config config, const std::string& uuid) {

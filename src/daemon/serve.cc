@@ -57,13 +57,16 @@ bool Daemon::rejoin() {
   const std::vector<Kept> for_successor = fs::keep(handover_.memory(), open, done, lost);
   record_fence();
   last_epoch_ = node_->epoch();
+  const meta::Super super = node_->super();
   kernel_.let_go(true);
   session_->forget_filesystem();
   (void)node_->stop();
+  const Time cached_until = node_->proven_until();
   node_.reset();
   kernel_.let_go(false);
   while (device_->requests_in_flight() > 0) rt::sleep_for(kLockRetry);  // then their end is proven
-  for (Nanos pause = kLockRetry; !signalled_ && !gone_; pause = std::min<Nanos>(2 * pause, 1s)) {
+  wait_until_caches_expire(cached_until);
+  for (Nanos pause = kLockRetry; wait_for_device(super); pause = std::min<Nanos>(2 * pause, 1s)) {
     fenced_ = false;
     const std::string disagreed = agree_on_fencing();
     const Result<void> started =

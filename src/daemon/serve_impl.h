@@ -59,6 +59,9 @@ class Daemon {
   Result<void> make_node(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
                          std::vector<Ino> lost);
   bool rejoin();
+  void wait_until_caches_expire(Time deadline);
+  std::string reopen_device(const meta::Super& super);
+  bool wait_for_device(const meta::Super& super);  // false: the mount ends
   void record_fence();
   [[noreturn]] void cannot_go_on(const std::string& why);
   void drop_pages_without_proof();  // a fiber, while a successor starts

@@ -235,7 +235,7 @@ NodeConfig Daemon::node_config() {
 }
 
 std::string Daemon::choose_fence_agent() {
-  fence_ = fence_agent(config_);
+  fence_ = fence_agent(config_, *kv_, *device_, resumed_ ? Occasion::kResume : Occasion::kMount);
   return fence_.why;
 }
 
@@ -286,10 +286,13 @@ std::string Daemon::start_node() {
   const Result<void> started = make_node({}, {}, {});
   if (started) {
     uuid_ = node_->super().uuid;
+    if (node_->super().overwrite == meta::Overwrite::kInPlace) warn_about_io_timeouts(config_);
     return {};
   }
   if (started.error() == Reason::kWrongDevice)
     if (std::string why = check_device(); !why.empty()) return why;
+  if (fence_.agent && !fence_.agent->problem().empty())
+    return "--fence-agent pr: device " + config_.device + ": " + fence_.agent->problem();
   switch (started.error()) {
     case Reason::kBusy:
       return "node name '" + config_.node + "' is in use by a live process; choose another --node";

@@ -113,6 +113,11 @@ class EbsForceDetach(unittest.TestCase):
         self.assertEqual(0, self.fence(node="i-0def", host="").returncode)
         self.assertEqual("i-0abc attached\ni-0def detached\n", self.volume.read_text())
 
+    def test_the_recorded_instance_id_overrides_misleading_names(self):
+        self.assert_fences(node="i-0def", host="i-0def", ETCFS_INSTANCE_ID="i-0abc")
+        self.assert_fences(host="elsewhere", ETCFS_INSTANCE_ID="i-0abc")  # as from another survivor
+        self.assertEqual([], self.calls("describe-instances"))
+
     def test_what_is_not_known_is_no_success(self):
         for host in ("elsewhere", "two", "", "unrelated", "in-two-vpcs,*"):
             self.assertEqual(1, self.fence(host=host).returncode)

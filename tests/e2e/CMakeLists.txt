@@ -13,6 +13,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   list(APPEND work permissions inode_lifetime linux_features progress reload)
   list(APPEND wait containment)
   list(APPEND work fsck)
+  list(APPEND wait reattach)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}

@@ -1,0 +1,161 @@
+#include "block/reservations/topology.h"
+
+#include <fcntl.h>
+#include <linux/dm-ioctl.h>
+#include <spdlog/fmt/fmt.h>
+#include <sys/ioctl.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+
+#include <charconv>
+#include <filesystem>
+#include <fstream>
+#include <memory>
+
+#include "block/uring_files.h"
+
+namespace etcfs::block {
+namespace {
+
+using Path = std::filesystem::path;
+
+constexpr std::int64_t kDefaultRetries = 5;  // of both sd and nvme
+
+std::string text_of(const Path& file) {
+  std::string line;
+  std::getline(std::ifstream(file), line);
+  return line;
+}
+
+std::int64_t number_of(const Path& file, std::int64_t fallback) {
+  const std::string text = text_of(file);
+  if (text == "off") return -1;
+  std::from_chars(text.data(), text.data() + text.size(), fallback);
+  return fallback;
+}
+
+bool present(const Path& path) { return ::access(path.c_str(), F_OK) == 0; }
+
+Path resolved(const Path& path) {
+  std::error_code error;
+  return std::filesystem::canonical(path, error);
+}
+
+std::vector<Path> entries(const Path& directory) {
+  std::vector<Path> found;
+  std::error_code error;
+  for (std::filesystem::directory_iterator it(directory, error), end; it != end;
+       it.increment(error))
+    found.push_back(it->path());
+  std::ranges::sort(found);
+  return found;
+}
+
+void collect(const Path& directory, Topology& topology) {
+  if (directory.empty()) return;
+  if (present(directory / "partition")) {
+    if (topology.part.empty()) topology.part = "a partition";
+    return collect(directory.parent_path(), topology);
+  }
+  const std::string name = directory.filename(), state = text_of(directory / "device/state");
+  if (present(directory / "device/scsi_disk"))
+    return topology.paths.push_back({name, directory, Protocol::kScsi, state == "running"});
+  // With native multipath, the namespace has no state and the kernel picks a controller.
+  if (name.starts_with("nvme"))
+    return topology.paths.push_back(
+        {name, directory, Protocol::kNvme, state.empty() || state == "live"});
+  const std::vector<Path> lower = entries(directory / "slaves");
+  // Multipath is the only request-based target of device-mapper, so only its maps have "mq".
+  if (present(directory / "dm") &&
+      (present(directory / "mq") || text_of(directory / "dm/uuid").starts_with("mpath-"))) {
+    topology.multipath_maps.push_back(text_of(directory / "dm/name"));
+  } else if (!lower.empty() && topology.part.empty()) {
+    topology.part = "a logical volume or other stacked device";
+  }
+  for (const Path& device : lower) collect(resolved(device), topology);
+}
+
+bool queues_without_path(const std::string& map) {
+  struct Table {
+    dm_ioctl header;
+    char targets[64 * kKiB];
+  };
+  const auto table = std::make_unique<Table>();
+  table->header.version[0] = DM_VERSION_MAJOR;
+  table->header.data_size = sizeof(Table);
+  table->header.data_start = sizeof(dm_ioctl);
+  table->header.flags = DM_STATUS_TABLE_FLAG;
+  map.copy(table->header.name, DM_NAME_LEN - 1);
+  const Fd control(::open("/dev/mapper/control", O_RDONLY | O_CLOEXEC));
+  return ::ioctl(control.get(), DM_TABLE_STATUS, table.get()) == 0 &&
+         std::string_view(table->targets, sizeof table->targets).find("queue_if_no_path") !=
+             std::string_view::npos;
+}
+
+// The files that hold the seconds for which a transport keeps requests while it reconnects.
+std::vector<Path> reconnect_settings(const DiskPath& path) {
+  std::vector<Path> files;
+  const auto add = [&](const Path& owner, const char* setting) {
+    const Path fast = owner / "fast_io_fail_tmo";
+    if (present(owner / setting))
+      files.push_back(number_of(fast, -1) >= 0 ? fast : owner / setting);
+  };
+  const Path device = resolved(Path(path.directory) / "device");
+  add(device, "ctrl_loss_tmo");
+  for (const Path& controller : entries(device)) add(controller, "ctrl_loss_tmo");
+  for (Path above = device; above.has_relative_path(); above = above.parent_path()) {
+    add(above / "iscsi_session" / above.filename(), "recovery_tmo");
+    add(above / "fc_remote_ports" / above.filename(), "dev_loss_tmo");
+  }
+  return files;
+}
+
+// Timeout times attempts, in seconds. Negative if there is no limit.
+std::int64_t retry_seconds(const DiskPath& path, const Path& sysfs) {
+  const Path directory = path.directory, nvme = sysfs / "module/nvme_core/parameters";
+  if (path.protocol == Protocol::kNvme) {
+    const std::int64_t timeout_ms =
+        number_of(directory / "queue/io_timeout", 1000 * number_of(nvme / "io_timeout", 30));
+    return timeout_ms * (1 + number_of(nvme / "max_retries", kDefaultRetries)) / 1000;
+  }
+  std::int64_t retries = kDefaultRetries;
+  for (const Path& disk : entries(directory / "device/scsi_disk"))
+    retries = number_of(disk / "max_retries", retries);
+  return retries < 0 ? -1 : number_of(directory / "device/timeout", 30) * (1 + retries);
+}
+
+}  // namespace
+
+std::string sysfs_directory(const std::string& device) {
+  struct stat status {};
+  if (::stat(device.c_str(), &status) != 0 || !S_ISBLK(status.st_mode)) return {};
+  return resolved(
+      fmt::format("/sys/dev/block/{}:{}", major(status.st_rdev), minor(status.st_rdev)));
+}
+
+Topology topology_of(const std::string& directory) {
+  Topology topology;
+  collect(directory, topology);
+  return topology;
+}
+
+std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos limit,
+                                             const std::string& sysfs) {
+  std::vector<std::string> warnings;
+  const auto check = [&](const std::string& name, std::int64_t seconds, const std::string& cause) {
+    if (seconds >= 0 && seconds <= limit / 1s) return;
+    warnings.push_back(fmt::format("{} can hold a request {} ({})", name,
+                                   seconds < 0 ? "without limit" : fmt::format("for {} s", seconds),
+                                   cause));
+  };
+  for (const DiskPath& path : topology.paths) {
+    check(path.name, retry_seconds(path, sysfs), "timeout and max_retries");
+    for (const Path& file : reconnect_settings(path))
+      check(path.name, number_of(file, 0), file.filename());
+  }
+  for (const std::string& map : topology.multipath_maps)
+    if (queues_without_path(map)) check(map, -1, "queue_if_no_path");
+  return warnings;
+}
+
+}  // namespace etcfs::block

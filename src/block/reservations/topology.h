@@ -1,0 +1,34 @@
+// What sysfs says about the SCSI and NVMe disks under a block device.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "base/units.h"
+#include "block/reservations/commands.h"
+
+namespace etcfs::block {
+
+struct DiskPath {
+  std::string name;       // "sda"
+  std::string directory;  // in sysfs
+  Protocol protocol = Protocol::kScsi;
+  bool up = true;
+};
+
+struct Topology {
+  std::vector<DiskPath> paths;
+  std::vector<std::string> multipath_maps;  // device-mapper names
+  // "a partition" or the like. Empty for a whole disk, or a multipath map of one.
+  std::string part;
+};
+
+// The device's directory in sysfs. Empty if it is not a block device.
+std::string sysfs_directory(const std::string& device);
+Topology topology_of(const std::string& directory);
+
+// One sentence for each setting that lets the kernel hold a request for longer than `limit`.
+std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos limit,
+                                             const std::string& sysfs = "/sys");
+
+}  // namespace etcfs::block

@@ -1,0 +1,50 @@
+// HostRecords: what fence agents read from etcd, and the keys under host/<node>/ that they keep.
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "cluster/fence_agent.h"
+#include "meta/kv.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::cluster {
+
+struct KnownNode {
+  bool has_heartbeat = false;  // of its current epoch; the node may have died unnoticed
+  bool has_lease = false;      // it was running within the last seconds
+  std::string machine_id, boot_id;
+};
+using KnownNodes = std::map<NodeName, KnownNode>;
+
+// All methods block, and retry for a few seconds.
+class HostRecords {
+ public:
+  HostRecords(meta::Kv& kv, const std::string& fs_name) : kv_(kv), keys_(fs_name) {}
+
+  Result<KnownNodes> nodes();  // every name that has ever joined
+
+  // A preempted host may still have writes queued, which only the reservation keeps out.
+  Result<void> add_preempted(const FenceTarget& target);
+  Result<std::vector<NodeName>> preempted();
+  Result<void> forget_preempted(const NodeName& node);
+  // Returns kFenced if the epoch is over. Otherwise the node's host is back, and loses its record.
+  Result<void> confirm_epoch(const FenceTarget& self);
+
+  Result<void> put_instance_id(const FenceTarget& self, const std::string& id);
+  Result<std::string> instance_id(const FenceTarget& target);  // empty if that boot recorded none
+
+ private:
+  Result<meta::TxnReply> commit(const meta::Txn& txn);
+  Result<void> commit_in_epoch(const FenceTarget& self, meta::KvOp op);
+  Result<meta::RangeReply> read_prefix(const std::string& prefix);
+  std::string preempted_prefix(const NodeName& node) const;
+  std::string preempted_key(const FenceTarget& host) const;
+  std::string instance_key(const NodeName& node) const;
+
+  meta::Kv& kv_;
+  const meta::Keys keys_;
+};
+
+}  // namespace etcfs::cluster
