@@ -5,7 +5,9 @@ Start it with `./dev lint`, which installs the linters and configures the build 
 """
 
 import argparse
+import collections
 import concurrent.futures
+import json
 import os
 import re
 import subprocess
@@ -42,17 +44,38 @@ def is_test(path: Path) -> bool:
     return path.parts[0] == "tests" or path.name.startswith("test_")
 
 
-def clang_tidy_commands(files: list[Path]) -> list[list[str]]:
-    """One command per source file, and one per header that none of these source files includes."""
-    sources = [path for path in files if path.suffix != ".h"]
-    headers = [path for path in files if path.suffix == ".h"]
-    included = {directory / name for source in sources
-                for name in re.findall(r'^#include "(.+)"', source.read_text(), re.MULTILINE)
-                for directory in (Path(), Path("src"), source.parent)}
-    header_filter = "|".join(f"/{re.escape(str(header))}$" for header in headers) or "^$"
+def clang_tidy_batches(files: list[Path]) -> list[list[Path]]:
+    """Groups the source files by build target. A header that no other file includes is a batch of its own."""
+    included = {directory / name for path in files
+                for name in re.findall(r'^#include "(.+)"', path.read_text(), re.MULTILINE)
+                for directory in (Path(), Path("src"), path.parent)}
+    targets = {Path(entry["file"]): re.findall(r" -o (\S+?)\.dir/", entry["command"])[0]
+               for entry in json.loads(Path("build/compile_commands.json").read_text())}
+    groups = collections.defaultdict(list)
+    for path in files:
+        if path not in included:
+            groups[targets.get(ROOT / path, path)].append(path)
+    return sorted(groups.values(), key=len, reverse=True)
+
+
+def clang_tidy_passes(batch: list[Path], header_filter: str) -> bool:
+    """Checks the files as one translation unit, because most of the time goes into their common headers.
+
+    Private names of two files can collide there, so only a file that fails alone counts as a failure.
+    """
     # -w: compiler warnings are checked by the build, with the project's compiler.
-    command = ["clang-tidy-16", "-p", "build", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}"]
-    return [[*command, str(path)] for path in sources + [h for h in headers if h not in included]]
+    command = ["clang-tidy-16", "-p", "build", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}",
+               *(f"--extra-arg=-include{ROOT / path}" for path in batch[:-1]), str(batch[-1])]
+    if len(batch) == 1:
+        return passes(command)
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace")
+    if done.returncode == 0:
+        return True
+    suspects = [path for path in batch if re.search(rf"/{re.escape(str(path))}:\d+:\d+: error", done.stdout)]
+    if len(suspects) in (0, len(batch)):
+        suspects = batch[::2]
+    others = [path for path in batch if path not in suspects]
+    return all([clang_tidy_passes(suspects, header_filter), clang_tidy_passes(others, header_filter)])
 
 
 def commands_for(files: list[Path]) -> list[list[str]]:
@@ -66,7 +89,7 @@ def commands_for(files: list[Path]) -> list[list[str]]:
         (["mypy", "--strict", "--allow-untyped-calls", "--follow-imports=silent", "--scripts-are-modules",
           "--cache-dir=.cache/mypy"], [path for path in python if not is_test(path)]),
     ]
-    return [[*command, *map(str, paths)] for command, paths in linters if paths] + clang_tidy_commands(cxx)
+    return [[*command, *map(str, paths)] for command, paths in linters if paths]
 
 
 def passes(command: list[str]) -> bool:
@@ -91,8 +114,12 @@ def main() -> int:
         if str(path) in exempt or not language(path):
             print(f"{path}: not checked ({'listed in .ci/lint-exempt.txt' if language(path) else 'no linter'})")
     files = [path for path in named or project_files() if str(path) not in exempt and language(path)]
+    cxx = [path for path in files if language(path) == "c++"]
+    header_filter = "|".join(f"/{re.escape(str(path))}$" for path in cxx)
     with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
-        results = list(pool.map(passes, commands_for(files)))
+        runs = [pool.submit(clang_tidy_passes, batch, header_filter) for batch in clang_tidy_batches(cxx)]
+        runs += [pool.submit(passes, command) for command in commands_for(files)]
+    results = [run.result() for run in runs]
     print(f"lint: {len(files)} files, {results.count(False)} of {len(results)} linter runs failed")
     return 0 if all(results) else 1
 
