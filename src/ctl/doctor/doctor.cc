@@ -11,8 +11,10 @@
 #include <system_error>
 
 #include "base/log.h"
-#include "block/identity.h"
+#include "block/reservations/operations.h"
+#include "block/reservations/topology.h"
 #include "block/uring_device.h"
+#include "ctl/check_device.h"
 #include "ctl/doctor/checks.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
@@ -77,26 +79,52 @@ Check check_reading(const std::string& path) {
                  "Other hosts cannot share a regular file. Use a shared block device.");
 }
 
+Check check_reservations(const Common& common, const std::string& path) {
+  const block::ReservationReport found = block::inspect_reservations(path);
+  const std::string agent = common.setting("fence-agent");
+  if (agent == "pr")
+    return verdict("reservations", found.unusable.empty(), kError, found.summary(),
+                   "Use a whole disk with persistent reservations, or another fence agent.");
+  if (found.shuts_out_this_host())
+    return {"reservations", agent.empty() ? kWarning : kError, found.summary(),
+            "This host cannot write. Mount with --fence-agent pr, or see 'etcfsctl reservations'."};
+  return {"reservations", kOk, found.summary(),
+          agent.starts_with("command:")
+              ? ""
+              : "Without a fence agent, a dead node's space waits for 'etcfsctl fenced'."};
+}
+
 // Returns whether the device can be read.
-bool check_device(const std::string& path, Checks& checks) {
+bool check_device(const Common& common, const std::string& path, Checks& checks) {
   bool readable = false;
   rt::Runtime runtime({.stack_bytes = kMiB});
   rt::Group group(runtime, "doctor");
   group.spawn([&] {
     checks.push_back(check_reading(path));
     readable = checks.back().level != kError;
+    if (readable) checks.push_back(check_reservations(common, path));
     runtime.stop();
   });
   runtime.run();
   return readable;
 }
 
-Check check_identity(const std::string& path, const meta::Super& super) {
-  const auto device = block::UringDevice::open(path, kReadOnly);
-  const Result<void> same = device ? block::verify_device(**device, super) : device.error();
-  if (same) return {"identity", kOk, "the device belongs to this filesystem"};
-  return {"identity", kError, std::string(reason_text(same.error())),
-          "Run 'etcfsctl check --device'."};
+Check check_identity(const Context& context, const std::string& path) {
+  std::string why;
+  const auto state = inspect_device(context, path, why);
+  if (state) why = state->explain(context.common.fs_name);
+  if (why.empty()) return {"identity", kOk, "the device belongs to this filesystem"};
+  return {"identity", kError, state ? path + " " + why : why, "No node can mount this device."};
+}
+
+// In-place overwrites are safe only if no request outlives --longest-request.
+Check check_timeouts(const Common& common, const std::string& path) {
+  const Nanos limit = input::parse_duration(common.setting("longest-request")).value_or(30s);
+  const auto warnings =
+      block::io_timeout_warnings(block::topology_of(block::sysfs_directory(path)), limit);
+  if (warnings.empty()) return {"io-timeouts", kOk, "none exceeds longest-request"};
+  return {"io-timeouts", kWarning, fmt::format("{}", fmt::join(warnings, "; ")),
+          "Lower these timeouts, or raise longest-request on all nodes."};
 }
 
 void check_before_mkfs(const Context& context, const std::string& device, Checks& checks) {
@@ -150,7 +178,9 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
               "Delete files, grow the device or free the space of dead nodes."));
   checks.push_back(check_nodes(*overview));
   if (device.empty()) return;
-  checks.push_back(check_identity(device, super));
+  checks.push_back(check_identity(context, device));
+  if (super.overwrite == meta::Overwrite::kInPlace)
+    checks.push_back(check_timeouts(context.common, device));
 }
 
 int report(const Checks& checks, bool as_json, std::ostream& out) {
@@ -186,7 +216,7 @@ int examine(const Common& common, std::string device, std::ostream& out) {
   if (device.empty()) device = common.setting("device");
   if (device.empty()) {
     checks.push_back({"device", kSkipped, "give a mount point, --config or --device"});
-  } else if (!check_device(device, checks)) {
+  } else if (!check_device(common, device, checks)) {
     device.clear();
   }
   check_etcd(common, checks,
