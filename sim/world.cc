@@ -187,6 +187,13 @@ bool World::boot(Slot& slot, bool succeeds) {
   }
   // The mover works wherever there is the least reason to.
   config.fs.mover = {.quiet = 200ms, .look = 50ms, .many_pieces = 2, .free_arenas = 1};
+  // So does the scrubber. It logs every finding and every freed leak as an ERROR, which fails the
+  // run.
+  config.scrub = cluster::scrub::Options{.interval = 200ms,
+                                         .key_rate = options_.seed % 3 == 0 ? 0U : 2000U,
+                                         .read_data = options_.seed % 5 == 0,
+                                         .page_keys = options_.seed % 2 == 1 ? 4U : 500U,
+                                         .checkpoint_interval = 100ms};
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
   slot.lives++;

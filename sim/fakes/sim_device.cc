@@ -232,6 +232,8 @@ Result<void> SimDevice::read(std::uint64_t offset, std::span<std::byte> into) {
   request->blocks = into.size() >> kBlockShift;
   request->bytes.resize(into.size());
   request->fails = draw(options_.read_errors, fail_reads_);
+  const auto bad = unreadable_.lower_bound(request->block);
+  if (bad != unreadable_.end() && *bad < request->block + request->blocks) request->fails = true;
   ETCFS_CHECK(run(request));
   std::memcpy(into.data(), request->bytes.data(), into.size());
   return {};

@@ -18,6 +18,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -111,6 +112,7 @@ class SimDevice final : public block::Device {
   void fail_reads(unsigned n) { fail_reads_ = n; }
   void fail_writes(unsigned n) { fail_writes_ = n; }
   void fail_flushes(unsigned n) { fail_flushes_ = n; }
+  void make_unreadable(std::uint64_t block) { unreadable_.insert(block); }  // a media error
   // Nothing of this node reaches the device any more, late writes included (a fence agent has cut
   // it off); its requests fail.
   void cut_off();
@@ -132,6 +134,7 @@ class SimDevice final : public block::Device {
   const std::string node_;
   SimDeviceOptions options_;
   std::uint64_t size_bytes_;
+  std::set<std::uint64_t> unreadable_;
   std::size_t in_flight_ = 0;
   std::pair<std::uint64_t, std::uint64_t> last_write_{};
   unsigned fail_reads_ = 0, fail_writes_ = 0, fail_flushes_ = 0;

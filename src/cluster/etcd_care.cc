@@ -267,7 +267,7 @@ void EtcdCare::Impl::lay_ballast() {
   const std::uint64_t piece = std::min(bytes, kBallastPiece);
   const auto pieces = static_cast<std::uint32_t>(bytes / piece);
   if (!ballast) {
-    meta::RangeOp count{keys.all("ballast"), meta::prefix_end(keys.all("ballast"))};
+    meta::RangeOp count{keys.all("ballast"), keys.ballast(UINT32_MAX)};  // not the scrubber's
     count.count_only = true;
     const auto reply = kv.range(count, {}, rt::now() + kDeadline);
     if (!reply) return;

@@ -37,6 +37,7 @@ void add_options(CLI::App& app, input::Settings& settings) {
     std::string names = (spec.name == "mountpoint" ? "" : "--") + spec.name;
     if (spec.name == "foreground") names += ",-f";
     if (spec.name == "discard") names += ",!--nodiscard";
+    if (spec.name == "scrub") names += ",!--noscrub,!--no-scrub";
     if (spec.is_switch()) {
       app.add_flag(names)->description(spec.help)->each(
           [set = store(spec.name)](const std::string& value) { set({value}); });

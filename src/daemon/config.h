@@ -14,6 +14,7 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "base/units.h"
+#include "cluster/scrub/options.h"
 #include "fuse/session.h"
 
 namespace etcfs::daemon {
@@ -61,6 +62,10 @@ struct Config {
   std::string metrics;                   // where they are served; empty: nowhere
   bool power_saving = false;
   bool discard = false;
+  bool scrub = true, scrub_data = false;
+  Nanos scrub_interval = cluster::scrub::Options().interval;
+  std::size_t scrub_rate = cluster::scrub::Options().key_rate;
+  std::uint64_t scrub_data_rate = cluster::scrub::Options().data_rate;
   std::set<std::string> given;  // names of the options that the user has set
 
   std::string fence_command() const;  // PATH of command:PATH; else empty

@@ -12,6 +12,7 @@
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/guarded_device.h"
+#include "cluster/scrub/scrubber.h"
 #include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
@@ -59,6 +60,7 @@ struct Node::Impl {
   std::unique_ptr<cluster::EtcdCare> care;
   std::optional<cluster::DeadSpaceMonitor> dead_space;
   std::unique_ptr<fs::Filesystem> fs;
+  std::optional<cluster::scrub::Scrubber> scrubber;
   std::optional<rt::Periodic> gauge_refresh;
   std::vector<fs::OpenDescriptor> inherited;
   std::vector<fs::Effect> disowned;
@@ -262,6 +264,7 @@ struct Node::Impl {
     fencing->start();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
+    start_scrubber();
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
                    log::field("epoch", joined.epoch.v), log::field("txn_ops", limits.txn_ops));
@@ -310,8 +313,17 @@ struct Node::Impl {
     return verified;
   }
 
+  void start_scrubber() {
+    if (!config.scrub) return;
+    const auto reclaim_orphan = [this](Ino ino) { fs->reclaim_orphan(ino); };
+    scrubber.emplace(cluster::scrub::Deps{kv, keys, *guard, *stream, *membership, *space, device,
+                                          reclaim_orphan, config.fs.mover.paused},
+                     *config.scrub);
+  }
+
   Result<void> stop() {
     Result<void> written;
+    if (scrubber) scrubber->stop();
     if (fencing) fencing->stop();
     if (fs) written = fs->stop();
     if (gauge_refresh) gauge_refresh->stop();
@@ -349,6 +361,7 @@ Node::Node(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeCon
 
 // Bottom-up, whatever of it stands.
 Node::~Node() {
+  impl_->scrubber.reset();
   impl_->gauge_refresh.reset();
   impl_->fs.reset();
   impl_->care.reset();

@@ -13,6 +13,7 @@
 #include "cluster/fence_service.h"
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
+#include "cluster/scrub/options.h"
 #include "fs/cache/kernel_cache.h"
 #include "fs/filesystem.h"
 #include "meta/commit_stream.h"
@@ -49,6 +50,7 @@ struct NodeConfig {
   cluster::FenceAgent* fence_agent = nullptr;  // outlives the node; null: none
   cluster::FenceOptions fencing;
   fs::FsOptions fs;
+  std::optional<cluster::scrub::Options> scrub;  // none: this node never scrubs
   Nanos start_timeout = std::chrono::seconds(30);
   bool read_only = false;            // when the node starts
   bool discard = false;              // what has become free, in whole arenas

@@ -218,6 +218,9 @@ NodeConfig Daemon::node_config() {
   node.locks.in_place_grace = cluster::deadline_margin(config_.ttl) + config_.longest_request;
   node.fs.sync = config_.mount.sync;
   node.fs.dirty_bytes = config_.dirty_bytes;
+  if (config_.scrub)
+    node.scrub = cluster::scrub::Options{config_.scrub_interval, config_.scrub_rate,
+                                         config_.scrub_data, config_.scrub_data_rate};
   node.discard = config_.discard;
   node.fs.cached_inodes = config_.cached_inodes;
   node.fs.mover.rate = config_.mover_rate;

@@ -43,8 +43,11 @@ constexpr std::array<std::string_view, 28> kKeys{"etcd",
                                                  "slow-threshold",
                                                  "external-compaction"};
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
+constexpr std::array<std::string_view, 5> kScrubKeys{"scrub", "scrub-interval", "scrub-rate",
+                                                     "scrub-data", "scrub-data-rate"};
 
 bool is_key(std::string_view key) {
+  if (std::find(kScrubKeys.begin(), kScrubKeys.end(), key) != kScrubKeys.end()) return true;
   return std::find(kKeys.begin(), kKeys.end(), key) != kKeys.end();
 }
 
@@ -53,8 +56,8 @@ void resolve_alias(ConfigEntry& entry) {
   if (entry.key.starts_with("--")) entry.key.erase(0, 2);
   if (entry.key == "o" || entry.key == "-o") entry.key = "options";
   if (entry.key == "f" || entry.key == "-f") entry.key = "foreground";
-  if (entry.key != "nodiscard") return;
-  entry.key = "discard";
+  if (entry.key != "nodiscard" && entry.key != "noscrub") return;
+  entry.key.erase(0, 2);
   for (std::string& value : entry.values)
     if (const auto on = parse_switch(value)) value = *on ? "false" : "true";
 }

@@ -1,0 +1,63 @@
+// BlockAudit: compares the blocks that files refer to with the free map.
+// docs/architecture/scrubber.md explains why a leak found here is real.
+#pragma once
+
+#include "cluster/scrub/map_history.h"
+#include "cluster/scrub/report.h"
+
+namespace etcfs::cluster::scrub {
+
+// The extents in an i/ or x/ record; none if it is damaged.
+std::vector<meta::Extent> extents_in(const meta::Keys& keys, const meta::KeyValue& kv);
+// Visits i/ and then x/, from the key `from` on. Blocks.
+Result<void> sweep_extents(Job& job, Family end, const std::string& from,
+                           const Job::Visitor& visit);
+inline constexpr std::int64_t kExtentPage = 8;  // an x/ record can hold 16,384 extents
+
+class BlockAudit {
+ public:
+  BlockAudit(Job& job, Report& report, MapHistory& history)
+      : job_(job), report_(report), history_(history) {}
+
+  // kCorrupt: the record is missing or damaged. Blocks.
+  Result<void> load_super();
+  // Reports a range that lies outside the device. Blocks.
+  Result<void> check_place(const std::string& key, meta::DeviceRange range);
+  void refer(meta::DeviceRange range);
+  void note_arena(ArenaNo n) { arenas_.insert(n); }
+
+  // Call this after all files were seen. Blocks.
+  Result<void> audit(Revision base, Family end);
+  const ChunkBits& leaks() const { return leaks_; }
+  bool had_suspects() const { return !suspects_.empty(); }
+  // Arenas whose map shows blocks of a file as free.
+  const std::set<ArenaNo>& unsafe_arenas() const { return unsafe_; }
+  ArenaNo arena_of(std::uint64_t chunk) const;
+  std::string map_key(std::uint64_t chunk) const;
+
+ private:
+  struct Arena;
+  struct Suspect {
+    Bits blocks;
+    std::vector<meta::RangeOp> owners;
+  };
+
+  Result<Records> read_arena(ArenaNo n);
+  void add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, Arena& arena);
+  Result<void> audit_arena(ArenaNo n, Revision base);
+  Result<void> audit_chunk(std::uint64_t chunk, Arena& arena, Revision base);
+  void note_owner(const std::string& key, meta::DeviceRange range);
+  Result<void> verify(std::uint64_t chunk, std::vector<meta::RangeOp> ops);
+  std::uint64_t arena_chunks() const { return super_.arena_blocks / kChunkBlocks; }
+
+  Job& job_;
+  Report& report_;
+  MapHistory& history_;
+  meta::Super super_;
+  BlockSet referenced_, twice_;
+  std::set<ArenaNo> arenas_, unsafe_;
+  ChunkBits leaks_;
+  std::map<std::uint64_t, Suspect> suspects_;  // by chunk
+};
+
+}  // namespace etcfs::cluster::scrub

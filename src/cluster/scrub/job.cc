@@ -1,0 +1,183 @@
+#include "cluster/scrub/job.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+#include "base/metrics.h"
+#include "rt/rt.h"
+
+namespace etcfs::cluster::scrub {
+namespace {
+
+constexpr Nanos kTimeout = 10s, kRetryPause = 500ms;
+constexpr Nanos kBurst = 100ms;
+constexpr std::uint64_t kRequestKeys = 10;  // what a request costs besides its keys
+constexpr std::uint64_t kKeyBytes = 512;    // a large value counts as several keys
+constexpr std::uint64_t kSmallestRead = 64 * kKiB;
+constexpr std::size_t kPartFacts = 16'000;  // at most 52 bytes each
+
+bool transient(Reason reason) {
+  return reason == Reason::kTimeout || reason == Reason::kUnavailable ||
+         reason == Reason::kUnknown || reason == Reason::kMetadataFull;
+}
+
+}  // namespace
+
+std::string family_bound(const meta::Keys& keys, std::string_view kind, Family family) {
+  return fmt::format("{}{:010x}", keys.all(kind), family.v);
+}
+
+Job::Job(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, const Options& options,
+         meta::ScrubState state)
+    : kv_(kv),
+      keys_(keys),
+      guard_(guard),
+      options_(options),
+      state_(std::move(state)),
+      pass_(state_.current.value_or(meta::ScrubPass{})),
+      checkpoint_due_(rt::now() + options.checkpoint_interval) {
+  pass_.node = guard.node();
+  pass_.epoch = guard.epoch();
+  ++pass_.claims;
+}
+
+std::int64_t Job::page_keys() const {
+  const std::uint64_t rate = pass_.key_rate.value_or(options_.key_rate);
+  const std::uint64_t burst = rate == 0 ? UINT64_MAX : std::max(rate / 2, 5 * kRequestKeys);
+  return static_cast<std::int64_t>(std::min(options_.page_keys, burst));
+}
+
+Result<meta::RangeReply> Job::retry(const std::function<Result<meta::RangeReply>(Time)>& request) {
+  for (;; rt::sleep_for(kRetryPause)) {
+    auto reply = request(rt::now() + kTimeout);
+    if (!reply && !transient(reply.error())) return reply;
+    if (!reply || reply->revision < newest_) continue;
+    newest_ = reply->revision;
+    std::uint64_t cost = kRequestKeys;
+    for (const meta::KeyValue& kv : reply->kvs) cost += 1 + kv.value.size() / kKeyBytes;
+    charge(cost, pass_.key_rate.value_or(options_.key_rate));
+    pass_.keys += reply->kvs.size();
+    metrics::add(metrics::Counter::kScrubKeys, reply->kvs.size());
+    return reply;
+  }
+}
+
+Result<meta::RangeReply> Job::read(const meta::RangeOp& op, Revision at) {
+  return retry([&](Time deadline) { return kv_.range(op, at, deadline); });
+}
+
+Result<meta::RangeReply> Job::snapshot(const std::vector<meta::RangeOp>& ops) {
+  meta::Txn txn;
+  txn.success.assign(ops.begin(), ops.end());
+  return retry([&](Time deadline) -> Result<meta::RangeReply> {
+    const meta::TxnOutcome outcome = kv_.txn(txn, deadline);
+    if (!outcome.done()) return outcome.reason;
+    meta::RangeReply all{.revision = outcome.reply.revision};
+    for (const meta::OpReply& op : outcome.reply.ops) {
+      const auto& part = std::get<meta::RangeReply>(op.v);
+      all.count += part.count;
+      all.kvs.insert(all.kvs.end(), part.kvs.begin(), part.kvs.end());
+    }
+    std::sort(all.kvs.begin(), all.kvs.end(), [](auto& a, auto& b) { return a.key < b.key; });
+    const auto same = [](auto& a, auto& b) { return a.key == b.key; };
+    all.kvs.erase(std::unique(all.kvs.begin(), all.kvs.end(), same), all.kvs.end());
+    return all;
+  });
+}
+
+Result<void> Job::sweep(meta::PagedRange pages, const Visitor& visit) {
+  while (!pages.done()) {
+    ETCFS_CHECK(pace());
+    ETCFS_TRY(const meta::RangeReply page, read(pages.request()));
+    pages.advance(page);
+    if (!page.kvs.empty()) ETCFS_CHECK(visit(page.kvs));
+  }
+  return {};
+}
+
+meta::PagedRange Job::families(std::string_view kind, Family end, meta::RangeOp op) const {
+  if (op.limit == 0) op.limit = page_keys();
+  if (end != Family{}) op.end = family_bound(keys_, kind, end);
+  return meta::PagedRange::of_families(keys_, kind, std::move(op), end);
+}
+
+void Job::charge(std::uint64_t amount, std::uint64_t rate) {
+  if (rate == 0) return;
+  ready_at_ = std::max(ready_at_, rt::now() - kBurst) + Nanos(amount * 1'000'000'000 / rate);
+}
+
+void Job::charge_read(std::uint64_t bytes) {
+  charge(std::max(bytes, kSmallestRead), pass_.data_rate.value_or(options_.data_rate));
+  pass_.read_bytes += bytes;
+  metrics::add(metrics::Counter::kScrubReadBytes, bytes);
+}
+
+Result<void> Job::pace() {
+  for (;;) {
+    if (rt::now() >= commit_due_) ETCFS_CHECK(commit());
+    if (rt::now() >= ready_at_) return {};
+    rt::sleep_until(std::min(ready_at_, commit_due_));
+  }
+}
+
+Result<void> Job::checkpoint(meta::ScrubStage stage, std::string cursor) {
+  if (rt::now() < checkpoint_due_ && facts_.size() < kPartFacts && stage == pass_.stage) return {};
+  std::uint64_t parts = pass_.journal_parts;
+  std::vector<meta::KvOp> put;
+  for (std::size_t at = 0; at < facts_.size(); at += kPartFacts) {
+    if (!put.empty()) ETCFS_CHECK(commit(std::exchange(put, {})));
+    const auto part = std::span(facts_).subspan(at, std::min(kPartFacts, facts_.size() - at));
+    put.emplace_back(
+        meta::PutOp{meta::scrub_journal_key(keys_, parts++), meta::encode_scrub_journal(part)});
+  }
+  facts_.clear();
+  pass_.journal_parts = parts;
+  pass_.stage = stage;
+  pass_.cursor = std::move(cursor);
+  ETCFS_CHECK(commit(std::move(put)));
+  checkpoint_due_ = commit_due_;
+  return {};
+}
+
+Result<void> Job::replay(const std::function<void(const meta::ScrubFact&)>& apply) {
+  for (std::uint64_t part = 0; part < pass_.journal_parts; ++part) {
+    ETCFS_TRY(const meta::RangeReply reply, read({meta::scrub_journal_key(keys_, part)}));
+    if (reply.kvs.empty()) return Reason::kCorrupt;
+    ETCFS_TRY(const auto facts, meta::decode_scrub_journal(reply.kvs[0].value));
+    for (const meta::ScrubFact& fact : facts) apply(fact);
+    ETCFS_CHECK(pace());
+  }
+  return {};
+}
+
+Result<std::uint64_t> Job::commit(std::vector<meta::KvOp> ops) {
+  if (state_.current) state_.current = pass_;
+  state_.nonce = rt::Runtime::current().random() | 1;
+  const meta::Txn txn{.compares = {guard_.compare()}, .success = std::move(ops)};
+  for (;; rt::sleep_for(kRetryPause)) {
+    const auto reply = meta::store_scrub_state(kv_, keys_, state_, txn, rt::now() + kTimeout);
+    if (!reply && transient(reply.error())) continue;
+    if (!reply) return reply.error();
+    newest_ = std::max(newest_, state_.revision);
+    commit_due_ = rt::now() + options_.checkpoint_interval;
+    charge(kRequestKeys * txn.success.size(), pass_.key_rate.value_or(options_.key_rate));
+    metrics::set(metrics::Gauge::kScrubProgress, pass_.percent());
+    std::uint64_t succeeded = 0;
+    for (const meta::OpReply& op : reply->ops) {
+      const auto* nested = std::get_if<std::shared_ptr<meta::TxnReply>>(&op.v);
+      if (nested != nullptr && (*nested)->succeeded) ++succeeded;
+    }
+    return succeeded;
+  }
+}
+
+Result<void> Job::complete() {
+  state_.idle_since_ms = pass_.completed_ms = meta::scrub_clock_ms();
+  state_.last = pass_;
+  state_.current.reset();
+  ETCFS_CHECK(commit({meta::delete_scrub_journal(keys_)}));
+  return {};
+}
+
+}  // namespace etcfs::cluster::scrub

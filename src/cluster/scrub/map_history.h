@@ -1,0 +1,41 @@
+// MapHistory: tells which bits of the free map have kept their value since a revision.
+//
+// A chunk that was not written is stable as a whole. The others are followed by a watch. The watch
+// is not trusted to be complete: a gap in a key's versions makes all of its bits unstable.
+#pragma once
+
+#include <memory>
+
+#include "cluster/scrub/block_set.h"
+#include "cluster/scrub/job.h"
+
+namespace etcfs::cluster::scrub {
+
+class MapHistory {
+ public:
+  explicit MapHistory(Job& job) : job_(job) {}
+
+  void start();  // blocks
+  // Reads what newly written chunks held before. Call it often: etcd's history is short. Blocks.
+  Result<void> catch_up();
+  // The bits that were constant from `base` until `chunk` was read. Blocks.
+  Result<Bits> stable_bits(const meta::KeyValue& chunk, Revision base);
+  bool written(const std::string& key) const { return chunks_.contains(key); }
+
+ private:
+  struct Chunk {
+    Bits first, changed;
+    Revision created, first_event;
+    Revision known_from{INT64_MAX};
+    std::int64_t version = 0;  // the newest that `changed` includes
+    void include(const meta::KeyValue& kv, bool consecutive);
+  };
+  void observe(const meta::KeyValue& kv);
+
+  Job& job_;
+  std::map<std::string, Chunk> chunks_;
+  std::vector<std::string> fresh_;
+  std::unique_ptr<meta::Watch> watch_;
+};
+
+}  // namespace etcfs::cluster::scrub

@@ -1,0 +1,275 @@
+#include "cluster/scrub/scan.h"
+
+#include <fmt/format.h>
+
+#include "rt/rt.h"
+
+namespace etcfs::cluster::scrub {
+namespace {
+
+using meta::ScrubStage;
+constexpr std::int64_t kCountPage = 10'000;
+constexpr std::size_t kExtentsPerYield = 1024;
+
+// Finds a chunk of a file that has no x/ record and that no earlier extent spans. It may be a hole,
+// or its record may have been lost.
+class GapFinder {
+ public:
+  void add(const std::vector<meta::Extent>& record) {
+    if (record.empty()) return;
+    const std::uint64_t chunk = record.front().file_block >> meta::kExtentChunkShift;
+    found_ = found_ || known_ < chunk << meta::kExtentChunkShift;
+    known_ = std::max((chunk + 1) << meta::kExtentChunkShift, record.back().file_end());
+  }
+  bool found(std::uint64_t size) const { return found_ || known_ < blocks_of(size); }
+
+ private:
+  std::uint64_t known_ = 0;  // file blocks that the records so far account for
+  bool found_ = false;
+};
+
+}  // namespace
+
+Result<void> Scan::run() {
+  ETCFS_CHECK(report_.verify({{keys_.super()}, {keys_.family_counter()}, {keys_.inode(kRootIno)}},
+                             {Code::kRecordCorrupt, Code::kSuperMissing, Code::kSuperUnsupported,
+                              Code::kCounterMissing, Code::kRootMissing}));
+  if (const auto loaded = blocks_.load_super(); !loaded)
+    return loaded.error() == Reason::kCorrupt && !report_.empty() ? Result<void>() : loaded;
+  history_.start();
+  ETCFS_TRY(const meta::RangeReply counter, job_.read({keys_.family_counter()}));
+  counter_ = counter.kvs;
+  resumed_ = mode_ == Mode::kResumable && job_.pass().base != Revision{};
+  ETCFS_CHECK(resumed_ ? resume() : begin());
+  if (incomplete_) return {};
+
+  ETCFS_CHECK(sweep(ScrubStage::kInodes, "i", &Scan::check_inodes));
+  ETCFS_CHECK(sweep(ScrubStage::kEntries, "d", &Scan::check_entries));
+  ETCFS_CHECK(checkpoint(ScrubStage::kRecords, {}));
+  ETCFS_CHECK(job_.sweep(job_.families("x", family_end_, {.keys_only = true}),
+                         [this](const Records& page) { return check_extent_keys(page); }));
+  ETCFS_CHECK(records_.run(base_));
+  ETCFS_CHECK(blocks_.audit(base_, family_end_));
+  return links_.audit(job_, base_, report_);
+}
+
+const ChunkBits& Scan::leaks() const {
+  static const ChunkBits none;
+  return incomplete_ ? none : blocks_.leaks();
+}
+
+std::string Scan::doubt() const {
+  if (!report_.empty() || blocks_.had_suspects()) return "a damaged or missing record may own them";
+  if (gap_in_ != Ino{})
+    return fmt::format("inode {} has a large hole or has lost an extent record", gap_in_.v);
+  return {};
+}
+
+// Leaves out the families that are reserved later, so that the scan does not chase new files.
+Result<void> Scan::begin() {
+  if (!counter_.empty()) family_end_ = meta::decode_family_counter(counter_[0].value).value_or({});
+  family_end_ = std::min(family_end_, Ino{UINT64_MAX}.family());
+  std::vector<meta::RangeOp> beyond;
+  for (const char* kind : {"d", "i", "x"})
+    beyond.push_back({.key = family_bound(keys_, kind, family_end_),
+                      .end = meta::prefix_end(keys_.all(kind)),
+                      .count_only = true});
+  ETCFS_TRY(const meta::RangeReply reply, job_.snapshot(beyond));
+  if (reply.count != 0) family_end_ = {};
+  base_ = reply.revision;
+  if (mode_ == Mode::kVerifying) return {};
+  ETCFS_CHECK(count_inodes());
+  job_.pass().base = base_;
+  job_.pass().family_end = family_end_;
+  return {};
+}
+
+Result<void> Scan::resume() {
+  base_ = job_.pass().base;
+  family_end_ = job_.pass().family_end;
+  const auto replayed = job_.replay([this](const meta::ScrubFact& fact) { apply(fact); });
+  if (!replayed && replayed.error() != Reason::kCorrupt) return replayed;
+  if (!replayed) incomplete_ = job_.pass().suspect = true;
+  return {};
+}
+
+Result<void> Scan::count_inodes() {
+  std::int64_t inodes = 0;
+  auto pages = job_.families("i", family_end_, {.limit = kCountPage, .count_only = true});
+  while (!pages.done()) {
+    ETCFS_TRY(const meta::RangeReply page, job_.read(pages.request()));
+    pages.advance(page);
+    inodes += page.count;
+    ETCFS_CHECK(job_.pace());
+  }
+  job_.pass().inodes = static_cast<std::uint64_t>(inodes);
+  return {};
+}
+
+Result<void> Scan::sweep(ScrubStage stage, std::string_view kind,
+                         Result<void> (Scan::*visit)(const Records&)) {
+  const meta::ScrubPass& pass = job_.pass();
+  if (resumed_ && pass.stage > stage) return {};
+  const std::string from = resumed_ && pass.stage == stage ? pass.cursor : std::string();
+  return job_.sweep(job_.families(kind, family_end_, {from}),
+                    [&](const Records& page) -> Result<void> {
+                      ETCFS_CHECK((this->*visit)(page));
+                      return checkpoint(stage, page.back().key + '\0');
+                    });
+}
+
+Result<void> Scan::checkpoint(ScrubStage stage, std::string cursor) {
+  ETCFS_CHECK(history_.catch_up());
+  if (mode_ == Mode::kVerifying) return {};
+  if (!report_.empty()) job_.pass().suspect = true;
+  return job_.checkpoint(stage, std::move(cursor));
+}
+
+void Scan::learn(const meta::ScrubFact& fact) {
+  if (mode_ == Mode::kResumable) job_.note(fact);
+  apply(fact);
+}
+
+void Scan::apply(const meta::ScrubFact& fact) {
+  if (fact.kind == meta::ScrubFact::kBlocks)
+    blocks_.refer({fact.values[0], fact.values[1]});
+  else
+    links_.apply(fact);
+}
+
+Result<void> Scan::check_inodes(const Records& page) {
+  Records records = counter_;
+  records.insert(records.end(), last_directory_.begin(), last_directory_.end());
+  records.insert(records.end(), page.begin(), page.end());
+  for (const check::Finding& finding :
+       check_records(keys_, records,
+                     {Code::kRecordCorrupt, Code::kKeyUnknown, Code::kInodeShape, Code::kRootParent,
+                      Code::kBirthFamily, Code::kBirthBound, Code::kFamilyBeyondCounter,
+                      Code::kExtentsShape, Code::kExtentsOverlap, Code::kExtentBeyondSize})) {
+    if (finding.code != Code::kBirthBound && finding.code != Code::kFamilyBeyondCounter) {
+      report_.add(finding);
+      continue;
+    }
+    // The counter and the directory are older than the page.
+    const Ino directory(owner_of(keys_, finding.key).family(), 0);
+    ETCFS_CHECK(report_.verify({{keys_.family_counter()}, {keys_.inode(directory)}, {finding.key}},
+                               {finding.code}));
+  }
+  for (const meta::KeyValue& kv : page) {
+    const auto ino = keys_.parse_inode(kv.key);
+    if (!ino) continue;
+    const meta::Inode inode = meta::decode_inode(kv.value).value_or({});
+    learn(LinkTable::inode_fact(*ino, inode, kv.mod_revision > base_));
+    ETCFS_CHECK(inode.external_extents ? check_large_file(*ino)
+                                       : add_extents(kv.key, inode.extents));
+    if (ino->is_directory()) last_directory_ = {kv};
+  }
+  // A directory in which files are being created would make each of them a suspect.
+  if (page.back().create_revision > base_) last_directory_.clear();
+  return {};
+}
+
+Result<void> Scan::add_extents(const std::string& key, const std::vector<meta::Extent>& extents) {
+  std::size_t added = 0;
+  for (const meta::Extent& e : extents) {
+    if (++added % kExtentsPerYield == 0) rt::yield_to_all();
+    ETCFS_CHECK(blocks_.check_place(key, {e.device_block, e.blocks}));
+    learn({meta::ScrubFact::kBlocks, {e.device_block, e.blocks}});
+  }
+  return {};
+}
+
+// Extents move between the records of a file, so all of these are read at one revision. Every such
+// change rewrites the inode: while that is unchanged, a newer revision shows the same file.
+Result<void> Scan::check_large_file(Ino ino) {
+  ETCFS_CHECK(job_.pace());
+  ETCFS_TRY(const meta::RangeReply head, job_.read({keys_.inode(ino)}));
+  if (head.kvs.empty()) return {};
+  const meta::KeyValue& record = head.kvs[0];
+  const auto inode = meta::decode_inode(record.value);
+  if (!inode) incomplete_ = true;
+  if (!inode) return {};
+  ETCFS_CHECK(add_extents(record.key, inode->extents));
+  if (!inode->external_extents) return {};
+
+  meta::RangeOp op = under(keys_.extents_of(ino));
+  op.limit = kExtentPage;
+  Revision at = head.revision;
+  std::optional<meta::KeyValue> previous;
+  GapFinder gaps;
+  for (meta::PagedRange pages(op); !pages.done();) {
+    const auto page = job_.read(pages.request(), at);
+    if (!page) {
+      if (page.error() != Reason::kCompacted) return page.error();
+      ETCFS_TRY(const meta::RangeReply again, job_.read({record.key}));
+      at = again.revision;
+      if (!again.kvs.empty() && again.kvs[0].mod_revision == record.mod_revision) continue;
+      incomplete_ = true;
+      return {};
+    }
+    pages.advance(*page);
+    for (const meta::KeyValue& kv : page->kvs) {
+      for (const check::Finding& finding :
+           check_records(keys_, previous ? Records{record, *previous, kv} : Records{record, kv},
+                         {Code::kRecordCorrupt, Code::kExtentsShape, Code::kExtentsOverlap,
+                          Code::kExtentBeyondSize}))
+        report_.add(finding);
+      const std::vector<meta::Extent> extents = extents_in(keys_, kv);
+      gaps.add(extents);
+      ETCFS_CHECK(add_extents(kv.key, extents));
+      previous = kv;
+    }
+  }
+  if (gaps.found(inode->size)) gap_in_ = ino;
+  return {};
+}
+
+Result<void> Scan::check_entries(const Records& page) {
+  for (const meta::KeyValue& kv : page) {
+    const auto key = keys_.parse_dirent(kv.key);
+    const auto entry = meta::decode_dirent(kv.value);
+    if (!key || !entry) {
+      ETCFS_CHECK(report_.verify({{kv.key}}, {Code::kKeyUnknown, Code::kRecordCorrupt}));
+      continue;
+    }
+    if (kv.mod_revision <= base_) {
+      learn(LinkTable::link_fact(key->directory, entry->ino));
+      check_cookie(key->directory, entry->cookie, kv.key);
+    } else if (mode_ == Mode::kResumable) {
+      continue;
+    }
+    if (links_.agrees(key->directory, *entry)) continue;
+    ETCFS_TRY(const meta::RangeReply now,
+              job_.snapshot({{kv.key}, {keys_.inode(key->directory)}, {keys_.inode(entry->ino)}}));
+    ETCFS_CHECK(job_.pace());
+    // An entry that was replaced names an inode that is not among these records.
+    if (now.kvs.empty() || now.kvs[0].key != kv.key || now.kvs[0].value != kv.value) continue;
+    for (const check::Finding& finding :
+         check_records(keys_, now.kvs,
+                       {Code::kEntryWithoutInode, Code::kEntryNoDirectory, Code::kEntryType,
+                        Code::kCookieRange, Code::kRootHasEntry, Code::kDirectoryParent}))
+      report_.add(finding);
+  }
+  return {};
+}
+
+void Scan::check_cookie(Ino directory, std::uint64_t cookie, const std::string& key) {
+  if (std::exchange(cookie_directory_, directory) != directory) cookies_.clear();
+  auto seen = cookies_[cookie / 64][cookie % 64];
+  if (seen)
+    report_.add({Code::kCookieDuplicate, key, fmt::format("another entry has cookie {}", cookie)});
+  seen = true;
+}
+
+Result<void> Scan::check_extent_keys(const Records& page) {
+  for (const meta::KeyValue& kv : page) {
+    const Ino ino = owner_of(keys_, kv.key);
+    if (kv.mod_revision > base_ || links_.has_external_extents(ino)) continue;
+    ETCFS_CHECK(report_.verify({{kv.key}, {keys_.inode(ino)}},
+                               {Code::kKeyUnknown, Code::kRecordCorrupt, Code::kExtentsWithoutInode,
+                                Code::kExtentsShape}));
+  }
+  return {};
+}
+
+}  // namespace etcfs::cluster::scrub

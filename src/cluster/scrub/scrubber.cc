@@ -1,0 +1,131 @@
+#include "cluster/scrub/scrubber.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+#include "base/metrics.h"
+#include "cluster/scrub/pass.h"
+
+namespace etcfs::cluster::scrub {
+namespace {
+
+using log::field;
+using std::chrono::milliseconds;
+using std::chrono::minutes;
+constexpr Nanos kTimeout = 10s, kTick = 1s;
+constexpr Nanos kWarmUp = minutes(10);    // a new mount starts no scheduled pass before that
+constexpr Nanos kAbandoned = minutes(2);  // without progress, a live node loses its claim
+constexpr Nanos kFailurePause = minutes(1);
+constexpr Nanos kRefresh = minutes(5);  // in case the watch loses an event
+
+}  // namespace
+
+Scrubber::Scrubber(Deps deps, Options options) : deps_(std::move(deps)), options_(options) {
+  group_.spawn([this] { run(); });
+}
+
+Scrubber::~Scrubber() {
+  if (!group_.killed()) group_.kill();
+}
+
+void Scrubber::stop() {
+  if (group_.killed()) return;
+  busy_.close();
+  group_.kill();
+  watch_.reset();
+  metrics::set(metrics::Gauge::kScrubRunning, 0);
+}
+
+void Scrubber::run() {
+  while (!deps_.stream.fenced() && !busy_.closed()) {
+    if (!refresh()) {
+      rt::sleep_for(kTick);
+      continue;
+    }
+    const Time refresh_at = rt::now() + kRefresh;
+    while (!stale_ && rt::now() < refresh_at) {
+      const Time turn = std::max(next_turn(), retry_at_);
+      if (turn <= rt::now()) {
+        take_turn();
+        break;
+      }
+      wake_.wait_until(std::min(turn, state_.current ? rt::now() + kTick : refresh_at));
+    }
+  }
+}
+
+Result<void> Scrubber::refresh() {
+  const std::string key = meta::scrub_key(deps_.keys);
+  if (!watching_) {
+    const auto changed = [this](const meta::WatchBatch& batch) {
+      stale_ = stale_ || !batch.events.empty();
+      wake_.notify_all();
+    };
+    const auto lost = [this] {
+      watching_ = false;
+      stale_ = true;
+      wake_.notify_all();
+    };
+    ETCFS_TRY(watch_, deps_.kv.watch(key, {}, {}, changed, lost, rt::now() + kTimeout));
+    watching_ = true;
+  }
+  stale_ = false;
+  ETCFS_TRY(const meta::RangeReply reply, deps_.kv.range({key}, {}, rt::now() + kTimeout));
+  const Revision before = std::exchange(state_, meta::scrub_state_of(reply)).revision;
+  if (before != state_.revision) changed_at_ = rt::now();
+  const meta::ScrubPass last = state_.last.value_or(meta::ScrubPass{});
+  metrics::set(metrics::Gauge::kScrubFindings, last.finding_count);
+  metrics::set(metrics::Gauge::kScrubLastCompleted,
+               static_cast<std::uint64_t>(last.completed_ms / 1000));
+  metrics::set(metrics::Gauge::kScrubProgress, state_.current.value_or(last).percent());
+  return {};
+}
+
+Time Scrubber::next_turn() const {
+  if (const auto& pass = state_.current) {
+    const bool taken = !pass->node.empty() && pass->node != deps_.guard.node() &&
+                       deps_.membership.is_current(pass->node, pass->epoch);
+    return taken ? changed_at_ + kAbandoned : Time{};
+  }
+  if (options_.interval == Nanos::zero()) return Time::max();
+  // The record carries another host's time. Our own clock bounds the wait if that one is ahead.
+  const milliseconds idle =
+      std::clamp(milliseconds(meta::scrub_clock_ms() - state_.idle_since_ms), milliseconds(0),
+                 std::chrono::ceil<milliseconds>(options_.interval));
+  const Time due = std::min<Time>(rt::now() - idle, changed_at_) + options_.interval;
+  return std::max(due, started_ + std::min(options_.interval, kWarmUp));
+}
+
+void Scrubber::take_turn() {
+  if (deps_.read_only && deps_.read_only()) rt::sleep_for(kTick);  // prefer a node that can reclaim
+  meta::ScrubState state = state_;
+  if (!state.current) state.begin({.read_data = options_.read_data});
+  Job job(deps_.kv, deps_.keys, deps_.guard, options_, std::move(state));
+  if (const auto claimed = job.commit(); !claimed) {
+    retry_at_ = rt::now() + kTick / 10;
+    if (claimed.error() != Reason::kConflict) retry_at_ += kFailurePause;
+    return;
+  }
+  meta::ScrubPass& pass = job.pass();
+  ETCFS_LOG_INFO("scrub running", field("pass", pass.number), field("percent", pass.percent()));
+  metrics::set(metrics::Gauge::kScrubRunning, 1);
+  const Result<void> done = Pass(deps_, job, busy_).run();
+  metrics::set(metrics::Gauge::kScrubRunning, 0);
+  if (done) {
+    ETCFS_LOG_INFO("scrub completed", field("pass", pass.number),
+                   field("findings", pass.finding_count),
+                   field("reclaimed_bytes", pass.reclaimed_bytes),
+                   field("reclaimed_orphans", pass.reclaimed_orphans),
+                   field("reclaimed_records", pass.reclaimed_records));
+  } else if (done.error() == Reason::kConflict || busy_.closed()) {
+    ETCFS_LOG_INFO("scrub cancelled or handed over", field("pass", pass.number));
+  } else {
+    ETCFS_LOG_WARN("scrub interrupted; any node may resume it", field("pass", pass.number),
+                   field("reason", reason_name(done.error())));
+    pass.node.clear();
+    (void)job.commit();
+    retry_at_ = rt::now() + kFailurePause;
+  }
+}
+
+}  // namespace etcfs::cluster::scrub
