@@ -85,7 +85,8 @@ class Base(testbed.Case):
     etcd_members = 3
     bed_class = netbed.NetBed
     mkfs_args = ("--overwrite", "redirect" if MODE == "redirect" else "in-place")
-    mount_args = ("--ttl", str(TTL_S), *MODE_ARGS[MODE])
+    # The scrubber runs all the time. It logs any finding or freed leak as an ERROR, which fails the test.
+    mount_args = ("--ttl", str(TTL_S), "--scrub-interval", "200ms", *MODE_ARGS[MODE])
 
     @classmethod
     def set_up_nodes(cls, bed):
@@ -196,6 +197,7 @@ class Chaos(Base):
         for node in nodes or self.nodes:
             content.settle(self.bed.mountpoint(node) / name)
         self.bed.ctl("check")
+        self.await_that("a scrub pass", lambda: any("scrub completed" in self.logged(n) for n in self.nodes))
 
     # -- scenarios: nodes --
 
