@@ -175,6 +175,8 @@ void expect_same_codes_as_check(const std::vector<Damage>& cases) {
       for (const check::Finding& finding : check::check_all(*check::load_image(a.kv(), b.keys)))
         expected.emplace(check::code_name(finding.code));
       b.c.errors().expect(kDamage);
+      if (expected.contains("map-missing"))
+        b.c.errors().expect("arena quarantined; unmount all nodes and run etcfsctl fsck --repair");
       const ScrubPass pass = b.scrub();
       EXPECT_TRUE(expected.contains(damage.first));
       EXPECT_EQ(codes_of(pass), expected);

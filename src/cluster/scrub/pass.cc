@@ -46,6 +46,9 @@ Result<void> Pass::scrub_metadata() {
     scan = std::make_unique<Scan>(job_, report_, Scan::Mode::kVerifying);
     ETCFS_CHECK(scan->run());
   }
+  for (const ArenaNo n : scan->blocks().unsafe_arenas())
+    if (!uninterrupted([&] { return deps_.space.quarantine(n); }))
+      ETCFS_LOG_WARN("the owner of a damaged arena has not released it", log::field("arena", n.v));
   if (!read_only()) {
     ETCFS_CHECK(reclaim_records(scan->records().cleanups()));
     // On a damaged filesystem an orphan may still have a name, or share blocks with another file.

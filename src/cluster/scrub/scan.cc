@@ -221,7 +221,7 @@ Result<void> Scan::check_large_file(Ino ino) {
     }
   }
   if (gaps.found(inode->size)) gap_in_ = ino;
-  return {};
+  return previous ? Result<void>() : report_.verify({{record.key}, op}, {Code::kExtentsMissing});
 }
 
 Result<void> Scan::check_entries(const Records& page) {
