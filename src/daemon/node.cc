@@ -288,6 +288,9 @@ struct Node::Impl {
 
   Result<void> start_stamper() {
     using Mount = block::Stamper::Mount;
+    const auto writes_ended = [this](const NodeName& node, Epoch epoch) {
+      return membership->writes_over_at(node, epoch, 1s) == Time{};
+    };
     stamper.emplace(block::Stamper::Deps{
         .kv = kv,
         .keys = keys,
@@ -295,21 +298,16 @@ struct Node::Impl {
         .device = device,
         .fs_name = config.fs_name,
         .is_current = [this](auto& node, Epoch e) { return membership->is_current(node, e); },
-        .writes_ended = [this](
-                            auto& node,
-                            Epoch e) { return membership->writes_over_at(node, e, 1s) == Time{}; },
+        .writes_ended = writes_ended,
         .lease_deadline = [this] { return fenced ? Time{} : membership->deadline(); },
         .device_changes = [this] { return space ? space->device_changes() : 0; },
-        .on_diverged =
-            [this] {
-              stream->fence_now();
-              on_fenced();
-            }});
+        .on_diverged = [this] { on_shut_out(); }});
     const Mount fresh = config.read_only ? Mount::kReadOnly : Mount::kReadWrite;
     const Result<void> verified =
         stamper->start(generation != 0 ? Mount::kResumed : fresh, rt::now() + config.start_timeout);
-    if (!verified && !config.predecessor && membership->leave() && config.fence_agent)
-      config.fence_agent->leave();
+    if (verified || config.predecessor) return verified;
+    device.stop();
+    if (membership->leave() && config.fence_agent) config.fence_agent->leave();
     return verified;
   }
 
