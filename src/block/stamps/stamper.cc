@@ -64,7 +64,7 @@ void Stamper::stop(bool clean) {
   if (!running || !clean || !(enabled_ || recheck_)) return;
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     const Result<void> done = maintain(Trigger::kUnmount);
-    if (done || done.error() != Reason::kConflict) return;
+    if (done ? !enabled_ || needed_ <= confirmed_seen_ : done.error() != Reason::kConflict) return;
   }
 }
 
@@ -194,21 +194,19 @@ meta::StampRecord Stamper::current_record(const DeviceState& state) const {
   return record;
 }
 
-// Repeats an own stamp whose write has failed, so that a failing device cannot grow the record.
-meta::Stamp Stamper::announce(meta::StampRecord& record, std::string_view block) const {
+// Repeats an own unconfirmed stamp, so that a failing device cannot grow the record.
+meta::Stamp Stamper::announce(meta::StampRecord& record) const {
   record.mounts[d_.guard.node()] = d_.guard.epoch();
-  for (meta::AnnouncedStamp& valid : record.valid) {
-    if (valid.writer != d_.guard.node() || valid.writer_epoch != d_.guard.epoch()) continue;
-    if (valid.stamp != stamp_in(block)) return valid.stamp;
-    valid = {valid.stamp};
-  }
+  for (const meta::AnnouncedStamp& valid : record.valid)
+    if (valid.writer == d_.guard.node() && valid.writer_epoch == d_.guard.epoch())
+      return valid.stamp;
   record.valid.push_back(
       {stamp_after(record.newest().generation), d_.guard.node(), d_.guard.epoch()});
   return record.newest();
 }
 
 Result<void> Stamper::stamp(const DeviceState& state, meta::StampRecord record) {
-  const meta::Stamp next = announce(record, state.block);
+  const meta::Stamp next = announce(record);
   std::set<std::uint64_t> overwritten;
   for (const meta::AnnouncedStamp& valid : record.valid)
     if (valid.writer.empty() && valid.stamp.generation < next.generation)

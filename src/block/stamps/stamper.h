@@ -60,7 +60,7 @@ class Stamper {
   bool is_due(const meta::StampRecord& record, Trigger trigger) const;
   meta::StampRecord current_record(const DeviceState& state) const;
   Result<void> stamp(const DeviceState& state, meta::StampRecord record);
-  meta::Stamp announce(meta::StampRecord& record, std::string_view block) const;
+  meta::Stamp announce(meta::StampRecord& record) const;
   // Compare-and-swap. After kConflict, `record` and `revision` are what etcd has now.
   Result<void> store(meta::StampRecord& record, Revision& revision);
 
