@@ -55,7 +55,7 @@ class Case(testbed.Case):
 
     def refusal(self, device=None):
         self.bed.mountpoint("z").mkdir(exist_ok=True)
-        result = testbed.run(self.bed.mount_argv("z", *MOUNT_ARGS, device=device), check=False)
+        result = testbed.run(self.bed.mount_argv("z", "--foreground", *MOUNT_ARGS, device=device), check=False)
         self.assertEqual(1, result.returncode, result.stdout)
         return result.stdout
 

@@ -45,6 +45,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
   c.found_names.asks(caller.pid, asked, begin);
   const bool second_walk = c.found_names.is_second_walk(caller.pid, begin);
   bool tried = false;
+  bool suspect = false;  // the directory's inode is missing or damaged; only its lock can tell
   std::optional<std::pair<Ino, meta::Inode>> seen;  // of a directory that another node holds
   std::optional<RenameStep> step;                   // known once it matters
   for (;;) {
@@ -87,7 +88,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       // A directory that another node holds need not be waited for: number and type, zero timeout.
       // But in a sticky directory the kernel looks at the owner without asking again.
       InodeRef inode;
-      if (entry->ino.is_directory() && !(dir->dir->rec.mode & S_ISVTX) &&
+      if (entry->ino.is_directory() && !suspect && !(dir->dir->rec.mode & S_ISVTX) &&
           c.d.locks.usable(entry->ino.family()).names == LockMode::kNone) {
         if (!tried) {
           ahead.push_back(entry->ino.family());
@@ -126,7 +127,8 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.inode(*look_at)}));
       const auto rec =
           reply.kvs.empty() ? std::nullopt : c.damage.decode_inode(*look_at, reply.kvs[0].value);
-      seen.emplace(*look_at, rec.value_or(meta::Inode{.mode = S_IFDIR}));
+      suspect = !rec;
+      if (rec) seen.emplace(*look_at, *rec);
     } else {
       if (second_walk && (!result || result->ino == Ino{}))
         c.found_names.missed(caller.pid, asked, c.now());
