@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <fstream>
 
+#include "block/reservations/operations.h"
 #include "block/uring_device.h"
 #include "check/repair/fsck.h"
 #include "ctl/fsck/problems.h"
@@ -196,6 +197,10 @@ class Command {
 
   Result<void> open_device(const std::string& path) {
     if (std::string why; !device_bytes(path, why)) return refuse(why);
+    if (writes_ && block::inspect_reservations(path).shuts_out_this_host())
+      return refuse(path +
+                    " has a persistent reservation of other hosts: if they no longer use it, run "
+                    "etcfsctl reservations --clear");
     auto opened = block::UringDevice::open(
         path, {.allow_file = true, .read_only = !writes_, .exclusive = writes_});
     if (!opened && opened.error() != Reason::kBusy)
