@@ -127,7 +127,7 @@ def run_tasks(files: int, per_directory: int, tasks: list[str]) -> Iterator[tupl
         bed.make_device(str(files * 4096 + (1 << 30)))
         bed.mkfs("--arena-size", "16M")
         fill(bed, synthetic_records(files, per_directory))
-        bed.mount("a", "--etcd-quota", "8G", "--mover-rate", "0", "--power-saving")
+        bed.mount("a", "--etcd-quota", "8G", "--mover-rate", "0", "--power-saving", "--scrub-interval", "0")
         heartbeats = Heartbeats(bed)
         for task, args, daemon in (("fsck", ["fsck", "--device", bed.device], None),
                                    ("scrub", ["scrub", "start", "--rate", "0", "--wait"], bed.serving("a"))):

@@ -47,6 +47,13 @@ TEST_F(Check, AnEpochThatDoesNotDecodeIsOneFinding) {
   t.kvs[k.epoch("b")] = "\xff";
   expect({with("record-corrupt", k.epoch("b"))});
 }
+TEST_F(Check, EpochsAndSequencesThatNoTransactionWouldMatch) {
+  t.kvs[k.epoch("a")] = t.kvs[k.seq("a")] = "";
+  t.kvs[k.epoch("b")] += "\x10\x01";  // an unknown field
+  t.kvs[k.seq("b")] += "\x10\x01";
+  expect({with("record-corrupt", k.epoch("a")), with("record-corrupt", k.epoch("b")),
+          with("record-corrupt", k.seq("a")), with("record-corrupt", k.seq("b"))});
+}
 TEST_F(Check, UnknownKeys) {
   for (std::string key : {k.prefix() + "i/1", k.prefix() + "new/thing", k.super() + "x",
                           k.entries(t.root) + "a/b", k.prefix() + "counter/other"}) {
@@ -65,7 +72,7 @@ TEST_F(Check, SuperMissing) {
 }
 TEST_F(Check, SuperUnsupported) {
   auto s = *meta::decode_super(t.kvs[k.super()]);
-  s.incompatible_features = 4;
+  s.incompatible_features = 1 << 30;
   t.kvs[k.super()] = encode(s);
   expect({with("super-unsupported", k.super())});
   s.incompatible_features = 0;

@@ -95,7 +95,7 @@ class TestImage {
     put_node("b", Epoch{5}, 7);
     kvs[keys.epoch("c")] = meta::encode_epoch(Epoch{2});
     kvs[keys.beat("c")] = encode(meta::Beat{Epoch{1}, "boot", "machine", 1, 2});
-    kvs[keys.seq("c")] = meta::encode_sequence(StepNo{0});
+    kvs[keys.seq("c")] = meta::encode_sequence(StepNo{1});
     put_lock(Family{1}, "a", Epoch{2}, meta::LockMode::kExclusive,
              {{0, 99, meta::LockMode::kShared}, {100, kMaxIndex, meta::LockMode::kExclusive}});
     put_lock(Family{1}, "b", Epoch{5}, meta::LockMode::kNone, {{0, 99, meta::LockMode::kShared}});

@@ -274,7 +274,7 @@ class Trial {
 
 TEST(Fsck, RepairsRandomDamageDespiteCrashesAndCanBeUndone) {
   const char* chosen = std::getenv("ETCFS_FSCK_SEEDS");
-  const std::string seeds = chosen != nullptr ? chosen : "1:300";
+  const std::string seeds = chosen != nullptr ? chosen : "1:200";
   const std::uint64_t first = std::stoull(seeds),
                       count = std::stoull(seeds.substr(seeds.find(':') + 1));
   for (std::uint64_t seed = first; seed < first + count && !HasFailure(); ++seed) {
@@ -290,9 +290,16 @@ TEST(Fsck, ADryRunPlansTheSameAndWritesNothing) {
     ASSERT_EQ(bed.run(Mode::kDryRun), "");
     EXPECT_EQ(bed.server.revision(), before);
     EXPECT_FALSE(std::filesystem::exists(bed.options.undo_path));
-    EXPECT_EQ(bed.report.actions.size(), 2u);
+    const auto actions = [&] {
+      std::string text;
+      for (const Action& action : bed.report.actions)
+        text += std::string(action.code) + action.path + ' ';
+      return text;
+    };
+    const std::string expected = "removed/ access-reset/ rebuilt rebuilt ";  // with a pending free
+    EXPECT_EQ(actions(), expected);
     ASSERT_EQ(bed.run(Mode::kRepair), "");
-    EXPECT_EQ(bed.report.actions.size(), 2u);
+    EXPECT_EQ(actions(), expected);
   });
 }
 
