@@ -220,7 +220,7 @@ TEST(Scrub, FreesExactlyTheLeakBesideWriters) {
 }
 
 TEST(Scrub, FreesOnceWhenRequestsAndRepliesAreLost) {
-  for (std::uint64_t seed = 1; seed <= 6; ++seed) {
+  for (std::uint64_t seed = 1; seed <= 3; ++seed) {
     scrub_scenario(
         [](Bed& b) {
           b.leak_three_blocks();

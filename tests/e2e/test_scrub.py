@@ -37,7 +37,7 @@ class Scrub(testbed.Case):
             self.bed.mount(node, *args)
 
     def metric(self, node, name):
-        host, port = self.bed.metrics_addresses()[node]
+        host, port = self.bed.metrics_addresses[node]
         return float(re.search(rf"^etcfs_scrub_{name}\S* (\S+)$", testbed.http_get(port, "/metrics", host), re.M)[1])
 
     def test_a_leak_is_freed_only_when_nothing_can_own_it(self):

@@ -11,7 +11,7 @@ namespace etcfs::cluster::scrub {
 namespace {
 
 constexpr Nanos kTimeout = 10s, kRetryPause = 500ms;
-constexpr Nanos kBurst = 100ms;
+constexpr Nanos kBurst = 100ms, kLongestSleep = 100ms;
 constexpr std::uint64_t kRequestKeys = 10;  // what a request costs besides its keys
 constexpr std::uint64_t kKeyBytes = 512;    // a large value counts as several keys
 constexpr std::uint64_t kSmallestRead = 64 * kKiB;
@@ -115,9 +115,10 @@ void Job::charge_read(std::uint64_t bytes) {
 
 Result<void> Job::pace() {
   for (;;) {
+    if (urgent_work_) ETCFS_CHECK(urgent_work_());
     if (rt::now() >= commit_due_) ETCFS_CHECK(commit());
     if (rt::now() >= ready_at_) return {};
-    rt::sleep_until(std::min(ready_at_, commit_due_));
+    rt::sleep_until(std::min<Time>({ready_at_, commit_due_, rt::now() + kLongestSleep}));
   }
 }
 

@@ -46,6 +46,8 @@ class Job {
 
   void charge_read(std::uint64_t bytes);
   Result<void> pace();
+  // Work that cannot wait for the rate limit: pace() calls it ten times a second. May be null.
+  void set_urgent_work(std::function<Result<void>()> work) { urgent_work_ = std::move(work); }
 
   void note(const meta::ScrubFact& fact) { facts_.push_back(fact); }
   // Offers a point at which another node can resume, with all facts noted so far.
@@ -68,6 +70,7 @@ class Job {
   meta::ScrubState state_;
   meta::ScrubPass pass_;
   std::vector<meta::ScrubFact> facts_;
+  std::function<Result<void>()> urgent_work_;
   Revision newest_;
   Time ready_at_{}, commit_due_{}, checkpoint_due_;
 };

@@ -26,6 +26,7 @@ void MapHistory::start() {
   auto watch = job_.kv().watch(
       maps.key, maps.end, {}, on_batch, [] {}, rt::now() + kWatchTimeout);
   if (watch) watch_ = std::move(*watch);
+  job_.set_urgent_work([this] { return catch_up(); });
 }
 
 // A deletion has version 0.
@@ -45,6 +46,7 @@ void MapHistory::observe(const meta::KeyValue& kv) {
   }
 }
 
+// Reads what newly written chunks held before, while etcd still has that history.
 Result<void> MapHistory::catch_up() {
   for (const std::string& key : std::exchange(fresh_, {})) {
     Chunk& chunk = chunks_.at(key);

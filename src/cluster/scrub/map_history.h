@@ -14,10 +14,11 @@ namespace etcfs::cluster::scrub {
 class MapHistory {
  public:
   explicit MapHistory(Job& job) : job_(job) {}
+  ~MapHistory() { job_.set_urgent_work(nullptr); }
+  MapHistory(const MapHistory&) = delete;
+  MapHistory& operator=(const MapHistory&) = delete;
 
   void start();  // blocks
-  // Reads what newly written chunks held before. Call it often: etcd's history is short. Blocks.
-  Result<void> catch_up();
   // The bits that were constant from `base` until `chunk` was read. Blocks.
   Result<Bits> stable_bits(const meta::KeyValue& chunk, Revision base);
   bool written(const std::string& key) const { return chunks_.contains(key); }
@@ -31,6 +32,7 @@ class MapHistory {
     void include(const meta::KeyValue& kv, bool consecutive);
   };
   void observe(const meta::KeyValue& kv);
+  Result<void> catch_up();
 
   Job& job_;
   std::map<std::string, Chunk> chunks_;

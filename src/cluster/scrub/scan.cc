@@ -119,7 +119,6 @@ Result<void> Scan::sweep(ScrubStage stage, std::string_view kind,
 }
 
 Result<void> Scan::checkpoint(ScrubStage stage, std::string cursor) {
-  ETCFS_CHECK(history_.catch_up());
   if (mode_ == Mode::kVerifying) return {};
   if (!report_.empty()) job_.pass().suspect = true;
   return job_.checkpoint(stage, std::move(cursor));
