@@ -1,10 +1,16 @@
 // etcfsctl locks: the holders and waiters of cluster locks and advisory locks, by path.
 #include <fcntl.h>
+#include <poll.h>
 #include <spdlog/fmt/fmt.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
+#include <sys/wait.h>
 #include <sys/xattr.h>
+#include <unistd.h>
 
 #include <algorithm>
+#include <array>
+#include <csignal>
 #include <sstream>
 #include <tuple>
 
@@ -129,35 +135,58 @@ std::string path_argument(const Common& common) {
   return common.operands.empty() ? "" : common.operands[0];
 }
 
+// stat() on the mount may wait for the very lock in question, so a child calls it, with a time
+// limit.
+std::optional<struct stat> stat_argument(const Common& common) {
+  constexpr int kLimitMs = 2000;
+  const std::string path = common.mountpoint + "/" + path_argument(common);
+  std::array<int, 2> ends{};
+  if (::pipe2(ends.data(), O_CLOEXEC) != 0) return std::nullopt;
+  struct stat status {};
+  const pid_t child = ::fork();
+  if (child == 0) {
+    ::close(STDOUT_FILENO);  // whoever reads our output must not wait for this process
+    ::close(STDERR_FILENO);
+    if (::stat(path.c_str(), &status) == 0) (void)!::write(ends[1], &status, sizeof status);
+    ::_exit(0);
+  }
+  ::close(ends[1]);
+  pollfd reply{.fd = ends[0], .events = POLLIN};
+  const bool ended = ::poll(&reply, 1, kLimitMs) > 0;
+  const bool found = ended && ::read(ends[0], &status, sizeof status) == sizeof status;
+  ::close(ends[0]);
+  if (child > 0) {
+    ::kill(child, SIGKILL);
+    ::waitpid(child, nullptr, ended ? 0 : WNOHANG);
+  }
+  return found ? std::optional(status) : std::nullopt;
+}
+
 Result<Ino> find_argument(const Context& context) {
   const std::string& mount = context.common.mountpoint;
   const std::string path = path_argument(context.common);
   if (mount.empty()) return resolve_path(context, kRootIno, path);
-  struct statx top {
-  }, target{};
+  struct statx top {};
   if (::statx(AT_FDCWD, mount.c_str(), AT_STATX_DONT_SYNC, STATX_INO, &top) != 0)
     return Reason::kNotFound;
   // The kernel calls the root 1 until it has read its attributes.
   const auto ino = resolve_path(context, std::max(Ino(top.stx_ino), kRootIno), path);
   if (ino || ino.error() != Reason::kNotFound) return ino;
   // Only the mount knows symbolic links and names that are not committed yet.
-  if (::statx(AT_FDCWD, (mount + "/" + path).c_str(), AT_STATX_DONT_SYNC, STATX_INO, &target) !=
-          0 ||
-      target.stx_dev_major != top.stx_dev_major || target.stx_dev_minor != top.stx_dev_minor)
+  const auto target = stat_argument(context.common);
+  if (!target || target->st_dev != makedev(top.stx_dev_major, top.stx_dev_minor))
     return Reason::kNotFound;
-  return Ino(target.stx_ino);
+  return Ino(target->st_ino);
 }
 
 // A node with the exclusive lock of a file keeps its advisory locks in memory until another node
-// calls stat(). That call would hang behind existing waiters.
+// calls stat().
 bool make_holder_publish(const Common& common, const std::vector<Lock>& locks) {
   if (common.mountpoint.empty() || std::ranges::any_of(locks, &Lock::waiting)) return false;
   const auto remote = [&](const Lock& lock) {
     return lock.exclusive && lock.node != common.setting("node");
   };
-  struct stat ignored {};
-  return std::ranges::any_of(locks, remote) &&
-         ::stat((common.mountpoint + "/" + path_argument(common)).c_str(), &ignored) == 0;
+  return std::ranges::any_of(locks, remote) && stat_argument(common);
 }
 
 void keep_contended(std::vector<Lock>& locks) {
