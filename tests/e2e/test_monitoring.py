@@ -185,16 +185,20 @@ class Top(MonitoringCase):
         name = os.fsdecode(b"odd\n\x1b\xff")
         holder = self.mount("holder", "--ttl", "30")
         waiter = self.mount("waiter", "--ttl", "30", "--slow-threshold", "200ms")
+        quiet = self.mount("quiet", "--slow-threshold", "0")
         (holder / "dir").mkdir()
         (holder / "dir" / name).touch()
         (waiter / "dir" / name).stat()
         (holder / "dir" / name).write_text("x")
         with self.stopped("node-holder"):
+            unlogged = self.start("test", "-s", quiet / "dir" / name)
             cat = self.start("cat", waiter / "dir" / name, stdout=subprocess.PIPE)
             path = re.escape(r"/dir/odd\x0a\x1b\xff")
             self.await_log("waiter", rf"still running .* waited_for=lock:.* pid={cat.pid} .* path={path}$")
             self.assertRegex(testbed.run(self.top_argv(waiter)).stdout, rf" lock +{cat.pid} +{path}\n")
         self.assertEqual(b"x", cat.stdout.read())
+        self.assertEqual(0, unlogged.wait(30))
+        self.assertNotIn("slow operation", self.bed.log("node-quiet").read_text())
         self.await_log("waiter", rf"slow operation operation=.* pid={cat.pid} .* path={path}$")
 
     def test_a_blocking_lock_call_is_shown_but_is_not_slow(self):

@@ -132,10 +132,13 @@ std::string summary_text(const Value& report) {
     return human_bytes(static_cast<std::uint64_t>(number(report, key) / divisor));
   };
   const double length = number(report, "interval_seconds");
-  std::string waits;
+  std::multimap<double, std::string, std::greater<>> causes;
   for (const auto& cause : report.at("wait_seconds").items())
-    if (const auto time = cause.value().get<double>(); time > 0)
-      waits += fmt::format("{}{} {}", waits.empty() ? "" : ", ", cause.key(), duration_text(time));
+    causes.emplace(cause.value().get<double>(), cause.key());
+  std::string waits;
+  for (const auto& [time, cause] : causes)
+    if (time > 0)
+      waits += fmt::format("{}{} {}", waits.empty() ? "" : ", ", cause, duration_text(time));
   return fmt::format(
       "Requests  {} in flight, {} slow, {} failed with EIO\n"
       "Time in   {}\n"
