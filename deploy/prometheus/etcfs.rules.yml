@@ -30,7 +30,7 @@ groups:
         annotations:
           summary: "The device of {{ $labels.fs }} fails requests of {{ $labels.node }}"
       - alert: EtcfsNearlyFull
-        expr: etcfs_free_bytes / etcfs_size_bytes < 0.1
+        expr: (etcfs_free_bytes - etcfs_dead_node_bytes or etcfs_free_bytes) / etcfs_size_bytes < 0.1
         for: 5m
         annotations:
           summary: "{{ $labels.fs }} has less than a tenth of its space left"

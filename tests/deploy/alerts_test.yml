@@ -85,6 +85,9 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'etcfs_free_bytes{fs="f",node="a"}', values: 11x9 9x9}
+      - {series: 'etcfs_free_bytes{fs="f",node="b"}', values: 50x20}
+      - {series: 'etcfs_dead_node_bytes{fs="f",node="b"}', values: 0x9 45x9}
+      - {series: 'etcfs_size_bytes{fs="f",node="b"}', values: 100x20}
       - {series: 'etcfs_size_bytes{fs="f",node="a"}', values: 100x20}
     alert_rule_test:
       - {alertname: EtcfsNearlyFull, eval_time: 14m, exp_alerts: []}
@@ -92,6 +95,8 @@ tests:
         eval_time: 15m
         exp_alerts:
           - exp_labels: {fs: f, node: a}
+            exp_annotations: {summary: "f has less than a tenth of its space left"}
+          - exp_labels: {fs: f, node: b}
             exp_annotations: {summary: "f has less than a tenth of its space left"}
   - interval: 1m
     input_series:
