@@ -89,7 +89,8 @@ TEST_F(ClientTest, ItsHistoryIsNotBlind) {
       at = right_text.substr(0, right_text.find('\n', line)).find(result, line);
     }
     text_ = right_text;
-    text_.insert(at + std::string(result).size(), "1234");
+    // JSON numbers have no leading zeros.
+    text_.insert(at + std::string(result).find_last_not_of('0') + 1, "1234");
     EXPECT_EQ(Verdict::kWrong, judged().verdict()) << text_.substr(line, 200);
   }
 }
