@@ -103,8 +103,8 @@ struct Bed {
 void scrub_scenario(const std::function<void(Bed&)>& script, std::uint64_t seed = 1,
                     Nanos interval = 0s) {
   const auto configure = [interval](daemon::NodeConfig& config) {
-    config.scrub =
-        cluster::scrub::Options{.interval = interval, .page_keys = 4, .checkpoint_interval = 100ms};
+    config.scrub = cluster::scrub::Options{
+        .interval = interval, .key_rate = 2000, .page_keys = 4, .checkpoint_interval = 100ms};
   };
   scenario({.seed = seed, .configure = configure}, [&](Cluster& cluster) {
     Bed bed(cluster);

@@ -86,7 +86,7 @@ class Base(testbed.Case):
     bed_class = netbed.NetBed
     mkfs_args = ("--overwrite", "redirect" if MODE == "redirect" else "in-place")
     # The scrubber runs all the time. It logs any finding or freed leak as an ERROR, which fails the test.
-    mount_args = ("--ttl", str(TTL_S), "--scrub-interval", "200ms", *MODE_ARGS[MODE])
+    mount_args = ("--ttl", str(TTL_S), "--scrub-interval", "200ms", "--scrub-rate", "5000", *MODE_ARGS[MODE])
 
     @classmethod
     def set_up_nodes(cls, bed):

@@ -8,7 +8,7 @@ namespace etcfs::cluster::scrub {
 
 struct Options {
   Nanos interval = std::chrono::hours(24);  // from the end of a pass; 0: only on request
-  std::uint64_t key_rate = 2000;            // per second; 0: unlimited
+  std::uint64_t key_rate = 1000;            // per second; 0: unlimited
   bool read_data = false;                   // in scheduled passes
   std::uint64_t data_rate = 16 * kMiB;      // per second; 0: unlimited
   std::uint64_t page_keys = 500;
