@@ -156,7 +156,7 @@ class Cluster:
 
     def serving_pid(self, node: Guest) -> int | None:
         """The supervisor's child, unless it is being replaced."""
-        children = node.run("p=$(pgrep -o etcfs); cat /proc/$p/task/$p/children").split()
+        children = node.run("p=$(pgrep -o etcfs); pgrep -P $p etcfs || true").split()
         return int(children[0]) if len(children) == 1 else None
 
     def log(self, node: Guest) -> str:

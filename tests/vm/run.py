@@ -114,6 +114,8 @@ def run_scenario(scenario: Scenario, settings: Settings, output: Path, hold_at: 
         for disk in [*directory.glob("*.img"), *directory.glob("*.qcow2")]:
             disk.unlink()
     result.seconds = round(time.monotonic() - start, 1)
+    if not result.error:
+        say(f"{scenario.name} passed in {result.seconds:.0f} s")
     return result
 
 

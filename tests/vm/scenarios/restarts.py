@@ -30,6 +30,7 @@ def expect_files(cluster, files):
 
 def power_cut(cluster):
     """No survivor removes the old keys."""
+    cluster.on_both(lambda node: node.run("sync -f /etc"))  # iscsiadm does not sync its records.
     cluster.mkfs_and_mount()
     files = {f"{MOUNT}/{node.name}": block(node.name) * 64 for node in cluster.nodes}
     for node, (path, data) in zip(cluster.nodes, files.items()):
