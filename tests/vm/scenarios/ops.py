@@ -4,6 +4,7 @@ import errno
 import fcntl
 import mmap
 import os
+import time
 
 MAPPINGS = {}
 
@@ -80,7 +81,7 @@ def record(number):
     return b"%07d\n" % number * 100
 
 
-def work(directory, stop):
+def work(directory, stop, pause):
     """Repeats operations that fail if one is lost or applied twice, until `stop` exists. Returns the count."""
     count = 0
     with open(f"{directory}/log", "a+b", buffering=0) as log:
@@ -94,4 +95,5 @@ def work(directory, stop):
             if count % 8 == 0:
                 os.fsync(log.fileno())
             count += 1
+            time.sleep(pause)
     return count

@@ -118,10 +118,11 @@ def start_services(cluster):
 
 
 @contextlib.contextmanager
-def undisturbed(cluster, node):
+def undisturbed(cluster, node, pause=0):
     """Checks that a busy process, an unlinked file, a mapping and a lock survive the body.
 
     Yields a function that waits until the busy process makes progress.
+    With a `pause` between its iterations, it leaves the guest's only CPU to the body.
     """
     directory, other = f"{MOUNT}/{node.name}", cluster.other(node)
     with node.process() as worker, node.process() as holder, other.process() as rival:
@@ -139,7 +140,7 @@ def undisturbed(cluster, node):
         holder(ops.map_shared, held)
         expect(holder(ops.try_lock, held), True, "lock")
         worker(os.nice, 5)
-        worker.start(ops.work, directory, "/run/stop")
+        worker.start(ops.work, directory, "/run/stop", pause)
         try:
             progress()
             yield progress
@@ -172,7 +173,7 @@ def package_upgrade(cluster):
     cluster.a.run(f"systemctl start {SERVICE}")
     cluster.mount(cluster.b)
     for node in cluster.nodes:
-        with undisturbed(cluster, node):
+        with undisturbed(cluster, node, pause=0.5):
             replace_server(cluster, node, "dpkg -i /rig/*.deb")
             if node is cluster.a:
                 replace_server(cluster, node, f"systemctl reload {SERVICE}")
@@ -197,7 +198,7 @@ def oom_kill(cluster):
     cluster.allow_log("process has died; another")
     start_services(cluster)
     for node in cluster.nodes:
-        with undisturbed(cluster, node) as progress:
+        with undisturbed(cluster, node, pause=0.2) as progress:
             for _ in range(2):
                 expect(node.get(f"/proc/{cluster.serving_pid(node)}/oom_score_adj"), b"-900\n", "oom_score_adj")
                 replace_server(cluster, node, "echo 1000 >/proc/$pid/oom_score_adj; echo f >/proc/sysrq-trigger")
