@@ -1,6 +1,7 @@
 #include "daemon/background.h"
 
 #include <fcntl.h>
+#include <signal.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -23,6 +24,13 @@ void write_all(int fd, std::string_view text) {
     if (n <= 0) return;
     text.remove_prefix(static_cast<std::size_t>(n));
   }
+}
+
+// Ctrl-C, or systemd stopping a unit that is still starting, signals only the launcher.
+void forward_termination(pid_t child) {
+  static pid_t target;
+  target = child;
+  for (const int signal : {SIGTERM, SIGINT}) ::signal(signal, [](int s) { ::kill(target, s); });
 }
 
 // The child says one byte, its exit status, and then a line; ready is status 0 and no line. An end
@@ -66,6 +74,7 @@ Startup Startup::in_background(const std::string& log_file) {
   if (child < 0) startup.fail("cannot fork: " + std::string(std::strerror(errno)), 1);
   if (child > 0) {
     ::close(ends[1]);
+    forward_termination(child);
     wait_for_child(ends[0], child, log_file);
   }
   ::close(ends[0]);

@@ -96,6 +96,17 @@ class Hosts(testbed.Case):
         self.addCleanup(connection.close)
         return connection
 
+    def test_ending_the_launcher_cancels_the_mount(self):
+        point, log = self.bed.mountpoint("cancelled"), self.bed.dir / "cancelled.log"
+        point.mkdir()
+        with subprocess.Popen([testbed.bin_dir() / "etcfs", "--etcd", self.bed.endpoints, "--fs", self.bed.fs,
+                               "--device", self.bed.dir / "absent", "--log-file", log, point],
+                              stderr=subprocess.PIPE, text=True) as launcher:
+            run(["sh", "-c", 'until grep "waiting for the device" "$0"; do sleep 0.05; done', log], timeout=20)
+            launcher.terminate()
+            self.assertIn("ended by a signal while starting", launcher.communicate()[1])
+        self.assertEqual(1, launcher.returncode)
+
     def test_without_io_uring_the_lock_outlasts_the_write_of_a_killed_node(self):
         store = self.bed.dir / "store"
         store.mkdir()
