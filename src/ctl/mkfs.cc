@@ -12,6 +12,7 @@
 #include "block/identity.h"
 #include "block/reservations/operations.h"
 #include "block/uring_device.h"
+#include "cluster/fencing/host_records.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
@@ -145,6 +146,10 @@ class Mkfs {
           fmt::format("filesystem '{}' is in use by node '{}': unmount it there first; "
                       "--force does not help here",
                       name, life->alive.front()));
+    // The new filesystem's nodes would not know that the reservation must outlive them.
+    const auto preempted = cluster::HostRecords(c_.kv, name).preempted();
+    if (!preempted) return c_.fail_etcd(preempted.error());
+    life->may_write.insert(life->may_write.end(), preempted->begin(), preempted->end());
     if (!life->may_write.empty())
       return c_.fail(
           fmt::format("node '{0}' of filesystem '{1}' has died, and may still write to the device: "

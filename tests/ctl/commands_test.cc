@@ -455,6 +455,18 @@ TEST_F(Ctl, FencedIsTheOperatorsWord) {
   EXPECT_EQ(meta::decode_arena(get(keys().arena(ArenaNo{3})))->owner, "b");
 }
 
+TEST_F(Ctl, MkfsWaitsUntilAPreemptedHostIsDeclaredFenced) {
+  const std::string device = image("disk", 64 * kMiB);
+  ASSERT_EQ(mkfs(device).status, 0);
+  put(keys().epoch("a"), meta::encode_epoch(Epoch{2}));
+  put(keys().all("host") + "a/preempted/machine", "host");
+  EXPECT_EQ(ctl("check").status, 0);
+  EXPECT_PRED_FORMAT2(::testing::IsSubstring, "may still write", mkfs(device, {"--force"}).err);
+  EXPECT_PRED_FORMAT2(::testing::IsSubstring, "the reservation stay on the device",
+                      ctl("fenced", {"a", "--yes"}).err);
+  EXPECT_EQ(mkfs(device, {"--force"}).status, 0);
+}
+
 TEST_F(Ctl, StatusTellsAll) {
   ASSERT_EQ(mkfs(image("disk", 64 * kMiB)).status, 0);
   put(keys().epoch("n"), meta::encode_epoch(Epoch{3}));
