@@ -81,6 +81,10 @@ class Disk(abc.ABC):
         """The reservation key of each registration, read through `guest` where the target does not show them."""
 
     @abc.abstractmethod
+    def register(self, guest: Guest, key: int) -> None:
+        """Registers a guest that has no key."""
+
+    @abc.abstractmethod
     def unregister(self, guest: Guest, key: int) -> None:
         """Removes the guest's registration."""
 
@@ -106,6 +110,9 @@ class ScsiDisk(Disk):
     def keys(self, guest: Guest) -> list[int]:
         listing = self._target.get("/sys/kernel/config/target/core/iblock_0/shared/pr/res_pr_registered_i_pts")
         return sorted(int(key, 16) for key in re.findall(rb"Key: 0x(\w+)", listing))
+
+    def register(self, guest: Guest, key: int) -> None:
+        guest.run(f"sg_persist --out --register --param-sark={key:x} --param-aptpl {self.path}")
 
     def unregister(self, guest: Guest, key: int) -> None:
         guest.run(f"sg_persist --out --register --param-rk={key:x} --param-sark=0 {self.path}")
@@ -159,6 +166,9 @@ class NvmeDisk(Disk):
     def keys(self, guest: Guest) -> list[int]:
         report = json.loads(guest.run(f"nvme resv-report --eds --numd 255 -o json {self.path}"))
         return sorted(int(entry["rkey"]) for entry in report["regctlext"])
+
+    def register(self, guest: Guest, key: int) -> None:
+        guest.run(f"nvme resv-register --rrega 0 --nrkey {key} {self.path}")
 
     def unregister(self, guest: Guest, key: int) -> None:
         guest.run(f"nvme resv-register --rrega 1 --crkey {key} {self.path}")

@@ -43,6 +43,8 @@ SCENARIOS = [
     Scenario("missing-key", "scsi", OLD, reservations.missing_key),
     Scenario("leftover-key-scsi", "scsi", OLD, reservations.leftover_key),
     Scenario("leftover-key-nvme", "nvme", OLD, reservations.leftover_key),
+    Scenario("stale-keys-scsi", "scsi", OLD, reservations.stale_keys),
+    Scenario("stale-keys-nvme", "nvme", OLD, reservations.stale_keys),
     Scenario("power-cut-scsi", "scsi", OLD, restarts.power_cut),
     Scenario("power-cut-nvme", "nvme", OLD, restarts.power_cut),
     Scenario("sync", "scsi", NEW, restarts.sync_then_power_off),

@@ -89,6 +89,38 @@ def missing_key(cluster):
     expect(b.get(f"{MOUNT}/file"), b"Synced", "the file after the takeover")
 
 
+def stale_keys(cluster):
+    """A mount removes the key of its earlier session. An unknown key holds up a fence until it is removed."""
+    a, b, disk = cluster.a, cluster.b, cluster.disk
+    tool = cluster.ctl(f"reservations --device {disk.path}")
+    old = mount_both(cluster)
+    cluster.unmount(b)
+    (survivor,) = disk.keys(a)
+    disk.register(b, old)
+    disk.detach(b)
+    disk.attach(b)
+    cluster.mount(b)
+    (key,) = set(disk.keys(a)) - {survivor}
+    write_synced(b, f"{MOUNT}/file", b"S")
+
+    b.run(f"kill -STOP {cluster.serving_pid(b)}")
+    disk.unregister(b, key)
+    disk.register(b, 0xabc)
+    b.power_off()
+    wait_for("the failed verification", lambda: "unknown key 0xabc" in cluster.log(a))
+    expect(a.run(f"{tool} | grep ^0xabc").split(), ["0xabc", "-", "unknown", "1", "no"], "the listed key")
+    expect("fencing: done" in cluster.log(a), False, "fence of a registered host")
+    a.run(f"{tool} --remove 0xabc --yes")
+    cluster.wait_until_fence_is_done(b)
+
+    cluster.unmount(a)
+    expect_refusal(a, f"{tool} --clear --yes", "fenced node")
+    a.run(f"{cluster.ctl('fenced b --yes')}; {tool} --clear --yes")
+    expect(disk.keys(a), [], "registrations after --clear")
+    cluster.mount(a, "none")
+    expect(a.get(f"{MOUNT}/file"), b"Synced", "the file without reservations")
+
+
 def leftover_key(cluster):
     """A dead node's reservation stops mkfs and a mount without an agent before either changes anything."""
     a, b = cluster.nodes
