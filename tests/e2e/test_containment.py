@@ -130,9 +130,10 @@ class Records(Case):
         path.unlink()
 
     def test_a_vital_key_is_named(self):
-        (self.mount("a") / "directory").mkdir()
-        self.bed.umount("a")
-        for name, value in (("counter/family", "\x08\x02"), ("counter/family", None), ("epoch/node-z", "garbage"),
+        (self.mount("z") / "directory").mkdir()
+        self.bed.umount("z")
+        for name, value in (("counter/family", "\x08\x02"), ("counter/family", None),
+                            ("seq/node-z", ""), ("epoch/node-z", None), ("epoch/node-z", "garbage"),
                             ("i/0000000001/000000", None), ("super", "garbage"), ("super", None)):
             self.damage(self.key(name), value)
             self.assertIn(f"{self.key(name)} is missing or damaged; run etcfsctl fsck", self.refusal())
@@ -162,7 +163,8 @@ class StaleCopies(Case):
         shutil.rmtree(data)
         peer = f"http://127.0.0.1:{self.bed.ports[0][1]}"
         self.etcdctl("snapshot", "restore", self.bed.dir / "snapshot.db", "--data-dir", data, "--name", "m0",
-                     "--initial-cluster", f"m0={peer}", "--initial-advertise-peer-urls", peer)
+                     "--initial-cluster", f"m0={peer}", "--initial-advertise-peer-urls", peer,
+                     "--initial-cluster-token", self.bed.dir.name)
         self.bed.start_member(0)
         self.bed.wait_member(0)
 

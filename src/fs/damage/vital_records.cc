@@ -31,6 +31,11 @@ bool is_epoch(std::string_view value) {
   return epoch && epoch->v != 0 && meta::encode_epoch(*epoch) == value;  // guards compare the bytes
 }
 
+bool is_sequence(std::string_view value) {
+  const auto step = meta::decode_sequence(value);
+  return step && step->v != 0 && meta::encode_sequence(*step) == value;
+}
+
 }  // namespace
 
 Result<StoredCounter> read_family_counter(const RangeReader& read, const meta::Keys& keys) {
@@ -51,10 +56,13 @@ Result<std::string> find_damaged_vital_key(const RangeReader& read, const meta::
     bool (*valid)(std::string_view);
     bool required = false;
   };
+  // Without its epoch, a node would count from 1 again and revive its old locks.
+  ETCFS_TRY(const auto sequence, read({.key = keys.seq(node)}));
+  const bool has_committed = !sequence.kvs.empty();
   for (const Vital& vital :
        {Vital{keys.super(), decodes<meta::decode_super>, true},
-        Vital{keys.inode(kRootIno), is_directory, true}, Vital{keys.epoch(node), is_epoch},
-        Vital{keys.seq(node), decodes<meta::decode_sequence>},
+        Vital{keys.inode(kRootIno), is_directory, true},
+        Vital{keys.epoch(node), is_epoch, has_committed}, Vital{keys.seq(node), is_sequence},
         Vital{keys.beat(node), decodes<meta::decode_beat>}}) {
     ETCFS_TRY(const auto stored, read({.key = vital.key}));
     if (stored.kvs.empty() && vital.key == keys.super()) {
