@@ -21,8 +21,8 @@ import time
 from typing import Iterator, Optional
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests" / "e2e"))
-import testbed  # noqa: E402
-from raw_records import Records, entry_key, inode_key, message  # noqa: E402
+import testbed  # type: ignore[import]  # noqa: E402
+from raw_records import Records, entry_key, inode_key, message  # type: ignore[import]  # noqa: E402
 
 ROOT = 1 << 24
 ARENA_BLOCKS = 4096

@@ -8,6 +8,7 @@
 #include "ctl/output.h"
 #include "ctl/overview.h"
 #include "meta/schema/features.h"
+#include "meta/schema/repair_mark.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -90,7 +91,9 @@ int status(const Context& context) {
     return report_damage(context, *overview);
   }
   const Overview& o = *overview;
-  const auto features = meta::feature_names(o.super.incompatible_features);
+  auto features = meta::feature_names(o.super.incompatible_features & ~meta::kRepairInProgress);
+  if ((o.super.incompatible_features & meta::kRepairInProgress) != 0)
+    features.emplace_back("repair unfinished (no node can mount; see etcfsctl fsck)");
   std::uint64_t counts[4] = {};
   for (const NodeInfo& node : o.nodes) ++counts[static_cast<int>(node.state)];
   context.out << fmt::format("filesystem  {} ({}), made {}\n", context.common.fs_name,

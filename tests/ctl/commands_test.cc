@@ -338,7 +338,7 @@ TEST_F(Ctl, CheckReportsFindings) {
       "cookie-range " + key + ": cookie 16, not within [16, 16)\n" + path + "entry-without-inode " +
       key + ": names inode 0000000001000001\n" + path +
       "next step: unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE'\n" + name +
-      ": 4 keys at revision "))
+      ": 5 keys at revision "))
       << check.out;
   EXPECT_TRUE(check.out.ends_with(", 1 inodes, 1 entries: 2 findings\n")) << check.out;
   EXPECT_TRUE(ctl("check", {"--most", "1"}).out.find("... and 1 more (--most, --json)\n") !=

@@ -249,6 +249,7 @@ class Repair(FsckCase):
             self.assertIn("run the same command again", first.stderr.read())
         self.assertEqual(first.returncode, 32)
         self.assertIn("is being repaired", self.refused_mount())
+        self.assertIn("repair unfinished", self.bed.ctl("status").stdout)
         self.fsck(1, *args)
         self.assert_files()
 
