@@ -14,6 +14,8 @@ namespace {
 using meta::ScrubPass;
 using Codes = std::set<std::string>;
 constexpr const char* kDamage = "the scrubber found damage";
+constexpr const char* kQuarantined =
+    "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
 constexpr const char* kFreed = "the scrubber freed leaked blocks";
 
 std::string blocks(std::size_t count, char fill) { return std::string(count * kBlockBytes, fill); }
@@ -175,8 +177,7 @@ void expect_same_codes_as_check(const std::vector<Damage>& cases) {
       for (const check::Finding& finding : check::check_all(*check::load_image(a.kv(), b.keys)))
         expected.emplace(check::code_name(finding.code));
       b.c.errors().expect(kDamage);
-      if (expected.contains("map-missing"))
-        b.c.errors().expect("arena quarantined; unmount all nodes and run etcfsctl fsck --repair");
+      if (expected.contains("map-missing")) b.c.errors().expect(kQuarantined);
       const ScrubPass pass = b.scrub();
       EXPECT_TRUE(expected.contains(damage.first));
       EXPECT_EQ(codes_of(pass), expected);
@@ -251,6 +252,22 @@ TEST(Scrub, KeepsBlocksThatTheOwnerHoldsForFree) {
     EXPECT_EQ(pass.reclaimed_bytes, 0U);
     b.put(map.key, map.value);
     b.put(summary.key, summary.value);
+  });
+}
+
+TEST(Scrub, QuarantinesAnArenaThatItsOwnerReleasesAfterThePass) {
+  scrub_scenario([](Bed& b) {
+    const auto intact = b.c.etcd().dump();
+    b.erase(b.keys.amap(b.arena(), 0));
+    b.put(b.keys.arena(b.arena()), meta::encode(meta::Arena{"setup", Epoch{1}}));
+    Mount& a = b.c.mount("a");
+    b.c.errors().expect(kDamage);
+    EXPECT_EQ(codes_of(b.scrub()), Codes{"map-missing"});
+    b.c.errors().expect(kQuarantined);
+    b.erase(b.keys.arena(b.arena()));
+    rt::sleep_for(5s);
+    b.c.require(a.unmount(), "unmount");
+    b.restore(intact);
   });
 }
 

@@ -34,6 +34,7 @@ Result<void> Pass::run() {
 Result<void> Pass::scrub_metadata() {
   auto scan = std::make_unique<Scan>(job_, report_, Scan::Mode::kResumable);
   ETCFS_CHECK(scan->run());
+  quarantine_(scan->blocks().unsafe_arenas());
   ChunkBits confirmed;
   if (scan->doubt().empty() && !scan->leaks().empty() && !read_only()) {
     ETCFS_TRY(confirmed, confirm_with_allocator(scan->leaks()));
@@ -46,9 +47,7 @@ Result<void> Pass::scrub_metadata() {
     scan = std::make_unique<Scan>(job_, report_, Scan::Mode::kVerifying);
     ETCFS_CHECK(scan->run());
   }
-  for (const ArenaNo n : scan->blocks().unsafe_arenas())
-    if (!uninterrupted([&] { return deps_.space.quarantine(n); }))
-      ETCFS_LOG_WARN("the owner of a damaged arena has not released it", log::field("arena", n.v));
+  quarantine_(scan->blocks().unsafe_arenas());
   if (!read_only()) {
     ETCFS_CHECK(reclaim_records(scan->records().cleanups()));
     // On a damaged filesystem an orphan may still have a name, or share blocks with another file.

@@ -11,8 +11,10 @@ class Scan;
 
 class Pass {
  public:
+  using Quarantine = std::function<void(const std::set<ArenaNo>&)>;
   // Calls during which the fiber must not be killed run inside `busy`.
-  Pass(const Deps& deps, Job& job, rt::Gate& busy) : deps_(deps), job_(job), busy_(busy) {}
+  Pass(const Deps& deps, Job& job, rt::Gate& busy, Quarantine quarantine)
+      : deps_(deps), job_(job), busy_(busy), quarantine_(std::move(quarantine)) {}
 
   Result<void> run();  // blocks
 
@@ -31,6 +33,7 @@ class Pass {
   const Deps& deps_;
   Job& job_;
   rt::Gate& busy_;
+  const Quarantine quarantine_;
   Report report_{job_};
 };
 

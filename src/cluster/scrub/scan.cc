@@ -218,6 +218,7 @@ Result<void> Scan::check_large_file(Ino ino) {
       ETCFS_CHECK(add_extents(kv.key, extents));
       previous = kv;
     }
+    ETCFS_CHECK(job_.pace());
   }
   if (gaps.found(inode->size)) gap_in_ = ino;
   return previous ? Result<void>() : report_.verify({{record.key}, op}, {Code::kExtentsMissing});

@@ -22,6 +22,7 @@ constexpr Nanos kRefresh = minutes(5);  // in case the watch loses an event
 
 Scrubber::Scrubber(Deps deps, Options options) : deps_(std::move(deps)), options_(options) {
   group_.spawn([this] { run(); });
+  group_.spawn([this] { quarantine_loop(); });
 }
 
 Scrubber::~Scrubber() {
@@ -50,6 +51,24 @@ void Scrubber::run() {
         break;
       }
       wake_.wait_until(std::min(turn, state_.current ? rt::now() + kTick : refresh_at));
+    }
+  }
+}
+
+// Outlives the pass: until an owner releases such an arena, it can allocate over live files.
+void Scrubber::quarantine_loop() {
+  std::set<ArenaNo> logged;
+  for (; !deps_.stream.fenced(); rt::sleep_for(kTick)) {
+    wake_.wait([this] { return !unsafe_.empty(); });
+    for (const ArenaNo n : std::exchange(unsafe_, {})) {
+      if (!busy_.try_enter()) return;
+      const Result<void> done = deps_.space.quarantine(n);
+      busy_.leave();
+      if (done) continue;
+      unsafe_.insert(n);
+      if (logged.insert(n).second)
+        ETCFS_LOG_WARN("the owner of a damaged arena has not released it; retrying",
+                       field("arena", n.v));
     }
   }
 }
@@ -109,7 +128,11 @@ void Scrubber::take_turn() {
   meta::ScrubPass& pass = job.pass();
   ETCFS_LOG_INFO("scrub running", field("pass", pass.number), field("percent", pass.percent()));
   metrics::set(metrics::Gauge::kScrubRunning, 1);
-  const Result<void> done = Pass(deps_, job, busy_).run();
+  const auto quarantine = [this](const std::set<ArenaNo>& arenas) {
+    unsafe_.insert(arenas.begin(), arenas.end());
+    wake_.notify_all();
+  };
+  const Result<void> done = Pass(deps_, job, busy_, quarantine).run();
   metrics::set(metrics::Gauge::kScrubRunning, 0);
   if (done) {
     ETCFS_LOG_INFO("scrub completed", field("pass", pass.number),

@@ -3,6 +3,7 @@
 
 #include <functional>
 #include <memory>
+#include <set>
 
 #include "block/space.h"
 #include "cluster/membership.h"
@@ -25,7 +26,7 @@ struct Deps {
 
 class Scrubber {
  public:
-  Scrubber(Deps deps, Options options);  // starts the fiber
+  Scrubber(Deps deps, Options options);  // starts the fibers
   ~Scrubber();
   Scrubber(const Scrubber&) = delete;
   Scrubber& operator=(const Scrubber&) = delete;
@@ -38,6 +39,7 @@ class Scrubber {
   Result<void> refresh();
   Time next_turn() const;
   void take_turn();
+  void quarantine_loop();
 
   const Deps deps_;
   const Options options_;
@@ -46,6 +48,7 @@ class Scrubber {
   Time changed_at_ = started_;  // when this node saw the state change
   Time retry_at_{};
   bool stale_ = true, watching_ = false;
+  std::set<ArenaNo> unsafe_;  // arenas that are still to be quarantined
   rt::Condition wake_;
   rt::Gate busy_;
   std::unique_ptr<meta::Watch> watch_;
