@@ -114,7 +114,11 @@ Plan Draft::finish() && {
   if (image_.family_counter != next_family_)
     change(Stage::kCounter, image_.keys.family_counter(),
            meta::encode_family_counter(next_family_));
-  for (auto& [ino, record] : inodes_) encode_file(ino, std::move(record));
+  // New files first: a salvage file must be stored before the damaged file loses the extents.
+  for (const bool stored : {false, true})
+    for (auto& [ino, record] : inodes_)
+      if (stored == (image_.inodes.contains(ino) || image_.external.contains(ino)))
+        encode_file(ino, std::move(record));
   std::map<std::string_view, const Change*> last;  // of two changes of a key, the later one counts
   for (const auto& [stage, list] : changes_)
     for (const Change& c : list) last[c.key] = &c;

@@ -412,6 +412,32 @@ TEST(Fsck, RewritesAWipedIdentityAcrossACrashAtEveryStep) {
       });
 }
 
+TEST(Fsck, SalvagesExtentsBeyondTheSizeWithoutMapsAcrossACrashAtEveryStep) {
+  for (const bool lose_arenas : {false, true})
+    for (int commits = 1; commits < 12; ++commits)
+      with_bed(1, [&](Bed& bed) {
+        const check::Image good = image_of(bed.dump());
+        const Ino file = bed.fs.names().back().ino;
+        meta::Inode inode = good.inodes.at(file);
+        inode.size = 0;
+        bed.set(kKeys.inode(file), encode(inode));
+        for (const auto& [key, value] : bed.dump())
+          if (kKeys.parse_amap(key) || (lose_arenas && kKeys.parse_arena(key)))
+            bed.set(key, commits % 2 == 0 ? Value("garbage") : std::nullopt);
+        bed.options.changes_per_txn = 1;
+        bed.network.latency_min = bed.network.latency_max =
+            2ms;  // the kill precedes the next commit
+        bed.run(Mode::kRepair, commits);
+        ASSERT_EQ(bed.run(Mode::kRepair), "");
+        const check::Image repaired = image_of(bed.dump());
+        std::vector<Bytes> salvaged;
+        for (const auto& [ino, record] : repaired.inodes)
+          if (!ino.is_directory() && !good.inodes.contains(ino))
+            salvaged.push_back(bed.contents(repaired, ino));
+        EXPECT_TRUE(salvaged == std::vector<Bytes>{bed.contents(good, file)}) << commits;
+      });
+}
+
 TEST(Fsck, LeavesCrossLinksAloneIfNoBlockIsFree) {
   with_bed(1, [](Bed& bed) {
     const check::Image image = image_of(bed.dump());

@@ -79,12 +79,15 @@ class Ownership {
     draft_.report("corrected", draft_.paths().of(ino), "release cross-linked preallocated blocks");
   }
 
+  DeviceRange on_device(DeviceRange range) const {
+    const std::uint64_t first = std::max<std::uint64_t>(range.block, 1);
+    return {first, std::max(first, std::min(range.end(), super_.device_blocks)) - first};
+  }
+
   // Used according to the stored maps, but by no file.
   std::vector<DeviceRange> leaks(DeviceRange range) const {
-    const std::uint64_t first = std::max<std::uint64_t>(range.block, 1);
-    const std::uint64_t end = std::max(first, std::min(range.end(), super_.device_blocks));
     std::vector<DeviceRange> found;
-    for (const DeviceRange& run : mapped_.inside({first, end - first}))
+    for (const DeviceRange& run : mapped_.inside(on_device(range)))
       for (const DeviceRange& part : used_.outside(run)) found.push_back(part);
     return found;
   }
@@ -100,13 +103,34 @@ class Ownership {
     salvage_[salvage_ino_] = std::move(name);
   }
 
+  // An arena without a record is usually untouched, so it is doubted only for an extent of a
+  // plausible length: a wild one would take all free space.
+  bool map_is_doubtful(ArenaNo n, const Extent& e) {
+    const auto arena = arenas_.find(n);
+    if (arena == arenas_.end()) return e.blocks <= super_.arena_blocks;
+    const auto [count, first] = mapped_counts_.try_emplace(n);
+    if (first) count->second = mapped_.count(arena_range(super_, n));
+    return arena->second.used_blocks != count->second;
+  }
+
+  // The blocks of a detached extent that no file uses and no credible map shows as free.
+  std::vector<DeviceRange> salvageable(const Extent& e) {
+    std::vector<DeviceRange> found;
+    for (const DeviceRange& range : split(on_device(blocks_in(e)), super_.arena_blocks)) {
+      const ArenaNo n(static_cast<std::uint32_t>(range.block / super_.arena_blocks));
+      for (const DeviceRange& part : map_is_doubtful(n, e) ? used_.outside(range) : leaks(range))
+        found.push_back(part);
+    }
+    return found;
+  }
+
   // The data keeps its offsets.
   void salvage_detached(Ino ino, const std::vector<Extent>& extents) {
     std::vector<Extent> saved;
     for (const Extent& e : extents) {
       if (e.unwritten() || e.file_end() > kMaxFileBlocks) continue;
       if (!saved.empty() && e.file_block < saved.back().file_end()) continue;
-      for (const DeviceRange& part : leaks(blocks_in(e))) {
+      for (const DeviceRange& part : salvageable(e)) {
         saved.push_back(slice(e, part));
         used_.add(part);
       }
@@ -200,6 +224,7 @@ class Ownership {
   const meta::Super& super_;
   const Arenas& arenas_;
   const BlockSet mapped_;
+  std::map<ArenaNo, std::uint64_t> mapped_counts_;  // a cache
   BlockSet used_, shared_;
   std::map<Ino, BlockSet> duplicates_;  // the file blocks that need a copy
   std::vector<DeviceRange> free_;
