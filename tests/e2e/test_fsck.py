@@ -38,7 +38,10 @@ class FsckCase(testbed.Case):
 
     def repair(self, *args):
         """Returns the report."""
-        report = json.loads(self.fsck(1, "--repair", "--json", *args))
+        done = subprocess.run(self.argv("--repair", "--json", "--device", self.bed.device, *args),
+                              cwd=self.bed.dir, capture_output=True, text=True, timeout=120)
+        self.assertEqual(done.returncode, 1, done.stderr + done.stdout)
+        report = json.loads(done.stdout)
         self.assertEqual((report["clean"], report["remaining"]), (True, []))
         self.bed.ctl("check", "--device", self.bed.device)
         return report
@@ -235,8 +238,10 @@ class Repair(FsckCase):
             self.records.write((entry_key(self.ino["d"], f"{batch}-{n}"), message({1: self.ino["d"] + 9999, 2: 8}))
                                for n in range(100))
         args = ("--repair", "--undo-file", self.bed.dir / "interrupted.undo")
-        with subprocess.Popen(self.argv(*args, "--device", self.bed.device), text=True,
-                              stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as first:
+        self.records.set(self.victim, self.records.read()[inode_key(self.ino["outside"])])
+        log = self.bed.dir / "interrupted.log"
+        with log.open("w") as stderr, subprocess.Popen(self.argv(*args, "--json", "--device", self.bed.device),
+                                                       stdout=subprocess.DEVNULL, stderr=stderr) as first:
             try:
                 while first.poll() is None and not self.records.read("repair"):
                     pass
@@ -246,11 +251,15 @@ class Repair(FsckCase):
             finally:
                 first.send_signal(signal.SIGINT)
                 first.send_signal(signal.SIGCONT)
-            self.assertIn("run the same command again", first.stderr.read())
+        for text in ("repair [suspect] /d/victim:", "repair [suspect] /outside:", "run the same command again"):
+            self.assertIn(text, log.read_text())
         self.assertEqual(first.returncode, 32)
         self.assertIn("is being repaired", self.refused_mount())
         self.assertIn("repair unfinished", self.bed.ctl("status").stdout)
         self.fsck(1, *args)
+        [salvaged] = (path for path in (self.mount() / "lost+found").iterdir() if path.is_file())
+        salvaged.replace(self.top / "d/victim")
+        self.bed.umount("a")
         self.assert_files()
 
 

@@ -63,14 +63,17 @@ class Printer {
       : c_(context), options_(arguments.options), most_(arguments.most), report_(report) {}
 
   void update() {
-    if (c_.common.json) return;
-    if (!std::exchange(findings_shown_, true)) print_problems(c_.out, report_.found, most_);
+    if (c_.common.json && options_.mode != Mode::kRepair) return;
+    // The JSON document comes only at the end, and a second run cannot find the same files again.
+    std::ostream& out = c_.common.json ? c_.err : c_.out;
+    if (!c_.common.json && !std::exchange(findings_shown_, true))
+      print_problems(c_.out, report_.found, most_);
     for (; actions_shown_ < report_.actions.size(); ++actions_shown_) {
       const auto& [code, path, message] = report_.actions[actions_shown_];
-      c_.out << fmt::format("{} [{}] {}{}\n", options_.mode == Mode::kDryRun ? "plan" : "repair",
-                            code, path.empty() ? "" : escape_controls(path) + ": ", message);
+      out << fmt::format("{} [{}] {}{}\n", options_.mode == Mode::kDryRun ? "plan" : "repair", code,
+                         path.empty() ? "" : escape_controls(path) + ": ", message);
     }
-    c_.out.flush();
+    out.flush();
   }
 
   void finish(int status) {
