@@ -145,7 +145,8 @@ void World::use_reservations(Slot& slot, bool succeeds) {
   };
   while (std::ranges::any_of(dead_devices_, busy)) rt::sleep_for(10ms);
   slot.reservations = std::make_unique<SimReservations>(*reserved_disk_, slot.name);
-  slot.agent = std::make_unique<cluster::ReservationAgent>(*slot.reservations, *slot.kv, kFsName);
+  slot.agent =
+      std::make_unique<cluster::ReservationAgent>(*slot.reservations, *slot.kv, kFsName, 1s);
   slot.device->set_write_filter([this, &slot] { return reserved_disk_->may_write(slot.name); });
   if (succeeds)
     slot.reservations->before_next(block::ReservationAction::kRegister,

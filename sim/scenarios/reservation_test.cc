@@ -180,7 +180,12 @@ TEST(Reservations, AFenceNeedsTheReservationAndTheKeyGone) {
     rig.by_hand("other path", {kRegister, key("a")});
     rig.by_hand("a", {kUnregister, key("a")});
     EXPECT_FALSE(a.agent.fence({"b", Epoch{1}}, {}));
+    // The preempt succeeds, but a key of an earlier epoch has appeared meanwhile.
+    rig.by_hand("a", {kRegister, key("a")});
+    a.paths.before_next(kPreempt, [&] { rig.by_hand("path of b", {kRegister, key("b", 0)}); });
+    EXPECT_FALSE(a.agent.fence({"b", Epoch{1}}, {}));
     rig.disk.forget_everything();
+    rig.by_hand("b", {kRegister, key("b")});
     rig.by_hand("a", {kRegister, key("a")});
     EXPECT_FALSE(a.agent.fence({"b", Epoch{1}}, {}));
     rig.by_hand("a", {kReserve, key("a")});
@@ -294,6 +299,78 @@ TEST(Reservations, ANewPathDoesNotUndoAFence) {
     b.mount.kv().set_partitioned(false);
     rt::sleep_for(kSettle);
     EXPECT_EQ(rig.disk.state().keys, Keys{key("a")});
+    b.mount.crash();
+  };
+  Rig::run(script, {SimTarget::kScsi});
+}
+
+TEST(Reservations, AMissingKeyDoesNotConfirmAnAbort) {
+  Rig::run([](Rig& rig) {
+    Host& a = rig.mount("a");
+    rig.mount("b").mount.crash();
+    // The first preempt loses its reply, and the repetition conflicts.
+    a.paths.before_next(kPreempt, [&] { rig.by_hand("a", {kPreempt, key("a"), key("b")}); });
+    EXPECT_FALSE(rig.fence_is_done("b"));
+    a.mount.crash();
+    rig.mount("c");
+    rt::sleep_for(160s);
+    EXPECT_FALSE(rig.fence_is_done("b"));
+    rt::sleep_for(200s);
+    EXPECT_TRUE(rig.fence_is_done("b"));
+  });
+}
+
+TEST(Reservations, ANodeDoesNotFightASecondMountForTheKey) {
+  Rig::run([](Rig& rig) {
+    Host& a = rig.mount("a");
+    const auto reload = [&] {
+      return a.agent.reload_refusal("a", block::inspect_reservations(a.paths));
+    };
+    EXPECT_EQ(reload(), "");
+    rig.by_hand("c", {kRegister, kForeignKey});
+    EXPECT_HAS(reload(), "belong to no node");
+    rig.by_hand("a", {kReplace, kForeignKey});
+    EXPECT_HAS(reload(), "does not have this node's key");
+    rt::sleep_for(kSettle);
+    EXPECT_EQ(a.write_synced("data"), 0);
+    EXPECT_EQ(rig.disk.state().keys, (Keys{kForeignKey, kForeignKey}));
+  });
+}
+
+TEST(Reservations, SimultaneousMountsKeepTheReservation) {
+  const auto script = [](Rig& rig) {
+    for (Host* host : {&rig.mount("a"), &rig.mount("b")}) host->mount.crash();
+    int checks = 0, entered = 0;
+    for (Host* host : {&rig.boot("a"), &rig.boot("b")}) {
+      rig.by_hand(host->name, {kReplace, key(host->name, 0)});
+      host->paths.set_path("sda", kDown);
+      host->paths.set_path("sdb", kUp);
+      host->paths.before_next(kUnregister, [&, host] {
+        host->paths.before_next(kRegister, [&] {
+          rt::sleep_for(1s);
+          EXPECT_FALSE(rig.disk.may_write("fenced host"));
+          checks++;
+        });
+      });
+      host->mount.spawn([&, host] {
+        if (host->agent.enter({host->name, Epoch{1}})) entered++;
+      });
+    }
+    rt::sleep_for(kSettle);
+    EXPECT_EQ(checks, 2);
+    EXPECT_EQ(entered, 2);
+  };
+  Rig::run(script, {SimTarget::kScsi});
+}
+
+TEST(Reservations, ANodeWhoseRegistrationHangsIsFenced) {
+  const auto script = [](Rig& rig) {
+    rig.mount("a");
+    Host& b = rig.mount("b");
+    b.paths.before_next(kRegister, [] { rt::sleep_for(1000s); });
+    b.paths.set_path("sdb", kUp);
+    rt::sleep_for(30s);
+    EXPECT_TRUE(rig.fence_is_done("b"));
     b.mount.crash();
   };
   Rig::run(script, {SimTarget::kScsi});

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "block/identity.h"
+#include "rt/rt.h"
 
 namespace etcfs::cluster {
 namespace {
@@ -68,6 +69,13 @@ std::string ReservationAgent::refusal(const NodeName& node,
          block::keys_text(unknown) + "), so no fence could be verified; see etcfsctl reservations";
 }
 
+std::string ReservationAgent::reload_refusal(const NodeName& node,
+                                             const block::ReservationReport& report) {
+  if (!report.host_key || !same_node(*report.host_key, reservation_key(fs_, node, {})))
+    return "does not have this node's key for this host; unmount and mount again";
+  return refusal(node, report);
+}
+
 // Succeeds if any path is registered. check() finds the others when they come up.
 Result<void> ReservationAgent::register_paths() {
   Reason failure = Reason::kIo;
@@ -112,18 +120,26 @@ Result<void> ReservationAgent::preempt(ReservationKey victim) {
 // Earlier epochs leave keys on paths that are down, and on iSCSI sessions from before a reboot.
 // `state` must be older than the last confirmation of our epoch, so that it has no later epoch.
 Result<void> ReservationAgent::remove_earlier_keys(const ReservationState& state) {
-  bool removed = false, others = false;
+  bool removed = false;
   for (const ReservationKey key : std::set(state.keys.begin(), state.keys.end())) {
-    others = others || !same_node(key, own_);
     if (key == own_ || !same_node(key, own_)) continue;
     ETCFS_CHECK(preempt(key));
     removed = true;
   }
-  if (!removed || !others) return {};
-  // Once one session of an initiator loses its key, LIO refuses the writes of its other sessions
-  // until one registers anew. The keys of the other nodes keep the reservation meanwhile.
+  if (!removed) return {};
+  return records_.exclusively([this] { return register_anew(); });
+}
+
+// Once one session of an initiator loses its key, LIO refuses the writes of its other sessions
+// until one registers anew, unless it holds the reservation. Another node's key must keep the
+// reservation meanwhile, so only one node at a time may do this.
+Result<void> ReservationAgent::register_anew() {
+  ETCFS_TRY(const ReservationState before, block::read_state(device_));
+  if (std::ranges::count(before.keys, own_) == std::ssize(before.keys)) return {};
   unregister_paths();
   ETCFS_CHECK(register_paths());
+  ETCFS_TRY(const ReservationState after, block::read_state(device_));
+  ETCFS_CHECK(reserve(after));  // the other node may have unmounted
   return confirm_registration();
 }
 
@@ -205,20 +221,44 @@ std::string ReservationAgent::doubt(const FenceTarget& target, const Reservation
   return {};
 }
 
+// A target removes the key before it aborts, so only the preempt's reply shows the abort's end.
+Result<void> ReservationAgent::remove_keys(const FenceTarget& target) {
+  const ReservationKey victim = reservation_key(fs_, target.node, target.epoch);
+  ETCFS_TRY(const ReservationState state, block::read_state(device_));
+  std::set<ReservationKey> keys;
+  for (const ReservationKey key : state.keys)
+    if (up_to(key, victim)) keys.insert(key);
+  if (keys.empty()) return {};
+  ETCFS_CHECK(records_.set_aborting(target, true));
+  aborts_.erase(victim);
+  bool confirmed = true;
+  for (const ReservationKey key : keys)
+    if (!block::send_on_any_path(device_, {kPreempt, own_, key})) confirmed = false;
+  return confirmed ? records_.set_aborting(target, false) : Result<void>();
+}
+
+Result<bool> ReservationAgent::abort_has_ended(const FenceTarget& target) {
+  ETCFS_TRY(const bool aborting, records_.is_aborting(target));
+  if (!aborting) return true;
+  const ReservationKey victim = reservation_key(fs_, target.node, target.epoch);
+  if (rt::now() < aborts_.try_emplace(victim, rt::now()).first->second + abort_grace_) return false;
+  ETCFS_CHECK(records_.set_aborting(target, false));
+  aborts_.erase(victim);
+  return true;
+}
+
 Result<void> ReservationAgent::fence(const FenceTarget& target, Time) {
   if (own_ == 0) return Reason::kNotSupported;
-  const ReservationKey victim = reservation_key(fs_, target.node, target.epoch);
   ETCFS_CHECK(records_.add_preempted(target));
-  ETCFS_TRY(const ReservationState before, block::read_state(device_));
-  // The victim is preempted even if its key is gone: another node's abort may still be in progress.
-  std::set<ReservationKey> victims{victim};
-  for (const ReservationKey key : before.keys)
-    if (up_to(key, victim)) victims.insert(key);
-  for (const ReservationKey key : victims) ETCFS_CHECK(preempt(key));
+  ETCFS_CHECK(remove_keys(target));
   ETCFS_TRY(const ReservationState after, block::read_state(device_));
   ETCFS_TRY(const KnownNodes nodes, records_.nodes());  // after the keys, to know a new node's
-  const std::string why = doubt(target, after, nodes);
-  if (why.empty()) return {};
+  std::string why = doubt(target, after, nodes);
+  if (why.empty()) {
+    ETCFS_TRY(const bool ended, abort_has_ended(target));
+    if (ended) return {};
+    why = fmt::format("the abort of its commands is unconfirmed; waiting {} s", abort_grace_ / 1s);
+  }
   ETCFS_LOG_WARN("fencing: the fence cannot be verified", field("node", target.node),
                  field("why", why));
   return Reason::kIo;
@@ -228,10 +268,20 @@ bool ReservationAgent::excluded_by(const ReservationState& state) const {
   return state.type != ReservationType::kNone && !state.has(own_);
 }
 
+// Release 0.1 lets a second mount replace the host's key. The host can still write, and taking the
+// registration back would shut that mount out in turn. doubt() keeps a fence from succeeding.
+bool ReservationAgent::has_another_key() {
+  const std::optional<ReservationKey> key = block::inspect_reservations(device_).host_key;
+  if (key && !std::exchange(key_replaced_, true))
+    ETCFS_LOG_WARN("this host's key was replaced, so reservations cannot fence this node",
+                   field("key", key_text(*key)));
+  return key.has_value();
+}
+
 Registration::Status ReservationAgent::check(bool after_conflict) {
   const Result<ReservationState> state = block::read_state(device_);
   if (!state) return Status::kIntact;  // a device that does not answer is not a conflict
-  if (excluded_by(*state)) return Status::kLost;
+  if (excluded_by(*state)) return has_another_key() ? Status::kIntact : Status::kLost;
   const bool reserved = state->type != ReservationType::kNone;
   const std::vector<std::string> paths = device_.paths();
   std::erase_if(registered_, [&](const std::string& path) {

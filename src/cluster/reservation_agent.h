@@ -19,11 +19,14 @@ std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes
 
 class ReservationAgent final : public FenceAgent, public Registration {
  public:
-  ReservationAgent(block::Reservations& device, meta::Kv& kv, const std::string& fs)
-      : device_(device), records_(kv, fs), fs_(fs) {}
+  // `abort_grace`: how long a fence waits for an abort whose completion no node has seen.
+  ReservationAgent(block::Reservations& device, meta::Kv& kv, const std::string& fs,
+                   Nanos abort_grace = 180s)
+      : device_(device), records_(kv, fs), fs_(fs), abort_grace_(abort_grace) {}
 
   // Why `node` must not mount on this host, to follow the device's name; empty if it may. Blocks.
   std::string refusal(const NodeName& node, const block::ReservationReport& report);
+  std::string reload_refusal(const NodeName& node, const block::ReservationReport& report);
 
   Result<void> enter(const FenceTarget& self) override;
   void resume(const FenceTarget& self) override;
@@ -42,6 +45,10 @@ class ReservationAgent final : public FenceAgent, public Registration {
   Result<void> reserve(const block::ReservationState& state);
   Result<void> preempt(block::ReservationKey victim);
   Result<void> remove_earlier_keys(const block::ReservationState& state);
+  Result<void> register_anew();
+  Result<void> remove_keys(const FenceTarget& target);
+  Result<bool> abort_has_ended(const FenceTarget& target);
+  bool has_another_key();
   Result<void> step(const char* command, Result<void> result);
   bool excluded_by(const block::ReservationState& state) const;
   std::string doubt(const FenceTarget& target, const block::ReservationState& state,
@@ -50,6 +57,9 @@ class ReservationAgent final : public FenceAgent, public Registration {
   block::Reservations& device_;
   HostRecords records_;
   const std::string fs_;
+  const Nanos abort_grace_;
+  std::map<block::ReservationKey, Time> aborts_;  // unconfirmed ones, and when we first saw them
+  bool key_replaced_ = false;
   FenceTarget self_;
   block::ReservationKey own_ = 0;     // 0: not registered
   std::set<std::string> registered_;  // paths that had `own_` when last checked

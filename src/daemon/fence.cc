@@ -21,8 +21,7 @@ FenceChoice reservation_agent(const Config& config, meta::Kv& kv, block::UringDe
   auto agent = std::make_unique<cluster::ReservationAgent>(*reservations, kv, config.fs_name);
   std::string why;
   if (occasion == Occasion::kReloadCheck) {
-    if (!block::inspect_reservations(config.device).host_key)
-      why = "has no registration of this host; to change the fence agent, unmount all nodes";
+    why = agent->reload_refusal(config.node, block::inspect_reservations(config.device));
   } else if (!device.try_lock_node(kRegistrationLock).value_or(false)) {
     why = "has one registration per host, and another node on this host uses it";
   } else if (occasion == Occasion::kMount) {

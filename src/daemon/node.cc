@@ -188,6 +188,9 @@ struct Node::Impl {
       block::Buffer first = block::Buffer::allocate(kBlockBytes);
       ETCFS_CHECK(device.read(0, first.span()));
     }
+    config.membership.healthy = [this, healthy = config.membership.healthy] {
+      return healthy() && !device.stalled();
+    };
     membership = std::make_unique<cluster::Membership>(kv, keys, config.name, config.host,
                                                        config.membership);
     const std::string uuid = super.uuid;

@@ -462,9 +462,22 @@ TEST_F(Ctl, MkfsWaitsUntilAPreemptedHostIsDeclaredFenced) {
   put(keys().all("host") + "a/preempted/machine", "host");
   EXPECT_EQ(ctl("check").status, 0);
   EXPECT_PRED_FORMAT2(::testing::IsSubstring, "may still write", mkfs(device, {"--force"}).err);
+  EXPECT_PRED_FORMAT2(::testing::IsSubstring, "etcfsctl fenced a", ctl("destroy", {"--yes"}).err);
   EXPECT_PRED_FORMAT2(::testing::IsSubstring, "the reservation stay on the device",
                       ctl("fenced", {"a", "--yes"}).err);
   EXPECT_EQ(mkfs(device, {"--force"}).status, 0);
+}
+
+TEST_F(Ctl, ReservationsOfAnotherFilesystemAreNotCleared) {
+  const std::string device = image("disk", 64 * kMiB);
+  ASSERT_EQ(mkfs(device).status, 0);
+  const std::vector<std::string> clear{"--device", device, "--clear", "--yes"};
+  EXPECT_EQ(ctl("reservations", clear).status, 0);
+  name += "2";
+  EXPECT_PRED_FORMAT2(::testing::IsSubstring, "add --foreign", ctl("reservations", clear).err);
+  ASSERT_EQ(mkfs(image("other", 64 * kMiB)).status, 0);
+  EXPECT_PRED_FORMAT2(::testing::IsSubstring, "add --foreign", ctl("reservations", clear).err);
+  EXPECT_EQ(ctl("reservations", {"--device", device, "--clear", "--yes", "--foreign"}).status, 0);
 }
 
 TEST_F(Ctl, StatusTellsAll) {

@@ -43,7 +43,7 @@ std::vector<std::string> DeviceReservations::paths() {
   return names;
 }
 
-Result<ReservationState> DeviceReservations::run(const std::string& name, bool registers, Job job) {
+Result<ReservationState> DeviceReservations::run(const std::string& name, Wait wait, Job job) {
   const std::vector<DiskPath> all = topology().paths;
   const auto path = std::ranges::find(all, name, &DiskPath::name);
   if (path == all.end()) return Reason::kIo;
@@ -54,7 +54,7 @@ Result<ReservationState> DeviceReservations::run(const std::string& name, bool r
   const auto reply = std::make_shared<rt::Future<Result<ReservationState>>>();
   const auto work = [=, mailbox = mailbox_, protocol = path->protocol,
                      post_fd = rt::post_fd(rt::Runtime::current()),
-                     lock_fd = registers ? lock_fd_ : -1] {
+                     lock_fd = wait == Wait::kUntilDoneWithLock ? lock_fd_ : -1] {
     keep_only_descriptors(post_fd, lock_fd);
     // Read-only, because udev rescans a disk whenever a writer closes it.
     const int fd = ::open(node.c_str(), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
@@ -77,14 +77,13 @@ Result<ReservationState> DeviceReservations::run(const std::string& name, bool r
   } catch (const std::system_error&) {
     return Reason::kNoMemory;
   }
-  // A registration that completed later could undo a fence, so the caller has to wait for it.
-  if (registers || reply->wait_until(rt::now() + kPatience)) return reply->get();
+  if (wait != Wait::kBriefly || reply->wait_until(rt::now() + kPatience)) return reply->get();
   mailbox_->hung.insert(name);
   return Reason::kTimeout;
 }
 
 Result<ReservationState> DeviceReservations::read(const std::string& path) {
-  return run(path, false, read_reservations);
+  return run(path, Wait::kBriefly, read_reservations);
 }
 
 Result<void> DeviceReservations::send(const std::string& path, const ReservationCommand& command) {
@@ -94,7 +93,10 @@ Result<void> DeviceReservations::send(const std::string& path, const Reservation
     ETCFS_CHECK(send_reservation_command(protocol, ioctl, command));
     return ReservationState{};
   };
-  ETCFS_CHECK(run(path, registers, job));
+  // A late registration could undo a fence, and only a preempt's reply confirms its abort.
+  const Wait wait =
+      command.action == ReservationAction::kPreempt ? Wait::kUntilDone : Wait::kBriefly;
+  ETCFS_CHECK(run(path, registers ? Wait::kUntilDoneWithLock : wait, job));
   return {};
 }
 

@@ -24,8 +24,9 @@ class DeviceReservations final : public Reservations {
 
  private:
   struct Mailbox;
+  enum class Wait { kBriefly, kUntilDone, kUntilDoneWithLock };
   using Job = std::function<Result<ReservationState>(Protocol, const Ioctl&)>;
-  Result<ReservationState> run(const std::string& path, bool registers, Job job);
+  Result<ReservationState> run(const std::string& path, Wait wait, Job job);
 
   const std::string device_, directory_;
   const int lock_fd_;

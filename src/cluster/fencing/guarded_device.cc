@@ -8,6 +8,7 @@ namespace etcfs::cluster {
 namespace {
 constexpr Nanos kCheckInterval = 2s;
 constexpr Nanos kRetryPause = 100ms;
+constexpr Nanos kLongestRepair = 30s;  // more than a repair waits for an unreachable etcd
 constexpr int kAttempts = 6;
 }  // namespace
 
@@ -32,6 +33,10 @@ void GuardedDevice::stop() {
   if (monitor_) monitor_->wait();
 }
 
+bool GuardedDevice::stalled() const {
+  return repairing_since_ && rt::now() - *repairing_since_ > kLongestRepair;
+}
+
 void GuardedDevice::check(Registration& registration) {
   using enum Registration::Status;
   checks_started_++;
@@ -40,7 +45,9 @@ void GuardedDevice::check(Registration& registration) {
   if (status == kNeedsRepair) {
     held_ = true;
     changed_.wait([this] { return writes_ == 0; });
+    repairing_since_ = rt::now();
     status = registration.repair();
+    repairing_since_.reset();
     held_ = status != kIntact;
   }
   if (status == kLost) lose_access();

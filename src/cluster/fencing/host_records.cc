@@ -10,6 +10,7 @@ namespace etcfs::cluster {
 namespace {
 constexpr int kAttempts = 5;
 constexpr Nanos kAttemptTimeout = 2s, kPause = 200ms;
+constexpr auto kLockTtl = 15s;
 }  // namespace
 
 std::string HostRecords::preempted_prefix(const NodeName& node) const {
@@ -18,6 +19,10 @@ std::string HostRecords::preempted_prefix(const NodeName& node) const {
 
 std::string HostRecords::preempted_key(const FenceTarget& host) const {
   return preempted_prefix(host.node) + (host.machine_id.empty() ? host.boot_id : host.machine_id);
+}
+
+std::string HostRecords::aborting_key(const FenceTarget& target) const {
+  return keys_.all("host") + target.node + "/aborting/" + std::to_string(target.epoch.v);
 }
 
 std::string HostRecords::instance_key(const NodeName& node) const {
@@ -103,6 +108,34 @@ Result<void> HostRecords::forget_preempted(const NodeName& node) {
 // Being a write, this goes through etcd's log and cannot be answered from stale state.
 Result<void> HostRecords::confirm_epoch(const FenceTarget& self) {
   return commit_in_epoch(self, meta::DeleteOp{preempted_key(self), {}});
+}
+
+Result<void> HostRecords::set_aborting(const FenceTarget& target, bool aborting) {
+  const meta::KvOp put = meta::PutOp{aborting_key(target), {}, 0};
+  const meta::KvOp erase = meta::DeleteOp{aborting_key(target), {}};
+  ETCFS_CHECK(commit({.success = {aborting ? put : erase}}));
+  return {};
+}
+
+Result<bool> HostRecords::is_aborting(const FenceTarget& target) {
+  ETCFS_TRY(const auto records, read_prefix(aborting_key(target)));
+  return !records.kvs.empty() && records.kvs[0].key == aborting_key(target);
+}
+
+// Revoking the lease also frees a lock whose acquisition lost its reply.
+Result<void> HostRecords::exclusively(const std::function<Result<void>()>& task) {
+  const std::string key = keys_.all("host") + "lock";
+  for (const Time end = rt::now() + 2 * kLockTtl; rt::now() < end; rt::sleep_for(kPause)) {
+    const auto lease = kv_.lease_grant(kLockTtl, rt::now() + kAttemptTimeout);
+    if (!lease) continue;
+    const auto reply =
+        commit({.compares = {{.key = key}}, .success = {meta::PutOp{key, {}, *lease}}});
+    const bool locked = reply && reply->succeeded;
+    const Result<void> result = locked ? task() : Result<void>();
+    (void)kv_.lease_revoke(*lease, rt::now() + kAttemptTimeout);
+    if (locked) return result;
+  }
+  return Reason::kTimeout;
 }
 
 Result<void> HostRecords::put_instance_id(const FenceTarget& self, const std::string& id) {

@@ -1,6 +1,7 @@
 // HostRecords: what fence agents read from etcd, and the keys under host/<node>/ that they keep.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <string>
 #include <vector>
@@ -32,6 +33,13 @@ class HostRecords {
   // Returns kFenced if the epoch is over. Otherwise the node's host is back, and loses its record.
   Result<void> confirm_epoch(const FenceTarget& self);
 
+  // Set from before a preempt until the device has reported that its abort is complete.
+  Result<void> set_aborting(const FenceTarget& target, bool aborting);
+  Result<bool> is_aborting(const FenceTarget& target);
+
+  // Runs `task` on one node at a time. The lock expires after 15 s.
+  Result<void> exclusively(const std::function<Result<void>()>& task);
+
   Result<void> put_instance_id(const FenceTarget& self, const std::string& id);
   Result<std::string> instance_id(const FenceTarget& target);  // empty if that boot recorded none
 
@@ -41,6 +49,7 @@ class HostRecords {
   Result<meta::RangeReply> read_prefix(const std::string& prefix);
   std::string preempted_prefix(const NodeName& node) const;
   std::string preempted_key(const FenceTarget& host) const;
+  std::string aborting_key(const FenceTarget& target) const;
   std::string instance_key(const NodeName& node) const;
 
   meta::Kv& kv_;

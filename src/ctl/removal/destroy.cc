@@ -6,6 +6,7 @@
 
 #include "block/identity.h"
 #include "block/uring_device.h"
+#include "cluster/fencing/host_records.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
@@ -28,6 +29,9 @@ int require_unmounted(const Context& context, Revision& heartbeats) {
     return context.fail(
         fmt::format("filesystem '{}' is mounted by node '{}': unmount it on all nodes first",
                     context.common.fs_name, life->alive.front()));
+  const auto preempted = cluster::HostRecords(context.kv, context.common.fs_name).preempted();
+  if (!preempted) return context.fail_etcd(preempted.error());
+  if (life->may_write.empty()) life->may_write = *preempted;
   if (!life->may_write.empty())
     return context.fail(fmt::format(
         "some nodes did not unmount and may still write to the device: make sure that they "

@@ -9,6 +9,8 @@
 
 #include "base/text.h"
 #include "block/reservations/device_reservations.h"
+#include "block/stamps/device_check.h"
+#include "block/uring_device.h"
 #include "cluster/reservation_agent.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
@@ -84,10 +86,11 @@ int remove(const Context& context, block::Reservations& device, const Reservatio
         "run this on a host that is registered with another key, or use --clear if no node is "
         "mounted");
   if (!options.yes) return context.fail("this shuts out the key's host: confirm with --yes");
-  (void)block::send_on_any_path(device,
-                                {block::ReservationAction::kPreempt, *report.host_key, key});
+  const auto done =
+      block::send_on_any_path(device, {block::ReservationAction::kPreempt, *report.host_key, key});
   const auto after = block::read_state(device);
-  return after && !after->has(key) ? 0 : context.fail("could not remove key " + key_text(key));
+  return done && after && !after->has(key) ? 0
+                                           : context.fail("could not remove key " + key_text(key));
 }
 
 // Preempting key 0 would remove the keys of all other hosts.
@@ -98,6 +101,15 @@ std::string parse_key(const std::string& text, std::optional<ReservationKey>& ke
   return in_quotes(text) + " is not a hexadecimal key other than 0";
 }
 
+// With a wrong --fs or --etcd, the keys of a running cluster would all look unknown.
+bool belongs_to_filesystem(const Context& context, const std::string& path) {
+  const auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
+  if (!device) return false;
+  const auto state =
+      block::read_device_state(context.kv, context.keys, **device, context.deadline());
+  return state && state->verdict() == block::DeviceVerdict::kMatches;
+}
+
 int run_on_device(const Context& context, ReservationsOptions options) {
   if (options.device.empty()) options.device = context.common.setting("device");
   if (options.device.empty()) return context.fail("--device is required", kUsage);
@@ -105,6 +117,12 @@ int run_on_device(const Context& context, ReservationsOptions options) {
     return context.fail("--clear and --remove exclude each other", kUsage);
   if (::access(options.device.c_str(), R_OK) != 0)
     return context.fail(options.device + ": " + std::strerror(errno));
+  if ((options.clear || options.remove) && !options.foreign &&
+      !belongs_to_filesystem(context, options.device))
+    return context.fail(fmt::format(
+        "{} is not confirmed as the device of filesystem '{}': check --etcd, --fs and --device, or "
+        "add --foreign if no cluster uses it",
+        options.device, context.common.fs_name));
   block::DeviceReservations device(options.device);
   if (const std::string part = device.topology().part; !part.empty())
     return context.fail(options.device + " is " + part + ": name the whole disk with --device");
@@ -143,6 +161,8 @@ Verb reservations_verb() {
                    [options](const std::string& text) { return parse_key(text, options->remove); }},
                   flag_option("--clear", options->clear,
                               "Remove all keys and the reservation; no node may be mounted"),
+                  flag_option("--foreign", options->foreign,
+                              "Also change a device that is not this filesystem's"),
                   flag_option("--yes", options->yes, "Confirm --remove or --clear")},
       .run = [options](const Context& context) { return run_on_device(context, *options); }};
 }

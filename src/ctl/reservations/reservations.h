@@ -12,7 +12,7 @@ namespace etcfs::ctl {
 struct ReservationsOptions {
   std::string device;
   std::optional<block::ReservationKey> remove;
-  bool clear = false, yes = false;
+  bool clear = false, yes = false, foreign = false;
 };
 
 int reservations(const Context& context, block::Reservations& device,
