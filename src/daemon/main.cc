@@ -60,6 +60,11 @@ int main(int argc, char** argv) {
   if (argc > 0 && (std::string_view(argv[0]).ends_with("umount.fuse.etcfs") ||
                    std::string_view(argv[0]).ends_with("umount.fuseblk.etcfs")))
     return umount_helper(argc, argv);
+  if (argc == 2 && std::string_view(argv[1]) == "--invalidate-dead-mounts") {  // for the unit
+    if (::geteuid() != 0) Startup().fail("--invalidate-dead-mounts needs root", 1);
+    if (!invalidate_dead_mounts()) Startup().fail("cannot read the mount table", 1);
+    return 0;
+  }
   const std::optional<int> layout = asked_for_layout();
   if (layout && *layout != 0) return *layout;
   const std::optional<Continued> before = continued();

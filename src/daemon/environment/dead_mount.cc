@@ -18,6 +18,7 @@
 
 #include "base/log.h"
 #include "daemon/run_record.h"
+#include "input/mounts.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -113,6 +114,16 @@ void detach_dead_mounts(const std::string& mountpoint) {
     }
     ETCFS_LOG_INFO("detached a dead mount", log::field("mountpoint", mountpoint));
   }
+}
+
+bool invalidate_dead_mounts() {
+  const auto mounts = input::mount_table();
+  if (!mounts) return false;
+  for (const input::Mount& mount : *mounts)
+    if (mount.is_etcfs() && is_ours_without_supervisor(mount.mountpoint) &&
+        !hangs(mount.mountpoint) && is_disconnected(mount.mountpoint))
+      drop_pages_of_open_files(mounted_device(mount.mountpoint));
+  return true;
 }
 
 }  // namespace etcfs::daemon

@@ -15,4 +15,8 @@ Resolved resolve_new_mountpoint(const std::string& path);
 // place, and programs get errors instead of writing to the directory below it.
 void detach_dead_mounts(const std::string& mountpoint);
 
+// Drops the cached pages of open files on all dead mounts, and leaves the mounts in place. Forks.
+// False if the mount table cannot be read.
+bool invalidate_dead_mounts();
+
 }  // namespace etcfs::daemon

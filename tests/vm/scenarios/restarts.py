@@ -222,6 +222,8 @@ def service_killed(cluster, whom):
             fd = reader(os.open, path, os.O_RDWR)
             reader(ops.map_shared, fd)
             expect((reader(os.pread, fd, BLOCK, 0), reader(ops.load, fd, BLOCK)), (old, old), "the cached file")
+            if whom == "all":  # Otherwise the guard can finish before its signal arrives.
+                node.run("kill -STOP $(pgrep mount-guard)")
             node.run(f"systemctl kill --signal=KILL --kill-whom={whom} {SERVICE}")
             write_synced(cluster.other(node), path, new)
             expect(error_of(reader, os.pread, fd, BLOCK, 0), "ENOTCONN", "read through the old descriptor")
