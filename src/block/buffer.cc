@@ -4,7 +4,7 @@
 //
 // Pieces of 4, 16, 64, 256 KiB and 1 MiB are cut out of chunks of 2 MiB, each of which is one huge
 // page where the kernel has some: a device request then has one piece of memory instead of
-// hundreds, and direct I/O and FUSE copy faster (docs/reports/0007-data-path.md). Giving back a
+// hundreds, and direct I/O and FUSE copy faster (docs/decisions/0007-data-path.md). Giving back a
 // part of a huge page would break it up for good, so only whole chunks go back to the kernel, by
 // trim(). Larger sizes come from aligned_alloc().
 //
