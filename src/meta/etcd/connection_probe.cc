@@ -111,7 +111,7 @@ grpc::Status Connection::survey(Time until) {
   }
   const auto ids = count_ids(endpoints_);
   if (ids.size() > 1 && (strict || majority_id(endpoints_) == 0)) {
-    const std::string cause = std::string(kMixedClusters) + ": " + describe_ids(endpoints_);
+    const std::string cause = fmt::format("{}: {}", kMixedClusters, describe_ids(endpoints_));
     explain(cause);
     if (strict) return {grpc::StatusCode::FAILED_PRECONDITION, cause};
     if (reported_.insert(cause).second)
