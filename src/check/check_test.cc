@@ -6,6 +6,7 @@
 
 #include "check/paths.h"
 #include "check/test_image.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::check {
 namespace {
@@ -315,6 +316,10 @@ TEST_F(Check, ExtentInTheWrongChunk) {
 }
 TEST_F(Check, ExtentsMissing) {
   t.change(t.h, [](meta::Inode& v) { v.size = 1, v.external_extents = true; });
+  expect({});  // release 0.1 may have stored it
+  meta::Super super = *meta::decode_super(t.kvs[k.super()]);
+  super.incompatible_features = meta::kFeatureStamps;
+  t.kvs[k.super()] = encode(super);
   expect({with("extents-missing", k.inode(t.h))});
 }
 TEST_F(Check, EmptyChunk) {

@@ -3,6 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "check/check.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::check {
 namespace {
@@ -46,7 +47,10 @@ class Files {
       report(Code::kExtentsShape, key,
              fmt::format("{} extents inline, {} are allowed", inode.extents.size(),
                          meta::kInlineExtents));
-    if (inode.extents.empty() && inode.size > 0 && inode.nlink > 0 && !has_chunks(ino))
+    // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
+    const bool stamps =
+        image_.super && (image_.super->incompatible_features & meta::kFeatureStamps) != 0;
+    if (stamps && inode.extents.empty() && inode.size > 0 && inode.nlink > 0 && !has_chunks(ino))
       report(Code::kExtentsMissing, key,
              "the inode refers to external extents, and there are none");
     std::uint64_t end = 0;

@@ -221,7 +221,8 @@ Result<void> Scan::check_large_file(Ino ino) {
     ETCFS_CHECK(job_.pace());
   }
   if (gaps.found(inode->size)) gap_in_ = ino;
-  return previous ? Result<void>() : report_.verify({{record.key}, op}, {Code::kExtentsMissing});
+  return previous ? Result<void>()
+                  : report_.verify({{keys_.super()}, {record.key}, op}, {Code::kExtentsMissing});
 }
 
 Result<void> Scan::check_entries(const Records& page) {

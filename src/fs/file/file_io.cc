@@ -5,6 +5,7 @@
 #include "fs/file/file_io_impl.h"
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
+#include "meta/schema/features.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
@@ -148,11 +149,18 @@ Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
     pages.advance(reply);
   }
   if (!valid_extents(extents)) return damaged(prefix);
+  if (extents.empty() && inode->rec.external_extents && inode->rec.size > 0 &&
+      inode->rec.nlink > 0) {
+    // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
+    ETCFS_TRY(const meta::RangeReply stored, must_range({.key = d.keys.super()}, {}));
+    const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
+    if (!super || (super->incompatible_features & meta::kFeatureStamps) != 0)
+      return damaged(prefix);
+  }
   if (!inode->rec.external_extents) {
     inode->extents_loaded = true;
     return {};
   }
-  if (extents.empty() && inode->rec.size > 0 && inode->rec.nlink > 0) return damaged(prefix);
   d.space.note_unwritten(extents);
   data->external = std::move(extents);
   data->external_mapped.reset();

@@ -278,7 +278,7 @@ void Publisher::put_extents(meta::Step& step, bool last) {
     const std::size_t ops = 1 + 2 * device_chunks_.size();
     const std::set<std::uint32_t> touched = chunks_;
     add_chunks_of_all();
-    if (ops + chunks_.size() <= most_ops_) {
+    if (extents().empty() || ops + chunks_.size() <= most_ops_) {
       for (std::uint32_t c : chunks_) step.erase(keys.extents(inode_.ino, c));
       rec.extents = std::move(inode_.data->external);
       inode_.data->external.clear();
