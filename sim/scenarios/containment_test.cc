@@ -4,6 +4,7 @@
 
 #include "block/stamps/device_check.h"
 #include "daemon/node.h"
+#include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
@@ -241,6 +242,121 @@ TEST(Damage, ArenaIsQuarantinedWhenAFileContradictsItsMap) {
     expect_one_arena_usable(b);
     expect_one_arena_usable(c.mount("c"));
   });
+}
+
+// `owner` has the arena whose map shows the files as free, and `peer` has the only other one.
+void with_wrong_map(const std::function<void(Cluster&, Mount& owner, Mount& peer)>& check) {
+  with_damaged_map(std::string(511, '\0') + '\3', [&](Cluster& c, Mount& peer) {
+    c.errors().allow("blocks are freed that the map does not show as used");
+    rt::sleep_for(1s);
+    Mount& owner = c.mount("owner");
+    rt::sleep_for(1s);
+    check(c, owner, peer);
+    for (Mount* node : {&owner, &peer})
+      if (node->running()) {
+        EXPECT_EQ(node->unmount(), 0);
+      }
+  });
+}
+
+void free_blocks_of(Mount& node, const std::string& path) {
+  const File file = node.open(path, O_WRONLY);
+  ASSERT_EQ(node.truncate(file, 0), 0);
+  ASSERT_EQ(node.fsync(file), 0);
+  node.close(file);
+}
+
+File write_buffered(Mount& node, const std::string& path, const std::string& data) {
+  EXPECT_EQ(node.create(path), 0);
+  const File file = node.open(path, O_WRONLY);
+  EXPECT_EQ(node.write(file, 0, data), 0);
+  return file;
+}
+
+TEST(Damage, QuarantineSurvivesACrashOfTheOwner) {
+  with_wrong_map([](Cluster& c, Mount& owner, Mount&) {
+    write_buffered(owner, "new", "new");
+    free_blocks_of(owner, "g");
+    owner.crash();
+    expect_one_arena_usable(c.mount("owner"));
+  });
+}
+
+TEST(Damage, QuarantineSurvivesAFreeDuringTheUnmount) {
+  for (int delay = 0; delay < 8; ++delay) {
+    with_wrong_map([delay](Cluster&, Mount& owner, Mount& peer) {
+      peer.spawn([&] { free_blocks_of(peer, "g"); });
+      rt::sleep_for(delay * delay * 1ms);
+      ASSERT_EQ(owner.unmount(), 0);
+      rt::sleep_for(3s);
+      expect_one_arena_usable(peer);
+    });
+  }
+}
+
+TEST(Damage, ReservationsMoveFromAQuarantinedArenaToThatOfAPeer) {
+  for (const bool preallocate : {false, true}) {
+    with_wrong_map([preallocate](Cluster& c, Mount& owner, Mount& peer) {
+      const auto map = *snapshot(c).lower_bound(c.keys().all("amap"));
+      const File file = write_buffered(owner, "new", "new");
+      free_blocks_of(owner, "g");
+      if (preallocate) {
+        EXPECT_EQ(owner.fallocate(file, FALLOC_FL_KEEP_SIZE, kMiB, kMiB), 0);
+      }
+      EXPECT_EQ(owner.fsync(file), 0);
+      owner.close(file);
+      EXPECT_EQ(snapshot(c).at(map.first), map.second);
+      EXPECT_EQ(peer.get("new"), "new");
+      EXPECT_EQ(peer.get("f"), "data");
+    });
+  }
+}
+
+TEST(Damage, WritesThatLostTheirArenaStayBufferedUntilThereIsRoom) {
+  with_wrong_map([](Cluster&, Mount& owner, Mount& peer) {
+    const File filler = write_buffered(peer, "filler", "x");
+    ASSERT_EQ(peer.fallocate(filler, 0, 0, 13 * kMiB), 0);
+    ASSERT_EQ(peer.fsync(filler), 0);
+    peer.close(filler);
+    const std::string data(512 * kKiB, 'n');
+    std::vector<File> files;
+    for (const char* name : {"1", "2", "3", "4", "5", "6", "7"})
+      files.push_back(write_buffered(owner, name, data));
+    free_blocks_of(owner, "g");
+    EXPECT_EQ(owner.fsync(files.back()), ENOSPC);
+    free_blocks_of(owner, "filler");
+    rt::sleep_for(10s);
+    EXPECT_TRUE(peer.get("7") == data);
+    EXPECT_EQ(peer.get("f"), "data");
+  });
+}
+
+TEST(Damage, MissingExtentsAreAHoleWhereTheReleaseMayHaveWritten) {
+  for (const bool stamps : {false, true}) {
+    scenario({}, [stamps](Cluster& c) {
+      meta::Super super = *meta::decode_super(snapshot(c).at(c.keys().super()));
+      if (!stamps) super.incompatible_features &= ~meta::kFeatureStamps;
+      edit(c, meta::PutOp{c.keys().super(), meta::encode(super)});
+      Mount& a = c.mount("a");
+      ASSERT_EQ(a.create("f"), 0);
+      const std::string key = c.keys().inode(a.stat("f").ino);
+      ASSERT_EQ(a.unmount(), 0);
+      meta::Inode inode = *meta::decode_inode(snapshot(c).at(key));
+      inode.size = 5;
+      inode.external_extents = true;
+      const Snapshot intact = snapshot(c);
+      edit(c, meta::PutOp{key, meta::encode(inode)});
+      Mount& b = c.mount("b");
+      if (!stamps) {
+        EXPECT_EQ(b.get("f"), std::string(5, '\0'));
+        return;  // the final check of the image must accept it too
+      }
+      c.errors().allow(kDamaged);
+      EXPECT_EQ(b.write(b.open("f", O_WRONLY), 0, "x"), EIO);
+      b.crash();
+      edit(c, meta::PutOp{key, intact.at(key)});
+    });
+  }
 }
 
 // Name i has the damage number i % 6, of which 0 is none.

@@ -112,8 +112,7 @@ void Space::set_device_wrong(bool wrong) { impl_->device_wrong = wrong; }
 // --- promises
 
 bool Space::Impl::try_reserve(std::uint64_t blocks) {
-  ETCFS_ASSERT(reserved <= free);
-  if (free - reserved < blocks) return false;
+  if (!has_spare(blocks)) return false;
   reserved += blocks;
   return true;
 }
@@ -127,7 +126,7 @@ Result<void> Space::reserve(std::uint64_t blocks) {
 }
 
 bool Space::reserve_spare(std::uint64_t blocks) {
-  return !impl_->device_wrong && impl_->free - impl_->reserved >= impl_->watermark / 2 + blocks &&
+  return !impl_->device_wrong && impl_->has_spare(impl_->watermark / 2 + blocks) &&
          impl_->try_reserve(blocks);
 }
 
@@ -222,10 +221,10 @@ void Space::unallocate(std::span<const DeviceRange> ranges) {
     arena->map.give_back(piece);  // nobody has ever read them
     arena->unpublished -= piece.blocks;
     s.unpublished -= piece.blocks;
-    if (arena->closing)
-      s.reopen(*arena);
-    else
+    if (!arena->closing)
       s.free += piece.blocks;
+    else if (!arena->damaged)
+      s.reopen(*arena);
     s.reserved += piece.blocks;
   });
 }
@@ -252,9 +251,8 @@ void Space::Impl::put_map(meta::Step& step, Owned& arena, DeviceRange changed) {
 }
 
 void Space::Impl::put_summary(meta::Step& step, const Owned& arena) {
-  set_mutation(
-      step, keys.arena(arena.n),
-      meta::encode(meta::Arena{guard.node(), guard.epoch(), arena.map.published_blocks()}));
+  set_mutation(step, keys.arena(arena.n),
+               meta::encode(meta::Arena{guard.node(), guard.epoch(), arena.summary()}));
 }
 
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
@@ -282,8 +280,9 @@ void Space::Impl::drop_published(meta::Step& step, Owned& arena, DeviceRange pie
       if (before) before();
       ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", field("arena", n.v),
                       field("block", piece.block), field("blocks", piece.blocks));
-      if (!token.expired()) quarantine(n);
+      if (!token.expired()) report_broken(n, "a file has blocks that the map shows as free");
     };
+    quarantine(step, arena);
     return;
   }
   arena.map.unpublish(piece);

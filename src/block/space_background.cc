@@ -332,7 +332,7 @@ void Space::Impl::close_idle() {
         a.unpublished == 0 && a.coming_back == 0 && a.writes == 0 && a.map.unwritten_blocks() == 0;
     const std::uint64_t blocks = a.map.free_blocks();
     if (a.open() && quiet && &a != current && a.used_at + kIdleTicks < tick &&
-        blocks >= a.map.capacity() / 8 && free - reserved >= keep + collecting + blocks)
+        blocks >= a.map.capacity() / 8 && has_spare(keep + collecting + blocks))
       close(a);
     if (may_go(a)) ready.push_back(&a);
   }
@@ -360,8 +360,7 @@ void Space::Impl::append_give_back(Owned& arena) {
     ETCFS_LOG_WARN("an arena is left with allocations that were never published",
                    field("arena", n.v), field("writes", arena.writes),
                    field("unpublished", arena.unpublished));
-  // A summary that differs from the map makes the next node quarantine the arena too.
-  const std::uint64_t used = arena.map.published_blocks() + (arena.damaged ? 1 : 0);
+  const std::uint64_t used = arena.summary();
   const bool writing = arena.writes != 0;  // then nobody else may have it
   if (!arena.closing) free -= arena.map.free_blocks();
   coming_back -= arena.coming_back;

@@ -337,7 +337,9 @@ std::uint64_t Space::overwrite_reserve() const {
   return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->super.device_blocks);
 }
 
-std::uint64_t Space::unreserved_blocks() const { return impl_->free - impl_->reserved; }
+std::uint64_t Space::unreserved_blocks() const {
+  return impl_->free - std::min(impl_->free, impl_->reserved);
+}
 
 Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
@@ -346,7 +348,7 @@ Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   Locked lock(s.claim_mu);
   const bool closing = std::any_of(arenas.begin(), arenas.end(), [&](ArenaNo n) {
     const Impl::Owned* arena = s.find(n);
-    return arena && arena->closing;
+    return arena && arena->closing && !arena->damaged;
   });
   if (closing) s.reopen();
   std::erase_if(arenas, [&](ArenaNo n) { return s.find(n) != nullptr; });
@@ -441,6 +443,8 @@ Result<SpaceTotals> Space::cached_totals() const {
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
     if (!s.find(ArenaNo{n}) && (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
       withheld += s.free_by_record(ArenaNo{n});
+  for (const auto& [n, arena] : s.owned)
+    if (arena->damaged) withheld += arena->map.unpublished_blocks() - arena->unpublished;
   t.available_blocks = t.free_blocks - std::min(t.free_blocks, withheld);
   return t;
 }

@@ -63,7 +63,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   const std::uint64_t blocks = arena.map.free_blocks();
   if (arena.damaged || !arena.map.wholly_free()) return 0;
   if (!arena.closing) {
-    if (free - reserved < blocks) return 0;
+    if (!has_spare(blocks)) return 0;
     close(arena);
   }
   for (const Time until = rt::now() + kTrimPatience; !may_go(arena); rt::sleep_for(5ms)) {

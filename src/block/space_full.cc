@@ -33,8 +33,9 @@ FreeCount count_summaries(const Space::Impl& s, const meta::RangeReply& summarie
   for (std::uint32_t i = 0; i < arenas.size(); ++i) {
     const ArenaNo n{i};
     const std::uint64_t invisible = arena_span(s.super, n).blocks - s.span_here(n).blocks;
-    count.obtainable.push_back(s.find(n) != nullptr || (invisible == 0 && !s.broken.contains(n) &&
-                                                        !s.quarantined(arenas[i])));
+    count.obtainable.push_back(s.find(n) != nullptr ? !s.find(n)->damaged
+                                                    : (invisible == 0 && !s.broken.contains(n) &&
+                                                       !s.quarantined(arenas[i])));
     if (!count.obtainable.back()) continue;
     const std::uint64_t capacity = arena_capacity(s.super, n);
     count.blocks += capacity - std::min(capacity, arenas[i].used_blocks + invisible);

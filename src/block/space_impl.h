@@ -57,7 +57,9 @@ struct Space::Impl {
     Time claimed_at{};
     bool closing = false;   // is being given back: no allocation, not owns()
     bool emptying = false;  // no allocation while there is room elsewhere
-    bool damaged = false;   // quarantined: no writes, and released as soon as possible
+    bool damaged = false;   // quarantined: stays closing, and takes no writes
+    // A summary that differs from the map makes every later claim quarantine the arena too.
+    std::uint64_t summary() const { return map.published_blocks() + (damaged ? 1 : 0); }
     bool open() const { return !closing && !emptying; }
     bool settled =
         false;  // since then nothing is in memory any more that is to be written in place
@@ -139,7 +141,9 @@ struct Space::Impl {
   void add_pending(Pending pending);
   void drain();
   void poke();
-  bool low() const { return free - reserved < watermark; }
+  // After a quarantine, `reserved` may exceed `free`. Then not even 0 blocks are spare.
+  bool has_spare(std::uint64_t blocks) const { return free >= reserved + blocks; }
+  bool low() const { return !has_spare(watermark); }
   std::uint64_t oldest_ticket() const { return guards.empty() ? next_ticket : first_guard; }
   void end_guard(std::uint64_t ticket);
 
@@ -193,7 +197,7 @@ struct Space::Impl {
 
   // --- space_quarantine.cc. Only the last one blocks.
   void report_broken(ArenaNo n, std::string_view problem);
-  void quarantine(ArenaNo n);
+  void quarantine(meta::Step& step, Owned& arena);
   bool in_damaged_arena(DeviceRange range) const;
   void release_damaged();
 

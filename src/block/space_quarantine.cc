@@ -16,14 +16,12 @@ void Space::Impl::report_broken(ArenaNo n, std::string_view problem) {
                   log::field("problem", problem));
 }
 
-// Reservations may count on the arena's free blocks. It then stays open until others replace them,
-// as the allocator's last choice, and GuardedDevice refuses to write to it.
-void Space::Impl::quarantine(ArenaNo n) {
-  report_broken(n, "a file has blocks that the map shows as free");
-  Owned* arena = find(n);
-  if (arena == nullptr) return;
-  arena->damaged = arena->emptying = true;
-  if (!arena->closing && free - reserved >= arena->map.free_blocks()) close(*arena);
+// Reservations that counted on the arena lose their blocks. Their holders call reserve(0) before
+// they allocate, which claims other arenas or requests them from other nodes.
+void Space::Impl::quarantine(meta::Step& step, Owned& arena) {
+  arena.damaged = true;
+  if (!arena.closing) close(arena);
+  put_summary(step, arena);
   poke();
 }
 
@@ -32,18 +30,11 @@ void Space::Impl::release_damaged() {
   const Locked lock(claim_mu);
   for (const ArenaNo n : broken) {
     Owned* arena = find(n);
-    if (arena == nullptr || !arena->damaged) continue;
-    while (!arena->closing && free - reserved < arena->map.free_blocks()) {
-      const Result<bool> claimed = claim_any();
-      if (!claimed || !*claimed) return;
-    }
-    if (!arena->closing) close(*arena);
-    if (may_go(*arena)) append_give_back(*arena);
+    if (arena != nullptr && arena->damaged && may_go(*arena)) append_give_back(*arena);
   }
 }
 
 bool Space::Impl::in_damaged_arena(DeviceRange range) const {
-  if (broken.empty()) return false;
   bool any = false;
   each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
     any = any || (find(n) != nullptr && find(n)->damaged);
@@ -57,8 +48,13 @@ Result<void> Space::quarantine(ArenaNo n) {
   const DeviceRange span = arena_span(s.super, n);
   if (!s.broken.contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
   if (s.find(n) == nullptr && !s.broken.contains(n)) return Reason::kBusy;
-  s.quarantine(n);
-  return {};
+  s.report_broken(n, "a file has blocks that the map shows as free");
+  if (Impl::Owned* arena = s.find(n)) {
+    meta::Step step;
+    s.quarantine(step, *arena);
+    s.stream.append(std::move(step));
+  }
+  return s.stream.sync();
 }
 
 }  // namespace etcfs::block

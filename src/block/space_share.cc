@@ -127,7 +127,7 @@ Result<bool> Space::Impl::ask(std::uint64_t blocks) {
       continue;
     }
     asked = true;
-    const Result<Revision> stands = put_want(blocks - std::min(blocks, free - reserved));
+    const Result<Revision> stands = put_want(has_spare(blocks) ? 0 : reserved + blocks - free);
     if (!stands) {
       enough = stands.error();
       break;
@@ -172,12 +172,12 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
   while (true) {
     ETCFS_CHECK(usable());
     if (device_wrong) return Reason::kWrongDevice;
-    if (free - reserved >= blocks) return Found::kEnough;
+    if (has_spare(blocks)) return Found::kEnough;
     if (my_turn()) {
       const auto heard = answers;  // before the arenas are read
       Locked lock(claim_mu);
       reopen();
-      if (free - reserved >= blocks) return Found::kEnough;
+      if (has_spare(blocks)) return Found::kEnough;
       ETCFS_CHECK(refresh_records());
       std::set<ArenaNo> tried;
       ETCFS_TRY(bool got, claim_best(tried));
@@ -198,7 +198,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
     if (rt::now() >= until) return Found::kNothing;
     poke();
     ETCFS_CHECK(stream.sync());
-    if (free - reserved >= blocks) return Found::kEnough;
+    if (has_spare(blocks)) return Found::kEnough;
     news.wait_until(std::min<Time>(until, rt::now() + kHearPause));
   }
 }
@@ -219,7 +219,7 @@ bool Space::Impl::may_go(Owned& arena) {
 }
 
 void Space::Impl::close(Owned& arena) {
-  ETCFS_ASSERT(!arena.closing && free - reserved >= arena.map.free_blocks());
+  ETCFS_ASSERT(!arena.closing && (arena.damaged || has_spare(arena.map.free_blocks())));
   arena.closing = true;
   arena.settled = false;
   free -= arena.map.free_blocks();
@@ -234,7 +234,7 @@ Space::Impl::Owned* Space::Impl::dispensable() const {
   };
   for (const auto& [n, arena] : owned) {
     const std::uint64_t blocks = arena->map.free_blocks();
-    if (arena->closing || blocks == 0 || free - reserved < blocks) continue;
+    if (arena->closing || blocks == 0 || !has_spare(blocks)) continue;
     if (arena->claimed_at + kHold > rt::now()) continue;
     if (!best || rank(*arena) > rank(*best)) best = arena.get();
   }
@@ -244,7 +244,7 @@ Space::Impl::Owned* Space::Impl::dispensable() const {
 bool Space::Impl::give_blocks(std::uint64_t blocks) {
   std::uint64_t closing = 0;
   for (const auto& [n, arena] : owned)
-    if (arena->closing) closing += arena->map.free_blocks();
+    if (arena->closing && !arena->damaged) closing += arena->map.free_blocks();
   while (given + closing < blocks) {
     Owned* arena = dispensable();
     if (!arena) break;
@@ -253,7 +253,7 @@ bool Space::Impl::give_blocks(std::uint64_t blocks) {
   }
   std::vector<Owned*> ready;
   for (const auto& [n, arena] : owned)
-    if (may_go(*arena)) ready.push_back(arena.get());
+    if (!arena->damaged && may_go(*arena)) ready.push_back(arena.get());
   for (Owned* arena : ready) {
     given += arena->map.free_blocks();
     closing -= arena->map.free_blocks();
@@ -262,14 +262,14 @@ bool Space::Impl::give_blocks(std::uint64_t blocks) {
   if (given >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
   const bool writing = hurry && (reserved > 0 || unpublished > 0);
-  return closing == 0 && free == reserved && coming_back == 0 && !merges_pending() && !writing;
+  return closing == 0 && free <= reserved && coming_back == 0 && !merges_pending() && !writing;
 }
 
 bool Space::Impl::give_arena(ArenaNo n) {
   Owned* arena = find(n);
   if (!arena) return true;
   if (!arena->closing && arena->claimed_at + kHold <= rt::now() &&
-      free - reserved >= arena->map.free_blocks())
+      has_spare(arena->map.free_blocks()))
     close(*arena);
   if (!may_go(*arena)) return false;
   append_give_back(*arena);

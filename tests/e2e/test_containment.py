@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import pty
+import re
 import shutil
 import subprocess
 
@@ -65,6 +66,10 @@ class Case(testbed.Case):
         self.assertEqual(1 if codes else 0, result.returncode)
         return codes
 
+    def metric(self, node, name):
+        host, port = self.bed.metrics_addresses[node]
+        return float(re.search(rf"^{name}\S* (\S+)$", testbed.http_get(port, "/metrics", host), re.M)[1])
+
     def assert_fails(self, code, action, *args):
         with self.assertRaises(OSError) as caught:
             action(*args)
@@ -76,12 +81,14 @@ class Records(Case):
         top = self.mount("a")
         content = os.urandom(200_000)
         write_synced(top / "kept", content)
+        self.assertEqual(0, self.metric("a", "etcfs_quarantined_arenas"))
         self.bed.umount("a")
         self.etcdctl("del", "--prefix", self.key("amap/"))
         self.expect_error("a", QUARANTINED)
         self.mount("a", "--discard")
         self.assert_fails(errno.ENOSPC, (top / "filler").write_bytes, b"x" * (64 << 20))
         self.assertLess(os.statvfs(top).f_bavail, 512)
+        self.assertEqual(1, self.metric("a", "etcfs_quarantined_arenas"))
         (top / "filler").unlink()
         self.bed.remount("a")
         self.assertTrue(content == (top / "kept").read_bytes())
@@ -95,6 +102,7 @@ class Records(Case):
             (top / name).write_text(name)
         keys = {name: self.inode_key(top / name) for name in files + directories}
         keys["entry"] = self.key(f"d/{top.stat().st_ino:016x}/entry")
+        self.assertEqual(0, self.metric("a", "etcfs_damaged_records_total"))
         self.bed.umount("a")
         for name, key in keys.items():
             self.damage(key, None if name.startswith("missing") else "garbage")
@@ -110,6 +118,7 @@ class Records(Case):
                 self.assert_fails(errno.EIO, os.listdir, directory / name)
                 self.assert_fails(errno.EIO, os.mkdir, directory / name / "new")
         self.expect_error("b", DAMAGED)
+        self.assertEqual(len(keys), self.metric("a", "etcfs_damaged_records_total"))
         testbed.run(["mv", top / "missing-dir", top / "moved"])
         testbed.run(["rm", top / "garbage"])
         testbed.run(["rm", "-rf", top])

@@ -153,6 +153,8 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
   }
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
     ETCFS_CHECK(d.stream.wait_room());
+    // Replaces reserved blocks that a quarantine took away. Nothing blocks from here to the steps.
+    if (held > 0) ETCFS_CHECK(d.space.reserve(0));
     std::vector<MapChange> changes;
     for (std::uint64_t n = 0; b < blocks.end && n < kPartBlocks && changes.size() < kPartChanges;) {
       MapRun run = placed_at(*inode, b, blocks.end);

@@ -14,6 +14,36 @@ namespace etcfs::fs {
 
 using log::field;
 
+namespace {
+
+void record_space_failure(FileData& data, Reason reason) {
+  data.error = reason;
+  ++data.failures;
+  ++data.failed_total;
+  data.retry_at = rt::now() + kNoSpaceRetry;
+}
+
+// Replaces reserved blocks that a quarantine took away; blocks only then. If there is no space,
+// fails the parts that would allocate, which stay dirty, and returns false.
+bool cover_reservations(block::Space& space, auto& parts) {
+  const auto allocates = [](const auto& part) {
+    return part.result && std::any_of(part.data->dirty.begin(), part.data->dirty.end(),
+                                      [](const auto& item) { return item.second.reserved; });
+  };
+  if (space.unreserved_blocks() > 0 || std::none_of(parts.begin(), parts.end(), allocates))
+    return true;
+  const Result<void> covered = space.reserve(0);
+  if (covered) return true;
+  for (auto& part : parts) {
+    if (!allocates(part)) continue;
+    record_space_failure(*part.data, covered.error());
+    part.result = covered;
+  }
+  return false;
+}
+
+}  // namespace
+
 void FileIo::Impl::write_back(std::vector<Part>& parts, RoundOptions options) {
   struct Registered {
     Impl& io;
@@ -26,6 +56,11 @@ void FileIo::Impl::write_back(std::vector<Part>& parts, RoundOptions options) {
   rounds.insert(registered.round);
 
   for (Part& part : parts) part.result = reserve_missing(part);
+  if (!cover_reservations(d.space, parts))
+    ++space_failures;
+  else if (std::any_of(parts.begin(), parts.end(),
+                       [](const Part& p) { return p.result && p.data->failures > 0; }))
+    space_failures = 0;
   // From here to the start of the writes nothing blocks.
   std::vector<Io> ios;
   // Also keeps the arenas of in-place writes ours. (Not until it is published: that may wait for
@@ -94,11 +129,8 @@ Result<void> FileIo::Impl::reserve_missing(Part& part) {
       continue;
     }
     if (auto r = d.space.reserve(blocks); !r) {
-      data.error = r.error();
-      ++data.failures;
-      ++data.failed_total;
+      record_space_failure(data, r.error());
       ++space_failures;
-      data.retry_at = rt::now() + kNoSpaceRetry;
       return r;
     }
     space_failures = 0;
