@@ -71,6 +71,8 @@ void drop_pages_of_descriptor(long pid, long descriptor) {
   if (const int fd = static_cast<int>(::syscall(SYS_pidfd_getfd, process, descriptor, 0));
       fd >= 0) {
     ::posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    // Mapped pages stay in the cache. With O_DIRECT, read() bypasses them and fails.
+    ::fcntl(fd, F_SETFL, ::fcntl(fd, F_GETFL) | O_DIRECT);
     ::close(fd);
   }
   ::close(process);
