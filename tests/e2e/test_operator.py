@@ -134,7 +134,7 @@ class Operator(CtlCase):
         for args, status, expected in (
                 ([self.a], 0, {"identity": "ok", "etcd-rights": "ok", "etcd-compaction": "ok", "etcd-quota": "ok"}),
                 ([self.a, "--device", blank], 1, {"identity": "error"}),
-                (self.config("pr", **{"fence-agent": "pr"}), 1, {"reservations": "error"}),
+                (self.config("pr", **{"fence-agent": "pr"}), 1, {"reservations": "error", "etcd-compaction": "ok"}),
                 ([], 0, {"fuse": "ok", "device": "skipped", "etcd": "skipped"}),
                 (self.config("new", fs="new", device=blank), 0, {"filesystem": "warning", "device-contents": "ok"}),
                 (self.config("used", fs="new"), 0, {"device-contents": "warning"}),
