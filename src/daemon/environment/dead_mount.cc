@@ -65,17 +65,24 @@ std::string canonical_path(const std::string& path) {
   return name;
 }
 
-void drop_pages_of_descriptor(long pid, long descriptor) {
+bool is_on(const std::string& device, int fd, const char* path) {
+  struct statx file {};
+  return ::statx(fd, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE, &file) == 0 &&
+         fmt::format("{}:{}", file.stx_dev_major, file.stx_dev_minor) == device;
+}
+
+void drop_pages_of_descriptor(const std::string& device, long pid, long descriptor) {
   const int process = static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
   if (process < 0) return;
-  if (const int fd = static_cast<int>(::syscall(SYS_pidfd_getfd, process, descriptor, 0));
-      fd >= 0) {
+  const int fd = static_cast<int>(::syscall(SYS_pidfd_getfd, process, descriptor, 0));
+  ::close(process);
+  if (fd < 0) return;
+  if (is_on(device, fd, "")) {  // the process may have reused the number
     ::posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
     // Mapped pages stay in the cache. With O_DIRECT, read() bypasses them and fails.
     ::fcntl(fd, F_SETFL, ::fcntl(fd, F_GETFL) | O_DIRECT);
-    ::close(fd);
   }
-  ::close(process);
+  ::close(fd);
 }
 
 // Needed if the mount guard was killed together with its node. A dead mount can open no file, so
@@ -84,10 +91,8 @@ void drop_pages_of_open_files(const std::string& device) {
   glob_t links{};
   ::glob("/proc/[0-9]*/fd/*", GLOB_NOSORT, nullptr, &links);
   for (const char* link : std::span(links.gl_pathv, links.gl_pathc)) {
-    struct statx file {};
-    if (::statx(AT_FDCWD, link, AT_STATX_DONT_SYNC, STATX_TYPE, &file) == 0 &&
-        fmt::format("{}:{}", file.stx_dev_major, file.stx_dev_minor) == device)
-      drop_pages_of_descriptor(std::stol(link + std::strlen("/proc/")),
+    if (is_on(device, AT_FDCWD, link))
+      drop_pages_of_descriptor(device, std::stol(link + std::strlen("/proc/")),
                                std::stol(std::strrchr(link, '/') + 1));
   }
   ::globfree(&links);
