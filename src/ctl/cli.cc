@@ -106,7 +106,7 @@ void add_mkfs(CLI::App& app, Parsed& p) {
       "--force", p.mkfs.force,
       "Destroy what is on the device or under the name (never what is mounted or in use)");
   sub->add_flag("--no-features", p.mkfs.no_features,
-                "Leave ACLs and inode flags off, so that nodes of release 0.1 can mount it");
+                "Leave ACLs, inode flags and stamps off, so that nodes of release 0.1 can mount it");
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");
@@ -394,7 +394,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_extents(app, p);
   add_plain(app, p, "df", "Space and inodes, without a mount", &df);
   add_plain(app, p, "upgrade",
-            "Enable ACLs and inode flags; release 0.1 cannot mount the filesystem afterwards",
+            "Enable ACLs, inode flags and stamps; release 0.1 cannot mount the filesystem afterwards",
             &upgrade);
   add_plain(app, p, "rescue",
             "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);
