@@ -120,9 +120,11 @@ TEST(Names, ADirectoryThatAnotherNodeKeepsChangingIsListed) {
         rt::sleep_for(2ms);
       }
     });
+    const Time begin = rt::now();
     bed.in(a, [&] { EXPECT_GE(listed(a, directory), 2000u); });
+    EXPECT_LT(rt::now() - begin, 15s);
     done = true;
-    EXPECT_GT(more, 100u);
+    EXPECT_GT(more, 10u);  // the writer gets a turn after each interrupted load
     rt::sleep_for(1s);
   });
 }

@@ -279,7 +279,9 @@ Result<void> Core::load_complete(Family f) {
   ETCFS_CHECK(load_names(f));
   Loading loading(*this, f);
   FamilyState* fam = find_family(f);
-  if (!fam || d.locks.usable(f).files.none() || fam->files_complete) return {};
+  // An interrupted load of the names is repeated first: the directory grows while inodes are read.
+  if (!fam || !fam->entries_complete) return {};
+  if (d.locks.usable(f).files.none() || fam->files_complete) return {};
   ETCFS_TRY(bool valid, loading.pages(&FamilyState::files_generation, d.keys.family_inodes(f),
                                       [&](FamilyState& fam, const meta::KeyValue& kv) {
                                         auto ino = d.keys.parse_inode(kv.key);
