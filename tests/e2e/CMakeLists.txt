@@ -6,14 +6,12 @@ if(TARGET etcfs AND TARGET etcfsctl)
   add_executable(e2e_interval_timer interval_timer.c)
   target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
   set(wait barriers chaos crash commands successor heirs etcd_troubles cut_off etcd_full fencing join_leave
-      input mount_helper dead_mount monitoring operator etcd_setup scrub)
+      input mount_helper dead_mount etcd_setup reattach)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
   list(APPEND wait stored testbed hosts)
   list(APPEND work permissions inode_lifetime linux_features progress reload)
-  list(APPEND wait containment)
-  list(APPEND work fsck)
-  list(APPEND wait reattach)
+  list(APPEND work fsck scrub containment monitoring operator)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
