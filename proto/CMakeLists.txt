@@ -18,3 +18,8 @@ add_custom_command(
 target_sources(etcfs_proto PRIVATE ${gen}/scrub.pb.cc)
 target_include_directories(etcfs_proto SYSTEM PUBLIC ${gen})
 target_link_libraries(etcfs_proto PUBLIC protobuf::libprotobuf PkgConfig::GRPCPP)
+
+# Generates the code of every proto file without compiling it. clang-tidy needs the headers.
+file(GLOB generated RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} *.proto)
+list(TRANSFORM generated REPLACE "^(.*)\\.proto$" "${gen}/\\1.pb.h")
+add_custom_target(proto_headers DEPENDS ${generated})
