@@ -1,0 +1,28 @@
+#!/bin/sh
+# Waits for the filesystem and then becomes the daemon, which keeps a new installation out of kubelet's back-off.
+# The arguments are the connection options, `--`, and the daemon's command.
+set -eu
+
+filesystem_exists() {
+  count=$#
+  for argument; do
+    [ "$argument" != -- ] || break
+    set -- "$@" "$argument"
+  done
+  shift "$count"
+  # The exit status is also 1 for a damaged record, which must not prevent a mount.
+  [ -n "$(etcfsctl status --json "$@")" ]
+}
+
+# An existing mount needs its new daemon at once, and any call on the mount point could block until then.
+if ! grep -qF " $MOUNTPOINT " /proc/self/mountinfo; then
+  mkdir -p "$MOUNTPOINT"
+  chmod 700 "${MOUNTPOINT%/*}"
+  until filesystem_exists "$@"; do
+    echo "waiting for etcd and the filesystem; a new disk needs the chart value mkfs.enabled=true" >&2
+    sleep 2
+  done
+fi
+while [ "$1" != -- ]; do shift; done
+shift
+exec "$@"

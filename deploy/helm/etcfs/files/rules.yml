@@ -1,0 +1,1 @@
+../../../prometheus/etcfs.rules.yml

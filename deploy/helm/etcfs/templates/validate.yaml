@@ -1,0 +1,56 @@
+{{- /* Rules that span several values. values.schema.json checks each value on its own. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,29}$" .Release.Name) }}
+  {{- fail "the release name is part of socket paths and host names: use at most 30 letters, digits or hyphens, starting with a letter" }}
+{{- end }}
+
+{{- with .Values.device }}
+  {{- if ne 1 (list .hostPath .existingClaim .claim.size | compact | len) }}
+    {{- fail "name the shared disk with exactly one of device.hostPath, device.existingClaim and device.claim.size" }}
+  {{- end }}
+  {{- if ne (empty .claim.size) (empty .claim.storageClassName) }}
+    {{- fail "set device.claim.size and device.claim.storageClassName together; the class must offer multi-attach disks" }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.etcd }}
+  {{- if ne (empty .user) (empty .passwordSecret) }}
+    {{- fail "set etcd.user and etcd.passwordSecret together" }}
+  {{- end }}
+  {{- if .endpoints }}
+    {{- if not (or .clientSecret .allowInsecure) }}
+      {{- fail "an external etcd needs etcd.clientSecret, or etcd.allowInsecure=true if no untrusted pod can reach it" }}
+    {{- end }}
+  {{- else if .user }}
+    {{- fail "etcd.user needs etcd.endpoints: the bundled etcd uses client certificates" }}
+  {{- else if ne (empty .clientSecret) (empty .bundled.serverSecret) }}
+    {{- fail "for the bundled etcd, set etcd.clientSecret and etcd.bundled.serverSecret together" }}
+  {{- else if and $.Values.storageClass.default (not .bundled.storageClassName) }}
+    {{- fail "storageClass.default needs etcd.bundled.storageClassName: etcd cannot store its data on EtcFS" }}
+  {{- end }}
+{{- end }}
+
+{{- if has (include "etcfs.storageClass" .) (list .Values.etcd.bundled.storageClassName .Values.device.claim.storageClassName) }}
+  {{- fail "the disk and etcd cannot use the StorageClass that this release provides: choose another class or storageClass.name" }}
+{{- end }}
+
+{{- if and .Values.monitoring.serviceMonitor (not .Values.monitoring.port) }}
+  {{- fail "monitoring.serviceMonitor needs monitoring.port, such as 9555" }}
+{{- end }}
+
+{{- $ttl := toString .Values.mount.ttl }}
+{{- $milliseconds := mulf (regexFind "[0-9.]+" $ttl) (get (dict "ms" 1 "m" 60000 "min" 60000) (regexFind "[a-z]+" $ttl) | default 1000) }}
+{{- if or (lt $milliseconds 500.0) (gt $milliseconds 600000.0) }}
+  {{- fail "mount.ttl must be between 0.5s and 600s" }}
+{{- end }}
+
+{{- range .Values.mount.extraArgs }}
+  {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file)(=|$)" . }}
+    {{- fail (printf "mount.extraArgs: the chart sets %q from its other values" .) }}
+  {{- end }}
+{{- end }}
+
+{{- $wanted := include "etcfs.fixedSettings" . }}
+{{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-mount" .Release.Name) | dig "metadata" "annotations" "etcfs.io/fixed-settings" $wanted }}
+{{- if ne $installed $wanted }}
+  {{- fail (printf "an upgrade cannot change %q to %q: restore these values, or uninstall first" $installed $wanted) }}
+{{- end }}

@@ -1,0 +1,114 @@
+# docs/kubernetes.md is the guide. Set `image` and one source in `device`; a new disk also needs `mkfs.enabled`.
+
+image:
+  repository: localhost/etcfs # the name in the archive that `./dev image` writes
+  tag: "" # default: the chart's appVersion
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # names of Secrets
+
+# The filesystem's name in etcd. Default: the release's name.
+filesystem: ""
+
+# The shared disk. Set exactly one of hostPath, existingClaim and claim.size.
+device:
+  hostPath: "" # a path under /dev that names this disk on every node
+  existingClaim: "" # a ReadWriteMany claim with volumeMode Block
+  claim: # the chart creates such a claim, and keeps it on uninstall
+    size: ""
+    storageClassName: ""
+
+# A Job that creates the filesystem unless it exists. It refuses a disk with a known signature.
+mkfs:
+  enabled: false
+  overwrite: redirect # or in-place; see docs/sizing.md
+  arenaSize: ""
+
+# The nodes that can reach the disk. These three settings apply to every pod except etcd's.
+nodeSelector: {}
+nodeAffinity: {}
+tolerations: []
+
+kubeletDir: /var/lib/kubelet
+hostDir: /var/lib/etcfs # each node mounts the filesystem at HOSTDIR/RELEASE/mnt
+clusterDomain: cluster.local
+
+etcd:
+  # Endpoints of an external etcd, never the API server's. If the list is empty, the chart runs three members.
+  endpoints: []
+  # A Secret with ca.crt, tls.crt and tls.key. The chart generates one for the bundled etcd.
+  clientSecret: ""
+  # A login to an external etcd. The Secret has the key `password`; clientSecret then needs only ca.crt.
+  user: ""
+  passwordSecret: ""
+  # Accept an external etcd without clientSecret. Whoever reaches such an etcd can destroy the filesystem.
+  allowInsecure: false
+  quotaGiB: 2 # for an external etcd, its --quota-backend-bytes
+  bundled:
+    image: "" # a full reference to an image with `etcd` in its PATH; default: the EtcFS image
+    storageClassName: "" # default: the cluster's default class
+    size: 8Gi
+    antiAffinity: required # `preferred` lets members share a node, whose loss then stops the filesystem
+    minReadySeconds: 35 # pause between members in an upgrade; longer than the cluster's DNS caches an address
+    initialClusterState: new # `existing` while you replace a member
+    # Your own certificate for the members, with the common name `etcd`. Set it together with clientSecret.
+    serverSecret: ""
+    certificates:
+      days: 3650
+      generation: 1 # change it to renew the generated certificates
+    nodeSelector: {}
+    tolerations: []
+    priorityClassName: system-cluster-critical
+    resources:
+      requests: {cpu: 100m, memory: 256Mi}
+
+mount:
+  ttl: 10s # longer than the daemon's default, so that kubelet can restart a container within it
+  fenceAgent: none # pr or command:PATH; see docs/runbooks/fencing.md
+  handoverWaitSeconds: 60 # how long a terminating pod keeps serving while it waits for its replacement
+  extraArgs: [] # options of docs/configuration.md, such as --dirty-bytes=1G
+  # For a fence agent:
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccountAnnotations: {}
+  podAnnotations: {}
+  priorityClassName: system-node-critical
+  resources: # a CPU limit delays heartbeats, and a memory limit can kill the daemon
+    requests: {cpu: 100m, memory: 512Mi}
+
+csi:
+  fsGroupPolicy: File # None: kubelet does not change the group of a volume's files
+  topology: true # label the nodes that have the disk, and restrict new volumes to them
+  podAnnotations: {}
+  priorityClassName: system-node-critical
+  resources: # for each container
+    requests: {cpu: 10m, memory: 32Mi}
+
+# Creates, expands and deletes volumes for claims. Static volumes work without it.
+controller:
+  enabled: true
+  replicas: 2
+  provisioner:
+    enabled: true
+    image: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  resizer:
+    enabled: true
+    image: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  priorityClassName: system-cluster-critical
+  resources: # for each container
+    requests: {cpu: 10m, memory: 32Mi}
+
+storageClass:
+  create: true
+  name: "" # default: the release's name
+  default: false
+  reclaimPolicy: Delete # Retain keeps the files of a deleted claim
+  parameters: {} # mode, uid and gid of a new volume's directory, as strings
+  mountOptions: []
+
+monitoring:
+  port: 0 # such as 9555: serve metrics on this port of each node. Each release needs its own.
+  serviceMonitor: false # needs the Prometheus Operator
+  rules: false # needs the Prometheus Operator
+  dashboard: false # a ConfigMap with the label grafana_dashboard
+  labels: {} # for these three objects

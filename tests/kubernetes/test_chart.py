@@ -1,0 +1,293 @@
+#!/usr/bin/env python3
+"""Tests the chart without a cluster. Needs helm, openssl, busybox, curl and etcd in PATH, and etcfsctl in ETCFS_BIN."""
+
+import base64
+import http.server
+import json
+import os
+import pathlib
+import re
+import socket
+import ssl
+import subprocess
+import tempfile
+import threading
+import unittest
+
+REPO = pathlib.Path(__file__).resolve().parents[2]
+CHART = REPO / "deploy/helm/etcfs"
+BIN = pathlib.Path(os.environ.get("ETCFS_BIN") or REPO / "build/bin")
+DISK = {"device": {"hostPath": "/dev/disk"}}
+EVERYTHING = {"device": {"claim": {"size": "1Ti", "storageClassName": "io2"}}, "mkfs": {"enabled": True},
+              "monitoring": {"port": 9555, "serviceMonitor": True, "rules": True, "dashboard": True}}
+SECRETS = [f"Secret/a-etcd-{role}" for role in ("ca", "client", "server")]
+
+
+class Failed(Exception):
+    pass
+
+
+def run(*command, **options):
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, **options)
+    if result.returncode:
+        raise Failed(result.stdout + result.stderr)
+    return result.stdout
+
+
+def pods(objects):
+    return {o["metadata"]["labels"]["app.kubernetes.io/component"]: o["spec"]["template"]["spec"]
+            for o in objects.values() if "template" in o.get("spec", {})}
+
+
+def expand(text):
+    """Treats `$$` and `$(NODE_NAME)` as kubelet does."""
+    return re.sub(r"\$\$|\$\(NODE_NAME\)", lambda found: "$" if found[0] == "$$" else "node1", text)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+class ChartTest(unittest.TestCase):
+    def setUp(self):
+        self.dir = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def helm(self, *arguments, values):
+        return run("helm", *arguments, "--kube-version=1.34.0", "--values=-", input=json.dumps(values),
+                   env={"PATH": os.environ["PATH"], "HOME": str(self.dir)})
+
+    def render(self, values, release="a", installed=None):
+        """Returns the objects by KIND/NAME. `installed` holds those that the cluster already has."""
+        options = ["--dry-run=server", f"--kube-apiserver={self.api_with(installed)}"] if installed else []
+        text = self.helm("template", release, CHART, "-n", "ns", *options, values=DISK | values)
+        # Python has no YAML parser, so a second chart converts the documents.
+        (self.dir / "json/templates").mkdir(parents=True, exist_ok=True)
+        (self.dir / "json/Chart.yaml").write_text("{apiVersion: v2, name: json, version: 1.0.0}")
+        (self.dir / "json/templates/all").write_text("{{ range .Values.all }}\n---\n{{ fromYaml . | toJson }}{{ end }}")
+        text = self.helm("template", self.dir / "json", values={"all": text.split("\n---\n")})
+        objects = map(json.loads, re.findall(r'^\{".*', text, re.M))
+        return {f"{o['kind']}/{o['metadata']['name']}": o for o in objects}
+
+    def serve(self, reply, tls=None):
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                status, body = reply(self)
+                data = json.dumps(body).encode()
+                self.send_response_only(status)
+                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Length", len(data))
+                self.end_headers()
+                self.wfile.write(data)
+
+            do_DELETE = do_GET
+
+        server = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), Handler))
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        self.addCleanup(server.shutdown)
+        return server.server_port
+
+    def api_with(self, objects):
+        paths = {}
+        for prefix, kinds in (("/api/v1", ["Secret"]), ("/apis/apps/v1", ["DaemonSet", "StatefulSet"])):
+            paths[prefix] = {"resources": [{"name": f"{k.lower()}s", "kind": k, "namespaced": True} for k in kinds]}
+            paths |= {f"{prefix}/namespaces/ns/{name.lower().replace('/', 's/')}": o
+                      for name, o in objects.items() if o["kind"] in kinds}
+
+        def reply(request):
+            found = paths.get(request.path.partition("?")[0])
+            return (200, found) if found else (404, {})
+
+        return f"http://127.0.0.1:{self.serve(reply)}"
+
+    def unpack(self, secret):
+        directory = pathlib.Path(tempfile.mkdtemp(dir=self.dir))
+        for name, data in secret["data"].items():
+            (directory / name).write_bytes(base64.b64decode(data))
+        return directory
+
+
+class Templates(ChartTest):
+    def test_lint(self):
+        self.assertIn("0 chart(s) failed", self.helm("lint", "--strict", CHART, values=EVERYTHING))
+
+    def test_default_image_has_the_version_of_the_programs(self):
+        version = run(BIN / "etcfsctl", "--version").split()[1]
+        self.assertEqual(pods(self.render({}))["mount"]["containers"][0]["image"], f"localhost/etcfs:{version}")
+
+    def test_bad_values_are_named(self):
+        for values, message in (
+                ({"device": {}}, "exactly one of"),
+                ({"device": {"hostPath": "/dev/x", "existingClaim": "x"}}, "exactly one of"),
+                ({"device": {"hostPath": "/tmp/file"}}, "hostPath"),
+                ({"device": {"claim": {"size": "1Ti"}}}, "storageClassName"),
+                ({"image": {"repository": "host/etcfs:1"}}, "repository"),
+                ({"mkfs": {"force": True}}, "force"),
+                ({"filesystem": "a b"}, "filesystem"),
+                ({"mount": {"ttl": "100ms"}}, "mount.ttl"),
+                ({"mount": {"ttl": "11min"}}, "mount.ttl"),
+                ({"mount": {"extraArgs": ["--node=x"]}}, "--node=x"),
+                ({"etcd": {"endpoints": ["e"]}}, "etcd.clientSecret"),
+                ({"etcd": {"user": "u"}}, "etcd.passwordSecret"),
+                ({"etcd": {"clientSecret": "s"}}, "serverSecret"),
+                ({"etcd": {"bundled": {"storageClassName": "a"}}}, "that this release provides"),
+                ({"storageClass": {"default": True}}, "etcd.bundled.storageClassName"),
+                ({"storageClass": {"parameters": {"mode": 0o770}}}, "mode"),
+                ({"monitoring": {"serviceMonitor": True}}, "monitoring.port")):
+            with self.subTest(values), self.assertRaisesRegex(Failed, message):
+                self.render(values)
+        with self.assertRaisesRegex(Failed, "at most 30"):
+            self.render({}, release="a" * 31)
+
+    def test_two_releases_share_no_object_or_directory(self):
+        first, second = self.render(EVERYTHING), self.render(EVERYTHING, release="b")
+        self.assertEqual(first.keys() & second.keys(), set())
+        for text in ("/var/lib/etcfs/a", "a.csi.etcfs.io", "--fs=a"):
+            self.assertIn(text, json.dumps(first))
+            self.assertNotIn(text, json.dumps(second))
+
+    def test_credentials_reach_only_the_pods_that_need_them(self):
+        objects = self.render(EVERYTHING)
+        specs = pods(objects)
+        for secret, users in (("ca", set()), ("server", {"etcd"}), ("client", {"mount", "mkfs"})):
+            self.assertEqual({name for name in specs if f"a-etcd-{secret}" in json.dumps(specs[name])}, users)
+        self.assertEqual({name for name in specs if specs[name].get("automountServiceAccountToken", True)},
+                         {"controller", "unmount"})
+        self.assertNotRegex(json.dumps([o.get("rules") for o in objects.values()]), r"secrets|pods|\*")
+
+    def test_uninstall_keeps_the_disk_and_certificates(self):
+        kept = {name for name, o in self.render(EVERYTHING).items()
+                if o["metadata"].get("annotations", {}).get("helm.sh/resource-policy") == "keep"}
+        self.assertEqual(kept, {*SECRETS, "PersistentVolumeClaim/a-device"})
+
+    def test_smallest_release(self):
+        objects = self.render({"etcd": {"endpoints": ["e"], "clientSecret": "s"}, "controller": {"enabled": False},
+                               "storageClass": {"create": False}})
+        self.assertEqual(set(objects),
+                         {"CSIDriver/a.csi.etcfs.io", "DaemonSet/a-csi", "DaemonSet/a-mount", "ServiceAccount/a-mount"})
+
+    def test_text_stays_text(self):
+        text = "a 'b' \"c\" $(NODE_NAME) $$ {{ d }} #é\n- f"
+        objects = self.render({"device": {"hostPath": "/dev/" + text[:-4]}, "mount": {"extraArgs": [text]},
+                               "etcd": {"endpoints": ["e"], "clientSecret": "1", "user": text, "passwordSecret": "no"}},
+                              release="yes")
+        self.assertLessEqual({text, f"--user={text}", f"--device=/dev/{text[:-4]}", "--node=node1"},
+                             set(map(expand, pods(objects)["mount"]["containers"][0]["args"])))
+        self.assertIn("StorageClass/yes", objects)
+
+    def test_rules_and_dashboard_are_the_packaged_ones(self):
+        objects = self.render(EVERYTHING)
+        self.assertEqual(objects["ConfigMap/a-dashboard"]["data"]["etcfs.json"],
+                         (REPO / "deploy/grafana/etcfs.json").read_text())
+        self.assertEqual(re.findall(r'"alert": "(\w+)', json.dumps(objects["PrometheusRule/a-rules"])),
+                         re.findall(r"- alert: (\w+)", (REPO / "deploy/prometheus/etcfs.rules.yml").read_text()))
+
+
+class Upgrades(ChartTest):
+    def setUp(self):
+        super().setUp()
+        self.first = self.render(EVERYTHING)
+
+    def test_upgrade_and_reinstall_change_nothing(self):
+        self.assertEqual(self.render(EVERYTHING, installed=self.first), self.first)
+        self.assertEqual(self.render(EVERYTHING, installed={name: self.first[name] for name in SECRETS}), self.first)
+
+    def test_renewal_keeps_the_ca_and_the_pods(self):
+        renewal = {"etcd": {"bundled": {"certificates": {"generation": 2}}}}
+        second = self.render(EVERYTHING | renewal, installed=self.first)
+        self.assertEqual(pods(second), pods(self.first))
+        self.assertEqual([second[name]["data"] == self.first[name]["data"] for name in SECRETS], [True, False, False])
+        verify = ("openssl", "verify", "-CAfile", self.unpack(self.first[SECRETS[0]]) / "ca.crt")
+        run(*verify, "-purpose", "sslclient", self.unpack(second[SECRETS[1]]) / "tls.crt")
+        run(*verify, "-verify_hostname", "a-etcd-2.a-etcd.ns.svc.cluster.local",
+            self.unpack(second[SECRETS[2]]) / "tls.crt")
+
+    def test_a_new_image_gets_a_new_mkfs_job(self):
+        (added,) = self.render(EVERYTHING | {"image": {"tag": "next"}}).keys() - self.first.keys()
+        self.assertRegex(added, "^Job/a-mkfs-")
+
+    def test_changes_that_would_break_running_mounts_are_refused(self):
+        for values in ({"filesystem": "b"}, {"hostDir": "/b"}, {"etcd": {"endpoints": ["e"], "clientSecret": "s"}}):
+            with self.subTest(values), self.assertRaisesRegex(Failed, "an upgrade cannot change"):
+                self.render(EVERYTHING | values, installed=self.first)
+        del self.first[SECRETS[0]]
+        with self.assertRaisesRegex(Failed, "a-etcd-ca is missing"):
+            self.render(EVERYTHING, installed=self.first)
+
+
+class Scripts(ChartTest):
+    """Runs the rendered scripts in the image's shell, with the generated certificates."""
+
+    def setUp(self):
+        super().setUp()
+        objects = self.render(EVERYTHING)
+        self.commands = {name: ["busybox", *map(expand, pod["containers"][0]["command"])]
+                         for name, pod in pods(objects).items()}
+        self.client, self.server = (self.unpack(objects[name]) for name in SECRETS[1:])
+        self.disk = self.dir / "disk $(x) 'y'"
+        self.disk.touch()
+        os.truncate(self.disk, 128 << 20)
+        self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "DEVICE": str(self.disk), "OVERWRITE": "redirect",
+                    "ARENA_SIZE": "16Mi", "MOUNTPOINT": str(self.dir / "host/mnt")}
+
+    def start(self, *command, **options):
+        process = self.enterContext(subprocess.Popen(command, env=self.env, text=True, **options))
+        self.addCleanup(process.kill)
+        return process
+
+    def start_etcd(self):
+        url = f"https://127.0.0.1:{free_port()}"
+        self.start("etcd", f"--listen-client-urls={url}", f"--advertise-client-urls={url}",
+                   "--listen-peer-urls=http://127.0.0.1:0", "--client-cert-auth", "--trusted-ca-file=ca.crt",
+                   "--cert-file=tls.crt", "--key-file=tls.key", cwd=self.server, stderr=subprocess.DEVNULL)
+        return [f"--etcd={url}", f"--ca={self.client}/ca.crt", f"--cert={self.client}/tls.crt",
+                f"--key={self.client}/tls.key"]
+
+    def identity(self):
+        with self.disk.open("rb") as disk:
+            return disk.read(4096)
+
+    def test_mkfs_formats_once_and_never_forces(self):
+        mkfs = self.commands["mkfs"] + self.start_etcd()
+        run(*mkfs, "--fs=a", env=self.env)
+        identity = self.identity()
+        self.assertTrue(any(identity))
+        self.assertIn("nothing was changed", run(*mkfs, "--fs=a", env=self.env))
+        with self.assertRaisesRegex(Failed, "holds data"):
+            run(*mkfs, "--fs=b", env=self.env)
+        self.assertEqual(self.identity(), identity)
+
+    def test_the_first_mount_waits_for_mkfs(self):
+        connection = [*self.start_etcd(), "--fs=a"]
+        mount = self.start(*self.commands["mount"], *connection, "--", "echo", "a  $b",
+                           stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        self.assertTrue(any("mkfs.enabled" in line for line in mount.stderr))
+        run(*self.commands["mkfs"], *connection, env=self.env)
+        self.assertEqual(mount.communicate(timeout=60)[0], "a  $b\n")
+        self.assertEqual((self.dir / "host").stat().st_mode & 0o777, 0o700)
+
+    def test_a_takeover_does_not_wait(self):
+        output = run(*self.commands["mount"], "--", "echo", "started", env=self.env | {"MOUNTPOINT": "/proc"})
+        self.assertEqual(output, "started\n")
+
+    def test_unmount_succeeds_only_when_the_daemonset_is_gone(self):
+        statuses, requests = [500, 200, 404], []
+
+        def reply(request):
+            requests.append((request.command, request.path, request.headers["Authorization"]))
+            return statuses.pop(0) if statuses else 200, {}
+
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(self.server / "tls.crt", self.server / "tls.key")
+        (self.client / "token").write_text("t")
+        self.env |= {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(self.serve(reply, tls))}
+        run(*self.commands["unmount"], self.client, "/ds", "60", env=self.env)
+        self.assertEqual(requests, [("DELETE", "/ds?propagationPolicy=Foreground", "Bearer t")] * 3)
+        with self.assertRaisesRegex(Failed, "mount pods remain"):
+            run(*self.commands["unmount"], self.client, "/ds", "2", env=self.env)
+
+
+if __name__ == "__main__":
+    unittest.main()
