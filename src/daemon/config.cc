@@ -75,12 +75,24 @@ void recover_mountpoint(std::span<const char* const> args, input::Settings& sett
   }
 }
 
+Parsed parse_keeper(const std::string& directory, input::Settings settings, bool has_config_file) {
+  Config config{.handover_dir = directory, .keep_only = true};
+  if (const auto ready = settings.extract("ready-file"))
+    config.ready_file = ready.mapped().values[0];
+  if (has_config_file || !settings.empty())
+    return refuse("etcfs", "--keep-mount takes no other argument than --ready-file", kUsage);
+  return {config};
+}
+
 Parsed parse_etcfs(int argc, const char* const* argv) {
   CLI::App app("Mounts an EtcFS filesystem. Comes back when the mount is ready.", "etcfs");
   input::Settings settings;
-  std::string config_file, source;
+  std::string config_file, source, kept_directory;
   add_options(app, settings);
   app.add_option("--config", config_file, "TOML file with any of the long options above")
+      ->type_name("PATH");
+  app.add_option("--keep-mount", kept_directory,
+                 "Mount nothing, but keep the mount of this handover-dir alive between two etcfs")
       ->type_name("PATH");
   app.allow_extras();
   try {
@@ -102,6 +114,8 @@ Parsed parse_etcfs(int argc, const char* const* argv) {
   } catch (const CLI::ParseError& e) {
     return refuse("etcfs", std::string(e.what()) + "; see etcfs --help", kUsage);
   }
+  if (app.count("--keep-mount") > 0)
+    return parse_keeper(kept_directory, settings, !config_file.empty());
   const auto file =
       config_file.empty() ? input::ConfigFile() : input::read_config_file(config_file);
   if (!file) return refuse("etcfs", file.error(), kUsage);
@@ -168,7 +182,8 @@ void Config::make_paths_absolute() {
   if (const std::string command = fence_command(); !command.empty())
     if (const auto absolute = std::filesystem::absolute(command, none); !none)
       fence_agent = "command:" + absolute.string();
-  for (std::string* path : {&ca_file, &cert_file, &key_file, &password_file, &device, &log_file}) {
+  for (std::string* path :
+       {&ca_file, &cert_file, &key_file, &password_file, &device, &log_file, &handover_dir}) {
     std::error_code ignored;
     if (path->empty()) continue;
     const auto absolute = std::filesystem::absolute(*path, ignored);

@@ -66,6 +66,9 @@ struct Config {
   Nanos scrub_interval = cluster::scrub::Options().interval;
   std::size_t scrub_rate = cluster::scrub::Options().key_rate;
   std::uint64_t scrub_data_rate = cluster::scrub::Options().data_rate;
+  std::string handover_dir, ready_file;
+  Nanos handover_wait = std::chrono::seconds(60);
+  bool keep_only = false;       // --keep-mount: only handover_dir and ready_file are set
   std::set<std::string> given;  // names of the options that the user has set
 
   std::string fence_command() const;  // PATH of command:PATH; else empty

@@ -17,6 +17,8 @@
 #include "daemon/options/remount.h"
 #include "daemon/serve.h"
 #include "daemon/supervisor.h"
+#include "daemon/transfer/keeper.h"
+#include "daemon/transfer/transferable_mount.h"
 #include "daemon/umount.h"
 #include "daemon/upgrade.h"
 
@@ -35,18 +37,26 @@ static void print_warnings(const std::vector<std::string>& warnings) {
   ::_exit(0);
 }
 
-// Of a first start: paths may be relative, and these refusals need no daemon.
-static Startup prepare(Config& config) {
-  const int failed = config.helper ? kMountFailed : kFailedToStart;
-  if (::geteuid() != 0) Startup().fail("mounting needs root", failed);
+static void check_mountpoint(Config& config, int failed) {
   auto point = config.mount.remount ? resolve_mountpoint(config.mountpoint)
                                     : resolve_new_mountpoint(config.mountpoint);
   if (!point.why.empty()) Startup().fail(point.why, failed);
   config.mountpoint = point.path;
-  config.make_paths_absolute();
   if (config.mount.remount) remount_and_exit(config, failed);
   if (already_mounted(config))
     Startup().fail(config.source + " is already mounted on " + config.mountpoint, failed);
+}
+
+// Of a first start: paths may be relative, and these refusals need no daemon.
+static Startup prepare(Config& config) {
+  const int failed = config.helper ? kMountFailed : kFailedToStart;
+  if (::geteuid() != 0) Startup().fail("mounting needs root", failed);
+  config.make_paths_absolute();
+  if (config.handover_dir.empty() || config.mount.remount) {
+    check_mountpoint(config, failed);
+  } else if (const std::string why = resolve_transferable_paths(config); !why.empty()) {
+    Startup().fail(why, failed);
+  }
   if (!config.foreground) {
     if (config.log_file.empty()) config.log_file = "/var/log/etcfs-" + config.node + ".log";
     return Startup::in_background(config.log_file);
@@ -82,7 +92,13 @@ int main(int argc, char** argv) {
   }
   Config config = std::move(*parsed.config);
   Startup startup;
+  if (config.keep_only) {
+    const std::string why = keep_mount(config.handover_dir, config.ready_file);
+    if (!why.empty()) startup.fail(why, kFailedToStart);
+    return kClean;
+  }
   if (before) {
+    config.handover_dir.clear();  // takes effect at the next mount
     config.mountpoint = before->mountpoint;
     config.node = before->node;  // by default the host's name, which may have changed
     config.make_paths_absolute();
@@ -115,5 +131,6 @@ int main(int argc, char** argv) {
     program.become(supervised, config.mountpoint, config.node, startup.background());
   };
   if (before) how.left = before->supervised;
-  return supervise(startup, how);
+  if (config.handover_dir.empty()) return supervise(startup, how);
+  return supervise_transferable(config, how, [&] { check_mountpoint(config, kFailedToStart); });
 }

@@ -56,6 +56,14 @@ void RunRecord::find(const std::string& name) {
   fd_ = ::open(path_of(name).c_str(), O_WRONLY | O_APPEND | O_CLOEXEC);
 }
 
+void RunRecord::adopt(const std::string& name) {
+  const Supervisor found = read(name);
+  if (found.pidfd >= 0) ::close(found.pidfd);
+  if (found.pidfd >= 0 && found.pid == ::getppid()) return;
+  if (fd_ >= 0) ::close(fd_);
+  make(name);
+}
+
 void RunRecord::add(std::string_view line) {
   const std::string text = std::string(line) + "\n";
   if (fd_ >= 0 && ::write(fd_, text.data(), text.size()) < 0) return;  // the log has it, too

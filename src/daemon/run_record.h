@@ -18,6 +18,8 @@ class RunRecord {
   // Of a serving process. A failure is logged, and the record says nothing then.
   void make(const std::string& name);
   void find(const std::string& name);  // that a predecessor has made
+  // Makes the record name our supervisor, if it has taken the mount over from another one.
+  void adopt(const std::string& name);
   void add(std::string_view line);
 
   struct Supervisor {

@@ -101,7 +101,7 @@ std::string Daemon::lock_node_name() {
       return "device " + config_.device +
              ": cannot be locked: " + std::string(reason_text(taken.error()));
     if (*taken) {
-      if (!resumed_) name_record_.make(run_name_);
+      if (!resumed_ || !config_.handover_dir.empty()) name_record_.make(run_name_);
       return {};
     }
     if (runtime_.now() >= deadline) {
@@ -334,6 +334,7 @@ std::string Daemon::start_session() {
     monitor_.listen_locally(mounted_);
     kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
   }
+  if (!config_.handover_dir.empty() && mount_is_ours()) mount_record_.adopt(mounted_);
   input::MountSettings settings = fixed_settings(config_);
   settings["cluster-id"] = std::to_string(handover_.cluster_id());
   if (!input::record_mount_settings(mounted_, settings))

@@ -37,6 +37,7 @@ constexpr timespec kRetryPause{0, 200'000'000};
 constexpr time_t kPatienceS = 60;  // with successors that cannot start and are to end
 constexpr int kReapTries = 50, kStopTries = 100;
 constexpr timespec kReapPause{0, 2'000'000};
+constexpr int kAttendIntervalMs = 50;
 constexpr int kSignalStatus = 128;  // as a shell says it
 
 time_t now_s() {
@@ -78,6 +79,7 @@ struct Child {
 struct Ended {
   int status = 0;
   bool to_upgrade = false;  // by us
+  bool to_yield = false;
 };
 
 // True when it has been reaped; also reaps those before it that had been stuck.
@@ -112,6 +114,17 @@ void kill_between_calls(pid_t child) {
   ::kill(child, SIGKILL);
 }
 
+void obey(Supervision::Order order, const Child& child, Told& told, Ended& ended) {
+  if (told.signal != 0 || ended.to_yield) return;
+  if (order == Supervision::Order::kYield) {
+    ended.to_yield = true;
+    kill_between_calls(child.pid);
+  } else if (order == Supervision::Order::kStop) {
+    told = {SIGTERM, now_s()};
+    ::kill(child.pid, SIGTERM);
+  }
+}
+
 // Waits for the child's end and passes signals on meanwhile. The end is when its files are closed:
 // a thread that tells the kernel to drop a name or page may be stuck there until a successor has
 // answered who uses it, and until then the kernel does not report the death (fuse/thread_pool.h).
@@ -127,7 +140,8 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
   for (;;) {
     if (reap(child.pid, ended.status)) return ended;
     pollfd ready[] = {{signal_fd, POLLIN, 0}, {child.alive, POLLIN, 0}};
-    ::poll(ready, 2, -1);
+    if (how.attend) obey(how.attend(supervised), child, told, ended);
+    if (::poll(ready, 2, how.attend ? kAttendIntervalMs : -1) <= 0) continue;
     if (ready[1].revents != 0) {
       for (int i = 0; i < kReapTries; ++i, ::nanosleep(&kReapPause, nullptr))
         if (reap(child.pid, ended.status)) return ended;
@@ -145,6 +159,7 @@ Ended wait_for(const Child& child, const sigset_t& signals, const Supervised& su
       continue;
     }
     if (signal == SIGHUP) how.reopen_log();
+    if (signal == SIGTERM && told.signal == 0 && how.defer_stop && how.defer_stop()) continue;
     if ((signal == SIGTERM || signal == SIGINT) && told.signal == 0) told = {signal, now_s()};
     if (signal != SIGCHLD) ::kill(child.pid, signal);
   }
@@ -225,6 +240,12 @@ int supervise(Startup& startup, const Supervision& how) {
   const int namespace_pin = fuse::pin_mount_namespace();
   const int serving_score = oom_score();
   std::optional<fuse::MountGuard> guard;
+  const auto step_down = [&] {
+    ::sigprocmask(SIG_SETMASK, &before, nullptr);
+    set_oom_score(serving_score);  // the next supervise() starts from it
+    guard->dismiss();
+    guard.reset();
+  };
   Crashes crashes;
   Told told;
   std::uint64_t served_before = 0;
@@ -234,7 +255,8 @@ int supervise(Startup& startup, const Supervision& how) {
     set_oom_score(kOomExempt);
     if (!guard)
       guard.emplace(fuse::MountGuard::Descriptors{supervised.fuse_fd, supervised.request_journal,
-                                                  std::to_array(supervised.memory)});
+                                                  std::to_array(supervised.memory)},
+                    how.is_held_elsewhere);
     const Child child = start(supervised, before, namespace_pin, serving_score, *guard, how.serve);
     if (child.pid < 0) {
       ETCFS_LOG_ERROR("the supervisor cannot start a process", log::field("errno", errno));
@@ -248,16 +270,20 @@ int supervise(Startup& startup, const Supervision& how) {
     if (ended.to_upgrade) supervised.give_up = false;  // it has served until now
     if (ended.to_upgrade) supervised.crashes = 0;
     if (ended.to_upgrade && told.signal == 0) {
-      ::sigprocmask(SIG_SETMASK, &before, nullptr);
-      set_oom_score(serving_score);  // the new program inherits it
-      guard->dismiss();
-      guard.reset();
+      step_down();
       how.upgrade(supervised);
       ::sigprocmask(SIG_BLOCK, &signals, nullptr);
       continue;
     }
     const int status = ended.status;
-    if (WIFEXITED(status) && WEXITSTATUS(status) != kTryAgain) return WEXITSTATUS(status);
+    if (WIFEXITED(status) && WEXITSTATUS(status) != kTryAgain) {
+      if (how.on_end) how.on_end();
+      return WEXITSTATUS(status);
+    }
+    if (ended.to_yield && told.signal == 0) {
+      step_down();
+      return kYielded;
+    }
     if (WIFEXITED(status)) {
       ::nanosleep(&kRetryPause, nullptr);
       continue;

@@ -34,7 +34,17 @@ struct Supervision {
   std::function<bool(const Supervised&)> can_upgrade;  // SIGUSR2 …
   std::function<void(const Supervised&)> upgrade;      // … does not come back, unless it fails
   Supervised left;                                     // by the program that we have replaced
+
+  // Optional, for a mount that other processes can take over (transfer/).
+  enum class Order { kServe, kYield, kStop };
+  std::function<Order(const Supervised&)> attend;  // called many times a second
+  std::function<bool()> defer_stop;                // on SIGTERM; true: `attend` decides
+  std::function<void()> on_end;                    // no process may continue the mount
+  std::function<bool()> is_held_elsewhere;         // see fuse::MountGuard
 };
+
+// Result of supervise() after Order::kYield. The serving process is dead and the mount intact.
+inline constexpr int kYielded = -1;
 
 // Calls `serve` in a child, again after each crash, until one ends by itself; answers its exit
 // status. SIGTERM, SIGINT and SIGHUP, which the caller has blocked, are passed on.

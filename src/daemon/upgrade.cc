@@ -37,12 +37,12 @@ std::uint64_t layout_of(int fd) { return word_of(fd, kLayoutWord); }
 // which release 0.1 does not apply; that release rejects the suffix.
 constexpr const char* kAclSuffix = "+acl";
 
-std::string uuid_of(const Supervised& supervised) {
-  const int fd = supervised.memory[word_of(supervised.memory[0], MemoryFile::kSealed) != 0 ? 0 : 1];
-  const std::uint64_t words[] = {word_of(fd, MemoryFile::kFilesystem),
-                                 word_of(fd, MemoryFile::kFilesystem + 1)};
-  const auto* bytes = reinterpret_cast<const unsigned char*>(words);
-  return fmt::format("{:02x}", fmt::join(bytes, bytes + sizeof words, ""));
+// 0 on failure.
+std::uint64_t our_layout() {
+  const int fd = ::memfd_create("layout", MFD_CLOEXEC);
+  const std::uint64_t layout = MemoryFile::create(fd, 1) ? layout_of(fd) : 0;
+  ::close(fd);
+  return layout;
 }
 
 // The check may hang on the device, and the supervisor must not: it gives up after a time, or as
@@ -78,6 +78,23 @@ int inherited_journal(const Supervised& supervised) {
 }
 
 }  // namespace
+
+std::string uuid_of(const Supervised& supervised) {
+  const int fd = supervised.memory[word_of(supervised.memory[0], MemoryFile::kSealed) != 0 ? 0 : 1];
+  const std::uint64_t words[] = {word_of(fd, MemoryFile::kFilesystem),
+                                 word_of(fd, MemoryFile::kFilesystem + 1)};
+  const auto* bytes = reinterpret_cast<const unsigned char*>(words);
+  return fmt::format("{:02x}", fmt::join(bytes, bytes + sizeof words, ""));
+}
+
+bool has_our_layout(const Supervised& supervised) {
+  const std::uint64_t ours = our_layout();
+  const auto fits = [ours](int fd) {
+    const std::uint64_t layout = layout_of(fd);
+    return layout == 0 || layout == ours;
+  };
+  return fits(supervised.memory[0]) && fits(supervised.memory[1]);
+}
 
 Program::Program(int argc, char** argv) : args_(argv, argv + argc) {
   char text[PATH_MAX];
@@ -161,10 +178,8 @@ std::string mounted_uuid() {
 std::optional<int> asked_for_layout() {
   const char* wanted = std::getenv(kLayout);
   if (!wanted) return std::nullopt;
-  const int fd = ::memfd_create("layout", MFD_CLOEXEC);
-  const auto file = MemoryFile::create(fd, 1);
-  const std::string ours = std::to_string(layout_of(fd));
-  return file && (ours == wanted || ours + kAclSuffix == wanted) ? 0 : 1;
+  const std::string ours = std::to_string(our_layout());
+  return ours == wanted || ours + kAclSuffix == wanted ? 0 : 1;
 }
 
 }  // namespace etcfs::daemon

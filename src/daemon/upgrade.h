@@ -11,6 +11,11 @@
 
 namespace etcfs::daemon {
 
+// The uuid of the mounted filesystem, in hexadecimal.
+std::string uuid_of(const Supervised& supervised);
+// Whether this program can read the memory files.
+bool has_our_layout(const Supervised& supervised);
+
 class Program {
  public:
   Program(int argc, char** argv);  // before the working directory changes

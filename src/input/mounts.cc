@@ -99,6 +99,10 @@ bool record_mount_settings(const std::string& device, const MountSettings& setti
   return !file.fail() && std::rename(temporary.c_str(), path.c_str()) == 0;
 }
 
+std::optional<MountSettings> recorded_settings(const std::string& device) {
+  return device.empty() ? std::nullopt : read_record(device);
+}
+
 Checked<MountSettings> read_mount_settings(const std::string& path) {
   const auto mount = mount_of_path(path);
   if (!mount) return Invalid{mount.error()};

@@ -36,5 +36,7 @@ using MountSettings = std::map<std::string, std::string>;  // by option name
 bool record_mount_settings(const std::string& device, const MountSettings& settings);
 // The settings of the mount that holds `path`.
 Checked<MountSettings> read_mount_settings(const std::string& path);
+// Like read_mount_settings(), but sends no request to the mount, and so cannot block.
+std::optional<MountSettings> recorded_settings(const std::string& device);
 
 }  // namespace etcfs::input

@@ -9,7 +9,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
       input mount_helper dead_mount etcd_setup reattach)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
-  list(APPEND wait stored testbed hosts)
+  list(APPEND wait stored testbed hosts mount_handover)
   list(APPEND work permissions inode_lifetime linux_features progress reload)
   list(APPEND work fsck scrub containment monitoring operator)
   foreach(kind wait work)

@@ -55,16 +55,6 @@ bool hangs(const std::string& mountpoint) {
   return timed_out;
 }
 
-// Unlike realpath(), this sends no request to a mount at `path`. Empty on failure.
-std::string canonical_path(const std::string& path) {
-  const int fd = ::open(path.c_str(), O_PATH | O_CLOEXEC);
-  if (fd < 0) return {};
-  std::error_code ignored;
-  std::string name = std::filesystem::read_symlink("/proc/self/fd/" + std::to_string(fd), ignored);
-  ::close(fd);
-  return name;
-}
-
 bool is_on(const std::string& device, int fd, const char* path) {
   struct statx file {};
   return ::statx(fd, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE, &file) == 0 &&
@@ -99,6 +89,25 @@ void drop_pages_of_open_files(const std::string& device) {
 }
 
 }  // namespace
+
+std::string canonical_path(const std::string& path) {
+  const int fd = ::open(path.c_str(), O_PATH | O_CLOEXEC);
+  if (fd < 0) return {};
+  std::error_code ignored;
+  std::string name = std::filesystem::read_symlink("/proc/self/fd/" + std::to_string(fd), ignored);
+  ::close(fd);
+  return name;
+}
+
+void abort_if_hung(const std::string& mountpoint) {
+  if (!is_ours_without_supervisor(mountpoint) || !hangs(mountpoint)) return;
+  ETCFS_LOG_WARN("aborting a mount that no process serves", log::field("mountpoint", mountpoint));
+  const std::string device = mounted_device(mountpoint);
+  const int pin = ::open(mountpoint.c_str(), O_PATH | O_CLOEXEC);  // keeps the device number in use
+  abort_mount(mountpoint, device);
+  drop_pages_of_open_files(device);
+  ::close(pin);
+}
 
 Resolved resolve_new_mountpoint(const std::string& path) {
   const std::string point = canonical_path(path);

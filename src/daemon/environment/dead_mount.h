@@ -19,4 +19,11 @@ void detach_dead_mounts(const std::string& mountpoint);
 // False if the mount table cannot be read.
 bool invalidate_dead_mounts();
 
+// Unlike realpath(), this sends no request to a mount at `path`. Empty on failure.
+std::string canonical_path(const std::string& path);
+
+// Aborts and detaches a mount that has no supervisor and does not reply. The caller must know that
+// no process in another pid namespace serves it.
+void abort_if_hung(const std::string& mountpoint);
+
 }  // namespace etcfs::daemon

@@ -86,6 +86,10 @@ std::string complete(Config& config) {
   if (config.device.empty())
     return std::string(config.helper ? "option device=PATH" : "--device") +
            " is missing: which block device holds the data?";
+  if (!config.handover_dir.empty() && !config.foreground)
+    return "--handover-dir needs --foreground";
+  if (!config.ready_file.empty() && config.handover_dir.empty())
+    return "--ready-file needs --handover-dir";
   if (config.node.empty()) config.node = host_name().substr(0, kMaxNodeName);
   if (!meta::valid_node_name(config.node))
     return "the host name " + in_quotes(config.node) + " is not a valid node name: give --node";

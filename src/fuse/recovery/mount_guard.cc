@@ -30,13 +30,7 @@ constexpr int kFinishTimeoutMs = 5000, kPollMs = 5;
 // unblock it, and this is its time to exit.
 constexpr std::chrono::milliseconds kLinger{20};
 
-void invalidate_cached_files(const Descriptors& fds) {
-  for (const int fd : fds.memory)
-    if (const auto memory = MemoryFile::open(fd))
-      memory->each(MemoryFile::Table::kPages, [&](const MemoryFile::Record& record) {
-        notify_inval_inode(fds.fuse, Ino{record[0]}, 0, 0);
-      });
-}
+constexpr char kDismiss = 0, kCloseMount = 1;  // messages to the guard
 
 // False if the request is that of an unmount, which has emptied the cache.
 bool fail_request(int fuse_fd, const fuse_in_header& request) {
@@ -52,7 +46,8 @@ bool fail_request(int fuse_fd, const fuse_in_header& request) {
     if (!fail_request(fds.fuse, slot.header())) ::_exit(0);
   std::atomic<bool> done{false};
   std::thread([&] {
-    invalidate_cached_files(fds);
+    for (const Ino file : files_with_cached_pages(fds.memory))
+      notify_inval_inode(fds.fuse, file, 0, 0);
     std::this_thread::sleep_for(kLinger);
     done = true;
   }).detach();
@@ -68,7 +63,8 @@ bool fail_request(int fuse_fd, const fuse_in_header& request) {
   ::_exit(0);
 }
 
-[[noreturn]] void run_guard(const Descriptors& fds, int socket) {
+[[noreturn]] void run_guard(const Descriptors& fds, int socket,
+                            const std::function<bool()>& is_held_elsewhere) {
   sigset_t all;
   sigfillset(&all);
   ::sigprocmask(SIG_SETMASK, &all, nullptr);
@@ -77,14 +73,26 @@ bool fail_request(int fuse_fd, const fuse_in_header& request) {
   keep_only_files({fds.fuse, fds.request_journal, fds.memory[0], fds.memory[1], socket});
   ::close_range(STDIN_FILENO, STDERR_FILENO, 0);
   (void)!::chdir("/");
-  char dismissal = 0;
-  if (TEMP_FAILURE_RETRY(::read(socket, &dismissal, 1)) == 0) close_mount(fds);
+  char message = kDismiss;
+  const bool killed = TEMP_FAILURE_RETRY(::read(socket, &message, 1)) == 0;
+  if (killed ? !is_held_elsewhere || !is_held_elsewhere() : message == kCloseMount)
+    close_mount(fds);
   ::_exit(0);
 }
 
 }  // namespace
 
-MountGuard::MountGuard(const Descriptors& descriptors) : descriptors_(descriptors) {
+std::vector<Ino> files_with_cached_pages(const std::array<int, 2>& memory_files) {
+  std::vector<Ino> files;
+  for (const int fd : memory_files)
+    if (const auto memory = MemoryFile::open(fd))
+      memory->each(MemoryFile::Table::kPages,
+                   [&](const MemoryFile::Record& record) { files.push_back(Ino{record[0]}); });
+  return files;
+}
+
+MountGuard::MountGuard(const Descriptors& descriptors, std::function<bool()> is_held_elsewhere)
+    : descriptors_(descriptors), is_held_elsewhere_(std::move(is_held_elsewhere)) {
   int ends[2];
   ETCFS_ASSERT(::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0);
   socket_ = ends[0];
@@ -95,7 +103,7 @@ void MountGuard::after_fork(bool in_child) {
   if (guard_socket_ < 0) return;
   if (in_child && descriptors_.fuse >= 0) {
     const pid_t guard = ::fork();
-    if (guard == 0) run_guard(descriptors_, guard_socket_);
+    if (guard == 0) run_guard(descriptors_, guard_socket_, is_held_elsewhere_);
     if (guard < 0)
       ETCFS_LOG_WARN("cannot start the mount guard: open files keep cached data if this node dies");
   }
@@ -104,12 +112,12 @@ void MountGuard::after_fork(bool in_child) {
 
 MountGuard::~MountGuard() {
   if (guard_socket_ >= 0) ::close(guard_socket_);
-  ::shutdown(socket_, SHUT_WR);
+  ::send(socket_, &kCloseMount, 1, MSG_NOSIGNAL);
   pollfd exited{socket_, POLLIN, 0};
   ::poll(&exited, 1, kFinishTimeoutMs);
   ::close(socket_);
 }
 
-void MountGuard::dismiss() const { ::send(socket_, "", 1, MSG_NOSIGNAL); }
+void MountGuard::dismiss() const { ::send(socket_, &kDismiss, 1, MSG_NOSIGNAL); }
 
 }  // namespace etcfs::fuse

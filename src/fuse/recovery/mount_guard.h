@@ -7,8 +7,15 @@
 #pragma once
 
 #include <array>
+#include <functional>
+#include <vector>
+
+#include "base/ids.h"
 
 namespace etcfs::fuse {
+
+// Reads the list from the memory files. No serving process may be running.
+std::vector<Ino> files_with_cached_pages(const std::array<int, 2>& memory_files);
 
 class MountGuard {
  public:
@@ -16,7 +23,9 @@ class MountGuard {
     int fuse, request_journal;
     std::array<int, 2> memory;
   };
-  explicit MountGuard(const Descriptors& descriptors);
+  // If the supervisor is killed and `is_held_elsewhere` returns true, the guard leaves the mount
+  // alone. That function is optional and runs in the guard, without the supervisor's files.
+  MountGuard(const Descriptors& descriptors, std::function<bool()> is_held_elsewhere);
   // Wakes the guard and waits a few seconds at most for it to finish.
   ~MountGuard();
   MountGuard(const MountGuard&) = delete;
@@ -30,6 +39,7 @@ class MountGuard {
 
  private:
   const Descriptors descriptors_;
+  const std::function<bool()> is_held_elsewhere_;
   int socket_ = -1;        // serving processes inherit it
   int guard_socket_ = -1;  // until the guard runs
 };

@@ -1,0 +1,218 @@
+#include "daemon/transfer/holder_directory.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/eventfd.h>
+#include <sys/file.h>
+#include <sys/random.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <climits>
+#include <cstring>
+#include <filesystem>
+#include <vector>
+
+#include "base/log.h"
+
+namespace etcfs::daemon {
+namespace {
+
+using block::Fd;
+
+constexpr std::array<std::string_view, 5> kRoleNames{"owner", "successor", "standby", "keeper",
+                                                     "leaving"};
+constexpr const char* kLockFile = "lock";
+constexpr int kReplyTimeoutMs = 1000;
+constexpr std::size_t kMaxIdentityBytes = 2 * PATH_MAX;
+
+Fd new_socket() { return Fd(::socket(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0)); }
+
+// `call` is bind or connect.
+bool at_address(decltype(::connect) call, const Fd& socket, const std::string& path) {
+  sockaddr_un address{.sun_family = AF_UNIX};
+  path.copy(address.sun_path, sizeof address.sun_path - 1);
+  return call(socket.get(), reinterpret_cast<sockaddr*>(&address), sizeof address) == 0;
+}
+
+bool peer_is_root(const Fd& socket) {
+  ucred peer{};
+  socklen_t size = sizeof peer;
+  return ::getsockopt(socket.get(), SOL_SOCKET, SO_PEERCRED, &peer, &size) == 0 && peer.uid == 0;
+}
+
+// The only message of the protocol: a mount's identity, with its descriptors attached.
+struct Offer {
+  explicit Offer(std::string identity) : text(std::move(identity)) {}
+  Offer(const Offer&) = delete;
+
+  using Numbers = std::array<int, HeldMount::kCount>;
+  std::string text;
+  alignas(cmsghdr) char control[CMSG_SPACE(sizeof(Numbers))] = {};
+  iovec data{text.data(), text.size()};
+  msghdr header{
+      .msg_iov = &data, .msg_iovlen = 1, .msg_control = control, .msg_controllen = sizeof control};
+};
+
+void send_offer(const Fd& socket, const HeldMount& mount) {
+  Offer offer(mount.identity);
+  Offer::Numbers numbers{};
+  std::ranges::transform(mount.descriptors, numbers.begin(), &Fd::get);
+  cmsghdr* rights = CMSG_FIRSTHDR(&offer.header);
+  rights->cmsg_level = SOL_SOCKET;
+  rights->cmsg_type = SCM_RIGHTS;
+  rights->cmsg_len = CMSG_LEN(sizeof numbers);
+  std::memcpy(CMSG_DATA(rights), numbers.data(), sizeof numbers);
+  ::sendmsg(socket.get(), &offer.header, MSG_NOSIGNAL | MSG_DONTWAIT);  // a probe has hung up
+}
+
+std::optional<HeldMount> receive_offer(const Fd& socket) {
+  pollfd readable{socket.get(), POLLIN, 0};
+  if (!peer_is_root(socket) || ::poll(&readable, 1, kReplyTimeoutMs) != 1) return std::nullopt;
+  Offer offer(std::string(kMaxIdentityBytes, '\0'));
+  const ssize_t size = ::recvmsg(socket.get(), &offer.header, MSG_CMSG_CLOEXEC);
+  const cmsghdr* rights = size > 0 ? CMSG_FIRSTHDR(&offer.header) : nullptr;
+  if (rights == nullptr || rights->cmsg_type != SCM_RIGHTS) return std::nullopt;
+  HeldMount mount;
+  mount.identity = offer.text.substr(0, static_cast<std::size_t>(size));
+  const std::size_t count = (rights->cmsg_len - CMSG_LEN(0)) / sizeof(int);
+  for (std::size_t i = 0; i < count; i++) {
+    int number = -1;
+    std::memcpy(&number, CMSG_DATA(rights) + i * sizeof number, sizeof number);
+    if (Fd received(number); i < HeldMount::kCount) mount.descriptors[i] = std::move(received);
+  }
+  if (count != HeldMount::kCount) return std::nullopt;
+  return mount;
+}
+
+}  // namespace
+
+HeldMount HeldMount::copy_of(const Supervised& supervised, const std::string& identity) {
+  const auto copy = [](int fd) { return Fd(::fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1)); };
+  return {{copy(supervised.fuse_fd), copy(supervised.memory[0]), copy(supervised.memory[1]),
+           copy(supervised.request_journal), Fd(::eventfd(0, EFD_CLOEXEC))},
+          identity};
+}
+
+Supervised HeldMount::borrow() const {
+  return {.fuse_fd = descriptors[kFuse].get(),
+          .memory = {descriptors[kMemory0].get(), descriptors[kMemory1].get()},
+          .request_journal = descriptors[kJournal].get()};
+}
+
+void HeldMount::end() const { ::eventfd_write(descriptors[kEndEvent].get(), 1); }
+
+bool HeldMount::has_ended() const {
+  // An aborted FUSE connection reports POLLERR.
+  pollfd events[] = {{descriptors[kEndEvent].get(), POLLIN, 0}, {descriptors[kFuse].get(), 0, 0}};
+  return ::poll(events, 2, 0) > 0;
+}
+
+struct HolderDirectory::Peers {
+  std::vector<std::pair<Role, Fd>> connected;
+  bool complete = true;  // false: a holder has changed during the scan, or does not accept
+};
+
+std::string HolderDirectory::open(const std::string& path) {
+  const std::string subject = "handover directory " + path + ": ";
+  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return subject + std::strerror(errno);
+  directory_ = Fd(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  struct stat status {};
+  if (directory_.get() < 0 || ::fstat(directory_.get(), &status) != 0)
+    return subject + std::strerror(errno);
+  if (status.st_uid != 0 || (status.st_mode & (S_IWGRP | S_IWOTH)) != 0)
+    return subject + "root must own it, and no other user may write to it";
+  base_ = fmt::format("/proc/self/fd/{}/", directory_.get());
+  const Fd lock(::open((base_ + kLockFile).c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));
+  return lock.get() < 0 ? subject + "cannot create its lock file: " + std::strerror(errno) : "";
+}
+
+bool HolderDirectory::try_lock() {
+  if (lock_.get() >= 0) return true;
+  Fd file(::openat(directory_.get(), kLockFile, O_RDWR | O_CLOEXEC));
+  if (::flock(file.get(), LOCK_EX | LOCK_NB) != 0) return false;
+  lock_ = std::move(file);
+  return true;
+}
+
+// The socket gets a role only once it listens: other processes remove one that refuses them.
+bool HolderDirectory::listen() {
+  std::uint64_t unique = 0;
+  if (::getrandom(&unique, sizeof unique, 0) < 0) return false;  // layout: pids repeat in pods
+  id_ = fmt::format("{:016x}", unique);
+  name_ = "new." + id_;
+  Fd socket = new_socket();
+  if (::fchmod(socket.get(), 0600) != 0 || !at_address(::bind, socket, base_ + name_) ||
+      ::listen(socket.get(), SOMAXCONN) != 0)
+    return false;
+  listener_ = std::move(socket);
+  return true;
+}
+
+bool HolderDirectory::announce(Role role) {
+  if (listener_.get() >= 0 || listen()) {
+    const auto name = fmt::format("{}.{}", kRoleNames.at(static_cast<std::size_t>(role)), id_);
+    if (name == name_ || ::rename((base_ + name_).c_str(), (base_ + name).c_str()) == 0) {
+      name_ = name;
+      return true;
+    }
+  }
+  if (!std::exchange(failure_logged_, true))
+    ETCFS_LOG_ERROR("cannot offer the mount in the handover directory",
+                    log::field("error", std::strerror(errno)));
+  return false;
+}
+
+void HolderDirectory::withdraw() {
+  if (listener_.get() >= 0) ::unlinkat(directory_.get(), name_.c_str(), 0);
+  listener_ = Fd();
+}
+
+void HolderDirectory::send_copies(const HeldMount& mount) const {
+  for (;;) {
+    const Fd peer(::accept4(listener_.get(), nullptr, nullptr, SOCK_CLOEXEC));
+    if (peer.get() < 0) return;
+    if (peer_is_root(peer)) send_offer(peer, mount);
+  }
+}
+
+HolderDirectory::Peers HolderDirectory::connect_to_others() const {
+  Peers peers;
+  std::error_code error, ignored;
+  for (const auto& entry : std::filesystem::directory_iterator(base_, error)) {
+    const auto* role = std::ranges::find(kRoleNames, entry.path().stem().string());
+    if (role == kRoleNames.end() || entry.path().filename() == name_ || !entry.is_socket(ignored))
+      continue;
+    if (Fd socket = new_socket(); at_address(::connect, socket, entry.path())) {
+      peers.connected.emplace_back(static_cast<Role>(role - kRoleNames.begin()), std::move(socket));
+    } else {
+      if (errno == ECONNREFUSED) ::unlink(entry.path().c_str());  // its process was killed
+      peers.complete = false;
+    }
+  }
+  if (error) peers.complete = false;
+  return peers;
+}
+
+std::set<Role> HolderDirectory::other_roles() const {
+  std::set<Role> roles;
+  for (const Peers peers = connect_to_others(); const auto& [role, socket] : peers.connected)
+    roles.insert(role);
+  return roles;
+}
+
+HolderDirectory::Fetched HolderDirectory::fetch() const {
+  const Peers peers = connect_to_others();
+  bool certain = peers.complete;
+  for (const auto& [role, socket] : peers.connected) {
+    auto mount = receive_offer(socket);
+    if (mount && !mount->has_ended()) return {std::move(mount)};
+    if (!mount) certain = false;
+  }
+  return {std::nullopt, certain};
+}
+
+}  // namespace etcfs::daemon

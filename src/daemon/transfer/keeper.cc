@@ -1,0 +1,139 @@
+#include "daemon/transfer/keeper.h"
+
+#include <algorithm>
+#include <atomic>
+#include <memory>
+#include <vector>
+
+#include "base/log.h"
+#include "daemon/environment/oom_score.h"
+#include "daemon/transfer/container_process.h"
+#include "daemon/transfer/holder_directory.h"
+#include "fuse/namespace_pin.h"
+#include "fuse/notifier.h"
+#include "fuse/recovery/mount_guard.h"
+#include "fuse/thread_pool.h"
+
+namespace etcfs::daemon {
+namespace {
+
+constexpr Nanos kKeeperInterval = std::chrono::milliseconds(50);
+constexpr int kOwnerlessChecks = 3;  // an orderly handover frees the lock for a moment too
+// An invalidation blocks until the next owner serves if the file has a request in flight.
+constexpr unsigned kMaxInvalidationThreads = 256;
+
+// Empties the page cache of a mount without an owner, before other nodes take its files over.
+// Destruction cancels the rest: the next owner knows whether the pages are still valid.
+class CacheInvalidation {
+ public:
+  CacheInvalidation(int fuse_fd, std::vector<Ino> files) : fuse_fd_(fuse_fd) {
+    work_->files = std::move(files);
+    threads_.keep(fuse_fd);
+  }
+  ~CacheInvalidation() { work_->next = work_->files.size(); }
+
+  // Doubles the threads while files remain, so that blocked files do not delay the others.
+  void advance() {
+    if (work_->next >= work_->files.size() || started_ >= kMaxInvalidationThreads) return;
+    for (const unsigned wanted = std::max(4U, 2 * started_); started_ < wanted; started_++)
+      threads_.submit([fd = fuse_fd_, work = work_] {
+        for (std::size_t i = 0; (i = work->next++) < work->files.size();)
+          fuse::notify_inval_inode(fd, work->files[i], 0, 0);
+      });
+  }
+
+ private:
+  struct Work {
+    std::vector<Ino> files;
+    std::atomic<std::size_t> next{0};
+  };
+  const int fuse_fd_;
+  const std::shared_ptr<Work> work_ = std::make_shared<Work>();
+  fuse::ThreadPool threads_{"invalidate", kMaxInvalidationThreads};
+  unsigned started_ = 0;
+};
+
+class Keeper {
+ public:
+  explicit Keeper(HolderDirectory& holders) : holders_(holders) {}
+
+  // Returns false while there may be a mount that the keeper does not hold.
+  bool update(Role role) {
+    if (mount_ && mount_->has_ended()) {
+      ETCFS_LOG_INFO("the kept mount has ended");
+      holders_.withdraw();
+      invalidation_.reset();
+      mount_.reset();
+    }
+    if (!mount_) {
+      auto fetched = holders_.fetch();
+      if (!fetched.mount) return fetched.certain;
+      mount_ = std::move(fetched.mount);
+      ETCFS_LOG_INFO("keeping a mount", log::field("mount", mount_->identity));
+    }
+    const bool announced = holders_.announce(role);
+    holders_.send_copies(*mount_);
+    watch_owner();
+    if (invalidation_) invalidation_->advance();
+    return announced;
+  }
+
+  bool is_last_holder() const {
+    std::set<Role> others = holders_.other_roles();
+    others.erase(Role::kLeaving);
+    return mount_ && others.empty();
+  }
+
+ private:
+  void watch_owner() {
+    if (!holders_.try_lock()) {
+      // Another keeper may have the lock for a moment, so only the role proves an owner.
+      if (ownerless_checks_ > 0 && holders_.other_roles().contains(Role::kOwner)) {
+        ownerless_checks_ = 0;
+        invalidation_.reset();
+      }
+      return;
+    }
+    const Supervised mount = mount_->borrow();
+    // An owner may have come and gone between two checks.
+    if (const auto last = last_to_serve(mount); std::exchange(last_server_, last) != last)
+      invalidation_.reset();
+    std::optional<std::vector<Ino>> files;
+    if (!invalidation_ && ++ownerless_checks_ >= kOwnerlessChecks)
+      files = fuse::files_with_cached_pages(std::to_array(mount.memory));  // needs the lock
+    holders_.unlock();
+    if (!files) return;
+    ETCFS_LOG_WARN("the mount has no owner; its requests wait for the next etcfs");
+    invalidation_.emplace(mount.fuse_fd, std::move(*files));
+  }
+
+  HolderDirectory& holders_;
+  std::optional<HeldMount> mount_;
+  std::optional<CacheInvalidation> invalidation_;
+  std::uint64_t last_server_ = 0;
+  int ownerless_checks_ = 0;
+};
+
+}  // namespace
+
+std::string keep_mount(const std::string& directory, const std::string& ready_file) {
+  if (::geteuid() != 0) return "--keep-mount needs root";
+  HolderDirectory holders;
+  ReadyFile ready(ready_file);
+  if (std::string why = holders.open(directory); !why.empty()) return why;
+  if (std::string why = ready.reset(); !why.empty()) return why;
+  for (const int signal : {SIGHUP, SIGUSR2, SIGPIPE}) ::signal(signal, SIG_IGN);
+  fuse::pin_mount_namespace();
+  set_oom_score(kOomExempt);
+  Keeper keeper(holders);
+  while (!wait_for_stop_signal(kKeeperInterval))
+    if (keeper.update(Role::kKeeper)) ready.create();
+  for (bool first = true;; first = false) {
+    keeper.update(Role::kLeaving);
+    if (!keeper.is_last_holder()) return {};
+    if (first) ETCFS_LOG_WARN("waiting for another holder; a second signal ends the mount");
+    if (wait_for_stop_signal(kKeeperInterval)) return {};
+  }
+}
+
+}  // namespace etcfs::daemon
