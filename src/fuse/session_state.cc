@@ -33,15 +33,7 @@ bool is_mapped_write(const fuse_in_header& header) {
 bool Session::Impl::answer_refusal(const fuse_in_header& header) {
   const bool mapped = stale_pages && is_mapped_write(header);
   if (!refusal && !mapped) return false;
-  switch (header.opcode) {
-    case FUSE_INIT:
-    case FUSE_INTERRUPT:
-    case FUSE_FORGET:
-    case FUSE_BATCH_FORGET:
-      return false;
-    default:
-      break;
-  }
+  if (header.opcode == FUSE_INIT || takes_no_reply(header)) return false;
   reply_raw(header, errno_of(refusal.value_or(Reason::kIo)));
   return true;
 }

@@ -10,6 +10,7 @@
 #include <cstring>
 
 #include "base/assert.h"
+#include "base/log.h"
 #include "fuse/notifier.h"
 #include "fuse/protocol.h"
 
@@ -114,6 +115,11 @@ void RequestJournal::release(Slot slot) {
   empty_.push_back(slot);
 }
 
-void requeue_unjournaled_requests(int fuse_fd) { notify_resend(fuse_fd); }
+void requeue_unjournaled_requests(int fuse_fd) {
+  if (const int error = notify_resend(fuse_fd); error != 0)
+    ETCFS_LOG_WARN(
+        "the kernel cannot resend requests: calls that release 0.1 was serving will hang",
+        log::field("errno", error));
+}
 
 }  // namespace etcfs::fuse
