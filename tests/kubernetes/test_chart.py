@@ -260,6 +260,7 @@ class Scripts(ChartTest):
         self.assertEqual(self.identity(), identity)
 
     def test_the_first_mount_waits_for_mkfs(self):
+        (self.dir / "host").mkdir(0o755)
         connection = [*self.start_etcd(), "--fs=a"]
         mount = self.start(*self.commands["mount"], *connection, "--", "echo", "a  $b",
                            stdout=subprocess.PIPE, stderr=subprocess.PIPE)

@@ -62,7 +62,7 @@ etcd:
       requests: {cpu: 100m, memory: 256Mi}
 
 mount:
-  ttl: 10s # longer than the daemon's default, so that kubelet can restart a container within it
+  ttl: 15s # longer than the daemon's default, so that kubelet can restart a container within it
   fenceAgent: none # pr or command:PATH; see docs/runbooks/fencing.md
   handoverWaitSeconds: 60 # how long a terminating pod keeps serving while it waits for its replacement
   extraArgs: [] # options of docs/configuration.md, such as --dirty-bytes=1G

@@ -16,7 +16,6 @@ filesystem_exists() {
 
 # An existing mount needs its new daemon at once, and any call on the mount point could block until then.
 if ! grep -qF " $MOUNTPOINT " /proc/self/mountinfo; then
-  mkdir -p "$MOUNTPOINT"
   chmod 700 "${MOUNTPOINT%/*}"
   until filesystem_exists "$@"; do
     echo "waiting for etcd and the filesystem; a new disk needs the chart value mkfs.enabled=true" >&2
