@@ -2,6 +2,8 @@
 include(GNUInstallDirs)
 install(TARGETS etcfs RUNTIME DESTINATION ${CMAKE_INSTALL_SBINDIR})
 install(TARGETS etcfsctl RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
+# The CSI driver ships in the container image, not in the packages.
+install(TARGETS etcfs-csi RUNTIME DESTINATION ${CMAKE_INSTALL_SBINDIR} COMPONENT csi EXCLUDE_FROM_ALL)
 install(PROGRAMS running-mounts DESTINATION libexec/etcfs)
 install(FILES etcfs.toml.example needrestart.conf DESTINATION share/etcfs)
 install(PROGRAMS fence/ebs-force-detach DESTINATION share/etcfs/fence)

@@ -49,7 +49,10 @@ Mount to_mount(libmnt_fs* entry) {
           .sync = has("sync"),
           .mountpoint = text(::mnt_fs_get_target(entry)),
           .source = text(::mnt_fs_get_source(entry)),
-          .type = text(::mnt_fs_get_fstype(entry))};
+          .type = text(::mnt_fs_get_fstype(entry)),
+          .id = ::mnt_fs_get_id(entry),
+          .root = text(::mnt_fs_get_root(entry)),
+          .vfs_options = text(::mnt_fs_get_vfs_options(entry))};
 }
 
 }  // namespace

@@ -18,6 +18,10 @@ struct Mount {
   bool read_only = false;
   bool sync = false;
   std::string mountpoint, source, type;
+  // Of this mount alone:
+  int id = 0;
+  std::string root;         // the directory of the filesystem that it shows
+  std::string vfs_options;  // such as ro,nosuid
 
   bool is_etcfs() const { return type == "fuse.etcfs" || type == "fuseblk.etcfs"; }
 };

@@ -77,6 +77,9 @@ class Reference(unittest.TestCase):
                 self.assertEqual(options("etcfsctl", command) - common - set(re.findall(OPTION, text)), set())
                 self.assertEqual(set(subcommands("etcfsctl", command)) - set(re.findall(r"\w+", text)), set())
 
+    def test_csi_options(self):
+        self.assertEqual(set(re.findall(OPTION, sections(DOCS / "commands.md")["etcfs-csi"])), options("etcfs-csi"))
+
     def test_daemon_options(self):
         table = sections(DOCS / "configuration.md")["Options of the daemon"]
         documented = re.findall(r"`-?([\w-]+)`", " ".join(re.findall(r"^\|[^|]*", table, re.M)))

@@ -20,6 +20,10 @@ if(TARGET etcfs AND TARGET etcfsctl)
                            ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
     endforeach()
   endforeach()
+  # The script names Debian's Python, which has the gRPC module.
+  add_test(NAME e2e.csi COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_csi.py)
+  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT 300
+                       ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
   # It calls sync(2), which would flush the mounts of other tests and wait for their stopped nodes.
   set_tests_properties(e2e.barriers PROPERTIES RUN_SERIAL TRUE)
   # Dead nodes are cut off here, so another process has their place when they come back.

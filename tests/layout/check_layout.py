@@ -24,15 +24,16 @@ LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may us
 # Headers of a library, and the folders whose own headers may include them. Sources (.cc) of other
 # folders may not either, but for the daemon's start-up, which hands over to them.
 LIBRARIES = (
-    (re.compile(r"^(grpc|grpcpp|grpc\+\+)/|\.grpc\.pb\.h$"), ("src/meta/etcd",)),
-    (re.compile(r"\.pb\.h$"), ("src/meta/schema", "src/meta/etcd")),
+    (re.compile(r"^(grpc|grpcpp|grpc\+\+)/|\.grpc\.pb\.h$"), ("src/meta/etcd", "src/csi")),
+    (re.compile(r"\.pb\.h$"), ("src/meta/schema", "src/meta/etcd", "src/csi")),
     (re.compile(r"^google/protobuf/"), ("src/meta/schema", "src/meta/etcd")),
     (re.compile(r"^(fuse3/)?fuse(_lowlevel|_kernel|_opt|_common)?\.h$"), ("src/fuse",)),
     (re.compile(r"^liburing"), ("src/block",)),
 )
 
 # Real implementations of seams own OS threads and the OS's clocks; nothing else does.
-SEAMS = ("src/rt/", "src/meta/etcd/", "src/block/uring", "src/fuse/", "src/daemon/supervisor",
+# The CSI driver is a client of a mount and is never simulated.
+SEAMS = ("src/rt/", "src/csi/", "src/meta/etcd/", "src/block/uring", "src/fuse/", "src/daemon/supervisor",
          "src/daemon/main.cc")
 BANNED = (
     ("std::thread", re.compile(r"\bstd::j?thread\b"), SEAMS),
