@@ -18,7 +18,8 @@ constexpr auto kIdleTime = std::chrono::seconds(10);
 }  // namespace
 
 void keep_only_files(const std::set<int>& kept) {
-  ETCFS_ASSERT(::unshare(CLONE_FILES) == 0);
+  // Container runtimes deny unshare() to unprivileged processes.
+  ETCFS_ASSERT(::unshare(CLONE_FILES) == 0 || ::close_range(~0U, ~0U, CLOSE_RANGE_UNSHARE) == 0);
   unsigned from = STDERR_FILENO + 1;
   for (int fd : kept) {
     if (from < static_cast<unsigned>(fd)) ::close_range(from, static_cast<unsigned>(fd) - 1, 0);
