@@ -68,6 +68,7 @@ struct Config {
   std::uint64_t scrub_data_rate = cluster::scrub::Options().data_rate;
   std::string handover_dir, ready_file;
   Nanos handover_wait = std::chrono::seconds(60);
+  bool standby = false;
   bool keep_only = false;       // --keep-mount: only handover_dir and ready_file are set
   std::set<std::string> given;  // names of the options that the user has set
 

@@ -252,6 +252,7 @@ int supervise(Startup& startup, const Supervision& how) {
   for (bool first = true;; first = false) {
     supervised.last_try = told.signal != 0 && now_s() - told.when >= kPatienceS;
     supervised.goes_on = last_to_serve(supervised) != 0;
+    supervised.starts++;
     set_oom_score(kOomExempt);
     if (!guard)
       guard.emplace(fuse::MountGuard::Descriptors{supervised.fuse_fd, supervised.request_journal,

@@ -20,6 +20,7 @@ struct Supervised {
   bool give_up = false;      // it has died too often on what is there
   bool last_try = false;     // it was to end long ago: if it cannot even start, that is the end
   unsigned crashes = 0;      // since a process last sealed its memory file
+  unsigned starts = 0;       // of serving processes, in this call of supervise()
 };
 
 // The number of the last process that has come to serve; another can go on after it. 0: none has.

@@ -49,6 +49,7 @@ constexpr auto kKeys = std::to_array<std::string_view>({"etcd",
                                                         "scrub-data-rate",
                                                         "handover-dir",
                                                         "handover-wait",
+                                                        "standby",
                                                         "ready-file"});
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 

@@ -162,6 +162,35 @@ class MountHandover(testbed.Case):
         with self.undisturbed_writer():
             self.kill_container(self.etcfs())
 
+    def test_standby_serves_until_the_killed_container_restarts(self):
+        owner, standby = self.etcfs(), self.etcfs("--standby")
+        self.assertNotIn("yielded", owner.log.read_text())
+        with self.undisturbed_writer():
+            for _ in range(2):
+                self.kill_container(owner)
+                os.statvfs(self.point)
+                owner = self.etcfs()
+            self.terminate(standby)
+
+    def test_terminated_owner_resumes_if_the_next_one_cannot_start(self):
+        owner = self.etcfs()
+        with self.undisturbed_writer():
+            wrong = self.etcfs(device=self.bed.make_device(name="empty.img"), ready=False)
+            self.wait_for_log(wrong, "cannot take the mount over yet")
+            owner.terminate()
+            self.wait_for_log(wrong, "yielded")
+            os.statvfs(self.point)
+            self.terminate(wrong)
+
+    def test_detached_mount_is_written_back_and_ended(self):
+        owner, _ = self.etcfs(), self.keeper()
+        with self.cached_file():
+            self.file.write_bytes(b"unsynced")
+            testbed.run(["umount", "-l", self.point])
+            self.kill_container(owner)
+            self.assertEqual(0, self.etcfs(ready=False).wait(30))
+        self.assertEqual(b"unsynced", (self.b / self.node).read_bytes())
+
     def test_wrong_settings_do_not_displace_the_owner(self):
         owner = self.etcfs()
         with self.undisturbed_writer():
@@ -201,7 +230,9 @@ class MountHandover(testbed.Case):
             self.kill_container(owner)
             (self.b / self.node).write_bytes(b"new")
             reading = read()
+            rival = self.etcfs(ttl=1, ready=False)  # both must wait a TTL before they can serve
             self.etcfs(ttl=1)
+            wait_until(rival.ready.exists, "both have served")
             self.assertEqual(b"new", reading.result(30))
 
     def test_mount_without_any_holder_is_replaced(self):
@@ -251,4 +282,4 @@ class MountHandover(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main()
+    testbed.main(240)

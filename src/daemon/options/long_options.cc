@@ -177,6 +177,8 @@ const std::vector<OptionSpec>& long_options() {
        "Take over the mount of another etcfs with this directory, and pass it to the next one"},
       {"handover-wait", duration(&Config::handover_wait, 0s),
        "With handover-dir: time to wait for a successor after SIGTERM, before unmounting"},
+      {"standby", on_off(&Config::standby),
+       "With handover-dir: serve the mount only while no other etcfs does"},
       {"ready-file", text("PATH", &Config::ready_file),
        "With handover-dir or keep-mount: empty file to create when this process is ready"},
       {"log-level", log_level(), "debug, info, warn or error"},

@@ -90,6 +90,7 @@ std::string complete(Config& config) {
     return "--handover-dir needs --foreground";
   if (!config.ready_file.empty() && config.handover_dir.empty())
     return "--ready-file needs --handover-dir";
+  if (config.standby && config.handover_dir.empty()) return "--standby needs --handover-dir";
   if (config.node.empty()) config.node = host_name().substr(0, kMaxNodeName);
   if (!meta::valid_node_name(config.node))
     return "the host name " + in_quotes(config.node) + " is not a valid node name: give --node";

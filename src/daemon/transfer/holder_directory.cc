@@ -23,8 +23,8 @@ namespace {
 
 using block::Fd;
 
-constexpr std::array<std::string_view, 5> kRoleNames{"owner", "successor", "standby", "keeper",
-                                                     "leaving"};
+constexpr std::array<std::string_view, 6> kRoleNames{"owner",   "starting", "successor",
+                                                     "standby", "keeper",   "leaving"};
 constexpr const char* kLockFile = "lock";
 constexpr int kReplyTimeoutMs = 1000;
 constexpr std::size_t kMaxIdentityBytes = 2 * PATH_MAX;

@@ -17,10 +17,11 @@ namespace etcfs::daemon {
 
 enum class Role {
   kOwner,      // has the lock and serves
+  kStarting,   // has the lock and does not serve yet
   kSuccessor,  // asks the owner to yield
   kStandby,    // serves if the owner leaves or dies
   kKeeper,     // never serves
-  kLeaving,    // exits as soon as that is safe, so no other holder may rely on it
+  kLeaving,    // a keeper that waits to exit, on which no other keeper may rely
 };
 
 // Everything that keeps a mount alive.

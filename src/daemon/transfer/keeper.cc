@@ -88,6 +88,7 @@ class Keeper {
   void watch_owner() {
     if (!holders_.try_lock()) {
       // Another keeper may have the lock for a moment, so only the role proves an owner.
+      // The invalidation continues until that owner serves.
       if (ownerless_checks_ > 0 && holders_.other_roles().contains(Role::kOwner)) {
         ownerless_checks_ = 0;
         invalidation_.reset();

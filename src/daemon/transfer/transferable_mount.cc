@@ -24,9 +24,10 @@ namespace {
 using namespace std::chrono_literals;
 using WallTimer = std::chrono::steady_clock;  // layout: the supervisor has no runtime
 
-constexpr Nanos kSuccessorInterval = 2ms, kStandbyInterval = 20ms;
+constexpr Nanos kSuccessorInterval = 2ms, kStandbyInterval = 50ms;
 constexpr Nanos kYieldTimeout = 1s;  // for the successor to take the lock
 constexpr Nanos kHandoverRetry = 5s;
+constexpr Nanos kFailedStartBackoff = 60s;
 
 // A container runtime makes a new device node for each container. The lock that proves the end of a
 // process's I/O belongs to the node, so all containers must open the same one.
@@ -49,8 +50,11 @@ bool is_held_elsewhere(const std::string& directory) {
   constexpr int kLockTries = 100, kLockPauseMs = 10;
   static HolderDirectory holders;
   if (!holders.open(directory).empty()) return false;
-  for (int i = 0; i < kLockTries; i++, ::poll(nullptr, 0, kLockPauseMs))
-    if (holders.try_lock()) return holders.fetch().mount.has_value();
+  for (int i = 0; i < kLockTries; i++, ::poll(nullptr, 0, kLockPauseMs)) {
+    if (!holders.try_lock()) continue;
+    if (const auto found = holders.fetch(); found.certain) return found.mount.has_value();
+    holders.unlock();
+  }
   return true;
 }
 
@@ -103,20 +107,20 @@ class Ownership {
   std::optional<Supervised> acquire() {
     const bool yielded = mount_.has_value();
     const auto begin = WallTimer::now();
+    if (yielded) served_before_ = last_to_serve(mount_->borrow());
     holders_.unlock();
-    SettingsCheck check(yielded ? begin + kHandoverRetry : begin);
+    SettingsCheck check(yielded ? begin + kFailedStartBackoff : begin);
     for (Role role = Role::kStandby;;) {
-      const bool may_lock = !yielded || WallTimer::now() >= begin + kYieldTimeout;
-      const bool locked = may_lock && holders_.try_lock();
+      const bool locked = yielded ? WallTimer::now() >= begin + kYieldTimeout && holders_.try_lock()
+                                  : try_first_lock(role);
       const bool certain = refresh_mount();
       if (!mount_ && (has_served_ || stop_at_)) return std::nullopt;
       if (locked && certain) break;
-      if (locked) holders_.unlock();
+      holders_.unlock();
       if (mount_) {
-        role = stop_at_ ? Role::kLeaving : Role::kStandby;
-        if (!stop_at_ && !has_served_ && check.has_passed(config_, *mount_))
-          role = Role::kSuccessor;
-        holders_.announce(role);
+        const bool fit = !stop_at_ && !has_served_ && check.has_passed(config_, *mount_);
+        role = fit && !config_.standby ? Role::kSuccessor : Role::kStandby;
+        if (holders_.announce(role) && fit && config_.standby) ready_.create();
         holders_.send_copies(*mount_);
         if (stop_at_ && holders_.other_roles().contains(Role::kOwner)) return std::nullopt;
       }
@@ -124,10 +128,14 @@ class Ownership {
         defer_stop();
     }
     if (!mount_) return Supervised();
-    if (yielded) no_yield_before_ = WallTimer::now() + kHandoverRetry;
+    // If our own handover has failed, serve for a while before the next try.
+    if (yielded && last_to_serve(mount_->borrow()) == served_before_)
+      no_yield_before_ = WallTimer::now() + kHandoverRetry;
     require_compatible();  // a newer program may have served meanwhile
     served_before_ = last_to_serve(mount_->borrow());
     ETCFS_LOG_INFO("taking over the mount", log::field("mountpoint", config_.mountpoint));
+    detached_ = mounted_device(config_.mountpoint).empty();
+    if (detached_) ETCFS_LOG_WARN("the mount is detached: writing its data back and ending it");
     return mount_->borrow();
   }
 
@@ -137,14 +145,18 @@ class Ownership {
     const bool serves = last_to_serve(supervised) > served_before_;
     if (!mount_ && !serves) return kServe;
     if (!mount_) mount_ = HeldMount::copy_of(supervised, identity());
-    if (holders_.announce(Role::kOwner) && serves) {
+    if (holders_.announce(serves ? Role::kOwner : Role::kStarting) && serves) {
       has_served_ = true;
       ready_.create();
     }
     holders_.send_copies(*mount_);
+    if (detached_) return kStop;
+    // A first start may take a TTL, and is not interrupted. After a failure, another process tries.
+    if (!serves && supervised.starts == 1) return kServe;
     const std::set<Role> others = holders_.other_roles();
     const auto now = WallTimer::now();
-    if (others.contains(Role::kSuccessor) || (stop_at_ && others.contains(Role::kStandby)))
+    if (others.contains(Role::kSuccessor) ||
+        ((stop_at_ || !serves) && others.contains(Role::kStandby)))
       return now >= no_yield_before_ ? kYield : kServe;
     return stop_at_ && now >= *stop_at_ ? kStop : kServe;
   }
@@ -167,6 +179,12 @@ class Ownership {
     Startup().fail(why, kFailedToStart);
   }
 
+  // A standby lets a successor go first, and with --standby it makes no new mount.
+  bool try_first_lock(Role role) {
+    if ((config_.standby && !mount_) || !holders_.try_lock()) return false;
+    return role == Role::kSuccessor || !holders_.other_roles().contains(Role::kSuccessor);
+  }
+
   std::string identity() const {
     return fmt::format("fs={} node={} fuseblk={} mountpoint={}", config_.fs_name, config_.node,
                        config_.mount.fuseblk, config_.mountpoint);
@@ -177,7 +195,9 @@ class Ownership {
     if (mount_->identity != identity())
       fail(subject + "it has " + mount_->identity + ", but the settings say " + identity());
     if (!has_our_layout(mount_->borrow()))
-      fail(subject + "this version cannot read its shared memory; unmount it first");
+      fail(subject +
+           "this version cannot read its shared memory; unmount it while the previous "
+           "version serves it");
   }
 
   // Returns false if there may be a mount that this process does not hold.
@@ -199,7 +219,7 @@ class Ownership {
   ReadyFile ready_;
   std::optional<HeldMount> mount_;
   std::uint64_t served_before_ = 0;
-  bool has_served_ = false;
+  bool has_served_ = false, detached_ = false;
   std::optional<WallTimer::time_point> stop_at_;
   WallTimer::time_point no_yield_before_;
 };
