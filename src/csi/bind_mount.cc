@@ -132,10 +132,12 @@ Status attach_bind(const Fd& bind, const Fd& target) {
   return system_failure("attach a bind mount with", "move_mount");
 }
 
-Status detach_mount(const std::string& path) {
+Status detach_mount(const std::string& path, MountPoint point) {
   // A call that waits for the filesystem would make a plain unmount fail with EBUSY.
   if (::umount2(path.c_str(), MNT_DETACH | UMOUNT_NOFOLLOW) != 0)
     return system_failure("unmount", path);
+  // Dropping the last reference to a fuseblk filesystem waits for its daemon.
+  std::thread([directory = std::move(point.directory)] {}).detach();
   return {};
 }
 

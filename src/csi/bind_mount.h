@@ -43,7 +43,7 @@ Outcome<Fd> prepare_bind(const Fd& source, unsigned flags, const std::string& sc
 // kNotFound if the kernel regards either directory as deleted.
 Status attach_bind(const Fd& bind, const Fd& target);
 
-// Detaches the topmost mount.
-Status detach_mount(const std::string& path);
+// Detaches the topmost mount on `path`, which `point` describes.
+Status detach_mount(const std::string& path, MountPoint point);
 
 }  // namespace etcfs::csi

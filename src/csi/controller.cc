@@ -38,6 +38,7 @@ Status check_supported(const v1::ValidateRequest& request,
 }  // namespace
 
 v1::ControllerCapabilities Controller::capabilities() {
+  purger_.wake();  // a provisioner makes this call when it starts
   using Reply = v1::ControllerCapabilities;
   Reply reply;
   for (const auto type : {Reply::CREATE_DELETE_VOLUME, Reply::LIST_VOLUMES, Reply::GET_CAPACITY,

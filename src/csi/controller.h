@@ -13,7 +13,7 @@ class Controller {
              BackgroundTask& purger)
       : settings_(settings), store_(store), workers_(workers), purger_(purger) {}
 
-  static v1::ControllerCapabilities capabilities();
+  v1::ControllerCapabilities capabilities();
   Outcome<v1::CreateReply> create(const v1::CreateRequest& request, Timeout timeout);
   Outcome<v1::Empty> remove(const v1::DeleteRequest& request, Timeout timeout);
   Outcome<v1::ExpandReply> expand(const v1::ExpandRequest& request, Timeout timeout);

@@ -20,6 +20,7 @@ enum class Code {  // numbered as in gRPC
   kOutOfRange = 11,
   kInternal = 13,
   kUnavailable = 14,
+  kDataLoss = 15,
 };
 
 struct Failure {

@@ -49,7 +49,7 @@ Status bind_over_stale(const OpenVolume& volume, unsigned flags, const std::stri
     Status attached = attach_bind(bind, target.directory);
     const bool deleted = target.mount && target.mount->root.ends_with("//deleted");
     if (attached || !deleted) return attached;
-    CSI_CHECK(detach_mount(path));
+    CSI_CHECK(detach_mount(path, std::move(target)));
     CSI_TRY(target, inspect_mount_point(path));
   }
 }
@@ -103,14 +103,14 @@ Status Publisher::unpublish(const std::string& target) {
   const std::lock_guard guard(mutex_);
   for (Pending& pending : pending_) pending.aborted |= pending.target == target;
   for (;;) {
-    const auto point = inspect_mount_point(target);
+    auto point = inspect_mount_point(target);
     if (point.failed_with(Code::kNotFound)) return {};
     CSI_CHECK(point);
     if (!point->mount) break;
     if (!point->mount->is_etcfs() || point->mount->root == "/")
       return Failure{Code::kFailedPrecondition,
                      "the mount on the target path is not an EtcFS volume"};
-    CSI_CHECK(detach_mount(target));
+    CSI_CHECK(detach_mount(target, std::move(*point)));
   }
   if (::rmdir(target.c_str()) != 0 && errno != ENOENT) return system_failure("remove", target);
   ETCFS_LOG_INFO("volume unpublished", log::field("target", target));

@@ -130,8 +130,10 @@ void serve(const Settings& settings) {
   BackgroundTask purger, rebinder;
   const Fd mount_table(::open("/proc/self/mountinfo", O_RDONLY | O_CLOEXEC));
   purger.start([&] { return purge_step(store); });
-  if (!settings.kubelet_dir.empty())
-    rebinder.start([&] { return rebind_step(publisher, mount_table); });
+  rebinder.start([&] { return rebind_step(publisher, mount_table); });
+  // A process cannot exit while it has a file open on a hung mount, and pods cannot end without the
+  // node's driver. So that driver purges only once it is also used as a controller.
+  (settings.kubelet_dir.empty() ? purger : rebinder).wake();
 
   Controller controller(settings, store, workers, purger);
   Node node(settings, store, workers, publisher);

@@ -68,7 +68,7 @@ class ControllerService final : public v1::Controller::Service {
 
   grpc::Status ControllerGetCapabilities(Call*, const v1::Empty*,
                                          v1::ControllerCapabilities* reply) override {
-    *reply = Controller::capabilities();
+    *reply = controller_.capabilities();
     return grpc::Status::OK;
   }
   grpc::Status CreateVolume(Call* call, const v1::CreateRequest* request,

@@ -84,7 +84,7 @@ Outcome<std::optional<VolumeRecord>> read_record(const Fd& root, const std::stri
   fields >> record.capacity_bytes >> std::oct >> record.ownership.mode >> std::dec >>
       record.ownership.uid >> record.ownership.gid;
   if (!fields)
-    return Failure{Code::kInternal, "the attribute " + in_quotes(attribute_of(id)) + " is damaged"};
+    return Failure{Code::kDataLoss, "the attribute " + in_quotes(attribute_of(id)) + " is damaged"};
   return std::optional(record);
 }
 
@@ -167,7 +167,8 @@ Outcome<bool> VolumeStore::is_bound(const std::string& id) const {
   CSI_TRY(const MountPoint root, mounted());
   CSI_TRY(const auto mounts, etcfs_mounts());
   return std::ranges::any_of(mounts, [&](const input::Mount& mount) {
-    return mount.device == root.mount->device && mount.root == '/' + id;
+    return mount.device == root.mount->device && (mount.root + '/').starts_with('/' + id + '/') &&
+           !mount.root.ends_with("//deleted");
   });
 }
 
@@ -284,7 +285,8 @@ Outcome<std::vector<ListedVolume>> VolumeStore::list(const std::string& after,
   std::vector<ListedVolume> volumes;
   for (auto name = std::ranges::upper_bound(names, after);
        name != names.end() && volumes.size() < limit; ++name) {
-    const auto found = read_record(root, *name);
+    auto found = read_record(root, *name);
+    if (found.failed_with(Code::kDataLoss)) found = std::optional(VolumeRecord());
     if (found.failed_with(Code::kNotFound)) continue;
     CSI_CHECK(found);
     if (*found) volumes.push_back({*name, (*found)->capacity_bytes});

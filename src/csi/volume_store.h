@@ -50,7 +50,7 @@ class VolumeStore {
   static std::string id_for(const std::string& name);
   // Whether `bind` was made from the volume, going by the mount table alone.
   static bool is_bind_of(const input::Mount& bind, const std::string& id);
-  // Whether a mount in this namespace shows the volume.
+  // Whether a mount in this namespace shows the volume or a part of it.
   Outcome<bool> is_bound(const std::string& id) const;
   // kUnavailable unless EtcFS is mounted on the mount point.
   Outcome<MountPoint> mounted() const;

@@ -48,11 +48,14 @@ Status Workers::start_and_wait(std::unique_lock<std::mutex>& lock, const std::st
 
 void BackgroundTask::start(std::function<Timeout()> step) {
   std::thread([this, step = std::move(step)] {
+    const auto woken = [&] { return std::exchange(woken_, false); };
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, woken);
     for (;;) {
+      lock.unlock();
       const Timeout pause = step();
-      std::unique_lock lock(mutex_);
-      changed_.wait_for(lock, pause, [&] { return woken_; });
-      woken_ = false;
+      lock.lock();
+      changed_.wait_for(lock, pause, woken);
     }
   }).detach();
 }

@@ -42,7 +42,7 @@ class Workers {
   std::size_t callers_ = 0;
 };
 
-// Repeats a step, which returns the pause before its next run.
+// Repeats a step, which returns the pause before its next run. The first run waits for wake().
 class BackgroundTask {
  public:
   void start(std::function<Timeout()> step);

@@ -34,6 +34,7 @@ def ownership(path):
 
 class CsiCase(testbed.Case):
     nodes = ("a", "b")
+    mount_args = ("--ttl", "20")  # a stopped node must not be fenced
 
     def setUp(self):
         run(["mount", "--make-rshared", "/"])  # of this test's own namespace
@@ -267,6 +268,14 @@ class Controller(CsiCase):
             self.assertNotIn(name, self.listed())
         [attribute] = os.listxattr(volume)
         self.assertIn("not permitted", run(["setfattr", "-x", attribute, volume], check=False, user=12).stdout)
+        self.publish(f"{self.name}/inner")
+        with self.fails("FAILED_PRECONDITION", "still published"):
+            self.delete(self.name)
+        self.addCleanup(os.removexattr, volume, attribute)
+        os.setxattr(volume, attribute, b"damaged")
+        with self.fails("DATA_LOSS"):
+            self.delete(self.name)
+        self.assertEqual(0, self.listed()[self.name])
 
     def test_expand(self):
         def expand(*capacity, volume=self.name, **fields):
@@ -443,6 +452,16 @@ class Node(CsiCase):
 
 
 class Outages(CsiCase):
+    @contextlib.contextmanager
+    def stopped(self, node):
+        self.bed.signal(node, signal.SIGSTOP)
+        try:
+            status = pathlib.Path(f"/proc/{self.bed.serving(node)}/stat")
+            wait_for(lambda: ") T " in status.read_text())
+            yield
+        finally:
+            self.bed.signal(node, signal.SIGCONT)
+
     def test_a_bare_mount_point_is_never_used(self):
         bare = self.kubelet / "bare"
         self.csi = self.driver(bare)
@@ -458,8 +477,7 @@ class Outages(CsiCase):
     def test_hung_mount(self):
         target, late = self.publish(self.create().volume_id), self.target()
         self.csi = self.driver(self.a, timeout="100ms")
-        self.bed.signal("a", signal.SIGSTOP)
-        try:
+        with self.stopped("a"):
             with self.fails("UNAVAILABLE", "did not answer"):
                 self.publish(self.name, late)
             with self.fails("ABORTED", "pending"):
@@ -470,11 +488,18 @@ class Outages(CsiCase):
             self.unpublish(target)
             self.assertEqual({"UNAVAILABLE"}, {call.code().name for call in calls})
             wait_for(lambda: self.csi.threads() < 100)
-        finally:
-            self.bed.signal("a", signal.SIGCONT)
         wait_for(lambda: not self.csi.start("CreateVolume", name=self.name,
                                             volume_capabilities=[capability()]).exception())
         self.assertFalse(late.exists())
+
+    def test_last_bind_of_a_hung_mount(self):
+        mountpoint = self.bed.mount("d")
+        self.csi = self.driver(mountpoint, "--kubelet-dir", self.kubelet)
+        target = self.publish(self.create().volume_id)
+        self.assertEqual(0, testbed.libc.umount2(bytes(mountpoint), testbed.MNT_DETACH))
+        with self.stopped("d"):
+            self.unpublish(target)
+        wait_for(lambda: not self.bed.pid("d"))
 
     def test_lost_mount(self):
         mountpoint = self.bed.mount("c")
