@@ -27,6 +27,8 @@ mkfs:
 nodeSelector: {}
 nodeAffinity: {}
 tolerations: []
+# For the mount and CSI pods. Otherwise a new taint can remove them while applications still use their volumes.
+tolerateAllTaints: true
 
 kubeletDir: /var/lib/kubelet
 hostDir: /var/lib/etcfs # each node mounts the filesystem at HOSTDIR/RELEASE/mnt

@@ -72,9 +72,18 @@ imagePullSecrets:
 {{- end }}
 
 {{- define "etcfs.onDiskNodes" -}}
+{{ include "etcfs.diskNodes" . }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{- define "etcfs.onEveryDiskNode" -}}
+{{ include "etcfs.diskNodes" . }}
+tolerations: {{ .Values.tolerateAllTaints | ternary (list (dict "operator" "Exists")) .Values.tolerations | toJson }}
+{{- end }}
+
+{{- define "etcfs.diskNodes" -}}
 {{ include "etcfs.podDefaults" . }}
 nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
-tolerations: {{ toJson .Values.tolerations }}
 {{- with .Values.nodeAffinity }}
 affinity:
   nodeAffinity: {{ toJson . }}
@@ -95,7 +104,24 @@ readinessProbe:
   timeoutSeconds: 5
 {{- end }}
 
+{{- /* runc creates no volumeDevices in a container that has the host's /dev, so another container looks the claim up. */}}
+{{- define "etcfs.linkDevice" -}}
+initContainers:
+  - name: link-device
+    {{- include "etcfs.image" . | nindent 4 }}
+    {{- include "etcfs.script" (list . "link-device") | nindent 4 }}
+    args: [/dev/claim, {{ include "etcfs.devicePath" . }}]
+    {{- include "etcfs.unprivileged" 0 | nindent 4 }}
+    resources:
+      requests: {cpu: 10m, memory: 16Mi}
+    volumeDevices:
+      - {name: device, devicePath: /dev/claim}
+    volumeMounts:
+      - {name: device-link, mountPath: /device}
+{{- end }}
+
 {{- define "etcfs.deviceClaim" -}}
+- {name: device-link, emptyDir: {medium: Memory}} # a reboot can rename the disk, and must remove the link
 - name: device
   persistentVolumeClaim:
     claimName: {{ .Values.device.existingClaim | default (printf "%s-device" .Release.Name) | quote }}

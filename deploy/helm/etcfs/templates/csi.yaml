@@ -25,7 +25,7 @@ spec:
       labels: {{- include "etcfs.selector" $self | nindent 8 }}
       annotations: {{ toJson .Values.csi.podAnnotations }}
     spec:
-      {{- include "etcfs.onDiskNodes" . | nindent 6 }}
+      {{- include "etcfs.onEveryDiskNode" . | nindent 6 }}
       automountServiceAccountToken: false
       priorityClassName: {{ toJson .Values.csi.priorityClassName }}
       # A keeper that is the last holder of a mount waits for the next one.

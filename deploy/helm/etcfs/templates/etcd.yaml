@@ -35,7 +35,6 @@ spec:
   serviceName: {{ $name }}
   replicas: 3
   podManagementPolicy: Parallel
-  minReadySeconds: {{ $etcd.minReadySeconds }}
   selector:
     matchLabels: {{- include "etcfs.selector" $self | nindent 6 }}
   template:
@@ -95,6 +94,8 @@ spec:
           # A full database must not block the upgrade that raises the quota.
           readinessProbe:
             httpGet: {path: "/health?exclude=NOSPACE", port: metrics}
+            # A Parallel StatefulSet ignores its own minReadySeconds in a rolling update.
+            initialDelaySeconds: {{ $etcd.minReadySeconds }}
             periodSeconds: 5
             timeoutSeconds: 5
           {{- include "etcfs.unprivileged" 2379 | nindent 10 }}

@@ -5,6 +5,9 @@ restartPolicy: Never
 # The Job reaches etcd by the same route as the mounts.
 hostNetwork: true
 dnsPolicy: ClusterFirstWithHostNet
+{{- if not .Values.device.hostPath }}
+{{ include "etcfs.linkDevice" . }}
+{{- end }}
 containers:
   - name: mkfs
     {{- include "etcfs.image" . | nindent 4 }}
@@ -23,8 +26,7 @@ containers:
       - {name: credentials, mountPath: /etc/etcfs, readOnly: true}
       - {name: dev, mountPath: /dev}
     {{- if not .Values.device.hostPath }}
-    volumeDevices:
-      - {name: device, devicePath: {{ include "etcfs.devicePath" . }}}
+      - {name: device-link, mountPath: /device}
     {{- end }}
 volumes:
   - {name: dev, hostPath: {path: /dev, type: Directory}}

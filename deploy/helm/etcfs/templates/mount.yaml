@@ -22,7 +22,7 @@ spec:
       labels: {{- include "etcfs.selector" $self | nindent 8 }}
       annotations: {{ toJson $mount.podAnnotations }}
     spec:
-      {{- include "etcfs.onDiskNodes" . | nindent 6 }}
+      {{- include "etcfs.onEveryDiskNode" . | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-mount
       automountServiceAccountToken: false
       priorityClassName: {{ toJson $mount.priorityClassName }}
@@ -31,6 +31,9 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       # After the wait for a replacement, the unmount may wait a minute for etcd.
       terminationGracePeriodSeconds: {{ add $mount.handoverWaitSeconds 90 }}
+      {{- if not .Values.device.hostPath }}
+      {{- include "etcfs.linkDevice" . | nindent 6 }}
+      {{- end }}
       containers:
         # No ports, because two pods overlap on a node. No liveness probe, because a stalled daemon holds unsynced data.
         - name: etcfs
@@ -67,11 +70,10 @@ spec:
           terminationMessagePath: /termination-log # the default would create a file in the host's /dev
           {{- include "etcfs.readyFileProbe" "/tmp/ready" | nindent 10 }}
           resources: {{ toJson $mount.resources }}
-          {{- if not .Values.device.hostPath }}
-          volumeDevices:
-            - {name: device, devicePath: {{ include "etcfs.devicePath" . }}}
-          {{- end }}
           volumeMounts:
+            {{- if not .Values.device.hostPath }}
+            - {name: device-link, mountPath: /device}
+            {{- end }}
             - {name: host-dir, mountPath: {{ $dir }}, mountPropagation: Bidirectional}
             - {name: dev, mountPath: /dev}
             - {name: machine-id, mountPath: /etc/machine-id, readOnly: true}

@@ -11,7 +11,9 @@ provisioner: {{ include "etcfs.driver" $ }}
 reclaimPolicy: {{ .reclaimPolicy }}
 volumeBindingMode: Immediate
 allowVolumeExpansion: {{ and $.Values.controller.enabled $.Values.controller.resizer.enabled }}
-parameters: {{ toJson .parameters }}
+{{- with .parameters }}{{/* In an upgrade, the API server would refuse an empty map as a change. */}}
+parameters: {{ toJson . }}
+{{- end }}
 mountOptions: {{ toJson .mountOptions }}
 {{- end }}
 {{- end }}
