@@ -168,6 +168,18 @@ class Templates(ChartTest):
         self.assertEqual(set(objects),
                          {"CSIDriver/a.csi.etcfs.io", "DaemonSet/a-csi", "DaemonSet/a-mount", "ServiceAccount/a-mount"})
 
+    def test_the_standby_has_the_limits_of_the_mount_and_smaller_requests(self):
+        objects = self.render({"mount": {"resources": {"limits": {"memory": "4Gi"}}}})
+        main, standby = pods(objects)["mount"]["containers"]
+        self.assertEqual(standby["args"], [*main["args"], "--standby"])
+        self.assertEqual([(c["resources"]["requests"]["memory"], c["resources"]["limits"]) for c in (main, standby)],
+                         [("512Mi", {"memory": "4Gi"}), ("32Mi", {"memory": "4Gi"})])
+
+    def test_only_the_daemonsets_tolerate_every_taint(self):
+        for values, tolerant in (({}, {"mount", "csi"}), ({"tolerateAllTaints": False}, set())):
+            specs = pods(self.render(EVERYTHING | values))
+            self.assertEqual({name for name in specs if specs[name]["tolerations"]}, tolerant)
+
     def test_text_stays_text(self):
         text = "a 'b' \"c\" $(NODE_NAME) $$ {{ d }} #é\n- f"
         objects = self.render({"device": {"hostPath": "/dev/" + text[:-4]}, "mount": {"extraArgs": [text]},

@@ -77,6 +77,7 @@ mount:
   priorityClassName: system-node-critical
   resources: # a CPU limit delays heartbeats, and a memory limit can kill the daemon
     requests: {cpu: 100m, memory: 512Mi}
+  standbyRequests: {cpu: 10m, memory: 32Mi} # the standby container has the same limits
 
 csi:
   fsGroupPolicy: File # None: kubelet does not change the group of a volume's files

@@ -20,7 +20,7 @@ spec:
   template:
     metadata:
       labels: {{- include "etcfs.selector" $self | nindent 8 }}
-      annotations: {{ toJson $mount.podAnnotations }}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "etcfs") ($mount.podAnnotations | default dict) | toJson }}
     spec:
       {{- include "etcfs.onEveryDiskNode" . | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-mount
@@ -36,7 +36,10 @@ spec:
       {{- end }}
       containers:
         # No ports, because two pods overlap on a node. No liveness probe, because a stalled daemon holds unsynced data.
-        - name: etcfs
+        # The standby serves while the other container is down, however long kubelet's back-off lasts.
+        {{- range $name := list "etcfs" "standby" }}
+        {{- with $ }}
+        - name: {{ $name }}
           {{- include "etcfs.image" . | nindent 10 }}
           {{- include "etcfs.script" $self | nindent 10 }}
           args:
@@ -54,6 +57,11 @@ spec:
             - --handover-dir={{ $dir }}/handover
             - --handover-wait={{ $mount.handoverWaitSeconds }}s
             - --ready-file=/tmp/ready
+            {{- $resources := $mount.resources }}
+            {{- if eq $name "standby" }}
+            {{- $resources = set (omit ($resources | default dict) "requests") "requests" $mount.standbyRequests }}
+            - --standby
+            {{- end }}
             {{- with .Values.monitoring.port }}
             - --metrics=:{{ . }}
             {{- end }}
@@ -69,7 +77,7 @@ spec:
           securityContext: {privileged: true}
           terminationMessagePath: /termination-log # the default would create a file in the host's /dev
           {{- include "etcfs.readyFileProbe" "/tmp/ready" | nindent 10 }}
-          resources: {{ toJson $mount.resources }}
+          resources: {{ toJson $resources }}
           volumeMounts:
             {{- if not .Values.device.hostPath }}
             - {name: device-link, mountPath: /device}
@@ -82,6 +90,8 @@ spec:
             {{- range $mount.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- end }}
+        {{- end }}
       volumes:
         - {name: host-dir, hostPath: {path: {{ $dir }}, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev, type: Directory}}

@@ -44,7 +44,7 @@
 {{- end }}
 
 {{- range .Values.mount.extraArgs }}
-  {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file)(=|$)" . }}
+  {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file|standby)(=|$)" . }}
     {{- fail (printf "mount.extraArgs: the chart sets %q from its other values" .) }}
   {{- end }}
 {{- end }}
