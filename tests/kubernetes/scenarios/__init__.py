@@ -1,0 +1,32 @@
+"""The list of scenarios. Each is a function of an installed release, and may return what it has measured."""
+
+from dataclasses import dataclass
+from typing import Any, Callable
+
+from releases import BUNDLED, EXTERNAL, Release
+
+from . import benchmark, installation, outages, restarts, volumes
+
+
+@dataclass(frozen=True)
+class Scenario:
+    release: Release
+    function: Callable[[Any], object]
+    errors: tuple[str, ...] = ()  # patterns of the ERROR lines that it provokes
+
+
+SCENARIOS = {
+    "sharing": Scenario(BUNDLED, volumes.sharing),
+    "options": Scenario(BUNDLED, volumes.options),
+    "credentials": Scenario(BUNDLED, installation.credentials),
+    "kills": Scenario(BUNDLED, restarts.kills),
+    "etcd-restart": Scenario(BUNDLED, outages.etcd_restart),
+    "reinstall": Scenario(BUNDLED, installation.reinstall),
+    "benchmark": Scenario(EXTERNAL, benchmark.compare),
+    "many-volumes": Scenario(EXTERNAL, volumes.many),
+    "drain": Scenario(EXTERNAL, outages.drain),
+    "back-off": Scenario(EXTERNAL, restarts.back_off),
+    "etcd-outage": Scenario(EXTERNAL, outages.etcd_outage),
+    "mount-lost": Scenario(EXTERNAL, restarts.mount_lost),
+    "node-lost": Scenario(EXTERNAL, outages.node_lost),
+}
