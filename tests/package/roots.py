@@ -10,7 +10,6 @@ import testbed
 from testbed import run
 
 CACHE = pathlib.Path(os.environ.get("ETCFS_ROOTS") or testbed.REPO / ".cache/roots").resolve()
-MIRROR = os.environ.get("ETCFS_MIRROR") or "http://deb.debian.org/debian"
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root",
                "DEBIAN_FRONTEND": "noninteractive",
                **{name: value for name, value in os.environ.items() if name.lower().endswith("_proxy")}}
@@ -26,10 +25,11 @@ def minimal(release, packages=()):
         CACHE.mkdir(parents=True, exist_ok=True)
         run(["rm", "-rf", "--one-file-system", partial])
         proxies = run(["apt-config", "dump", "Acquire::http", "Acquire::https"]).stdout.splitlines()
+        mirror = subprocess.check_output([testbed.REPO / "packaging/debian-mirror"], text=True).strip()
         run(["mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", "--skip=cleanup/apt/lists",
              '--aptopt=Acquire::Languages "none"', '--aptopt=Acquire::Retries "3"',
              *(f"--aptopt={line}" for line in proxies), *(f"--include={name}" for name in packages),
-             release, partial, MIRROR], timeout=1800)
+             release, partial, mirror], timeout=1800)
         partial.rename(path)
     return path
 

@@ -15,9 +15,7 @@ DRIVERS = ("block", "char", "dax", "md", "net", "nvme", "scsi", "target", "virti
 
 
 def mirror() -> str:
-    """The host's Debian mirror, or Debian's default."""
-    found = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()
-    return found[0] if found else "http://deb.debian.org/debian"
+    return run(Path(__file__).resolve().parents[3] / "packaging/debian-mirror").strip()
 
 
 def root_tree(extra_packages: Sequence[str]) -> Path:
