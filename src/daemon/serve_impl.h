@@ -50,7 +50,6 @@ class Daemon {
   std::string connect();
   std::string check_vital_keys();
   std::string load_super();
-  std::string check_device();
   std::string choose_fence_agent();
   std::string agree_on_fencing();
   std::string start_node();

@@ -134,38 +134,31 @@ std::string Daemon::connect() {
 // Before anything else is asked of etcd or written anywhere: is this the right device?
 std::string Daemon::load_super() {
   const meta::Keys keys(config_.fs_name);
-  const auto reply =
-      kv_->range({.key = keys.super()}, Revision{}, runtime_.now() + config_.start_timeout);
-  if (!reply) return etcd_failed(reply.error());
-  if (reply->kvs.empty() && resumed_) return no_way_on_ = "the filesystem is not in etcd any more";
-  if (reply->kvs.empty()) {
+  const auto state =
+      block::read_device_state(*kv_, keys, *device_, runtime_.now() + config_.start_timeout);
+  if (!state && state.error() == Reason::kNotFound) {
+    if (resumed_) return no_way_on_ = "the filesystem is not in etcd any more";
     return "etcd at " + endpoints_text(config_) + " has no filesystem '" + config_.fs_name +
            "'; make it with etcfsctl mkfs";
   }
-  auto super = meta::decode_super(reply->kvs[0].value);
-  if (!super) return damaged_key_text(keys.super(), config_);
-  if ((super->incompatible_features & meta::kRepairInProgress) != 0)
+  if (!state && state.error() == Reason::kCorrupt) return damaged_key_text(keys.super(), config_);
+  if (!state && state.error() == Reason::kIo) return "device " + config_.device + " cannot be read";
+  if (!state) return etcd_failed(state.error());
+  const meta::Super& super = state->super;
+  if ((super.incompatible_features & meta::kRepairInProgress) != 0)
     return "filesystem '" + config_.fs_name +
            "' is being repaired; if that was interrupted, run etcfsctl fsck --repair again";
-  for (const unsigned char c : super->uuid) run_name_ += fmt::format("{:02x}", c);
+  run_name_.clear();
+  for (const unsigned char c : super.uuid) run_name_ += fmt::format("{:02x}", c);
   run_name_ += "-" + config_.node;
   if (resumed_) {
     uuid_ = handover_.predecessor()->uuid;
-    if (super->uuid != uuid_)
+    if (super.uuid != uuid_)
       return no_way_on_ = "another filesystem has the name '" + config_.fs_name + "' now";
-    super->device_blocks = std::min(super->device_blocks, device_->size_bytes() >> kBlockShift);
   }
-  if (device_->size_bytes() >> kBlockShift < super->device_blocks)
+  if (!resumed_ && device_->size_bytes() >> kBlockShift < super.device_blocks)
     return "device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
            "': has it grown, and this host must look at it anew, or is it another one?";
-  return check_device();
-}
-
-std::string Daemon::check_device() {
-  const auto state = block::read_device_state(*kv_, meta::Keys(config_.fs_name), *device_,
-                                              runtime_.now() + config_.start_timeout);
-  if (!state && state.error() == Reason::kIo) return "device " + config_.device + " cannot be read";
-  if (!state) return etcd_failed(state.error());
   const block::DeviceVerdict verdict = state->verdict();
   if (verdict == block::DeviceVerdict::kStampDamaged && resumed_) return {};  // keep the mount
   if (verdict != block::DeviceVerdict::kMatches)
@@ -293,7 +286,7 @@ std::string Daemon::start_node() {
     return {};
   }
   if (started.error() == Reason::kWrongDevice)
-    if (std::string why = check_device(); !why.empty()) return why;
+    if (std::string why = load_super(); !why.empty()) return why;
   if (fence_.agent && !fence_.agent->problem().empty())
     return "--fence-agent pr: device " + config_.device + ": " + fence_.agent->problem();
   switch (started.error()) {
