@@ -32,13 +32,14 @@ std::optional<Code> code_of(block::DeviceVerdict verdict) {
 
 }  // namespace
 
-std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state) {
+std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state,
+                                      std::string_view fsck_options) {
   const std::optional<Code> code = code_of(state.verdict());
   if (!code) return std::nullopt;
   const bool stale = code == Code::kDeviceStale || code == Code::kEtcdStale;
   const std::string root = keys.prefix().substr(0, keys.prefix().size() - 1);  // "/etcfs/NAME"
   return Finding{*code, stale ? meta::stamp_key(keys) : keys.super(),
-                 "the device " + state.explain(root.substr(root.rfind('/') + 1))};
+                 "the device " + state.explain(root.substr(root.rfind('/') + 1), fsck_options)};
 }
 
 void check_super(const Image& image, Findings& out) {

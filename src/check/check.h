@@ -30,6 +30,7 @@ void check_space(const Image& image, Findings& out);
 void check_holders(const Image& image, Findings& out);
 
 // Nullopt if the device matches etcd. No part of check_all().
-std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state);
+std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state,
+                                      std::string_view fsck_options);
 
 }  // namespace etcfs::check

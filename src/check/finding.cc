@@ -24,14 +24,15 @@ std::string_view code_meaning(Code code) {
   return "?";
 }
 
-std::string_view next_step(Code code) {
+std::string next_step(Code code, const std::string& fsck_options) {
   switch (code) {
     case Code::kKeyUnknown:
       return "repair leaves unknown keys alone: check with the newest etcfsctl, and remove keys "
              "that no release wrote with 'etcdctl del'";
     case Code::kSuperUnsupported:
       return "use a newer etcfsctl; if no newer release has used this filesystem, run 'etcfsctl "
-             "fsck --repair --device DEVICE --rebuild-super'";
+             "fsck --repair " +
+             fsck_options + " --rebuild-super'";
     case Code::kDeviceTooSmall:
       return "check that this is the right device, and rescan it if it has grown";
     case Code::kDeviceForeign:
@@ -39,12 +40,13 @@ std::string_view next_step(Code code) {
       return "check the device path before any repair";
     case Code::kDeviceStale:
     case Code::kEtcdStale:
-      return "use a device and an etcd of the same moment; 'etcfsctl fsck --dry-run --device "
-             "DEVICE --accept-restored' lists the files at risk otherwise";
+      return "use a device and an etcd of the same moment; 'etcfsctl fsck --dry-run " +
+             fsck_options + " --accept-restored' lists the files at risk otherwise";
     case Code::kRepairUnfinished:
-      return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair' again";
+      return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair " +
+             fsck_options + "'";
     default:
-      return "unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE'";
+      return "unmount all nodes and run 'etcfsctl fsck --repair " + fsck_options + "'";
   }
 }
 

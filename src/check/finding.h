@@ -17,7 +17,8 @@ enum class Code : int {
 
 std::string_view code_name(Code code);     // "link-count"
 std::string_view code_meaning(Code code);  // one line
-std::string_view next_step(Code code);     // what the operator should do
+// What the operator should do. `fsck_options` go into the suggested command.
+std::string next_step(Code code, const std::string& fsck_options);
 
 struct Finding {
   Code code;

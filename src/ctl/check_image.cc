@@ -13,8 +13,8 @@
 namespace etcfs::ctl {
 namespace {
 
-std::string check_json(const Context& context, const check::Image& image,
-                       const Problems& problems) {
+std::string check_json(const Context& context, const check::Image& image, const Problems& problems,
+                       const std::string& fsck_options) {
   Json json;
   json.begin_object()
       .field("fs", context.common.fs_name)
@@ -23,7 +23,7 @@ std::string check_json(const Context& context, const check::Image& image,
       .field("inodes", std::uint64_t{image.inodes.size()})
       .field("entries", image.entry_count)
       .field("clean", problems.empty());
-  add_problems(json, "findings", problems);
+  add_problems(json, "findings", problems, fsck_options);
   return json.end().text();
 }
 
@@ -40,11 +40,6 @@ Result<block::DeviceState> inspect_device(const Context& context, const std::str
   return state;
 }
 
-std::optional<check::Finding> device_finding(const Context& context,
-                                             const block::DeviceState& state) {
-  return check::device_finding(context.keys, state);
-}
-
 int check(const Context& context, const CheckOptions& options) {
   std::optional<std::uint64_t> device_blocks;
   if (!options.device.empty()) {
@@ -57,20 +52,22 @@ int check(const Context& context, const CheckOptions& options) {
   if (!image) return context.fail_etcd(image.error(), kCheckUnreadable);
   if (image->key_count == 0) return context.fail_absent(kCheckUnreadable);
   image->device_blocks = device_blocks;
+  const std::string fsck_options = context.common.offline_options(options.device);
   check::Findings findings = check::check_all(*image);
   if (image->super && device_blocks.value_or(0) > 0) {
     std::string why;
     const auto state = inspect_device(context, options.device, why);
     if (!state) return context.fail(why, kCheckUnreadable);
-    if (auto finding = device_finding(context, *state)) findings.insert(findings.begin(), *finding);
+    if (auto finding = check::device_finding(context.keys, *state, fsck_options))
+      findings.insert(findings.begin(), *finding);
   }
   const Problems problems = check::locate(*image, std::move(findings));
   if (context.common.json) {
-    context.out << check_json(context, *image, problems);
+    context.out << check_json(context, *image, problems, fsck_options);
     return problems.empty() ? 0 : kCheckFindings;
   }
   print_problems(context.out, problems, options.most);
-  print_next_steps(context.out, problems);
+  print_next_steps(context.out, problems, fsck_options);
   context.out << fmt::format(
       "{}: {} keys at revision {}, {} inodes, {} entries: {}\n", context.common.fs_name,
       image->key_count, image->revision.v, image->inodes.size(), image->entry_count,

@@ -166,7 +166,9 @@ int fenced_all(const Context& context, FencedOptions options) {
   if (status == 0 && !context.common.json &&
       (device.empty() || block::inspect_reservations(device).reserved()))
     context.err << "note: with --fence-agent pr, keys and the reservation stay on the device; see "
-                   "etcfsctl reservations\n";
+                << context.common.command(device.empty() ? "reservations --device DEVICE"
+                                                         : "reservations")
+                << '\n';
   if (context.common.json) context.out << json.end().end().text();
   return status;
 }

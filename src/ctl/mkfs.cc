@@ -17,6 +17,7 @@
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
+#include "input/advice.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::ctl {
@@ -94,8 +95,9 @@ class Mkfs {
     if (!reservations_.shuts_out_this_host()) return 0;
     return c_.fail(fmt::format(
         "{} has a persistent reservation of other hosts (keys {}), so nothing was changed: if they "
-        "no longer use it, run etcfsctl reservations --clear",
-        o_.device, block::keys_text(reservations_.state->keys)));
+        "no longer use it, run etcfsctl reservations --clear {}",
+        o_.device, block::keys_text(reservations_.state->keys),
+        c_.common.offline_options(o_.device)));
   }
 
   int look_at_etcd() {
@@ -150,11 +152,13 @@ class Mkfs {
     const auto preempted = cluster::HostRecords(c_.kv, name).preempted();
     if (!preempted) return c_.fail_etcd(preempted.error());
     life->may_write.insert(life->may_write.end(), preempted->begin(), preempted->end());
+    Common former = c_.common;
+    former.fs_name = name;
     if (!life->may_write.empty())
       return c_.fail(
           fmt::format("node '{0}' of filesystem '{1}' has died, and may still write to the device: "
-                      "make sure that it cannot, then say so with etcfsctl fenced {0} --fs {1}",
-                      life->may_write.front(), name));
+                      "make sure that it cannot, then say so with etcfsctl fenced {0}{2}",
+                      life->may_write.front(), name, input::connection_options(former)));
     beats = life->beats;
     return 0;
   }
@@ -227,17 +231,17 @@ class Mkfs {
                     .text();
       return;
     }
-    std::string endpoints;
-    for (const std::string& e : c_.common.endpoints)
-      endpoints += (endpoints.empty() ? "" : ",") + e;
     c_.out << fmt::format(
                   "filesystem '{}' made on {}: {} in {} arenas of {}, overwrite {}, uuid {}\n",
                   c_.common.fs_name, escape_controls(o_.device),
                   human_bytes(super_.device_blocks * kBlockBytes), super_.arenas(),
                   human_bytes(super_.arena_blocks * kBlockBytes),
                   in_place ? "in-place" : "redirect", uuid_text(super_.uuid))
-           << fmt::format("mount it with: etcfs --etcd {} --fs {} --device {} MOUNTPOINT\n",
-                          endpoints, c_.common.fs_name, escape_controls(o_.device));
+           << fmt::format("mount it with: etcfs{} --device {}{}\n",
+                          c_.common.settings.empty() ? input::connection_options(c_.common)
+                                                     : c_.common.given_options,
+                          input::shell_word(o_.device),
+                          c_.common.setting("mountpoint").empty() ? " MOUNTPOINT" : "");
   }
 
   const Context& c_;

@@ -60,7 +60,7 @@ int nodes(const Context& context) {
                or_dash(live.address), or_dash(live.version), node.live ? utc(live.started) : "-",
                or_dash(live.mountpoint)});
   }
-  context.out << table.text() << quarantine_text(overview->nodes);
+  context.out << table.text() << quarantine_text(context.common, overview->nodes);
   return report_damage(context, *overview);
 }
 

@@ -144,7 +144,7 @@ std::map<NodeName, Epoch> live_epochs(const std::vector<NodeInfo>& nodes) {
   return epochs;
 }
 
-std::string quarantine_text(const std::vector<NodeInfo>& nodes) {
+std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& nodes) {
   std::string out, dead, returned;
   for (const NodeInfo& node : nodes) {
     if (node.dead.arenas == 0 && !node.fence) continue;
@@ -163,16 +163,19 @@ std::string quarantine_text(const std::vector<NodeInfo>& nodes) {
     out += '\n';
   }
   if (!dead.empty())
-    out += "Once these hosts are off or detached from the device: etcfsctl fenced" + dead + '\n';
+    out +=
+        "Once these hosts are off or detached from the device: " + common.command("fenced" + dead) +
+        '\n';
   if (!returned.empty())
-    out += "Once the former hosts are off or detached: etcfsctl fenced --earlier" + returned + '\n';
+    out += "Once the former hosts are off or detached: " +
+           common.command("fenced --earlier" + returned) + '\n';
   return out;
 }
 
 int report_damage(const Context& context, const Overview& overview) {
   if (overview.damaged.empty()) return 0;
-  return context.fail(fmt::format("{}: {}; run 'etcfsctl check'", fmt::join(overview.damaged, ", "),
-                                  reason_text(Reason::kCorrupt)));
+  return context.fail(fmt::format("{}: {}; run '{}'", fmt::join(overview.damaged, ", "),
+                                  reason_text(Reason::kCorrupt), context.common.command("check")));
 }
 
 Result<Overview> load_overview(meta::Kv& kv, const meta::Keys& keys, Nanos look, Time deadline) {

@@ -36,7 +36,7 @@ struct NodeInfo {
 std::map<NodeName, Epoch> live_epochs(const std::vector<NodeInfo>& nodes);
 std::string_view state_name(NodeInfo::State state);
 // Lines about nodes whose space waits for something, for people; empty: there are none.
-std::string quarantine_text(const std::vector<NodeInfo>& nodes);
+std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& nodes);
 
 struct SpaceInfo {
   std::uint64_t total_blocks = 0;  // that can hold file data

@@ -3,11 +3,13 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
+#include <filesystem>
 #include <iostream>
 
 #include "base/log.h"
 #include "base/text.h"
 #include "ctl/mkfs_etcd.h"
+#include "input/advice.h"
 #include "input/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
 
@@ -36,11 +38,11 @@ std::string explain(Reason reason, const Common& common) {
     case Reason::kAccess:
       return fmt::format("etcd at {} refuses the access: check --user and the user's role", where);
     case Reason::kMetadataFull:
-      return fmt::format("etcd at {} is out of space (NOSPACE alarm): etcfsctl rescue makes room",
-                         where);
+      return fmt::format("etcd at {} is out of space (NOSPACE alarm): {} makes room", where,
+                         common.command("rescue"));
     case Reason::kCorrupt:
-      return fmt::format("{}: {}; 'etcfsctl check' tells which", common.fs_name,
-                         reason_text(reason));
+      return fmt::format("{}: {}; '{}' tells which", common.fs_name, reason_text(reason),
+                         common.command("check"));
     default:
       return fmt::format("etcd at {}: {}", where, reason_text(reason));
   }
@@ -71,6 +73,22 @@ Result<meta::EtcdOptions> etcd_options(const Common& common, std::string& why) {
 
 }  // namespace
 
+std::string Common::command(const std::string& words) const {
+  std::string text = "etcfsctl " + words;
+  if (settings.empty()) return text + input::connection_options(*this);
+  std::error_code ignored;
+  if (!mountpoint.empty())
+    text += " " + input::shell_word(std::filesystem::absolute(mountpoint, ignored).string());
+  return text + given_options;
+}
+
+std::string Common::offline_options(const std::string& device) const {
+  const std::string path = device.empty() ? setting("device") : device;
+  const bool from_file = !settings.empty() && mountpoint.empty();
+  return "--device " + input::shell_word(path.empty() ? "DEVICE" : path) +
+         (from_file ? given_options : input::connection_options(*this));
+}
+
 int Context::fail(std::string_view line, int status) const {
   err << "etcfsctl: " << escape_controls(line) << '\n';
   return status;
@@ -85,9 +103,9 @@ int Context::fail_absent(int status) const {
   const auto left = kv.range({inodes, meta::prefix_end(inodes), 1}, Revision{}, deadline());
   if (!left) return fail_etcd(left.error(), status);
   if (!left->kvs.empty())
-    return fail(
-        "the key " + keys.super() + " is missing; run etcfsctl fsck --repair --device DEVICE",
-        status);
+    return fail("the key " + keys.super() + " is missing; run etcfsctl fsck --repair " +
+                    common.offline_options(),
+                status);
   auto names = list_filesystems(kv, deadline());
   if (!names) return fail_etcd(names.error(), status);
   return fail(fmt::format("etcd at {} has no filesystem '{}' ({}): check --fs, or make it with "

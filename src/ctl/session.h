@@ -27,6 +27,13 @@ struct Common {
   std::vector<std::string> operands;
   Nanos ttl = 3s;  // raised to that of the mount or the configuration file
   std::map<std::string, std::string> settings;  // of the mount or the configuration file
+  // The options as the user gave them beside a mount point, or with --config; each after a space.
+  std::string given_options;
+
+  // For advice: "etcfsctl WORDS", followed by the arguments that select this filesystem.
+  std::string command(const std::string& words) const;
+  // The same arguments and --device, for a command that runs while nothing is mounted.
+  std::string offline_options(const std::string& device = {}) const;
   std::string setting(const std::string& name) const {
     const auto found = settings.find(name);
     return found == settings.end() ? std::string() : found->second;

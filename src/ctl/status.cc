@@ -123,7 +123,7 @@ int status(const Context& context) {
           node.live && !node.live->fence_agent.empty()
               ? ", fences by " + escape_controls(node.live->fence_agent)
               : "");
-  context.out << quarantine_text(o.nodes);
+  context.out << quarantine_text(context.common, o.nodes);
   return report_damage(context, *overview);
 }
 

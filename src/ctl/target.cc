@@ -8,6 +8,7 @@
 #include <filesystem>
 
 #include "base/text.h"
+#include "input/advice.h"
 #include "input/config_file.h"
 #include "input/endpoint.h"
 #include "input/mounts.h"
@@ -71,6 +72,8 @@ input::Checked<Target> find_target(const Common& given, const std::string& path,
                                    const std::string& config_file) {
   Target target{given};
   target.common.mountpoint = path;
+  target.common.given_options =
+      input::connection_options(given) + input::option_text("--config", config_file);
   input::Settings settings;
   if (!path.empty() && !config_file.empty())
     return input::Invalid{"give either a mount point or --config, not both"};

@@ -97,8 +97,8 @@ int upgrade(const Context& context) {
     if (!state->outdated.empty())
       return context.fail(fmt::format(
           "these nodes were mounted by an older release: {}. Unmount each and mount it with this "
-          "release; for a node that is dead, run etcfsctl fenced",
-          fmt::join(state->outdated, ", ")));
+          "release; for a node that is dead, run {}",
+          fmt::join(state->outdated, ", "), context.common.command("fenced NODE")));
     const meta::TxnOutcome outcome = enable_features(context, *state);
     if (!outcome.done()) return context.fail_etcd(outcome.reason);
     if (outcome.reply.succeeded) return report(context, /*changed=*/true);

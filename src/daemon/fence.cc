@@ -6,6 +6,7 @@
 #include "block/reservations/device_reservations.h"
 #include "cluster/reservation_agent.h"
 #include "daemon/command_agent.h"
+#include "input/advice.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -54,7 +55,8 @@ std::string why_shut_out(const Config& config) {
   if (!report.shuts_out_this_host() && !left_by_pr) return {};
   return "device " + config.device + " has a persistent reservation (keys " +
          block::keys_text(report.state->keys) +
-         "): mount with --fence-agent pr, or remove it with etcfsctl reservations --clear";
+         "): mount with --fence-agent pr, or remove it with etcfsctl reservations --clear" +
+         input::option_text("--device", config.device) + input::connection_options(config);
 }
 
 void warn_about_io_timeouts(const Config& config) {

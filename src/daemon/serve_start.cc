@@ -17,6 +17,7 @@
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
 #include "fs/damage/vital_records.h"
+#include "input/advice.h"
 #include "input/mounts.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/schema/keys.h"
@@ -37,9 +38,13 @@ std::string endpoints_text(const Config& config) {
   return fmt::format("{}", fmt::join(config.endpoints, ","));
 }
 
+std::string fsck_options(const Config& config) {
+  return "--device " + input::shell_word(config.device) + input::connection_options(config);
+}
+
 std::string damaged_key_text(const std::string& key, const Config& config) {
-  return "the key " + key + " is missing or damaged; run etcfsctl fsck --repair --device " +
-         config.device;
+  return "the key " + key + " is missing or damaged; run etcfsctl fsck --repair " +
+         fsck_options(config);
 }
 
 // Of tests: see SessionOptions.
@@ -147,7 +152,8 @@ std::string Daemon::load_super() {
   const meta::Super& super = state->super;
   if ((super.incompatible_features & meta::kRepairInProgress) != 0)
     return "filesystem '" + config_.fs_name +
-           "' is being repaired; if that was interrupted, run etcfsctl fsck --repair again";
+           "' is being repaired; if that was interrupted, run etcfsctl fsck --repair " +
+           fsck_options(config_);
   run_name_.clear();
   for (const unsigned char c : super.uuid) run_name_ += fmt::format("{:02x}", c);
   run_name_ += "-" + config_.node;
@@ -162,7 +168,8 @@ std::string Daemon::load_super() {
   const block::DeviceVerdict verdict = state->verdict();
   if (verdict == block::DeviceVerdict::kStampDamaged && resumed_) return {};  // keep the mount
   if (verdict != block::DeviceVerdict::kMatches)
-    return "device " + config_.device + " " + state->explain(config_.fs_name);
+    return "device " + config_.device + " " +
+           state->explain(config_.fs_name, fsck_options(config_));
   if (!state->stamps_enabled())
     ETCFS_LOG_INFO(
         "run etcfsctl upgrade to enable the detection of a stale device or restored etcd");
@@ -296,7 +303,8 @@ std::string Daemon::start_node() {
       return "node '" + config_.node +
              "' is still being fenced by the others; try again, or, if its last machine is off or "
              "has "
-             "booted since, end that with etcfsctl fenced";
+             "booted since, end that with etcfsctl fenced " +
+             config_.node + input::connection_options(config_);
     case Reason::kNotSupported:
       return "filesystem '" + config_.fs_name + "' has features that this version does not know";
     case Reason::kTimeout:

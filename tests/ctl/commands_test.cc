@@ -115,6 +115,7 @@ struct Ctl : ::testing::Test {
     });
     return value;
   }
+  std::string options() const { return " --etcd " + server->endpoint() + " --fs " + name; }
   meta::Keys keys() const { return meta::Keys(name); }
 
   static std::unique_ptr<EtcdServer> server;
@@ -291,8 +292,8 @@ TEST_F(Ctl, ForceDestroysADeadFilesystemButNotALiveOne) {
       mkfs(device, {"--force", "--ttl", "1.5"}),
       "node 'n' of filesystem '" + name +
           "' has died, and may still write to the device: make sure that it cannot, then say so "
-          "with etcfsctl fenced n --fs " +
-          name);
+          "with etcfsctl fenced n" +
+          options());
   EXPECT_EQ(get(keys().super()), super);
   EXPECT_EQ(ctl("fenced", {"n", "--yes", "--ttl", "0.5"}).status, 0);
   EXPECT_EQ(mkfs(device, {"--force", "--ttl", "1.5"}).status, 0);
@@ -337,8 +338,8 @@ TEST_F(Ctl, CheckReportsFindings) {
   EXPECT_TRUE(check.out.starts_with(
       "cookie-range " + key + ": cookie 16, not within [16, 16)\n" + path + "entry-without-inode " +
       key + ": names inode 0000000001000001\n" + path +
-      "next step: unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE'\n" + name +
-      ": 5 keys at revision "))
+      "next step: unmount all nodes and run 'etcfsctl fsck --repair --device DEVICE" + options() +
+      "'\n" + name + ": 5 keys at revision "))
       << check.out;
   EXPECT_TRUE(check.out.ends_with(", 1 inodes, 1 entries: 2 findings\n")) << check.out;
   EXPECT_TRUE(ctl("check", {"--most", "1"}).out.find("... and 1 more (--most, --json)\n") !=
@@ -408,7 +409,8 @@ TEST_F(Ctl, StatesOfNodes) {
       "left    left    6      0       -      -         -        -                     -\n"
       "silent  silent  3      2       host1  10.0.0.1  0.1.0    1970-01-01T00:00:00Z  /mnt\n"
       "silent: 0 B in 1 arenas of earlier epochs cannot be used until its writes have ended\n"
-      "Once the former hosts are off or detached: etcfsctl fenced --earlier silent\n");
+      "Once the former hosts are off or detached: etcfsctl fenced --earlier silent" +
+          options() + "\n");
   Beating beating(server->endpoint(), keys().beat("alive"), "\\010\\002");
   while (get(keys().beat("alive")) == "(absent)") ::usleep(50'000);
   Outcome alive = ctl("nodes");

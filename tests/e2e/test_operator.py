@@ -45,7 +45,7 @@ class Operator(CtlCase):
         self.assertEqual((stuck, df["free_bytes"] - stuck - 4 * MIB), (df["dead_node_bytes"], df["available_bytes"]))
         self.eventually(df["available_bytes"], lambda: os.statvfs(self.a).f_bavail * 4096)
         self.assertEqual(len(dead), re.search(r"0 owner (.*)", self.ctl("arenas", self.a).stdout)[1].count("!"))
-        self.assertIn("etcfsctl fenced node-d1 node-d2\n", self.ctl("status", self.a).stdout)
+        self.assertIn(f"etcfsctl fenced node-d1 node-d2 {self.a}\n", self.ctl("status", self.a).stdout)
         self.assertRegex(self.ctl("nodes", self.a).stdout, rf"node-d2 +fenced +2 +[1-9]\d* +{socket.gethostname()} ")
         self.await_log("a", "run 'etcfsctl fenced' node=node-d2 bytes=")
         (self.a / "d1").unlink()  # its blocks are stuck too
@@ -127,6 +127,23 @@ class Operator(CtlCase):
         left = self.etcdctl("get", "--prefix", "--keys-only", "/etcfs/tes/").split()
         self.assertEqual(["/etcfs/tes/epoch/node-c"], left)
         self.ctl("check", self.a, "--device", self.bed.device)
+
+    def test_suggested_commands_run_as_printed(self):
+        device = self.bed.dir / "it's a $disk\\\n"
+        testbed.run(["truncate", "-s", "64M", device])
+        config = self.config("odd name", fs="hints", device=device)
+        flags = ("--etcd", self.bed.endpoints, "--fs", "hints", "--device", device)
+        made = self.ctl("mkfs", *flags, "--user", "app:secret").stdout
+        self.assertIn(" --fs hints --user app --password-file FILE --device ", made)
+        self.assertNotIn("secret", made)
+        for target in (config, flags):
+            self.etcdctl("put", "/etcfs/hints/d/0000000001000000/f", "garbage")
+            self.assertIn("--repair in place of --dry-run", self.ctl("fsck", *target, "-n", status=4).stdout)
+            command = re.search("next step: .* run '(.*)'\n", self.ctl("check", *target, status=1).stdout)[1]
+            done = testbed.run(["bash", "-c", f"{testbed.bin_dir().resolve()}/{command}"], cwd=self.bed.dir,
+                               check=False)
+            self.assertIn("all repaired", done.stdout)
+        self.ctl("destroy", *config, "--yes")
 
     def test_doctor(self):
         blank = self.bed.make_device("1G", "blank.img")

@@ -98,8 +98,8 @@ DeviceVerdict DeviceState::verdict() const {
                                                          : DeviceVerdict::kEtcdOlder;
 }
 
-std::string DeviceState::explain(std::string_view fs_name) const {
-  constexpr std::string_view kFsck = "etcfsctl fsck --repair --device DEVICE";
+std::string DeviceState::explain(std::string_view fs_name, std::string_view fsck_options) const {
+  const std::string fsck = fmt::format("etcfsctl fsck --repair {}", fsck_options);
   const std::string stamps =
       fmt::format("the device has {}, etcd {}", stamp_text(stamp_in(block).value_or(meta::Stamp{})),
                   stamp_text(record ? record->newest() : meta::Stamp{}));
@@ -109,10 +109,10 @@ std::string DeviceState::explain(std::string_view fs_name) const {
     case DeviceVerdict::kIdentityDamaged:
     case DeviceVerdict::kStampDamaged:
       return fmt::format("belongs to filesystem '{}', but its identity block is damaged; run {}",
-                         fs_name, kFsck);
+                         fs_name, fsck);
     case DeviceVerdict::kSuperDiffers:
       return fmt::format("contradicts the key {}, which is damaged; run {}",
-                         meta::Keys(fs_name).super(), kFsck);
+                         meta::Keys(fs_name).super(), fsck);
     case DeviceVerdict::kForeign:
       return fmt::format(
           "is not the one of filesystem '{}': it is another device, with another EtcFS filesystem; "
@@ -123,20 +123,20 @@ std::string DeviceState::explain(std::string_view fs_name) const {
           "is not the one of filesystem '{}': it has no EtcFS identity, so it is another device or "
           "was overwritten; check the device path. If it is right, restore a backup or run {} "
           "--adopt-device",
-          fs_name, kFsck);
+          fs_name, fsck);
     case DeviceVerdict::kDeviceOlder:
       return fmt::format(
           "is a stale copy of the device of filesystem '{}' ({}). Use the current device, or "
           "restore "
           "etcd from the same backup. To accept wrong bytes in the files written since, run {} "
           "--accept-restored",
-          fs_name, stamps, kFsck);
+          fs_name, stamps, fsck);
     case DeviceVerdict::kEtcdOlder:
       return fmt::format(
           "is newer than the metadata of filesystem '{}' ({}): etcd was restored from an older "
           "snapshot. Use the current etcd, or restore the device from the same backup. To accept "
           "that files may show other files' bytes, run {} --accept-restored",
-          fs_name, stamps, kFsck);
+          fs_name, stamps, fsck);
   }
   return {};
 }

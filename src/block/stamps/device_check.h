@@ -37,7 +37,9 @@ struct DeviceState {
   bool stamps_enabled() const;
   DeviceVerdict verdict() const;
   // What is wrong and the way forward, to follow "device PATH ". Empty for kMatches.
-  std::string explain(std::string_view fs_name) const;
+  // `fsck_options` go into the suggested command.
+  std::string explain(std::string_view fs_name,
+                      std::string_view fsck_options = "--device DEVICE") const;
 };
 
 // A mismatch is returned only after two identical readings, so a stamp in progress causes none.

@@ -140,7 +140,8 @@ class Fsck {
     if (device_ != nullptr && now_.image->super) {
       ETCFS_TRY(const auto state,
                 block::read_device_state(kv_, keys_, *device_, rt::now() + options_.timeout));
-      if (auto finding = check::device_finding(keys_, state)) findings.push_back(*finding);
+      if (auto finding = check::device_finding(keys_, state, options_.suggested_options))
+        findings.push_back(*finding);
     }
     if (report_.modified)
       std::erase_if(findings, [](const auto& f) { return f.code == Code::kRepairUnfinished; });

@@ -33,6 +33,7 @@ struct Options {
   bool take_over = false;  // the repair of another owner has ended
   Nanos timeout = 10s;     // for one request to etcd
   std::size_t changes_per_txn = 60;
+  std::string suggested_options = "--device DEVICE";  // for the commands that findings suggest
   // `total` is 0 if it is unknown.
   std::function<void(std::string_view phase, std::uint64_t done, std::uint64_t total)> on_progress;
   std::function<void()> on_plan;  // the report has new actions, which are carried out next

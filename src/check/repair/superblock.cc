@@ -88,8 +88,8 @@ class SuperPass {
     super.incompatible_features &= ~meta::kRepairInProgress;
     if (super.format_version == 1 && (super.incompatible_features & ~meta::kKnownFeatures) == 0)
       return {};
-    return fmt::format("super has an unknown version or feature: {}",
-                       next_step(check::Code::kSuperUnsupported));
+    return "super has an unknown version or feature: use a newer etcfsctl; if no newer release has "
+           "used this filesystem, add --rebuild-super";
   }
 
   std::string rebuild_super() {

@@ -87,7 +87,8 @@ Check check_reservations(const Common& common, const std::string& path) {
                    "Use a whole disk with persistent reservations, or another fence agent.");
   if (found.shuts_out_this_host())
     return {"reservations", agent.empty() ? kWarning : kError, found.summary(),
-            "This host cannot write. Mount with --fence-agent pr, or see 'etcfsctl reservations'."};
+            "This host cannot write. Mount with --fence-agent pr, or see '" +
+                common.command("reservations") + "'."};
   return {"reservations", kOk, found.summary(),
           agent.starts_with("command:")
               ? ""
@@ -112,7 +113,7 @@ bool check_device(const Common& common, const std::string& path, Checks& checks)
 Check check_identity(const Context& context, const std::string& path) {
   std::string why;
   const auto state = inspect_device(context, path, why);
-  if (state) why = state->explain(context.common.fs_name);
+  if (state) why = state->explain(context.common.fs_name, context.common.offline_options(path));
   if (why.empty()) return {"identity", kOk, "the device belongs to this filesystem"};
   return {"identity", kError, state ? path + " " + why : why, "No node can mount this device."};
 }
@@ -131,7 +132,8 @@ void check_before_mkfs(const Context& context, const std::string& device, Checks
   const auto taken = name_taken(context.kv, context.keys, context.deadline());
   if (!taken || *taken)
     return checks.push_back({"filesystem", kError, "its record 'super' is missing",
-                             "Run 'etcfsctl fsck', or repeat an interrupted 'etcfsctl destroy'."});
+                             "Run '" + context.common.command("fsck") +
+                                 "', or repeat an interrupted 'etcfsctl destroy'."});
   checks.push_back({"filesystem", kWarning,
                     fmt::format("'{}' does not exist", context.common.fs_name),
                     "Check --fs, or create it with 'etcfsctl mkfs'."});
@@ -144,7 +146,7 @@ void check_before_mkfs(const Context& context, const std::string& device, Checks
               "Make sure that this is the right device: 'mkfs --force' destroys its data."));
 }
 
-Check check_nodes(const Overview& overview) {
+Check check_nodes(const Common& common, const Overview& overview) {
   std::vector<std::string> dead;
   for (const NodeInfo& node : overview.nodes)
     if (node.dead.arenas > 0 || node.fence || node.state == NodeInfo::State::kSilent)
@@ -153,7 +155,7 @@ Check check_nodes(const Overview& overview) {
   return {"dead-nodes", kWarning,
           fmt::format("{} held by {}", human_bytes(overview.space.dead_node_bytes),
                       fmt::join(dead, ", ")),
-          "See 'etcfsctl nodes'. Once a host is off or detached, run 'etcfsctl fenced NODE'."};
+          "Once a host is off or detached, run '" + common.command("fenced NODE") + "'."};
 }
 
 void check_filesystem(const Context& context, const std::string& device, Checks& checks) {
@@ -164,19 +166,20 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
     return checks.push_back(
         {"filesystem", kError,
          std::string(reason_text(overview ? Reason::kCorrupt : overview.error())),
-         "Run 'etcfsctl check'."});
+         "Run '" + context.common.command("check") + "'."});
   const meta::Super& super = overview->super;
   const SpaceInfo& space = overview->space;
-  checks.push_back(
-      verdict("filesystem", (meta::kKnownFeatures & ~super.incompatible_features) == 0, kWarning,
-              fmt::format("'{}', {} inodes", context.common.fs_name, overview->inodes),
-              "Some features are off. Run 'etcfsctl upgrade' once all nodes run this release."));
+  checks.push_back(verdict("filesystem", (meta::kKnownFeatures & ~super.incompatible_features) == 0,
+                           kWarning,
+                           fmt::format("'{}', {} inodes", context.common.fs_name, overview->inodes),
+                           "Some features are off. Run '" + context.common.command("upgrade") +
+                               "' once all nodes run this release."));
   checks.push_back(
       verdict("space", space.available_blocks >= space.total_blocks / 10, kWarning,
               fmt::format("{} of {} available", human_bytes(space.available_blocks * kBlockBytes),
                           human_bytes(space.total_blocks * kBlockBytes)),
               "Delete files, grow the device or free the space of dead nodes."));
-  checks.push_back(check_nodes(*overview));
+  checks.push_back(check_nodes(context.common, *overview));
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
   if (super.overwrite == meta::Overwrite::kInPlace)

@@ -121,10 +121,10 @@ void check_status(const Context& context, Checks& checks) {
       "etcd-version", !cluster::known_bad_server(status->version), kWarning, status->version,
       "This version can return stale reads. Use 3.4.42, 3.5.28, 3.6.9 or later."));
   checks.push_back(check_quota(context.common, *status));
-  checks.push_back(
-      verdict("etcd-alarms", status->alarms.empty(), kError,
-              status->alarms.empty() ? "none" : input::join_list(status->alarms),
-              "For NOSPACE run 'etcfsctl rescue'. For CORRUPT replace the damaged member."));
+  checks.push_back(verdict("etcd-alarms", status->alarms.empty(), kError,
+                           status->alarms.empty() ? "none" : input::join_list(status->alarms),
+                           "For NOSPACE run '" + context.common.command("rescue") +
+                               "'. For CORRUPT replace the damaged member."));
 }
 
 void check_members(Common common, const std::vector<std::string>& endpoints, Checks& checks) {

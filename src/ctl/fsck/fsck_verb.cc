@@ -85,7 +85,11 @@ class Printer {
       c_.out << "not repaired:\n";
       print_problems(c_.out, report_.remaining, most_);
     }
-    print_next_steps(c_.out, report_.remaining);
+    if (options_.mode == Mode::kDryRun && !report_.actions.empty())
+      c_.out << "next step: with all nodes unmounted, repeat this command with --repair in place "
+                "of --dry-run\n";
+    else
+      print_next_steps(c_.out, report_.remaining, options_.suggested_options);
     c_.out << c_.common.fs_name << ": " << summary() << '\n';
   }
 
@@ -116,11 +120,11 @@ class Printer {
         .field("modified", report_.modified);
     if (wrote_undo_file()) json.field("undo_file", options_.undo_path);
     if (status == kError) json.field("error", report_.error);
-    add_problems(json, "findings", report_.found);
+    add_problems(json, "findings", report_.found, options_.suggested_options);
     json.begin_array("actions");
     for (const auto& [code, path, message] : report_.actions)
       json.begin_object().field("code", code).field("path", path).field("message", message).end();
-    add_problems(json.end(), "remaining", report_.remaining);
+    add_problems(json.end(), "remaining", report_.remaining, options_.suggested_options);
     c_.out << json.end().text();
   }
 
@@ -203,7 +207,8 @@ class Command {
     if (writes_ && block::inspect_reservations(path).shuts_out_this_host())
       return refuse(path +
                     " has a persistent reservation of other hosts: if they no longer use it, run "
-                    "etcfsctl reservations --clear");
+                    "etcfsctl reservations --clear " +
+                    options_.suggested_options);
     auto opened = block::UringDevice::open(
         path, {.allow_file = true, .read_only = !writes_, .exclusive = writes_});
     if (!opened && opened.error() != Reason::kBusy)
@@ -245,6 +250,7 @@ int fsck(const Context& context, Arguments a) {
   repair::Options& options = a.options;
   const repair::Consent& consent = options.consent;
   if (a.device.empty()) a.device = context.common.setting("device");
+  options.suggested_options = context.common.offline_options(a.device);
   const bool consents = consent.rebuild_super || consent.adopt_device || consent.accept_restored;
   if (!a.undo.empty() && (a.repair || a.dry_run))
     return context.fail("--undo excludes --repair and --dry-run; --undo-file names a new undo file",

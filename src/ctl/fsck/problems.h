@@ -25,21 +25,24 @@ inline void print_problems(std::ostream& out, const Problems& problems, std::uin
     out << "... and " << problems.size() - most << " more (--most, --json)\n";
 }
 
-inline void print_next_steps(std::ostream& out, const Problems& problems) {
-  std::set<std::string_view> printed;
+inline void print_next_steps(std::ostream& out, const Problems& problems,
+                             const std::string& fsck_options) {
+  std::set<std::string> printed;
   for (const check::Problem& problem : problems)
-    if (const auto step = check::next_step(problem.finding.code); printed.insert(step).second)
+    if (const auto step = check::next_step(problem.finding.code, fsck_options);
+        printed.insert(step).second)
       out << "next step: " << step << '\n';
 }
 
-inline void add_problems(Json& json, std::string_view name, const Problems& problems) {
+inline void add_problems(Json& json, std::string_view name, const Problems& problems,
+                         const std::string& fsck_options) {
   json.begin_array(name);
   for (const auto& [finding, paths] : problems) {
     json.begin_object()
         .field("code", check::code_name(finding.code))
         .field("key", check::printable(finding.key))
         .field("message", finding.message)
-        .field("next_step", check::next_step(finding.code))
+        .field("next_step", check::next_step(finding.code, fsck_options))
         .begin_array("paths");
     for (const std::string& path : paths) json.item(path);
     json.end().end();

@@ -97,7 +97,8 @@ int arenas(const Context& context) {
   if (!overview) return context.fail_etcd(overview.error());
   const std::vector<Row> rows = rows_of(*overview);
   if (!context.common.json) {
-    context.out << table_text(rows) << '\n' << map_text(rows) << quarantine_text(overview->nodes);
+    context.out << table_text(rows) << '\n'
+                << map_text(rows) << quarantine_text(context.common, overview->nodes);
     return report_damage(context, *overview);
   }
   Json json;

@@ -35,8 +35,8 @@ int require_unmounted(const Context& context, Revision& heartbeats) {
   if (!life->may_write.empty())
     return context.fail(fmt::format(
         "some nodes did not unmount and may still write to the device: make sure that they "
-        "cannot, then run 'etcfsctl fenced {}'",
-        fmt::join(life->may_write, " ")));
+        "cannot, then run '{}'",
+        context.common.command(fmt::format("fenced {}", fmt::join(life->may_write, " ")))));
   heartbeats = life->beats;
   return 0;
 }

@@ -83,13 +83,14 @@ int report_fence(const Context& context, const NodeName& node, Epoch epoch) {
                        .text();
     return 0;
   }
-  context.out
-      << fmt::format("node '{}' is fenced: epoch {} is over and its locks are free\n", node,
-                     epoch.v)
-      << (*agent
-              ? "A fence agent cuts it off from the device; 'etcfsctl nodes' shows the progress.\n"
-              : "No other node has a fence agent. If the node still runs, it joins again; "
-                "otherwise 'etcfsctl fenced' frees its space.\n");
+  context.out << fmt::format("node '{}' is fenced: epoch {} is over and its locks are free\n", node,
+                             epoch.v)
+              << (*agent
+                      ? "A fence agent cuts it off from the device; '" +
+                            context.common.command("nodes") + "' shows the progress.\n"
+                      : "No other node has a fence agent. If the node still runs, it joins again; "
+                        "otherwise '" +
+                            context.common.command("fenced " + node) + "' frees its space.\n");
   return 0;
 }
 
@@ -136,13 +137,12 @@ Result<bool> owns_arenas(const Context& context, const NodeName& node) {
 Result<std::string> forget_node(const Context& context, const NodeName& node) {
   ETCFS_TRY(const Standing s, look(context, node));
   if (s.holds_epoch())
-    return fmt::format("is mounted or not fenced yet: unmount it, or see 'etcfsctl fenced {}'",
-                       node);
+    return fmt::format("is mounted or not fenced yet: unmount it, or see '{}'",
+                       context.common.command("fenced " + node));
   ETCFS_TRY(const bool owner, owns_arenas(context, node));
   if (owner || s.fence_mod.v != 0 || (s.beat && !s.beat->ended))
-    return fmt::format(
-        "may still write to the device: make sure that it cannot, then run 'etcfsctl fenced {}'",
-        node);
+    return fmt::format("may still write to the device: make sure that it cannot, then run '{}'",
+                       context.common.command("fenced " + node));
   const meta::Keys& keys = context.keys;
   meta::Txn txn = if_unchanged(keys, node, s);
   for (const std::string& key :

@@ -55,8 +55,9 @@ void print(const Context& context, const ReservationReport& report, const KnownN
 }
 
 int fail_member(const Context& context, const NodeName& node) {
-  return context.fail(fmt::format(
-      "node '{0}' is a member: unmount it, or run etcfsctl fenced {0} if its host is off", node));
+  return context.fail(
+      fmt::format("node '{0}' is a member: unmount it, or run {1} if its host is off", node,
+                  context.common.command("fenced " + node)));
 }
 
 int clear(const Context& context, block::Reservations& device, const KnownNodes& nodes, bool yes) {
@@ -67,8 +68,8 @@ int clear(const Context& context, block::Reservations& device, const KnownNodes&
   if (!preempted->empty())
     return context.fail(
         fmt::format("only the reservation keeps out the fenced node '{0}': switch its host off or "
-                    "reboot it, then run etcfsctl fenced {0}",
-                    preempted->front()));
+                    "reboot it, then run {1}",
+                    preempted->front(), context.common.command("fenced " + preempted->front())));
   if (!yes) return context.fail("this lets every host write to the device: confirm with --yes");
   const Result<void> done = block::clear_reservations(device);
   return done ? 0 : context.fail(fmt::format("CLEAR failed: {}", reason_text(done.error())));

@@ -68,7 +68,8 @@ void add_pass(Json& json, std::string_view key, const std::optional<ScrubPass>& 
   json.end().end();
 }
 
-void print_totals(std::ostream& out, const ScrubPass& pass) {
+void print_totals(const Context& context, const ScrubPass& pass) {
+  std::ostream& out = context.out;
   out << fmt::format("  read:      {} keys, {} of file data\n", pass.keys,
                      human_bytes(pass.read_bytes))
       << fmt::format("  reclaimed: {} leaked, {} orphans, {} records of dead epochs\n",
@@ -85,7 +86,8 @@ void print_totals(std::ostream& out, const ScrubPass& pass) {
   if (std::any_of(pass.findings.begin(), pass.findings.end(), media))
     out << "Restore the unreadable files from a backup and check the device.\n";
   if (!std::all_of(pass.findings.begin(), pass.findings.end(), media))
-    out << "To repair the metadata, unmount all nodes and run etcfsctl fsck --repair.\n";
+    out << "To repair the metadata, unmount all nodes and run etcfsctl fsck --repair "
+        << context.common.offline_options() << '\n';
 }
 
 // Each verb returns its exit status, or etcd's error.
@@ -152,7 +154,8 @@ class Command {
   int no_node() const {
     return c_.fail(
         "no node runs the scrub: it needs a mount of release 0.2 or later without noscrub. To "
-        "check an unmounted filesystem, run etcfsctl fsck",
+        "check an unmounted filesystem, run " +
+            c_.common.command("fsck"),
         kError);
   }
 
@@ -220,12 +223,12 @@ class Command {
       c_.out << fmt::format("Pass {} is {}: {}% ({}), started {}\n", pass->number,
                             running ? "running on " + pass->node : "waiting for a node",
                             pass->percent(), stage_name(pass->stage), time_text(pass->started_ms));
-      print_totals(c_.out, *pass);
+      print_totals(c_, *pass);
     }
     if (const auto& pass = state_.last) {
       c_.out << fmt::format("Pass {} completed on {} at {}\n", pass->number,
                             check::printable(pass->node), time_text(pass->completed_ms));
-      print_totals(c_.out, *pass);
+      print_totals(c_, *pass);
     } else {
       c_.out << "No pass has completed yet.\n";
     }
