@@ -105,8 +105,9 @@ void add_mkfs(CLI::App& app, Parsed& p) {
   sub->add_flag(
       "--force", p.mkfs.force,
       "Destroy what is on the device or under the name (never what is mounted or in use)");
-  sub->add_flag("--no-features", p.mkfs.no_features,
-                "Leave ACLs, inode flags and stamps off, so that nodes of release 0.1 can mount it");
+  sub->add_flag(
+      "--no-features", p.mkfs.no_features,
+      "Leave ACLs, inode flags and stamps off, so that nodes of release 0.1 can mount it");
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");
@@ -123,7 +124,9 @@ void add_check(CLI::App& app, Parsed& p) {
   CLI::App* sub = app.add_subcommand(
       "check", "Read the whole filesystem at one moment and check its invariants; changes nothing");
   add_common(*sub, p.common, true);
-  sub->add_option("--device", p.check.device, "Also check this device's size, identity and stamp")
+  sub->add_option("--device", p.check.device,
+                  "Also check this device's size, identity and stamp (default: that of the mount "
+                  "or --config; '' for none)")
       ->type_name("PATH");
   sub->add_option("--most", p.check.most, "Print at most so many findings")->capture_default_str();
   sub->footer(kCheckExitStatus);
@@ -327,6 +330,8 @@ std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
   for (const std::string& warning : target->warnings)
     err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
   p.common = target->common;
+  if (sub.get_name() == "check" && sub.count("--device") == 0)
+    p.check.device = p.common.setting("device");
   const CLI::Option* ttl = sub.get_option_no_throw("--ttl");
   if (ttl && ttl->empty() && target->ttl)
     p.ttl_s = std::max(p.ttl_s, std::chrono::duration<double>(*target->ttl).count());
@@ -393,9 +398,10 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_check(app, p);
   add_extents(app, p);
   add_plain(app, p, "df", "Space and inodes, without a mount", &df);
-  add_plain(app, p, "upgrade",
-            "Enable ACLs, inode flags and stamps; release 0.1 cannot mount the filesystem afterwards",
-            &upgrade);
+  add_plain(
+      app, p, "upgrade",
+      "Enable ACLs, inode flags and stamps; release 0.1 cannot mount the filesystem afterwards",
+      &upgrade);
   add_plain(app, p, "rescue",
             "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);
   add_defrag(app, p, out, err);

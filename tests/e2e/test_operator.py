@@ -145,6 +145,19 @@ class Operator(CtlCase):
             self.assertIn("all repaired", done.stdout)
         self.ctl("destroy", *config, "--yes")
 
+    def test_check_and_doctor_examine_the_configured_device(self):
+        device = self.bed.dir / "copy.img"
+        testbed.run(["truncate", "-s", "64M", device])
+        config = self.config("copy", fs="copy", device=device)
+        self.ctl("mkfs", *config, "--device", device)
+        os.truncate(device, 32 * MIB)
+        self.assertIn("is smaller than the filesystem", self.ctl("doctor", *config, status=1).stdout)
+        os.truncate(device, 0)
+        os.truncate(device, 64 * MIB)
+        self.assertEqual(["identity-missing"], [f["code"] for f in self.report("check", *config, status=1)["findings"]])
+        self.ctl("check", *config, "--device", "")
+        self.etcdctl("del", "--prefix", "/etcfs/copy/")
+
     def test_doctor(self):
         blank = self.bed.make_device("1G", "blank.img")
         nowhere = f"127.0.0.1:{testbed.free_port()}"

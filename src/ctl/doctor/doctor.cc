@@ -114,6 +114,12 @@ Check check_identity(const Context& context, const std::string& path) {
   std::string why;
   const auto state = inspect_device(context, path, why);
   if (state) why = state->explain(context.common.fs_name, context.common.offline_options(path));
+  if (why.empty()) {
+    const auto bytes = device_bytes(path, why);
+    if (bytes && *bytes / kBlockBytes < state->super.device_blocks)
+      return {"identity", kError, path + " is smaller than the filesystem",
+              "Rescan the device on this host, or restore its size."};
+  }
   if (why.empty()) return {"identity", kOk, "the device belongs to this filesystem"};
   return {"identity", kError, state ? path + " " + why : why, "No node can mount this device."};
 }
