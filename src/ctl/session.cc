@@ -36,7 +36,7 @@ std::string explain(Reason reason, const Common& common) {
           "options",
           where, common.timeout_s);
     case Reason::kAccess:
-      return fmt::format("etcd at {} refuses the access: check --user and the user's role", where);
+      return fmt::format("etcd at {}: {}", where, input::access_denied_text(common));
     case Reason::kMetadataFull:
       return fmt::format("etcd at {} is out of space (NOSPACE alarm): {} makes room", where,
                          common.command("rescue"));
@@ -107,11 +107,12 @@ int Context::fail_absent(int status) const {
                     common.offline_options(),
                 status);
   auto names = list_filesystems(kv, deadline());
-  if (!names) return fail_etcd(names.error(), status);
+  if (!names && names.error() != Reason::kAccess) return fail_etcd(names.error(), status);
+  std::string others = "this user may not list the others";
+  if (names) others = names->empty() ? "nor any other" : "it has: " + join(*names, ", ");
   return fail(fmt::format("etcd at {} has no filesystem '{}' ({}): check --fs, or make it with "
                           "'etcfsctl mkfs'",
-                          join(common.endpoints, ","), common.fs_name,
-                          names->empty() ? "nor any other" : "it has: " + join(*names, ", ")),
+                          join(common.endpoints, ","), common.fs_name, others),
               status);
 }
 

@@ -68,8 +68,12 @@ Result<std::unique_ptr<block::UringDevice>> open_when_present(const std::string&
 }  // namespace
 
 std::string Daemon::etcd_failed(Reason reason) const {
-  return "etcd at " + endpoints_text(config_) + " cannot be used: " +
-         (etcd_cause_.empty() ? std::string(reason_text(reason)) : etcd_cause_);
+  // Only a first start learns of a failed login through etcd_cause_.
+  const std::string fallback = reason == Reason::kAccess && !resumed_
+                                   ? input::access_denied_text(config_)
+                                   : std::string(reason_text(reason));
+  return "etcd at " + endpoints_text(config_) +
+         " cannot be used: " + (etcd_cause_.empty() ? fallback : etcd_cause_);
 }
 
 std::string Daemon::open_device() {

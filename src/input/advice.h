@@ -43,4 +43,12 @@ std::string connection_options(const Login& login) {
          option_text("--password-file", inline_password ? "FILE" : login.password_file);
 }
 
+// Rights are granted per filesystem, so etcd also denies a mistyped name.
+template <class Login>
+std::string access_denied_text(const Login& login) {
+  return "permission denied for /etcfs/" + login.fs_name + "/: check --fs and the role of " +
+         (login.user.empty() ? "the certificate's user"
+                             : "user " + in_quotes(login.user.substr(0, login.user.find(':'))));
+}
+
 }  // namespace etcfs::input

@@ -36,10 +36,24 @@ class EtcdSetup(CtlCase):
         for name in ("readable", "closed"):
             self.assertEqual("error", self.doctor(*config, "--fs", name, status=1)["etcd-rights"])
         self.ctl("status", point)
+        self.refused("/etcfs/tset/: check --fs and the role of user 'app'", "df", *config, "--fs", "tset")
+        self.refused("has no filesystem 'readable'", "df", *config, "--fs", "readable")
+        self.refused("requires a login", "df", *self.config("fs"))
         self.assertEqual(root_only, "etcdctl compact" in self.ctl("rescue", point, status=int(root_only)).stderr)
         for node, warnings in (("a", int(root_only)), ("b", 0)):
             self.bed.umount(node)
             self.assertEqual(warnings, self.bed.log(f"node-{node}").read_text().count("let this user compact"))
+
+    def test_a_member_without_quorum_is_not_called_unreachable(self):
+        client, peer, absent = (f"http://127.0.0.1:{testbed.free_port()}" for _ in range(3))
+        self.bed.spawn("etcd-minority", [
+            "etcd", "--data-dir", self.bed.dir / "minority", "--listen-client-urls", client, "--advertise-client-urls",
+            client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster",
+            f"default={peer}", "--heartbeat-interval", "20", "--election-timeout", "200"])
+        df = ("df", "--etcd", client, "--fs", "none")
+        self.refused("has no filesystem", *df)
+        testbed.run(["etcdctl", "--endpoints", client, "member", "add", "absent", "--peer-urls", absent, "-w", "json"])
+        self.eventually(True, lambda: "has no quorum" in self.ctl(*df, "--timeout", "0.7", status=1).stderr)
 
     def restart_etcd(self, swap_with):
         record = self.bed.dir / "pids/etcd-0"

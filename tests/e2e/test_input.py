@@ -166,7 +166,7 @@ class SecureEtcd(InputCase):
         for name, cause in (("wrong", "wrong password for user 'root'"), ("empty", "is empty"),
                             (".", "Is a directory"), ("missing", "No such file"), ("/dev/zero", "too large")):
             self.both_refuse(self.flags(login + name), cause)
-        self.both_refuse(self.flags(self.TLS), "requires a login")
+        self.both_refuse(self.flags(self.TLS), "check --fs and the role of the certificate's user")
         self.both_refuse(self.flags(f"{self.TLS} --user root"), "needs a password")
 
     def test_mount_lends_its_credentials_and_follows_a_new_password(self):

@@ -105,7 +105,10 @@ void Connection::note_failure(const grpc::Status& status, Nanos took) {
   if (judge(status).kind != Verdict::Kind::kUnknown) return;
   if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED && took < kShortestFairWait)
     return;
+  if (status.error_message() == "etcdserver: corrupt cluster")
+    explain("the alarm CORRUPT is raised: replace the damaged member and disarm the alarm");
   if (status.error_message() == "etcdserver: no leader") {
+    explain("a member replies but has no quorum: start or reconnect a majority of the members");
     try_other_member();
   } else if (status.error_code() == grpc::StatusCode::UNAVAILABLE) {
     endpoints_[current_]->cluster_id.reset();  // gRPC may be reconnecting by itself
@@ -228,7 +231,8 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
       Verdict verdict = judge_call(status, token);
       last = verdict.reason;
       why = status.error_message();
-      if (last == Reason::kAccess && options_.user.empty())
+      if (last == Reason::kAccess && options_.user.empty() &&
+          status.error_code() != grpc::StatusCode::PERMISSION_DENIED)
         explain("the server requires a login with the right role: give --user and --password-file");
       if (verdict.kind == Verdict::Kind::kRefused) return last;
       if (diagnose(status, deadline)) return Reason::kAccess;
