@@ -147,6 +147,9 @@ std::map<NodeName, Epoch> live_epochs(const std::vector<NodeInfo>& nodes) {
 std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& nodes) {
   std::string out, dead, returned;
   for (const NodeInfo& node : nodes) {
+    if (node.suspended())
+      out +=
+          node.name + ": suspended or just ended; it has its etcd lease but sends no heartbeats\n";
     if (node.dead.arenas == 0 && !node.fence) continue;
     const bool earlier =
         node.dead.arenas == node.quarantined && node.beat && node.beat->epoch == node.epoch;

@@ -30,6 +30,8 @@ struct NodeInfo {
       0;  // of earlier ones: nobody's until their writes are known to have ended
   std::optional<meta::Fence> fence;  // an agent is to end them, or is at it
   cluster::DeadSpace dead;
+  // Its process renews the lease, or did until a few seconds ago, but cannot commit heartbeats.
+  bool suspended() const { return state == State::kSilent && live; }
 };
 // The nodes that are not known to be dead. The last node to die is never fenced, but its lease
 // ends.

@@ -6,6 +6,7 @@
 
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "input/advice.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -24,6 +25,14 @@ Result<meta::Kv::Status> settled(const Context& context) {
     last = std::move(now);
   }
   return last;
+}
+
+// With authentication, only etcd's root may defragment and disarm.
+std::string etcdctl_command(const Common& common) {
+  return "etcdctl" + input::option_text("--endpoints", input::join_list(common.endpoints)) +
+         input::option_text("--cacert", common.ca_file) +
+         (common.cert_file.empty() ? "" : " --cert ROOT_CERT --key ROOT_KEY") +
+         (common.user.empty() ? "" : " --user root");
 }
 
 }  // namespace
@@ -61,16 +70,19 @@ int rescue(const Context& context) {
                        .text();
     return 0;
   }
-  std::string endpoints;
-  for (const std::string& e : context.common.endpoints)
-    endpoints += (endpoints.empty() ? "" : ",") + e;
-  context.out << fmt::format("in use: {} before, {} now, of {} on etcd's disk\n",
-                             human_bytes(bytes(before->db_used_bytes)),
-                             human_bytes(bytes(after->db_used_bytes)),
-                             human_bytes(bytes(after->db_bytes)))
-              << "The nodes go on once etcd has given the rest back and the alarm is cleared:\n"
-              << fmt::format("  etcdctl --endpoints {} defrag --cluster\n", endpoints)
-              << fmt::format("  etcdctl --endpoints {} alarm disarm\n", endpoints)
+  context.out
+      << fmt::format("in use: {} before, at most {} now, of {} on etcd's disk\n",
+                     human_bytes(bytes(before->db_used_bytes)),
+                     human_bytes(bytes(after->db_used_bytes)), human_bytes(bytes(after->db_bytes)))
+      << "etcd counts some freed pages as in use until it commits again or is defragmented.\n";
+  if (after->alarms.empty()) {
+    context.out << "etcd has no alarm.\n";
+    return 0;
+  }
+  const std::string etcdctl = etcdctl_command(context.common);
+  context.out << "The nodes go on once etcd has given the rest back and the alarm is cleared:\n"
+              << fmt::format("  {} defrag --cluster\n", etcdctl)
+              << fmt::format("  {} alarm disarm\n", etcdctl)
               << "Then delete files, or give etcd a larger --quota-backend-bytes.\n";
   return 0;
 }

@@ -408,6 +408,7 @@ TEST_F(Ctl, StatesOfNodes) {
       "fenced  fenced  5      0       -      -         -        -                     -\n"
       "left    left    6      0       -      -         -        -                     -\n"
       "silent  silent  3      2       host1  10.0.0.1  0.1.0    1970-01-01T00:00:00Z  /mnt\n"
+      "silent: suspended or just ended; it has its etcd lease but sends no heartbeats\n"
       "silent: 0 B in 1 arenas of earlier epochs cannot be used until its writes have ended\n"
       "Once the former hosts are off or detached: etcfsctl fenced --earlier silent" +
           options() + "\n");

@@ -133,11 +133,13 @@ class Alarm(Bed):
         for w in writers:
             w.stdin.write("go\n")
             w.stdin.flush()
-        time.sleep(8)  # more than two TTLs
+        time.sleep(7)  # more than two TTLs
+        self.assertRegex(self.bed.ctl("doctor", check=False).stdout,
+                         r"\nok +dead-nodes .*\nwarning +suspended-node +node-a ")
         self.assertEqual([None, None], [w.poll() for w in writers],
                          "fsync has answered while nothing could be committed")
         self.assertEqual(before, self.epochs(), "somebody was fenced")
-        print(self.bed.ctl("rescue").stdout, file=sys.stderr)
+        self.assertRegex(self.bed.ctl("rescue").stdout, r"(?s)before, at most .* alarm disarm")
         self.etcdctl("defrag")
         self.etcdctl("alarm", "disarm")
         for w in writers:

@@ -155,7 +155,8 @@ void check_before_mkfs(const Context& context, const std::string& device, Checks
 Check check_nodes(const Common& common, const Overview& overview) {
   std::vector<std::string> dead;
   for (const NodeInfo& node : overview.nodes)
-    if (node.dead.arenas > 0 || node.fence || node.state == NodeInfo::State::kSilent)
+    if (node.dead.arenas > 0 || node.fence ||
+        (node.state == NodeInfo::State::kSilent && !node.suspended()))
       dead.push_back(node.name);
   if (dead.empty()) return {"dead-nodes", kOk, "none holds space"};
   return {"dead-nodes", kWarning,
@@ -186,6 +187,11 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
                           human_bytes(space.total_blocks * kBlockBytes)),
               "Delete files, grow the device or free the space of dead nodes."));
   checks.push_back(check_nodes(context.common, *overview));
+  for (const NodeInfo& node : overview->nodes)
+    if (node.suspended())
+      checks.push_back(
+          {"suspended-node", kWarning, node.name + " has its etcd lease but sends no heartbeats",
+           "Check etcd's alarms and the node's log. Do not stop it: it may hold unsynced data."});
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
   if (super.overwrite == meta::Overwrite::kInPlace)
