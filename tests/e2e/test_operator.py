@@ -86,6 +86,7 @@ class Operator(CtlCase):
             both = [held, ("/dir2/f\n", "waiting", "shared", "node-b", waiter.pid)]
             for args in ([self.a, "--contended"], [self.a, "/dir2"], ["/dir2", self.b], [*self.config("fs"), "dir2"]):
                 self.eventually(both, lambda: self.locks("flock", *args))
+            self.assertEqual([], self.locks("posix", self.a, "--contended"))
         self.assertEqual(0, waiter.wait())
         self.refused("no file /missing", "locks", self.a / "missing")
 

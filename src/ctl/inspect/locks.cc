@@ -189,14 +189,25 @@ bool make_holder_publish(const Common& common, const std::vector<Lock>& locks) {
   return std::ranges::any_of(locks, remote) && stat_argument(common);
 }
 
-void keep_contended(std::vector<Lock>& locks) {
-  const auto unit = [](const Lock& lock) {
-    return lock.advisory() ? lock.ino : Ino(lock.ino.family(), 0);
+bool blocks(const Lock& holder, const Lock& waiter) {
+  if (!holder.exclusive && !waiter.exclusive) return false;
+  if (!waiter.advisory() && holder.node == waiter.node) return false;
+  const bool inodes = holder.type.starts_with("inode") && waiter.type.starts_with("inode");
+  if (!inodes && (holder.type != waiter.type || holder.ino != waiter.ino)) return false;
+  const auto range = [](const Lock& lock) {
+    return lock.type == "inode" ? std::pair(lock.ino.v, lock.ino.v)
+                                : std::pair(lock.first, lock.last);
   };
-  std::set<Ino> contended;
-  for (const Lock& lock : locks)
-    if (lock.waiting) contended.insert(unit(lock));
-  std::erase_if(locks, [&](const Lock& lock) { return !contended.contains(unit(lock)); });
+  return range(holder).first <= range(waiter).second && range(waiter).first <= range(holder).second;
+}
+
+void keep_contended(std::vector<Lock>& locks) {
+  std::vector<Lock> waiters;
+  std::ranges::copy_if(locks, std::back_inserter(waiters), &Lock::waiting);
+  std::erase_if(locks, [&](const Lock& lock) {
+    return !lock.waiting &&
+           std::ranges::none_of(waiters, [&](const Lock& waiter) { return blocks(lock, waiter); });
+  });
 }
 
 // Fills in the paths, drops the locks outside `top` and sorts the rest.
@@ -297,7 +308,7 @@ Verb locks_verb() {
   return {.name = "locks",
           .help = "List the holders and waiters of cluster locks and advisory locks",
           .options = {flag_option("--contended", *contended,
-                                  "Only files and directories with a waiter")},
+                                  "Only the waiters and the locks that block them")},
           .operands = Operands::kPath,
           .run = [contended](const Context& context) { return list_locks(context, *contended); }};
 }
