@@ -355,6 +355,12 @@ int usage_error(const CLI::App& app, const std::string& why, std::ostream& err,
   return status;
 }
 
+std::string missing_sub_verb(const Verb& verb) {
+  std::string names;
+  for (const Verb& inner : verb.sub_verbs) names += (names.empty() ? "" : ", ") + inner.name;
+  return verb.name + " needs one of the commands " + names;
+}
+
 // Sorts out [PATH] [MOUNTPOINT], in either order. Returns the path below the mount point.
 std::string take_path(Parsed& p) {
   if (p.file.empty()) return {};
@@ -421,7 +427,9 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     app.exit(e, out, err);
     return 0;
   } catch (const CLI::ParseError& e) {
-    return usage_error(app, e.what(), err, p.verb ? p.verb->usage_status : kUsage);
+    const bool no_sub_verb = p.verb != nullptr && !p.verb->sub_verbs.empty();
+    return usage_error(app, no_sub_verb ? missing_sub_verb(*p.verb) : e.what(), err,
+                       p.verb ? p.verb->usage_status : kUsage);
   }
   if (p.verb) return run_verb(app, p, out, err);
   if (p.local) {

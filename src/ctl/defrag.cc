@@ -13,6 +13,8 @@
 #include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "input/mounts.h"
+#include "input/values.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -135,6 +137,16 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
   return 0;
 }
 
+const char* why_no_trim(const std::string& mountpoint) {
+  if (!input::mount_of_path(mountpoint)) return "not an EtcFS mount";
+  const auto settings = input::read_mount_settings(mountpoint);
+  if (!settings || !settings->contains("discard"))
+    return "mounted without the option discard, or the device does not support it";
+  return input::parse_switch(settings->at("discard")).value_or(false)
+             ? "the device does not support discard"
+             : "mounted without the option discard";
+}
+
 int in_runtime(const std::function<int()>& body) {
   int status = kFailed;
   rt::Runtime runtime;  // for its clock
@@ -161,9 +173,7 @@ int trim(const std::string& mountpoint, std::ostream& err) {
   if (::setxattr(mountpoint.c_str(), "system.etcfs.trim", "", 0, 0) == 0) return 0;
   const int error = errno;
   err << "etcfsctl: " << escape_controls(mountpoint) << ": "
-      << (error == EOPNOTSUPP ? "not an EtcFS mount with --discard, or the device cannot do it"
-                              : std::strerror(error))
-      << "\n";
+      << (error == EOPNOTSUPP ? why_no_trim(mountpoint) : std::strerror(error)) << "\n";
   return kFailed;
 }
 

@@ -79,6 +79,9 @@ input::Checked<Target> find_target(const Common& given, const std::string& path,
     return input::Invalid{"give either a mount point or --config, not both"};
   if (!path.empty()) {
     const auto recorded = input::read_mount_settings(path);
+    std::error_code ignored;
+    if (!recorded && !input::mount_of_path(path) && std::filesystem::is_regular_file(path, ignored))
+      return input::Invalid{recorded.error() + "; a configuration file needs --config"};
     if (!recorded) return input::Invalid{recorded.error()};
     for (const auto& [name, value] : *recorded) settings[name] = {{value}, path};
     const std::string mounted = input::join_list(settings["fs"].values);

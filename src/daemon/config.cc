@@ -128,6 +128,12 @@ Parsed parse_etcfs(int argc, const char* const* argv) {
   if (!resolved.error.empty())
     parsed = refuse("etcfs", resolved.error + "; see etcfs --help",
                     resolved.bad_address ? int{kFailedToStart} : kUsage);
+  if (!resolved.error.empty() && config_file.empty() && settings.contains("mountpoint")) {
+    const std::string word = source.empty() ? settings["mountpoint"].values[0] : source;
+    if (std::error_code ignored; std::filesystem::is_regular_file(word, ignored))
+      parsed.text =
+          "etcfs: " + in_quotes(word) + " is a file; a configuration file needs --config\n";
+  }
   parsed.warnings = file->warnings;
   parsed.warnings.insert(parsed.warnings.end(), resolved.warnings.begin(), resolved.warnings.end());
   return parsed;

@@ -34,6 +34,15 @@ class Arguments(InputCase):
         self.assertEqual(call("etcfsctl", "--help"), call("etcfsctl", "help"))
         self.assertEqual(call("etcfsctl", "df", "--help"), call("etcfsctl", "help", "df"))
 
+    def test_common_mistakes(self):
+        self.refused(call("etcfsctl", "scrub", "stop", self.a), 2, "one of the commands start, status, cancel")
+        self.assertIn("3 failure", call("etcfsctl", "scrub", "--help")[1])
+        self.refused(call("etcfsctl", "trim", "/"), 1, "not an EtcFS mount\n")
+        self.refused(call("etcfsctl", "trim", self.a), 1, "without the option discard\n")
+        for command in (["etcfs", __file__], ["etcfs", __file__, self.a], ["etcfsctl", "df", __file__]):
+            self.refused(call(*command), 2, "a configuration file needs --config")
+        self.refused(call("mount.etcfs", self.bed.device, self.a), 1, "-o device=PATH")
+
     def test_ways_to_name_the_filesystem(self):
         etcd, fs, config = self.bed.endpoints, self.bed.fs, self.bed.dir / "df.toml"
         config.write_text(f'\ufeffetcd = [\r\n "{etcd}",\r\n]\r\nfs = "{fs}"\r\n')

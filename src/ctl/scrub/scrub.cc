@@ -17,6 +17,8 @@ namespace {
 using meta::ScrubPass;
 using meta::ScrubState;
 constexpr int kFindings = 1, kError = 3;
+constexpr const char* kExitHelp =
+    "Exit status: 0 success, 1 the awaited pass has findings, 2 usage error, 3 failure.";
 constexpr std::uint64_t kUnset = UINT64_MAX;
 constexpr Nanos kPoll = 100ms;
 constexpr Nanos kAbandoned = std::chrono::minutes(3);  // live nodes take over before that
@@ -242,8 +244,7 @@ class Command {
 
 Verb sub_verb(Verb verb, const std::shared_ptr<Arguments>& arguments,
               Result<int> (Command::*run)()) {
-  verb.exit_help =
-      "Exit status: 0 success, 1 the awaited pass has findings, 2 usage error, 3 failure.";
+  verb.exit_help = kExitHelp;
   verb.failed_status = kError;
   verb.run = [arguments, run](const Context& context) {
     const auto known = context.kv.range({meta::scrub_key(context.keys)}, {}, context.deadline());
@@ -279,6 +280,7 @@ Verb scrub_verb() {
   const Verb cancel{.name = "cancel", .help = "Cancel the current pass"};
   return {.name = "scrub",
           .help = "Check a mounted filesystem and reclaim leaked space",
+          .exit_help = kExitHelp,
           .sub_verbs = {sub_verb(start, a, &Command::start), sub_verb(status, a, &Command::status),
                         sub_verb(cancel, a, &Command::cancel)}};
 }

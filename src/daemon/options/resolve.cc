@@ -43,6 +43,9 @@ std::string expand_mount_options(input::Settings& settings, Config& config) {
 }
 
 std::string expand_source(const std::string& text, input::Settings& settings, Config& config) {
+  if (text.starts_with('/'))
+    return "the source is host:port[,host:port...]/NAME, not the path " + in_quotes(text) +
+           "; name the device with -o device=PATH";
   const auto source = parse_mount_source(text);
   if (!source)
     return in_quotes(text) + " is no source; it has the form host:port[,host:port...]/NAME";
