@@ -21,6 +21,7 @@
 #include "daemon/transfer/transferable_mount.h"
 #include "daemon/umount.h"
 #include "daemon/upgrade.h"
+#include "daemon/version.h"
 
 using namespace etcfs::daemon;
 
@@ -66,6 +67,11 @@ static Startup prepare(Config& config) {
   return {};
 }
 
+static int refuse_reload(std::string_view why) {
+  ETCFS_LOG_WARN("reload refused", etcfs::log::field("why", why));
+  return 1;
+}
+
 int main(int argc, char** argv) {
   if (argc > 0 && (std::string_view(argv[0]).ends_with("umount.fuse.etcfs") ||
                    std::string_view(argv[0]).ends_with("umount.fuseblk.etcfs")))
@@ -76,19 +82,19 @@ int main(int argc, char** argv) {
     return 0;
   }
   const std::optional<int> layout = asked_for_layout();
-  if (layout && *layout != 0) return *layout;
+  if (layout && *layout != 0) return refuse_reload("the memory layouts of the programs differ");
   const std::optional<Continued> before = continued();
   const Program program(argc, argv);
   Parsed parsed = parse_command_line(argc, argv);
   if (!layout) print_warnings(parsed.warnings);
   if (!parsed.config) {
+    if (layout) return refuse_reload(etcfs::trimmed(parsed.text));
     std::fputs(parsed.text.c_str(), parsed.status == 0 ? stdout : stderr);
-    return layout ? 1 : parsed.status;
+    return parsed.status;
   }
   if (layout) {
     const std::string why = check_reload(std::move(*parsed.config), mounted_uuid());
-    if (!why.empty()) ETCFS_LOG_WARN("reload refused", etcfs::log::field("why", why));
-    return why.empty() ? 0 : 1;
+    return why.empty() ? 0 : refuse_reload(why);
   }
   Config config = std::move(*parsed.config);
   Startup startup;
@@ -105,6 +111,7 @@ int main(int argc, char** argv) {
     if (before->background && config.log_file.empty())
       config.log_file = "/var/log/etcfs-" + config.node + ".log";
     startup = Startup::continued(before->background);
+    ETCFS_LOG_INFO("reload accepted", etcfs::log::field("version", kVersion));
   } else {
     startup = prepare(config);
   }

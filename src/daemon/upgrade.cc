@@ -121,7 +121,7 @@ bool Program::can_replace_us(const Supervised& supervised) const {
     ::_exit(127);
   }
   if (child > 0 && check_succeeds(child)) return true;
-  ETCFS_LOG_WARN("this program cannot go on with what the running one has; the running one stays",
+  ETCFS_LOG_WARN("reload refused: the new program failed its check, so the running one stays",
                  log::field("path", path_));
   return false;
 }
@@ -142,8 +142,8 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
                            directory_ + '\n' + node + '\n' + mountpoint;
   ::setenv(kGoOn, left.c_str(), 1);
   run();
-  ETCFS_LOG_ERROR("the program cannot be started; the old one goes on", log::field("path", path_),
-                  log::field("error", std::strerror(errno)));
+  ETCFS_LOG_ERROR("reload failed: the program cannot be started; the old one goes on",
+                  log::field("path", path_), log::field("error", std::strerror(errno)));
   ::unsetenv(kGoOn);
 }
 

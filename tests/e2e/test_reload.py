@@ -35,14 +35,14 @@ class Reload(testbed.Case):
         point = self.bed.mount_by("a", [testbed.bin_dir() / "etcfs", "--foreground", "--config", self.configure()])
         serving = self.bed.serving("a")
         for changes, cause in (({"fs": "typo"}, "has no filesystem 'typo'"), ({"ca": "missing.pem"}, "missing.pem"),
-                               ({"device": other}, "is smaller than"),
+                               ({"device": other}, "is smaller than"), ({"ttl": "soon"}, "soon"),
                                ({"fs": "other", "device": other}, "another filesystem")):
             self.configure(**changes)
             (point / "f").write_text(cause)
-            self.assertIn(cause, self.reload_until("the running one stays"))
+            self.assertRegex(self.reload_until("the running one stays"), f" W reload refused why=.*{cause}")
             self.assertEqual((serving, cause), (self.bed.serving("a"), (point / "f").read_text()))
         self.configure(ttl=4)
-        self.reload_until(" mounted ")
+        self.assertIn(" I reload accepted version=", self.reload_until(" mounted "))
         self.assertEqual("another filesystem", (point / "f").read_text())
 
 
