@@ -13,6 +13,7 @@
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/guarded_device.h"
 #include "cluster/scrub/scrubber.h"
+#include "daemon/lost_files.h"
 #include "fs/durability/loss_ledger.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
@@ -156,6 +157,7 @@ struct Node::Impl {
         for (const meta::Mutation& m : kept.step.mutations)
           if (const auto ino = keys.parse_inode(m.key)) lost.insert(*ino);
     if (config.losses) record_lost_epoch(*config.losses, lost);
+    log_lost_files(*fs, {lost.begin(), lost.end()});
     lost.insert(legacy.lost.begin(), legacy.lost.end());
     std::set<std::pair<Ino, std::uint64_t>> locks;
     for (const fs::LegacyLock& l : legacy.locks) locks.emplace(l.ino, l.lock.owner);

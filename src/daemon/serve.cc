@@ -11,6 +11,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "daemon/lost_files.h"
 #include "daemon/mount.h"
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
@@ -27,12 +28,14 @@ constexpr auto kNextTry = 1s;  // by then the next successor has begun, at the l
 
 // Every change that a program can see updates an inode, so lost records alone are no loss of data.
 void Daemon::record_fence() {
-  const std::size_t files = node_->fs().lost_in_this_epoch().size();
+  const std::vector<Ino> lost = node_->fs().lost_in_this_epoch();
+  const std::size_t files = lost.size();
   handover_.losses()->record_fence(files);
   if (files > 0) {
     ETCFS_LOG_ERROR("this node was fenced: what it had answered last and nobody had synced is lost",
                     log::field("node", config_.node), log::field("files", files),
                     log::field("records", node_->stream().lost_keys().size()));
+    log_lost_files(node_->fs(), lost);
   } else {
     ETCFS_LOG_WARN("this node was fenced; nothing is lost", log::field("node", config_.node));
   }
@@ -138,6 +141,8 @@ void Daemon::end_in_time() {
         "etcd does not answer: this node ends without leaving the cluster; what is not in etcd is "
         "lost",
         log::field("node", config_.node));
+    if (started_ && node_ && !rejoining_)
+      log_lost_files(node_->fs(), node_->fs().lost_in_this_epoch());
     mount_record_.add("etcd does not answer: what it does not have is lost");
     abort_our_mount();
     std::fflush(nullptr);

@@ -276,6 +276,7 @@ class Losses(Base):
             self.crash()
             self.assertEqual(0, syncfs(self.d))
         self.lose_a_write()
+        self.assertIn(f" W lost changes ino={self.f.stat().st_ino} ", self.log())
         os.sync()  # has no result, and must leave the report to syncfs
         self.bed.kill_serving(self.node)
         self.assertEqual([errno.EIO, 0], [syncfs(self.d), syncfs(self.d)])

@@ -212,6 +212,7 @@ class CutOff(ThroughForwarder, testbed.Case):
         self.assertEqual(b"new", (self.dir_a / "d" / "tmp").read_bytes())
         self.assertFalse((other / "final").exists())
         subprocess.run(["rm", "-rf", self.b / "d2"], check=True)
+        self.assertRegex(self.bed.log("node-a").read_text()[before:], r" W lost changes ino=\d+ path=/d\n")
 
     def test_pages_of_a_process_that_died_during_a_cut(self):
         """Its successor cannot ask etcd: nobody reads what others may have written over."""
