@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/log.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/impl.h"
 
@@ -393,6 +394,7 @@ void Core::note_write_error(Ino ino) {
 }
 
 void Core::note_loss(Ino ino) {
+  ETCFS_LOG_WARN("lost changes", log::field("ino", ino.v));
   if (d.losses) d.losses->record(1);
   note_write_error(ino);
   if (!open_by_user(ino)) unheard[ino].put(d.memory, MemoryFile::Table::kLost, {ino.v});
