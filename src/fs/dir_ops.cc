@@ -4,6 +4,7 @@
 
 #include "fs/impl.h"
 #include "fs/namespace/listing_position.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 
@@ -123,6 +124,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
     }
     if (!ahead) return {};
     waited_ahead = true;
+    const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
     c.walk_progress.wait_until(c.now() + std::chrono::milliseconds(20));
   }
 }

@@ -200,6 +200,11 @@ class Top(MonitoringCase):
         self.assertEqual(0, unlogged.wait(30))
         self.assertNotIn("slow operation", self.bed.log("node-quiet").read_text())
         self.await_log("waiter", rf"slow operation operation=.* pid={cat.pid} .* path={path}$")
+        (holder / "in-root").touch()
+        with self.stopped("node-holder"):
+            stat = self.start("test", "-d", waiter)
+            self.await_log("waiter", rf"still running .* waited_for=lock:.* pid={stat.pid} .* path=/$")
+        self.assertEqual(0, stat.wait(30))
 
     def test_a_blocking_lock_call_is_shown_but_is_not_slow(self):
         with open(self.a / "locked", "w") as file:

@@ -3,6 +3,7 @@
 #include <memory>
 
 #include "fs/core/core.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 namespace {
@@ -34,6 +35,7 @@ bool Core::root_unreachable() {
         attempt.hint(kRootFamily, {LockMode::kShared, LockMode::kShared});
         if (!attempt.satisfy()) rt::sleep_for(kLeaseCheck);
       });
+    const rt::WaitScope wait_scope(rt::WaitCause::kLock);
     request->ended.wait_until(now() + kLeaseCheck);
   }
 }
