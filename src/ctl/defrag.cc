@@ -33,7 +33,7 @@ class Defrag {
     for (const std::string& path : options_.paths)
       if (!walk(path)) return kFailed;
     out_ << files_ << " files, " << human_bytes(moved_) << " moved";
-    if (busy_ > 0) out_ << ", " << busy_ << " parts left alone: in use";
+    if (busy_ > 0) out_ << ", " << busy_ << " parts left alone: heavy write load";
     if (full_ > 0) out_ << ", " << full_ << " parts left alone: no space to spare";
     out_ << "\n";
     return 0;
@@ -62,6 +62,7 @@ class Defrag {
   bool file(const std::string& path, const struct stat& st) {
     if (!S_ISREG(st.st_mode) || st.st_size == 0) return true;
     ++files_;
+    if (st.st_size <= static_cast<off_t>(kBlockBytes)) return true;  // cannot be fragmented
     const auto size = static_cast<std::uint64_t>(st.st_size);
     for (std::uint64_t at = 0; at < size; at += kPart) {
       const int error = ask(path, st.st_ino, at, std::min(kPart, size - at));
@@ -132,7 +133,7 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
       return fail(EPROTO);
   }
   out << arenas << " arenas emptied, " << human_bytes(bytes) << " moved";
-  if (left > 0) out << ", " << left << " files left alone: in use, or no space to spare";
+  if (left > 0) out << ", " << left << " files left alone: heavy write load, or no space to spare";
   out << "\n";
   return 0;
 }

@@ -63,10 +63,6 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
                                        const FileIo::Which& which) {
   const GatePass pass(c_.gate);  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
-  if (c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) {
-    ETCFS_TRY(const bool used, used_elsewhere(c_, ino));
-    if (used) return Reason::kBusy;
-  }
   ETCFS_TRY(const InodeRef file, regular_for_change(c_, ino));
   const Pin pin(c_, file);
   const Result<std::uint64_t> data = c_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
@@ -90,6 +86,11 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
   unsigned tries = 0;
   for (std::uint64_t block = first; block < end && !c_.stopping;) {
     if (paused(c_.options.mover)) return Reason::kReadOnly;
+    // Idle nodes keep their locks, so an operator's request must revoke them.
+    if (!job_ && c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) {
+      ETCFS_TRY(const bool used, used_elsewhere(c_, ino));
+      if (used) return Reason::kBusy;
+    }
     const Result<std::uint64_t> moved = move_part(ino, &block, end, which);
     if (!moved) {
       if (moved.error() != Reason::kWouldBlock || ++tries == kTries) return moved.error();

@@ -44,14 +44,17 @@ class Defrag(testbed.Case):
         top.mkdir()
         paths, data = self.scatter(top, 64)
         before = [(p.stat().st_mtime_ns, p.stat().st_ctime_ns) for p in paths]
+        (self.b / "scattered/one").read_bytes()  # b keeps these locks while it is idle
+        os.close(os.open(self.b / "scattered/two", os.O_WRONLY))
         self.assertEqual((2, "512.0 KiB"), self.defrag(top)[:2])
         self.assertEqual((2, "0 B"), self.defrag(top)[:2])
         self.assertEqual(before, [(p.stat().st_mtime_ns, p.stat().st_ctime_ns) for p in paths])
         for path in paths:
             self.assertEqual(data, (self.b / "scattered" / path.name).read_bytes())
-        with open(self.b / "scattered" / "one", "r+b") as f:  # now it is b's, who is not asked for it
+        with open(self.b / "scattered" / "one", "r+b") as f:  # now it is b's
             f.write(b"x")
-        self.assertIn("1 parts left alone: in use", self.defrag(paths[0])[2])
+        self.assertNotIn("left alone", self.defrag(paths[0])[2])
+        self.assertEqual(b"x" + data[1:], paths[0].read_bytes())
         testbed.run([testbed.bin_dir() / "etcfsctl", "trim", self.a])
         self.bed.ctl("check", "--device", self.bed.device)
 
@@ -99,6 +102,8 @@ class Defrag(testbed.Case):
         for n in range(24):
             os.unlink(top / f"large{n}")
         testbed.syncfs(self.a)
+        for name in small:
+            (self.b / "crumbs" / name).read_bytes()  # b keeps the lock
         said = testbed.run([testbed.bin_dir() / "etcfsctl", "evacuate", "--rate", "1G", self.a]).stdout
         arenas, moved = re.match(r"(\d+) arenas emptied, (.*?) moved", said).groups()
         self.assertGreaterEqual(int(arenas), 4, said)
