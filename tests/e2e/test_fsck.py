@@ -127,6 +127,16 @@ class Repair(FsckCase):
         self.assert_files()
         self.assert_private("d/sparse", 0o600)
 
+    def test_no_extent_record_is_a_loss_only_if_blocks_are_left_over(self):
+        with opened(self.mount() / "hole", os.O_WRONLY | os.O_CREAT) as fd:
+            hole = inode_key(os.fstat(fd).st_ino)
+        self.bed.umount("a")
+        self.records.set(hole, self.records.read()[inode_key(self.ino["d/sparse"])])  # as release 0.1 can leave it
+        report = self.repair()
+        self.assertEqual((self.paths(report, "corrected"), self.paths(report, "data-lost")), (["hole"], []))
+        self.records.write((key, None) for key in self.records.read("x/"))
+        self.assertEqual(self.paths(self.repair(), "data-lost"), ["d/sparse"])
+
     def lose_entry(self, value, directory):
         self.records.set(self.victim_entry, value)
         self.repair()

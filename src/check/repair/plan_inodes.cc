@@ -111,11 +111,25 @@ class InodePass {
       }
     if (detached_.contains(ino))
       report("data-lost", ino, "detach extents that do not fit the file or the device");
-    else if (reencode && inode.extents.empty() && inode.size > 0)
+    else if (reencode && inode.extents.empty() && inode.size > 0 && space_is_damaged())
       report("data-lost", ino, "the extents are lost; the file reads as zeros");
     else if (reencode)
       report("corrected", ino, "store the extents in their proper form");
     return reencode || detached_.contains(ino);
+  }
+
+  // Release 0.1 can store a file without data as having external extents. A record that was really
+  // lost leaves blocks that nothing refers to.
+  bool space_is_damaged() {
+    if (!space_damaged_) {
+      check::Findings findings;
+      check::check_space(image_, findings);
+      space_damaged_ = !image_.super || !findings.empty() ||
+                       std::ranges::any_of(image_.broken, [this](const std::string& key) {
+                         return !key.starts_with(image_.keys.all("d"));
+                       });
+    }
+    return *space_damaged_;
   }
 
   bool is_external(Ino ino, const meta::Inode& inode) const {
@@ -160,6 +174,7 @@ class InodePass {
   Draft& draft_;
   const check::Image& image_;
   DetachedExtents detached_;
+  std::optional<bool> space_damaged_;
 };
 
 }  // namespace
