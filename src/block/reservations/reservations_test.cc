@@ -168,6 +168,12 @@ TEST_F(DeviceTopology, TimeoutsCountRetriesAndReconnects) {
   EXPECT_EQ(warnings("nvme0n1", 30s),
             (Texts{"nvme0n1 can hold a request for 4294967 s (timeout and max_retries)",
                    "nvme0n1 can hold a request without limit (ctrl_loss_tmo)"}));
+  put("module/nvme_core/parameters/io_timeout", "10");
+  put("nvme2n1/device/nvme2/nvme2c2n1/queue/io_timeout", "10000");
+  put("nvme2n1/device/nvme3/nvme2c3n1/queue/io_timeout", "40000");
+  put("nvme2n1/device/nvme3/nvme2c3n11/queue/io_timeout", "90000");
+  EXPECT_EQ(warnings("nvme2n1", 30s),
+            Texts{"nvme2n1 can hold a request for 40 s (timeout and max_retries)"});
 }
 
 }  // namespace

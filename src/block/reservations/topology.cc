@@ -110,12 +110,24 @@ std::vector<Path> reconnect_settings(const DiskPath& path) {
   return files;
 }
 
+// With native multipath, only the paths (nvme0c1n1 of nvme0n1) have a timeout. 0 if there is none.
+std::int64_t nvme_timeout_ms(const DiskPath& path) {
+  const Path directory = path.directory;
+  const std::string suffix = path.name.substr(path.name.rfind('n'));
+  std::int64_t longest = number_of(directory / "queue/io_timeout", 0);
+  for (const Path& controller : entries(directory / "device"))
+    for (const Path& disk : entries(controller))
+      if (disk.string().ends_with(suffix))
+        longest = std::max(longest, number_of(disk / "queue/io_timeout", 0));
+  return longest;
+}
+
 // Timeout times attempts, in seconds. Negative if there is no limit.
 std::int64_t retry_seconds(const DiskPath& path, const Path& sysfs) {
   const Path directory = path.directory, nvme = sysfs / "module/nvme_core/parameters";
   if (path.protocol == Protocol::kNvme) {
-    const std::int64_t timeout_ms =
-        number_of(directory / "queue/io_timeout", 1000 * number_of(nvme / "io_timeout", 30));
+    std::int64_t timeout_ms = nvme_timeout_ms(path);
+    if (timeout_ms == 0) timeout_ms = 1000 * number_of(nvme / "io_timeout", 30);
     return timeout_ms * (1 + number_of(nvme / "max_retries", kDefaultRetries)) / 1000;
   }
   std::int64_t retries = kDefaultRetries;
