@@ -27,10 +27,10 @@ void write_back_mappings(Core& c, Ino ino) {
 
 StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
   if (inode.gone) return {};
-  meta::Step step;
-  c.put_inode(step, inode);
+  Transaction txn(c.store);
+  c.put_inode(txn, inode);
   c.effect(caller, inode.ino);
-  return c.append(std::move(step));
+  return txn.commit();
 }
 
 // Every node honours the records of a feature that it supports. Only their creation needs the bit,

@@ -70,9 +70,9 @@ Result<InodeRef> regular_for_change(Core& c, Ino ino) {
 
 void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id) {
   if (!permissions::remove_privileges(caller, inode.rec, set_id)) return;
-  meta::Step step;
-  c.put_inode(step, inode);
-  c.append(std::move(step));
+  Transaction txn(c.store);
+  c.put_inode(txn, inode);
+  txn.commit();
   c.d.kernel.invalidate_attributes(inode.ino);
 }
 

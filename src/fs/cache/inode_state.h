@@ -6,6 +6,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 
 #include "base/ids.h"
 #include "base/memory_file.h"
@@ -16,11 +17,22 @@ namespace etcfs::fs {
 
 struct FileData;  // fs/file: dirty blocks, write-back state; absent while there is none
 
+// The fields of an inode record that accounting depends on.
+struct InodeSummary {
+  std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
+  std::uint64_t size = 0;
+
+  static InodeSummary of(const meta::Inode& r) { return {r.mode, r.uid, r.gid, r.nlink, r.size}; }
+  friend bool operator==(const InodeSummary&, const InodeSummary&) = default;
+};
+
 struct InodeState {
   InodeState();
   ~InodeState();
   Ino ino;
   meta::Inode rec;
+  // As loaded, or as the last Transaction left it. Empty if there is no record.
+  std::optional<InodeSummary> stored;
   std::uint64_t size = 0;      // logical size: includes data that is not published yet
   bool attrs_dirty = false;    // times in rec not yet appended to the commit stream
   bool extents_loaded = true;  // false: rec.external_extents and x/ not read yet

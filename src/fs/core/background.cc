@@ -48,9 +48,9 @@ Result<void> Core::reap(Ino ino) {
     }
     if (!inode && inode.error() == Reason::kCorrupt) return Reason::kCorrupt;
     if (!inode) {  // already gone: somebody else was faster; the key must not stay
-      meta::Step step;
-      step.erase(d.keys.orphan(ino));
-      append(std::move(step));
+      Transaction txn(store);
+      txn.erase_orphan(ino);
+      txn.commit();
       return {};
     }
     // What was read past the deadline may be what others have made of it since: then this does not
@@ -73,9 +73,9 @@ Result<void> Core::reap(Ino ino) {
     Pin pin(*this, ref);
     // Nobody can open it any more: it has no name. (A handle by number finds it gone.)
     forget_file(*ref, FamilyState::kNotAppended);
-    meta::Step step;
+    Transaction txn(store);
     if (ref->is_regular()) {
-      if (auto r = io.add_deletion(ref, step); !r) {
+      if (auto r = io.add_deletion(ref, txn); !r) {
         ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
                         log::field("reason", reason_name(r.error())));
         if (FamilyState* now = find_family(ino.family())) {  // it is there, and to be read again
@@ -85,11 +85,11 @@ Result<void> Core::reap(Ino ino) {
         return r;
       }
     } else {
-      step.erase(d.keys.inode(ino));
+      txn.erase_inode(*ref);
     }
-    step.erase(d.keys.orphan(ino));
-    if (fam.plocks.erase(ino)) step.erase(d.keys.plock(ino));  // nobody has it open: no locks
-    deleted_by(ino, append(std::move(step)));
+    txn.erase_orphan(ino);
+    if (fam.plocks.erase(ino)) txn.step().erase(d.keys.plock(ino));  // nobody has it open: no locks
+    deleted_by(ino, txn.commit());
     return {};
   }
 }

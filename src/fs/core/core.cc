@@ -199,17 +199,9 @@ Entry Core::negative(FamilyState& parent, std::string_view name) {
   return e;
 }
 
-void Core::put_inode(meta::Step& step, InodeState& inode) {
-  std::string key = d.keys.inode(inode.ino);
-  std::string value = inode.is_regular() ? io.encode_record(inode) : meta::encode(inode.rec);
-  inode.attrs_dirty = inode.attrs_dirty && inode.is_regular() && io.is_dirty(inode);
+void Core::put_inode(Transaction& txn, InodeState& inode) {
   if (inode.is_regular()) io.keep(inode);
-  for (auto& m : step.mutations)
-    if (m.key == key) {
-      m.value = std::move(value);
-      return;
-    }
-  step.put(std::move(key), std::move(value));
+  txn.put_inode(inode);
 }
 
 void Core::touch_dir(InodeState& dir, WallTime when) {

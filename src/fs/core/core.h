@@ -147,6 +147,7 @@ struct Core : cluster::LockClient {
 
   Filesystem::Deps d;
   FsOptions options;
+  const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
   rt::Group group;
@@ -272,7 +273,7 @@ struct Core : cluster::LockClient {
   Entry negative(FamilyState& parent, std::string_view name);
 
   // Steps.
-  void put_inode(meta::Step& step, InodeState& inode);  // replaces an earlier put of it in the step
+  void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
   void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
   void note_looked_up(Ino file);
   Result<void> finish(StepNo step);  // waits with -o sync; StepNo 0: nothing
@@ -285,9 +286,9 @@ struct Core : cluster::LockClient {
   void deleted_by(Ino ino, StepNo step);
   void sweep_deleted(FamilyState& fam);
   // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
-  void drop_entry_target(InodeRef inode, WallTime when, meta::Step& step);
+  void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
   // An empty directory's entry went away: its inode, and its family where nothing is left of it.
-  void drop_directory(FamilyState& fam, meta::Step& step);
+  void drop_directory(FamilyState& fam, Transaction& txn);
   OpenReply open_handle(Ino ino, int flags, bool directory);
   bool writes_direct(Ino ino, int flags);
   bool opened_direct(Handle handle) const;
@@ -309,9 +310,9 @@ struct Core : cluster::LockClient {
   void publish_execution(Ino ino);
   void bury(Ino directory, meta::Inode rec);                // into dead_dirs
   void remember_directory(Ino directory, meta::Inode rec);  // into given_up_dirs
-  // Adds the deletion of a file without links to `step`, which the caller appends before it blocks.
+  // Adds the deletion of a file without links to `txn`, which the caller appends before it blocks.
   // False, with nothing done, if the file is in use or its deletion would block.
-  bool try_delete(const InodeRef& inode, meta::Step& step);
+  bool try_delete(const InodeRef& inode, Transaction& txn);
   void delete_orphan(const InodeRef& inode);  // now, or by the reaper
 
   // mount_point.cc; both block

@@ -93,7 +93,7 @@ void Core::remember_directory(Ino directory, meta::Inode rec) {
   given_up_dirs.insert_or_assign(directory, std::move(rec));
 }
 
-bool Core::try_delete(const InodeRef& inode, meta::Step& step) {
+bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
   FamilyState& fam = family(ino.family());
@@ -101,14 +101,14 @@ bool Core::try_delete(const InodeRef& inode, meta::Step& step) {
   const StepNo before = d.stream.last_appended();
   if (file.is_regular()) {
     if (io.deletion_may_block(file)) return false;
-    const Result<void> added = io.add_deletion(inode, step);
+    const Result<void> added = io.add_deletion(inode, txn);
     ETCFS_ASSERT(added && d.stream.last_appended() == before);
   } else {
-    step.erase(d.keys.inode(ino));
+    txn.erase_inode(file);
     // An open FIFO or device node outlives its retention on a kernel that cannot evict.
     if (!S_ISLNK(file.rec.mode)) bury(ino, file.rec);
   }
-  if (fam.plocks.erase(ino) > 0) step.erase(d.keys.plock(ino));
+  if (fam.plocks.erase(ino) > 0) txn.step().erase(d.keys.plock(ino));
   forget_file(file, StepNo{before.v + 1});
   return true;
 }
@@ -116,10 +116,10 @@ bool Core::try_delete(const InodeRef& inode, meta::Step& step) {
 void Core::delete_orphan(const InodeRef& inode) {
   const Ino ino = inode->ino;
   const LockMode held = d.locks.usable(ino.family()).files.at(ino.index());
-  meta::Step step;
-  if (held != LockMode::kExclusive || !proven() || !try_delete(inode, step)) return queue_reap(ino);
-  step.erase(d.keys.orphan(ino));
-  append(std::move(step));
+  Transaction txn(store);
+  if (held != LockMode::kExclusive || !proven() || !try_delete(inode, txn)) return queue_reap(ino);
+  txn.erase_orphan(ino);
+  txn.commit();
 }
 
 }  // namespace etcfs::fs

@@ -58,6 +58,7 @@ InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   auto inode = std::make_shared<InodeState>();
   inode->ino = ino;
   inode->size = rec.size;
+  inode->stored = InodeSummary::of(rec);
   inode->extents_loaded = !rec.external_extents;
   d.space.note_unwritten(rec.extents);
   inode->rec = std::move(rec);

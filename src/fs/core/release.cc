@@ -301,10 +301,9 @@ LockModes Core::choose_keep(Family f, const LockModes& held, const LockModes& mo
 
 std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& keep) {
   FamilyState* fam = find_family(f);
-  std::vector<meta::Mutation> out;
   if (!fam) {
     d.locks.close(f, keep);
-    return out;
+    return {};
   }
   const LockModes have = d.locks.usable(f);
   fam->closing = true;
@@ -356,12 +355,14 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     flush_files(files);
     drop_unwritten(files);
   }
+  Transaction txn(store);
   // A node that may be fenced leaves the record alone: the failed update would count as data loss.
   if (proven() && have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive &&
       fam->dir && fam->dir->rec.birth_family == f && fam->dir->rec.birth_bound > fam->birth_next) {
     fam->dir->rec.birth_bound = fam->birth_safe = fam->birth_next;
-    out.push_back({d.keys.inode(fam->dir->ino), meta::encode(fam->dir->rec)});
+    txn.put_inode(*fam->dir);
   }
+  std::vector<meta::Mutation> out = txn.take_mutations();
   const auto goes = [&](Ino ino) {
     return lost.at(ino.index()) != LockMode::kNone && keep.files.at(ino.index()) == LockMode::kNone;
   };

@@ -36,7 +36,7 @@ bool FileIo::Impl::deletion_may_block(const InodeState& inode) const {
   return !deletion_cost(inode).one_step;
 }
 
-Result<void> FileIo::Impl::add_deletion(const InodeRef& inode, meta::Step& step) {
+Result<void> FileIo::Impl::add_deletion(const InodeRef& inode, Transaction& txn) {
   ETCFS_CHECK(load_extents(inode));
   DataUse data(inode);
   std::unique_lock write_turn(data->write_turn);
@@ -57,9 +57,10 @@ Result<void> FileIo::Impl::add_deletion(const InodeRef& inode, meta::Step& step)
     ranges.push_back({e.device_block, e.blocks});
     if (rec.external_extents) chunks.insert(meta::extent_chunk(e.file_block));
   }
-  step.erase(d.keys.inode(inode->ino));
-  for (std::uint32_t c : chunks) step.erase(d.keys.extents(inode->ino, c));
-  if (!ranges.empty()) d.space.release(step, ranges);
+  txn.erase_inode(*inode);
+  for (std::uint32_t c : chunks) txn.erase_extents(inode->ino, c);
+  txn.remap_blocks(inode->ino, {}, ranges);
+  if (!ranges.empty()) d.space.release(txn.step(), ranges);
   rec.extents.clear();
   data->external.clear();
   data->external_mapped.reset();

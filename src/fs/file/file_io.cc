@@ -239,8 +239,8 @@ void FileIo::drop(InodeState& inode) {
   if (data.idle()) inode.data.reset();
 }
 
-Result<void> FileIo::add_deletion(const InodeRef& inode, meta::Step& step) {
-  return impl_->add_deletion(inode, step);
+Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
+  return impl_->add_deletion(inode, txn);
 }
 bool FileIo::deletion_may_block(const InodeState& inode) const {
   return impl_->deletion_may_block(inode);

@@ -19,6 +19,7 @@
 #include "block/device.h"
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
+#include "fs/store/transaction.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
 #include "meta/kv.h"
@@ -61,6 +62,7 @@ class FileIo {
     std::size_t many_pieces = 8;       // from so many on take_noted() may name a file
     std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
     std::function<void(const std::string& key, Ino)> on_damaged_extents;  // may be null
+    RecordObserver* observer = nullptr;                                   // of its transactions
   };
   explicit FileIo(Deps deps);
   ~FileIo();
@@ -124,8 +126,8 @@ class FileIo {
   // The file is being deleted (no reader or writer can come any more): dirty data is discarded
   // after write-backs under way have ended, and the step gets the deletion of the inode's record,
   // x/ keys and what frees its blocks. More steps than one where it does not fit: then the earlier
-  // ones are appended inside (a smaller file that is still legal) and `step` gets the rest.
-  Result<void> add_deletion(const InodeRef& inode, meta::Step& step);
+  // ones are appended inside (a smaller file that is still legal) and `txn` gets the rest.
+  Result<void> add_deletion(const InodeRef& inode, Transaction& txn);
   // False: add_deletion() would not block now, and would need no step of its own.
   bool deletion_may_block(const InodeState& inode) const;
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);

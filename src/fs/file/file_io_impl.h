@@ -246,7 +246,7 @@ struct FileIo::Impl {
   Result<void> sync_listed(const std::function<bool(const FileData&)>& wanted);
 
   // --- deletion (delete.cc)
-  Result<void> add_deletion(const InodeRef& inode, meta::Step& step);
+  Result<void> add_deletion(const InodeRef& inode, Transaction& txn);
   struct DeletionCost {
     std::size_t ops = 1;
     std::uint64_t fits_up_to = 0;  // file blocks

@@ -386,11 +386,11 @@ TEST_P(EachMode, DeletionOfAnIdleFileIsOneStep) {
     ASSERT_TRUE(n.fsync(small));
     EXPECT_FALSE(n.io.deletion_may_block(*small));
     const StepNo before = n.stream.last_appended();
-    meta::Step step;
+    Transaction txn({w.keys, n.stream});
     small->gone = true;
-    ASSERT_TRUE(n.io.add_deletion(small, step));
+    ASSERT_TRUE(n.io.add_deletion(small, txn));
     EXPECT_EQ(n.stream.last_appended(), before);
-    n.stream.append(std::move(step));
+    txn.commit();
     ASSERT_TRUE(n.stream.sync());
   });
 }
@@ -462,10 +462,10 @@ TEST_P(EachMode, DeletionFreesEverything) {
     ASSERT_TRUE(n.fsync(f));
     n.write(f, 0, Bytes(10'000));
     ASSERT_TRUE(n.io.truncate(f, 90 * 300 * kBlockBytes));
-    meta::Step step;
+    Transaction txn({w.keys, n.stream});
     f->gone = true;
-    ASSERT_TRUE(n.io.add_deletion(f, step));
-    n.stream.append(std::move(step));
+    ASSERT_TRUE(n.io.add_deletion(f, txn));
+    txn.commit();
     ASSERT_TRUE(n.stream.sync());
     EXPECT_EQ(n.io.dirty_bytes(), 0u);
     EXPECT_EQ(n.space.reserved_blocks(), 0u);
@@ -492,9 +492,9 @@ TEST(FileIo, DeletionOfAFileThatNeedsManySteps) {
         }
         EXPECT_TRUE(f->rec.external_extents);
         for (const InodeRef& inode : {f, g}) {
-          meta::Step step;
-          ASSERT_TRUE(n.io.add_deletion(inode, step));
-          n.stream.append(std::move(step));
+          Transaction txn({w.keys, n.stream});
+          ASSERT_TRUE(n.io.add_deletion(inode, txn));
+          txn.commit();
           ASSERT_TRUE(n.stream.sync());
           EXPECT_EQ(w.findings(), "");
         }
@@ -545,9 +545,9 @@ TEST(FileIo, AFileInThousandsOfPiecesGoesInFewSteps) {
         for (std::uint64_t b : {0u, 4'000u, 4'999u, 5'000u, 5'001u})
           ASSERT_EQ(n.read(f, b * kBlockBytes, 9000), m.read(b * kBlockBytes, 9000)) << b;
 
-        meta::Step step;
-        ASSERT_TRUE(n.io.add_deletion(f, step));
-        n.stream.append(std::move(step));
+        Transaction txn({w.keys, n.stream});
+        ASSERT_TRUE(n.io.add_deletion(f, txn));
+        txn.commit();
         ASSERT_TRUE(n.stream.sync());
         done = true;
         rt::yield();

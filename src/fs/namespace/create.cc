@@ -23,12 +23,12 @@ struct Born {
   StepNo step;
 };
 
-// Raises the birth bound in `step` (to which the caller adds the directory's inode). Indices below
+// Raises the birth bound in `txn` (to which the caller adds the directory's inode). Indices below
 // the new bound may be given once the step has committed.
-static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, meta::Step& step) {
+static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, Transaction& txn) {
   const std::uint32_t bound = std::min(birth.birth_next + kBirthAhead, kMaxIndex + 1);
   dir.dir->rec.birth_bound = std::max(dir.dir->rec.birth_bound, bound);
-  step.on_commit = [&c, home = dir.family, family = birth.family, bound] {
+  txn.step().on_commit = [&c, home = dir.family, family = birth.family, bound] {
     FamilyState* parent = c.find_family(home);
     FamilyState* fam = c.find_family(family);
     // A release may have lowered it meanwhile.
@@ -38,7 +38,7 @@ static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, meta::Ste
 }
 
 // The birth family of a directory with room for one more file; may take a fresh family in the step.
-static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, meta::Step& step) {
+static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, Transaction& txn) {
   const Family f = dir.dir->rec.birth_family;
   FamilyState* birth = c.find_family(f);
   const std::uint32_t next =
@@ -52,16 +52,16 @@ static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, 
   }
   if (birth->birth_next <= kMaxIndex && birth->birth_next >= birth->birth_safe) {
     // The bound comes first: an index above the committed one could be given again after a crash.
-    meta::Step bound;
+    Transaction bound(c.store);
     raise_bound(c, dir, *birth, bound);
     c.put_inode(bound, *dir.dir);
-    a.need_commit(c.append(std::move(bound)));
+    a.need_commit(bound.commit());
     return Reason::kRetry;
   }
   if (birth->birth_next <= kMaxIndex) return birth;
   auto fresh = a.new_family();
   if (!fresh) return Reason::kRetry;
-  c.d.locks.adopt(step, *fresh);
+  c.d.locks.adopt(txn.step(), *fresh);
   FamilyState& made = c.family(*fresh);
   made.names_loaded = made.files_complete = made.entries_complete = true;
   made.birth_next = 1;
@@ -70,15 +70,15 @@ static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, 
   return &made;
 }
 
-static Ino next_ino(Core& c, FamilyState& dir, FamilyState& birth, meta::Step& step) {
+static Ino next_ino(Core& c, FamilyState& dir, FamilyState& birth, Transaction& txn) {
   const std::uint32_t index = birth.birth_next++;
   if (index + kBirthAhead / 2 >= dir.dir->rec.birth_bound && dir.dir->rec.birth_bound <= kMaxIndex)
-    raise_bound(c, dir, birth, step);
+    raise_bound(c, dir, birth, txn);
   return Ino(birth.family, index);
 }
 
 Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyState& dir,
-                              const Birth& what, meta::Step& step) {
+                              const Birth& what, Transaction& txn) {
   if (metadata_full(c)) return Reason::kMetadataFull;
   const bool is_dir = S_ISDIR(what.mode);
   InodeState& pdir = *dir.dir;
@@ -92,7 +92,7 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
   if (is_dir) {
     auto family = a.new_family();
     if (!family) return Reason::kRetry;
-    c.d.locks.adopt(step, *family);
+    c.d.locks.adopt(txn.step(), *family);
     home = &c.family(*family);
     home->names_loaded = home->entries_complete = home->files_complete = true;
     home->birth_next = 1;
@@ -100,10 +100,10 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
     home->last_used = c.now();
     ino = Ino(*family, 0);
   } else {
-    auto birth = birth_family(c, a, dir, step);
+    auto birth = birth_family(c, a, dir, txn);
     if (!birth) return birth.error();
     home = *birth;
-    ino = next_ino(c, dir, *home, step);
+    ino = next_ino(c, dir, *home, txn);
   }
 
   auto inode = std::make_shared<InodeState>();
@@ -146,24 +146,23 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     case Attempt::Found::kNo:
       break;
   }
-  meta::Step step;
-  ETCFS_TRY(const InodeRef inode, create_inode(c, a, caller, *dir, what, step));
+  Transaction txn(c.store);
+  ETCFS_TRY(const InodeRef inode, create_inode(c, a, caller, *dir, what, txn));
   const Ino ino = inode->ino;
   InodeState& pdir = *dir->dir;
   if (name.empty()) {
     inode->rec.nlink = 0;
-    step.put(c.d.keys.orphan(ino), meta::encode_orphan());
+    txn.put_orphan(ino);
   } else {
     const auto type = static_cast<std::uint8_t>((what.mode & S_IFMT) >> 12);
     const DirEntry entry{ino, pdir.rec.next_cookie++, type, Time{}};
-    dir->insert(name, entry);
+    txn.put_entry(*dir, name, entry);
     c.touch_dir(pdir, inode->rec.mtime);
-    step.put(c.d.keys.dirent(parent, name), meta::encode(meta::Dirent{ino, type, entry.cookie}));
   }
-  c.put_inode(step, *inode);
-  c.put_inode(step, pdir);
+  c.put_inode(txn, *inode);
+  c.put_inode(txn, pdir);
   Born born;
-  born.step = c.append(std::move(step));
+  born.step = txn.commit();
   c.effect(caller, ino);
   born.inode = inode;
   born.entry =

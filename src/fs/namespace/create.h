@@ -15,8 +15,8 @@ struct Birth {
 };
 
 // Allocates and caches an inode with one name in `dir`, whose lock is held exclusively. After
-// success the caller must put the inode, its entry and the directory into `step`, and append it.
+// success the caller must put the inode, its entry and the directory into `txn`, and append it.
 Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyState& dir,
-                              const Birth& what, meta::Step& step);
+                              const Birth& what, Transaction& txn);
 
 }  // namespace etcfs::fs

@@ -42,22 +42,20 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
     ETCFS_CHECK(barrier.require(a, *inode));
     const WallTime when = c.wall();
-    meta::Step step;
+    Transaction txn(c.store);
     if (file.rec.nlink++ == 0) {
-      step.erase(c.d.keys.orphan(ino));
+      txn.erase_orphan(ino);
       open->linkable = false;
     }
     file.rec.ctime = when;
     const auto type = static_cast<std::uint8_t>((file.rec.mode & 0170000) >> 12);
     DirEntry entry{ino, dir->dir->rec.next_cookie++, type, Time{}};
-    dir->insert(new_name, entry);
     c.touch_dir(*dir->dir, when);
-    c.put_inode(step, file);
-    step.put(c.d.keys.dirent(new_parent, new_name),
-             meta::encode(meta::Dirent{ino, type, entry.cookie}));
-    c.put_inode(step, *dir->dir);
+    c.put_inode(txn, file);
+    txn.put_entry(*dir, new_name, entry);
+    c.put_inode(txn, *dir->dir);
     Out o;
-    o.step = c.append(std::move(step));
+    o.step = txn.commit();
     c.effect(caller, ino);
     o.entry = c.entry_of(*dir, *dir->find(new_name), *inode);
     return o;

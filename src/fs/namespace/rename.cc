@@ -120,32 +120,30 @@ class Rename {
   }
 
   // The kernel moves its own entry with what is left of its timeout.
-  void put_entry(meta::Step& step, Side& side, const DirEntry& source, std::uint64_t cookie) {
-    side.dir->insert(side.name, DirEntry{source.ino, cookie, source.type, source.kernel_until});
+  void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie) {
+    txn.put_entry(*side.dir, side.name, {source.ino, cookie, source.type, source.kernel_until});
     side.dir->handed_out(c_.now(), source.kernel_until);
-    step.put(c_.d.keys.dirent(side.parent, side.name),
-             meta::encode(meta::Dirent{source.ino, source.type, cookie}));
   }
 
-  void moved(meta::Step& step, InodeState& inode, Ino parent) {
+  void moved(Transaction& txn, InodeState& inode, Ino parent) {
     inode.rec.ctime = when_;
     if (inode.is_dir())
       c_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
-    if (!inode.gone) c_.put_inode(step, inode);
+    if (!inode.gone) c_.put_inode(txn, inode);
   }
 
-  void finish_dirs(meta::Step& step) {
+  void finish_dirs(Transaction& txn) {
     c_.touch_dir(*from_.dir->dir, when_);
     c_.touch_dir(*to_.dir->dir, when_);
-    c_.put_inode(step, *from_.dir->dir);
-    if (cross()) c_.put_inode(step, *to_.dir->dir);
+    c_.put_inode(txn, *from_.dir->dir);
+    if (cross()) c_.put_inode(txn, *to_.dir->dir);
   }
 
   Result<StepNo> replace() {
-    meta::Step step;
+    Transaction txn(c_.store);
     InodeRef whiteout;
     if (from_.whiteout) {
-      ETCFS_TRY(whiteout, create_inode(c_, a_, caller_, *from_.dir, {.mode = S_IFCHR}, step));
+      ETCFS_TRY(whiteout, create_inode(c_, a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
     }
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
@@ -154,47 +152,46 @@ class Rename {
       // The name keeps its place in listings, so that none of them misses it.
       cookie = to_.entry->cookie;
       if (to_.entry->type == kDir) {
-        c_.drop_directory(*c_.find_family(to_.entry->ino.family()), step);
+        c_.drop_directory(*c_.find_family(to_.entry->ino.family()), txn);
         to_.dir->dir->rec.nlink--;
       } else {
-        c_.drop_entry_target(to_.inode, when_, step);
+        c_.drop_entry_target(to_.inode, when_, txn);
       }
     } else {
       cookie = to_.dir->dir->rec.next_cookie++;
     }
-    from_.dir->erase(from_.name);
     if (whiteout) {
       const DirEntry entry{.ino = whiteout->ino,
                            .type = static_cast<std::uint8_t>(FileType::kChar)};
-      put_entry(step, from_, entry, source.cookie);
-      c_.put_inode(step, *whiteout);
+      put_entry(txn, from_, entry, source.cookie);
+      c_.put_inode(txn, *whiteout);
     } else {
-      step.erase(c_.d.keys.dirent(from_.parent, from_.name));
+      txn.erase_entry(*from_.dir, from_.name);
     }
-    put_entry(step, to_, source, cookie);
+    put_entry(txn, to_, source, cookie);
     if (dir && cross()) {
       from_.dir->dir->rec.nlink--;
       to_.dir->dir->rec.nlink++;
     }
-    moved(step, *from_.inode, to_.parent);
-    finish_dirs(step);
-    return c_.append(std::move(step));
+    moved(txn, *from_.inode, to_.parent);
+    finish_dirs(txn);
+    return txn.commit();
   }
 
   StepNo exchange() {
-    meta::Step step;
+    Transaction txn(c_.store);
     const DirEntry one = *from_.entry, two = *to_.entry;
-    put_entry(step, from_, two, one.cookie);
-    put_entry(step, to_, one, two.cookie);
+    put_entry(txn, from_, two, one.cookie);
+    put_entry(txn, to_, one, two.cookie);
     if (cross() && (one.type == kDir) != (two.type == kDir)) {
       const int shift = one.type == kDir ? 1 : -1;
       from_.dir->dir->rec.nlink -= shift;
       to_.dir->dir->rec.nlink += shift;
     }
-    moved(step, *from_.inode, to_.parent);
-    moved(step, *to_.inode, from_.parent);
-    finish_dirs(step);
-    return c_.append(std::move(step));
+    moved(txn, *from_.inode, to_.parent);
+    moved(txn, *to_.inode, from_.parent);
+    finish_dirs(txn);
+    return txn.commit();
   }
 
   Core& c_;

@@ -7,20 +7,20 @@ namespace etcfs::fs {
 // Takes one link from a file whose entry goes away, in the same step. The last one: the inode and
 // its blocks go too, unless it is in use somewhere, or busy, or has more to free than the step
 // should carry; then it becomes an orphan, and the reaper does the rest. Does not block.
-void Core::drop_entry_target(InodeRef inode, WallTime when, meta::Step& step) {
+void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
   InodeState& file = *inode;
   if (file.gone) return;  // damaged: its records stay for fsck
   ETCFS_ASSERT(file.rec.nlink > 0);
   file.rec.nlink--;
   file.rec.ctime = when;
   if (file.rec.nlink > 0) {
-    put_inode(step, file);
+    put_inode(txn, file);
     return;
   }
   const Ino ino = file.ino;
-  if (!is_open(ino) && !retainer.protect(ino) && try_delete(inode, step)) return;
-  step.put(d.keys.orphan(ino), meta::encode_orphan());
-  put_inode(step, file);
+  if (!is_open(ino) && !retainer.protect(ino) && try_delete(inode, txn)) return;
+  txn.put_orphan(ino);
+  put_inode(txn, file);
   if (!is_open(ino)) queue_reap(ino);
 }
 
@@ -41,23 +41,22 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     ETCFS_TRY(InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
     if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
     const WallTime when = c.wall();
-    meta::Step step;
-    step.erase(c.d.keys.dirent(parent, name));
-    dir->erase(name);
-    c.drop_entry_target(inode, when, step);
+    Transaction txn(c.store);
+    txn.erase_entry(*dir, name);
+    c.drop_entry_target(inode, when, txn);
     c.touch_dir(*dir->dir, when);
-    c.put_inode(step, *dir->dir);
+    c.put_inode(txn, *dir->dir);
     c.effect(caller, parent);
-    return c.append(std::move(step));
+    return txn.commit();
   }));
   return c.finish(done);
 }
 
 // What a directory's removal means for its family, in memory and in the step. The lock record goes
 // with it where nothing of the family can be left; else it is given up when idle.
-void Core::drop_directory(FamilyState& fam, meta::Step& step) {
+void Core::drop_directory(FamilyState& fam, Transaction& txn) {
   InodeRef dir = fam.dir;
-  step.erase(d.keys.inode(dir->ino));
+  txn.erase_inode(*dir);
   const meta::Inode rec = dir->rec;
   bury(dir->ino, rec);
   dir->gone = true;
@@ -70,7 +69,7 @@ void Core::drop_directory(FamilyState& fam, meta::Step& step) {
       fam.pins == 0 && fam.holds.empty() && !fam.closing && d.locks.usable(fam.family) == all) {
     const Family f = fam.family;
     if (fam.ahead && ahead_unused) ahead_unused--;
-    d.locks.abandon(step, f);
+    d.locks.abandon(txn.step(), f);
     families.erase(f);
   }
 }
@@ -94,15 +93,14 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     if (victim->dir && !victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;
     const WallTime when = c.wall();
-    meta::Step step;
-    step.erase(c.d.keys.dirent(parent, name));
-    dir->erase(name);
-    if (victim->dir) c.drop_directory(*victim, step);
+    Transaction txn(c.store);
+    txn.erase_entry(*dir, name);
+    if (victim->dir) c.drop_directory(*victim, txn);
     dir->dir->rec.nlink--;
     c.touch_dir(*dir->dir, when);
-    c.put_inode(step, *dir->dir);
+    c.put_inode(txn, *dir->dir);
     c.effect(caller, parent);
-    return c.append(std::move(step));
+    return txn.commit();
   }));
   return c.finish(done);
 }

@@ -1,0 +1,81 @@
+#include "fs/store/transaction.h"
+
+#include <string>
+#include <utility>
+
+#include "fs/core/family.h"
+
+namespace etcfs::fs {
+
+void Transaction::set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const {
+  if (store_.observer) store_.observer->inode_changed(inode.ino, {inode.stored, value});
+  inode.stored = value;
+}
+
+void Transaction::put_inode(InodeState& inode) {
+  set_stored(inode, InodeSummary::of(inode.rec));
+  std::string key = store_.keys.inode(inode.ino);
+  for (meta::Mutation& earlier : step_.mutations) {
+    if (earlier.key != key) continue;
+    earlier.value = meta::encode(inode.rec);
+    return;
+  }
+  step_.put(std::move(key), meta::encode(inode.rec));
+}
+
+void Transaction::erase_inode(InodeState& inode) {
+  set_stored(inode, std::nullopt);
+  step_.erase(store_.keys.inode(inode.ino));
+}
+
+void Transaction::put_orphan(Ino ino) { step_.put(store_.keys.orphan(ino), meta::encode_orphan()); }
+
+void Transaction::erase_orphan(Ino ino) { step_.erase(store_.keys.orphan(ino)); }
+
+void Transaction::report_entry(FamilyState& directory, std::string_view name,
+                               std::optional<Ino> target) const {
+  if (!store_.observer) return;
+  Change<Ino> change{std::nullopt, target};
+  if (const DirEntry* old = directory.find(name)) change.before = old->ino;
+  store_.observer->entry_changed(Ino(directory.family, 0), name, change);
+}
+
+void Transaction::put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry) {
+  report_entry(directory, name, entry.ino);
+  step_.put(store_.keys.dirent(Ino(directory.family, 0), name),
+            meta::encode(meta::Dirent{entry.ino, entry.type, entry.cookie}));
+  directory.insert(name, entry);
+}
+
+void Transaction::erase_entry(FamilyState& directory, std::string_view name) {
+  report_entry(directory, name, std::nullopt);
+  step_.erase(store_.keys.dirent(Ino(directory.family, 0), name));
+  directory.erase(name);
+}
+
+void Transaction::put_extents(Ino file, std::uint32_t chunk,
+                              std::span<const meta::Extent> extents) {
+  step_.put(store_.keys.extents(file, chunk),
+            meta::encode_extents({extents.begin(), extents.end()}));
+}
+
+void Transaction::erase_extents(Ino file, std::uint32_t chunk) {
+  step_.erase(store_.keys.extents(file, chunk));
+}
+
+void Transaction::remap_blocks(Ino file, BlockRanges mapped, BlockRanges unmapped) {
+  if (store_.observer) store_.observer->blocks_changed(file, mapped, unmapped);
+}
+
+StepNo Transaction::commit() {
+  if (store_.observer) store_.observer->committing(step_);
+  return store_.stream.append(std::move(step_));
+}
+
+std::vector<meta::Mutation> Transaction::take_mutations() {
+  if (store_.observer) store_.observer->committing(step_);
+  ETCFS_ASSERT(step_.conditional.empty() && !step_.on_commit);
+  return std::move(step_.mutations);
+}
+
+}  // namespace etcfs::fs

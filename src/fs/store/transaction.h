@@ -1,0 +1,88 @@
+// Transaction: one atomic change of the filesystem's records, and the only code that writes or
+// deletes the keys of inodes, directory entries and extents (tests/layout enforces that).
+//
+// A transaction has no rollback, because the cache changes along with it. The caller holds the
+// exclusive locks, makes all checks first, and does not block between the first change and
+// commit(). No member blocks or fails.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <string_view>
+#include <vector>
+
+#include "block/space.h"
+#include "fs/cache/inode_state.h"
+#include "meta/commit_stream.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::fs {
+
+struct DirEntry;
+struct FamilyState;
+
+template <class Value>
+struct Change {
+  std::optional<Value> before, after;  // empty: the record does not exist
+};
+using BlockRanges = std::span<const block::DeviceRange>;
+
+// Receives each change with its old and new value, for accounting. No member may block.
+class RecordObserver {
+ public:
+  virtual ~RecordObserver() = default;
+  virtual void inode_changed(Ino ino, const Change<InodeSummary>& change) = 0;
+  virtual void entry_changed(Ino directory, std::string_view name, const Change<Ino>& target) = 0;
+  virtual void blocks_changed(Ino file, BlockRanges mapped, BlockRanges unmapped) = 0;
+  // Ends a transaction. What the observer adds to `step` commits atomically with it.
+  virtual void committing(meta::Step& step) = 0;
+};
+
+// The destination of transactions. Cheap to copy.
+struct RecordStore {
+  const meta::Keys& keys;
+  meta::CommitStream& stream;
+  RecordObserver* observer = nullptr;
+};
+
+class Transaction {
+ public:
+  explicit Transaction(const RecordStore& store) : store_(store) {}
+  Transaction(const Transaction&) = delete;
+  Transaction& operator=(const Transaction&) = delete;
+
+  // Stores `inode.rec`. A later call for the same inode replaces the value.
+  void put_inode(InodeState& inode);
+  void erase_inode(InodeState& inode);
+  // The orphan key marks an inode that has no link and awaits deletion.
+  void put_orphan(Ino ino);
+  void erase_orphan(Ino ino);
+
+  // Both also update the cached directory, which must know whether the name exists.
+  void put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry);
+  void erase_entry(FamilyState& directory, std::string_view name);
+
+  // One chunk of the extents that do not fit in the inode.
+  void put_extents(Ino file, std::uint32_t chunk, std::span<const meta::Extent> extents);
+  void erase_extents(Ino file, std::uint32_t chunk);
+  // Declares the difference between the file's old and new extents, inline or not.
+  void remap_blocks(Ino file, BlockRanges mapped, BlockRanges unmapped);
+
+  // For records of other services that commit atomically with these, such as locks and free maps.
+  meta::Step& step() { return step_; }
+
+  // Either call ends the transaction. commit() appends it to the commit stream and does not wait.
+  StepNo commit();
+  // For a lock release, which the lock service appends.
+  std::vector<meta::Mutation> take_mutations();
+
+ private:
+  void set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const;
+  void report_entry(FamilyState& directory, std::string_view name, std::optional<Ino> target) const;
+
+  const RecordStore store_;
+  meta::Step step_;
+};
+
+}  // namespace etcfs::fs
