@@ -5,7 +5,7 @@
 #include <memory>
 #include <set>
 
-#include "block/space_test_bed.h"
+#include "tests/fixtures/space_test_bed.h"
 
 namespace etcfs::block {
 namespace {

@@ -9,8 +9,8 @@
 #include <optional>
 #include <set>
 
-#include "block/space_test_bed.h"
 #include "rt/random.h"
+#include "tests/fixtures/space_test_bed.h"
 
 namespace etcfs::block {
 namespace {

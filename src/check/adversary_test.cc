@@ -5,7 +5,7 @@
 #include <set>
 
 #include "check/check.h"
-#include "check/test_image.h"
+#include "tests/fixtures/test_image.h"
 
 namespace etcfs::check {
 namespace {

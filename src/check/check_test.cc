@@ -5,8 +5,8 @@
 #include <gtest/gtest.h>
 
 #include "check/paths.h"
-#include "check/test_image.h"
 #include "meta/schema/features.h"
+#include "tests/fixtures/test_image.h"
 
 namespace etcfs::check {
 namespace {

@@ -5,9 +5,9 @@
 #include <functional>
 
 #include "check/check.h"
-#include "check/test_image.h"
 #include "rt/rt.h"
 #include "sim/fakes/sim_kv.h"
+#include "tests/fixtures/test_image.h"
 
 namespace etcfs::check {
 namespace {

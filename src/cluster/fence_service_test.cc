@@ -4,8 +4,8 @@
 
 #include <optional>
 
-#include "cluster/lock_test_bed.h"
 #include "sim/fakes/sim_fence_agent.h"
+#include "tests/fixtures/lock_test_bed.h"
 
 namespace etcfs::cluster {
 namespace {

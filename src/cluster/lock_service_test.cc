@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-#include "cluster/lock_test_bed.h"
+#include "tests/fixtures/lock_test_bed.h"
 
 namespace etcfs::cluster {
 namespace {

@@ -3,7 +3,7 @@
 // last under X; all operations end (no deadlock, no starvation).
 #include <gtest/gtest.h>
 
-#include "cluster/lock_test_bed.h"
+#include "tests/fixtures/lock_test_bed.h"
 
 namespace etcfs::cluster {
 namespace {

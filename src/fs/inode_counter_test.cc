@@ -1,6 +1,6 @@
 #include "fs/inode_counter.h"
 
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

@@ -9,6 +9,7 @@
   own header x.cc includes x.h before anything else, so that x.h is known to stand alone
              (headers without a source are compiled alone, see CMakeLists.txt)
   folders    at most 20 sources in one folder
+  fixtures   src has no test fixtures, and only its _test.cc files include test code
 
 Before that it shows on small examples that each rule can fail.
 """
@@ -69,12 +70,14 @@ def check_file(root, path, out):
     raw = path.read_text(errors="replace")
     code = strip_code(raw)
     raw_lines = raw.splitlines()
-    test = name.endswith(("_test.cc", "_test_bed.h"))
+    test = name.endswith("_test.cc")
     in_src = name.startswith("src/")
     folder = name.split("/")[1] if in_src else None
     if in_src and folder not in ORDER and folder not in LEAVES:
         out.append(f"{name}: folder src/{folder} has no place in the order")
         return
+    if in_src and not test and re.search(r"(^|_)(test|fixture|fake|mock)s?(_|$)", path.stem):
+        out.append(f"{name}: fixtures: test support belongs in tests/fixtures or sim/fakes")
     own = path.with_suffix(".h")
     includes = re.findall(r'^\s*#\s*include\s*[<"]([^>"]+)[>"]', raw, flags=re.M)
     if path.suffix == ".cc" and own.exists() and includes[:1] != [name.removeprefix("src/")[:-3] + ".h"]:
@@ -89,6 +92,8 @@ def check_file(root, path, out):
             out.append(f"{name}:{number}: order: {folder} may not include {target}")
         if in_src and not test and target.startswith("sim/"):
             out.append(f"{name}:{number}: order: product code may not include {target}")
+        if in_src and not test and target.startswith(("tests/", "gtest/", "gmock/")):
+            out.append(f"{name}:{number}: fixtures: only a _test.cc may include {target}")
         for pattern, homes in LIBRARIES:
             home = any(name.startswith(h + "/") or name.rpartition("/")[0] == h for h in homes)
             if pattern.search(target) and path.suffix == ".h" and not home:
@@ -137,6 +142,9 @@ def self_test():
         "src/cluster/g.cc": ('auto* e = getenv("X");\n', "banned"),
         "src/base/b.h": ("int x;\n", "pragma"),
         "src/base/c.cc": ("\n" * 501, "size"),
+        "src/fs/d.h": ('#pragma once\n#include "tests/fixtures/a.h"\n', "fixtures"),
+        "src/fs/e.h": ("#pragma once\n#include <gtest/gtest.h>\n", "fixtures"),
+        "src/fs/test_image.h": ("#pragma once\n", "fixtures"),
         "src/odd/a.cc": ("\n", "no place in the order"),
     }
     fine = {

@@ -9,11 +9,11 @@
 #include <filesystem>
 #include <fstream>
 
-#include "check/repair/repair_test_bed.h"
 #include "meta/schema/features.h"
 #include "meta/schema/repair_mark.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
+#include "tests/fixtures/repair_test_bed.h"
 
 namespace etcfs::repair {
 namespace {

@@ -2,7 +2,7 @@
 #include <algorithm>
 
 #include "fs/file/extent_map.h"
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

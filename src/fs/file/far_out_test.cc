@@ -2,7 +2,7 @@
 // whose free blocks lie singly, and where etcd takes no further records.
 #include <algorithm>
 
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <set>
 
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

@@ -7,7 +7,7 @@
 #include <cstring>
 
 #include "fs/file/file_data.h"
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

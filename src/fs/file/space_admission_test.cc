@@ -2,7 +2,7 @@
 #include <array>
 
 #include "block/overwrite_reserve.h"
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

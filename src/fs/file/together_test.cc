@@ -1,6 +1,6 @@
 // Small files that are read with others: right whatever happens to them meanwhile, and without a
 // request of the device each.
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {

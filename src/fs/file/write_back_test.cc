@@ -1,6 +1,6 @@
 // What a write-back owes to others: to files whose bytes are in the device's cache, and to those
 // who look at times.
-#include "fs/file/file_test_bed.h"
+#include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {
