@@ -185,7 +185,7 @@ LockService::Impl::Attempt LockService::Impl::read_view(Entry& e, Work& w) {
 // Looks in the view for what others have granted to wants of ours. `loaded`: the modes for which
 // `contents` was read, as of `loaded_at`; e.held: nothing was.
 bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded,
-                                      Revision loaded_at, FamilyContents contents, Nanos cost) {
+                                      Revision loaded_at, GrantData contents, Nanos cost) {
   if (!inherited(e, w).none()) return false;  // all of it is taken over at once
   LockModes target = e.held;
   std::vector<std::uint64_t> serials;
@@ -210,7 +210,7 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
     w.view_known = false;
     return false;
   }
-  if (!all_here) contents.inodes_more = true;
+  if (!all_here) contents.partial = true;
   for (std::uint64_t serial : serials) std::erase(w.issued, serial);
   e.grants.insert(e.grants.end(), serials.begin(), serials.end());
   if (e.grants.size() >= kMostStanding) rewrite_record(e, merge(e.held, target));

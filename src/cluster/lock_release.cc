@@ -51,7 +51,6 @@ void LockService::Impl::check_asked(Family family) {
   auto held = std::make_shared<Ref>(*this, family);
   if (held->work().releasing) return;
   held->work().releasing = true;
-  if (client) client->on_asked(family);
   group->spawn([this, held = std::move(held)]() mutable {
     const auto ref = std::move(held);
     give_up(*ref);

@@ -123,8 +123,9 @@ Result<void> LockService::Impl::wait_granted(const LockNeed& need) {
 }
 
 LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
-                         meta::CommitStream& stream, Membership& membership, Options options)
-    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, membership, options)) {}
+                         meta::CommitStream& stream, Membership& membership,
+                         const GrantLoader& loader, Options options)
+    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, membership, loader, options)) {}
 
 // Without stop() this is a crash.
 LockService::~LockService() {

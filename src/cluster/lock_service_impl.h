@@ -113,18 +113,20 @@ struct LockService::Impl {
   };
   // A family's share of a taking transaction: where in the reply its parts stand.
   struct Loads {
-    std::vector<int> inodes;
-    int entries = -1, holds = -1, plocks = -1;
+    std::size_t first = 0;
+    std::vector<int> tags;
   };
   enum class Attempt { kGranted, kAgain, kWait, kBackOff };
 
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
-       meta::CommitStream& stream_in, Membership& membership_in, Options options_in)
+       meta::CommitStream& stream_in, Membership& membership_in, const GrantLoader& loader_in,
+       Options options_in)
       : kv(kv_in),
         keys(keys_in),
         guard(guard_in),
         stream(stream_in),
         membership(membership_in),
+        loader(loader_in),
         options(options_in),
         me{guard_in.node(), guard_in.epoch()},
         is_live([this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
@@ -154,7 +156,7 @@ struct LockService::Impl {
   Attempt try_take(Entry& e, Work& w, const LockModes& target);
   Attempt read_view(Entry& e, Work& w);
   bool accept_grants(Entry& e, Work& w, const LockModes& loaded, Revision loaded_at,
-                     FamilyContents contents, Nanos cost);
+                     GrantData contents, Nanos cost);
   std::string next_want(Work& w, const LockModes& wish);  // its value; from here on it is meant
   Attempt put_want(Entry& e, Work& w, const LockModes& wish);
   Attempt wait_turn(Entry& e, Work& w, const Verdict& verdict, const LockModes& wish);
@@ -185,12 +187,11 @@ struct LockService::Impl {
   void record_taken(Entry& e, const LockModes& target);
   Loads add_loads(std::vector<meta::KvOp>& ops, Family family, const LockModes& before,
                   const LockModes& target);
-  FamilyContents contents_of(std::vector<meta::OpReply>& ops, const Loads& loads) const;
+  GrantData contents_of(std::vector<meta::OpReply>& ops, const Loads& loads) const;
   std::string key_of(Family family, const LockId& id) const;
   std::vector<meta::KvOp> read_ops(Family family) const;  // epoch/<me>, lock/<f>/, want/<f>/
   meta::Compare none_newer(std::string prefix, Revision than) const;
-  void granted(Entry& e, const LockModes& target, FamilyContents contents, Nanos cost,
-               bool expected);
+  void granted(Entry& e, const LockModes& target, GrantData contents, Nanos cost, bool expected);
 
   // lock_release.cc
   void check_asked(Family family);
@@ -250,6 +251,7 @@ struct LockService::Impl {
   const meta::Guard& guard;
   meta::CommitStream& stream;
   Membership& membership;
+  const GrantLoader& loader;
   const Options options;
   const HolderId me;
   const IsLive is_live;

@@ -17,20 +17,14 @@ TEST(LockService, FreeFamilyIsTakenAndLoadedInOneTransaction) {
     a.put(kKeys.inode(Ino{kF, 0}), "dir");
     a.put(kKeys.inode(Ino{kF, 5}), "file");
     a.put(kKeys.inode(Ino{Family{8}, 0}), "other");
-    a.put(kKeys.dirent(Ino{kF, 0}, "name"), "entry");
-    a.put(kKeys.hold(Ino{kF, 5}, "z"), "hold");
     ASSERT_TRUE(a.stream->sync());
     ASSERT_TRUE(a.acquire(kF, kBothX));
     EXPECT_EQ(a.locks->counters().acquire_txns, 1u);
     EXPECT_EQ(a.locks->usable(kF), kBothX);
-    const FamilyContents& got = a.client.last_contents;
-    ASSERT_EQ(got.inodes.size(), 2u);
-    EXPECT_EQ(got.inodes[0].value, "dir");
-    EXPECT_EQ(got.inodes[1].value, "file");
-    ASSERT_EQ(got.entries.size(), 1u);
-    EXPECT_EQ(got.entries[0].value, "entry");
-    ASSERT_EQ(got.holds.size(), 1u);
-    EXPECT_FALSE(got.inodes_more || got.entries_more);
+    const auto& got = a.client.loaded;
+    ASSERT_EQ(got.size(), 2u);
+    EXPECT_EQ(got[0].value, "dir");
+    EXPECT_EQ(got[1].value, "file");
     EXPECT_TRUE(stands(server, kKeys.lock(kF, "a", Epoch{1})));
     ASSERT_TRUE(a.acquire(kF, kBothS));  // covered: nothing to do
     EXPECT_EQ(a.locks->counters().acquire_txns, 1u);
@@ -42,18 +36,14 @@ TEST(LockService, LoadsOnlyThePartThatIsNew) {
     sim::SimKvServer server(runtime);
     Node a(server, "a");
     for (std::uint32_t i = 0; i < 600; ++i) a.put(kKeys.inode(Ino{kF, i}), std::to_string(i));
-    a.put(kKeys.dirent(Ino{kF, 0}, "name"), "entry");
     ASSERT_TRUE(a.stream->sync());
     ASSERT_TRUE(a.acquire(kF, kNamesS));
-    EXPECT_EQ(a.client.last_contents.inodes.size(), 1u);
-    EXPECT_EQ(a.client.last_contents.entries.size(), 1u);
+    EXPECT_EQ(a.client.loaded.size(), 1u);
     ASSERT_TRUE(a.acquire(kF, kFilesS));
-    EXPECT_EQ(a.client.last_contents.inodes.size(), 512u);
-    EXPECT_EQ(a.client.last_contents.inodes[0].value, "1");
-    EXPECT_TRUE(a.client.last_contents.inodes_more);
-    EXPECT_TRUE(a.client.last_contents.entries.empty());
+    EXPECT_EQ(a.client.loaded.size(), 512u);
+    EXPECT_EQ(a.client.loaded[0].value, "1");
     ASSERT_TRUE(a.acquire(kF, kBothX));  // alone: an upgrade is one transaction, and loads nothing
-    EXPECT_TRUE(a.client.last_contents.inodes.empty());
+    EXPECT_TRUE(a.client.loaded.empty());
     EXPECT_EQ(a.locks->counters().acquire_txns, 3u);
     EXPECT_EQ(a.locks->usable(kF), kBothX);
   });
@@ -103,8 +93,8 @@ TEST(LockService, FilesOfOneFamilyHaveHoldersOfTheirOwn) {
     ASSERT_TRUE(b.acquire(kF, file(5, LockMode::kExclusive)));
     EXPECT_EQ(b.locks->usable(kF).files.ranges(),
               (std::vector<FileRange>{{5, 5, LockMode::kExclusive}}));
-    ASSERT_EQ(b.client.last_contents.inodes.size(), 1u);
-    EXPECT_EQ(b.client.last_contents.inodes[0].value, "5");
+    ASSERT_EQ(b.client.loaded.size(), 1u);
+    EXPECT_EQ(b.client.loaded[0].value, "5");
     EXPECT_EQ(a.locks->usable(kF).files.ranges(),
               (std::vector<FileRange>{{0, 4, LockMode::kExclusive},
                                       {6, kMaxIndex, LockMode::kExclusive}}));
@@ -467,7 +457,7 @@ TEST(LockService, AdoptedFamilyIsOursFromBirthAndAbandonedOneGone) {
     EXPECT_TRUE(a.locks->usable(kF).none());
     ASSERT_TRUE(a.acquire(kF, kNamesS));  // waits until the delete has committed
     EXPECT_EQ(committed, 1);
-    EXPECT_TRUE(a.client.last_contents.inodes.empty());
+    EXPECT_TRUE(a.client.loaded.empty());
     EXPECT_TRUE(stands(server, kKeys.lock(kF, "a", Epoch{1})));
     expect_exclusion(server);
   });

@@ -15,6 +15,7 @@
 #include "cluster/scrub/scrubber.h"
 #include "daemon/lost_files.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/store/family_contents.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
 
@@ -48,6 +49,7 @@ struct Node::Impl {
   fs::KernelCache& kernel;
   NodeConfig config;
   meta::Keys keys;
+  fs::FamilyContentsLoader grant_loader{keys};
   meta::Super super;
   std::unique_ptr<cluster::Membership> membership;
   std::unique_ptr<meta::Guard> guard;
@@ -222,7 +224,7 @@ struct Node::Impl {
     config.locks.generation = config.fs.generation = generation;
     config.fs.copies_last = config.membership.ttl;
     locks = std::make_unique<cluster::LockService>(kv, keys, *guard, *stream, *membership,
-                                                   config.locks);
+                                                   grant_loader, config.locks);
     fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,
                                                       config.fence_agent, config.fencing);
     // Others may have seen the device grow before this host does.

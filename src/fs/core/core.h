@@ -26,6 +26,7 @@
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/store/family_contents.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -340,8 +341,7 @@ struct Core : cluster::LockClient {
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
                         const LockModes& asked, bool spread) override;
   void on_granted(Family f, const LockModes& before, const LockModes& now,
-                  cluster::FamilyContents contents) override;
-  void on_asked(Family f) override;
+                  cluster::GrantData data) override;
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override;
   void on_released(Family f, const LockModes& keep) override;
   Result<void> settle_late_writes() override { return d.device.flush(); }
@@ -361,7 +361,7 @@ struct Core : cluster::LockClient {
   void take_entry(FamilyState& fam, const meta::KeyValue& kv);
   InodeRef make_inode(FamilyState& fam, Ino ino, meta::Inode rec);
   void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                       const cluster::FamilyContents& contents);
+                       const FamilyContents& contents);
 
   // inherited.cc
   // In the same moment as the change: what the request asked for is done.

@@ -91,7 +91,7 @@ void Core::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
 
 // What came with a grant; of the inodes those that were not held before.
 void Core::decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                           const cluster::FamilyContents& contents) {
+                           const FamilyContents& contents) {
   const bool names = before.names == LockMode::kNone && now.names != LockMode::kNone;
   for (const auto& kv : contents.inodes) {
     auto ino = d.keys.parse_inode(kv.key);
@@ -110,7 +110,8 @@ void Core::decode_contents(FamilyState& fam, const LockModes& before, const Lock
 }
 
 void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
-                      cluster::FamilyContents contents) {
+                      cluster::GrantData data) {
+  const FamilyContents contents = FamilyContents::from(std::move(data));
   FamilyState& fam = family(f);
   fam.closing = false;
   fam.closed = {};

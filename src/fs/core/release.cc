@@ -44,9 +44,6 @@ FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
 
 }  // namespace
 
-// Nothing to do: name_timeout() asks contended(), attributes can be dropped at any time.
-void Core::on_asked(Family) {}
-
 // When this returns no name of the directory is answered from the kernel's cache. Those that ran
 // out by themselves a thread in a rename may have found just before: nothing proves that it has
 // not.

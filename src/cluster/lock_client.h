@@ -1,0 +1,104 @@
+// The types that the lock service shares with its user: what it is given and what it calls.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "base/ids.h"
+#include "base/result.h"
+#include "cluster/lock_modes.h"
+#include "meta/commit_stream.h"
+#include "meta/kv.h"
+
+namespace etcfs::cluster {
+
+struct LockOptions {
+  // The length of a busy holder's turn while another node waits.
+  Nanos minimum_hold = 40ms;
+  Nanos changers_hold = 120ms;  // replaces the minimum if all waiters modify the directory
+  Nanos maximum_hold = 200ms;
+  // An older request is skipped if its node leaves a free lock untaken for this long.
+  Nanos want_patience = 50ms;
+  // If not 0, acquire() fails with kTimeout this long after the node's lease has expired.
+  Nanos soft{0};
+  std::size_t held_budget = 100'000;  // families; above it the least recently used are released
+  std::int64_t load_limit = 512;      // passed to GrantLoader::reads()
+  // In-place writes may reach the device for this long after their epoch has ended: the lease
+  // margin plus the longest device request (docs/protocol/fencing.md).
+  Nanos in_place_grace = 30'300ms;
+  // The number of earlier processes of this epoch. If not 0, etcd may have records of this node
+  // that this process did not write.
+  std::uint64_t generation = 0;
+};
+
+struct LockCounters {
+  std::uint64_t acquires = 0, acquire_txns = 0, waits = 0, releases = 0, ahead = 0;
+  std::uint64_t grants = 0;  // received with another node's release
+  std::uint64_t marks = 0;   // steps that marked files as overwritten in place
+};
+
+struct LockNeed {
+  Family family;
+  LockModes modes;
+  LockModes hint;  // acquired too if it is free, but never requested from another node
+};
+
+// Chooses the keys that are read in the same round trip that acquires a lock.
+class GrantLoader {
+ public:
+  struct Read {
+    int tag = 0;  // opaque to the lock service; returned in GrantData
+    meta::RangeOp range;
+  };
+
+  virtual ~GrantLoader() = default;
+  // Returns the reads for a lock that grows from `before` to `after`. A range whose rest can be
+  // read later should ask for at most `limit` keys. The acquisition may still fail. Must not block.
+  virtual std::vector<Read> reads(Family family, const LockModes& before, const LockModes& after,
+                                  std::int64_t limit) const = 0;
+};
+
+// The replies to GrantLoader::reads(), in the same order and all of one revision.
+struct GrantData {
+  struct Range {
+    int tag = 0;
+    std::optional<meta::RangeReply> reply;  // empty if etcd's reply was malformed
+  };
+  std::vector<Range> ranges;
+  bool partial = false;  // the grant covers more files than the reads were chosen for
+};
+
+// The owner of the cached state that the locks protect. Only methods that say so may block.
+class LockClient {
+ public:
+  virtual ~LockClient() = default;
+
+  // The lock has grown from `before` to `now`. State cached under `before` stays valid.
+  virtual void on_granted(Family family, const LockModes& before, const LockModes& now,
+                          GrantData data) = 0;
+
+  // Returns what to keep of `held` when other nodes request `requested`. `most` is what their
+  // requests leave; keeping less avoids a second handoff. `spread` says that they have recently
+  // requested several different files.
+  virtual LockModes choose_keep(Family /*family*/, const LockModes& /*held*/, const LockModes& most,
+                                const LockModes& /*requested*/, bool /*spread*/) {
+    return most;
+  }
+
+  // Invalidates kernel caches and writes dirty data back until only `keep` is needed. Operations
+  // still run under the old modes until this calls LockService::close(), which it must do
+  // atomically with its last check. Returns mutations that must commit no later than the release.
+  // The release proceeds even after a device error. Blocks.
+  virtual std::vector<meta::Mutation> prepare_release(Family family, const LockModes& keep) = 0;
+
+  // The release is in the commit stream. The client must forget what `keep` does not cover.
+  virtual void on_released(Family family, const LockModes& keep) = 0;
+
+  // Flushes the device before this node takes over files that a dead node was overwriting in
+  // place. Those writes may still be in the device's volatile cache, and a reader that syncs them
+  // must find them after a power failure. Called again after an error. Blocks.
+  virtual Result<void> settle_late_writes() { return {}; }
+};
+
+}  // namespace etcfs::cluster
