@@ -94,7 +94,8 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
     if (alone && !suspects.contains(e.family) && !has_other_wants(e.family))
       return try_quick(e, w, merge(e.held, {names, files}), wish);
     // It is as good as certain that another node has it: the want goes with the first look.
-    if (had_twice(e.family) && !w.want_meant && w.issued.empty() && membership.lease() != 0)
+    if (history.contended(e.family, rt::now()) && !w.want_meant && w.issued.empty() &&
+        membership.lease() != 0)
       return put_want(e, w, wish);
     if (const Attempt read = read_view(e, w); read != Attempt::kAgain) return read;
   }
@@ -108,9 +109,9 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
     return Attempt::kWait;
   }
   const LockModes target = merge(e.held, now);
-  const Verdict verdict = judge(w.view, me, target, now, is_live, w.passed_over);
-  if (!verdict.free) return wait_turn(e, w, verdict, now);
-  const LockModes wide = widen(w.view, me, target, names, files, is_live);
+  const Admission verdict = admit(w.view, holders, e.held, now, w.passed_over);
+  if (!verdict.admitted) return wait_turn(e, w, verdict, now);
+  const LockModes wide = widen(w.view, holders, target, names, files);
   return try_take(e, w, late.files.none() ? wide : merge(target, without(wide, late.files)));
 }
 
@@ -190,11 +191,11 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   LockModes target = e.held;
   std::vector<std::uint64_t> serials;
   Revision granted_at;
-  for (const auto& [id, lock] : w.view.locks)
+  for (const auto& [id, lock] : w.view.records)
     if (id.holder == me &&
         std::find(w.issued.begin(), w.issued.end(), id.serial) != w.issued.end()) {
       target = merge(target, lock.modes);
-      granted_at = std::max(granted_at, lock.mod);
+      granted_at = std::max(granted_at, lock.modified);
       serials.push_back(id.serial);
     }
   if (serials.empty()) return false;
@@ -203,8 +204,9 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   // What the releaser has added to what we asked for need not be read at once where the family goes
   // to and fro: its inodes are missing then, not absent, as in a family that is too large to come
   // whole.
-  const bool enough = all_here || (had_twice(e.family) && loaded.names == target.names &&
-                                   !missing(e.held, loaded).files.none());
+  const bool enough =
+      all_here || (history.contended(e.family, rt::now()) && loaded.names == target.names &&
+                   !missing(e.held, loaded).files.none());
   if (!as_granted || !enough) {  // once more, with what it covers
     w.load_for = target;
     w.view_known = false;
@@ -214,7 +216,7 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   for (std::uint64_t serial : serials) std::erase(w.issued, serial);
   e.grants.insert(e.grants.end(), serials.begin(), serials.end());
   if (e.grants.size() >= kMostStanding) rewrite_record(e, merge(e.held, target));
-  w.want_meant = w.view.wants.contains(me);
+  w.want_meant = w.view.requests.contains(me);
   w.view_known = false;
   e.alone_at = {};
   ++counters.grants;
@@ -275,14 +277,14 @@ LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const 
   txn.success.emplace_back(meta::DeleteOp{keys.want(e.family, me.node, me.epoch), {}});
   const LateWrites late = late_writes(w.view);  // the marks of these stay
   const bool overwritten =
-      std::any_of(w.view.locks.begin(), w.view.locks.end(), [&](const auto& seen) {
-        return !seen.second.in_place.none() && !is_live(seen.first.holder);
+      std::any_of(w.view.records.begin(), w.view.records.end(), [&](const auto& seen) {
+        return !seen.second.in_place.none() && !holders.is_live(seen.first.holder);
       });
   std::size_t voided = 0;
   bool alone = true;
-  for (const auto& [id, lock] : w.view.locks) {
+  for (const auto& [id, lock] : w.view.records) {
     if (id.holder == me) continue;
-    if (is_live(id.holder) || conflict(late.files, lock.in_place)) {
+    if (holders.is_live(id.holder) || conflict(late.files, lock.in_place)) {
       alone = false;
     } else if (++voided <= kMostVoid) {  // of a dead epoch: nobody writes it again
       txn.success.emplace_back(meta::DeleteOp{key_of(e.family, id), {}});
@@ -312,7 +314,7 @@ LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const 
 
 // The lock is not ours to take now. Sees to it that we have asked, that no record of ours stands
 // which memory does not mean, and that the family is being followed.
-LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const Verdict& verdict,
+LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const Admission& verdict,
                                                         const LockModes& wish) {
   const Time now = rt::now();
   if (verdict.behind != w.behind) {
@@ -329,8 +331,8 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const
     w.view_known = false;
     return Attempt::kAgain;
   }
-  const auto asked = w.view.wants.find(me);
-  if (asked == w.view.wants.end() || !asked->second.modes.covers(wish))
+  const auto asked = w.view.requests.find(me);
+  if (asked == w.view.requests.end() || !asked->second.modes.covers(wish))
     if (membership.lease() != 0) return put_want(e, w, wish);
   if (!w.watch && !verdict.grant_expected) {
     open_watch(e, w);
@@ -401,7 +403,7 @@ void LockService::Impl::follow(Work& w, const meta::WatchBatch& batch) {
 bool LockService::Impl::as_meant(const Entry& e, const Work& w) const {
   bool grants = true;
   LockModes recorded;
-  for (const auto& [id, lock] : w.view.locks) {
+  for (const auto& [id, lock] : w.view.records) {
     if (id.holder != me) continue;
     const auto known = [&](const std::vector<std::uint64_t>& serials) {
       return std::find(serials.begin(), serials.end(), id.serial) != serials.end();

@@ -29,7 +29,7 @@ std::vector<meta::KvOp> LockService::Impl::read_ops(Family family) const {
   return ops;
 }
 
-std::string LockService::Impl::key_of(Family family, const LockId& id) const {
+std::string LockService::Impl::key_of(Family family, const RecordId& id) const {
   return id.serial == 0 ? keys.lock(family, id.holder.node, id.holder.epoch)
                         : keys.grant(family, id.holder.node, id.holder.epoch, id.serial);
 }
@@ -41,7 +41,7 @@ void LockService::Impl::add_record(std::vector<meta::KvOp>& ops, const Entry& e,
       meta::PutOp{keys.lock(e.family, me.node, me.epoch), meta::encode(record_of(target)), 0});
   std::set<std::uint64_t> serials(e.grants.begin(), e.grants.end());
   if (w)
-    for (const auto& [id, lock] : w->view.locks)
+    for (const auto& [id, lock] : w->view.records)
       if (id.holder == me && id.serial != 0 && id.serial != kMarksSerial) serials.insert(id.serial);
   for (std::uint64_t serial : serials)
     ops.emplace_back(meta::DeleteOp{keys.grant(e.family, me.node, me.epoch, serial), {}});
@@ -79,12 +79,7 @@ GrantData LockService::Impl::contents_of(std::vector<meta::OpReply>& ops,
 void LockService::Impl::granted(Entry& e, const LockModes& target, GrantData contents, Nanos cost,
                                 bool expected) {
   const LockModes before = e.held;
-  const Time now = rt::now();
-  e.granted_at = e.expect_since = now;
-  e.first_served = {};
-  e.served = 0;
-  e.cost = cost;
-  e.expected = expected;
+  e.turn.begin(expected ? Turn::Phase::kAwaited : Turn::Phase::kUnused, cost, rt::now());
   set_held(e, target);
   e.usable = target;
   if (client) client->on_granted(e.family, before, target, std::move(contents));

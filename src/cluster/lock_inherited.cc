@@ -22,7 +22,7 @@ LockModes LockService::Impl::inherited(const Entry& e, const Work& w) const {
   LockModes out;
   if (options.generation == 0 || !e.held.none()) return out;
   bool unknown = false;  // else it is what this process has asked for
-  for (const auto& [id, lock] : w.view.locks) {
+  for (const auto& [id, lock] : w.view.records) {
     if (id.holder != me) continue;
     out = merge(out, lock.modes);
     unknown = unknown || std::find(w.issued.begin(), w.issued.end(), id.serial) == w.issued.end();
@@ -51,7 +51,7 @@ void LockService::Impl::take_over(Family family) {
   (void)wait_granted({family, modes, {}});
   Entry* e = find(family);
   if (!e || dead()) return;
-  e->expected = false;  // nobody here waits to use it
+  e->turn.stop_awaiting();  // nobody here waits to use it
   if (e->work) e->work->wake.notify_all();
 }
 

@@ -33,7 +33,7 @@ bool LockService::Impl::sweep() {
   std::vector<std::string> keys_void;
   for (const auto& [family, of_family] : wants)
     for (const auto& [id, want] : of_family)
-      if (!is_live(id)) keys_void.push_back(keys.want(family, id.node, id.epoch));
+      if (!holders.is_live(id)) keys_void.push_back(keys.want(family, id.node, id.epoch));
   const std::string prefix = keys.all("lock"), end = meta::prefix_end(prefix);
   meta::PagedRange pages({prefix, end, kPage});
   std::size_t removed = 0;
@@ -44,7 +44,7 @@ bool LockService::Impl::sweep() {
     if (!page) return false;
     for (const meta::KeyValue& found : page->kvs) {
       const auto id = keys.parse_lock(found.key);
-      if (!id || is_live({id->node, id->epoch})) continue;
+      if (!id || holders.is_live({id->node, id->epoch})) continue;
       const auto record = meta::decode_lock(found.value);
       if (!record) continue;
       const Time over = record->in_place.empty() ? Time{}

@@ -76,8 +76,8 @@ Result<void> LockService::mark_in_place(std::span<const Ino> files) {
 LockService::Impl::LateWrites LockService::Impl::late_writes(const FamilyView& view) const {
   LateWrites late;
   const Time now = rt::now();
-  for (const auto& [id, lock] : view.locks) {
-    if (lock.in_place.none() || id.holder == me || is_live(id.holder)) continue;
+  for (const auto& [id, lock] : view.records) {
+    if (lock.in_place.none() || id.holder == me || holders.is_live(id.holder)) continue;
     const Time over =
         membership.writes_over_at(id.holder.node, id.holder.epoch, options.in_place_grace);
     if (over <= now) continue;

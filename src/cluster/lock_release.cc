@@ -10,33 +10,15 @@
 namespace etcfs::cluster {
 
 namespace {
-// No operation served for so long: the holder is idle. One that has done many without a pause may
-// have lost the processor for a moment.
-constexpr Nanos kIdleGap = 1ms, kBurstGap = 6ms;
-constexpr std::uint32_t kBurst = 32;
 constexpr Nanos kLook = 100us;    // requests may have come while this thread was busy
 constexpr Nanos kBusyGap = 10ms;  // served within: not released for the budget's sake
 constexpr std::size_t kReleaseWorkers = 8;
-constexpr std::size_t kMostGrants = 8;
-constexpr Nanos kSpreadFor = 3s;        // asks of different files within …
-constexpr unsigned kSpread = 3;         // … so many of them: the rest will be asked for, too
-constexpr unsigned kMostDoublings = 6;  // of maximum_hold
 }  // namespace
 
 LockModes LockService::Impl::keep_now(const Entry& e) {
   const auto asked = wants.find(e.family);
   if (asked == wants.end()) return e.held;
-  std::optional<Revision> own;
-  if (e.work && e.work->want_meant) own = own_arrival(e.family);
-  return keep_for_all(e.held, asked->second, me, own, is_live);
-}
-
-// Another node has had it from us twice within a few seconds.
-bool LockService::Impl::had_twice(Family family) const {
-  const auto given = given_up.find(family);
-  return given != given_up.end() && given->second.before != Time{} &&
-         given->second.last - given->second.before <= kContendedFor &&
-         rt::now() - given->second.last <= kContendedFor;
+  return max_keep(e.held, asked->second, holders, e.work && e.work->want_meant);
 }
 
 // Called at every change that may make us give way. Does not block; also outside fibers.
@@ -57,30 +39,6 @@ void LockService::Impl::check_asked(Family family) {
   });
 }
 
-// When an asked holder has had its minimum: counted from the first operation served, at least twice
-// what taking cost; an idle holder at once; what an acquire() of several families has got so far,
-// and what has not been used yet by those it was taken for, a little longer, never beyond
-// maximum_hold. Between those who create in one directory each hand-over costs some 20 ms in which
-// nobody does: they take longer turns.
-Time LockService::Impl::due(const Entry& e) const {
-  const bool changers = only_changers_wait(e);
-  const auto at_least = [&](Nanos n) {
-    return std::min(std::max<Nanos>(n, 2 * e.cost), options.maximum_hold);
-  };
-  const Time most = e.granted_at + options.maximum_hold;
-  if (e.loading > 0) {  // it has to begin anew if it is broken off: so it gets longer each time
-    const auto given = given_up.find(e.family);
-    const unsigned times = given == given_up.end() ? 0 : given->second.loads_broken_off;
-    return e.granted_at + options.maximum_hold * (1 << std::min(times, kMostDoublings));
-  }
-  if (e.reserved > 0) return most;
-  if (e.expected) return std::min(most, e.expect_since + at_least(options.minimum_hold));
-  if (e.first_served == Time{}) return e.granted_at;
-  return std::min(
-      e.first_served + at_least(changers ? options.changers_hold : options.minimum_hold),
-      e.last_served + (changers && e.served >= kBurst ? kBurstGap : kIdleGap));
-}
-
 void LockService::Impl::give_up(Ref& ref) {
   Entry& e = ref.entry();
   Work& w = ref.work();
@@ -92,55 +50,32 @@ void LockService::Impl::give_up(Ref& ref) {
       w.wake.wait();
       continue;
     }
-    if (const Time at = due(e); rt::now() < at) {
+    const Demand demand = demand_on(e.held, wants.at(e.family), holders);
+    const Time at = e.turn.end(options, demand, history.interrupted_loads(e.family));
+    if (rt::now() < at) {
       w.wake.wait_until(at);
       looked = false;
       continue;
     }
-    if (!std::exchange(looked, true) && e.served > 0 && only_changers_wait(e)) {
+    if (!std::exchange(looked, true) && e.turn.has_served() && demand.directory_writers_only) {
       rt::sleep_for(kLook);
       continue;
     }
     looked = false;
-    const bool was_loading = e.loading > 0;
-    const auto step = release(e, w, choose_keep(e, keep));
-    Given& given = given_up[e.family];
-    given.before = std::exchange(given.last, rt::now());
-    if (was_loading) ++given.loads_broken_off;
+    const bool was_loading = e.turn.loading();
+    const auto step = release(e, w, choose_keep(e, demand.modes, keep));
+    history.note_handoff(e.family, was_loading, rt::now());
     if (step) (void)stream.wait_committed(*step);  // somebody waits: no gathering
   }
   w.releasing = false;
   w.wake.notify_all();
 }
 
-template <class F>
-void LockService::Impl::for_each_in_the_way(const Entry& e, F&& fn) const {
-  if (const auto found = wants.find(e.family); found != wants.end())
-    for (const auto& [id, want] : found->second)
-      if (id != me && is_live(id) && conflict(e.held, want.modes)) fn(want.modes);
-}
-
-bool LockService::Impl::only_changers_wait(const Entry& e) const {
-  bool some = false, others = false;
-  for_each_in_the_way(e, [&](const LockModes& modes) {
-    (modes.names == LockMode::kExclusive ? some : others) = true;
-  });
-  return some && !others && e.held.names == LockMode::kExclusive;
-}
-
 // What others will ask for next may go along; the client knows. `most`: what they leave us now.
-LockModes LockService::Impl::choose_keep(Entry& e, const LockModes& most) {
-  LockModes asked;
-  for_each_in_the_way(e, [&](const LockModes& modes) { asked = merge(asked, modes); });
-  const Time now = rt::now();
-  if (now - e.asked_at > kSpreadFor) e.asks = 0;
-  if (!asked.files.none()) {
-    e.asked_at = now;
-    if (!(asked.files == e.last_asked)) ++e.asks;
-    e.last_asked = asked.files;
-  }
+LockModes LockService::Impl::choose_keep(Entry& e, const LockModes& asked, const LockModes& most) {
+  const bool spread = e.spread.observe(asked.files, rt::now());
   if (!client) return most;
-  return intersect(client->choose_keep(e.family, e.held, most, asked, e.asks >= kSpread), most);
+  return intersect(client->choose_keep(e.family, e.held, most, asked, spread), most);
 }
 
 std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockModes& keep) {
@@ -153,7 +88,7 @@ std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockMo
   e.usable = intersect(e.usable, keep);
   const meta::CommitStream::Limits& limits = stream.limits();
   // Room for the record, the grants, ours and others', and our want.
-  const std::size_t rest = 8 + e.grants.size() + 3 * kMostGrants;
+  const std::size_t rest = 8 + e.grants.size() + 3 * kMaxGrantsPerRelease;
   const std::size_t most_ops = limits.txn_ops - std::min(rest, limits.txn_ops / 2),
                     most_bytes = limits.txn_bytes / 2;
   meta::Step step;
@@ -212,18 +147,13 @@ void LockService::Impl::rewrite_record(Entry& e, const LockModes& all,
 void LockService::Impl::pass_on(meta::Step& step, Entry& e, Work& w, const LockModes& before,
                                 const LockModes& keep) {
   if (const auto asked = wants.find(e.family); asked != wants.end()) {
-    auto grants = grants_for(before, keep, asked->second, me, is_live);
-    if (grants.size() == 1)
-      grants.front().second.modes =
-          with_what_is_left(grants.front(), before, keep, asked->second, me, is_live);
-    for (const auto& [id, want] : grants) {
-      if (step.conditional.size() == kMostGrants) break;
+    for (const auto& [id, want, modes] : plan_grants(before, keep, asked->second, holders)) {
       auto grant = std::make_shared<meta::Txn>();
       meta::Compare stands;
       stands.key = keys.want(e.family, id.node, id.epoch);
-      stands.number = want.mod.v;
+      stands.number = want.modified.v;
       grant->success.emplace_back(meta::PutOp{keys.grant(e.family, id.node, id.epoch, want.serial),
-                                              meta::encode(record_of(want.modes)), 0});
+                                              meta::encode(record_of(modes)), 0});
       grant->success.emplace_back(meta::DeleteOp{stands.key, {}});
       grant->compares.push_back(std::move(stands));
       step.conditional.push_back(std::move(grant));
@@ -267,7 +197,7 @@ void LockService::Impl::release_one(Family family) {
   Entry* e = find(family);
   ETCFS_ASSERT(e && e->queued);
   e->queued = false;
-  const bool busy = e->work || e->reserved > 0 || rt::now() - e->last_served < kBusyGap ||
+  const bool busy = e->work || e->turn.reserved() || rt::now() - e->turn.last_served() < kBusyGap ||
                     (options.generation != 0 && !restored);
   if (e->held.none() || (busy && !releasing_all)) return maybe_drop(*e);
   Ref ref(*this, family);

@@ -27,7 +27,7 @@ LockService::Impl::Entry* LockService::Impl::find(Family family) {
 // Forgets what is no longer needed. The entry may be gone afterwards.
 void LockService::Impl::maybe_drop(Entry& e) {
   if (e.work && e.work->refs == 0) e.work.reset();
-  if (e.work || !e.held.none() || e.stream_pending > 0 || e.reserved > 0 || e.queued) return;
+  if (e.work || !e.held.none() || e.stream_pending > 0 || e.turn.reserved() || e.queued) return;
   entries.erase(e.family);
 }
 
@@ -199,15 +199,12 @@ LockService::Reservation::~Reservation() {
   const bool dead = s_.dead();
   for (Family family : families_) {
     Impl::Entry& e = *s_.find(family);
-    --e.reserved;
+    e.turn.unreserve(load_ == family ? Turn::Purpose::kDirectoryLoad : Turn::Purpose::kOperation);
     if (load_ == family) {
-      --e.loading;
-      const auto given = s_.given_up.find(family);
-      if (e.held.names != LockMode::kNone && given != s_.given_up.end())
-        given->second.loads_broken_off = 0;
+      if (e.held.names != LockMode::kNone) s_.history.note_load_completed(family);
       load_.reset();
     }
-    if (!dead) e.expect_since = rt::now();
+    if (!dead) e.turn.restart_awaiting(rt::now());
     if (e.work) e.work->wake.notify_all();
     s_.maybe_drop(e);
   }
@@ -216,7 +213,7 @@ LockService::Reservation::~Reservation() {
 void LockService::Reservation::add(Family family) {
   Impl::Entry* e = s_.find(family);
   if (!e || e->held.none()) return;
-  ++e->reserved;
+  e->turn.reserve(Turn::Purpose::kOperation);
   families_.push_back(family);
 }
 
@@ -227,10 +224,10 @@ std::unique_ptr<LockService::Reservation> LockService::reserve(std::span<const F
 }
 
 void LockService::Reservation::add_load(Family family) {
-  const std::size_t before = families_.size();
-  add(family);
-  if (families_.size() == before) return;
-  ++s_.find(family)->loading;
+  Impl::Entry* e = s_.find(family);
+  if (!e || e->held.none()) return;
+  e->turn.reserve(Turn::Purpose::kDirectoryLoad);
+  families_.push_back(family);
   load_ = family;
 }
 
@@ -245,17 +242,13 @@ void LockService::note_served(Family family) {
   Impl::Entry* e = s.find(family);
   if (!e || e->held.none()) return;
   const Time now = rt::now();
-  e->last_served = now;
-  e->expected = false;
-  e->served++;
-  if (e->first_served == Time{}) e->first_served = now;
+  e->turn.note_served(now);
   if (now - e->lru_at > 1s) s.lru_touch(*e);
 }
 
 void LockService::note_unserved(Family family) {
   Impl::Entry* e = impl_->find(family);
-  if (!e || !e->expected) return;
-  e->expected = false;
+  if (!e || !e->turn.stop_awaiting()) return;
   if (e->work) e->work->wake.notify_all();
 }
 
@@ -265,7 +258,7 @@ void LockService::adopt(meta::Step& step, Family family) {
   step.put(s.keys.lock(family, s.me.node, s.me.epoch), meta::encode(record_of(kAll)));
   Impl::Entry& e = s.entry(family);
   ETCFS_ASSERT(e.held.none() && e.stream_pending == 0);
-  e.granted_at = e.expect_since = e.last_served = e.first_served = rt::now();
+  e.turn.begin(Turn::Phase::kInUse, {}, rt::now());
   s.set_held(e, kAll);
   s.record_taken(e, kAll);
   e.usable = kAll;
@@ -296,7 +289,7 @@ void LockService::close(Family family, const LockModes& keep) {
 
 bool LockService::contended(Family family) const {
   if (const Impl::Entry* e = impl_->find(family); e && e->work && e->work->releasing) return true;
-  return impl_->had_twice(family);
+  return impl_->history.knows(family) && impl_->history.contended(family, rt::now());
 }
 
 void LockService::release_idle(std::span<const Family> families) {

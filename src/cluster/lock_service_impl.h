@@ -23,6 +23,8 @@
 #include "base/assert.h"
 #include "cluster/lock_service.h"
 #include "cluster/lock_view.h"
+#include "cluster/locks/family_view.h"
+#include "cluster/locks/handoff_policy.h"
 
 namespace etcfs::cluster {
 
@@ -39,7 +41,7 @@ struct LockService::Impl {
     rt::Condition wake;     // for the fibers of the service: slot, stream, view, wants
     rt::Condition granted;  // for waiters
     // The driver's.
-    FamilyView view;
+    WatchedView view;
     bool view_known = false, watch_lost = false;
     bool synced = false;                    // the view was read after the watch began
     std::vector<meta::WatchBatch> pending;  // from the watch until then
@@ -50,8 +52,8 @@ struct LockService::Impl {
     LockModes load_for;                     // a grant is expected: what to read with the next view
     Revision answered_at;                   // … which may be of any revision from this one on
     std::unique_ptr<meta::Watch> watch;
-    PassedOver passed_over;
-    std::optional<std::pair<HolderId, Revision>> behind;
+    std::set<QueuePosition> passed_over;
+    std::optional<QueuePosition> behind;
     Time behind_since{}, recheck_at{};
     Nanos recheck{};
   };
@@ -64,16 +66,11 @@ struct LockService::Impl {
     std::size_t markings = 0;           // steps that have put them, since there were none
     StepNo marked;                      // the last of these
     Revision alone_at;  // at this revision nobody else alive held or wanted; 0: not known
-    Time granted_at{}, expect_since{}, first_served{}, last_served{}, lru_at{};
-    std::uint32_t served = 0;  // operations, since it was granted
-    Nanos cost{};              // of the last taking
-    bool expected = false;     // granted to waiters, none of which has been served yet
-    bool queued = false;       // in release_queue
-    FileModes last_asked;      // of the files part, by others
-    unsigned asks = 0;         // different ones lately
-    Time asked_at{};
-    std::uint32_t stream_pending = 0, reserved = 0;  // reserved: kept for an operation that waits
-    std::uint32_t loading = 0;                       // of those: for the load of a whole directory
+    Turn turn;
+    SpreadDetector spread;
+    Time lru_at{};
+    bool queued = false;  // in release_queue
+    std::uint32_t stream_pending = 0;
     std::unique_ptr<Work> work;
     Entry *lru_prev = nullptr, *lru_next = nullptr;
   };
@@ -129,7 +126,8 @@ struct LockService::Impl {
         loader(loader_in),
         options(options_in),
         me{guard_in.node(), guard_in.epoch()},
-        is_live([this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
+        holders(me,
+                [this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
         last_serial(options_in.generation << 32) {}  // never used twice in an epoch
 
   bool dead() const { return fenced || stopping; }
@@ -159,7 +157,7 @@ struct LockService::Impl {
                      GrantData contents, Nanos cost);
   std::string next_want(Work& w, const LockModes& wish);  // its value; from here on it is meant
   Attempt put_want(Entry& e, Work& w, const LockModes& wish);
-  Attempt wait_turn(Entry& e, Work& w, const Verdict& verdict, const LockModes& wish);
+  Attempt wait_turn(Entry& e, Work& w, const Admission& verdict, const LockModes& wish);
   void open_watch(Entry& e, Work& w);
   void close_watch(Work& w);
   void follow(Work& w, const meta::WatchBatch& batch);
@@ -188,7 +186,7 @@ struct LockService::Impl {
   Loads add_loads(std::vector<meta::KvOp>& ops, Family family, const LockModes& before,
                   const LockModes& target);
   GrantData contents_of(std::vector<meta::OpReply>& ops, const Loads& loads) const;
-  std::string key_of(Family family, const LockId& id) const;
+  std::string key_of(Family family, const RecordId& id) const;
   std::vector<meta::KvOp> read_ops(Family family) const;  // epoch/<me>, lock/<f>/, want/<f>/
   meta::Compare none_newer(std::string prefix, Revision than) const;
   void granted(Entry& e, const LockModes& target, GrantData contents, Nanos cost, bool expected);
@@ -196,14 +194,9 @@ struct LockService::Impl {
   // lock_release.cc
   void check_asked(Family family);
   LockModes keep_now(const Entry& e);
-  Time due(const Entry& e) const;
-  template <class F>
-  void for_each_in_the_way(const Entry& e, F&& fn) const;  // fn(modes that a live node wants)
-  bool only_changers_wait(const Entry& e) const;
-  bool had_twice(Family family) const;
   void give_up(Ref& ref);                                                   // fiber
   std::optional<StepNo> release(Entry& e, Work& w, const LockModes& keep);  // blocks
-  LockModes choose_keep(Entry& e, const LockModes& most);
+  LockModes choose_keep(Entry& e, const LockModes& asked, const LockModes& most);
   void stream_done(Family family);
   void queue_release(Entry& e);
   void release_one(Family family);  // blocks
@@ -254,26 +247,20 @@ struct LockService::Impl {
   const GrantLoader& loader;
   const Options options;
   const HolderId me;
-  const IsLive is_live;
+  const Holders holders;
   LockClient* client = nullptr;
   std::optional<rt::Group> group;
 
   std::unordered_map<Family, Entry> entries;
   std::size_t held_count = 0;
   Entry *lru_first = nullptr, *lru_last = nullptr;  // first: the idlest
-  std::map<Family, Wants> wants;                    // mirror of want/, ours included
+  std::map<Family, Requests> wants;                 // mirror of want/, ours included
   Revision wants_at;
   std::unique_ptr<meta::Watch> want_watch;
   bool want_watch_lost = false;
   bool sweep_due = true;          // an epoch was raised since the janitor's last pass
   Time marks_over = Time::max();  // then some marks that it had to leave mean nothing any more
-  struct Given {
-    Time before{}, last{};
-    unsigned loads_broken_off = 0;  // one after the other
-  };
-  static constexpr Nanos kContendedFor = std::chrono::seconds(3),
-                         kLoadsRemembered = std::chrono::seconds(60);
-  std::map<Family, Given> given_up;     // lately, to others who asked: the last two times
+  HandoffHistory history;
   std::unordered_set<Family> suspects;  // a taking of unknown outcome was sent: may be applied late
   std::deque<Family> release_queue;
   std::size_t release_workers = 0;

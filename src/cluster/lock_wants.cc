@@ -21,7 +21,7 @@ Result<void> LockService::Impl::load_wants() {
   const Time limit = rt::now() + 5s;
   ETCFS_TRY(const meta::RangeReply reply,
             kv.range(meta::RangeOp{prefix, meta::prefix_end(prefix)}, Revision{}, limit));
-  std::map<Family, Wants> seen;
+  std::map<Family, Requests> seen;
   for (const meta::KeyValue& found : reply.kvs)
     if (const auto id = keys.parse_want(found.key))
       seen[id->family].insert_or_assign({id->node, id->epoch}, want_of(found));
@@ -87,7 +87,7 @@ bool LockService::Impl::has_other_wants(Family family) const {
   const auto found = wants.find(family);
   if (found == wants.end()) return false;
   return std::any_of(found->second.begin(), found->second.end(),
-                     [&](const auto& w) { return w.first != me && is_live(w.first); });
+                     [&](const auto& w) { return w.first != me && holders.is_live(w.first); });
 }
 
 std::optional<Revision> LockService::Impl::own_arrival(Family family) const {
@@ -100,11 +100,7 @@ std::optional<Revision> LockService::Impl::own_arrival(Family family) const {
 
 void LockService::Impl::audit_loop() {
   while (!wake.wait_until(rt::now() + kAuditInterval, [&] { return dead(); })) {
-    const Time now = rt::now();
-    std::erase_if(given_up, [&](const auto& g) {
-      return now - g.second.last >
-             (g.second.loads_broken_off > 0 ? kLoadsRemembered : kContendedFor);
-    });
+    history.expire(rt::now());
     audit_own_wants();
     std::vector<Family> asked;
     for (const auto& [family, of_family] : wants)
@@ -136,7 +132,7 @@ void LockService::Impl::audit_own_wants() {
     const auto own = of_family.find(me);
     if (own == of_family.end()) continue;
     const Entry* e = find(family);
-    if (!e || !e->work || !e->work->want_meant) stray.emplace_back(family, own->second.mod);
+    if (!e || !e->work || !e->work->want_meant) stray.emplace_back(family, own->second.modified);
   }
   for (const auto& [family, mod] : stray) {
     const Entry* e = find(family);

@@ -1,0 +1,246 @@
+#include "cluster/locks/handoff_policy.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "base/assert.h"
+
+namespace etcfs::cluster::locks {
+namespace {
+
+// A holder is idle after kIdleGap without an operation. After a burst it gets longer, because its
+// process may only have been preempted.
+constexpr Nanos kIdleGap = 1ms, kIdleGapAfterBurst = 6ms;
+constexpr std::uint32_t kBurstOperations = 32;
+constexpr unsigned kMaxTurnDoublings = 6;
+constexpr Nanos kSpreadWindow = 3s;
+constexpr unsigned kSpreadRequests = 3;
+constexpr Nanos kContentionWindow = 3s, kInterruptedLoadWindow = 60s;
+
+// The live holders other than `requester` whose records conflict with `modes`.
+std::map<HolderId, LockModes> blockers(const Records& records, const Holders& holders,
+                                       const HolderId& requester, const LockModes& modes) {
+  std::map<HolderId, LockModes> out;
+  for (const auto& [id, record] : records)
+    if (id.holder != requester && holders.is_live(id.holder) && conflict(modes, record.modes))
+      out[id.holder] = merge(out[id.holder], record.modes);
+  return out;
+}
+
+// A node without a request is last in the queue.
+constexpr Revision kNotQueued{INT64_MAX};
+
+Revision own_arrival(const Requests& requests, const Holders& holders) {
+  const auto own = requests.find(holders.self());
+  return own == requests.end() ? kNotQueued : own->second.arrived;
+}
+
+LockMode yield_to(LockMode held, LockMode requested) {
+  if (requested == LockMode::kExclusive) return LockMode::kNone;
+  return requested == LockMode::kShared ? weaker(held, LockMode::kShared) : held;
+}
+
+// The released files that go to a sole receiver although it did not request them. Requests that
+// must wait for the receiver's directory lock are ignored. The unallocated indices thus follow the
+// directory from one creator to the next, whichever index each has requested.
+FileModes surplus_files(const Grant& grant, const LockModes& held, const LockModes& keep,
+                        const Requests& requests, const Holders& holders) {
+  FileModes requested;
+  for (const auto& [id, request] : requests)
+    if (id != grant.receiver && holders.is_live_peer(id) &&
+        meta::compatible(request.modes.names, grant.modes.names))
+      requested = merge(requested, request.modes.files);
+  const LockMode mode = stronger(grant.modes.names, grant.modes.files.strongest());
+  // A writer of files gets no share of the kept ones, which would soon have to be revoked.
+  const bool share = grant.modes.files.none() || mode == LockMode::kShared;
+  const auto released = [&](LockMode had, LockMode kept) {
+    if (had != LockMode::kExclusive || kept == LockMode::kExclusive) return LockMode::kNone;
+    if (kept == LockMode::kNone) return mode;
+    return share ? weaker(mode, LockMode::kShared) : LockMode::kNone;
+  };
+  const auto unrequested = [](LockMode offer, LockMode other) {
+    return meta::compatible(offer, other) ? offer : LockMode::kNone;
+  };
+  return FileModes::combine(FileModes::combine(held.files, keep.files, released), requested,
+                            unrequested);
+}
+
+}  // namespace
+
+Admission admit(const FamilyView& view, const Holders& holders, const LockModes& held,
+                const LockModes& needed, const std::set<QueuePosition>& skipped) {
+  const LockModes target = merge(held, needed);
+  const auto blocking = blockers(view.records, holders, holders.self(), target);
+  if (!blocking.empty())
+    return {.grant_expected = blocking.size() == 1 && owns(blocking.begin()->second, needed)};
+
+  // An earlier attempt was applied and its reply was lost, so the queue no longer matters.
+  const auto own = view.records.find({holders.self(), kMainSerial});
+  if (own != view.records.end() && own->second.modes.covers(target)) return {.admitted = true};
+
+  const auto queued_before = [&](const LockModes& modes, Revision arrived) {
+    std::vector<QueuePosition> out;
+    for (const auto& [id, other] : view.requests)
+      if (holders.is_live_peer(id) && other.arrived < arrived && conflict(other.modes, modes) &&
+          !skipped.contains({id, other.arrived}))
+        out.push_back({id, other.arrived});
+    return out;
+  };
+  const auto older = queued_before(target, own_arrival(view.requests, holders));
+  Admission admission{.admitted = older.empty()};
+  for (const QueuePosition& position : older) {
+    const LockModes& modes = view.requests.at(position.requester).modes;
+    if (blockers(view.records, holders, position.requester, modes).empty() &&
+        queued_before(modes, position.arrived).empty())
+      admission.behind = position;
+  }
+  return admission;
+}
+
+LockModes widen(const FamilyView& view, const Holders& holders, LockModes target, LockMode names,
+                LockMode files) {
+  LockModes others;
+  for (const auto& [id, record] : view.records)
+    if (holders.is_live_peer(id.holder)) others = merge(others, record.modes);
+  for (const auto& [id, request] : view.requests)
+    if (holders.is_live_peer(id) && meta::compatible(request.modes.names, target.names))
+      others = merge(others, request.modes);
+  if (meta::compatible(names, others.names)) target.names = stronger(target.names, names);
+  target.files = FileModes::combine(target.files, others.files, [&](LockMode own, LockMode other) {
+    return meta::compatible(files, other) ? stronger(own, files) : own;
+  });
+  return target;
+}
+
+Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders) {
+  LockModes modes;
+  bool all_write = held.names == LockMode::kExclusive;
+  for (const auto& [id, request] : requests) {
+    if (!holders.is_live_peer(id) || !conflict(held, request.modes)) continue;
+    modes = merge(modes, request.modes);
+    all_write = all_write && request.modes.names == LockMode::kExclusive;
+  }
+  return {modes, all_write && !modes.none()};
+}
+
+LockModes max_keep(const LockModes& held, const Requests& requests, const Holders& holders,
+                   bool requesting) {
+  const Revision own = requesting ? own_arrival(requests, holders) : kNotQueued;
+  LockModes keep = held;
+  for (const auto& [id, request] : requests)
+    if (holders.is_live_peer(id) && request.arrived <= own && conflict(held, request.modes))
+      keep = {yield_to(keep.names, request.modes.names),
+              FileModes::combine(keep.files, request.modes.files, yield_to)};
+  return keep;
+}
+
+std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
+                               const Requests& requests, const Holders& holders) {
+  std::vector<Grant> queue, grants;
+  for (const auto& [id, request] : requests)
+    if (holders.is_live_peer(id)) queue.push_back({id, request, request.modes});
+  std::sort(queue.begin(), queue.end(),
+            [](const Grant& a, const Grant& b) { return a.request.arrived < b.request.arrived; });
+  LockModes granted;
+  for (Grant& next : queue) {
+    if (grants.size() == kMaxGrantsPerRelease || conflict(granted, next.modes)) break;
+    if (next.request.serial == kMainSerial) break;  // its grant would have no key of its own
+    if (!owns(held, next.modes) || conflict(keep, next.modes)) break;
+    granted = merge(granted, next.modes);
+    grants.push_back(std::move(next));
+  }
+  if (grants.size() == 1) {
+    Grant& sole = grants.front();
+    sole.modes.files = merge(sole.modes.files, surplus_files(sole, held, keep, requests, holders));
+  }
+  return grants;
+}
+
+bool SpreadDetector::observe(const FileModes& requested, Time now) {
+  if (now - last_at_ > kSpreadWindow) distinct_ = 0;
+  if (!requested.none()) {
+    if (requested != last_) ++distinct_;
+    last_ = requested;
+    last_at_ = now;
+  }
+  return distinct_ >= kSpreadRequests;
+}
+
+void Turn::begin(Phase phase, Nanos cost, Time now) {
+  phase_ = phase;
+  cost_ = cost;
+  served_ = 0;
+  began_ = awaited_since_ = now;
+  if (phase == Phase::kInUse) first_served_ = last_served_ = now;
+}
+
+bool Turn::stop_awaiting() {
+  if (phase_ != Phase::kAwaited) return false;
+  phase_ = Phase::kUnused;
+  return true;
+}
+
+void Turn::reserve(Purpose purpose) {
+  ++reservations_;
+  if (purpose == Purpose::kDirectoryLoad) ++loads_;
+}
+
+void Turn::unreserve(Purpose purpose) {
+  ETCFS_ASSERT(purpose == Purpose::kDirectoryLoad ? loads_ > 0 : reservations_ > loads_);
+  --reservations_;
+  if (purpose == Purpose::kDirectoryLoad) --loads_;
+}
+
+Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads) const {
+  // An interrupted load starts over, so it would never finish in turns of a fixed length.
+  if (loading())
+    return began_ + options.maximum_hold * (1 << std::min(interrupted_loads, kMaxTurnDoublings));
+  const Time latest = began_ + options.maximum_hold;
+  if (reserved()) return latest;
+  if (phase_ == Phase::kUnused) return began_;
+
+  const auto length = [&](Nanos minimum) {
+    return std::min(std::max<Nanos>(minimum, 2 * cost_), options.maximum_hold);
+  };
+  if (phase_ == Phase::kAwaited)
+    return std::min(latest, awaited_since_ + length(options.minimum_hold));
+  // A handoff between nodes that create in one directory stops all of them for about 20 ms.
+  const bool writers = demand.directory_writers_only;
+  const Nanos idle_gap = writers && served_ >= kBurstOperations ? kIdleGapAfterBurst : kIdleGap;
+  return std::min(first_served_ + length(writers ? options.changers_hold : options.minimum_hold),
+                  last_served_ + idle_gap);
+}
+
+void HandoffHistory::note_handoff(Family family, bool interrupted_load, Time now) {
+  Handoffs& handoffs = families_[family];
+  handoffs.previous = std::exchange(handoffs.last, now);
+  if (interrupted_load) ++handoffs.interrupted_loads;
+}
+
+void HandoffHistory::note_load_completed(Family family) {
+  if (const auto it = families_.find(family); it != families_.end())
+    it->second.interrupted_loads = 0;
+}
+
+void HandoffHistory::expire(Time now) {
+  std::erase_if(families_, [&](const auto& item) {
+    const Handoffs& handoffs = item.second;
+    return now - handoffs.last >
+           (handoffs.interrupted_loads > 0 ? kInterruptedLoadWindow : kContentionWindow);
+  });
+}
+
+bool HandoffHistory::contended(Family family, Time now) const {
+  const auto it = families_.find(family);
+  if (it == families_.end()) return false;
+  const Handoffs& handoffs = it->second;
+  return handoffs.previous != Time{} && handoffs.last - handoffs.previous <= kContentionWindow &&
+         now - handoffs.last <= kContentionWindow;
+}
+
+unsigned HandoffHistory::interrupted_loads(Family family) const {
+  const auto it = families_.find(family);
+  return it == families_.end() ? 0 : it->second.interrupted_loads;
+}
+
+}  // namespace etcfs::cluster::locks

@@ -1,0 +1,145 @@
+// The handoff policy: who may acquire a lock, when its holder releases it, and who gets what.
+// Nothing here does I/O, blocks or reads a clock.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "cluster/lock_client.h"
+#include "cluster/locks/family_view.h"
+
+namespace etcfs::cluster::locks {
+
+// Who may acquire.
+
+// A request's place in the queue. It stays the same if the requester changes the modes.
+struct QueuePosition {
+  HolderId requester;
+  Revision arrived;
+  friend auto operator<=>(const QueuePosition&, const QueuePosition&) = default;
+};
+
+struct Admission {
+  bool admitted = false;
+  // An older request is in the way, although its node could acquire the lock now.
+  std::optional<QueuePosition> behind;
+  // A single holder is in the way and has all that is needed exclusively, so it will grant it.
+  bool grant_expected = false;
+};
+
+// Decides whether this node, which holds `held`, may add `needed`. Ignores `skipped` requests.
+Admission admit(const FamilyView& view, const Holders& holders, const LockModes& held,
+                const LockModes& needed, const std::set<QueuePosition>& skipped);
+
+// Extends `target` to the directory in mode `names` and to all files in mode `files`, as far as no
+// peer holds or requests them. A request that must wait for `target.names` anyway is ignored.
+LockModes widen(const FamilyView& view, const Holders& holders, LockModes target, LockMode names,
+                LockMode files);
+
+// What to release, and to whom.
+
+// The requests of live peers that conflict with a held lock.
+struct Demand {
+  LockModes modes;
+  bool directory_writers_only = false;  // the holder has the directory in X, and all request that
+};
+Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders);
+
+// The most that the requests leave of `held`. A holder that is itself `requesting` yields only to
+// older requests, so that one of two upgrading nodes wins.
+LockModes max_keep(const LockModes& held, const Requests& requests, const Holders& holders,
+                   bool requesting);
+
+struct Grant {
+  HolderId receiver;
+  Request request;
+  LockModes modes;  // at least those of the request
+};
+inline constexpr std::size_t kMaxGrantsPerRelease = 8;
+
+// The grants for a release from `held` down to `keep`, in order of arrival up to the first request
+// that must wait. Only what was held exclusively is granted. A sole receiver also gets the released
+// files that no other node could use now.
+std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
+                               const Requests& requests, const Holders& holders);
+
+// Detects peers that request the files of one family one after another.
+class SpreadDetector {
+ public:
+  // Notes the files requested at one handoff. Returns true if the others are likely to follow.
+  bool observe(const FileModes& requested, Time now);
+
+ private:
+  FileModes last_;
+  Time last_at_{};
+  unsigned distinct_ = 0;
+};
+
+// When to release.
+
+// How this node has used a lock since it last acquired a part of it.
+class Turn {
+ public:
+  enum class Phase : std::uint8_t {
+    kUnused,   // no operation has run or is about to
+    kAwaited,  // acquired for operations that have yet to run
+    kInUse,
+  };
+  enum class Purpose : std::uint8_t { kOperation, kDirectoryLoad };
+
+  // `cost` is the latency of the acquisition. Reservations carry over.
+  void begin(Phase phase, Nanos cost, Time now);
+  void note_served(Time now) {
+    if (phase_ != Phase::kInUse) first_served_ = now;
+    phase_ = Phase::kInUse;
+    last_served_ = now;
+    ++served_;
+  }
+  // The awaited operations will not run soon. Returns false if there were none.
+  bool stop_awaiting();
+  // Gives the awaited operations their full time again.
+  void restart_awaiting(Time now) { awaited_since_ = now; }
+  void reserve(Purpose purpose);
+  void unreserve(Purpose purpose);
+
+  // The earliest time to release the lock to `demand`. Later operations may move it.
+  Time end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads) const;
+
+  bool has_served() const { return served_ > 0; }
+  Time last_served() const { return last_served_; }
+  bool reserved() const { return reservations_ > 0; }
+  bool loading() const { return loads_ > 0; }
+
+ private:
+  Phase phase_ = Phase::kUnused;
+  std::uint32_t served_ = 0;
+  std::uint32_t reservations_ = 0, loads_ = 0;  // the first includes the second
+  Time began_{}, awaited_since_{}, first_served_{}, last_served_{};
+  Nanos cost_{};
+};
+
+// This node's recent handoffs to peers. Unlike a Turn, they outlive the lock.
+class HandoffHistory {
+ public:
+  void note_handoff(Family family, bool interrupted_load, Time now);
+  void note_load_completed(Family family);
+  void expire(Time now);
+
+  // False for most families, which saves the caller of contended() from reading the clock.
+  bool knows(Family family) const { return families_.contains(family); }
+  // True shortly after two handoffs in quick succession.
+  bool contended(Family family, Time now) const;
+  // The number of consecutive directory loads that a handoff has interrupted.
+  unsigned interrupted_loads(Family family) const;
+
+ private:
+  struct Handoffs {
+    Time previous{}, last{};
+    unsigned interrupted_loads = 0;
+  };
+  std::map<Family, Handoffs> families_;
+};
+
+}  // namespace etcfs::cluster::locks
