@@ -33,7 +33,7 @@ void LockService::Impl::drive(Ref& ref) {
   Entry& e = ref.entry();
   Work& w = ref.work();
   Nanos pause = 10ms;
-  while (!dead()) {
+  while (!lifecycle.ended()) {
     settle_waiters(e);
     LockModes wish, hint;
     bool waited_for = false;
@@ -59,7 +59,8 @@ void LockService::Impl::drive(Ref& ref) {
     } else {
       pause = 10ms;
     }
-    if (result == Attempt::kWait && !dead())  // nothing blocked since the view was judged
+    if (result == Attempt::kWait &&
+        !lifecycle.ended())  // nothing blocked since the view was judged
       w.wake.wait_until(w.recheck_at);
   }
   close_watch(w);
@@ -72,7 +73,7 @@ void LockService::Impl::drive(Ref& ref) {
   drop_want(e, w);
   w.driving = false;
   // A waiter that came while the want was being dropped found a driver; it must have one.
-  if (!dead() &&
+  if (!lifecycle.ended() &&
       std::any_of(w.waiters.begin(), w.waiters.end(), [](const Waiter* x) { return !x->done; }))
     start_driver(e);
 }
@@ -138,7 +139,7 @@ bool LockService::Impl::check_epoch(const meta::OpReply& reply) {
     const Result<Epoch> now = meta::decode_epoch(r->kvs[0].value);
     if (now && *now == me.epoch) return true;
   }
-  fence();
+  lifecycle.fence();
   return false;
 }
 
@@ -420,10 +421,10 @@ bool LockService::Impl::as_meant(const Entry& e, const Work& w) const {
 void LockService::Impl::drop_want(Entry& e, Work& w) {
   if (!w.want_meant && w.issued.empty()) return;
   // One that is on its way with a release is deleted after it was put.
-  w.wake.wait([&] { return (e.stream_pending == 0 && !w.slot) || dead(); });
+  w.wake.wait([&] { return (e.stream_pending == 0 && !w.slot) || lifecycle.ended(); });
   w.want_meant = false;
   w.issued.clear();
-  if (dead()) return;
+  if (lifecycle.ended()) return;
   Slot slot(w);
   meta::Txn txn;
   txn.compares.push_back(guard.compare());

@@ -21,7 +21,7 @@ Result<void> LockService::Impl::acquire_ahead(std::span<const Family> families,
   ordered.erase(std::unique(ordered.begin(), ordered.end()), ordered.end());
   std::span<const Family> rest = ordered;
   while (!rest.empty()) {
-    ETCFS_CHECK(state());
+    ETCFS_CHECK(lifecycle.status());
     ETCFS_TRY(const std::size_t looked_at, ahead_once(rest, modes));
     rest = rest.subspan(looked_at);
   }

@@ -13,10 +13,7 @@ namespace {
 constexpr Nanos kLateRequests = 10s;
 }  // namespace
 
-void LockService::restored() {
-  impl_->restored = true;
-  impl_->restored_at = rt::now();
-}
+void LockService::restored() { impl_->lifecycle.finish_restoring(); }
 
 LockModes LockService::Impl::inherited(const Entry& e, const Work& w) const {
   LockModes out;
@@ -31,11 +28,11 @@ LockModes LockService::Impl::inherited(const Entry& e, const Work& w) const {
 }
 
 void LockService::Impl::start_taking_over(Family family) {
-  if (!restored || dead() || looked_over.contains(family)) return;
+  if (lifecycle.restoring() || lifecycle.ended() || looked_over.contains(family)) return;
   if (const Entry* e = find(family); e && (e->work || !e->held.none() || e->stream_pending > 0))
     return;
   looked_over.insert(family);
-  group->spawn([this, family] { take_over(family); });
+  lifecycle.spawn([this, family] { take_over(family); });
 }
 
 void LockService::Impl::take_over(Family family) {
@@ -46,11 +43,11 @@ void LockService::Impl::take_over(Family family) {
   if (found)
     for (const meta::KeyValue& kv : found->kvs)
       if (const auto record = meta::decode_lock(kv.value)) modes = merge(modes, modes_of(*record));
-  if (!found || rt::now() < restored_at + kLateRequests) looked_over.erase(family);
+  if (!found || rt::now() < lifecycle.restored_at() + kLateRequests) looked_over.erase(family);
   if (modes.none()) return;
   (void)wait_granted({family, modes, {}});
   Entry* e = find(family);
-  if (!e || dead()) return;
+  if (!e || lifecycle.ended()) return;
   e->turn.stop_awaiting();  // nobody here waits to use it
   if (e->work) e->work->wake.notify_all();
 }

@@ -16,15 +16,16 @@ constexpr Nanos kSettle = 500ms;  // after an epoch was raised; jittered, so tha
 
 void LockService::Impl::janitor_loop() {
   while (true) {
-    const auto due = [&] { return dead() || sweep_due; };
+    const auto due = [&] { return lifecycle.ended() || sweep_due; };
     if (marks_over == Time::max())
-      wake.wait(due);
+      lifecycle.changed().wait(due);
     else
-      wake.wait_until(marks_over, due);
+      lifecycle.changed().wait_until(marks_over, due);
     const Nanos delay = kSettle + Nanos(rt::Runtime::current().random_below(2 * kSettle.count()));
-    if (wake.wait_until(rt::now() + delay, [&] { return dead(); })) return;
+    if (lifecycle.changed().wait_until(rt::now() + delay, [&] { return lifecycle.ended(); }))
+      return;
     sweep_due = false;
-    if (!sweep() && !dead()) sweep_due = true;
+    if (!sweep() && !lifecycle.ended()) sweep_due = true;
   }
 }
 
@@ -39,7 +40,7 @@ bool LockService::Impl::sweep() {
   std::size_t removed = 0;
   bool marks = false;
   marks_over = Time::max();
-  while (!dead()) {
+  while (!lifecycle.ended()) {
     const auto page = kv.range(pages.request(), Revision{}, rt::now() + 5s);
     if (!page) return false;
     for (const meta::KeyValue& found : page->kvs) {
@@ -74,7 +75,7 @@ bool LockService::Impl::sweep() {
 
 bool LockService::Impl::remove_void(std::vector<std::string> keys_void) {
   const std::size_t most = stream.limits().txn_ops / 2;
-  for (std::size_t at = 0; at < keys_void.size() && !dead();) {
+  for (std::size_t at = 0; at < keys_void.size() && !lifecycle.ended();) {
     meta::Txn txn;
     txn.compares.push_back(guard.compare());
     txn.failure.emplace_back(guard.read());

@@ -24,16 +24,16 @@ LockModes LockService::Impl::keep_now(const Entry& e) {
 // Called at every change that may make us give way. Does not block; also outside fibers.
 void LockService::Impl::check_asked(Family family) {
   Entry* e = find(family);
-  if (!e || dead()) return;
+  if (!e || lifecycle.ended()) return;
   if (e->work) e->work->wake.notify_all();
   // What a predecessor had not published must be in memory again before its files may go; the audit
   // asks once more.
-  if (options.generation != 0 && !restored) return;
+  if (lifecycle.restoring()) return;
   if (e->held.none() || keep_now(*e) == e->held) return;
   auto held = std::make_shared<Ref>(*this, family);
   if (held->work().releasing) return;
   held->work().releasing = true;
-  group->spawn([this, held = std::move(held)]() mutable {
+  lifecycle.spawn([this, held = std::move(held)]() mutable {
     const auto ref = std::move(held);
     give_up(*ref);
   });
@@ -43,7 +43,7 @@ void LockService::Impl::give_up(Ref& ref) {
   Entry& e = ref.entry();
   Work& w = ref.work();
   bool looked = false;
-  while (!dead()) {
+  while (!lifecycle.ended()) {
     const LockModes keep = keep_now(e);
     if (keep == e.held) break;
     if (w.slot) {
@@ -81,10 +81,11 @@ LockModes LockService::Impl::choose_keep(Entry& e, const LockModes& asked, const
 std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockModes& keep) {
   Slot slot(w);
   (void)stream.wait_room();
-  if (fenced || e.held.none()) return std::nullopt;
+  if (lifecycle.fenced() || e.held.none()) return std::nullopt;
   std::vector<meta::Mutation> mutations;
   if (client) mutations = client->prepare_release(e.family, keep);
-  if (fenced || e.held.none()) return std::nullopt;  // none: abandoned by an rmdir meanwhile
+  if (lifecycle.fenced() || e.held.none())
+    return std::nullopt;  // none: abandoned by an rmdir meanwhile
   e.usable = intersect(e.usable, keep);
   const meta::CommitStream::Limits& limits = stream.limits();
   // Room for the record, the grants, ours and others', and our want.
@@ -176,16 +177,16 @@ void LockService::Impl::stream_done(Family family) {
 }
 
 void LockService::Impl::queue_release(Entry& e) {
-  if (e.queued || dead() || !group) return;
+  if (e.queued || lifecycle.ended() || !lifecycle.started()) return;
   e.queued = true;
   release_queue.push_back(e.family);
   if (release_workers >= kReleaseWorkers) return;
   ++release_workers;
-  group->spawn([this] { release_worker(); });
+  lifecycle.spawn([this] { release_worker(); });
 }
 
 void LockService::Impl::release_worker() {
-  while (!release_queue.empty() && !dead()) {
+  while (!release_queue.empty() && !lifecycle.ended()) {
     const Family family = release_queue.front();
     release_queue.pop_front();
     release_one(family);
@@ -198,12 +199,12 @@ void LockService::Impl::release_one(Family family) {
   ETCFS_ASSERT(e && e->queued);
   e->queued = false;
   const bool busy = e->work || e->turn.reserved() || rt::now() - e->turn.last_served() < kBusyGap ||
-                    (options.generation != 0 && !restored);
+                    (lifecycle.restoring());
   if (e->held.none() || (busy && !releasing_all)) return maybe_drop(*e);
   Ref ref(*this, family);
   Work& w = ref.work();
-  w.wake.wait([&] { return !w.slot || dead(); });
-  if (!dead()) (void)release(ref.entry(), w, {});
+  w.wake.wait([&] { return !w.slot || lifecycle.ended(); });
+  if (!lifecycle.ended()) (void)release(ref.entry(), w, {});
 }
 
 void LockService::Impl::enforce_budget() {
@@ -219,16 +220,17 @@ void LockService::Impl::enforce_budget() {
 
 void LockService::Impl::release_all() {
   releasing_all = true;
-  while (!dead() && held_count > 0) {
+  while (!lifecycle.ended() && held_count > 0) {
     std::vector<Family> all;
     for (const auto& [family, e] : entries)
       if (!e.held.none() && !e.queued) all.push_back(family);
     std::sort(all.begin(), all.end());
     for (Family family : all) queue_release(entries.at(family));
-    wake.wait_until(rt::now() + 100ms, [&] { return dead() || held_count == 0; });
+    lifecycle.changed().wait_until(rt::now() + 100ms,
+                                   [&] { return lifecycle.ended() || held_count == 0; });
   }
   releasing_all = false;
-  if (!fenced) (void)stream.sync();
+  if (!lifecycle.fenced()) (void)stream.sync();
 }
 
 }  // namespace etcfs::cluster

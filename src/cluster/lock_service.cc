@@ -32,7 +32,6 @@ void LockService::Impl::maybe_drop(Entry& e) {
 }
 
 void LockService::Impl::wake_all() {
-  wake.notify_all();
   std::vector<Family> busy;  // notify only; the order has no effect beyond that of readiness
   for (auto& [family, e] : entries)
     if (e.work) busy.push_back(family);
@@ -42,12 +41,6 @@ void LockService::Impl::wake_all() {
     w.wake.notify_all();
     w.granted.notify_all();
   }
-}
-
-void LockService::Impl::fence() {
-  if (fenced) return;
-  fenced = true;
-  wake_all();
 }
 
 void LockService::Impl::lru_remove(Entry& e) {
@@ -75,7 +68,7 @@ void LockService::Impl::set_held(Entry& e, const LockModes& modes) {
   } else if (before && !now) {
     --held_count;
     lru_remove(e);
-    if (held_count == 0) wake.notify_all();
+    if (held_count == 0) lifecycle.changed().notify_all();
   }
 }
 
@@ -90,14 +83,14 @@ void LockService::Impl::start_driver(Entry& e) {
   Work& w = *e.work;
   if (w.driving) return w.wake.notify_all();
   w.driving = true;
-  group->spawn([this, held = std::make_shared<Ref>(*this, e.family)]() mutable {
+  lifecycle.spawn([this, held = std::make_shared<Ref>(*this, e.family)]() mutable {
     const auto ref = std::move(held);
     drive(*ref);
   });
 }
 
 Result<void> LockService::Impl::wait_granted(const LockNeed& need) {
-  ETCFS_CHECK(state());
+  ETCFS_CHECK(lifecycle.status());
   if (const Entry* e = find(need.family); e && e->usable.covers(need.modes)) return {};
   struct Queued {  // leaves the list also when the fiber is killed
     Work& w;
@@ -109,7 +102,7 @@ Result<void> LockService::Impl::wait_granted(const LockNeed& need) {
   Queued queued{w, {need.modes, need.hint}};
   w.waiters.push_back(&queued.waiter);
   start_driver(ref.entry());
-  const auto over = [&] { return queued.waiter.done || dead(); };
+  const auto over = [&] { return queued.waiter.done || lifecycle.ended(); };
   if (options.soft == Nanos{0}) {
     w.granted.wait(over);
   } else {
@@ -119,7 +112,7 @@ Result<void> LockService::Impl::wait_granted(const LockNeed& need) {
         return Reason::kTimeout;
   }
   if (queued.waiter.done) return {};
-  return state();
+  return lifecycle.status();
 }
 
 LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
@@ -128,45 +121,41 @@ LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard
     : impl_(std::make_unique<Impl>(kv, keys, guard, stream, membership, loader, options)) {}
 
 // Without stop() this is a crash.
-LockService::~LockService() {
-  if (impl_->group) impl_->group->kill();
-}
+LockService::~LockService() { impl_->lifecycle.kill(); }
 
 void LockService::set_client(LockClient& client) { impl_->client = &client; }
 
 Result<void> LockService::start() {
   Impl& s = *impl_;
-  ETCFS_ASSERT(!s.group);
-  s.stream.on_fenced([&s] { s.fence(); });
-  s.membership.on_fenced([&s] { s.fence(); });
+  ETCFS_ASSERT(!s.lifecycle.started());
+  s.stream.on_fenced([&s] { s.lifecycle.fence(); });
+  s.membership.on_fenced([&s] { s.lifecycle.fence(); });
   s.membership.on_epoch_raised([&s](const NodeName&, Epoch) {
     s.sweep_due = true;
-    s.wake_all();
+    s.lifecycle.wake_all();
   });
   s.membership.on_ended([&s](const NodeName&) {  // nobody need wait for its writes any more
     s.sweep_due = true;
-    s.wake_all();
+    s.lifecycle.wake_all();
   });
   ETCFS_CHECK(s.load_wants());
-  s.group.emplace(rt::Runtime::current(), "locks");
-  s.group->spawn([&s] { s.want_loop(); });
-  s.group->spawn([&s] { s.audit_loop(); });
-  s.group->spawn([&s] { s.janitor_loop(); });
+  s.lifecycle.start();
+  s.lifecycle.spawn([&s] { s.want_loop(); });
+  s.lifecycle.spawn([&s] { s.audit_loop(); });
+  s.lifecycle.spawn([&s] { s.janitor_loop(); });
   return {};
 }
 
 void LockService::stop() {
   Impl& s = *impl_;
-  s.stopping = true;
-  s.wake_all();
-  if (s.group) s.group->wait();
+  s.lifecycle.stop();
   s.want_watch.reset();
 }
 
 const LockModes& LockService::usable(Family family) const {
   static const LockModes kNothing;
   const auto it = impl_->entries.find(family);
-  if (it == impl_->entries.end() || impl_->fenced) return kNothing;
+  if (it == impl_->entries.end() || impl_->lifecycle.fenced()) return kNothing;
   return it->second.usable;
 }
 
@@ -196,7 +185,7 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
 }
 
 LockService::Reservation::~Reservation() {
-  const bool dead = s_.dead();
+  const bool dead = s_.lifecycle.ended();
   for (Family family : families_) {
     Impl::Entry& e = *s_.find(family);
     e.turn.unreserve(load_ == family ? Turn::Purpose::kDirectoryLoad : Turn::Purpose::kOperation);

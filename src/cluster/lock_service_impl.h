@@ -25,6 +25,7 @@
 #include "cluster/lock_view.h"
 #include "cluster/locks/family_view.h"
 #include "cluster/locks/handoff_policy.h"
+#include "cluster/locks/lifecycle.h"
 
 namespace etcfs::cluster {
 
@@ -130,16 +131,9 @@ struct LockService::Impl {
                 [this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
         last_serial(options_in.generation << 32) {}  // never used twice in an epoch
 
-  bool dead() const { return fenced || stopping; }
-  Result<void> state() const {
-    if (fenced) return Reason::kFenced;
-    if (stopping) return Reason::kShutdown;
-    return {};
-  }
   Entry& entry(Family family);
   Entry* find(Family family);
   void maybe_drop(Entry& e);
-  void fence();
   void wake_all();
 
   // lock_service.cc
@@ -249,7 +243,7 @@ struct LockService::Impl {
   const HolderId me;
   const Holders holders;
   LockClient* client = nullptr;
-  std::optional<rt::Group> group;
+  Lifecycle lifecycle{options.generation != 0, [this] { wake_all(); }};
 
   std::unordered_map<Family, Entry> entries;
   std::size_t held_count = 0;
@@ -266,10 +260,7 @@ struct LockService::Impl {
   std::size_t release_workers = 0;
   bool releasing_all = false;
   std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
-  bool fenced = false, stopping = false, refusal_logged = false;
-  rt::Condition wake;  // stopping, fenced, held_count, watch lost
-  bool restored = false;
-  Time restored_at{};
+  bool refusal_logged = false;
   std::unordered_set<Family>
       looked_over;            // nothing inherited stands there, or it is being taken over
   std::uint64_t last_serial;  // of a want

@@ -36,7 +36,7 @@ Result<void> LockService::Impl::load_wants() {
                             },
                             [this] {
                               want_watch_lost = true;
-                              wake.notify_all();
+                              lifecycle.changed().notify_all();
                             },
                             limit));
   return {};
@@ -44,11 +44,12 @@ Result<void> LockService::Impl::load_wants() {
 
 void LockService::Impl::want_loop() {
   while (true) {
-    wake.wait([&] { return dead() || want_watch_lost; });
-    if (dead()) return;
+    lifecycle.changed().wait([&] { return lifecycle.ended() || want_watch_lost; });
+    if (lifecycle.ended()) return;
     want_watch.reset();
     if (!load_wants()) {
-      if (wake.wait_until(rt::now() + 200ms, [&] { return dead(); })) return;
+      if (lifecycle.changed().wait_until(rt::now() + 200ms, [&] { return lifecycle.ended(); }))
+        return;
       continue;
     }
     want_watch_lost = false;
@@ -99,7 +100,8 @@ std::optional<Revision> LockService::Impl::own_arrival(Family family) const {
 }
 
 void LockService::Impl::audit_loop() {
-  while (!wake.wait_until(rt::now() + kAuditInterval, [&] { return dead(); })) {
+  while (!lifecycle.changed().wait_until(rt::now() + kAuditInterval,
+                                         [&] { return lifecycle.ended(); })) {
     history.expire(rt::now());
     audit_own_wants();
     std::vector<Family> asked;
@@ -115,7 +117,7 @@ void LockService::Impl::audit_loop() {
       const Entry* e = find(family);
       const bool strange =
           options.generation != 0 ? e && !e->held.none() : suspects.contains(family);
-      if (dead() || !strange) continue;
+      if (lifecycle.ended() || !strange) continue;
       Ref ref(*this, family);
       Work& w = ref.work();
       if (w.slot || ref.entry().stream_pending > 0) continue;
