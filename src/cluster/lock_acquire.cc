@@ -92,7 +92,7 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
   }
   if (!w.view_known) {
     const bool alone = (e.held.none() || e.alone_at.v > 0) && !w.want_meant && w.issued.empty();
-    if (alone && !suspects.contains(e.family) && !has_other_wants(e.family))
+    if (alone && !store.is_suspect(e.family) && !has_other_wants(e.family))
       return try_quick(e, w, merge(e.held, {names, files}), wish);
     // It is as good as certain that another node has it: the want goes with the first look.
     if (history.contended(e.family, rt::now()) && !w.want_meant && w.issued.empty() &&
@@ -116,49 +116,17 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
   return try_take(e, w, late.files.none() ? wide : merge(target, without(wide, late.files)));
 }
 
-// What a transaction that was not applied, or perhaps was, means for what comes next.
-LockService::Impl::Attempt LockService::Impl::not_done(Family family,
-                                                       const meta::TxnOutcome& outcome,
-                                                       bool record_at_stake) {
-  if (perhaps_applied(outcome)) {
-    if (record_at_stake) suspects.insert(family);
-  } else if (outcome.reason == Reason::kNotFound) {
-    membership.lease_gone(membership.lease());  // the want's: revoked, rightly or not
-  } else if (!refusal_logged) {
-    refusal_logged = true;
-    ETCFS_LOG_WARN("etcd refuses lock transactions; retrying",
-                   field("reason", reason_name(outcome.reason)));
-  }
-  return Attempt::kBackOff;
-}
-
-bool LockService::Impl::check_epoch(const meta::OpReply& reply) {
-  const auto* r = std::get_if<meta::RangeReply>(&reply.v);
-  if (!r) return true;
-  if (!r->kvs.empty()) {
-    const Result<Epoch> now = meta::decode_epoch(r->kvs[0].value);
-    if (now && *now == me.epoch) return true;
-  }
-  lifecycle.fence();
-  return false;
-}
-
-// The answers to read_ops() from `first` on. False: fenced or malformed.
-bool LockService::Impl::take_view(Work& w, const std::vector<meta::OpReply>& ops, std::size_t first,
-                                  Revision at) {
-  if (ops.size() < first + 3 || !check_epoch(ops[first])) return false;
-  const auto* locks = std::get_if<meta::RangeReply>(&ops[first + 1].v);
-  const auto* asked = std::get_if<meta::RangeReply>(&ops[first + 2].v);
-  if (!locks || !asked) return false;
+bool LockService::Impl::take_view(Work& w, LockStore::Reply& reply) {
+  w.view_known = false;
+  if (reply.kind == LockStore::Reply::Kind::kFailed) return false;
   if (!w.synced) w.view.locks_at = {};  // what stood there has a gap before the watch began
-  w.view.set_locks(keys, *locks, at);
-  w.view.set_wants(keys, *asked, at);
+  w.view.update(std::move(reply.view), reply.at);
   if (w.watch && !w.synced) {
     w.synced = true;
-    for (const meta::WatchBatch& batch : w.pending) follow(w, batch);
+    for (const auto& [changes, at] : w.pending) w.view.follow(changes, at);
     w.pending.clear();
   }
-  w.view_known = at >= w.want_deleted_at;  // else what was asked has been answered since
+  w.view_known = reply.at >= w.want_deleted_at;  // else what was asked has been answered since
   if (w.recheck == Nanos{}) w.recheck = kFirstRecheck;
   w.recheck_at = rt::now() + jittered(w.recheck);
   return true;
@@ -168,18 +136,10 @@ bool LockService::Impl::take_view(Work& w, const std::vector<meta::OpReply>& ops
 // revision or later. From then on it is ours, and nobody else changes it; so it need not be the
 // newest.
 LockService::Impl::Attempt LockService::Impl::read_view(Entry& e, Work& w) {
-  meta::Txn txn;
-  txn.success = read_ops(e.family);
   const LockModes hoped = merge(e.held, std::exchange(w.load_for, LockModes{}));
-  Loads loads;
-  if (!(hoped == e.held)) loads = add_loads(txn.success, e.family, e.held, hoped);
-  txn.as_of = std::exchange(w.answered_at, Revision{});
-  const Time begin = rt::now();
-  meta::TxnOutcome outcome = kv.txn(txn, begin + kLockTxnDeadline);
-  if (!outcome.done()) return not_done(e.family, outcome, false);
-  if (!take_view(w, outcome.reply.ops, 0, outcome.reply.revision)) return Attempt::kBackOff;
-  const Revision at = outcome.reply.revision;
-  return accept_grants(e, w, hoped, at, contents_of(outcome.reply.ops, loads), rt::now() - begin)
+  auto reply = store.read(e.family, e.held, hoped, std::exchange(w.answered_at, Revision{}));
+  if (!take_view(w, reply)) return Attempt::kBackOff;
+  return accept_grants(e, w, hoped, reply.at, std::move(reply.data), reply.latency)
              ? Attempt::kGranted
              : Attempt::kAgain;
 }
@@ -225,91 +185,62 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   return true;
 }
 
-std::string LockService::Impl::next_want(Work& w, const LockModes& wish) {
+Request LockService::Impl::next_want(Work& w, const LockModes& wish) {
   if (!w.want_meant) ++counters.waits;
   w.want_meant = true;
   w.want_modes = wish;
   w.issued.push_back(++last_serial);
-  return meta::encode(record_of(wish, last_serial));
+  return {wish, last_serial};
 }
 
 // If the family is free it is ours; if not, we have asked for it.
 LockService::Impl::Attempt LockService::Impl::try_quick(Entry& e, Work& w, const LockModes& target,
                                                         const LockModes& wish) {
   const Revision alone{e.held.none() ? 0 : e.alone_at.v};
-  meta::Txn txn;
-  txn.compares = {guard.compare(), none_newer(keys.family_locks(e.family), alone),
-                  none_newer(keys.family_wants(e.family), alone)};
-  add_record(txn.success, e, nullptr, target);
-  const Loads loads = add_loads(txn.success, e.family, e.held, target);
-  const std::int64_t lease = membership.lease();
-  if (lease != 0) {
-    auto ask = std::make_shared<meta::Txn>();  // only under our epoch, whatever failed
-    ask->compares.push_back(guard.compare());
-    ask->success.emplace_back(meta::PutOp{keys.want(e.family, me.node, me.epoch),
-                                          meta::encode(record_of(wish, last_serial + 1)), lease});
-    txn.failure.emplace_back(meta::TxnOp{std::move(ask)});
-  }
-  const std::size_t first = txn.failure.size();
-  for (meta::KvOp& op : read_ops(e.family)) txn.failure.push_back(std::move(op));
-  if (lease != 0) (void)next_want(w, wish);
-  const Time begin = rt::now();
-  meta::TxnOutcome outcome = kv.txn(txn, begin + kLockTxnDeadline);
+  std::optional<Request> fallback;
+  if (store.can_request()) fallback = next_want(w, wish);
+  auto reply = store.claim_if_uncontended(claim_for(e, nullptr, target), alone, fallback);
   ++counters.acquire_txns;
-  if (!outcome.done()) return not_done(e.family, outcome, true);
-  if (!outcome.reply.succeeded) {
-    if (!take_view(w, outcome.reply.ops, first, outcome.reply.revision)) return Attempt::kBackOff;
-    return Attempt::kAgain;
-  }
+  if (reply.kind != LockStore::Reply::Kind::kClaimed)
+    return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
   w.want_meant = false;  // it was not put
   w.issued.clear();
   record_taken(e, target);
-  e.alone_at = outcome.reply.revision;
-  granted(e, target, contents_of(outcome.reply.ops, loads), rt::now() - begin, true);
+  e.alone_at = reply.at;
+  granted(e, target, std::move(reply.data), reply.latency, true);
   return Attempt::kGranted;
 }
 
 LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const LockModes& target) {
   constexpr std::size_t kMostVoid = 16;
-  meta::Txn txn;
-  txn.compares = {guard.compare(), none_newer(keys.family_locks(e.family), w.view.locks_read_at)};
-  add_record(txn.success, e, &w, target);
-  const Loads loads = add_loads(txn.success, e.family, e.held, target);
-  txn.success.emplace_back(meta::DeleteOp{keys.want(e.family, me.node, me.epoch), {}});
+  const LockStore::Claim claim = claim_for(e, &w, target);
   const LateWrites late = late_writes(w.view);  // the marks of these stay
   const bool overwritten =
       std::any_of(w.view.records.begin(), w.view.records.end(), [&](const auto& seen) {
         return !seen.second.in_place.none() && !holders.is_live(seen.first.holder);
       });
-  std::size_t voided = 0;
+  std::vector<RecordId> voided;
   bool alone = true;
   for (const auto& [id, lock] : w.view.records) {
     if (id.holder == me) continue;
     if (holders.is_live(id.holder) || conflict(late.files, lock.in_place)) {
       alone = false;
-    } else if (++voided <= kMostVoid) {  // of a dead epoch: nobody writes it again
-      txn.success.emplace_back(meta::DeleteOp{key_of(e.family, id), {}});
+    } else if (voided.size() < kMostVoid) {  // of a dead epoch: nobody writes it again
+      voided.push_back(id);
     }
   }
   // Blocks: whoever dies meanwhile must not count as dead above.
   if (overwritten && client && !client->settle_late_writes()) return Attempt::kBackOff;
-  txn.failure = read_ops(e.family);
-  const Time begin = rt::now();
-  meta::TxnOutcome outcome = kv.txn(txn, begin + kLockTxnDeadline);
+  auto reply = store.claim_if_unchanged(claim, w.view.locks_read_at, voided);
   ++counters.acquire_txns;
-  if (!outcome.done()) {
-    w.view_known = false;  // whether it was applied is read before anything else
-    return not_done(e.family, outcome, true);
-  }
-  if (!outcome.reply.succeeded)
-    return take_view(w, outcome.reply.ops, 0, outcome.reply.revision) ? Attempt::kAgain
-                                                                      : Attempt::kBackOff;
+  if (reply.kind != LockStore::Reply::Kind::kClaimed)
+    return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
   w.want_meant = false;
   w.issued.clear();  // the want is deleted, and what it had been granted is folded into the record
   w.view_known = false;
   record_taken(e, target);
-  e.alone_at = alone ? outcome.reply.revision : Revision{};
-  granted(e, target, contents_of(outcome.reply.ops, loads), rt::now() - begin, true);
+  e.alone_at = alone ? reply.at : Revision{};
+  granted(e, target, std::move(reply.data), reply.latency, true);
   return Attempt::kGranted;
 }
 
@@ -344,23 +275,8 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const
 }
 
 LockService::Impl::Attempt LockService::Impl::put_want(Entry& e, Work& w, const LockModes& wish) {
-  meta::Txn txn;
-  txn.compares.push_back(guard.compare());
-  txn.success = read_ops(e.family);
-  txn.success.insert(txn.success.begin(), meta::PutOp{keys.want(e.family, me.node, me.epoch),
-                                                      next_want(w, wish), membership.lease()});
-  txn.failure.emplace_back(guard.read());
-  const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + kLockTxnDeadline);
-  if (!outcome.done()) {
-    w.view_known = false;
-    return not_done(e.family, outcome, true);  // applied late it may be granted, and no driver here
-  }
-  if (!outcome.reply.succeeded) {
-    if (!outcome.reply.ops.empty()) check_epoch(outcome.reply.ops[0]);
-    return Attempt::kBackOff;
-  }
-  return take_view(w, outcome.reply.ops, 1, outcome.reply.revision) ? Attempt::kAgain
-                                                                    : Attempt::kBackOff;
+  auto reply = store.send_request(e.family, next_want(w, wish));
+  return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
 }
 
 // Follows lock/<family>/ from now on; without a watch the re-check timer has to do. Not from the
@@ -368,11 +284,10 @@ LockService::Impl::Attempt LockService::Impl::put_want(Entry& e, Work& w, const 
 // must be read once more, and what the watch says meanwhile is kept until then: applied to the old
 // view it would hide what happened between the two.
 void LockService::Impl::open_watch(Entry& e, Work& w) {
-  const std::string prefix = keys.family_locks(e.family);
-  auto on_batch = [this, &w](const meta::WatchBatch& batch) {
-    if (!w.synced) return w.pending.push_back(batch);
-    follow(w, batch);
-    if (!batch.events.empty()) w.wake.notify_all();
+  auto on_batch = [&w](std::vector<RecordChange> changes, Revision at) {
+    if (!w.synced) return w.pending.push_back({std::move(changes), at});
+    w.view.follow(changes, at);
+    if (!changes.empty()) w.wake.notify_all();
   };
   auto on_lost = [&w] {
     w.watch_lost = true;
@@ -380,8 +295,7 @@ void LockService::Impl::open_watch(Entry& e, Work& w) {
   };
   w.synced = false;
   w.view_known = false;
-  auto watch = kv.watch(prefix, meta::prefix_end(prefix), Revision{}, std::move(on_batch),
-                        std::move(on_lost), rt::now() + kLockTxnDeadline);
+  auto watch = store.watch_records(e.family, on_batch, on_lost);
   if (watch)
     w.watch = std::move(*watch);
   else
@@ -392,11 +306,6 @@ void LockService::Impl::close_watch(Work& w) {
   w.watch.reset();
   w.watch_lost = w.synced = false;
   w.pending.clear();
-}
-
-void LockService::Impl::follow(Work& w, const meta::WatchBatch& batch) {
-  for (const meta::WatchEvent& event : batch.events) w.view.apply_lock(keys, event);
-  w.view.locks_at = std::max(w.view.locks_at, batch.revision);
 }
 
 // The record and the grants under our name as far as the view shows them. A grant to a want that
@@ -426,22 +335,9 @@ void LockService::Impl::drop_want(Entry& e, Work& w) {
   w.issued.clear();
   if (lifecycle.ended()) return;
   Slot slot(w);
-  meta::Txn txn;
-  txn.compares.push_back(guard.compare());
-  txn.success.emplace_back(meta::DeleteOp{keys.want(e.family, me.node, me.epoch), {}});
-  txn.success.emplace_back(guard.read());
-  const std::string own = keys.lock(e.family, me.node, me.epoch);
-  txn.success.emplace_back(meta::RangeOp{own + '/', marks_key(e.family)});
-  const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + kLockTxnDeadline);
-  // With the want gone no grant can come any more; one that came before is given back.
-  if (!outcome.done()) {
-    suspects.insert(e.family);
-    return;
-  }
-  if (!outcome.reply.succeeded) return;
-  const auto* grants = std::get_if<meta::RangeReply>(&outcome.reply.ops.at(2).v);
-  if (grants && grants->kvs.size() != e.grants.size()) {
-    suspects.insert(e.family);
+  const auto grants = store.withdraw_request(e.family);
+  if (grants && *grants != e.grants.size()) {
+    store.mark_suspect(e.family);
     audit_own_lock(e);
   }
 }

@@ -36,13 +36,8 @@ void LockService::Impl::start_taking_over(Family family) {
 }
 
 void LockService::Impl::take_over(Family family) {
-  const std::string own = keys.lock(family, me.node, me.epoch);
-  const auto found =
-      kv.range({own, meta::prefix_end(own)}, Revision{}, rt::now() + kLockTxnDeadline);
-  LockModes modes;
-  if (found)
-    for (const meta::KeyValue& kv : found->kvs)
-      if (const auto record = meta::decode_lock(kv.value)) modes = merge(modes, modes_of(*record));
+  const auto found = store.read_own_modes(family);
+  const LockModes modes = found ? *found : LockModes{};
   if (!found || rt::now() < lifecycle.restored_at() + kLateRequests) looked_over.erase(family);
   if (modes.none()) return;
   (void)wait_granted({family, modes, {}});

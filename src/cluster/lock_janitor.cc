@@ -9,7 +9,6 @@
 namespace etcfs::cluster {
 
 namespace {
-constexpr std::int64_t kPage = 1000;
 constexpr Nanos kPagePause = 2ms;  // the sweep is nobody's hurry
 constexpr Nanos kSettle = 500ms;  // after an epoch was raised; jittered, so that one node does most
 }  // namespace
@@ -34,36 +33,32 @@ bool LockService::Impl::sweep() {
   std::vector<std::string> keys_void;
   for (const auto& [family, of_family] : wants)
     for (const auto& [id, want] : of_family)
-      if (!holders.is_live(id)) keys_void.push_back(keys.want(family, id.node, id.epoch));
-  const std::string prefix = keys.all("lock"), end = meta::prefix_end(prefix);
-  meta::PagedRange pages({prefix, end, kPage});
+      if (!holders.is_live(id)) keys_void.push_back(store.request_key(family, id));
+  meta::PagedRange pages = store.begin_scan();
   std::size_t removed = 0;
   bool marks = false;
   marks_over = Time::max();
   while (!lifecycle.ended()) {
-    const auto page = kv.range(pages.request(), Revision{}, rt::now() + 5s);
+    const auto page = store.read_page(pages);
     if (!page) return false;
-    for (const meta::KeyValue& found : page->kvs) {
-      const auto id = keys.parse_lock(found.key);
-      if (!id || holders.is_live({id->node, id->epoch})) continue;
-      const auto record = meta::decode_lock(found.value);
-      if (!record) continue;
-      const Time over = record->in_place.empty() ? Time{}
-                                                 : membership.writes_over_at(
-                                                       id->node, id->epoch, options.in_place_grace);
+    for (const auto& [key, id, record] : *page) {
+      if (!record || holders.is_live(id.holder)) continue;
+      const Time over =
+          record->in_place.none()
+              ? Time{}
+              : membership.writes_over_at(id.holder.node, id.holder.epoch, options.in_place_grace);
       if (over > rt::now()) {
         marks_over = std::min(marks_over, over);
         continue;
       }
-      marks = marks || !record->in_place.empty();
-      keys_void.push_back(found.key);
+      marks = marks || !record->in_place.none();
+      keys_void.push_back(key);
     }
     // With the marks goes the reason to flush for whoever takes the files next.
     if (std::exchange(marks, false) && client && !client->settle_late_writes()) return false;
     removed += keys_void.size();
     if (!remove_void(std::move(keys_void))) return false;
     keys_void.clear();
-    pages.advance(*page);
     if (pages.done()) break;
     rt::sleep_for(kPagePause);
   }
@@ -75,16 +70,8 @@ bool LockService::Impl::sweep() {
 
 bool LockService::Impl::remove_void(std::vector<std::string> keys_void) {
   const std::size_t most = stream.limits().txn_ops / 2;
-  for (std::size_t at = 0; at < keys_void.size() && !lifecycle.ended();) {
-    meta::Txn txn;
-    txn.compares.push_back(guard.compare());
-    txn.failure.emplace_back(guard.read());
-    for (; at < keys_void.size() && txn.success.size() < most; ++at)
-      txn.success.emplace_back(meta::DeleteOp{std::move(keys_void[at]), {}});
-    const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + kLockTxnDeadline);
-    if (!outcome.done()) return false;
-    if (!outcome.reply.succeeded) return check_epoch(outcome.reply.ops.at(0));
-  }
+  for (std::size_t at = 0; at < keys_void.size() && !lifecycle.ended(); at += most)
+    if (!store.delete_keys({&keys_void[at], std::min(most, keys_void.size() - at)})) return false;
   return true;
 }
 

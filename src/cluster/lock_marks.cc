@@ -25,29 +25,16 @@ FileModes exclusive_part(const FileModes& files, const FileModes& of) {
 }
 }  // namespace
 
-std::string LockService::Impl::marks_key(Family family) const {
-  return keys.grant(family, me.node, me.epoch, kMarksSerial);
-}
-
-void LockService::Impl::put_marks(meta::Step& step, const Entry& e) {
-  meta::LockRecord record;
-  record.in_place = e.marks.ranges();
-  if (record.in_place.empty())
-    step.erase(marks_key(e.family));
-  else
-    step.put(marks_key(e.family), meta::encode(record));
-}
-
 // What is given up is not overwritten any more: it has been written back and flushed.
 void LockService::Impl::trim_marks(meta::Step& step, Entry& e, const LockModes& keep) {
   if (e.marks.none()) {  // a predecessor's may stand
-    if (options.generation != 0) step.erase(marks_key(e.family));
+    if (options.generation != 0) store.stage_marks(step, e.family, {});
     return;
   }
   FileModes left = exclusive_part(e.marks, keep.files);
   if (left == e.marks) return;
   e.marks = std::move(left);
-  put_marks(step, e);
+  store.stage_marks(step, e.family, e.marks);
 }
 
 Result<void> LockService::mark_in_place(std::span<const Ino> files) {
@@ -63,7 +50,7 @@ Result<void> LockService::mark_in_place(std::span<const Ino> files) {
                      ? merge(e->marks, FileModes::one(ino.index(), LockMode::kExclusive))
                      : exclusive_part(e->held.files, e->held.files);
       meta::Step step;
-      s.put_marks(step, *e);
+      s.store.stage_marks(step, e->family, e->marks);
       e->marked = s.stream.append(std::move(step));
       ++s.counters.marks;
     }

@@ -118,12 +118,7 @@ std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockMo
 }
 
 void LockService::Impl::change_record(meta::Step& step, Entry& e, const LockModes& keep) {
-  std::string key = keys.lock(e.family, me.node, me.epoch);
-  if (keep.none())
-    step.erase(std::move(key));
-  else
-    step.put(std::move(key), meta::encode(record_of(keep)));
-  for (std::uint64_t serial : e.grants) step.erase(keys.grant(e.family, me.node, me.epoch, serial));
+  store.stage_record(step, e.family, keep, e.grants);
   trim_marks(step, e, keep);
   record_taken(e, keep);
 }
@@ -149,22 +144,14 @@ void LockService::Impl::pass_on(meta::Step& step, Entry& e, Work& w, const LockM
                                 const LockModes& keep) {
   if (const auto asked = wants.find(e.family); asked != wants.end()) {
     for (const auto& [id, want, modes] : plan_grants(before, keep, asked->second, holders)) {
-      auto grant = std::make_shared<meta::Txn>();
-      meta::Compare stands;
-      stands.key = keys.want(e.family, id.node, id.epoch);
-      stands.number = want.modified.v;
-      grant->success.emplace_back(meta::PutOp{keys.grant(e.family, id.node, id.epoch, want.serial),
-                                              meta::encode(record_of(modes)), 0});
-      grant->success.emplace_back(meta::DeleteOp{stands.key, {}});
-      grant->compares.push_back(std::move(stands));
-      step.conditional.push_back(std::move(grant));
+      store.stage_grant(step, e.family, id, want, modes);
     }
   }
   if (w.want_meant || !w.driving) return;
   LockModes wish;
   for (const Waiter* waiter : w.waiters)
     if (!waiter->done) wish = merge(wish, missing(keep, waiter->need));
-  if (!wish.none()) step.put(keys.want(e.family, me.node, me.epoch), next_want(w, wish));
+  if (!wish.none()) store.stage_request(step, e.family, next_want(w, wish));
 }
 
 // A step that changed the record has committed.

@@ -244,7 +244,7 @@ void LockService::note_unserved(Family family) {
 void LockService::adopt(meta::Step& step, Family family) {
   Impl& s = *impl_;
   const LockModes kAll{LockMode::kExclusive, LockMode::kExclusive};
-  step.put(s.keys.lock(family, s.me.node, s.me.epoch), meta::encode(record_of(kAll)));
+  s.store.stage_record(step, family, kAll, {});
   Impl::Entry& e = s.entry(family);
   ETCFS_ASSERT(e.held.none() && e.stream_pending == 0);
   e.turn.begin(Turn::Phase::kInUse, {}, rt::now());

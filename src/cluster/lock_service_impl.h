@@ -26,6 +26,7 @@
 #include "cluster/locks/family_view.h"
 #include "cluster/locks/handoff_policy.h"
 #include "cluster/locks/lifecycle.h"
+#include "cluster/locks/lock_store.h"
 
 namespace etcfs::cluster {
 
@@ -44,14 +45,15 @@ struct LockService::Impl {
     // The driver's.
     WatchedView view;
     bool view_known = false, watch_lost = false;
-    bool synced = false;                    // the view was read after the watch began
-    std::vector<meta::WatchBatch> pending;  // from the watch until then
-    bool want_meant = false;                // an own want stands, or may
-    LockModes want_modes;                   // what it asks for
-    std::vector<std::uint64_t> issued;      // serials of own wants that may yet be granted
-    Revision want_deleted_at;               // by others, as far as we know
-    LockModes load_for;                     // a grant is expected: what to read with the next view
-    Revision answered_at;                   // … which may be of any revision from this one on
+    bool synced = false;  // the view was read after the watch began
+    std::vector<std::pair<std::vector<RecordChange>, Revision>>
+        pending;                        // from the watch until then
+    bool want_meant = false;            // an own want stands, or may
+    LockModes want_modes;               // what it asks for
+    std::vector<std::uint64_t> issued;  // serials of own wants that may yet be granted
+    Revision want_deleted_at;           // by others, as far as we know
+    LockModes load_for;                 // a grant is expected: what to read with the next view
+    Revision answered_at;               // … which may be of any revision from this one on
     std::unique_ptr<meta::Watch> watch;
     std::set<QueuePosition> passed_over;
     std::optional<QueuePosition> behind;
@@ -109,26 +111,19 @@ struct LockService::Impl {
    private:
     Work& w_;
   };
-  // A family's share of a taking transaction: where in the reply its parts stand.
-  struct Loads {
-    std::size_t first = 0;
-    std::vector<int> tags;
-  };
   enum class Attempt { kGranted, kAgain, kWait, kBackOff };
 
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
        meta::CommitStream& stream_in, Membership& membership_in, const GrantLoader& loader_in,
        Options options_in)
-      : kv(kv_in),
-        keys(keys_in),
-        guard(guard_in),
-        stream(stream_in),
+      : stream(stream_in),
         membership(membership_in),
-        loader(loader_in),
         options(options_in),
         me{guard_in.node(), guard_in.epoch()},
         holders(me,
                 [this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
+        store(kv_in, keys_in, guard_in, membership, loader_in, options.load_limit,
+              [this] { lifecycle.fence(); }),
         last_serial(options_in.generation << 32) {}  // never used twice in an epoch
 
   Entry& entry(Family family);
@@ -149,15 +144,12 @@ struct LockService::Impl {
   Attempt read_view(Entry& e, Work& w);
   bool accept_grants(Entry& e, Work& w, const LockModes& loaded, Revision loaded_at,
                      GrantData contents, Nanos cost);
-  std::string next_want(Work& w, const LockModes& wish);  // its value; from here on it is meant
+  Request next_want(Work& w, const LockModes& wish);  // from here on it is meant
   Attempt put_want(Entry& e, Work& w, const LockModes& wish);
   Attempt wait_turn(Entry& e, Work& w, const Admission& verdict, const LockModes& wish);
   void open_watch(Entry& e, Work& w);
   void close_watch(Work& w);
-  void follow(Work& w, const meta::WatchBatch& batch);
-  Attempt not_done(Family family, const meta::TxnOutcome& outcome, bool record_at_stake);
-  bool take_view(Work& w, const std::vector<meta::OpReply>& ops, std::size_t first, Revision at);
-  bool check_epoch(const meta::OpReply& reply);  // false: fenced (noted)
+  bool take_view(Work& w, LockStore::Reply& reply);
   void drop_want(Entry& e, Work& w);
   bool as_meant(const Entry& e, const Work& w) const;
 
@@ -166,23 +158,14 @@ struct LockService::Impl {
     FileModes files;  // X
     Time until = Time::max();
   };
-  std::string marks_key(Family family) const;
-  void put_marks(meta::Step& step, const Entry& e);
   void trim_marks(meta::Step& step, Entry& e, const LockModes& keep);
   LateWrites late_writes(const FamilyView& view) const;
   LockModes wish_besides(const Entry& e, const Work& w, const FileModes& late) const;
   static LockModes without(LockModes target, const FileModes& late);
 
   // lock_grant.cc
-  void add_record(std::vector<meta::KvOp>& ops, const Entry& e, const Work* w,
-                  const LockModes& target);
+  LockStore::Claim claim_for(const Entry& e, const Work* w, const LockModes& target) const;
   void record_taken(Entry& e, const LockModes& target);
-  Loads add_loads(std::vector<meta::KvOp>& ops, Family family, const LockModes& before,
-                  const LockModes& target);
-  GrantData contents_of(std::vector<meta::OpReply>& ops, const Loads& loads) const;
-  std::string key_of(Family family, const RecordId& id) const;
-  std::vector<meta::KvOp> read_ops(Family family) const;  // epoch/<me>, lock/<f>/, want/<f>/
-  meta::Compare none_newer(std::string prefix, Revision than) const;
   void granted(Entry& e, const LockModes& target, GrantData contents, Nanos cost, bool expected);
 
   // lock_release.cc
@@ -211,7 +194,7 @@ struct LockService::Impl {
   Result<void> load_wants();  // blocks
   void want_loop();           // fibers
   void audit_loop();
-  void apply_want(const meta::WatchEvent& event);
+  void apply_want(const RequestChange& change);
   void audit_own_wants();         // block
   void audit_own_lock(Entry& e);  // the caller has the slot
 
@@ -233,47 +216,32 @@ struct LockService::Impl {
   void lru_touch(Entry& e);
 
   // set once
-  meta::Kv& kv;
-  const meta::Keys& keys;
-  const meta::Guard& guard;
   meta::CommitStream& stream;
   Membership& membership;
-  const GrantLoader& loader;
   const Options options;
   const HolderId me;
   const Holders holders;
   LockClient* client = nullptr;
   Lifecycle lifecycle{options.generation != 0, [this] { wake_all(); }};
+  LockStore store;
 
   std::unordered_map<Family, Entry> entries;
   std::size_t held_count = 0;
   Entry *lru_first = nullptr, *lru_last = nullptr;  // first: the idlest
   std::map<Family, Requests> wants;                 // mirror of want/, ours included
-  Revision wants_at;
   std::unique_ptr<meta::Watch> want_watch;
   bool want_watch_lost = false;
   bool sweep_due = true;          // an epoch was raised since the janitor's last pass
   Time marks_over = Time::max();  // then some marks that it had to leave mean nothing any more
   HandoffHistory history;
-  std::unordered_set<Family> suspects;  // a taking of unknown outcome was sent: may be applied late
   std::deque<Family> release_queue;
   std::size_t release_workers = 0;
   bool releasing_all = false;
   std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
-  bool refusal_logged = false;
   std::unordered_set<Family>
       looked_over;            // nothing inherited stands there, or it is being taken over
   std::uint64_t last_serial;  // of a want
   Counters counters;
 };
-
-// etcd says "no space" also of a transaction that it has applied, the one that has crossed the
-// quota.
-inline bool perhaps_applied(const meta::TxnOutcome& outcome) {
-  return outcome.kind == meta::TxnOutcome::Kind::kUnknown ||
-         outcome.reason == Reason::kMetadataFull;
-}
-
-inline constexpr Nanos kLockTxnDeadline = std::chrono::seconds(2);
 
 }  // namespace etcfs::cluster

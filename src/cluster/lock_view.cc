@@ -5,61 +5,35 @@
 #include "base/log.h"
 
 namespace etcfs::cluster {
-namespace {
 
-const LockModes kAll{LockMode::kExclusive, LockMode::kExclusive};
-
-Record lock_of(const meta::KeyValue& kv) {
-  const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
-  if (!record) {
-    ETCFS_LOG_WARN("unreadable lock record", log::field("key", kv.key));
-    return {kAll, kAll.files, kv.mod_revision};
+void WatchedView::update(FamilyView read, Revision at) {
+  if (at >= locks_at) {
+    records = std::move(read.records);
+    locks_at = locks_read_at = at;
   }
-  return {modes_of(*record), FileModes::of(record->in_place), kv.mod_revision};
+  if (at >= wants_at) {
+    requests = std::move(read.requests);
+    wants_at = at;
+  }
 }
 
-}  // namespace
-
-Request want_of(const meta::KeyValue& kv) {
-  const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
-  return {record ? modes_of(*record) : kAll, record ? record->serial : 0, kv.create_revision,
-          kv.mod_revision};
+void WatchedView::follow(const std::vector<RecordChange>& changes, Revision complete_to) {
+  for (const RecordChange& change : changes) {
+    if (change.at <= locks_at) continue;
+    if (change.record)
+      records[change.id] = *change.record;
+    else
+      records.erase(change.id);
+  }
+  locks_at = std::max(locks_at, complete_to);
 }
 
-void WatchedView::set_locks(const meta::Keys& keys, const meta::RangeReply& reply, Revision at) {
-  if (at < locks_at) return;
-  records.clear();
-  locks_at = locks_read_at = at;
-  for (const meta::KeyValue& kv : reply.kvs)
-    if (const auto id = keys.parse_lock(kv.key))
-      records.insert_or_assign({{id->node, id->epoch}, id->serial}, lock_of(kv));
-}
-
-void WatchedView::set_wants(const meta::Keys& keys, const meta::RangeReply& reply, Revision at) {
-  if (at < wants_at) return;
-  requests.clear();
-  wants_at = at;
-  for (const meta::KeyValue& kv : reply.kvs)
-    if (const auto id = keys.parse_want(kv.key))
-      requests.insert_or_assign({id->node, id->epoch}, want_of(kv));
-}
-
-void WatchedView::apply_lock(const meta::Keys& keys, const meta::WatchEvent& event) {
-  const auto id = keys.parse_lock(event.kv.key);
-  if (!id || event.kv.mod_revision <= locks_at) return;
-  if (event.type == meta::WatchEvent::Type::kDelete)
-    records.erase({{id->node, id->epoch}, id->serial});
+void WatchedView::apply(const RequestChange& change) {
+  if (change.at <= wants_at) return;
+  if (change.request)
+    requests[change.requester] = *change.request;
   else
-    records.insert_or_assign({{id->node, id->epoch}, id->serial}, lock_of(event.kv));
-}
-
-void WatchedView::apply_want(const meta::Keys& keys, const meta::WatchEvent& event) {
-  const auto id = keys.parse_want(event.kv.key);
-  if (!id || event.kv.mod_revision <= wants_at) return;
-  if (event.type == meta::WatchEvent::Type::kDelete)
-    requests.erase({id->node, id->epoch});
-  else
-    requests.insert_or_assign({id->node, id->epoch}, want_of(event.kv));
+    requests.erase(change.requester);
 }
 
 }  // namespace etcfs::cluster

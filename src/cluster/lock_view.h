@@ -27,12 +27,9 @@ struct WatchedView : FamilyView {
   // that loses an event of a watch may delay us, and never makes two nodes hold X.
   Revision locks_read_at;
 
-  void set_locks(const meta::Keys& keys, const meta::RangeReply& reply, Revision at);
-  void set_wants(const meta::Keys& keys, const meta::RangeReply& reply, Revision at);
-  void apply_lock(const meta::Keys& keys, const meta::WatchEvent& event);
-  void apply_want(const meta::Keys& keys, const meta::WatchEvent& event);
+  void update(FamilyView read, Revision at);
+  void follow(const std::vector<RecordChange>& changes, Revision complete_to);
+  void apply(const RequestChange& change);
 };
-
-Request want_of(const meta::KeyValue& kv);
 
 }  // namespace etcfs::cluster

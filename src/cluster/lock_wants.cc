@@ -17,23 +17,13 @@ constexpr Nanos kAuditInterval = 200ms;
 }  // namespace
 
 Result<void> LockService::Impl::load_wants() {
-  const std::string prefix = keys.all("want");
   const Time limit = rt::now() + 5s;
-  ETCFS_TRY(const meta::RangeReply reply,
-            kv.range(meta::RangeOp{prefix, meta::prefix_end(prefix)}, Revision{}, limit));
-  std::map<Family, Requests> seen;
-  for (const meta::KeyValue& found : reply.kvs)
-    if (const auto id = keys.parse_want(found.key))
-      seen[id->family].insert_or_assign({id->node, id->epoch}, want_of(found));
-  wants = std::move(seen);
-  wants_at = reply.revision;
+  ETCFS_TRY(auto reply, store.read_all_requests(limit));
+  wants = std::move(reply.families);
   for (auto& [family, e] : entries)
-    if (e.work && e.work->want_meant && !own_arrival(family)) want_answered(e, reply.revision);
-  ETCFS_TRY(want_watch, kv.watch(
-                            prefix, meta::prefix_end(prefix), Revision{reply.revision.v + 1},
-                            [this](const meta::WatchBatch& batch) {
-                              for (const meta::WatchEvent& event : batch.events) apply_want(event);
-                            },
+    if (e.work && e.work->want_meant && !own_arrival(family)) want_answered(e, reply.at);
+  ETCFS_TRY(want_watch, store.watch_requests(
+                            reply.at, [this](const RequestChange& change) { apply_want(change); },
                             [this] {
                               want_watch_lost = true;
                               lifecycle.changed().notify_all();
@@ -59,20 +49,18 @@ void LockService::Impl::want_loop() {
   }
 }
 
-void LockService::Impl::apply_want(const meta::WatchEvent& event) {
-  const auto id = keys.parse_want(event.kv.key);
-  if (!id || event.kv.mod_revision <= wants_at) return;
-  if (event.type == meta::WatchEvent::Type::kPut) {
-    wants[id->family].insert_or_assign({id->node, id->epoch}, want_of(event.kv));
-  } else if (const auto found = wants.find(id->family); found != wants.end()) {
-    found->second.erase({id->node, id->epoch});
+void LockService::Impl::apply_want(const RequestChange& change) {
+  if (change.request) {
+    wants[change.family][change.requester] = *change.request;
+  } else if (const auto found = wants.find(change.family); found != wants.end()) {
+    found->second.erase(change.requester);
     if (found->second.empty()) wants.erase(found);
-    if (HolderId{id->node, id->epoch} == me)
-      if (Entry* e = find(id->family); e && e->work && e->work->want_meant)
-        want_answered(*e, event.kv.mod_revision);
+    if (change.requester == me)
+      if (Entry* e = find(change.family); e && e->work && e->work->want_meant)
+        want_answered(*e, change.at);
   }
-  if (Entry* e = find(id->family); e && e->work) e->work->view.apply_want(keys, event);
-  check_asked(id->family);
+  if (Entry* e = find(change.family); e && e->work) e->work->view.apply(change);
+  check_asked(change.family);
 }
 
 // A want of ours is gone that we have not deleted: by a release that has granted it, as it seems.
@@ -110,13 +98,13 @@ void LockService::Impl::audit_loop() {
     for (Family family : asked) {
       check_asked(family);
       if (options.generation != 0) {
-        if (suspects.contains(family)) looked_over.erase(family);
+        if (store.is_suspect(family)) looked_over.erase(family);
         start_taking_over(family);
       }
       // Wants of a predecessor may have been granted since its records were taken over.
       const Entry* e = find(family);
       const bool strange =
-          options.generation != 0 ? e && !e->held.none() : suspects.contains(family);
+          options.generation != 0 ? e && !e->held.none() : store.is_suspect(family);
       if (lifecycle.ended() || !strange) continue;
       Ref ref(*this, family);
       Work& w = ref.work();
@@ -139,13 +127,7 @@ void LockService::Impl::audit_own_wants() {
   for (const auto& [family, mod] : stray) {
     const Entry* e = find(family);
     if (e && e->work && e->work->want_meant) continue;
-    meta::Compare same;
-    same.key = keys.want(family, me.node, me.epoch);
-    same.number = mod.v;
-    meta::Txn txn;
-    txn.success.emplace_back(meta::DeleteOp{same.key, {}});
-    txn.compares = {guard.compare(), std::move(same)};
-    (void)kv.txn(txn, rt::now() + kLockTxnDeadline);
+    store.delete_request_if_unchanged(family, mod);
   }
 }
 
@@ -153,30 +135,21 @@ void LockService::Impl::audit_own_wants() {
 // taking may have folded grants into a record that says more: so they are not counted on.) It goes
 // through the commit stream: once, and in order with our releases.
 void LockService::Impl::audit_own_lock(Entry& e) {
-  const std::string own = keys.lock(e.family, me.node, me.epoch);
-  meta::Txn read;
-  read.success.emplace_back(guard.read());
-  read.success.emplace_back(meta::RangeOp{own, meta::prefix_end(own)});
-  const meta::TxnOutcome seen = kv.txn(read, rt::now() + kLockTxnDeadline);
-  if (!seen.done() || !check_epoch(seen.reply.ops.at(0))) return;
-  const auto* found = std::get_if<meta::RangeReply>(&seen.reply.ops.at(1).v);
+  const auto found = store.read_own_records(e.family);
   if (!found || e.stream_pending > 0) return;
   LockModes recorded;
   bool meant = true;
   std::vector<std::string> strays;
-  for (const meta::KeyValue& kv : found->kvs) {
-    const auto id = keys.parse_lock(kv.key);
-    if (!id) continue;
+  for (const auto& [key, id, record] : *found) {
     const auto known = [&](const std::vector<std::uint64_t>& serials) {
-      return std::find(serials.begin(), serials.end(), id->serial) != serials.end();
+      return std::find(serials.begin(), serials.end(), id.serial) != serials.end();
     };
-    if (id->serial == kMarksSerial) continue;
-    if (id->serial == 0) {
-      const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
-      if (record) recorded = modes_of(*record);
+    if (id.serial == kMarksSerial) continue;
+    if (id.serial == 0) {
+      if (record) recorded = record->modes;
     } else if (!known(e.grants) && (!e.work || !known(e.work->issued))) {
       meant = false;  // what may yet be accepted stays
-      strays.push_back(kv.key);
+      strays.push_back(key);
     }
   }
   if (meant && recorded == e.recorded) return;
