@@ -63,9 +63,9 @@ void LockService::Impl::drive(Ref& ref) {
         !lifecycle.ended())  // nothing blocked since the view was judged
       w.wake.wait_until(w.recheck_at);
   }
-  close_watch(w);
+  w.mirror.close_watch();
   w.view_known = false;
-  w.view = {};
+  w.mirror = {};
   w.passed_over.clear();
   w.behind.reset();
   w.recheck = {};
@@ -86,13 +86,13 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
     w.view_known = false;
     w.recheck = std::min<Nanos>(w.recheck * 2, kLastRecheck);
   }
-  if (w.watch_lost) {
+  if (w.mirror.watch_lost()) {
     w.view_known = false;
-    close_watch(w);
+    w.mirror.close_watch();
   }
   if (!w.view_known) {
     const bool alone = (e.held.none() || e.alone_at.v > 0) && !w.want_meant && w.issued.empty();
-    if (alone && !store.is_suspect(e.family) && !has_other_wants(e.family))
+    if (alone && !store.is_suspect(e.family) && !requests.requested_by_peer(e.family))
       return try_quick(e, w, merge(e.held, {names, files}), wish);
     // It is as good as certain that another node has it: the want goes with the first look.
     if (history.contended(e.family, rt::now()) && !w.want_meant && w.issued.empty() &&
@@ -103,29 +103,23 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
   if (const LockModes left = inherited(e, w); !left.none()) return try_take(e, w, left);
   if (accept_grants(e, w, e.held, {}, {}, {})) return Attempt::kGranted;
   if (!w.view_known) return Attempt::kAgain;
-  const LateWrites late = late_writes(w.view);
+  const LateWrites late = late_writes(w.mirror.view());
   const LockModes now = late.files.none() ? wish : wish_besides(e, w, late.files);
   if (now.none()) {
     w.recheck_at = std::min(w.recheck_at, late.until);
     return Attempt::kWait;
   }
   const LockModes target = merge(e.held, now);
-  const Admission verdict = admit(w.view, holders, e.held, now, w.passed_over);
+  const Admission verdict = admit(w.mirror.view(), holders, e.held, now, w.passed_over);
   if (!verdict.admitted) return wait_turn(e, w, verdict, now);
-  const LockModes wide = widen(w.view, holders, target, names, files);
+  const LockModes wide = widen(w.mirror.view(), holders, target, names, files);
   return try_take(e, w, late.files.none() ? wide : merge(target, without(wide, late.files)));
 }
 
 bool LockService::Impl::take_view(Work& w, LockStore::Reply& reply) {
   w.view_known = false;
   if (reply.kind == LockStore::Reply::Kind::kFailed) return false;
-  if (!w.synced) w.view.locks_at = {};  // what stood there has a gap before the watch began
-  w.view.update(std::move(reply.view), reply.at);
-  if (w.watch && !w.synced) {
-    w.synced = true;
-    for (const auto& [changes, at] : w.pending) w.view.follow(changes, at);
-    w.pending.clear();
-  }
+  w.mirror.update(std::move(reply.view), reply.at);
   w.view_known = reply.at >= w.want_deleted_at;  // else what was asked has been answered since
   if (w.recheck == Nanos{}) w.recheck = kFirstRecheck;
   w.recheck_at = rt::now() + jittered(w.recheck);
@@ -152,7 +146,7 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   LockModes target = e.held;
   std::vector<std::uint64_t> serials;
   Revision granted_at;
-  for (const auto& [id, lock] : w.view.records)
+  for (const auto& [id, lock] : w.mirror.view().records)
     if (id.holder == me &&
         std::find(w.issued.begin(), w.issued.end(), id.serial) != w.issued.end()) {
       target = merge(target, lock.modes);
@@ -177,7 +171,7 @@ bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded
   for (std::uint64_t serial : serials) std::erase(w.issued, serial);
   e.grants.insert(e.grants.end(), serials.begin(), serials.end());
   if (e.grants.size() >= kMostStanding) rewrite_record(e, merge(e.held, target));
-  w.want_meant = w.view.requests.contains(me);
+  w.want_meant = w.mirror.view().requests.contains(me);
   w.view_known = false;
   e.alone_at = {};
   ++counters.grants;
@@ -214,14 +208,14 @@ LockService::Impl::Attempt LockService::Impl::try_quick(Entry& e, Work& w, const
 LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const LockModes& target) {
   constexpr std::size_t kMostVoid = 16;
   const LockStore::Claim claim = claim_for(e, &w, target);
-  const LateWrites late = late_writes(w.view);  // the marks of these stay
-  const bool overwritten =
-      std::any_of(w.view.records.begin(), w.view.records.end(), [&](const auto& seen) {
+  const LateWrites late = late_writes(w.mirror.view());  // the marks of these stay
+  const bool overwritten = std::any_of(
+      w.mirror.view().records.begin(), w.mirror.view().records.end(), [&](const auto& seen) {
         return !seen.second.in_place.none() && !holders.is_live(seen.first.holder);
       });
   std::vector<RecordId> voided;
   bool alone = true;
-  for (const auto& [id, lock] : w.view.records) {
+  for (const auto& [id, lock] : w.mirror.view().records) {
     if (id.holder == me) continue;
     if (holders.is_live(id.holder) || conflict(late.files, lock.in_place)) {
       alone = false;
@@ -231,7 +225,7 @@ LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const 
   }
   // Blocks: whoever dies meanwhile must not count as dead above.
   if (overwritten && client && !client->settle_late_writes()) return Attempt::kBackOff;
-  auto reply = store.claim_if_unchanged(claim, w.view.locks_read_at, voided);
+  auto reply = store.claim_if_unchanged(claim, w.mirror.read_at(), voided);
   ++counters.acquire_txns;
   if (reply.kind != LockStore::Reply::Kind::kClaimed)
     return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
@@ -263,10 +257,10 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const
     w.view_known = false;
     return Attempt::kAgain;
   }
-  const auto asked = w.view.requests.find(me);
-  if (asked == w.view.requests.end() || !asked->second.modes.covers(wish))
+  const auto asked = w.mirror.view().requests.find(me);
+  if (asked == w.mirror.view().requests.end() || !asked->second.modes.covers(wish))
     if (membership.lease() != 0) return put_want(e, w, wish);
-  if (!w.watch && !verdict.grant_expected) {
+  if (!w.mirror.watching() && !verdict.grant_expected) {
     open_watch(e, w);
     return Attempt::kAgain;
   }
@@ -284,28 +278,8 @@ LockService::Impl::Attempt LockService::Impl::put_want(Entry& e, Work& w, const 
 // must be read once more, and what the watch says meanwhile is kept until then: applied to the old
 // view it would hide what happened between the two.
 void LockService::Impl::open_watch(Entry& e, Work& w) {
-  auto on_batch = [&w](std::vector<RecordChange> changes, Revision at) {
-    if (!w.synced) return w.pending.push_back({std::move(changes), at});
-    w.view.follow(changes, at);
-    if (!changes.empty()) w.wake.notify_all();
-  };
-  auto on_lost = [&w] {
-    w.watch_lost = true;
-    w.wake.notify_all();
-  };
-  w.synced = false;
   w.view_known = false;
-  auto watch = store.watch_records(e.family, on_batch, on_lost);
-  if (watch)
-    w.watch = std::move(*watch);
-  else
-    rt::sleep_for(jittered(kFirstRecheck));
-}
-
-void LockService::Impl::close_watch(Work& w) {
-  w.watch.reset();
-  w.watch_lost = w.synced = false;
-  w.pending.clear();
+  if (!w.mirror.watch(store, e.family, w.wake)) rt::sleep_for(jittered(kFirstRecheck));
 }
 
 // The record and the grants under our name as far as the view shows them. A grant to a want that
@@ -313,7 +287,7 @@ void LockService::Impl::close_watch(Work& w) {
 bool LockService::Impl::as_meant(const Entry& e, const Work& w) const {
   bool grants = true;
   LockModes recorded;
-  for (const auto& [id, lock] : w.view.records) {
+  for (const auto& [id, lock] : w.mirror.view().records) {
     if (id.holder != me) continue;
     const auto known = [&](const std::vector<std::uint64_t>& serials) {
       return std::find(serials.begin(), serials.end(), id.serial) != serials.end();

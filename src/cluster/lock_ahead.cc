@@ -39,7 +39,7 @@ Result<std::size_t> LockService::Impl::ahead_once(std::span<const Family> famili
     ++looked_at;
     const Entry* e = find(family);
     const bool idle = !e || (e->held.none() && !e->work && e->stream_pending == 0);
-    if (!idle || store.is_suspect(family) || has_other_wants(family)) continue;
+    if (!idle || store.is_suspect(family) || requests.requested_by_peer(family)) continue;
     batch.push_back(std::make_unique<Ahead>(*this, family));
     claims.push_back({.family = family, .target = modes});
   }

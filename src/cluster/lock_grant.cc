@@ -11,7 +11,7 @@ LockStore::Claim LockService::Impl::claim_for(const Entry& e, const Work* w,
                                               const LockModes& target) const {
   std::set<Serial> serials(e.grants.begin(), e.grants.end());
   if (w)
-    for (const auto& [id, lock] : w->view.records)
+    for (const auto& [id, lock] : w->mirror.view().records)
       if (id.holder == me && id.is_grant()) serials.insert(id.serial);
   return {e.family, e.held, target, std::move(serials)};
 }

@@ -19,7 +19,7 @@ LockModes LockService::Impl::inherited(const Entry& e, const Work& w) const {
   LockModes out;
   if (options.generation == 0 || !e.held.none()) return out;
   bool unknown = false;  // else it is what this process has asked for
-  for (const auto& [id, lock] : w.view.records) {
+  for (const auto& [id, lock] : w.mirror.view().records) {
     if (id.holder != me) continue;
     out = merge(out, lock.modes);
     unknown = unknown || std::find(w.issued.begin(), w.issued.end(), id.serial) == w.issued.end();

@@ -31,7 +31,7 @@ void LockService::Impl::janitor_loop() {
 // One pass over lock/ and the mirror of want/. False: etcd did not answer; what is left stays.
 bool LockService::Impl::sweep() {
   std::vector<std::string> keys_void;
-  for (const auto& [family, of_family] : wants)
+  for (const auto& [family, of_family] : requests.all())
     for (const auto& [id, want] : of_family)
       if (!holders.is_live(id)) keys_void.push_back(store.request_key(family, id));
   meta::PagedRange pages = store.begin_scan();

@@ -16,9 +16,7 @@ constexpr std::size_t kReleaseWorkers = 8;
 }  // namespace
 
 LockModes LockService::Impl::keep_now(const Entry& e) {
-  const auto asked = wants.find(e.family);
-  if (asked == wants.end()) return e.held;
-  return max_keep(e.held, asked->second, holders, e.work && e.work->want_meant);
+  return max_keep(e.held, requests.of(e.family), holders, e.work && e.work->want_meant);
 }
 
 // Called at every change that may make us give way. Does not block; also outside fibers.
@@ -50,7 +48,7 @@ void LockService::Impl::give_up(Ref& ref) {
       w.wake.wait();
       continue;
     }
-    const Demand demand = demand_on(e.held, wants.at(e.family), holders);
+    const Demand demand = demand_on(e.held, requests.of(e.family), holders);
     const Time at = e.turn.end(options, demand, history.interrupted_loads(e.family));
     if (rt::now() < at) {
       w.wake.wait_until(at);
@@ -142,11 +140,8 @@ void LockService::Impl::rewrite_record(Entry& e, const LockModes& all,
 // on no grant for it afterwards); and our own want, where somebody waits here for what is given up.
 void LockService::Impl::pass_on(meta::Step& step, Entry& e, Work& w, const LockModes& before,
                                 const LockModes& keep) {
-  if (const auto asked = wants.find(e.family); asked != wants.end()) {
-    for (const auto& [id, want, modes] : plan_grants(before, keep, asked->second, holders)) {
-      store.stage_grant(step, e.family, id, want, modes);
-    }
-  }
+  for (const auto& [id, want, modes] : plan_grants(before, keep, requests.of(e.family), holders))
+    store.stage_grant(step, e.family, id, want, modes);
   if (w.want_meant || !w.driving) return;
   LockModes wish;
   for (const Waiter* waiter : w.waiters)

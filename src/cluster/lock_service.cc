@@ -138,9 +138,9 @@ Result<void> LockService::start() {
     s.sweep_due = true;
     s.lifecycle.wake_all();
   });
-  ETCFS_CHECK(s.load_wants());
+  ETCFS_CHECK(s.requests.load());
   s.lifecycle.start();
-  s.lifecycle.spawn([&s] { s.want_loop(); });
+  s.lifecycle.spawn([&s] { s.requests.run(); });
   s.lifecycle.spawn([&s] { s.audit_loop(); });
   s.lifecycle.spawn([&s] { s.janitor_loop(); });
   return {};
@@ -149,7 +149,7 @@ Result<void> LockService::start() {
 void LockService::stop() {
   Impl& s = *impl_;
   s.lifecycle.stop();
-  s.want_watch.reset();
+  s.requests.close();
 }
 
 const LockModes& LockService::usable(Family family) const {

@@ -22,13 +22,15 @@
 
 #include "base/assert.h"
 #include "cluster/lock_service.h"
-#include "cluster/lock_view.h"
 #include "cluster/locks/family_view.h"
 #include "cluster/locks/handoff_policy.h"
 #include "cluster/locks/lifecycle.h"
 #include "cluster/locks/lock_store.h"
+#include "cluster/locks/mirrors.h"
 
 namespace etcfs::cluster {
+
+using namespace locks;
 
 struct LockService::Impl {
   struct Waiter {
@@ -43,18 +45,14 @@ struct LockService::Impl {
     rt::Condition wake;     // for the fibers of the service: slot, stream, view, wants
     rt::Condition granted;  // for waiters
     // The driver's.
-    WatchedView view;
-    bool view_known = false, watch_lost = false;
-    bool synced = false;  // the view was read after the watch began
-    std::vector<std::pair<std::vector<RecordChange>, Revision>>
-        pending;                        // from the watch until then
+    FamilyMirror mirror;
+    bool view_known = false;
     bool want_meant = false;            // an own want stands, or may
     LockModes want_modes;               // what it asks for
     std::vector<std::uint64_t> issued;  // serials of own wants that may yet be granted
     Revision want_deleted_at;           // by others, as far as we know
     LockModes load_for;                 // a grant is expected: what to read with the next view
     Revision answered_at;               // … which may be of any revision from this one on
-    std::unique_ptr<meta::Watch> watch;
     std::set<QueuePosition> passed_over;
     std::optional<QueuePosition> behind;
     Time behind_since{}, recheck_at{};
@@ -148,7 +146,6 @@ struct LockService::Impl {
   Attempt put_want(Entry& e, Work& w, const LockModes& wish);
   Attempt wait_turn(Entry& e, Work& w, const Admission& verdict, const LockModes& wish);
   void open_watch(Entry& e, Work& w);
-  void close_watch(Work& w);
   bool take_view(Work& w, LockStore::Reply& reply);
   void drop_want(Entry& e, Work& w);
   bool as_meant(const Entry& e, const Work& w) const;
@@ -191,10 +188,8 @@ struct LockService::Impl {
   Result<std::size_t> ahead_once(std::span<const Family> families, const LockModes& modes);
 
   // lock_wants.cc
-  Result<void> load_wants();  // blocks
-  void want_loop();           // fibers
+  RequestMirror::Listener listener();
   void audit_loop();
-  void apply_want(const RequestChange& change);
   void audit_own_wants();         // block
   void audit_own_lock(Entry& e);  // the caller has the slot
 
@@ -203,8 +198,6 @@ struct LockService::Impl {
   void start_taking_over(Family family);
   void take_over(Family family);  // fiber
   void want_answered(Entry& e, Revision at);
-  bool has_other_wants(Family family) const;
-  std::optional<Revision> own_arrival(Family family) const;
 
   // lock_janitor.cc
   void janitor_loop();  // fiber
@@ -228,9 +221,6 @@ struct LockService::Impl {
   std::unordered_map<Family, Entry> entries;
   std::size_t held_count = 0;
   Entry *lru_first = nullptr, *lru_last = nullptr;  // first: the idlest
-  std::map<Family, Requests> wants;                 // mirror of want/, ours included
-  std::unique_ptr<meta::Watch> want_watch;
-  bool want_watch_lost = false;
   bool sweep_due = true;          // an epoch was raised since the janitor's last pass
   Time marks_over = Time::max();  // then some marks that it had to leave mean nothing any more
   HandoffHistory history;
@@ -242,6 +232,7 @@ struct LockService::Impl {
       looked_over;            // nothing inherited stands there, or it is being taken over
   std::uint64_t last_serial;  // of a want
   Counters counters;
+  RequestMirror requests{store, lifecycle, holders, listener()};
 };
 
 }  // namespace etcfs::cluster

@@ -16,51 +16,23 @@ namespace {
 constexpr Nanos kAuditInterval = 200ms;
 }  // namespace
 
-Result<void> LockService::Impl::load_wants() {
-  const Time limit = rt::now() + 5s;
-  ETCFS_TRY(auto reply, store.read_all_requests(limit));
-  wants = std::move(reply.families);
-  for (auto& [family, e] : entries)
-    if (e.work && e.work->want_meant && !own_arrival(family)) want_answered(e, reply.at);
-  ETCFS_TRY(want_watch, store.watch_requests(
-                            reply.at, [this](const RequestChange& change) { apply_want(change); },
-                            [this] {
-                              want_watch_lost = true;
-                              lifecycle.changed().notify_all();
-                            },
-                            limit));
-  return {};
-}
-
-void LockService::Impl::want_loop() {
-  while (true) {
-    lifecycle.changed().wait([&] { return lifecycle.ended() || want_watch_lost; });
-    if (lifecycle.ended()) return;
-    want_watch.reset();
-    if (!load_wants()) {
-      if (lifecycle.changed().wait_until(rt::now() + 200ms, [&] { return lifecycle.ended(); }))
-        return;
-      continue;
-    }
-    want_watch_lost = false;
-    std::vector<Family> asked;
-    for (const auto& [family, of_family] : wants) asked.push_back(family);
-    for (Family family : asked) check_asked(family);
-  }
-}
-
-void LockService::Impl::apply_want(const RequestChange& change) {
-  if (change.request) {
-    wants[change.family][change.requester] = *change.request;
-  } else if (const auto found = wants.find(change.family); found != wants.end()) {
-    found->second.erase(change.requester);
-    if (found->second.empty()) wants.erase(found);
-    if (change.requester == me)
-      if (Entry* e = find(change.family); e && e->work && e->work->want_meant)
-        want_answered(*e, change.at);
-  }
-  if (Entry* e = find(change.family); e && e->work) e->work->view.apply(change);
-  check_asked(change.family);
+RequestMirror::Listener LockService::Impl::listener() {
+  RequestMirror::Listener out;
+  out.own_request_deleted = [this](Family family, Revision at) {
+    if (Entry* e = find(family); e && e->work && e->work->want_meant) want_answered(*e, at);
+  };
+  out.changed = [this](const RequestChange& change) {
+    if (Entry* e = find(change.family); e && e->work) e->work->mirror.apply(change);
+    check_asked(change.family);
+  };
+  out.reloaded = [this](Revision at) {
+    for (auto& [family, e] : entries)
+      if (e.work && e.work->want_meant && !requests.own(family)) want_answered(e, at);
+  };
+  out.watch_restored = [this] {
+    for (const auto& [family, of_family] : requests.all()) check_asked(family);
+  };
+  return out;
 }
 
 // A want of ours is gone that we have not deleted: by a release that has granted it, as it seems.
@@ -72,29 +44,14 @@ void LockService::Impl::want_answered(Entry& e, Revision at) {
   e.work->wake.notify_all();
 }
 
-bool LockService::Impl::has_other_wants(Family family) const {
-  const auto found = wants.find(family);
-  if (found == wants.end()) return false;
-  return std::any_of(found->second.begin(), found->second.end(),
-                     [&](const auto& w) { return w.first != me && holders.is_live(w.first); });
-}
-
-std::optional<Revision> LockService::Impl::own_arrival(Family family) const {
-  const auto found = wants.find(family);
-  if (found == wants.end()) return std::nullopt;
-  const auto own = found->second.find(me);
-  if (own == found->second.end()) return std::nullopt;
-  return own->second.arrived;
-}
-
 void LockService::Impl::audit_loop() {
   while (!lifecycle.changed().wait_until(rt::now() + kAuditInterval,
                                          [&] { return lifecycle.ended(); })) {
     history.expire(rt::now());
     audit_own_wants();
     std::vector<Family> asked;
-    for (const auto& [family, of_family] : wants)
-      if (has_other_wants(family)) asked.push_back(family);
+    for (const auto& [family, of_family] : requests.all())
+      if (requests.requested_by_peer(family)) asked.push_back(family);
     for (Family family : asked) {
       check_asked(family);
       if (options.generation != 0) {
@@ -118,7 +75,7 @@ void LockService::Impl::audit_loop() {
 // Deletes wants under our name that no driver means.
 void LockService::Impl::audit_own_wants() {
   std::vector<std::pair<Family, Revision>> stray;
-  for (const auto& [family, of_family] : wants) {
+  for (const auto& [family, of_family] : requests.all()) {
     const auto own = of_family.find(me);
     if (own == of_family.end()) continue;
     const Entry* e = find(family);
