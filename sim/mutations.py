@@ -45,7 +45,7 @@ MUTATIONS = [
      "  meta::Step early;\n  change_record(early, e, keep);\n  (void)stream.append(std::move(early));\n"
      "  std::vector<meta::Mutation> mutations;\n  if (client) mutations ="),
     ("a want is ignored", "src/cluster/lock_release.cc",
-     "  if (e->held.none() || keep_now(*e) == e->held) return;\n",
+     "  if (e->held().none() || keep_now(*e) == e->held()) return;\n",
      "  return;\n"),
     ("grant over a current holder", "src/cluster/locks/handoff_policy.cc",
      "    if (!owns(held, next.modes) || conflict(keep, next.modes)) break;\n",

@@ -29,28 +29,20 @@ Nanos jittered(Nanos d) {
 
 }  // namespace
 
-void LockService::Impl::drive(Ref& ref) {
-  Entry& e = ref.entry();
-  Work& w = ref.work();
+void LockService::Impl::drive(FamilyLock& e) {
+  Work& w = drivers[e.family()];
   Nanos pause = 10ms;
   while (!lifecycle.ended()) {
-    settle_waiters(e);
-    LockModes wish, hint;
-    bool waited_for = false;
-    for (const Waiter* waiter : w.waiters) {
-      if (waiter->done) continue;
-      waited_for = true;
-      wish = merge(wish, missing(e.held, waiter->need));
-      hint = merge(hint, waiter->hint);
-    }
-    if (!waited_for) break;
-    if (w.slot || e.stream_pending > 0 || wish.none()) {  // none: held, but being given up
-      w.wake.wait();
+    e.satisfy_waiters();
+    if (e.waiters().all_satisfied()) break;
+    const LockModes wish = e.waiters().needed_beyond(e.held()), hint = e.waiters().hints();
+    if (!e.can_begin(RecordState::kAcquiring) || wish.none()) {  // none: held, but being given up
+      e.changed().wait();
       continue;
     }
     Attempt result;
     {
-      Slot slot(w);
+      const FamilyLock::Change change(e, RecordState::kAcquiring);
       result = attempt(e, w, wish, hint);
     }
     if (result == Attempt::kBackOff) {
@@ -61,24 +53,18 @@ void LockService::Impl::drive(Ref& ref) {
     }
     if (result == Attempt::kWait &&
         !lifecycle.ended())  // nothing blocked since the view was judged
-      w.wake.wait_until(w.recheck_at);
+      e.changed().wait_until(w.recheck_at);
   }
-  w.mirror.close_watch();
-  w.view_known = false;
-  w.mirror = {};
-  w.passed_over.clear();
-  w.behind.reset();
-  w.recheck = {};
-  w.load_for = {};
-  drop_want(e, w);
-  w.driving = false;
+  drivers.erase(e.family());
+  e.request().expect({});
+  e.acquisition().enter(AcquisitionState::kFinishing);
+  drop_want(e);
+  e.acquisition().enter(AcquisitionState::kNone);
   // A waiter that came while the want was being dropped found a driver; it must have one.
-  if (!lifecycle.ended() &&
-      std::any_of(w.waiters.begin(), w.waiters.end(), [](const Waiter* x) { return !x->done; }))
-    start_driver(e);
+  if (!lifecycle.ended() && !e.waiters().all_satisfied()) start_driver(e);
 }
 
-LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const LockModes& wish,
+LockService::Impl::Attempt LockService::Impl::attempt(FamilyLock& e, Work& w, const LockModes& wish,
                                                       const LockModes& hint) {
   const LockMode names = stronger(wish.names, hint.names);
   const LockMode files = stronger(wish.files.strongest(), hint.files.strongest());
@@ -91,36 +77,38 @@ LockService::Impl::Attempt LockService::Impl::attempt(Entry& e, Work& w, const L
     w.mirror.close_watch();
   }
   if (!w.view_known) {
-    const bool alone = (e.held.none() || e.alone_at.v > 0) && !w.want_meant && w.issued.empty();
-    if (alone && !store.is_suspect(e.family) && !requests.requested_by_peer(e.family))
-      return try_quick(e, w, merge(e.held, {names, files}), wish);
+    const bool alone = (e.held().none() || e.uncontended_at().v > 0) &&
+                       e.request().state() == OwnRequest::State::kNone;
+    if (alone && !store.is_suspect(e.family()) && !requests.requested_by_peer(e.family()))
+      return try_quick(e, w, merge(e.held(), {names, files}), wish);
     // It is as good as certain that another node has it: the want goes with the first look.
-    if (history.contended(e.family, rt::now()) && !w.want_meant && w.issued.empty() &&
-        membership.lease() != 0)
+    if (history.contended(e.family(), rt::now()) &&
+        e.request().state() == OwnRequest::State::kNone && membership.lease() != 0)
       return put_want(e, w, wish);
     if (const Attempt read = read_view(e, w); read != Attempt::kAgain) return read;
   }
   if (const LockModes left = inherited(e, w); !left.none()) return try_take(e, w, left);
-  if (accept_grants(e, w, e.held, {}, {}, {})) return Attempt::kGranted;
+  if (accept_grants(e, w, e.held(), {}, {}, {})) return Attempt::kGranted;
   if (!w.view_known) return Attempt::kAgain;
   const LateWrites late = late_writes(w.mirror.view());
-  const LockModes now = late.files.none() ? wish : wish_besides(e, w, late.files);
+  const LockModes now = late.files.none() ? wish : e.waiters().needed_beyond(e.held(), late.files);
   if (now.none()) {
     w.recheck_at = std::min(w.recheck_at, late.until);
     return Attempt::kWait;
   }
-  const LockModes target = merge(e.held, now);
-  const Admission verdict = admit(w.mirror.view(), holders, e.held, now, w.passed_over);
+  const LockModes target = merge(e.held(), now);
+  const Admission verdict = admit(w.mirror.view(), holders, e.held(), now, w.passed_over);
   if (!verdict.admitted) return wait_turn(e, w, verdict, now);
   const LockModes wide = widen(w.mirror.view(), holders, target, names, files);
   return try_take(e, w, late.files.none() ? wide : merge(target, without(wide, late.files)));
 }
 
-bool LockService::Impl::take_view(Work& w, LockStore::Reply& reply) {
+bool LockService::Impl::take_view(FamilyLock& e, Work& w, LockStore::Reply& reply) {
   w.view_known = false;
   if (reply.kind == LockStore::Reply::Kind::kFailed) return false;
   w.mirror.update(std::move(reply.view), reply.at);
-  w.view_known = reply.at >= w.want_deleted_at;  // else what was asked has been answered since
+  w.view_known =
+      reply.at >= e.request().deleted_at();  // else what was asked has been answered since
   if (w.recheck == Nanos{}) w.recheck = kFirstRecheck;
   w.recheck_at = rt::now() + jittered(w.recheck);
   return true;
@@ -129,83 +117,79 @@ bool LockService::Impl::take_view(Work& w, LockStore::Reply& reply) {
 // Where our want has been answered, what the grant covers is read along with the view: as of that
 // revision or later. From then on it is ours, and nobody else changes it; so it need not be the
 // newest.
-LockService::Impl::Attempt LockService::Impl::read_view(Entry& e, Work& w) {
-  const LockModes hoped = merge(e.held, std::exchange(w.load_for, LockModes{}));
-  auto reply = store.read(e.family, e.held, hoped, std::exchange(w.answered_at, Revision{}));
-  if (!take_view(w, reply)) return Attempt::kBackOff;
+LockService::Impl::Attempt LockService::Impl::read_view(FamilyLock& e, Work& w) {
+  const auto expected = e.request().take_expected();
+  const LockModes hoped = merge(e.held(), expected.modes);
+  auto reply = store.read(e.family(), e.held(), hoped, expected.not_before);
+  if (!take_view(e, w, reply)) return Attempt::kBackOff;
   return accept_grants(e, w, hoped, reply.at, std::move(reply.data), reply.latency)
              ? Attempt::kGranted
              : Attempt::kAgain;
 }
 
 // Looks in the view for what others have granted to wants of ours. `loaded`: the modes for which
-// `contents` was read, as of `loaded_at`; e.held: nothing was.
-bool LockService::Impl::accept_grants(Entry& e, Work& w, const LockModes& loaded,
+// `contents` was read, as of `loaded_at`; e.held(): nothing was.
+bool LockService::Impl::accept_grants(FamilyLock& e, Work& w, const LockModes& loaded,
                                       Revision loaded_at, GrantData contents, Nanos cost) {
   if (!inherited(e, w).none()) return false;  // all of it is taken over at once
-  LockModes target = e.held;
+  LockModes target = e.held();
   std::vector<std::uint64_t> serials;
   Revision granted_at;
   for (const auto& [id, lock] : w.mirror.view().records)
-    if (id.holder == me &&
-        std::find(w.issued.begin(), w.issued.end(), id.serial) != w.issued.end()) {
+    if (id.holder == me && e.request().awaits(id.serial)) {
       target = merge(target, lock.modes);
       granted_at = std::max(granted_at, lock.modified);
       serials.push_back(id.serial);
     }
   if (serials.empty()) return false;
-  const bool as_granted = loaded == e.held || granted_at <= loaded_at;
+  const bool as_granted = loaded == e.held() || granted_at <= loaded_at;
   const bool all_here = loaded.covers(target);
   // What the releaser has added to what we asked for need not be read at once where the family goes
   // to and fro: its inodes are missing then, not absent, as in a family that is too large to come
   // whole.
   const bool enough =
-      all_here || (history.contended(e.family, rt::now()) && loaded.names == target.names &&
-                   !missing(e.held, loaded).files.none());
+      all_here || (history.contended(e.family(), rt::now()) && loaded.names == target.names &&
+                   !missing(e.held(), loaded).files.none());
   if (!as_granted || !enough) {  // once more, with what it covers
-    w.load_for = target;
+    e.request().expect(target);
     w.view_known = false;
     return false;
   }
   if (!all_here) contents.partial = true;
-  for (std::uint64_t serial : serials) std::erase(w.issued, serial);
-  e.grants.insert(e.grants.end(), serials.begin(), serials.end());
-  if (e.grants.size() >= kMostStanding) rewrite_record(e, merge(e.held, target));
-  w.want_meant = w.mirror.view().requests.contains(me);
+  e.request().accept(serials, w.mirror.view().requests.contains(me));
+  e.records().add_grants(serials);
+  if (e.records().grants().size() >= kMostStanding) rewrite_record(e, merge(e.held(), target));
   w.view_known = false;
-  e.alone_at = {};
   ++counters.grants;
-  granted(e, target, std::move(contents), cost, true);
+  granted(e, {target, std::move(contents), cost});
   return true;
 }
 
-Request LockService::Impl::next_want(Work& w, const LockModes& wish) {
-  if (!w.want_meant) ++counters.waits;
-  w.want_meant = true;
-  w.want_modes = wish;
-  w.issued.push_back(++last_serial);
+Request LockService::Impl::next_want(FamilyLock& e, const LockModes& wish) {
+  if (!e.requesting()) ++counters.waits;
+  e.request().issue({wish, ++last_serial});
   return {wish, last_serial};
 }
 
 // If the family is free it is ours; if not, we have asked for it.
-LockService::Impl::Attempt LockService::Impl::try_quick(Entry& e, Work& w, const LockModes& target,
+LockService::Impl::Attempt LockService::Impl::try_quick(FamilyLock& e, Work& w,
+                                                        const LockModes& target,
                                                         const LockModes& wish) {
-  const Revision alone{e.held.none() ? 0 : e.alone_at.v};
+  const Revision alone{e.held().none() ? 0 : e.uncontended_at().v};
   std::optional<Request> fallback;
-  if (store.can_request()) fallback = next_want(w, wish);
+  if (store.can_request()) fallback = next_want(e, wish);
   auto reply = store.claim_if_uncontended(claim_for(e, nullptr, target), alone, fallback);
   ++counters.acquire_txns;
   if (reply.kind != LockStore::Reply::Kind::kClaimed)
-    return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
-  w.want_meant = false;  // it was not put
-  w.issued.clear();
-  record_taken(e, target);
-  e.alone_at = reply.at;
-  granted(e, target, std::move(reply.data), reply.latency, true);
+    return take_view(e, w, reply) ? Attempt::kAgain : Attempt::kBackOff;
+  e.request().close();
+  e.records().replace(target);
+  granted(e, {target, std::move(reply.data), reply.latency, reply.at});
   return Attempt::kGranted;
 }
 
-LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const LockModes& target) {
+LockService::Impl::Attempt LockService::Impl::try_take(FamilyLock& e, Work& w,
+                                                       const LockModes& target) {
   constexpr std::size_t kMostVoid = 16;
   const LockStore::Claim claim = claim_for(e, &w, target);
   const LateWrites late = late_writes(w.mirror.view());  // the marks of these stay
@@ -228,19 +212,18 @@ LockService::Impl::Attempt LockService::Impl::try_take(Entry& e, Work& w, const 
   auto reply = store.claim_if_unchanged(claim, w.mirror.read_at(), voided);
   ++counters.acquire_txns;
   if (reply.kind != LockStore::Reply::Kind::kClaimed)
-    return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
-  w.want_meant = false;
-  w.issued.clear();  // the want is deleted, and what it had been granted is folded into the record
+    return take_view(e, w, reply) ? Attempt::kAgain : Attempt::kBackOff;
+  e.request().close();
   w.view_known = false;
-  record_taken(e, target);
-  e.alone_at = alone ? reply.at : Revision{};
-  granted(e, target, std::move(reply.data), reply.latency, true);
+  e.records().replace(target);
+  granted(e, {target, std::move(reply.data), reply.latency, alone ? reply.at : Revision{}});
   return Attempt::kGranted;
 }
 
 // The lock is not ours to take now. Sees to it that we have asked, that no record of ours stands
 // which memory does not mean, and that the family is being followed.
-LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const Admission& verdict,
+LockService::Impl::Attempt LockService::Impl::wait_turn(FamilyLock& e, Work& w,
+                                                        const Admission& verdict,
                                                         const LockModes& wish) {
   const Time now = rt::now();
   if (verdict.behind != w.behind) {
@@ -268,50 +251,47 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(Entry& e, Work& w, const
   return Attempt::kWait;
 }
 
-LockService::Impl::Attempt LockService::Impl::put_want(Entry& e, Work& w, const LockModes& wish) {
-  auto reply = store.send_request(e.family, next_want(w, wish));
-  return take_view(w, reply) ? Attempt::kAgain : Attempt::kBackOff;
+LockService::Impl::Attempt LockService::Impl::put_want(FamilyLock& e, Work& w,
+                                                       const LockModes& wish) {
+  auto reply = store.send_request(e.family(), next_want(e, wish));
+  return take_view(e, w, reply) ? Attempt::kAgain : Attempt::kBackOff;
 }
 
 // Follows lock/<family>/ from now on; without a watch the re-check timer has to do. Not from the
 // view on: etcd catches up a watch that begins in the past only ten times a second. So the view
 // must be read once more, and what the watch says meanwhile is kept until then: applied to the old
 // view it would hide what happened between the two.
-void LockService::Impl::open_watch(Entry& e, Work& w) {
+void LockService::Impl::open_watch(FamilyLock& e, Work& w) {
   w.view_known = false;
-  if (!w.mirror.watch(store, e.family, w.wake)) rt::sleep_for(jittered(kFirstRecheck));
+  if (!w.mirror.watch(store, e.family(), e.changed())) rt::sleep_for(jittered(kFirstRecheck));
 }
 
 // The record and the grants under our name as far as the view shows them. A grant to a want that
 // still counts is not out of order; it is accepted with the next view.
-bool LockService::Impl::as_meant(const Entry& e, const Work& w) const {
+bool LockService::Impl::as_meant(FamilyLock& e, const Work& w) const {
   bool grants = true;
   LockModes recorded;
   for (const auto& [id, lock] : w.mirror.view().records) {
     if (id.holder != me) continue;
-    const auto known = [&](const std::vector<std::uint64_t>& serials) {
-      return std::find(serials.begin(), serials.end(), id.serial) != serials.end();
-    };
     if (id.serial == 0)
       recorded = lock.modes;
-    else if (id.serial != kMarksSerial && !known(e.grants) && !known(w.issued))
+    else if (e.is_stray(id))
       grants = false;
   }
-  return grants && recorded == e.recorded;
+  return grants && recorded == e.records().main();
 }
 
 // What goes wrong here, audit_own_wants() and the audit of suspects find.
-void LockService::Impl::drop_want(Entry& e, Work& w) {
-  if (!w.want_meant && w.issued.empty()) return;
+void LockService::Impl::drop_want(FamilyLock& e) {
+  if (e.request().state() == OwnRequest::State::kNone) return;
   // One that is on its way with a release is deleted after it was put.
-  w.wake.wait([&] { return (e.stream_pending == 0 && !w.slot) || lifecycle.ended(); });
-  w.want_meant = false;
-  w.issued.clear();
+  e.changed().wait([&] { return e.can_begin(RecordState::kWithdrawing) || lifecycle.ended(); });
+  e.request().close();
   if (lifecycle.ended()) return;
-  Slot slot(w);
-  const auto grants = store.withdraw_request(e.family);
-  if (grants && *grants != e.grants.size()) {
-    store.mark_suspect(e.family);
+  const FamilyLock::Change change(e, RecordState::kWithdrawing);
+  const auto grants = store.withdraw_request(e.family());
+  if (grants && *grants != e.records().grants().size()) {
+    store.mark_suspect(e.family());
     audit_own_lock(e);
   }
 }

@@ -8,9 +8,9 @@
 namespace etcfs::cluster {
 
 struct LockService::Impl::Ahead {
-  Ahead(Impl& s, Family family) : ref(s, family), slot(ref.work()) {}
-  Ref ref;
-  Slot slot;
+  Ahead(Impl& s, Family family) : pin(s.table, family), change(*pin, RecordState::kAcquiring) {}
+  LockTable::Pin pin;
+  FamilyLock::Change change;
 };
 
 Result<void> LockService::Impl::acquire_ahead(std::span<const Family> families,
@@ -37,9 +37,8 @@ Result<std::size_t> LockService::Impl::ahead_once(std::span<const Family> famili
   for (Family family : families) {
     if (batch.size() == std::max<std::size_t>(most, 1)) break;
     ++looked_at;
-    const Entry* e = find(family);
-    const bool idle = !e || (e->held.none() && !e->work && e->stream_pending == 0);
-    if (!idle || store.is_suspect(family) || requests.requested_by_peer(family)) continue;
+    if (!table.vacant(family) || store.is_suspect(family) || requests.requested_by_peer(family))
+      continue;
     batch.push_back(std::make_unique<Ahead>(*this, family));
     claims.push_back({.family = family, .target = modes});
   }
@@ -52,11 +51,11 @@ Result<std::size_t> LockService::Impl::ahead_once(std::span<const Family> famili
     return std::size_t{0};
   }
   for (auto& [family, reply] : *claimed) {
-    Entry& e = *find(family);
-    record_taken(e, modes);
-    e.alone_at = reply.at;
+    FamilyLock& e = *table.find(family);
+    e.records().replace(modes);
     ++counters.ahead;
-    granted(e, modes, std::move(reply.data), reply.latency, !e.work->waiters.empty());
+    granted(e, {modes, std::move(reply.data), reply.latency, reply.at,
+                e.waiters().empty() ? Turn::Phase::kUnused : Turn::Phase::kAwaited});
   }
   return looked_at;
 }

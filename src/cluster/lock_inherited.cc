@@ -15,21 +15,22 @@ constexpr Nanos kLateRequests = 10s;
 
 void LockService::restored() { impl_->lifecycle.finish_restoring(); }
 
-LockModes LockService::Impl::inherited(const Entry& e, const Work& w) const {
+LockModes LockService::Impl::inherited(FamilyLock& e, const Work& w) const {
   LockModes out;
-  if (options.generation == 0 || !e.held.none()) return out;
+  if (options.generation == 0 || !e.held().none()) return out;
   bool unknown = false;  // else it is what this process has asked for
   for (const auto& [id, lock] : w.mirror.view().records) {
     if (id.holder != me) continue;
     out = merge(out, lock.modes);
-    unknown = unknown || std::find(w.issued.begin(), w.issued.end(), id.serial) == w.issued.end();
+    unknown = unknown || !e.request().awaits(id.serial);
   }
   return unknown ? out : LockModes{};
 }
 
 void LockService::Impl::start_taking_over(Family family) {
   if (lifecycle.restoring() || lifecycle.ended() || looked_over.contains(family)) return;
-  if (const Entry* e = find(family); e && (e->work || !e->held.none() || e->stream_pending > 0))
+  if (FamilyLock* e = table.find(family);
+      e && (e->pinned() || !e->held().none() || e->has_uncommitted_steps()))
     return;
   looked_over.insert(family);
   lifecycle.spawn([this, family] { take_over(family); });
@@ -41,10 +42,10 @@ void LockService::Impl::take_over(Family family) {
   if (!found || rt::now() < lifecycle.restored_at() + kLateRequests) looked_over.erase(family);
   if (modes.none()) return;
   (void)wait_granted({family, modes, {}});
-  Entry* e = find(family);
+  FamilyLock* e = table.find(family);
   if (!e || lifecycle.ended()) return;
-  e->turn.stop_awaiting();  // nobody here waits to use it
-  if (e->work) e->work->wake.notify_all();
+  e->turn().stop_awaiting();  // nobody here waits to use it
+  e->notify();
 }
 
 }  // namespace etcfs::cluster

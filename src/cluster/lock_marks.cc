@@ -12,29 +12,10 @@
 
 namespace etcfs::cluster {
 
-namespace {
-// Commits for one family; with the next one all that is held exclusively is marked. So a database
-// of thousands of files costs no more, nor one that makes a new journal for each transaction, and
-// its heirs wait once for all of them.
-constexpr std::size_t kMostMarkings = 8;
-
-FileModes exclusive_part(const FileModes& files, const FileModes& of) {
-  return FileModes::combine(files, of, [](LockMode a, LockMode b) {
-    return a == LockMode::kExclusive && b == LockMode::kExclusive ? a : LockMode::kNone;
-  });
-}
-}  // namespace
-
 // What is given up is not overwritten any more: it has been written back and flushed.
-void LockService::Impl::trim_marks(meta::Step& step, Entry& e, const LockModes& keep) {
-  if (e.marks.none()) {  // a predecessor's may stand
-    if (options.generation != 0) store.stage_marks(step, e.family, {});
-    return;
-  }
-  FileModes left = exclusive_part(e.marks, keep.files);
-  if (left == e.marks) return;
-  e.marks = std::move(left);
-  store.stage_marks(step, e.family, e.marks);
+void LockService::Impl::trim_marks(meta::Step& step, FamilyLock& e, const LockModes& keep) {
+  if (e.marks().files().none() ? options.generation != 0 : e.marks().restrict_to(keep.files))
+    store.stage_marks(step, e.family(), e.marks().files());
 }
 
 Result<void> LockService::mark_in_place(std::span<const Ino> files) {
@@ -42,19 +23,15 @@ Result<void> LockService::mark_in_place(std::span<const Ino> files) {
   Impl& s = *impl_;
   StepNo last;
   for (Ino ino : files) {
-    Impl::Entry* e = s.find(ino.family());
-    if (!e || e->held.files.at(ino.index()) != LockMode::kExclusive) return Reason::kRetry;
-    if (e->marks.at(ino.index()) != LockMode::kExclusive) {
-      if (e->marks.none()) e->markings = 0;
-      e->marks = e->markings++ < kMostMarkings
-                     ? merge(e->marks, FileModes::one(ino.index(), LockMode::kExclusive))
-                     : exclusive_part(e->held.files, e->held.files);
+    FamilyLock* e = s.table.find(ino.family());
+    if (!e || e->held().files.at(ino.index()) != LockMode::kExclusive) return Reason::kRetry;
+    if (e->marks().add(ino.index(), e->held().files)) {
       meta::Step step;
-      s.store.stage_marks(step, e->family, e->marks);
-      e->marked = s.stream.append(std::move(step));
+      s.store.stage_marks(step, e->family(), e->marks().files());
+      e->marks().set_step(s.stream.append(std::move(step)));
       ++s.counters.marks;
     }
-    last = std::max(last, e->marked);
+    last = std::max(last, e->marks().step());
   }
   return s.stream.wait_committed(last);
 }
@@ -72,18 +49,6 @@ LockService::Impl::LateWrites LockService::Impl::late_writes(const FamilyView& v
     late.until = std::min(late.until, over);
   }
   return late;
-}
-
-// Leaves out whoever waits for a file of these; the others need not wait with it.
-LockModes LockService::Impl::wish_besides(const Entry& e, const Work& w,
-                                          const FileModes& late) const {
-  LockModes wish;
-  for (const Waiter* waiter : w.waiters) {
-    if (waiter->done) continue;
-    const LockModes needed = missing(e.held, waiter->need);
-    if (!conflict(needed.files, late)) wish = merge(wish, needed);
-  }
-  return wish;
 }
 
 LockModes LockService::Impl::without(LockModes target, const FileModes& late) {

@@ -15,79 +15,74 @@ constexpr Nanos kBusyGap = 10ms;  // served within: not released for the budget'
 constexpr std::size_t kReleaseWorkers = 8;
 }  // namespace
 
-LockModes LockService::Impl::keep_now(const Entry& e) {
-  return max_keep(e.held, requests.of(e.family), holders, e.work && e.work->want_meant);
+LockModes LockService::Impl::keep_now(FamilyLock& e) {
+  return max_keep(e.held(), requests.of(e.family()), holders, e.requesting());
 }
 
 // Called at every change that may make us give way. Does not block; also outside fibers.
 void LockService::Impl::check_asked(Family family) {
-  Entry* e = find(family);
+  FamilyLock* e = table.find(family);
   if (!e || lifecycle.ended()) return;
-  if (e->work) e->work->wake.notify_all();
+  e->notify();
   // What a predecessor had not published must be in memory again before its files may go; the audit
   // asks once more.
   if (lifecycle.restoring()) return;
-  if (e->held.none() || keep_now(*e) == e->held) return;
-  auto held = std::make_shared<Ref>(*this, family);
-  if (held->work().releasing) return;
-  held->work().releasing = true;
-  lifecycle.spawn([this, held = std::move(held)]() mutable {
-    const auto ref = std::move(held);
-    give_up(*ref);
-  });
+  if (e->held().none() || keep_now(*e) == e->held()) return;
+  if (!e->revocation().is(RevocationState::kNone)) return;
+  e->revocation().enter(RevocationState::kPending);
+  lifecycle.spawn([this, pin = LockTable::Pin(table, family)] { give_up(*pin); });
 }
 
-void LockService::Impl::give_up(Ref& ref) {
-  Entry& e = ref.entry();
-  Work& w = ref.work();
+void LockService::Impl::give_up(FamilyLock& e) {
   bool looked = false;
   while (!lifecycle.ended()) {
     const LockModes keep = keep_now(e);
-    if (keep == e.held) break;
-    if (w.slot) {
-      w.wake.wait();
+    if (keep == e.held()) break;
+    if (!e.can_begin(RecordState::kReleasing)) {
+      e.changed().wait();
       continue;
     }
-    const Demand demand = demand_on(e.held, requests.of(e.family), holders);
-    const Time at = e.turn.end(options, demand, history.interrupted_loads(e.family));
+    const Demand demand = demand_on(e.held(), requests.of(e.family()), holders);
+    const Time at = e.turn().end(options, demand, history.interrupted_loads(e.family()));
     if (rt::now() < at) {
-      w.wake.wait_until(at);
+      e.changed().wait_until(at);
       looked = false;
       continue;
     }
-    if (!std::exchange(looked, true) && e.turn.has_served() && demand.directory_writers_only) {
+    if (!std::exchange(looked, true) && e.turn().has_served() && demand.directory_writers_only) {
       rt::sleep_for(kLook);
       continue;
     }
     looked = false;
-    const bool was_loading = e.turn.loading();
-    const auto step = release(e, w, choose_keep(e, demand.modes, keep));
-    history.note_handoff(e.family, was_loading, rt::now());
+    const bool was_loading = e.turn().loading();
+    const auto step = release(e, choose_keep(e, demand.modes, keep));
+    history.note_handoff(e.family(), was_loading, rt::now());
     if (step) (void)stream.wait_committed(*step);  // somebody waits: no gathering
   }
-  w.releasing = false;
-  w.wake.notify_all();
+  e.revocation().enter(RevocationState::kNone);
+  e.changed().notify_all();
 }
 
 // What others will ask for next may go along; the client knows. `most`: what they leave us now.
-LockModes LockService::Impl::choose_keep(Entry& e, const LockModes& asked, const LockModes& most) {
-  const bool spread = e.spread.observe(asked.files, rt::now());
+LockModes LockService::Impl::choose_keep(FamilyLock& e, const LockModes& asked,
+                                         const LockModes& most) {
+  const bool spread = e.spread().observe(asked.files, rt::now());
   if (!client) return most;
-  return intersect(client->choose_keep(e.family, e.held, most, asked, spread), most);
+  return intersect(client->choose_keep(e.family(), e.held(), most, asked, spread), most);
 }
 
-std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockModes& keep) {
-  Slot slot(w);
+std::optional<StepNo> LockService::Impl::release(FamilyLock& e, const LockModes& keep) {
+  const FamilyLock::Change change(e, RecordState::kReleasing);
   (void)stream.wait_room();
-  if (lifecycle.fenced() || e.held.none()) return std::nullopt;
+  if (lifecycle.fenced() || e.held().none()) return std::nullopt;
   std::vector<meta::Mutation> mutations;
-  if (client) mutations = client->prepare_release(e.family, keep);
-  if (lifecycle.fenced() || e.held.none())
+  if (client) mutations = client->prepare_release(e.family(), keep);
+  if (lifecycle.fenced() || e.held().none())
     return std::nullopt;  // none: abandoned by an rmdir meanwhile
-  e.usable = intersect(e.usable, keep);
+  e.close(keep);
   const meta::CommitStream::Limits& limits = stream.limits();
   // Room for the record, the grants, ours and others', and our want.
-  const std::size_t rest = 8 + e.grants.size() + 3 * kMaxGrantsPerRelease;
+  const std::size_t rest = 8 + e.records().grants().size() + 3 * kMaxGrantsPerRelease;
   const std::size_t most_ops = limits.txn_ops - std::min(rest, limits.txn_ops / 2),
                     most_bytes = limits.txn_bytes / 2;
   meta::Step step;
@@ -102,66 +97,54 @@ std::optional<StepNo> LockService::Impl::release(Entry& e, Work& w, const LockMo
     bytes += cost;
     step.mutations.push_back(std::move(m));
   }
-  const LockModes before = e.held;
+  const LockModes before = e.held();
   change_record(step, e, keep);
-  pass_on(step, e, w, before, keep);
-  step.on_commit = [this, family = e.family] { stream_done(family); };
+  pass_on(step, e, before, keep);
+  step.on_commit = [this, family = e.family()] { table.step_committed(family); };
   ++counters.releases;
-  ++e.stream_pending;
-  e.alone_at = {};
-  set_held(e, keep);
+  table.step_appended(e);
+  table.release(e, keep);
   const StepNo number = stream.append(std::move(step));
-  if (client) client->on_released(e.family, keep);
+  if (client) client->on_released(e.family(), keep);
   return number;
 }
 
-void LockService::Impl::change_record(meta::Step& step, Entry& e, const LockModes& keep) {
-  store.stage_record(step, e.family, keep, e.grants);
+void LockService::Impl::change_record(meta::Step& step, FamilyLock& e, const LockModes& keep) {
+  store.stage_record(step, e.family(), keep, e.records().grants());
   trim_marks(step, e, keep);
-  record_taken(e, keep);
+  e.records().replace(keep);
 }
 
 // One record of all that is held instead of a record and grants. What stands in sum does not
 // change.
-void LockService::Impl::rewrite_record(Entry& e, const LockModes& all,
+void LockService::Impl::rewrite_record(FamilyLock& e, const LockModes& all,
                                        std::vector<std::string> strays) {
   meta::Step step;
   change_record(step, e, all);
   const std::size_t most = stream.limits().txn_ops - 8;
   for (std::string& key : strays)
     if (step.mutations.size() < most) step.erase(std::move(key));
-  step.on_commit = [this, family = e.family] { stream_done(family); };
-  ++e.stream_pending;
+  step.on_commit = [this, family = e.family()] { table.step_committed(family); };
+  table.step_appended(e);
   (void)stream.append(std::move(step));
 }
 
 // With the release goes what saves others and ourselves a commit: the grants to those whose turn it
 // is, each valid only while its want stands unchanged (whoever deletes a want of its own can count
 // on no grant for it afterwards); and our own want, where somebody waits here for what is given up.
-void LockService::Impl::pass_on(meta::Step& step, Entry& e, Work& w, const LockModes& before,
+void LockService::Impl::pass_on(meta::Step& step, FamilyLock& e, const LockModes& before,
                                 const LockModes& keep) {
-  for (const auto& [id, want, modes] : plan_grants(before, keep, requests.of(e.family), holders))
-    store.stage_grant(step, e.family, id, want, modes);
-  if (w.want_meant || !w.driving) return;
-  LockModes wish;
-  for (const Waiter* waiter : w.waiters)
-    if (!waiter->done) wish = merge(wish, missing(keep, waiter->need));
-  if (!wish.none()) store.stage_request(step, e.family, next_want(w, wish));
+  for (const auto& [id, want, modes] : plan_grants(before, keep, requests.of(e.family()), holders))
+    store.stage_grant(step, e.family(), id, want, modes);
+  if (e.requesting() || e.acquisition().is(AcquisitionState::kNone)) return;
+  const LockModes wish = e.waiters().needed_beyond(keep);
+  if (!wish.none()) store.stage_request(step, e.family(), next_want(e, wish));
 }
 
-// A step that changed the record has committed.
-void LockService::Impl::stream_done(Family family) {
-  Entry* e = find(family);
-  ETCFS_ASSERT(e && e->stream_pending > 0);
-  --e->stream_pending;
-  if (e->work) e->work->wake.notify_all();
-  maybe_drop(*e);
-}
-
-void LockService::Impl::queue_release(Entry& e) {
-  if (e.queued || lifecycle.ended() || !lifecycle.started()) return;
-  e.queued = true;
-  release_queue.push_back(e.family);
+void LockService::Impl::queue_release(FamilyLock& e) {
+  if (e.eviction().is(EvictionState::kQueued) || lifecycle.ended() || !lifecycle.started()) return;
+  e.eviction().enter(EvictionState::kQueued);
+  release_queue.push_back(e.family());
   if (release_workers >= kReleaseWorkers) return;
   ++release_workers;
   lifecycle.spawn([this] { release_worker(); });
@@ -177,39 +160,34 @@ void LockService::Impl::release_worker() {
 }
 
 void LockService::Impl::release_one(Family family) {
-  Entry* e = find(family);
-  ETCFS_ASSERT(e && e->queued);
-  e->queued = false;
-  const bool busy = e->work || e->turn.reserved() || rt::now() - e->turn.last_served() < kBusyGap ||
-                    (lifecycle.restoring());
-  if (e->held.none() || (busy && !releasing_all)) return maybe_drop(*e);
-  Ref ref(*this, family);
-  Work& w = ref.work();
-  w.wake.wait([&] { return !w.slot || lifecycle.ended(); });
-  if (!lifecycle.ended()) (void)release(ref.entry(), w, {});
+  FamilyLock* e = table.find(family);
+  ETCFS_ASSERT(e && e->eviction().is(EvictionState::kQueued));
+  e->eviction().enter(EvictionState::kNone);
+  const bool busy = e->pinned() || e->turn().reserved() ||
+                    rt::now() - e->turn().last_served() < kBusyGap || (lifecycle.restoring());
+  if (e->held().none() || (busy && !releasing_all)) return table.remove_if_unused(*e);
+  const LockTable::Pin pin(table, family);
+  e->changed().wait([&] { return e->can_begin(RecordState::kReleasing) || lifecycle.ended(); });
+  if (!lifecycle.ended()) (void)release(*e, {});
 }
 
 void LockService::Impl::enforce_budget() {
-  if (held_count <= options.held_budget || !release_queue.empty()) return;
-  std::size_t surplus = held_count - options.held_budget + options.held_budget / 32;
-  std::size_t looked = 2 * surplus;
-  for (Entry* e = lru_first; e && surplus > 0 && looked > 0; e = e->lru_next, --looked) {
-    if (e->work || e->queued) continue;
+  if (table.held_count() <= options.held_budget || !release_queue.empty()) return;
+  std::size_t surplus = table.held_count() - options.held_budget + options.held_budget / 32;
+  for (FamilyLock* e : table.least_recently_used(2 * surplus)) {
+    if (e->pinned() || e->eviction().is(EvictionState::kQueued)) continue;
     queue_release(*e);
-    --surplus;
+    if (--surplus == 0) break;
   }
 }
 
 void LockService::Impl::release_all() {
   releasing_all = true;
-  while (!lifecycle.ended() && held_count > 0) {
-    std::vector<Family> all;
-    for (const auto& [family, e] : entries)
-      if (!e.held.none() && !e.queued) all.push_back(family);
-    std::sort(all.begin(), all.end());
-    for (Family family : all) queue_release(entries.at(family));
+  while (!lifecycle.ended() && table.held_count() > 0) {
+    for (FamilyLock* e : LockTable::by_family(table.least_recently_used(table.held_count())))
+      queue_release(*e);
     lifecycle.changed().wait_until(rt::now() + 100ms,
-                                   [&] { return lifecycle.ended() || held_count == 0; });
+                                   [&] { return lifecycle.ended() || table.held_count() == 0; });
   }
   releasing_all = false;
   if (!lifecycle.fenced()) (void)stream.sync();

@@ -19,15 +19,16 @@ constexpr Nanos kAuditInterval = 200ms;
 RequestMirror::Listener LockService::Impl::listener() {
   RequestMirror::Listener out;
   out.own_request_deleted = [this](Family family, Revision at) {
-    if (Entry* e = find(family); e && e->work && e->work->want_meant) want_answered(*e, at);
+    if (FamilyLock* e = table.find(family); e && e->requesting()) want_answered(*e, at);
   };
   out.changed = [this](const RequestChange& change) {
-    if (Entry* e = find(change.family); e && e->work) e->work->mirror.apply(change);
+    if (const auto it = drivers.find(change.family); it != drivers.end())
+      it->second.mirror.apply(change);
     check_asked(change.family);
   };
   out.reloaded = [this](Revision at) {
-    for (auto& [family, e] : entries)
-      if (e.work && e.work->want_meant && !requests.own(family)) want_answered(e, at);
+    for (FamilyLock* e : table.pinned_locks())
+      if (e->requesting() && !requests.own(e->family())) want_answered(*e, at);
   };
   out.watch_restored = [this] {
     for (const auto& [family, of_family] : requests.all()) check_asked(family);
@@ -36,12 +37,10 @@ RequestMirror::Listener LockService::Impl::listener() {
 }
 
 // A want of ours is gone that we have not deleted: by a release that has granted it, as it seems.
-void LockService::Impl::want_answered(Entry& e, Revision at) {
-  e.work->want_deleted_at = std::max(e.work->want_deleted_at, at);
-  e.work->answered_at = e.work->want_deleted_at;
-  e.work->load_for = e.work->want_modes;
-  e.work->view_known = false;
-  e.work->wake.notify_all();
+void LockService::Impl::want_answered(FamilyLock& e, Revision at) {
+  e.request().note_deletion(at);
+  if (const auto it = drivers.find(e.family()); it != drivers.end()) it->second.view_known = false;
+  e.notify();
 }
 
 void LockService::Impl::audit_loop() {
@@ -59,15 +58,14 @@ void LockService::Impl::audit_loop() {
         start_taking_over(family);
       }
       // Wants of a predecessor may have been granted since its records were taken over.
-      const Entry* e = find(family);
+      FamilyLock* e = table.find(family);
       const bool strange =
-          options.generation != 0 ? e && !e->held.none() : store.is_suspect(family);
+          options.generation != 0 ? e && !e->held().none() : store.is_suspect(family);
       if (lifecycle.ended() || !strange) continue;
-      Ref ref(*this, family);
-      Work& w = ref.work();
-      if (w.slot || ref.entry().stream_pending > 0) continue;
-      Slot slot(w);
-      audit_own_lock(ref.entry());
+      const LockTable::Pin pin(table, family);
+      if (!pin->can_begin(RecordState::kRepairing)) continue;
+      const FamilyLock::Change change(*pin, RecordState::kRepairing);
+      audit_own_lock(*pin);
     }
   }
 }
@@ -78,12 +76,12 @@ void LockService::Impl::audit_own_wants() {
   for (const auto& [family, of_family] : requests.all()) {
     const auto own = of_family.find(me);
     if (own == of_family.end()) continue;
-    const Entry* e = find(family);
-    if (!e || !e->work || !e->work->want_meant) stray.emplace_back(family, own->second.modified);
+    FamilyLock* e = table.find(family);
+    if (!e || !e->requesting()) stray.emplace_back(family, own->second.modified);
   }
   for (const auto& [family, mod] : stray) {
-    const Entry* e = find(family);
-    if (e && e->work && e->work->want_meant) continue;
+    FamilyLock* e = table.find(family);
+    if (e && e->requesting()) continue;
     store.delete_request_if_unchanged(family, mod);
   }
 }
@@ -91,28 +89,24 @@ void LockService::Impl::audit_own_wants() {
 // Makes what stands under our name what memory means: one record of all that is held. (A late
 // taking may have folded grants into a record that says more: so they are not counted on.) It goes
 // through the commit stream: once, and in order with our releases.
-void LockService::Impl::audit_own_lock(Entry& e) {
-  const auto found = store.read_own_records(e.family);
-  if (!found || e.stream_pending > 0) return;
+void LockService::Impl::audit_own_lock(FamilyLock& e) {
+  const auto found = store.read_own_records(e.family());
+  if (!found || e.has_uncommitted_steps()) return;
   LockModes recorded;
   bool meant = true;
   std::vector<std::string> strays;
   for (const auto& [key, id, record] : *found) {
-    const auto known = [&](const std::vector<std::uint64_t>& serials) {
-      return std::find(serials.begin(), serials.end(), id.serial) != serials.end();
-    };
-    if (id.serial == kMarksSerial) continue;
     if (id.serial == 0) {
       if (record) recorded = record->modes;
-    } else if (!known(e.grants) && (!e.work || !known(e.work->issued))) {
+    } else if (e.is_stray(id)) {
       meant = false;  // what may yet be accepted stays
       strays.push_back(key);
     }
   }
-  if (meant && recorded == e.recorded) return;
+  if (meant && recorded == e.records().main()) return;
   ETCFS_LOG_INFO("a lock record stands that is not meant; putting it right",
-                 field("family", e.family.v), field("node", me.node));
-  rewrite_record(e, e.held, std::move(strays));
+                 field("family", e.family().v), field("node", me.node));
+  rewrite_record(e, e.held(), std::move(strays));
 }
 
 }  // namespace etcfs::cluster

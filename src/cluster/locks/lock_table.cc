@@ -1,0 +1,175 @@
+#include "cluster/locks/lock_table.h"
+
+#include <algorithm>
+
+namespace etcfs::cluster::locks {
+
+WaitQueue::Waiter::Waiter(WaitQueue& queue, LockNeed need) : queue_(queue), need_(std::move(need)) {
+  queue_.waiters_.push_back(this);
+}
+
+WaitQueue::Waiter::~Waiter() { std::erase(queue_.waiters_, this); }
+
+bool WaitQueue::all_satisfied() const {
+  return std::all_of(waiters_.begin(), waiters_.end(), std::mem_fn(&Waiter::satisfied));
+}
+
+LockModes WaitQueue::needed_beyond(const LockModes& held, const FileModes& unavailable) const {
+  LockModes sum;
+  for (const Waiter* waiter : waiters_) {
+    if (waiter->satisfied_) continue;
+    const LockModes needed = missing(held, waiter->need_.modes);
+    if (!conflict(needed.files, unavailable)) sum = merge(sum, needed);
+  }
+  return sum;
+}
+
+LockModes WaitQueue::hints() const {
+  LockModes sum;
+  for (const Waiter* waiter : waiters_)
+    if (!waiter->satisfied_) sum = merge(sum, waiter->need_.hint);
+  return sum;
+}
+
+void WaitQueue::satisfy(const LockModes& usable) {
+  for (Waiter* waiter : waiters_)
+    if (usable.covers(waiter->need_.modes)) waiter->satisfied_ = true;
+  progress_.notify_all();
+}
+
+FamilyLock::Change::Change(FamilyLock& lock, RecordState state) : lock_(lock) {
+  ETCFS_ASSERT(lock.pinned() && state != RecordState::kStable && state != RecordState::kCommitting);
+  lock_.record_state_.enter(state);
+}
+
+FamilyLock::Change::~Change() {
+  lock_.record_state_.enter(lock_.has_uncommitted_steps() ? RecordState::kCommitting
+                                                          : RecordState::kStable);
+  lock_.notify();
+}
+
+bool FamilyLock::is_stray(const RecordId& own) const {
+  return own.is_grant() && !records_.has_grant(own.serial) &&
+         !(pinned() && activity_->request.awaits(own.serial));
+}
+
+void FamilyLock::notify() {
+  if (pinned()) changed().notify_all();
+}
+
+void FamilyLock::satisfy_waiters() {
+  if (pinned()) waiters().satisfy(usable_);
+}
+
+LockTable::Pin::Pin(LockTable& table, Family family) : table_(table), lock_(table.row(family)) {
+  if (!lock_.pinned()) lock_.activity_ = std::make_unique<FamilyLock::Activity>();
+  ++lock_.activity_->pins;
+}
+
+LockTable::Pin::~Pin() {
+  if (--lock_.activity_->pins > 0) return;
+  lock_.activity_.reset();
+  table_.remove_if_unused(lock_);
+}
+
+bool LockTable::vacant(Family family) const {
+  const auto it = rows_.find(family);
+  return it == rows_.end() || it->second.vacant();
+}
+
+std::vector<FamilyLock*> LockTable::least_recently_used(std::size_t limit) {
+  std::vector<FamilyLock*> out;
+  for (auto it = lru_.begin(); it != lru_.end() && out.size() < limit; ++it) out.push_back(&*it);
+  return out;
+}
+
+std::vector<FamilyLock*> LockTable::pinned_locks() {
+  std::vector<FamilyLock*> out;
+  for (auto& [family, lock] : rows_)
+    if (lock.pinned()) out.push_back(&lock);
+  return out;
+}
+
+std::vector<FamilyLock*> LockTable::by_family(std::vector<FamilyLock*> locks) {
+  std::sort(locks.begin(), locks.end(),
+            [](const FamilyLock* a, const FamilyLock* b) { return a->family() < b->family(); });
+  return locks;
+}
+
+void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
+  ETCFS_ASSERT(lock.record_state_.is(RecordState::kAcquiring));
+  lock.turn_.begin(acquired.phase, acquired.latency, rt::now());
+  lock.uncontended_at_ = acquired.uncontended_at;
+  set_held(lock, acquired.modes);
+}
+
+void LockTable::release(FamilyLock& lock, const LockModes& keep) {
+  ETCFS_ASSERT(lock.record_state_.is(RecordState::kReleasing) && lock.has_uncommitted_steps());
+  ETCFS_ASSERT(lock.held_.covers(keep));
+  lock.uncontended_at_ = {};
+  set_held(lock, keep);
+}
+
+FamilyLock& LockTable::adopt(Family family) {
+  FamilyLock& lock = row(family);
+  ETCFS_ASSERT(lock.held_.none() && !lock.has_uncommitted_steps());
+  lock.turn_.begin(Turn::Phase::kInUse, {}, rt::now());
+  set_held(lock, {LockMode::kExclusive, LockMode::kExclusive});
+  return lock;
+}
+
+void LockTable::abandon(FamilyLock& lock) {
+  ETCFS_ASSERT(lock.held_.covers({LockMode::kExclusive, LockMode::kExclusive}));
+  ETCFS_ASSERT(lock.has_uncommitted_steps());
+  set_held(lock, {});
+}
+
+void LockTable::step_appended(FamilyLock& lock) {
+  ++lock.uncommitted_steps_;
+  if (lock.record_state_.is(RecordState::kStable))
+    lock.record_state_.enter(RecordState::kCommitting);
+}
+
+void LockTable::step_committed(Family family) {
+  FamilyLock* lock = find(family);
+  ETCFS_ASSERT(lock && lock->has_uncommitted_steps());
+  if (--lock->uncommitted_steps_ == 0 && lock->record_state_.is(RecordState::kCommitting))
+    lock->record_state_.enter(RecordState::kStable);
+  lock->notify();
+  remove_if_unused(*lock);
+}
+
+void LockTable::remove_if_unused(FamilyLock& lock) {
+  if (lock.vacant() && !lock.turn_.reserved() && lock.eviction_.is(EvictionState::kNone))
+    rows_.erase(lock.family());
+}
+
+void LockTable::notify_all() {
+  for (FamilyLock* lock : by_family(pinned_locks())) {
+    lock->notify();
+    lock->waiters().progress().notify_all();
+  }
+}
+
+FamilyLock& LockTable::row(Family family) {
+  return rows_.try_emplace(family, family).first->second;
+}
+
+void LockTable::set_held(FamilyLock& lock, const LockModes& modes) {
+  const bool was_held = !lock.held_.none();
+  lock.held_ = lock.usable_ = modes;
+  if (!was_held && !modes.none()) {
+    touch(lock);
+  } else if (was_held && modes.none()) {
+    lru_.erase(lru_.iterator_to(lock));
+    if (lru_.empty()) none_held_.notify_all();
+  }
+}
+
+void LockTable::touch(FamilyLock& lock) {
+  if (lock.lru_hook_.is_linked()) lru_.erase(lru_.iterator_to(lock));
+  lru_.push_back(lock);
+  lock.lru_touched_ = rt::now();
+}
+
+}  // namespace etcfs::cluster::locks
