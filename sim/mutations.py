@@ -42,7 +42,7 @@ MUTATIONS = [
      "    flush_files(files);\n    return;"),
     ("release before flush", "src/cluster/lock_release.cc",
      "  std::vector<meta::Mutation> mutations;\n  if (client) mutations =",
-     "  meta::Step early;\n  change_record(early, e, keep);\n  (void)stream.append(std::move(early));\n"
+     "  meta::Step early;\n  writer.replace(early, e, keep);\n  (void)stream.append(std::move(early));\n"
      "  std::vector<meta::Mutation> mutations;\n  if (client) mutations ="),
     ("a want is ignored", "src/cluster/lock_release.cc",
      "  if (e->held().none() || keep_now(*e) == e->held()) return;\n",

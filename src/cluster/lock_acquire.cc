@@ -158,17 +158,11 @@ bool LockService::Impl::accept_grants(FamilyLock& e, Work& w, const LockModes& l
   if (!all_here) contents.partial = true;
   e.request().accept(serials, w.mirror.view().requests.contains(me));
   e.records().add_grants(serials);
-  if (e.records().grants().size() >= kMostStanding) rewrite_record(e, merge(e.held(), target));
+  if (e.records().grants().size() >= kMostStanding) writer.rewrite(e, merge(e.held(), target));
   w.view_known = false;
   ++counters.grants;
   granted(e, {target, std::move(contents), cost});
   return true;
-}
-
-Request LockService::Impl::next_want(FamilyLock& e, const LockModes& wish) {
-  if (!e.requesting()) ++counters.waits;
-  e.request().issue({wish, ++last_serial});
-  return {wish, last_serial};
 }
 
 // If the family is free it is ours; if not, we have asked for it.
@@ -177,7 +171,7 @@ LockService::Impl::Attempt LockService::Impl::try_quick(FamilyLock& e, Work& w,
                                                         const LockModes& wish) {
   const Revision alone{e.held().none() ? 0 : e.uncontended_at().v};
   std::optional<Request> fallback;
-  if (store.can_request()) fallback = next_want(e, wish);
+  if (store.can_request()) fallback = writer.issue_request(e, wish);
   auto reply = store.claim_if_uncontended(claim_for(e, nullptr, target), alone, fallback);
   ++counters.acquire_txns;
   if (reply.kind != LockStore::Reply::Kind::kClaimed)
@@ -236,7 +230,7 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(FamilyLock& e, Work& w,
     return Attempt::kAgain;
   }
   if (!as_meant(e, w)) {
-    audit_own_lock(e);
+    writer.repair(e);
     w.view_known = false;
     return Attempt::kAgain;
   }
@@ -253,7 +247,7 @@ LockService::Impl::Attempt LockService::Impl::wait_turn(FamilyLock& e, Work& w,
 
 LockService::Impl::Attempt LockService::Impl::put_want(FamilyLock& e, Work& w,
                                                        const LockModes& wish) {
-  auto reply = store.send_request(e.family(), next_want(e, wish));
+  auto reply = store.send_request(e.family(), writer.issue_request(e, wish));
   return take_view(e, w, reply) ? Attempt::kAgain : Attempt::kBackOff;
 }
 
@@ -292,7 +286,7 @@ void LockService::Impl::drop_want(FamilyLock& e) {
   const auto grants = store.withdraw_request(e.family());
   if (grants && *grants != e.records().grants().size()) {
     store.mark_suspect(e.family());
-    audit_own_lock(e);
+    writer.repair(e);
   }
 }
 

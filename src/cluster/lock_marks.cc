@@ -12,30 +12,6 @@
 
 namespace etcfs::cluster {
 
-// What is given up is not overwritten any more: it has been written back and flushed.
-void LockService::Impl::trim_marks(meta::Step& step, FamilyLock& e, const LockModes& keep) {
-  if (e.marks().files().none() ? options.generation != 0 : e.marks().restrict_to(keep.files))
-    store.stage_marks(step, e.family(), e.marks().files());
-}
-
-Result<void> LockService::mark_in_place(std::span<const Ino> files) {
-  rt::assert_in_fiber();
-  Impl& s = *impl_;
-  StepNo last;
-  for (Ino ino : files) {
-    FamilyLock* e = s.table.find(ino.family());
-    if (!e || e->held().files.at(ino.index()) != LockMode::kExclusive) return Reason::kRetry;
-    if (e->marks().add(ino.index(), e->held().files)) {
-      meta::Step step;
-      s.store.stage_marks(step, e->family(), e->marks().files());
-      e->marks().set_step(s.stream.append(std::move(step)));
-      ++s.counters.marks;
-    }
-    last = std::max(last, e->marks().step());
-  }
-  return s.stream.wait_committed(last);
-}
-
 // Files that a dead epoch may still be writing to, and until when.
 LockService::Impl::LateWrites LockService::Impl::late_writes(const FamilyView& view) const {
   LateWrites late;

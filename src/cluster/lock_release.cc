@@ -98,35 +98,13 @@ std::optional<StepNo> LockService::Impl::release(FamilyLock& e, const LockModes&
     step.mutations.push_back(std::move(m));
   }
   const LockModes before = e.held();
-  change_record(step, e, keep);
+  writer.replace(step, e, keep);
   pass_on(step, e, before, keep);
-  step.on_commit = [this, family = e.family()] { table.step_committed(family); };
   ++counters.releases;
-  table.step_appended(e);
   table.release(e, keep);
   const StepNo number = stream.append(std::move(step));
   if (client) client->on_released(e.family(), keep);
   return number;
-}
-
-void LockService::Impl::change_record(meta::Step& step, FamilyLock& e, const LockModes& keep) {
-  store.stage_record(step, e.family(), keep, e.records().grants());
-  trim_marks(step, e, keep);
-  e.records().replace(keep);
-}
-
-// One record of all that is held instead of a record and grants. What stands in sum does not
-// change.
-void LockService::Impl::rewrite_record(FamilyLock& e, const LockModes& all,
-                                       std::vector<std::string> strays) {
-  meta::Step step;
-  change_record(step, e, all);
-  const std::size_t most = stream.limits().txn_ops - 8;
-  for (std::string& key : strays)
-    if (step.mutations.size() < most) step.erase(std::move(key));
-  step.on_commit = [this, family = e.family()] { table.step_committed(family); };
-  table.step_appended(e);
-  (void)stream.append(std::move(step));
 }
 
 // With the release goes what saves others and ourselves a commit: the grants to those whose turn it
@@ -138,7 +116,7 @@ void LockService::Impl::pass_on(meta::Step& step, FamilyLock& e, const LockModes
     store.stage_grant(step, e.family(), id, want, modes);
   if (e.requesting() || e.acquisition().is(AcquisitionState::kNone)) return;
   const LockModes wish = e.waiters().needed_beyond(keep);
-  if (!wish.none()) store.stage_request(step, e.family(), next_want(e, wish));
+  if (!wish.none()) store.stage_request(step, e.family(), writer.issue_request(e, wish));
 }
 
 void LockService::Impl::queue_release(FamilyLock& e) {

@@ -162,27 +162,15 @@ void LockService::note_unserved(Family family) {
 }
 
 void LockService::adopt(meta::Step& step, Family family) {
-  Impl& s = *impl_;
-  const LockModes kAll{LockMode::kExclusive, LockMode::kExclusive};
-  s.store.stage_record(step, family, kAll, {});
-  FamilyLock& e = s.table.adopt(family);
-  e.records().replace(kAll);
-  e.satisfy_waiters();
-  s.enforce_budget();
+  impl_->writer.adopt(step, family).satisfy_waiters();
+  impl_->enforce_budget();
 }
 
-void LockService::abandon(meta::Step& step, Family family) {
-  Impl& s = *impl_;
-  FamilyLock* e = s.table.find(family);
-  ETCFS_ASSERT(e && e->held().names == LockMode::kExclusive &&
-               e->held().files.all(LockMode::kExclusive));
-  s.change_record(step, *e, {});
-  s.table.step_appended(*e);
-  step.on_commit = [&s, family, before = std::move(step.on_commit)] {
-    if (before) before();
-    s.table.step_committed(family);
-  };
-  s.table.abandon(*e);
+void LockService::abandon(meta::Step& step, Family family) { impl_->writer.abandon(step, family); }
+
+Result<void> LockService::mark_in_place(std::span<const Ino> files) {
+  rt::assert_in_fiber();
+  return impl_->writer.mark_in_place(files);
 }
 
 void LockService::close(Family family, const LockModes& keep) {

@@ -25,6 +25,7 @@
 #include "cluster/locks/lock_store.h"
 #include "cluster/locks/lock_table.h"
 #include "cluster/locks/mirrors.h"
+#include "cluster/locks/record_writer.h"
 
 namespace etcfs::cluster {
 
@@ -52,8 +53,7 @@ struct LockService::Impl {
         holders(me,
                 [this](const HolderId& id) { return membership.is_current(id.node, id.epoch); }),
         store(kv_in, keys_in, guard_in, membership, loader_in, options.load_limit,
-              [this] { lifecycle.fence(); }),
-        last_serial(options_in.generation << 32) {}  // never used twice in an epoch
+              [this] { lifecycle.fence(); }) {}
 
   // lock_service.cc
   Result<void> wait_granted(const LockNeed& need);  // blocks
@@ -67,7 +67,6 @@ struct LockService::Impl {
   Attempt read_view(FamilyLock& e, Work& w);
   bool accept_grants(FamilyLock& e, Work& w, const LockModes& loaded, Revision loaded_at,
                      GrantData contents, Nanos cost);
-  Request next_want(FamilyLock& e, const LockModes& wish);  // from here on it is meant
   Attempt put_want(FamilyLock& e, Work& w, const LockModes& wish);
   Attempt wait_turn(FamilyLock& e, Work& w, const Admission& verdict, const LockModes& wish);
   void open_watch(FamilyLock& e, Work& w);
@@ -80,7 +79,6 @@ struct LockService::Impl {
     FileModes files;  // X
     Time until = Time::max();
   };
-  void trim_marks(meta::Step& step, FamilyLock& e, const LockModes& keep);
   LateWrites late_writes(const FamilyView& view) const;
   static LockModes without(LockModes target, const FileModes& late);
 
@@ -100,7 +98,6 @@ struct LockService::Impl {
   void enforce_budget();
   void release_all();  // blocks
   void rewrite_record(FamilyLock& e, const LockModes& all, std::vector<std::string> strays = {});
-  void change_record(meta::Step& step, FamilyLock& e, const LockModes& keep);
   void pass_on(meta::Step& step, FamilyLock& e, const LockModes& before, const LockModes& keep);
 
   // lock_ahead.cc; blocks
@@ -111,8 +108,7 @@ struct LockService::Impl {
   // lock_wants.cc
   RequestMirror::Listener listener();
   void audit_loop();
-  void audit_own_wants();              // block
-  void audit_own_lock(FamilyLock& e);  // the caller has the slot
+  void audit_own_wants();  // block
 
   // lock_inherited.cc
   LockModes inherited(FamilyLock& e, const Work& w) const;  // stands, as far as the view shows
@@ -145,10 +141,10 @@ struct LockService::Impl {
   bool releasing_all = false;
   std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
   std::unordered_set<Family>
-      looked_over;            // nothing inherited stands there, or it is being taken over
-  std::uint64_t last_serial;  // of a want
+      looked_over;  // nothing inherited stands there, or it is being taken over
   Counters counters;
   RequestMirror requests{store, lifecycle, holders, listener()};
+  RecordWriter writer{table, store, stream, counters, options.generation};
 };
 
 }  // namespace etcfs::cluster

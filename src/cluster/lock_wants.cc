@@ -65,7 +65,7 @@ void LockService::Impl::audit_loop() {
       const LockTable::Pin pin(table, family);
       if (!pin->can_begin(RecordState::kRepairing)) continue;
       const FamilyLock::Change change(*pin, RecordState::kRepairing);
-      audit_own_lock(*pin);
+      writer.repair(*pin);
     }
   }
 }
@@ -84,29 +84,6 @@ void LockService::Impl::audit_own_wants() {
     if (e && e->requesting()) continue;
     store.delete_request_if_unchanged(family, mod);
   }
-}
-
-// Makes what stands under our name what memory means: one record of all that is held. (A late
-// taking may have folded grants into a record that says more: so they are not counted on.) It goes
-// through the commit stream: once, and in order with our releases.
-void LockService::Impl::audit_own_lock(FamilyLock& e) {
-  const auto found = store.read_own_records(e.family());
-  if (!found || e.has_uncommitted_steps()) return;
-  LockModes recorded;
-  bool meant = true;
-  std::vector<std::string> strays;
-  for (const auto& [key, id, record] : *found) {
-    if (id.serial == 0) {
-      if (record) recorded = record->modes;
-    } else if (e.is_stray(id)) {
-      meant = false;  // what may yet be accepted stays
-      strays.push_back(key);
-    }
-  }
-  if (meant && recorded == e.records().main()) return;
-  ETCFS_LOG_INFO("a lock record stands that is not meant; putting it right",
-                 field("family", e.family().v), field("node", me.node));
-  rewrite_record(e, e.held(), std::move(strays));
 }
 
 }  // namespace etcfs::cluster

@@ -1,0 +1,100 @@
+#include "cluster/locks/record_writer.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace etcfs::cluster::locks {
+
+// Each process of an epoch has its own range of serial numbers.
+RecordWriter::RecordWriter(LockTable& table, LockStore& store, meta::CommitStream& stream,
+                           LockCounters& counters, std::uint64_t generation)
+    : table_(table),
+      store_(store),
+      stream_(stream),
+      counters_(counters),
+      restarted_(generation != 0),
+      last_serial_(generation << 32) {}
+
+void RecordWriter::replace(meta::Step& step, FamilyLock& lock, const LockModes& modes) {
+  store_.stage_record(step, lock.family(), modes, lock.records().grants());
+  lock.records().replace(modes);
+  // Released files have been flushed and need no mark. A previous process may have left marks that
+  // the table does not know.
+  InPlaceMarks& marks = lock.marks();
+  if (marks.files().none() ? restarted_ : marks.restrict_to(modes.files))
+    store_.stage_marks(step, lock.family(), marks.files());
+
+  table_.step_appended(lock);
+  step.on_commit = [this, family = lock.family(), earlier = std::move(step.on_commit)] {
+    if (earlier) earlier();
+    table_.step_committed(family);
+  };
+}
+
+void RecordWriter::rewrite(FamilyLock& lock, const LockModes& modes,
+                           std::vector<std::string> stray_keys) {
+  meta::Step step;
+  replace(step, lock, modes);
+  for (std::string& key : stray_keys)
+    if (step.mutations.size() < stream_.limits().txn_ops - kSpareOps) step.erase(std::move(key));
+  (void)stream_.append(std::move(step));
+}
+
+void RecordWriter::repair(FamilyLock& lock) {
+  const auto stored = store_.read_own_records(lock.family());
+  if (!stored || lock.has_uncommitted_steps()) return;
+  LockModes main;
+  std::vector<std::string> stray_keys;
+  for (const auto& [key, id, record] : *stored) {
+    if (id.serial == kMainSerial && record) main = record->modes;
+    if (lock.is_stray(id)) stray_keys.push_back(key);
+  }
+  if (stray_keys.empty() && main == lock.records().main()) return;
+  ETCFS_LOG_INFO("a lock record in etcd differs from the held lock; rewriting it",
+                 log::field("family", lock.family().v), log::field("node", store_.self().node));
+  // A late claim may have deleted accepted grants, so the new record covers all that is held.
+  rewrite(lock, lock.held(), std::move(stray_keys));
+}
+
+FamilyLock& RecordWriter::adopt(meta::Step& step, Family family) {
+  FamilyLock& lock = table_.adopt(family);
+  store_.stage_record(step, family, lock.held(), {});
+  lock.records().replace(lock.held());
+  return lock;
+}
+
+void RecordWriter::abandon(meta::Step& step, Family family) {
+  FamilyLock* lock = table_.find(family);
+  ETCFS_ASSERT(lock);
+  replace(step, *lock, {});
+  table_.abandon(*lock);
+}
+
+// Marks have their own key, which only the commit stream writes. They need no Change, because no
+// direct transaction can overwrite them.
+Result<void> RecordWriter::mark_in_place(std::span<const Ino> files) {
+  StepNo last;
+  for (Ino ino : files) {
+    FamilyLock* lock = table_.find(ino.family());
+    if (!lock || lock->held().files.at(ino.index()) != LockMode::kExclusive) return Reason::kRetry;
+    InPlaceMarks& marks = lock->marks();
+    if (marks.add(ino.index(), lock->held().files)) {
+      meta::Step step;
+      store_.stage_marks(step, ino.family(), marks.files());
+      marks.set_step(stream_.append(std::move(step)));
+      ++counters_.marks;
+    }
+    last = std::max(last, marks.step());
+  }
+  return stream_.wait_committed(last);
+}
+
+Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes) {
+  if (!lock.requesting()) ++counters_.waits;
+  Request request{.modes = modes, .serial = ++last_serial_};
+  lock.request().issue(request);
+  return request;
+}
+
+}  // namespace etcfs::cluster::locks
