@@ -27,6 +27,14 @@ Nanos jittered(Nanos d) {
   return Nanos(half + rt::Runtime::current().random_below(half + 1)) + d / 4;
 }
 
+// Removes the `blocked` files from `modes`.
+LockModes without(LockModes modes, const FileModes& blocked) {
+  modes.files = FileModes::combine(modes.files, blocked, [](LockMode mode, LockMode block) {
+    return block == LockMode::kNone ? mode : LockMode::kNone;
+  });
+  return modes;
+}
+
 }  // namespace
 
 void LockService::Impl::drive(FamilyLock& e) {
@@ -90,17 +98,18 @@ LockService::Impl::Attempt LockService::Impl::attempt(FamilyLock& e, Work& w, co
   if (const LockModes left = inherited(e, w); !left.none()) return try_take(e, w, left);
   if (accept_grants(e, w, e.held(), {}, {}, {})) return Attempt::kGranted;
   if (!w.view_known) return Attempt::kAgain;
-  const LateWrites late = late_writes(w.mirror.view());
-  const LockModes now = late.files.none() ? wish : e.waiters().needed_beyond(e.held(), late.files);
+  auto late = stale.assess(w.mirror.view().records, rt::now());
+  const LockModes now =
+      late.blocked.none() ? wish : e.waiters().needed_beyond(e.held(), late.blocked);
   if (now.none()) {
-    w.recheck_at = std::min(w.recheck_at, late.until);
+    w.recheck_at = std::min(w.recheck_at, late.next_unblock);
     return Attempt::kWait;
   }
   const LockModes target = merge(e.held(), now);
   const Admission verdict = admit(w.mirror.view(), holders, e.held(), now, w.passed_over);
   if (!verdict.admitted) return wait_turn(e, w, verdict, now);
   const LockModes wide = widen(w.mirror.view(), holders, target, names, files);
-  return try_take(e, w, late.files.none() ? wide : merge(target, without(wide, late.files)));
+  return try_take(e, w, late.blocked.none() ? wide : merge(target, without(wide, late.blocked)));
 }
 
 bool LockService::Impl::take_view(FamilyLock& e, Work& w, LockStore::Reply& reply) {
@@ -186,24 +195,12 @@ LockService::Impl::Attempt LockService::Impl::try_take(FamilyLock& e, Work& w,
                                                        const LockModes& target) {
   constexpr std::size_t kMostVoid = 16;
   const LockStore::Claim claim = claim_for(e, &w, target);
-  const LateWrites late = late_writes(w.mirror.view());  // the marks of these stay
-  const bool overwritten = std::any_of(
-      w.mirror.view().records.begin(), w.mirror.view().records.end(), [&](const auto& seen) {
-        return !seen.second.in_place.none() && !holders.is_live(seen.first.holder);
-      });
-  std::vector<RecordId> voided;
-  bool alone = true;
-  for (const auto& [id, lock] : w.mirror.view().records) {
-    if (id.holder == me) continue;
-    if (holders.is_live(id.holder) || conflict(late.files, lock.in_place)) {
-      alone = false;
-    } else if (voided.size() < kMostVoid) {  // of a dead epoch: nobody writes it again
-      voided.push_back(id);
-    }
-  }
+  auto late = stale.assess(w.mirror.view().records, rt::now());  // the marks of these stay
+  if (late.removable.size() > kMostVoid) late.removable.resize(kMostVoid);
+  const bool alone = !late.others_remain;
   // Blocks: whoever dies meanwhile must not count as dead above.
-  if (overwritten && client && !client->settle_late_writes()) return Attempt::kBackOff;
-  auto reply = store.claim_if_unchanged(claim, w.mirror.read_at(), voided);
+  if (late.needs_flush && !stale.flush()) return Attempt::kBackOff;
+  auto reply = store.claim_if_unchanged(claim, w.mirror.read_at(), late.removable);
   ++counters.acquire_txns;
   if (reply.kind != LockStore::Reply::Kind::kClaimed)
     return take_view(e, w, reply) ? Attempt::kAgain : Attempt::kBackOff;

@@ -54,18 +54,18 @@ Result<void> LockService::start() {
   s.stream.on_fenced([&s] { s.lifecycle.fence(); });
   s.membership.on_fenced([&s] { s.lifecycle.fence(); });
   s.membership.on_epoch_raised([&s](const NodeName&, Epoch) {
-    s.sweep_due = true;
-    s.lifecycle.wake_all();
+    s.sweeper.schedule();
+    s.table.notify_all();
   });
   s.membership.on_ended([&s](const NodeName&) {  // nobody need wait for its writes any more
-    s.sweep_due = true;
-    s.lifecycle.wake_all();
+    s.sweeper.schedule();
+    s.table.notify_all();
   });
   ETCFS_CHECK(s.requests.load());
   s.lifecycle.start();
   s.lifecycle.spawn([&s] { s.requests.run(); });
   s.lifecycle.spawn([&s] { s.audit_loop(); });
-  s.lifecycle.spawn([&s] { s.janitor_loop(); });
+  s.lifecycle.spawn([&s] { s.sweeper.run(); });
   return {};
 }
 

@@ -4,9 +4,7 @@
 //   lock_grant.cc     transactions that take a record, and what they load
 //   lock_ahead.cc     many families in one transaction
 //   lock_release.cc   giving up: asked for, idle, all
-//   lock_marks.cc     files that are overwritten in place
 //   lock_inherited.cc what a predecessor of this process held
-//   lock_janitor.cc   what dead epochs have left
 //   lock_wants.cc     the mirror of want/, and the repair of what stands under our name by accident
 #pragma once
 
@@ -26,6 +24,7 @@
 #include "cluster/locks/lock_table.h"
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/record_writer.h"
+#include "cluster/locks/stale_records.h"
 
 namespace etcfs::cluster {
 
@@ -74,14 +73,6 @@ struct LockService::Impl {
   void drop_want(FamilyLock& e);
   bool as_meant(FamilyLock& e, const Work& w) const;
 
-  // lock_marks.cc
-  struct LateWrites {
-    FileModes files;  // X
-    Time until = Time::max();
-  };
-  LateWrites late_writes(const FamilyView& view) const;
-  static LockModes without(LockModes target, const FileModes& late);
-
   // lock_grant.cc
   LockStore::Claim claim_for(FamilyLock& e, const Work* w, const LockModes& target) const;
   void granted(FamilyLock& e, Acquired acquired);
@@ -116,11 +107,6 @@ struct LockService::Impl {
   void take_over(Family family);  // fiber
   void want_answered(FamilyLock& e, Revision at);
 
-  // lock_janitor.cc
-  void janitor_loop();  // fiber
-  bool sweep();         // block
-  bool remove_void(std::vector<std::string> keys_void);
-
   // set once
   meta::CommitStream& stream;
   Membership& membership;
@@ -133,8 +119,6 @@ struct LockService::Impl {
 
   LockTable table{lifecycle.changed()};
   std::map<Family, Work> drivers;
-  bool sweep_due = true;          // an epoch was raised since the janitor's last pass
-  Time marks_over = Time::max();  // then some marks that it had to leave mean nothing any more
   HandoffHistory history;
   std::deque<Family> release_queue;
   std::size_t release_workers = 0;
@@ -145,6 +129,12 @@ struct LockService::Impl {
   Counters counters;
   RequestMirror requests{store, lifecycle, holders, listener()};
   RecordWriter writer{table, store, stream, counters, options.generation};
+  StaleRecords stale{holders,
+                     [this](const HolderId& id) {
+                       return membership.writes_over_at(id.node, id.epoch, options.in_place_grace);
+                     },
+                     [this] { return client->settle_late_writes(); }};
+  Sweeper sweeper{store, requests, stale, lifecycle, stream.limits().txn_ops};
 };
 
 }  // namespace etcfs::cluster
