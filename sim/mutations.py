@@ -40,12 +40,12 @@ MUTATIONS = [
      "    drop_file_pages(files);\n    flush_files(files);\n"
      "    requests_changed.wait([this] { return dropping_copies == 0; });\n    if (clean(leaving(fam, keep))) return;",
      "    flush_files(files);\n    return;"),
-    ("release before flush", "src/cluster/lock_release.cc",
-     "  std::vector<meta::Mutation> mutations;\n  if (client) mutations =",
-     "  meta::Step early;\n  writer.replace(early, e, keep);\n  (void)stream.append(std::move(early));\n"
-     "  std::vector<meta::Mutation> mutations;\n  if (client) mutations ="),
-    ("a want is ignored", "src/cluster/lock_release.cc",
-     "  if (e->held().none() || keep_now(*e) == e->held()) return;\n",
+    ("release before flush", "src/cluster/locks/release.cc",
+     "  std::vector<meta::Mutation> mutations = d_.client",
+     "  d_.writer.rewrite(lock, keep);\n"
+     "  std::vector<meta::Mutation> mutations = d_.client"),
+    ("a want is ignored", "src/cluster/locks/release.cc",
+     "  if (!lock->revocation().is(RevocationState::kNone) || !must_yield(*lock)) return;\n",
      "  return;\n"),
     ("grant over a current holder", "src/cluster/locks/handoff_policy.cc",
      "    if (!owns(held, next.modes) || conflict(keep, next.modes)) break;\n",

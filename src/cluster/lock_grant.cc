@@ -22,8 +22,8 @@ void LockService::Impl::granted(FamilyLock& e, Acquired acquired) {
   table.acquire(e, acquired);
   if (client) client->on_granted(e.family(), before, acquired.modes, std::move(acquired.data));
   e.satisfy_waiters();
-  check_asked(e.family());
-  enforce_budget();
+  revoker->check(e.family());
+  evictor->enforce_budget();
 }
 
 }  // namespace etcfs::cluster

@@ -46,7 +46,15 @@ LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard
 // Without stop() this is a crash.
 LockService::~LockService() { impl_->lifecycle.kill(); }
 
-void LockService::set_client(LockClient& client) { impl_->client = &client; }
+void LockService::set_client(LockClient& client) {
+  Impl& s = *impl_;
+  s.client = &client;
+  s.releaser.emplace(Releaser::Deps{s.table, s.store, s.writer, s.stream, s.requests, s.holders,
+                                    s.lifecycle, client, s.counters});
+  s.revoker.emplace(Revoker::Deps{s.table, *s.releaser, s.history, s.requests, s.holders,
+                                  s.lifecycle, client, s.options});
+  s.evictor.emplace(s.table, *s.releaser, s.lifecycle, s.options.held_budget);
+}
 
 Result<void> LockService::start() {
   Impl& s = *impl_;
@@ -163,7 +171,7 @@ void LockService::note_unserved(Family family) {
 
 void LockService::adopt(meta::Step& step, Family family) {
   impl_->writer.adopt(step, family).satisfy_waiters();
-  impl_->enforce_budget();
+  impl_->evictor->enforce_budget();
 }
 
 void LockService::abandon(meta::Step& step, Family family) { impl_->writer.abandon(step, family); }
@@ -186,16 +194,16 @@ bool LockService::contended(Family family) const {
 }
 
 void LockService::release_idle(std::span<const Family> families) {
-  Impl& s = *impl_;
-  for (Family family : families)
-    if (FamilyLock* e = s.table.find(family); e && !e->held().none() && !e->pinned())
-      s.queue_release(*e);
+  for (Family family : families) impl_->evictor->evict(family);
 }
 
 Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
   return impl_->acquire_ahead(families, modes);
 }
-void LockService::release_all() { impl_->release_all(); }
+void LockService::release_all() {
+  if (held_families() > 0) impl_->evictor->evict_all();
+  if (!impl_->lifecycle.fenced()) (void)impl_->stream.sync();
+}
 
 const LockService::Counters& LockService::counters() const { return impl_->counters; }
 std::size_t LockService::held_families() const { return impl_->table.held_count(); }

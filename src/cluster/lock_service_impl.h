@@ -3,7 +3,6 @@
 //   lock_acquire.cc   the driver of one family: tries, wants, waiting for others
 //   lock_grant.cc     transactions that take a record, and what they load
 //   lock_ahead.cc     many families in one transaction
-//   lock_release.cc   giving up: asked for, idle, all
 //   lock_inherited.cc what a predecessor of this process held
 //   lock_wants.cc     the mirror of want/, and the repair of what stands under our name by accident
 #pragma once
@@ -24,6 +23,7 @@
 #include "cluster/locks/lock_table.h"
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/record_writer.h"
+#include "cluster/locks/release.h"
 #include "cluster/locks/stale_records.h"
 
 namespace etcfs::cluster {
@@ -77,20 +77,6 @@ struct LockService::Impl {
   LockStore::Claim claim_for(FamilyLock& e, const Work* w, const LockModes& target) const;
   void granted(FamilyLock& e, Acquired acquired);
 
-  // lock_release.cc
-  void check_asked(Family family);
-  LockModes keep_now(FamilyLock& e);
-  void give_up(FamilyLock& e);                                          // fiber
-  std::optional<StepNo> release(FamilyLock& e, const LockModes& keep);  // blocks
-  LockModes choose_keep(FamilyLock& e, const LockModes& asked, const LockModes& most);
-  void queue_release(FamilyLock& e);
-  void release_one(Family family);  // blocks
-  void release_worker();            // fiber
-  void enforce_budget();
-  void release_all();  // blocks
-  void rewrite_record(FamilyLock& e, const LockModes& all, std::vector<std::string> strays = {});
-  void pass_on(meta::Step& step, FamilyLock& e, const LockModes& before, const LockModes& keep);
-
   // lock_ahead.cc; blocks
   Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
   struct Ahead;  // one family of a batch
@@ -120,9 +106,6 @@ struct LockService::Impl {
   LockTable table{lifecycle.changed()};
   std::map<Family, Work> drivers;
   HandoffHistory history;
-  std::deque<Family> release_queue;
-  std::size_t release_workers = 0;
-  bool releasing_all = false;
   std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
   std::unordered_set<Family>
       looked_over;  // nothing inherited stands there, or it is being taken over
@@ -135,6 +118,9 @@ struct LockService::Impl {
                      },
                      [this] { return client->settle_late_writes(); }};
   Sweeper sweeper{store, requests, stale, lifecycle, stream.limits().txn_ops};
+  std::optional<Releaser> releaser;
+  std::optional<Revoker> revoker;
+  std::optional<Evictor> evictor;
 };
 
 }  // namespace etcfs::cluster

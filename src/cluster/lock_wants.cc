@@ -24,14 +24,14 @@ RequestMirror::Listener LockService::Impl::listener() {
   out.changed = [this](const RequestChange& change) {
     if (const auto it = drivers.find(change.family); it != drivers.end())
       it->second.mirror.apply(change);
-    check_asked(change.family);
+    revoker->check(change.family);
   };
   out.reloaded = [this](Revision at) {
     for (FamilyLock* e : table.pinned_locks())
       if (e->requesting() && !requests.own(e->family())) want_answered(*e, at);
   };
   out.watch_restored = [this] {
-    for (const auto& [family, of_family] : requests.all()) check_asked(family);
+    for (const auto& [family, of_family] : requests.all()) revoker->check(family);
   };
   return out;
 }
@@ -52,7 +52,7 @@ void LockService::Impl::audit_loop() {
     for (const auto& [family, of_family] : requests.all())
       if (requests.requested_by_peer(family)) asked.push_back(family);
     for (Family family : asked) {
-      check_asked(family);
+      revoker->check(family);
       if (options.generation != 0) {
         if (store.is_suspect(family)) looked_over.erase(family);
         start_taking_over(family);

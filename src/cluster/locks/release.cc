@@ -1,0 +1,174 @@
+#include "cluster/locks/release.h"
+
+#include <algorithm>
+
+#include "meta/commit_batch.h"
+
+namespace etcfs::cluster::locks {
+namespace {
+constexpr std::size_t kOpsPerGrant = 3;
+constexpr Nanos kPollPause = 100us;
+constexpr Nanos kMinIdleForEviction = 10ms;
+constexpr Nanos kEvictAllInterval = 100ms;
+constexpr std::size_t kMaxEvictionWorkers = 8;
+}  // namespace
+
+std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep) {
+  const FamilyLock::Change change(lock, RecordState::kReleasing);
+  const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.held().none(); };
+  (void)d_.stream.wait_room();
+  if (obsolete()) return std::nullopt;
+  std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), keep);
+  if (obsolete()) return std::nullopt;
+
+  const rt::NoBlockScope atomic;
+  meta::Step step = append_overflow(std::move(mutations), lock.records().grants().size());
+  d_.writer.replace(step, lock, keep);
+  add_handoff(step, lock, keep);
+  d_.table.release(lock, keep);
+  ++d_.counters.releases;
+  const StepNo number = d_.stream.append(std::move(step));
+  d_.client.on_released(lock.family(), keep);
+  return number;
+}
+
+// Appends the mutations that do not fit into the release step, and returns a step with the rest.
+meta::Step Releaser::append_overflow(std::vector<meta::Mutation> mutations,
+                                     std::size_t own_grants) {
+  const meta::CommitStream::Limits& limits = d_.stream.limits();
+  const std::size_t release_ops =
+      RecordWriter::kSpareOps + own_grants + kOpsPerGrant * kMaxGrantsPerRelease;
+  const std::size_t max_ops = limits.txn_ops - std::min(release_ops, limits.txn_ops / 2);
+  const std::size_t max_bytes = limits.txn_bytes / 2;
+  meta::Step step;
+  std::size_t bytes = 0;
+  for (meta::Mutation& mutation : mutations) {
+    const std::size_t cost = meta::CommitBatch::cost(mutation);
+    if (step.mutations.size() >= max_ops || (bytes > 0 && bytes + cost > max_bytes)) {
+      (void)d_.stream.append(std::exchange(step, {}));
+      bytes = 0;
+    }
+    bytes += cost;
+    step.mutations.push_back(std::move(mutation));
+  }
+  return step;
+}
+
+void Releaser::add_handoff(meta::Step& step, FamilyLock& lock, const LockModes& keep) {
+  const Family family = lock.family();
+  for (const Grant& grant : plan_grants(lock.held(), keep, d_.requests.of(family), d_.holders))
+    d_.store.stage_grant(step, family, grant.receiver, grant.request, grant.modes);
+  // Only an acquisition fiber would accept the grant or withdraw the request.
+  if (lock.requesting() || lock.acquisition().is(AcquisitionState::kNone)) return;
+  if (const LockModes needed = lock.waiters().needed_beyond(keep); !needed.none())
+    d_.store.stage_request(step, family, d_.writer.issue_request(lock, needed));
+}
+
+void Revoker::check(Family family) {
+  FamilyLock* lock = d_.table.find(family);
+  if (!lock || d_.lifecycle.ended()) return;
+  lock->notify();
+  if (d_.lifecycle.restoring()) return;  // Recovery checks again later
+  if (!lock->revocation().is(RevocationState::kNone) || !must_yield(*lock)) return;
+  lock->revocation().enter(RevocationState::kPending);
+  d_.lifecycle.spawn([this, pin = LockTable::Pin(d_.table, family)] { run(*pin); });
+}
+
+LockModes Revoker::keepable(const FamilyLock& lock) const {
+  return max_keep(lock.held(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
+}
+
+void Revoker::run(FamilyLock& lock) {
+  const Family family = lock.family();
+  bool polled = false;
+  while (!d_.lifecycle.ended() && must_yield(lock)) {
+    if (!lock.can_begin(RecordState::kReleasing)) {
+      lock.changed().wait();
+      continue;
+    }
+    const Demand demand = demand_on(lock.held(), d_.requests.of(family), d_.holders);
+    const Time end = lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family));
+    const bool just_polled = std::exchange(polled, false);
+    if (rt::now() < end) {
+      lock.changed().wait_until(end);
+    } else if (!just_polled && lock.turn().has_served() && demand.directory_writers_only) {
+      // The node may only look idle because this thread was too busy to read new operations.
+      rt::sleep_for(kPollPause);
+      polled = true;
+    } else {
+      hand_off(lock, demand);
+    }
+  }
+  lock.revocation().enter(RevocationState::kNone);
+  lock.notify();
+}
+
+void Revoker::hand_off(FamilyLock& lock, const Demand& demand) {
+  lock.revocation().enter(RevocationState::kHandingOff);
+  const bool interrupts_load = lock.turn().loading();
+  const bool spread = lock.spread().observe(demand.modes.files, rt::now());
+  const LockModes most = keepable(lock);
+  const LockModes chosen =
+      d_.client.choose_keep(lock.family(), lock.held(), most, demand.modes, spread);
+  const std::optional<StepNo> step = d_.releaser.release(lock, intersect(chosen, most));
+  d_.history.note_handoff(lock.family(), interrupts_load, rt::now());
+  if (step) d_.releaser.commit_now(*step);
+  lock.revocation().enter(RevocationState::kPending);
+}
+
+void Evictor::evict(Family family) {
+  if (FamilyLock* lock = table_.find_held(family); lock && !lock->pinned()) enqueue(*lock);
+}
+
+void Evictor::enforce_budget() {
+  if (table_.held_count() <= budget_ || !queue_.empty()) return;
+  // Going a little below the budget lets many releases share a commit.
+  std::size_t surplus = table_.held_count() - budget_ + budget_ / 32;
+  for (FamilyLock* lock : table_.least_recently_used(2 * surplus))
+    if (!lock->pinned() && enqueue(*lock) && --surplus == 0) break;
+}
+
+void Evictor::evict_all() {
+  const auto done = [this] { return lifecycle_.ended() || table_.held_count() == 0; };
+  evicting_all_ = true;
+  while (!done()) {
+    for (FamilyLock* lock : LockTable::by_family(table_.least_recently_used(table_.held_count())))
+      enqueue(*lock);
+    lifecycle_.changed().wait_until(rt::now() + kEvictAllInterval, done);
+  }
+  evicting_all_ = false;
+}
+
+bool Evictor::enqueue(FamilyLock& lock) {
+  if (lock.eviction().is(EvictionState::kQueued) || lifecycle_.ended() || !lifecycle_.started())
+    return false;
+  lock.eviction().enter(EvictionState::kQueued);
+  queue_.push_back(&lock);
+  if (workers_ < kMaxEvictionWorkers) {
+    ++workers_;
+    lifecycle_.spawn([this] { run(); });
+  }
+  return true;
+}
+
+void Evictor::run() {
+  while (!queue_.empty() && !lifecycle_.ended()) {
+    FamilyLock& lock = *queue_.front();
+    queue_.pop_front();
+    process(lock);
+  }
+  --workers_;
+}
+
+void Evictor::process(FamilyLock& lock) {
+  lock.eviction().enter(EvictionState::kNone);
+  const bool in_use = lock.pinned() || lock.turn().reserved() || lifecycle_.restoring() ||
+                      rt::now() - lock.turn().last_served() < kMinIdleForEviction;
+  if (lock.held().none() || (in_use && !evicting_all_)) return table_.remove_if_unused(lock);
+  const LockTable::Pin pin(table_, lock.family());
+  lock.changed().wait(
+      [&] { return lock.can_begin(RecordState::kReleasing) || lifecycle_.ended(); });
+  if (!lifecycle_.ended()) (void)releaser_.release(lock, {});
+}
+
+}  // namespace etcfs::cluster::locks

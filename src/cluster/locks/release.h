@@ -1,0 +1,95 @@
+// Releasing locks. Releaser performs a release; Revoker and Evictor decide on one.
+#pragma once
+
+#include <deque>
+#include <optional>
+#include <vector>
+
+#include "cluster/locks/mirrors.h"
+#include "cluster/locks/record_writer.h"
+
+namespace etcfs::cluster::locks {
+
+class Releaser {
+ public:
+  struct Deps {
+    LockTable& table;
+    const LockStore& store;
+    RecordWriter& writer;
+    meta::CommitStream& stream;
+    const RequestMirror& requests;
+    const Holders& holders;
+    const Lifecycle& lifecycle;
+    LockClient& client;
+    LockCounters& counters;
+  };
+  explicit Releaser(const Deps& deps) : d_(deps) {}
+
+  // Has the client write back, and appends a step that reduces the pinned lock to `keep`. To save
+  // commits, the step also carries grants for waiting peers and this node's next request. Returns
+  // nothing if the node was fenced or the family abandoned meanwhile. Blocks.
+  std::optional<StepNo> release(FamilyLock& lock, const LockModes& keep);
+  // Commits a release without the stream's batching delay, because a peer waits. Blocks.
+  void commit_now(StepNo step) { (void)d_.stream.wait_committed(step); }
+
+ private:
+  meta::Step append_overflow(std::vector<meta::Mutation> mutations, std::size_t own_grants);
+  void add_handoff(meta::Step& step, FamilyLock& lock, const LockModes& keep);
+
+  const Deps d_;
+};
+
+// Releases what peers request, at the end of this node's turn. Runs one fiber per such family.
+class Revoker {
+ public:
+  struct Deps {
+    LockTable& table;
+    Releaser& releaser;
+    HandoffHistory& history;
+    const RequestMirror& requests;
+    const Holders& holders;
+    Lifecycle& lifecycle;
+    LockClient& client;
+    const LockOptions& options;
+  };
+  explicit Revoker(const Deps& deps) : d_(deps) {}
+
+  // Call this after any change of the family's requests or held modes. Does not block.
+  void check(Family family);
+
+ private:
+  LockModes keepable(const FamilyLock& lock) const;
+  bool must_yield(const FamilyLock& lock) const { return keepable(lock) != lock.held(); }
+  void run(FamilyLock& lock);
+  void hand_off(FamilyLock& lock, const Demand& demand);
+
+  const Deps d_;
+};
+
+// Releases locks that no peer has requested, in a few background fibers.
+class Evictor {
+ public:
+  Evictor(LockTable& table, Releaser& releaser, Lifecycle& lifecycle, std::size_t budget)
+      : table_(table), releaser_(releaser), lifecycle_(lifecycle), budget_(budget) {}
+
+  // These two skip families that are in use, and do not block.
+  void evict(Family family);
+  void enforce_budget();
+  // Blocks until the release of every lock has been appended, or the service has ended.
+  void evict_all();
+
+ private:
+  bool enqueue(FamilyLock& lock);
+  void run();
+  void process(FamilyLock& lock);
+
+  LockTable& table_;
+  Releaser& releaser_;
+  Lifecycle& lifecycle_;
+  const std::size_t budget_;
+  std::deque<FamilyLock*> queue_;  // EvictionState::kQueued keeps these rows alive
+  std::size_t workers_ = 0;
+  bool evicting_all_ = false;
+};
+
+}  // namespace etcfs::cluster::locks
