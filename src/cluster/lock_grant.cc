@@ -7,15 +7,6 @@
 
 namespace etcfs::cluster {
 
-LockStore::Claim LockService::Impl::claim_for(FamilyLock& e, const Work* w,
-                                              const LockModes& target) const {
-  std::set<Serial> serials(e.records().grants().begin(), e.records().grants().end());
-  if (w)
-    for (const auto& [id, lock] : w->mirror.view().records)
-      if (id.holder == me && id.is_grant()) serials.insert(id.serial);
-  return {e.family(), e.held(), target, std::move(serials)};
-}
-
 // The record stands in etcd and memory follows: client first, then whoever waits.
 void LockService::Impl::granted(FamilyLock& e, Acquired acquired) {
   const LockModes before = e.held();

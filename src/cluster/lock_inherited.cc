@@ -15,18 +15,6 @@ constexpr Nanos kLateRequests = 10s;
 
 void LockService::restored() { impl_->lifecycle.finish_restoring(); }
 
-LockModes LockService::Impl::inherited(FamilyLock& e, const Work& w) const {
-  LockModes out;
-  if (options.generation == 0 || !e.held().none()) return out;
-  bool unknown = false;  // else it is what this process has asked for
-  for (const auto& [id, lock] : w.mirror.view().records) {
-    if (id.holder != me) continue;
-    out = merge(out, lock.modes);
-    unknown = unknown || !e.request().awaits(id.serial);
-  }
-  return unknown ? out : LockModes{};
-}
-
 void LockService::Impl::start_taking_over(Family family) {
   if (lifecycle.restoring() || lifecycle.ended() || looked_over.contains(family)) return;
   if (FamilyLock* e = table.find(family);
@@ -41,7 +29,7 @@ void LockService::Impl::take_over(Family family) {
   const LockModes modes = found ? *found : LockModes{};
   if (!found || rt::now() < lifecycle.restored_at() + kLateRequests) looked_over.erase(family);
   if (modes.none()) return;
-  (void)wait_granted({family, modes, {}});
+  (void)acquirer.acquire({family, modes, {}});
   FamilyLock* e = table.find(family);
   if (!e || lifecycle.ended()) return;
   e->turn().stop_awaiting();  // nobody here waits to use it

@@ -9,34 +9,6 @@
 #include "rt/wait_account.h"
 
 namespace etcfs::cluster {
-namespace {
-constexpr Nanos kSoftLook = std::chrono::milliseconds(100);
-}  // namespace
-
-void LockService::Impl::start_driver(FamilyLock& e) {
-  if (!e.acquisition().is(AcquisitionState::kNone)) return e.notify();
-  e.acquisition().enter(AcquisitionState::kRunning);
-  lifecycle.spawn([this, pin = LockTable::Pin(table, e.family())] { drive(*pin); });
-}
-
-Result<void> LockService::Impl::wait_granted(const LockNeed& need) {
-  ETCFS_CHECK(lifecycle.status());
-  if (FamilyLock* e = table.find(need.family); e && e->usable().covers(need.modes)) return {};
-  const LockTable::Pin pin(table, need.family);
-  WaitQueue::Waiter waiter(pin->waiters(), need);
-  start_driver(*pin);
-  const auto over = [&] { return waiter.satisfied() || lifecycle.ended(); };
-  if (options.soft == Nanos{0}) {
-    pin->waiters().progress().wait(over);
-  } else {
-    const Time begin = rt::now();
-    while (!pin->waiters().progress().wait_until(rt::now() + kSoftLook, over))
-      if (rt::now() - std::max(begin, membership.deadline()) >= options.soft)
-        return Reason::kTimeout;
-  }
-  if (waiter.satisfied()) return {};
-  return lifecycle.status();
-}
 
 LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
                          meta::CommitStream& stream, Membership& membership,
@@ -98,7 +70,7 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
     const Time begin = rt::now();
     ~Observe() { metrics::observe(metrics::Histogram::kLocks, rt::now() - begin); }
   } observe;
-  if (needs.size() == 1) return s.wait_granted(needs.front());
+  if (needs.size() == 1) return s.acquirer.acquire(needs.front());
   std::map<Family, LockNeed> ordered;
   for (const LockNeed& need : needs) {
     LockNeed& sum = ordered[need.family];
@@ -108,7 +80,7 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
   // nodes that want the same two families could take them from each other for ever.
   Reservation reserved(s);
   for (const auto& [family, need] : ordered) {
-    ETCFS_CHECK(s.wait_granted(need));
+    ETCFS_CHECK(s.acquirer.acquire(need));
     reserved.add(family);
   }
   return {};

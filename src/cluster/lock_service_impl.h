@@ -1,6 +1,5 @@
 // The state of LockService, shared by its parts:
 //   lock_service.cc   what callers see; waiting for grants
-//   lock_acquire.cc   the driver of one family: tries, wants, waiting for others
 //   lock_grant.cc     transactions that take a record, and what they load
 //   lock_ahead.cc     many families in one transaction
 //   lock_inherited.cc what a predecessor of this process held
@@ -15,6 +14,7 @@
 
 #include "base/assert.h"
 #include "cluster/lock_service.h"
+#include "cluster/locks/acquirer.h"
 #include "cluster/locks/family_view.h"
 #include "cluster/locks/handoff_policy.h"
 #include "cluster/locks/lifecycle.h"
@@ -31,17 +31,6 @@ namespace etcfs::cluster {
 using namespace locks;
 
 struct LockService::Impl {
-  // The state of one family's driver.
-  struct Work {
-    FamilyMirror mirror;
-    bool view_known = false;
-    std::set<QueuePosition> passed_over;
-    std::optional<QueuePosition> behind;
-    Time behind_since{}, recheck_at{};
-    Nanos recheck{};
-  };
-  enum class Attempt { kGranted, kAgain, kWait, kBackOff };
-
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
        meta::CommitStream& stream_in, Membership& membership_in, const GrantLoader& loader_in,
        Options options_in)
@@ -54,27 +43,7 @@ struct LockService::Impl {
         store(kv_in, keys_in, guard_in, membership, loader_in, options.load_limit,
               [this] { lifecycle.fence(); }) {}
 
-  // lock_service.cc
-  Result<void> wait_granted(const LockNeed& need);  // blocks
-  void start_driver(FamilyLock& e);
-
-  // lock_acquire.cc; block
-  void drive(FamilyLock& e);  // fiber
-  Attempt attempt(FamilyLock& e, Work& w, const LockModes& wish, const LockModes& hint);
-  Attempt try_quick(FamilyLock& e, Work& w, const LockModes& target, const LockModes& wish);
-  Attempt try_take(FamilyLock& e, Work& w, const LockModes& target);
-  Attempt read_view(FamilyLock& e, Work& w);
-  bool accept_grants(FamilyLock& e, Work& w, const LockModes& loaded, Revision loaded_at,
-                     GrantData contents, Nanos cost);
-  Attempt put_want(FamilyLock& e, Work& w, const LockModes& wish);
-  Attempt wait_turn(FamilyLock& e, Work& w, const Admission& verdict, const LockModes& wish);
-  void open_watch(FamilyLock& e, Work& w);
-  bool take_view(FamilyLock& e, Work& w, LockStore::Reply& reply);
-  void drop_want(FamilyLock& e);
-  bool as_meant(FamilyLock& e, const Work& w) const;
-
   // lock_grant.cc
-  LockStore::Claim claim_for(FamilyLock& e, const Work* w, const LockModes& target) const;
   void granted(FamilyLock& e, Acquired acquired);
 
   // lock_ahead.cc; blocks
@@ -88,10 +57,8 @@ struct LockService::Impl {
   void audit_own_wants();  // block
 
   // lock_inherited.cc
-  LockModes inherited(FamilyLock& e, const Work& w) const;  // stands, as far as the view shows
   void start_taking_over(Family family);
   void take_over(Family family);  // fiber
-  void want_answered(FamilyLock& e, Revision at);
 
   // set once
   meta::CommitStream& stream;
@@ -104,7 +71,6 @@ struct LockService::Impl {
   LockStore store;
 
   LockTable table{lifecycle.changed()};
-  std::map<Family, Work> drivers;
   HandoffHistory history;
   std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
   std::unordered_set<Family>
@@ -121,6 +87,12 @@ struct LockService::Impl {
   std::optional<Releaser> releaser;
   std::optional<Revoker> revoker;
   std::optional<Evictor> evictor;
+  const OnAcquired on_acquired = std::bind_front(&Impl::granted, this);
+  Acquirer acquirer{
+      table,
+      lifecycle,
+      membership,
+      {store, writer, requests, history, stale, holders, options, counters, on_acquired}};
 };
 
 }  // namespace etcfs::cluster

@@ -19,28 +19,17 @@ constexpr Nanos kAuditInterval = 200ms;
 RequestMirror::Listener LockService::Impl::listener() {
   RequestMirror::Listener out;
   out.own_request_deleted = [this](Family family, Revision at) {
-    if (FamilyLock* e = table.find(family); e && e->requesting()) want_answered(*e, at);
+    acquirer.on_own_request_deleted(family, at);
   };
   out.changed = [this](const RequestChange& change) {
-    if (const auto it = drivers.find(change.family); it != drivers.end())
-      it->second.mirror.apply(change);
+    acquirer.on_request_changed(change);
     revoker->check(change.family);
   };
-  out.reloaded = [this](Revision at) {
-    for (FamilyLock* e : table.pinned_locks())
-      if (e->requesting() && !requests.own(e->family())) want_answered(*e, at);
-  };
+  out.reloaded = [this](Revision at) { acquirer.on_requests_reloaded(at); };
   out.watch_restored = [this] {
     for (const auto& [family, of_family] : requests.all()) revoker->check(family);
   };
   return out;
-}
-
-// A want of ours is gone that we have not deleted: by a release that has granted it, as it seems.
-void LockService::Impl::want_answered(FamilyLock& e, Revision at) {
-  e.request().note_deletion(at);
-  if (const auto it = drivers.find(e.family()); it != drivers.end()) it->second.view_known = false;
-  e.notify();
 }
 
 void LockService::Impl::audit_loop() {
