@@ -170,7 +170,7 @@ void LockService::release_idle(std::span<const Family> families) {
 }
 
 Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
-  return impl_->acquire_ahead(families, modes);
+  return impl_->prefetcher.prefetch(families, modes);
 }
 void LockService::release_all() {
   if (held_families() > 0) impl_->evictor->evict_all();

@@ -1,7 +1,6 @@
 // The state of LockService, shared by its parts:
 //   lock_service.cc   what callers see; waiting for grants
 //   lock_grant.cc     transactions that take a record, and what they load
-//   lock_ahead.cc     many families in one transaction
 //   lock_inherited.cc what a predecessor of this process held
 //   lock_wants.cc     the mirror of want/, and the repair of what stands under our name by accident
 #pragma once
@@ -22,6 +21,7 @@
 #include "cluster/locks/lock_store.h"
 #include "cluster/locks/lock_table.h"
 #include "cluster/locks/mirrors.h"
+#include "cluster/locks/prefetcher.h"
 #include "cluster/locks/record_writer.h"
 #include "cluster/locks/release.h"
 #include "cluster/locks/stale_records.h"
@@ -46,11 +46,6 @@ struct LockService::Impl {
   // lock_grant.cc
   void granted(FamilyLock& e, Acquired acquired);
 
-  // lock_ahead.cc; blocks
-  Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
-  struct Ahead;  // one family of a batch
-  Result<std::size_t> ahead_once(std::span<const Family> families, const LockModes& modes);
-
   // lock_wants.cc
   RequestMirror::Listener listener();
   void audit_loop();
@@ -72,7 +67,6 @@ struct LockService::Impl {
 
   LockTable table{lifecycle.changed()};
   HandoffHistory history;
-  std::size_t ahead_batch = 64;  // families per transaction of acquire_ahead()
   std::unordered_set<Family>
       looked_over;  // nothing inherited stands there, or it is being taken over
   Counters counters;
@@ -93,6 +87,8 @@ struct LockService::Impl {
       lifecycle,
       membership,
       {store, writer, requests, history, stale, holders, options, counters, on_acquired}};
+  Prefetcher prefetcher{{table, store, requests, lifecycle, counters, on_acquired},
+                        stream.limits().txn_ops};
 };
 
 }  // namespace etcfs::cluster
