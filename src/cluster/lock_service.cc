@@ -49,6 +49,8 @@ Result<void> LockService::start() {
   return {};
 }
 
+void LockService::restored() { impl_->lifecycle.finish_restoring(); }
+
 void LockService::stop() {
   Impl& s = *impl_;
   s.lifecycle.stop();

@@ -1,7 +1,6 @@
 // The state of LockService, shared by its parts:
 //   lock_service.cc   what callers see; waiting for grants
 //   lock_grant.cc     transactions that take a record, and what they load
-//   lock_inherited.cc what a predecessor of this process held
 //   lock_wants.cc     the mirror of want/, and the repair of what stands under our name by accident
 #pragma once
 
@@ -23,6 +22,7 @@
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/prefetcher.h"
 #include "cluster/locks/record_writer.h"
+#include "cluster/locks/recovery.h"
 #include "cluster/locks/release.h"
 #include "cluster/locks/stale_records.h"
 
@@ -49,11 +49,6 @@ struct LockService::Impl {
   // lock_wants.cc
   RequestMirror::Listener listener();
   void audit_loop();
-  void audit_own_wants();  // block
-
-  // lock_inherited.cc
-  void start_taking_over(Family family);
-  void take_over(Family family);  // fiber
 
   // set once
   meta::CommitStream& stream;
@@ -67,8 +62,6 @@ struct LockService::Impl {
 
   LockTable table{lifecycle.changed()};
   HandoffHistory history;
-  std::unordered_set<Family>
-      looked_over;  // nothing inherited stands there, or it is being taken over
   Counters counters;
   RequestMirror requests{store, lifecycle, holders, listener()};
   RecordWriter writer{table, store, stream, counters, options.generation};
@@ -89,6 +82,9 @@ struct LockService::Impl {
       {store, writer, requests, history, stale, holders, options, counters, on_acquired}};
   Prefetcher prefetcher{{table, store, requests, lifecycle, counters, on_acquired},
                         stream.limits().txn_ops};
+  Recovery recovery{{table, store, writer, requests, lifecycle,
+                     [this](const LockNeed& need) { return acquirer.acquire(need); },
+                     [this](Family family) { revoker->check(family); }}};
 };
 
 }  // namespace etcfs::cluster

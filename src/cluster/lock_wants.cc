@@ -33,45 +33,9 @@ RequestMirror::Listener LockService::Impl::listener() {
 }
 
 void LockService::Impl::audit_loop() {
-  while (!lifecycle.changed().wait_until(rt::now() + kAuditInterval,
-                                         [&] { return lifecycle.ended(); })) {
+  while (lifecycle.sleep_for(kAuditInterval)) {
     history.expire(rt::now());
-    audit_own_wants();
-    std::vector<Family> asked;
-    for (const auto& [family, of_family] : requests.all())
-      if (requests.requested_by_peer(family)) asked.push_back(family);
-    for (Family family : asked) {
-      revoker->check(family);
-      if (options.generation != 0) {
-        if (store.is_suspect(family)) looked_over.erase(family);
-        start_taking_over(family);
-      }
-      // Wants of a predecessor may have been granted since its records were taken over.
-      FamilyLock* e = table.find(family);
-      const bool strange =
-          options.generation != 0 ? e && !e->held().none() : store.is_suspect(family);
-      if (lifecycle.ended() || !strange) continue;
-      const LockTable::Pin pin(table, family);
-      if (!pin->can_begin(RecordState::kRepairing)) continue;
-      const FamilyLock::Change change(*pin, RecordState::kRepairing);
-      writer.repair(*pin);
-    }
-  }
-}
-
-// Deletes wants under our name that no driver means.
-void LockService::Impl::audit_own_wants() {
-  std::vector<std::pair<Family, Revision>> stray;
-  for (const auto& [family, of_family] : requests.all()) {
-    const auto own = of_family.find(me);
-    if (own == of_family.end()) continue;
-    FamilyLock* e = table.find(family);
-    if (!e || !e->requesting()) stray.emplace_back(family, own->second.modified);
-  }
-  for (const auto& [family, mod] : stray) {
-    FamilyLock* e = table.find(family);
-    if (e && e->requesting()) continue;
-    store.delete_request_if_unchanged(family, mod);
+    recovery.audit();
   }
 }
 
