@@ -1,185 +1,243 @@
-// What callers of the lock service see. The parts are listed in lock_service_impl.h.
 #include "cluster/lock_service.h"
 
-#include <algorithm>
+#include <map>
 
-#include "base/log.h"
 #include "base/metrics.h"
-#include "cluster/lock_service_impl.h"
+#include "cluster/locks/acquirer.h"
+#include "cluster/locks/prefetcher.h"
+#include "cluster/locks/recovery.h"
+#include "cluster/locks/release.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::cluster {
 
+using namespace locks;
+
+namespace {
+constexpr Nanos kAuditInterval = 200ms;
+}  // namespace
+
 LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
                          meta::CommitStream& stream, Membership& membership,
                          const GrantLoader& loader, Options options)
-    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, membership, loader, options)) {}
+    : stream_(stream), membership_(membership), options_(options) {
+  holders_ = std::make_unique<Holders>(
+      HolderId{guard.node(), guard.epoch()},
+      [this](const HolderId& id) { return membership_.is_current(id.node, id.epoch); });
+  history_ = std::make_unique<HandoffHistory>();
+  lifecycle_ =
+      std::make_unique<Lifecycle>(options.generation != 0, [this] { table_->notify_all(); });
+  table_ = std::make_unique<LockTable>(lifecycle_->changed());
+  store_ = std::make_unique<LockStore>(kv, keys, guard, membership, loader, options.load_limit,
+                                       [this] { lifecycle_->fence(); });
+  requests_ = make_request_mirror();
+  writer_ = std::make_unique<RecordWriter>(*table_, *store_, stream, counters_, options.generation);
+}
 
-// Without stop() this is a crash.
-LockService::~LockService() { impl_->lifecycle.kill(); }
+LockService::~LockService() { lifecycle_->kill(); }
+
+std::unique_ptr<RequestMirror> LockService::make_request_mirror() {
+  RequestMirror::Listener listener;
+  listener.own_request_deleted = [this](Family family, Revision at) {
+    acquirer_->on_own_request_deleted(family, at);
+  };
+  listener.changed = [this](const RequestChange& change) {
+    acquirer_->on_request_changed(change);
+    revoker_->check(change.family);
+  };
+  listener.reloaded = [this](Revision at) { acquirer_->on_requests_reloaded(at); };
+  listener.watch_restored = [this] {
+    for (const auto& [family, requests] : requests_->all()) revoker_->check(family);
+  };
+  return std::make_unique<RequestMirror>(*store_, *lifecycle_, *holders_, std::move(listener));
+}
 
 void LockService::set_client(LockClient& client) {
-  Impl& s = *impl_;
-  s.client = &client;
-  s.releaser.emplace(Releaser::Deps{s.table, s.store, s.writer, s.stream, s.requests, s.holders,
-                                    s.lifecycle, client, s.counters});
-  s.revoker.emplace(Revoker::Deps{s.table, *s.releaser, s.history, s.requests, s.holders,
-                                  s.lifecycle, client, s.options});
-  s.evictor.emplace(s.table, *s.releaser, s.lifecycle, s.options.held_budget);
+  ETCFS_ASSERT(!client_);
+  client_ = &client;
+  const std::size_t txn_ops = stream_.limits().txn_ops;
+  const OnAcquired on_acquired = std::bind_front(&LockService::install, this);
+  const auto writes_end = [this](const HolderId& id) {
+    return membership_.writes_over_at(id.node, id.epoch, options_.in_place_grace);
+  };
+
+  stale_ = std::make_unique<StaleRecords>(*holders_, writes_end,
+                                          [this] { return client_->settle_late_writes(); });
+  sweeper_ = std::make_unique<Sweeper>(*store_, *requests_, *stale_, *lifecycle_, txn_ops);
+  releaser_ = std::make_unique<Releaser>(Releaser::Deps{
+      *table_, *store_, *writer_, stream_, *requests_, *holders_, *lifecycle_, client, counters_});
+  revoker_ = std::make_unique<Revoker>(Revoker::Deps{*table_, *releaser_, *history_, *requests_,
+                                                     *holders_, *lifecycle_, client, options_});
+  evictor_ = std::make_unique<Evictor>(*table_, *releaser_, *lifecycle_, options_.held_budget);
+  acquirer_ = std::make_unique<Acquirer>(
+      *table_, *lifecycle_, membership_,
+      Acquisition::Deps{*store_, *writer_, *requests_, *history_, *stale_, *holders_, options_,
+                        counters_, on_acquired});
+  prefetcher_ = std::make_unique<Prefetcher>(
+      Prefetcher::Deps{*table_, *store_, *requests_, *lifecycle_, counters_, on_acquired}, txn_ops);
+  recovery_ = std::make_unique<Recovery>(
+      Recovery::Deps{*table_, *store_, *writer_, *requests_, *lifecycle_,
+                     [this](const LockNeed& need) { return acquirer_->acquire(need); },
+                     [this](Family family) { revoker_->check(family); }});
 }
 
 Result<void> LockService::start() {
-  Impl& s = *impl_;
-  ETCFS_ASSERT(!s.lifecycle.started());
-  s.stream.on_fenced([&s] { s.lifecycle.fence(); });
-  s.membership.on_fenced([&s] { s.lifecycle.fence(); });
-  s.membership.on_epoch_raised([&s](const NodeName&, Epoch) {
-    s.sweeper.schedule();
-    s.table.notify_all();
-  });
-  s.membership.on_ended([&s](const NodeName&) {  // nobody need wait for its writes any more
-    s.sweeper.schedule();
-    s.table.notify_all();
-  });
-  ETCFS_CHECK(s.requests.load());
-  s.lifecycle.start();
-  s.lifecycle.spawn([&s] { s.requests.run(); });
-  s.lifecycle.spawn([&s] { s.audit_loop(); });
-  s.lifecycle.spawn([&s] { s.sweeper.run(); });
+  ETCFS_ASSERT(client_ && !lifecycle_->started());
+  stream_.on_fenced([this] { lifecycle_->fence(); });
+  membership_.on_fenced([this] { lifecycle_->fence(); });
+  // A peer's locks expire with its epoch, and its marks when its writes have ended.
+  const auto on_records_expired = [this](const auto&...) {
+    sweeper_->schedule();
+    table_->notify_all();
+  };
+  membership_.on_epoch_raised(on_records_expired);
+  membership_.on_ended(on_records_expired);
+  ETCFS_CHECK(requests_->load());
+  lifecycle_->start();
+  lifecycle_->spawn([this] { requests_->run(); });
+  lifecycle_->spawn([this] { run_audits(); });
+  lifecycle_->spawn([this] { sweeper_->run(); });
   return {};
 }
 
-void LockService::restored() { impl_->lifecycle.finish_restoring(); }
-
 void LockService::stop() {
-  Impl& s = *impl_;
-  s.lifecycle.stop();
-  s.requests.close();
+  lifecycle_->stop();
+  requests_->close();
+}
+
+void LockService::restored() { lifecycle_->finish_restoring(); }
+
+void LockService::run_audits() {
+  while (lifecycle_->sleep_for(kAuditInterval)) {
+    history_->expire(rt::now());
+    recovery_->audit();
+  }
+}
+
+// The client gets the data before any operation can use the lock.
+void LockService::install(FamilyLock& lock, Acquired acquired) {
+  const rt::NoBlockScope atomic;
+  const LockModes before = lock.held();
+  table_->acquire(lock, acquired);
+  client_->on_granted(lock.family(), before, acquired.modes, std::move(acquired.data));
+  lock.satisfy_waiters();
+  revoker_->check(lock.family());
+  evictor_->enforce_budget();
 }
 
 const LockModes& LockService::usable(Family family) const {
   static const LockModes kNothing;
-  const FamilyLock* e = impl_->table.find(family);
-  return e && !impl_->lifecycle.fenced() ? e->usable() : kNothing;
+  const FamilyLock* lock = table_->find(family);
+  return lock && !lifecycle_->fenced() ? lock->usable() : kNothing;
 }
 
 Result<void> LockService::acquire(std::span<const LockNeed> needs) {
   rt::assert_in_fiber();
-  Impl& s = *impl_;
   const rt::WaitScope wait_scope(rt::WaitCause::kLock);
-  ++s.counters.acquires;
+  ++counters_.acquires;
   struct Observe {  // also when this fiber is unwound
     const Time begin = rt::now();
     ~Observe() { metrics::observe(metrics::Histogram::kLocks, rt::now() - begin); }
   } observe;
-  if (needs.size() == 1) return s.acquirer.acquire(needs.front());
+  if (needs.size() == 1) return acquirer_->acquire(needs.front());
   std::map<Family, LockNeed> ordered;
   for (const LockNeed& need : needs) {
     LockNeed& sum = ordered[need.family];
     sum = {need.family, merge(sum.modes, need.modes), merge(sum.hint, need.hint)};
   }
-  // What was got is kept (for at most maximum_hold) while the rest is waited for; otherwise two
-  // nodes that want the same two families could take them from each other for ever.
-  Reservation reserved(s);
+  // Without this, two nodes that need the same families could take them from each other forever.
+  Reservation reserved(*this);
   for (const auto& [family, need] : ordered) {
-    ETCFS_CHECK(s.acquirer.acquire(need));
+    ETCFS_CHECK(acquirer_->acquire(need));
     reserved.add(family);
   }
   return {};
 }
 
-LockService::Reservation::~Reservation() {
-  const bool dead = s_.lifecycle.ended();
-  for (Family family : families_) {
-    FamilyLock& e = *s_.table.find(family);
-    e.turn().unreserve(load_ == family ? Turn::Purpose::kDirectoryLoad : Turn::Purpose::kOperation);
-    if (load_ == family) {
-      if (e.held().names != LockMode::kNone) s_.history.note_load_completed(family);
-      load_.reset();
-    }
-    if (!dead) e.turn().restart_awaiting(rt::now());
-    e.notify();
-    s_.table.remove_if_unused(e);
-  }
+Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
+  return prefetcher_->prefetch(families, modes);
 }
 
 void LockService::Reservation::add(Family family) {
-  FamilyLock* e = s_.table.find(family);
-  if (!e || e->held().none()) return;
-  e->turn().reserve(Turn::Purpose::kOperation);
-  families_.push_back(family);
+  if (FamilyLock* lock = service_.table_->find_held(family)) {
+    lock->turn().reserve(Turn::Purpose::kOperation);
+    operations_.push_back(lock);
+  }
+}
+
+void LockService::Reservation::add_load(Family family) {
+  if (FamilyLock* lock = service_.table_->find_held(family)) {
+    lock->turn().reserve(Turn::Purpose::kDirectoryLoad);
+    loads_.push_back(lock);
+  }
+}
+
+LockService::Reservation::~Reservation() {
+  const auto end = [this](FamilyLock& lock, Turn::Purpose purpose) {
+    lock.turn().unreserve(purpose);
+    if (!service_.lifecycle_->ended()) lock.turn().restart_awaiting(rt::now());
+    lock.notify();
+    service_.table_->remove_if_unused(lock);
+  };
+  for (FamilyLock* lock : loads_) {
+    if (lock->held().names != LockMode::kNone)
+      service_.history_->note_load_completed(lock->family());
+    end(*lock, Turn::Purpose::kDirectoryLoad);
+  }
+  for (FamilyLock* lock : operations_) end(*lock, Turn::Purpose::kOperation);
 }
 
 std::unique_ptr<LockService::Reservation> LockService::reserve(std::span<const Family> families) {
-  auto out = std::make_unique<Reservation>(*impl_);
+  auto out = std::make_unique<Reservation>(*this);
   for (Family family : families) out->add(family);
   return out;
 }
 
-void LockService::Reservation::add_load(Family family) {
-  FamilyLock* e = s_.table.find(family);
-  if (!e || e->held().none()) return;
-  e->turn().reserve(Turn::Purpose::kDirectoryLoad);
-  families_.push_back(family);
-  load_ = family;
-}
-
 std::unique_ptr<LockService::Reservation> LockService::reserve_to_load(Family family) {
-  auto out = std::make_unique<Reservation>(*impl_);
+  auto out = std::make_unique<Reservation>(*this);
   out->add_load(family);
   return out;
 }
 
 void LockService::note_served(Family family) {
-  Impl& s = *impl_;
-  FamilyLock* e = s.table.find(family);
-  if (!e || e->held().none()) return;
-  s.table.note_served(*e, rt::now());
+  if (FamilyLock* lock = table_->find_held(family)) table_->note_served(*lock, rt::now());
 }
 
 void LockService::note_unserved(Family family) {
-  FamilyLock* e = impl_->table.find(family);
-  if (!e || !e->turn().stop_awaiting()) return;
-  e->notify();
-}
-
-void LockService::adopt(meta::Step& step, Family family) {
-  impl_->writer.adopt(step, family).satisfy_waiters();
-  impl_->evictor->enforce_budget();
-}
-
-void LockService::abandon(meta::Step& step, Family family) { impl_->writer.abandon(step, family); }
-
-Result<void> LockService::mark_in_place(std::span<const Ino> files) {
-  rt::assert_in_fiber();
-  return impl_->writer.mark_in_place(files);
-}
-
-void LockService::close(Family family, const LockModes& keep) {
-  FamilyLock* e = impl_->table.find(family);
-  if (!e) return;
-  e->close(keep);
+  if (FamilyLock* lock = table_->find(family); lock && lock->turn().stop_awaiting()) lock->notify();
 }
 
 bool LockService::contended(Family family) const {
-  if (FamilyLock* e = impl_->table.find(family); e && !e->revocation().is(RevocationState::kNone))
-    return true;
-  return impl_->history.knows(family) && impl_->history.contended(family, rt::now());
+  FamilyLock* lock = table_->find(family);
+  if (lock && !lock->revocation().is(RevocationState::kNone)) return true;
+  return history_->knows(family) && history_->contended(family, rt::now());
+}
+
+void LockService::adopt(meta::Step& step, Family family) {
+  writer_->adopt(step, family).satisfy_waiters();
+  evictor_->enforce_budget();
+}
+
+void LockService::abandon(meta::Step& step, Family family) { writer_->abandon(step, family); }
+
+Result<void> LockService::mark_in_place(std::span<const Ino> files) {
+  rt::assert_in_fiber();
+  return writer_->mark_in_place(files);
+}
+
+void LockService::close(Family family, const LockModes& keep) {
+  if (FamilyLock* lock = table_->find(family)) lock->close(keep);
 }
 
 void LockService::release_idle(std::span<const Family> families) {
-  for (Family family : families) impl_->evictor->evict(family);
+  for (Family family : families) evictor_->evict(family);
 }
 
-Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
-  return impl_->prefetcher.prefetch(families, modes);
-}
 void LockService::release_all() {
-  if (held_families() > 0) impl_->evictor->evict_all();
-  if (!impl_->lifecycle.fenced()) (void)impl_->stream.sync();
+  if (held_families() > 0) evictor_->evict_all();
+  if (!lifecycle_->fenced()) (void)stream_.sync();
 }
 
-const LockService::Counters& LockService::counters() const { return impl_->counters; }
-std::size_t LockService::held_families() const { return impl_->table.held_count(); }
+std::size_t LockService::held_families() const { return table_->held_count(); }
 
 }  // namespace etcfs::cluster

@@ -1,14 +1,9 @@
-// Family locks (design section 5; I3). One record per (family, node, epoch), written by this node
-// alone, at most one change of it outstanding at any time, unknown outcomes included. Beside it may
-// stand grants: what the release of another node has given to a want of this one
-// (docs/protocol/family-locks.md).
+// The distributed lock manager for families: docs/protocol/family-locks.md. This class connects the
+// parts in cluster/locks/, which docs/architecture/lock-service.md describes.
 #pragma once
 
-#include <cstdint>
-#include <functional>
 #include <memory>
 #include <span>
-#include <string>
 #include <vector>
 
 #include "base/ids.h"
@@ -19,88 +14,129 @@
 #include "meta/commit_stream.h"
 #include "meta/guard.h"
 #include "meta/kv.h"
-#include "meta/schema/records.h"
-#include "rt/rt.h"
 
 namespace etcfs::cluster {
+
+namespace locks {
+struct Acquired;
+class Acquirer;
+class Evictor;
+class FamilyLock;
+class HandoffHistory;
+class Holders;
+class Lifecycle;
+class LockStore;
+class LockTable;
+class Prefetcher;
+class RecordWriter;
+class Recovery;
+class Releaser;
+class RequestMirror;
+class Revoker;
+class StaleRecords;
+class Sweeper;
+}  // namespace locks
 
 class LockService {
  public:
   using Options = LockOptions;
   using Counters = LockCounters;
 
-  LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
-              meta::CommitStream& stream, Membership& membership, const GrantLoader& loader,
-              Options options);
-  ~LockService();
-  void set_client(LockClient& client);
-  Result<void> start();  // watches want/; blocks
-  void stop();           // refuses new acquisitions, ends the fibers; blocks
-  // With a generation: what the predecessor knew is in memory again. Until then none of its records
-  // is given up.
-  void restored();
-
-  // Usable now: what this node holds less what is being released. Cheap; never blocks.
-  const LockModes& usable(Family family) const;
-  // Blocks until every need has been granted at some moment since the call; the caller then tries
-  // again and comes back if something was taken away meanwhile. Families are waited for in
-  // increasing order. kFenced, kShutdown.
-  Result<void> acquire(std::span<const LockNeed> needs);
-  // Acquires those of `families` that are free, many per transaction, without waiting or asking:
-  // for walks. Blocks. on_granted is called for those that were got.
-  Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
-  // Keeps what is held of these families for an operation that waits for something else (a commit,
-  // a load), as acquire() does for one that waits for another family: for at most maximum_hold.
-  class Reservation;
-  std::unique_ptr<Reservation> reserve(std::span<const Family> families);
-  // The same for as long as all of the directory's names are loaded, which must end some time:
-  // where others have broken that off, it is for twice as long the next time.
-  std::unique_ptr<Reservation> reserve_to_load(Family family);
-  // Says that an operation was served under the lock (ages the minimum hold, feeds idleness).
-  void note_served(Family family);
-  // Says that an operation for which it was acquired waits for another family first: whoever asks
-  // need not wait for it to be served.
-  void note_unserved(Family family);
-  // mkdir: the new family is ours from birth. Adds the record to the step and marks it held X, X.
-  void adopt(meta::Step& step, Family family);
-  // rmdir of a family with nothing left in it, held X, X: adds the delete of the record and forgets
-  // it.
-  void abandon(meta::Step& step, Family family);
-  // Before these files, held X, are overwritten where they are: says so to whoever would take them
-  // over if this node died. Blocks until that has committed, the first time after each taking of X;
-  // else it is cheap. An error: they must not be overwritten.
-  Result<void> mark_in_place(std::span<const Ino> files);
-  // See LockClient::prepare_release: from now on usable(family) is `keep`.
-  void close(Family family, const LockModes& keep);
-  // Gives up idle families (memory pressure); `families` that are busy are skipped. Does not block.
-  void release_idle(std::span<const Family> families);
-  // Another node asks for this family, or has had it from us twice within a few seconds: who tells
-  // the kernel that it may keep something only makes the next hand-over dearer. Once is not enough:
-  // where two nodes begin their work, they make their directories in a common one.
-  bool contended(Family family) const;
-  // Releases everything held, in the background of leave. Blocks.
-  void release_all();
-
-  const Counters& counters() const;
-  std::size_t held_families() const;
-
-  struct Impl;
+  // Delays the revocation of held families while an operation waits for something else.
   class Reservation {
    public:
-    explicit Reservation(Impl& s) : s_(s) {}
+    explicit Reservation(LockService& service) : service_(service) {}
     ~Reservation();
     Reservation(const Reservation&) = delete;
-    void add(Family family);  // does nothing where nothing is held
+    // Both do nothing if the family is not held.
+    void add(Family family);
     void add_load(Family family);
 
    private:
-    Impl& s_;
-    std::vector<Family> families_;
-    std::optional<Family> load_;
+    LockService& service_;
+    std::vector<locks::FamilyLock*> operations_, loads_;
   };
 
+  LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
+              meta::CommitStream& stream, Membership& membership, const GrantLoader& loader,
+              Options options);
+  ~LockService();  // without stop(), this behaves like a crash
+
+  // Call this once, before start() and before any lock is acquired or adopted.
+  void set_client(LockClient& client);
+  Result<void> start();  // watches the requests; blocks
+  void stop();           // refuses new acquisitions and ends the fibers; blocks
+  // After a restart: the previous process's state is back in memory, so its locks may be released.
+  void restored();
+
+  // What this node holds, without the part that is being released. Cheap; never blocks.
+  const LockModes& usable(Family family) const;
+  // Blocks until each need has been usable at some moment since the call, so the caller must check
+  // usable() again. Families are acquired in increasing order. Errors: kFenced, kShutdown,
+  // kTimeout.
+  Result<void> acquire(std::span<const LockNeed> needs);
+  // Acquires those of `families` that no node holds or requests, many per transaction. Blocks.
+  Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
+
+  // Extends the turn to Options::maximum_hold.
+  std::unique_ptr<Reservation> reserve(std::span<const Family> families);
+  // The same for loading a whole directory. The limit doubles after each interrupted load.
+  std::unique_ptr<Reservation> reserve_to_load(Family family);
+  // An operation has run under the lock.
+  void note_served(Family family);
+  // The operation for which the lock was acquired waits for another family, so peers may go first.
+  void note_unserved(Family family);
+  // True if a peer requests the family or has just had it from this node twice. Kernel caching then
+  // only slows the next handoff. One handoff does not count: nodes often start their work by making
+  // their own directories in a common one.
+  bool contended(Family family) const;
+
+  // For mkdir: holds the new family exclusively and adds its record to the step.
+  void adopt(meta::Step& step, Family family);
+  // For rmdir: forgets an empty, exclusively held family and deletes its record in the step.
+  void abandon(meta::Step& step, Family family);
+  // Records that these exclusively held files will be overwritten in place. Blocks for a commit
+  // unless they are already marked. After an error they must not be overwritten.
+  Result<void> mark_in_place(std::span<const Ino> files);
+
+  // For LockClient::prepare_release(): from now on only `keep` is usable.
+  void close(Family family, const LockModes& keep);
+  // Releases those of `families` that are idle, in the background.
+  void release_idle(std::span<const Family> families);
+  // Releases every lock. Blocks until that has committed.
+  void release_all();
+
+  const Counters& counters() const { return counters_; }
+  std::size_t held_families() const;
+
  private:
-  std::unique_ptr<Impl> impl_;
+  std::unique_ptr<locks::RequestMirror> make_request_mirror();
+  void install(locks::FamilyLock& lock, locks::Acquired acquired);
+  void run_audits();
+
+  meta::CommitStream& stream_;
+  Membership& membership_;
+  const Options options_;
+  Counters counters_;
+  LockClient* client_ = nullptr;
+
+  // Each part refers only to earlier ones. Calls in the other direction are callbacks.
+  std::unique_ptr<locks::Holders> holders_;
+  std::unique_ptr<locks::HandoffHistory> history_;
+  std::unique_ptr<locks::Lifecycle> lifecycle_;
+  std::unique_ptr<locks::LockTable> table_;
+  std::unique_ptr<locks::LockStore> store_;
+  std::unique_ptr<locks::RequestMirror> requests_;
+  std::unique_ptr<locks::RecordWriter> writer_;
+  // set_client() creates the rest.
+  std::unique_ptr<locks::StaleRecords> stale_;
+  std::unique_ptr<locks::Sweeper> sweeper_;
+  std::unique_ptr<locks::Releaser> releaser_;
+  std::unique_ptr<locks::Revoker> revoker_;
+  std::unique_ptr<locks::Evictor> evictor_;
+  std::unique_ptr<locks::Acquirer> acquirer_;
+  std::unique_ptr<locks::Prefetcher> prefetcher_;
+  std::unique_ptr<locks::Recovery> recovery_;
 };
 
 }  // namespace etcfs::cluster
