@@ -10,6 +10,7 @@
              (headers without a source are compiled alone, see CMakeLists.txt)
   folders    at most 20 sources in one folder
   fixtures   src has no test fixtures, and only its _test.cc files include test code
+  locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
 
 Before that it shows on small examples that each rule can fail.
 """
@@ -47,6 +48,18 @@ BANNED = (
      SEAMS + ("src/ctl/",)),
     ("getenv", re.compile(r"\bgetenv\("), ("src/daemon/", "src/ctl/")),
 )
+# What the lock service may not use: its description and pattern, the files concerned, and the exceptions.
+LOCK_RULES = (
+    ("a filesystem key",
+     re.compile(r'\bkeys_?(\.|->)(?!(lock|grant|want|family_(lock|want)s|parse_(lock|want))\(|all\("(lock|want)"\))'),
+     "src/cluster/locks/lock_store.", ()),
+    ("a filesystem record", re.compile(r"\bmeta::((en|de)code_(?!lock\b|epoch\b)|Inode|Dirent|Extent)|kRenameFamily"),
+     "src/cluster/lock", ()),
+    ("etcd outside the store", re.compile(r"\bmeta::(Kv|Keys|Txn)\b"),
+     "src/cluster/locks/", ("src/cluster/locks/lock_store.",)),
+    ("etcd outside the store", re.compile(r"\b(kv|keys)_?(\.|->)\w+\("), "src/cluster/lock_", ()),
+    ("the runtime in the policy", re.compile(r"\brt::"), "src/cluster/locks/handoff_policy.", ()),
+)
 MAX_LINES, MAX_TEST_LINES = 500, 1000
 MAX_SOURCES = 20
 WAIVER = re.compile(r"//\s*layout:\s*(\S.*)$")  # on the line itself, with the reason
@@ -63,6 +76,13 @@ def may_use(folder):
     if folder in LEAVES:
         return ORDER[:ORDER.index(LEAVES[folder]) + 1] + (folder,)
     return ORDER[:ORDER.index(folder) + 1]
+
+
+def check_lock_service(name: str, lines: list[str]) -> list[str]:
+    return [f"{name}:{number}: locks: {what}"
+            for what, pattern, scope, exceptions in LOCK_RULES
+            if name.startswith(scope) and not name.startswith(exceptions)
+            for number, line in enumerate(lines, 1) if pattern.search(line.partition("//")[0])]
 
 
 def check_file(root, path, out):
@@ -99,6 +119,7 @@ def check_file(root, path, out):
             if pattern.search(target) and path.suffix == ".h" and not home:
                 out.append(f"{name}:{number}: libraries: {target} in a header outside {', '.join(homes)}")
     if in_src and not test:
+        out += check_lock_service(name, raw_lines)
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -140,6 +161,11 @@ def self_test():
         "src/cluster/e.cc": ("usleep(5);\n", "banned"),
         "src/cluster/f.cc": ("int r = rand();\n", "banned"),
         "src/cluster/g.cc": ('auto* e = getenv("X");\n', "banned"),
+        "src/cluster/locks/lock_store.cc": ("auto key = keys_.inode(ino);\n", "a filesystem key"),
+        "src/cluster/locks/a.cc": ("auto inode = meta::decode_inode(value);\n", "a filesystem record"),
+        "src/cluster/locks/b.cc": ("const meta::Keys& names;\n", "etcd outside the store"),
+        "src/cluster/lock_service.cc": ("auto key = keys.inode(ino);\n", "etcd outside the store"),
+        "src/cluster/locks/handoff_policy.cc": ("auto t = rt::now();\n", "the runtime in the policy"),
         "src/base/b.h": ("int x;\n", "pragma"),
         "src/base/c.cc": ("\n" * 501, "size"),
         "src/fs/d.h": ('#pragma once\n#include "tests/fixtures/a.h"\n', "fixtures"),
