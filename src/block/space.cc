@@ -49,6 +49,7 @@ Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard&
       guard(guard_in),
       stream(stream_in),
       alive(std::make_shared<char>()),
+      session(kv, keys, guard, stream),
       super(std::move(super_in)),
       device_blocks(super.device_blocks),
       visible(super.device_blocks),
@@ -82,8 +83,7 @@ void Space::Impl::resize(std::uint64_t fs_blocks) {
   records.resize(super.arenas());
   extend_last();
   dry_until = {};
-  poke();
-  freed_cond.notify_all();
+  wakeup.signal();
 }
 
 // The arena that was the last one may be ours, and reach further now.
@@ -98,7 +98,7 @@ void Space::Impl::extend_last() {
 }
 
 void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
-  impl_->is_current = std::move(is_current);
+  impl_->session.set_liveness(std::move(is_current));
 }
 void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
                        std::function<bool()> truncating) {
@@ -121,7 +121,7 @@ Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
   if (s.device_wrong) return Reason::kWrongDevice;
   if (!s.try_reserve(blocks)) return s.reserve_slow(blocks, true);
-  if (s.low()) s.poke();
+  if (s.low()) s.wakeup.signal();
   return {};
 }
 
@@ -133,7 +133,6 @@ bool Space::reserve_spare(std::uint64_t blocks) {
 void Space::unreserve(std::uint64_t blocks) {
   ETCFS_ASSERT(blocks <= impl_->reserved);
   impl_->reserved -= blocks;
-  impl_->freed_cond.notify_all();
 }
 
 // --- allocation
@@ -193,7 +192,7 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
   s.reserved -= blocks;
   s.free -= blocks;
   s.unpublished += blocks;
-  if (s.low()) s.poke();
+  if (s.low()) s.wakeup.signal();
   return out;
 }
 
@@ -319,7 +318,7 @@ void Space::Impl::put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange
     };
   }
   step.put(keys.freed(n, unique), std::move(value));
-  if (wanted.insert(n).second) poke();
+  if (wanted.insert(n).second) wakeup.signal();
 }
 
 void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
@@ -371,26 +370,24 @@ void Space::Impl::add_pending(Pending p) {
 }
 
 void Space::Impl::drain() {
-  bool any = false;
   while (!pending.empty() && pending.front().barrier <= oldest_ticket()) {
     Pending p = std::move(pending.front());
     pending.pop_front();
     for (DeviceRange r : p.ranges) {
       Owned* arena = find_block(r.block);
-      if (!arena && stopping) continue;  // given back at leave, the free being in an earlier step
+      if (!arena && session.stopped())
+        continue;  // given back at leave, the free being in an earlier step
       ETCFS_ASSERT(arena && arena->coming_back >= r.blocks);
       arena->map.give_back(r);
       arena->coming_back -= r.blocks;
       coming_back -= r.blocks;
       if (!arena->closing) free += r.blocks;
-      any = true;
     }
     if (p.held_freed) {
       renames.push_back(std::move(*p.held_freed));
-      poke();
+      wakeup.signal();
     }
   }
-  if (any) freed_cond.notify_all();
 }
 
 void Space::Impl::end_guard(std::uint64_t ticket) {
@@ -408,12 +405,6 @@ Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->
   space.impl_->guards.push_back(false);
 }
 Space::ReadGuard::~ReadGuard() { space_.impl_->end_guard(ticket_); }
-
-void Space::Impl::poke() {
-  if (poked) return;
-  poked = true;
-  work.notify_all();
-}
 
 // --- what is ours
 

@@ -49,16 +49,14 @@ std::optional<Freer> parse_held(std::string_view unique) {
 void Space::Impl::background() {
   Time next_tick = rt::now() + kTick;
   while (true) {
-    work.wait_until(std::min(next_tick, look_at), [&] { return poked || stopping; });
-    poked = false;
-    look_at = Time::max();
-    if (!usable()) return;
+    wakeup.wait_until(next_tick);
+    if (!session.usable()) return;
     if (watch_lost && !recover_watch()) {
       rt::sleep_for(100ms);
-      poked = true;
+      wakeup.signal();
       continue;
     }
-    if (!usable()) return;
+    if (!session.usable()) return;
     rename_freed();
     merge_freed();
     release_damaged();
@@ -82,7 +80,7 @@ Result<void> Space::Impl::start_watch() {
       [this](const meta::WatchBatch& batch) { on_news(batch); },
       [this] {
         watch_lost = true;
-        poke();
+        wakeup.signal();
       },
       rt::now() + kDeadline);
   if (!started) {
@@ -132,7 +130,7 @@ void Space::Impl::on_news(const meta::WatchBatch& batch) {
       inbox.keys.erase(event.kv.key);
     }
   }
-  if (any) poke();
+  if (any) wakeup.signal();
 }
 
 // Our own freed keys whose readers have ended.
@@ -152,7 +150,7 @@ Result<void> Space::Impl::inherit_freed() {
   const std::string end = meta::prefix_end(keys.all("freed"));
   meta::PagedRange pages({.key = keys.all("freed"), .end = end, .limit = 1000});
   while (true) {
-    ETCFS_TRY(const meta::RangeReply reply, must_range(pages.request()));
+    ETCFS_TRY(const meta::RangeReply reply, session.read(pages.request()));
     for (const meta::KeyValue& found : reply.kvs) {
       const auto key = keys.parse_freed(found.key);
       const auto freer = key ? parse_held(key->unique) : std::nullopt;
@@ -171,7 +169,7 @@ void Space::Impl::merge_freed() {
     while (true) {
       const auto it = inboxes.find(n);
       if (it == inboxes.end() || it->second.loading || it->second.keys.empty()) break;
-      if (!stream.wait_room() || !usable()) return;
+      if (!stream.wait_room() || !session.usable()) return;
       if (!merge_step(*arena, it->second)) break;
     }
   }
@@ -264,7 +262,7 @@ void Space::Impl::check_freed_epochs() {
       continue;
     }
     it->second.dead = true;
-    poked = true;
+    wakeup.signal();
   }
 }
 
@@ -276,7 +274,7 @@ void Space::Impl::check_freed_epochs() {
 void Space::Impl::claim_wanted() {
   if ((wanted.empty() && left.empty()) || !my_turn()) return;
   if (records_at + kLookPause > rt::now()) {
-    look_at = std::min<Time>(look_at, records_at + kLookPause);
+    wakeup.signal_at(records_at + kLookPause);
     return;
   }
   if (!look_behind()) return;
@@ -287,7 +285,7 @@ void Space::Impl::claim_wanted() {
     while (!todo.empty() && my_turn()) {
       const ArenaNo n = *todo.begin();
       todo.erase(todo.begin());
-      if (n.v < records.size() && claimable(n) && !claim(n) && !usable()) return;
+      if (n.v < records.size() && claimable(n) && !claim(n) && !session.usable()) return;
     }
   }
   wanted.merge(todo);
@@ -300,7 +298,7 @@ Result<void> Space::Impl::look_behind() {
     meta::RangeOp op{keys.arena_freed(n), meta::prefix_end(keys.arena_freed(n))};
     op.limit = 1;
     op.keys_only = true;
-    ETCFS_TRY(const meta::RangeReply reply, must_range(op));
+    ETCFS_TRY(const meta::RangeReply reply, session.read(op));
     if (!reply.kvs.empty()) wanted.insert(n);
   }
   return {};
@@ -313,7 +311,7 @@ void Space::Impl::claim_ahead() {
     reopen();
     if (!low()) return;
     const Result<bool> got = claim_any();
-    if (!usable()) return;
+    if (!session.usable()) return;
     if (!got || !*got) dry_until = rt::now() + kDryPause;
   }
 }
@@ -382,7 +380,7 @@ void Space::Impl::append_unowned(ArenaNo n, std::uint64_t used_blocks) {
     if (token.expired()) return;
     leaving.erase(n);
     left.insert(n);
-    poke();
+    wakeup.signal();
   };
   stream.append(std::move(step));
 }

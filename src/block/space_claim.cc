@@ -17,38 +17,16 @@ namespace {
 
 using log::field;
 constexpr Nanos kDeadline = 5s;
-constexpr Nanos kFirstPause = 5ms, kLastPause = 1s;
 constexpr Nanos kRecordsAge = 1s;
 constexpr Nanos kTotalsDeadline = 500ms;
 constexpr std::int64_t kFreedPage = 500;
 
 }  // namespace
 
-Result<void> Space::Impl::usable() const {
-  if (stream.fenced()) return Reason::kFenced;
-  if (stopping) return Reason::kShutdown;
-  return {};
-}
-
-void Space::Impl::back_off(Nanos& pause) {
-  const auto half = static_cast<std::uint64_t>(pause.count() / 2);
-  rt::sleep_for(Nanos(half + rt::Runtime::current().random_below(half + 1)));
-  pause = std::min<Nanos>(pause * 2, kLastPause);
-}
-
-// Reads until it gets an answer, or there is no point any more.
-Result<meta::RangeReply> Space::Impl::must_range(const meta::RangeOp& op, Revision at) {
-  for (Nanos pause = kFirstPause;; back_off(pause)) {
-    ETCFS_CHECK(usable());
-    Result<meta::RangeReply> reply = kv.range(op, at, rt::now() + kDeadline);
-    if (reply || reply.error() == Reason::kCompacted) return reply;
-  }
-}
-
 Result<void> Space::Impl::refresh_records() {
   const std::string prefix = keys.all("arena");
   const Time at = rt::now();
-  ETCFS_TRY(const meta::RangeReply reply, must_range({prefix, meta::prefix_end(prefix)}));
+  ETCFS_TRY(const meta::RangeReply reply, session.read({prefix, meta::prefix_end(prefix)}));
   see_records(reply, at);
   return {};
 }
@@ -121,8 +99,8 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
   txn.success.emplace_back(meta::PutOp{keys.arena(n), meta::encode(mine), 0});
   txn.failure.emplace_back(guard.read());
   txn.failure.emplace_back(meta::RangeOp{keys.arena(n), {}});
-  for (Nanos pause = kFirstPause;; back_off(pause)) {
-    ETCFS_CHECK(usable());
+  for (EtcdBackoff backoff;; backoff.wait()) {
+    ETCFS_CHECK(session.usable());
     meta::TxnOutcome outcome = kv.txn(txn, rt::now() + kDeadline);
     if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
     if (!outcome.done()) continue;
@@ -155,7 +133,7 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
 // what its last owner knew is in `super` by now.
 Result<bool> Space::Impl::whole_here(ArenaNo n) {
   if (span_here(n).blocks == super.arena_blocks) return true;
-  ETCFS_TRY(const meta::RangeReply reply, must_range({keys.super(), {}}));
+  ETCFS_TRY(const meta::RangeReply reply, session.read({keys.super(), {}}));
   const auto now = meta::decode_super(reply.kvs.empty() ? "" : reply.kvs[0].value);
   if (!now) return false;
   resize(now->device_blocks);
@@ -167,7 +145,7 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   inboxes[n] = Inbox{};  // from now on the watch collects
   auto arena = std::make_unique<Owned>(n, span_here(n));
   const std::string prefix = keys.arena_map(n);
-  ETCFS_TRY(const meta::RangeReply maps, must_range({prefix, meta::prefix_end(prefix)}));
+  ETCFS_TRY(const meta::RangeReply maps, session.read({prefix, meta::prefix_end(prefix)}));
   for (const meta::KeyValue& kv_pair : maps.kvs) {
     const auto key = keys.parse_amap(kv_pair.key);
     if (!key) return Reason::kCorrupt;
@@ -187,7 +165,7 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   owned[n] = std::move(arena);
   extend_last();  // the device may have grown while we loaded
   wanted.erase(n);
-  if (merges_pending()) poke();
+  if (merges_pending()) wakeup.signal();
   return {};
 }
 
@@ -200,7 +178,7 @@ Result<void> Space::Impl::load_freed(ArenaNo n) {
     Revision at;
     bool compacted = false;
     for (meta::PagedRange pages({prefix, end, kFreedPage}); !pages.done();) {
-      Result<meta::RangeReply> page = must_range(pages.request(), at);
+      Result<meta::RangeReply> page = session.read(pages.request(), at);
       if (!page && page.error() == Reason::kCompacted) {
         compacted = true;
         break;
@@ -256,7 +234,7 @@ Result<bool> Space::Impl::claim_with_freed(std::set<ArenaNo>& tried) {
     meta::RangeOp op{from, end};
     op.limit = 1;
     op.keys_only = true;
-    ETCFS_TRY(const meta::RangeReply reply, must_range(op));
+    ETCFS_TRY(const meta::RangeReply reply, session.read(op));
     if (reply.kvs.empty()) return false;
     const auto key = keys.parse_freed(reply.kvs[0].key);
     from = reply.kvs[0].key + '\0';
@@ -305,7 +283,7 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
   const std::uint64_t call = ++calls;
   while (dry_up_to < call) {
     Locked lock(claim_mu);
-    ETCFS_CHECK(usable());
+    ETCFS_CHECK(session.usable());
     if (device_wrong) return Reason::kWrongDevice;
     if (try_reserve(blocks)) return {};
     if (my_turn()) reopen();
@@ -329,7 +307,7 @@ Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t h
   if (s.device_wrong) return Reason::kWrongDevice;
   if (!s.try_reserve(blocks + headroom)) ETCFS_CHECK(s.reserve_slow(blocks + headroom, false));
   s.reserved -= headroom;
-  if (s.low()) s.poke();
+  if (s.low()) s.wakeup.signal();
   return {};
 }
 
@@ -377,7 +355,7 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
   if (s.freed_number != 0) ETCFS_CHECK(s.inherit_freed());
   s.forget_shares();
   s.group.emplace(rt::Runtime::current(), "space");
-  s.poked = true;  // claims the first arena
+  s.wakeup.signal();  // claims the first arena
   s.group->spawn([&s] { s.background(); });
   return {};
 }
@@ -390,7 +368,7 @@ void Space::continue_epoch(std::uint64_t generation) {
 
 void Space::restored() {
   impl_->restoring = false;
-  impl_->poke();
+  impl_->wakeup.signal();
 }
 
 void Space::give_back() {
@@ -398,9 +376,8 @@ void Space::give_back() {
   s.rename_freed();
   s.merge_freed();
   s.forget_shares();
-  s.stopping = true;
-  s.poke();
-  s.freed_cond.notify_all();
+  s.session.stop();
+  s.wakeup.signal();
   Locked lock(s.claim_mu);  // a claim under way has been given up or has ended
   if (s.stream.fenced()) return;
   s.rename_freed();

@@ -52,7 +52,7 @@ Result<std::uint64_t> Space::trim() {
 
 Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   Locked lock(claim_mu);
-  ETCFS_CHECK(usable());
+  ETCFS_CHECK(session.usable());
   if (!my_turn()) return 0;  // somebody needs the space now
   if (!find(n)) {
     if (free_by_record(n) != arena_capacity(super, n) || !claimable(n)) return 0;
@@ -67,7 +67,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
     close(arena);
   }
   for (const Time until = rt::now() + kTrimPatience; !may_go(arena); rt::sleep_for(5ms)) {
-    ETCFS_CHECK(usable());
+    ETCFS_CHECK(session.usable());
     if (rt::now() >= until) return 0;
   }
   ETCFS_CHECK(discard_free(arena));

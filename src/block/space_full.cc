@@ -48,7 +48,7 @@ Result<void> count_freed(Space::Impl& s, Revision at, std::uint64_t enough, Free
   meta::RangeOp op{s.keys.all("freed"), meta::prefix_end(s.keys.all("freed"))};
   op.limit = kFreedPage;
   for (meta::PagedRange pages(op); !pages.done() && count.blocks < enough;) {
-    ETCFS_TRY(const meta::RangeReply page, s.must_range(pages.request(), at));
+    ETCFS_TRY(const meta::RangeReply page, s.session.read(pages.request(), at));
     pages.advance(page);
     for (const meta::KeyValue& found : page.kvs) {
       const auto key = s.keys.parse_freed(found.key);
@@ -71,7 +71,7 @@ Result<void> request(Space::Impl& s, std::uint64_t what, const std::map<NodeName
   };
   const Time until = rt::now() + kReplyTimeout;
   while (!std::all_of(nodes.begin(), nodes.end(), replied) && rt::now() < until) {
-    ETCFS_CHECK(s.usable());
+    ETCFS_CHECK(s.session.usable());
     s.news.wait_until(rt::now() + kPollInterval);
   }
   return {};
@@ -80,7 +80,7 @@ Result<void> request(Space::Impl& s, std::uint64_t what, const std::map<NodeName
 }  // namespace
 
 bool Space::Impl::quarantined(const meta::Arena& arena) const {
-  if (arena.owner.empty() || lives(arena.owner, arena.owner_epoch)) return false;
+  if (arena.owner.empty() || session.is_live(arena.owner, arena.owner_epoch)) return false;
   return arena.owner != guard.node() || !proven_dead.contains(arena.owner_epoch);
 }
 
@@ -91,7 +91,7 @@ Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
   const std::string prefix = s.keys.all("arena");
   while (true) {
     const Time at = rt::now();
-    ETCFS_TRY(const meta::RangeReply summaries, s.must_range({prefix, meta::prefix_end(prefix)}));
+    ETCFS_TRY(const meta::RangeReply summaries, s.session.read({prefix, meta::prefix_end(prefix)}));
     s.see_records(summaries, at);
     FreeCount count = count_summaries(s, summaries);
     const Result<void> counted = count_freed(s, summaries.revision, blocks, count);
@@ -115,7 +115,7 @@ Result<void> Space::commit_pending_frees() {
   }
   const Time until = rt::now() + kLocalFreesTimeout;
   while (s.frees_pending() && rt::now() < until) {
-    ETCFS_CHECK(s.usable());
+    ETCFS_CHECK(s.session.usable());
     if (s.hurry) s.hurry();
     rt::sleep_for(kPollInterval);
   }

@@ -26,6 +26,7 @@
 #include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "block/space.h"
+#include "block/space/session.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
@@ -140,7 +141,6 @@ struct Space::Impl {
   void put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange> ranges);
   void add_pending(Pending pending);
   void drain();
-  void poke();
   // After a quarantine, `reserved` may exceed `free`. Then not even 0 blocks are spare.
   bool has_spare(std::uint64_t blocks) const { return free >= reserved + blocks; }
   bool low() const { return !has_spare(watermark); }
@@ -148,14 +148,12 @@ struct Space::Impl {
   void end_guard(std::uint64_t ticket);
 
   // --- space_claim.cc. All block but the first two.
-  Result<void> usable() const;  // kFenced, kShutdown
   bool claimable(ArenaNo n) const;
   bool merges_pending() const;
   Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
   Result<void> refresh_records();
   void see_records(const meta::RangeReply& reply, Time at);  // does not block
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
-  void back_off(Nanos& pause);
   // Under claim_mu. false: there is nothing to claim / somebody else was faster.
   Result<bool> claim_any();
   Result<bool> claim_best(std::set<ArenaNo>& tried);
@@ -168,7 +166,6 @@ struct Space::Impl {
 
   // --- space_share.cc. The first six do not block.
   void learn(const meta::KeyValue& seen, bool deleted);
-  bool lives(const NodeName& node, Epoch epoch) const;
   const std::pair<const NodeName, Asker>* first_asker() const;
   bool my_turn() const;  // nobody has been short for longer than we, or nobody is
   bool all_answered(Revision want, const std::map<NodeName, meta::SpaceAnswer>& heard) const;
@@ -230,6 +227,8 @@ struct Space::Impl {
   const meta::Guard& guard;
   meta::CommitStream& stream;
   const std::shared_ptr<char> alive;  // callbacks of the stream may outlive us
+  SpaceSession session;
+  Wakeup wakeup;
 
   // sizes: they only grow
   meta::Super super;
@@ -266,7 +265,6 @@ struct Space::Impl {
   std::uint64_t freed_number = 0;
 
   // sharing with the others
-  std::function<bool(const NodeName&, Epoch)> is_current;
   std::function<void()> hurry;
   std::function<bool(DeviceRange)> overwriting;
   std::function<bool()> truncating;
@@ -289,7 +287,6 @@ struct Space::Impl {
 
   // claims
   rt::Mutex claim_mu;
-  rt::Condition freed_cond;      // blocks have come back
   std::uint64_t collecting = 0;  // blocks that calls of reserve_slow are gathering arenas for
   std::uint64_t calls = 0;       // of reserve_slow
   std::uint64_t dry_up_to = 0;   // calls up to this one were covered by a search that found nothing
@@ -297,12 +294,10 @@ struct Space::Impl {
 
   // background
   std::optional<rt::Group> group;
-  rt::Condition work;
-  bool poked = false, stopping = false;
   std::unique_ptr<meta::Watch> watch;
   bool watch_lost = false;
-  Time look_at = Time::max();  // there is something to be done then
-  std::uint64_t tick = 1;      // seconds or so
+
+  std::uint64_t tick = 1;  // seconds or so
 };
 
 }  // namespace etcfs::block

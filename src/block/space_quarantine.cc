@@ -22,7 +22,7 @@ void Space::Impl::quarantine(meta::Step& step, Owned& arena) {
   arena.damaged = true;
   if (!arena.closing) close(arena);
   put_summary(step, arena);
-  poke();
+  wakeup.signal();
 }
 
 void Space::Impl::release_damaged() {

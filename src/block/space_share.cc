@@ -47,7 +47,7 @@ void Space::Impl::learn(const meta::KeyValue& seen, bool deleted) {
 Result<void> Space::Impl::load_askers() {
   const meta::RangeOp op{keys.all("gave"), keys.space_news_end()};
   while (true) {
-    ETCFS_TRY(const meta::RangeReply reply, must_range(op));
+    ETCFS_TRY(const meta::RangeReply reply, session.read(op));
     if (reply.revision < news_at) continue;  // the watch was faster
     askers_at = reply.revision;
     askers.clear();
@@ -58,15 +58,10 @@ Result<void> Space::Impl::load_askers() {
   }
 }
 
-bool Space::Impl::lives(const NodeName& node, Epoch epoch) const {
-  if (node == guard.node()) return epoch == guard.epoch();
-  return !is_current || is_current(node, epoch);
-}
-
 const std::pair<const NodeName, Space::Impl::Asker>* Space::Impl::first_asker() const {
   const std::pair<const NodeName, Asker>* first = nullptr;
   for (const auto& asker : askers)
-    if (lives(asker.first, asker.second.epoch) &&
+    if (session.is_live(asker.first, asker.second.epoch) &&
         (!first || asker.second.arrived < first->second.arrived))
       first = &asker;
   return first;
@@ -89,7 +84,7 @@ bool Space::Impl::all_answered(Revision want,
 // Also true where no answer is due: for this node itself, and for an epoch that is over.
 bool Space::Impl::has_answered(const NodeName& node, Epoch epoch, Revision want,
                                const std::map<NodeName, meta::SpaceAnswer>& heard) const {
-  if (node == guard.node() || !lives(node, epoch)) return true;
+  if (node == guard.node() || !session.is_live(node, epoch)) return true;
   const auto answer = heard.find(node);
   return answer != heard.end() && answer->second.epoch == epoch &&
          answer->second.asker == guard.node() && answer->second.want >= want;
@@ -144,7 +139,7 @@ void Space::Impl::withdraw_want() {
   meta::Step step;
   step.erase(keys.space_want(guard.node()));
   withdrawn = stream.append(std::move(step));
-  poke();
+  wakeup.signal();
 }
 
 // Returns when the watch has brought it back, and with it all that came before.
@@ -160,7 +155,7 @@ Result<Revision> Space::Impl::put_want(std::uint64_t blocks) {
   step.put(keys.space_want(guard.node()), encode(meta::SpaceWant{guard.epoch(), blocks}));
   ETCFS_CHECK(stream.wait_committed(stream.append(std::move(step))));
   while (own() <= before) {
-    ETCFS_CHECK(usable());
+    ETCFS_CHECK(session.usable());
     news.wait_until(rt::now() + kHearPause);
   }
   return own();
@@ -170,7 +165,7 @@ Result<Revision> Space::Impl::put_want(std::uint64_t blocks) {
 Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision want, Time until) {
   const Time begun = rt::now();
   while (true) {
-    ETCFS_CHECK(usable());
+    ETCFS_CHECK(session.usable());
     if (device_wrong) return Reason::kWrongDevice;
     if (has_spare(blocks)) return Found::kEnough;
     if (my_turn()) {
@@ -196,7 +191,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
       return Found::kMustAsk;
     }
     if (rt::now() >= until) return Found::kNothing;
-    poke();
+    wakeup.signal();
     ETCFS_CHECK(stream.sync());
     if (has_spare(blocks)) return Found::kEnough;
     news.wait_until(std::min<Time>(until, rt::now() + kHearPause));
@@ -303,7 +298,7 @@ void Space::Impl::serve_asker() {
   }
   Locked lock(claim_mu);  // no claim of ours is under way
   if (coming_back > 0) (void)stream.sync();
-  if (!usable()) return;
+  if (!session.usable()) return;
   bool done = false;
   if (blocks == kWantFrees)
     done = !frees_pending();
@@ -313,7 +308,7 @@ void Space::Impl::serve_asker() {
     done = give_blocks(blocks);
   if (!done && rt::now() < serving_since + kGivePatience) {
     if (hurry) hurry();  // what is promised becomes allocated, what is allocated published
-    look_at = std::min<Time>(look_at, rt::now() + kLook);
+    wakeup.signal_at(rt::now() + kLook);
     return;
   }
   answered = want;
