@@ -23,14 +23,6 @@ bool has_mutation(const meta::Step& step, const std::string& key) {
                      [&](const meta::Mutation& m) { return m.key == key; });
 }
 
-void append_range(std::vector<DeviceRange>& ranges, DeviceRange r) {
-  if (!ranges.empty() && ranges.back().end() == r.block) {
-    ranges.back().blocks += r.blocks;
-  } else {
-    ranges.push_back(r);
-  }
-}
-
 }  // namespace
 
 void set_mutation(meta::Step& step, std::string key, std::optional<std::string> value) {
@@ -50,37 +42,31 @@ Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard&
       stream(stream_in),
       alive(std::make_shared<char>()),
       session(kv, keys, guard, stream),
-      super(std::move(super_in)),
-      device_blocks(super.device_blocks),
-      visible(super.device_blocks),
-      watermark(std::min(kWatermarkBlocks, super.device_blocks / 16)),
-      by_number(super.arenas(), nullptr),
-      records(super.arenas()) {}
+      geometry(std::move(super_in)),
+      watermark(std::min(kWatermarkBlocks, geometry.fs_blocks() / 16)),
+      by_number(geometry.arena_count(), nullptr),
+      records(geometry.arena_count()) {}
 
 Space::Impl::~Impl() {
   if (group) group->kill();
 }
 
 Space::Impl::Owned* Space::Impl::find_block(std::uint64_t block) const {
-  return find(ArenaNo{static_cast<std::uint32_t>(block / super.arena_blocks)});
+  return find(ArenaNo{static_cast<std::uint32_t>(block / geometry.arena_blocks())});
 }
 
 // --- size
 
 void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
-  impl_->device_blocks = device_blocks;
+  impl_->geometry.set_device_blocks(device_blocks);
   impl_->resize(fs_blocks);
 }
 
 void Space::Impl::resize(std::uint64_t fs_blocks) {
-  fs_blocks = std::max(fs_blocks, super.device_blocks);
-  const std::uint64_t now_visible = std::max(visible, std::min(fs_blocks, device_blocks));
-  if (fs_blocks == super.device_blocks && now_visible == visible) return;
-  super.device_blocks = fs_blocks;
-  visible = now_visible;
-  watermark = std::min(kWatermarkBlocks, fs_blocks / 16);
-  by_number.resize(super.arenas(), nullptr);
-  records.resize(super.arenas());
+  if (!geometry.grow(fs_blocks)) return;
+  watermark = std::min(kWatermarkBlocks, geometry.fs_blocks() / 16);
+  by_number.resize(geometry.arena_count(), nullptr);
+  records.resize(geometry.arena_count());
   extend_last();
   dry_until = {};
   wakeup.signal();
@@ -89,7 +75,7 @@ void Space::Impl::resize(std::uint64_t fs_blocks) {
 // The arena that was the last one may be ours, and reach further now.
 void Space::Impl::extend_last() {
   for (auto& [n, arena] : owned) {
-    const std::uint64_t before = arena->map.free_blocks(), blocks = span_here(n).blocks;
+    const std::uint64_t before = arena->map.free_blocks(), blocks = geometry.visible_span(n).blocks;
     if (blocks <= arena->map.span().blocks) continue;
     arena->map.extend(blocks);
     arena->touched.resize(arena->map.chunk_count());
@@ -107,7 +93,7 @@ void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRan
   impl_->overwriting = std::move(overwriting);
 }
 
-void Space::set_device_wrong(bool wrong) { impl_->device_wrong = wrong; }
+void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wrong); }
 
 // --- promises
 
@@ -119,14 +105,14 @@ bool Space::Impl::try_reserve(std::uint64_t blocks) {
 
 Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
-  if (s.device_wrong) return Reason::kWrongDevice;
+  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
   if (!s.try_reserve(blocks)) return s.reserve_slow(blocks, true);
   if (s.low()) s.wakeup.signal();
   return {};
 }
 
 bool Space::reserve_spare(std::uint64_t blocks) {
-  return !impl_->device_wrong && impl_->has_spare(impl_->watermark / 2 + blocks) &&
+  return !impl_->geometry.wrong_device() && impl_->has_spare(impl_->watermark / 2 + blocks) &&
          impl_->try_reserve(blocks);
 }
 
@@ -174,7 +160,7 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
   for (std::uint64_t left = blocks; left > 0;) {
     DeviceRange got;
     Impl::Owned* arena = nullptr;
-    if (near != 0 && near < s.visible) {
+    if (near != 0 && near < s.geometry.visible_blocks()) {
       arena = s.find_block(near);
       if (arena && arena->open() && arena->map.is_free(near)) {
         got = arena->map.take_at(near, left);
@@ -199,7 +185,7 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
 void Space::abandon(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   Impl::Pending pending;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange piece) {
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     Impl::Owned* arena = s.find(n);
     ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
     arena->unpublished -= piece.blocks;
@@ -214,7 +200,7 @@ void Space::abandon(std::span<const DeviceRange> ranges) {
 
 void Space::unallocate(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange piece) {
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     Impl::Owned* arena = s.find(n);
     ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
     arena->map.give_back(piece);  // nobody has ever read them
@@ -256,7 +242,7 @@ void Space::Impl::put_summary(meta::Step& step, const Owned& arena) {
 
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange piece) {
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     Impl::Owned* arena = s.find(n);
     ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
     arena->map.publish(piece);
@@ -325,7 +311,7 @@ void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   std::vector<DeviceRange> dropped;
   std::map<ArenaNo, std::vector<DeviceRange>> foreign;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange piece) {
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     if (Impl::Owned* arena = s.find(n)) {
       s.drop_published(step, *arena, piece, dropped);
     } else {
@@ -337,7 +323,7 @@ void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
 }
 
 void Space::set_unwritten(DeviceRange range, bool unwritten) {
-  impl_->each_piece({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
+  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
     if (Impl::Owned* arena = impl_->find(n)) arena->map.set_unwritten(piece, unwritten);
   });
 }
@@ -351,7 +337,7 @@ std::size_t Space::keys_touched(std::span<const DeviceRange> ranges) const {
   const Impl& s = *impl_;
   std::set<std::pair<ArenaNo, std::uint32_t>> chunks;
   std::set<ArenaNo> arenas;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange piece) {
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     arenas.insert(n);
     const Impl::Owned* arena = s.find(n);
     if (!arena) return;
@@ -409,9 +395,10 @@ Space::ReadGuard::~ReadGuard() { space_.impl_->end_guard(ticket_); }
 // --- what is ours
 
 bool Space::Impl::has(DeviceRange range, bool in_memory) const {
-  bool all = range.blocks > 0 && range.block >= kIdentityBlocks && range.end() <= visible;
+  bool all = range.blocks > 0 && range.block >= kIdentityBlocks &&
+             range.end() <= geometry.visible_blocks();
   if (!all || in_damaged_arena(range)) return false;
-  each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
+  geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
     const Owned* arena = find(n);
     all = all && arena && (!arena->closing || (in_memory && !arena->settled));
   });
@@ -439,7 +426,7 @@ Result<void> GuardedDevice::read(std::uint64_t block, std::span<std::byte> into)
   // Behind the end of the device as it was seen last: another node may use what has been added.
   if (device_.poll_size()) result = device_.read(block << kBlockShift, into);
   if (!result && result.error() == Reason::kInvalid)
-    return block < space_.impl_->super.device_blocks ? Reason::kWrongDevice : Reason::kCorrupt;
+    return block < space_.impl_->geometry.fs_blocks() ? Reason::kWrongDevice : Reason::kCorrupt;
   return result;
 }
 
@@ -451,16 +438,16 @@ Result<void> GuardedDevice::write(std::uint64_t block,
   if (bytes == 0) return {};
   Space::Impl& s = *space_.impl_;
   if (s.stream.fenced()) return Reason::kFenced;
-  if (s.device_wrong) return Reason::kWrongDevice;
+  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
   const DeviceRange range{block, blocks_of(bytes)};
-  ETCFS_ASSERT(range.block >= kIdentityBlocks && range.end() <= s.visible);
+  ETCFS_ASSERT(range.block >= kIdentityBlocks && range.end() <= s.geometry.visible_blocks());
   if (s.in_damaged_arena(range)) return Reason::kIo;
   // Counts the write in its arenas, so that none of them is given back before it has ended.
   struct Counted {
     Space::Impl& s;
     const DeviceRange& range;
     Counted(Space::Impl& impl, const DeviceRange& r) : s(impl), range(r) {
-      s.each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
+      s.geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
         Space::Impl::Owned* arena = s.find(n);
         ETCFS_ASSERT(arena != nullptr);  // I5: outside of own arenas nothing is ever written
         ++arena->writes;
@@ -469,7 +456,7 @@ Result<void> GuardedDevice::write(std::uint64_t block,
     }
     ~Counted() {
       ++s.device_changes;
-      s.each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
+      s.geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
         if (Space::Impl::Owned* arena = s.find(n)) --arena->writes;  // else: left meanwhile
       });
     }

@@ -197,7 +197,7 @@ bool Space::Impl::merge_step(Owned& arena, Inbox& inbox) {
     }
     any = true;
     std::vector<DeviceRange> rest;  // for another step: its put comes back to us by the watch
-    each_piece(*ranges, [&](ArenaNo n, DeviceRange piece) {
+    geometry.for_each_part(*ranges, [&](ArenaNo n, DeviceRange piece) {
       if (n != arena.n || piece.end() > arena.map.span().end()) {
         ETCFS_LOG_ERROR("a record of freed blocks names another arena's", field("key", key),
                         field("block", piece.block));
@@ -322,7 +322,7 @@ void Space::Impl::claim_ahead() {
 void Space::Impl::close_idle() {
   if (restoring) return;
   Locked lock(claim_mu);  // nobody opens them again meanwhile
-  const std::uint64_t keep = std::max(4 * watermark, 2 * super.arena_blocks);
+  const std::uint64_t keep = std::max(4 * watermark, 2 * geometry.arena_blocks());
   std::vector<Owned*> ready;
   for (auto& [n, arena] : owned) {
     Owned& a = *arena;

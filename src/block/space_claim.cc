@@ -41,7 +41,7 @@ void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
     Result<meta::Arena> arena = meta::decode_arena(kv_pair.value);
     if (!arena) {
       report_broken(*n, "the summary does not decode");
-      records[n->v] = {{"?", {}, super.arena_blocks}, kv_pair.mod_revision};
+      records[n->v] = {{"?", {}, geometry.arena_blocks()}, kv_pair.mod_revision};
       continue;
     }
     records[n->v] = {std::move(*arena), kv_pair.mod_revision};
@@ -53,7 +53,7 @@ void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
 // Ours for the taking, as far as the record seen last says.
 bool Space::Impl::claimable(ArenaNo n) const {
   if (n.v >= records.size() || find(n) || leaving.contains(n) || broken.contains(n)) return false;
-  if (span_here(n).blocks < arena_span(super, n).blocks)
+  if (geometry.visible_span(n).blocks < geometry.span(n).blocks)
     return false;  // not all of it is on our device yet
   const meta::Arena& a = records[n.v].arena;
   if (a.owner.empty()) return true;
@@ -132,18 +132,18 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
 // A last, partial arena may have become longer, and been used there, before we have heard of it;
 // what its last owner knew is in `super` by now.
 Result<bool> Space::Impl::whole_here(ArenaNo n) {
-  if (span_here(n).blocks == super.arena_blocks) return true;
+  if (geometry.visible_span(n).blocks == geometry.arena_blocks()) return true;
   ETCFS_TRY(const meta::RangeReply reply, session.read({keys.super(), {}}));
   const auto now = meta::decode_super(reply.kvs.empty() ? "" : reply.kvs[0].value);
   if (!now) return false;
   resize(now->device_blocks);
-  return span_here(n).blocks == arena_span(super, n).blocks;
+  return geometry.visible_span(n).blocks == geometry.span(n).blocks;
 }
 
 // The arena is ours in etcd: nobody but us changes its map from here on.
 Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   inboxes[n] = Inbox{};  // from now on the watch collects
-  auto arena = std::make_unique<Owned>(n, span_here(n));
+  auto arena = std::make_unique<Owned>(n, geometry.visible_span(n));
   const std::string prefix = keys.arena_map(n);
   ETCFS_TRY(const meta::RangeReply maps, session.read({prefix, meta::prefix_end(prefix)}));
   for (const meta::KeyValue& kv_pair : maps.kvs) {
@@ -216,7 +216,7 @@ Result<bool> Space::Impl::claim_best(std::set<ArenaNo>& tried) {
       const std::uint64_t blocks = free_by_record(n);
       if (blocks == 0 || !claimable(n) || tried.contains(n)) continue;
       if (!best || blocks > free_by_record(*best)) best = n;
-      if (blocks == super.arena_blocks) break;
+      if (blocks == geometry.arena_blocks()) break;
     }
     if (!best) return false;
     tried.insert(*best);
@@ -284,7 +284,7 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
   while (dry_up_to < call) {
     Locked lock(claim_mu);
     ETCFS_CHECK(session.usable());
-    if (device_wrong) return Reason::kWrongDevice;
+    if (geometry.wrong_device()) return Reason::kWrongDevice;
     if (try_reserve(blocks)) return {};
     if (my_turn()) reopen();
     if (try_reserve(blocks)) return {};
@@ -304,7 +304,7 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
 
 Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
   Impl& s = *impl_;
-  if (s.device_wrong) return Reason::kWrongDevice;
+  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
   if (!s.try_reserve(blocks + headroom)) ETCFS_CHECK(s.reserve_slow(blocks + headroom, false));
   s.reserved -= headroom;
   if (s.low()) s.wakeup.signal();
@@ -312,7 +312,7 @@ Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t h
 }
 
 std::uint64_t Space::overwrite_reserve() const {
-  return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->super.device_blocks);
+  return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->geometry.fs_blocks());
 }
 
 std::uint64_t Space::unreserved_blocks() const {
@@ -322,7 +322,7 @@ std::uint64_t Space::unreserved_blocks() const {
 Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   std::set<ArenaNo> arenas;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
   Locked lock(s.claim_mu);
   const bool closing = std::any_of(arenas.begin(), arenas.end(), [&](ArenaNo n) {
     const Impl::Owned* arena = s.find(n);
@@ -410,13 +410,13 @@ Result<SpaceTotals> Space::cached_totals() const {
   Impl& s = *impl_;
   if (!s.records_known) return Reason::kUnavailable;
   SpaceTotals t;
-  t.total_blocks = s.super.device_blocks - kIdentityBlocks;
+  t.total_blocks = s.geometry.fs_blocks() - kIdentityBlocks;
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
     if (!s.find(ArenaNo{n})) t.free_blocks += s.free_by_record(ArenaNo{n});
   for (const auto& [n, arena] : s.owned)
     t.free_blocks += arena->map.unpublished_blocks() - arena->unpublished;
   t.free_blocks -= std::min(t.free_blocks, s.reserved);
-  std::uint64_t withheld = overwrite_reserve_blocks(s.super.device_blocks);
+  std::uint64_t withheld = overwrite_reserve_blocks(s.geometry.fs_blocks());
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
     if (!s.find(ArenaNo{n}) && (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
       withheld += s.free_by_record(ArenaNo{n});

@@ -19,7 +19,7 @@ void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
 Result<void> Space::Impl::discard_free(Owned& arena) {
   if (!discard) return Reason::kNotSupported;
   if (stream.fenced()) return Reason::kFenced;
-  if (device_wrong) return Reason::kWrongDevice;
+  if (geometry.wrong_device()) return Reason::kWrongDevice;
   if (arena.damaged) return Reason::kCorrupt;
   ETCFS_ASSERT(arena.map.wholly_free() && arena.writes == 0);
   DeviceRange range = arena.map.span();
@@ -55,7 +55,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   ETCFS_CHECK(session.usable());
   if (!my_turn()) return 0;  // somebody needs the space now
   if (!find(n)) {
-    if (free_by_record(n) != arena_capacity(super, n) || !claimable(n)) return 0;
+    if (free_by_record(n) != geometry.capacity(n) || !claimable(n)) return 0;
     ETCFS_TRY(const bool got, claim(n));
     if (!got) return 0;
   }

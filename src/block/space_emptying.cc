@@ -29,7 +29,7 @@ bool Space::pieces_scarce(std::uint64_t one_in) const {
 // From the emptiest on, as long as what they hold fits into the fullest of the others.
 Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   Impl& s = *impl_;
-  if (s.restoring || s.device_wrong) return 0;
+  if (s.restoring || s.geometry.wrong_device()) return 0;
   Locked lock(s.claim_mu);
   ETCFS_CHECK(s.refresh_records());
   if (!s.my_turn()) return 0;  // somebody needs the space now
@@ -43,7 +43,7 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
     const Impl::Owned* arena = s.find(n);
     if (arena && (arena->closing || arena->map.unwritten_blocks() > 0)) continue;
     if (!arena && !s.claimable(n)) continue;
-    const std::uint64_t capacity = arena_capacity(s.super, n);
+    const std::uint64_t capacity = s.geometry.capacity(n);
     const std::uint64_t used =
         arena ? arena->map.published_blocks() : s.records[i].arena.used_blocks;
     if (used > 0 && used < capacity) partly.push_back({used, capacity - used, n});
@@ -89,7 +89,7 @@ std::uint64_t Space::stop_emptying() {
 
 DeviceRange Space::emptied_part(DeviceRange range) const {
   DeviceRange found;
-  impl_->each_piece({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
+  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
     const Impl::Owned* arena = impl_->find(n);
     if (found.blocks == 0 && arena && arena->emptying) found = piece;
   });

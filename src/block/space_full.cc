@@ -32,12 +32,12 @@ FreeCount count_summaries(const Space::Impl& s, const meta::RangeReply& summarie
   FreeCount count;
   for (std::uint32_t i = 0; i < arenas.size(); ++i) {
     const ArenaNo n{i};
-    const std::uint64_t invisible = arena_span(s.super, n).blocks - s.span_here(n).blocks;
+    const std::uint64_t invisible = s.geometry.span(n).blocks - s.geometry.visible_span(n).blocks;
     count.obtainable.push_back(s.find(n) != nullptr ? !s.find(n)->damaged
                                                     : (invisible == 0 && !s.broken.contains(n) &&
                                                        !s.quarantined(arenas[i])));
     if (!count.obtainable.back()) continue;
-    const std::uint64_t capacity = arena_capacity(s.super, n);
+    const std::uint64_t capacity = s.geometry.capacity(n);
     count.blocks += capacity - std::min(capacity, arenas[i].used_blocks + invisible);
   }
   return count;
@@ -128,7 +128,7 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   ETCFS_CHECK(take_over(ranges));  // also refreshes the records
   std::set<ArenaNo> arenas;
-  s.each_piece(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
+  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
   const Locked lock(s.ask_mu);
   for (const ArenaNo n : arenas) {
     if (n.v >= s.records.size() || s.broken.contains(n)) continue;
@@ -146,7 +146,7 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
 bool Space::has_published(DeviceRange range) const {
   if (!owns(range)) return false;
   bool all = true;
-  impl_->each_piece({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
+  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
     all = all && impl_->find(n)->map.all_published(piece);
   });
   return all;

@@ -26,6 +26,7 @@
 #include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "block/space.h"
+#include "block/space/geometry.h"
 #include "block/space/session.h"
 #include "rt/rt.h"
 
@@ -102,32 +103,12 @@ struct Space::Impl {
   // --- space.cc
   Owned* find(ArenaNo n) const { return n.v < by_number.size() ? by_number[n.v] : nullptr; }
   Owned* find_block(std::uint64_t block) const;
-  // The part of arena n that this node can use.
-  DeviceRange span_here(ArenaNo n) const {
-    DeviceRange span = arena_span(super, n);
-    span.blocks = std::min(span.blocks, visible > span.block ? visible - span.block : 0);
-    return span;
-  }
   std::uint64_t free_by_record(ArenaNo n) const {
-    const std::uint64_t capacity = arena_capacity(super, n);
+    const std::uint64_t capacity = geometry.capacity(n);
     return capacity - std::min(capacity, records[n.v].arena.used_blocks);
   }
   void resize(std::uint64_t fs_blocks);
   void extend_last();
-  // Calls fn(arena number, piece) for the part of each range in each arena.
-  template <class Fn>
-  void each_piece(std::span<const DeviceRange> ranges, Fn fn) const {
-    for (DeviceRange r : ranges) {
-      while (r.blocks > 0) {
-        const std::uint64_t n = r.block / super.arena_blocks;
-        const std::uint64_t most = (n + 1) * super.arena_blocks - r.block;
-        const DeviceRange piece{r.block, std::min(r.blocks, most)};
-        fn(ArenaNo{static_cast<std::uint32_t>(n)}, piece);
-        r.block += piece.blocks;
-        r.blocks -= piece.blocks;
-      }
-    }
-  }
   bool has(DeviceRange range, bool in_memory) const;
   bool try_reserve(std::uint64_t blocks);
   Owned* place(std::uint64_t blocks, DeviceRange& got);
@@ -229,13 +210,10 @@ struct Space::Impl {
   const std::shared_ptr<char> alive;  // callbacks of the stream may outlive us
   SpaceSession session;
   Wakeup wakeup;
+  Geometry geometry;
 
   // sizes: they only grow
-  meta::Super super;
-  std::uint64_t device_blocks;  // our own device
-  std::uint64_t visible;        // of the filesystem, and on our own device
-  std::uint64_t watermark;      // below: claim in the background
-  bool device_wrong = false;
+  std::uint64_t watermark;  // below: claim in the background
   std::uint64_t device_changes = 0;
 
   // arenas

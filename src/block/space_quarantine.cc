@@ -36,7 +36,7 @@ void Space::Impl::release_damaged() {
 
 bool Space::Impl::in_damaged_arena(DeviceRange range) const {
   bool any = false;
-  each_piece({&range, 1}, [&](ArenaNo n, DeviceRange) {
+  geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
     any = any || (find(n) != nullptr && find(n)->damaged);
   });
   return any;
@@ -45,7 +45,7 @@ bool Space::Impl::in_damaged_arena(DeviceRange range) const {
 Result<void> Space::quarantine(ArenaNo n) {
   Impl& s = *impl_;
   if (n.v >= s.records.size()) return Reason::kInvalid;
-  const DeviceRange span = arena_span(s.super, n);
+  const DeviceRange span = s.geometry.span(n);
   if (!s.broken.contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
   if (s.find(n) == nullptr && !s.broken.contains(n)) return Reason::kBusy;
   s.report_broken(n, "a file has blocks that the map shows as free");

@@ -166,7 +166,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
   const Time begun = rt::now();
   while (true) {
     ETCFS_CHECK(session.usable());
-    if (device_wrong) return Reason::kWrongDevice;
+    if (geometry.wrong_device()) return Reason::kWrongDevice;
     if (has_spare(blocks)) return Found::kEnough;
     if (my_turn()) {
       const auto heard = answers;  // before the arenas are read
