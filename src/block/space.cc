@@ -16,7 +16,6 @@ namespace etcfs::block {
 namespace {
 
 using log::field;
-constexpr std::uint64_t kWatermarkBlocks = 16 * 1024;  // 64 MiB
 
 bool has_mutation(const meta::Step& step, const std::string& key) {
   return std::any_of(step.mutations.begin(), step.mutations.end(),
@@ -43,16 +42,11 @@ Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard&
       alive(std::make_shared<char>()),
       session(kv, keys, guard, stream),
       geometry(std::move(super_in)),
-      watermark(std::min(kWatermarkBlocks, geometry.fs_blocks() / 16)),
-      by_number(geometry.arena_count(), nullptr),
+
       records(geometry.arena_count()) {}
 
 Space::Impl::~Impl() {
   if (group) group->kill();
-}
-
-Space::Impl::Owned* Space::Impl::find_block(std::uint64_t block) const {
-  return find(ArenaNo{static_cast<std::uint32_t>(block / geometry.arena_blocks())});
 }
 
 // --- size
@@ -64,23 +58,11 @@ void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
 
 void Space::Impl::resize(std::uint64_t fs_blocks) {
   if (!geometry.grow(fs_blocks)) return;
-  watermark = std::min(kWatermarkBlocks, geometry.fs_blocks() / 16);
-  by_number.resize(geometry.arena_count(), nullptr);
+
   records.resize(geometry.arena_count());
-  extend_last();
+  allocator.follow_growth();
   dry_until = {};
   wakeup.signal();
-}
-
-// The arena that was the last one may be ours, and reach further now.
-void Space::Impl::extend_last() {
-  for (auto& [n, arena] : owned) {
-    const std::uint64_t before = arena->map.free_blocks(), blocks = geometry.visible_span(n).blocks;
-    if (blocks <= arena->map.span().blocks) continue;
-    arena->map.extend(blocks);
-    arena->touched.resize(arena->map.chunk_count());
-    if (!arena->closing) free += arena->map.free_blocks() - before;
-  }
 }
 
 void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
@@ -97,136 +79,56 @@ void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wron
 
 // --- promises
 
-bool Space::Impl::try_reserve(std::uint64_t blocks) {
-  if (!has_spare(blocks)) return false;
-  reserved += blocks;
-  return true;
-}
-
 Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
   if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.try_reserve(blocks)) return s.reserve_slow(blocks, true);
-  if (s.low()) s.wakeup.signal();
+  if (!s.allocator.try_reserve(blocks)) return s.reserve_slow(blocks, true);
+  if (s.allocator.running_low()) s.wakeup.signal();
   return {};
 }
 
 bool Space::reserve_spare(std::uint64_t blocks) {
-  return !impl_->geometry.wrong_device() && impl_->has_spare(impl_->watermark / 2 + blocks) &&
-         impl_->try_reserve(blocks);
+  BlockAllocator& allocator = impl_->allocator;
+  return !impl_->geometry.wrong_device() &&
+         allocator.has_spare(allocator.low_watermark() / 2 + blocks) &&
+         allocator.try_reserve(blocks);
 }
 
-void Space::unreserve(std::uint64_t blocks) {
-  ETCFS_ASSERT(blocks <= impl_->reserved);
-  impl_->reserved -= blocks;
-}
+void Space::unreserve(std::uint64_t blocks) { impl_->allocator.unreserve(blocks); }
 
 // --- allocation
 
-// One piece of at most `blocks`, exact where there is such a run. Some arena has a free block.
-Space::Impl::Owned* Space::Impl::place(std::uint64_t blocks, DeviceRange& got) {
-  const auto usable = [](const Owned& a) { return a.open() && a.map.free_blocks() > 0; };
-  const auto exact = [&](Owned& a) {
-    if (!usable(a)) return false;
-    got = a.map.take_run(blocks);
-    return got.blocks > 0;
-  };
-  if (current && exact(*current)) return current;
-  for (bool fresh : {false, true}) {  // wholly free arenas stay so while others will do
-    for (auto& [n, arena] : owned) {
-      if (arena.get() == current || arena->map.wholly_free() != fresh) continue;
-      if (exact(*arena)) return current = arena.get();
-    }
-  }
-  Owned* best = nullptr;
-  for (auto& [n, arena] : owned) {
-    if (!usable(*arena)) continue;
-    if (!best || arena->map.run_bound() > best->map.run_bound()) best = arena.get();
-  }
-  if (!best) {  // there is no room elsewhere: nothing is emptied any more
-    bool any = false;
-    for (auto& [n, arena] : owned) any = std::exchange(arena->emptying, false) || any;
-    ETCFS_ASSERT(any);
-    return place(blocks, got);
-  }
-  got = best->map.take_longest(blocks);
-  return current = best;
-}
-
 std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t near) {
-  Impl& s = *impl_;
-  ETCFS_ASSERT(blocks > 0 && blocks <= s.reserved && s.reserved <= s.free);
-  std::vector<DeviceRange> out;
-  for (std::uint64_t left = blocks; left > 0;) {
-    DeviceRange got;
-    Impl::Owned* arena = nullptr;
-    if (near != 0 && near < s.geometry.visible_blocks()) {
-      arena = s.find_block(near);
-      if (arena && arena->open() && arena->map.is_free(near)) {
-        got = arena->map.take_at(near, left);
-      } else {
-        arena = nullptr;
-      }
-    }
-    if (!arena) arena = s.place(left, got);
-    near = got.end();  // may go on in the next arena
-    arena->unpublished += got.blocks;
-    arena->used_at = s.tick;
-    left -= got.blocks;
-    append_range(out, got);
-  }
-  s.reserved -= blocks;
-  s.free -= blocks;
-  s.unpublished += blocks;
-  if (s.low()) s.wakeup.signal();
-  return out;
+  std::vector<DeviceRange> ranges = impl_->allocator.allocate(blocks, near);
+  impl_->wake_if_low();
+  return ranges;
 }
 
 void Space::abandon(std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   Impl::Pending pending;
-  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    Impl::Owned* arena = s.find(n);
-    ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
-    arena->unpublished -= piece.blocks;
-    s.unpublished -= piece.blocks;
-    arena->coming_back += piece.blocks;
-    s.coming_back += piece.blocks;
-    arena->used_at = s.tick;
+  s.geometry.for_each_part(ranges, [&](ArenaNo, DeviceRange piece) {
+    s.allocator.abandon(piece);
     pending.ranges.push_back(piece);
   });
   if (!pending.ranges.empty()) s.add_pending(std::move(pending));
 }
 
-void Space::unallocate(std::span<const DeviceRange> ranges) {
-  Impl& s = *impl_;
-  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    Impl::Owned* arena = s.find(n);
-    ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
-    arena->map.give_back(piece);  // nobody has ever read them
-    arena->unpublished -= piece.blocks;
-    s.unpublished -= piece.blocks;
-    if (!arena->closing)
-      s.free += piece.blocks;
-    else if (!arena->damaged)
-      s.reopen(*arena);
-    s.reserved += piece.blocks;
-  });
-}
+void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.unallocate(ranges); }
 
 // --- steps
 
 // The map of the chunks that `changed` touches, as the step will leave it.
-void Space::Impl::put_map(meta::Step& step, Owned& arena, DeviceRange changed) {
+void Space::Impl::put_map(meta::Step& step, const OwnedArena& arena, DeviceRange changed) {
   const std::uint32_t last = arena.map.chunk_of(changed.end() - 1);
   for (std::uint32_t c = arena.map.chunk_of(changed.block); c <= last; ++c) {
-    std::string key = keys.amap(arena.n, c);
+    std::string key = keys.amap(arena.number, c);
     // A step that got this chunk earlier must have been appended by now, or be this one: the values
     // are whole maps, so steps that are appended in another order than they were filled lose
     // changes.
     const StepNo at = stream.last_appended();
-    ETCFS_ASSERT(arena.touched[c].v != at.v + 1 || has_mutation(step, key));
-    arena.touched[c] = StepNo{at.v + 1};
+    ETCFS_ASSERT(touched[key].v != at.v + 1 || has_mutation(step, key));
+    touched[key] = StepNo{at.v + 1};
     if (arena.map.chunk_empty(c)) {
       set_mutation(step, std::move(key), std::nullopt);
     } else {
@@ -235,33 +137,29 @@ void Space::Impl::put_map(meta::Step& step, Owned& arena, DeviceRange changed) {
   }
 }
 
-void Space::Impl::put_summary(meta::Step& step, const Owned& arena) {
-  set_mutation(step, keys.arena(arena.n),
+void Space::Impl::put_summary(meta::Step& step, const OwnedArena& arena) {
+  set_mutation(step, keys.arena(arena.number),
                meta::encode(meta::Arena{guard.node(), guard.epoch(), arena.summary()}));
 }
 
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
   Impl& s = *impl_;
   s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    Impl::Owned* arena = s.find(n);
-    ETCFS_ASSERT(arena && arena->unpublished >= piece.blocks);
-    arena->map.publish(piece);
-    arena->unpublished -= piece.blocks;
-    s.unpublished -= piece.blocks;
-    arena->used_at = s.tick;
+    const OwnedArena* arena = s.allocator.find(n);
+    s.allocator.publish(piece);
     s.put_map(step, *arena, piece);
     s.put_summary(step, *arena);
   });
 }
 
-void Space::Impl::drop_published(meta::Step& step, Owned& arena, DeviceRange piece,
+void Space::Impl::drop_published(meta::Step& step, const OwnedArena& arena, DeviceRange piece,
                                  std::vector<DeviceRange>& dropped) {
-  if (piece.end() > arena.map.span().end() || !arena.map.all_published(piece)) {
+  if (!allocator.unpublish(piece)) {
     // From a record that contradicts the map: what is not published must not be freed a second
     // time. Said once the step has committed: a node that has been fenced and does not know it yet
     // sees what others have made of its files since.
     step.on_commit = [this, token = std::weak_ptr<char>(alive), before = std::move(step.on_commit),
-                      n = arena.n, piece] {
+                      n = arena.number, piece] {
       if (before) before();
       ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", field("arena", n.v),
                       field("block", piece.block), field("blocks", piece.blocks));
@@ -270,10 +168,7 @@ void Space::Impl::drop_published(meta::Step& step, Owned& arena, DeviceRange pie
     quarantine(step, arena);
     return;
   }
-  arena.map.unpublish(piece);
-  arena.coming_back += piece.blocks;
-  coming_back += piece.blocks;
-  arena.used_at = tick;
+
   put_map(step, arena, piece);
   put_summary(step, arena);
   dropped.push_back(piece);
@@ -312,7 +207,7 @@ void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
   std::vector<DeviceRange> dropped;
   std::map<ArenaNo, std::vector<DeviceRange>> foreign;
   s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    if (Impl::Owned* arena = s.find(n)) {
+    if (const OwnedArena* arena = s.allocator.find(n)) {
       s.drop_published(step, *arena, piece, dropped);
     } else {
       append_range(foreign[n], piece);
@@ -323,9 +218,7 @@ void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
 }
 
 void Space::set_unwritten(DeviceRange range, bool unwritten) {
-  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
-    if (Impl::Owned* arena = impl_->find(n)) arena->map.set_unwritten(piece, unwritten);
-  });
+  impl_->allocator.set_unwritten(range, unwritten);
 }
 
 void Space::note_unwritten(std::span<const meta::Extent> extents) {
@@ -339,7 +232,7 @@ std::size_t Space::keys_touched(std::span<const DeviceRange> ranges) const {
   std::set<ArenaNo> arenas;
   s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
     arenas.insert(n);
-    const Impl::Owned* arena = s.find(n);
+    const OwnedArena* arena = s.allocator.find(n);
     if (!arena) return;
     const std::uint32_t last = arena->map.chunk_of(piece.end() - 1);
     for (std::uint32_t c = arena->map.chunk_of(piece.block); c <= last; ++c) chunks.insert({n, c});
@@ -360,14 +253,10 @@ void Space::Impl::drain() {
     Pending p = std::move(pending.front());
     pending.pop_front();
     for (DeviceRange r : p.ranges) {
-      Owned* arena = find_block(r.block);
+      const OwnedArena* arena = allocator.find(geometry.arena_of(r.block));
       if (!arena && session.stopped())
         continue;  // given back at leave, the free being in an earlier step
-      ETCFS_ASSERT(arena && arena->coming_back >= r.blocks);
-      arena->map.give_back(r);
-      arena->coming_back -= r.blocks;
-      coming_back -= r.blocks;
-      if (!arena->closing) free += r.blocks;
+      allocator.reclaim(r);
     }
     if (p.held_freed) {
       renames.push_back(std::move(*p.held_freed));
@@ -394,23 +283,21 @@ Space::ReadGuard::~ReadGuard() { space_.impl_->end_guard(ticket_); }
 
 // --- what is ours
 
-bool Space::Impl::has(DeviceRange range, bool in_memory) const {
-  bool all = range.blocks > 0 && range.block >= kIdentityBlocks &&
-             range.end() <= geometry.visible_blocks();
-  if (!all || in_damaged_arena(range)) return false;
-  geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
-    const Owned* arena = find(n);
-    all = all && arena && (!arena->closing || (in_memory && !arena->settled));
-  });
-  return all;
+bool Space::owns(DeviceRange range) const {
+  return impl_->allocator.may_overwrite(range, BlockAllocator::Data::kNew);
 }
-bool Space::owns(DeviceRange range) const { return impl_->has(range, false); }
-bool Space::may_write(DeviceRange range) const { return impl_->has(range, true); }
+bool Space::may_write(DeviceRange range) const {
+  return impl_->allocator.may_overwrite(range, BlockAllocator::Data::kBuffered);
+}
 
-std::uint64_t Space::reserved_blocks() const { return impl_->reserved; }
-std::uint64_t Space::allocated_unpublished_blocks() const { return impl_->unpublished; }
-std::uint64_t Space::device_changes() const { return impl_->device_changes; }
-std::size_t Space::owned_arenas() const { return impl_->owned.size(); }
+std::uint64_t Space::reserved_blocks() const { return impl_->allocator.reserved_blocks(); }
+std::uint64_t Space::allocated_unpublished_blocks() const {
+  return impl_->allocator.unpublished_blocks();
+}
+std::uint64_t Space::device_changes() const {
+  return impl_->device_changes + impl_->allocator.completed_writes();
+}
+std::size_t Space::owned_arenas() const { return impl_->allocator.arenas().size(); }
 
 Space::Space(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
              meta::CommitStream& stream, meta::Super super)
@@ -437,31 +324,35 @@ Result<void> GuardedDevice::write(std::uint64_t block,
   for (const auto& p : pieces) bytes += p.size();
   if (bytes == 0) return {};
   Space::Impl& s = *space_.impl_;
-  if (s.stream.fenced()) return Reason::kFenced;
+  if (s.session.stream().fenced()) return Reason::kFenced;
   if (s.geometry.wrong_device()) return Reason::kWrongDevice;
   const DeviceRange range{block, blocks_of(bytes)};
   ETCFS_ASSERT(range.block >= kIdentityBlocks && range.end() <= s.geometry.visible_blocks());
-  if (s.in_damaged_arena(range)) return Reason::kIo;
-  // Counts the write in its arenas, so that none of them is given back before it has ended.
-  struct Counted {
-    Space::Impl& s;
-    const DeviceRange& range;
-    Counted(Space::Impl& impl, const DeviceRange& r) : s(impl), range(r) {
-      s.geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
-        Space::Impl::Owned* arena = s.find(n);
-        ETCFS_ASSERT(arena != nullptr);  // I5: outside of own arenas nothing is ever written
-        ++arena->writes;
-        arena->used_at = s.tick;
-      });
-    }
-    ~Counted() {
-      ++s.device_changes;
-      s.geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
-        if (Space::Impl::Owned* arena = s.find(n)) --arena->writes;  // else: left meanwhile
-      });
-    }
-  } counted(s, range);
+  if (s.allocator.is_damaged(range)) return Reason::kIo;
+  s.allocator.begin_write(range);
+  const struct InFlight {
+    BlockAllocator& allocator;
+    DeviceRange range;
+    ~InFlight() { allocator.end_write(range); }
+  } in_flight{s.allocator, range};
   return device_.write(block << kBlockShift, pieces, options);
+}
+
+bool Space::has_published(DeviceRange range) const {
+  return owns(range) && impl_->allocator.is_published(range);
+}
+
+std::uint64_t Space::unreserved_blocks() const { return impl_->allocator.spare_blocks(); }
+
+std::uint64_t Space::stop_emptying() { return impl_->allocator.stop_evacuating(); }
+
+DeviceRange Space::emptied_part(DeviceRange range) const {
+  DeviceRange found;
+  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
+    const OwnedArena* arena = impl_->allocator.find(n);
+    if (found.blocks == 0 && arena && arena->evacuating) found = part;
+  });
+  return found;
 }
 
 }  // namespace etcfs::block

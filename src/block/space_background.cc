@@ -65,7 +65,7 @@ void Space::Impl::background() {
     claim_ahead();
     if (rt::now() < next_tick) continue;
     next_tick = rt::now() + kTick;
-    ++tick;
+    allocator.tick();
     check_freed_epochs();
     close_idle();
   }
@@ -165,18 +165,18 @@ Result<void> Space::Impl::inherit_freed() {
 void Space::Impl::merge_freed() {
   // claim_mu keeps re-reads and loads of inboxes out.
   Locked lock(claim_mu);
-  for (auto& [n, arena] : owned) {
+  for (auto& [n, arena] : allocator.arenas()) {
     while (true) {
       const auto it = inboxes.find(n);
       if (it == inboxes.end() || it->second.loading || it->second.keys.empty()) break;
       if (!stream.wait_room() || !session.usable()) return;
-      if (!merge_step(*arena, it->second)) break;
+      if (!merge_step(arena, it->second)) break;
     }
   }
 }
 
 // One step that merges as many keys as fit. false: nothing was left to merge.
-bool Space::Impl::merge_step(Owned& arena, Inbox& inbox) {
+bool Space::Impl::merge_step(const OwnedArena& arena, Inbox& inbox) {
   const std::size_t most = std::min(kMergeKeys, stream.limits().txn_ops - 8);
   meta::Step step;
   std::vector<DeviceRange> dropped;
@@ -198,7 +198,7 @@ bool Space::Impl::merge_step(Owned& arena, Inbox& inbox) {
     any = true;
     std::vector<DeviceRange> rest;  // for another step: its put comes back to us by the watch
     geometry.for_each_part(*ranges, [&](ArenaNo n, DeviceRange piece) {
-      if (n != arena.n || piece.end() > arena.map.span().end()) {
+      if (n != arena.number || piece.end() > arena.map.span().end()) {
         ETCFS_LOG_ERROR("a record of freed blocks names another arena's", field("key", key),
                         field("block", piece.block));
         return;
@@ -305,11 +305,11 @@ Result<void> Space::Impl::look_behind() {
 }
 
 void Space::Impl::claim_ahead() {
-  while (low() && dry_until <= rt::now()) {
+  while (allocator.running_low() && dry_until <= rt::now()) {
     Locked lock(claim_mu);
-    if (!low() || !my_turn()) return;
-    reopen();
-    if (!low()) return;
+    if (!allocator.running_low() || !my_turn()) return;
+    allocator.reopen_all();
+    if (!allocator.running_low()) return;
     const Result<bool> got = claim_any();
     if (!session.usable()) return;
     if (!got || !*got) dry_until = rt::now() + kDryPause;
@@ -322,51 +322,37 @@ void Space::Impl::claim_ahead() {
 void Space::Impl::close_idle() {
   if (restoring) return;
   Locked lock(claim_mu);  // nobody opens them again meanwhile
-  const std::uint64_t keep = std::max(4 * watermark, 2 * geometry.arena_blocks());
-  std::vector<Owned*> ready;
-  for (auto& [n, arena] : owned) {
-    Owned& a = *arena;
+  const std::uint64_t keep = std::max(4 * allocator.low_watermark(), 2 * geometry.arena_blocks());
+  std::vector<const OwnedArena*> ready;
+  for (auto& [n, arena] : allocator.arenas()) {
+    const OwnedArena& a = arena;
     const bool quiet =
-        a.unpublished == 0 && a.coming_back == 0 && a.writes == 0 && a.map.unwritten_blocks() == 0;
+        a.unpublished == 0 && a.pending == 0 && a.writes == 0 && a.map.unwritten_blocks() == 0;
     const std::uint64_t blocks = a.map.free_blocks();
-    if (a.open() && quiet && &a != current && a.used_at + kIdleTicks < tick &&
-        blocks >= a.map.capacity() / 8 && has_spare(keep + collecting + blocks))
-      close(a);
+    if (a.takes_allocations() && quiet && !allocator.is_current(a) &&
+        allocator.idle_ticks(a) > kIdleTicks && blocks >= a.map.capacity() / 8 &&
+        allocator.has_spare(keep + collecting + blocks))
+      allocator.close(n);
     if (may_go(a)) ready.push_back(&a);
   }
   if (stream.fenced()) return;
-  for (Owned* a : ready) {
+  for (const OwnedArena* a : ready) {
     if (!may_go(*a)) continue;  // the discard of another has taken its time
     if (a->map.wholly_free()) (void)discard_free(*a);
     if (may_go(*a)) append_give_back(*a);
   }
 }
 
-void Space::Impl::reopen() {
-  for (auto& [n, arena] : owned)
-    if (arena->closing && !arena->damaged) reopen(*arena);
-}
-
-void Space::Impl::reopen(Owned& arena) {
-  arena.closing = false;
-  free += arena.map.free_blocks();
-}
-
-void Space::Impl::append_give_back(Owned& arena) {
-  const ArenaNo n = arena.n;
+void Space::Impl::append_give_back(const OwnedArena& arena) {
+  const ArenaNo n = arena.number;
   if (arena.writes != 0 || arena.unpublished != 0)
     ETCFS_LOG_WARN("an arena is left with allocations that were never published",
                    field("arena", n.v), field("writes", arena.writes),
                    field("unpublished", arena.unpublished));
   const std::uint64_t used = arena.summary();
   const bool writing = arena.writes != 0;  // then nobody else may have it
-  if (!arena.closing) free -= arena.map.free_blocks();
-  coming_back -= arena.coming_back;
-  unpublished -= arena.unpublished;
-  if (current == &arena) current = nullptr;
-  by_number[n.v] = nullptr;
+  allocator.remove(n);
   inboxes.erase(n);
-  owned.erase(n);
   records[n.v].arena = {{}, {}, used};
   if (!writing) append_unowned(n, used);
 }

@@ -52,7 +52,8 @@ void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
 
 // Ours for the taking, as far as the record seen last says.
 bool Space::Impl::claimable(ArenaNo n) const {
-  if (n.v >= records.size() || find(n) || leaving.contains(n) || broken.contains(n)) return false;
+  if (n.v >= records.size() || allocator.find(n) || leaving.contains(n) || broken.contains(n))
+    return false;
   if (geometry.visible_span(n).blocks < geometry.span(n).blocks)
     return false;  // not all of it is on our device yet
   const meta::Arena& a = records[n.v].arena;
@@ -125,7 +126,8 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
     append_unowned(n, summary);
     return false;
   }
-  ETCFS_LOG_DEBUG("arena claimed", field("arena", n.v), field("free", find(n)->map.free_blocks()));
+  ETCFS_LOG_DEBUG("arena claimed", field("arena", n.v),
+                  field("free", allocator.find(n)->map.free_blocks()));
   return true;
 }
 
@@ -143,27 +145,22 @@ Result<bool> Space::Impl::whole_here(ArenaNo n) {
 // The arena is ours in etcd: nobody but us changes its map from here on.
 Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   inboxes[n] = Inbox{};  // from now on the watch collects
-  auto arena = std::make_unique<Owned>(n, geometry.visible_span(n));
+  ArenaMap map(geometry.visible_span(n));
   const std::string prefix = keys.arena_map(n);
   ETCFS_TRY(const meta::RangeReply maps, session.read({prefix, meta::prefix_end(prefix)}));
   for (const meta::KeyValue& kv_pair : maps.kvs) {
     const auto key = keys.parse_amap(kv_pair.key);
     if (!key) return Reason::kCorrupt;
     ETCFS_TRY(const std::string bits, meta::decode_amap(kv_pair.value));
-    ETCFS_CHECK(arena->map.load_chunk(key->chunk, bits));
+    ETCFS_CHECK(map.load_chunk(key->chunk, bits));
   }
   ETCFS_CHECK(load_freed(n));
-  if (arena->map.published_blocks() != summary_used) {
+  if (map.published_blocks() != summary_used) {
     report_broken(n, fmt::format("the summary counts {} used blocks, the map {}", summary_used,
-                                 arena->map.published_blocks()));
+                                 map.published_blocks()));
     return Reason::kCorrupt;
   }
-  arena->used_at = tick;
-  arena->claimed_at = rt::now();
-  free += arena->map.free_blocks();
-  by_number[n.v] = arena.get();
-  owned[n] = std::move(arena);
-  extend_last();  // the device may have grown while we loaded
+  allocator.add(n, std::move(map), rt::now());
   wanted.erase(n);
   if (merges_pending()) wakeup.signal();
   return {};
@@ -266,7 +263,7 @@ Result<bool> Space::Impl::claim_any() {
 
 bool Space::Impl::merges_pending() const {
   for (const auto& [n, inbox] : inboxes)
-    if (find(n) && !inbox.loading && !inbox.keys.empty()) return true;
+    if (allocator.find(n) && !inbox.loading && !inbox.keys.empty()) return true;
   return false;
 }
 
@@ -285,38 +282,35 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
     Locked lock(claim_mu);
     ETCFS_CHECK(session.usable());
     if (geometry.wrong_device()) return Reason::kWrongDevice;
-    if (try_reserve(blocks)) return {};
-    if (my_turn()) reopen();
-    if (try_reserve(blocks)) return {};
+    if (allocator.try_reserve(blocks)) return {};
+    if (my_turn()) allocator.reopen_all();
+    if (allocator.try_reserve(blocks)) return {};
     const std::uint64_t covered = calls;
     ETCFS_TRY(const bool got, claim_any());
     if (!got) dry_up_to = covered;
   }
-  if (!may_ask) return try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
+  if (!may_ask) return allocator.try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
   Locked lock(ask_mu);
-  if (try_reserve(blocks)) return {};
+  if (allocator.try_reserve(blocks)) return {};
   if (asked_up_to >= call) return Reason::kNoSpace;
   const std::uint64_t covered = calls;
   ETCFS_TRY(const bool enough, ask(blocks));
   if (!enough) asked_up_to = covered;
-  return try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
+  return allocator.try_reserve(blocks) ? Result<void>() : Reason::kNoSpace;
 }
 
 Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
   Impl& s = *impl_;
   if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.try_reserve(blocks + headroom)) ETCFS_CHECK(s.reserve_slow(blocks + headroom, false));
-  s.reserved -= headroom;
-  if (s.low()) s.wakeup.signal();
+  if (!s.allocator.try_reserve(blocks + headroom))
+    ETCFS_CHECK(s.reserve_slow(blocks + headroom, false));
+  s.allocator.unreserve(headroom);
+  if (s.allocator.running_low()) s.wakeup.signal();
   return {};
 }
 
 std::uint64_t Space::overwrite_reserve() const {
   return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->geometry.fs_blocks());
-}
-
-std::uint64_t Space::unreserved_blocks() const {
-  return impl_->free - std::min(impl_->free, impl_->reserved);
 }
 
 Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
@@ -325,11 +319,11 @@ Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange) { arenas.insert(n); });
   Locked lock(s.claim_mu);
   const bool closing = std::any_of(arenas.begin(), arenas.end(), [&](ArenaNo n) {
-    const Impl::Owned* arena = s.find(n);
-    return arena && arena->closing && !arena->damaged;
+    const OwnedArena* arena = s.allocator.find(n);
+    return arena && arena->closed() && !arena->damaged;
   });
-  if (closing) s.reopen();
-  std::erase_if(arenas, [&](ArenaNo n) { return s.find(n) != nullptr; });
+  if (closing) s.allocator.reopen_all();
+  std::erase_if(arenas, [&](ArenaNo n) { return s.allocator.find(n) != nullptr; });
   if (arenas.empty()) return closing;
   ETCFS_CHECK(s.refresh_records());
   bool any = closing;
@@ -381,8 +375,8 @@ void Space::give_back() {
   Locked lock(s.claim_mu);  // a claim under way has been given up or has ended
   if (s.stream.fenced()) return;
   s.rename_freed();
-  while (!s.owned.empty()) {
-    Impl::Owned& arena = *s.owned.begin()->second;
+  while (!s.allocator.arenas().empty()) {
+    const OwnedArena& arena = s.allocator.arenas().begin()->second;
     if (arena.map.wholly_free()) (void)s.discard_free(arena);
     s.append_give_back(arena);
   }
@@ -412,16 +406,17 @@ Result<SpaceTotals> Space::cached_totals() const {
   SpaceTotals t;
   t.total_blocks = s.geometry.fs_blocks() - kIdentityBlocks;
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
-    if (!s.find(ArenaNo{n})) t.free_blocks += s.free_by_record(ArenaNo{n});
-  for (const auto& [n, arena] : s.owned)
-    t.free_blocks += arena->map.unpublished_blocks() - arena->unpublished;
-  t.free_blocks -= std::min(t.free_blocks, s.reserved);
+    if (!s.allocator.find(ArenaNo{n})) t.free_blocks += s.free_by_record(ArenaNo{n});
+  for (const auto& [n, arena] : s.allocator.arenas())
+    t.free_blocks += arena.map.unpublished_blocks() - arena.unpublished;
+  t.free_blocks -= std::min(t.free_blocks, s.allocator.reserved_blocks());
   std::uint64_t withheld = overwrite_reserve_blocks(s.geometry.fs_blocks());
   for (std::uint32_t n = 0; n < s.records.size(); ++n)
-    if (!s.find(ArenaNo{n}) && (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
+    if (!s.allocator.find(ArenaNo{n}) &&
+        (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
       withheld += s.free_by_record(ArenaNo{n});
-  for (const auto& [n, arena] : s.owned)
-    if (arena->damaged) withheld += arena->map.unpublished_blocks() - arena->unpublished;
+  for (const auto& [n, arena] : s.allocator.arenas())
+    if (arena.damaged) withheld += arena.map.unpublished_blocks() - arena.unpublished;
   t.available_blocks = t.free_blocks - std::min(t.free_blocks, withheld);
   return t;
 }

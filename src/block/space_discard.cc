@@ -16,7 +16,7 @@ void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
 }
 
 // A device that cannot do it is not asked again.
-Result<void> Space::Impl::discard_free(Owned& arena) {
+Result<void> Space::Impl::discard_free(const OwnedArena& arena) {
   if (!discard) return Reason::kNotSupported;
   if (stream.fenced()) return Reason::kFenced;
   if (geometry.wrong_device()) return Reason::kWrongDevice;
@@ -54,17 +54,17 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   Locked lock(claim_mu);
   ETCFS_CHECK(session.usable());
   if (!my_turn()) return 0;  // somebody needs the space now
-  if (!find(n)) {
+  if (!allocator.find(n)) {
     if (free_by_record(n) != geometry.capacity(n) || !claimable(n)) return 0;
     ETCFS_TRY(const bool got, claim(n));
     if (!got) return 0;
   }
-  Owned& arena = *find(n);
+  const OwnedArena& arena = *allocator.find(n);
   const std::uint64_t blocks = arena.map.free_blocks();
   if (arena.damaged || !arena.map.wholly_free()) return 0;
-  if (!arena.closing) {
-    if (!has_spare(blocks)) return 0;
-    close(arena);
+  if (!arena.closed()) {
+    if (!allocator.has_spare(blocks)) return 0;
+    allocator.close(n);
   }
   for (const Time until = rt::now() + kTrimPatience; !may_go(arena); rt::sleep_for(5ms)) {
     ETCFS_CHECK(session.usable());

@@ -18,7 +18,7 @@ bool Space::pieces_scarce(std::uint64_t one_in) const {
   const Impl& s = *impl_;
   std::uint64_t whole = 0;
   for (std::uint32_t n = 0; n < s.records.size(); ++n) {
-    const Impl::Owned* arena = s.find(ArenaNo{n});
+    const OwnedArena* arena = s.allocator.find(ArenaNo{n});
     if (arena ? arena->map.wholly_free()
               : s.records[n].arena.owner.empty() && s.records[n].arena.used_blocks == 0)
       ++whole;
@@ -40,8 +40,8 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   std::vector<Candidate> partly;
   for (std::uint32_t i = 0; i < s.records.size(); ++i) {
     const ArenaNo n{i};
-    const Impl::Owned* arena = s.find(n);
-    if (arena && (arena->closing || arena->map.unwritten_blocks() > 0)) continue;
+    const OwnedArena* arena = s.allocator.find(n);
+    if (arena && (arena->closed() || arena->map.unwritten_blocks() > 0)) continue;
     if (!arena && !s.claimable(n)) continue;
     const std::uint64_t capacity = s.geometry.capacity(n);
     const std::uint64_t used =
@@ -64,36 +64,20 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   }
   if (todo.empty()) return 0;
   // Each claim takes its time, and what was seen before it may be old.
-  const auto own = [&s](ArenaNo n) -> Result<Impl::Owned*> {
-    if (!s.find(n) && s.my_turn() && s.claimable(n)) ETCFS_CHECK(s.claim(n));
-    return s.find(n);
+  const auto own = [&s](ArenaNo n) -> Result<const OwnedArena*> {
+    if (!s.allocator.find(n) && s.my_turn() && s.claimable(n)) ETCFS_CHECK(s.claim(n));
+    return s.allocator.find(n);
   };
   for (std::size_t i = receivers; i < partly.size(); ++i) ETCFS_CHECK(own(partly[i].n));
   std::uint64_t chosen = 0;
   for (const ArenaNo n : todo) {
-    ETCFS_TRY(Impl::Owned* const arena, own(n));
-    if (!arena || arena->closing) continue;
-    arena->emptying = true;
+    ETCFS_TRY(const OwnedArena* const arena, own(n));
+    if (!arena || arena->closed()) continue;
+    s.allocator.start_evacuating(n);
     ++chosen;
   }
   ETCFS_LOG_DEBUG("arenas are being emptied", field("arenas", chosen));
   return chosen;
-}
-
-std::uint64_t Space::stop_emptying() {
-  std::uint64_t empty = 0;
-  for (const auto& [n, arena] : impl_->owned)
-    if (std::exchange(arena->emptying, false) && arena->map.published_blocks() == 0) ++empty;
-  return empty;
-}
-
-DeviceRange Space::emptied_part(DeviceRange range) const {
-  DeviceRange found;
-  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
-    const Impl::Owned* arena = impl_->find(n);
-    if (found.blocks == 0 && arena && arena->emptying) found = piece;
-  });
-  return found;
 }
 
 }  // namespace etcfs::block

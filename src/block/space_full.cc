@@ -33,9 +33,10 @@ FreeCount count_summaries(const Space::Impl& s, const meta::RangeReply& summarie
   for (std::uint32_t i = 0; i < arenas.size(); ++i) {
     const ArenaNo n{i};
     const std::uint64_t invisible = s.geometry.span(n).blocks - s.geometry.visible_span(n).blocks;
-    count.obtainable.push_back(s.find(n) != nullptr ? !s.find(n)->damaged
-                                                    : (invisible == 0 && !s.broken.contains(n) &&
-                                                       !s.quarantined(arenas[i])));
+    count.obtainable.push_back(
+        s.allocator.find(n) != nullptr
+            ? !s.allocator.find(n)->damaged
+            : (invisible == 0 && !s.broken.contains(n) && !s.quarantined(arenas[i])));
     if (!count.obtainable.back()) continue;
     const std::uint64_t capacity = s.geometry.capacity(n);
     count.blocks += capacity - std::min(capacity, arenas[i].used_blocks + invisible);
@@ -133,7 +134,7 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
   for (const ArenaNo n : arenas) {
     if (n.v >= s.records.size() || s.broken.contains(n)) continue;
     const meta::Arena arena = s.records[n.v].arena;
-    if (s.find(n) != nullptr || arena.owner.empty() || s.quarantined(arena)) continue;
+    if (s.allocator.find(n) != nullptr || arena.owner.empty() || s.quarantined(arena)) continue;
     const Result<void> replied =
         request(s, Impl::kWantArena | n.v, {{arena.owner, arena.owner_epoch}});
     const Result<bool> taken = replied ? take_over(ranges) : Result<bool>(replied.error());
@@ -141,15 +142,6 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
     if (!taken) return taken.error();
   }
   return {};
-}
-
-bool Space::has_published(DeviceRange range) const {
-  if (!owns(range)) return false;
-  bool all = true;
-  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange piece) {
-    all = all && impl_->find(n)->map.all_published(piece);
-  });
-  return all;
 }
 
 void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {

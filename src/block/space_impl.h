@@ -26,6 +26,7 @@
 #include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "block/space.h"
+#include "block/space/block_allocator.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
 #include "rt/rt.h"
@@ -47,27 +48,6 @@ class Locked {
 };
 
 struct Space::Impl {
-  struct Owned {
-    explicit Owned(ArenaNo number, DeviceRange span)
-        : n(number), map(span), touched(map.chunk_count()) {}
-    const ArenaNo n;
-    ArenaMap map;
-    std::uint64_t unpublished = 0;  // allocated, not yet published
-    std::uint64_t coming_back = 0;  // dropped by a step, not yet safe to reuse
-    std::uint64_t writes = 0;       // device writes under way
-    std::uint64_t used_at = 0;      // tick of the last use
-    Time claimed_at{};
-    bool closing = false;   // is being given back: no allocation, not owns()
-    bool emptying = false;  // no allocation while there is room elsewhere
-    bool damaged = false;   // quarantined: stays closing, and takes no writes
-    // A summary that differs from the map makes every later claim quarantine the arena too.
-    std::uint64_t summary() const { return map.published_blocks() + (damaged ? 1 : 0); }
-    bool open() const { return !closing && !emptying; }
-    bool settled =
-        false;  // since then nothing is in memory any more that is to be written in place
-    std::uint64_t closing_ticket = 0;  // … when that was found
-    std::vector<StepNo> touched;       // per chunk: last_appended() when a step last got its map
-  };
   // What stands under freed/<n>/ of an arena that is ours or being loaded, as far as seen.
   struct FreedKey {
     std::optional<std::string> value;  // nullopt: deleted (kept only while loading)
@@ -101,30 +81,24 @@ struct Space::Impl {
   ~Impl();
 
   // --- space.cc
-  Owned* find(ArenaNo n) const { return n.v < by_number.size() ? by_number[n.v] : nullptr; }
-  Owned* find_block(std::uint64_t block) const;
   std::uint64_t free_by_record(ArenaNo n) const {
     const std::uint64_t capacity = geometry.capacity(n);
     return capacity - std::min(capacity, records[n.v].arena.used_blocks);
   }
   void resize(std::uint64_t fs_blocks);
-  void extend_last();
-  bool has(DeviceRange range, bool in_memory) const;
-  bool try_reserve(std::uint64_t blocks);
-  Owned* place(std::uint64_t blocks, DeviceRange& got);
-  void put_map(meta::Step& step, Owned& arena, DeviceRange changed);
-  void put_summary(meta::Step& step, const Owned& arena);
+  void put_map(meta::Step& step, const OwnedArena& arena, DeviceRange changed);
+  void put_summary(meta::Step& step, const OwnedArena& arena);
   // Unpublishes the pieces of own arenas among `ranges`; when the step has committed and old reads
   // have ended they are free. Puts maps and summaries.
-  void drop_published(meta::Step& step, Owned& arena, DeviceRange piece,
+  void drop_published(meta::Step& step, const OwnedArena& arena, DeviceRange piece,
                       std::vector<DeviceRange>& dropped);
   void come_back_on_commit(meta::Step& step, std::vector<DeviceRange> dropped);
   void put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange> ranges);
   void add_pending(Pending pending);
   void drain();
-  // After a quarantine, `reserved` may exceed `free`. Then not even 0 blocks are spare.
-  bool has_spare(std::uint64_t blocks) const { return free >= reserved + blocks; }
-  bool low() const { return !has_spare(watermark); }
+  void wake_if_low() {
+    if (allocator.running_low()) wakeup.signal();
+  }
   std::uint64_t oldest_ticket() const { return guards.empty() ? next_ticket : first_guard; }
   void end_guard(std::uint64_t ticket);
 
@@ -161,9 +135,8 @@ struct Space::Impl {
   Result<Revision> put_want(std::uint64_t blocks);
   void withdraw_want();
   Result<Found> gather(std::uint64_t blocks, Revision want, Time until);
-  bool may_go(Owned& arena);  // these three do not block
-  void close(Owned& arena);
-  Owned* dispensable() const;
+  bool may_go(const OwnedArena& arena);  // these three do not block
+  const OwnedArena* dispensable() const;
   bool give_blocks(std::uint64_t blocks);  // both return true when the request can be answered
   bool give_arena(ArenaNo n);
   bool frees_pending() const { return deletions > 0 || (truncating && truncating()); }
@@ -175,12 +148,11 @@ struct Space::Impl {
 
   // --- space_quarantine.cc. Only the last one blocks.
   void report_broken(ArenaNo n, std::string_view problem);
-  void quarantine(meta::Step& step, Owned& arena);
-  bool in_damaged_arena(DeviceRange range) const;
+  void quarantine(meta::Step& step, const OwnedArena& arena);
   void release_damaged();
 
   // --- space_discard.cc. Under claim_mu; block.
-  Result<void> discard_free(Owned& arena);
+  Result<void> discard_free(const OwnedArena& arena);
   Result<std::uint64_t> trim_one(ArenaNo n);
 
   // --- space_background.cc
@@ -191,15 +163,13 @@ struct Space::Impl {
   void rename_freed();
   Result<void> inherit_freed();
   void merge_freed();
-  bool merge_step(Owned& arena, Inbox& inbox);
+  bool merge_step(const OwnedArena& arena, Inbox& inbox);
   void check_freed_epochs();
   void claim_wanted();
   Result<void> look_behind();
   void claim_ahead();
   void close_idle();
-  void reopen();  // whatever is being given back
-  void reopen(Owned& arena);
-  void append_give_back(Owned& arena);
+  void append_give_back(const OwnedArena& arena);
   void append_unowned(ArenaNo n, std::uint64_t used_blocks);
 
   // set once
@@ -211,16 +181,13 @@ struct Space::Impl {
   SpaceSession session;
   Wakeup wakeup;
   Geometry geometry;
+  BlockAllocator allocator{geometry};
 
   // sizes: they only grow
-  std::uint64_t watermark;  // below: claim in the background
   std::uint64_t device_changes = 0;
 
   // arenas
-  std::map<ArenaNo, std::unique_ptr<Owned>> owned;
-  std::vector<Owned*> by_number;  // of all arenas
-  Owned* current = nullptr;       // where small allocations go on
-  std::deque<Record> records;     // references outlive growth
+  std::deque<Record> records;  // references outlive growth
   Time records_at{}, totals_asked_at{};
   Revision records_revision;
   bool records_known = false;
@@ -231,9 +198,7 @@ struct Space::Impl {
   std::set<ArenaNo> broken;     // their records disagree or do not decode
   std::set<Epoch> proven_dead;  // epochs of this node whose device writes have ended
 
-  // counters over arenas that are not closing / over all owned
-  std::uint64_t free = 0, reserved = 0;
-  std::uint64_t unpublished = 0, coming_back = 0;
+  std::map<std::string, StepNo> touched;  // by map chunk: the step that last got it
 
   // read guards: tickets [first_guard, next_ticket), true = ended
   std::deque<bool> guards;
@@ -274,8 +239,6 @@ struct Space::Impl {
   std::optional<rt::Group> group;
   std::unique_ptr<meta::Watch> watch;
   bool watch_lost = false;
-
-  std::uint64_t tick = 1;  // seconds or so
 };
 
 }  // namespace etcfs::block

@@ -18,9 +18,8 @@ void Space::Impl::report_broken(ArenaNo n, std::string_view problem) {
 
 // Reservations that counted on the arena lose their blocks. Their holders call reserve(0) before
 // they allocate, which claims other arenas or requests them from other nodes.
-void Space::Impl::quarantine(meta::Step& step, Owned& arena) {
-  arena.damaged = true;
-  if (!arena.closing) close(arena);
+void Space::Impl::quarantine(meta::Step& step, const OwnedArena& arena) {
+  allocator.mark_damaged(arena.number);
   put_summary(step, arena);
   wakeup.signal();
 }
@@ -29,17 +28,9 @@ void Space::Impl::release_damaged() {
   if (broken.empty() || restoring) return;
   const Locked lock(claim_mu);
   for (const ArenaNo n : broken) {
-    Owned* arena = find(n);
+    const OwnedArena* arena = allocator.find(n);
     if (arena != nullptr && arena->damaged && may_go(*arena)) append_give_back(*arena);
   }
-}
-
-bool Space::Impl::in_damaged_arena(DeviceRange range) const {
-  bool any = false;
-  geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange) {
-    any = any || (find(n) != nullptr && find(n)->damaged);
-  });
-  return any;
 }
 
 Result<void> Space::quarantine(ArenaNo n) {
@@ -47,9 +38,9 @@ Result<void> Space::quarantine(ArenaNo n) {
   if (n.v >= s.records.size()) return Reason::kInvalid;
   const DeviceRange span = s.geometry.span(n);
   if (!s.broken.contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
-  if (s.find(n) == nullptr && !s.broken.contains(n)) return Reason::kBusy;
+  if (s.allocator.find(n) == nullptr && !s.broken.contains(n)) return Reason::kBusy;
   s.report_broken(n, "a file has blocks that the map shows as free");
-  if (Impl::Owned* arena = s.find(n)) {
+  if (const OwnedArena* arena = s.allocator.find(n)) {
     meta::Step step;
     s.quarantine(step, *arena);
     s.stream.append(std::move(step));

@@ -122,7 +122,10 @@ Result<bool> Space::Impl::ask(std::uint64_t blocks) {
       continue;
     }
     asked = true;
-    const Result<Revision> stands = put_want(has_spare(blocks) ? 0 : reserved + blocks - free);
+    const Result<Revision> stands =
+        put_want(allocator.has_spare(blocks)
+                     ? 0
+                     : allocator.reserved_blocks() + blocks - allocator.free_blocks());
     if (!stands) {
       enough = stands.error();
       break;
@@ -131,7 +134,8 @@ Result<bool> Space::Impl::ask(std::uint64_t blocks) {
   }
   if (asked) withdraw_want();
   ETCFS_LOG_DEBUG("asked for space", field("blocks", blocks), field("got", enough && *enough),
-                  field("free", free), field("reserved", reserved));
+                  field("free", allocator.free_blocks()),
+                  field("reserved", allocator.reserved_blocks()));
   return enough;
 }
 
@@ -167,12 +171,12 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
   while (true) {
     ETCFS_CHECK(session.usable());
     if (geometry.wrong_device()) return Reason::kWrongDevice;
-    if (has_spare(blocks)) return Found::kEnough;
+    if (allocator.has_spare(blocks)) return Found::kEnough;
     if (my_turn()) {
       const auto heard = answers;  // before the arenas are read
       Locked lock(claim_mu);
-      reopen();
-      if (has_spare(blocks)) return Found::kEnough;
+      allocator.reopen_all();
+      if (allocator.has_spare(blocks)) return Found::kEnough;
       ETCFS_CHECK(refresh_records());
       std::set<ArenaNo> tried;
       ETCFS_TRY(bool got, claim_best(tried));
@@ -180,7 +184,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
         ETCFS_TRY(got, claim_with_freed(tried));
       }
       if (got) return Found::kSome;
-      const bool coming = coming_back > 0 || merges_pending();
+      const bool coming = allocator.pending_blocks() > 0 || merges_pending();
       if (!my_turn()) continue;
       if (!all_answered(want, heard)) {
         if (want == kNoWant) return Found::kMustAsk;
@@ -193,7 +197,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
     if (rt::now() >= until) return Found::kNothing;
     wakeup.signal();
     ETCFS_CHECK(stream.sync());
-    if (has_spare(blocks)) return Found::kEnough;
+    if (allocator.has_spare(blocks)) return Found::kEnough;
     news.wait_until(std::min<Time>(until, rt::now() + kHearPause));
   }
 }
@@ -201,71 +205,68 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
 // --- giving
 
 // Closed, and nothing of what began before that is under way there any more.
-bool Space::Impl::may_go(Owned& arena) {
-  if (!arena.closing || arena.unpublished != 0 || arena.coming_back != 0 || arena.writes != 0)
+bool Space::Impl::may_go(const OwnedArena& arena) {
+  if (!arena.closed() || arena.unpublished != 0 || arena.pending != 0 || arena.writes != 0)
     return false;
-  const auto inbox = inboxes.find(arena.n);
+  const auto inbox = inboxes.find(arena.number);
   if (inbox != inboxes.end() && !inbox->second.keys.empty()) return false;
   // Also after that: what could not be written is in memory again.
   const bool settled = !overwriting || !overwriting(arena.map.span());
-  if (settled && !arena.settled) arena.closing_ticket = next_ticket;
-  arena.settled = settled;
-  return settled && arena.closing_ticket <= oldest_ticket();
-}
-
-void Space::Impl::close(Owned& arena) {
-  ETCFS_ASSERT(!arena.closing && (arena.damaged || has_spare(arena.map.free_blocks())));
-  arena.closing = true;
-  arena.settled = false;
-  free -= arena.map.free_blocks();
+  if (settled)
+    allocator.start_draining(arena.number, next_ticket);
+  else
+    allocator.stop_draining(arena.number);
+  return settled && arena.drain_ticket <= oldest_ticket();
 }
 
 // What we can best do without, of what nothing is promised in.
-Space::Impl::Owned* Space::Impl::dispensable() const {
-  Owned* best = nullptr;
-  const auto rank = [&](const Owned& a) {
-    return std::tuple(a.map.wholly_free(), a.map.unwritten_blocks() == 0, &a != current,
+const OwnedArena* Space::Impl::dispensable() const {
+  const OwnedArena* best = nullptr;
+  const auto rank = [&](const OwnedArena& a) {
+    return std::tuple(a.map.wholly_free(), a.map.unwritten_blocks() == 0, !allocator.is_current(a),
                       a.map.free_blocks());
   };
-  for (const auto& [n, arena] : owned) {
-    const std::uint64_t blocks = arena->map.free_blocks();
-    if (arena->closing || blocks == 0 || !has_spare(blocks)) continue;
-    if (arena->claimed_at + kHold > rt::now()) continue;
-    if (!best || rank(*arena) > rank(*best)) best = arena.get();
+  for (const auto& [n, arena] : allocator.arenas()) {
+    const std::uint64_t blocks = arena.map.free_blocks();
+    if (arena.closed() || blocks == 0 || !allocator.has_spare(blocks)) continue;
+    if (arena.claimed_at + kHold > rt::now()) continue;
+    if (!best || rank(arena) > rank(*best)) best = &arena;
   }
   return best;
 }
 
 bool Space::Impl::give_blocks(std::uint64_t blocks) {
   std::uint64_t closing = 0;
-  for (const auto& [n, arena] : owned)
-    if (arena->closing && !arena->damaged) closing += arena->map.free_blocks();
+  for (const auto& [n, arena] : allocator.arenas())
+    if (arena.closed() && !arena.damaged) closing += arena.map.free_blocks();
   while (given + closing < blocks) {
-    Owned* arena = dispensable();
+    const OwnedArena* arena = dispensable();
     if (!arena) break;
     closing += arena->map.free_blocks();
-    close(*arena);
+    allocator.close(arena->number);
   }
-  std::vector<Owned*> ready;
-  for (const auto& [n, arena] : owned)
-    if (!arena->damaged && may_go(*arena)) ready.push_back(arena.get());
-  for (Owned* arena : ready) {
+  std::vector<const OwnedArena*> ready;
+  for (const auto& [n, arena] : allocator.arenas())
+    if (!arena.damaged && may_go(arena)) ready.push_back(&arena);
+  for (const OwnedArena* arena : ready) {
     given += arena->map.free_blocks();
     closing -= arena->map.free_blocks();
     append_give_back(*arena);
   }
   if (given >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
-  const bool writing = hurry && (reserved > 0 || unpublished > 0);
-  return closing == 0 && free <= reserved && coming_back == 0 && !merges_pending() && !writing;
+  const bool writing =
+      hurry && (allocator.reserved_blocks() > 0 || allocator.unpublished_blocks() > 0);
+  return closing == 0 && allocator.free_blocks() <= allocator.reserved_blocks() &&
+         allocator.pending_blocks() == 0 && !merges_pending() && !writing;
 }
 
 bool Space::Impl::give_arena(ArenaNo n) {
-  Owned* arena = find(n);
+  const OwnedArena* arena = allocator.find(n);
   if (!arena) return true;
-  if (!arena->closing && arena->claimed_at + kHold <= rt::now() &&
-      has_spare(arena->map.free_blocks()))
-    close(*arena);
+  if (!arena->closed() && arena->claimed_at + kHold <= rt::now() &&
+      allocator.has_spare(arena->map.free_blocks()))
+    allocator.close(arena->number);
   if (!may_go(*arena)) return false;
   append_give_back(*arena);
   return true;
@@ -297,7 +298,7 @@ void Space::Impl::serve_asker() {
     given = 0;
   }
   Locked lock(claim_mu);  // no claim of ours is under way
-  if (coming_back > 0) (void)stream.sync();
+  if (allocator.pending_blocks() > 0) (void)stream.sync();
   if (!session.usable()) return;
   bool done = false;
   if (blocks == kWantFrees)
