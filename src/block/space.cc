@@ -41,9 +41,7 @@ Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard&
       stream(stream_in),
       alive(std::make_shared<char>()),
       session(kv, keys, guard, stream),
-      geometry(std::move(super_in)),
-
-      records(geometry.arena_count()) {}
+      geometry(std::move(super_in)) {}
 
 Space::Impl::~Impl() {
   if (group) group->kill();
@@ -59,7 +57,7 @@ void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
 void Space::Impl::resize(std::uint64_t fs_blocks) {
   if (!geometry.grow(fs_blocks)) return;
 
-  records.resize(geometry.arena_count());
+  directory.follow_growth();
   allocator.follow_growth();
   dry_until = {};
   wakeup.signal();
@@ -163,7 +161,8 @@ void Space::Impl::drop_published(meta::Step& step, const OwnedArena& arena, Devi
       if (before) before();
       ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", field("arena", n.v),
                       field("block", piece.block), field("blocks", piece.blocks));
-      if (!token.expired()) report_broken(n, "a file has blocks that the map shows as free");
+      if (!token.expired())
+        directory.report_damage(n, "a file has blocks that the map shows as free");
     };
     quarantine(step, arena);
     return;
@@ -353,6 +352,18 @@ DeviceRange Space::emptied_part(DeviceRange range) const {
     if (found.blocks == 0 && arena && arena->evacuating) found = part;
   });
   return found;
+}
+
+Result<SpaceTotals> Space::totals() { return impl_->directory.totals(); }
+
+Result<SpaceTotals> Space::cached_totals() const { return impl_->directory.cached_totals(); }
+
+Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
+  return impl_->directory.cluster_has_free(blocks);
+}
+
+bool Space::pieces_scarce(std::uint64_t one_in) const {
+  return impl_->directory.empty_arenas() * one_in < impl_->geometry.arena_count();
 }
 
 }  // namespace etcfs::block

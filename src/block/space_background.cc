@@ -273,19 +273,20 @@ void Space::Impl::check_freed_epochs() {
 // sees the other.
 void Space::Impl::claim_wanted() {
   if ((wanted.empty() && left.empty()) || !my_turn()) return;
-  if (records_at + kLookPause > rt::now()) {
-    wakeup.signal_at(records_at + kLookPause);
+  if (directory.refreshed_at() + kLookPause > rt::now()) {
+    wakeup.signal_at(directory.refreshed_at() + kLookPause);
     return;
   }
   if (!look_behind()) return;
   std::set<ArenaNo> todo = std::move(wanted);
   wanted.clear();
   Locked lock(claim_mu);
-  if (stream.sync() && refresh_records()) {
+  if (stream.sync() && directory.refresh()) {
     while (!todo.empty() && my_turn()) {
       const ArenaNo n = *todo.begin();
       todo.erase(todo.begin());
-      if (n.v < records.size() && claimable(n) && !claim(n) && !session.usable()) return;
+      if (n.v < directory.records().size() && claimable(n) && !claim(n) && !session.usable())
+        return;
     }
   }
   wanted.merge(todo);
@@ -353,14 +354,14 @@ void Space::Impl::append_give_back(const OwnedArena& arena) {
   const bool writing = arena.writes != 0;  // then nobody else may have it
   allocator.remove(n);
   inboxes.erase(n);
-  records[n.v].arena = {{}, {}, used};
+  directory.set_unowned(n, used);
   if (!writing) append_unowned(n, used);
 }
 
 void Space::Impl::append_unowned(ArenaNo n, std::uint64_t used_blocks) {
-  records[n.v].arena = {{}, {}, used_blocks};
+  directory.set_unowned(n, used_blocks);
   meta::Step step;
-  step.put(keys.arena(n), meta::encode(records[n.v].arena));
+  step.put(keys.arena(n), meta::encode(directory.record(n).summary));
   leaving.insert(n);
   step.on_commit = [this, token = std::weak_ptr<char>(alive), n] {
     if (token.expired()) return;

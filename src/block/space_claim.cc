@@ -17,50 +17,22 @@ namespace {
 
 using log::field;
 constexpr Nanos kDeadline = 5s;
-constexpr Nanos kRecordsAge = 1s;
-constexpr Nanos kTotalsDeadline = 500ms;
 constexpr std::int64_t kFreedPage = 500;
 
 }  // namespace
 
-Result<void> Space::Impl::refresh_records() {
-  const std::string prefix = keys.all("arena");
-  const Time at = rt::now();
-  ETCFS_TRY(const meta::RangeReply reply, session.read({prefix, meta::prefix_end(prefix)}));
-  see_records(reply, at);
-  return {};
-}
-
-void Space::Impl::see_records(const meta::RangeReply& reply, Time at) {
-  if (reply.revision < records_revision) return;  // overtaken by a later read
-  records_revision = reply.revision;
-  for (Record& record : records) record = {};
-  for (const meta::KeyValue& kv_pair : reply.kvs) {
-    const auto n = keys.parse_arena(kv_pair.key);
-    if (!n || n->v >= records.size()) continue;  // of a device that has grown since we looked
-    Result<meta::Arena> arena = meta::decode_arena(kv_pair.value);
-    if (!arena) {
-      report_broken(*n, "the summary does not decode");
-      records[n->v] = {{"?", {}, geometry.arena_blocks()}, kv_pair.mod_revision};
-      continue;
-    }
-    records[n->v] = {std::move(*arena), kv_pair.mod_revision};
-  }
-  records_known = true;
-  records_at = at;
-}
-
 // Ours for the taking, as far as the record seen last says.
 bool Space::Impl::claimable(ArenaNo n) const {
-  if (n.v >= records.size() || allocator.find(n) || leaving.contains(n) || broken.contains(n))
+  if (n.v >= directory.records().size() || allocator.find(n) || leaving.contains(n) ||
+      directory.damaged().contains(n))
     return false;
   if (geometry.visible_span(n).blocks < geometry.span(n).blocks)
     return false;  // not all of it is on our device yet
-  const meta::Arena& a = records[n.v].arena;
+  const meta::Arena& a = directory.record(n).summary;
   if (a.owner.empty()) return true;
   if (a.owner != guard.node()) return false;
   // Our own epoch: a claim whose outcome we never learnt.
-  return a.owner_epoch == guard.epoch() || proven_dead.contains(a.owner_epoch);
+  return !directory.awaits_fencing(a);
 }
 
 // --- claiming
@@ -73,30 +45,29 @@ Result<bool> Space::Impl::claim_refused(ArenaNo n, const meta::TxnReply& reply) 
   if (!epochs || !arenas || epochs->kvs.empty()) return Reason::kCorrupt;
   ETCFS_TRY(const Epoch epoch, meta::decode_epoch(epochs->kvs[0].value));
   if (epoch != guard.epoch()) return Reason::kFenced;
-  Record& record = records[n.v];
+
   if (arenas->kvs.empty()) {
-    record = {};
+    directory.update(n, {});
     return false;
   }
   Result<meta::Arena> arena = meta::decode_arena(arenas->kvs[0].value);
   if (!arena) {
-    report_broken(n, "the summary does not decode");
+    directory.report_damage(n, "the summary does not decode");
     return false;
   }
-  record = {std::move(*arena), arenas->kvs[0].mod_revision};
-  return record.arena.owner == guard.node() && record.arena.owner_epoch == guard.epoch() &&
-         !leaving.contains(n);
+  directory.update(n, {std::move(*arena), arenas->kvs[0].mod_revision});
+  return directory.record(n).summary.owner == guard.node() &&
+         directory.record(n).summary.owner_epoch == guard.epoch() && !leaving.contains(n);
 }
 
 Result<bool> Space::Impl::claim(ArenaNo n) {
-  Record& record = records[n.v];
   meta::Txn txn;
   meta::Compare unchanged;
   unchanged.target = meta::Compare::Target::kModRevision;
   unchanged.key = keys.arena(n);
-  unchanged.number = record.mod.v;
+  unchanged.number = directory.record(n).modified.v;
   txn.compares = {guard.compare(), std::move(unchanged)};
-  meta::Arena mine{guard.node(), guard.epoch(), record.arena.used_blocks};
+  meta::Arena mine{guard.node(), guard.epoch(), directory.record(n).summary.used_blocks};
   txn.success.emplace_back(meta::PutOp{keys.arena(n), meta::encode(mine), 0});
   txn.failure.emplace_back(guard.read());
   txn.failure.emplace_back(meta::RangeOp{keys.arena(n), {}});
@@ -106,14 +77,14 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
     if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
     if (!outcome.done()) continue;
     if (outcome.reply.succeeded) {
-      record = {std::move(mine), outcome.reply.revision};
+      directory.update(n, {std::move(mine), outcome.reply.revision});
       break;
     }
     ETCFS_TRY(const bool ours, claim_refused(n, outcome.reply));
     if (!ours) return false;
     break;
   }
-  const std::uint64_t summary = record.arena.used_blocks;
+  const std::uint64_t summary = directory.record(n).summary.used_blocks;
   ETCFS_TRY(const bool whole, whole_here(n));
   if (!whole) {
     append_unowned(n, summary);
@@ -122,7 +93,7 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
   if (Result<void> loaded = load(n, summary); !loaded) {
     inboxes.erase(n);
     if (loaded.error() != Reason::kCorrupt) return loaded.error();
-    report_broken(n, "the map does not decode");
+    directory.report_damage(n, "the map does not decode");
     append_unowned(n, summary);
     return false;
   }
@@ -156,8 +127,8 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   }
   ETCFS_CHECK(load_freed(n));
   if (map.published_blocks() != summary_used) {
-    report_broken(n, fmt::format("the summary counts {} used blocks, the map {}", summary_used,
-                                 map.published_blocks()));
+    directory.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",
+                                           summary_used, map.published_blocks()));
     return Reason::kCorrupt;
   }
   allocator.add(n, std::move(map), rt::now());
@@ -203,16 +174,16 @@ Result<void> Space::Impl::load_freed(ArenaNo n) {
 // --- choosing
 
 Result<bool> Space::Impl::claim_best(std::set<ArenaNo>& tried) {
-  const auto count = static_cast<std::uint32_t>(records.size());
+  const auto count = static_cast<std::uint32_t>(directory.records().size());
   while (my_turn()) {
     // From a random start, so that nodes do not run into each other; wholly free ones first.
     const auto start = static_cast<std::uint32_t>(rt::Runtime::current().random_below(count));
     std::optional<ArenaNo> best;
     for (std::uint32_t i = 0; i < count; ++i) {
       const ArenaNo n{(start + i) % count};
-      const std::uint64_t blocks = free_by_record(n);
+      const std::uint64_t blocks = directory.free_blocks(n);
       if (blocks == 0 || !claimable(n) || tried.contains(n)) continue;
-      if (!best || blocks > free_by_record(*best)) best = n;
+      if (!best || blocks > directory.free_blocks(*best)) best = n;
       if (blocks == geometry.arena_blocks()) break;
     }
     if (!best) return false;
@@ -237,7 +208,7 @@ Result<bool> Space::Impl::claim_with_freed(std::set<ArenaNo>& tried) {
     from = reply.kvs[0].key + '\0';
     if (!key) continue;
     from = meta::prefix_end(keys.arena_freed(key->arena));
-    if (key->arena.v >= records.size() || !claimable(key->arena)) continue;
+    if (key->arena.v >= directory.records().size() || !claimable(key->arena)) continue;
     if (!tried.insert(key->arena).second) continue;
     ETCFS_TRY(const bool got, claim(key->arena));
     if (got) return true;
@@ -248,12 +219,12 @@ Result<bool> Space::Impl::claim_with_freed(std::set<ArenaNo>& tried) {
 Result<bool> Space::Impl::claim_any() {
   std::set<ArenaNo> tried;
   const Time begun = rt::now();
-  if (records_known) {
+  if (directory.loaded()) {
     ETCFS_TRY(const bool got, claim_best(tried));
     if (got) return true;
   }
-  if (!records_known || records_at < begun) {
-    ETCFS_CHECK(refresh_records());
+  if (!directory.loaded() || directory.refreshed_at() < begun) {
+    ETCFS_CHECK(directory.refresh());
     tried.clear();
     ETCFS_TRY(const bool got, claim_best(tried));
     if (got) return true;
@@ -325,7 +296,7 @@ Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
   if (closing) s.allocator.reopen_all();
   std::erase_if(arenas, [&](ArenaNo n) { return s.allocator.find(n) != nullptr; });
   if (arenas.empty()) return closing;
-  ETCFS_CHECK(s.refresh_records());
+  ETCFS_CHECK(s.directory.refresh());
   bool any = closing;
   for (ArenaNo n : arenas) {
     if (!s.claimable(n)) continue;
@@ -337,13 +308,13 @@ Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
 
 Result<void> Space::start(std::span<const Epoch> proven_dead) {
   Impl& s = *impl_;
-  s.proven_dead = {proven_dead.begin(), proven_dead.end()};
+  s.directory.set_ended_epochs(proven_dead);
   ETCFS_CHECK(s.start_watch());
   Locked lock(s.claim_mu);
-  ETCFS_CHECK(s.refresh_records());
-  for (std::uint32_t n = 0; n < s.records.size(); ++n) {
+  ETCFS_CHECK(s.directory.refresh());
+  for (std::uint32_t n = 0; n < s.directory.records().size(); ++n) {
     const ArenaNo arena{n};
-    if (s.records[n].arena.owner.empty() || !s.claimable(arena)) continue;
+    if (s.directory.records()[n].summary.owner.empty() || !s.claimable(arena)) continue;
     ETCFS_TRY([[maybe_unused]] const bool got, s.claim(arena));
   }
   if (s.freed_number != 0) ETCFS_CHECK(s.inherit_freed());
@@ -380,45 +351,6 @@ void Space::give_back() {
     if (arena.map.wholly_free()) (void)s.discard_free(arena);
     s.append_give_back(arena);
   }
-}
-
-Result<SpaceTotals> Space::totals() {
-  rt::assert_in_fiber();
-  Impl& s = *impl_;
-  const Time now = rt::now();
-  const bool fresh = s.records_at + kRecordsAge >= now || s.totals_asked_at + kRecordsAge >= now;
-  if (!s.records_known || !fresh) {
-    s.totals_asked_at = now;  // others go on with what is known meanwhile
-    const std::string prefix = s.keys.all("arena");
-    auto reply = s.kv.range({prefix, meta::prefix_end(prefix)}, {}, now + kTotalsDeadline);
-    if (reply) {
-      s.see_records(*reply, now);
-    } else if (!s.records_known) {
-      return reply.error();
-    }
-  }
-  return cached_totals();
-}
-
-Result<SpaceTotals> Space::cached_totals() const {
-  Impl& s = *impl_;
-  if (!s.records_known) return Reason::kUnavailable;
-  SpaceTotals t;
-  t.total_blocks = s.geometry.fs_blocks() - kIdentityBlocks;
-  for (std::uint32_t n = 0; n < s.records.size(); ++n)
-    if (!s.allocator.find(ArenaNo{n})) t.free_blocks += s.free_by_record(ArenaNo{n});
-  for (const auto& [n, arena] : s.allocator.arenas())
-    t.free_blocks += arena.map.unpublished_blocks() - arena.unpublished;
-  t.free_blocks -= std::min(t.free_blocks, s.allocator.reserved_blocks());
-  std::uint64_t withheld = overwrite_reserve_blocks(s.geometry.fs_blocks());
-  for (std::uint32_t n = 0; n < s.records.size(); ++n)
-    if (!s.allocator.find(ArenaNo{n}) &&
-        (s.quarantined(s.records[n].arena) || s.broken.contains(ArenaNo{n})))
-      withheld += s.free_by_record(ArenaNo{n});
-  for (const auto& [n, arena] : s.allocator.arenas())
-    if (arena.damaged) withheld += arena.map.unpublished_blocks() - arena.unpublished;
-  t.available_blocks = t.free_blocks - std::min(t.free_blocks, withheld);
-  return t;
 }
 
 }  // namespace etcfs::block

@@ -40,10 +40,10 @@ Result<std::uint64_t> Space::trim() {
   if (!s.discard) return Reason::kNotSupported;
   {
     Locked lock(s.claim_mu);
-    ETCFS_CHECK(s.refresh_records());
+    ETCFS_CHECK(s.directory.refresh());
   }
   std::uint64_t blocks = 0;
-  for (std::uint32_t n = 0; n < s.records.size(); ++n) {
+  for (std::uint32_t n = 0; n < s.directory.records().size(); ++n) {
     ETCFS_TRY(const std::uint64_t more, s.trim_one(ArenaNo{n}));
     blocks += more;
   }
@@ -55,7 +55,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   ETCFS_CHECK(session.usable());
   if (!my_turn()) return 0;  // somebody needs the space now
   if (!allocator.find(n)) {
-    if (free_by_record(n) != geometry.capacity(n) || !claimable(n)) return 0;
+    if (directory.free_blocks(n) != geometry.capacity(n) || !claimable(n)) return 0;
     ETCFS_TRY(const bool got, claim(n));
     if (!got) return 0;
   }

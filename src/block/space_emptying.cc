@@ -14,38 +14,26 @@ constexpr std::size_t kMostAtOnce = 16;
 
 }  // namespace
 
-bool Space::pieces_scarce(std::uint64_t one_in) const {
-  const Impl& s = *impl_;
-  std::uint64_t whole = 0;
-  for (std::uint32_t n = 0; n < s.records.size(); ++n) {
-    const OwnedArena* arena = s.allocator.find(ArenaNo{n});
-    if (arena ? arena->map.wholly_free()
-              : s.records[n].arena.owner.empty() && s.records[n].arena.used_blocks == 0)
-      ++whole;
-  }
-  return whole * one_in < s.records.size();
-}
-
 // From the emptiest on, as long as what they hold fits into the fullest of the others.
 Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   Impl& s = *impl_;
   if (s.restoring || s.geometry.wrong_device()) return 0;
   Locked lock(s.claim_mu);
-  ETCFS_CHECK(s.refresh_records());
+  ETCFS_CHECK(s.directory.refresh());
   if (!s.my_turn()) return 0;  // somebody needs the space now
   struct Candidate {
     std::uint64_t used, free;
     ArenaNo n;
   };
   std::vector<Candidate> partly;
-  for (std::uint32_t i = 0; i < s.records.size(); ++i) {
+  for (std::uint32_t i = 0; i < s.directory.records().size(); ++i) {
     const ArenaNo n{i};
     const OwnedArena* arena = s.allocator.find(n);
     if (arena && (arena->closed() || arena->map.unwritten_blocks() > 0)) continue;
     if (!arena && !s.claimable(n)) continue;
     const std::uint64_t capacity = s.geometry.capacity(n);
     const std::uint64_t used =
-        arena ? arena->map.published_blocks() : s.records[i].arena.used_blocks;
+        arena ? arena->map.published_blocks() : s.directory.records()[i].summary.used_blocks;
     if (used > 0 && used < capacity) partly.push_back({used, capacity - used, n});
   }
   std::sort(partly.begin(), partly.end(), [](const Candidate& a, const Candidate& b) {

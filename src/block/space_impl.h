@@ -26,6 +26,7 @@
 #include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "block/space.h"
+#include "block/space/arena_directory.h"
 #include "block/space/block_allocator.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
@@ -60,10 +61,6 @@ struct Space::Impl {
     Revision seen;  // events up to here are in what was loaded
     std::map<std::string, FreedKey> keys;
   };
-  struct Record {  // arena/<n> as last seen; absent: nobody's, all of it free
-    meta::Arena arena;
-    Revision mod;  // 0: absent
-  };
   struct Asker {  // give/<node>
     Epoch epoch;
     std::uint64_t blocks = 0;
@@ -81,10 +78,6 @@ struct Space::Impl {
   ~Impl();
 
   // --- space.cc
-  std::uint64_t free_by_record(ArenaNo n) const {
-    const std::uint64_t capacity = geometry.capacity(n);
-    return capacity - std::min(capacity, records[n.v].arena.used_blocks);
-  }
   void resize(std::uint64_t fs_blocks);
   void put_map(meta::Step& step, const OwnedArena& arena, DeviceRange changed);
   void put_summary(meta::Step& step, const OwnedArena& arena);
@@ -106,8 +99,6 @@ struct Space::Impl {
   bool claimable(ArenaNo n) const;
   bool merges_pending() const;
   Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
-  Result<void> refresh_records();
-  void see_records(const meta::RangeReply& reply, Time at);  // does not block
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
   // Under claim_mu. false: there is nothing to claim / somebody else was faster.
   Result<bool> claim_any();
@@ -143,11 +134,7 @@ struct Space::Impl {
   void serve_asker();
   void forget_shares();  // what stands under our name
 
-  // --- space_full.cc
-  bool quarantined(const meta::Arena& arena) const;
-
   // --- space_quarantine.cc. Only the last one blocks.
-  void report_broken(ArenaNo n, std::string_view problem);
   void quarantine(meta::Step& step, const OwnedArena& arena);
   void release_damaged();
 
@@ -182,21 +169,16 @@ struct Space::Impl {
   Wakeup wakeup;
   Geometry geometry;
   BlockAllocator allocator{geometry};
+  ArenaDirectory directory{session, geometry, allocator};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
 
   // arenas
-  std::deque<Record> records;  // references outlive growth
-  Time records_at{}, totals_asked_at{};
-  Revision records_revision;
-  bool records_known = false;
   std::map<ArenaNo, Inbox> inboxes;
   std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
   std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
-  std::set<ArenaNo> leaving;    // given back by a step that has not committed yet
-  std::set<ArenaNo> broken;     // their records disagree or do not decode
-  std::set<Epoch> proven_dead;  // epochs of this node whose device writes have ended
+  std::set<ArenaNo> leaving;  // given back by a step that has not committed yet
 
   std::map<std::string, StepNo> touched;  // by map chunk: the step that last got it
 

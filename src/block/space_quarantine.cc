@@ -8,14 +8,6 @@
 
 namespace etcfs::block {
 
-void Space::Impl::report_broken(ArenaNo n, std::string_view problem) {
-  if (!broken.insert(n).second) return;
-  metrics::set(metrics::Gauge::kQuarantinedArenas, broken.size());
-  ETCFS_LOG_ERROR("arena quarantined; unmount all nodes and run etcfsctl fsck --repair",
-                  log::field("key", keys.arena(n)), log::field("map", keys.arena_map(n)),
-                  log::field("problem", problem));
-}
-
 // Reservations that counted on the arena lose their blocks. Their holders call reserve(0) before
 // they allocate, which claims other arenas or requests them from other nodes.
 void Space::Impl::quarantine(meta::Step& step, const OwnedArena& arena) {
@@ -25,9 +17,9 @@ void Space::Impl::quarantine(meta::Step& step, const OwnedArena& arena) {
 }
 
 void Space::Impl::release_damaged() {
-  if (broken.empty() || restoring) return;
+  if (directory.damaged().empty() || restoring) return;
   const Locked lock(claim_mu);
-  for (const ArenaNo n : broken) {
+  for (const ArenaNo n : directory.damaged()) {
     const OwnedArena* arena = allocator.find(n);
     if (arena != nullptr && arena->damaged && may_go(*arena)) append_give_back(*arena);
   }
@@ -35,11 +27,11 @@ void Space::Impl::release_damaged() {
 
 Result<void> Space::quarantine(ArenaNo n) {
   Impl& s = *impl_;
-  if (n.v >= s.records.size()) return Reason::kInvalid;
+  if (n.v >= s.directory.records().size()) return Reason::kInvalid;
   const DeviceRange span = s.geometry.span(n);
-  if (!s.broken.contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
-  if (s.allocator.find(n) == nullptr && !s.broken.contains(n)) return Reason::kBusy;
-  s.report_broken(n, "a file has blocks that the map shows as free");
+  if (!s.directory.damaged().contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
+  if (s.allocator.find(n) == nullptr && !s.directory.damaged().contains(n)) return Reason::kBusy;
+  s.directory.report_damage(n, "a file has blocks that the map shows as free");
   if (const OwnedArena* arena = s.allocator.find(n)) {
     meta::Step step;
     s.quarantine(step, *arena);

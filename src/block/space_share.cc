@@ -75,10 +75,11 @@ bool Space::Impl::my_turn() const {
 // Has everybody else who owns something, by the records, answered that want?
 bool Space::Impl::all_answered(Revision want,
                                const std::map<NodeName, meta::SpaceAnswer>& heard) const {
-  return std::all_of(records.begin(), records.end(), [&](const Record& record) {
-    const meta::Arena& a = record.arena;
-    return a.owner.empty() || has_answered(a.owner, a.owner_epoch, want, heard);
-  });
+  return std::all_of(directory.records().begin(), directory.records().end(),
+                     [&](const ArenaDirectory::Record& record) {
+                       const meta::Arena& a = record.summary;
+                       return a.owner.empty() || has_answered(a.owner, a.owner_epoch, want, heard);
+                     });
 }
 
 // Also true where no answer is due: for this node itself, and for an epoch that is over.
@@ -177,7 +178,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
       Locked lock(claim_mu);
       allocator.reopen_all();
       if (allocator.has_spare(blocks)) return Found::kEnough;
-      ETCFS_CHECK(refresh_records());
+      ETCFS_CHECK(directory.refresh());
       std::set<ArenaNo> tried;
       ETCFS_TRY(bool got, claim_best(tried));
       if (!got) {
