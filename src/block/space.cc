@@ -17,21 +17,7 @@ namespace {
 
 using log::field;
 
-bool has_mutation(const meta::Step& step, const std::string& key) {
-  return std::any_of(step.mutations.begin(), step.mutations.end(),
-                     [&](const meta::Mutation& m) { return m.key == key; });
-}
-
 }  // namespace
-
-void set_mutation(meta::Step& step, std::string key, std::optional<std::string> value) {
-  for (meta::Mutation& m : step.mutations) {
-    if (m.key != key) continue;
-    m.value = std::move(value);
-    return;
-  }
-  step.mutations.push_back({std::move(key), std::move(value)});
-}
 
 Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
                   meta::CommitStream& stream_in, meta::Super super_in)
@@ -116,61 +102,8 @@ void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.u
 
 // --- steps
 
-// The map of the chunks that `changed` touches, as the step will leave it.
-void Space::Impl::put_map(meta::Step& step, const OwnedArena& arena, DeviceRange changed) {
-  const std::uint32_t last = arena.map.chunk_of(changed.end() - 1);
-  for (std::uint32_t c = arena.map.chunk_of(changed.block); c <= last; ++c) {
-    std::string key = keys.amap(arena.number, c);
-    // A step that got this chunk earlier must have been appended by now, or be this one: the values
-    // are whole maps, so steps that are appended in another order than they were filled lose
-    // changes.
-    const StepNo at = stream.last_appended();
-    ETCFS_ASSERT(touched[key].v != at.v + 1 || has_mutation(step, key));
-    touched[key] = StepNo{at.v + 1};
-    if (arena.map.chunk_empty(c)) {
-      set_mutation(step, std::move(key), std::nullopt);
-    } else {
-      set_mutation(step, std::move(key), meta::encode_amap(arena.map.chunk_bits(c)));
-    }
-  }
-}
-
-void Space::Impl::put_summary(meta::Step& step, const OwnedArena& arena) {
-  set_mutation(step, keys.arena(arena.number),
-               meta::encode(meta::Arena{guard.node(), guard.epoch(), arena.summary()}));
-}
-
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
-  Impl& s = *impl_;
-  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    const OwnedArena* arena = s.allocator.find(n);
-    s.allocator.publish(piece);
-    s.put_map(step, *arena, piece);
-    s.put_summary(step, *arena);
-  });
-}
-
-void Space::Impl::drop_published(meta::Step& step, const OwnedArena& arena, DeviceRange piece,
-                                 std::vector<DeviceRange>& dropped) {
-  if (!allocator.unpublish(piece)) {
-    // From a record that contradicts the map: what is not published must not be freed a second
-    // time. Said once the step has committed: a node that has been fenced and does not know it yet
-    // sees what others have made of its files since.
-    step.on_commit = [this, token = std::weak_ptr<char>(alive), before = std::move(step.on_commit),
-                      n = arena.number, piece] {
-      if (before) before();
-      ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", field("arena", n.v),
-                      field("block", piece.block), field("blocks", piece.blocks));
-      if (!token.expired())
-        directory.report_damage(n, "a file has blocks that the map shows as free");
-    };
-    quarantine(step, arena);
-    return;
-  }
-
-  put_map(step, arena, piece);
-  put_summary(step, arena);
-  dropped.push_back(piece);
+  impl_->maps.publish(step, ranges);
 }
 
 void Space::Impl::come_back_on_commit(meta::Step& step, std::vector<DeviceRange> dropped) {
@@ -206,8 +139,8 @@ void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
   std::vector<DeviceRange> dropped;
   std::map<ArenaNo, std::vector<DeviceRange>> foreign;
   s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    if (const OwnedArena* arena = s.allocator.find(n)) {
-      s.drop_published(step, *arena, piece, dropped);
+    if (s.allocator.find(n)) {
+      if (s.maps.unpublish(step, piece)) dropped.push_back(piece);
     } else {
       append_range(foreign[n], piece);
     }
@@ -226,17 +159,7 @@ void Space::note_unwritten(std::span<const meta::Extent> extents) {
 }
 
 std::size_t Space::keys_touched(std::span<const DeviceRange> ranges) const {
-  const Impl& s = *impl_;
-  std::set<std::pair<ArenaNo, std::uint32_t>> chunks;
-  std::set<ArenaNo> arenas;
-  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    arenas.insert(n);
-    const OwnedArena* arena = s.allocator.find(n);
-    if (!arena) return;
-    const std::uint32_t last = arena->map.chunk_of(piece.end() - 1);
-    for (std::uint32_t c = arena->map.chunk_of(piece.block); c <= last; ++c) chunks.insert({n, c});
-  });
-  return chunks.size() + arenas.size();
+  return impl_->maps.keys_touched(ranges);
 }
 
 // --- coming back
@@ -364,6 +287,21 @@ Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
 
 bool Space::pieces_scarce(std::uint64_t one_in) const {
   return impl_->directory.empty_arenas() * one_in < impl_->geometry.arena_count();
+}
+
+Result<void> Space::quarantine(ArenaNo n) {
+  Impl& s = *impl_;
+  if (!s.geometry.exists(n)) return Reason::kInvalid;
+  const DeviceRange span = s.geometry.span(n);
+  if (!s.directory.damaged().contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
+  if (!s.allocator.find(n) && !s.directory.damaged().contains(n)) return Reason::kBusy;
+  s.directory.report_damage(n, kUsedBlocksShownFree);
+  if (s.allocator.find(n)) {
+    meta::Step step;
+    s.maps.quarantine(step, n);
+    s.session.stream().append(std::move(step));
+  }
+  return s.session.stream().sync();
 }
 
 }  // namespace etcfs::block

@@ -209,7 +209,7 @@ bool Space::Impl::merge_step(const OwnedArena& arena, Inbox& inbox) {
         if (step.mutations.size() + 3 > most) {
           rest.push_back(part);
         } else {
-          drop_published(step, arena, part, dropped);
+          if (maps.unpublish(step, part)) dropped.push_back(part);
         }
         piece.block += part.blocks;
         piece.blocks -= part.blocks;

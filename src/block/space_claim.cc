@@ -116,15 +116,7 @@ Result<bool> Space::Impl::whole_here(ArenaNo n) {
 // The arena is ours in etcd: nobody but us changes its map from here on.
 Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   inboxes[n] = Inbox{};  // from now on the watch collects
-  ArenaMap map(geometry.visible_span(n));
-  const std::string prefix = keys.arena_map(n);
-  ETCFS_TRY(const meta::RangeReply maps, session.read({prefix, meta::prefix_end(prefix)}));
-  for (const meta::KeyValue& kv_pair : maps.kvs) {
-    const auto key = keys.parse_amap(kv_pair.key);
-    if (!key) return Reason::kCorrupt;
-    ETCFS_TRY(const std::string bits, meta::decode_amap(kv_pair.value));
-    ETCFS_CHECK(map.load_chunk(key->chunk, bits));
-  }
+  ETCFS_TRY(ArenaMap map, maps.load(n));
   ETCFS_CHECK(load_freed(n));
   if (map.published_blocks() != summary_used) {
     directory.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",

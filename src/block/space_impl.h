@@ -28,15 +28,12 @@
 #include "block/space.h"
 #include "block/space/arena_directory.h"
 #include "block/space/block_allocator.h"
+#include "block/space/free_map_store.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
-
-// Sets the mutation of `key`, in place of an earlier one of the same step (a key stands in it
-// once).
-void set_mutation(meta::Step& step, std::string key, std::optional<std::string> value);
 
 class Locked {
  public:
@@ -79,12 +76,6 @@ struct Space::Impl {
 
   // --- space.cc
   void resize(std::uint64_t fs_blocks);
-  void put_map(meta::Step& step, const OwnedArena& arena, DeviceRange changed);
-  void put_summary(meta::Step& step, const OwnedArena& arena);
-  // Unpublishes the pieces of own arenas among `ranges`; when the step has committed and old reads
-  // have ended they are free. Puts maps and summaries.
-  void drop_published(meta::Step& step, const OwnedArena& arena, DeviceRange piece,
-                      std::vector<DeviceRange>& dropped);
   void come_back_on_commit(meta::Step& step, std::vector<DeviceRange> dropped);
   void put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange> ranges);
   void add_pending(Pending pending);
@@ -135,7 +126,6 @@ struct Space::Impl {
   void forget_shares();  // what stands under our name
 
   // --- space_quarantine.cc. Only the last one blocks.
-  void quarantine(meta::Step& step, const OwnedArena& arena);
   void release_damaged();
 
   // --- space_discard.cc. Under claim_mu; block.
@@ -170,6 +160,7 @@ struct Space::Impl {
   Geometry geometry;
   BlockAllocator allocator{geometry};
   ArenaDirectory directory{session, geometry, allocator};
+  FreeMapStore maps{session, wakeup, geometry, allocator, directory};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
@@ -179,8 +170,6 @@ struct Space::Impl {
   std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
   std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
   std::set<ArenaNo> leaving;  // given back by a step that has not committed yet
-
-  std::map<std::string, StepNo> touched;  // by map chunk: the step that last got it
 
   // read guards: tickets [first_guard, next_ticket), true = ended
   std::deque<bool> guards;

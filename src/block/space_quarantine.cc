@@ -8,14 +8,6 @@
 
 namespace etcfs::block {
 
-// Reservations that counted on the arena lose their blocks. Their holders call reserve(0) before
-// they allocate, which claims other arenas or requests them from other nodes.
-void Space::Impl::quarantine(meta::Step& step, const OwnedArena& arena) {
-  allocator.mark_damaged(arena.number);
-  put_summary(step, arena);
-  wakeup.signal();
-}
-
 void Space::Impl::release_damaged() {
   if (directory.damaged().empty() || restoring) return;
   const Locked lock(claim_mu);
@@ -23,21 +15,6 @@ void Space::Impl::release_damaged() {
     const OwnedArena* arena = allocator.find(n);
     if (arena != nullptr && arena->damaged && may_go(*arena)) append_give_back(*arena);
   }
-}
-
-Result<void> Space::quarantine(ArenaNo n) {
-  Impl& s = *impl_;
-  if (n.v >= s.directory.records().size()) return Reason::kInvalid;
-  const DeviceRange span = s.geometry.span(n);
-  if (!s.directory.damaged().contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
-  if (s.allocator.find(n) == nullptr && !s.directory.damaged().contains(n)) return Reason::kBusy;
-  s.directory.report_damage(n, "a file has blocks that the map shows as free");
-  if (const OwnedArena* arena = s.allocator.find(n)) {
-    meta::Step step;
-    s.quarantine(step, *arena);
-    s.stream.append(std::move(step));
-  }
-  return s.stream.sync();
 }
 
 }  // namespace etcfs::block

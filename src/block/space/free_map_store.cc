@@ -1,0 +1,104 @@
+#include "block/space/free_map_store.h"
+
+#include <algorithm>
+#include <optional>
+#include <set>
+#include <string>
+
+#include "base/assert.h"
+#include "base/log.h"
+
+namespace etcfs::block {
+namespace {
+
+// A step holds each key at most once. Returns true if the key is new to the step.
+bool set_mutation(meta::Step& step, std::string key, std::optional<std::string> value) {
+  for (meta::Mutation& mutation : step.mutations) {
+    if (mutation.key != key) continue;
+    mutation.value = std::move(value);
+    return false;
+  }
+  step.mutations.push_back({std::move(key), std::move(value)});
+  return true;
+}
+
+}  // namespace
+
+Result<ArenaMap> FreeMapStore::load(ArenaNo n) const {
+  ArenaMap map(geometry_.visible_span(n));
+  ETCFS_TRY(const auto chunks, session_.read(prefix_range(session_.keys().arena_map(n))));
+  for (const meta::KeyValue& stored : chunks.kvs) {
+    const auto key = session_.keys().parse_amap(stored.key);
+    if (!key) return Reason::kCorrupt;
+    ETCFS_TRY(const std::string bits, meta::decode_amap(stored.value));
+    ETCFS_CHECK(map.load_chunk(key->chunk, bits));
+  }
+  return map;
+}
+
+void FreeMapStore::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
+  geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
+    allocator_.publish(part);
+    put_chunks(step, n, part);
+    put_summary(step, n);
+  });
+}
+
+bool FreeMapStore::unpublish(meta::Step& step, DeviceRange part) {
+  const ArenaNo n = geometry_.arena_of(part.block);
+  if (allocator_.unpublish(part)) {
+    put_chunks(step, n, part);
+    put_summary(step, n);
+    return true;
+  }
+  // Only the commit proves damage. A node that is fenced, and does not know it yet, may have read
+  // extents that other nodes wrote later.
+  session_.on_commit(step, [this, n, part] {
+    ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", log::field("arena", n.v),
+                    log::field("block", part.block), log::field("blocks", part.blocks));
+    directory_.report_damage(n, kUsedBlocksShownFree);
+  });
+  quarantine(step, n);
+  return false;
+}
+
+// The stored form of a quarantine is a summary that differs from the map.
+void FreeMapStore::quarantine(meta::Step& step, ArenaNo n) {
+  allocator_.mark_damaged(n);
+  put_summary(step, n);
+  wakeup_.signal();
+}
+
+void FreeMapStore::put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed) {
+  const ArenaMap& map = allocator_.find(n)->map;
+  for (std::uint32_t c = map.chunk_of(changed.block); c <= map.chunk_of(changed.end() - 1); ++c) {
+    std::optional<std::string> value;
+    if (!map.chunk_empty(c)) value = meta::encode_amap(map.chunk_bits(c));
+    if (set_mutation(step, session_.keys().amap(n, c), std::move(value)))
+      assert_not_in_other_step(n, c);
+  }
+}
+
+void FreeMapStore::assert_not_in_other_step(ArenaNo n, std::uint32_t chunk) {
+  const StepNo appended = session_.stream().last_appended();
+  if (std::exchange(appended_, appended) != appended) unappended_.clear();
+  ETCFS_ASSERT(std::count(unappended_.begin(), unappended_.end(), std::pair(n, chunk)) == 0);
+  unappended_.emplace_back(n, chunk);
+}
+
+void FreeMapStore::put_summary(meta::Step& step, ArenaNo n) {
+  const meta::Arena summary{session_.node(), session_.epoch(), allocator_.find(n)->summary()};
+  set_mutation(step, session_.keys().arena(n), meta::encode(summary));
+}
+
+std::size_t FreeMapStore::keys_touched(std::span<const DeviceRange> ranges) const {
+  std::set<std::uint64_t> chunks;
+  geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
+    if (!allocator_.find(n)) return;
+    const std::uint64_t last = (part.end() - 1) >> meta::kArenaChunkShift;
+    for (std::uint64_t c = part.block >> meta::kArenaChunkShift; c <= last; ++c) chunks.insert(c);
+  });
+  return chunks.size() + geometry_.arenas_of(ranges).size();
+}
+
+}  // namespace etcfs::block

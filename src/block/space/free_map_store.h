@@ -1,0 +1,55 @@
+// FreeMapStore keeps the free maps of this node's arenas in etcd (amap/ and the count in arena/)
+// equal to the allocator's published blocks. Each function changes both, without blocking.
+//
+// The values are whole map chunks. Callers must therefore append a step before they block, and
+// append steps in the order in which they filled them.
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <string_view>
+#include <vector>
+
+#include "block/space/arena_directory.h"
+#include "block/space/block_allocator.h"
+#include "block/space/session.h"
+
+namespace etcfs::block {
+
+inline constexpr std::string_view kUsedBlocksShownFree =
+    "a file has blocks that the map shows as free";
+
+class FreeMapStore {
+ public:
+  FreeMapStore(const SpaceSession& session, Wakeup& wakeup, const Geometry& geometry,
+               BlockAllocator& allocator, ArenaDirectory& directory)
+      : session_(session),
+        wakeup_(wakeup),
+        geometry_(geometry),
+        allocator_(allocator),
+        directory_(directory) {}
+
+  Result<ArenaMap> load(ArenaNo n) const;  // blocks; kCorrupt if the map does not decode
+  void publish(meta::Step& step, std::span<const DeviceRange> ranges);
+  // Makes blocks of one arena pending. If the map shows any of them as free, quarantines the arena
+  // instead and returns false.
+  bool unpublish(meta::Step& step, DeviceRange part);
+  void quarantine(meta::Step& step, ArenaNo n);
+  std::size_t keys_touched(std::span<const DeviceRange> ranges) const;
+
+ private:
+  void put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed);
+  void put_summary(meta::Step& step, ArenaNo n);
+  void assert_not_in_other_step(ArenaNo n, std::uint32_t chunk);
+
+  const SpaceSession& session_;
+  Wakeup& wakeup_;
+  const Geometry& geometry_;
+  BlockAllocator& allocator_;
+  ArenaDirectory& directory_;
+  // The chunks put into any step since the stream took step `appended_`.
+  std::vector<std::pair<ArenaNo, std::uint32_t>> unappended_;
+  StepNo appended_;
+};
+
+}  // namespace etcfs::block
