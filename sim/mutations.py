@@ -88,10 +88,9 @@ MUTATIONS = [
      "    (void)io_.d.stream.append(std::move(apart));\n  }\n"),
     ("written in arenas of others", "src/fs/file/write.cc",
      "  if (!(in_memory ? d.space.may_write(place) : d.space.owns(place))) run.kind = MapRun::Kind::kHole;\n", ""),
-    ("blocks free before the commit", "src/block/space.cc",
-     "  if (dropped.empty()) return;\n  step.on_commit = [",
-     "  if (dropped.empty()) return;\n  add_pending({0, std::exchange(dropped, {}), std::nullopt});\n"
-     "  step.on_commit = ["),
+    ("blocks free before the commit", "src/block/space/deferred_free.cc",
+     "  if (parts.empty()) return;\n",
+     "  if (parts.empty()) return;\n  wait_for_io({std::exchange(parts, {}), std::nullopt});\n"),
     ("no grace for writes in place", "src/cluster/locks/stale_records.cc",
      "    if (expires <= now) continue;\n",
      "    continue;\n"),

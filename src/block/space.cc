@@ -88,15 +88,7 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
   return ranges;
 }
 
-void Space::abandon(std::span<const DeviceRange> ranges) {
-  Impl& s = *impl_;
-  Impl::Pending pending;
-  s.geometry.for_each_part(ranges, [&](ArenaNo, DeviceRange piece) {
-    s.allocator.abandon(piece);
-    pending.ranges.push_back(piece);
-  });
-  if (!pending.ranges.empty()) s.add_pending(std::move(pending));
-}
+void Space::abandon(std::span<const DeviceRange> ranges) { impl_->frees.abandon(ranges); }
 
 void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.unallocate(ranges); }
 
@@ -106,47 +98,9 @@ void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
   impl_->maps.publish(step, ranges);
 }
 
-void Space::Impl::come_back_on_commit(meta::Step& step, std::vector<DeviceRange> dropped) {
-  if (dropped.empty()) return;
-  step.on_commit = [this, token = std::weak_ptr<char>(alive), before = std::move(step.on_commit),
-                    dropped = std::move(dropped)]() mutable {
-    if (before) before();
-    if (token.expired()) return;
-    add_pending({0, std::move(dropped), std::nullopt});
-  };
-}
-
-void Space::Impl::put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange> ranges) {
-  std::string unique =
-      fmt::format("{}.{:016x}.{:016x}", guard.node(), guard.epoch().v, ++freed_number);
-  std::string value = meta::encode_freed(ranges);
-  if (!guards.empty()) {  // reads that began before now may still be looking at the blocks
-    meta::Mutation held{keys.freed(n, unique), value};
-    unique += ".r";
-    step.on_commit = [this, token = std::weak_ptr<char>(alive), before = std::move(step.on_commit),
-                      held = std::move(held)]() mutable {
-      if (before) before();
-      if (token.expired()) return;
-      add_pending({0, {}, std::move(held)});
-    };
-  }
-  step.put(keys.freed(n, unique), std::move(value));
-  if (wanted.insert(n).second) wakeup.signal();
-}
-
 void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
-  Impl& s = *impl_;
-  std::vector<DeviceRange> dropped;
-  std::map<ArenaNo, std::vector<DeviceRange>> foreign;
-  s.geometry.for_each_part(ranges, [&](ArenaNo n, DeviceRange piece) {
-    if (s.allocator.find(n)) {
-      if (s.maps.unpublish(step, piece)) dropped.push_back(piece);
-    } else {
-      append_range(foreign[n], piece);
-    }
-  });
-  s.come_back_on_commit(step, std::move(dropped));
-  for (auto& [n, pieces] : foreign) s.put_freed(step, n, std::move(pieces));
+  for (const ArenaNo n : impl_->frees.free(step, ranges))
+    if (impl_->wanted.insert(n).second) impl_->wakeup.signal();
 }
 
 void Space::set_unwritten(DeviceRange range, bool unwritten) {
@@ -164,44 +118,8 @@ std::size_t Space::keys_touched(std::span<const DeviceRange> ranges) const {
 
 // --- coming back
 
-void Space::Impl::add_pending(Pending p) {
-  p.barrier = next_ticket;
-  pending.push_back(std::move(p));
-  drain();
-}
-
-void Space::Impl::drain() {
-  while (!pending.empty() && pending.front().barrier <= oldest_ticket()) {
-    Pending p = std::move(pending.front());
-    pending.pop_front();
-    for (DeviceRange r : p.ranges) {
-      const OwnedArena* arena = allocator.find(geometry.arena_of(r.block));
-      if (!arena && session.stopped())
-        continue;  // given back at leave, the free being in an earlier step
-      allocator.reclaim(r);
-    }
-    if (p.held_freed) {
-      renames.push_back(std::move(*p.held_freed));
-      wakeup.signal();
-    }
-  }
-}
-
-void Space::Impl::end_guard(std::uint64_t ticket) {
-  ETCFS_ASSERT(ticket >= first_guard && ticket < next_ticket);
-  guards[ticket - first_guard] = true;
-  if (ticket != first_guard) return;
-  while (!guards.empty() && guards.front()) {
-    guards.pop_front();
-    ++first_guard;
-  }
-  if (!pending.empty()) drain();
-}
-
-Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->next_ticket++) {
-  space.impl_->guards.push_back(false);
-}
-Space::ReadGuard::~ReadGuard() { space_.impl_->end_guard(ticket_); }
+Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->frees.begin_io()) {}
+Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
 
 // --- what is ours
 
@@ -302,6 +220,11 @@ Result<void> Space::quarantine(ArenaNo n) {
     s.session.stream().append(std::move(step));
   }
   return s.session.stream().sync();
+}
+
+void Space::continue_epoch(std::uint64_t generation) {
+  impl_->frees.set_generation(generation);
+  impl_->restoring = generation != 0;
 }
 
 }  // namespace etcfs::block

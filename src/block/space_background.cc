@@ -22,28 +22,6 @@ constexpr std::string_view kHeldSuffix = ".r";
 
 bool held(const std::string& key) { return key.ends_with(kHeldSuffix); }
 
-struct Freer {
-  NodeName node;
-  Epoch epoch;
-};
-
-// "<node>.<epoch>.<number>.r": nullopt when it is not of that form.
-std::optional<Freer> parse_held(std::string_view unique) {
-  constexpr std::size_t kTail = 1 + 16 + 1 + 16;  // .<epoch>.<number>
-  if (!unique.ends_with(kHeldSuffix)) return std::nullopt;
-  unique.remove_suffix(kHeldSuffix.size());
-  if (unique.size() <= kTail) return std::nullopt;
-  const std::string_view tail = unique.substr(unique.size() - kTail);
-  std::uint64_t epoch = 0;
-  for (std::size_t i = 1; i <= 16; ++i) {
-    const char c = tail[i];
-    const int digit = c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-    if (digit < 0) return std::nullopt;
-    epoch = epoch << 4 | static_cast<std::uint64_t>(digit);
-  }
-  return Freer{NodeName(unique.substr(0, unique.size() - kTail)), Epoch{epoch}};
-}
-
 }  // namespace
 
 void Space::Impl::background() {
@@ -57,7 +35,7 @@ void Space::Impl::background() {
       continue;
     }
     if (!session.usable()) return;
-    rename_freed();
+    frees.rename_held_keys();
     merge_freed();
     release_damaged();
     serve_asker();
@@ -133,35 +111,6 @@ void Space::Impl::on_news(const meta::WatchBatch& batch) {
   if (any) wakeup.signal();
 }
 
-// Our own freed keys whose readers have ended.
-void Space::Impl::rename_freed() {
-  std::vector<meta::Mutation> todo = std::move(renames);
-  renames.clear();
-  for (meta::Mutation& m : todo) {
-    meta::Step step;
-    step.erase(m.key + std::string(kHeldSuffix));
-    step.mutations.push_back(std::move(m));
-    stream.append(std::move(step));
-  }
-}
-
-// Of a predecessor of this process under the same epoch: its reads have ended with it.
-Result<void> Space::Impl::inherit_freed() {
-  const std::string end = meta::prefix_end(keys.all("freed"));
-  meta::PagedRange pages({.key = keys.all("freed"), .end = end, .limit = 1000});
-  while (true) {
-    ETCFS_TRY(const meta::RangeReply reply, session.read(pages.request()));
-    for (const meta::KeyValue& found : reply.kvs) {
-      const auto key = keys.parse_freed(found.key);
-      const auto freer = key ? parse_held(key->unique) : std::nullopt;
-      if (!freer || freer->node != guard.node() || freer->epoch != guard.epoch()) continue;
-      renames.push_back({found.key.substr(0, found.key.size() - kHeldSuffix.size()), found.value});
-    }
-    pages.advance(reply);
-    if (pages.done()) return {};
-  }
-}
-
 void Space::Impl::merge_freed() {
   // claim_mu keeps re-reads and loads of inboxes out.
   Locked lock(claim_mu);
@@ -222,7 +171,7 @@ bool Space::Impl::merge_step(const OwnedArena& arena, Inbox& inbox) {
     }
   }
   if (!any) return false;
-  come_back_on_commit(step, std::move(dropped));
+  frees.reclaim_after(step, std::move(dropped));
   stream.append(std::move(step));
   return true;
 }
@@ -237,8 +186,7 @@ void Space::Impl::check_freed_epochs() {
       if (held(key) && !freed.dead && freed.value && freed.since + kHeldPatience <= rt::now())
         old.emplace_back(n, key);
   for (const auto& [n, key] : old) {
-    const auto parsed = keys.parse_freed(key);
-    const auto freer = parsed ? parse_held(parsed->unique) : std::nullopt;
+    const auto freer = holder_of(keys, key);
     if (!freer || (freer->node == guard.node() && freer->epoch == guard.epoch())) continue;
     auto known = current.find(freer->node);
     if (known == current.end()) {

@@ -309,18 +309,12 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
     if (s.directory.records()[n].summary.owner.empty() || !s.claimable(arena)) continue;
     ETCFS_TRY([[maybe_unused]] const bool got, s.claim(arena));
   }
-  if (s.freed_number != 0) ETCFS_CHECK(s.inherit_freed());
+  ETCFS_CHECK(s.frees.adopt_held_keys());
   s.forget_shares();
   s.group.emplace(rt::Runtime::current(), "space");
   s.wakeup.signal();  // claims the first arena
   s.group->spawn([&s] { s.background(); });
   return {};
-}
-
-// Numbers of freed/ keys are never used twice in an epoch.
-void Space::continue_epoch(std::uint64_t generation) {
-  impl_->freed_number = generation << 32;
-  impl_->restoring = generation != 0;
 }
 
 void Space::restored() {
@@ -330,14 +324,14 @@ void Space::restored() {
 
 void Space::give_back() {
   Impl& s = *impl_;
-  s.rename_freed();
+  s.frees.rename_held_keys();
   s.merge_freed();
   s.forget_shares();
   s.session.stop();
   s.wakeup.signal();
   Locked lock(s.claim_mu);  // a claim under way has been given up or has ended
   if (s.stream.fenced()) return;
-  s.rename_freed();
+  s.frees.rename_held_keys();
   while (!s.allocator.arenas().empty()) {
     const OwnedArena& arena = s.allocator.arenas().begin()->second;
     if (arena.map.wholly_free()) (void)s.discard_free(arena);

@@ -28,6 +28,7 @@
 #include "block/space.h"
 #include "block/space/arena_directory.h"
 #include "block/space/block_allocator.h"
+#include "block/space/deferred_free.h"
 #include "block/space/free_map_store.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
@@ -63,12 +64,6 @@ struct Space::Impl {
     std::uint64_t blocks = 0;
     Revision arrived, at;  // when it became short; of this want
   };
-  // Waits until every ReadGuard older than `barrier` has ended.
-  struct Pending {
-    std::uint64_t barrier;
-    std::vector<DeviceRange> ranges;           // of own arenas
-    std::optional<meta::Mutation> held_freed;  // a freed key of ours to be renamed
-  };
 
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
        meta::CommitStream& stream_in, meta::Super super_in);
@@ -76,15 +71,9 @@ struct Space::Impl {
 
   // --- space.cc
   void resize(std::uint64_t fs_blocks);
-  void come_back_on_commit(meta::Step& step, std::vector<DeviceRange> dropped);
-  void put_freed(meta::Step& step, ArenaNo n, std::vector<DeviceRange> ranges);
-  void add_pending(Pending pending);
-  void drain();
   void wake_if_low() {
     if (allocator.running_low()) wakeup.signal();
   }
-  std::uint64_t oldest_ticket() const { return guards.empty() ? next_ticket : first_guard; }
-  void end_guard(std::uint64_t ticket);
 
   // --- space_claim.cc. All block but the first two.
   bool claimable(ArenaNo n) const;
@@ -137,8 +126,6 @@ struct Space::Impl {
   Result<void> start_watch();
   Result<void> recover_watch();
   void on_news(const meta::WatchBatch& batch);
-  void rename_freed();
-  Result<void> inherit_freed();
   void merge_freed();
   bool merge_step(const OwnedArena& arena, Inbox& inbox);
   void check_freed_epochs();
@@ -161,6 +148,7 @@ struct Space::Impl {
   BlockAllocator allocator{geometry};
   ArenaDirectory directory{session, geometry, allocator};
   FreeMapStore maps{session, wakeup, geometry, allocator, directory};
+  DeferredFree frees{session, wakeup, geometry, allocator, maps};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
@@ -170,13 +158,6 @@ struct Space::Impl {
   std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
   std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
   std::set<ArenaNo> leaving;  // given back by a step that has not committed yet
-
-  // read guards: tickets [first_guard, next_ticket), true = ended
-  std::deque<bool> guards;
-  std::uint64_t first_guard = 1, next_ticket = 1;
-  std::deque<Pending> pending;          // barriers ascend
-  std::vector<meta::Mutation> renames;  // freed keys whose readers have ended
-  std::uint64_t freed_number = 0;
 
   // sharing with the others
   std::function<void()> hurry;

@@ -214,10 +214,10 @@ bool Space::Impl::may_go(const OwnedArena& arena) {
   // Also after that: what could not be written is in memory again.
   const bool settled = !overwriting || !overwriting(arena.map.span());
   if (settled)
-    allocator.start_draining(arena.number, next_ticket);
+    allocator.start_draining(arena.number, frees.next_ticket());
   else
     allocator.stop_draining(arena.number);
-  return settled && arena.drain_ticket <= oldest_ticket();
+  return settled && frees.io_ended_before(arena.drain_ticket);
 }
 
 // What we can best do without, of what nothing is promised in.
