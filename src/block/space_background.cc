@@ -15,12 +15,7 @@ constexpr Nanos kDeadline = 5s;
 constexpr Nanos kTick = 1s;
 constexpr Nanos kDryPause = 1s;
 constexpr Nanos kLookPause = 200ms;  // between reads of all arenas' records
-constexpr Nanos kHeldPatience = 2s;  // then somebody looks whether the freeing node still lives
 constexpr std::uint64_t kIdleTicks = 15;
-constexpr std::size_t kMergeKeys = 64;  // mutations of a merge step at most
-constexpr std::string_view kHeldSuffix = ".r";
-
-bool held(const std::string& key) { return key.ends_with(kHeldSuffix); }
 
 }  // namespace
 
@@ -44,7 +39,7 @@ void Space::Impl::background() {
     if (rt::now() < next_tick) continue;
     next_tick = rt::now() + kTick;
     allocator.tick();
-    check_freed_epochs();
+    if (inbox.expire_held_keys()) wakeup.signal();
     close_idle();
   }
 }
@@ -73,11 +68,7 @@ Result<void> Space::Impl::recover_watch() {
   Locked lock(claim_mu);
   watch.reset();
   ETCFS_CHECK(start_watch());
-  ETCFS_CHECK(stream.sync());  // every merge has committed: what is read now is not merged yet
-  for (auto& [n, inbox] : inboxes) {
-    inbox.loading = true;
-    ETCFS_CHECK(load_freed(n));
-  }
+  ETCFS_CHECK(inbox.reload_all());
   ETCFS_LOG_INFO("watch of freed blocks restarted");
   return {};
 }
@@ -94,19 +85,7 @@ void Space::Impl::on_news(const meta::WatchBatch& batch) {
       any = true;
       continue;
     }
-    const auto it = inboxes.find(key->arena);
-    if (it == inboxes.end()) continue;
-    Inbox& inbox = it->second;
-    const Revision at = event.kv.mod_revision;
-    if (!inbox.loading && at <= inbox.seen) continue;
-    any = true;
-    if (event.type == meta::WatchEvent::Type::kPut) {
-      inbox.keys[event.kv.key] = {event.kv.value, at, rt::now()};
-    } else if (inbox.loading) {
-      inbox.keys[event.kv.key] = {std::nullopt, at, rt::now()};
-    } else {
-      inbox.keys.erase(event.kv.key);
-    }
+    if (inbox.apply(key->arena, event)) any = true;
   }
   if (any) wakeup.signal();
 }
@@ -114,104 +93,7 @@ void Space::Impl::on_news(const meta::WatchBatch& batch) {
 void Space::Impl::merge_freed() {
   // claim_mu keeps re-reads and loads of inboxes out.
   Locked lock(claim_mu);
-  for (auto& [n, arena] : allocator.arenas()) {
-    while (true) {
-      const auto it = inboxes.find(n);
-      if (it == inboxes.end() || it->second.loading || it->second.keys.empty()) break;
-      if (!stream.wait_room() || !session.usable()) return;
-      if (!merge_step(arena, it->second)) break;
-    }
-  }
-}
-
-// One step that merges as many keys as fit. false: nothing was left to merge.
-bool Space::Impl::merge_step(const OwnedArena& arena, Inbox& inbox) {
-  const std::size_t most = std::min(kMergeKeys, stream.limits().txn_ops - 8);
-  meta::Step step;
-  std::vector<DeviceRange> dropped;
-  bool any = false;
-  for (auto it = inbox.keys.begin(); it != inbox.keys.end();) {
-    if (step.mutations.size() + 4 > most) break;
-    if (held(it->first) && !it->second.dead) {
-      ++it;
-      continue;
-    }
-    const std::string key = it->first;
-    auto ranges = meta::decode_freed(*it->second.value);
-    it = inbox.keys.erase(it);
-    if (!ranges) {
-      ETCFS_LOG_ERROR("a record of freed blocks does not decode; run etcfsctl fsck",
-                      field("key", key));
-      continue;
-    }
-    any = true;
-    std::vector<DeviceRange> rest;  // for another step: its put comes back to us by the watch
-    geometry.for_each_part(*ranges, [&](ArenaNo n, DeviceRange piece) {
-      if (n != arena.number || piece.end() > arena.map.span().end()) {
-        ETCFS_LOG_ERROR("a record of freed blocks names another arena's", field("key", key),
-                        field("block", piece.block));
-        return;
-      }
-      while (piece.blocks > 0) {  // chunk by chunk
-        const std::uint64_t left = meta::kArenaChunkBlocks - piece.block % meta::kArenaChunkBlocks;
-        const DeviceRange part{piece.block, std::min(left, piece.blocks)};
-        if (step.mutations.size() + 3 > most) {
-          rest.push_back(part);
-        } else {
-          if (maps.unpublish(step, part)) dropped.push_back(part);
-        }
-        piece.block += part.blocks;
-        piece.blocks -= part.blocks;
-      }
-    });
-    if (rest.empty()) {
-      step.erase(key);
-    } else {
-      step.put(key, meta::encode_freed(rest));
-    }
-  }
-  if (!any) return false;
-  frees.reclaim_after(step, std::move(dropped));
-  stream.append(std::move(step));
-  return true;
-}
-
-// A node that died before it could say that its reads have ended: they have, as far as anybody who
-// could still be answered is concerned.
-void Space::Impl::check_freed_epochs() {
-  std::map<NodeName, Epoch> current;
-  std::vector<std::pair<ArenaNo, std::string>> old;
-  for (const auto& [n, inbox] : inboxes)
-    for (const auto& [key, freed] : inbox.keys)
-      if (held(key) && !freed.dead && freed.value && freed.since + kHeldPatience <= rt::now())
-        old.emplace_back(n, key);
-  for (const auto& [n, key] : old) {
-    const auto freer = holder_of(keys, key);
-    if (!freer || (freer->node == guard.node() && freer->epoch == guard.epoch())) continue;
-    auto known = current.find(freer->node);
-    if (known == current.end()) {
-      const auto reply = kv.range({keys.epoch(freer->node), {}}, {}, rt::now() + kDeadline);
-      if (!reply || reply->kvs.empty()) continue;
-      const auto epoch = meta::decode_epoch(reply->kvs[0].value);
-      if (!epoch) continue;
-      known = current.emplace(freer->node, *epoch).first;
-    }
-    if (known->second <= freer->epoch) continue;
-    // That node may have renamed it before it left, and the watch be behind: then the same blocks
-    // come once more, under the other name. From now on nobody renames it.
-    const auto there = kv.range({.key = key, .keys_only = true}, {}, rt::now() + kDeadline);
-    if (!there) continue;
-    const auto inbox = inboxes.find(n);
-    if (inbox == inboxes.end()) continue;
-    const auto it = inbox->second.keys.find(key);
-    if (it == inbox->second.keys.end()) continue;
-    if (there->kvs.empty()) {
-      inbox->second.keys.erase(it);
-      continue;
-    }
-    it->second.dead = true;
-    wakeup.signal();
-  }
+  inbox.merge_all();
 }
 
 // --- claiming ahead, giving back
@@ -301,7 +183,7 @@ void Space::Impl::append_give_back(const OwnedArena& arena) {
   const std::uint64_t used = arena.summary();
   const bool writing = arena.writes != 0;  // then nobody else may have it
   allocator.remove(n);
-  inboxes.erase(n);
+  inbox.close(n);
   directory.set_unowned(n, used);
   if (!writing) append_unowned(n, used);
 }

@@ -17,7 +17,6 @@ namespace {
 
 using log::field;
 constexpr Nanos kDeadline = 5s;
-constexpr std::int64_t kFreedPage = 500;
 
 }  // namespace
 
@@ -91,7 +90,7 @@ Result<bool> Space::Impl::claim(ArenaNo n) {
     return false;
   }
   if (Result<void> loaded = load(n, summary); !loaded) {
-    inboxes.erase(n);
+    inbox.close(n);
     if (loaded.error() != Reason::kCorrupt) return loaded.error();
     directory.report_damage(n, "the map does not decode");
     append_unowned(n, summary);
@@ -115,9 +114,9 @@ Result<bool> Space::Impl::whole_here(ArenaNo n) {
 
 // The arena is ours in etcd: nobody but us changes its map from here on.
 Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
-  inboxes[n] = Inbox{};  // from now on the watch collects
+  inbox.open(n);  // from now on the watch collects
   ETCFS_TRY(ArenaMap map, maps.load(n));
-  ETCFS_CHECK(load_freed(n));
+  ETCFS_CHECK(inbox.load(n));
   if (map.published_blocks() != summary_used) {
     directory.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",
                                            summary_used, map.published_blocks()));
@@ -125,42 +124,8 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
   }
   allocator.add(n, std::move(map), rt::now());
   wanted.erase(n);
-  if (merges_pending()) wakeup.signal();
+  if (inbox.merges_pending()) wakeup.signal();
   return {};
-}
-
-// All of freed/<n>/ at one revision, then what the watch has seen of later ones.
-Result<void> Space::Impl::load_freed(ArenaNo n) {
-  const std::string prefix = keys.arena_freed(n);
-  const std::string end = meta::prefix_end(prefix);
-  while (true) {
-    std::vector<meta::KeyValue> found;
-    Revision at;
-    bool compacted = false;
-    for (meta::PagedRange pages({prefix, end, kFreedPage}); !pages.done();) {
-      Result<meta::RangeReply> page = session.read(pages.request(), at);
-      if (!page && page.error() == Reason::kCompacted) {
-        compacted = true;
-        break;
-      }
-      if (!page) return page.error();
-      if (at == Revision{}) at = page->revision;
-      pages.advance(*page);
-      for (meta::KeyValue& kv_pair : page->kvs) found.push_back(std::move(kv_pair));
-    }
-    if (compacted) continue;
-    Inbox& inbox = inboxes[n];
-    for (auto it = inbox.keys.begin(); it != inbox.keys.end();)
-      it = it->second.revision <= at ? inbox.keys.erase(it) : std::next(it);
-    const Time now = rt::now();
-    for (meta::KeyValue& kv_pair : found)  // what came later by the watch stands
-      inbox.keys.try_emplace(kv_pair.key,
-                             FreedKey{std::move(kv_pair.value), kv_pair.mod_revision, now});
-    std::erase_if(inbox.keys, [](const auto& item) { return !item.second.value; });
-    inbox.seen = at;
-    inbox.loading = false;
-    return {};
-  }
 }
 
 // --- choosing
@@ -222,12 +187,6 @@ Result<bool> Space::Impl::claim_any() {
     if (got) return true;
   }
   return claim_with_freed(tried);
-}
-
-bool Space::Impl::merges_pending() const {
-  for (const auto& [n, inbox] : inboxes)
-    if (allocator.find(n) && !inbox.loading && !inbox.keys.empty()) return true;
-  return false;
 }
 
 // --- the calls

@@ -30,6 +30,7 @@
 #include "block/space/block_allocator.h"
 #include "block/space/deferred_free.h"
 #include "block/space/free_map_store.h"
+#include "block/space/freed_inbox.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
 #include "rt/rt.h"
@@ -47,18 +48,6 @@ class Locked {
 };
 
 struct Space::Impl {
-  // What stands under freed/<n>/ of an arena that is ours or being loaded, as far as seen.
-  struct FreedKey {
-    std::optional<std::string> value;  // nullopt: deleted (kept only while loading)
-    Revision revision;
-    Time since{};
-    bool dead = false;  // its epoch is known to be over
-  };
-  struct Inbox {
-    bool loading = true;
-    Revision seen;  // events up to here are in what was loaded
-    std::map<std::string, FreedKey> keys;
-  };
   struct Asker {  // give/<node>
     Epoch epoch;
     std::uint64_t blocks = 0;
@@ -77,7 +66,6 @@ struct Space::Impl {
 
   // --- space_claim.cc. All block but the first two.
   bool claimable(ArenaNo n) const;
-  bool merges_pending() const;
   Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
   // Under claim_mu. false: there is nothing to claim / somebody else was faster.
@@ -88,7 +76,6 @@ struct Space::Impl {
   Result<bool> claim_refused(ArenaNo n, const meta::TxnReply& reply);
   Result<void> load(ArenaNo n, std::uint64_t summary_used);
   Result<bool> whole_here(ArenaNo n);
-  Result<void> load_freed(ArenaNo n);
 
   // --- space_share.cc. The first six do not block.
   void learn(const meta::KeyValue& seen, bool deleted);
@@ -127,8 +114,6 @@ struct Space::Impl {
   Result<void> recover_watch();
   void on_news(const meta::WatchBatch& batch);
   void merge_freed();
-  bool merge_step(const OwnedArena& arena, Inbox& inbox);
-  void check_freed_epochs();
   void claim_wanted();
   Result<void> look_behind();
   void claim_ahead();
@@ -149,12 +134,12 @@ struct Space::Impl {
   ArenaDirectory directory{session, geometry, allocator};
   FreeMapStore maps{session, wakeup, geometry, allocator, directory};
   DeferredFree frees{session, wakeup, geometry, allocator, maps};
+  FreedInbox inbox{session, geometry, allocator, maps, frees};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
 
   // arenas
-  std::map<ArenaNo, Inbox> inboxes;
   std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
   std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
   std::set<ArenaNo> leaving;  // given back by a step that has not committed yet

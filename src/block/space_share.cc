@@ -185,7 +185,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
         ETCFS_TRY(got, claim_with_freed(tried));
       }
       if (got) return Found::kSome;
-      const bool coming = allocator.pending_blocks() > 0 || merges_pending();
+      const bool coming = allocator.pending_blocks() > 0 || inbox.merges_pending();
       if (!my_turn()) continue;
       if (!all_answered(want, heard)) {
         if (want == kNoWant) return Found::kMustAsk;
@@ -209,8 +209,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
 bool Space::Impl::may_go(const OwnedArena& arena) {
   if (!arena.closed() || arena.unpublished != 0 || arena.pending != 0 || arena.writes != 0)
     return false;
-  const auto inbox = inboxes.find(arena.number);
-  if (inbox != inboxes.end() && !inbox->second.keys.empty()) return false;
+  if (inbox.has_keys(arena.number)) return false;
   // Also after that: what could not be written is in memory again.
   const bool settled = !overwriting || !overwriting(arena.map.span());
   if (settled)
@@ -259,7 +258,7 @@ bool Space::Impl::give_blocks(std::uint64_t blocks) {
   const bool writing =
       hurry && (allocator.reserved_blocks() > 0 || allocator.unpublished_blocks() > 0);
   return closing == 0 && allocator.free_blocks() <= allocator.reserved_blocks() &&
-         allocator.pending_blocks() == 0 && !merges_pending() && !writing;
+         allocator.pending_blocks() == 0 && !inbox.merges_pending() && !writing;
 }
 
 bool Space::Impl::give_arena(ArenaNo n) {
