@@ -227,4 +227,13 @@ void Space::continue_epoch(std::uint64_t generation) {
   impl_->restoring = generation != 0;
 }
 
+void Space::Impl::dispatch(const meta::WatchBatch& batch) {
+  bool any = false;
+  for (const meta::WatchEvent& event : batch.events) {
+    const auto freed = session.keys().parse_freed(event.kv.key);
+    if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
+  }
+  if (any) wakeup.signal();
+}
+
 }  // namespace etcfs::block

@@ -50,7 +50,7 @@ Result<void> Space::Impl::start_watch() {
   watch_lost = false;
   auto started = kv.watch(
       keys.space_news(), keys.space_news_end(), Revision{},
-      [this](const meta::WatchBatch& batch) { on_news(batch); },
+      [this](const meta::WatchBatch& batch) { dispatch(batch); },
       [this] {
         watch_lost = true;
         wakeup.signal();
@@ -61,7 +61,7 @@ Result<void> Space::Impl::start_watch() {
     return started.error();
   }
   watch = std::move(*started);
-  return load_askers();
+  return queue.load();
 }
 
 Result<void> Space::Impl::recover_watch() {
@@ -71,23 +71,6 @@ Result<void> Space::Impl::recover_watch() {
   ETCFS_CHECK(inbox.reload_all());
   ETCFS_LOG_INFO("watch of freed blocks restarted");
   return {};
-}
-
-void Space::Impl::on_news(const meta::WatchBatch& batch) {
-  bool any = false;
-  for (const meta::WatchEvent& event : batch.events) {
-    const auto key = keys.parse_freed(event.kv.key);
-    if (!key) {
-      if (event.kv.mod_revision <= askers_at) continue;
-      news_at = event.kv.mod_revision;
-      learn(event.kv, event.type == meta::WatchEvent::Type::kDelete);
-      news.notify_all();
-      any = true;
-      continue;
-    }
-    if (inbox.apply(key->arena, event)) any = true;
-  }
-  if (any) wakeup.signal();
 }
 
 void Space::Impl::merge_freed() {
@@ -102,7 +85,7 @@ void Space::Impl::merge_freed() {
 // behind it, who frees looks at its record, each after its own step has committed: so one of them
 // sees the other.
 void Space::Impl::claim_wanted() {
-  if ((wanted.empty() && left.empty()) || !my_turn()) return;
+  if ((wanted.empty() && left.empty()) || !queue.may_claim()) return;
   if (directory.refreshed_at() + kLookPause > rt::now()) {
     wakeup.signal_at(directory.refreshed_at() + kLookPause);
     return;
@@ -112,7 +95,7 @@ void Space::Impl::claim_wanted() {
   wanted.clear();
   Locked lock(claim_mu);
   if (stream.sync() && directory.refresh()) {
-    while (!todo.empty() && my_turn()) {
+    while (!todo.empty() && queue.may_claim()) {
       const ArenaNo n = *todo.begin();
       todo.erase(todo.begin());
       if (n.v < directory.records().size() && claimable(n) && !claim(n) && !session.usable())
@@ -138,7 +121,7 @@ Result<void> Space::Impl::look_behind() {
 void Space::Impl::claim_ahead() {
   while (allocator.running_low() && dry_until <= rt::now()) {
     Locked lock(claim_mu);
-    if (!allocator.running_low() || !my_turn()) return;
+    if (!allocator.running_low() || !queue.may_claim()) return;
     allocator.reopen_all();
     if (!allocator.running_low()) return;
     const Result<bool> got = claim_any();

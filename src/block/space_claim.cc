@@ -132,7 +132,7 @@ Result<void> Space::Impl::load(ArenaNo n, std::uint64_t summary_used) {
 
 Result<bool> Space::Impl::claim_best(std::set<ArenaNo>& tried) {
   const auto count = static_cast<std::uint32_t>(directory.records().size());
-  while (my_turn()) {
+  while (queue.may_claim()) {
     // From a random start, so that nodes do not run into each other; wholly free ones first.
     const auto start = static_cast<std::uint32_t>(rt::Runtime::current().random_below(count));
     std::optional<ArenaNo> best;
@@ -155,7 +155,7 @@ Result<bool> Space::Impl::claim_best(std::set<ArenaNo>& tried) {
 Result<bool> Space::Impl::claim_with_freed(std::set<ArenaNo>& tried) {
   const std::string end = meta::prefix_end(keys.all("freed"));
   std::string from = keys.all("freed");
-  while (my_turn()) {
+  while (queue.may_claim()) {
     meta::RangeOp op{from, end};
     op.limit = 1;
     op.keys_only = true;
@@ -205,7 +205,7 @@ Result<void> Space::Impl::reserve_slow(std::uint64_t blocks, bool may_ask) {
     ETCFS_CHECK(session.usable());
     if (geometry.wrong_device()) return Reason::kWrongDevice;
     if (allocator.try_reserve(blocks)) return {};
-    if (my_turn()) allocator.reopen_all();
+    if (queue.may_claim()) allocator.reopen_all();
     if (allocator.try_reserve(blocks)) return {};
     const std::uint64_t covered = calls;
     ETCFS_TRY(const bool got, claim_any());
@@ -269,7 +269,7 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
     ETCFS_TRY([[maybe_unused]] const bool got, s.claim(arena));
   }
   ETCFS_CHECK(s.frees.adopt_held_keys());
-  s.forget_shares();
+  s.queue.erase_own_keys();
   s.group.emplace(rt::Runtime::current(), "space");
   s.wakeup.signal();  // claims the first arena
   s.group->spawn([&s] { s.background(); });
@@ -285,7 +285,7 @@ void Space::give_back() {
   Impl& s = *impl_;
   s.frees.rename_held_keys();
   s.merge_freed();
-  s.forget_shares();
+  s.queue.erase_own_keys();
   s.session.stop();
   s.wakeup.signal();
   Locked lock(s.claim_mu);  // a claim under way has been given up or has ended

@@ -53,7 +53,7 @@ Result<std::uint64_t> Space::trim() {
 Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
   Locked lock(claim_mu);
   ETCFS_CHECK(session.usable());
-  if (!my_turn()) return 0;  // somebody needs the space now
+  if (!queue.may_claim()) return 0;  // somebody needs the space now
   if (!allocator.find(n)) {
     if (directory.free_blocks(n) != geometry.capacity(n) || !claimable(n)) return 0;
     ETCFS_TRY(const bool got, claim(n));

@@ -20,7 +20,7 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   if (s.restoring || s.geometry.wrong_device()) return 0;
   Locked lock(s.claim_mu);
   ETCFS_CHECK(s.directory.refresh());
-  if (!s.my_turn()) return 0;  // somebody needs the space now
+  if (!s.queue.may_claim()) return 0;  // somebody needs the space now
   struct Candidate {
     std::uint64_t used, free;
     ArenaNo n;
@@ -53,7 +53,7 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   if (todo.empty()) return 0;
   // Each claim takes its time, and what was seen before it may be old.
   const auto own = [&s](ArenaNo n) -> Result<const OwnedArena*> {
-    if (!s.allocator.find(n) && s.my_turn() && s.claimable(n)) ETCFS_CHECK(s.claim(n));
+    if (!s.allocator.find(n) && s.queue.may_claim() && s.claimable(n)) ETCFS_CHECK(s.claim(n));
     return s.allocator.find(n);
   };
   for (std::size_t i = receivers; i < partly.size(); ++i) ETCFS_CHECK(own(partly[i].n));

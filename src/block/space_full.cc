@@ -18,14 +18,14 @@ constexpr Nanos kPollInterval = 10ms;
 
 // Queues a request and waits for the replies of `nodes`. The caller holds ask_mu and withdraws it.
 Result<void> request(Space::Impl& s, std::uint64_t what, const std::map<NodeName, Epoch>& nodes) {
-  ETCFS_TRY(const Revision want, s.put_want(what));
+  ETCFS_TRY(const Revision want, s.queue.submit(what));
   const auto replied = [&](const auto& node) {
-    return s.has_answered(node.first, node.second, want, s.answers);
+    return !s.queue.reply_due(node.first, node.second, want, s.queue.replies());
   };
   const Time until = rt::now() + kReplyTimeout;
   while (!std::all_of(nodes.begin(), nodes.end(), replied) && rt::now() < until) {
     ETCFS_CHECK(s.session.usable());
-    s.news.wait_until(rt::now() + kPollInterval);
+    s.queue.wait_for_change(rt::now() + kPollInterval);
   }
   return {};
 }
@@ -42,7 +42,7 @@ Result<void> Space::commit_pending_frees() {
   others.erase(s.guard.node());
   if (!others.empty()) {
     const Result<void> replied = request(s, Impl::kWantFrees, others);
-    s.withdraw_want();
+    s.queue.withdraw();
     ETCFS_CHECK(replied);
   }
   const Time until = rt::now() + kLocalFreesTimeout;
@@ -70,7 +70,7 @@ Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
     const Result<void> replied =
         request(s, Impl::kWantArena | n.v, {{arena.owner, arena.owner_epoch}});
     const Result<bool> taken = replied ? take_over(ranges) : Result<bool>(replied.error());
-    s.withdraw_want();
+    s.queue.withdraw();
     if (!taken) return taken.error();
   }
   return {};

@@ -32,6 +32,7 @@
 #include "block/space/free_map_store.h"
 #include "block/space/freed_inbox.h"
 #include "block/space/geometry.h"
+#include "block/space/request_queue.h"
 #include "block/space/session.h"
 #include "rt/rt.h"
 
@@ -48,12 +49,6 @@ class Locked {
 };
 
 struct Space::Impl {
-  struct Asker {  // give/<node>
-    Epoch epoch;
-    std::uint64_t blocks = 0;
-    Revision arrived, at;  // when it became short; of this want
-  };
-
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
        meta::CommitStream& stream_in, meta::Super super_in);
   ~Impl();
@@ -78,20 +73,12 @@ struct Space::Impl {
   Result<bool> whole_here(ArenaNo n);
 
   // --- space_share.cc. The first six do not block.
-  void learn(const meta::KeyValue& seen, bool deleted);
-  const std::pair<const NodeName, Asker>* first_asker() const;
-  bool my_turn() const;  // nobody has been short for longer than we, or nobody is
   bool all_answered(Revision want, const std::map<NodeName, meta::SpaceAnswer>& heard) const;
-  bool has_answered(const NodeName& node, Epoch epoch, Revision want,
-                    const std::map<NodeName, meta::SpaceAnswer>& heard) const;
-  Result<void> load_askers();
   // Special values of SpaceWant::blocks (docs/format/README.md).
   static constexpr std::uint64_t kWantFrees = 0, kWantArena = std::uint64_t{1} << 63;
   static constexpr Revision kNoWant{INT64_MAX};
   enum class Found { kEnough, kSome, kNothing, kMustAsk };
   Result<bool> ask(std::uint64_t blocks);
-  Result<Revision> put_want(std::uint64_t blocks);
-  void withdraw_want();
   Result<Found> gather(std::uint64_t blocks, Revision want, Time until);
   bool may_go(const OwnedArena& arena);  // these three do not block
   const OwnedArena* dispensable() const;
@@ -99,7 +86,6 @@ struct Space::Impl {
   bool give_arena(ArenaNo n);
   bool frees_pending() const { return deletions > 0 || (truncating && truncating()); }
   void serve_asker();
-  void forget_shares();  // what stands under our name
 
   // --- space_quarantine.cc. Only the last one blocks.
   void release_damaged();
@@ -112,7 +98,7 @@ struct Space::Impl {
   void background();
   Result<void> start_watch();
   Result<void> recover_watch();
-  void on_news(const meta::WatchBatch& batch);
+  void dispatch(const meta::WatchBatch& batch);
   void merge_freed();
   void claim_wanted();
   Result<void> look_behind();
@@ -135,6 +121,7 @@ struct Space::Impl {
   FreeMapStore maps{session, wakeup, geometry, allocator, directory};
   DeferredFree frees{session, wakeup, geometry, allocator, maps};
   FreedInbox inbox{session, geometry, allocator, maps, frees};
+  RequestQueue queue{session, wakeup};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
@@ -153,16 +140,11 @@ struct Space::Impl {
   std::uint64_t frees_committed_up_to = 0;  // the last call that commit_pending_frees() covered
   bool restoring = false;                   // what a predecessor had promised is not known yet
   std::function<Result<void>(DeviceRange)> discard;
-  std::map<NodeName, Asker> askers;
-  std::map<NodeName, meta::SpaceAnswer> answers;
-  Revision askers_at, news_at;  // when they were read; of the last event since
-  rt::Condition news;
   rt::Mutex ask_mu;  // taken before claim_mu
   std::uint64_t asked_up_to =
-      0;             // calls up to this one were covered by an ask() that found nothing
-  StepNo withdrawn;  // with it our last want went away
-  std::pair<NodeName, Revision> serving, answered;  // wants of others
-  std::uint64_t given = 0;                          // for the first of them
+      0;  // calls up to this one were covered by an ask() that found nothing
+  SpaceRequest serving, answered;  // wants of others
+  std::uint64_t given = 0;         // for the first of them
   Time serving_since{};
 
   // claims

@@ -31,71 +31,15 @@ constexpr Nanos kHearPause = 20ms;  // while asking
 
 // --- what the others say
 
-// By the watch, or read anew with all that stands there.
-void Space::Impl::learn(const meta::KeyValue& seen, bool deleted) {
-  if (const auto asker = keys.parse_node("give", seen.key)) {
-    askers.erase(*asker);
-    const auto want = deleted ? Reason::kNotFound : meta::decode_space_want(seen.value);
-    if (want) askers[*asker] = {want->epoch, want->blocks, seen.create_revision, seen.mod_revision};
-  } else if (const auto node = keys.parse_node("gave", seen.key)) {
-    answers.erase(*node);
-    auto answer = deleted ? Reason::kNotFound : meta::decode_space_answer(seen.value);
-    if (answer) answers[*node] = std::move(*answer);
-  }
-}
-
-Result<void> Space::Impl::load_askers() {
-  const meta::RangeOp op{keys.all("gave"), keys.space_news_end()};
-  while (true) {
-    ETCFS_TRY(const meta::RangeReply reply, session.read(op));
-    if (reply.revision < news_at) continue;  // the watch was faster
-    askers_at = reply.revision;
-    askers.clear();
-    answers.clear();
-    for (const meta::KeyValue& found : reply.kvs) learn(found, false);
-    news.notify_all();
-    return {};
-  }
-}
-
-const std::pair<const NodeName, Space::Impl::Asker>* Space::Impl::first_asker() const {
-  const std::pair<const NodeName, Asker>* first = nullptr;
-  for (const auto& asker : askers)
-    if (session.is_live(asker.first, asker.second.epoch) &&
-        (!first || asker.second.arrived < first->second.arrived))
-      first = &asker;
-  return first;
-}
-
-bool Space::Impl::my_turn() const {
-  const auto* first = first_asker();
-  return !first || first->first == guard.node();
-}
-
 // Has everybody else who owns something, by the records, answered that want?
 bool Space::Impl::all_answered(Revision want,
                                const std::map<NodeName, meta::SpaceAnswer>& heard) const {
   return std::all_of(directory.records().begin(), directory.records().end(),
                      [&](const ArenaDirectory::Record& record) {
                        const meta::Arena& a = record.summary;
-                       return a.owner.empty() || has_answered(a.owner, a.owner_epoch, want, heard);
+                       return a.owner.empty() ||
+                              !queue.reply_due(a.owner, a.owner_epoch, want, heard);
                      });
-}
-
-// Also true where no answer is due: for this node itself, and for an epoch that is over.
-bool Space::Impl::has_answered(const NodeName& node, Epoch epoch, Revision want,
-                               const std::map<NodeName, meta::SpaceAnswer>& heard) const {
-  if (node == guard.node() || !session.is_live(node, epoch)) return true;
-  const auto answer = heard.find(node);
-  return answer != heard.end() && answer->second.epoch == epoch &&
-         answer->second.asker == guard.node() && answer->second.want >= want;
-}
-
-void Space::Impl::forget_shares() {
-  meta::Step step;
-  step.erase(keys.space_want(guard.node()));
-  step.erase(keys.space_answer(guard.node()));
-  withdrawn = stream.append(std::move(step));
 }
 
 // --- asking
@@ -124,46 +68,20 @@ Result<bool> Space::Impl::ask(std::uint64_t blocks) {
     }
     asked = true;
     const Result<Revision> stands =
-        put_want(allocator.has_spare(blocks)
-                     ? 0
-                     : allocator.reserved_blocks() + blocks - allocator.free_blocks());
+        queue.submit(allocator.has_spare(blocks)
+                         ? 0
+                         : allocator.reserved_blocks() + blocks - allocator.free_blocks());
     if (!stands) {
       enough = stands.error();
       break;
     }
     want = *stands;
   }
-  if (asked) withdraw_want();
+  if (asked) queue.withdraw();
   ETCFS_LOG_DEBUG("asked for space", field("blocks", blocks), field("got", enough && *enough),
                   field("free", allocator.free_blocks()),
                   field("reserved", allocator.reserved_blocks()));
   return enough;
-}
-
-void Space::Impl::withdraw_want() {
-  meta::Step step;
-  step.erase(keys.space_want(guard.node()));
-  withdrawn = stream.append(std::move(step));
-  wakeup.signal();
-}
-
-// Returns when the watch has brought it back, and with it all that came before.
-Result<Revision> Space::Impl::put_want(std::uint64_t blocks) {
-  // An erase and a put that commit together would keep our old place in the queue.
-  ETCFS_CHECK(stream.wait_committed(withdrawn));
-  const auto own = [&] {
-    const auto found = askers.find(guard.node());
-    return found == askers.end() ? Revision{} : found->second.at;
-  };
-  const Revision before = own();
-  meta::Step step;
-  step.put(keys.space_want(guard.node()), encode(meta::SpaceWant{guard.epoch(), blocks}));
-  ETCFS_CHECK(stream.wait_committed(stream.append(std::move(step))));
-  while (own() <= before) {
-    ETCFS_CHECK(session.usable());
-    news.wait_until(rt::now() + kHearPause);
-  }
-  return own();
 }
 
 // Claims what is free until something was claimed, or it is clear that nothing is left.
@@ -173,8 +91,8 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
     ETCFS_CHECK(session.usable());
     if (geometry.wrong_device()) return Reason::kWrongDevice;
     if (allocator.has_spare(blocks)) return Found::kEnough;
-    if (my_turn()) {
-      const auto heard = answers;  // before the arenas are read
+    if (queue.may_claim()) {
+      const auto heard = queue.replies();  // before the arenas are read
       Locked lock(claim_mu);
       allocator.reopen_all();
       if (allocator.has_spare(blocks)) return Found::kEnough;
@@ -186,7 +104,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
       }
       if (got) return Found::kSome;
       const bool coming = allocator.pending_blocks() > 0 || inbox.merges_pending();
-      if (!my_turn()) continue;
+      if (!queue.may_claim()) continue;
       if (!all_answered(want, heard)) {
         if (want == kNoWant) return Found::kMustAsk;
       } else if (!coming || rt::now() >= begun + kFreesPatience) {
@@ -199,7 +117,7 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
     wakeup.signal();
     ETCFS_CHECK(stream.sync());
     if (allocator.has_spare(blocks)) return Found::kEnough;
-    news.wait_until(std::min<Time>(until, rt::now() + kHearPause));
+    queue.wait_for_change(std::min<Time>(until, rt::now() + kHearPause));
   }
 }
 
@@ -275,24 +193,21 @@ bool Space::Impl::give_arena(ArenaNo n) {
 // Local writers get kHold after a request has arrived. Then they pause until it is answered.
 bool Space::handing_over() const {
   const Impl& s = *impl_;
-  if (s.serving == s.answered) return false;
-  const auto asker = s.askers.find(s.serving.first);
-  if (asker == s.askers.end() || asker->second.at != s.serving.second) return false;
+  if (s.serving.same_as(s.answered) || !s.queue.contains(s.serving)) return false;
   const Nanos waited = rt::now() - s.serving_since;
-  return asker->second.blocks != Impl::kWantFrees && waited >= kHold && waited < kGivePatience;
+  return s.serving.amount != Impl::kWantFrees && waited >= kHold && waited < kGivePatience;
 }
 
 // Gives up arenas for the one who is short, and answers when that is enough, or all there is.
 void Space::Impl::serve_asker() {
   if (restoring) return;
-  if (stream.last_committed() < withdrawn)
-    (void)stream.sync();  // somebody may wait for the next turn
-  const auto* asker = first_asker();
-  if (!asker || asker->first == guard.node()) return;
-  const std::pair<NodeName, Revision> want{asker->first, asker->second.at};
-  const std::uint64_t blocks = asker->second.blocks;
-  if (want == answered) return;
-  if (want != serving) {
+  queue.commit_withdrawal();
+  const auto* asker = queue.head();
+  if (!asker || asker->node == guard.node()) return;
+  const SpaceRequest want = *asker;
+  const std::uint64_t blocks = want.amount;
+  if (want.same_as(answered)) return;
+  if (!want.same_as(serving)) {
     serving = want;
     serving_since = rt::now();
     given = 0;
@@ -313,11 +228,7 @@ void Space::Impl::serve_asker() {
     return;
   }
   answered = want;
-  meta::Step step;
-  step.put(keys.space_answer(guard.node()),
-           encode(meta::SpaceAnswer{guard.epoch(), want.first, want.second}));
-  stream.append(std::move(step));
-  (void)stream.sync();
+  queue.reply(want);
 }
 
 }  // namespace etcfs::block
