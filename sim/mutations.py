@@ -31,7 +31,7 @@ MUTATIONS = [
      "if (!proven && wait_for_others)", "if (!proven && wait_for_others && false)"),
     ("no stamp at unmount", "src/block/stamps/stamper.cc",
      "Trigger::kUnmount) return needed_ > record.confirmed;", "Trigger::kUnmount) return false;"),
-    ("a map that contradicts its summary is used", "src/block/space_claim.cc",
+    ("a map that contradicts its summary is used", "src/block/space/arena_ownership.cc",
      "published_blocks() != summary_used)", "published_blocks() > summary_used)"),
     ("names are not invalidated", "src/fs/core/release.cc",
      "  if (fam.names_until + kLatelyFound <= start) return;\n",

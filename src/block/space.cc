@@ -25,7 +25,7 @@ Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard&
       keys(keys_in),
       guard(guard_in),
       stream(stream_in),
-      alive(std::make_shared<char>()),
+
       session(kv, keys, guard, stream),
       geometry(std::move(super_in)) {}
 
@@ -37,16 +37,7 @@ Space::Impl::~Impl() {
 
 void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
   impl_->geometry.set_device_blocks(device_blocks);
-  impl_->resize(fs_blocks);
-}
-
-void Space::Impl::resize(std::uint64_t fs_blocks) {
-  if (!geometry.grow(fs_blocks)) return;
-
-  directory.follow_growth();
-  allocator.follow_growth();
-  dry_until = {};
-  wakeup.signal();
+  impl_->ownership.grow(fs_blocks);
 }
 
 void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
@@ -99,8 +90,7 @@ void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
 }
 
 void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
-  for (const ArenaNo n : impl_->frees.free(step, ranges))
-    if (impl_->wanted.insert(n).second) impl_->wakeup.signal();
+  for (const ArenaNo n : impl_->frees.free(step, ranges)) impl_->ownership.note_freed_key(n);
 }
 
 void Space::set_unwritten(DeviceRange range, bool unwritten) {
@@ -234,6 +224,24 @@ void Space::Impl::dispatch(const meta::WatchBatch& batch) {
     if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
   }
   if (any) wakeup.signal();
+}
+
+Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
+  return impl_->ownership.take_over(ranges);
+}
+
+Result<void> Space::start(std::span<const Epoch> proven_dead) {
+  Impl& s = *impl_;
+  s.directory.set_ended_epochs(proven_dead);
+  ETCFS_CHECK(s.start_watch());
+  const auto locked = s.ownership.lock();
+  ETCFS_CHECK(s.ownership.recover());
+  ETCFS_CHECK(s.frees.adopt_held_keys());
+  s.queue.erase_own_keys();
+  s.group.emplace(rt::Runtime::current(), "space");
+  s.wakeup.signal();  // claims the first arena
+  s.group->spawn([&s] { s.background(); });
+  return {};
 }
 
 }  // namespace etcfs::block

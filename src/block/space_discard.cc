@@ -39,7 +39,7 @@ Result<std::uint64_t> Space::trim() {
   Impl& s = *impl_;
   if (!s.discard) return Reason::kNotSupported;
   {
-    Locked lock(s.claim_mu);
+    const auto locked = s.ownership.lock();
     ETCFS_CHECK(s.directory.refresh());
   }
   std::uint64_t blocks = 0;
@@ -51,12 +51,12 @@ Result<std::uint64_t> Space::trim() {
 }
 
 Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
-  Locked lock(claim_mu);
+  const auto locked = ownership.lock();
   ETCFS_CHECK(session.usable());
   if (!queue.may_claim()) return 0;  // somebody needs the space now
   if (!allocator.find(n)) {
-    if (directory.free_blocks(n) != geometry.capacity(n) || !claimable(n)) return 0;
-    ETCFS_TRY(const bool got, claim(n));
+    if (directory.free_blocks(n) != geometry.capacity(n) || !ownership.claimable(n)) return 0;
+    ETCFS_TRY(const bool got, ownership.claim(n));
     if (!got) return 0;
   }
   const OwnedArena& arena = *allocator.find(n);
@@ -71,7 +71,7 @@ Result<std::uint64_t> Space::Impl::trim_one(ArenaNo n) {
     if (rt::now() >= until) return 0;
   }
   ETCFS_CHECK(discard_free(arena));
-  append_give_back(arena);
+  ownership.release(arena.number);
   return blocks;
 }
 

@@ -18,7 +18,7 @@ constexpr std::size_t kMostAtOnce = 16;
 Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   Impl& s = *impl_;
   if (s.restoring || s.geometry.wrong_device()) return 0;
-  Locked lock(s.claim_mu);
+  const auto locked = s.ownership.lock();
   ETCFS_CHECK(s.directory.refresh());
   if (!s.queue.may_claim()) return 0;  // somebody needs the space now
   struct Candidate {
@@ -30,7 +30,7 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
     const ArenaNo n{i};
     const OwnedArena* arena = s.allocator.find(n);
     if (arena && (arena->closed() || arena->map.unwritten_blocks() > 0)) continue;
-    if (!arena && !s.claimable(n)) continue;
+    if (!arena && !s.ownership.claimable(n)) continue;
     const std::uint64_t capacity = s.geometry.capacity(n);
     const std::uint64_t used =
         arena ? arena->map.published_blocks() : s.directory.records()[i].summary.used_blocks;
@@ -53,7 +53,8 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   if (todo.empty()) return 0;
   // Each claim takes its time, and what was seen before it may be old.
   const auto own = [&s](ArenaNo n) -> Result<const OwnedArena*> {
-    if (!s.allocator.find(n) && s.queue.may_claim() && s.claimable(n)) ETCFS_CHECK(s.claim(n));
+    if (!s.allocator.find(n) && s.queue.may_claim() && s.ownership.claimable(n))
+      ETCFS_CHECK(s.ownership.claim(n));
     return s.allocator.find(n);
   };
   for (std::size_t i = receivers; i < partly.size(); ++i) ETCFS_CHECK(own(partly[i].n));

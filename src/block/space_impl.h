@@ -27,6 +27,7 @@
 #include "block/overwrite_reserve.h"
 #include "block/space.h"
 #include "block/space/arena_directory.h"
+#include "block/space/arena_ownership.h"
 #include "block/space/block_allocator.h"
 #include "block/space/deferred_free.h"
 #include "block/space/free_map_store.h"
@@ -54,23 +55,13 @@ struct Space::Impl {
   ~Impl();
 
   // --- space.cc
-  void resize(std::uint64_t fs_blocks);
   void wake_if_low() {
     if (allocator.running_low()) wakeup.signal();
   }
 
   // --- space_claim.cc. All block but the first two.
-  bool claimable(ArenaNo n) const;
   Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
-  // Under claim_mu. false: there is nothing to claim / somebody else was faster.
-  Result<bool> claim_any();
-  Result<bool> claim_best(std::set<ArenaNo>& tried);
-  Result<bool> claim_with_freed(std::set<ArenaNo>& tried);
-  Result<bool> claim(ArenaNo n);
-  Result<bool> claim_refused(ArenaNo n, const meta::TxnReply& reply);
-  Result<void> load(ArenaNo n, std::uint64_t summary_used);
-  Result<bool> whole_here(ArenaNo n);
 
   // --- space_share.cc. The first six do not block.
   bool all_answered(Revision want, const std::map<NodeName, meta::SpaceAnswer>& heard) const;
@@ -100,19 +91,13 @@ struct Space::Impl {
   Result<void> recover_watch();
   void dispatch(const meta::WatchBatch& batch);
   void merge_freed();
-  void claim_wanted();
-  Result<void> look_behind();
-  void claim_ahead();
   void close_idle();
-  void append_give_back(const OwnedArena& arena);
-  void append_unowned(ArenaNo n, std::uint64_t used_blocks);
 
   // set once
   meta::Kv& kv;
   const meta::Keys& keys;
   const meta::Guard& guard;
   meta::CommitStream& stream;
-  const std::shared_ptr<char> alive;  // callbacks of the stream may outlive us
   SpaceSession session;
   Wakeup wakeup;
   Geometry geometry;
@@ -122,14 +107,12 @@ struct Space::Impl {
   DeferredFree frees{session, wakeup, geometry, allocator, maps};
   FreedInbox inbox{session, geometry, allocator, maps, frees};
   RequestQueue queue{session, wakeup};
+  ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
 
   // arenas
-  std::set<ArenaNo> wanted;  // we free blocks there: claim it when it is nobody's
-  std::set<ArenaNo> left;  // given back: somebody may have freed blocks there before he could know
-  std::set<ArenaNo> leaving;  // given back by a step that has not committed yet
 
   // sharing with the others
   std::function<void()> hurry;
@@ -148,11 +131,9 @@ struct Space::Impl {
   Time serving_since{};
 
   // claims
-  rt::Mutex claim_mu;
   std::uint64_t collecting = 0;  // blocks that calls of reserve_slow are gathering arenas for
   std::uint64_t calls = 0;       // of reserve_slow
   std::uint64_t dry_up_to = 0;   // calls up to this one were covered by a search that found nothing
-  Time dry_until{};              // the background does not search again before
 
   // background
   std::optional<rt::Group> group;

@@ -10,10 +10,10 @@ namespace etcfs::block {
 
 void Space::Impl::release_damaged() {
   if (directory.damaged().empty() || restoring) return;
-  const Locked lock(claim_mu);
+  const auto locked = ownership.lock();
   for (const ArenaNo n : directory.damaged()) {
     const OwnedArena* arena = allocator.find(n);
-    if (arena != nullptr && arena->damaged && may_go(*arena)) append_give_back(*arena);
+    if (arena != nullptr && arena->damaged && may_go(*arena)) ownership.release(arena->number);
   }
 }
 

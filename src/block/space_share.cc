@@ -93,15 +93,10 @@ Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision wa
     if (allocator.has_spare(blocks)) return Found::kEnough;
     if (queue.may_claim()) {
       const auto heard = queue.replies();  // before the arenas are read
-      Locked lock(claim_mu);
+      const auto locked = ownership.lock();
       allocator.reopen_all();
       if (allocator.has_spare(blocks)) return Found::kEnough;
-      ETCFS_CHECK(directory.refresh());
-      std::set<ArenaNo> tried;
-      ETCFS_TRY(bool got, claim_best(tried));
-      if (!got) {
-        ETCFS_TRY(got, claim_with_freed(tried));
-      }
+      ETCFS_TRY(const bool got, ownership.refresh_and_claim_any());
       if (got) return Found::kSome;
       const bool coming = allocator.pending_blocks() > 0 || inbox.merges_pending();
       if (!queue.may_claim()) continue;
@@ -169,7 +164,7 @@ bool Space::Impl::give_blocks(std::uint64_t blocks) {
   for (const OwnedArena* arena : ready) {
     given += arena->map.free_blocks();
     closing -= arena->map.free_blocks();
-    append_give_back(*arena);
+    ownership.release(arena->number);
   }
   if (given >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
@@ -186,7 +181,7 @@ bool Space::Impl::give_arena(ArenaNo n) {
       allocator.has_spare(arena->map.free_blocks()))
     allocator.close(arena->number);
   if (!may_go(*arena)) return false;
-  append_give_back(*arena);
+  ownership.release(arena->number);
   return true;
 }
 
@@ -212,7 +207,7 @@ void Space::Impl::serve_asker() {
     serving_since = rt::now();
     given = 0;
   }
-  Locked lock(claim_mu);  // no claim of ours is under way
+  const auto locked = ownership.lock();  // no claim of ours is under way
   if (allocator.pending_blocks() > 0) (void)stream.sync();
   if (!session.usable()) return;
   bool done = false;
