@@ -244,4 +244,10 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
   return {};
 }
 
+Result<std::uint64_t> Space::start_emptying(unsigned percent) {
+  Impl& s = *impl_;
+  if (s.restoring || s.geometry.wrong_device()) return 0;
+  return start_evacuation(s.geometry, s.allocator, s.directory, s.queue, s.ownership, percent);
+}
+
 }  // namespace etcfs::block

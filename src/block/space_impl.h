@@ -30,6 +30,7 @@
 #include "block/space/arena_ownership.h"
 #include "block/space/block_allocator.h"
 #include "block/space/deferred_free.h"
+#include "block/space/evacuation.h"
 #include "block/space/free_map_store.h"
 #include "block/space/freed_inbox.h"
 #include "block/space/geometry.h"
