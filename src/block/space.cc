@@ -45,9 +45,7 @@ void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
 }
 void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
                        std::function<bool()> truncating) {
-  impl_->truncating = std::move(truncating);
-  impl_->hurry = std::move(hurry);
-  impl_->overwriting = std::move(overwriting);
+  impl_->writer.attach({std::move(hurry), std::move(overwriting), std::move(truncating)});
 }
 
 void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wrong); }
@@ -57,8 +55,9 @@ void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wron
 Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
   if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.allocator.try_reserve(blocks)) return s.reserve_slow(blocks, true);
-  if (s.allocator.running_low()) s.wakeup.signal();
+  if (!s.allocator.try_reserve(blocks))
+    return s.requester.reserve(blocks, SpaceRequester::From::kAnyNode);
+  s.wake_if_low();
   return {};
 }
 
@@ -249,5 +248,31 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
   if (s.restoring || s.geometry.wrong_device()) return 0;
   return start_evacuation(s.geometry, s.allocator, s.directory, s.queue, s.ownership, percent);
 }
+
+Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
+  Impl& s = *impl_;
+  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
+  if (!s.allocator.try_reserve(blocks + headroom))
+    ETCFS_CHECK(s.requester.reserve(blocks + headroom, SpaceRequester::From::kUnownedArenas));
+  s.allocator.unreserve(headroom);
+  s.wake_if_low();
+  return {};
+}
+
+Result<void> Space::commit_pending_frees() { return impl_->requester.commit_pending_frees(); }
+
+Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
+  return impl_->requester.request_arenas(ranges);
+}
+
+void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {
+  impl_->requester.set_members(std::move(members));
+}
+
+Space::PendingFree::PendingFree(Space& space) : space_(space) {
+  space_.impl_->writer.begin_deletion();
+}
+
+Space::PendingFree::~PendingFree() { space_.impl_->writer.end_deletion(); }
 
 }  // namespace etcfs::block

@@ -94,7 +94,7 @@ void Space::Impl::close_idle() {
     const std::uint64_t blocks = a.map.free_blocks();
     if (a.takes_allocations() && quiet && !allocator.is_current(a) &&
         allocator.idle_ticks(a) > kIdleTicks && blocks >= a.map.capacity() / 8 &&
-        allocator.has_spare(keep + collecting + blocks))
+        allocator.has_spare(keep + requester.awaited_blocks() + blocks))
       allocator.close(n);
     if (may_go(a)) ready.push_back(&a);
   }

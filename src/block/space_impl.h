@@ -34,21 +34,13 @@
 #include "block/space/free_map_store.h"
 #include "block/space/freed_inbox.h"
 #include "block/space/geometry.h"
+#include "block/space/local_writer.h"
 #include "block/space/request_queue.h"
 #include "block/space/session.h"
+#include "block/space/space_requester.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
-
-class Locked {
- public:
-  explicit Locked(rt::Mutex& mu) : mu_(mu) { mu_.lock(); }
-  ~Locked() { mu_.unlock(); }
-  Locked(const Locked&) = delete;
-
- private:
-  rt::Mutex& mu_;
-};
 
 struct Space::Impl {
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
@@ -61,22 +53,15 @@ struct Space::Impl {
   }
 
   // --- space_claim.cc. All block but the first two.
-  Result<void> reserve_slow(std::uint64_t blocks, bool may_ask);
   Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at = {});
 
   // --- space_share.cc. The first six do not block.
-  bool all_answered(Revision want, const std::map<NodeName, meta::SpaceAnswer>& heard) const;
   // Special values of SpaceWant::blocks (docs/format/README.md).
   static constexpr std::uint64_t kWantFrees = 0, kWantArena = std::uint64_t{1} << 63;
-  static constexpr Revision kNoWant{INT64_MAX};
-  enum class Found { kEnough, kSome, kNothing, kMustAsk };
-  Result<bool> ask(std::uint64_t blocks);
-  Result<Found> gather(std::uint64_t blocks, Revision want, Time until);
   bool may_go(const OwnedArena& arena);  // these three do not block
   const OwnedArena* dispensable() const;
   bool give_blocks(std::uint64_t blocks);  // both return true when the request can be answered
   bool give_arena(ArenaNo n);
-  bool frees_pending() const { return deletions > 0 || (truncating && truncating()); }
   void serve_asker();
 
   // --- space_quarantine.cc. Only the last one blocks.
@@ -109,6 +94,9 @@ struct Space::Impl {
   FreedInbox inbox{session, geometry, allocator, maps, frees};
   RequestQueue queue{session, wakeup};
   ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
+  LocalWriter writer;
+  SpaceRequester requester{session, wakeup, geometry,  allocator, directory,
+                           inbox,   queue,  ownership, writer};
 
   // sizes: they only grow
   std::uint64_t device_changes = 0;
@@ -116,25 +104,13 @@ struct Space::Impl {
   // arenas
 
   // sharing with the others
-  std::function<void()> hurry;
-  std::function<bool(DeviceRange)> overwriting;
-  std::function<bool()> truncating;
-  std::function<std::map<NodeName, Epoch>()> members;
-  std::uint64_t deletions = 0;              // PendingFree objects
-  std::uint64_t frees_committed_up_to = 0;  // the last call that commit_pending_frees() covered
-  bool restoring = false;                   // what a predecessor had promised is not known yet
+  bool restoring = false;  // what a predecessor had promised is not known yet
   std::function<Result<void>(DeviceRange)> discard;
-  rt::Mutex ask_mu;  // taken before claim_mu
-  std::uint64_t asked_up_to =
-      0;  // calls up to this one were covered by an ask() that found nothing
   SpaceRequest serving, answered;  // wants of others
   std::uint64_t given = 0;         // for the first of them
   Time serving_since{};
 
   // claims
-  std::uint64_t collecting = 0;  // blocks that calls of reserve_slow are gathering arenas for
-  std::uint64_t calls = 0;       // of reserve_slow
-  std::uint64_t dry_up_to = 0;   // calls up to this one were covered by a search that found nothing
 
   // background
   std::optional<rt::Group> group;

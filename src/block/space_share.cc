@@ -18,103 +18,12 @@ namespace etcfs::block {
 namespace {
 
 using log::field;
-constexpr Nanos kAskPatience =
-    10s;  // with owners that do not answer, though nobody has fenced them
-constexpr Nanos kFreesPatience = 3s;  // with own frees that are on their way
-constexpr Nanos kGivePatience = 2s;   // with writes under way in what is to be given
+constexpr Nanos kGivePatience = 2s;  // with writes under way in what is to be given
 constexpr Nanos kHold =
     100ms;  // an arena is kept that long, so that it is used and not only passed on
-constexpr Nanos kLook = 5ms;        // while giving
-constexpr Nanos kHearPause = 20ms;  // while asking
+constexpr Nanos kLook = 5ms;  // while giving
 
 }  // namespace
-
-// --- what the others say
-
-// Has everybody else who owns something, by the records, answered that want?
-bool Space::Impl::all_answered(Revision want,
-                               const std::map<NodeName, meta::SpaceAnswer>& heard) const {
-  return std::all_of(directory.records().begin(), directory.records().end(),
-                     [&](const ArenaDirectory::Record& record) {
-                       const meta::Arena& a = record.summary;
-                       return a.owner.empty() ||
-                              !queue.reply_due(a.owner, a.owner_epoch, want, heard);
-                     });
-}
-
-// --- asking
-
-// Under ask_mu. Gets `blocks` that can be promised, from wherever they are; false: they are
-// nowhere.
-Result<bool> Space::Impl::ask(std::uint64_t blocks) {
-  Revision want = kNoWant;
-  bool asked = false;
-  Result<bool> enough = false;
-  Time until = rt::now() + kAskPatience;
-  while (true) {
-    const Result<Found> found = gather(blocks, want, until);
-    if (!found) {
-      enough = found.error();
-      break;
-    }
-    if (*found == Found::kEnough || *found == Found::kNothing) {
-      enough = *found == Found::kEnough;
-      break;
-    }
-    want = kNoWant;
-    if (*found == Found::kSome) {
-      until = rt::now() + kAskPatience;
-      continue;
-    }
-    asked = true;
-    const Result<Revision> stands =
-        queue.submit(allocator.has_spare(blocks)
-                         ? 0
-                         : allocator.reserved_blocks() + blocks - allocator.free_blocks());
-    if (!stands) {
-      enough = stands.error();
-      break;
-    }
-    want = *stands;
-  }
-  if (asked) queue.withdraw();
-  ETCFS_LOG_DEBUG("asked for space", field("blocks", blocks), field("got", enough && *enough),
-                  field("free", allocator.free_blocks()),
-                  field("reserved", allocator.reserved_blocks()));
-  return enough;
-}
-
-// Claims what is free until something was claimed, or it is clear that nothing is left.
-Result<Space::Impl::Found> Space::Impl::gather(std::uint64_t blocks, Revision want, Time until) {
-  const Time begun = rt::now();
-  while (true) {
-    ETCFS_CHECK(session.usable());
-    if (geometry.wrong_device()) return Reason::kWrongDevice;
-    if (allocator.has_spare(blocks)) return Found::kEnough;
-    if (queue.may_claim()) {
-      const auto heard = queue.replies();  // before the arenas are read
-      const auto locked = ownership.lock();
-      allocator.reopen_all();
-      if (allocator.has_spare(blocks)) return Found::kEnough;
-      ETCFS_TRY(const bool got, ownership.refresh_and_claim_any());
-      if (got) return Found::kSome;
-      const bool coming = allocator.pending_blocks() > 0 || inbox.merges_pending();
-      if (!queue.may_claim()) continue;
-      if (!all_answered(want, heard)) {
-        if (want == kNoWant) return Found::kMustAsk;
-      } else if (!coming || rt::now() >= begun + kFreesPatience) {
-        return Found::kNothing;
-      }
-    } else if (want == kNoWant) {
-      return Found::kMustAsk;
-    }
-    if (rt::now() >= until) return Found::kNothing;
-    wakeup.signal();
-    ETCFS_CHECK(stream.sync());
-    if (allocator.has_spare(blocks)) return Found::kEnough;
-    queue.wait_for_change(std::min<Time>(until, rt::now() + kHearPause));
-  }
-}
 
 // --- giving
 
@@ -124,7 +33,7 @@ bool Space::Impl::may_go(const OwnedArena& arena) {
     return false;
   if (inbox.has_keys(arena.number)) return false;
   // Also after that: what could not be written is in memory again.
-  const bool settled = !overwriting || !overwriting(arena.map.span());
+  const bool settled = !writer.will_overwrite(arena.map.span());
   if (settled)
     allocator.start_draining(arena.number, frees.next_ticket());
   else
@@ -169,7 +78,7 @@ bool Space::Impl::give_blocks(std::uint64_t blocks) {
   if (given >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
   const bool writing =
-      hurry && (allocator.reserved_blocks() > 0 || allocator.unpublished_blocks() > 0);
+      writer.attached() && (allocator.reserved_blocks() > 0 || allocator.unpublished_blocks() > 0);
   return closing == 0 && allocator.free_blocks() <= allocator.reserved_blocks() &&
          allocator.pending_blocks() == 0 && !inbox.merges_pending() && !writing;
 }
@@ -212,13 +121,13 @@ void Space::Impl::serve_asker() {
   if (!session.usable()) return;
   bool done = false;
   if (blocks == kWantFrees)
-    done = !frees_pending();
+    done = !writer.will_free();
   else if (blocks & kWantArena)
     done = give_arena(ArenaNo{static_cast<std::uint32_t>(blocks)});
   else
     done = give_blocks(blocks);
   if (!done && rt::now() < serving_since + kGivePatience) {
-    if (hurry) hurry();  // what is promised becomes allocated, what is allocated published
+    writer.request_writeback();  // what is promised becomes allocated, what is allocated published
     wakeup.signal_at(rt::now() + kLook);
     return;
   }
