@@ -131,9 +131,9 @@ MUTATIONS = [
      "false"),
     ("uncommitted deletion forgotten", "src/fs/core/core.cc",
      "  fam.deleted.insert_or_assign(", "  if (!fam.files_complete) fam.deleted.insert_or_assign("),
-    ("preallocation pins an arena", "src/block/space_share.cc",
-     "if (arena.closed() || blocks == 0 ||",
-     "if (arena.map.unwritten_blocks() > 0 || arena.closed() || blocks == 0 ||"),
+    ("preallocation pins an arena", "src/block/space/arena_releaser.cc",
+     "if (arena.map.free_blocks() == 0 ||",
+     "if (arena.map.unwritten_blocks() > 0 || arena.map.free_blocks() == 0 ||"),
     ("a release restarts reads", "src/fs/core/release.cc", "  if (files_lost) drain_reads(*fam);\n", ""),
     # Bugs of the checker, which cause false verdicts.
     ("checker: no exact search", "sim/history.cc", "search(true)", "search(false)"),

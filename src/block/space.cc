@@ -1,62 +1,205 @@
-// The part of Space that never waits: promises, allocation, publication and release. Every function
-// here runs without a blocking call, so what it changes in memory and what it adds to the step are
-// one.
-//
-// Crash consequences: allocated blocks exist in memory only, so a crash frees them; published and
-// freed ones are in the step that refers to or drops them, so they are never lost or shared.
+// Space connects the classes in block/space/ and runs their watch and background fiber.
+// docs/architecture/allocation.md lists the job of each class.
 #include "block/space.h"
 
-#include <algorithm>
+#include <optional>
+#include <utility>
 
 #include "base/assert.h"
 #include "base/log.h"
-#include "block/space_impl.h"
+#include "block/overwrite_reserve.h"
+#include "block/space/arena_releaser.h"
+#include "block/space/evacuation.h"
+#include "block/space/space_requester.h"
 
 namespace etcfs::block {
-namespace {
 
-using log::field;
+// Each class depends only on those declared before it.
+struct Space::Impl {
+  Impl(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, meta::CommitStream& stream,
+       meta::Super super)
+      : session(kv, keys, guard, stream), geometry(std::move(super)) {}
+  ~Impl() {
+    if (group) group->kill();
+  }
 
-}  // namespace
+  void background();
+  Result<void> start_watch();
+  Result<void> recover_watch();
+  void dispatch(const meta::WatchBatch& batch);
+  void merge_freed();
+  void wake_if_low() {
+    if (allocator.running_low()) wakeup.signal();
+  }
 
-Space::Impl::Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
-                  meta::CommitStream& stream_in, meta::Super super_in)
-    : kv(kv_in),
-      keys(keys_in),
-      guard(guard_in),
-      stream(stream_in),
+  SpaceSession session;
+  Wakeup wakeup;
+  Geometry geometry;
+  LocalWriter writer;
+  BlockAllocator allocator{geometry};
+  ArenaDirectory directory{session, geometry, allocator};
+  FreeMapStore maps{session, wakeup, geometry, allocator, directory};
+  DeferredFree frees{session, wakeup, geometry, allocator, maps};
+  FreedInbox inbox{session, geometry, allocator, maps, frees};
+  RequestQueue queue{session, wakeup};
+  ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
+  SpaceRequester requester{session, wakeup, geometry,  allocator, directory,
+                           inbox,   queue,  ownership, writer};
+  ArenaReleaser releaser{session, wakeup, geometry, allocator, directory,
+                         frees,   inbox,  queue,    ownership, writer};
 
-      session(kv, keys, guard, stream),
-      geometry(std::move(super_in)) {}
+  bool restoring = false;  // the previous process's reservations are unknown: release no arena
+  std::optional<rt::Group> group;
+  std::unique_ptr<meta::Watch> watch;
+  bool watch_lost = false;
+};
 
-Space::Impl::~Impl() {
-  if (group) group->kill();
+void Space::Impl::background() {
+  constexpr Nanos kTick = 1s, kWatchRetry = 100ms;
+  Time next_tick = rt::now() + kTick;
+  while (true) {
+    wakeup.wait_until(next_tick);
+    if (!session.usable()) return;
+    if (watch_lost && !recover_watch()) {
+      rt::sleep_for(kWatchRetry);
+      wakeup.signal();
+      continue;
+    }
+    if (!session.usable()) return;
+    frees.rename_held_keys();
+    merge_freed();
+    if (!restoring) releaser.release_damaged();
+    if (!restoring) releaser.serve_request();
+    ownership.claim_unmerged();
+    ownership.claim_to_watermark();
+    if (rt::now() < next_tick) continue;
+    next_tick = rt::now() + kTick;
+    allocator.tick();
+    if (inbox.expire_held_keys()) wakeup.signal();
+    if (restoring) continue;
+    const auto locked = ownership.lock();
+    releaser.release_idle(requester.awaited_blocks());
+  }
 }
 
-// --- size
-
-void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
-  impl_->geometry.set_device_blocks(device_blocks);
-  impl_->ownership.grow(fs_blocks);
+// One watch covers freed/, gave/ and give/, so their events arrive in commit order.
+Result<void> Space::Impl::start_watch() {
+  watch_lost = false;
+  auto started = session.kv().watch(
+      session.keys().space_news(), session.keys().space_news_end(), Revision{},
+      [this](const meta::WatchBatch& batch) { dispatch(batch); },
+      [this] {
+        watch_lost = true;
+        wakeup.signal();
+      },
+      SpaceSession::deadline());
+  if (!started) {
+    watch_lost = true;
+    return started.error();
+  }
+  watch = std::move(*started);
+  return queue.load();
 }
+
+Result<void> Space::Impl::recover_watch() {
+  const auto locked = ownership.lock();
+  watch.reset();
+  ETCFS_CHECK(start_watch());
+  ETCFS_CHECK(inbox.reload_all());
+  ETCFS_LOG_INFO("watch of freed blocks restarted");
+  return {};
+}
+
+void Space::Impl::dispatch(const meta::WatchBatch& batch) {
+  bool any = false;
+  for (const meta::WatchEvent& event : batch.events) {
+    const auto freed = session.keys().parse_freed(event.kv.key);
+    if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
+  }
+  if (any) wakeup.signal();
+}
+
+void Space::Impl::merge_freed() {
+  const auto locked = ownership.lock();
+  inbox.merge_all();
+}
+
+// --- Mount and unmount
+
+Space::Space(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
+             meta::CommitStream& stream, meta::Super super)
+    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, std::move(super))) {}
+
+Space::~Space() = default;
 
 void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
   impl_->session.set_liveness(std::move(is_current));
+}
+void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {
+  impl_->requester.set_members(std::move(members));
 }
 void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
                        std::function<bool()> truncating) {
   impl_->writer.attach({std::move(hurry), std::move(overwriting), std::move(truncating)});
 }
+void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
+  impl_->releaser.set_discard(std::move(discard));
+}
 
-void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wrong); }
+void Space::continue_epoch(std::uint64_t generation) {
+  impl_->frees.set_generation(generation);
+  impl_->restoring = generation != 0;
+}
 
-// --- promises
+Result<void> Space::start(std::span<const Epoch> proven_dead) {
+  Impl& s = *impl_;
+  s.directory.set_ended_epochs(proven_dead);
+  ETCFS_CHECK(s.start_watch());
+  const auto locked = s.ownership.lock();
+  ETCFS_CHECK(s.ownership.recover());
+  ETCFS_CHECK(s.frees.adopt_held_keys());
+  s.queue.erase_own_keys();
+  s.group.emplace(rt::Runtime::current(), "space");
+  s.wakeup.signal();  // claims the first arena
+  s.group->spawn([&s] { s.background(); });
+  return {};
+}
+
+void Space::restored() {
+  impl_->restoring = false;
+  impl_->wakeup.signal();
+}
+
+void Space::give_back() {
+  Impl& s = *impl_;
+  s.frees.rename_held_keys();
+  s.merge_freed();
+  s.queue.erase_own_keys();
+  s.session.stop();
+  s.wakeup.signal();
+  const auto locked = s.ownership.lock();  // waits for a claim in flight
+  if (s.session.stream().fenced()) return;
+  s.frees.rename_held_keys();
+  s.releaser.release_all();
+}
+
+// --- Reservations
 
 Result<void> Space::reserve(std::uint64_t blocks) {
   Impl& s = *impl_;
   if (s.geometry.wrong_device()) return Reason::kWrongDevice;
   if (!s.allocator.try_reserve(blocks))
     return s.requester.reserve(blocks, SpaceRequester::From::kAnyNode);
+  s.wake_if_low();
+  return {};
+}
+
+Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
+  Impl& s = *impl_;
+  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
+  if (!s.allocator.try_reserve(blocks + headroom))
+    ETCFS_CHECK(s.requester.reserve(blocks + headroom, SpaceRequester::From::kUnownedArenas));
+  s.allocator.unreserve(headroom);
   s.wake_if_low();
   return {};
 }
@@ -69,8 +212,16 @@ bool Space::reserve_spare(std::uint64_t blocks) {
 }
 
 void Space::unreserve(std::uint64_t blocks) { impl_->allocator.unreserve(blocks); }
+std::uint64_t Space::overwrite_reserve() const {
+  return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->geometry.fs_blocks());
+}
+Result<void> Space::commit_pending_frees() { return impl_->requester.commit_pending_frees(); }
+Space::PendingFree::PendingFree(Space& space) : space_(space) {
+  space_.impl_->writer.begin_deletion();
+}
+Space::PendingFree::~PendingFree() { space_.impl_->writer.end_deletion(); }
 
-// --- allocation
+// --- Blocks
 
 std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t near) {
   std::vector<DeviceRange> ranges = impl_->allocator.allocate(blocks, near);
@@ -79,38 +230,23 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
 }
 
 void Space::abandon(std::span<const DeviceRange> ranges) { impl_->frees.abandon(ranges); }
-
 void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.unallocate(ranges); }
-
-// --- steps
-
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
   impl_->maps.publish(step, ranges);
 }
-
 void Space::release(meta::Step& step, std::span<const DeviceRange> ranges) {
   for (const ArenaNo n : impl_->frees.free(step, ranges)) impl_->ownership.note_freed_key(n);
 }
-
 void Space::set_unwritten(DeviceRange range, bool unwritten) {
   impl_->allocator.set_unwritten(range, unwritten);
 }
-
 void Space::note_unwritten(std::span<const meta::Extent> extents) {
   for (const meta::Extent& e : extents)
     if (e.unwritten()) set_unwritten({e.device_block, e.blocks}, true);
 }
-
 std::size_t Space::keys_touched(std::span<const DeviceRange> ranges) const {
   return impl_->maps.keys_touched(ranges);
 }
-
-// --- coming back
-
-Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->frees.begin_io()) {}
-Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
-
-// --- what is ours
 
 bool Space::owns(DeviceRange range) const {
   return impl_->allocator.may_overwrite(range, BlockAllocator::Data::kNew);
@@ -118,21 +254,81 @@ bool Space::owns(DeviceRange range) const {
 bool Space::may_write(DeviceRange range) const {
   return impl_->allocator.may_overwrite(range, BlockAllocator::Data::kBuffered);
 }
+bool Space::has_published(DeviceRange range) const {
+  return owns(range) && impl_->allocator.is_published(range);
+}
 
+Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->frees.begin_io()) {}
+Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
+
+// --- Arenas
+
+void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
+  impl_->geometry.set_device_blocks(device_blocks);
+  impl_->ownership.grow(fs_blocks);
+}
+
+void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wrong); }
+Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
+  return impl_->ownership.take_over(ranges);
+}
+Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
+  return impl_->requester.request_arenas(ranges);
+}
+bool Space::handing_over() const { return impl_->releaser.handing_over(); }
+Result<std::uint64_t> Space::trim() { return impl_->releaser.trim(); }
+
+Result<void> Space::quarantine(ArenaNo n) {
+  Impl& s = *impl_;
+  if (!s.geometry.exists(n)) return Reason::kInvalid;
+  const DeviceRange span = s.geometry.span(n);
+  if (!s.directory.damaged().contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
+  if (!s.allocator.find(n) && !s.directory.damaged().contains(n)) return Reason::kBusy;
+  s.directory.report_damage(n, kUsedBlocksShownFree);
+  if (s.allocator.find(n)) {
+    meta::Step step;
+    s.maps.quarantine(step, n);
+    s.session.stream().append(std::move(step));
+  }
+  return s.session.stream().sync();
+}
+
+Result<std::uint64_t> Space::start_emptying(unsigned percent) {
+  Impl& s = *impl_;
+  if (s.restoring || s.geometry.wrong_device()) return 0;
+  return start_evacuation(s.geometry, s.allocator, s.directory, s.queue, s.ownership, percent);
+}
+
+std::uint64_t Space::stop_emptying() { return impl_->allocator.stop_evacuating(); }
+
+DeviceRange Space::emptied_part(DeviceRange range) const {
+  DeviceRange found;
+  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
+    const OwnedArena* arena = impl_->allocator.find(n);
+    if (found.blocks == 0 && arena && arena->evacuating) found = part;
+  });
+  return found;
+}
+
+// --- Counts
+
+Result<SpaceTotals> Space::totals() { return impl_->directory.totals(); }
+Result<SpaceTotals> Space::cached_totals() const { return impl_->directory.cached_totals(); }
+Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
+  return impl_->directory.cluster_has_free(blocks);
+}
+bool Space::pieces_scarce(std::uint64_t one_in) const {
+  return impl_->directory.empty_arenas() * one_in < impl_->geometry.arena_count();
+}
 std::uint64_t Space::reserved_blocks() const { return impl_->allocator.reserved_blocks(); }
+std::uint64_t Space::unreserved_blocks() const { return impl_->allocator.spare_blocks(); }
 std::uint64_t Space::allocated_unpublished_blocks() const {
   return impl_->allocator.unpublished_blocks();
 }
-std::uint64_t Space::device_changes() const {
-  return impl_->device_changes + impl_->allocator.completed_writes();
-}
 std::size_t Space::owned_arenas() const { return impl_->allocator.arenas().size(); }
-
-Space::Space(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
-             meta::CommitStream& stream, meta::Super super)
-    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, std::move(super))) {}
-
-Space::~Space() = default;
+std::uint64_t Space::device_changes() const {
+  return impl_->allocator.completed_writes() + impl_->releaser.completed_discards();
+}
 
 // --- GuardedDevice
 
@@ -166,113 +362,5 @@ Result<void> GuardedDevice::write(std::uint64_t block,
   } in_flight{s.allocator, range};
   return device_.write(block << kBlockShift, pieces, options);
 }
-
-bool Space::has_published(DeviceRange range) const {
-  return owns(range) && impl_->allocator.is_published(range);
-}
-
-std::uint64_t Space::unreserved_blocks() const { return impl_->allocator.spare_blocks(); }
-
-std::uint64_t Space::stop_emptying() { return impl_->allocator.stop_evacuating(); }
-
-DeviceRange Space::emptied_part(DeviceRange range) const {
-  DeviceRange found;
-  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
-    const OwnedArena* arena = impl_->allocator.find(n);
-    if (found.blocks == 0 && arena && arena->evacuating) found = part;
-  });
-  return found;
-}
-
-Result<SpaceTotals> Space::totals() { return impl_->directory.totals(); }
-
-Result<SpaceTotals> Space::cached_totals() const { return impl_->directory.cached_totals(); }
-
-Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
-  return impl_->directory.cluster_has_free(blocks);
-}
-
-bool Space::pieces_scarce(std::uint64_t one_in) const {
-  return impl_->directory.empty_arenas() * one_in < impl_->geometry.arena_count();
-}
-
-Result<void> Space::quarantine(ArenaNo n) {
-  Impl& s = *impl_;
-  if (!s.geometry.exists(n)) return Reason::kInvalid;
-  const DeviceRange span = s.geometry.span(n);
-  if (!s.directory.damaged().contains(n)) ETCFS_CHECK(request_arenas({&span, 1}));
-  if (!s.allocator.find(n) && !s.directory.damaged().contains(n)) return Reason::kBusy;
-  s.directory.report_damage(n, kUsedBlocksShownFree);
-  if (s.allocator.find(n)) {
-    meta::Step step;
-    s.maps.quarantine(step, n);
-    s.session.stream().append(std::move(step));
-  }
-  return s.session.stream().sync();
-}
-
-void Space::continue_epoch(std::uint64_t generation) {
-  impl_->frees.set_generation(generation);
-  impl_->restoring = generation != 0;
-}
-
-void Space::Impl::dispatch(const meta::WatchBatch& batch) {
-  bool any = false;
-  for (const meta::WatchEvent& event : batch.events) {
-    const auto freed = session.keys().parse_freed(event.kv.key);
-    if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
-  }
-  if (any) wakeup.signal();
-}
-
-Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
-  return impl_->ownership.take_over(ranges);
-}
-
-Result<void> Space::start(std::span<const Epoch> proven_dead) {
-  Impl& s = *impl_;
-  s.directory.set_ended_epochs(proven_dead);
-  ETCFS_CHECK(s.start_watch());
-  const auto locked = s.ownership.lock();
-  ETCFS_CHECK(s.ownership.recover());
-  ETCFS_CHECK(s.frees.adopt_held_keys());
-  s.queue.erase_own_keys();
-  s.group.emplace(rt::Runtime::current(), "space");
-  s.wakeup.signal();  // claims the first arena
-  s.group->spawn([&s] { s.background(); });
-  return {};
-}
-
-Result<std::uint64_t> Space::start_emptying(unsigned percent) {
-  Impl& s = *impl_;
-  if (s.restoring || s.geometry.wrong_device()) return 0;
-  return start_evacuation(s.geometry, s.allocator, s.directory, s.queue, s.ownership, percent);
-}
-
-Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
-  Impl& s = *impl_;
-  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.allocator.try_reserve(blocks + headroom))
-    ETCFS_CHECK(s.requester.reserve(blocks + headroom, SpaceRequester::From::kUnownedArenas));
-  s.allocator.unreserve(headroom);
-  s.wake_if_low();
-  return {};
-}
-
-Result<void> Space::commit_pending_frees() { return impl_->requester.commit_pending_frees(); }
-
-Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
-  return impl_->requester.request_arenas(ranges);
-}
-
-void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {
-  impl_->requester.set_members(std::move(members));
-}
-
-Space::PendingFree::PendingFree(Space& space) : space_(space) {
-  space_.impl_->writer.begin_deletion();
-}
-
-Space::PendingFree::~PendingFree() { space_.impl_->writer.end_deletion(); }
 
 }  // namespace etcfs::block

@@ -116,6 +116,9 @@ class Space {
   // Turns reserved blocks into allocated ones: as few pieces as possible, first one at `near` (the
   // block after the previous extent, or 0 = anywhere) if it is free. Never blocks, never fails for
   // reserved blocks (asserted).
+  //
+  // A quarantine can take reserved blocks away. Unless unreserved_blocks() is positive, the caller
+  // must first replace them with reserve(0), and must not block between that call and this one.
   std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
   // Allocated blocks that were never published and whose device writes have ended.
   void abandon(std::span<const DeviceRange> ranges);
@@ -175,9 +178,8 @@ class Space {
   std::uint64_t allocated_unpublished_blocks() const;
   std::size_t owned_arenas() const;
 
-  struct Impl;
-
  private:
+  struct Impl;
   friend class GuardedDevice;
   std::unique_ptr<Impl> impl_;
 };

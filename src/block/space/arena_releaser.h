@@ -1,0 +1,79 @@
+// ArenaReleaser decides which arenas this node releases, and when that is safe. It closes an arena,
+// waits for everything that uses it, and may discard it before the release.
+//
+// A node discards only while it owns the arena. If the node dies, fencing therefore covers a
+// discard in flight as it covers a write.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <utility>
+
+#include "block/space/arena_ownership.h"
+#include "block/space/deferred_free.h"
+#include "block/space/local_writer.h"
+
+namespace etcfs::block {
+
+class ArenaReleaser {
+ public:
+  using Discard = std::function<Result<void>(DeviceRange)>;
+
+  ArenaReleaser(const SpaceSession& session, Wakeup& wakeup, const Geometry& geometry,
+                BlockAllocator& allocator, ArenaDirectory& directory, const DeferredFree& frees,
+                const FreedInbox& inbox, RequestQueue& queue, ArenaOwnership& ownership,
+                const LocalWriter& writer)
+      : session_(session),
+        wakeup_(wakeup),
+        geometry_(geometry),
+        allocator_(allocator),
+        directory_(directory),
+        frees_(frees),
+        inbox_(inbox),
+        queue_(queue),
+        ownership_(ownership),
+        writer_(writer) {}
+
+  void set_discard(Discard discard) { discard_ = std::move(discard); }
+  std::uint64_t completed_discards() const { return completed_discards_; }
+  bool handing_over() const;  // see Space
+
+  // These functions take the ownership lock.
+  // Works on the request at the head of the queue, and replies when no more can be done for it.
+  void serve_request();
+  void release_damaged();
+  Result<std::uint64_t> trim();  // see Space
+
+  // These functions require the ownership lock, and block.
+  void release_idle(std::uint64_t awaited_blocks);
+  void release_all();  // at unmount, without waiting
+
+ private:
+  bool drain(const OwnedArena& arena);
+  bool can_spare(const OwnedArena& arena) const;
+  const OwnedArena* least_needed() const;
+  // These three return whether the request is complete.
+  bool serve(std::uint64_t amount);
+  bool serve_blocks(std::uint64_t blocks);
+  bool serve_arena(ArenaNo n);
+  Result<std::uint64_t> trim(ArenaNo n);
+  Result<void> discard(ArenaNo n);
+
+  const SpaceSession& session_;
+  Wakeup& wakeup_;
+  const Geometry& geometry_;
+  BlockAllocator& allocator_;
+  ArenaDirectory& directory_;
+  const DeferredFree& frees_;
+  const FreedInbox& inbox_;
+  RequestQueue& queue_;
+  ArenaOwnership& ownership_;
+  const LocalWriter& writer_;
+  Discard discard_;
+  std::uint64_t completed_discards_ = 0;
+  SpaceRequest serving_, replied_;
+  Time serving_since_{};
+  std::uint64_t served_blocks_ = 0;
+};
+
+}  // namespace etcfs::block
