@@ -82,10 +82,11 @@ MUTATIONS = [
     ("published without being written", "src/fs/file/write_back.cc",
      "  const Wrote wrote = write_pieces(std::move(ios));\n",
      "  const Wrote wrote = ios.empty() ? Wrote::kNothing : Wrote::kUnflushed;\n"),
-    ("the map in a step of its own", "src/fs/file/publisher.cc",
-     "  if (!published_.empty()) io_.d.space.publish(step, published_);\n",
-     "  if (!published_.empty()) {\n    meta::Step apart;\n    io_.d.space.publish(apart, published_);\n"
-     "    (void)io_.d.stream.append(std::move(apart));\n  }\n"),
+    ("the map in a step of its own", "src/fs/file/extents/extent_update.cc",
+     "  txn.put_inode(inode_);\n",
+     "  txn.put_inode(inode_);\n  if (!batch_.mapped.empty()) {\n    meta::Step apart;\n"
+     "    space_.publish(apart, std::exchange(batch_.mapped, {}));\n"
+     "    (void)records_.stream.append(std::move(apart));\n  }\n"),
     ("written in arenas of others", "src/fs/file/write.cc",
      "  if (!(in_memory ? d.space.may_write(place) : d.space.owns(place))) run.kind = MapRun::Kind::kHole;\n", ""),
     ("blocks free before the commit", "src/block/space/deferred_free.cc",

@@ -19,7 +19,7 @@
 #include <array>
 #include <cstring>
 
-#include "fs/file/publisher.h"
+#include "fs/file/file_io_impl.h"
 
 namespace etcfs::fs {
 namespace {
@@ -35,7 +35,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
   if (asked.offset > kMaxFileBytes || asked.length > kMaxFileBytes - asked.offset)
     return Reason::kFileTooBig;
   const std::uint64_t end = asked.offset + asked.length;
-  ETCFS_CHECK(load_extents(inode));
+  ETCFS_CHECK(extents.load(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
@@ -173,7 +173,7 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
         near = place.end();
       }
     }
-    if (b > kFarBlock && far_extents(*inode) + changes.size() > kMostFarExtents) {
+    if (b > kFarBlock && far_extents(*inode) + changes.size() > kMaxFarExtents) {
       std::vector<block::DeviceRange> places;
       for (const MapChange& c : changes) places.push_back({c.device_block, c.blocks});
       d.space.abandon(places);
@@ -187,9 +187,7 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
 
 // With the times as they are then, whatever fails later.
 void FileIo::Impl::change_map(const InodeRef& inode, const std::vector<MapChange>& changes) {
-  Publisher publisher(*this, *inode);
-  publisher.add(changes, inode->rec.size);
-  publisher.finish(inode->rec.size, false);
+  extents.remap(*inode, changes);
   touch(inode);
 }
 

@@ -18,6 +18,7 @@ void FileIo::Impl::start() {
 
 void FileIo::Impl::stop() {
   stopping = true;
+  extents.stop();
   wake.notify_all();
   if (group) group->wait();
 }

@@ -107,67 +107,6 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
   return {};
 }
 
-Result<meta::RangeReply> FileIo::Impl::must_range(const meta::RangeOp& op, Revision at) {
-  return meta::patient_range(d.kv, op, at, [this]() -> Result<void> {
-    if (d.stream.fenced()) return Reason::kFenced;
-    if (stopping) return Reason::kShutdown;
-    return {};
-  });
-}
-
-// Reads x/<ino>/ if that has not been done. Blocks.
-Result<void> FileIo::Impl::load_extents(const InodeRef& inode) {
-  if (inode->extents_loaded) return {};
-  DataUse data(inode);
-  std::lock_guard turn(data->load_turn);
-  if (inode->extents_loaded) return {};
-  const auto damaged = [&](const std::string& key) {
-    // Without a lease, the records may be those of another node's later changes.
-    if (d.on_damaged_extents && rt::now() < d.deadline()) d.on_damaged_extents(key, inode->ino);
-    return Reason::kCorrupt;
-  };
-  Extents extents;
-  const std::string prefix = d.keys.extents_of(inode->ino);
-  const meta::RangeOp op{.key = prefix, .end = meta::prefix_end(prefix), .limit = 64};
-  meta::PagedRange pages(op);
-  Revision at{};
-  while (!pages.done()) {
-    const auto page = must_range(pages.request(), at);
-    if (!page && page.error() == Reason::kCompacted) {  // all of it once more, at a later revision
-      extents.clear();
-      pages = meta::PagedRange(op);
-      at = {};
-      continue;
-    }
-    ETCFS_TRY(const meta::RangeReply reply, page);
-    at = reply.revision;
-    for (const meta::KeyValue& kv : reply.kvs) {
-      const Result<Extents> chunk = meta::decode_extents(kv.value);
-      if (!chunk || chunk->empty()) return damaged(kv.key);
-      extents.insert(extents.end(), chunk->begin(), chunk->end());
-    }
-    pages.advance(reply);
-  }
-  if (!valid_extents(extents)) return damaged(prefix);
-  if (extents.empty() && inode->rec.external_extents && inode->rec.size > 0 &&
-      inode->rec.nlink > 0) {
-    // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
-    ETCFS_TRY(const meta::RangeReply stored, must_range({.key = d.keys.super()}, {}));
-    const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
-    if (!super || (super->incompatible_features & meta::kFeatureStamps) != 0)
-      return damaged(prefix);
-  }
-  if (!inode->rec.external_extents) {
-    inode->extents_loaded = true;
-    return {};
-  }
-  d.space.note_unwritten(extents);
-  data->external = std::move(extents);
-  data->external_mapped.reset();
-  inode->extents_loaded = true;
-  return {};
-}
-
 FileIo::FileIo(Deps deps) : impl_(std::make_unique<Impl>(std::move(deps))) {}
 FileIo::~FileIo() = default;
 void FileIo::start() { impl_->start(); }
@@ -240,10 +179,26 @@ void FileIo::drop(InodeState& inode) {
 }
 
 Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
-  return impl_->add_deletion(inode, txn);
+  Impl& s = *impl_;
+  ETCFS_CHECK(s.extents.load(inode));
+  const DataUse data(inode);
+  const std::lock_guard no_writes(data->write_turn);
+  const std::lock_guard no_commits(data->publish_turn);
+  s.discard(*inode);
+  if (!s.extents.can_erase_at_once(*inode)) {
+    s.extents.shrink_for_erase(*inode);
+    s.discard(*inode);  // other fibers have run meanwhile
+  }
+  s.extents.erase(*inode, txn);
+  data->error.reset();
+  data->kept.drop();
+  return {};
 }
 bool FileIo::deletion_may_block(const InodeState& inode) const {
-  return impl_->deletion_may_block(inode);
+  const FileData* data = inode.data.get();
+  if (data && (data->write_turn.locked() || data->publish_turn.locked() || data->lock.in_use()))
+    return true;
+  return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
 }
 Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   return impl_->seek(inode, offset, what);
@@ -261,5 +216,7 @@ void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(In
   impl_->pin = std::move(pin);
   impl_->unpin = std::move(unpin);
 }
+
+std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
 
 }  // namespace etcfs::fs

@@ -14,6 +14,7 @@
 #include <string>
 #include <vector>
 
+#include "fs/file/extents/extent_store.h"
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_io.h"
@@ -22,10 +23,6 @@
 
 namespace etcfs::fs {
 
-// From here (256 PiB) on all extents of a file share the last chunk of x/, and a chunk must fit a
-// transaction: so only few may stand there.
-inline constexpr std::uint64_t kFarBlock = std::uint64_t{UINT32_MAX} << meta::kExtentChunkShift;
-inline constexpr std::size_t kMostFarExtents = 4096;
 inline constexpr std::uint64_t kRoundBytes = 64 * kMiB;  // of one background write-back, at most
 inline constexpr std::size_t kRoundFiles = 2000;
 // A file with this much to write is being streamed: its write-back begins at once, so that it keeps
@@ -66,8 +63,6 @@ struct FileIo::Impl {
   void add_dirty(FileData& data, std::uint64_t blocks);
   void sub_dirty(FileData& data, std::uint64_t blocks, bool in_dirty);
   void discard(InodeState& inode);  // all dirty data; no write-back may be under way
-  Result<meta::RangeReply> must_range(const meta::RangeOp& op, Revision at);
-  Result<void> load_extents(const InodeRef& inode);
   static bool needs_flush(const InodeState& inode);
   rt::Group& fibers();
 
@@ -106,7 +101,6 @@ struct FileIo::Impl {
   Result<void> prepare_write(const InodeRef& inode, WritePlan& plan);
   std::optional<std::uint64_t> missing_edge(InodeState& inode, const WritePlan& plan);
   std::optional<std::uint64_t> gap_block(const InodeState& inode, std::uint64_t new_size) const;
-  bool needs_record(const InodeState& inode, std::uint64_t first, std::uint64_t end) const;
   std::uint64_t to_reserve(const InodeState& inode, std::uint64_t first, std::uint64_t end) const;
   // For how many blocks from `block` on the answer to "is written where it is" stays the same.
   // in_memory: for bytes that have been taken already, and may have no reservation.
@@ -139,8 +133,6 @@ struct FileIo::Impl {
 
   // --- moving (relocate.cc)
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
-  void note_pieces(const InodeState& inode, std::size_t extents);  // as published now
-  std::vector<Ino> take_noted(Time before);
   Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                                  const Which& which);
   // From *block on; how many blocks were taken, 0: none are left. Blocks.
@@ -246,14 +238,6 @@ struct FileIo::Impl {
   Result<void> sync_listed(const std::function<bool(const FileData&)>& wanted);
 
   // --- deletion (delete.cc)
-  Result<void> add_deletion(const InodeRef& inode, Transaction& txn);
-  struct DeletionCost {
-    std::size_t ops = 1;
-    std::uint64_t fits_up_to = 0;  // file blocks
-    bool one_step = false;
-  };
-  DeletionCost deletion_cost(const InodeState& inode) const;
-  bool deletion_may_block(const InodeState& inode) const;
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   std::uint64_t blocks512(const InodeState& inode) const;
 
@@ -261,6 +245,14 @@ struct FileIo::Impl {
   Deps d;
   SpaceAdmission admission{d.space,
                            [this](const SpaceAdmission::Writers& w) { return flush_for_space(w); }};
+  FragmentedFiles fragmented{d.many_pieces};
+  ExtentStore extents{d.kv,
+                      {d.keys, d.stream, d.observer},
+                      d.space,
+                      fragmented,
+                      {d.step_changes, d.deadline, d.on_damaged_extents}};
+
+  // state
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
   std::optional<rt::Group> group;
@@ -279,7 +271,6 @@ struct FileIo::Impl {
     std::size_t most = 8;            // files in one request
     std::size_t read = 0, used = 0;  // of the last one
   } together;
-  std::map<Ino, Time> noted;     // files in many pieces, and when they were published last
   std::uint64_t last_order = 0;  // of a segment
   Time hurry_until{};            // others wait for what we have reserved
   bool stopping = false;

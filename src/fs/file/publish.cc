@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "base/log.h"
-#include "fs/file/publisher.h"
+#include "fs/file/file_io_impl.h"
 
 namespace etcfs::fs {
 
@@ -94,19 +94,8 @@ void FileIo::Impl::publish(Part& part, bool data_only) {
     part.result = Reason::kRetry;
   }
   give_places_back(unpublished);
-  // Others may run between two steps. A truncate that comes then finds a publication of what was
-  // before it, which the next one cuts.
-  data.publishing = true;
-  Publisher publisher(*this, inode, Publisher::Pace::kBlocksBetweenSteps);
-  if (carries_cut) {
-    data.cutting = std::exchange(data.cut, kNoCut);
-    publisher.cut(data.cutting);
-    data.cutting = kNoCut;
-  }
-  publisher.add(changes, size);
-  const bool times = !data_only || data.times_since + kTimesWait * d.dirty_age <= rt::now();
-  publisher.finish(size, carries_cut || (inode.attrs_dirty && times));
-  data.publishing = false;
+  extents.commit(inode,
+                 {carries_cut, changes, size, data_only ? kTimesWait * d.dirty_age : Nanos(0)});
 
   if (failed) {
     ++data.failures;

@@ -45,7 +45,7 @@ Result<ReadReply> FileIo::Impl::read(const InodeRef& inode, std::uint64_t offset
                                      std::size_t size) {
   ReadReply reply;
   if (offset >= inode->size || size == 0) return reply;
-  ETCFS_CHECK(load_extents(inode));
+  ETCFS_CHECK(extents.load(inode));
   DataUse data(inode);
   SharedLock lock(data->lock);
   if (offset >= inode->size) return reply;

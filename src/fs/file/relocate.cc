@@ -12,12 +12,11 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::uint64_t kFairPiece = 1024;  // blocks; to make larger ones is not worth a copy
-constexpr std::size_t kMostNoted = 10'000;
 
 }  // namespace
 
 Result<bool> FileIo::Impl::scattered(const InodeRef& ref, std::uint64_t first, std::uint64_t end) {
-  ETCFS_CHECK(load_extents(ref));
+  ETCFS_CHECK(extents.load(ref));
   const InodeState& inode = *ref;
   end = std::min(end, blocks_of(inode.size));
   std::uint64_t pieces = 0, blocks = 0, next = 0;
@@ -33,23 +32,9 @@ Result<bool> FileIo::Impl::scattered(const InodeRef& ref, std::uint64_t first, s
   return pieces > 1 + blocks / kFairPiece;
 }
 
-void FileIo::Impl::note_pieces(const InodeState& inode, std::size_t extents) {
-  if (extents < d.many_pieces || extents <= 1 + blocks_of(inode.size) / kFairPiece) return;
-  if (noted.size() < kMostNoted || noted.contains(inode.ino)) noted[inode.ino] = rt::now();
-}
-
-std::vector<Ino> FileIo::Impl::take_noted(Time before) {
-  std::vector<Ino> out;
-  std::erase_if(noted, [&](const auto& item) {
-    if (item.second < before) out.push_back(item.first);
-    return item.second < before;
-  });
-  return out;
-}
-
 Result<std::uint64_t> FileIo::Impl::relocate(const InodeRef& inode, std::uint64_t first,
                                              std::uint64_t end, const Which& which) {
-  ETCFS_CHECK(load_extents(inode));
+  ETCFS_CHECK(extents.load(inode));
   end = std::min(end, blocks_of(inode->size));
   if (first >= end) return 0;
   if (over_half() || failures > 0) return Reason::kWouldBlock;
@@ -62,7 +47,7 @@ Result<std::uint64_t> FileIo::Impl::relocate(const InodeRef& inode, std::uint64_
     moved += *taken;
   }
   if (moved > 0) (void)flush_once(inode, false);  // what fails is tried again, like any write-back
-  noted.erase(inode->ino);  // that was us; free space may be in no larger pieces
+  fragmented.forget(inode->ino);  // that was us; free space may be in no larger pieces
   return moved;
 }
 
@@ -124,6 +109,5 @@ Result<std::uint64_t> FileIo::relocate(const InodeRef& inode, std::uint64_t firs
 Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end) {
   return impl_->scattered(inode, first, end);
 }
-std::vector<Ino> FileIo::take_noted(Time before) { return impl_->take_noted(before); }
 
 }  // namespace etcfs::fs

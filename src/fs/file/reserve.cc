@@ -83,7 +83,7 @@ bool FileIo::Impl::truncating() const {
 
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {
-  if (!impl_->load_extents(inode)) return;
+  if (!impl_->extents.load(inode)) return;
   const DataUse use(inode);
   const std::uint64_t end = offset + data.size();
   for (std::uint64_t at = offset; at < end;) {

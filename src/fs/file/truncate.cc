@@ -10,7 +10,7 @@ namespace etcfs::fs {
 
 Result<void> FileIo::Impl::truncate(const InodeRef& inode, std::uint64_t new_size) {
   if (new_size > kMaxFileBytes) return Reason::kFileTooBig;
-  ETCFS_CHECK(load_extents(inode));
+  ETCFS_CHECK(extents.load(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;

@@ -18,7 +18,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
                                           block::Buffer* buffer) {
   if (bytes.empty()) return append ? inode->size : offset;
   ETCFS_CHECK(wait_for_dirty_room(inode, bytes.size()));
-  ETCFS_CHECK(load_extents(inode));
+  ETCFS_CHECK(extents.load(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
@@ -44,9 +44,9 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
 // The last chunk of x/ must stay small. Each dirty block may become a piece of its own; how many
 // there are is known when they have been written back. The caller holds the file's lock.
 Result<void> FileIo::Impl::room_far_out(const InodeRef& inode, std::uint64_t end) {
-  if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMostFarExtents) return {};
+  if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMaxFarExtents) return {};
   if (auto own = flush_once(inode, false); !own && own.error() != Reason::kRetry) return own;
-  if (far_extents(*inode) >= kMostFarExtents) return Reason::kFileTooBig;
+  if (far_extents(*inode) >= kMaxFarExtents) return Reason::kFileTooBig;
   return {};
 }
 
@@ -80,24 +80,14 @@ Result<void> FileIo::Impl::prepare_write(const InodeRef& inode, WritePlan& plan)
     }
     const SpaceDemand demand = demand_of(*inode, plan);
     if (demand.blocks <= plan.held) return {};
-    if (d.metadata_full && d.metadata_full() && needs_record(*inode, plan.first, plan.last)) {
+    if (d.metadata_full && d.metadata_full() &&
+        ExtentStore::needs_new_key(*inode, plan.first, plan.last)) {
       // Preallocated blocks stay writable, whichever node owns their arena by now.
       const bool preallocated =
           published_at(*inode, plan.last - 1, plan.last).kind == MapRun::Kind::kUnwritten;
       if (demand.growth > 0 || !preallocated) return Reason::kMetadataFull;
     }
     ETCFS_CHECK(reserve_for(inode, plan, demand));
-  }
-}
-
-// Would blocks written there, in a new place, need a record that the file does not have yet?
-bool FileIo::Impl::needs_record(const InodeState& inode, std::uint64_t first,
-                                std::uint64_t end) const {
-  if (!inode.rec.external_extents) return inode.rec.extents.size() >= meta::kInlineExtents;
-  const std::uint32_t last = meta::extent_chunk(end - 1);
-  for (std::uint32_t c = meta::extent_chunk(first);; ++c) {
-    if (extents_of_chunk(published(inode), c).empty()) return true;
-    if (c == last) return false;
   }
 }
 

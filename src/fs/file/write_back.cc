@@ -106,7 +106,7 @@ void FileIo::Impl::write_back(std::vector<Part>& parts, RoundOptions options) {
 
 // Segments that were to be written in place and no longer can be get a reservation now. Blocks.
 Result<void> FileIo::Impl::reserve_missing(Part& part) {
-  ETCFS_CHECK(load_extents(part.inode));
+  ETCFS_CHECK(extents.load(part.inode));
   InodeState& inode = *part.inode;
   const auto movable = [&](const Segment& s) {
     for (std::uint64_t b = s.first; b < s.end();) {

@@ -1,0 +1,177 @@
+#include "fs/file/extents/extent_store.h"
+
+#include <algorithm>
+#include <mutex>
+#include <set>
+
+#include "fs/file/extents/extent_update.h"
+#include "meta/paged_range.h"
+#include "meta/patient_range.h"
+#include "meta/schema/features.h"
+
+namespace etcfs::fs {
+
+void FragmentedFiles::note_commit(const InodeState& inode) {
+  const std::size_t extents = published(inode).size();
+  if (extents < min_extents_ || !is_fragmented(extents, blocks_of(inode.size))) return;
+  if (committed_at_.size() < kMaxFiles || committed_at_.contains(inode.ino))
+    committed_at_[inode.ino] = rt::now();
+}
+
+std::vector<Ino> FragmentedFiles::take(Time committed_before) {
+  std::vector<Ino> files;
+  for (const auto& [ino, time] : committed_at_)
+    if (time < committed_before) files.push_back(ino);
+  for (const Ino ino : files) forget(ino);
+  return files;
+}
+
+// --- Load
+
+Result<meta::RangeReply> ExtentStore::read(const meta::RangeOp& op, Revision at) const {
+  return meta::patient_range(kv_, op, at, [this]() -> Result<void> {
+    if (records_.stream.fenced()) return Reason::kFenced;
+    if (stopped_) return Reason::kShutdown;
+    return {};
+  });
+}
+
+Reason ExtentStore::report_damage(const std::string& key, Ino ino) const {
+  // Without a lease, the records may be those of another node's later changes.
+  if (options_.on_damage && rt::now() < options_.lease_end()) options_.on_damage(key, ino);
+  return Reason::kCorrupt;
+}
+
+Result<Extents> ExtentStore::read_chunks(Ino ino) const {
+  const std::string prefix = records_.keys.extents_of(ino);
+  meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 64});
+  Extents extents;
+  for (Revision at; !pages.done();) {
+    ETCFS_TRY(const meta::RangeReply page, read(pages.request(), at));
+    at = page.revision;
+    for (const meta::KeyValue& stored : page.kvs) {
+      const Result<Extents> chunk = meta::decode_extents(stored.value);
+      if (!chunk || chunk->empty()) return report_damage(stored.key, ino);
+      extents.insert(extents.end(), chunk->begin(), chunk->end());
+    }
+    pages.advance(page);
+  }
+  if (!valid_extents(extents)) return report_damage(prefix, ino);
+  return extents;
+}
+
+Result<void> ExtentStore::load_external(const InodeRef& inode) {
+  const DataUse data(inode);
+  const std::lock_guard loading(data->load_turn);
+  if (inode->extents_loaded) return {};
+  Result<Extents> extents = read_chunks(inode->ino);
+  while (!extents && extents.error() == Reason::kCompacted) extents = read_chunks(inode->ino);
+  if (!extents) return extents.error();
+  const meta::Inode& rec = inode->rec;
+  if (extents->empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
+    // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
+    ETCFS_TRY(const meta::RangeReply stored, read({.key = records_.keys.super()}, {}));
+    const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
+    if (!super || (super->incompatible_features & meta::kFeatureStamps) != 0)
+      return report_damage(records_.keys.extents_of(inode->ino), inode->ino);
+  }
+  if (rec.external_extents) {
+    space_.note_unwritten(*extents);
+    data->external = std::move(*extents);
+    data->external_mapped.reset();
+  }
+  inode->extents_loaded = true;
+  return {};
+}
+
+void ExtentStore::unload(InodeState& inode) {
+  if (inode.rec.external_extents) inode.extents_loaded = false;
+  if (!inode.data) return;
+  inode.data->external.clear();
+  inode.data->external_mapped.reset();
+}
+
+// --- Commit
+
+bool ExtentStore::needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  if (!inode.rec.external_extents) return inode.rec.extents.size() >= meta::kInlineExtents;
+  const std::uint32_t last = meta::extent_chunk(end - 1);
+  for (std::uint32_t chunk = meta::extent_chunk(first);; ++chunk) {
+    if (extents_of_chunk(published(inode), chunk).empty()) return true;
+    if (chunk == last) return false;
+  }
+}
+
+void ExtentStore::commit(InodeState& inode, const Commit& commit) {
+  FileData& data = *inode.data;
+  data.publishing = true;  // a truncate that arrives meanwhile stays pending for the next commit
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
+  if (commit.truncate) {
+    data.cutting = std::exchange(data.cut, kNoCut);
+    update.truncate(data.cutting);
+    data.cutting = kNoCut;
+  }
+  update.apply(commit.changes, commit.size);
+  const bool times_due =
+      inode.attrs_dirty &&
+      (commit.min_times_age == Nanos(0) || data.times_since + commit.min_times_age <= rt::now());
+  if (update.finish(commit.size, commit.truncate || times_due)) fragmented_.note_commit(inode);
+  data.publishing = false;
+}
+
+void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kAtOnce, options_.max_changes);
+  update.apply(changes, inode.rec.size);
+  if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
+}
+
+// --- Erase
+
+// erase() may use half of the caller's transaction. Returns how many leading file blocks it can
+// free within that limit, or nothing if it can free them all.
+std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inode) const {
+  const std::size_t max_ops = (records_.stream.limits().txn_ops - kStreamOps) / 2;
+  const std::size_t max_extents = records_.stream.limits().txn_bytes / 2 / kFreedRangeBytes;
+  std::size_t ops = 1, extents = 0;
+  std::uint64_t prefix = 0;
+  std::optional<std::uint64_t> previous_map;
+  std::optional<std::uint32_t> previous_chunk;
+  for (const meta::Extent& e : published(inode)) {
+    const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
+    const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
+    ops += 2 * (last_map - first_map + (previous_map == first_map ? 0 : 1));
+    if (inode.rec.external_extents && previous_chunk != meta::extent_chunk(e.file_block)) ++ops;
+    if (ops > max_ops || ++extents > max_extents) return prefix;
+    previous_map = last_map;
+    previous_chunk = meta::extent_chunk(e.file_block);
+    prefix = e.file_end();
+  }
+  return std::nullopt;
+}
+
+void ExtentStore::shrink_for_erase(InodeState& inode) {
+  const auto prefix = erasable_prefix(inode);
+  if (!prefix) return;
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
+  update.truncate(std::min(inode.rec.size, *prefix << kBlockShift));
+  if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
+}
+
+void ExtentStore::erase(InodeState& inode, Transaction& txn) {
+  std::vector<block::DeviceRange> ranges;
+  std::set<std::uint32_t> chunks;
+  for (const meta::Extent& e : published(inode)) {
+    ranges.push_back({e.device_block, e.blocks});
+    if (inode.rec.external_extents) chunks.insert(meta::extent_chunk(e.file_block));
+  }
+  txn.erase_inode(inode);
+  for (const std::uint32_t chunk : chunks) txn.erase_extents(inode.ino, chunk);
+  update_free_map(txn, space_, inode.ino, {}, ranges);
+  inode.rec.extents.clear();
+  inode.rec.external_extents = false;
+  inode.rec.size = inode.size = 0;
+  inode.attrs_dirty = false;
+  unload(inode);
+}
+
+}  // namespace etcfs::fs

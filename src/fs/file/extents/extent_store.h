@@ -1,0 +1,101 @@
+// ExtentStore loads, commits and frees the extents of files. It is the only way to change a file's
+// committed extents or size. It sees neither buffered data nor the device: callers make the data
+// durable first (I4).
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <span>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "block/space.h"
+#include "fs/file/file_data.h"
+#include "fs/store/transaction.h"
+#include "meta/kv.h"
+
+namespace etcfs::fs {
+
+// From this block (256 PiB) on, all extents share the last chunk of x/, which must fit a
+// transaction.
+inline constexpr std::uint64_t kFarBlock = std::uint64_t{UINT32_MAX} << meta::kExtentChunkShift;
+inline constexpr std::size_t kMaxFarExtents = 4096;
+
+// The files that were fragmented at their last commit, as candidates for the defragmenter.
+class FragmentedFiles {
+ public:
+  explicit FragmentedFiles(std::size_t min_extents) : min_extents_(min_extents) {}
+
+  static bool is_fragmented(std::uint64_t extents, std::uint64_t blocks) {
+    return extents > 1 + blocks / kGoodExtentBlocks;
+  }
+  void note_commit(const InodeState& inode);
+  void forget(Ino ino) { committed_at_.erase(ino); }
+  std::vector<Ino> take(Time committed_before);
+
+ private:
+  static constexpr std::uint64_t kGoodExtentBlocks = 1024;  // longer ones are not worth a copy
+  static constexpr std::size_t kMaxFiles = 10'000;
+
+  const std::size_t min_extents_;
+  std::map<Ino, Time> committed_at_;
+};
+
+class ExtentStore {
+ public:
+  struct Options {
+    std::size_t max_changes = SIZE_MAX;  // of the map, in one transaction
+    std::function<Time()> lease_end;     // required with on_damage
+    std::function<void(const std::string& key, Ino)> on_damage;
+  };
+  struct Commit {
+    bool truncate = false;               // first applies the pending truncate, FileData::cut
+    std::span<const MapChange> changes;  // sorted and disjoint
+    std::uint64_t size = 0;
+    Nanos min_times_age{0};  // younger timestamps get no transaction of their own
+  };
+
+  ExtentStore(meta::Kv& kv, const RecordStore& records, block::Space& space,
+              FragmentedFiles& fragmented, Options options)
+      : kv_(kv),
+        records_(records),
+        space_(space),
+        fragmented_(fragmented),
+        options_(std::move(options)) {}
+
+  // Makes published(*inode) valid. Blocks if the extents are not in memory.
+  Result<void> load(const InodeRef& inode) {
+    return inode->extents_loaded ? Result<void>() : load_external(inode);
+  }
+  static void unload(InodeState& inode);
+  void stop() { stopped_ = true; }  // loads stop waiting for etcd
+  // Whether new extents for these blocks would add a key to etcd.
+  static bool needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end);
+  bool can_erase_at_once(const InodeState& inode) const { return !erasable_prefix(inode); }
+
+  // These functions need loaded extents and the file's publish_turn. They append transactions to
+  // the commit stream, and do not wait for etcd to commit them.
+  void commit(InodeState& inode, const Commit& commit);  // may block between transactions
+  void remap(InodeState& inode, std::span<const MapChange> changes);  // does not block
+  void shrink_for_erase(InodeState& inode);  // until can_erase_at_once(); may block
+  // Adds the deletion of the inode and its extents to `txn`, and frees the blocks. Does not block.
+  void erase(InodeState& inode, Transaction& txn);
+
+ private:
+  Result<void> load_external(const InodeRef& inode);
+  Result<Extents> read_chunks(Ino ino) const;
+  Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at) const;
+  Reason report_damage(const std::string& key, Ino ino) const;
+  std::optional<std::uint64_t> erasable_prefix(const InodeState& inode) const;
+
+  meta::Kv& kv_;
+  const RecordStore records_;
+  block::Space& space_;
+  FragmentedFiles& fragmented_;
+  const Options options_;
+  bool stopped_ = false;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,305 @@
+#include "fs/file/extents/extent_update.h"
+
+#include <algorithm>
+#include <iterator>
+#include <utility>
+
+#include "base/assert.h"
+#include "block/space/geometry.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Upper bounds of encoded sizes.
+constexpr std::size_t kExtentBytes = 40;
+constexpr std::size_t kMapChunkBytes = 640;
+constexpr std::size_t kKeyBytes = 128;
+// A chunk of x/ with more small extents than this is truncated in device order.
+constexpr std::size_t kManyFragments = 256;
+
+std::uint64_t map_chunk(std::uint64_t device_block) {
+  return device_block >> meta::kArenaChunkShift;
+}
+std::uint64_t blocks_to_chunk_end(std::uint64_t device_block) {
+  return meta::kArenaChunkBlocks - device_block % meta::kArenaChunkBlocks;
+}
+
+}  // namespace
+
+void update_free_map(Transaction& txn, block::Space& space, Ino file, BlockRanges mapped,
+                     BlockRanges unmapped) {
+  txn.remap_blocks(file, mapped, unmapped);
+  if (!mapped.empty()) space.publish(txn.step(), mapped);
+  if (!unmapped.empty()) space.release(txn.step(), unmapped);
+}
+
+ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, InodeState& inode,
+                           Pace pace, std::size_t max_changes)
+    : records_(records),
+      space_(space),
+      inode_(inode),
+      pace_(pace),
+      max_changes_(max_changes),
+      max_ops_(records.stream.limits().txn_ops - kStreamOps),
+      max_bytes_(records.stream.limits().txn_bytes / 10 * 9) {
+  start_batch();
+}
+
+Extents& ExtentUpdate::extents() const {
+  return inode_.rec.external_extents ? inode_.data->external : inode_.rec.extents;
+}
+
+// --- Filling a batch
+
+void ExtentUpdate::start_batch() {
+  batch_ = {};
+  batch_.inode_bytes = 512 + inode_.rec.symlink.size();
+  for (const auto& [name, value] : inode_.rec.xattrs)
+    batch_.inode_bytes += name.size() + value.size() + 16;
+}
+
+std::size_t ExtentUpdate::chunk_bytes(std::uint32_t chunk) const {
+  return kKeyBytes + extents_of_chunk(extents(), chunk).size() * kExtentBytes;
+}
+
+// Whether the batch can take these as well. Each map chunk may add its arena's summary, and each
+// change up to two extents.
+bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
+                        const Chunks& chunks, std::size_t changes) const {
+  if (batch_.unmapped.size() + batch_.changes.size() >= max_changes_) return !batch_.started;
+  std::size_t maps = batch_.map_chunks.size();
+  if (mapped && !batch_.map_chunks.contains(map_chunk(mapped->block))) ++maps;
+  if (unmapped && !batch_.map_chunks.contains(map_chunk(unmapped->block))) ++maps;
+  std::size_t ops = 1 + 2 * maps, bytes = batch_.inode_bytes + maps * kMapChunkBytes;
+  const std::size_t added = 2 * (batch_.changes.size() + changes);
+  if (inode_.rec.external_extents) {
+    ops += batch_.chunks.size();
+    bytes += batch_.chunk_bytes + added * kExtentBytes;
+    for (const std::uint32_t chunk : chunks) {
+      if (batch_.chunks.contains(chunk)) continue;
+      ++ops;
+      bytes += chunk_bytes(chunk);
+    }
+  } else {
+    const std::size_t count = inode_.rec.extents.size() + added;
+    if (count > meta::kInlineExtents) ops += count;  // each may move to its own chunk
+    bytes += count * (kExtentBytes + kKeyBytes);
+  }
+  return ops <= max_ops_ && bytes <= max_bytes_;
+}
+
+// `range` touches at most two map chunks.
+void ExtentUpdate::add_range(std::vector<block::DeviceRange>& to, block::DeviceRange range) {
+  batch_.map_chunks.insert({map_chunk(range.block), map_chunk(range.end() - 1)});
+  block::append_range(to, range);
+}
+
+void ExtentUpdate::add_chunks(const Chunks& chunks) {
+  batch_.started = true;
+  if (!inode_.rec.external_extents) return;
+  for (const std::uint32_t chunk : chunks)
+    if (batch_.chunks.insert(chunk).second) batch_.chunk_bytes += chunk_bytes(chunk);
+}
+
+void ExtentUpdate::add_change(const MapChange& change) {
+  if (!batch_.changes.empty()) {
+    MapChange& last = batch_.changes.back();
+    if (last.end() == change.file_block && last.hole == change.hole &&
+        last.unwritten == change.unwritten &&
+        (change.hole || last.device_block + last.blocks == change.device_block)) {
+      last.blocks += change.blocks;
+      return;
+    }
+  }
+  batch_.changes.push_back(change);
+}
+
+void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final_size) {
+  for (const MapChange& change : changes) {
+    for (std::uint64_t b = change.file_block; b < change.end();) {
+      const MapRun old = map_at(extents(), b, change.end());
+      const bool was_mapped = old.kind != MapRun::Kind::kHole;
+      if (change.hole && !was_mapped) {
+        b += old.blocks;
+        continue;
+      }
+      const std::uint64_t target = change.device_block + (b - change.file_block);
+      const bool stays = was_mapped && !change.hole && old.device_block == target;
+      const bool maps = !change.hole && !stays, unmaps = was_mapped && !stays;
+      std::uint64_t n = old.blocks;  // limited to one map chunk on each side
+      if (maps) n = std::min(n, blocks_to_chunk_end(target));
+      if (unmaps) n = std::min(n, blocks_to_chunk_end(old.device_block));
+      const block::DeviceRange to{target, n}, from{old.device_block, n};
+      Chunks chunks;
+      if (inode_.rec.external_extents) add_touched_chunks(extents(), b, n, chunks);
+      if (batch_.started && !fits(maps ? &to : nullptr, unmaps ? &from : nullptr, chunks, 1)) {
+        commit(std::max(inode_.rec.size, std::min(final_size, b << kBlockShift)), false);
+        continue;  // the extents may have become external
+      }
+      if (maps) add_range(batch_.mapped, to);
+      if (unmaps) add_range(batch_.unmapped, from);
+      add_chunks(chunks);
+      add_change({b, n, change.hole ? 0 : target, change.hole, change.unwritten});
+      b += n;
+    }
+  }
+}
+
+// --- Truncate
+
+// The size that matches the extents removed so far. It never exceeds the committed size.
+std::uint64_t ExtentUpdate::truncated_size(std::uint64_t new_size) const {
+  const std::uint64_t end = extents().empty() ? 0 : extents().back().file_end() << kBlockShift;
+  return std::min(inode_.rec.size, std::max(new_size, end));
+}
+
+void ExtentUpdate::truncate(std::uint64_t new_size) {
+  const std::uint64_t end = blocks_of(new_size);
+  while (!extents().empty() && extents().back().file_end() > end) {
+    if (truncate_fragments(new_size)) continue;
+    const meta::Extent last = extents().back();
+    const std::uint64_t device_end = last.device_block + last.blocks;
+    const std::uint64_t in_map_chunk = (device_end - 1) % meta::kArenaChunkBlocks + 1;
+    const std::uint64_t blocks = std::min({last.blocks, last.file_end() - end, in_map_chunk});
+    const block::DeviceRange tail{device_end - blocks, blocks};
+    const Chunks chunks{meta::extent_chunk(last.file_block)};
+    if (!fits(nullptr, &tail, chunks, 0)) {
+      ETCFS_ASSERT(batch_.started);
+      commit(truncated_size(new_size), false);
+      continue;
+    }
+    batch_.map_chunks.insert(map_chunk(tail.block));
+    batch_.unmapped.push_back(tail);
+    add_chunks(chunks);
+    cut_extents(extents(), last.file_end() - blocks);
+  }
+  inode_.rec.size = std::min(inode_.rec.size, new_size);
+}
+
+// Commits one transaction if the last chunk of x/ is very fragmented, and returns whether it did.
+//
+// In file order, a few such extents fill a transaction with map chunks. So one transaction marks
+// them unwritten, which is valid beyond the end of a file, and the next ones free them in device
+// order. The first extents are left for the transaction that also adds the data written after the
+// truncate, so that the file is never empty in between.
+bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
+  if (!inode_.rec.external_extents) return false;
+  const std::uint32_t chunk = meta::extent_chunk(extents().back().file_block);
+  if (unfragmented_chunk_ == chunk) return false;
+  const auto in_chunk = extents_of_chunk(extents(), chunk);
+  auto first = std::partition_point(in_chunk.begin(), in_chunk.end(), [&](const meta::Extent& e) {
+    return e.file_block < blocks_of(new_size);
+  });
+  const std::size_t max_left = std::min(max_ops_ / 2 - 8, max_changes_);
+  for (std::set<std::uint64_t> left; first != in_chunk.end() && left.size() < max_left; ++first)
+    left.insert(map_chunk(first->device_block));
+  std::vector<meta::Extent> fragments;
+  std::copy_if(first, in_chunk.end(), std::back_inserter(fragments),
+               [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
+  if (fragments.size() <= std::min(kManyFragments, max_changes_)) {
+    unfragmented_chunk_ = chunk;
+    return false;
+  }
+  if (batch_.started) {
+    commit(truncated_size(new_size), false);
+    return true;
+  }
+  const std::uint64_t from = first->file_block;
+  add_chunks({chunk});
+  if (written_end(extents()) > from) {
+    mark_unwritten(from);
+  } else {
+    unmap_in_device_order(std::move(fragments));
+  }
+  commit(std::min(inode_.rec.size, std::max(new_size, from << kBlockShift)), false);
+  return true;
+}
+
+// Unlike apply_changes(), this merges no extents, which could change another chunk.
+void ExtentUpdate::mark_unwritten(std::uint64_t from) {
+  for (auto e = extents().rbegin(); e != extents().rend() && e->file_block >= from; ++e) {
+    if (e->unwritten()) continue;
+    e->flags |= meta::Extent::kUnwritten;
+    space_.set_unwritten({e->device_block, e->blocks}, true);
+  }
+}
+
+// Adds as many fragments to the empty batch as fit.
+void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
+  std::sort(fragments.begin(), fragments.end(),
+            [](const auto& a, const auto& b) { return a.device_block < b.device_block; });
+  std::size_t bytes = batch_.inode_bytes + batch_.chunk_bytes;
+  for (const meta::Extent& e : fragments) {
+    bytes += kFreedRangeBytes;
+    const std::size_t maps = batch_.map_chunks.size() + 2;
+    const bool full = 3 + 2 * maps > max_ops_ || bytes + maps * kMapChunkBytes > max_bytes_;
+    if (full && !batch_.changes.empty()) break;
+    add_range(batch_.unmapped, {e.device_block, e.blocks});
+    batch_.changes.push_back({.file_block = e.file_block, .blocks = e.blocks, .hole = true});
+  }
+  std::sort(batch_.changes.begin(), batch_.changes.end(),
+            [](const auto& a, const auto& b) { return a.file_block < b.file_block; });
+}
+
+// --- Commit
+
+bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
+  if (!batch_.started && !force && final_size == inode_.rec.size) return false;
+  commit(final_size, true);
+  return true;
+}
+
+void ExtentUpdate::commit(std::uint64_t size, bool last) {
+  apply_changes(extents(), batch_.changes);
+  inode_.data->external_mapped.reset();
+  inode_.rec.size = size;
+  ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
+  Transaction txn(records_);
+  put_extents(txn, last);
+  txn.put_inode(inode_);
+  update_free_map(txn, space_, inode_.ino, batch_.mapped, batch_.unmapped);
+  for (const MapChange& change : batch_.changes)
+    if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
+  txn.commit();
+  inode_.attrs_dirty = false;
+  if (!last && pace_ == Pace::kYield) {
+    rt::yield();
+    (void)records_.stream.wait_room();
+  }
+  start_batch();
+}
+
+// Stores the changed chunks of x/, and moves the extents into or out of the inode as needed.
+void ExtentUpdate::put_extents(Transaction& txn, bool last) {
+  meta::Inode& rec = inode_.rec;
+  Extents& external = inode_.data->external;
+  const auto all_chunks = [&] {
+    Chunks chunks = batch_.chunks;
+    for (const meta::Extent& e : external) chunks.insert(meta::extent_chunk(e.file_block));
+    return chunks;
+  };
+  if (!rec.external_extents) {
+    if (rec.extents.size() <= meta::kInlineExtents) return;
+    external = std::exchange(rec.extents, {});
+    rec.external_extents = true;
+    inode_.extents_loaded = true;
+    batch_.chunks = all_chunks();
+  } else if (external.size() <= (last ? meta::kInlineExtents / 2 : 0)) {
+    const Chunks chunks = all_chunks();
+    if (external.empty() || 1 + 2 * batch_.map_chunks.size() + chunks.size() <= max_ops_) {
+      for (const std::uint32_t chunk : chunks) txn.erase_extents(inode_.ino, chunk);
+      rec.extents = std::exchange(external, {});
+      rec.external_extents = false;
+      return;
+    }
+  }
+  for (const std::uint32_t chunk : batch_.chunks) {
+    if (const auto in_chunk = extents_of_chunk(external, chunk); in_chunk.empty()) {
+      txn.erase_extents(inode_.ino, chunk);
+    } else {
+      txn.put_extents(inode_.ino, chunk, in_chunk);
+    }
+  }
+}
+
+}  // namespace etcfs::fs

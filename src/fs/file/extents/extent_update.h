@@ -1,0 +1,78 @@
+// ExtentUpdate splits a change of one file's extents into transactions. Each fits etcd's limits,
+// includes the free map, and leaves a valid file. A truncate proceeds backwards from the end of
+// the file, new extents are added in ascending order, and the size follows the extents.
+//
+// Only ExtentStore uses this class. Nothing blocks within a transaction.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <set>
+#include <span>
+#include <vector>
+
+#include "block/space.h"
+#include "fs/file/file_data.h"
+#include "fs/store/transaction.h"
+
+namespace etcfs::fs {
+
+inline constexpr std::size_t kStreamOps = 4;         // kept free for what the commit stream adds
+inline constexpr std::size_t kFreedRangeBytes = 24;  // upper bound in a freed/ record
+
+// Every block that a file gains or loses reaches the free map through this function.
+void update_free_map(Transaction& txn, block::Space& space, Ino file, BlockRanges mapped,
+                     BlockRanges unmapped);
+
+class ExtentUpdate {
+ public:
+  // A very fragmented file takes thousands of transactions. kYield lets other fibers run between
+  // them; the caller's publish_turn then protects the extents.
+  enum class Pace { kAtOnce, kYield };
+
+  // The caller keeps inode.data alive. `max_changes` limits the map changes of one transaction.
+  ExtentUpdate(const RecordStore& records, block::Space& space, InodeState& inode, Pace pace,
+               std::size_t max_changes);
+
+  void truncate(std::uint64_t new_size);
+  // `changes` are sorted and disjoint. A change to a block's present location only sets its flags.
+  void apply(std::span<const MapChange> changes, std::uint64_t final_size);
+  // Commits the rest, and with `force` even an unchanged map. Returns whether it committed.
+  bool finish(std::uint64_t final_size, bool force);
+
+ private:
+  using Chunks = std::set<std::uint32_t>;  // of x/
+  struct Batch {                           // the next transaction
+    bool started = false;
+    std::vector<MapChange> changes;
+    std::vector<block::DeviceRange> mapped, unmapped;
+    std::set<std::uint64_t> map_chunks;
+    Chunks chunks;
+    std::size_t inode_bytes = 0, chunk_bytes = 0;
+  };
+
+  Extents& extents() const;
+  void start_batch();
+  bool fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
+            const Chunks& chunks, std::size_t changes) const;
+  void add_range(std::vector<block::DeviceRange>& to, block::DeviceRange range);
+  void add_chunks(const Chunks& chunks);
+  void add_change(const MapChange& change);
+  std::size_t chunk_bytes(std::uint32_t chunk) const;
+  std::uint64_t truncated_size(std::uint64_t new_size) const;
+  bool truncate_fragments(std::uint64_t new_size);
+  void mark_unwritten(std::uint64_t from);
+  void unmap_in_device_order(std::vector<meta::Extent> fragments);
+  void commit(std::uint64_t size, bool last);
+  void put_extents(Transaction& txn, bool last);
+
+  const RecordStore records_;
+  block::Space& space_;
+  InodeState& inode_;
+  const Pace pace_;
+  const std::size_t max_changes_, max_ops_, max_bytes_;
+  Batch batch_;
+  std::optional<std::uint32_t> unfragmented_chunk_;  // truncate_fragments() has finished with it
+};
+
+}  // namespace etcfs::fs
