@@ -13,14 +13,14 @@ void FileIo::Impl::start() {
   d.space.set_writer([this] { hurry(); },
                      [this](block::DeviceRange range) { return overwriting(range); },
                      [this] { return truncating(); });
-  for (unsigned i = 0; i < kWriterFibers; ++i) fibers().spawn([this] { background(); });
+  for (unsigned i = 0; i < kWriterFibers; ++i) fibers.get().spawn([this] { background(); });
 }
 
 void FileIo::Impl::stop() {
   stopping = true;
   extents.stop();
   wake.notify_all();
-  if (group) group->wait();
+  fibers.wait();
 }
 
 void FileIo::Impl::hurry() {

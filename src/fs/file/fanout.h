@@ -5,10 +5,28 @@
 #include <cstddef>
 #include <functional>
 #include <memory>
+#include <optional>
 
 #include "rt/rt.h"
 
 namespace etcfs::fs {
+
+// A group that is created at its first use, and so becomes a child of that fiber's group.
+class LazyGroup {
+ public:
+  explicit LazyGroup(const char* name) : name_(name) {}
+  rt::Group& get() { return group_ ? *group_ : group_.emplace(rt::Runtime::current(), name_); }
+  void wait() {
+    if (group_) group_->wait();
+  }
+  void kill() {
+    if (group_ && group_->size() > 0) group_->kill();
+  }
+
+ private:
+  const char* const name_;
+  std::optional<rt::Group> group_;
+};
 
 // Blocks until call(0) … call(n - 1) have all returned; at most `width` run at once, one of them in
 // the calling fiber. `call` is kept alive by every fiber that uses it.

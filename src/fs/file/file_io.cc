@@ -14,13 +14,8 @@ using log::field;
 
 FileIo::Impl::~Impl() {
   // Without stop() this is a crash.
-  if (group && group->size() > 0) group->kill();
+  fibers.kill();
   d.space.set_writer({}, {});
-}
-
-rt::Group& FileIo::Impl::fibers() {
-  if (!group) group.emplace(rt::Runtime::current(), "file");
-  return *group;
 }
 
 bool FileIo::Impl::needs_flush(const InodeState& inode) {
@@ -91,7 +86,7 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
   };
   while (!enough()) {
     if (d.stream.fenced()) return Reason::kFenced;
-    if (failures >= kFailuresUntilRefusal) return Reason::kIo;
+    if (io.consecutive_failures() >= kFailuresUntilRefusal) return Reason::kIo;
     if (space_failures >= kFailuresUntilRefusal) return Reason::kNoSpace;
     const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
     wake.notify_all();

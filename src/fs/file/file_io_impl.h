@@ -14,6 +14,7 @@
 #include <string>
 #include <vector>
 
+#include "fs/file/device/block_io.h"
 #include "fs/file/extents/extent_store.h"
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
@@ -29,10 +30,8 @@ inline constexpr std::size_t kRoundFiles = 2000;
 // pace with the writer and few buffers, lately used, carry it.
 inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
 inline constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
-inline constexpr std::uint64_t kRequestBlocks = 256;  // of one device request
 inline constexpr std::size_t kRequestsInFlight = 32;
-inline constexpr unsigned kWriterFibers = 2;  // one writes while the other flushes
-inline constexpr unsigned kDeviceTries = 3;
+inline constexpr unsigned kWriterFibers = 2;          // one writes while the other flushes
 inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
 inline constexpr std::size_t kFilesWithCopies = 1024;
 inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
@@ -64,7 +63,6 @@ struct FileIo::Impl {
   void sub_dirty(FileData& data, std::uint64_t blocks, bool in_dirty);
   void discard(InodeState& inode);  // all dirty data; no write-back may be under way
   static bool needs_flush(const InodeState& inode);
-  rt::Group& fibers();
 
   // --- in the memory file (kept.cc); none of it blocks
   void keep(const InodeState& inode);
@@ -187,14 +185,7 @@ struct FileIo::Impl {
   void place_pieces(Part& part);
   void allocate_run(InodeState& inode, WriteSet& set, std::span<Segment*> segments,
                     std::uint64_t blocks);
-  struct Io {
-    std::uint64_t device_block;
-    std::span<const std::byte> bytes;
-    Piece* piece;
-  };
-  void mark_in_place(const std::vector<Part>& parts, std::vector<Io>& ios);
-  enum class Wrote { kNothing, kDurably, kUnflushed };
-  Wrote write_pieces(std::vector<Io> ios);
+  void mark_in_place(const std::vector<Part>& parts, std::vector<BlockIo::Write>& ios);
   Result<void> flush(const InodeRef& inode, bool data_only);
   Result<void> flush_many(std::span<const InodeRef> inodes, bool data_only);
   Result<void> flush_once(const InodeRef& inode, bool data_only);
@@ -251,11 +242,12 @@ struct FileIo::Impl {
                       d.space,
                       fragmented,
                       {d.step_changes, d.deadline, d.on_damaged_extents}};
+  LazyGroup fibers{"file"};
+  BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
 
   // state
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
-  std::optional<rt::Group> group;
 
   std::list<InodeRef> dirty_files;         // in order of `since`
   std::deque<InodeRef> urgent_files;       // their write-back should begin at once; data->urgent
@@ -265,7 +257,6 @@ struct FileIo::Impl {
   std::set<const WriteSet*> on_their_way;  // of all files
   std::uint64_t next_round = 1;
   unsigned space_failures = 0;                   // reservations of write-backs in a row that failed
-  unsigned failures = 0;                         // write-backs in a row in which the device failed
   std::deque<std::weak_ptr<InodeState>> copied;  // files with copies of blocks
   struct {
     std::size_t most = 8;            // files in one request

@@ -24,11 +24,6 @@ class SharedLock {
   RwLock& lock_;
 };
 
-struct DeviceRead {
-  std::uint64_t device_block;
-  std::span<std::byte> into;
-};
-
 // Adds [from, to) of the file to the pieces, as far as it lies in the run that begins at block.
 void add_piece(ReadReply& reply, const std::byte* data, std::size_t bytes) {
   while (data == nullptr && bytes > 0) {
@@ -91,7 +86,7 @@ Result<ReadReply> FileIo::Impl::read(const InodeRef& inode, std::uint64_t offset
 Result<void> FileIo::Impl::read_published(const InodeState& inode, std::uint64_t block,
                                           std::uint64_t end, std::byte* into) {
   block::Space::ReadGuard guard(d.space);
-  std::vector<DeviceRead> reads;
+  std::vector<BlockIo::Read> reads;
   for (std::uint64_t b = block; b < end;) {
     std::byte* to = into + ((b - block) << kBlockShift);
     const auto memory =
@@ -105,8 +100,7 @@ Result<void> FileIo::Impl::read_published(const InodeState& inode, std::uint64_t
     if (run.kind != MapRun::Kind::kData) {
       std::memset(to, 0, run.blocks << kBlockShift);
     } else if (!reads.empty() &&
-               reads.back().device_block + (reads.back().into.size() >> kBlockShift) ==
-                   run.device_block &&
+               reads.back().block + (reads.back().into.size() >> kBlockShift) == run.device_block &&
                reads.back().into.data() + reads.back().into.size() == to) {
       reads.back().into = {reads.back().into.data(),
                            reads.back().into.size() + (run.blocks << kBlockShift)};
@@ -115,19 +109,7 @@ Result<void> FileIo::Impl::read_published(const InodeState& inode, std::uint64_t
     }
     b += run.blocks;
   }
-  if (reads.size() == 1) return d.device.read(reads[0].device_block, reads[0].into);
-  struct Shared {
-    std::vector<DeviceRead> reads;
-    Result<void> result;
-  };
-  auto shared = std::make_shared<Shared>();
-  shared->reads = std::move(reads);
-  const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
-  fan_out(fibers(), shared->reads.size(), kRequestsInFlight, [this, shared](std::size_t i) {
-    auto r = d.device.read(shared->reads[i].device_block, shared->reads[i].into);
-    if (!r) shared->result = r;
-  });
-  return shared->result;
+  return io.read(std::move(reads));
 }
 
 }  // namespace etcfs::fs

@@ -37,7 +37,7 @@ Result<std::uint64_t> FileIo::Impl::relocate(const InodeRef& inode, std::uint64_
   ETCFS_CHECK(extents.load(inode));
   end = std::min(end, blocks_of(inode->size));
   if (first >= end) return 0;
-  if (over_half() || failures > 0) return Reason::kWouldBlock;
+  if (over_half() || io.consecutive_failures() > 0) return Reason::kWouldBlock;
   const DataUse data(inode);
   std::uint64_t moved = 0;
   while (!over_half()) {

@@ -84,7 +84,7 @@ void FileIo::Impl::read_together(const InodeRef& wanted, std::span<const InodeRe
     r.end = i + 1;
     r.at.blocks = at.end() - r.at.block;
   }
-  fan_out(fibers(), requests.size(), kRequestsInFlight, [this, shared](std::size_t n) {
+  fan_out(fibers.get(), requests.size(), kRequestsInFlight, [this, shared](std::size_t n) {
     const Request& r = shared->requests[n];
     block::Buffer buffer = block::Buffer::scratch(r.at.blocks << kBlockShift);
     if (!d.device.read(r.at.block, buffer.span())) return;  // each reader learns of his own bytes

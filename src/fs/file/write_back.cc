@@ -62,7 +62,7 @@ void FileIo::Impl::write_back(std::vector<Part>& parts, RoundOptions options) {
                        [](const Part& p) { return p.result && p.data->failures > 0; }))
     space_failures = 0;
   // From here to the start of the writes nothing blocks.
-  std::vector<Io> ios;
+  std::vector<BlockIo::Write> ios;
   // Also keeps the arenas of in-place writes ours. (Not until it is published: that may wait for
   // space, which may wait for the end of this.)
   std::optional<block::Space::ReadGuard> guard(std::in_place, d.space);
@@ -72,24 +72,21 @@ void FileIo::Impl::write_back(std::vector<Part>& parts, RoundOptions options) {
     if (!part.set) continue;
     for (auto& [first, s] : part.set->segments)
       for (Piece& p : s.pieces)
-        ios.push_back(
-            {p.device_block, {s.at(first + p.offset), std::size_t{p.blocks} << kBlockShift}, &p});
+        ios.push_back({p.device_block,
+                       {s.at(first + p.offset), std::size_t{p.blocks} << kBlockShift},
+                       p.in_place,
+                       &p.failed});
   }
   const std::uint64_t failed_before = d.device.failed_flushes();
   mark_in_place(parts, ios);
-  const Wrote wrote = write_pieces(std::move(ios));
+  const auto wrote = io.write(std::move(ios));
   guard.reset();
   for (Part& part : parts) {
     part.publish_turn = std::unique_lock(part.data->publish_turn);
     part.write_turn.unlock();
   }
-  if (wrote == Wrote::kUnflushed) {
-    // Also a flush that succeeds says nothing about what one that failed meanwhile has lost.
-    const Result<void> flushed = d.device.flush();
-    if (!flushed)
-      ETCFS_LOG_WARN("the device did not flush; what was written is written again",
-                     field("reason", reason_name(flushed.error())));
-    if (!flushed || d.device.failed_flushes() != failed_before) {
+  if (wrote == BlockIo::Durability::kNeedsFlush) {
+    if (!io.flush(failed_before)) {
       for (Part& part : parts)
         if (part.set)
           for (auto& [first, s] : part.set->segments)
@@ -294,7 +291,7 @@ void FileIo::Impl::allocate_run(InodeState& inode, WriteSet& set, std::span<Segm
 // If this node dies, those who take the files over must know that writes may still arrive. Waits
 // for a commit, the first time since the files are ours. Where that fails nothing is written in
 // place.
-void FileIo::Impl::mark_in_place(const std::vector<Part>& parts, std::vector<Io>& ios) {
+void FileIo::Impl::mark_in_place(const std::vector<Part>& parts, std::vector<BlockIo::Write>& ios) {
   if (!d.mark_in_place || d.overwrite != meta::Overwrite::kInPlace) return;
   std::vector<Ino> files;
   for (const Part& part : parts) {
@@ -307,72 +304,10 @@ void FileIo::Impl::mark_in_place(const std::vector<Part>& parts, std::vector<Io>
       files.push_back(part.inode->ino);
   }
   if (files.empty() || d.mark_in_place(files)) return;
-  std::erase_if(ios, [](const Io& io) {
-    io.piece->failed = io.piece->in_place;
-    return io.piece->in_place;
+  std::erase_if(ios, [](const BlockIo::Write& write) {
+    *write.failed = write.in_place;
+    return write.in_place;
   });
-}
-
-// Writes all pieces, adjacent ones in one request, many requests at once; a piece whose request
-// failed is marked. A single request needs no flush of the whole device after it. Blocks.
-FileIo::Impl::Wrote FileIo::Impl::write_pieces(std::vector<Io> ios) {
-  if (ios.empty()) return Wrote::kNothing;
-  struct Request {
-    std::size_t first = 0, count = 0;
-    std::uint64_t blocks = 0;
-  };
-  struct Shared {
-    std::vector<Io> ios;
-    std::vector<Request> requests;
-    bool failed = false;
-  };
-  auto shared = std::make_shared<Shared>();
-  std::sort(ios.begin(), ios.end(),
-            [](const Io& a, const Io& b) { return a.device_block < b.device_block; });
-  for (std::size_t i = 0; i < ios.size(); ++i) {
-    const std::uint64_t blocks = ios[i].bytes.size() >> kBlockShift;
-    auto& requests = shared->requests;
-    if (requests.empty() ||
-        ios[requests.back().first].device_block + requests.back().blocks != ios[i].device_block ||
-        requests.back().blocks + blocks > kRequestBlocks) {
-      ETCFS_ASSERT(i == 0 ||
-                   ios[i - 1].device_block + ios[i - 1].piece->blocks <= ios[i].device_block);
-      requests.push_back({i, 0, 0});
-    }
-    requests.back().count++;
-    requests.back().blocks += blocks;
-  }
-  shared->ios = std::move(ios);
-  const bool durable = shared->requests.size() == 1;
-  fan_out(
-      fibers(), shared->requests.size(), kRequestsInFlight, [this, shared, durable](std::size_t i) {
-        const Request& r = shared->requests[i];
-        std::vector<std::span<const std::byte>> pieces;
-        pieces.reserve(r.count);
-        for (std::size_t k = 0; k < r.count; ++k) pieces.push_back(shared->ios[r.first + k].bytes);
-        const std::uint64_t at = shared->ios[r.first].device_block;
-        const bool in_place =
-            std::any_of(shared->ios.begin() + static_cast<std::ptrdiff_t>(r.first),
-                        shared->ios.begin() + static_cast<std::ptrdiff_t>(r.first + r.count),
-                        [](const Io& io) { return io.piece->in_place; });
-        for (unsigned tries = 1;;) {
-          // Past the deadline others may have taken the file over. New places are nobody else's.
-          const bool in_time = in_place && d.deadline;
-          while (in_time && rt::now() >= d.deadline() && !d.stream.fenced()) rt::sleep_for(10ms);
-          const auto result = d.device.write(
-              at, pieces, {.not_after = in_time ? d.deadline() : Time::max(), .durable = durable});
-          if (result) return;
-          if (result.error() == Reason::kTooLate) continue;  // the device has not been asked
-          ETCFS_LOG_WARN("device write failed", field("block", at), field("blocks", r.blocks),
-                         field("try", tries), field("reason", reason_name(result.error())));
-          if (tries == kDeviceTries) break;
-          rt::sleep_for(2ms * tries++);
-        }
-        shared->failed = true;
-        for (std::size_t k = 0; k < r.count; ++k) shared->ios[r.first + k].piece->failed = true;
-      });
-  failures = shared->failed ? failures + 1 : 0;
-  return durable ? Wrote::kDurably : Wrote::kUnflushed;
 }
 
 Result<void> FileIo::Impl::flush_once(const InodeRef& inode, bool data_only) {

@@ -1,0 +1,118 @@
+#include "fs/file/device/block_io.h"
+
+#include <algorithm>
+#include <memory>
+
+#include "base/assert.h"
+#include "base/log.h"
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::uint64_t kMaxRequestBlocks = 256;
+constexpr std::size_t kMaxRequestsInFlight = 32;
+constexpr unsigned kMaxWriteAttempts = 3;
+constexpr Nanos kLeasePollInterval = 10ms;
+
+std::uint64_t end_block(const BlockIo::Write& write) {
+  return write.block + (write.bytes.size() >> kBlockShift);
+}
+
+// Groups sorted writes into device requests.
+std::vector<std::span<const BlockIo::Write>> merge_adjacent(
+    std::span<const BlockIo::Write> writes) {
+  std::vector<std::span<const BlockIo::Write>> requests;
+  while (!writes.empty()) {
+    std::size_t n = 1;
+    while (n < writes.size() && writes[n].block == end_block(writes[n - 1]) &&
+           end_block(writes[n]) - writes[0].block <= kMaxRequestBlocks)
+      ++n;
+    ETCFS_ASSERT(n == writes.size() || end_block(writes[n - 1]) <= writes[n].block);
+    requests.push_back(writes.first(n));
+    writes = writes.subspan(n);
+  }
+  return requests;
+}
+
+}  // namespace
+
+Result<void> BlockIo::read(std::vector<Read> reads) {
+  if (reads.size() == 1) return device_.read(reads[0].block, reads[0].into);
+  const auto result = std::make_shared<Result<void>>();
+  const std::size_t count = reads.size();
+  const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
+  fan_out(fibers_.get(), count, kMaxRequestsInFlight,
+          [this, result, reads = std::move(reads)](std::size_t i) {
+            if (const auto read = device_.read(reads[i].block, reads[i].into); !read)
+              *result = read;
+          });
+  return *result;
+}
+
+void BlockIo::read_each(std::vector<block::DeviceRange> ranges,
+                        std::function<void(std::size_t, const std::byte*)> on_data) {
+  const std::size_t count = ranges.size();
+  fan_out(fibers_.get(), count, kMaxRequestsInFlight,
+          [this, ranges = std::move(ranges), on_data = std::move(on_data)](std::size_t i) {
+            block::Buffer buffer = block::Buffer::scratch(ranges[i].blocks << kBlockShift);
+            if (device_.read(ranges[i].block, buffer.span())) on_data(i, buffer.data());
+          });
+}
+
+BlockIo::Durability BlockIo::write(std::vector<Write> writes) {
+  if (writes.empty()) return Durability::kDurable;
+  struct Batch {
+    std::vector<Write> writes;
+    std::vector<std::span<const Write>> requests;
+    bool failed = false;
+  };
+  std::sort(writes.begin(), writes.end(),
+            [](const Write& a, const Write& b) { return a.block < b.block; });
+  const auto batch = std::make_shared<Batch>();
+  batch->writes = std::move(writes);
+  batch->requests = merge_adjacent(batch->writes);
+  const bool durable = batch->requests.size() == 1;  // one FUA write is cheaper than a flush
+  fan_out(fibers_.get(), batch->requests.size(), kMaxRequestsInFlight,
+          [this, batch, durable](std::size_t i) {
+            if (write_request(batch->requests[i], durable)) return;
+            batch->failed = true;
+            for (const Write& write : batch->requests[i]) *write.failed = true;
+          });
+  consecutive_failures_ = batch->failed ? consecutive_failures_ + 1 : 0;
+  return durable ? Durability::kDurable : Durability::kNeedsFlush;
+}
+
+bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
+  std::vector<std::span<const std::byte>> buffers;
+  buffers.reserve(adjacent.size());
+  for (const Write& write : adjacent) buffers.push_back(write.bytes);
+  const std::uint64_t first = adjacent.front().block;
+  // After the lease, another node may have taken over the file. No other node uses new blocks.
+  const bool needs_lease =
+      lease_end_ && std::any_of(adjacent.begin(), adjacent.end(),
+                                [](const Write& write) { return write.in_place; });
+  for (unsigned attempt = 1;;) {
+    while (needs_lease && lease_expired() && !stream_.fenced()) rt::sleep_for(kLeasePollInterval);
+    const Time not_after = needs_lease ? lease_end_() : Time::max();
+    const auto written =
+        device_.write(first, buffers, {.not_after = not_after, .durable = durable});
+    if (written) return true;
+    if (written.error() == Reason::kTooLate) continue;  // the request was not submitted
+    ETCFS_LOG_WARN("device write failed", log::field("block", first),
+                   log::field("blocks", end_block(adjacent.back()) - first),
+                   log::field("try", attempt), log::field("reason", reason_name(written.error())));
+    if (attempt == kMaxWriteAttempts) return false;
+    rt::sleep_for(2ms * attempt++);
+  }
+}
+
+bool BlockIo::flush(std::uint64_t failed_flushes_before) {
+  const Result<void> flushed = device_.flush();
+  if (!flushed)
+    ETCFS_LOG_WARN("the device did not flush; what was written is written again",
+                   log::field("reason", reason_name(flushed.error())));
+  return flushed && failed_flushes() == failed_flushes_before;
+}
+
+}  // namespace etcfs::fs

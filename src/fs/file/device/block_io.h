@@ -1,0 +1,68 @@
+// BlockIo issues all device requests for file data: it merges adjacent writes, runs requests in
+// parallel, retries failed writes and makes them durable. It knows no files and no extents.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "block/space.h"
+#include "fs/file/fanout.h"
+
+namespace etcfs::fs {
+
+class BlockIo {
+ public:
+  struct Read {
+    std::uint64_t block = 0;
+    std::span<std::byte> into;
+  };
+  struct Write {
+    std::uint64_t block = 0;
+    std::span<const std::byte> bytes;
+    bool in_place = false;   // overwrites committed data, so it needs a valid lease
+    bool* failed = nullptr;  // set if the write fails
+  };
+  enum class Durability { kDurable, kNeedsFlush };
+
+  // `lease_end` may be null.
+  BlockIo(block::Space& space, block::GuardedDevice& device, const meta::CommitStream& stream,
+          LazyGroup& fibers, std::function<Time()> lease_end)
+      : space_(space),
+        device_(device),
+        stream_(stream),
+        fibers_(fibers),
+        lease_end_(std::move(lease_end)) {}
+
+  // Keeps freed blocks from being reused. Hold it from the extent lookup to the end of the request.
+  [[nodiscard]] block::Space::ReadGuard prevent_reuse() const {
+    return block::Space::ReadGuard(space_);
+  }
+  bool lease_expired() const { return lease_end_ && rt::now() >= lease_end_(); }
+  unsigned consecutive_failures() const { return consecutive_failures_; }  // of write()
+  std::uint64_t failed_flushes() const { return device_.failed_flushes(); }
+
+  // These functions block.
+  Result<void> read(std::vector<Read> reads);
+  // Calls on_data(index, bytes) for each range as soon as it is read. Skips ranges that fail.
+  void read_each(std::vector<block::DeviceRange> ranges,
+                 std::function<void(std::size_t, const std::byte*)> on_data);
+  Durability write(std::vector<Write> writes);  // they must not overlap
+  // Returns whether the writes are durable that began when failed_flushes() had this value. Any
+  // failed flush since then may have lost them, even if this one succeeds.
+  bool flush(std::uint64_t failed_flushes_before);
+
+ private:
+  bool write_request(std::span<const Write> adjacent, bool durable);
+
+  block::Space& space_;
+  block::GuardedDevice& device_;
+  const meta::CommitStream& stream_;
+  LazyGroup& fibers_;
+  const std::function<Time()> lease_end_;
+  unsigned consecutive_failures_ = 0;
+};
+
+}  // namespace etcfs::fs
