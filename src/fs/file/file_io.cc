@@ -111,10 +111,10 @@ Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std:
   return impl_->read(inode, offset, size);
 }
 std::size_t FileIo::worth_reading_with(const InodeState& inode) const {
-  return impl_->worth_reading_with(inode);
+  return impl_->cache.readahead_window(inode);
 }
 void FileIo::read_together(const InodeRef& wanted, std::span<const InodeRef> next) {
-  impl_->read_together(wanted, next);
+  impl_->cache.read_ahead(wanted, next);
 }
 Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
                                     std::span<const std::byte> data, bool append,

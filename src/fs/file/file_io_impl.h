@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "fs/file/device/block_io.h"
+#include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
@@ -30,10 +31,8 @@ inline constexpr std::size_t kRoundFiles = 2000;
 // pace with the writer and few buffers, lately used, carry it.
 inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
 inline constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
-inline constexpr std::size_t kRequestsInFlight = 32;
 inline constexpr unsigned kWriterFibers = 2;          // one writes while the other flushes
 inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
-inline constexpr std::size_t kFilesWithCopies = 1024;
 inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
 
 // Gives back what has been reserved and not used.
@@ -73,11 +72,6 @@ struct FileIo::Impl {
   Result<ReadReply> read(const InodeRef& inode, std::uint64_t offset, std::size_t size);
   Result<void> read_published(const InodeState& inode, std::uint64_t block, std::uint64_t end,
                               std::byte* into);
-
-  // --- reading small files together (together.cc)
-  std::size_t worth_reading_with(const InodeState& inode) const;
-  void read_together(const InodeRef& wanted, std::span<const InodeRef> next);
-  void remember_copies(const InodeRef& inode);
 
   // --- writing (write.cc)
   struct Edge {  // a block that is written in part, as it was before
@@ -203,9 +197,6 @@ struct FileIo::Impl {
   void give_places_back(const Unpublished& unpublished);
   std::uint32_t restore(InodeState& inode, WriteSet& set, Segment& segment, std::uint32_t from,
                         std::uint32_t to, bool reserved);
-  void keep_copies(const InodeRef& inode, const WriteSet& set);
-  static bool keep_copy(FileData& data, FileData::Copy& copy, const WriteSet& set,
-                        std::uint64_t block);
 
   // --- background (background.cc)
   void start();
@@ -244,6 +235,7 @@ struct FileIo::Impl {
                       {d.step_changes, d.deadline, d.on_damaged_extents}};
   LazyGroup fibers{"file"};
   BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
+  ReadCache cache{io, d.is_open};
 
   // state
   std::function<bool(InodeState&)> pin;
@@ -256,12 +248,8 @@ struct FileIo::Impl {
   std::set<std::uint64_t> rounds;          // background write-backs under way
   std::set<const WriteSet*> on_their_way;  // of all files
   std::uint64_t next_round = 1;
-  unsigned space_failures = 0;                   // reservations of write-backs in a row that failed
-  std::deque<std::weak_ptr<InodeState>> copied;  // files with copies of blocks
-  struct {
-    std::size_t most = 8;            // files in one request
-    std::size_t read = 0, used = 0;  // of the last one
-  } together;
+  unsigned space_failures = 0;  // reservations of write-backs in a row that failed
+
   std::uint64_t last_order = 0;  // of a segment
   Time hurry_until{};            // others wait for what we have reserved
   bool stopping = false;

@@ -196,7 +196,7 @@ void FileIo::Impl::finish_set(Part& part) {
     data.fresh_blocks -= s.fresh;
     sub_dirty(data, s.blocks, false);
   }
-  keep_copies(part.inode, *part.set);
+  cache.keep_edges(part.inode, *part.set);
   on_their_way.erase(part.set);
   data.sets.erase(data.sets.begin());
   part.set = nullptr;
@@ -206,32 +206,6 @@ void FileIo::Impl::finish_set(Part& part) {
     unlist(*part.inode);
   keep(*part.inode);
   if (d.memory) d.memory->commit();  // gives the set's buffers back
-}
-
-// A file that is open may be written to again: what then changes a part of these blocks need not
-// read them first.
-void FileIo::Impl::keep_copies(const InodeRef& inode, const WriteSet& set) {
-  FileData& data = *inode->data;
-  if (data.sets.back().get() != &set || (d.is_open && !d.is_open(inode->ino))) return;
-  const std::uint64_t last = inode->size >> kBlockShift;
-  bool kept = keep_copy(data, data.copies[0], set, 0);
-  if (last > 0 && (inode->size & (kBlockBytes - 1)))
-    kept = keep_copy(data, data.copies[1], set, last) || kept;
-  if (kept) remember_copies(inode);
-}
-
-// Not of a block that is dirty again: the copy would be old when that one is published.
-bool FileIo::Impl::keep_copy(FileData& data, FileData::Copy& copy, const WriteSet& set,
-                             std::uint64_t block) {
-  if (find_segment(data.dirty, block)) return false;
-  const auto it = set.segments.upper_bound(block);
-  if (it == set.segments.begin()) return false;
-  const Segment& s = std::prev(it)->second;
-  if (block >= s.end()) return false;
-  if (!copy.bytes) copy.bytes = block::Buffer::scratch(kBlockBytes);
-  copy.block = block;
-  std::memcpy(copy.bytes.data(), s.at(block), kBlockBytes);
-  return true;
 }
 
 }  // namespace etcfs::fs

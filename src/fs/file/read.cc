@@ -60,7 +60,7 @@ Result<ReadReply> FileIo::Impl::read(const InodeRef& inode, std::uint64_t offset
       if (run.kind == MapRun::Kind::kData && !device) {
         memory.data = data->copy_of(b);
         blocks = std::min(blocks, copied_end - b);
-        if (b == 0) together.used++;
+        if (b == 0) cache.count_hit();
       }
     }
     const std::uint64_t from = std::max(offset, b << kBlockShift);

@@ -1,0 +1,126 @@
+#include "fs/file/device/read_cache.h"
+
+#include <algorithm>
+#include <cstring>
+#include <optional>
+#include <vector>
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kMaxCachedFiles = 1024;
+constexpr std::uint64_t kMaxSmallFileBlocks = 8;
+constexpr std::uint64_t kMaxReadaheadBlocks = 128;
+constexpr std::uint64_t kMaxGapBlocks = 8;  // between two files in one request
+
+struct SmallFile {
+  InodeRef inode;
+  DataUse data;
+  block::DeviceRange extent;
+  std::uint64_t version = 0;  // FileData::changes before the read
+  std::size_t request = 0, offset = 0;
+};
+
+// Returns the extent of a small, clean, contiguous file that is not cached.
+std::optional<block::DeviceRange> only_extent(const InodeState& inode) {
+  const std::uint64_t blocks = blocks_of(inode.size);
+  if (!inode.is_regular() || inode.gone || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
+  if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
+  if (const FileData* data = inode.data.get())
+    if (!data->dirty.empty() || !data->sets.empty() || data->void_from() != kNoCut || data->whole)
+      return {};
+  const MapRun run = published_at(inode, 0, blocks);
+  if (run.kind != MapRun::Kind::kData || run.blocks < blocks) return {};
+  return block::DeviceRange{run.device_block, blocks};
+}
+
+std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
+  std::sort(files.begin(), files.end(),
+            [](const SmallFile& a, const SmallFile& b) { return a.extent.block < b.extent.block; });
+  std::vector<block::DeviceRange> requests;
+  for (SmallFile& file : files) {
+    if (requests.empty() || file.extent.block > requests.back().end() + kMaxGapBlocks)
+      requests.push_back(file.extent);
+    requests.back().blocks = file.extent.end() - requests.back().block;
+    file.request = requests.size() - 1;
+    file.offset = (file.extent.block - requests.back().block) << kBlockShift;
+  }
+  return requests;
+}
+
+// Skips a block that is dirty again, because the copy would be stale after the next commit.
+bool copy_block(FileData& data, WriteSet& set, std::uint64_t block, FileData::Copy& copy) {
+  const Segment* segment = find_segment(set.segments, block);
+  if (!segment || find_segment(data.dirty, block)) return false;
+  if (!copy.bytes) copy.bytes = block::Buffer::scratch(kBlockBytes);
+  copy.block = block;
+  std::memcpy(copy.bytes.data(), segment->at(block), kBlockBytes);
+  return true;
+}
+
+}  // namespace
+
+void ReadCache::keep_edges(const InodeRef& inode, WriteSet& set) {
+  FileData& data = *inode->data;
+  if (data.sets.back().get() != &set || (is_open_ && !is_open_(inode->ino))) return;
+  const std::uint64_t last = inode->size >> kBlockShift;
+  const bool head = copy_block(data, set, 0, data.copies[0]);
+  const bool tail =
+      last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last, data.copies[1]);
+  if (head || tail) track(inode);
+}
+
+std::size_t ReadCache::readahead_window(const InodeState& inode) const {
+  return only_extent(inode) ? window_ : 0;
+}
+
+void ReadCache::read_ahead(const InodeRef& wanted, std::span<const InodeRef> next) {
+  const auto guard = io_.prevent_reuse();
+  const auto files = std::make_shared<std::vector<SmallFile>>();
+  std::uint64_t blocks = 0;
+  const auto add = [&](const InodeRef& inode) {
+    const auto extent = only_extent(*inode);
+    if (!extent || blocks + extent->blocks > kMaxReadaheadBlocks) return;
+    blocks += extent->blocks;
+    files->push_back({inode, DataUse(inode), *extent});
+    files->back().version = inode->data->changes;
+  };
+  add(wanted);
+  if (files->empty()) return;
+  for (const InodeRef& inode : next) add(inode);
+  if (files->size() == 1) return;
+  adapt_window(files->size());
+  io_.read_each(assign_requests(*files),
+                [this, files](std::size_t request, const std::byte* bytes) {
+                  for (const SmallFile& file : *files) {
+                    if (file.request != request) continue;
+                    FileData& data = *file.data;
+                    if (file.inode->gone || data.changes != file.version || data.whole) continue;
+                    data.whole = block::Buffer::scratch(file.extent.blocks << kBlockShift);
+                    std::memcpy(data.whole.data(), bytes + file.offset, data.whole.size());
+                    track(file.inode);
+                  }
+                });
+}
+
+// The window doubles if at least half of the last readahead was used, and halves otherwise.
+void ReadCache::adapt_window(std::size_t files) {
+  window_ =
+      std::clamp(2 * hits_ >= files_read_ ? 2 * window_ : window_ / 2, kMinWindow, kMaxWindow);
+  hits_ = 0;
+  files_read_ = files;
+}
+
+void ReadCache::track(const InodeRef& inode) {
+  if (std::exchange(inode->data->copied, true)) return;
+  cached_files_.push_back(inode);
+  for (; cached_files_.size() > kMaxCachedFiles; cached_files_.pop_front()) {
+    const InodeRef oldest = cached_files_.front().lock();
+    if (!oldest || oldest == inode || !oldest->data) continue;
+    oldest->data->copied = false;
+    oldest->data->forget_copies();
+    if (oldest->data->idle()) oldest->data.reset();
+  }
+}
+
+}  // namespace etcfs::fs

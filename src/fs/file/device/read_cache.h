@@ -1,0 +1,46 @@
+// ReadCache fills and bounds the daemon's copies of clean blocks (FileData::copy_of): the first and
+// last block of open files, which header updates and appends change in part, and small files that
+// were read ahead. Every change of a file invalidates them through FileData::forget_copies().
+#pragma once
+
+#include <cstddef>
+#include <deque>
+#include <functional>
+#include <memory>
+#include <span>
+#include <utility>
+
+#include "fs/file/device/block_io.h"
+#include "fs/file/file_data.h"
+
+namespace etcfs::fs {
+
+class ReadCache {
+ public:
+  // If `is_open` is null, every file counts as open.
+  ReadCache(BlockIo& io, std::function<bool(Ino)> is_open)
+      : io_(io), is_open_(std::move(is_open)) {}
+
+  // Copies the file's first and last block from a write set that is about to end.
+  void keep_edges(const InodeRef& inode, WriteSet& set);
+
+  // How many files to read together with this one, including it; 0 if it is large or in memory.
+  std::size_t readahead_window(const InodeState& inode) const;
+  // Reads small files with few requests. Takes no lock, and skips files that change. Blocks.
+  void read_ahead(const InodeRef& wanted, std::span<const InodeRef> next);
+  void count_hit() { ++hits_; }  // a file that was read ahead has been used
+
+ private:
+  static constexpr std::size_t kMinWindow = 8, kMaxWindow = 64;
+
+  void adapt_window(std::size_t files);
+  void track(const InodeRef& inode);
+
+  BlockIo& io_;
+  const std::function<bool(Ino)> is_open_;
+  std::deque<std::weak_ptr<InodeState>> cached_files_;  // oldest first
+  std::size_t window_ = kMinWindow;
+  std::size_t files_read_ = 0, hits_ = 0;  // of the last readahead
+};
+
+}  // namespace etcfs::fs
