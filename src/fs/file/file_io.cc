@@ -108,7 +108,7 @@ void FileIo::start() { impl_->start(); }
 void FileIo::stop() { impl_->stop(); }
 
 Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
-  return impl_->read(inode, offset, size);
+  return impl_->reader.read(inode, offset, size);
 }
 std::size_t FileIo::worth_reading_with(const InodeState& inode) const {
   return impl_->cache.readahead_window(inode);
@@ -196,9 +196,11 @@ bool FileIo::deletion_may_block(const InodeState& inode) const {
   return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
 }
 Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
-  return impl_->seek(inode, offset, what);
+  return impl_->reader.seek(inode, offset, what);
 }
-std::uint64_t FileIo::blocks512(const InodeState& inode) const { return impl_->blocks512(inode); }
+std::uint64_t FileIo::blocks512(const InodeState& inode) const {
+  return FileReader::used_blocks(inode) * (kBlockBytes / 512);
+}
 bool FileIo::is_dirty(const InodeState& inode) const { return Impl::needs_flush(inode); }
 
 std::string FileIo::encode_record(const InodeState& inode) const {

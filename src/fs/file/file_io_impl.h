@@ -20,6 +20,7 @@
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_io.h"
+#include "fs/file/ops/file_reader.h"
 #include "fs/file/space_admission.h"
 #include "rt/cancel.h"
 
@@ -30,7 +31,6 @@ inline constexpr std::size_t kRoundFiles = 2000;
 // A file with this much to write is being streamed: its write-back begins at once, so that it keeps
 // pace with the writer and few buffers, lately used, carry it.
 inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
-inline constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
 inline constexpr unsigned kWriterFibers = 2;          // one writes while the other flushes
 inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
 inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
@@ -67,11 +67,6 @@ struct FileIo::Impl {
   void keep(const InodeState& inode);
   void keep(const InodeState& inode, Segment& segment);  // of `dirty`, changed just now
   void keep_cut(Segment& segment);
-
-  // --- reading (read.cc)
-  Result<ReadReply> read(const InodeRef& inode, std::uint64_t offset, std::size_t size);
-  Result<void> read_published(const InodeState& inode, std::uint64_t block, std::uint64_t end,
-                              std::byte* into);
 
   // --- writing (write.cc)
   struct Edge {  // a block that is written in part, as it was before
@@ -219,10 +214,6 @@ struct FileIo::Impl {
   Result<void> sync_all();
   Result<void> sync_listed(const std::function<bool(const FileData&)>& wanted);
 
-  // --- deletion (delete.cc)
-  Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
-  std::uint64_t blocks512(const InodeState& inode) const;
-
   // set once
   Deps d;
   SpaceAdmission admission{d.space,
@@ -236,6 +227,7 @@ struct FileIo::Impl {
   LazyGroup fibers{"file"};
   BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
   ReadCache cache{io, d.is_open};
+  FileReader reader{extents, io, cache};
 
   // state
   std::function<bool(InodeState&)> pin;

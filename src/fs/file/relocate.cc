@@ -77,7 +77,7 @@ Result<std::uint64_t> FileIo::Impl::take_to_move(const InodeRef& inode, std::uin
     block::Buffer buffer = block::Buffer::allocate(run.blocks << kBlockShift);
     // Nobody writes, and what no write-back has taken none publishes: so it is still the same
     // afterwards.
-    const Result<void> read = read_published(*inode, b, b + run.blocks, buffer.data());
+    const Result<void> read = reader.read_blocks(*inode, b, b + run.blocks, buffer.data());
     if (!read || inode->gone) {  // gone: deleted meanwhile; that looks for dirty blocks only once
       d.space.unreserve(run.blocks);
       return read ? Result<std::uint64_t>(0) : read.error();

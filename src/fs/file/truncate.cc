@@ -33,7 +33,7 @@ Result<void> FileIo::Impl::grow(const InodeRef& inode, std::uint64_t new_size) {
     const FileData& data = *inode->data;
     if (!plan.has_edge(block) && !data.memory_at(block, block + 1).data && !data.copy_of(block)) {
       Edge edge{block, block::Buffer::allocate(kBlockBytes)};
-      ETCFS_CHECK(read_published(*inode, block, block + 1, edge.content.data()));
+      ETCFS_CHECK(reader.read_blocks(*inode, block, block + 1, edge.content.data()));
       plan.edges.push_back(std::move(edge));
       continue;
     }

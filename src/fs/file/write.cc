@@ -74,7 +74,7 @@ Result<void> FileIo::Impl::prepare_write(const InodeRef& inode, WritePlan& plan)
       plan.gap_block.reset();  // written anyway
     if (const auto block = missing_edge(*inode, plan)) {
       Edge edge{*block, block::Buffer::allocate(kBlockBytes)};
-      ETCFS_CHECK(read_published(*inode, *block, *block + 1, edge.content.data()));
+      ETCFS_CHECK(reader.read_blocks(*inode, *block, *block + 1, edge.content.data()));
       plan.edges.push_back(std::move(edge));
       continue;
     }

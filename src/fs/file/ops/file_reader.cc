@@ -1,0 +1,132 @@
+#include "fs/file/ops/file_reader.h"
+
+#include <algorithm>
+#include <array>
+#include <cstring>
+#include <shared_mutex>
+#include <utility>
+#include <vector>
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
+alignas(64) constexpr std::array<std::byte, 128 * kKiB> kHoleBytes{};
+
+void append_zeros(ReadReply& reply, std::size_t bytes) {
+  for (; bytes > 0; bytes -= reply.pieces.back().size())
+    reply.pieces.emplace_back(kHoleBytes.data(), std::min(bytes, kHoleBytes.size()));
+}
+
+// Extends the last read if the new one continues it, both on the device and in memory.
+void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
+  if (!reads.empty()) {
+    auto& [block, into] = reads.back();
+    if (block + (into.size() >> kBlockShift) == read.block &&
+        into.data() + into.size() == read.into.data()) {
+      into = {into.data(), into.size() + read.into.size()};
+      return;
+    }
+  }
+  reads.push_back(read);
+}
+
+}  // namespace
+
+Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
+  ReadReply reply;
+  if (offset >= inode->size || size == 0) return reply;
+  ETCFS_CHECK(extents_.load(inode));
+  const DataUse data(inode);
+  const std::shared_lock lock(data->lock);
+  if (offset >= inode->size) return reply;
+  size = static_cast<std::size_t>(std::min<std::uint64_t>(size, inode->size - offset));
+  if (read_from_memory(*inode, offset, size, reply)) return reply;
+
+  const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + size);
+  block::Buffer buffer = block::Buffer::scratch((end - first) << kBlockShift);
+  ETCFS_CHECK(read_blocks(*inode, first, end, buffer.data()));
+  // Sending the reply copies the data. Other fibers first submit their requests to the device.
+  if (size >= kLongCopyBytes) rt::yield_to_all();
+  reply.pieces.clear();
+  reply.pieces.emplace_back(buffer.data() + offset % kBlockBytes, size);
+  reply.owned.push_back(std::move(buffer));
+  return reply;
+}
+
+// Points the reply at the buffers, without copying. Returns false if any block needs the device.
+bool FileReader::read_from_memory(const InodeState& inode, std::uint64_t offset, std::size_t size,
+                                  ReadReply& reply) {
+  const FileData& data = *inode.data;
+  const std::uint64_t end = blocks_of(offset + size), cached_end = data.whole.size() >> kBlockShift;
+  for (std::uint64_t b = offset >> kBlockShift; b < end;) {
+    FileData::MemoryRun memory = data.memory_at(b, end);
+    if (!memory.data) {
+      const MapRun run = published_at(inode, b, b + memory.blocks);
+      memory.blocks = run.blocks;
+      if (run.kind == MapRun::Kind::kData) {
+        if (b >= cached_end) return false;
+        memory = {data.copy_of(b), std::min(run.blocks, cached_end - b)};
+        if (b == 0) cache_.count_hit();
+      }
+    }
+    const std::uint64_t from = std::max(offset, b << kBlockShift);
+    b += memory.blocks;
+    const std::uint64_t bytes = std::min(offset + size, b << kBlockShift) - from;
+    if (memory.data) {
+      reply.pieces.emplace_back(memory.data + from % kBlockBytes, bytes);
+    } else {
+      append_zeros(reply, bytes);
+    }
+  }
+  return true;
+}
+
+Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t first,
+                                     std::uint64_t end, std::byte* into) {
+  const auto guard = io_.prevent_reuse();
+  std::vector<BlockIo::Read> reads;
+  for (std::uint64_t b = first; b < end;) {
+    std::byte* to = into + ((b - first) << kBlockShift);
+    const auto memory = inode.data->memory_at(b, end);
+    if (memory.data) {
+      std::memcpy(to, memory.data, memory.blocks << kBlockShift);
+      b += memory.blocks;
+      continue;
+    }
+    const MapRun run = published_at(inode, b, b + memory.blocks);
+    if (run.kind == MapRun::Kind::kData) {
+      append_read(reads, {run.device_block, {to, run.blocks << kBlockShift}});
+    } else {
+      std::memset(to, 0, run.blocks << kBlockShift);
+    }
+    b += run.blocks;
+  }
+  return io_.read(std::move(reads));
+}
+
+Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
+  ETCFS_CHECK(extents_.load(inode));
+  if (offset >= inode->size) return Reason::kNoSuchOffset;
+  const std::uint64_t end = blocks_of(inode->size);
+  for (std::uint64_t b = offset >> kBlockShift; b < end;) {
+    const MapRun run = inode->data ? placed_at(*inode, b, end) : published_at(*inode, b, end);
+    if ((run.kind == MapRun::Kind::kData) == (what == SeekWhat::kData))
+      return std::max(offset, b << kBlockShift);
+    b += run.blocks;
+  }
+  if (what == SeekWhat::kData) return Reason::kNoSuchOffset;
+  return inode->size;
+}
+
+std::uint64_t FileReader::used_blocks(const InodeState& inode) {
+  FileData* data = inode.data.get();
+  const bool external = inode.rec.external_extents;
+  if (!inode.extents_loaded || (external && !data)) return blocks_of(inode.size);  // an estimate
+  const std::uint64_t end = void_block(inode), delayed = data ? data->fresh_blocks : 0;
+  if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
+  if (!data->external_mapped) data->external_mapped = mapped_blocks(data->external, end);
+  return *data->external_mapped + delayed;
+}
+
+}  // namespace etcfs::fs
