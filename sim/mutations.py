@@ -87,8 +87,8 @@ MUTATIONS = [
      "  txn.put_inode(inode_);\n  if (!batch_.mapped.empty()) {\n    meta::Step apart;\n"
      "    space_.publish(apart, std::exchange(batch_.mapped, {}));\n"
      "    (void)records_.stream.append(std::move(apart));\n  }\n"),
-    ("written in arenas of others", "src/fs/file/write.cc",
-     "  if (!(in_memory ? d.space.may_write(place) : d.space.owns(place))) run.kind = MapRun::Kind::kHole;\n", ""),
+    ("written in arenas of others", "src/fs/file/buffer/overwrite_policy.cc",
+     "  if (!(buffered ? space_.may_write(range) : space_.owns(range))) run.kind = MapRun::Kind::kHole;\n", ""),
     ("blocks free before the commit", "src/block/space/deferred_free.cc",
      "  if (parts.empty()) return;\n",
      "  if (parts.empty()) return;\n  wait_for_io({std::exchange(parts, {}), std::nullopt});\n"),

@@ -31,18 +31,6 @@ void FileIo::Impl::hurry() {
 // Bytes without a reservation are to be written there: over published ones, or into blocks that the
 // file has reserved.
 bool FileIo::Impl::overwriting(block::DeviceRange range) const {
-  const bool in_place = d.overwrite == meta::Overwrite::kInPlace;
-  const auto there = [&](const InodeState& inode, const Segment& s) {
-    for (std::uint64_t b = s.first; b < s.end();) {
-      const MapRun run = published_at(inode, b, s.end());
-      const bool written =
-          run.kind == MapRun::Kind::kUnwritten || (in_place && run.kind == MapRun::Kind::kData);
-      if (written && run.device_block < range.end() && range.block < run.device_block + run.blocks)
-        return true;
-      b += run.blocks;
-    }
-    return false;
-  };
   // If the device fails they are dirty again, and belong there.
   const auto going_there = [&](const WriteSet* set) {
     for (const auto& [first, s] : set->segments)
@@ -55,7 +43,7 @@ bool FileIo::Impl::overwriting(block::DeviceRange range) const {
   return std::any_of(dirty_files.begin(), dirty_files.end(), [&](const InodeRef& inode) {
     const SegmentMap& dirty = inode->data->dirty;
     return std::any_of(dirty.begin(), dirty.end(), [&](const auto& item) {
-      return !item.second.reserved && there(*inode, item.second);
+      return policy.relies_on(*inode, item.second, range);
     });
   });
 }

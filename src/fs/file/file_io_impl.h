@@ -14,6 +14,7 @@
 #include <string>
 #include <vector>
 
+#include "fs/file/buffer/overwrite_policy.h"
 #include "fs/file/device/block_io.h"
 #include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
@@ -89,15 +90,6 @@ struct FileIo::Impl {
   std::optional<std::uint64_t> missing_edge(InodeState& inode, const WritePlan& plan);
   std::optional<std::uint64_t> gap_block(const InodeState& inode, std::uint64_t new_size) const;
   std::uint64_t to_reserve(const InodeState& inode, std::uint64_t first, std::uint64_t end) const;
-  // For how many blocks from `block` on the answer to "is written where it is" stays the same.
-  // in_memory: for bytes that have been taken already, and may have no reservation.
-  MapRun in_place_at(const InodeState& inode, std::uint64_t block, std::uint64_t end,
-                     bool in_memory = false) const;
-  // The same for a block of this segment, as it is written back.
-  MapRun place_of(const InodeState& inode, const Segment& s, std::uint64_t block) const {
-    if (s.relocated) return {MapRun::Kind::kHole, s.end() - block, 0};
-    return in_place_at(inode, block, s.end(), true);
-  }
   bool claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   Segment& segment_for(InodeState& inode, std::uint64_t block, std::uint64_t blocks, bool reserved,
                        WritePlan& plan);
@@ -113,8 +105,6 @@ struct FileIo::Impl {
   // --- reserving space (reserve.cc)
   SpaceDemand demand_of(const InodeState& inode, const WritePlan& plan) const;
   Result<void> reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand);
-  std::vector<block::DeviceRange> writable_by_owner(const InodeState& inode, std::uint64_t first,
-                                                    std::uint64_t end) const;
   Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
   bool truncating() const;
 
@@ -228,6 +218,7 @@ struct FileIo::Impl {
   BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
   ReadCache cache{io, d.is_open};
   FileReader reader{extents, io, cache};
+  OverwritePolicy policy{d.space, d.overwrite};
 
   // state
   std::function<bool(InodeState&)> pin;

@@ -27,29 +27,12 @@ Result<void> FileIo::Impl::reserve_for(const InodeRef& inode, WritePlan& plan, S
   if (reserved || reserved.error() != Reason::kNoSpace) return reserved;
   if (demand.growth == 0) {
     // Not even the reserve is left, but the owner of an arena needs no space to write in place.
-    auto ranges = writable_by_owner(*inode, plan.first, plan.last);
+    auto ranges = policy.writable_by_owner(*inode, plan.first, plan.last);
     if (ranges.empty() && plan.gap_block)
-      ranges = writable_by_owner(*inode, *plan.gap_block, *plan.gap_block + 1);
+      ranges = policy.writable_by_owner(*inode, *plan.gap_block, *plan.gap_block + 1);
     if (!ranges.empty()) ETCFS_CHECK(d.space.request_arenas(ranges));
   }
   return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : reserved;
-}
-
-// The device blocks of [first, end) that this node could write in place if it owned their arenas.
-std::vector<block::DeviceRange> FileIo::Impl::writable_by_owner(const InodeState& inode,
-                                                                std::uint64_t first,
-                                                                std::uint64_t end) const {
-  std::vector<block::DeviceRange> ranges;
-  for (std::uint64_t b = first; b < end;) {
-    const MapRun run = published_at(inode, b, end);
-    const block::DeviceRange range{run.device_block, run.blocks};
-    const bool in_place =
-        run.kind == MapRun::Kind::kUnwritten ||
-        (run.kind == MapRun::Kind::kData && d.overwrite == meta::Overwrite::kInPlace);
-    if (in_place && !d.space.owns(range)) ranges.push_back(range);
-    b += run.blocks;
-  }
-  return ranges;
 }
 
 // Commits dirty overwrites, which returns the blocks they replace to the free space. The writers

@@ -122,30 +122,6 @@ std::optional<std::uint64_t> FileIo::Impl::gap_block(const InodeState& inode,
   return std::nullopt;
 }
 
-// Blocks that the file has reserved are written where they are in either mode, once: nobody reads
-// them before they are published, and while a write set has them the next bytes go elsewhere.
-MapRun FileIo::Impl::in_place_at(const InodeState& inode, std::uint64_t block, std::uint64_t end,
-                                 bool in_memory) const {
-  if (d.overwrite != meta::Overwrite::kInPlace) {
-    std::uint64_t b = block;
-    while (b < end) {
-      const MapRun run = published_at(inode, b, end);
-      if (run.kind == MapRun::Kind::kUnwritten) break;
-      b += run.blocks;
-    }
-    if (b > block) return {MapRun::Kind::kHole, b - block, 0};
-  }
-  const bool moving = inode.data && inode.data->moving(block, end);
-  MapRun run = published_at(inode, block, end);
-  if (moving || run.kind == MapRun::Kind::kHole) return {MapRun::Kind::kHole, run.blocks, 0};
-  // Arenas are made of whole map chunks: within one the owner is the same.
-  const std::uint64_t chunk_end = (run.device_block | (meta::kArenaChunkBlocks - 1)) + 1;
-  run.blocks = std::min(run.blocks, chunk_end - run.device_block);
-  const block::DeviceRange place{run.device_block, run.blocks};
-  if (!(in_memory ? d.space.may_write(place) : d.space.owns(place))) run.kind = MapRun::Kind::kHole;
-  return run;
-}
-
 std::uint64_t FileIo::Impl::to_reserve(const InodeState& inode, std::uint64_t first,
                                        std::uint64_t end) const {
   std::uint64_t n = 0;
@@ -154,7 +130,7 @@ std::uint64_t FileIo::Impl::to_reserve(const InodeState& inode, std::uint64_t fi
       b = s->end();
       continue;
     }
-    const MapRun run = in_place_at(inode, b, next_segment(inode.data->dirty, b, end));
+    const MapRun run = policy.target(inode, b, next_segment(inode.data->dirty, b, end));
     if (run.kind == MapRun::Kind::kHole) n += run.blocks;
     b += run.blocks;
   }
@@ -164,7 +140,7 @@ std::uint64_t FileIo::Impl::to_reserve(const InodeState& inode, std::uint64_t fi
 // Blocks that the file has reserved in arenas that are nobody's: takes those over. True: some can
 // be written now that could not before. Blocks.
 bool FileIo::Impl::claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  const auto ranges = writable_by_owner(inode, first, end);
+  const auto ranges = policy.writable_by_owner(inode, first, end);
   return !ranges.empty() && d.space.take_over(ranges).value_or(false);
 }
 
@@ -224,7 +200,7 @@ bool FileIo::Impl::take_buffer(InodeState& inode, WritePlan& plan, block::Buffer
   if (find_segment(data.dirty, plan.first) ||
       next_segment(data.dirty, plan.first, plan.last) < plan.last)
     return false;
-  const MapRun run = in_place_at(inode, plan.first, plan.last);
+  const MapRun run = policy.target(inode, plan.first, plan.last);
   if (run.blocks < blocks) return false;
   if (behind) std::memset(buffer.data() + (plan.end - plan.at), 0, kBlockBytes - behind);
   Segment& segment = data.dirty[plan.first];
@@ -284,7 +260,7 @@ void FileIo::Impl::take_bytes(InodeState& inode, WritePlan& plan,
     if (segment) {
       end = std::min(segment->end(), plan.last);
     } else {
-      const MapRun run = in_place_at(inode, b, next_segment(data.dirty, b, plan.last));
+      const MapRun run = policy.target(inode, b, next_segment(data.dirty, b, plan.last));
       segment = &segment_for(inode, b, run.blocks, run.kind == MapRun::Kind::kHole, plan);
       end = std::min(segment->end(), b + run.blocks);
       if (b == plan.first && head) fill_old(inode, plan, b, segment->at(b));
@@ -304,7 +280,7 @@ void FileIo::Impl::take_gap(InodeState& inode, WritePlan& plan) {
   if (!plan.gap_block) return;
   const std::uint64_t block = *plan.gap_block;
   FileData& data = *inode.data;
-  const MapRun run = in_place_at(inode, block, block + 1);
+  const MapRun run = policy.target(inode, block, block + 1);
   Segment& segment = segment_for(inode, block, 1, run.kind == MapRun::Kind::kHole, plan);
   fill_old(inode, plan, block, segment.at(block));
   data.forget_copies(block, block + 1);

@@ -107,7 +107,7 @@ Result<void> FileIo::Impl::reserve_missing(Part& part) {
   InodeState& inode = *part.inode;
   const auto movable = [&](const Segment& s) {
     for (std::uint64_t b = s.first; b < s.end();) {
-      const MapRun run = place_of(inode, s, b);
+      const MapRun run = policy.target(inode, s, b);
       if (run.kind == MapRun::Kind::kHole) return true;
       b += run.blocks;
     }
@@ -151,7 +151,7 @@ void FileIo::Impl::take_dirty(Part& part, std::uint64_t most_bytes) {
   for (const auto& [first, s] : data.dirty) {  // reserve_missing() may have blocked for other parts
     if (s.reserved) continue;
     for (std::uint64_t b = s.first; b < s.end();) {
-      const MapRun run = place_of(inode, s, b);
+      const MapRun run = policy.target(inode, s, b);
       if (run.kind == MapRun::Kind::kHole) {
         part.result = Reason::kRetry;
         return;
@@ -203,7 +203,7 @@ void FileIo::Impl::place_pieces(Part& part) {
     s.moves = false;
     std::uint32_t placed = 0;  // blocks that need no new place
     for (std::uint64_t b = first; b < s.end();) {
-      const MapRun map = place_of(inode, s, b);
+      const MapRun map = policy.target(inode, s, b);
       const auto blocks = static_cast<std::uint32_t>(map.blocks);
       const bool over = map.kind == MapRun::Kind::kData;
       const bool is_new = map.kind == MapRun::Kind::kHole;

@@ -1,0 +1,44 @@
+// OverwritePolicy decides whether file data is written in place or to new blocks. Reservation,
+// writeback and arena handoff all follow it. No function blocks or changes anything.
+//
+// The target of a write is a MapRun: kHole needs new blocks, kData overwrites committed data, and
+// kUnwritten fills preallocated blocks.
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "block/space.h"
+#include "fs/file/file_data.h"
+
+namespace etcfs::fs {
+
+class OverwritePolicy {
+ public:
+  OverwritePolicy(const block::Space& space, meta::Overwrite mode) : space_(space), mode_(mode) {}
+
+  // The target of new data from `block` on, for as long as it is uniform and at most up to `end`.
+  MapRun target(const InodeState& inode, std::uint64_t block, std::uint64_t end) const {
+    return decide(inode, block, end, false);
+  }
+  // The same for buffered data, which may still go to an arena that is closing.
+  MapRun target(const InodeState& inode, const Segment& segment, std::uint64_t block) const;
+
+  // The segment was accepted for a write in place, but needs new blocks now.
+  bool lacks_reservation(const InodeState& inode, const Segment& segment) const;
+  // The segment has no reservation, and relies on a write in place within `range`.
+  bool relies_on(const InodeState& inode, const Segment& segment, block::DeviceRange range) const;
+  // The device blocks of [first, end) that this node could write in place if it owned their arenas.
+  std::vector<block::DeviceRange> writable_by_owner(const InodeState& inode, std::uint64_t first,
+                                                    std::uint64_t end) const;
+
+ private:
+  bool allows_in_place(const MapRun& run) const;
+  MapRun decide(const InodeState& inode, std::uint64_t block, std::uint64_t end,
+                bool buffered) const;
+
+  const block::Space& space_;
+  const meta::Overwrite mode_;
+};
+
+}  // namespace etcfs::fs
