@@ -46,8 +46,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
   // What stands behind the end of the file in its last block is nobody's.
   if (end >= inode->size && touched.end == blocks_of(inode->size)) whole.end = touched.end;
   {
-    std::uint64_t held = 0;
-    const HeldReservation reservation(d.space, held);
+    SpaceReservation held(ledger, *inode);
     Turns turns(*data);
     ETCFS_CHECK(take_turns(inode, asked, touched, held, turns));
     if (asked.what != What::kReserve && whole.first < whole.end)
@@ -78,7 +77,7 @@ Result<void> FileIo::Impl::publish_cut(const InodeRef& inode) {
 // Both turns, and a reservation for all blocks that will be without a place. Write-backs that end
 // meanwhile may change how many those are.
 Result<void> FileIo::Impl::take_turns(const InodeRef& inode, const Allocation& asked, Blocks blocks,
-                                      std::uint64_t& held, Turns& turns) {
+                                      SpaceReservation& held, Turns& turns) {
   const auto needed = [&] {
     std::uint64_t n = 0;
     if (asked.what == Allocation::What::kPunch) return n;
@@ -93,7 +92,7 @@ Result<void> FileIo::Impl::take_turns(const InodeRef& inode, const Allocation& a
   };
   while (true) {
     const std::uint64_t need = needed();
-    if (need <= held) {
+    if (need <= held.blocks()) {
       if (turns.write.owns_lock()) return {};
       turns.write.lock();
       turns.publish.lock();
@@ -104,12 +103,9 @@ Result<void> FileIo::Impl::take_turns(const InodeRef& inode, const Allocation& a
       turns.write.unlock();
     }
     if (d.metadata_full && d.metadata_full()) return Reason::kMetadataFull;
-    d.space.unreserve(std::exchange(held, 0));
-    const Result<void> reserved = admission.reserve(inode, {.blocks = need, .growth = need});
-    if (reserved) {
-      held = need;
-      continue;
-    }
+
+    const Result<void> reserved = ledger.admit(held, inode, {.blocks = need, .growth = need});
+    if (reserved) continue;
     if (reserved.error() != Reason::kNoSpace) return reserved;
     // Dirty blocks that are to be zeroed need no second reservation once they are written back.
     if (auto r = flush_once(inode, false); !r && r.error() != Reason::kRetry) return r;
@@ -145,7 +141,8 @@ Result<void> FileIo::Impl::clear(const InodeRef& inode, Blocks blocks, bool punc
   return emptied ? d.stream.sync() : Result<void>{};
 }
 
-Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std::uint64_t& held) {
+Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks,
+                                      SpaceReservation& held) {
   std::uint64_t near = 0;  // behind the block before
   if (blocks.first > 0) {
     const MapRun before = published_at(*inode, blocks.first - 1, blocks.first);
@@ -154,7 +151,7 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
     ETCFS_CHECK(d.stream.wait_room());
     // Replaces reserved blocks that a quarantine took away. Nothing blocks from here to the steps.
-    if (held > 0) ETCFS_CHECK(d.space.reserve(0));
+    if (held.blocks() > 0) ETCFS_CHECK(ledger.ensure_backed());
     std::vector<MapChange> changes;
     for (std::uint64_t n = 0; b < blocks.end && n < kPartBlocks && changes.size() < kPartChanges;) {
       MapRun run = placed_at(*inode, b, blocks.end);
@@ -164,10 +161,9 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
         continue;
       }
       run.blocks = std::min(run.blocks, kPartBlocks - n);
-      ETCFS_ASSERT(held >= run.blocks);
-      held -= run.blocks;
+      held.hand_over(run.blocks);
       n += run.blocks;
-      for (const block::DeviceRange& place : d.space.allocate(run.blocks, near)) {
+      for (const block::DeviceRange& place : ledger.allocate(*inode, run.blocks, near)) {
         changes.push_back({b, place.blocks, place.block, false, true});
         b += place.blocks;
         near = place.end();
@@ -176,7 +172,7 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks, std:
     if (b > kFarBlock && far_extents(*inode) + changes.size() > kMaxFarExtents) {
       std::vector<block::DeviceRange> places;
       for (const MapChange& c : changes) places.push_back({c.device_block, c.blocks});
-      d.space.abandon(places);
+      ledger.abandon(places);
       return Reason::kFileTooBig;
     }
     change_map(inode, changes);
@@ -196,7 +192,7 @@ void FileIo::Impl::drop_dirty(InodeState& inode, Blocks blocks) {
   FileData& data = *inode.data;
   ETCFS_ASSERT(data.sets.empty());
   split_dirty(inode, blocks.end);
-  cut_segments(data, data.dirty, blocks.first, true, blocks.end);
+  cut_segments(inode, data.dirty, blocks.first, true, blocks.end);
   data.forget_copies(blocks.first, blocks.end);
 }
 
@@ -227,12 +223,12 @@ Result<void> FileIo::Impl::zero_bytes(const InodeRef& inode, std::uint64_t from,
   if (from >= to) return {};
   const std::uint64_t block = from >> kBlockShift;
   if (placed_at(*inode, block, block + 1).kind != MapRun::Kind::kData) return {};
-  WritePlan plan;
+  WritePlan plan(ledger, *inode);
   plan.at = from;
   plan.end = to;
   plan.first = block;
   plan.last = block + 1;
-  const HeldReservation held(d.space, plan.held);
+
   ETCFS_CHECK(prepare_write(inode, plan));
   take_bytes(*inode, plan, std::span(kZeros).first(to - from));
   return {};

@@ -86,6 +86,11 @@ struct WriteSet {
   std::uint64_t most_size = UINT64_MAX;  // an older set could not rewrite the block with the end
   bool truncates = false;                // a cut was pending when it was taken
   SegmentMap segments;
+
+  void fail_all() {
+    for (auto& [first, segment] : segments)
+      for (Piece& piece : segment.pieces) piece.failed = true;
+  }
 };
 
 inline constexpr std::uint64_t kNoCut = UINT64_MAX;
@@ -95,6 +100,7 @@ struct FileData {
   std::vector<std::unique_ptr<WriteSet>> sets;  // oldest first
   std::uint64_t dirty_blocks = 0;               // in `dirty`
   std::uint64_t fresh_blocks = 0;               // sum of `fresh` over all segments
+  std::uint64_t reserved_blocks = 0;            // charged to this file by ReservationLedger
 
   // A truncate that is not published yet: published extents behind it are void. Rounds below
   // cut_round were taken before the cut and must not carry it, since data written after it would be

@@ -68,7 +68,7 @@ void FileIo::Impl::sub_dirty(FileData& data, std::uint64_t blocks, bool in_dirty
 void FileIo::Impl::discard(InodeState& inode) {
   FileData& data = *inode.data;
   ETCFS_ASSERT(data.sets.empty());
-  cut_segments(data, data.dirty, 0, true);
+  cut_segments(inode, data.dirty, 0, true);
   data.cut = kNoCut;
   data.forget_copies();
   unlist(inode);

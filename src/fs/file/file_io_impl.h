@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "fs/file/buffer/overwrite_policy.h"
+#include "fs/file/buffer/reservation_ledger.h"
 #include "fs/file/device/block_io.h"
 #include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
@@ -35,20 +36,6 @@ inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
 inline constexpr unsigned kWriterFibers = 2;          // one writes while the other flushes
 inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
 inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
-
-// Gives back what has been reserved and not used.
-class HeldReservation {
- public:
-  HeldReservation(block::Space& space, std::uint64_t& held) : space_(space), held_(held) {}
-  ~HeldReservation() {
-    if (held_ > 0) space_.unreserve(held_);
-  }
-  HeldReservation(const HeldReservation&) = delete;
-
- private:
-  block::Space& space_;
-  std::uint64_t& held_;
-};
 
 struct FileIo::Impl {
   explicit Impl(Deps deps) : d(std::move(deps)) {}
@@ -75,11 +62,12 @@ struct FileIo::Impl {
     block::Buffer content;
   };
   struct WritePlan {
+    WritePlan(ReservationLedger& ledger, InodeState& inode) : held(ledger, inode) {}
     std::uint64_t at = 0, end = 0;           // bytes
     std::uint64_t first = 0, last = 0;       // blocks [first, last)
     std::optional<std::uint64_t> gap_block;  // holds the old end and is not written otherwise
     std::vector<Edge> edges;
-    std::uint64_t held = 0;  // reserved so far
+    SpaceReservation held;
     bool has_edge(std::uint64_t block) const;
   };
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
@@ -120,7 +108,7 @@ struct FileIo::Impl {
   Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);
   Result<void> grow(const InodeRef& inode, std::uint64_t new_size);
   void shrink(InodeState& inode, std::uint64_t new_size);
-  void cut_segments(FileData& data, SegmentMap& map, std::uint64_t block, bool in_dirty,
+  void cut_segments(InodeState& inode, SegmentMap& map, std::uint64_t block, bool in_dirty,
                     std::uint64_t end = UINT64_MAX);
 
   // --- fallocate (allocate.cc)
@@ -135,9 +123,9 @@ struct FileIo::Impl {
   };
   Result<void> publish_cut(const InodeRef& inode);
   Result<void> take_turns(const InodeRef& inode, const Allocation& asked, Blocks blocks,
-                          std::uint64_t& held, Turns& turns);
+                          SpaceReservation& held, Turns& turns);
   Result<void> clear(const InodeRef& inode, Blocks blocks, bool punch);
-  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, std::uint64_t& held);
+  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& held);
   void change_map(const InodeRef& inode, const std::vector<MapChange>& changes);
   void drop_dirty(InodeState& inode, Blocks blocks);
   void split_dirty(InodeState& inode, std::uint64_t block);
@@ -179,7 +167,7 @@ struct FileIo::Impl {
   };
   bool take_back(InodeState& inode, WriteSet& set, Segment& s, const Piece& p, std::uint32_t good,
                  Unpublished& out);
-  void give_places_back(const Unpublished& unpublished);
+  void give_places_back(InodeState& inode, const Unpublished& unpublished);
   std::uint32_t restore(InodeState& inode, WriteSet& set, Segment& segment, std::uint32_t from,
                         std::uint32_t to, bool reserved);
 
@@ -206,8 +194,7 @@ struct FileIo::Impl {
 
   // set once
   Deps d;
-  SpaceAdmission admission{d.space,
-                           [this](const SpaceAdmission::Writers& w) { return flush_for_space(w); }};
+
   FragmentedFiles fragmented{d.many_pieces};
   ExtentStore extents{d.kv,
                       {d.keys, d.stream, d.observer},
@@ -219,6 +206,8 @@ struct FileIo::Impl {
   ReadCache cache{io, d.is_open};
   FileReader reader{extents, io, cache};
   OverwritePolicy policy{d.space, d.overwrite};
+  ReservationLedger ledger{
+      d.space, [this](const SpaceAdmission::Writers& writers) { return flush_for_space(writers); }};
 
   // state
   std::function<bool(InodeState&)> pin;

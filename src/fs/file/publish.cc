@@ -93,7 +93,7 @@ void FileIo::Impl::publish(Part& part, bool data_only) {
     data.cut_round = data.rounds;
     part.result = Reason::kRetry;
   }
-  give_places_back(unpublished);
+  give_places_back(*part.inode, unpublished);
   extents.commit(inode,
                  {carries_cut, changes, size, data_only ? kTimesWait * d.dirty_age : Nanos(0)});
 
@@ -121,7 +121,7 @@ void FileIo::Impl::give_up(Part& part, Reason reason) {
       p.failed = true;
       take_back(*part.inode, *part.set, s, p, p.offset, unpublished);
     }
-  give_places_back(unpublished);
+  give_places_back(*part.inode, unpublished);
   if (part.data->cut != kNoCut) part.data->cut_round = part.data->rounds;
   part.result = reason;
   finish_set(part);
@@ -143,10 +143,10 @@ bool FileIo::Impl::take_back(InodeState& inode, WriteSet& set, Segment& s, const
   return true;
 }
 
-void FileIo::Impl::give_places_back(const Unpublished& unpublished) {
-  if (!unpublished.unused.empty()) d.space.abandon(unpublished.unused);
-  if (!unpublished.again.empty()) d.space.unallocate(unpublished.again);
-  if (unpublished.hidden > 0) d.space.unreserve(unpublished.hidden);
+void FileIo::Impl::give_places_back(InodeState& inode, const Unpublished& unpublished) {
+  if (!unpublished.unused.empty()) ledger.abandon(unpublished.unused);
+  if (!unpublished.again.empty()) ledger.unallocate(inode, unpublished.again);
+  if (unpublished.hidden > 0) ledger.release(inode, unpublished.hidden);
 }
 
 // Blocks [from, to) of the segment become dirty again, where nothing newer hides them; answers how

@@ -73,19 +73,21 @@ Result<std::uint64_t> FileIo::Impl::take_to_move(const InodeRef& inode, std::uin
       b += run.blocks;
       continue;
     }
-    if (!d.space.reserve_spare(run.blocks)) return Reason::kNoSpace;
+    SpaceReservation held(ledger, *inode);
+    if (!ledger.reserve_spare(held, run.blocks)) return Reason::kNoSpace;
     block::Buffer buffer = block::Buffer::allocate(run.blocks << kBlockShift);
     // Nobody writes, and what no write-back has taken none publishes: so it is still the same
     // afterwards.
     const Result<void> read = reader.read_blocks(*inode, b, b + run.blocks, buffer.data());
     if (!read || inode->gone) {  // gone: deleted meanwhile; that looks for dirty blocks only once
-      d.space.unreserve(run.blocks);
+
       return read ? Result<std::uint64_t>(0) : read.error();
     }
     Segment& s = data.dirty[b];
     s.first = b;
     s.blocks = static_cast<std::uint32_t>(run.blocks);
     s.reserved = s.relocated = true;
+    held.hand_over(s.blocks);
     s.buffer = std::move(buffer);
     if (inode->size < s.end() << kBlockShift) {  // like every dirty block: zeros behind the end
       const std::size_t in_block = inode->size & (kBlockBytes - 1);

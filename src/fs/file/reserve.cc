@@ -20,10 +20,7 @@ SpaceDemand FileIo::Impl::demand_of(const InodeState& inode, const WritePlan& pl
 // Replaces the plan's reservation. Writeback changes the demand while this blocks, so the caller
 // must compute it again after success.
 Result<void> FileIo::Impl::reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand) {
-  // Two writers that each kept a part of the last blocks would wait for each other.
-  if (plan.held > 0) d.space.unreserve(std::exchange(plan.held, 0));
-  const Result<void> reserved = admission.reserve(inode, demand);
-  if (reserved) plan.held = demand.blocks;
+  const Result<void> reserved = ledger.admit(plan.held, inode, demand);
   if (reserved || reserved.error() != Reason::kNoSpace) return reserved;
   if (demand.growth == 0) {
     // Not even the reserve is left, but the owner of an arena needs no space to write in place.

@@ -24,8 +24,8 @@ Result<void> FileIo::Impl::truncate(const InodeRef& inode, std::uint64_t new_siz
 }
 
 Result<void> FileIo::Impl::grow(const InodeRef& inode, std::uint64_t new_size) {
-  WritePlan plan;
-  const HeldReservation held(d.space, plan.held);
+  WritePlan plan(ledger, *inode);
+
   while (true) {
     plan.gap_block = gap_block(*inode, new_size);
     if (!plan.gap_block) return {};
@@ -38,7 +38,7 @@ Result<void> FileIo::Impl::grow(const InodeRef& inode, std::uint64_t new_size) {
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
-    if (demand.blocks <= plan.held) break;
+    if (demand.blocks <= plan.held.blocks()) break;
     ETCFS_CHECK(reserve_for(inode, plan, demand));
   }
   take_gap(*inode, plan);
@@ -48,9 +48,9 @@ Result<void> FileIo::Impl::grow(const InodeRef& inode, std::uint64_t new_size) {
 void FileIo::Impl::shrink(InodeState& inode, std::uint64_t new_size) {
   FileData& data = *inode.data;
   const std::uint64_t end = blocks_of(new_size);
-  cut_segments(data, data.dirty, end, true);
+  cut_segments(inode, data.dirty, end, true);
   for (auto& set : data.sets) {
-    cut_segments(data, set->segments, end, false);
+    cut_segments(inode, set->segments, end, false);
     set->size = std::min(set->size, new_size);
   }
   data.forget_copies(end);
@@ -67,8 +67,8 @@ void FileIo::Impl::shrink(InodeState& inode, std::uint64_t new_size) {
 
 // Drops the blocks from `block` on, up to `end`, where no segment goes on. In a write set they only
 // become invisible: they are being written, and the end of that write-back gives their places back.
-void FileIo::Impl::cut_segments(FileData& data, SegmentMap& map, std::uint64_t block, bool in_dirty,
-                                std::uint64_t end) {
+void FileIo::Impl::cut_segments(InodeState& inode, SegmentMap& map, std::uint64_t block,
+                                bool in_dirty, std::uint64_t end) {
   auto it = map.upper_bound(block);
   if (it != map.begin() && std::prev(it)->second.end() > block) --it;
   while (it != map.end() && it->first < end) {
@@ -77,12 +77,12 @@ void FileIo::Impl::cut_segments(FileData& data, SegmentMap& map, std::uint64_t b
         block > s.first ? std::min<std::uint64_t>(block - s.first, s.blocks) : 0);
     const std::uint32_t gone = s.blocks - keep;
     const std::uint32_t fresh = std::min(s.fresh, keep);
-    data.fresh_blocks -= s.fresh - fresh;
+    inode.data->fresh_blocks -= s.fresh - fresh;
     s.fresh = fresh;
     s.blocks = keep;
     keep_cut(s);
-    sub_dirty(data, gone, in_dirty);
-    if (in_dirty && s.reserved && gone > 0) d.space.unreserve(gone);
+    sub_dirty(*inode.data, gone, in_dirty);
+    if (in_dirty && s.reserved && gone > 0) ledger.release(inode, gone);
     it = in_dirty && keep == 0 ? map.erase(it) : std::next(it);
   }
 }

@@ -25,12 +25,12 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
   if (append) offset = inode->size;
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
   ETCFS_CHECK(room_far_out(inode, offset + bytes.size()));
-  WritePlan plan;
+  WritePlan plan(ledger, *inode);
   plan.at = offset;
   plan.end = offset + bytes.size();
   plan.first = plan.at >> kBlockShift;
   plan.last = blocks_of(plan.end);
-  HeldReservation held(d.space, plan.held);
+
   ETCFS_CHECK(prepare_write(inode, plan));
 
   take_gap(*inode, plan);
@@ -79,7 +79,7 @@ Result<void> FileIo::Impl::prepare_write(const InodeRef& inode, WritePlan& plan)
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
-    if (demand.blocks <= plan.held) return {};
+    if (demand.blocks <= plan.held.blocks()) return {};
     if (d.metadata_full && d.metadata_full() &&
         ExtentStore::needs_new_key(*inode, plan.first, plan.last)) {
       // Preallocated blocks stay writable, whichever node owns their arena by now.
@@ -182,8 +182,7 @@ void FileIo::Impl::extend(InodeState& inode, Segment& segment, std::uint32_t n, 
   segment.fresh += fresh;
   data.fresh_blocks += fresh;
   if (segment.reserved) {
-    ETCFS_ASSERT(plan.held >= n);
-    plan.held -= n;
+    plan.held.hand_over(n);
   }
   add_dirty(data, n);
   keep(inode, segment);

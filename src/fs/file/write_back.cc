@@ -125,7 +125,8 @@ Result<void> FileIo::Impl::reserve_missing(Part& part) {
       it = data.dirty.begin();
       continue;
     }
-    if (auto r = d.space.reserve(blocks); !r) {
+    SpaceReservation held(ledger, inode);
+    if (auto r = ledger.reserve_for_redirect(held, blocks); !r) {
       record_space_failure(data, r.error());
       ++space_failures;
       return r;
@@ -134,9 +135,7 @@ Result<void> FileIo::Impl::reserve_missing(Part& part) {
     it = data.dirty.find(first);  // it may have been cut, or extended, or be gone
     if (it != data.dirty.end() && !it->second.reserved && it->second.blocks <= blocks) {
       it->second.reserved = true;
-      if (it->second.blocks < blocks) d.space.unreserve(blocks - it->second.blocks);
-    } else {
-      d.space.unreserve(blocks);
+      held.hand_over(it->second.blocks);
     }
     it = data.dirty.begin();
   }
@@ -216,7 +215,7 @@ void FileIo::Impl::place_pieces(Part& part) {
       s.moves = s.moves || !over;
       b += map.blocks;
     }
-    if (s.reserved && placed > 0) d.space.unreserve(placed);
+    if (s.reserved && placed > 0) ledger.release(inode, placed);
     ETCFS_ASSERT(s.reserved || placed == s.blocks);
     s.reserved = false;
     if (placed == s.blocks) {
@@ -260,7 +259,7 @@ void FileIo::Impl::allocate_run(InodeState& inode, WriteSet& set, std::span<Segm
   const bool new_place = near == 0 && !relocated;
   if (new_place) near = cursor;
   if (relocated) near = 0;
-  const std::vector<block::DeviceRange> ranges = d.space.allocate(blocks, near);
+  const std::vector<block::DeviceRange> ranges = ledger.allocate(inode, blocks, near);
   if (new_place) cursor = ranges.back().end();
 
   auto range = ranges.begin();

@@ -1,0 +1,110 @@
+// ReservationLedger owns all space reservations of files, from admission to allocation. It charges
+// each reserved block to one file, and asserts that no file uses more than it has reserved.
+//
+// An operation holds its blocks in a Reservation, and hands them over to the dirty segments that it
+// creates (Segment::reserved). Callers keep inode.data alive.
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "base/assert.h"
+#include "block/space.h"
+#include "fs/file/file_data.h"
+#include "fs/file/space_admission.h"
+
+namespace etcfs::fs {
+
+class ReservationLedger {
+ public:
+  // Releases the blocks that it still holds when it is destroyed.
+  class Reservation {
+   public:
+    Reservation(ReservationLedger& ledger, InodeState& inode) : ledger_(ledger), inode_(inode) {}
+    Reservation(const Reservation&) = delete;
+    ~Reservation() { reset(); }
+
+    std::uint64_t blocks() const { return blocks_; }
+    // The caller becomes responsible for passing these blocks to allocate() or release().
+    void hand_over(std::uint64_t blocks) {
+      ETCFS_ASSERT(blocks <= blocks_);
+      blocks_ -= blocks;
+    }
+    void reset() { ledger_.release(inode_, std::exchange(blocks_, 0)); }
+
+   private:
+    friend class ReservationLedger;
+    void add(std::uint64_t blocks) {
+      blocks_ += blocks;
+      charge(inode_, blocks);
+    }
+
+    ReservationLedger& ledger_;
+    InodeState& inode_;
+    std::uint64_t blocks_ = 0;
+  };
+
+  ReservationLedger(block::Space& space, SpaceAdmission::Flush flush)
+      : space_(space), admission_(space, std::move(flush)) {}
+
+  // For a write or fallocate, the only operations that grow a file. Replaces the reservation: two
+  // writers that each kept a part of the last free blocks would wait for each other. May block.
+  Result<void> admit(Reservation& into, const InodeRef& inode, SpaceDemand demand) {
+    into.reset();
+    ETCFS_CHECK(admission_.reserve(inode, demand));
+    into.add(demand.blocks);
+    return {};
+  }
+  // For accepted data that can no longer be written in place. May block.
+  Result<void> reserve_for_redirect(Reservation& into, std::uint64_t blocks) {
+    ETCFS_CHECK(space_.reserve(blocks));
+    into.add(blocks);
+    return {};
+  }
+  // For the defragmenter, which gets blocks only while there are plenty.
+  bool reserve_spare(Reservation& into, std::uint64_t blocks) {
+    if (!space_.reserve_spare(blocks)) return false;
+    into.add(blocks);
+    return true;
+  }
+  void release(InodeState& inode, std::uint64_t blocks) {
+    if (blocks == 0) return;
+    discharge(inode, blocks);
+    space_.unreserve(blocks);
+  }
+
+  // A quarantine can take away the free blocks behind reservations. ensure_backed() replaces them,
+  // and blocks only in that case.
+  bool surely_backed() const { return space_.unreserved_blocks() > 0; }
+  Result<void> ensure_backed() { return space_.reserve(0); }
+  // One of the two functions above must have succeeded since the caller last blocked.
+  std::vector<block::DeviceRange> allocate(InodeState& inode, std::uint64_t blocks,
+                                           std::uint64_t near) {
+    discharge(inode, blocks);
+    return space_.allocate(blocks, near);
+  }
+  // Both return allocated blocks that will not be committed. unallocate() keeps as many reserved.
+  void abandon(std::span<const block::DeviceRange> ranges) { space_.abandon(ranges); }
+  void unallocate(InodeState& inode, std::span<const block::DeviceRange> ranges) {
+    for (const block::DeviceRange range : ranges) charge(inode, range.blocks);
+    space_.unallocate(ranges);
+  }
+
+ private:
+  static void charge(InodeState& inode, std::uint64_t blocks) {
+    inode.data->reserved_blocks += blocks;
+  }
+  static void discharge(InodeState& inode, std::uint64_t blocks) {
+    ETCFS_ASSERT(blocks <= inode.data->reserved_blocks);
+    inode.data->reserved_blocks -= blocks;
+  }
+
+  block::Space& space_;
+  SpaceAdmission admission_;
+};
+
+using SpaceReservation = ReservationLedger::Reservation;
+
+}  // namespace etcfs::fs
