@@ -99,10 +99,10 @@ MUTATIONS = [
      "  if (!d.mark_in_place || d.overwrite != meta::Overwrite::kInPlace) return;\n",
      "  return;\n"),
     ("moved blocks free before they are published", "src/fs/file/relocate.cc",
-     "    Segment& s = data.dirty[b];\n",
+     "    this->buffer.add_relocated(",
      "    meta::Step early;\n"
      "    d.space.release(early, std::vector<block::DeviceRange>{{run.device_block, run.blocks}});\n"
-     "    (void)d.stream.append(std::move(early));\n    Segment& s = data.dirty[b];\n"),
+     "    (void)d.stream.append(std::move(early));\n    this->buffer.add_relocated("),
     ("the kernel is not taught a size", "src/fs/core/pages.cc",
      "  const bool known = d.kernel.teach_size(ino, inode->size, now() + kForTaught);\n",
      "  const bool known = true;\n"),

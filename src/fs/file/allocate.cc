@@ -61,7 +61,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
     ETCFS_CHECK(grow(inode, end));
     inode->size = end;
   }
-  touch(inode);
+  buffer.touch(inode);
   return {};
 }
 
@@ -133,7 +133,7 @@ Result<void> FileIo::Impl::clear(const InodeRef& inode, Blocks blocks, bool punc
       }
       b += run.blocks;
     }
-    drop_dirty(*inode, {from, b});
+    buffer.punch(*inode, from, b);
     change_map(inode, changes);
     rt::yield();
     emptied = emptied || (!punch && !changes.empty());
@@ -184,37 +184,7 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks,
 // With the times as they are then, whatever fails later.
 void FileIo::Impl::change_map(const InodeRef& inode, const std::vector<MapChange>& changes) {
   extents.remap(*inode, changes);
-  touch(inode);
-}
-
-// No write set is under way.
-void FileIo::Impl::drop_dirty(InodeState& inode, Blocks blocks) {
-  FileData& data = *inode.data;
-  ETCFS_ASSERT(data.sets.empty());
-  split_dirty(inode, blocks.end);
-  cut_segments(inode, data.dirty, blocks.first, true, blocks.end);
-  data.forget_copies(blocks.first, blocks.end);
-}
-
-// No segment reaches over `block` afterwards.
-void FileIo::Impl::split_dirty(InodeState& inode, std::uint64_t block) {
-  FileData& data = *inode.data;
-  Segment* head = find_segment(data.dirty, block);
-  if (!head || head->first == block) return;
-  Segment& rest = data.dirty[block];
-  rest.first = block;
-  rest.blocks = static_cast<std::uint32_t>(head->end() - block);
-  rest.reserved = head->reserved;
-  rest.buffer = block::Buffer::allocate(std::size_t{rest.blocks} << kBlockShift);
-  std::memcpy(rest.buffer.data(), head->at(block), std::size_t{rest.blocks} << kBlockShift);
-  head->blocks -= rest.blocks;
-  data.fresh_blocks -= head->fresh;
-  for (Segment* s : {head, &rest}) {
-    s->fresh = without_place(inode, s->first, s->end());
-    data.fresh_blocks += s->fresh;
-  }
-  keep_cut(*head);
-  keep(inode, rest);
+  buffer.touch(inode);
 }
 
 // Bytes within one block; where it has none they are zeros already.

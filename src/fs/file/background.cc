@@ -12,20 +12,20 @@ namespace etcfs::fs {
 void FileIo::Impl::start() {
   d.space.set_writer([this] { hurry(); },
                      [this](block::DeviceRange range) { return overwriting(range); },
-                     [this] { return truncating(); });
+                     [this] { return buffer.has_pending_truncate(); });
   for (unsigned i = 0; i < kWriterFibers; ++i) fibers.get().spawn([this] { background(); });
 }
 
 void FileIo::Impl::stop() {
   stopping = true;
   extents.stop();
-  wake.notify_all();
+  work.notify_all();
   fibers.wait();
 }
 
 void FileIo::Impl::hurry() {
   hurry_until = rt::now() + 20ms;
-  if (!dirty_files.empty()) wake.notify_all();
+  if (!buffer.dirty_files().empty()) work.notify_all();
 }
 
 // Bytes without a reservation are to be written there: over published ones, or into blocks that the
@@ -39,19 +39,20 @@ bool FileIo::Impl::overwriting(block::DeviceRange range) const {
           return true;
     return false;
   };
-  if (std::any_of(on_their_way.begin(), on_their_way.end(), going_there)) return true;
-  return std::any_of(dirty_files.begin(), dirty_files.end(), [&](const InodeRef& inode) {
-    const SegmentMap& dirty = inode->data->dirty;
-    return std::any_of(dirty.begin(), dirty.end(), [&](const auto& item) {
-      return policy.relies_on(*inode, item.second, range);
-    });
-  });
+  if (std::any_of(buffer.write_sets().begin(), buffer.write_sets().end(), going_there)) return true;
+  return std::any_of(buffer.dirty_files().begin(), buffer.dirty_files().end(),
+                     [&](const InodeRef& inode) {
+                       const SegmentMap& dirty = inode->data->dirty;
+                       return std::any_of(dirty.begin(), dirty.end(), [&](const auto& item) {
+                         return policy.relies_on(*inode, item.second, range);
+                       });
+                     });
 }
 
 void FileIo::Impl::background() {
   while (!stopping) {
     if (d.stream.fenced()) {
-      wake.wait_until(rt::now() + 1s);
+      work.wait_until(rt::now() + 1s);
       continue;
     }
     const Time before = rt::now();
@@ -59,17 +60,17 @@ void FileIo::Impl::background() {
     const bool data_only = !parts.empty();  // their times go out with their age
     if (parts.empty()) parts = pick(urgent(), nullptr);
     if (!parts.empty()) {
-      if (!dirty_files.empty()) wake.notify_one();
+      if (!buffer.dirty_files().empty()) work.notify_one();
       run_background(std::move(parts), data_only);
       continue;
     }
-    if (dirty_files.empty()) {
-      wake.wait([&] { return stopping || !dirty_files.empty(); });
+    if (buffer.dirty_files().empty()) {
+      work.wait([&] { return stopping || !buffer.dirty_files().empty(); });
     } else {
       // What is there is too young, or busy: its write-back ends, or its family is released.
-      const Time due = dirty_files.front()->data->since + d.dirty_age;
+      const Time due = buffer.dirty_files().front()->data->since + d.dirty_age;
       const Time soon = before + 10ms;
-      wake.wait_until(urgent() ? soon : std::max(due, soon));
+      work.wait_until(urgent() ? soon : std::max(due, soon));
     }
   }
 }
@@ -78,12 +79,12 @@ std::vector<FileIo::Impl::Part> FileIo::Impl::pick(bool urgent, const Family* fa
   std::vector<Part> parts;
   std::uint64_t bytes = 0;
   const Time now = rt::now();
-  for (auto it = dirty_files.begin(); it != dirty_files.end();) {
+  for (auto it = buffer.dirty_files().begin(); it != buffer.dirty_files().end();) {
     const InodeRef inode = *it++;
     FileData& data = *inode->data;
     if (!urgent && data.since + d.dirty_age > now) break;
     if (inode->gone) {
-      unlist(*inode);
+      buffer.unlist(*inode);
       continue;
     }
     if (family && inode->ino.family() != *family) continue;
@@ -114,7 +115,7 @@ void FileIo::Impl::begin_write_back(const InodeRef& inode) {
   if (!data || data->urgent || data->write_turn.locked()) return;
   data->urgent = true;
   urgent_files.push_back(inode);
-  wake.notify_one();
+  work.notify_one();
 }
 
 std::vector<FileIo::Impl::Part> FileIo::Impl::pick_urgent() {
@@ -166,7 +167,7 @@ Result<void> FileIo::Impl::sync_listed(const std::function<bool(const FileData&)
   };
   Result<void> result;
   std::vector<InodeRef> todo, others;  // others: their family is being released, which flushes them
-  for (const InodeRef& inode : dirty_files)
+  for (const InodeRef& inode : buffer.dirty_files())
     if (wanted(*inode->data)) todo.push_back(inode);
   for (std::size_t i = 0; i < todo.size();) {
     Pinned pinned{*this, {}};

@@ -18,62 +18,6 @@ FileIo::Impl::~Impl() {
   d.space.set_writer({}, {});
 }
 
-bool FileIo::Impl::needs_flush(const InodeState& inode) {
-  if (inode.attrs_dirty || inode.size != inode.rec.size) return true;
-  const FileData* data = inode.data.get();
-  return data && (!data->dirty.empty() || !data->sets.empty() || data->cut != kNoCut);
-}
-
-void FileIo::Impl::list(const InodeRef& inode) {
-  FileData& data = *inode->data;
-  if (data.listed) return;
-  const bool first = dirty_files.empty();
-  data.listed = true;
-  data.since = rt::now();
-  data.place = dirty_files.insert(dirty_files.end(), inode);
-  if (first) wake.notify_one();
-}
-
-void FileIo::Impl::unlist(InodeState& inode) {
-  if (!inode.data || !inode.data->listed) return;
-  inode.data->listed = false;
-  dirty_files.erase(inode.data->place);
-}
-
-void FileIo::Impl::touch(const InodeRef& inode) {
-  inode->rec.mtime = inode->rec.ctime = d.wall_now();
-  if (!inode->attrs_dirty) inode->data->times_since = rt::now();
-  inode->attrs_dirty = true;
-  list(inode);
-  keep(*inode);
-}
-
-void FileIo::Impl::add_dirty(FileData& data, std::uint64_t blocks) {
-  data.dirty_blocks += blocks;
-  const bool before = over_half();
-  dirty_blocks += blocks;
-  if (!before && over_half()) wake.notify_all();
-}
-
-void FileIo::Impl::sub_dirty(FileData& data, std::uint64_t blocks, bool in_dirty) {
-  ETCFS_ASSERT(dirty_blocks >= blocks);
-  dirty_blocks -= blocks;
-  if (in_dirty) {
-    ETCFS_ASSERT(data.dirty_blocks >= blocks);
-    data.dirty_blocks -= blocks;
-  }
-  if (room.has_waiters()) room.notify_all();
-}
-
-void FileIo::Impl::discard(InodeState& inode) {
-  FileData& data = *inode.data;
-  ETCFS_ASSERT(data.sets.empty());
-  cut_segments(inode, data.dirty, 0, true);
-  data.cut = kNoCut;
-  data.forget_copies();
-  unlist(inode);
-}
-
 // Waits until `bytes` more may be dirty. Write-back makes room; where it may not touch the files of
 // the caller's family, because that is being released and the release waits for this caller, the
 // caller writes them back itself.
@@ -81,18 +25,15 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
   const auto enough = [&] {
     // Past the deadline nothing comes but what mappings had made dirty, and nothing may go out in
     // place.
-    return dirty_blocks == 0 || dirty_blocks * kBlockBytes + bytes <= d.dirty_bytes ||
-           (d.deadline && rt::now() >= d.deadline());
+    return buffer.has_room(bytes) || (d.deadline && rt::now() >= d.deadline());
   };
   while (!enough()) {
     if (d.stream.fenced()) return Reason::kFenced;
     if (io.consecutive_failures() >= kFailuresUntilRefusal) return Reason::kIo;
     if (space_failures >= kFailuresUntilRefusal) return Reason::kNoSpace;
     const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-    wake.notify_all();
-    const std::uint64_t before = dirty_blocks;
-    if (room.wait_until(rt::now() + 50ms, [&] { return enough() || dirty_blocks < before; }))
-      continue;
+    work.notify_all();
+    if (buffer.wait_for_progress(rt::now() + 50ms, enough)) continue;
     const Family family = inode->ino.family();
     const bool closed = pin && !pin(*inode);  // then the release waits for this caller
     if (!closed && unpin) unpin(*inode);
@@ -123,7 +64,7 @@ Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
 }
 void FileIo::touch(const InodeRef& inode) {
   const DataUse data(inode);
-  impl_->touch(inode);
+  impl_->buffer.touch(inode);
 }
 Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->truncate(inode, new_size);
@@ -144,10 +85,10 @@ void FileIo::discard_unwritten(InodeState& inode) {
   if (!impl_->d.stream.fenced())  // that is reported by others
     ETCFS_LOG_ERROR("dirty data that could not be written is dropped", field("ino", inode.ino.v),
                     field("blocks", inode.data ? inode.data->dirty_blocks : 0));
-  if (inode.data) impl_->discard(inode);
+  if (inode.data) impl_->buffer.discard(inode);
   inode.size = inode.rec.size;
   inode.attrs_dirty = false;
-  impl_->keep(inode);
+  impl_->buffer.journal(inode);
 }
 
 void FileIo::drop(InodeState& inode) {
@@ -164,7 +105,7 @@ void FileIo::drop(InodeState& inode) {
       ETCFS_LOG_ERROR("dirty data that could not be written is dropped", field("ino", inode.ino.v),
                       field("blocks", data.dirty_blocks));
   }
-  if (data.sets.empty()) impl_->discard(inode);
+  if (data.sets.empty()) impl_->buffer.discard(inode);
   data.kept.drop();
   data.external.clear();
   data.external_mapped.reset();
@@ -179,10 +120,10 @@ Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
   const DataUse data(inode);
   const std::lock_guard no_writes(data->write_turn);
   const std::lock_guard no_commits(data->publish_turn);
-  s.discard(*inode);
+  s.buffer.discard(*inode);
   if (!s.extents.can_erase_at_once(*inode)) {
     s.extents.shrink_for_erase(*inode);
-    s.discard(*inode);  // other fibers have run meanwhile
+    s.buffer.discard(*inode);  // other fibers have run meanwhile
   }
   s.extents.erase(*inode, txn);
   data->error.reset();
@@ -201,19 +142,21 @@ Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, 
 std::uint64_t FileIo::blocks512(const InodeState& inode) const {
   return FileReader::used_blocks(inode) * (kBlockBytes / 512);
 }
-bool FileIo::is_dirty(const InodeState& inode) const { return Impl::needs_flush(inode); }
+bool FileIo::is_dirty(const InodeState& inode) const { return needs_flush(inode); }
 
 std::string FileIo::encode_record(const InodeState& inode) const {
   // rec is the published view at any time: extents that are kept in x/ are not in it, and its size
   // follows the extents.
   return meta::encode(inode.rec);
 }
-std::uint64_t FileIo::dirty_bytes() const { return impl_->dirty_blocks * kBlockBytes; }
+std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
 void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin) {
   impl_->pin = std::move(pin);
   impl_->unpin = std::move(unpin);
 }
 
 std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
+
+void FileIo::keep(const InodeState& inode) { impl_->buffer.journal(inode); }
 
 }  // namespace etcfs::fs

@@ -16,6 +16,7 @@
 
 #include "fs/file/buffer/overwrite_policy.h"
 #include "fs/file/buffer/reservation_ledger.h"
+#include "fs/file/buffer/write_buffer.h"
 #include "fs/file/device/block_io.h"
 #include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
@@ -42,19 +43,7 @@ struct FileIo::Impl {
   ~Impl();
 
   // --- files with something to flush (file_io.cc)
-  void list(const InodeRef& inode);
-  void unlist(InodeState& inode);
-  void touch(const InodeRef& inode);  // changed now: its times, listed, kept
   Result<void> wait_for_dirty_room(const InodeRef& inode, std::size_t bytes);
-  void add_dirty(FileData& data, std::uint64_t blocks);
-  void sub_dirty(FileData& data, std::uint64_t blocks, bool in_dirty);
-  void discard(InodeState& inode);  // all dirty data; no write-back may be under way
-  static bool needs_flush(const InodeState& inode);
-
-  // --- in the memory file (kept.cc); none of it blocks
-  void keep(const InodeState& inode);
-  void keep(const InodeState& inode, Segment& segment);  // of `dirty`, changed just now
-  void keep_cut(Segment& segment);
 
   // --- writing (write.cc)
   struct Edge {  // a block that is written in part, as it was before
@@ -79,13 +68,7 @@ struct FileIo::Impl {
   std::optional<std::uint64_t> gap_block(const InodeState& inode, std::uint64_t new_size) const;
   std::uint64_t to_reserve(const InodeState& inode, std::uint64_t first, std::uint64_t end) const;
   bool claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end);
-  Segment& segment_for(InodeState& inode, std::uint64_t block, std::uint64_t blocks, bool reserved,
-                       WritePlan& plan);
-  // `n` blocks behind its end are dirty from now on.
-  void extend(InodeState& inode, Segment& segment, std::uint32_t n, WritePlan& plan);
   bool take_buffer(InodeState& inode, WritePlan& plan, block::Buffer& buffer);
-  std::uint32_t without_place(const InodeState& inode, std::uint64_t first,
-                              std::uint64_t end) const;
   void fill_old(InodeState& inode, const WritePlan& plan, std::uint64_t block, std::byte* into);
   void take_bytes(InodeState& inode, WritePlan& plan, std::span<const std::byte> data);
   void take_gap(InodeState& inode, WritePlan& plan);
@@ -94,7 +77,6 @@ struct FileIo::Impl {
   SpaceDemand demand_of(const InodeState& inode, const WritePlan& plan) const;
   Result<void> reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand);
   Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
-  bool truncating() const;
 
   // --- moving (relocate.cc)
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
@@ -107,9 +89,6 @@ struct FileIo::Impl {
   // --- truncate (truncate.cc)
   Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);
   Result<void> grow(const InodeRef& inode, std::uint64_t new_size);
-  void shrink(InodeState& inode, std::uint64_t new_size);
-  void cut_segments(InodeState& inode, SegmentMap& map, std::uint64_t block, bool in_dirty,
-                    std::uint64_t end = UINT64_MAX);
 
   // --- fallocate (allocate.cc)
   Result<void> allocate(const InodeRef& inode, const Allocation& asked);
@@ -127,8 +106,6 @@ struct FileIo::Impl {
   Result<void> clear(const InodeRef& inode, Blocks blocks, bool punch);
   Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& held);
   void change_map(const InodeRef& inode, const std::vector<MapChange>& changes);
-  void drop_dirty(InodeState& inode, Blocks blocks);
-  void split_dirty(InodeState& inode, std::uint64_t block);
   Result<void> zero_bytes(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
 
   // --- write-back (write_back.cc)
@@ -165,11 +142,9 @@ struct FileIo::Impl {
     std::vector<block::DeviceRange> unused, again;  // again: their bytes are dirty again …
     std::uint64_t hidden = 0;                       // … but of so many
   };
-  bool take_back(InodeState& inode, WriteSet& set, Segment& s, const Piece& p, std::uint32_t good,
+  bool take_back(InodeState& inode, Segment& s, const Piece& p, std::uint32_t good,
                  Unpublished& out);
   void give_places_back(InodeState& inode, const Unpublished& unpublished);
-  std::uint32_t restore(InodeState& inode, WriteSet& set, Segment& segment, std::uint32_t from,
-                        std::uint32_t to, bool reserved);
 
   // --- background (background.cc)
   void start();
@@ -177,9 +152,8 @@ struct FileIo::Impl {
   void background();
   // What one background write-back takes of one file, and in all.
   std::uint64_t round_bytes() const { return std::min(kRoundBytes, d.dirty_bytes / 4); }
-  bool over_half() const { return dirty_blocks * kBlockBytes * 2 > d.dirty_bytes; }
   // What is dirty should go out before its time.
-  bool urgent() const { return over_half() || rt::now() < hurry_until; }
+  bool urgent() const { return buffer.half_full() || rt::now() < hurry_until; }
   void hurry();
   bool overwriting(block::DeviceRange range) const;
   // Parts in their write turn, pinned; of that family only (and not pinned) when given.
@@ -208,24 +182,22 @@ struct FileIo::Impl {
   OverwritePolicy policy{d.space, d.overwrite};
   ReservationLedger ledger{
       d.space, [this](const SpaceAdmission::Writers& writers) { return flush_for_space(writers); }};
+  rt::Condition work;
+  WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
 
   // state
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
 
-  std::list<InodeRef> dirty_files;         // in order of `since`
-  std::deque<InodeRef> urgent_files;       // their write-back should begin at once; data->urgent
-  std::uint64_t dirty_blocks = 0;          // over all files, write sets included
-  std::uint64_t cursor = 0;                // where the data of the next new file goes
-  std::set<std::uint64_t> rounds;          // background write-backs under way
-  std::set<const WriteSet*> on_their_way;  // of all files
+  std::deque<InodeRef> urgent_files;  // their write-back should begin at once; data->urgent
+  std::uint64_t cursor = 0;           // where the data of the next new file goes
+  std::set<std::uint64_t> rounds;     // background write-backs under way
   std::uint64_t next_round = 1;
   unsigned space_failures = 0;  // reservations of write-backs in a row that failed
 
-  std::uint64_t last_order = 0;  // of a segment
-  Time hurry_until{};            // others wait for what we have reserved
+  Time hurry_until{};  // others wait for what we have reserved
   bool stopping = false;
-  rt::Condition wake, room, round_ended;
+  rt::Condition round_ended;
 };
 
 }  // namespace etcfs::fs

@@ -80,7 +80,7 @@ void FileIo::Impl::publish(Part& part, bool data_only) {
       const std::uint32_t good = p.failed ? p.offset : std::clamp(wanted, p.offset, p.end());
       if (!p.in_place && good > p.offset)
         changes.push_back({first + p.offset, good - p.offset, p.device_block});
-      withheld = take_back(inode, set, s, p, good, unpublished) || withheld;
+      withheld = take_back(inode, s, p, good, unpublished) || withheld;
     }
   }
   if (withheld) {  // what comes after it in the file must not go out before it, nor a cut without
@@ -119,7 +119,7 @@ void FileIo::Impl::give_up(Part& part, Reason reason) {
   for (auto& [first, s] : part.set->segments)
     for (Piece& p : s.pieces) {
       p.failed = true;
-      take_back(*part.inode, *part.set, s, p, p.offset, unpublished);
+      take_back(*part.inode, s, p, p.offset, unpublished);
     }
   give_places_back(*part.inode, unpublished);
   if (part.data->cut != kNoCut) part.data->cut_round = part.data->rounds;
@@ -129,8 +129,8 @@ void FileIo::Impl::give_up(Part& part, Reason reason) {
 
 // What of the piece is not published, from `good` on: new blocks go back, and bytes that did not
 // get where they belong are dirty again, with the reservation that they had. True: some are.
-bool FileIo::Impl::take_back(InodeState& inode, WriteSet& set, Segment& s, const Piece& p,
-                             std::uint32_t good, Unpublished& out) {
+bool FileIo::Impl::take_back(InodeState& inode, Segment& s, const Piece& p, std::uint32_t good,
+                             Unpublished& out) {
   const std::uint32_t live = std::clamp(s.blocks, p.offset, p.end());
   const auto add = [&](std::vector<block::DeviceRange>& to, std::uint32_t from, std::uint32_t end) {
     if (p.is_new() && from < end) to.push_back({p.device_block + (from - p.offset), end - from});
@@ -138,7 +138,8 @@ bool FileIo::Impl::take_back(InodeState& inode, WriteSet& set, Segment& s, const
   add(out.again, good, live);
   add(out.unused, std::max(good, live), p.end());
   if (good >= live || (!p.failed && p.in_place)) return false;
-  const std::uint32_t restored = restore(inode, set, s, good, live, p.is_new());
+  const std::uint64_t restored =
+      buffer.redirty(inode, s, s.first + good, s.first + live, p.is_new());
   if (p.is_new()) out.hidden += live - good - restored;
   return true;
 }
@@ -149,63 +150,9 @@ void FileIo::Impl::give_places_back(InodeState& inode, const Unpublished& unpubl
   if (unpublished.hidden > 0) ledger.release(inode, unpublished.hidden);
 }
 
-// Blocks [from, to) of the segment become dirty again, where nothing newer hides them; answers how
-// many. The caller sees to their reservation.
-std::uint32_t FileIo::Impl::restore(InodeState& inode, WriteSet& set, Segment& segment,
-                                    std::uint32_t from, std::uint32_t to, bool reserved) {
-  std::uint32_t restored = 0;
-  FileData& data = *inode.data;
-  const auto hidden = [&](std::uint64_t block) {
-    if (find_segment(data.dirty, block)) return true;
-    for (auto it = data.sets.rbegin(); it != data.sets.rend() && it->get() != &set; ++it)
-      if (find_segment((*it)->segments, block)) return true;
-    return false;
-  };
-  for (std::uint64_t b = segment.first + from; b < segment.first + to;) {
-    std::uint64_t end = b;
-    while (end < segment.first + to && !hidden(end)) ++end;
-    if (end == b) {
-      ++b;
-      continue;
-    }
-    Segment& s = data.dirty[b];
-    s.first = b;
-    s.blocks = static_cast<std::uint32_t>(end - b);
-    s.reserved = reserved;
-    restored += s.blocks;
-    s.buffer = block::Buffer::allocate((end - b) << kBlockShift);
-    std::memcpy(s.buffer.data(), segment.at(b), (end - b) << kBlockShift);
-    if (published_at(inode, b, b + 1).kind == MapRun::Kind::kHole) s.fresh = s.blocks;
-    data.fresh_blocks += s.fresh;
-    // Like every dirty block: zeros behind the end of the file.
-    if (inode.size < end << kBlockShift && inode.size > (end - 1) << kBlockShift) {
-      const std::size_t in_block = inode.size & (kBlockBytes - 1);
-      std::memset(s.at(end - 1) + in_block, 0, kBlockBytes - in_block);
-    }
-    add_dirty(data, s.blocks);
-    keep(inode, s);
-    b = end;
-  }
-  return restored;
-}
-
 void FileIo::Impl::finish_set(Part& part) {
-  FileData& data = *part.data;
-  ETCFS_ASSERT(!data.sets.empty() && data.sets.front().get() == part.set);
-  for (const auto& [first, s] : part.set->segments) {
-    data.fresh_blocks -= s.fresh;
-    sub_dirty(data, s.blocks, false);
-  }
   cache.keep_edges(part.inode, *part.set);
-  on_their_way.erase(part.set);
-  data.sets.erase(data.sets.begin());
-  part.set = nullptr;
-  if (needs_flush(*part.inode))
-    list(part.inode);
-  else
-    unlist(*part.inode);
-  keep(*part.inode);
-  if (d.memory) d.memory->commit();  // gives the set's buffers back
+  buffer.end_write_set(part.inode, *std::exchange(part.set, nullptr));
 }
 
 }  // namespace etcfs::fs

@@ -37,10 +37,10 @@ Result<std::uint64_t> FileIo::Impl::relocate(const InodeRef& inode, std::uint64_
   ETCFS_CHECK(extents.load(inode));
   end = std::min(end, blocks_of(inode->size));
   if (first >= end) return 0;
-  if (over_half() || io.consecutive_failures() > 0) return Reason::kWouldBlock;
+  if (buffer.half_full() || io.consecutive_failures() > 0) return Reason::kWouldBlock;
   const DataUse data(inode);
   std::uint64_t moved = 0;
-  while (!over_half()) {
+  while (!buffer.half_full()) {
     const Result<std::uint64_t> taken = take_to_move(inode, &first, end, which);
     if (!taken && moved == 0) return taken;
     if (!taken || *taken == 0) break;
@@ -83,23 +83,9 @@ Result<std::uint64_t> FileIo::Impl::take_to_move(const InodeRef& inode, std::uin
 
       return read ? Result<std::uint64_t>(0) : read.error();
     }
-    Segment& s = data.dirty[b];
-    s.first = b;
-    s.blocks = static_cast<std::uint32_t>(run.blocks);
-    s.reserved = s.relocated = true;
-    held.hand_over(s.blocks);
-    s.buffer = std::move(buffer);
-    if (inode->size < s.end() << kBlockShift) {  // like every dirty block: zeros behind the end
-      const std::size_t in_block = inode->size & (kBlockBytes - 1);
-      std::memset(s.at(s.end() - 1) + in_block, 0, kBlockBytes - in_block);
-    }
-    data.forget_copies(s.first, s.end());
-    add_dirty(data, s.blocks);
-    list(inode);
-    keep(*inode, s);
-    keep(*inode);
-    b = s.end();
-    return s.blocks;
+    this->buffer.add_relocated(inode, b, std::move(buffer), held);
+    b += run.blocks;
+    return run.blocks;
   }
   return 0;
 }

@@ -54,13 +54,6 @@ Result<void> FileIo::Impl::flush_for_space(const SpaceAdmission::Writers& writer
   return d.stream.sync();
 }
 
-bool FileIo::Impl::truncating() const {
-  return std::any_of(on_their_way.begin(), on_their_way.end(),
-                     [](const WriteSet* set) { return set->truncates; }) ||
-         std::any_of(dirty_files.begin(), dirty_files.end(),
-                     [](const InodeRef& inode) { return inode->data->cut != kNoCut; });
-}
-
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {
   if (!impl_->extents.load(inode)) return;

@@ -36,7 +36,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
   take_gap(*inode, plan);
   if (!buffer || !take_buffer(*inode, plan, *buffer)) take_bytes(*inode, plan, bytes);
   inode->size = std::max(inode->size, plan.end);
-  touch(inode);
+  this->buffer.touch(inode);
   if (data->dirty_blocks * kBlockBytes >= kStreamBytes) begin_write_back(inode);
   return offset;
 }
@@ -144,50 +144,6 @@ bool FileIo::Impl::claim_reserved(const InodeState& inode, std::uint64_t first, 
   return !ranges.empty() && d.space.take_over(ranges).value_or(false);
 }
 
-// The segment into which `block` goes, which is not dirty yet, made or extended by up to `blocks`.
-Segment& FileIo::Impl::segment_for(InodeState& inode, std::uint64_t block, std::uint64_t blocks,
-                                   bool reserved, WritePlan& plan) {
-  FileData& data = *inode.data;
-  auto next = data.dirty.upper_bound(block);
-  Segment* segment = nullptr;
-  std::uint32_t capacity = 0;
-  if (next != data.dirty.begin()) {
-    Segment& before = std::prev(next)->second;
-    if (before.end() == block) {
-      // Sequential writers get ever larger segments, so that few of them hold a large file.
-      capacity = std::min(kSegmentBlocks, 2 * before.capacity());
-      if (before.reserved == reserved && before.blocks < before.capacity()) segment = &before;
-    }
-  }
-  if (!segment) {
-    capacity = std::max<std::uint32_t>(
-        capacity, static_cast<std::uint32_t>(std::min<std::uint64_t>(blocks, kSegmentBlocks)));
-    segment = &data.dirty[block];
-    segment->first = block;
-    segment->reserved = reserved;
-    segment->buffer = block::Buffer::allocate(std::size_t{capacity} << kBlockShift);
-  }
-  extend(inode, *segment,
-         static_cast<std::uint32_t>(
-             std::min<std::uint64_t>(blocks, segment->capacity() - segment->blocks)),
-         plan);
-  return *segment;
-}
-
-void FileIo::Impl::extend(InodeState& inode, Segment& segment, std::uint32_t n, WritePlan& plan) {
-  FileData& data = *inode.data;
-  const std::uint64_t block = segment.end();
-  const std::uint32_t fresh = without_place(inode, block, block + n);
-  segment.blocks += n;
-  segment.fresh += fresh;
-  data.fresh_blocks += fresh;
-  if (segment.reserved) {
-    plan.held.hand_over(n);
-  }
-  add_dirty(data, n);
-  keep(inode, segment);
-}
-
 // Whole blocks of which none is dirty yet, and as many as make the buffer worth keeping: they
 // become a segment as they are. False: they must be copied.
 bool FileIo::Impl::take_buffer(InodeState& inode, WritePlan& plan, block::Buffer& buffer) {
@@ -202,30 +158,10 @@ bool FileIo::Impl::take_buffer(InodeState& inode, WritePlan& plan, block::Buffer
   const MapRun run = policy.target(inode, plan.first, plan.last);
   if (run.blocks < blocks) return false;
   if (behind) std::memset(buffer.data() + (plan.end - plan.at), 0, kBlockBytes - behind);
-  Segment& segment = data.dirty[plan.first];
-  segment.first = plan.first;
-  segment.reserved = run.kind == MapRun::Kind::kHole;
-  segment.buffer = std::move(buffer);
-  extend(inode, segment, static_cast<std::uint32_t>(blocks), plan);
+  this->buffer.add_buffer(inode, plan.first, blocks, std::move(buffer),
+                          run.kind == MapRun::Kind::kHole ? &plan.held : nullptr);
   data.forget_copies(plan.first, plan.last);
   return true;
-}
-
-// Blocks that stand neither in a write set nor in the published file.
-std::uint32_t FileIo::Impl::without_place(const InodeState& inode, std::uint64_t first,
-                                          std::uint64_t end) const {
-  std::uint32_t n = 0;
-  for (std::uint64_t b = first; b < end;) {
-    const auto memory = inode.data->memory_at(b, end, false);
-    std::uint64_t run = memory.blocks;
-    if (!memory.data) {
-      const MapRun map = published_at(inode, b, b + run);
-      run = map.blocks;
-      if (map.kind == MapRun::Kind::kHole) n += static_cast<std::uint32_t>(run);
-    }
-    b += run;
-  }
-  return n;
 }
 
 // The block as it was before this write, zeros behind the end of the file.
@@ -260,7 +196,8 @@ void FileIo::Impl::take_bytes(InodeState& inode, WritePlan& plan,
       end = std::min(segment->end(), plan.last);
     } else {
       const MapRun run = policy.target(inode, b, next_segment(data.dirty, b, plan.last));
-      segment = &segment_for(inode, b, run.blocks, run.kind == MapRun::Kind::kHole, plan);
+      segment = &buffer.add_blocks(inode, b, run.blocks,
+                                   run.kind == MapRun::Kind::kHole ? &plan.held : nullptr);
       end = std::min(segment->end(), b + run.blocks);
       if (b == plan.first && head) fill_old(inode, plan, b, segment->at(b));
       if (end == plan.last && tail && !(b == plan.first && head && end == b + 1))
@@ -280,7 +217,8 @@ void FileIo::Impl::take_gap(InodeState& inode, WritePlan& plan) {
   const std::uint64_t block = *plan.gap_block;
   FileData& data = *inode.data;
   const MapRun run = policy.target(inode, block, block + 1);
-  Segment& segment = segment_for(inode, block, 1, run.kind == MapRun::Kind::kHole, plan);
+  Segment& segment =
+      buffer.add_blocks(inode, block, 1, run.kind == MapRun::Kind::kHole ? &plan.held : nullptr);
   fill_old(inode, plan, block, segment.at(block));
   data.forget_copies(block, block + 1);
 }

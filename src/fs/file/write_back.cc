@@ -158,33 +158,10 @@ void FileIo::Impl::take_dirty(Part& part, std::uint64_t most_bytes) {
       b += run.blocks;
     }
   }
-  auto set = std::make_unique<WriteSet>();
-  set->round = data.rounds++;
-  set->size = inode.size;
-  set->truncates = data.cut != kNoCut;
-  if (data.dirty_blocks * kBlockBytes <= most_bytes) {
-    set->segments.swap(data.dirty);
-    data.dirty_blocks = 0;
-  } else {
-    std::uint64_t taken = 0;
-    while (!data.dirty.empty() && taken * kBlockBytes < most_bytes) {
-      auto node = data.dirty.extract(data.dirty.begin());
-      taken += node.mapped().blocks;
-      set->segments.insert(set->segments.end(), std::move(node));
-    }
-    data.dirty_blocks -= taken;
-    if (!data.dirty.empty()) {
-      // The size may not run ahead of the data that is left.
-      const std::uint64_t base = std::min(inode.rec.size, data.void_from());
-      set->size = std::max(base, std::min(inode.size, data.dirty.begin()->first << kBlockShift));
-    }
-  }
-  unlist(inode);
-  if (!data.dirty.empty()) list(part.inode);
-  part.set = set.get();
-  place_pieces(part);
-  on_their_way.insert(set.get());
-  data.sets.push_back(std::move(set));
+  buffer.begin_write_set(part.inode, most_bytes, [&](WriteSet& set) {
+    part.set = &set;
+    place_pieces(part);
+  });
 }
 
 void FileIo::Impl::place_pieces(Part& part) {

@@ -1,0 +1,319 @@
+#include "fs/file/buffer/write_buffer.h"
+
+#include <algorithm>
+#include <cstring>
+#include <memory>
+
+#include "fs/legacy.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Counts the blocks that are neither in a write set nor in a committed extent.
+std::uint32_t fresh_blocks(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  std::uint64_t fresh = 0;
+  for (std::uint64_t b = first; b < end;) {
+    const auto memory = inode.data->memory_at(b, end, false);
+    const MapRun run = memory.data ? MapRun{MapRun::Kind::kData, memory.blocks, 0}
+                                   : published_at(inode, b, b + memory.blocks);
+    if (run.kind == MapRun::Kind::kHole) fresh += run.blocks;
+    b += run.blocks;
+  }
+  return static_cast<std::uint32_t>(fresh);
+}
+
+Segment& new_segment(FileData& data, std::uint64_t first, block::Buffer buffer, bool reserved) {
+  Segment& segment = data.dirty[first];
+  segment.first = first;
+  segment.reserved = reserved;
+  segment.buffer = std::move(buffer);
+  return segment;
+}
+
+Segment& copy_segment(FileData& data, const Segment& from, std::uint64_t first, std::uint64_t end,
+                      bool reserved) {
+  const std::size_t bytes = (end - first) << kBlockShift;
+  Segment& copy = new_segment(data, first, block::Buffer::allocate(bytes), reserved);
+  copy.blocks = static_cast<std::uint32_t>(end - first);
+  std::memcpy(copy.buffer.data(), from.at(first), bytes);
+  return copy;
+}
+
+// A dirty block must hold zeros beyond the end of the file.
+void zero_beyond(Segment& segment, std::uint64_t size) {
+  const std::size_t used = size % kBlockBytes;
+  if (used != 0 && blocks_of(size) == segment.end())
+    std::memset(segment.at(segment.end() - 1) + used, 0, kBlockBytes - used);
+}
+
+}  // namespace
+
+void WriteBuffer::list(const InodeRef& inode) {
+  FileData& data = *inode->data;
+  if (std::exchange(data.listed, true)) return;
+  data.since = rt::now();
+  data.place = dirty_files_.insert(dirty_files_.end(), inode);
+  if (dirty_files_.size() == 1) work_.notify_one();
+}
+
+void WriteBuffer::unlist(InodeState& inode) {
+  if (inode.data && std::exchange(inode.data->listed, false)) dirty_files_.erase(inode.data->place);
+}
+
+void WriteBuffer::touch(const InodeRef& inode) {
+  inode->rec.mtime = inode->rec.ctime = options_.wall_now();
+  if (!std::exchange(inode->attrs_dirty, true)) inode->data->times_since = rt::now();
+  list(inode);
+  journal(*inode);
+}
+
+void WriteBuffer::count_added(FileData& data, std::uint64_t blocks) {
+  const bool was_half_full = half_full();
+  data.dirty_blocks += blocks;
+  blocks_ += blocks;
+  if (!was_half_full && half_full()) work_.notify_all();
+}
+
+void WriteBuffer::count_removed(std::uint64_t blocks) {
+  ETCFS_ASSERT(blocks_ >= blocks);
+  blocks_ -= blocks;
+  if (shrunk_.has_waiters()) shrunk_.notify_all();
+}
+
+bool WriteBuffer::has_pending_truncate() const {
+  return std::any_of(write_sets_.begin(), write_sets_.end(),
+                     [](const WriteSet* set) { return set->truncates; }) ||
+         std::any_of(dirty_files_.begin(), dirty_files_.end(),
+                     [](const InodeRef& inode) { return inode->data->cut != kNoCut; });
+}
+
+// --- Journal
+
+void WriteBuffer::journal(const InodeState& inode) const {
+  if (!options_.journal || !inode.data) return;
+  if (!needs_flush(inode)) return inode.data->kept.drop();
+  const LegacyFile file{.ino = inode.ino,
+                        .size = inode.size,
+                        .cut = inode.data->void_from(),
+                        .mtime = inode.rec.mtime,
+                        .ctime = inode.rec.ctime,
+                        .mode = inode.rec.mode};
+  inode.data->kept.put(options_.journal, MemoryFile::Table::kFiles, record_of(file));
+}
+
+// Records the segment as the newest version of its blocks.
+void WriteBuffer::journal_newest(const InodeState& inode, Segment& segment) {
+  if (!options_.journal) return;
+  segment.ino = inode.ino;
+  segment.order = ++last_order_;
+  if (!options_.journal->has(segment.buffer.data()))
+    return options_.journal->give_up("the bytes of files");
+  journal_segment(segment);
+}
+
+void WriteBuffer::journal_segment(Segment& segment) const {
+  const LegacySegment record{segment.ino, segment.first, segment.blocks,
+                             options_.journal->position(segment.buffer.data()), segment.order};
+  segment.kept.put(options_.journal, MemoryFile::Table::kSegments, record_of(record));
+}
+
+// --- Adding blocks
+
+Segment& WriteBuffer::add_blocks(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
+                                 SpaceReservation* reservation) {
+  const bool reserved = reservation != nullptr;
+  Segment* segment = first > 0 ? find_segment(inode.data->dirty, first - 1) : nullptr;
+  if (!segment || segment->reserved != reserved || segment->blocks == segment->capacity()) {
+    // Sequential writers get ever larger segments, so that a large file needs few of them.
+    const std::uint64_t doubled = segment ? 2 * segment->capacity() : 0;
+    const std::uint64_t capacity =
+        std::min<std::uint64_t>(std::max(blocks, doubled), kSegmentBlocks);
+    segment = &new_segment(*inode.data, first, block::Buffer::allocate(capacity << kBlockShift),
+                           reserved);
+  }
+  extend(inode, *segment, std::min<std::uint64_t>(blocks, segment->capacity() - segment->blocks),
+         reservation);
+  return *segment;
+}
+
+void WriteBuffer::add_buffer(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
+                             block::Buffer buffer, SpaceReservation* reservation) {
+  Segment& segment = new_segment(*inode.data, first, std::move(buffer), reservation != nullptr);
+  extend(inode, segment, blocks, reservation);
+}
+
+void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
+                                SpaceReservation& reservation) {
+  Segment& segment = new_segment(*inode->data, first, std::move(buffer), true);
+  segment.blocks = static_cast<std::uint32_t>(reservation.blocks());
+  segment.relocated = true;
+  reservation.hand_over(segment.blocks);
+  zero_beyond(segment, inode->size);
+  inode->data->forget_copies(first, segment.end());
+  count_added(*inode->data, segment.blocks);
+  list(inode);
+  journal_newest(*inode, segment);
+  journal(*inode);
+}
+
+void WriteBuffer::extend(InodeState& inode, Segment& segment, std::uint64_t blocks,
+                         SpaceReservation* reservation) {
+  const std::uint32_t fresh = fresh_blocks(inode, segment.end(), segment.end() + blocks);
+  segment.blocks += static_cast<std::uint32_t>(blocks);
+  segment.fresh += fresh;
+  inode.data->fresh_blocks += fresh;
+  if (reservation) reservation->hand_over(blocks);
+  count_added(*inode.data, blocks);
+  journal_newest(inode, segment);
+}
+
+// --- Dropping blocks
+
+// No segment may cross `end`. The device may still be reading a write set's buffers, so its
+// segments only become shorter, and their writeback returns the allocated blocks.
+void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint64_t first,
+                              std::uint64_t end) {
+  FileData& data = *inode.data;
+  const bool dirty = &segments == &data.dirty;
+  auto it = segments.upper_bound(first);
+  if (it != segments.begin() && std::prev(it)->second.end() > first) --it;
+  while (it != segments.end() && it->first < end) {
+    Segment& segment = it->second;
+    const auto dropped = static_cast<std::uint32_t>(segment.end() - std::max(first, segment.first));
+    segment.blocks -= dropped;
+    if (segment.fresh > segment.blocks) {
+      data.fresh_blocks -= segment.fresh - segment.blocks;
+      segment.fresh = segment.blocks;
+    }
+    if (segment.kept) journal_segment(segment);
+    count_removed(dropped);
+    if (dirty) {
+      ETCFS_ASSERT(data.dirty_blocks >= dropped);
+      data.dirty_blocks -= dropped;
+      if (segment.reserved) ledger_.release(inode, dropped);
+    }
+    it = dirty && segment.blocks == 0 ? segments.erase(it) : std::next(it);
+  }
+}
+
+void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
+  FileData& data = *inode.data;
+  const std::uint64_t end = blocks_of(new_size);
+  drop_blocks(inode, data.dirty, end);
+  for (const auto& set : data.sets) {
+    drop_blocks(inode, set->segments, end);
+    set->size = std::min(set->size, new_size);
+  }
+  data.forget_copies(end);
+  if (!data.dirty.empty()) zero_beyond(data.dirty.rbegin()->second, new_size);
+  const Extents& extents = published(inode);
+  if (inode.rec.size > new_size || data.cut != kNoCut || data.publishing ||
+      (!extents.empty() && extents.back().file_end() > end)) {
+    data.cut = std::min(data.cut, new_size);
+    data.cut_round = data.rounds;  // even if `cut` is unchanged: the write sets have lost data
+  }
+}
+
+void WriteBuffer::punch(InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  ETCFS_ASSERT(inode.data->sets.empty());
+  split(inode, end);
+  drop_blocks(inode, inode.data->dirty, first, end);
+  inode.data->forget_copies(first, end);
+}
+
+void WriteBuffer::split(InodeState& inode, std::uint64_t block) {
+  FileData& data = *inode.data;
+  Segment* head = find_segment(data.dirty, block);
+  if (!head || head->first == block) return;
+  Segment& tail = copy_segment(data, *head, block, head->end(), head->reserved);
+  head->blocks -= tail.blocks;
+  data.fresh_blocks -= head->fresh;
+  for (Segment* segment : {head, &tail}) {
+    segment->fresh = fresh_blocks(inode, segment->first, segment->end());
+    data.fresh_blocks += segment->fresh;
+  }
+  if (head->kept) journal_segment(*head);
+  journal_newest(inode, tail);
+}
+
+void WriteBuffer::discard(InodeState& inode) {
+  punch(inode, 0, UINT64_MAX);
+  inode.data->cut = kNoCut;
+  unlist(inode);
+}
+
+// --- Writeback
+
+WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_bytes,
+                                       const std::function<void(WriteSet&)>& place) {
+  FileData& data = *inode->data;
+  auto set = std::make_unique<WriteSet>();
+  set->round = data.rounds++;
+  set->size = inode->size;
+  set->truncates = data.cut != kNoCut;
+  std::uint64_t taken = 0;
+  if (data.dirty_blocks * kBlockBytes <= max_bytes) {
+    set->segments.swap(data.dirty);
+    taken = data.dirty_blocks;
+  }
+  while (!data.dirty.empty() && taken * kBlockBytes < max_bytes) {
+    taken += data.dirty.begin()->second.blocks;
+    set->segments.insert(set->segments.end(), data.dirty.extract(data.dirty.begin()));
+  }
+  data.dirty_blocks -= taken;
+  unlist(*inode);
+  if (!data.dirty.empty()) {  // the size must not cover the data that stays behind
+    const std::uint64_t committed = std::min(inode->rec.size, data.void_from());
+    set->size =
+        std::max(committed, std::min(inode->size, data.dirty.begin()->first << kBlockShift));
+    list(inode);
+  }
+  place(*set);
+  write_sets_.insert(set.get());
+  return *data.sets.emplace_back(std::move(set));
+}
+
+std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::uint64_t first,
+                                   std::uint64_t end, bool reserved) {
+  FileData& data = *inode.data;
+  const auto hidden = [&](std::uint64_t block) {
+    return find_segment(data.dirty, block) ||
+           std::any_of(data.sets.begin() + 1, data.sets.end(),
+                       [&](const auto& newer) { return find_segment(newer->segments, block); });
+  };
+  std::uint64_t total = 0;
+  for (std::uint64_t b = first; b < end; ++b) {
+    const std::uint64_t start = b;
+    while (b < end && !hidden(b)) ++b;
+    if (b == start) continue;
+    Segment& segment = copy_segment(data, from, start, b, reserved);
+    if (published_at(inode, start, start + 1).kind == MapRun::Kind::kHole)
+      segment.fresh = segment.blocks;
+    data.fresh_blocks += segment.fresh;
+    zero_beyond(segment, inode.size);
+    count_added(data, segment.blocks);
+    journal_newest(inode, segment);
+    total += segment.blocks;
+  }
+  return total;
+}
+
+void WriteBuffer::end_write_set(const InodeRef& inode, const WriteSet& oldest) {
+  FileData& data = *inode->data;
+  ETCFS_ASSERT(!data.sets.empty() && data.sets.front().get() == &oldest);
+  for (const auto& [first, segment] : oldest.segments) {
+    data.fresh_blocks -= segment.fresh;
+    count_removed(segment.blocks);
+  }
+  write_sets_.erase(&oldest);
+  data.sets.erase(data.sets.begin());
+  if (needs_flush(*inode)) {
+    list(inode);
+  } else {
+    unlist(*inode);
+  }
+  journal(*inode);
+  if (options_.journal) options_.journal->commit();  // frees the set's buffers
+}
+
+}  // namespace etcfs::fs

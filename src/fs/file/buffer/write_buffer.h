@@ -1,0 +1,111 @@
+// WriteBuffer holds the uncommitted state of all files: dirty segments, write sets in flight,
+// pending truncates and timestamps (see file_data.h). Only this class adds or removes segments.
+//
+// It mirrors that state in the shared-memory journal for a restarted process. The journal refers to
+// the buffers, which are in shared memory themselves, so no data is copied.
+//
+// Only wait_for_progress() blocks. Callers keep inode.data alive.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <list>
+#include <set>
+#include <utility>
+
+#include "fs/file/buffer/reservation_ledger.h"
+#include "fs/file/file_data.h"
+
+namespace etcfs::fs {
+
+inline bool has_uncommitted_data(const InodeState& inode) {
+  const FileData* data = inode.data.get();
+  return inode.size != inode.rec.size ||
+         (data && (!data->dirty.empty() || !data->sets.empty() || data->cut != kNoCut));
+}
+inline bool needs_flush(const InodeState& inode) {
+  return inode.attrs_dirty || has_uncommitted_data(inode);
+}
+
+class WriteBuffer {
+ public:
+  struct Options {
+    std::uint64_t limit_bytes = 0;
+    std::function<WallTime()> wall_now;
+    MemoryFile* journal = nullptr;  // may be null
+  };
+
+  // `work` is notified when the first file becomes dirty, and when the buffer becomes half full.
+  WriteBuffer(ReservationLedger& ledger, rt::Condition& work, Options options)
+      : ledger_(ledger), work_(work), options_(std::move(options)) {}
+
+  // --- All files
+  std::uint64_t bytes() const { return blocks_ * kBlockBytes; }  // including write sets
+  std::uint64_t limit_bytes() const { return options_.limit_bytes; }
+  bool half_full() const { return 2 * bytes() > limit_bytes(); }
+  bool has_room(std::size_t more) const { return blocks_ == 0 || bytes() + more <= limit_bytes(); }
+  // Waits until the buffer has shrunk or done() holds. Returns false on timeout.
+  template <class Done>
+  bool wait_for_progress(Time deadline, Done done) {
+    return shrunk_.wait_until(deadline,
+                              [&, before = blocks_] { return done() || blocks_ < before; });
+  }
+  const std::list<InodeRef>& dirty_files() const { return dirty_files_; }  // oldest first
+  const std::set<const WriteSet*>& write_sets() const { return write_sets_; }
+  bool has_pending_truncate() const;
+
+  // --- Attributes
+  void touch(const InodeRef& inode);            // sets mtime and ctime, and makes the file dirty
+  void journal(const InodeState& inode) const;  // its size, pending truncate, times and mode
+
+  // --- Adding blocks that are not dirty yet. `reservation` is null for a write in place.
+  // Makes up to `blocks` from `first` on dirty, in one segment. The caller fills them.
+  Segment& add_blocks(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
+                      SpaceReservation* reservation);
+  void add_buffer(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
+                  block::Buffer buffer, SpaceReservation* reservation);
+  // Adds unchanged data, which writeback moves to new blocks. Uses all of the reservation.
+  void add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
+                     SpaceReservation& reservation);
+
+  // --- Dropping blocks
+  void truncate(InodeState& inode, std::uint64_t new_size);  // committed extents are hidden at once
+  // These two require that the file has no write set.
+  void punch(InodeState& inode, std::uint64_t first, std::uint64_t end);
+  void discard(InodeState& inode);
+  void unlist(InodeState& inode);  // removes the file from dirty_files()
+
+  // --- Writeback
+  // Moves about `max_bytes` of the lowest dirty segments into a new write set. `place` assigns
+  // their device blocks before the set joins the file's earlier ones.
+  WriteSet& begin_write_set(const InodeRef& inode, std::uint64_t max_bytes,
+                            const std::function<void(WriteSet&)>& place);
+  // Makes blocks [first, end) of a segment of the oldest write set dirty again, unless newer data
+  // hides them. Returns how many it made dirty; if `reserved`, the caller reserves as many.
+  std::uint64_t redirty(InodeState& inode, const Segment& from, std::uint64_t first,
+                        std::uint64_t end, bool reserved);
+  void end_write_set(const InodeRef& inode, const WriteSet& oldest);
+
+ private:
+  void list(const InodeRef& inode);
+  void count_added(FileData& data, std::uint64_t blocks);
+  void count_removed(std::uint64_t blocks);
+  void extend(InodeState& inode, Segment& segment, std::uint64_t blocks,
+              SpaceReservation* reservation);
+  void split(InodeState& inode, std::uint64_t block);
+  void drop_blocks(InodeState& inode, SegmentMap& segments, std::uint64_t first,
+                   std::uint64_t end = UINT64_MAX);
+  void journal_newest(const InodeState& inode, Segment& segment);
+  void journal_segment(Segment& segment) const;
+
+  ReservationLedger& ledger_;
+  rt::Condition& work_;
+  const Options options_;
+  std::list<InodeRef> dirty_files_;
+  std::set<const WriteSet*> write_sets_;
+  std::uint64_t blocks_ = 0;
+  std::uint64_t last_order_ = 0;  // of a segment in the journal
+  rt::Condition shrunk_;
+};
+
+}  // namespace etcfs::fs
