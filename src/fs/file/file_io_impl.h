@@ -25,6 +25,7 @@
 #include "fs/file/file_io.h"
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/space_admission.h"
+#include "fs/file/writeback/block_placer.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -126,9 +127,6 @@ struct FileIo::Impl {
   void write_back(std::vector<Part>& parts, RoundOptions options);
   Result<void> reserve_missing(Part& part);
   void take_dirty(Part& part, std::uint64_t most_bytes);
-  void place_pieces(Part& part);
-  void allocate_run(InodeState& inode, WriteSet& set, std::span<Segment*> segments,
-                    std::uint64_t blocks);
   void mark_in_place(const std::vector<Part>& parts, std::vector<BlockIo::Write>& ios);
   Result<void> flush(const InodeRef& inode, bool data_only);
   Result<void> flush_many(std::span<const InodeRef> inodes, bool data_only);
@@ -184,13 +182,13 @@ struct FileIo::Impl {
       d.space, [this](const SpaceAdmission::Writers& writers) { return flush_for_space(writers); }};
   rt::Condition work;
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
+  BlockPlacer placer{policy, ledger};
 
   // state
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
 
   std::deque<InodeRef> urgent_files;  // their write-back should begin at once; data->urgent
-  std::uint64_t cursor = 0;           // where the data of the next new file goes
   std::set<std::uint64_t> rounds;     // background write-backs under way
   std::uint64_t next_round = 1;
   unsigned space_failures = 0;  // reservations of write-backs in a row that failed
