@@ -26,6 +26,7 @@
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/space_admission.h"
 #include "fs/file/writeback/block_placer.h"
+#include "fs/file/writeback/write_set_committer.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -134,15 +135,6 @@ struct FileIo::Impl {
 
   // --- publication (publish.cc): after the flush, in the publish turn
   void publish(Part& part, bool data_only);
-  void give_up(Part& part, Reason reason);
-  void finish_set(Part& part);
-  struct Unpublished {                              // new blocks of a write set
-    std::vector<block::DeviceRange> unused, again;  // again: their bytes are dirty again …
-    std::uint64_t hidden = 0;                       // … but of so many
-  };
-  bool take_back(InodeState& inode, Segment& s, const Piece& p, std::uint32_t good,
-                 Unpublished& out);
-  void give_places_back(InodeState& inode, const Unpublished& unpublished);
 
   // --- background (background.cc)
   void start();
@@ -183,6 +175,7 @@ struct FileIo::Impl {
   rt::Condition work;
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
   BlockPlacer placer{policy, ledger};
+  WriteSetCommitter committer{extents, buffer, ledger, cache};
 
   // state
   std::function<bool(InodeState&)> pin;

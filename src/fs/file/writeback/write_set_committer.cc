@@ -1,0 +1,131 @@
+#include "fs/file/writeback/write_set_committer.h"
+
+#include <algorithm>
+#include <optional>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kBaseRetryDelay = 100ms, kMaxRetryDelay = 10s;
+
+// The first block from `from` on whose write failed. Ignores truncated blocks.
+std::optional<std::uint64_t> first_failed(const WriteSet& set, std::uint64_t from) {
+  for (const auto& [first, segment] : set.segments) {
+    for (const Piece& piece : segment.pieces) {
+      const std::uint64_t block = std::max(from, first + piece.offset);
+      if (piece.failed && block < first + std::min(piece.end(), segment.blocks)) return block;
+    }
+  }
+  return std::nullopt;
+}
+
+// Neither later data nor a truncate may commit before the data that this set has withheld.
+void hold_back_later_sets(FileData& data, const CommitBounds& bounds) {
+  for (const auto& later : std::span(data.sets).subspan(1)) {
+    later->limit_block = std::min(later->limit_block, bounds.end_block);
+    if (bounds.tail_failed) later->most_size = std::min(later->most_size, bounds.old_size);
+  }
+  data.cut_round = data.rounds;
+}
+
+}  // namespace
+
+CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
+  const FileData& data = *inode.data;
+  const auto failed = first_failed(set, 0);
+  const bool truncates = data.cut != kNoCut && set.round >= data.cut_round && !failed;
+  const std::uint64_t old_size = truncates ? std::min(inode.rec.size, data.cut) : inode.rec.size;
+  std::uint64_t end = set.limit_block, size = std::min(set.size, set.most_size);
+  if (data.cut != kNoCut && !truncates) {
+    end = std::min(end, blocks_of(data.cut));
+    size = std::min(size, data.cut);
+  }
+  if (failed) end = std::min(end, std::max(blocks_of(old_size), *failed));
+  if (end < blocks_of(size)) size = end << kBlockShift;
+  // The device holds arbitrary bytes beyond the old size until the last block is rewritten.
+  const std::uint64_t tail = old_size >> kBlockShift;
+  const bool tail_failed = failed && old_size % kBlockBytes != 0 && first_failed(set, tail) == tail;
+  // An earlier set may have grown the file beyond the size with which this one began.
+  const std::uint64_t new_size = tail_failed ? old_size : std::max(old_size, size);
+  return {failed.has_value(), truncates, tail_failed, old_size, new_size, end};
+}
+
+void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay) {
+  data.error = reason;
+  ++data.failures;
+  ++data.failed_total;
+  data.retry_at = rt::now() + retry_delay;
+}
+
+Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age) {
+  FileData& data = *inode->data;
+  // Nothing blocks from here to the first transaction.
+  const CommitBounds bounds = CommitBounds::of(*inode, set);
+  const auto [changes, withheld] = split(*inode, set, bounds.end_block);
+  if (withheld) hold_back_later_sets(data, bounds);
+  const bool incomplete = withheld || (data.cut != kNoCut && !bounds.truncates);
+  extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
+  if (bounds.failed) {
+    const Nanos delay = kBaseRetryDelay * (1 << std::min(data.failures + 1, 7u));
+    record_writeback_failure(data, Reason::kIo, std::min(delay, kMaxRetryDelay));
+    data.cut_round = data.rounds;
+    ETCFS_LOG_WARN("write-back of a file failed; it is tried again",
+                   log::field("ino", inode->ino.v), log::field("failures", data.failures));
+  } else if (!set.segments.empty()) {
+    data.failures = 0;
+  }
+  finish(inode, set);
+  if (bounds.failed) return Reason::kIo;
+  return incomplete ? Reason::kRetry : Result<void>();
+}
+
+void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
+  set.fail_all();
+  split(*inode, set, 0);
+  if (inode->data->cut != kNoCut) inode->data->cut_round = inode->data->rounds;
+  finish(inode, set);
+}
+
+// Divides each piece into three parts: [offset, good) is returned for the commit, [good, live)
+// becomes dirty again with its reservation, and [live, end) was truncated during the write.
+WriteSetCommitter::Split WriteSetCommitter::split(InodeState& inode, const WriteSet& set,
+                                                  std::uint64_t end_block) {
+  Split result;
+  std::vector<block::DeviceRange> retried, truncated;
+  std::uint64_t superseded = 0;  // retried blocks that have newer data
+  for (const auto& [first, segment] : set.segments) {
+    const auto allowed =
+        static_cast<std::uint32_t>(std::clamp(end_block, first, segment.end()) - first);
+    for (const Piece& piece : segment.pieces) {
+      const std::uint32_t good =
+          piece.failed ? piece.offset : std::clamp(allowed, piece.offset, piece.end());
+      const std::uint32_t live = std::clamp(segment.blocks, piece.offset, piece.end());
+      const auto on_device = [&](std::uint32_t from, std::uint32_t to) {
+        return block::DeviceRange{piece.device_block + (from - piece.offset), to - from};
+      };
+      if (!piece.in_place && good > piece.offset)
+        result.changes.push_back({first + piece.offset, good - piece.offset, piece.device_block});
+      if (piece.is_new() && live < piece.end()) truncated.push_back(on_device(live, piece.end()));
+      if (good == live || (piece.in_place && !piece.failed)) continue;
+      result.withheld = true;
+      const std::uint64_t dirty =
+          buffer_.redirty(inode, segment, first + good, first + live, piece.is_new());
+      if (!piece.is_new()) continue;
+      retried.push_back(on_device(good, live));
+      superseded += live - good - dirty;
+    }
+  }
+  if (!truncated.empty()) ledger_.abandon(truncated);
+  if (!retried.empty()) ledger_.unallocate(inode, retried);
+  ledger_.release(inode, superseded);
+  return result;
+}
+
+void WriteSetCommitter::finish(const InodeRef& inode, WriteSet& set) {
+  cache_.keep_edges(inode, set);
+  buffer_.end_write_set(inode, set);
+}
+
+}  // namespace etcfs::fs

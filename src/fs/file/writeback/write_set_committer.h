@@ -1,0 +1,54 @@
+// WriteSetCommitter ends a write set after the device flush. It commits the blocks that are durable
+// and leave a valid file, and makes the others dirty again.
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "fs/file/buffer/write_buffer.h"
+#include "fs/file/device/read_cache.h"
+#include "fs/file/extents/extent_store.h"
+
+namespace etcfs::fs {
+
+// How much of a write set can be committed.
+struct CommitBounds {
+  bool failed = false;                       // a block that the file still needs was not written
+  bool truncates = false;                    // the commit includes the pending truncate
+  bool tail_failed = false;                  // the partial block at old_size was not rewritten
+  std::uint64_t old_size = 0, new_size = 0;  // old_size is after the truncate
+  std::uint64_t end_block = 0;               // blocks from here on must wait
+
+  static CommitBounds of(const InodeState& inode, const WriteSet& set);
+};
+
+// Records an error for the next flush, and delays background writeback of the file.
+void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay);
+
+class WriteSetCommitter {
+ public:
+  WriteSetCommitter(ExtentStore& extents, WriteBuffer& buffer, ReservationLedger& ledger,
+                    ReadCache& cache)
+      : extents_(extents), buffer_(buffer), ledger_(ledger), cache_(cache) {}
+
+  // Both destroy the set, which is the file's oldest. The caller holds the file's publish_turn.
+  // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
+  Result<void> commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age);
+  void abort(const InodeRef& inode, WriteSet& set);  // commits nothing
+
+ private:
+  struct Split {
+    std::vector<MapChange> changes;
+    bool withheld = false;  // some data must be written again
+  };
+
+  Split split(InodeState& inode, const WriteSet& set, std::uint64_t end_block);
+  void finish(const InodeRef& inode, WriteSet& set);
+
+  ExtentStore& extents_;
+  WriteBuffer& buffer_;
+  ReservationLedger& ledger_;
+  ReadCache& cache_;
+};
+
+}  // namespace etcfs::fs
