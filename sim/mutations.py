@@ -95,14 +95,15 @@ MUTATIONS = [
     ("no grace for writes in place", "src/cluster/locks/stale_records.cc",
      "    if (expires <= now) continue;\n",
      "    continue;\n"),
-    ("overwritten without a mark", "src/fs/file/write_back.cc",
-     "  if (!d.mark_in_place || d.overwrite != meta::Overwrite::kInPlace) return;\n",
-     "  return;\n"),
-    ("moved blocks free before they are published", "src/fs/file/relocate.cc",
-     "    this->buffer.add_relocated(",
-     "    meta::Step early;\n"
-     "    d.space.release(early, std::vector<block::DeviceRange>{{run.device_block, run.blocks}});\n"
-     "    (void)d.stream.append(std::move(early));\n    this->buffer.add_relocated("),
+    ("overwritten without a mark", "src/fs/file/writeback/writeback.cc",
+     "  if (files.empty() || !options_.mark_in_place) return true;\n", "  return true;\n"),
+    ("moved blocks free before they are published", "src/fs/file/writeback/writeback.cc",
+     "    for (auto& [first, segment] : job.set->segments) {\n",
+     "    for (auto& [first, segment] : job.set->segments) {\n"
+     "      const MapRun old = published_at(*job.inode, first, segment.end());\n"
+     "      if (meta::Step early; segment.relocated && old.kind == MapRun::Kind::kData) {\n"
+     "        space_.release(early, std::vector<block::DeviceRange>{{old.device_block, old.blocks}});\n"
+     "        (void)stream_.append(std::move(early));\n      }\n"),
     ("the kernel is not taught a size", "src/fs/core/pages.cc",
      "  const bool known = d.kernel.teach_size(ino, inode->size, now() + kForTaught);\n",
      "  const bool known = true;\n"),

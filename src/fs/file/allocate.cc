@@ -69,7 +69,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
 Result<void> FileIo::Impl::publish_cut(const InodeRef& inode) {
   while (inode->data->cut != kNoCut) {
     if (inode->gone) return Reason::kStale;
-    if (auto r = flush_once(inode, false); !r && r.error() != Reason::kRetry) return r;
+    ETCFS_CHECK(writeback.write_once(inode));
   }
   return {};
 }
@@ -108,7 +108,7 @@ Result<void> FileIo::Impl::take_turns(const InodeRef& inode, const Allocation& a
     if (reserved) continue;
     if (reserved.error() != Reason::kNoSpace) return reserved;
     // Dirty blocks that are to be zeroed need no second reservation once they are written back.
-    if (auto r = flush_once(inode, false); !r && r.error() != Reason::kRetry) return r;
+    ETCFS_CHECK(writeback.write_once(inode));
     if (needed() >= need) return reserved;
   }
 }

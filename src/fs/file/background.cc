@@ -11,7 +11,7 @@ namespace etcfs::fs {
 
 void FileIo::Impl::start() {
   d.space.set_writer([this] { hurry(); },
-                     [this](block::DeviceRange range) { return overwriting(range); },
+                     [this](block::DeviceRange range) { return writeback.will_overwrite(range); },
                      [this] { return buffer.has_pending_truncate(); });
   for (unsigned i = 0; i < kWriterFibers; ++i) fibers.get().spawn([this] { background(); });
 }
@@ -26,27 +26,6 @@ void FileIo::Impl::stop() {
 void FileIo::Impl::hurry() {
   hurry_until = rt::now() + 20ms;
   if (!buffer.dirty_files().empty()) work.notify_all();
-}
-
-// Bytes without a reservation are to be written there: over published ones, or into blocks that the
-// file has reserved.
-bool FileIo::Impl::overwriting(block::DeviceRange range) const {
-  // If the device fails they are dirty again, and belong there.
-  const auto going_there = [&](const WriteSet* set) {
-    for (const auto& [first, s] : set->segments)
-      for (const Piece& p : s.pieces)
-        if (!p.is_new() && p.device_block < range.end() && range.block < p.device_block + p.blocks)
-          return true;
-    return false;
-  };
-  if (std::any_of(buffer.write_sets().begin(), buffer.write_sets().end(), going_there)) return true;
-  return std::any_of(buffer.dirty_files().begin(), buffer.dirty_files().end(),
-                     [&](const InodeRef& inode) {
-                       const SegmentMap& dirty = inode->data->dirty;
-                       return std::any_of(dirty.begin(), dirty.end(), [&](const auto& item) {
-                         return policy.relies_on(*inode, item.second, range);
-                       });
-                     });
 }
 
 void FileIo::Impl::background() {
@@ -104,9 +83,7 @@ bool FileIo::Impl::pick_one(const InodeRef& inode, const Family* family, std::ve
   const bool pins = !family && pin;
   if (pins && !pin(*inode)) return false;
   parts.emplace_back(inode);
-  parts.back().pinned = pins;
-  parts.back().write_turn = std::unique_lock(data.write_turn, std::try_to_lock);
-  ETCFS_ASSERT(parts.back().write_turn.owns_lock());
+
   return true;
 }
 
@@ -130,24 +107,25 @@ std::vector<FileIo::Impl::Part> FileIo::Impl::pick_urgent() {
   return parts;
 }
 
-void FileIo::Impl::run_background(std::vector<Part> parts, bool data_only) {
+void FileIo::Impl::run_background(std::vector<Part> parts, bool data_only, bool pinned) {
+  if (!pinned) return writeback.run_round(parts, round_bytes(), data_only);
   struct Unpin {
     Impl& io;
     std::vector<Part>& parts;
     ~Unpin() {
       for (Part& p : parts)
-        if (p.pinned && io.unpin) io.unpin(*p.inode);
+        if (io.unpin) io.unpin(*p.inode);
     }
   } unpin_all{*this, parts};
-  write_back(parts, {.most_bytes = round_bytes(), .data_only = data_only});
+  writeback.run_round(parts, round_bytes(), data_only);
 }
 
 // Blocks until everything that was dirty at the call is in appended steps.
 Result<void> FileIo::Impl::sync_all() {
-  const std::uint64_t before = next_round;
+  const std::uint64_t before = writeback.next_round();
   const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
   Result<void> result = sync_listed([](const FileData&) { return true; });
-  round_ended.wait([&] { return rounds.empty() || *rounds.begin() >= before; });
+  writeback.wait_for_rounds_before(before);
   // What these could not write is dirty again, also where something else of the file went out
   // since.
   const auto again = sync_listed([](const FileData& data) { return data.failed_total > 0; });
@@ -178,7 +156,7 @@ Result<void> FileIo::Impl::sync_listed(const std::function<bool(const FileData&)
       else
         pinned.inodes.push_back(todo[i]);
     }
-    if (auto r = flush_many(pinned.inodes, false); !r && result) result = r;
+    if (auto r = writeback.flush_many(pinned.inodes); !r && result) result = r;
   }
   for (const InodeRef& inode : others)
     for (int tries = 0; !inode->gone && needs_flush(*inode); ++tries) {

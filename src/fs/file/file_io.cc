@@ -29,8 +29,7 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
   };
   while (!enough()) {
     if (d.stream.fenced()) return Reason::kFenced;
-    if (io.consecutive_failures() >= kFailuresUntilRefusal) return Reason::kIo;
-    if (space_failures >= kFailuresUntilRefusal) return Reason::kNoSpace;
+    ETCFS_CHECK(writeback.health());
     const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
     work.notify_all();
     if (buffer.wait_for_progress(rt::now() + 50ms, enough)) continue;
@@ -38,7 +37,7 @@ Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_
     const bool closed = pin && !pin(*inode);  // then the release waits for this caller
     if (!closed && unpin) unpin(*inode);
     std::vector<Part> parts = pick(true, closed ? &family : nullptr);
-    if (!parts.empty()) run_background(std::move(parts), false);
+    if (!parts.empty()) run_background(std::move(parts), false, !closed);
   }
   return {};
 }
@@ -73,11 +72,11 @@ Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
   return impl_->allocate(inode, asked);
 }
 Result<void> FileIo::flush(const InodeRef& inode, bool data_only) {
-  return impl_->flush(inode, data_only);
+  return impl_->writeback.flush(inode, data_only);
 }
 void FileIo::begin_write_back(const InodeRef& inode) { impl_->begin_write_back(inode); }
 Result<void> FileIo::flush_many(std::span<const InodeRef> inodes) {
-  return impl_->flush_many(inodes, false);
+  return impl_->writeback.flush_many(inodes);
 }
 Result<void> FileIo::sync_all() { return impl_->sync_all(); }
 

@@ -27,6 +27,7 @@
 #include "fs/file/space_admission.h"
 #include "fs/file/writeback/block_placer.h"
 #include "fs/file/writeback/write_set_committer.h"
+#include "fs/file/writeback/writeback.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -36,9 +37,9 @@ inline constexpr std::size_t kRoundFiles = 2000;
 // A file with this much to write is being streamed: its write-back begins at once, so that it keeps
 // pace with the writer and few buffers, lately used, carry it.
 inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
-inline constexpr unsigned kWriterFibers = 2;          // one writes while the other flushes
-inline constexpr unsigned kFailuresUntilRefusal = 5;  // then write() no longer waits for room
-inline constexpr Nanos kNoSpaceRetry = std::chrono::milliseconds(200);
+inline constexpr unsigned kWriterFibers = 2;  // one writes while the other flushes
+
+inline constexpr int kTimesAgeFactor = 10;
 
 struct FileIo::Impl {
   explicit Impl(Deps deps) : d(std::move(deps)) {}
@@ -69,7 +70,6 @@ struct FileIo::Impl {
   std::optional<std::uint64_t> missing_edge(InodeState& inode, const WritePlan& plan);
   std::optional<std::uint64_t> gap_block(const InodeState& inode, std::uint64_t new_size) const;
   std::uint64_t to_reserve(const InodeState& inode, std::uint64_t first, std::uint64_t end) const;
-  bool claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   bool take_buffer(InodeState& inode, WritePlan& plan, block::Buffer& buffer);
   void fill_old(InodeState& inode, const WritePlan& plan, std::uint64_t block, std::byte* into);
   void take_bytes(InodeState& inode, WritePlan& plan, std::span<const std::byte> data);
@@ -111,30 +111,7 @@ struct FileIo::Impl {
   Result<void> zero_bytes(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
 
   // --- write-back (write_back.cc)
-  struct Part {  // one file in one write-back; its turns are given up in reverse order
-    explicit Part(const InodeRef& ref) : inode(ref), data(ref) {}
-    InodeRef inode;
-    DataUse data;
-    std::unique_lock<rt::Mutex> write_turn, publish_turn;
-    WriteSet* set = nullptr;
-    Result<void> result;
-    bool pinned = false;
-  };
-  struct RoundOptions {
-    std::uint64_t most_bytes = UINT64_MAX;  // of one file
-    bool data_only = false;
-  };
-  // The parts hold their write turns. Results are in the parts.
-  void write_back(std::vector<Part>& parts, RoundOptions options);
-  Result<void> reserve_missing(Part& part);
-  void take_dirty(Part& part, std::uint64_t most_bytes);
-  void mark_in_place(const std::vector<Part>& parts, std::vector<BlockIo::Write>& ios);
-  Result<void> flush(const InodeRef& inode, bool data_only);
-  Result<void> flush_many(std::span<const InodeRef> inodes, bool data_only);
-  Result<void> flush_once(const InodeRef& inode, bool data_only);
-
-  // --- publication (publish.cc): after the flush, in the publish turn
-  void publish(Part& part, bool data_only);
+  using Part = Writeback::Job;
 
   // --- background (background.cc)
   void start();
@@ -145,14 +122,13 @@ struct FileIo::Impl {
   // What is dirty should go out before its time.
   bool urgent() const { return buffer.half_full() || rt::now() < hurry_until; }
   void hurry();
-  bool overwriting(block::DeviceRange range) const;
   // Parts in their write turn, pinned; of that family only (and not pinned) when given.
   std::vector<Part> pick(bool urgent, const Family* family);
   // Takes the file's write turn, and its pin unless it is of `family`; false: not now.
   bool pick_one(const InodeRef& inode, const Family* family, std::vector<Part>& parts);
   void begin_write_back(const InodeRef& inode);
   std::vector<Part> pick_urgent();
-  void run_background(std::vector<Part> parts, bool data_only);
+  void run_background(std::vector<Part> parts, bool data_only, bool pinned = true);
   Result<void> sync_all();
   Result<void> sync_listed(const std::function<bool(const FileData&)>& wanted);
 
@@ -174,21 +150,18 @@ struct FileIo::Impl {
       d.space, [this](const SpaceAdmission::Writers& writers) { return flush_for_space(writers); }};
   rt::Condition work;
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
-  BlockPlacer placer{policy, ledger};
-  WriteSetCommitter committer{extents, buffer, ledger, cache};
+  Writeback writeback{d.stream, d.space, extents,
+                      policy,   ledger,  buffer,
+                      io,       cache,   {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
 
   // state
   std::function<bool(InodeState&)> pin;
   std::function<void(InodeState&)> unpin;
 
   std::deque<InodeRef> urgent_files;  // their write-back should begin at once; data->urgent
-  std::set<std::uint64_t> rounds;     // background write-backs under way
-  std::uint64_t next_round = 1;
-  unsigned space_failures = 0;  // reservations of write-backs in a row that failed
 
   Time hurry_until{};  // others wait for what we have reserved
   bool stopping = false;
-  rt::Condition round_ended;
 };
 
 }  // namespace etcfs::fs

@@ -46,8 +46,9 @@ Result<std::uint64_t> FileIo::Impl::relocate(const InodeRef& inode, std::uint64_
     if (!taken || *taken == 0) break;
     moved += *taken;
   }
-  if (moved > 0) (void)flush_once(inode, false);  // what fails is tried again, like any write-back
-  fragmented.forget(inode->ino);  // that was us; free space may be in no larger pieces
+  if (moved > 0)
+    (void)writeback.write_once(inode);  // what fails is tried again, like any write-back
+  fragmented.forget(inode->ino);        // that was us; free space may be in no larger pieces
   return moved;
 }
 

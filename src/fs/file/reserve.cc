@@ -45,12 +45,12 @@ Result<void> FileIo::Impl::flush_for_space(const SpaceAdmission::Writers& writer
     }
     // A lock release keeps background writeback out of this family and waits for the writer.
     const Family family = file->ino.family();
-    if (auto parts = pick(true, &family); !parts.empty()) run_background(std::move(parts), false);
+    if (auto parts = pick(true, &family); !parts.empty())
+      run_background(std::move(parts), false, false);
   }
-  if (auto own = flush_once(files.front(), false); !own && own.error() != Reason::kRetry)
-    return own;
-  const std::uint64_t before = next_round;
-  round_ended.wait([&] { return rounds.empty() || *rounds.begin() >= before; });
+  ETCFS_CHECK(writeback.write_once(files.front()));
+  const std::uint64_t before = writeback.next_round();
+  writeback.wait_for_rounds_before(before);
   return d.stream.sync();
 }
 

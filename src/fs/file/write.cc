@@ -45,7 +45,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
 // there are is known when they have been written back. The caller holds the file's lock.
 Result<void> FileIo::Impl::room_far_out(const InodeRef& inode, std::uint64_t end) {
   if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMaxFarExtents) return {};
-  if (auto own = flush_once(inode, false); !own && own.error() != Reason::kRetry) return own;
+  ETCFS_CHECK(writeback.write_once(inode));
   if (far_extents(*inode) >= kMaxFarExtents) return Reason::kFileTooBig;
   return {};
 }
@@ -135,13 +135,6 @@ std::uint64_t FileIo::Impl::to_reserve(const InodeState& inode, std::uint64_t fi
     b += run.blocks;
   }
   return n;
-}
-
-// Blocks that the file has reserved in arenas that are nobody's: takes those over. True: some can
-// be written now that could not before. Blocks.
-bool FileIo::Impl::claim_reserved(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  const auto ranges = policy.writable_by_owner(inode, first, end);
-  return !ranges.empty() && d.space.take_over(ranges).value_or(false);
 }
 
 // Whole blocks of which none is dirty yet, and as many as make the buffer worth keeping: they

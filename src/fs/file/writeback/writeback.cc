@@ -1,0 +1,235 @@
+#include "fs/file/writeback/writeback.h"
+
+#include <algorithm>
+
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kNoSpaceRetryDelay = 200ms;
+constexpr unsigned kMaxConsecutiveFailures = 5;
+constexpr unsigned kMaxUnlockedRounds = 16;  // of one flush
+constexpr std::size_t kCommitsPerYield = 64;
+
+bool must_retry(const Result<void>& result) { return !result && result.error() == Reason::kRetry; }
+
+}  // namespace
+
+void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only) {
+  const struct Running {
+    Writeback& self;
+    std::uint64_t round;
+    ~Running() {
+      self.running_rounds_.erase(round);
+      self.round_ended_.notify_all();
+    }
+  } running{*this, next_round_++};
+  running_rounds_.insert(running.round);
+
+  for (Job& job : jobs) job.result = reserve_missing(job.inode);
+  ensure_backed(jobs);
+  const std::uint64_t failed_flushes = io_.failed_flushes();
+  const BlockIo::Durability durability = write(jobs, max_file_bytes);
+  for (Job& job : jobs) {
+    job.publish_turn = std::unique_lock(job.data->publish_turn);
+    job.write_turn.unlock();
+  }
+  if (durability == BlockIo::Durability::kNeedsFlush && !io_.flush(failed_flushes)) {
+    for (Job& job : jobs)
+      if (job.set) job.set->fail_all();
+  }
+  std::size_t committed = 0;
+  for (Job& job : jobs) {
+    if (job.set) commit(job, data_only);
+    job.publish_turn.unlock();
+    if (++committed % kCommitsPerYield == 0) rt::yield();
+  }
+}
+
+const Segment* Writeback::first_unreserved(const InodeState& inode) const {
+  for (const auto& [first, segment] : inode.data->dirty)
+    if (policy_.lacks_reservation(inode, segment)) return &segment;
+  return nullptr;
+}
+
+// A segment that can no longer be written in place gets its arena back, or else a reservation.
+Result<void> Writeback::reserve_missing(const InodeRef& inode) {
+  ETCFS_CHECK(extents_.load(inode));
+  while (const Segment* unreserved = first_unreserved(*inode)) {
+    const std::uint64_t first = unreserved->first, blocks = unreserved->blocks;
+    const auto ranges = policy_.writable_by_owner(*inode, first, first + blocks);
+    if (!ranges.empty() && space_.take_over(ranges).value_or(false)) continue;
+    SpaceReservation reservation(ledger_, *inode);
+    if (const auto reserved = ledger_.reserve_for_redirect(reservation, blocks); !reserved) {
+      record_writeback_failure(*inode->data, reserved.error(), kNoSpaceRetryDelay);
+      ++space_failures_;
+      return reserved;
+    }
+    space_failures_ = 0;
+    // The segment may have been truncated or extended meanwhile.
+    Segment* segment = find_segment(inode->data->dirty, first);
+    if (!segment || segment->first != first || segment->reserved || segment->blocks > blocks)
+      continue;
+    segment->reserved = true;
+    reservation.hand_over(segment->blocks);
+  }
+  return {};
+}
+
+// If lost reservations cannot be replaced, the jobs that would allocate fail and stay dirty.
+void Writeback::ensure_backed(std::span<Job> jobs) {
+  const auto allocates = [](const Job& job) {
+    return job.result && std::any_of(job.data->dirty.begin(), job.data->dirty.end(),
+                                     [](const auto& item) { return item.second.reserved; });
+  };
+  Result<void> backed;
+  if (!ledger_.surely_backed() && std::any_of(jobs.begin(), jobs.end(), allocates))
+    backed = ledger_.ensure_backed();
+  if (backed) {
+    const auto recovers = [](const Job& job) { return job.result && job.data->failures > 0; };
+    if (std::any_of(jobs.begin(), jobs.end(), recovers)) space_failures_ = 0;
+    return;
+  }
+  ++space_failures_;
+  for (Job& job : jobs) {
+    if (!allocates(job)) continue;
+    record_writeback_failure(*job.data, backed.error(), kNoSpaceRetryDelay);
+    job.result = backed;
+  }
+}
+
+void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
+  InodeState& inode = *job.inode;
+  if (!job.result || inode.gone || !needs_flush(inode)) return;
+  if (first_unreserved(inode)) {  // reserve_missing() has blocked for another job
+    job.result = Reason::kRetry;
+    return;
+  }
+  job.set = &buffer_.begin_write_set(job.inode, max_bytes,
+                                     [&](WriteSet& set) { placer_.place(inode, set); });
+}
+
+// Nothing blocks before all blocks are allocated.
+BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file_bytes) {
+  // The guard also keeps the arenas of in-place writes on this node. It must end before the commit,
+  // which may wait for space that the guard withholds.
+  const auto guard = io_.prevent_reuse();
+  std::vector<BlockIo::Write> writes;
+  std::vector<Ino> overwritten;
+  for (Job& job : jobs) {
+    begin_write_set(job, max_file_bytes);
+    if (!job.set) continue;
+    bool in_place = false;
+    for (auto& [first, segment] : job.set->segments) {
+      for (Piece& piece : segment.pieces) {
+        const std::span bytes(segment.at(first + piece.offset),
+                              std::size_t{piece.blocks} << kBlockShift);
+        writes.push_back({piece.device_block, bytes, piece.in_place, &piece.failed});
+        in_place = in_place || piece.in_place;
+      }
+    }
+    if (in_place) overwritten.push_back(job.inode->ino);
+  }
+  if (!mark_in_place(overwritten)) {
+    for (const BlockIo::Write& write : writes) *write.failed = write.in_place;
+    std::erase_if(writes, [](const BlockIo::Write& write) { return write.in_place; });
+  }
+  return io_.write(std::move(writes));
+}
+
+// If this node dies, the next holder of these files must know that writes may still arrive.
+bool Writeback::mark_in_place(std::span<const Ino> files) const {
+  if (files.empty() || !options_.mark_in_place) return true;
+  return options_.mark_in_place(files).has_value();
+}
+
+void Writeback::commit(Job& job, bool data_only) {
+  WriteSet& set = *std::exchange(job.set, nullptr);
+  job.result = stream_.wait_room();
+  if (!job.result) return committer_.abort(job.inode, set);
+  job.result =
+      committer_.commit(job.inode, set, data_only ? options_.data_only_times_age : Nanos(0));
+}
+
+// --- Flush
+
+Result<void> Writeback::run_single(const InodeRef& inode, bool data_only) {
+  Job job(inode);
+  run_round({&job, 1}, UINT64_MAX, data_only);
+  return job.result;
+}
+
+Result<void> Writeback::write_once(const InodeRef& inode) {
+  const Result<void> result = run_single(inode, false);
+  return must_retry(result) ? Result<void>() : result;
+}
+
+// A concurrent truncate drops data from the round, and the older data must not survive in its
+// place. The flush then repeats, and finally takes the file's lock to keep truncates out.
+Result<void> Writeback::flush(const InodeRef& inode, bool data_only) {
+  const bool dirty = data_only ? has_uncommitted_data(*inode) : needs_flush(*inode);
+  if (!dirty && !(inode->data && inode->data->error)) return {};
+  const DataUse data(inode);
+  const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
+  const std::uint64_t failed_before = data->failed_total;
+  Result<void> result = Reason::kRetry;
+  for (unsigned rounds = 0; must_retry(result); ++rounds) {
+    std::unique_lock lock(data->lock, std::defer_lock);
+    if (rounds >= kMaxUnlockedRounds) lock.lock();
+    result = run_single(inode, data_only);
+  }
+  if (data->error) return *std::exchange(data->error, std::nullopt);
+  // Another caller may have consumed the error of a round that this one waited for.
+  if (result && data->failed_total != failed_before) return Reason::kIo;
+  return result;
+}
+
+Result<void> Writeback::flush_many(std::span<const InodeRef> inodes) {
+  std::vector<InodeRef> files;
+  for (const InodeRef& inode : inodes)
+    if (needs_flush(*inode)) files.push_back(inode);
+  // Inode order is the lock order.
+  std::sort(files.begin(), files.end(),
+            [](const InodeRef& a, const InodeRef& b) { return a->ino < b->ino; });
+  files.erase(std::unique(files.begin(), files.end()), files.end());
+  Result<void> result;
+  for (auto next = files.begin(); next != files.end();) {
+    std::vector<Job> jobs;
+    while (next != files.end() && jobs.size() < kMaxRoundFiles) jobs.emplace_back(*next++);
+    run_round(jobs, UINT64_MAX, false);
+    for (Job& job : jobs) {
+      if (must_retry(job.result)) job.result = flush(job.inode, false);
+      if (result) result = job.result;
+    }
+  }
+  return result;
+}
+
+// --- State
+
+void Writeback::wait_for_rounds_before(std::uint64_t round) {
+  round_ended_.wait([&] { return running_rounds_.empty() || *running_rounds_.begin() >= round; });
+}
+
+Result<void> Writeback::health() const {
+  if (io_.consecutive_failures() >= kMaxConsecutiveFailures) return Reason::kIo;
+  if (space_failures_ >= kMaxConsecutiveFailures) return Reason::kNoSpace;
+  return {};
+}
+
+bool Writeback::will_overwrite(block::DeviceRange range) const {
+  // Write sets count until they end, because a failed flush makes their data dirty again.
+  for (const WriteSet* set : buffer_.write_sets())
+    for (const auto& [first, segment] : set->segments)
+      for (const Piece& piece : segment.pieces)
+        if (!piece.is_new() && piece.device_block < range.end() &&
+            range.block < piece.device_block + piece.blocks)
+          return true;
+  for (const InodeRef& inode : buffer_.dirty_files())
+    for (const auto& [first, segment] : inode->data->dirty)
+      if (policy_.relies_on(*inode, segment, range)) return true;
+  return false;
+}
+
+}  // namespace etcfs::fs

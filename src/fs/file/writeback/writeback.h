@@ -1,0 +1,92 @@
+// Writeback runs rounds over one or many files: allocate, write, flush the device once, and only
+// then commit each file's extents (I4).
+//
+// A round locks each file's write_turn and then its publish_turn, hand over hand. The next round
+// can therefore write while this one flushes, and commits keep their order. No holder of a
+// publish_turn waits for a write_turn.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <mutex>
+#include <set>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "fs/file/writeback/block_placer.h"
+#include "fs/file/writeback/write_set_committer.h"
+
+namespace etcfs::fs {
+
+class Writeback {
+ public:
+  static constexpr std::size_t kMaxRoundFiles = 2000;
+
+  struct Options {
+    Nanos data_only_times_age{0};  // a data-only round commits timestamps from this age on
+    std::function<Result<void>(std::span<const Ino>)> mark_in_place;  // see FileIo::Deps
+  };
+  // One file in one round. The constructor locks the write_turn, and blocks if that is held.
+  struct Job {
+    explicit Job(const InodeRef& file) : inode(file), data(file), write_turn(data->write_turn) {}
+    InodeRef inode;
+    DataUse data;
+    std::unique_lock<rt::Mutex> write_turn, publish_turn;
+    WriteSet* set = nullptr;
+    Result<void> result;
+  };
+
+  Writeback(meta::CommitStream& stream, block::Space& space, ExtentStore& extents,
+            const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
+            BlockIo& io, ReadCache& cache, Options options)
+      : stream_(stream),
+        space_(space),
+        extents_(extents),
+        policy_(policy),
+        ledger_(ledger),
+        buffer_(buffer),
+        io_(io),
+        placer_(policy, ledger),
+        committer_(extents, buffer, ledger, cache),
+        options_(std::move(options)) {}
+
+  // These functions block.
+  void run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only);
+  // Runs one round, which may leave data dirty. The caller may hold the file's lock.
+  Result<void> write_once(const InodeRef& inode);
+  Result<void> flush(const InodeRef& inode, bool data_only);  // see FileIo
+  Result<void> flush_many(std::span<const InodeRef> inodes);
+  void wait_for_rounds_before(std::uint64_t round);
+
+  std::uint64_t next_round() const { return next_round_; }
+  Result<void> health() const;  // kIo or kNoSpace after several such failures in a row
+  bool will_overwrite(block::DeviceRange range) const;  // in place, with buffered data
+
+ private:
+  Result<void> run_single(const InodeRef& inode, bool data_only);
+  const Segment* first_unreserved(const InodeState& inode) const;
+  Result<void> reserve_missing(const InodeRef& inode);
+  void ensure_backed(std::span<Job> jobs);
+  void begin_write_set(Job& job, std::uint64_t max_bytes);
+  BlockIo::Durability write(std::span<Job> jobs, std::uint64_t max_file_bytes);
+  bool mark_in_place(std::span<const Ino> files) const;
+  void commit(Job& job, bool data_only);
+
+  meta::CommitStream& stream_;
+  block::Space& space_;
+  ExtentStore& extents_;
+  const OverwritePolicy& policy_;
+  ReservationLedger& ledger_;
+  WriteBuffer& buffer_;
+  BlockIo& io_;
+  BlockPlacer placer_;
+  WriteSetCommitter committer_;
+  const Options options_;
+  std::set<std::uint64_t> running_rounds_;
+  std::uint64_t next_round_ = 1;
+  rt::Condition round_ended_;
+  unsigned space_failures_ = 0;  // consecutive
+};
+
+}  // namespace etcfs::fs
