@@ -18,34 +18,20 @@ FileIo::Impl::~Impl() {
   d.space.set_writer({}, {});
 }
 
-// Waits until `bytes` more may be dirty. Write-back makes room; where it may not touch the files of
-// the caller's family, because that is being released and the release waits for this caller, the
-// caller writes them back itself.
-Result<void> FileIo::Impl::wait_for_dirty_room(const InodeRef& inode, std::size_t bytes) {
-  const auto enough = [&] {
-    // Past the deadline nothing comes but what mappings had made dirty, and nothing may go out in
-    // place.
-    return buffer.has_room(bytes) || (d.deadline && rt::now() >= d.deadline());
-  };
-  while (!enough()) {
-    if (d.stream.fenced()) return Reason::kFenced;
-    ETCFS_CHECK(writeback.health());
-    const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-    work.notify_all();
-    if (buffer.wait_for_progress(rt::now() + 50ms, enough)) continue;
-    const Family family = inode->ino.family();
-    const bool closed = pin && !pin(*inode);  // then the release waits for this caller
-    if (!closed && unpin) unpin(*inode);
-    std::vector<Part> parts = pick(true, closed ? &family : nullptr);
-    if (!parts.empty()) run_background(std::move(parts), false, !closed);
-  }
-  return {};
-}
-
 FileIo::FileIo(Deps deps) : impl_(std::make_unique<Impl>(std::move(deps))) {}
 FileIo::~FileIo() = default;
-void FileIo::start() { impl_->start(); }
-void FileIo::stop() { impl_->stop(); }
+void FileIo::start() {
+  Impl& s = *impl_;
+  s.d.space.set_writer([&s] { s.scheduler.expedite_all(); },
+                       [&s](block::DeviceRange range) { return s.writeback.will_overwrite(range); },
+                       [&s] { return s.buffer.has_pending_truncate(); });
+  s.scheduler.start(s.fibers.get());
+}
+void FileIo::stop() {
+  impl_->extents.stop();
+  impl_->scheduler.stop();
+  impl_->fibers.wait();
+}
 
 Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
   return impl_->reader.read(inode, offset, size);
@@ -74,11 +60,11 @@ Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
 Result<void> FileIo::flush(const InodeRef& inode, bool data_only) {
   return impl_->writeback.flush(inode, data_only);
 }
-void FileIo::begin_write_back(const InodeRef& inode) { impl_->begin_write_back(inode); }
+void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite(inode); }
 Result<void> FileIo::flush_many(std::span<const InodeRef> inodes) {
   return impl_->writeback.flush_many(inodes);
 }
-Result<void> FileIo::sync_all() { return impl_->sync_all(); }
+Result<void> FileIo::sync_all() { return impl_->scheduler.sync_all(); }
 
 void FileIo::discard_unwritten(InodeState& inode) {
   if (!impl_->d.stream.fenced())  // that is reported by others
@@ -150,8 +136,7 @@ std::string FileIo::encode_record(const InodeState& inode) const {
 }
 std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
 void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin) {
-  impl_->pin = std::move(pin);
-  impl_->unpin = std::move(unpin);
+  impl_->scheduler.set_pin(std::move(pin), std::move(unpin));
 }
 
 std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }

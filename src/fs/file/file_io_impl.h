@@ -28,25 +28,20 @@
 #include "fs/file/writeback/block_placer.h"
 #include "fs/file/writeback/write_set_committer.h"
 #include "fs/file/writeback/writeback.h"
+#include "fs/file/writeback/writeback_scheduler.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
 
-inline constexpr std::uint64_t kRoundBytes = 64 * kMiB;  // of one background write-back, at most
-inline constexpr std::size_t kRoundFiles = 2000;
 // A file with this much to write is being streamed: its write-back begins at once, so that it keeps
 // pace with the writer and few buffers, lately used, carry it.
 inline constexpr std::uint64_t kStreamBytes = 32 * kMiB;
-inline constexpr unsigned kWriterFibers = 2;  // one writes while the other flushes
 
 inline constexpr int kTimesAgeFactor = 10;
 
 struct FileIo::Impl {
   explicit Impl(Deps deps) : d(std::move(deps)) {}
   ~Impl();
-
-  // --- files with something to flush (file_io.cc)
-  Result<void> wait_for_dirty_room(const InodeRef& inode, std::size_t bytes);
 
   // --- writing (write.cc)
   struct Edge {  // a block that is written in part, as it was before
@@ -78,7 +73,6 @@ struct FileIo::Impl {
   // --- reserving space (reserve.cc)
   SpaceDemand demand_of(const InodeState& inode, const WritePlan& plan) const;
   Result<void> reserve_for(const InodeRef& inode, WritePlan& plan, SpaceDemand demand);
-  Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
 
   // --- moving (relocate.cc)
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
@@ -110,28 +104,6 @@ struct FileIo::Impl {
   void change_map(const InodeRef& inode, const std::vector<MapChange>& changes);
   Result<void> zero_bytes(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
 
-  // --- write-back (write_back.cc)
-  using Part = Writeback::Job;
-
-  // --- background (background.cc)
-  void start();
-  void stop();
-  void background();
-  // What one background write-back takes of one file, and in all.
-  std::uint64_t round_bytes() const { return std::min(kRoundBytes, d.dirty_bytes / 4); }
-  // What is dirty should go out before its time.
-  bool urgent() const { return buffer.half_full() || rt::now() < hurry_until; }
-  void hurry();
-  // Parts in their write turn, pinned; of that family only (and not pinned) when given.
-  std::vector<Part> pick(bool urgent, const Family* family);
-  // Takes the file's write turn, and its pin unless it is of `family`; false: not now.
-  bool pick_one(const InodeRef& inode, const Family* family, std::vector<Part>& parts);
-  void begin_write_back(const InodeRef& inode);
-  std::vector<Part> pick_urgent();
-  void run_background(std::vector<Part> parts, bool data_only, bool pinned = true);
-  Result<void> sync_all();
-  Result<void> sync_listed(const std::function<bool(const FileData&)>& wanted);
-
   // set once
   Deps d;
 
@@ -146,22 +118,17 @@ struct FileIo::Impl {
   ReadCache cache{io, d.is_open};
   FileReader reader{extents, io, cache};
   OverwritePolicy policy{d.space, d.overwrite};
-  ReservationLedger ledger{
-      d.space, [this](const SpaceAdmission::Writers& writers) { return flush_for_space(writers); }};
+  ReservationLedger ledger{d.space, [this](const SpaceAdmission::Writers& writers) {
+                             return scheduler.flush_for_space(writers);
+                           }};
   rt::Condition work;
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
   Writeback writeback{d.stream, d.space, extents,
                       policy,   ledger,  buffer,
                       io,       cache,   {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
+  WritebackScheduler scheduler{d.stream, buffer, io, writeback, work, d.dirty_age};
 
   // state
-  std::function<bool(InodeState&)> pin;
-  std::function<void(InodeState&)> unpin;
-
-  std::deque<InodeRef> urgent_files;  // their write-back should begin at once; data->urgent
-
-  Time hurry_until{};  // others wait for what we have reserved
-  bool stopping = false;
 };
 
 }  // namespace etcfs::fs

@@ -32,28 +32,6 @@ Result<void> FileIo::Impl::reserve_for(const InodeRef& inode, WritePlan& plan, S
   return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : reserved;
 }
 
-// Commits dirty overwrites, which returns the blocks they replace to the free space. The writers
-// hold their files' locks and no writeback turn, so no writeback waits for them.
-Result<void> FileIo::Impl::flush_for_space(const SpaceAdmission::Writers& writers) {
-  const std::vector<InodeRef> files(writers.begin(), writers.end());
-  if (auto parts = pick(true, nullptr); !parts.empty()) run_background(std::move(parts), false);
-  for (const InodeRef& file : files) {
-    if (!pin || file->gone) continue;
-    if (pin(*file)) {
-      unpin(*file);
-      continue;
-    }
-    // A lock release keeps background writeback out of this family and waits for the writer.
-    const Family family = file->ino.family();
-    if (auto parts = pick(true, &family); !parts.empty())
-      run_background(std::move(parts), false, false);
-  }
-  ETCFS_CHECK(writeback.write_once(files.front()));
-  const std::uint64_t before = writeback.next_round();
-  writeback.wait_for_rounds_before(before);
-  return d.stream.sync();
-}
-
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {
   if (!impl_->extents.load(inode)) return;

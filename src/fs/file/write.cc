@@ -17,7 +17,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
                                           std::span<const std::byte> bytes, bool append,
                                           block::Buffer* buffer) {
   if (bytes.empty()) return append ? inode->size : offset;
-  ETCFS_CHECK(wait_for_dirty_room(inode, bytes.size()));
+  ETCFS_CHECK(scheduler.throttle(inode, bytes.size()));
   ETCFS_CHECK(extents.load(inode));
   DataUse data(inode);
   std::lock_guard lock(data->lock);
@@ -37,7 +37,7 @@ Result<std::uint64_t> FileIo::Impl::write(const InodeRef& inode, std::uint64_t o
   if (!buffer || !take_buffer(*inode, plan, *buffer)) take_bytes(*inode, plan, bytes);
   inode->size = std::max(inode->size, plan.end);
   this->buffer.touch(inode);
-  if (data->dirty_blocks * kBlockBytes >= kStreamBytes) begin_write_back(inode);
+  if (data->dirty_blocks * kBlockBytes >= kStreamBytes) scheduler.expedite(inode);
   return offset;
 }
 

@@ -1,0 +1,219 @@
+#include "fs/file/writeback/writeback_scheduler.h"
+
+#include <algorithm>
+
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr unsigned kBackgroundFibers = 2;  // one writes while the other flushes
+constexpr std::uint64_t kMaxRoundBytes = 64 * kMiB;
+constexpr Nanos kExpediteTime = 20ms;
+constexpr Nanos kBusyPollInterval = 10ms;
+constexpr Nanos kStallTimeout = 50ms;     // then a throttled writer runs a round itself
+constexpr int kMaxReleasePolls = 10'000;  // of 1 ms each
+
+bool can_start(const FileData& data) {
+  return data.retry_at <= rt::now() && !data.write_turn.locked();
+}
+
+}  // namespace
+
+void WritebackScheduler::start(rt::Group& fibers) {
+  for (unsigned i = 0; i < kBackgroundFibers; ++i) fibers.spawn([this] { background(); });
+}
+
+void WritebackScheduler::stop() {
+  stopped_ = true;
+  work_.notify_all();
+}
+
+void WritebackScheduler::expedite(const InodeRef& inode) {
+  FileData* data = inode->data.get();
+  if (!data || data->urgent || data->write_turn.locked()) return;
+  data->urgent = true;
+  expedited_.push_back(inode);
+  work_.notify_one();
+}
+
+void WritebackScheduler::expedite_all() {
+  expedite_until_ = rt::now() + kExpediteTime;
+  if (!buffer_.dirty_files().empty()) work_.notify_all();
+}
+
+void WritebackScheduler::background() {
+  const auto& dirty = buffer_.dirty_files();
+  while (!stopped_) {
+    if (stream_.fenced()) {
+      work_.wait_until(rt::now() + 1s);
+      continue;
+    }
+    const Time soon = rt::now() + kBusyPollInterval;
+    Jobs jobs = pin_expedited();
+    const bool data_only = !jobs.empty();  // their timestamps can wait until they expire
+    if (jobs.empty()) jobs = pin_oldest(under_pressure() ? Age::kAny : Age::kExpired);
+    if (!jobs.empty()) {
+      if (!dirty.empty()) work_.notify_one();
+      run_and_unpin(std::move(jobs), data_only);
+    } else if (dirty.empty()) {
+      work_.wait([&] { return stopped_ || !dirty.empty(); });
+    } else {  // every file is too young, in another round, or being released
+      const Time due = dirty.front()->data->since + max_dirty_age_;
+      work_.wait_until(under_pressure() ? soon : std::max(due, soon));
+    }
+  }
+}
+
+// --- Choosing files
+
+std::uint64_t WritebackScheduler::round_bytes() const {
+  return std::min(kMaxRoundBytes, buffer_.limit_bytes() / 4);
+}
+
+WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
+    Age age, const std::function<bool(InodeState&)>& accept) {
+  Jobs jobs;
+  std::uint64_t bytes = 0;
+  const Time now = rt::now();
+  for (auto it = buffer_.dirty_files().begin(); it != buffer_.dirty_files().end();) {
+    const InodeRef inode = *it++;
+    if (age == Age::kExpired && inode->data->since + max_dirty_age_ > now) break;
+    if (inode->gone) {
+      buffer_.unlist(*inode);
+    } else if (can_start(*inode->data) && accept(*inode)) {
+      jobs.emplace_back(inode);
+      bytes += inode->data->dirty_blocks * kBlockBytes;
+      if (bytes >= round_bytes() || jobs.size() >= Writeback::kMaxRoundFiles) break;
+    }
+  }
+  // Inode order puts the files of a directory next to each other on the device.
+  std::sort(jobs.begin(), jobs.end(),
+            [](const auto& a, const auto& b) { return a.inode->ino < b.inode->ino; });
+  return jobs;
+}
+
+WritebackScheduler::Jobs WritebackScheduler::pin_oldest(Age age) {
+  return pick_oldest(age, [this](InodeState& inode) { return pin(inode); });
+}
+
+WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
+  Jobs jobs;
+  while (jobs.empty() && !expedited_.empty()) {
+    const InodeRef inode = std::move(expedited_.front());
+    expedited_.pop_front();
+    const DataUse data(inode);  // frees the FileData if only this queue has kept it
+    data->urgent = false;
+    if (data->listed && !inode->gone && can_start(*data) && pin(*inode)) jobs.emplace_back(inode);
+  }
+  return jobs;
+}
+
+void WritebackScheduler::run_and_unpin(Jobs jobs, bool data_only) {
+  const struct Pinned {
+    const WritebackScheduler& self;
+    const Jobs& jobs;
+    ~Pinned() {
+      for (const Writeback::Job& job : jobs) self.unpin(*job.inode);
+    }
+  } pinned{*this, jobs};
+  if (!jobs.empty()) writeback_.run_round(jobs, round_bytes(), data_only);
+}
+
+// --- Writers that wait
+
+bool WritebackScheduler::is_being_released(InodeState& inode) const {
+  if (!pin(inode)) return true;
+  unpin(inode);
+  return false;
+}
+
+// A lock release keeps background writeback out of its family, and waits for the family's writers.
+// A writer that waits for writeback must therefore run it, under its own pin.
+void WritebackScheduler::write_released_family(Family family) {
+  Jobs jobs =
+      pick_oldest(Age::kAny, [family](InodeState& inode) { return inode.ino.family() == family; });
+  if (!jobs.empty()) writeback_.run_round(jobs, round_bytes(), false);
+}
+
+Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_t bytes) {
+  // Without a lease, only mapped pages are still written, and in-place writeback cannot make room.
+  const auto may_write = [&] { return buffer_.has_room(bytes) || io_.lease_expired(); };
+  while (!may_write()) {
+    if (stream_.fenced()) return Reason::kFenced;
+    ETCFS_CHECK(writeback_.health());
+    const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
+    work_.notify_all();
+    if (buffer_.wait_for_progress(rt::now() + kStallTimeout, may_write)) continue;
+    if (is_being_released(*inode)) {
+      write_released_family(inode->ino.family());
+    } else {
+      run_and_unpin(pin_oldest(Age::kAny), false);
+    }
+  }
+  return {};
+}
+
+// Commits dirty overwrites, which frees the blocks that they replace. The writers hold their files'
+// locks and no write_turn, so no round waits for them.
+Result<void> WritebackScheduler::flush_for_space(const SpaceAdmission::Writers& writers) {
+  const std::vector<InodeRef> files(writers.begin(), writers.end());
+  run_and_unpin(pin_oldest(Age::kAny), false);
+  for (const InodeRef& file : files)
+    if (!file->gone && is_being_released(*file)) write_released_family(file->ino.family());
+  ETCFS_CHECK(writeback_.write_once(files.front()));
+  writeback_.wait_for_rounds_before(writeback_.next_round());
+  return stream_.sync();
+}
+
+// --- Sync
+
+Result<void> WritebackScheduler::sync_all() {
+  const auto& dirty = buffer_.dirty_files();
+  const std::uint64_t round = writeback_.next_round();
+  const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
+  const Result<void> first = sync_files({dirty.begin(), dirty.end()});
+  writeback_.wait_for_rounds_before(round);
+  // The data of a failed round is dirty again, even if a later round of its file has succeeded.
+  std::vector<InodeRef> failed;
+  for (const InodeRef& inode : dirty)
+    if (inode->data->failed_total > 0) failed.push_back(inode);
+  const Result<void> second = sync_files(failed);
+  const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace;
+  return retried ? second : first;
+}
+
+Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) {
+  struct Pinned {
+    const WritebackScheduler& self;
+    std::vector<InodeRef> files;
+    ~Pinned() {
+      for (const InodeRef& inode : files) self.unpin(*inode);
+    }
+  };
+  Result<void> result;
+  std::vector<InodeRef> being_released;
+  for (auto next = files.begin(); next != files.end();) {
+    Pinned pinned{*this, {}};
+    for (; next != files.end() && pinned.files.size() < Writeback::kMaxRoundFiles; ++next) {
+      InodeState& inode = **next;
+      if (!inode.gone && needs_flush(inode))
+        (pin(inode) ? pinned.files : being_released).push_back(*next);
+    }
+    const Result<void> flushed = writeback_.flush_many(pinned.files);
+    if (result) result = flushed;
+  }
+  for (const InodeRef& inode : being_released) ETCFS_CHECK(wait_until_clean(*inode));
+  return result;
+}
+
+Result<void> WritebackScheduler::wait_until_clean(const InodeState& inode) const {
+  for (int polls = 0; !inode.gone && needs_flush(inode); ++polls) {
+    if (stream_.fenced()) return Reason::kFenced;
+    if (polls == kMaxReleasePolls) return Reason::kTimeout;
+    rt::sleep_for(1ms);
+  }
+  return {};
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,85 @@
+// WritebackScheduler decides which files are written back and when: by age, under memory or space
+// pressure, and on sync. Small files share a round, and so their device requests and flush.
+//
+// It pins each file's lock for the round. The pin fails while the lock is being released; the
+// release then flushes the file itself.
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "fs/file/writeback/writeback.h"
+
+namespace etcfs::fs {
+
+class WritebackScheduler {
+ public:
+  using Pin = std::function<bool(InodeState&)>;
+  using Unpin = std::function<void(InodeState&)>;
+
+  // `work` is the condition that `buffer` notifies.
+  WritebackScheduler(meta::CommitStream& stream, WriteBuffer& buffer, const BlockIo& io,
+                     Writeback& writeback, rt::Condition& work, Nanos max_dirty_age)
+      : stream_(stream),
+        buffer_(buffer),
+        io_(io),
+        writeback_(writeback),
+        work_(work),
+        max_dirty_age_(max_dirty_age) {}
+
+  void set_pin(Pin pin, Unpin unpin) {
+    pin_ = std::move(pin);
+    unpin_ = std::move(unpin);
+  }
+  void start(rt::Group& fibers);
+  void stop();                           // the fibers end after their current round
+  void expedite(const InodeRef& inode);  // starts the file's writeback now
+  void expedite_all();                   // ignores the age of files for a short time
+
+  // These functions block.
+  // Waits until the buffer can take `bytes` more for this file, which the caller has pinned.
+  Result<void> throttle(const InodeRef& inode, std::size_t bytes) {
+    return buffer_.has_room(bytes) ? Result<void>() : wait_for_room(inode, bytes);
+  }
+  Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
+  Result<void> sync_all();
+
+ private:
+  using Jobs = std::vector<Writeback::Job>;
+  enum class Age { kExpired, kAny };
+
+  bool pin(InodeState& inode) const { return !pin_ || pin_(inode); }
+  void unpin(InodeState& inode) const {
+    if (unpin_) unpin_(inode);
+  }
+  bool is_being_released(InodeState& inode) const;
+  bool under_pressure() const { return buffer_.half_full() || rt::now() < expedite_until_; }
+  std::uint64_t round_bytes() const;
+  void background();
+  Jobs pick_oldest(Age age, const std::function<bool(InodeState&)>& accept);
+  Jobs pin_oldest(Age age);
+  Jobs pin_expedited();
+  void run_and_unpin(Jobs jobs, bool data_only);
+  void write_released_family(Family family);
+  Result<void> wait_for_room(const InodeRef& inode, std::size_t bytes);
+  Result<void> sync_files(const std::vector<InodeRef>& files);
+  Result<void> wait_until_clean(const InodeState& inode) const;
+
+  meta::CommitStream& stream_;
+  WriteBuffer& buffer_;
+  const BlockIo& io_;
+  Writeback& writeback_;
+  rt::Condition& work_;
+  const Nanos max_dirty_age_;
+  Pin pin_;
+  Unpin unpin_;
+  std::deque<InodeRef> expedited_;  // the files with FileData::urgent
+  Time expedite_until_{};
+  bool stopped_ = false;
+};
+
+}  // namespace etcfs::fs
