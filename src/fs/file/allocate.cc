@@ -39,7 +39,7 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
   DataUse data(inode);
   std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
-  ETCFS_CHECK(room_far_out(inode, end));
+  ETCFS_CHECK(writer.check_far_extents(inode, end));
   ETCFS_CHECK(publish_cut(inode));
   const Blocks touched{asked.offset >> kBlockShift, blocks_of(end)};
   Blocks whole{blocks_of(asked.offset), end >> kBlockShift};
@@ -54,11 +54,13 @@ Result<void> FileIo::Impl::allocate(const InodeRef& inode, const Allocation& ask
     if (asked.what != What::kPunch) ETCFS_CHECK(fill_holes(inode, touched, held));
   }
   if (asked.what != What::kReserve) {
-    ETCFS_CHECK(zero_bytes(inode, asked.offset, std::min(end, whole.first << kBlockShift)));
-    if (whole.first <= whole.end) ETCFS_CHECK(zero_bytes(inode, whole.end << kBlockShift, end));
+    ETCFS_CHECK(
+        writer.zero_within_block(inode, asked.offset, std::min(end, whole.first << kBlockShift)));
+    if (whole.first <= whole.end)
+      ETCFS_CHECK(writer.zero_within_block(inode, whole.end << kBlockShift, end));
   }
   if (!asked.keep_size && end > inode->size) {
-    ETCFS_CHECK(grow(inode, end));
+    ETCFS_CHECK(writer.grow(inode, end));
     inode->size = end;
   }
   buffer.touch(inode);
@@ -185,23 +187,6 @@ Result<void> FileIo::Impl::fill_holes(const InodeRef& inode, Blocks blocks,
 void FileIo::Impl::change_map(const InodeRef& inode, const std::vector<MapChange>& changes) {
   extents.remap(*inode, changes);
   buffer.touch(inode);
-}
-
-// Bytes within one block; where it has none they are zeros already.
-Result<void> FileIo::Impl::zero_bytes(const InodeRef& inode, std::uint64_t from, std::uint64_t to) {
-  to = std::min(to, inode->size);
-  if (from >= to) return {};
-  const std::uint64_t block = from >> kBlockShift;
-  if (placed_at(*inode, block, block + 1).kind != MapRun::Kind::kData) return {};
-  WritePlan plan(ledger, *inode);
-  plan.at = from;
-  plan.end = to;
-  plan.first = block;
-  plan.last = block + 1;
-
-  ETCFS_CHECK(prepare_write(inode, plan));
-  take_bytes(*inode, plan, std::span(kZeros).first(to - from));
-  return {};
 }
 
 }  // namespace etcfs::fs

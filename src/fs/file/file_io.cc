@@ -45,14 +45,14 @@ void FileIo::read_together(const InodeRef& wanted, std::span<const InodeRef> nex
 Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
                                     std::span<const std::byte> data, bool append,
                                     block::Buffer* buffer) {
-  return impl_->write(inode, offset, data, append, buffer);
+  return impl_->writer.write(inode, offset, data, append, buffer);
 }
 void FileIo::touch(const InodeRef& inode) {
   const DataUse data(inode);
   impl_->buffer.touch(inode);
 }
 Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
-  return impl_->truncate(inode, new_size);
+  return impl_->writer.truncate(inode, new_size);
 }
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
   return impl_->allocate(inode, asked);
@@ -142,5 +142,10 @@ void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(In
 std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
 
 void FileIo::keep(const InodeState& inode) { impl_->buffer.journal(inode); }
+
+void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
+                             std::span<const std::byte> data) {
+  impl_->writer.write_allocated(inode, offset, data);
+}
 
 }  // namespace etcfs::fs

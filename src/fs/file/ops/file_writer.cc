@@ -1,0 +1,301 @@
+#include "fs/file/ops/file_writer.h"
+
+#include <algorithm>
+#include <array>
+#include <cstring>
+#include <map>
+#include <mutex>
+#include <optional>
+
+#include "rt/cancel.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Writeback of a file with this much dirty data starts at once. It then keeps pace with the writer,
+// which reuses a few buffers that are still in the CPU's caches.
+constexpr std::uint64_t kStreamingBytes = 32 * kMiB;
+constexpr std::array<std::byte, kBlockBytes> kZeroBlock{};
+
+}  // namespace
+
+// The state of one write between its two phases. Growing a file is a write of no bytes.
+struct FileWriter::Plan {
+  Plan(ReservationLedger& ledger, InodeState& file, std::uint64_t from_byte, std::uint64_t to_byte)
+      : inode(file),
+        from(from_byte),
+        to(to_byte),
+        first(from >> kBlockShift),
+        end(from == to ? first : blocks_of(to)),
+        reservation(ledger, file) {}
+
+  bool has_bytes() const { return from < to; }
+  bool starts_in_block() const { return has_bytes() && from % kBlockBytes != 0; }
+  bool ends_in_block() const { return has_bytes() && to % kBlockBytes != 0; }
+  SpaceReservation* reservation_for(const MapRun& target) {
+    return target.kind == MapRun::Kind::kHole ? &reservation : nullptr;
+  }
+  std::optional<std::uint64_t> find_old_tail() const;
+  std::optional<std::uint64_t> next_block_to_read() const;
+  void copy_old_content(std::uint64_t block, std::byte* into) const;
+
+  const InodeState& inode;
+  const std::uint64_t from, to;    // bytes
+  const std::uint64_t first, end;  // blocks
+  // The block with the old end of the file, if it needs zeros and is outside [first, end).
+  std::optional<std::uint64_t> old_tail;
+  std::map<std::uint64_t, block::Buffer> read_blocks;
+  SpaceReservation reservation;
+};
+
+// Only a dirty block is known to hold zeros beyond the end of the file.
+std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
+  const std::uint64_t block = inode.size >> kBlockShift;
+  if (to <= inode.size || inode.size % kBlockBytes == 0 || (block >= first && block < end))
+    return std::nullopt;
+  if (find_segment(inode.data->dirty, block) ||
+      placed_at(inode, block, block + 1).kind != MapRun::Kind::kData)
+    return std::nullopt;
+  return block;
+}
+
+// A block that changes in part, and whose old content is only on the device.
+std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
+  const auto missing = [&](std::uint64_t block) {
+    if (block << kBlockShift >= inode.size || read_blocks.contains(block)) return false;
+    if (inode.data->memory_at(block, block + 1).data || inode.data->copy_of(block)) return false;
+    return published_at(inode, block, block + 1).kind == MapRun::Kind::kData;
+  };
+  if (starts_in_block() && missing(first)) return first;
+  if (ends_in_block() && to < inode.size && missing(end - 1)) return end - 1;
+  if (old_tail && missing(*old_tail)) return old_tail;
+  return std::nullopt;
+}
+
+// Copies the block as it was before this write, with zeros beyond the end of the file.
+void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) const {
+  std::size_t copied = 0;
+  if (const std::uint64_t start = block << kBlockShift; start < inode.size) {
+    const std::byte* old = inode.data->memory_at(block, block + 1, false).data;
+    if (!old)
+      old = read_blocks.contains(block) ? read_blocks.at(block).data() : inode.data->copy_of(block);
+    if (old) {
+      copied = std::min<std::uint64_t>(kBlockBytes, inode.size - start);
+      std::memcpy(into, old, copied);
+    }
+  }
+  std::memset(into + copied, 0, kBlockBytes - copied);
+}
+
+// --- Operations
+
+Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t offset,
+                                        std::span<const std::byte> bytes, bool append,
+                                        block::Buffer* buffer) {
+  if (bytes.empty()) return append ? inode->size : offset;
+  ETCFS_CHECK(scheduler_.throttle(inode, bytes.size()));
+  ETCFS_CHECK(extents_.load(inode));
+  const DataUse data(inode);
+  const std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
+  if (append) offset = inode->size;
+  if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
+  Plan plan(ledger_, *inode, offset, offset + bytes.size());
+  ETCFS_CHECK(check_far_extents(inode, plan.to));
+  ETCFS_CHECK(prepare(inode, plan));
+
+  rewrite_old_tail(*inode, plan);
+  if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
+  inode->size = std::max(inode->size, plan.to);
+  buffer_.touch(inode);
+  if (data->dirty_blocks * kBlockBytes >= kStreamingBytes) scheduler_.expedite(inode);
+  return offset;
+}
+
+void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
+                                 std::span<const std::byte> bytes) {
+  if (!extents_.load(inode)) return;
+  const DataUse data(inode);
+  const std::uint64_t end = offset + bytes.size();
+  for (std::uint64_t at = offset; at < end;) {
+    const std::uint64_t block = at >> kBlockShift;
+    const MapRun run = placed_at(*inode, block, blocks_of(end));
+    const std::uint64_t next = std::min(end, (block + run.blocks) << kBlockShift);
+    if (run.kind != MapRun::Kind::kHole &&
+        !write(inode, at, bytes.subspan(at - offset, next - at), false, nullptr))
+      return;
+    at = next;
+  }
+}
+
+Result<void> FileWriter::truncate(const InodeRef& inode, std::uint64_t new_size) {
+  if (new_size > kMaxFileBytes) return Reason::kFileTooBig;
+  ETCFS_CHECK(extents_.load(inode));
+  const DataUse data(inode);
+  const std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
+  if (new_size > inode->size) {
+    ETCFS_CHECK(grow(inode, new_size));
+  } else {  // an unchanged size still frees the blocks preallocated beyond it
+    buffer_.truncate(*inode, new_size);
+    inode->size = new_size;
+  }
+  buffer_.touch(inode);
+  return {};
+}
+
+Result<void> FileWriter::grow(const InodeRef& inode, std::uint64_t new_size) {
+  Plan plan(ledger_, *inode, new_size, new_size);
+  ETCFS_CHECK(prepare(inode, plan));
+  rewrite_old_tail(*inode, plan);
+  inode->size = new_size;
+  return {};
+}
+
+Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t from,
+                                           std::uint64_t to) {
+  to = std::min(to, inode->size);
+  if (from >= to) return {};
+  Plan plan(ledger_, *inode, from, to);
+  if (placed_at(*inode, plan.first, plan.end).kind != MapRun::Kind::kData) return {};
+  ETCFS_CHECK(prepare(inode, plan));
+  copy_bytes(*inode, plan, std::span(kZeroBlock).first(to - from));
+  return {};
+}
+
+// --- The phase that blocks
+
+std::size_t far_extents(const InodeState& inode) {
+  const Extents& extents = published(inode);
+  const auto is_near = [](const meta::Extent& e) { return e.file_block < kFarBlock; };
+  auto count = static_cast<std::size_t>(
+      extents.end() - std::partition_point(extents.begin(), extents.end(), is_near));
+  const auto add = [&](const SegmentMap& segments) {
+    for (auto it = segments.lower_bound(kFarBlock); it != segments.end(); ++it)
+      count += it->second.blocks;
+  };
+  add(inode.data->dirty);
+  for (const auto& set : inode.data->sets) add(set->segments);
+  return count;
+}
+
+Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t end) {
+  if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMaxFarExtents) return {};
+  ETCFS_CHECK(writeback_.write_once(inode));  // makes the count exact
+  if (far_extents(*inode) >= kMaxFarExtents) return Reason::kFileTooBig;
+  return {};
+}
+
+// Writeback changes the file while this blocks, so it repeats until nothing is missing.
+Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
+  while (true) {
+    plan.old_tail = plan.find_old_tail();
+    if (const auto block = plan.next_block_to_read()) {
+      block::Buffer& content = plan.read_blocks[*block] = block::Buffer::allocate(kBlockBytes);
+      ETCFS_CHECK(reader_.read_blocks(*inode, *block, *block + 1, content.data()));
+      continue;
+    }
+    const SpaceDemand demand = demand_of(*inode, plan);
+    if (demand.blocks <= plan.reservation.blocks()) return {};
+    if (plan.has_bytes() && metadata_full() &&
+        ExtentStore::needs_new_key(*inode, plan.first, plan.end)) {
+      // Preallocated blocks stay writable, whichever node owns their arena by now.
+      const bool preallocated =
+          published_at(*inode, plan.end - 1, plan.end).kind == MapRun::Kind::kUnwritten;
+      if (demand.growth > 0 || !preallocated) return Reason::kMetadataFull;
+    }
+    ETCFS_CHECK(reserve(inode, plan, demand));
+  }
+}
+
+std::uint64_t FileWriter::blocks_to_reserve(const InodeState& inode, std::uint64_t first,
+                                            std::uint64_t end) const {
+  std::uint64_t blocks = 0;
+  for (std::uint64_t b = first; b < end;) {
+    if (const Segment* segment = find_segment(inode.data->dirty, b)) {
+      b = segment->end();
+      continue;
+    }
+    const MapRun target = policy_.target(inode, b, next_segment(inode.data->dirty, b, end));
+    if (target.kind == MapRun::Kind::kHole) blocks += target.blocks;
+    b += target.blocks;
+  }
+  return blocks;
+}
+
+SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) const {
+  SpaceDemand demand{.blocks = blocks_to_reserve(inode, plan.first, plan.end)};
+  if (plan.old_tail) demand.blocks += blocks_to_reserve(inode, *plan.old_tail, *plan.old_tail + 1);
+  for (std::uint64_t b = plan.first; b < plan.end && demand.growth < demand.blocks;) {
+    const MapRun run = placed_at(inode, b, plan.end);
+    if (run.kind == MapRun::Kind::kHole) demand.growth += run.blocks;
+    b += run.blocks;
+  }
+  return demand;
+}
+
+// Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.
+Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand) {
+  const Result<void> admitted = ledger_.admit(plan.reservation, inode, demand);
+  if (admitted || admitted.error() != Reason::kNoSpace) return admitted;
+  if (demand.growth == 0) {
+    // Not even the reserve is left, but the owner of an arena needs no space to write in place.
+    auto ranges = policy_.writable_by_owner(*inode, plan.first, plan.end);
+    if (ranges.empty() && plan.old_tail)
+      ranges = policy_.writable_by_owner(*inode, *plan.old_tail, *plan.old_tail + 1);
+    if (!ranges.empty()) ETCFS_CHECK(space_.request_arenas(ranges));
+  }
+  return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : admitted;
+}
+
+// --- The phase that does not block
+
+void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
+  if (!plan.old_tail) return;
+  const std::uint64_t block = *plan.old_tail;
+  const MapRun target = policy_.target(inode, block, block + 1);
+  Segment& segment = buffer_.add_blocks(inode, block, 1, plan.reservation_for(target));
+  plan.copy_old_content(block, segment.at(block));
+  inode.data->forget_copies(block, block + 1);
+}
+
+// Makes the caller's buffer a segment, if the write fills at least half of it with whole blocks of
+// which none is dirty. Returns false if the data must be copied.
+bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer) {
+  FileData& data = *inode.data;
+  const std::uint64_t blocks = plan.end - plan.first;
+  if (plan.starts_in_block() || (plan.ends_in_block() && plan.to < inode.size)) return false;
+  if (blocks > kSegmentBlocks || 2 * blocks < buffer.size() >> kBlockShift) return false;
+  if (find_segment(data.dirty, plan.first) ||
+      next_segment(data.dirty, plan.first, plan.end) < plan.end)
+    return false;
+  const MapRun target = policy_.target(inode, plan.first, plan.end);
+  if (target.blocks < blocks) return false;
+  std::memset(buffer.data() + (plan.to - plan.from), 0, (plan.end << kBlockShift) - plan.to);
+  buffer_.add_buffer(inode, plan.first, blocks, std::move(buffer), plan.reservation_for(target));
+  data.forget_copies(plan.first, plan.end);
+  return true;
+}
+
+void FileWriter::copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes) {
+  FileData& data = *inode.data;
+  for (std::uint64_t b = plan.first; b < plan.end;) {
+    Segment* segment = find_segment(data.dirty, b);
+    if (!segment) {
+      const MapRun target = policy_.target(inode, b, next_segment(data.dirty, b, plan.end));
+      segment = &buffer_.add_blocks(inode, b, target.blocks, plan.reservation_for(target));
+      const std::uint64_t last = segment->end() - 1;
+      const bool head = b == plan.first && plan.starts_in_block();
+      const bool tail = last == plan.end - 1 && plan.ends_in_block();
+      if (head) plan.copy_old_content(b, segment->at(b));
+      if (tail && !(head && last == b)) plan.copy_old_content(last, segment->at(last));
+    }
+    const std::uint64_t from = std::max(plan.from, b << kBlockShift);
+    const std::uint64_t to = std::min(plan.to, segment->end() << kBlockShift);
+    std::memcpy(segment->at(b) + from % kBlockBytes, bytes.data() + (from - plan.from), to - from);
+    b = segment->end();
+  }
+  data.forget_copies(plan.first, plan.end);
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,74 @@
+// FileWriter implements write and truncate. See FileIo for the contracts.
+//
+// A write first does everything that may block: it waits for buffer space, reads the blocks that it
+// changes in part, and reserves device space. It then copies the data without blocking, so readers
+// and writeback see all of it or none.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <span>
+#include <utility>
+
+#include "fs/file/ops/file_reader.h"
+#include "fs/file/writeback/writeback_scheduler.h"
+
+namespace etcfs::fs {
+
+// An upper bound of the file's extents from kFarBlock on: each buffered block counts as one.
+std::size_t far_extents(const InodeState& inode);
+
+class FileWriter {
+ public:
+  // `metadata_full` may be null.
+  FileWriter(block::Space& space, ExtentStore& extents, const OverwritePolicy& policy,
+             ReservationLedger& ledger, WriteBuffer& buffer, FileReader& reader,
+             Writeback& writeback, WritebackScheduler& scheduler,
+             std::function<bool()> metadata_full)
+      : space_(space),
+        extents_(extents),
+        policy_(policy),
+        ledger_(ledger),
+        buffer_(buffer),
+        reader_(reader),
+        writeback_(writeback),
+        scheduler_(scheduler),
+        metadata_full_(std::move(metadata_full)) {}
+
+  Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
+                              std::span<const std::byte> bytes, bool append, block::Buffer* buffer);
+  void write_allocated(const InodeRef& inode, std::uint64_t offset,
+                       std::span<const std::byte> bytes);
+  Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);
+
+  // For callers that have loaded the extents and hold the file's lock. All three may block.
+  Result<void> grow(const InodeRef& inode, std::uint64_t new_size);
+  Result<void> zero_within_block(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
+  Result<void> check_far_extents(const InodeRef& inode, std::uint64_t end);  // kFileTooBig
+
+  bool metadata_full() const { return metadata_full_ && metadata_full_(); }
+
+ private:
+  struct Plan;
+
+  Result<void> prepare(const InodeRef& inode, Plan& plan);
+  std::uint64_t blocks_to_reserve(const InodeState& inode, std::uint64_t first,
+                                  std::uint64_t end) const;
+  SpaceDemand demand_of(const InodeState& inode, const Plan& plan) const;
+  Result<void> reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand);
+  void rewrite_old_tail(InodeState& inode, Plan& plan);
+  bool adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer);
+  void copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes);
+
+  block::Space& space_;
+  ExtentStore& extents_;
+  const OverwritePolicy& policy_;
+  ReservationLedger& ledger_;
+  WriteBuffer& buffer_;
+  FileReader& reader_;
+  Writeback& writeback_;
+  WritebackScheduler& scheduler_;
+  const std::function<bool()> metadata_full_;
+};
+
+}  // namespace etcfs::fs
