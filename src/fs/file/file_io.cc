@@ -55,7 +55,7 @@ Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->writer.truncate(inode, new_size);
 }
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
-  return impl_->allocate(inode, asked);
+  return impl_->fallocator.allocate(inode, asked);
 }
 Result<void> FileIo::flush(const InodeRef& inode, bool data_only) {
   return impl_->writeback.flush(inode, data_only);

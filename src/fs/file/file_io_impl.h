@@ -23,6 +23,7 @@
 #include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_io.h"
+#include "fs/file/ops/fallocator.h"
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/ops/file_writer.h"
 #include "fs/file/space_admission.h"
@@ -47,23 +48,6 @@ struct FileIo::Impl {
   // From *block on; how many blocks were taken, 0: none are left. Blocks.
   Result<std::uint64_t> take_to_move(const InodeRef& inode, std::uint64_t* block, std::uint64_t end,
                                      const Which& which);
-
-  // --- fallocate (allocate.cc)
-  Result<void> allocate(const InodeRef& inode, const Allocation& asked);
-  struct Blocks {
-    std::uint64_t first = 0, end = 0;
-  };
-  struct Turns {  // held: no write set of the file is under way
-    explicit Turns(FileData& data)
-        : write(data.write_turn, std::defer_lock), publish(data.publish_turn, std::defer_lock) {}
-    std::unique_lock<rt::Mutex> write, publish;
-  };
-  Result<void> publish_cut(const InodeRef& inode);
-  Result<void> take_turns(const InodeRef& inode, const Allocation& asked, Blocks blocks,
-                          SpaceReservation& held, Turns& turns);
-  Result<void> clear(const InodeRef& inode, Blocks blocks, bool punch);
-  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& held);
-  void change_map(const InodeRef& inode, const std::vector<MapChange>& changes);
 
   // set once
   Deps d;
@@ -90,6 +74,7 @@ struct FileIo::Impl {
   WritebackScheduler scheduler{d.stream, buffer, io, writeback, work, d.dirty_age};
   FileWriter writer{d.space, extents,   policy,    ledger,         buffer,
                     reader,  writeback, scheduler, d.metadata_full};
+  Fallocator fallocator{d.stream, extents, ledger, buffer, writeback, writer};
 
   // state
 };

@@ -1,0 +1,172 @@
+#include "fs/file/ops/fallocator.h"
+
+#include <algorithm>
+#include <vector>
+
+#include "rt/cancel.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Limits of the work between two yields.
+constexpr std::uint64_t kMaxBatchBlocks = 64 * kGiB >> kBlockShift;
+constexpr std::size_t kMaxBatchChanges = 256;
+
+MapChange unwritten_extent(std::uint64_t file_block, block::DeviceRange range) {
+  return {.file_block = file_block,
+          .blocks = range.blocks,
+          .device_block = range.block,
+          .unwritten = true};
+}
+
+}  // namespace
+
+Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& request) {
+  if (request.offset > kMaxFileBytes || request.length > kMaxFileBytes - request.offset)
+    return Reason::kFileTooBig;
+  const std::uint64_t from = request.offset, to = from + request.length;
+  ETCFS_CHECK(extents_.load(inode));
+  const DataUse data(inode);
+  const std::lock_guard lock(data->lock);
+  if (rt::cancelled()) return Reason::kInterrupted;
+  ETCFS_CHECK(writer_.check_far_extents(inode, to));
+  while (data->cut != kNoCut) {
+    if (inode->gone) return Reason::kStale;
+    ETCFS_CHECK(writeback_.write_once(inode));
+  }
+  const Blocks touched{from >> kBlockShift, blocks_of(to)};
+  Blocks whole{blocks_of(from), to >> kBlockShift};
+  // The last block has no bytes to preserve beyond the end of the file.
+  if (to >= inode->size && touched.end == blocks_of(inode->size)) whole.end = touched.end;
+  ETCFS_CHECK(change_blocks(inode, request.what, touched, whole));
+  if (request.what != Mode::kReserve) {
+    ETCFS_CHECK(writer_.zero_within_block(inode, from, std::min(to, whole.first << kBlockShift)));
+    if (whole.first <= whole.end)
+      ETCFS_CHECK(writer_.zero_within_block(inode, whole.end << kBlockShift, to));
+  }
+  if (!request.keep_size && to > inode->size) ETCFS_CHECK(writer_.grow(inode, to));
+  buffer_.touch(inode);
+  return {};
+}
+
+// Dirty blocks have their own reservation, but kZero drops them.
+std::uint64_t Fallocator::blocks_needed(const InodeState& inode, Mode mode, Blocks touched) {
+  if (mode == Mode::kPunch) return 0;
+  std::uint64_t blocks = 0;
+  for (std::uint64_t b = touched.first; b < touched.end;) {
+    const MapRun run = mode == Mode::kZero ? published_at(inode, b, touched.end)
+                                           : placed_at(inode, b, touched.end);
+    if (run.kind == MapRun::Kind::kHole) blocks += run.blocks;
+    b += run.blocks;
+  }
+  return blocks;
+}
+
+Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks touched,
+                                       Blocks whole) {
+  SpaceReservation reservation(ledger_, *inode);
+  while (true) {
+    ETCFS_CHECK(reserve(inode, mode, touched, reservation));  // may wait for writeback
+    const std::lock_guard no_writes(inode->data->write_turn);
+    const std::lock_guard no_commits(inode->data->publish_turn);
+    if (blocks_needed(*inode, mode, touched) > reservation.blocks()) continue;
+    if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole));
+    return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation);
+  }
+}
+
+Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touched,
+                                 SpaceReservation& reservation) {
+  while (true) {
+    const std::uint64_t needed = blocks_needed(*inode, mode, touched);
+    if (needed <= reservation.blocks()) return {};
+    if (writer_.metadata_full()) return Reason::kMetadataFull;
+    const auto admitted = ledger_.admit(reservation, inode, {.blocks = needed, .growth = needed});
+    if (admitted) continue;
+    if (admitted.error() != Reason::kNoSpace) return admitted;
+    // Dirty blocks that are to be zeroed need no second reservation once they are written back.
+    ETCFS_CHECK(writeback_.write_once(inode));
+    if (blocks_needed(*inode, mode, touched) >= needed) return admitted;
+  }
+}
+
+// kPunch turns the blocks into holes, and kZero marks them unwritten.
+Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks) {
+  bool marked = false;
+  for (std::uint64_t b = blocks.first; b < blocks.end;) {
+    ETCFS_CHECK(stream_.wait_room());
+    const std::uint64_t first = b;
+    std::vector<MapChange> changes;
+    std::uint64_t budget = kMaxBatchBlocks;
+    while (b < blocks.end && budget > 0 && changes.size() < kMaxBatchChanges) {
+      MapRun run = published_at(*inode, b, blocks.end);
+      if (run.kind != MapRun::Kind::kHole) {
+        run.blocks = std::min(run.blocks, budget);
+        budget -= run.blocks;
+        if (mode == Mode::kPunch) {
+          changes.push_back({.file_block = b, .blocks = run.blocks, .hole = true});
+        } else if (run.kind == MapRun::Kind::kData) {
+          changes.push_back(unwritten_extent(b, {run.device_block, run.blocks}));
+          marked = true;
+        }
+      }
+      b += run.blocks;
+    }
+    // Nothing blocks between these two, so a restarted process finds both or neither.
+    buffer_.punch(*inode, first, b);
+    commit_batch(inode, changes);
+  }
+  // Unwritten blocks take new data in place. Before the commit, a crash would expose that data.
+  return marked ? stream_.sync() : Result<void>();
+}
+
+Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
+                                    SpaceReservation& reservation) {
+  const auto block_after = [](const MapRun& run) {
+    return run.kind == MapRun::Kind::kHole || run.device_block == 0 ? 0
+                                                                    : run.device_block + run.blocks;
+  };
+  std::uint64_t near =
+      blocks.first == 0 ? 0 : block_after(published_at(*inode, blocks.first - 1, blocks.first));
+  for (std::uint64_t b = blocks.first; b < blocks.end;) {
+    ETCFS_CHECK(stream_.wait_room());
+    if (reservation.blocks() > 0) ETCFS_CHECK(ledger_.ensure_backed());
+    // Nothing blocks from here to the commit.
+    std::vector<MapChange> changes;
+    std::uint64_t budget = kMaxBatchBlocks;
+    while (b < blocks.end && budget > 0 && changes.size() < kMaxBatchChanges) {
+      const MapRun run = placed_at(*inode, b, blocks.end);
+      if (run.kind != MapRun::Kind::kHole) {
+        near = block_after(run);
+        b += run.blocks;
+        continue;
+      }
+      const std::uint64_t count = std::min(run.blocks, budget);
+      budget -= count;
+      reservation.hand_over(count);
+      for (const block::DeviceRange range : ledger_.allocate(*inode, count, near)) {
+        changes.push_back(unwritten_extent(b, range));
+        b += range.blocks;
+        near = range.end();
+      }
+    }
+    if (b > kFarBlock && far_extents(*inode) + changes.size() > kMaxFarExtents) {
+      std::vector<block::DeviceRange> ranges;
+      for (const MapChange& change : changes)
+        ranges.push_back({change.device_block, change.blocks});
+      ledger_.abandon(ranges);
+      return Reason::kFileTooBig;
+    }
+    commit_batch(inode, changes);
+  }
+  return {};
+}
+
+// Updates the timestamps with each batch, because a later one may fail.
+void Fallocator::commit_batch(const InodeRef& inode, std::span<const MapChange> changes) {
+  extents_.remap(*inode, changes);
+  buffer_.touch(inode);
+  rt::yield();
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,55 @@
+// Fallocator implements fallocate(2). Preallocated and zeroed blocks are unwritten extents, which
+// read as zeros until a writeback commits them as written (I4). The order of its work matters:
+//
+// 1. A pending truncate commits, with the data written after it, so that the file is never empty.
+// 2. Space is reserved, so that a refused call changes nothing.
+// 3. Whole blocks change while no writeback of the file runs. A crash leaves a prefix of them done.
+// 4. Partial blocks are zeroed by ordinary writes. On a full device, a punch has freed space by
+// now.
+// 5. The size grows.
+#pragma once
+
+#include <cstdint>
+#include <mutex>
+
+#include "fs/file/file_io.h"
+#include "fs/file/ops/file_writer.h"
+
+namespace etcfs::fs {
+
+class Fallocator {
+ public:
+  Fallocator(meta::CommitStream& stream, ExtentStore& extents, ReservationLedger& ledger,
+             WriteBuffer& buffer, Writeback& writeback, FileWriter& writer)
+      : stream_(stream),
+        extents_(extents),
+        ledger_(ledger),
+        buffer_(buffer),
+        writeback_(writeback),
+        writer_(writer) {}
+
+  Result<void> allocate(const InodeRef& inode, const Allocation& request);  // see FileIo
+
+ private:
+  using Mode = Allocation::What;
+  struct Blocks {
+    std::uint64_t first = 0, end = 0;
+  };
+
+  static std::uint64_t blocks_needed(const InodeState& inode, Mode mode, Blocks touched);
+  Result<void> change_blocks(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole);
+  Result<void> reserve(const InodeRef& inode, Mode mode, Blocks touched,
+                       SpaceReservation& reservation);
+  Result<void> clear(const InodeRef& inode, Mode mode, Blocks blocks);
+  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& reservation);
+  void commit_batch(const InodeRef& inode, std::span<const MapChange> changes);
+
+  meta::CommitStream& stream_;
+  ExtentStore& extents_;
+  ReservationLedger& ledger_;
+  WriteBuffer& buffer_;
+  Writeback& writeback_;
+  FileWriter& writer_;
+};
+
+}  // namespace etcfs::fs
