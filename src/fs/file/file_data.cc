@@ -4,6 +4,9 @@
 
 namespace etcfs::fs {
 
+InodeState::InodeState() = default;
+InodeState::~InodeState() = default;
+
 Segment* find_segment(SegmentMap& map, std::uint64_t block) {
   auto it = map.upper_bound(block);
   if (it == map.begin()) return nullptr;

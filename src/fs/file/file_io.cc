@@ -1,25 +1,70 @@
-// The public face, the list of files that have something to flush, and the bound on dirty bytes.
+// FileIo connects the classes in the folders below. docs/architecture/data-path.md lists the job of
+// each class.
 #include "fs/file/file_io.h"
 
+#include <mutex>
+#include <utility>
+
 #include "base/log.h"
-#include "fs/file/file_io_impl.h"
-#include "meta/paged_range.h"
-#include "meta/patient_range.h"
-#include "meta/schema/features.h"
-#include "rt/wait_account.h"
+#include "fs/file/ops/fallocator.h"
+#include "fs/file/ops/relocator.h"
 
 namespace etcfs::fs {
+namespace {
 
-using log::field;
+// Under repeated fdatasync, timestamps may stay dirty this many times longer than data.
+constexpr int kTimesAgeFactor = 10;
 
-FileIo::Impl::~Impl() {
-  // Without stop() this is a crash.
-  fibers.kill();
-  d.space.set_writer({}, {});
+void log_lost_data(const InodeState& inode) {
+  ETCFS_LOG_ERROR("dirty data that could not be written is dropped", log::field("ino", inode.ino.v),
+                  log::field("blocks", inode.data ? inode.data->dirty_blocks : 0));
 }
+
+}  // namespace
+
+// Each class depends only on those declared before it. The exception is the ledger's callback: on a
+// full device, a reservation needs writeback to free blocks.
+struct FileIo::Impl {
+  explicit Impl(Deps deps) : d(std::move(deps)) {}
+  ~Impl() {
+    fibers.kill();  // without stop(), this is a crash
+    d.space.set_writer({}, {});
+  }
+
+  const Deps d;
+  LazyGroup fibers{"file"};
+  rt::Condition work;
+  FragmentedFiles fragmented{d.many_pieces};
+  ExtentStore extents{d.kv,
+                      {d.keys, d.stream, d.observer},
+                      d.space,
+                      fragmented,
+                      {d.step_changes, d.deadline, d.on_damaged_extents}};
+  BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
+  ReadCache cache{io, d.is_open};
+  FileReader reader{extents, io, cache};
+  OverwritePolicy policy{d.space, d.overwrite};
+  ReservationLedger ledger{d.space, [this](const SpaceAdmission::Writers& writers) {
+                             return scheduler.flush_for_space(writers);
+                           }};
+  WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
+  Writeback writeback{d.stream, d.space, extents,
+                      policy,   ledger,  buffer,
+                      io,       cache,   {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
+  WritebackScheduler scheduler{d.stream, buffer, io, writeback, work, d.dirty_age};
+  FileWriter writer{d.space, extents,   policy,    ledger,         buffer,
+                    reader,  writeback, scheduler, d.metadata_full};
+  Fallocator fallocator{d.stream, extents, ledger, buffer, writeback, writer};
+  Relocator relocator{extents, fragmented, ledger, buffer, io, reader, writeback};
+};
 
 FileIo::FileIo(Deps deps) : impl_(std::make_unique<Impl>(std::move(deps))) {}
 FileIo::~FileIo() = default;
+
+void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin) {
+  impl_->scheduler.set_pin(std::move(pin), std::move(unpin));
+}
+
 void FileIo::start() {
   Impl& s = *impl_;
   s.d.space.set_writer([&s] { s.scheduler.expedite_all(); },
@@ -27,11 +72,14 @@ void FileIo::start() {
                        [&s] { return s.buffer.has_pending_truncate(); });
   s.scheduler.start(s.fibers.get());
 }
+
 void FileIo::stop() {
   impl_->extents.stop();
   impl_->scheduler.stop();
   impl_->fibers.wait();
 }
+
+// --- Reading
 
 Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
   return impl_->reader.read(inode, offset, size);
@@ -42,14 +90,23 @@ std::size_t FileIo::worth_reading_with(const InodeState& inode) const {
 void FileIo::read_together(const InodeRef& wanted, std::span<const InodeRef> next) {
   impl_->cache.read_ahead(wanted, next);
 }
+Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
+  return impl_->reader.seek(inode, offset, what);
+}
+std::uint64_t FileIo::blocks512(const InodeState& inode) const {
+  return FileReader::used_blocks(inode) * (kBlockBytes / 512);
+}
+
+// --- Writing
+
 Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
                                     std::span<const std::byte> data, bool append,
                                     block::Buffer* buffer) {
   return impl_->writer.write(inode, offset, data, append, buffer);
 }
-void FileIo::touch(const InodeRef& inode) {
-  const DataUse data(inode);
-  impl_->buffer.touch(inode);
+void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
+                             std::span<const std::byte> data) {
+  impl_->writer.write_allocated(inode, offset, data);
 }
 Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->writer.truncate(inode, new_size);
@@ -57,19 +114,40 @@ Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
   return impl_->fallocator.allocate(inode, asked);
 }
+void FileIo::touch(const InodeRef& inode) {
+  const DataUse data(inode);
+  impl_->buffer.touch(inode);
+}
+void FileIo::keep(const InodeState& inode) { impl_->buffer.journal(inode); }
+
+// --- Writeback
+
 Result<void> FileIo::flush(const InodeRef& inode, bool data_only) {
   return impl_->writeback.flush(inode, data_only);
 }
-void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite(inode); }
 Result<void> FileIo::flush_many(std::span<const InodeRef> inodes) {
   return impl_->writeback.flush_many(inodes);
 }
+void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite(inode); }
 Result<void> FileIo::sync_all() { return impl_->scheduler.sync_all(); }
+bool FileIo::is_dirty(const InodeState& inode) const { return needs_flush(inode); }
+std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
+
+// --- Defragmentation
+
+Result<std::uint64_t> FileIo::relocate(const InodeRef& inode, std::uint64_t first,
+                                       std::uint64_t end, const Which& which) {
+  return impl_->relocator.relocate(inode, first, end, which);
+}
+Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end) {
+  return impl_->relocator.is_fragmented(inode, first, end);
+}
+std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
+
+// --- Eviction and deletion
 
 void FileIo::discard_unwritten(InodeState& inode) {
-  if (!impl_->d.stream.fenced())  // that is reported by others
-    ETCFS_LOG_ERROR("dirty data that could not be written is dropped", field("ino", inode.ino.v),
-                    field("blocks", inode.data ? inode.data->dirty_blocks : 0));
+  if (!impl_->d.stream.fenced()) log_lost_data(inode);  // fencing has its own report
   if (inode.data) impl_->buffer.discard(inode);
   inode.size = inode.rec.size;
   inode.attrs_dirty = false;
@@ -77,26 +155,24 @@ void FileIo::discard_unwritten(InodeState& inode) {
 }
 
 void FileIo::drop(InodeState& inode) {
-  if (!inode.data) {
-    if (inode.rec.external_extents) inode.extents_loaded = false;
-    return;
-  }
+  ExtentStore::unload(inode);
+  if (!inode.data) return;
   FileData& data = *inode.data;
-  if (!data.dirty.empty()) {
-    // Only what cannot be written any more may be lost here.
-    const bool fenced = impl_->d.stream.fenced();  // reported as such by others
-    ETCFS_ASSERT(data.failures > 0 || data.error || fenced);
-    if (!fenced)
-      ETCFS_LOG_ERROR("dirty data that could not be written is dropped", field("ino", inode.ino.v),
-                      field("blocks", data.dirty_blocks));
+  if (!data.dirty.empty() && !impl_->d.stream.fenced()) {
+    ETCFS_ASSERT(data.failures > 0 || data.error);  // only data that cannot be written may be lost
+    log_lost_data(inode);
   }
   if (data.sets.empty()) impl_->buffer.discard(inode);
   data.kept.drop();
-  data.external.clear();
-  data.external_mapped.reset();
-  if (inode.rec.external_extents) inode.extents_loaded = false;
   data.error.reset();
   if (data.idle()) inode.data.reset();
+}
+
+bool FileIo::deletion_may_block(const InodeState& inode) const {
+  const FileData* data = inode.data.get();
+  if (data && (data->write_turn.locked() || data->publish_turn.locked() || data->lock.in_use()))
+    return true;
+  return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
 }
 
 Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
@@ -114,38 +190,6 @@ Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
   data->error.reset();
   data->kept.drop();
   return {};
-}
-bool FileIo::deletion_may_block(const InodeState& inode) const {
-  const FileData* data = inode.data.get();
-  if (data && (data->write_turn.locked() || data->publish_turn.locked() || data->lock.in_use()))
-    return true;
-  return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
-}
-Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
-  return impl_->reader.seek(inode, offset, what);
-}
-std::uint64_t FileIo::blocks512(const InodeState& inode) const {
-  return FileReader::used_blocks(inode) * (kBlockBytes / 512);
-}
-bool FileIo::is_dirty(const InodeState& inode) const { return needs_flush(inode); }
-
-std::string FileIo::encode_record(const InodeState& inode) const {
-  // rec is the published view at any time: extents that are kept in x/ are not in it, and its size
-  // follows the extents.
-  return meta::encode(inode.rec);
-}
-std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
-void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin) {
-  impl_->scheduler.set_pin(std::move(pin), std::move(unpin));
-}
-
-std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
-
-void FileIo::keep(const InodeState& inode) { impl_->buffer.journal(inode); }
-
-void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
-                             std::span<const std::byte> data) {
-  impl_->writer.write_allocated(inode, offset, data);
 }
 
 }  // namespace etcfs::fs

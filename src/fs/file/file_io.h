@@ -135,9 +135,6 @@ class FileIo {
   std::uint64_t blocks512(const InodeState& inode) const;
   // Anything to flush (dirty blocks, pending cut, attrs_dirty)? Does not block.
   bool is_dirty(const InodeState& inode) const;
-  // The record as it is to stand in etcd now: rec with published size and extents (inline or not).
-  // Used by every step about attributes. Does not block.
-  std::string encode_record(const InodeState& inode) const;
   std::uint64_t dirty_bytes() const;
   // Something else about the inode has changed than its bytes: brings the memory file up to date.
   void keep(const InodeState& inode);
@@ -145,9 +142,8 @@ class FileIo {
   // (it is being released, which flushes it itself). Set once by the filesystem.
   void set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin);
 
-  struct Impl;
-
  private:
+  struct Impl;
   std::unique_ptr<Impl> impl_;
 };
 

@@ -649,7 +649,7 @@ TEST_P(EachMode, AnAttributeStepDoesNotPublishASize) {
     n.write(f, 0, Bytes(5000, std::byte{1}));
     f->rec.mode = 0100600;  // chmod
     meta::Step step;
-    step.put(w.keys.inode(kIno), n.io.encode_record(*f));
+    step.put(w.keys.inode(kIno), meta::encode(f->rec));
     n.stream.append(std::move(step));
     ASSERT_TRUE(n.stream.sync());
     EXPECT_EQ(w.published(kIno).size, 0u);

@@ -1,0 +1,43 @@
+// Relocator moves a file's blocks for the defragmenter. It reads them and makes them dirty, and
+// ordinary writeback does the rest. A concurrent write replaces them in the buffer, and a crash is
+// no different from one during any other writeback. See FileIo for the contracts.
+#pragma once
+
+#include <cstdint>
+
+#include "fs/file/file_io.h"
+#include "fs/file/ops/file_reader.h"
+#include "fs/file/writeback/writeback.h"
+
+namespace etcfs::fs {
+
+class Relocator {
+ public:
+  Relocator(ExtentStore& extents, FragmentedFiles& fragmented, ReservationLedger& ledger,
+            WriteBuffer& buffer, const BlockIo& io, FileReader& reader, Writeback& writeback)
+      : extents_(extents),
+        fragmented_(fragmented),
+        ledger_(ledger),
+        buffer_(buffer),
+        io_(io),
+        reader_(reader),
+        writeback_(writeback) {}
+
+  Result<bool> is_fragmented(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
+  Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
+                                 const FileIo::Which& which);
+
+ private:
+  Result<std::uint64_t> buffer_next(const InodeRef& inode, std::uint64_t& cursor, std::uint64_t end,
+                                    const FileIo::Which& which);
+
+  ExtentStore& extents_;
+  FragmentedFiles& fragmented_;
+  ReservationLedger& ledger_;
+  WriteBuffer& buffer_;
+  const BlockIo& io_;
+  FileReader& reader_;
+  Writeback& writeback_;
+};
+
+}  // namespace etcfs::fs
