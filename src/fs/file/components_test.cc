@@ -1,0 +1,286 @@
+// The classes behind FileIo, each with only its own dependencies. The tests of FileIo cover those
+// in ops/, whose functions it exposes directly.
+
+#include <gtest/gtest.h>
+
+#include "fs/file/writeback/writeback_scheduler.h"
+#include "tests/fixtures/file_test_bed.h"
+
+namespace etcfs::fs::test {
+namespace {
+
+using Kind = MapRun::Kind;
+constexpr Ino kFile{Family{1}, 1};
+
+// A node and an empty file. The node's own FileIo stays idle.
+struct Components {
+  explicit Components(Node& on) : node(on) {}
+  ~Components() { fibers.kill(); }
+  block::DeviceRange allocate(std::uint64_t blocks) {
+    EXPECT_TRUE(node.space.reserve(blocks));
+    return node.space.allocate(blocks, 0).at(0);
+  }
+  void make_dirty(std::uint64_t first, std::uint64_t blocks) {
+    SpaceReservation reservation(ledger, *file);
+    ASSERT_TRUE(ledger.admit(reservation, file, {blocks, blocks}));
+    std::memset(buffer.add_blocks(*file, first, blocks, &reservation).at(first), 7,
+                blocks * kBlockBytes);
+    file->size = std::max<std::uint64_t>(file->size, (first + blocks) * kBlockBytes);
+    buffer.touch(file);
+  }
+  WriteSet& place() {
+    return buffer.begin_write_set(file, UINT64_MAX,
+                                  [&](WriteSet& set) { placer.place(*file, set); });
+  }
+
+  Node& node;
+  const InodeRef file = node.create(kFile);
+  const DataUse data{file};
+  const RecordStore records{node.world.keys, node.stream};
+  LazyGroup fibers{"components"};
+  rt::Condition work;
+  FragmentedFiles fragmented{8};
+  ExtentStore extents{node.kv, records, node.space, fragmented, {.max_changes = 10}};
+  BlockIo io{node.space, node.guarded, node.stream, fibers, [this] { return node.world.deadline; }};
+  ReadCache cache{io, nullptr};
+  OverwritePolicy policy{node.space, meta::Overwrite::kRedirect};
+  ReservationLedger ledger{node.space, nullptr};
+  WriteBuffer buffer{ledger, work, {kMiB, [] { return WallTime{}; }}};
+  BlockPlacer placer{policy, ledger};
+  WriteSetCommitter committer{extents, buffer, ledger, cache};
+  Writeback writeback{node.stream, node.space, extents, policy, ledger, buffer, io, cache, {}};
+};
+
+void with_components(const std::function<void(Components&)>& body) {
+  World world(1, meta::Overwrite::kRedirect);
+  world.run([&] {
+    Node node(world, 1, {});
+    node.in_node([&] {
+      Components components(node);
+      body(components);
+    });
+  });
+  EXPECT_EQ(world.findings(), "");
+}
+
+// --- ExtentStore
+
+TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
+  with_components([](Components& c) {
+    std::vector<MapChange> changes;
+    for (std::uint64_t i = 0; i < 100; ++i) changes.push_back({2 * i, 1, c.allocate(1).block});
+    const StepNo before = c.node.stream.last_appended();
+    c.extents.commit(*c.file, {.changes = changes, .size = 200 * kBlockBytes});
+    EXPECT_GE(c.node.stream.last_appended().v - before.v, 10u);
+    ASSERT_TRUE(c.node.stream.sync());
+    EXPECT_EQ(c.fragmented.take(Time::max()), std::vector{kFile});
+    ExtentStore::unload(*c.file);
+    EXPECT_TRUE(published(*c.file).empty());
+    ASSERT_TRUE(c.extents.load(c.file));
+    EXPECT_EQ(published(*c.file).size(), 100u);
+
+    Transaction txn(c.records);
+    c.extents.erase(*c.file, txn);
+    ASSERT_TRUE(c.node.stream.wait_committed(txn.commit()));
+    EXPECT_TRUE(c.node.world.extents(kFile).empty());
+    EXPECT_EQ(c.node.space.totals()->free_blocks, c.node.space.totals()->total_blocks);
+  });
+}
+
+// --- BlockIo
+
+TEST(BlockIo, MergesAdjacentWritesAndRetries) {
+  with_components([](Components& c) {
+    const std::uint64_t at = c.allocate(3).block;
+    const block::Buffer content = block::Buffer::allocate(kBlockBytes);
+    bool failed = false;
+    const auto write = [&](std::uint64_t block) {
+      return BlockIo::Write{block, {content.data(), kBlockBytes}, false, &failed};
+    };
+    EXPECT_EQ(c.io.write({write(at), write(at + 2)}), BlockIo::Durability::kNeedsFlush);
+    c.node.device.fail_writes(2);
+    EXPECT_EQ(c.io.write({write(at + 1), write(at)}), BlockIo::Durability::kDurable);
+    EXPECT_FALSE(failed);
+    c.node.device.fail_writes(3);
+    c.io.write({write(at)});
+    EXPECT_TRUE(failed);
+    EXPECT_EQ(c.io.consecutive_failures(), 1u);
+  });
+}
+
+TEST(BlockIo, AnEarlierFailedFlushFailsALaterOne) {
+  with_components([](Components& c) {
+    const std::uint64_t before = c.io.failed_flushes();
+    c.node.device.fail_flushes(1);
+    EXPECT_FALSE(c.io.flush(before));
+    EXPECT_FALSE(c.io.flush(before));
+    EXPECT_TRUE(c.io.flush(c.io.failed_flushes()));
+  });
+}
+
+// --- ReadCache
+
+TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
+  with_components([](Components& c) {
+    WriteSet& set = *c.data->sets.emplace_back(std::make_unique<WriteSet>());
+    set.segments[0].blocks = 3;
+    set.segments[0].buffer = block::Buffer::allocate(3 * kBlockBytes);
+    c.file->size = 2 * kBlockBytes + 1;
+    ReadCache(c.io, [](Ino) { return false; }).keep_edges(c.file, set);
+    EXPECT_FALSE(c.data->has_copies());
+    c.cache.keep_edges(c.file, set);
+    EXPECT_TRUE(c.data->copy_of(0) && c.data->copy_of(2));
+    EXPECT_FALSE(c.data->copy_of(1));
+  });
+}
+
+// --- OverwritePolicy
+
+TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {
+  with_components([](Components& c) {
+    const std::uint64_t own = c.allocate(2).block;
+    block::DeviceRange foreign{1, 1};
+    while (c.node.space.owns(foreign)) foreign.block += c.node.world.super.arena_blocks;
+    c.file->rec.extents = {
+        {0, own, 1}, {1, own + 1, 1, meta::Extent::kUnwritten}, {2, foreign.block, 1}};
+    const OverwritePolicy in_place(c.node.space, meta::Overwrite::kInPlace);
+    EXPECT_EQ(c.policy.target(*c.file, 0, 3).kind, Kind::kHole);
+    EXPECT_EQ(c.policy.target(*c.file, 1, 3).kind, Kind::kUnwritten);
+    EXPECT_EQ(in_place.target(*c.file, 0, 3).kind, Kind::kData);
+    EXPECT_EQ(in_place.target(*c.file, 2, 3).kind, Kind::kHole);
+    EXPECT_EQ(in_place.writable_by_owner(*c.file, 0, 3), std::vector{foreign});
+    EXPECT_TRUE(c.policy.writable_by_owner(*c.file, 0, 3).empty());
+    c.data->cut = 0;
+    EXPECT_EQ(in_place.target(*c.file, 0, 3).kind, Kind::kHole);
+  });
+}
+
+// --- ReservationLedger
+
+TEST(ReservationLedger, ChargesTheFileUntilAllocation) {
+  with_components([](Components& c) {
+    {
+      SpaceReservation reservation(c.ledger, *c.file);
+      ASSERT_TRUE(c.ledger.admit(reservation, c.file, {5, 5}));
+      ASSERT_TRUE(c.ledger.admit(reservation, c.file, {8, 8}));
+      EXPECT_EQ(c.node.space.reserved_blocks(), 8u);
+      reservation.hand_over(3);
+    }
+    EXPECT_EQ(c.data->reserved_blocks, 3u);
+    const auto ranges = c.ledger.allocate(*c.file, 3, 0);
+    EXPECT_EQ(c.data->reserved_blocks, 0u);
+    c.ledger.unallocate(*c.file, ranges);
+    EXPECT_EQ(c.data->reserved_blocks, 3u);
+    EXPECT_EQ(c.node.space.reserved_blocks(), 3u);
+  });
+}
+
+// --- WriteBuffer
+
+TEST(WriteBuffer, DroppedBlocksReturnMemoryAndReservations) {
+  with_components([](Components& c) {
+    c.make_dirty(0, 10);
+    c.buffer.punch(*c.file, 2, 5);
+    c.buffer.truncate(*c.file, 7 * kBlockBytes + 1);
+    EXPECT_EQ(c.buffer.bytes(), 5 * kBlockBytes);
+    EXPECT_EQ(c.node.space.reserved_blocks(), 5u);
+    EXPECT_EQ(c.data->memory_at(7, 8).data[0], std::byte{7});
+    EXPECT_EQ(c.data->memory_at(7, 8).data[1], std::byte{0});
+    c.buffer.discard(*c.file);
+    EXPECT_EQ(c.node.space.reserved_blocks(), 0u);
+    EXPECT_TRUE(c.buffer.dirty_files().empty());
+  });
+}
+
+TEST(WriteBuffer, PartialWriteSetDoesNotCoverTheRemainingData) {
+  with_components([](Components& c) {
+    c.make_dirty(0, 2);
+    c.make_dirty(5, 2);
+    EXPECT_EQ(c.buffer.begin_write_set(c.file, kBlockBytes, [](WriteSet&) {}).size,
+              5 * kBlockBytes);
+    EXPECT_EQ(c.buffer.dirty_files().size(), 1u);
+  });
+}
+
+// --- BlockPlacer
+
+TEST(BlockPlacer, ContinuesAWriteSetInFlight) {
+  with_components([](Components& c) {
+    c.make_dirty(0, 2);
+    const Piece first = c.place().segments.at(0).pieces.at(0);
+    const block::DeviceRange gap = c.allocate(2);
+    c.make_dirty(10, 1);
+    c.place();  // moves the cursor beyond the gap
+    c.node.space.abandon({&gap, 1});
+    c.make_dirty(2, 2);
+    EXPECT_EQ(c.place().segments.at(2).pieces.at(0).device_block, first.device_block + 2);
+    EXPECT_EQ(c.data->reserved_blocks, 0u);
+  });
+}
+
+// --- WriteSetCommitter
+
+TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
+  with_components([](Components& c) {
+    for (const std::uint64_t first : {0, 2, 4}) c.make_dirty(first, 1);
+    WriteSet& set = c.place();
+    set.segments.at(2).pieces.at(0).failed = true;
+    EXPECT_EQ(c.committer.commit(c.file, set, {}).error(), Reason::kIo);
+    EXPECT_EQ(c.file->rec.size, 2 * kBlockBytes);
+    EXPECT_EQ(c.data->dirty_blocks, 2u);
+    EXPECT_EQ(c.node.space.reserved_blocks(), 2u);
+    EXPECT_EQ(c.node.space.allocated_unpublished_blocks(), 0u);
+  });
+}
+
+TEST(WriteSetCommitter, FileDoesNotGrowOverAFailedLastBlock) {
+  with_components([](Components& c) {
+    c.file->rec.size = 100;
+    c.make_dirty(0, 2);
+    WriteSet& set = c.place();
+    EXPECT_EQ(CommitBounds::of(*c.file, set).new_size, 2 * kBlockBytes);
+    set.fail_all();
+    EXPECT_EQ(CommitBounds::of(*c.file, set).new_size, 100u);
+  });
+}
+
+// --- Writeback
+
+TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
+  with_components([](Components& c) {
+    c.make_dirty(0, kSegmentBlocks);
+    c.make_dirty(kSegmentBlocks, 1);  // a second request, so the round needs a flush
+    c.node.device.fail_flushes(1);
+    EXPECT_EQ(c.writeback.flush(c.file, false).error(), Reason::kIo);
+    EXPECT_TRUE(published(*c.file).empty());
+    ASSERT_TRUE(c.writeback.flush(c.file, false) && c.node.stream.sync());
+    EXPECT_EQ(c.node.world.published(kFile).read(0, 2 * kMiB), Bytes(c.file->size, std::byte{7}));
+  });
+}
+
+// --- WritebackScheduler
+
+TEST(WritebackScheduler, WritesExpiredFilesThatItCanPin) {
+  with_components([](Components& c) {
+    WritebackScheduler scheduler(c.node.stream, c.buffer, c.io, c.writeback, c.work, 1s);
+    bool pinnable = true;
+    int unpins = 0;
+    scheduler.set_pin([&](InodeState&) { return pinnable; }, [&](InodeState&) { ++unpins; });
+    scheduler.start(c.fibers.get());
+    c.make_dirty(0, 1);
+    rt::sleep_for(900ms);
+    pinnable = false;
+    rt::sleep_for(1s);
+    EXPECT_TRUE(needs_flush(*c.file));
+    pinnable = true;
+    rt::sleep_for(100ms);
+    EXPECT_FALSE(needs_flush(*c.file));
+    EXPECT_EQ(unpins, 1);
+    scheduler.stop();
+    c.fibers.wait();
+  });
+}
+
+}  // namespace
+
+}  // namespace etcfs::fs::test
