@@ -1,4 +1,4 @@
-/* Quarantine and reuse of arenas (design section 6, src/block/space*.cc).
+/* Quarantine and reuse of arenas (design section 6, src/block/space/).
  *
  * Shows: a block that etcd calls part of a file has that file's bytes, and a read never returns another
  * file's (I4, I5, I8), though a fenced owner's device requests may end at any later time.
