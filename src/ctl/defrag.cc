@@ -1,6 +1,6 @@
 // defrag, evacuate and trim: requests to the daemon of a mount on this machine, as extended
-// attributes of names that it takes for itself (fs/mover.cc). The daemon decides about each part of
-// a file; here is what to ask for, and when.
+// attributes of names that it takes for itself (fs/data/mover.cc). The daemon decides about each
+// part of a file; here is what to ask for, and when.
 #include <sys/stat.h>
 #include <sys/xattr.h>
 

@@ -22,6 +22,7 @@
 #include "cluster/membership.h"
 #include "fs/cache/kernel_cache.h"
 #include "fs/legacy.h"
+#include "fs/options.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
 #include "meta/kv.h"
@@ -35,33 +36,6 @@ class EtcdCare;
 namespace etcfs::fs {
 
 class LossLedger;
-
-struct MoverOptions {
-  std::uint64_t rate = 16 * kMiB;          // bytes a second that it moves by itself; 0: none
-  Nanos quiet = std::chrono::seconds(30);  // files published since are left alone
-  Nanos look = std::chrono::seconds(10);   // from one look for work to the next
-  std::size_t many_pieces = 8;             // least of a file that is worth it
-  std::uint64_t free_arenas = 8;  // arenas are emptied where fewer than one in so many is free
-  std::function<bool()> paused;   // true while the mount is read-only; may be empty
-};
-
-struct FsOptions {
-  Nanos name_timeout = std::chrono::seconds(1);  // at most about 1 s, see design section 7
-  Nanos soft{0};  // 0: operations wait for as long as this node is suspended; else then kTimeout
-  bool sync = false;                       // -o sync: every operation waits for its commit
-  std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back
-  Nanos dirty_age = std::chrono::seconds(1);
-  std::int64_t load_page = 5000;        // keys of one range read of a listing
-  unsigned single_loads = 8;            // names or files of a directory; then many at once
-  std::size_t least_known_names = 512;  // of a directory given up, remembered; fewer
-                                        // come with the next grant
-  std::size_t cached_inodes = 400'000;  // beyond: idle families are released
-  std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
-  MoverOptions mover;
-  std::uint64_t generation = 0;  // processes that had this epoch before this one
-  Nanos copies_last{0};          // with it: how long names and attributes may stay in
-                                 // the kernel that they have answered
-};
 
 class Filesystem {
  public:
@@ -161,10 +135,7 @@ class Filesystem {
   Result<void> rename(const Caller& caller, Ino parent, std::string_view name, Ino new_parent,
                       std::string_view new_name, RenameMode mode, bool whiteout = false);
 
-  struct Created {
-    Entry entry;
-    OpenReply open;
-  };
+  using Created = fs::Created;
   Result<Created> create(const Caller& caller, Ino parent, std::string_view name,
                          std::uint32_t mode, int open_flags);
   // O_TMPFILE: a file without a name, which link() can give it once.
@@ -187,11 +158,7 @@ class Filesystem {
   // mode: as of fallocate(2).
   Result<void> fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
                          std::uint64_t offset, std::uint64_t length);
-  struct CopyRange {
-    Ino from, to;
-    Handle to_handle = 0;
-    std::uint64_t from_offset = 0, to_offset = 0, length = 0;
-  };
+  using CopyRange = fs::CopyRange;
   // Answers how many bytes were copied: perhaps fewer than asked for, 0 at the end of the source.
   Result<std::uint64_t> copy_range(const Caller& caller, const CopyRange& asked);
 

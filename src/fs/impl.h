@@ -6,11 +6,11 @@
 
 #include "cluster/etcd_care.h"
 #include "fs/core/core.h"
-#include "fs/inode_counter.h"
-#include "fs/mover.h"
+#include "fs/data/mover.h"
+#include "fs/data/refused_pages.h"
+#include "fs/data/split_appends.h"
+#include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
-#include "fs/refused_pages.h"
-#include "fs/split_appends.h"
 
 namespace etcfs::fs {
 

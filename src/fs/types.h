@@ -81,6 +81,17 @@ struct OpenReply {
   bool cache_readdir = false;
 };
 
+struct Created {
+  Entry entry;
+  OpenReply open;
+};
+
+struct CopyRange {
+  Ino from, to;
+  Handle to_handle = 0;
+  std::uint64_t from_offset = 0, to_offset = 0, length = 0;
+};
+
 // An open descriptor, as far as it must outlive the node that served it: this process, or this
 // epoch.
 struct OpenDescriptor {

@@ -2,7 +2,7 @@
 #include <algorithm>
 
 #include "base/log.h"
-#include "fs/core/lock_report.h"
+#include "fs/advisory/lock_report.h"
 #include "fs/durability/sync_request.h"
 #include "fs/impl.h"
 #include "input/values.h"

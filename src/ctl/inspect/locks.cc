@@ -17,7 +17,7 @@
 #include "ctl/inspect/paths.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
-#include "fs/core/lock_report.h"
+#include "fs/advisory/lock_report.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::ctl {

@@ -19,22 +19,19 @@
 #include <unordered_map>
 #include <vector>
 
-#include "fs/cache/inode_retainer.h"
-#include "fs/core/advisory.h"
-#include "fs/core/family.h"
-#include "fs/core/found_names.h"
+#include "fs/advisory/advisory.h"
+#include "fs/cache/family.h"
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/kernel/found_names.h"
+#include "fs/kernel/inode_retainer.h"
 #include "fs/store/family_contents.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
 
 struct Core;
-using cluster::FileModes;
-using cluster::LockMode;
-using cluster::LockModes;
 
 // Inside of a gate for as long as it lives; false: the gate is closed.
 class GatePass {

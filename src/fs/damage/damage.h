@@ -8,7 +8,7 @@
 #include <string>
 #include <string_view>
 
-#include "fs/core/family.h"
+#include "fs/cache/family.h"
 #include "meta/kv.h"
 
 namespace etcfs::fs {

@@ -2,7 +2,7 @@
 // (its ctime, a directory's parent); what is replaced. A directory that gets another parent also
 // takes the cluster-wide rename lock (family 0), under which the walk to the root that refuses a
 // loop cannot be overtaken.
-#include "fs/durability/name_barrier.h"
+#include "fs/data/name_barrier.h"
 #include "fs/impl.h"
 #include "fs/namespace/create.h"
 

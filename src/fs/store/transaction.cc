@@ -3,7 +3,7 @@
 #include <string>
 #include <utility>
 
-#include "fs/core/family.h"
+#include "fs/cache/family.h"
 
 namespace etcfs::fs {
 

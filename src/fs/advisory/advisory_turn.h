@@ -1,7 +1,7 @@
 // Private to the advisory_*.cc.
 #pragma once
 
-#include "fs/core/advisory.h"
+#include "fs/advisory/advisory.h"
 
 namespace etcfs::fs {
 

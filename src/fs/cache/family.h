@@ -22,12 +22,16 @@
 
 #include "base/ids.h"
 #include "base/units.h"
-#include "cluster/lock_service.h"
+#include "cluster/lock_modes.h"
 #include "fs/cache/inode_state.h"
 #include "fs/cache/listing_cache.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
+
+using cluster::FileModes;
+using cluster::LockMode;
+using cluster::LockModes;
 
 inline constexpr std::size_t kLeastSweep = 4096;
 // For entries that lapse without an event: looks through `map` when it has `at` of them, and next

@@ -1,11 +1,11 @@
 // Requests, and what does not concern the key.
-#include "fs/core/advisory.h"
+#include "fs/advisory/advisory.h"
 
 #include <algorithm>
 
 #include "base/log.h"
+#include "fs/advisory/lock_report.h"
 #include "fs/core/core.h"
-#include "fs/core/lock_report.h"
 
 namespace etcfs::fs {
 namespace {

@@ -20,7 +20,7 @@
 
 #include "base/ids.h"
 #include "cluster/lock_modes.h"
-#include "fs/core/lock_list.h"
+#include "fs/advisory/lock_list.h"
 #include "fs/legacy.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"

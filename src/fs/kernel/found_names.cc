@@ -1,9 +1,9 @@
-#include "fs/core/found_names.h"
+#include "fs/kernel/found_names.h"
 
 #include <algorithm>
 #include <utility>
 
-#include "fs/core/family.h"
+#include "fs/cache/family.h"
 
 namespace etcfs::fs {
 namespace {

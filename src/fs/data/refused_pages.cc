@@ -1,4 +1,4 @@
-#include "fs/refused_pages.h"
+#include "fs/data/refused_pages.h"
 
 #include "base/log.h"
 #include "fs/core/core.h"

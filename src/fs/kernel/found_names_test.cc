@@ -1,4 +1,4 @@
-#include "fs/core/found_names.h"
+#include "fs/kernel/found_names.h"
 
 #include <gtest/gtest.h>
 

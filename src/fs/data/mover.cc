@@ -1,4 +1,4 @@
-#include "fs/mover.h"
+#include "fs/data/mover.h"
 
 #include <algorithm>
 #include <charconv>

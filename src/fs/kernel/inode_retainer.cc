@@ -1,4 +1,4 @@
-#include "fs/cache/inode_retainer.h"
+#include "fs/kernel/inode_retainer.h"
 
 #include <algorithm>
 #include <utility>

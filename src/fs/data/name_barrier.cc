@@ -1,4 +1,4 @@
-#include "fs/durability/name_barrier.h"
+#include "fs/data/name_barrier.h"
 
 #include <algorithm>
 #include <deque>

@@ -1,4 +1,4 @@
-#include "fs/core/lock_list.h"
+#include "fs/advisory/lock_list.h"
 
 #include <gtest/gtest.h>
 

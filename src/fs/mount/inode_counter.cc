@@ -1,4 +1,4 @@
-#include "fs/inode_counter.h"
+#include "fs/mount/inode_counter.h"
 
 #include <algorithm>
 #include <string>

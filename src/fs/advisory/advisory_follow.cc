@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "base/log.h"
-#include "fs/core/advisory_turn.h"
+#include "fs/advisory/advisory_turn.h"
 #include "fs/core/core.h"
 
 namespace etcfs::fs {

@@ -1,4 +1,4 @@
-#include "fs/inode_counter.h"
+#include "fs/mount/inode_counter.h"
 
 #include "tests/fixtures/file_test_bed.h"
 

@@ -6,7 +6,7 @@
 // After an unknown outcome the key is read. While its revision has not moved the old change may be
 // applied yet; so the same is sent again, until a definite answer or a moved revision decides.
 #include "base/log.h"
-#include "fs/core/advisory_turn.h"
+#include "fs/advisory/advisory_turn.h"
 #include "fs/core/core.h"
 
 namespace etcfs::fs {

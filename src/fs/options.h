@@ -1,0 +1,36 @@
+// The tunable settings of a Filesystem.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+
+#include "base/units.h"
+
+namespace etcfs::fs {
+
+struct MoverOptions {
+  std::uint64_t rate = 16 * kMiB;          // of background moves, in bytes per second; 0: none
+  Nanos quiet = std::chrono::seconds(30);  // files changed more recently are skipped
+  Nanos look = std::chrono::seconds(10);   // interval between searches for work
+  std::size_t many_pieces = 8;             // files with fewer extents are skipped
+  std::uint64_t free_arenas = 8;           // evacuation starts if fewer than one in so many is free
+  std::function<bool()> paused;            // true while the mount is read-only; may be empty
+};
+
+struct FsOptions {
+  Nanos name_timeout = std::chrono::seconds(1);  // a lock release may wait this long
+  Nanos soft{0};      // how long operations wait for the lease; 0: without limit
+  bool sync = false;  // -o sync: every operation waits for its commit
+  std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back
+  Nanos dirty_age = std::chrono::seconds(1);
+  std::int64_t load_page = 5000;        // keys of one range read of a listing
+  unsigned single_loads = 8;            // per directory, before loading in bulk
+  std::size_t least_known_names = 512;  // smaller directories are not retained after a release
+  std::size_t cached_inodes = 400'000;  // beyond: idle families are released
+  std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
+  MoverOptions mover;
+  std::uint64_t generation = 0;  // processes that had this epoch before this one
+  Nanos copies_last{0};          // how long the kernel may cache their replies
+};
+
+}  // namespace etcfs::fs
