@@ -94,7 +94,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   StepNo done;
   AttrReply reply;
   const auto change = [&](InodeState& file) {
-    apply(caller, file.rec, set, c.wall());
+    apply(caller, file.rec, set, wall_now());
     done = commit_attributes(c, caller, file);
     reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
   };
@@ -157,7 +157,7 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_set_flags(caller, inode->rec, flags)) return Reason::kPermission;
     inode->rec.flags = flags;
-    inode->rec.ctime = c.wall();
+    inode->rec.ctime = wall_now();
     c.d.kernel.invalidate_attributes(ino);
     return commit_attributes(c, caller, *inode);
   }));

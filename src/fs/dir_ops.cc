@@ -114,7 +114,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
         return {};
       }
       fill_from(c, *dir, offset, plus, fill);
-      dir->listed_at = c.now();
+      dir->listed_at = rt::now();
       return {};
     }));
     if (!want.empty()) {
@@ -125,7 +125,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
     if (!ahead) return {};
     waited_ahead = true;
     const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
-    c.walk_progress.wait_until(c.now() + std::chrono::milliseconds(20));
+    c.walk_progress.wait_until(rt::now() + std::chrono::milliseconds(20));
   }
 }
 

@@ -155,8 +155,8 @@ bool Core::read_with_next(const InodeRef& inode) {
   const std::size_t most = io.worth_reading_with(*inode);
   FamilyState* fam = most > 0 ? find_family(inode->ino.family()) : nullptr;
   if (!fam) return false;
-  const bool alone = now() > std::max(fam->listed_at, fam->small_read_at) + kOnesWay;
-  fam->small_read_at = now();
+  const bool alone = rt::now() > std::max(fam->listed_at, fam->small_read_at) + kOnesWay;
+  fam->small_read_at = rt::now();
   if (alone) return false;
   std::vector<InodeRef> next;
   const FileModes& held = d.locks.usable(fam->family).files;
@@ -215,7 +215,7 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     const auto in_time = [&] {
       return direct || meta::covers(c.d.locks.usable(ino.family()).files.at(ino.index()), mode);
     };
-    if (!direct && (!fam.closing || c.now() < fam.admits_reads_until ||
+    if (!direct && (!fam.closing || rt::now() < fam.admits_reads_until ||
                     meta::covers(fam.keep.files.at(ino.index()), mode)))
       registered.admit(mode);
     else
@@ -229,7 +229,7 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     auto data = c.io.read(target, offset, size);
     if (!data) return c.failure(data.error());
     if (!in_time() || target->gone || overlaps() || !c.proven()) continue;
-    if (!direct) fam.read_replied = c.now();
+    if (!direct) fam.read_replied = rt::now();
     c.has_pages(*target);
     target->kernel_tail = target->kernel_tail ||
                           (!direct && offset + size > target->size - target->size % kBlockBytes);
@@ -330,7 +330,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
                            [](const PendingRequest& w) { return w.writeback; });
     });
   }
-  if (OpenInfo* info = c.open_info(ino)) info->written = c.now();
+  if (OpenInfo* info = c.open_info(ino)) info->written = rt::now();
   if (!append && offset > target->size) c.drop_last_page(*target);
   if (!flags.writeback && !direct) c.hold_back(*target);
   auto at = c.io.write(target, offset, data, append, buffer);
@@ -451,8 +451,8 @@ Result<void> Core::close_handle(Handle handle) {
     // In the same moment: a deletion, or another hold of the file, comes after it in the stream.
     meta::Step step;
     step.erase(d.keys.hold(ino, d.guard.node()));
-    const StepNo done = append(std::move(step));
-    group.spawn([this, ino, done] { look_for_orphan(ino, done); });
+    const StepNo done = this->d.stream.append(std::move(step));
+    this->lifecycle.spawn([this, ino, done] { look_for_orphan(ino, done); });
     return {};
   }
   if (const InodeRef file = find_file(ino); file && file->rec.nlink == 0) delete_orphan(file);

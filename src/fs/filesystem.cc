@@ -97,12 +97,12 @@ std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
 Result<void> Filesystem::start() {
   Impl& c = *impl_;
   c.io.start();
-  c.group.spawn([&c] { c.reap_loop(); });
-  c.group.spawn([&c] { c.retainer.run(); });
-  for (int i = 0; i < 3; ++i) c.group.spawn([&c] { c.walk_loop(); });
-  c.group.spawn([&c] { c.budget_loop(); });
-  c.group.spawn([&c] { c.suspend_loop(); });
-  c.group.spawn([&c] { c.mover.run(); });
+  c.lifecycle.spawn([&c] { c.reap_loop(); });
+  c.lifecycle.spawn([&c] { c.retainer.run(); });
+  for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.walk_loop(); });
+  c.lifecycle.spawn([&c] { c.budget_loop(); });
+  c.lifecycle.spawn([&c] { c.suspend_loop(); });
+  c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
     c.released.notify_all();
     c.requests_changed.notify_all();
@@ -122,9 +122,9 @@ Result<void> Filesystem::start() {
       c.erase_void_holds(std::move(voided));
     }
     c.advisory.on_epoch_raised();
-    if (!c.stopping) c.group.spawn([&c] { (void)c.walk_orphans(); });
+    if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.walk_orphans(); });
   });
-  if (c.options.generation == 0) c.group.spawn([&c] { c.hold_inherited(); });
+  if (c.options.generation == 0) c.lifecycle.spawn([&c] { c.hold_inherited(); });
   return c.walk_orphans();
 }
 
@@ -132,18 +132,17 @@ void Filesystem::reclaim_orphan(Ino ino) { impl_->queue_reap(ino); }
 
 Result<void> Filesystem::stop() {
   Impl& c = *impl_;
-  c.gate.close();
+  c.lifecycle.close();
   c.retainer.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
     ETCFS_LOG_ERROR("write-back failed at the end",
                     log::field("reason", reason_name(written.error())));
-  c.stopping = true;
   c.advisory.stop();
-  c.work.notify_all();
+  c.lifecycle.stop();
   c.suspend_work.notify_all();
   c.io.stop();
-  c.group.wait();
+  c.lifecycle.join();
   return written;
 }
 

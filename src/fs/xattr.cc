@@ -51,7 +51,7 @@ Result<void> change_xattr(Core& c, const Caller& caller, Ino ino, std::string_vi
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_change_xattr(caller, inode->rec, name)) return Reason::kPermission;
     ETCFS_CHECK(edit(inode->rec));
-    inode->rec.ctime = c.wall();
+    inode->rec.ctime = wall_now();
     return commit_attributes(c, caller, *inode);
   }));
   return c.finish(done);

@@ -91,7 +91,7 @@ void Advisory::drop_unused(File& file) {
 
 // A list in memory has changed: files without locks are forgotten, the oldest first.
 void Advisory::note_local(File& file) {
-  file.last_used = c_.now();
+  file.last_used = rt::now();
   file.changed.notify_all();
   if (!file.list.empty()) return;
   if (idle_.empty() || idle_.back() != file.ino) idle_.push_back(file.ino);
@@ -105,7 +105,7 @@ void Advisory::note_local(File& file) {
 
 Result<void> Advisory::going() const {
   if (c_.d.stream.fenced()) return Reason::kFenced;
-  if (c_.gate.closed()) return Reason::kShutdown;
+  if (c_.lifecycle.closed()) return Reason::kShutdown;
   return {};
 }
 
@@ -119,7 +119,7 @@ Result<Locked> Advisory::change(File& file, const Edit& edit, Refusal refusal) {
         break;
       }
       case Mode::kLocal: {
-        if (c_.now() >= c_.d.membership.deadline()) {  // somebody else may have X by now
+        if (rt::now() >= c_.d.membership.deadline()) {  // somebody else may have X by now
           ETCFS_CHECK(c_.wait_for_proof());
           break;
         }
@@ -156,7 +156,7 @@ Result<void> Advisory::find_mode(File& file) {
     file.list = {};
     file.revision = {};
     file.published = false;
-    file.last_foreign = c_.now();
+    file.last_foreign = rt::now();
     return {};
   });
 }
@@ -190,7 +190,7 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
 // The wait stands in the list. It ends when it does not: only whoever grants it takes it out, and
 // this fiber.
 Result<void> Advisory::wait(File& file, const AdvisoryLock& lock, const Caller& caller) {
-  const Time since = c_.now();
+  const Time since = rt::now();
   while (waits(file.list, lock)) {
     if (caller.interrupted && caller.interrupted()) {
       // Granted meanwhile, perhaps: then it is taken. (What the owner has now, this wait has got:
@@ -224,7 +224,7 @@ Result<void> Advisory::wait(File& file, const AdvisoryLock& lock, const Caller& 
       if (*result == Locked::kYes) return {};
     }
     ETCFS_CHECK(going());
-    file.changed.wait_until(c_.now() + kLook);
+    file.changed.wait_until(rt::now() + kLook);
   }
   return going();
 }
@@ -235,7 +235,7 @@ bool Advisory::may_go(const File& file, const AdvisoryLock& lock, Time since) co
   if (std::any_of(file.list.held.begin(), file.list.held.end(), dead) ||
       std::any_of(file.list.waiting.begin(), file.list.waiting.end(), dead))
     return true;
-  return c_.now() - since >= kCourtesy && !find_conflict(file.list, lock);
+  return rt::now() - since >= kCourtesy && !find_conflict(file.list, lock);
 }
 
 Result<void> Advisory::unlock(Ino ino, const LockRequest& request) {
@@ -290,7 +290,7 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     if (file.mode != Mode::kLocal) continue;
     const LockMode kept = keep.at(file.ino.index());
     if (have.at(file.ino.index()) != LockMode::kExclusive || kept == LockMode::kExclusive) continue;
-    if (file.list.empty() && c_.now() - file.last_used >= kLately) {
+    if (file.list.empty() && rt::now() - file.last_used >= kLately) {
       set_mode(file, Mode::kUnknown);
       drop_unused(file);
       continue;
@@ -299,7 +299,7 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     file.revision = {};
     file.published = true;
     file.own_value = meta::encode(file.list);
-    file.last_foreign = file.last_used = c_.now();
+    file.last_foreign = file.last_used = rt::now();
     file.uses = 0;
     out.push_back({c_.d.keys.plock(file.ino), file.own_value});
     if (kept == LockMode::kShared) c_.family(family).plocks.insert(file.ino);

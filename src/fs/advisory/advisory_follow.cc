@@ -19,7 +19,7 @@ constexpr std::uint64_t kBusy = 50;  // so many changes of ours in that time are
 void Advisory::follow_in_background(File& file) {
   if (file.followed || stopping_) return;
   file.followed = true;
-  c_.group.spawn([this, use = std::make_shared<Use>(*this, file.ino)] { follow(**use); });
+  c_.lifecycle.spawn([this, use = std::make_shared<Use>(*this, file.ino)] { follow(**use); });
 }
 
 bool Advisory::waits_here(const File& file) const {
@@ -38,14 +38,14 @@ void Advisory::follow(File& file) {
   while (!stopping_ && going() && file.mode == Mode::kShared) {
     if (!file.watch || file.watch_lost || file.watch_era != file.era) open_watch(file);
     const bool waiting = waits_here(file);
-    if (waiting && (file.revision.v == 0 || c_.now() - file.last_read >= kRecheck)) {
+    if (waiting && (file.revision.v == 0 || rt::now() - file.last_read >= kRecheck)) {
       const Turn turn(file);
       if (file.mode == Mode::kShared && !make_current(file)) break;
     }
-    if (!waiting && c_.now() - file.last_used >= kFollowed) break;
-    if (c_.now() - file.last_foreign >= kQuiet && !others_in(file.list)) come_home(file);
+    if (!waiting && rt::now() - file.last_used >= kFollowed) break;
+    if (rt::now() - file.last_foreign >= kQuiet && !others_in(file.list)) come_home(file);
     if (stopping_ || file.mode != Mode::kShared) break;
-    file.attend.wait_until(c_.now() + kLook);
+    file.attend.wait_until(rt::now() + kLook);
   }
   file.watch.reset();
   file.followed = false;
@@ -65,7 +65,7 @@ void Advisory::open_watch(File& file) {
         file.watch_lost = true;
         file.attend.notify_all();
       },
-      c_.now() + std::chrono::seconds(10));
+      rt::now() + std::chrono::seconds(10));
   if (!watch) return rt::sleep_for(std::chrono::milliseconds(100));
   file.watch = std::move(*watch);
   const Turn turn(file);

@@ -36,14 +36,14 @@ void Advisory::inherit(const std::vector<LegacyLock>& locks) {
     set_mode(file, Mode::kShared);
     file.published = true;
     file.own_value = meta::encode(file.list);
-    file.last_foreign = file.last_used = c_.now();
+    file.last_foreign = file.last_used = rt::now();
     auto put = std::make_shared<meta::Txn>();
     put->compares.push_back(
         {.target = meta::Compare::Target::kVersion, .key = c_.d.keys.plock(ino)});
     put->success.emplace_back(meta::PutOp{c_.d.keys.plock(ino), file.own_value, 0});
     meta::Step step;
     step.conditional.push_back(std::move(put));
-    c_.append(std::move(step));
+    c_.d.stream.append(std::move(step));
   }
 }
 

@@ -38,7 +38,7 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
         orphaned > 0)
       grant(next);
     const Locked result = edit(next);
-    file.last_used = c_.now();
+    file.last_used = rt::now();
     if (next == file.list && file.revision != doubtful) {
       const bool refused = result == Locked::kRefused || result == Locked::kNoRoom;
       follow_in_background(file);
@@ -124,7 +124,7 @@ Result<Advisory::Sent> Advisory::send(File& file, const AdvisoryLocks* next) {
   }
   txn.failure.emplace_back(c_.d.guard.read());
   txn.failure.emplace_back(meta::RangeOp{key});
-  const meta::TxnOutcome outcome = c_.d.kv.txn(txn, c_.now() + kTxnDeadline);
+  const meta::TxnOutcome outcome = c_.d.kv.txn(txn, rt::now() + kTxnDeadline);
   if (outcome.reason == Reason::kMetadataFull) rt::sleep_for(4 * kPause);  // the alarm lasts
   if (outcome.kind == meta::TxnOutcome::Kind::kUnknown) return Sent::kUnknown;
   if (!outcome.done()) {
@@ -153,7 +153,7 @@ Result<bool> Advisory::read_key(File& file) {
   txn.success.emplace_back(meta::RangeOp{c_.d.keys.plock(file.ino)});
   for (const std::uint64_t era = file.era;;) {
     ETCFS_CHECK(going());
-    const meta::TxnOutcome outcome = c_.d.kv.txn(txn, c_.now() + kTxnDeadline);
+    const meta::TxnOutcome outcome = c_.d.kv.txn(txn, rt::now() + kTxnDeadline);
     if (file.era != era) return true;
     if (outcome.done()) return take_answer(file, outcome.reply);
     rt::sleep_for(kPause);
@@ -172,7 +172,7 @@ Result<bool> Advisory::take_answer(File& file, const meta::TxnReply& reply) {
     c_.d.stream.fence_now();
     return Reason::kFenced;
   }
-  file.last_read = c_.now();
+  file.last_read = rt::now();
   if (key->kvs.empty()) {
     file.floor = std::max(file.floor, reply.revision);
     return false;
@@ -191,7 +191,7 @@ Result<void> Advisory::adopt(File& file, const meta::KeyValue& kv) {
     return list.error();
   }
   if (kv.value != file.own_value) {
-    file.last_foreign = c_.now();
+    file.last_foreign = rt::now();
     file.uses = 0;
   }
   set_mode(file, Mode::kShared);

@@ -35,7 +35,7 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
   // there will do so again: not the names first and then the files.
   LockModes asked{mode, {}};
   const auto changed = core_.changed_names.find(family);
-  if (changed != core_.changed_names.end() && changed->second.when + kWriterFor > core_.now()) {
+  if (changed != core_.changed_names.end() && changed->second.when + kWriterFor > rt::now()) {
     const auto& [when, unchanged_turns, next, looked_up] = changed->second;
     if (unchanged_turns < kMostUnchanged) asked.names = LockMode::kExclusive;
     if (looked_up && mode == LockMode::kShared)
@@ -114,7 +114,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   if (!fam) {
     // Who reads a file that is written here will write it: not S first and then X.
     const OpenInfo* open = core_.open_info(ino);
-    if (open && open->writers > 0 && open->written + kWriterFor > core_.now())
+    if (open && open->writers > 0 && open->written + kWriterFor > rt::now())
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }
@@ -122,7 +122,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   if (it != fam->files.end()) {
     // Its last close would delete a file that still has a name.
     if (it->second->rec.nlink == 0 && core_.damage.affects(ino)) return Reason::kCorrupt;
-    it->second->used = core_.now();
+    it->second->used = rt::now();
     return it->second;
   }
   if (fam->files_complete || fam->deleted.contains(ino.index())) return absent();
@@ -194,11 +194,11 @@ void Attempt::served() {
     core_.d.locks.note_served(f);
     FamilyState* fam = core_.find_family(f);
     if (!fam) continue;
-    fam->last_used = core_.now();
+    fam->last_used = rt::now();
     if (fam->ahead) {
       fam->ahead = false;
       core_.ahead_unused--;
-      core_.work.notify_all();
+      core_.lifecycle.wake_workers();
     }
   }
 }

@@ -16,18 +16,18 @@ constexpr std::size_t kWalkLooks = 10'000;  // entries looked at without a pause
 
 void Core::queue_reap(Ino ino) {
   reap_queue.push_back(ino);
-  work.notify_all();
+  this->lifecycle.wake_workers();
 }
 
 void Core::reap_loop() {
   for (;;) {
-    work.wait([&] { return stopping || !reap_queue.empty(); });
+    this->lifecycle.wait_for_work([&] { return !reap_queue.empty(); });
     if (reap_queue.empty()) return;
     const block::Space::PendingFree pending(d.space);
     std::vector<Ino> batch;
     batch.swap(reap_queue);
     for (Ino ino : batch) {
-      if (stopping) return;  // others walk over orphan/ when we have left
+      if (this->lifecycle.stopping()) return;  // others walk over orphan/ when we have left
       auto r = reap(ino);
       if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
         ETCFS_LOG_WARN("an unused inode could not be deleted; it stays in orphan/",
@@ -121,7 +121,7 @@ Result<void> Core::look_at_holds(Ino ino) {
 void Core::look_for_orphan(Ino ino, StepNo dropped) {
   const block::Space::PendingFree pending(d.space);
   if (!d.stream.wait_committed(dropped)) return;
-  auto orphan = d.kv.range({.key = d.keys.orphan(ino)}, Revision{}, now() + kDeadline);
+  auto orphan = d.kv.range({.key = d.keys.orphan(ino)}, Revision{}, rt::now() + kDeadline);
   if (!orphan || orphan->kvs.empty()) return;  // unreadable: the walk over orphans finds it later
   queue_reap(ino);
 }
@@ -131,7 +131,7 @@ Result<void> Core::walk_orphans() {
   meta::PagedRange pages(
       {.key = prefix, .end = meta::prefix_end(prefix), .limit = 1000, .keys_only = true});
   for (;;) {
-    ETCFS_TRY(auto reply, d.kv.range(pages.request(), Revision{}, now() + kDeadline));
+    ETCFS_TRY(auto reply, d.kv.range(pages.request(), Revision{}, rt::now() + kDeadline));
     for (const auto& kv : reply.kvs)
       if (auto ino = d.keys.parse_orphan(kv.key)) queue_reap(*ino);
     pages.advance(reply);
@@ -145,7 +145,7 @@ bool Core::walk_from(FamilyState& fam) {
   if (fam.walked || !fam.names_loaded || !fam.dir || fam.dir->rec.nlink <= 2) return false;
   fam.walked = true;
   walk_stack.push_back({fam.family, 0});
-  work.notify_all();
+  this->lifecycle.wake_workers();
   return ahead_unused < kAheadMost;
 }
 
@@ -177,8 +177,9 @@ std::vector<Family> Core::next_to_walk(std::size_t most) {
 
 void Core::walk_loop() {
   for (;;) {
-    work.wait([&] { return stopping || (!walk_stack.empty() && ahead_unused < kAheadMost); });
-    if (stopping) return;
+    this->lifecycle.wait_for_work(
+        [&] { return (!walk_stack.empty() && ahead_unused < kAheadMost); });
+    if (this->lifecycle.stopping()) return;
     const std::vector<Family> batch =
         next_to_walk(std::min(kAheadBatch, d.stream.limits().txn_ops / 3));
     if (batch.empty()) {
@@ -199,14 +200,15 @@ void Core::walk_loop() {
 // Keeps the number of cached inodes within the budget by giving up idle families, oldest first. The
 // kernel is told to forget them, too: it would keep them, useless, for as long as it has memory.
 void Core::budget_loop() {
-  while (!stopping) {
-    work.wait_until(now() + std::chrono::milliseconds(200));
-    std::erase_if(changed_names, [t = now()](const auto& c) {
+  while (!this->lifecycle.stopping()) {
+    this->lifecycle.wait_for_wakeup(200ms);
+    std::erase_if(changed_names, [t = rt::now()](const auto& c) {
       return c.second.when + std::chrono::seconds(5) < t;
     });
-    if (stopping || cached_inodes <= options.cached_inodes) continue;
+    if (this->lifecycle.stopping() || cached_inodes <= options.cached_inodes) continue;
     std::vector<std::pair<Time, FamilyState*>> idle;
-    const Time lately = now() - kInUse;  // else one larger than the budget could never be listed
+    const Time lately =
+        rt::now() - kInUse;  // else one larger than the budget could never be listed
     for (auto& [f, fam] : families)
       if (fam->pins == 0 && !fam->closing && fam->last_used < lately && !loading.contains(f))
         idle.emplace_back(fam->last_used, fam.get());

@@ -65,11 +65,10 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
           .on_damaged_extents =
               [this](const std::string& key, Ino ino) {
                 damage.report(key, "missing or invalid extents", ino);
-              }}),
-      group(rt::Runtime::current(), "fs") {
+              }}) {
   if (opts.generation != 0) {
-    inherited_until = now() + opts.copies_last;
-    inherited_names_until = std::min(inherited_until, now() + opts.name_timeout + kAnswerSlack);
+    inherited_until = rt::now() + opts.copies_last;
+    inherited_names_until = std::min(inherited_until, rt::now() + opts.name_timeout + kAnswerSlack);
   }
   next_handle = (opts.generation << 40) + 1;  // also where the kernel still has to close an old one
   d.locks.set_client(*this);
@@ -114,7 +113,7 @@ Nanos Core::attr_timeout(const FamilyState& fam) const {
 
 Nanos Core::droppable_attr_timeout(const FamilyState& fam) const {
   if (fam.closing) return Nanos{0};
-  return std::clamp(d.membership.deadline() - now() - kAnswerSlack, Nanos{0}, kMostAttrTimeout);
+  return std::clamp(d.membership.deadline() - rt::now() - kAnswerSlack, Nanos{0}, kMostAttrTimeout);
 }
 
 Nanos Core::name_timeout(const FamilyState& fam) const {
@@ -133,7 +132,7 @@ AttrReply Core::reply_of(InodeState& inode, Nanos timeout) {
 AttrReply Core::reply_of(InodeState& inode) {
   FamilyState* fam = find_family(inode.ino.family());
   const AttrReply r = reply_of(inode, fam ? attr_timeout(*fam) : Nanos{0});
-  if (r.attr_timeout.count()) fam->attrs_given = now();
+  if (r.attr_timeout.count()) fam->attrs_given = rt::now();
   return r;
 }
 
@@ -151,7 +150,7 @@ void Core::created(Entry& entry, InodeState& inode, Handle handle) {
   inode.kernel_attrs = true;
   promised();
   promise.attributes.push_back(inode.ino);
-  fam.untaken.emplace(handle, now());
+  fam.untaken.emplace(handle, rt::now());
   handles.at(handle)->untaken = true;
 }
 
@@ -177,8 +176,8 @@ Entry Core::entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode
   e.entry_timeout = name_timeout(parent);
   if (e.entry_timeout.count()) {
     promised();
-    entry.kernel_until = now() + e.entry_timeout + kAnswerSlack;
-    parent.handed_out(now(), entry.kernel_until);
+    entry.kernel_until = rt::now() + e.entry_timeout + kAnswerSlack;
+    parent.handed_out(rt::now(), entry.kernel_until);
   }
   return e;
 }
@@ -190,11 +189,11 @@ Entry Core::negative(FamilyState& parent, std::string_view name) {
     e.entry_timeout = std::min(e.entry_timeout, kSharedNegative);
   if (e.entry_timeout.count()) {
     promised();
-    const Time until = now() + e.entry_timeout + kAnswerSlack;
+    const Time until = rt::now() + e.entry_timeout + kAnswerSlack;
     sweep(parent.negatives, parent.negatives_sweep,
-          [t = now()](const auto& n) { return n.second <= t; });
+          [t = rt::now()](const auto& n) { return n.second <= t; });
     parent.negatives.insert_or_assign(std::string(name), until);
-    parent.handed_out(now(), until);
+    parent.handed_out(rt::now(), until);
   }
   return e;
 }
@@ -209,7 +208,7 @@ void Core::touch_dir(InodeState& dir, WallTime when) {
   const Family f = dir.ino.family();
   if (!d.locks.contended(f)) return;
   ChangedNames& changed = changed_names[f];
-  changed.when = now();
+  changed.when = rt::now();
   changed.unchanged_turns = 0;
 }
 
@@ -226,12 +225,10 @@ void Filesystem::answered(std::uint64_t request) {
     for (Handle handle : std::exchange(c.told, {}))
       if (auto it = c.handles.find(handle); it != c.handles.end()) c.keep_open(handle, *it->second);
   if (c.promise.since == Time{}) return;
-  if (c.now() - c.promise.since > kAnswerSlack) c.take_back(c.promise);
+  if (rt::now() - c.promise.since > kAnswerSlack) c.take_back(c.promise);
   c.promise.since = {};
   c.promise.attributes.clear();
 }
-
-StepNo Core::append(meta::Step step) { return d.stream.append(std::move(step)); }
 
 Result<void> Core::finish(StepNo step) {
   if (!options.sync || step.v == 0) return {};

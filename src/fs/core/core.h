@@ -26,27 +26,13 @@
 #include "fs/filesystem.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/lifecycle/lifecycle.h"
 #include "fs/store/family_contents.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
 
 struct Core;
-
-// Inside of a gate for as long as it lives; false: the gate is closed.
-class GatePass {
- public:
-  explicit GatePass(rt::Gate& gate) : gate_(gate), inside_(gate.try_enter()) {}
-  ~GatePass() {
-    if (inside_) gate_.leave();
-  }
-  GatePass(const GatePass&) = delete;
-  explicit operator bool() const { return inside_; }
-
- private:
-  rt::Gate& gate_;
-  const bool inside_;
-};
 
 // What one run of an operation's body found missing.
 class Attempt {
@@ -148,8 +134,6 @@ struct Core : cluster::LockClient {
   const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
-  rt::Group group;
-  rt::Gate gate;
 
   std::unordered_map<Family, std::unique_ptr<FamilyState>> families;
   std::map<Ino, OpenInfo> opens;
@@ -223,10 +207,8 @@ struct Core : cluster::LockClient {
     std::uint64_t cookie = 0;  // its entries up to here have been walked
   };
   std::vector<WalkPlace> walk_stack;
-  rt::Condition work;
   rt::Condition walk_progress;
   std::size_t ahead_unused = 0;
-  bool stopping = false;
 
   std::size_t dropping = 0;                    // calls of drop_pages() under way
   bool suspended = false, late_pages = false;  // late: the kernel was given some while suspended
@@ -248,7 +230,6 @@ struct Core : cluster::LockClient {
   // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
   Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
   Time now() const { return rt::now(); }
-  WallTime wall() const { return rt::Runtime::current().wall_now(); }
   OpenInfo* open_info(Ino ino);
   bool is_open(Ino ino) { return open_info(ino) != nullptr; }
 
@@ -277,7 +258,6 @@ struct Core : cluster::LockClient {
   Result<void> finish(StepNo step);  // waits with -o sync; StepNo 0: nothing
   // The same for an answer: what was allowed before the wait may be over, so nothing is cached.
   Result<Entry> finish(StepNo step, Entry entry);
-  StepNo append(meta::Step step);
   // It is deleted by step `by`; kNotAppended: deleted_by() follows when that step has been
   // appended.
   void forget_file(InodeState& inode, StepNo by);
@@ -438,6 +418,7 @@ struct Core : cluster::LockClient {
   void queue_reap(Ino ino);
   void look_for_orphan(Ino ino, StepNo dropped);  // blocks
   void erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided);
+  Lifecycle lifecycle;
 };
 
 // Held while an operation uses an inode across blocking calls.
@@ -458,7 +439,7 @@ template <class F>
 auto Core::run(bool changes, F&& body, bool in_every_state)
     -> decltype(body(std::declval<Attempt&>())) {
   rt::assert_in_fiber();
-  const GatePass pass(gate);
+  const GatePass pass = this->lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   operations++;
   if (changes) ETCFS_CHECK(d.stream.wait_room());

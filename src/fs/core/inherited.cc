@@ -94,8 +94,8 @@ void Filesystem::disown(const std::vector<Effect>& effects) {
 void Filesystem::kernel_asks_again() {
   Impl& c = *impl_;
   if (c.inherited_effects.empty()) return;
-  c.group.spawn([&c, some = std::exchange(c.inherited_effects, {})] {
-    if (c.work.wait_until(c.now() + kAskedAgain, [&c] { return c.stopping; })) return;
+  c.lifecycle.spawn([&c, some = std::exchange(c.inherited_effects, {})] {
+    if (!c.lifecycle.sleep_for(kAskedAgain)) return;
     for (const Effect& e : some)
       if (const auto done = c.effects.find(e.request);
           done != c.effects.end() && !done->second.asked)
@@ -115,7 +115,7 @@ void Filesystem::inherit(const Legacy& legacy) {
   for (auto& [ino, info] : c.opens) {
     if (ino.is_directory()) continue;
     info.held = true;
-    c.append({.mutations = {c.own_hold(ino)}});
+    c.d.stream.append({.mutations = {c.own_hold(ino)}});
   }
   for (const LockOwner& o : legacy.lock_owners) c.add_lock_owner(o.handle, o.owner);
   c.advisory.inherit(legacy.locks);
@@ -124,9 +124,10 @@ void Filesystem::inherit(const Legacy& legacy) {
 // Everybody who asks for the family waits for this; requests are served meanwhile, with zero
 // timeouts. Names cannot be dropped, since it is not known which; they last a second at most.
 void Core::drop_inherited(Family f, bool files) {
-  if (inherited_names_until > now() && !gate.closed()) rt::sleep_until(inherited_names_until);
+  if (inherited_names_until > rt::now() && !this->lifecycle.closed())
+    rt::sleep_until(inherited_names_until);
   if (!files) return;
-  if (inherited_until > now() && !gate.closed() && !drop_inherited_attributes(f))
+  if (inherited_until > rt::now() && !this->lifecycle.closed() && !drop_inherited_attributes(f))
     rt::sleep_until(inherited_until);
   if (inherited_pages.empty()) return;
   std::vector<Ino> some;
@@ -198,7 +199,7 @@ Result<void> Core::restore_file(const LegacyFile& file, std::span<const std::byt
 Result<void> Filesystem::restore(const Legacy& legacy) {
   Impl& c = *impl_;
   Result<void> result;
-  fan_out(c.group, legacy.files.size(), kFilesAtOnce, [&](std::size_t i) {
+  fan_out(c.lifecycle.fibers(), legacy.files.size(), kFilesAtOnce, [&](std::size_t i) {
     const LegacyFile& file = legacy.files[i];
     const Result<void> done = c.restore_file(file, legacy.buffers);
     if (done || done.error() == Reason::kStale) return;  // kStale: deleted since
@@ -213,8 +214,8 @@ Result<void> Filesystem::restore(const Legacy& legacy) {
   });
   if (!result) return result;
   c.d.locks.restored();
-  c.group.spawn([&c] {  // it is older than it looks
-    if (const GatePass pass(c.gate); pass) (void)c.io.sync_all();
+  c.lifecycle.spawn([&c] {  // it is older than it looks
+    if (const GatePass pass = c.lifecycle.enter(); pass) (void)c.io.sync_all();
   });
   return {};
 }

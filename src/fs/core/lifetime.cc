@@ -20,7 +20,7 @@ void sweep_unreferenced(Core& c, Map& map, std::size_t& at) {
 }  // namespace
 
 void Filesystem::add_reference(Ino ino, Ino parent) {
-  impl_->references.add(ino, parent, impl_->now());
+  impl_->references.add(ino, parent, rt::now());
 }
 
 void Filesystem::forget(Ino ino, std::uint64_t lookups) {
@@ -42,7 +42,7 @@ InodeRetainer::Files Core::retainer_files() {
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
           .announce_orphans =
               [this, running = std::make_shared<Tasks>()](const std::vector<Ino>& files) {
-                if (running->left == 0 && !stopping)
+                if (running->left == 0 && !this->lifecycle.stopping())
                   start_task(running, [this, files] { announce_orphans(files); });
               }};
 }
@@ -59,13 +59,13 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   const meta::RangeOp range{.key = d.keys.orphan(files.front()),
                             .end = d.keys.orphan(files.back()) + '\0',
                             .keys_only = true};
-  const auto orphans = d.kv.range(range, Revision{}, now() + kTimeout);
+  const auto orphans = d.kv.range(range, Revision{}, rt::now() + kTimeout);
   if (!orphans) return;  // the retainer asks again
   for (const meta::KeyValue& orphan : orphans->kvs) {
     const auto ino = d.keys.parse_orphan(orphan.key);
     if (!ino || !std::binary_search(files.begin(), files.end(), *ino)) continue;
     const auto file = run(false, [&](Attempt& a) { return a.inode(*ino, LockMode::kShared); });
-    if (file) d.kernel.teach_size(*ino, (*file)->size, now() + kTimeout);
+    if (file) d.kernel.teach_size(*ino, (*file)->size, rt::now() + kTimeout);
   }
 }
 
@@ -76,7 +76,7 @@ meta::Mutation Core::own_hold(Ino ino) const {
 
 void Core::publish_execution(Ino ino) {
   const OpenInfo& info = opens.at(ino);
-  if (info.held && info.executors <= 1) append({.mutations = {own_hold(ino)}});
+  if (info.held && info.executors <= 1) this->d.stream.append({.mutations = {own_hold(ino)}});
 }
 
 void Core::bury(Ino directory, meta::Inode rec) {

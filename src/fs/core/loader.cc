@@ -22,7 +22,7 @@ constexpr std::uint32_t kNeighbours = 512;  // files read along with one
 Result<meta::RangeReply> Core::must_range(const meta::RangeOp& op) {
   return meta::patient_range(d.kv, op, Revision{}, [this]() -> Result<void> {
     if (d.stream.fenced()) return Reason::kFenced;
-    if (gate.closed()) return Reason::kShutdown;
+    if (this->lifecycle.closed()) return Reason::kShutdown;
     if (rt::cancelled()) return Reason::kInterrupted;
     return {};
   });
@@ -115,7 +115,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
   FamilyState& fam = family(f);
   fam.closing = false;
   fam.closed = {};
-  fam.last_used = Core::now();
+  fam.last_used = rt::now();
   decode_contents(fam, before, now, contents);
   if (before.names == LockMode::kNone && now.names != LockMode::kNone) {
     fam.names_loaded = true;
@@ -180,7 +180,7 @@ void Core::erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided) {
     meta::Step step;
     for (; at < voided.size() && step.mutations.size() < most; ++at)
       step.erase(d.keys.hold(voided[at].first, voided[at].second));
-    append(std::move(step));
+    this->d.stream.append(std::move(step));
   }
 }
 
@@ -366,7 +366,7 @@ Result<void> Core::load_families() {
                             .number = counter->modified.v});
     txn.success.push_back(meta::PutOp{d.keys.family_counter(),
                                       meta::encode_family_counter(Family(next.v + kFamilyBlock))});
-    auto outcome = d.kv.txn(txn, now() + std::chrono::seconds(10));
+    auto outcome = d.kv.txn(txn, rt::now() + std::chrono::seconds(10));
     if (outcome.done() && outcome.reply.succeeded) {
       family_next = next.v;
       family_end = next.v + kFamilyBlock;

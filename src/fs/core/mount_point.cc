@@ -25,18 +25,19 @@ Result<void> Core::load_root() {
 bool Core::root_unreachable() {
   for (std::shared_ptr<Tasks> request;;) {
     if (d.stream.fenced() || !proven()) return true;
-    if (gate.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared)) return false;
+    if (this->lifecycle.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared))
+      return false;
     if (!request) request = std::make_shared<Tasks>();
     if (request->left == 0)
       start_task(request, [this] {
-        const GatePass pass(gate);
+        const GatePass pass = this->lifecycle.enter();
         Attempt attempt(*this);
         if (!pass || attempt.names(kRootFamily, LockMode::kShared)) return;
         attempt.hint(kRootFamily, {LockMode::kShared, LockMode::kShared});
         if (!attempt.satisfy()) rt::sleep_for(kLeaseCheck);
       });
     const rt::WaitScope wait_scope(rt::WaitCause::kLock);
-    request->ended.wait_until(now() + kLeaseCheck);
+    request->ended.wait_until(rt::now() + kLeaseCheck);
   }
 }
 

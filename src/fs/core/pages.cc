@@ -29,7 +29,7 @@ std::uint64_t page_of(std::uint64_t at) { return at & ~(kBlockBytes - 1); }
 
 void Core::start_task(const std::shared_ptr<Tasks>& tasks, std::function<void()> body) {
   tasks->left++;
-  group.spawn([this, tasks, body = std::move(body)] {
+  this->lifecycle.spawn([this, tasks, body = std::move(body)] {
     body();
     if (--tasks->left > 0) return;
     tasks->ended.notify_all();
@@ -127,14 +127,14 @@ void Core::start_dropping_perhaps_locked(Ino ino, const std::vector<LockedRange>
 
 // Those that are locked need not be waited for.
 void Core::wait_for_perhaps_locked(Tasks& perhaps) {
-  perhaps.ended.wait_until(now() + kForUnlocked, [&] { return perhaps.left == 0; });
+  perhaps.ended.wait_until(rt::now() + kForUnlocked, [&] { return perhaps.left == 0; });
 }
 
 // True: all of them have ended; false: what they had to go around has changed meanwhile.
 bool Core::wait_for_dropping(Tasks& tasks, const std::function<bool()>& changed) {
   const auto done = [&] { return tasks.left == 0; };
   const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
-  while (!tasks.ended.wait_until(now() + kPatience, done))
+  while (!tasks.ended.wait_until(rt::now() + kPatience, done))
     if (changed()) return done();
   return true;
 }
@@ -217,7 +217,7 @@ void Core::drop_last_page(InodeState& inode) {
     d.kernel.invalidate(ino, page, kBlockBytes);
   });
   // Not for ever: a READ of that page may wait for the lock that our caller keeps from its release.
-  tasks->ended.wait_until(now() + kForUnlocked, [&] { return tasks->left == 0; });
+  tasks->ended.wait_until(rt::now() + kForUnlocked, [&] { return tasks->left == 0; });
 }
 
 bool Core::is_size_taught(Ino ino) {
@@ -242,17 +242,17 @@ bool Core::teach_size(const InodeRef& inode) {
     info->kernel_size = OpenInfo::kFollows;
     return true;
   }
-  if (now() < info->next_lesson) return false;
+  if (rt::now() < info->next_lesson) return false;
   info->teaching = true;
   info->kernel_size = OpenInfo::kFollows;
-  const bool known = d.kernel.teach_size(ino, inode->size, now() + kForTaught);
+  const bool known = d.kernel.teach_size(ino, inode->size, rt::now() + kForTaught);
   taught.notify_all();
   info = open_info(ino);
   if (!info) return true;  // closed meanwhile
   info->teaching = false;
   if (!known) {  // it learns none while a call here resizes the file
     info->kernel_size = OpenInfo::kUnknown;
-    info->next_lesson = now() + kNextLesson;
+    info->next_lesson = rt::now() + kNextLesson;
   }
   return is_size_taught(ino);
 }

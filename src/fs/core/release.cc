@@ -48,7 +48,7 @@ FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
 // out by themselves a thread in a rename may have found just before: nothing proves that it has
 // not.
 void Core::expire_names(FamilyState& fam) {
-  const Time start = now();
+  const Time start = rt::now();
   if (fam.names_until + kLatelyFound <= start) return;
   const Ino directory(fam.family, 0);
   struct Held {
@@ -82,12 +82,12 @@ void Core::expire_names(FamilyState& fam) {
     if (DirEntry* entry = fam.find(h.name); entry && entry->kernel_until == h.until)
       entry->kernel_until = {};
     // Whoever holds the directory's lock may have found them before.
-    if (!expired) found_names.left({directory, h.name}, h.ino, now());
+    if (!expired) found_names.left({directory, h.name}, h.ino, rt::now());
   }
 }
 
 void Core::wait_until_taken(FamilyState& fam) {
-  std::erase_if(fam.untaken, [t = now()](const auto& u) { return u.second + kOvertaken <= t; });
+  std::erase_if(fam.untaken, [t = rt::now()](const auto& u) { return u.second + kOvertaken <= t; });
   Time last{};
   for (const auto& [handle, when] : fam.untaken) last = std::max(last, when);
   fam.all_taken.wait_until(last + kOvertaken, [&] { return fam.untaken.empty(); });
@@ -191,10 +191,10 @@ void Core::drain_reads(FamilyState& fam) {
   const auto drained = [&] {
     return std::none_of(pending_reads.begin(), pending_reads.end(), in_flight);
   };
-  fam.admits_reads_until = now() + kReadersTurn;
+  fam.admits_reads_until = rt::now() + kReadersTurn;
   for (;;) {
     requests_changed.wait(drained);
-    if (fam.read_replied + kReaderWakeUp <= now()) break;
+    if (fam.read_replied + kReaderWakeUp <= rt::now()) break;
     rt::sleep_until(fam.read_replied + kReaderWakeUp);
     if (drained()) break;
   }
@@ -223,7 +223,7 @@ void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
 
 // In use here, or just now: whoever asks for another file of the family leaves it alone.
 bool Core::busy(const InodeState& inode) {
-  if (inode.pins > 0 || inode.used + kBusyFor > now()) return true;
+  if (inode.pins > 0 || inode.used + kBusyFor > rt::now()) return true;
   if (inode.is_regular() && io.is_dirty(inode)) return true;
   const OpenInfo* info = open_info(inode.ino);
   return (info && info->writers > 0) || advisory.held_here(inode.ino);
@@ -314,17 +314,17 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   if (options.generation != 0) drop_inherited(f, files_lost);
   // Attributes that were answered lately may not have been taken yet: then there would be nothing
   // to drop, and they would be planted afterwards.
-  if (fam->attrs_given + kOvertaken > now()) rt::sleep_until(fam->attrs_given + kOvertaken);
+  if (fam->attrs_given + kOvertaken > rt::now()) rt::sleep_until(fam->attrs_given + kOvertaken);
   // Names given with a timeout before `closing` run out here; since then none was given.
-  const Time dropped = now();
+  const Time dropped = rt::now();
   if (names_go) drop_names_copies(*fam);
   if (files_lost) wait_until_taken(*fam);
   if (files_lost) drain_reads(*fam);
   do {
     // A rename may have moved entries here that the kernel still answers.
-    while (names_go && fam->names_until > now()) expire_names(*fam);
+    while (names_go && fam->names_until > rt::now()) expire_names(*fam);
     if (files_lost) pass_over_files(*fam, keep.files);
-  } while (names_go && fam->names_until > now());
+  } while (names_go && fam->names_until > rt::now());
   // From the end of the pass to here nothing blocks.
   fam->closed = lost;
   d.locks.close(f, keep);

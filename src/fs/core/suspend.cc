@@ -22,21 +22,21 @@ constexpr Nanos kTaken = std::chrono::milliseconds(50);  // by then the kernel h
 Time Core::suspension() const { return d.membership.deadline() - d.membership.ttl() / 4; }
 
 void Core::suspend_loop() {
-  while (!stopping && !d.stream.fenced()) {
-    if (const Time begin = suspension(); now() < begin) {
+  while (!this->lifecycle.stopping() && !d.stream.fenced()) {
+    if (const Time begin = suspension(); rt::now() < begin) {
       suspend_work.wait_until(begin);
       continue;
     }
     ETCFS_LOG_WARN("no proof of life from etcd for long: this node is suspended");
     suspended = late_pages = true;
-    while (!stopping && !d.stream.fenced() && now() >= suspension()) {
+    while (!this->lifecycle.stopping() && !d.stream.fenced() && rt::now() >= suspension()) {
       // On its own: the kernel may wait for the answer to an operation that waits for us.
-      if (std::exchange(late_pages, false)) group.spawn([this] { drop_kernel_copies(); });
+      if (std::exchange(late_pages, false)) this->lifecycle.spawn([this] { drop_kernel_copies(); });
       rt::sleep_for(kLook);
     }
     if (d.stream.fenced()) return;  // for good
     suspended = false;
-    if (!stopping) ETCFS_LOG_INFO("life proven again: this node goes on");
+    if (!this->lifecycle.stopping()) ETCFS_LOG_INFO("life proven again: this node goes on");
   }
 }
 
@@ -50,7 +50,8 @@ void Core::drop_kernel_copies() {
       c.requests_changed.notify_all();
     }
   } under_way(*this);
-  while (suspended && !stopping && (now() >= suspension() || d.stream.fenced())) {
+  while (suspended && !this->lifecycle.stopping() &&
+         (rt::now() >= suspension() || d.stream.fenced())) {
     std::vector<Ino> files, listings, inherited;
     for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
     files = inherited;
@@ -76,14 +77,14 @@ void Core::drop_kernel_copies() {
 }
 
 void Core::promised() {
-  if (promise.since == Time{}) promise.since = now();
+  if (promise.since == Time{}) promise.since = rt::now();
 }
 
 // This process was stopped between the look at the clock and the answer: the kernel counts from the
 // answer, and would keep what it was told for as much too long, maybe past the deadline.
 void Core::take_back(const Promise& late) {
-  if (stopping) return;
-  const Nanos by = now() - late.since;
+  if (this->lifecycle.stopping()) return;
+  const Nanos by = rt::now() - late.since;
   for (const auto& [f, fam] : families) {
     if (fam->names_given < late.since) continue;
     std::vector<std::string> names;
@@ -98,11 +99,12 @@ void Core::take_back(const Promise& late) {
         names.push_back(name);
       }
     fam->names_until += by;
-    group.spawn([this, directory = Ino(f, 0), names = std::move(names), until = fam->names_until] {
-      d.kernel.expire_names(directory, names, until);
-    });
+    this->lifecycle.spawn(
+        [this, directory = Ino(f, 0), names = std::move(names), until = fam->names_until] {
+          d.kernel.expire_names(directory, names, until);
+        });
   }
-  group.spawn([this, attributes = late.attributes] {
+  this->lifecycle.spawn([this, attributes = late.attributes] {
     for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
     rt::sleep_for(kTaken);
     for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
@@ -112,12 +114,12 @@ void Core::take_back(const Promise& late) {
 // Past the deadline others may hold what this node still believes to hold.
 Result<void> Core::wait_for_proof() {
   rt::assert_in_fiber();
-  const Time begin = now();
+  const Time begin = rt::now();
   while (!proven()) {
     if (d.stream.fenced()) return Reason::kFenced;
-    if (gate.closed()) return Reason::kShutdown;
+    if (this->lifecycle.closed()) return Reason::kShutdown;
     if (rt::cancelled()) return Reason::kInterrupted;
-    if (options.soft > Nanos{0} && now() - begin >= options.soft) return Reason::kTimeout;
+    if (options.soft > Nanos{0} && rt::now() - begin >= options.soft) return Reason::kTimeout;
     const rt::WaitScope wait_scope(rt::WaitCause::kHeartbeat);
     rt::sleep_for(kLook);
   }
@@ -148,7 +150,7 @@ void Filesystem::invalidate_kernel_copy(Ino ino) {
   if (OpenInfo* info = c.open_info(ino); info && !ino.is_directory())
     info->kernel_size = OpenInfo::kUnknown;
   c.d.kernel.invalidate_attributes(ino);
-  if (!c.stopping) c.group.spawn([&c, ino] { c.launder_pages({ino}); });
+  if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.launder_pages({ino}); });
 }
 
 void Filesystem::keep_locked(const Parked& request) {

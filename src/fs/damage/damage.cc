@@ -83,10 +83,10 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
   if (first) metrics::add(metrics::Counter::kDamagedRecords);
   if (first && reported_.size() == kMaxLogged + 1)
     ETCFS_LOG_ERROR("further damaged records are not logged; etcfsctl fsck lists them all");
-  if (known->second || reported_.size() > kMaxLogged || core_.stopping) return;
+  if (known->second || reported_.size() > kMaxLogged || core_.lifecycle.stopping()) return;
   if (!first && !cached_link(ino)) return;
   known->second = true;
-  core_.group.spawn(
+  core_.lifecycle.spawn(
       [this, key, ino, again = !first, problem = std::string(problem), name = std::move(name)] {
         const std::lock_guard one_at_a_time(resolving_);
         std::string path = path_of(ino);

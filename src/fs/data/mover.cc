@@ -61,7 +61,7 @@ bool paused(const MoverOptions& options) { return options.paused && options.paus
 // moved; which null: all of it, if it is scattered.
 Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint64_t end,
                                        const FileIo::Which& which) {
-  const GatePass pass(c_.gate);  // the last write-back comes after us
+  const GatePass pass = c_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
   ETCFS_TRY(const InodeRef file, regular_for_change(c_, ino));
   const Pin pin(c_, file);
@@ -84,7 +84,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
 Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                               const FileIo::Which& which) {
   unsigned tries = 0;
-  for (std::uint64_t block = first; block < end && !c_.stopping;) {
+  for (std::uint64_t block = first; block < end && !c_.lifecycle.stopping();) {
     if (paused(c_.options.mover)) return Reason::kReadOnly;
     // Idle nodes keep their locks, so an operator's request must revoke them.
     if (!job_ && c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) {
@@ -107,18 +107,16 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
   return {};
 }
 
-void Mover::rest(Nanos duration) {
-  c_.work.wait_until(c_.now() + duration, [this] { return c_.stopping; });
-}
+void Mover::rest(Nanos duration) { c_.lifecycle.sleep_for(duration); }
 
 // --- in the background
 
 void Mover::run() {
   const MoverOptions& o = c_.options.mover;
-  Time next_emptying = c_.now() + kLooksBetween * o.look;
+  Time next_emptying = rt::now() + kLooksBetween * o.look;
   while (true) {
-    c_.work.wait_until(c_.now() + o.look, [this] { return c_.stopping || job_; });
-    if (c_.stopping) return;
+    c_.lifecycle.wait_for_work(o.look, [this] { return job_.has_value(); });
+    if (c_.lifecycle.stopping()) return;
     if (job_) {
       empty_arenas(*job_);
       job_.reset();
@@ -126,18 +124,18 @@ void Mover::run() {
     }
     if (o.rate == 0 || c_.suspended || paused(o)) continue;
     join_noted();
-    if (c_.now() < next_emptying || !c_.d.space.pieces_scarce(o.free_arenas)) continue;
+    if (rt::now() < next_emptying || !c_.d.space.pieces_scarce(o.free_arenas)) continue;
     empty_arenas({kSparsePercent, o.rate});
-    next_emptying = c_.now() + kLooksBetween * o.look;
+    next_emptying = rt::now() + kLooksBetween * o.look;
   }
 }
 
 // Only what is ours now: whoever writes a file next notes it, too.
 void Mover::join_noted() {
-  for (const Ino ino : c_.io.take_noted(c_.now() - c_.options.mover.quiet)) {
+  for (const Ino ino : c_.io.take_noted(rt::now() - c_.options.mover.quiet)) {
     if (c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) continue;
     (void)move_file(ino, 0, UINT64_MAX, c_.options.mover.rate, {});
-    if (c_.stopping) return;
+    if (c_.lifecycle.stopping()) return;
   }
 }
 
@@ -162,7 +160,7 @@ void Mover::empty_arenas(const Job& job) {
 Result<void> Mover::scan(const std::string& kind, const Job& job) {
   const auto which = [this](block::DeviceRange range) { return c_.d.space.emptied_part(range); };
   auto pages = meta::PagedRange::of_families(c_.d.keys, kind, {.limit = kPage});
-  while (!c_.stopping) {
+  while (!c_.lifecycle.stopping()) {
     ETCFS_TRY(const meta::RangeReply reply, c_.must_range(pages.request()));
     pages.advance(reply);
     for (const meta::KeyValue& kv : reply.kvs) {
@@ -187,7 +185,7 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
         ETCFS_LOG_DEBUG("a file is left alone", log::field("ino", ino.v),
                         log::field("reason", reason_name(moved.error())));
       }
-      if (c_.stopping) return Reason::kShutdown;
+      if (c_.lifecycle.stopping()) return Reason::kShutdown;
     }
     if (pages.done()) return {};
     rest(kPagePause * std::ssize(reply.kvs) / kPage);
@@ -222,7 +220,7 @@ Result<void> Mover::evacuate(const Caller& caller, std::string_view request) {
     return Reason::kInvalid;
   if (job_ || progress_.running) return Reason::kBusy;
   job_ = Job{static_cast<unsigned>(percent), rate};
-  c_.work.notify_all();
+  c_.lifecycle.wake_workers();
   return {};
 }
 

@@ -44,7 +44,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
 }
 
 Result<void> NameBarrier::flush_tree() {
-  const GatePass pass(core_.gate);
+  const GatePass pass = core_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   const auto held = [this](const InodeRef& file) {
     return !file->gone && core_.d.locks.usable(file->ino.family()).files.at(file->ino.index()) ==

@@ -36,9 +36,9 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
 }
 
 void RefusedPages::invalidate(Ino ino, std::uint64_t offset, std::size_t size) {
-  if (core_.stopping || core_.d.stream.fenced()) return;
+  if (core_.lifecycle.stopping() || core_.d.stream.fenced()) return;
   const auto entry = running_.emplace(ino, ++serial_).first;
-  core_.group.spawn([this, ino, offset, size, entry] {
+  core_.lifecycle.spawn([this, ino, offset, size, entry] {
     core_.drop_pages_of(ino, offset, size);
     running_.erase(entry);
     ended_.notify_all();

@@ -21,7 +21,7 @@ class SplitAppends {
     end(file->ino);
     if (offset % kBlockBytes == 0 || (offset + size) % kBlockBytes != 0) return;
     const auto ended = open_[file->ino] = std::make_shared<rt::Future<bool>>();
-    core_.group.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_, file)] {
+    core_.lifecycle.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_, file)] {
       ended->wait_until(rt::now() + kLongestGap);
       if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
         open_.erase(it);

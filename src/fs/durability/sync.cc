@@ -22,8 +22,8 @@ void collect_mapped_pages(Core& c) {
   const std::vector<Ino> sorted(files.begin(), files.end());
   // write_back() opens the files, which needs a node that is serving. Invalidation works in any
   // state.
-  const auto give_up = [&c, deadline = c.now() + kKernelWritebackTimeout] {
-    return !c.proven() || c.d.stream.fenced() || c.now() >= deadline;
+  const auto give_up = [&c, deadline = rt::now() + kKernelWritebackTimeout] {
+    return !c.proven() || c.d.stream.fenced() || rt::now() >= deadline;
   };
   if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.launder_pages(sorted);
 }
@@ -35,14 +35,14 @@ Result<void> write_back_all(Core& c) {
   for (;; rt::sleep_for(10ms)) {
     const Result<void> written = c.io.sync_all();
     if (written || written.error() != Reason::kTimeout) return written;
-    if (c.options.soft > Nanos{0} || c.gate.closed()) return written;
+    if (c.options.soft > Nanos{0} || c.lifecycle.closed()) return written;
     ETCFS_CHECK(c.wait_for_proof());
   }
 }
 
 Result<void> Filesystem::sync() {
   Impl& c = *impl_;
-  const GatePass pass(c.gate);
+  const GatePass pass = c.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   c.retainer.await_forget();
   collect_mapped_pages(c);

@@ -97,7 +97,7 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
     home->names_loaded = home->entries_complete = home->files_complete = true;
     home->birth_next = 1;
     home->birth_safe = 1 + kBirthAhead;
-    home->last_used = c.now();
+    home->last_used = rt::now();
     ino = Ino(*family, 0);
   } else {
     auto birth = birth_family(c, a, dir, txn);
@@ -110,7 +110,7 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
   inode->ino = ino;
   meta::Inode& rec = inode->rec = std::move(initial);
   rec.nlink = is_dir ? 2 : 1;
-  rec.atime = rec.mtime = rec.ctime = rec.btime = c.wall();
+  rec.atime = rec.mtime = rec.ctime = rec.btime = wall_now();
   rec.rdev = what.rdev;
   rec.symlink = what.symlink;
   if (is_dir) {

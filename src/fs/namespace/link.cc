@@ -41,7 +41,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     if (file.rec.nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
     ETCFS_CHECK(barrier.require(a, *inode));
-    const WallTime when = c.wall();
+    const WallTime when = wall_now();
     Transaction txn(c.store);
     if (file.rec.nlink++ == 0) {
       txn.erase_orphan(ino);

@@ -41,7 +41,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
   Impl& c = *impl_;
   if (name.size() > 255) return Reason::kNameTooLong;
   const FoundNames::Name asked{parent, std::string(name)};
-  const Time begin = c.now();
+  const Time begin = rt::now();
   c.found_names.asks(caller.pid, asked, begin);
   const bool second_walk = c.found_names.is_second_walk(caller.pid, begin);
   bool tried = false;
@@ -78,7 +78,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         if (there) continue;
         if (second_walk) return Reason::kNotFound;  // not to be cached
         // An answer to a revalidation only makes the kernel ask for the name itself.
-        if (*step == RenameStep::kLookup) c.found_names.walks_again(caller.pid, asked, c.now());
+        if (*step == RenameStep::kLookup) c.found_names.walks_again(caller.pid, asked, rt::now());
         return Reason::kStale;
       }
       const bool moved =
@@ -114,7 +114,8 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       }
       answer.stand_in = moved && *step == RenameStep::kLookup;
       if (answer.stand_in) answer.entry_timeout = answer.attr_timeout = Nanos{0};
-      c.found_names.told(caller.pid, asked, answer.ino, answer.entry_timeout.count() > 0, c.now());
+      c.found_names.told(caller.pid, asked, answer.ino, answer.entry_timeout.count() > 0,
+                         rt::now());
       return answer;
     });
     if (must_know) {
@@ -131,7 +132,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       if (rec) seen.emplace(*look_at, *rec);
     } else {
       if (second_walk && (!result || result->ino == Ino{}))
-        c.found_names.missed(caller.pid, asked, c.now());
+        c.found_names.missed(caller.pid, asked, rt::now());
       return result;
     }
   }

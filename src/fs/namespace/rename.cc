@@ -122,7 +122,7 @@ class Rename {
   // The kernel moves its own entry with what is left of its timeout.
   void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie) {
     txn.put_entry(*side.dir, side.name, {source.ino, cookie, source.type, source.kernel_until});
-    side.dir->handed_out(c_.now(), source.kernel_until);
+    side.dir->handed_out(rt::now(), source.kernel_until);
   }
 
   void moved(Transaction& txn, InodeState& inode, Ino parent) {
@@ -201,7 +201,7 @@ class Rename {
   RenameMode mode_;
   NameBarrier& barrier_;
   bool done_ = false;
-  WallTime when_ = c_.wall();
+  WallTime when_ = wall_now();
 };
 
 }  // namespace

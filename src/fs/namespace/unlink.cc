@@ -40,7 +40,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     if (entry->type == static_cast<std::uint8_t>(FileType::kDirectory)) return Reason::kIsDirectory;
     ETCFS_TRY(InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
     if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
-    const WallTime when = c.wall();
+    const WallTime when = wall_now();
     Transaction txn(c.store);
     txn.erase_entry(*dir, name);
     c.drop_entry_target(inode, when, txn);
@@ -92,7 +92,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     // A damaged directory loses only its name; fsck reconnects its entries.
     if (victim->dir && !victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;
-    const WallTime when = c.wall();
+    const WallTime when = wall_now();
     Transaction txn(c.store);
     txn.erase_entry(*dir, name);
     if (victim->dir) c.drop_directory(*victim, txn);
