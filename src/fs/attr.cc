@@ -123,7 +123,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     if (*set.size > resized->size) c.drop_last_page(*resized);
     resized->kernel_tail =
         resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);
-    if (const auto r = c.io.truncate(resized, *set.size); !r) return c.failure(r.error());
+    if (const auto r = c.io.truncate(resized, *set.size); !r) return c.lease.failure(r.error());
     // Nothing blocks from the new size to the answer: others see all of the change or nothing.
     if (resized->gone) return Reason::kStale;
     change(*resized);
@@ -131,8 +131,8 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
       if (!c.io.flush(resized)) return Reason::kIo;
       done = c.d.stream.last_appended();
     }
-    if (!c.proven()) {
-      ETCFS_CHECK(c.wait_for_proof());
+    if (!c.lease.valid()) {
+      ETCFS_CHECK(c.lease.wait());
       reply.attr_timeout = Nanos{0};
     }
   }

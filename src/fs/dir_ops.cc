@@ -133,7 +133,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
 Result<void> Filesystem::fsyncdir(Ino, Handle handle) {
   ETCFS_CHECK(impl_->take_write_error(handle));
   ETCFS_CHECK(impl_->d.stream.sync());
-  return impl_->wait_for_proof();  // as in fsync
+  return impl_->lease.wait();  // as in fsync
 }
 
 }  // namespace etcfs::fs

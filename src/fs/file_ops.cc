@@ -140,7 +140,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
     }));
     if (!target) return reply;
     Pin pin(c, target);
-    if (const auto r = c.io.truncate(target, 0); !r) return c.failure(r.error());
+    if (const auto r = c.io.truncate(target, 0); !r) return c.lease.failure(r.error());
     take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
     c.io.keep(*target);
     c.effect(caller, ino);  // whoever is asked again does not cut once more
@@ -227,8 +227,8 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
       c.teach_size(target);
     }
     auto data = c.io.read(target, offset, size);
-    if (!data) return c.failure(data.error());
-    if (!in_time() || target->gone || overlaps() || !c.proven()) continue;
+    if (!data) return c.lease.failure(data.error());
+    if (!in_time() || target->gone || overlaps() || !c.lease.valid()) continue;
     if (!direct) fam.read_replied = rt::now();
     c.has_pages(*target);
     target->kernel_tail = target->kernel_tail ||
@@ -270,7 +270,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   }
   InodeRef target;
   bool waited = false;
-  if (c.suspended && !flags.writeback && !direct) {  // as below
+  if (c.lease.suspended() && !flags.writeback && !direct) {  // as below
     waited = true;
     c.drop_full_pages(ino, offset, data.size());
   }
@@ -336,7 +336,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   auto at = c.io.write(target, offset, data, append, buffer);
   if (!at && flags.writeback) return c.refused.lose(target, offset, data, at.error());
   if (!at && !direct) c.refused.invalidate(ino, offset, data.size());
-  if (!at) return c.failure(at.error());
+  if (!at) return c.lease.failure(at.error());
   c.effect(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
   take_privileges(c, caller, *target, flags.kill_suidgid);
@@ -357,9 +357,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     info->kernel_size = OpenInfo::kUnknown;
     if (direct && *at > offset) c.teach_size(target);
   }
-  if (!flags.writeback && !c.proven()) {
-    c.late_pages = true;  // others here can read them meanwhile
-    ETCFS_CHECK(c.wait_for_proof());
+  if (!flags.writeback && !c.lease.valid()) {
+    c.lease.invalidate_again();  // others here can read them meanwhile
+    ETCFS_CHECK(c.lease.wait());
     c.has_pages(*target);  // the mark has gone with those that were dropped meanwhile
   }
   if (append && !direct) c.split_appends.appended(target, offset, data.size());
@@ -409,7 +409,7 @@ Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner)
     writer = writes(it->second->flags);
   }
   c.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
-  ETCFS_CHECK(c.wait_for_proof());  // else what is lost with this epoch would go unheard
+  ETCFS_CHECK(c.lease.wait());  // else what is lost with this epoch would go unheard
   return writer ? c.refused.take_error(ino, handle)
                 : Result<void>{};  // a reader asks with fsync, if at all
 }
@@ -476,14 +476,14 @@ Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
     Pin pin(c, target);
     if (auto r = c.io.flush(target, data_only); !r) {
       c.note_write_error(ino);
-      ETCFS_CHECK(c.wait_for_proof());
+      ETCFS_CHECK(c.lease.wait());
       (void)c.take_write_error(handle);
       return r;
     }
   }
   ETCFS_CHECK(c.d.stream.sync());
   // With nothing to commit, nobody has asked etcd whether this node may still promise anything.
-  ETCFS_CHECK(c.wait_for_proof());
+  ETCFS_CHECK(c.lease.wait());
   return c.take_write_error(handle);  // of a release that has lost what it could not write
 }
 

@@ -101,12 +101,12 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.retainer.run(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.walk_loop(); });
   c.lifecycle.spawn([&c] { c.budget_loop(); });
-  c.lifecycle.spawn([&c] { c.suspend_loop(); });
+  c.lifecycle.spawn([&c] { c.lease.run([&c] { c.drop_kernel_copies(); }); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
     c.released.notify_all();
     c.requests_changed.notify_all();
-    c.suspend_work.notify_all();
+    c.lease.wake();
   });
   ETCFS_CHECK(c.load_families());
   ETCFS_CHECK(c.load_root());
@@ -140,7 +140,7 @@ Result<void> Filesystem::stop() {
                     log::field("reason", reason_name(written.error())));
   c.advisory.stop();
   c.lifecycle.stop();
-  c.suspend_work.notify_all();
+  c.lease.wake();
   c.io.stop();
   c.lifecycle.join();
   return written;
@@ -164,7 +164,7 @@ Result<StatFs> Filesystem::statfs() {
   Impl& c = *impl_;
   rt::assert_in_fiber();
   c.retainer.await_forget();
-  const bool connected = c.proven() && !c.d.stream.fenced();
+  const bool connected = c.lease.serving();
   if (connected) c.inode_counter.refresh(estimated_inodes(c));
   ETCFS_TRY(auto totals, connected ? c.d.space.totals() : c.d.space.cached_totals());
   if (connected) c.inode_counter.wait();
@@ -181,7 +181,7 @@ MountSummary Filesystem::summary() const {
 void Filesystem::publish_metrics() {
   using metrics::Gauge;
   Impl& c = *impl_;
-  metrics::set(Gauge::kSuspended, !c.proven() || c.d.stream.fenced());
+  metrics::set(Gauge::kSuspended, !c.lease.serving());
   metrics::set(Gauge::kDirtyBytes, c.io.dirty_bytes());
   metrics::set(Gauge::kCachedInodes, c.cached_inodes);
   if (const auto space = c.d.space.cached_totals()) {

@@ -5,7 +5,7 @@ namespace etcfs::fs {
 
 Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
   const Result<LockRequest> found = impl_->advisory.find(ino, request);
-  ETCFS_CHECK(impl_->wait_for_proof());
+  ETCFS_CHECK(impl_->lease.wait());
   return found;
 }
 
@@ -18,7 +18,7 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
   c.add_lock_owner(handle, request.owner);
   const Result<void> locked = c.advisory.lock(caller, ino, request, wait);
   // With the epoch the lock is gone, and what stood in its way may be.
-  if (const Result<void> proof = c.wait_for_proof(); !proof) {
+  if (const Result<void> proof = c.lease.wait(); !proof) {
     if (locked && proof.error() == Reason::kTimeout) (void)c.advisory.unlock(ino, request);
     return proof;
   }

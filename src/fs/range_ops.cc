@@ -31,11 +31,11 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
     return Reason::kPermission;
   const Pin pin(c, target);
   if (!asked.keep_size && asked.offset + asked.length > target->size) c.drop_last_page(*target);
-  if (const auto r = c.io.allocate(target, asked); !r) return c.failure(r.error());
+  if (const auto r = c.io.allocate(target, asked); !r) return c.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
   take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
   c.effect(caller, ino);
-  return c.wait_for_proof();
+  return c.lease.wait();
 }
 
 // The kernel sends no FSYNC after fallocate or copy_file_range.
@@ -69,7 +69,7 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
   Pin pin(c, target, mapped ? Pin::For::kChange : Pin::For::kRead);
   for (std::uint64_t written_back = 0;;) {
     const auto at = c.io.seek(target, offset, what);
-    ETCFS_CHECK(c.wait_for_proof());
+    ETCFS_CHECK(c.lease.wait());
     if (!mapped || (!at && at.error() != Reason::kNoSuchOffset) || offset >= target->size)
       return at;
     const std::uint64_t hole = what == SeekWhat::kData ? offset : *at;

@@ -120,7 +120,7 @@ Result<Locked> Advisory::change(File& file, const Edit& edit, Refusal refusal) {
       }
       case Mode::kLocal: {
         if (rt::now() >= c_.d.membership.deadline()) {  // somebody else may have X by now
-          ETCFS_CHECK(c_.wait_for_proof());
+          ETCFS_CHECK(c_.lease.wait());
           break;
         }
         const Locked result = edit(file.list);

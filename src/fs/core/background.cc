@@ -55,8 +55,8 @@ Result<void> Core::reap(Ino ino) {
     }
     // What was read past the deadline may be what others have made of it since: then this does not
     // return.
-    if (!proven()) {
-      ETCFS_CHECK(wait_for_proof());
+    if (!this->lease.valid()) {
+      ETCFS_CHECK(this->lease.wait());
       continue;
     }
     InodeRef ref = *inode;

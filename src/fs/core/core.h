@@ -26,6 +26,7 @@
 #include "fs/filesystem.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/store/family_contents.h"
 #include "rt/cancel.h"
@@ -210,11 +211,9 @@ struct Core : cluster::LockClient {
   rt::Condition walk_progress;
   std::size_t ahead_unused = 0;
 
-  std::size_t dropping = 0;                    // calls of drop_pages() under way
-  bool suspended = false, late_pages = false;  // late: the kernel was given some while suspended
+  std::size_t dropping = 0;  // calls of drop_pages() under way
   std::size_t dropping_copies =
-      0;  // calls under way, by suspension, which takes the marks away first
-  rt::Condition suspend_work;
+      0;          // calls under way, by suspension, which takes the marks away first
   InodeRef root;  // its last known state; set from start() on
 
   // in_every_state: also where this node cannot prove that it still holds what it holds.
@@ -229,7 +228,6 @@ struct Core : cluster::LockClient {
   LockMode reading_mode() const { return alone() ? LockMode::kExclusive : LockMode::kShared; }
   // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
   Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
-  Time now() const { return rt::now(); }
   OpenInfo* open_info(Ino ino);
   bool is_open(Ino ino) { return open_info(ino) != nullptr; }
 
@@ -297,19 +295,6 @@ struct Core : cluster::LockClient {
   Result<void> load_root();
   // Waits until this node holds the root's lock (false) or has no lease (true).
   bool root_unreachable();
-
-  // suspend.cc
-  // Nobody can have fenced this node yet, and it is not about to be suspended. Asked before each
-  // answer of an operation that has blocked since run(): else wait_for_proof().
-  bool proven() const { return !suspended && now() < d.membership.deadline(); }
-  // What an operation on data answers that has failed. Where others may have cut this node off that
-  // is why, and not the answer: then blocks, and kFenced if so.
-  Reason failure(Reason reason);
-  // Nothing is answered past the deadline until a beat has been proven or the node is out. Blocks.
-  // kFenced, kShutdown.
-  Result<void> wait_for_proof();
-  Time suspension() const;  // when it begins, if no beat is proven until then
-  void suspend_loop();
   void drop_kernel_copies();  // blocks
   void promised();            // the answer that is being made lets the kernel keep something
   void take_back(const Promise& late);
@@ -419,6 +404,7 @@ struct Core : cluster::LockClient {
   void look_for_orphan(Ino ino, StepNo dropped);  // blocks
   void erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided);
   Lifecycle lifecycle;
+  LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
 };
 
 // Held while an operation uses an inode across blocking calls.
@@ -444,7 +430,7 @@ auto Core::run(bool changes, F&& body, bool in_every_state)
   operations++;
   if (changes) ETCFS_CHECK(d.stream.wait_room());
   for (;;) {
-    if (!in_every_state && !proven()) ETCFS_CHECK(wait_for_proof());
+    if (!in_every_state && !this->lease.valid()) ETCFS_CHECK(this->lease.wait());
     if (rt::cancelled()) return Reason::kInterrupted;
     Attempt attempt(*this);
     auto result = [&] {
@@ -455,7 +441,7 @@ auto Core::run(bool changes, F&& body, bool in_every_state)
       attempt.served();
       return result;
     }
-    if (const auto r = attempt.satisfy(); !r) return failure(r.error());
+    if (const auto r = attempt.satisfy(); !r) return this->lease.failure(r.error());
   }
 }
 

@@ -67,7 +67,7 @@ void Core::add_lock_owner(Handle handle, std::uint64_t owner) {
 
 void Core::has_pages(InodeState& inode) {
   inode.kernel_pages = true;
-  late_pages = late_pages || suspended;  // they are dropped once more
+  if (this->lease.suspended()) this->lease.invalidate_again();
   journal_kernel_copy(inode);
 }
 

@@ -117,7 +117,8 @@ void Core::delete_orphan(const InodeRef& inode) {
   const Ino ino = inode->ino;
   const LockMode held = d.locks.usable(ino.family()).files.at(ino.index());
   Transaction txn(store);
-  if (held != LockMode::kExclusive || !proven() || !try_delete(inode, txn)) return queue_reap(ino);
+  if (held != LockMode::kExclusive || !this->lease.valid() || !try_delete(inode, txn))
+    return queue_reap(ino);
   txn.erase_orphan(ino);
   txn.commit();
 }

@@ -24,7 +24,7 @@ Result<void> Core::load_root() {
 // The lock request runs in a fiber of its own, because it waits for as long as etcd is away.
 bool Core::root_unreachable() {
   for (std::shared_ptr<Tasks> request;;) {
-    if (d.stream.fenced() || !proven()) return true;
+    if (!this->lease.serving()) return true;
     if (this->lifecycle.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared))
       return false;
     if (!request) request = std::make_shared<Tasks>();

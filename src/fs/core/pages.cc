@@ -165,8 +165,7 @@ void Core::drop_pages(const std::vector<Ino>& inodes) {
 void Core::launder_pages(const std::vector<Ino>& inodes) {
   auto pass = std::make_shared<Tasks>();
   start_dropping(inodes, {}, pass);
-  if (!wait_for_dropping(*pass, [this] { return !proven() || d.stream.fenced(); }))
-    drop_pages(inodes);
+  if (!wait_for_dropping(*pass, [this] { return !this->lease.serving(); })) drop_pages(inodes);
 }
 
 // The pages that a WRITE hands to the kernel whole: readable there before the answer.

@@ -354,8 +354,9 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   }
   Transaction txn(store);
   // A node that may be fenced leaves the record alone: the failed update would count as data loss.
-  if (proven() && have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive &&
-      fam->dir && fam->dir->rec.birth_family == f && fam->dir->rec.birth_bound > fam->birth_next) {
+  if (this->lease.valid() && have.names == LockMode::kExclusive &&
+      keep.names != LockMode::kExclusive && fam->dir && fam->dir->rec.birth_family == f &&
+      fam->dir->rec.birth_bound > fam->birth_next) {
     fam->dir->rec.birth_bound = fam->birth_safe = fam->birth_next;
     txn.put_inode(*fam->dir);
   }

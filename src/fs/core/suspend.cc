@@ -15,30 +15,8 @@
 
 namespace etcfs::fs {
 namespace {
-constexpr Nanos kLook = std::chrono::milliseconds(5);
 constexpr Nanos kTaken = std::chrono::milliseconds(50);  // by then the kernel has taken an answer
 }  // namespace
-
-Time Core::suspension() const { return d.membership.deadline() - d.membership.ttl() / 4; }
-
-void Core::suspend_loop() {
-  while (!this->lifecycle.stopping() && !d.stream.fenced()) {
-    if (const Time begin = suspension(); rt::now() < begin) {
-      suspend_work.wait_until(begin);
-      continue;
-    }
-    ETCFS_LOG_WARN("no proof of life from etcd for long: this node is suspended");
-    suspended = late_pages = true;
-    while (!this->lifecycle.stopping() && !d.stream.fenced() && rt::now() >= suspension()) {
-      // On its own: the kernel may wait for the answer to an operation that waits for us.
-      if (std::exchange(late_pages, false)) this->lifecycle.spawn([this] { drop_kernel_copies(); });
-      rt::sleep_for(kLook);
-    }
-    if (d.stream.fenced()) return;  // for good
-    suspended = false;
-    if (!this->lifecycle.stopping()) ETCFS_LOG_INFO("life proven again: this node goes on");
-  }
-}
 
 // Until nothing is left that was marked, or it need not be.
 void Core::drop_kernel_copies() {
@@ -50,8 +28,7 @@ void Core::drop_kernel_copies() {
       c.requests_changed.notify_all();
     }
   } under_way(*this);
-  while (suspended && !this->lifecycle.stopping() &&
-         (rt::now() >= suspension() || d.stream.fenced())) {
+  while (this->lease.kernel_must_be_empty()) {
     std::vector<Ino> files, listings, inherited;
     for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
     files = inherited;
@@ -111,30 +88,9 @@ void Core::take_back(const Promise& late) {
   });
 }
 
-// Past the deadline others may hold what this node still believes to hold.
-Result<void> Core::wait_for_proof() {
-  rt::assert_in_fiber();
-  const Time begin = rt::now();
-  while (!proven()) {
-    if (d.stream.fenced()) return Reason::kFenced;
-    if (this->lifecycle.closed()) return Reason::kShutdown;
-    if (rt::cancelled()) return Reason::kInterrupted;
-    if (options.soft > Nanos{0} && rt::now() - begin >= options.soft) return Reason::kTimeout;
-    const rt::WaitScope wait_scope(rt::WaitCause::kHeartbeat);
-    rt::sleep_for(kLook);
-  }
-  return {};
-}
-
-Reason Core::failure(Reason reason) {
-  const Result<void> proof = wait_for_proof();
-  return proof ? reason : proof.error();
-}
-
 void Filesystem::abandon() {
   Impl& c = *impl_;
-  ETCFS_ASSERT(c.d.stream.fenced());
-  c.suspended = true;
+  c.lease.suspend_after_fence();
   c.drop_kernel_copies();
   // Others may have begun it, and taken the marks away.
   c.requests_changed.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });

@@ -122,7 +122,7 @@ void Mover::run() {
       job_.reset();
       continue;
     }
-    if (o.rate == 0 || c_.suspended || paused(o)) continue;
+    if (o.rate == 0 || c_.lease.suspended() || paused(o)) continue;
     join_noted();
     if (rt::now() < next_emptying || !c_.d.space.pieces_scarce(o.free_arenas)) continue;
     empty_arenas({kSparsePercent, o.rate});

@@ -58,7 +58,7 @@ Result<void> NameBarrier::flush_tree() {
   } else {
     written = write_back_all(core_);
   }
-  return written ? written : core_.failure(written.error());
+  return written ? written : core_.lease.failure(written.error());
 }
 
 }  // namespace etcfs::fs

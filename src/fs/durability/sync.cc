@@ -23,7 +23,7 @@ void collect_mapped_pages(Core& c) {
   // write_back() opens the files, which needs a node that is serving. Invalidation works in any
   // state.
   const auto give_up = [&c, deadline = rt::now() + kKernelWritebackTimeout] {
-    return !c.proven() || c.d.stream.fenced() || rt::now() >= deadline;
+    return !c.lease.serving() || rt::now() >= deadline;
   };
   if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.launder_pages(sorted);
 }
@@ -36,7 +36,7 @@ Result<void> write_back_all(Core& c) {
     const Result<void> written = c.io.sync_all();
     if (written || written.error() != Reason::kTimeout) return written;
     if (c.options.soft > Nanos{0} || c.lifecycle.closed()) return written;
-    ETCFS_CHECK(c.wait_for_proof());
+    ETCFS_CHECK(c.lease.wait());
   }
 }
 
@@ -48,12 +48,12 @@ Result<void> Filesystem::sync() {
   collect_mapped_pages(c);
   const Result<void> written = write_back_all(c);
   ETCFS_CHECK(c.d.stream.sync());  // one file's error must not keep the others from being durable
-  return written ? written : c.failure(written.error());
+  return written ? written : c.lease.failure(written.error());
 }
 
 Result<void> Filesystem::syncfs() {
   ETCFS_CHECK(sync());
-  ETCFS_CHECK(impl_->wait_for_proof());              // as in fsync
+  ETCFS_CHECK(impl_->lease.wait());                  // as in fsync
   if (rt::cancelled()) return Reason::kInterrupted;  // nobody would receive the report
   if (impl_->d.losses && impl_->d.losses->take_unreported()) return Reason::kIo;
   return {};
