@@ -5,6 +5,8 @@
 
 #include <utility>
 
+#include "fs/lifecycle/request_context.h"
+
 namespace etcfs::sim {
 namespace {
 
@@ -44,6 +46,7 @@ Client::Client(Deps deps, std::uint64_t seed)
 }
 
 std::optional<Outcome> Client::run(Op op) {
+  fs::RequestContext request_context;
   if (!alive_) return std::nullopt;
   op.node = d_.node;
   std::optional<Outcome> out = d_.use_cache && !d_.just_woken() ? from_cache(op) : std::nullopt;

@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "daemon/handover.h"
+#include "fs/lifecycle/request_context.h"
 #include "fuse/ops.h"
 #include "sim/advisory_bed.h"
 
@@ -88,14 +89,15 @@ TEST(Successor, TellsOfAnErrorThatHasNotBeenHeard) {
     const fs::Handle heard = a.handle;
     fs::Handle unheard = 0;
     bed.in(a, [&] {
+      fs::RequestContext request;
       unheard = a.fs().open({}, file, O_RDWR)->handle;
       write(a, heard, 'x');
       a.device->fail_writes(3);
       EXPECT_EQ(a.fs().fsync(file, heard, false).error(), Reason::kIo);
+      EXPECT_TRUE(mount.lost(unheard));
+      EXPECT_TRUE(mount.lost(heard));  // the answer has not been given yet
+      a.fs().answered(0);
     });
-    EXPECT_TRUE(mount.lost(unheard));
-    EXPECT_TRUE(mount.lost(heard));  // the answer has not been given yet
-    a.fs().answered(0);
     EXPECT_FALSE(mount.lost(heard));
     Machine& next = mount.next();
     EXPECT_EQ(next.node->generation(), 1u);
@@ -314,11 +316,13 @@ TEST(LateAnswer, IsTakenBack) {
     Machine& a = bed.boot("a");
     using Call = SimKernelCache::Call::Type;
     for (const Nanos stopped : {Nanos{0}, Nanos{300ms}}) {
-      a.fs().answered(0);
       a.kernel->clear_calls();
-      bed.in(a, [&] { EXPECT_TRUE(a.fs().lookup({}, kRootIno, "f")->entry_timeout > Nanos{0}); });
-      rt::sleep_for(stopped);
-      a.fs().answered(0);
+      bed.in(a, [&] {
+        fs::RequestContext request;
+        EXPECT_TRUE(a.fs().lookup({}, kRootIno, "f")->entry_timeout > Nanos{0});
+        rt::sleep_for(stopped);
+        a.fs().answered(0);
+      });
       rt::sleep_for(100ms);
       bool name = false, attributes = false;
       for (const auto& call : a.kernel->calls()) {

@@ -374,14 +374,14 @@ Result<void> Core::take_write_error(Handle handle) {
   if (rt::cancelled()) return Reason::kIo;  // nobody receives it, so it stays unreported
   it->second->errors_seen = info->write_errors;
   unheard.erase(it->second->ino);
-  if (d.memory) told.push_back(handle);
+  if (auto* request = RequestContext::current()) request->note_reported_error(handle);
   return Reason::kIo;
 }
 
 Result<void> Core::take_lock_loss(Handle handle) {
   const auto it = handles.find(handle);
   if (it == handles.end() || !std::exchange(it->second->unlocked, false)) return {};
-  if (d.memory) told.push_back(handle);
+  if (auto* request = RequestContext::current()) request->note_reported_error(handle);
   return Reason::kIo;
 }
 

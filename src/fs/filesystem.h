@@ -89,7 +89,8 @@ class Filesystem {
   // reported to its descriptors.
   Result<void> restore(const Legacy& legacy);
   // In the moment after each answer. The kernel has its answer to this request (Caller::request):
-  // no successor will be asked again.
+  // no successor will be asked again. The fiber that served the request calls this, within the
+  // RequestContext that covers the operation.
   void answered(std::uint64_t request);
   // The kernel asks again what it had asked a predecessor: null where that had not done it. Valid
   // until answered().

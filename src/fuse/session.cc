@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/lifecycle/request_context.h"
 #include "fuse/init.h"
 #include "fuse/notifier.h"
 #include "fuse/ops.h"
@@ -241,6 +242,7 @@ void Session::Impl::work() {
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
+  fs::RequestContext request_context;
   std::byte* const buffer = request.data();
   const auto& header = *reinterpret_cast<const fuse_in_header*>(buffer);
   counters.requests++;

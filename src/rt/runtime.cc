@@ -10,6 +10,7 @@
 #include <thread>
 #include <utility>
 
+#include "rt/fiber_local.h"
 #include "rt/post_fd.h"
 #include "rt/runtime_impl.h"
 
@@ -405,6 +406,8 @@ std::uint64_t Runtime::random_below(std::uint64_t n) {
 bool Runtime::simulated() const { return impl_->options.simulated; }
 std::size_t Runtime::live_fibers() const { return impl_->live; }
 std::uint64_t Runtime::schedule_hash() const { return impl_->schedule_hash; }
+
+void*& fiber_local() { return Runtime::current().self()->local; }
 
 Fiber* Runtime::self() {
   ETCFS_ASSERT(impl_->current);

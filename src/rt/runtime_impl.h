@@ -65,6 +65,7 @@ class Fiber {
   bool frozen = false;     // could run, but for its group; its timer says until when
   unsigned no_block_scopes = 0;
   WaitAccount* wait_account = nullptr;
+  void* local = nullptr;  // see fiber_local.h
   Context context;
   Context* resumer = nullptr;
   ExceptionState exceptions;

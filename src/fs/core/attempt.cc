@@ -149,7 +149,7 @@ std::optional<Family> Attempt::new_family() {
 }
 
 Result<void> Attempt::satisfy() {
-  core_.promise = {};  // an answer that has been begun is not given
+  if (auto* request = RequestContext::current()) request->clear_timeouts();
   if (!needs_.empty()) {
     if (core_.alone())
       for (auto& n : needs_) n.hint = {LockMode::kExclusive, LockMode::kExclusive};

@@ -123,8 +123,7 @@ Nanos Core::name_timeout(const FamilyState& fam) const {
 AttrReply Core::reply_of(InodeState& inode, Nanos timeout) {
   if (timeout.count()) {
     inode.kernel_attrs = true;
-    promised();
-    promise.attributes.push_back(inode.ino);
+    if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
   }
   return {attr_of(inode), timeout};
 }
@@ -148,8 +147,7 @@ void Core::created(Entry& entry, InodeState& inode, Handle handle) {
   entry.attr_timeout = droppable_attr_timeout(fam);
   if (entry.attr_timeout == Nanos{0}) return;
   inode.kernel_attrs = true;
-  promised();
-  promise.attributes.push_back(inode.ino);
+  if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
   fam.untaken.emplace(handle, rt::now());
   handles.at(handle)->untaken = true;
 }
@@ -175,7 +173,7 @@ Entry Core::entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode
   }
   e.entry_timeout = name_timeout(parent);
   if (e.entry_timeout.count()) {
-    promised();
+    if (auto* request = RequestContext::current()) request->note_timeout();
     entry.kernel_until = rt::now() + e.entry_timeout + kAnswerSlack;
     parent.handed_out(rt::now(), entry.kernel_until);
   }
@@ -188,7 +186,7 @@ Entry Core::negative(FamilyState& parent, std::string_view name) {
   if (d.locks.usable(parent.family).names != LockMode::kExclusive)
     e.entry_timeout = std::min(e.entry_timeout, kSharedNegative);
   if (e.entry_timeout.count()) {
-    promised();
+    if (auto* request = RequestContext::current()) request->note_timeout();
     const Time until = rt::now() + e.entry_timeout + kAnswerSlack;
     sweep(parent.negatives, parent.negatives_sweep,
           [t = rt::now()](const auto& n) { return n.second <= t; });
@@ -221,13 +219,13 @@ void Core::note_looked_up(Ino file) {
 void Filesystem::answered(std::uint64_t request) {
   Impl& c = *impl_;
   if (!c.effects.empty()) c.effects.erase(request);
-  if (!c.told.empty())  // before the answer a successor would have had to say it again
-    for (Handle handle : std::exchange(c.told, {}))
-      if (auto it = c.handles.find(handle); it != c.handles.end()) c.keep_open(handle, *it->second);
-  if (c.promise.since == Time{}) return;
-  if (rt::now() - c.promise.since > kAnswerSlack) c.take_back(c.promise);
-  c.promise.since = {};
-  c.promise.attributes.clear();
+  RequestContext* context = RequestContext::current();
+  if (!context) return;
+  for (const Handle handle : context->take_reported_errors())
+    if (auto it = c.handles.find(handle); it != c.handles.end()) c.keep_open(handle, *it->second);
+  if (const auto since = context->first_timeout(); since && rt::now() - *since > kAnswerSlack)
+    c.take_back(*since, context->cached_attributes());
+  context->clear_timeouts();
 }
 
 Result<void> Core::finish(StepNo step) {

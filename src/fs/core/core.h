@@ -28,6 +28,7 @@
 #include "fs/kernel/inode_retainer.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/lifecycle/request_context.h"
 #include "fs/store/family_contents.h"
 #include "rt/cancel.h"
 
@@ -184,13 +185,7 @@ struct Core : cluster::LockClient {
   std::map<Ino, Kept> inherited_pages;
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
-  std::vector<Handle> told;     // of an error, in the answer that goes out now
   std::map<Ino, Kept> unheard;  // of these something is lost, and no descriptor has heard so
-  // What the kernel may keep of the answer that is being made, and since when that is.
-  struct Promise {
-    Time since{};
-    std::vector<Ino> attributes;
-  } promise;
   std::uint64_t operations = 0;
   std::size_t cached_inodes = 0;
 
@@ -296,8 +291,7 @@ struct Core : cluster::LockClient {
   // Waits until this node holds the root's lock (false) or has no lease (true).
   bool root_unreachable();
   void drop_kernel_copies();  // blocks
-  void promised();            // the answer that is being made lets the kernel keep something
-  void take_back(const Promise& late);
+  void take_back(Time since, std::span<const Ino> inodes);
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,

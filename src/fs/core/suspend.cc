@@ -53,25 +53,21 @@ void Core::drop_kernel_copies() {
   }
 }
 
-void Core::promised() {
-  if (promise.since == Time{}) promise.since = rt::now();
-}
-
 // This process was stopped between the look at the clock and the answer: the kernel counts from the
 // answer, and would keep what it was told for as much too long, maybe past the deadline.
-void Core::take_back(const Promise& late) {
+void Core::take_back(Time since, std::span<const Ino> inodes) {
   if (this->lifecycle.stopping()) return;
-  const Nanos by = rt::now() - late.since;
+  const Nanos by = rt::now() - since;
   for (const auto& [f, fam] : families) {
-    if (fam->names_given < late.since) continue;
+    if (fam->names_given < since) continue;
     std::vector<std::string> names;
     for (auto& [name, entry] : fam->entries)
-      if (entry.kernel_until > late.since) {
+      if (entry.kernel_until > since) {
         entry.kernel_until += by;
         names.push_back(name);
       }
     for (auto& [name, until] : fam->negatives)
-      if (until > late.since) {
+      if (until > since) {
         until += by;
         names.push_back(name);
       }
@@ -81,7 +77,7 @@ void Core::take_back(const Promise& late) {
           d.kernel.expire_names(directory, names, until);
         });
   }
-  this->lifecycle.spawn([this, attributes = late.attributes] {
+  this->lifecycle.spawn([this, attributes = std::vector(inodes.begin(), inodes.end())] {
     for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
     rt::sleep_for(kTaken);
     for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
