@@ -38,7 +38,7 @@ StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
 Result<void> require_feature(Core& c, std::uint64_t feature) {
   std::uint64_t& enabled = c.d.super.incompatible_features;
   if (enabled & feature) return {};
-  ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.super()}));
+  ETCFS_TRY(const auto reply, c.reader.range({.key = c.d.keys.super()}));
   if (reply.kvs.empty()) return Reason::kCorrupt;
   ETCFS_TRY(const meta::Super super, meta::decode_super(reply.kvs[0].value));
   enabled |= super.incompatible_features;

@@ -11,7 +11,7 @@ constexpr Nanos kCheckInterval = 40ms;
 
 Result<bool> runs_elsewhere(Core& c, Ino ino) {
   const std::string prefix = c.d.keys.holds(ino);
-  ETCFS_TRY(const auto holds, c.must_range({.key = prefix, .end = meta::prefix_end(prefix)}));
+  ETCFS_TRY(const auto holds, c.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
   for (const meta::KeyValue& hold : holds.kvs) {
     const auto key = c.d.keys.parse_hold(hold.key);
     if (!key || key->node == c.d.guard.node()) continue;

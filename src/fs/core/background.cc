@@ -101,7 +101,7 @@ Result<void> Core::look_at_holds(Ino ino) {
   const FamilyState* before = find_family(ino.family());
   if (!before) return {};
   const auto generation = before->files_generation;
-  ETCFS_TRY(auto reply, must_range({.key = prefix, .end = meta::prefix_end(prefix)}));
+  ETCFS_TRY(auto reply, this->reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
   FamilyState* fam = find_family(ino.family());
   if (!fam || fam->files_generation != generation) return {};
   std::erase_if(fam->holds, [&](const auto& hold) {

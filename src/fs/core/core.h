@@ -30,6 +30,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/store/family_contents.h"
+#include "fs/store/record_reader.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -301,9 +302,6 @@ struct Core : cluster::LockClient {
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override;
   void on_released(Family f, const LockModes& keep) override;
   Result<void> settle_late_writes() override { return d.device.flush(); }
-
-  // loader.cc; all block
-  Result<meta::RangeReply> must_range(const meta::RangeOp& op);
   Result<void> load_entry(Ino directory, const std::string& name);
   Result<void> load_inode(Ino ino);
   Result<void> load_names(Family f);
@@ -399,6 +397,7 @@ struct Core : cluster::LockClient {
   void erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided);
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
+  RecordReader reader{{d.kv, d.stream, lifecycle}};
 };
 
 // Held while an operation uses an inode across blocking calls.

@@ -151,7 +151,7 @@ void Core::drop_inherited_pages(const std::vector<Ino>& files) {
 // removed can only be seen through an open descriptor.
 bool Core::drop_inherited_attributes(Family f) {
   const std::string all = d.keys.family_inodes(f);
-  const auto found = must_range(
+  const auto found = this->reader.range(
       {.key = all, .end = meta::prefix_end(all), .limit = kMostDropped, .keys_only = true});
   if (!found || std::ssize(found->kvs) == kMostDropped) return false;
   std::vector<Ino> all_of_it;

@@ -18,16 +18,6 @@ constexpr std::int64_t kMostNew = 4096;
 constexpr std::uint32_t kNeighbours = 512;  // files read along with one
 }  // namespace
 
-// Until this node is out of the cluster.
-Result<meta::RangeReply> Core::must_range(const meta::RangeOp& op) {
-  return meta::patient_range(d.kv, op, Revision{}, [this]() -> Result<void> {
-    if (d.stream.fenced()) return Reason::kFenced;
-    if (this->lifecycle.closed()) return Reason::kShutdown;
-    if (rt::cancelled()) return Reason::kInterrupted;
-    return {};
-  });
-}
-
 FamilyState& Core::family(Family f) {
   auto& slot = families[f];
   if (!slot) slot = std::make_unique<FamilyState>(f);
@@ -190,7 +180,7 @@ Result<void> Core::load_entry(Ino directory, const std::string& name) {
   if (++fam->single_loads > options.single_loads || given_up_names.contains(directory.family()))
     return load_names(directory.family());
   const auto generation = fam->names_generation;
-  ETCFS_TRY(auto reply, must_range({.key = d.keys.dirent(directory, name)}));
+  ETCFS_TRY(auto reply, this->reader.range({.key = d.keys.dirent(directory, name)}));
   fam = find_family(directory.family());
   if (!fam || fam->names_generation != generation || fam->find(name) || fam->entries_complete)
     return {};
@@ -212,7 +202,7 @@ Result<void> Core::load_inode(Ino ino) {
     op = {.key = d.keys.inode(Ino(ino.family(), std::max(first, 1u))),
           .end = d.keys.inode(Ino(ino.family(), last)) + '\0'};
   }
-  ETCFS_TRY(auto reply, must_range(op));
+  ETCFS_TRY(auto reply, this->reader.range(op));
   fam = find_family(ino.family());
   if (!fam || fam->files_generation != generation) return {};
   const std::string key = d.keys.inode(ino);
@@ -244,7 +234,7 @@ struct Core::Loading {
     const std::uint64_t generation = fam->*part;
     meta::PagedRange range({prefix, meta::prefix_end(prefix), c.options.load_page});
     for (;;) {
-      ETCFS_TRY(auto reply, c.must_range(range.request()));
+      ETCFS_TRY(auto reply, c.reader.range(range.request()));
       range.advance(reply);
       fam = c.find_family(f);
       if (!fam || fam->*part != generation) return false;
@@ -323,10 +313,10 @@ Result<void> Core::recall_names(Family f) {
   given_up_count -= known.entries.size();
   const std::uint64_t generation = find_family(f)->names_generation;
   const std::string prefix = d.keys.entries(Ino(f, 0));
-  ETCFS_TRY(auto reply, must_range({.key = prefix,
-                                    .end = meta::prefix_end(prefix),
-                                    .limit = kMostNew,
-                                    .since = Revision{known.at.v + 1}}));
+  ETCFS_TRY(auto reply, this->reader.range({.key = prefix,
+                                            .end = meta::prefix_end(prefix),
+                                            .limit = kMostNew,
+                                            .since = Revision{known.at.v + 1}}));
   FamilyState* fam = find_family(f);
   if (!fam || fam->names_generation != generation || reply.more) return {};
   std::size_t fresh = 0;
@@ -354,7 +344,8 @@ Result<void> Core::load_families() {
   } unlock{family_mutex};
   while (family_next >= family_end) {
     if (d.stream.fenced()) return Reason::kFenced;
-    const auto counter = read_family_counter([this](auto& op) { return must_range(op); }, d.keys);
+    const auto counter =
+        read_family_counter([this](auto& op) { return this->reader.range(op); }, d.keys);
     if (!counter && counter.error() == Reason::kCorrupt)
       damage.report(d.keys.family_counter(), "missing or invalid counter", kRootIno);
     if (!counter) return counter.error();

@@ -11,7 +11,7 @@ constexpr Nanos kLeaseCheck = 20ms;
 }  // namespace
 
 Result<void> Core::load_root() {
-  ETCFS_TRY(const auto reply, must_range({.key = d.keys.inode(kRootIno)}));
+  ETCFS_TRY(const auto reply, this->reader.range({.key = d.keys.inode(kRootIno)}));
   if (root) return {};
   if (reply.kvs.empty()) return Reason::kCorrupt;
   ETCFS_TRY(meta::Inode record, meta::decode_inode(reply.kvs[0].value));

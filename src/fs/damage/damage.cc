@@ -128,7 +128,7 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
 Result<Damage::Link> Damage::stored_link(Ino ino) {
   Ino directory(ino.family(), 0);
   if (ino.is_directory()) {
-    ETCFS_TRY(const auto stored, core_.must_range({.key = core_.d.keys.inode(ino)}));
+    ETCFS_TRY(const auto stored, core_.reader.range({.key = core_.d.keys.inode(ino)}));
     if (stored.kvs.empty()) return Reason::kNotFound;
     ETCFS_TRY(const meta::Inode inode, meta::decode_inode(stored.kvs[0].value));
     directory = inode.parent;
@@ -136,7 +136,7 @@ Result<Damage::Link> Damage::stored_link(Ino ino) {
   const std::string prefix = core_.d.keys.entries(directory);
   for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), core_.options.load_page});
        !pages.done();) {
-    ETCFS_TRY(const auto page, core_.must_range(pages.request()));
+    ETCFS_TRY(const auto page, core_.reader.range(pages.request()));
     pages.advance(page);
     for (const meta::KeyValue& stored : page.kvs)
       if (const auto entry = meta::decode_dirent(stored.value); entry && entry->ino == ino)

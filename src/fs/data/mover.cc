@@ -40,13 +40,13 @@ Result<bool> used_elsewhere(Core& c, Ino ino) {
     return key && key->node != c.d.guard.node() && c.d.membership.is_current(key->node, key->epoch);
   };
   const std::string locks = c.d.keys.family_locks(f), wants = c.d.keys.family_wants(f);
-  ETCFS_TRY(const meta::RangeReply held, c.must_range({locks, meta::prefix_end(locks)}));
+  ETCFS_TRY(const meta::RangeReply held, c.reader.range({locks, meta::prefix_end(locks)}));
   for (const meta::KeyValue& kv : held.kvs) {
     if (!others(c.d.keys.parse_lock(kv.key))) continue;
     const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
     if (!record || FileModes::of(record->files).at(ino.index()) != LockMode::kNone) return true;
   }
-  ETCFS_TRY(const meta::RangeReply asked, c.must_range({wants, meta::prefix_end(wants)}));
+  ETCFS_TRY(const meta::RangeReply asked, c.reader.range({wants, meta::prefix_end(wants)}));
   return std::any_of(asked.kvs.begin(), asked.kvs.end(),
                      [&](const meta::KeyValue& kv) { return others(c.d.keys.parse_want(kv.key)); });
 }
@@ -161,7 +161,7 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
   const auto which = [this](block::DeviceRange range) { return c_.d.space.emptied_part(range); };
   auto pages = meta::PagedRange::of_families(c_.d.keys, kind, {.limit = kPage});
   while (!c_.lifecycle.stopping()) {
-    ETCFS_TRY(const meta::RangeReply reply, c_.must_range(pages.request()));
+    ETCFS_TRY(const meta::RangeReply reply, c_.reader.range(pages.request()));
     pages.advance(reply);
     for (const meta::KeyValue& kv : reply.kvs) {
       Ino ino;
@@ -204,7 +204,7 @@ Result<void> Mover::join(const Caller& caller, std::string_view request) {
   const Ino ino{number};
   if (ino.is_directory()) return Reason::kInvalid;
   if (!c_.find_file(ino)) {  // any number may be asked for, also of families that are to come
-    ETCFS_TRY(const auto there, c_.must_range({.key = c_.d.keys.inode(ino)}));
+    ETCFS_TRY(const auto there, c_.reader.range({.key = c_.d.keys.inode(ino)}));
     if (there.kvs.empty()) return Reason::kNotFound;
   }
   std::uint64_t block = first >> kBlockShift;

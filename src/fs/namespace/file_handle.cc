@@ -15,7 +15,8 @@ Result<bool> family_exists(Core& c, Ino ino) {
   const Ino directory(ino.family(), 0);
   for (bool last = c.alone() || c.dead_dirs.contains(directory);; last = true) {
     for (const Ino member : {ino, directory}) {
-      ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.inode(member), .keys_only = true}));
+      ETCFS_TRY(const auto reply,
+                c.reader.range({.key = c.d.keys.inode(member), .keys_only = true}));
       if (!reply.kvs.empty()) return true;
     }
     if (last) return false;

@@ -125,7 +125,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       tried = true;
       ETCFS_CHECK(c.acquire_free(ahead, c.reading_mode()));
     } else if (look_at) {
-      ETCFS_TRY(const auto reply, c.must_range({.key = c.d.keys.inode(*look_at)}));
+      ETCFS_TRY(const auto reply, c.reader.range({.key = c.d.keys.inode(*look_at)}));
       const auto rec =
           reply.kvs.empty() ? std::nullopt : c.damage.decode_inode(*look_at, reply.kvs[0].value);
       suspect = !rec;
