@@ -33,19 +33,6 @@ StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
   return txn.commit();
 }
 
-// Every node honours the records of a feature that it supports. Only their creation needs the bit,
-// so a node learns of an upgrade here.
-Result<void> require_feature(Core& c, std::uint64_t feature) {
-  std::uint64_t& enabled = c.d.super.incompatible_features;
-  if (enabled & feature) return {};
-  ETCFS_TRY(const auto reply, c.reader.range({.key = c.d.keys.super()}));
-  if (reply.kvs.empty()) return Reason::kCorrupt;
-  ETCFS_TRY(const meta::Super super, meta::decode_super(reply.kvs[0].value));
-  enabled |= super.incompatible_features;
-  if (enabled & feature) return {};
-  return Reason::kNotSupported;
-}
-
 Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
   if (ino == kRootIno && c.root_unreachable()) return known_attributes(ino);
@@ -151,7 +138,7 @@ Result<std::uint32_t> Filesystem::flags(Ino ino) {
 Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
   Impl& c = *impl_;
   if (flags & ~permissions::kSupportedFlags) return Reason::kNotSupported;
-  if (flags != 0) ETCFS_CHECK(require_feature(c, meta::kFeatureInodeFlags));
+  if (flags != 0) ETCFS_CHECK(c.limits.require_feature(meta::kFeatureInodeFlags));
   write_back_mappings(c, ino);
   ETCFS_TRY(const StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));

@@ -16,13 +16,6 @@ namespace etcfs::fs {
 
 inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
 
-// Where etcd is at our ceiling, what makes a new record is refused with kMetadataFull. The first
-// blocks until it is known whether that is so.
-inline void await_metadata_room(Core& c) {
-  if (c.d.etcd) c.d.etcd->settle();
-}
-inline bool metadata_full(const Core& c) { return c.d.etcd && c.d.etcd->full(); }
-
 // file_ops.cc: a regular file under its exclusive lock, for a change of its data; kInvalid for any
 // other kind. Blocks.
 Result<InodeRef> regular_for_change(Core& c, Ino ino);
@@ -32,8 +25,6 @@ void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_
 // attr.cc: appends the changed record as the effect of the caller's request. A removed directory
 // changes in memory only, and the result is then StepNo 0.
 StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode);
-// kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.
-Result<void> require_feature(Core& c, std::uint64_t feature);
 
 // durability/sync.cc: writes all dirty data back. Blocks.
 Result<void> write_back_all(Core& c);

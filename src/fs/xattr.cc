@@ -40,7 +40,7 @@ Result<void> check_room(const Core& c, const meta::Inode& rec, std::string_view 
   const std::size_t count = rec.xattrs.size() + (old ? 0 : 1);
   if (bytes > kMostXattrBytes && bytes + count * kXattrOverhead > kMaxXattrRecordBytes)
     return Reason::kNoSpace;
-  if ((!old || value.size() > old->size()) && metadata_full(c)) return Reason::kMetadataFull;
+  if ((!old || value.size() > old->size()) && c.limits.full()) return Reason::kMetadataFull;
   return {};
 }
 
@@ -61,7 +61,7 @@ Result<void> set_acl(Core& c, const Caller& caller, Ino ino, std::string_view na
                      std::string_view value) {
   ETCFS_TRY(const Acl acl, Acl::decode(value));
   const bool stored = name == kDefaultAcl || acl.extended();  // otherwise it is a chmod
-  if (stored) ETCFS_CHECK(require_feature(c, meta::kFeatureAcl));
+  if (stored) ETCFS_CHECK(c.limits.require_feature(meta::kFeatureAcl));
   return change_xattr(c, caller, ino, name, [&](meta::Inode& rec) -> Result<void> {
     if (name == kDefaultAcl && !S_ISDIR(rec.mode)) return Reason::kAccess;
     if (stored) ETCFS_CHECK(check_room(c, rec, name, value));
@@ -127,7 +127,7 @@ Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_vie
   if (name == kSyncRequest) return syncfs();
   if (name == kTrimRequest) return trim(c, caller);
   ETCFS_CHECK(check_xattr_name(name));
-  await_metadata_room(c);
+  c.limits.settle();
   if (is_acl_name(name)) return set_acl(c, caller, ino, name, value);
   return change_xattr(c, caller, ino, name, [&](meta::Inode& rec) -> Result<void> {
     const bool there = meta::find_xattr(rec, name) != nullptr;

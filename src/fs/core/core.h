@@ -31,6 +31,7 @@
 #include "fs/lifecycle/request_context.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
+#include "fs/store/store_limits.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -398,6 +399,7 @@ struct Core : cluster::LockClient {
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
+  StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
 };
 
 // Held while an operation uses an inode across blocking calls.

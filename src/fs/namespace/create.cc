@@ -79,7 +79,7 @@ static Ino next_ino(Core& c, FamilyState& dir, FamilyState& birth, Transaction& 
 
 Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyState& dir,
                               const Birth& what, Transaction& txn) {
-  if (metadata_full(c)) return Reason::kMetadataFull;
+  if (c.limits.full()) return Reason::kMetadataFull;
   const bool is_dir = S_ISDIR(what.mode);
   InodeState& pdir = *dir.dir;
   if (is_dir && pdir.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
@@ -178,7 +178,7 @@ Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_vi
   if (!S_ISREG(mode) && !S_ISFIFO(mode) && !S_ISSOCK(mode) && !S_ISCHR(mode) && !S_ISBLK(mode))
     return Reason::kInvalid;
   if (!S_ISCHR(mode) && !S_ISBLK(mode)) rdev = 0;
-  await_metadata_room(c);
+  c.limits.settle();
   ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name, {.mode = mode, .rdev = rdev, .symlink = {}});
   }));
@@ -190,7 +190,7 @@ Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_vi
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
   mode = (mode & 07777) | S_IFDIR;
-  await_metadata_room(c);
+  c.limits.settle();
   ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name, {.mode = mode, .rdev = 0, .symlink = {}});
   }));
@@ -203,7 +203,7 @@ Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_
   ETCFS_CHECK(check_name(name));
   if (target.empty()) return Reason::kNotFound;
   if (target.size() > 4095) return Reason::kNameTooLong;
-  await_metadata_room(c);
+  c.limits.settle();
   ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name,
                       {.mode = S_IFLNK | 0777, .rdev = 0, .symlink = target});
@@ -266,7 +266,7 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
                                                    std::string_view name, std::uint32_t mode,
                                                    int open_flags) {
   OpenReply open;
-  await_metadata_room(c);
+  c.limits.settle();
   ETCFS_TRY(const Born made, c.run(true, [&](Attempt& a) -> Result<Born> {
     auto born = give_birth(c, a, caller, parent, name, {.mode = (mode & 07777) | S_IFREG});
     if (!born) return born;

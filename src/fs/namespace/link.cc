@@ -15,7 +15,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     Entry entry;
     StepNo step;
   };
-  await_metadata_room(c);
+  c.limits.settle();
   NameBarrier barrier(c);
   ETCFS_TRY(Out out, c.run(true, [&](Attempt& a) -> Result<Out> {
     if (c.dead_dirs.contains(new_parent)) return Reason::kNotFound;
@@ -33,7 +33,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
       case Attempt::Found::kNo:
         break;
     }
-    if (metadata_full(c)) return Reason::kMetadataFull;
+    if (c.limits.full()) return Reason::kMetadataFull;
     InodeState& file = **inode;
     if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))
       return Reason::kPermission;
