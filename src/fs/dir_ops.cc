@@ -20,7 +20,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
   if (ino == kRootIno && c.root_unreachable())
     return OpenReply{.handle = c.open_handle(ino, 0, true).handle};
   return c.run(false, [&](Attempt& a) -> Result<OpenReply> {
-    if (c.dead_dirs.contains(ino)) return c.open_handle(ino, 0, true);
+    if (c.removed.contains(ino)) return c.open_handle(ino, 0, true);
     FamilyState* dir = a.names(ino.family(), LockMode::kShared);
     if (!dir) {
       a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
@@ -94,7 +94,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
     std::vector<Family> want;
     bool ahead = false;
     ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
-      if (c.dead_dirs.contains(ino)) return {};
+      if (c.removed.contains(ino)) return {};
       FamilyState* dir = a.names(ino.family(), LockMode::kShared);
       if (!dir) {
         if (!tried_files) a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});

@@ -131,8 +131,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
 }
 
 Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
-  const auto removed = core_.dead_dirs.find(ino);
-  if (removed != core_.dead_dirs.end()) return removed->second;
+  if (InodeRef removed = core_.removed.find(ino)) return removed;
   return inode(ino, mode);
 }
 

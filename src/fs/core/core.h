@@ -21,6 +21,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/cache/family.h"
+#include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
@@ -148,12 +149,6 @@ struct Core : cluster::LockClient {
   rt::Condition released;          // some family was given up, or weakened
   rt::Condition taught;            // the kernel, of a size
   std::uint64_t request_serial = 0;
-  // Directories that are gone but may still be somebody's working directory, as they were last; and
-  // those given up lately, to know them again if another node has removed them. Also fifos, sockets
-  // and devices that are gone.
-  std::unordered_map<Ino, InodeRef> dead_dirs;
-  std::map<Ino, meta::Inode> given_up_dirs;
-  std::size_t dead_dirs_sweep = kLeastSweep, given_up_dirs_sweep = kLeastSweep;
   // The names of large directories that were known whole when they were given up, and a revision
   // before which they were as they stand here but for what has been put since.
   struct KnownNames {
@@ -281,8 +276,6 @@ struct Core : cluster::LockClient {
   meta::Mutation own_hold(Ino ino) const;  // the hold/ key of a file that is open here
   // After an open or close by execve(2): rewrites that key, if it exists.
   void publish_execution(Ino ino);
-  void bury(Ino directory, meta::Inode rec);                // into dead_dirs
-  void remember_directory(Ino directory, meta::Inode rec);  // into given_up_dirs
   // Adds the deletion of a file without links to `txn`, which the caller appends before it blocks.
   // False, with nothing done, if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, Transaction& txn);
@@ -400,6 +393,7 @@ struct Core : cluster::LockClient {
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
+  RemovedInodes removed{{d.kernel, references}};
 };
 
 // Held while an operation uses an inode across blocking calls.

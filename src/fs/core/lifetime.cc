@@ -8,16 +8,6 @@
 #include "fs/impl.h"
 
 namespace etcfs::fs {
-namespace {
-
-template <class Map>
-void sweep_unreferenced(Core& c, Map& map, std::size_t& at) {
-  sweep(map, at, [&c](const auto& entry) {
-    return !c.references.find(entry.first) && !c.d.kernel.has_inode(entry.first);
-  });
-}
-
-}  // namespace
 
 void Filesystem::add_reference(Ino ino, Ino parent) {
   impl_->references.add(ino, parent, rt::now());
@@ -79,20 +69,6 @@ void Core::publish_execution(Ino ino) {
   if (info.held && info.executors <= 1) this->d.stream.append({.mutations = {own_hold(ino)}});
 }
 
-void Core::bury(Ino directory, meta::Inode rec) {
-  sweep_unreferenced(*this, dead_dirs, dead_dirs_sweep);
-  const InodeRef& removed = dead_dirs[directory] = std::make_shared<InodeState>();
-  removed->ino = directory;
-  removed->rec = std::move(rec);
-  removed->rec.nlink = 0;
-  removed->gone = true;
-}
-
-void Core::remember_directory(Ino directory, meta::Inode rec) {
-  sweep_unreferenced(*this, given_up_dirs, given_up_dirs_sweep);
-  given_up_dirs.insert_or_assign(directory, std::move(rec));
-}
-
 bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
@@ -106,7 +82,7 @@ bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   } else {
     txn.erase_inode(file);
     // An open FIFO or device node outlives its retention on a kernel that cannot evict.
-    if (!S_ISLNK(file.rec.mode)) bury(ino, file.rec);
+    if (!S_ISLNK(file.rec.mode)) this->removed.add(ino, file.rec);
   }
   if (fam.plocks.erase(ino) > 0) txn.step().erase(d.keys.plock(ino));
   forget_file(file, StepNo{before.v + 1});

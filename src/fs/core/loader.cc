@@ -115,10 +115,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
       changed->second.looked_up = false;
       changed->second.unchanged_turns++;  // until one changes
     }
-    if (const auto known = given_up_dirs.find(Ino(f, 0)); known != given_up_dirs.end()) {
-      if (!fam.dir && !damage.affects(known->first)) bury(known->first, std::move(known->second));
-      given_up_dirs.erase(known);
-    }
+    this->removed.note_locked(Ino(f, 0), fam.dir || damage.affects(Ino(f, 0)));
     fam.entries_complete = !contents.entries_more;
   }
   // Newly held, or X now: others may have put holds that we have not seen.

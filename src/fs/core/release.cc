@@ -383,7 +383,7 @@ void Core::on_released(Family f, const LockModes& keep) {
       if (const auto changed = changed_names.find(f); changed != changed_names.end())
         changed->second.next = fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex;
       cached_inodes--;
-      remember_directory(fam->dir->ino, fam->dir->rec);
+      this->removed.note_unlocked(fam->dir->ino, fam->dir->rec);
       // Whoever gets the directory may give the indices of its second birth family from the bound
       // on.
       if (FamilyState* birth = find_family(fam->dir->rec.birth_family); birth && birth != fam)

@@ -74,7 +74,7 @@ DirEntry Damage::decode_entry(Ino directory, const std::string& name, std::strin
 void Damage::note_unusable(Ino ino) {
   if (is_placeholder(ino)) return;
   inodes_.insert(ino);
-  core_.dead_dirs.erase(ino);  // it has not been removed
+  core_.removed.erase(ino);  // it has not been removed
   report(core_.d.keys.inode(ino), "missing or invalid inode", ino);
 }
 

@@ -130,7 +130,7 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
 // With an empty name the file starts as an orphan.
 static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino parent,
                                std::string_view name, const Birth& what) {
-  if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
+  if (c.removed.contains(parent)) return Reason::kNotFound;
   FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
   if (!dir) {
     a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});

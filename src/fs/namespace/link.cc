@@ -18,7 +18,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
   c.limits.settle();
   NameBarrier barrier(c);
   ETCFS_TRY(Out out, c.run(true, [&](Attempt& a) -> Result<Out> {
-    if (c.dead_dirs.contains(new_parent)) return Reason::kNotFound;
+    if (c.removed.contains(new_parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(new_parent.family(), LockMode::kExclusive);
     auto inode = a.inode(ino, LockMode::kExclusive);
     if (!dir) return Reason::kRetry;

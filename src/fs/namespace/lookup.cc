@@ -14,7 +14,7 @@ constexpr Nanos kFirstLook = std::chrono::microseconds(100),
                 kLastLook = std::chrono::milliseconds(250);
 
 Result<bool> still_there(Core& c, Attempt& a, const FoundNames::Name& name, Ino file) {
-  if (c.dead_dirs.contains(name.directory)) return false;
+  if (c.removed.contains(name.directory)) return false;
   FamilyState* dir = a.names(name.directory.family(), LockMode::kShared);
   if (!dir) return Reason::kRetry;
   if (!dir->dir) return false;
@@ -53,7 +53,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
     std::optional<Ino> look_at;
     bool must_know = false;
     auto result = c.run(false, [&](Attempt& a) -> Result<Entry> {
-      if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
+      if (c.removed.contains(parent)) return Reason::kNotFound;
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) {
         // The usual lookup is of a file born here: its inode comes in the same round trip.
@@ -110,7 +110,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         answer.attr.mode = seen->second.mode;
         answer.attr.uid = seen->second.uid;
         answer.attr.gid = seen->second.gid;
-        c.remember_directory(entry->ino, seen->second);
+        c.removed.note_unlocked(entry->ino, seen->second);
       }
       answer.stand_in = moved && *step == RenameStep::kLookup;
       if (answer.stand_in) answer.entry_timeout = answer.attr_timeout = Nanos{0};

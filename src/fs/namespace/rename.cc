@@ -50,7 +50,7 @@ class Rename {
       : c_(c), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), barrier_(barrier) {}
 
   Result<StepNo> run() {
-    if (c_.dead_dirs.contains(from_.parent) || c_.dead_dirs.contains(to_.parent))
+    if (c_.removed.contains(from_.parent) || c_.removed.contains(to_.parent))
       return Reason::kNotFound;
     from_.dir = a_.names(from_.parent.family(), LockMode::kExclusive);
     to_.dir = a_.names(to_.parent.family(), LockMode::kExclusive);

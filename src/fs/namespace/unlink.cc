@@ -28,7 +28,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
   ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
-    if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
+    if (c.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) {
       a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});
@@ -58,7 +58,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
   InodeRef dir = fam.dir;
   txn.erase_inode(*dir);
   const meta::Inode rec = dir->rec;
-  bury(dir->ino, rec);
+  this->removed.add(dir->ino, rec);
   dir->gone = true;
   fam.dir.reset();
   cached_inodes--;
@@ -78,7 +78,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
   ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
-    if (c.dead_dirs.contains(parent)) return Reason::kNotFound;
+    if (c.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
     if (!dir->dir) return Reason::kNotFound;
