@@ -3,11 +3,6 @@
 #include "fs/core/core.h"
 
 namespace etcfs::fs {
-namespace {
-constexpr Nanos kWriterFor = std::chrono::seconds(2);
-constexpr unsigned kMostUnchanged = 2;
-constexpr std::uint32_t kForeseen = 15;  // files beyond the first
-}  // namespace
 
 cluster::LockNeed& Attempt::needed(Family family) {
   for (auto& n : needs_)
@@ -30,19 +25,7 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
   FamilyState* state = core_.find_family(family);
   if (state && state->names_loaded && meta::covers(core_.d.locks.usable(family).names, mode))
     return at_hand(family, state);
-  // Who looks into a directory that is being changed from here will change it: not S first and then
-  // X; but not those who only walk through it now. And who has looked up what the others had made
-  // there will do so again: not the names first and then the files.
-  LockModes asked{mode, {}};
-  const auto changed = core_.changed_names.find(family);
-  if (changed != core_.changed_names.end() && changed->second.when + kWriterFor > rt::now()) {
-    const auto& [when, unchanged_turns, next, looked_up] = changed->second;
-    if (unchanged_turns < kMostUnchanged) asked.names = LockMode::kExclusive;
-    if (looked_up && mode == LockMode::kShared)
-      asked.files =
-          FileModes::range(next, std::min(next + kForeseen, kMaxIndex), LockMode::kShared);
-  }
-  need(family, asked);
+  need(family, core_.hints.widen(family, mode));
   return nullptr;
 }
 
@@ -114,7 +97,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   if (!fam) {
     // Who reads a file that is written here will write it: not S first and then X.
     const OpenInfo* open = core_.open_info(ino);
-    if (open && open->writers > 0 && open->written + kWriterFor > rt::now())
+    if (open && open->writers > 0 && open->written + ContentionHints::kWriterWindow > rt::now())
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }

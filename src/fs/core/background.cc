@@ -202,9 +202,7 @@ void Core::walk_loop() {
 void Core::budget_loop() {
   while (!this->lifecycle.stopping()) {
     this->lifecycle.wait_for_wakeup(200ms);
-    std::erase_if(changed_names, [t = rt::now()](const auto& c) {
-      return c.second.when + std::chrono::seconds(5) < t;
-    });
+    this->hints.expire();
     if (this->lifecycle.stopping() || cached_inodes <= options.cached_inodes) continue;
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time lately =

@@ -201,21 +201,6 @@ void Core::put_inode(Transaction& txn, InodeState& inode) {
   txn.put_inode(inode);
 }
 
-void Core::touch_dir(InodeState& dir, WallTime when) {
-  dir.rec.mtime = dir.rec.ctime = when;
-  const Family f = dir.ino.family();
-  if (!d.locks.contended(f)) return;
-  ChangedNames& changed = changed_names[f];
-  changed.when = rt::now();
-  changed.unchanged_turns = 0;
-}
-
-void Core::note_looked_up(Ino file) {
-  const auto changed = changed_names.find(file.family());
-  if (changed != changed_names.end() && file.index() >= changed->second.next)
-    changed->second.looked_up = true;
-}
-
 void Filesystem::answered(std::uint64_t request) {
   Impl& c = *impl_;
   if (!c.effects.empty()) c.effects.erase(request);
@@ -313,6 +298,11 @@ void Core::unpin(InodeState& inode) {
   FamilyState* fam = find_family(inode.ino.family());
   ETCFS_ASSERT(fam);
   drop_pin(*fam, inode, Pin::For::kChange);
+}
+
+void Core::touch_dir(InodeState& dir, WallTime when) {
+  dir.rec.mtime = dir.rec.ctime = when;
+  if (d.locks.contended(dir.ino.family())) this->hints.note_changed(dir.ino.family());
 }
 
 }  // namespace etcfs::fs

@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "fs/advisory/advisory.h"
+#include "fs/cache/contention_hints.h"
 #include "fs/cache/family.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
@@ -158,15 +159,6 @@ struct Core : cluster::LockClient {
   std::map<Family, KnownNames> given_up_names;
   std::size_t given_up_count = 0;  // of names in them
   FoundNames found_names;
-  // Directories that others want too, whose names have been changed here lately.
-  struct ChangedNames {
-    Time when{};
-    unsigned unchanged_turns = 0;  // turns with the names since one was changed, this one included
-    std::uint32_t next =
-        kMaxIndex;           // not yet given when the names were given up: born elsewhere since
-    bool looked_up = false;  // one of those, since the names were got back
-  };
-  std::unordered_map<Family, ChangedNames> changed_names;
   Advisory advisory{*this};
   Damage damage{*this};
   KernelReferences references;
@@ -244,8 +236,7 @@ struct Core : cluster::LockClient {
   // Steps.
   void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
   void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
-  void note_looked_up(Ino file);
-  Result<void> finish(StepNo step);  // waits with -o sync; StepNo 0: nothing
+  Result<void> finish(StepNo step);                     // waits with -o sync; StepNo 0: nothing
   // The same for an answer: what was allowed before the wait may be over, so nothing is cached.
   Result<Entry> finish(StepNo step, Entry entry);
   // It is deleted by step `by`; kNotAppended: deleted_by() follows when that step has been
@@ -394,6 +385,7 @@ struct Core : cluster::LockClient {
   RecordReader reader{{d.kv, d.stream, lifecycle}};
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
   RemovedInodes removed{{d.kernel, references}};
+  ContentionHints hints;
 };
 
 // Held while an operation uses an inode across blocking calls.

@@ -111,10 +111,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
     fam.names_loaded = true;
     fam.read_at = contents.at;
     fam.names_generation = next_generation();
-    if (const auto changed = changed_names.find(f); changed != changed_names.end()) {
-      changed->second.looked_up = false;
-      changed->second.unchanged_turns++;  // until one changes
-    }
+    this->hints.note_granted(f);
     this->removed.note_locked(Ino(f, 0), fam.dir || damage.affects(Ino(f, 0)));
     fam.entries_complete = !contents.entries_more;
   }

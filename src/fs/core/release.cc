@@ -380,8 +380,7 @@ void Core::on_released(Family f, const LockModes& keep) {
   if (!fam) return;
   if (keep.names == LockMode::kNone) {
     if (fam->dir) {
-      if (const auto changed = changed_names.find(f); changed != changed_names.end())
-        changed->second.next = fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex;
+      this->hints.note_released(f, fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex);
       cached_inodes--;
       this->removed.note_unlocked(fam->dir->ino, fam->dir->rec);
       // Whoever gets the directory may give the indices of its second birth family from the bound

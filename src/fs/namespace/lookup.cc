@@ -104,7 +104,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         // The kernel sends UNLINK and RENAME only after a successful LOOKUP.
         if (inode->gone) return Entry{entry->ino, c.attr_of(*inode)};
       }
-      if (inode && !inode->is_dir()) c.note_looked_up(inode->ino);
+      if (inode && !inode->is_dir()) c.hints.note_lookup(inode->ino);
       Entry answer = c.entry_of(*dir, *entry, inode);
       if (!inode && seen) {
         answer.attr.mode = seen->second.mode;
