@@ -132,7 +132,7 @@ MUTATIONS = [
     ("dead locks removed without a flush", "src/cluster/locks/stale_records.cc",
      "!stale_.flush()",
      "false"),
-    ("uncommitted deletion forgotten", "src/fs/core/core.cc",
+    ("uncommitted deletion forgotten", "src/fs/cache/metadata_cache.cc",
      "  fam.deleted.insert_or_assign(", "  if (!fam.files_complete) fam.deleted.insert_or_assign("),
     ("preallocation pins an arena", "src/block/space/arena_releaser.cc",
      "if (arena.map.free_blocks() == 0 ||",

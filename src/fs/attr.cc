@@ -19,7 +19,7 @@ void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime 
 void write_back_mappings(Core& c, Ino ino) {
   const OpenInfo* info = c.open_info(ino);
   if (!info || info->read_writers == 0) return;
-  const InodeRef file = c.find_file(ino);
+  const InodeRef file = c.cache.find_file(ino);
   if (file && (file->kernel_pages || c.dropping > 0)) c.launder_pages({ino});
 }
 
@@ -70,7 +70,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
   Impl& c = *impl_;
-  const InodeRef file = ino == kRootIno ? c.root : c.find_file(ino);
+  const InodeRef file = ino == kRootIno ? c.cache.root() : c.cache.find_file(ino);
   if (!file) return Reason::kStale;
   return AttrReply{c.attr_of(*file), Nanos{0}};
 }
@@ -106,7 +106,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     return {};
   }));
   if (resized) {
-    const Pin pin(c, resized);
+    const Pin pin(c.cache, resized);
     if (*set.size > resized->size) c.drop_last_page(*resized);
     resized->kernel_tail =
         resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);

@@ -66,16 +66,7 @@ static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus
                  .next_offset = after(it->first)};
     Entry full;
     if (plus) {
-      InodeRef inode;
-      const LockModes& usable = c.d.locks.usable(entry.ino.family());
-      if (FamilyState* fam = c.find_family(entry.ino.family())) {
-        if (entry.ino.is_directory()) {
-          if (usable.names != LockMode::kNone) inode = fam->dir;
-        } else if (usable.files.at(entry.ino.index()) != LockMode::kNone) {
-          auto found = fam->files.find(entry.ino.index());
-          if (found != fam->files.end()) inode = found->second;
-        }
-      }
+      const InodeRef inode = c.cache.find_locked(entry.ino);
       if (inode && inode->rec.nlink > 0) {
         full = c.entry_of(dir, entry, inode);
         item.entry = &full;

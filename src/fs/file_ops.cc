@@ -85,7 +85,7 @@ bool Core::writes_direct(Ino ino, int flags) {
   if (!writes(flags)) return false;
   // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
   if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d.kernel.maps_direct();
-  const FamilyState* fam = find_family(ino.family());
+  const FamilyState* fam = this->cache.find_family(ino.family());
   return fam && fam->held_elsewhere(ino) && d.kernel.maps_direct();
 }
 
@@ -139,7 +139,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
       return opened;
     }));
     if (!target) return reply;
-    Pin pin(c, target);
+    Pin pin(c.cache, target);
     if (const auto r = c.io.truncate(target, 0); !r) return c.lease.failure(r.error());
     take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
     c.io.keep(*target);
@@ -153,7 +153,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
 bool Core::read_with_next(const InodeRef& inode) {
   constexpr Nanos kOnesWay = std::chrono::seconds(1);
   const std::size_t most = io.worth_reading_with(*inode);
-  FamilyState* fam = most > 0 ? find_family(inode->ino.family()) : nullptr;
+  FamilyState* fam = most > 0 ? this->cache.find_family(inode->ino.family()) : nullptr;
   if (!fam) return false;
   const bool alone = rt::now() > std::max(fam->listed_at, fam->small_read_at) + kOnesWay;
   fam->small_read_at = rt::now();
@@ -208,13 +208,11 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
       continue;
     end = target->size;
     if (too_early()) continue;
-    Pin pin(c, target, Pin::For::kRead);
-    FamilyState& fam = c.family(ino.family());
+    Pin pin(c.cache, target, Pin::For::kRead);
+    FamilyState& fam = c.cache.family(ino.family());
     // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
     // nothing, and its pin keeps the lock.
-    const auto in_time = [&] {
-      return direct || meta::covers(c.d.locks.usable(ino.family()).files.at(ino.index()), mode);
-    };
+    const auto in_time = [&] { return direct || meta::covers(c.cache.file_lock(ino), mode); };
     if (!direct && (!fam.closing || rt::now() < fam.admits_reads_until ||
                     meta::covers(fam.keep.files.at(ino.index()), mode)))
       registered.admit(mode);
@@ -235,12 +233,6 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
                           (!direct && offset + size > target->size - target->size % kBlockBytes);
     return data;
   }
-}
-
-// A file that is pinned for a change, also while it is closed: its lock is here until the pin ends.
-InodeRef Core::pinned_for_change(Ino ino) {
-  const InodeRef file = find_file(ino);
-  return file && file->writer_pins > 0 ? file : nullptr;
 }
 
 // Past the page cache (`direct`) the kernel drops the pages of the range before it sends the WRITE.
@@ -281,7 +273,8 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
           [&](Attempt& a) -> Result<void> {
             const bool second_part =
                 append && !direct && offset % kBlockBytes == 0 && c.split_appends.expects_more(ino);
-            if ((flags.writeback || second_part) && (target = c.pinned_for_change(ino))) return {};
+            if ((flags.writeback || second_part) && (target = c.cache.pinned_for_change(ino)))
+              return {};
             auto inode = a.inode(ino, LockMode::kExclusive);
             if (!inode && inode.error() == Reason::kRetry && !waited && !flags.writeback && !direct)
               return {};
@@ -319,9 +312,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     if (!direct) c.refused.invalidate(ino, offset, data.size());
     return Reason::kPermission;
   }
-  Pin pin(c, target);
+  Pin pin(c.cache, target);
   // While a release drops pages the mark is gone before they are.
-  const FamilyState* fam = c.find_family(ino.family());
+  const FamilyState* fam = c.cache.find_family(ino.family());
   if (direct && (target->kernel_pages || !fam || fam->closing)) {
     c.drop_pages_of(ino, expected, data.size());
     c.requests_changed.wait([&] {
@@ -346,8 +339,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     // Placed at the true end: what the kernel cached at its own idea of it is wrong.
     // (Not those of a write-back: the kernel keeps them locked until it is answered.)
     if (!flags.writeback &&
-        (*at != offset || waited ||
-         c.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive))
+        (*at != offset || waited || c.cache.file_lock(ino) != LockMode::kExclusive))
       c.drop_full_pages(ino, offset, data.size());
     c.has_pages(*target);
   }
@@ -455,7 +447,8 @@ Result<void> Core::close_handle(Handle handle) {
     this->lifecycle.spawn([this, ino, done] { look_for_orphan(ino, done); });
     return {};
   }
-  if (const InodeRef file = find_file(ino); file && file->rec.nlink == 0) delete_orphan(file);
+  if (const InodeRef file = this->cache.find_file(ino); file && file->rec.nlink == 0)
+    delete_orphan(file);
   return {};
 }
 
@@ -466,14 +459,14 @@ Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   ETCFS_CHECK(c.refused.take_error(ino, handle));
   // Being given up: that writes everything back and appends it.
   c.released.wait([&] {
-    FamilyState* fam = c.find_family(ino.family());
+    FamilyState* fam = c.cache.find_family(ino.family());
     return !fam || fam->closed.at(ino.index()) == LockMode::kNone || c.d.stream.fenced();
   });
   if (c.d.stream.fenced()) return Reason::kFenced;
-  const InodeRef target = c.find_file(ino);
+  const InodeRef target = c.cache.find_file(ino);
   // Not in memory: nothing of it is dirty, its steps were appended before the lock was given up.
   if (target && target->is_regular()) {
-    Pin pin(c, target);
+    Pin pin(c.cache, target);
     if (auto r = c.io.flush(target, data_only); !r) {
       c.note_write_error(ino);
       ETCFS_CHECK(c.lease.wait());

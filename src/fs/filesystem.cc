@@ -69,7 +69,7 @@ std::vector<Ino> Filesystem::lost_in_this_epoch() const {
   std::set<Ino> lost;
   for (const std::string& key : c.d.stream.lost_keys())
     if (const auto ino = c.d.keys.parse_inode(key)) lost.insert(*ino);
-  for (const auto& [f, fam] : c.families)
+  for (const auto& [f, fam] : c.cache.families())
     for (const auto& [index, inode] : fam->files)
       if (inode->is_regular() && c.io.is_dirty(*inode)) lost.insert(inode->ino);
   return {lost.begin(), lost.end()};
@@ -112,7 +112,7 @@ Result<void> Filesystem::start() {
   ETCFS_CHECK(c.load_root());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.
-    for (auto& [f, fam] : c.families) {
+    for (auto& [f, fam] : c.cache.families()) {
       std::vector<std::pair<Ino, NodeName>> voided;
       std::erase_if(fam->holds, [&](const auto& h) {
         if (c.d.membership.is_current(h.first.second, h.second)) return false;
@@ -174,8 +174,8 @@ Result<StatFs> Filesystem::statfs() {
 MountSummary Filesystem::summary() const {
   const Impl& c = *impl_;
   const auto totals = c.d.space.cached_totals();
-  const std::string* acl = meta::find_xattr(c.root->rec, kAccessAcl);
-  return {totals ? usage_of(c, *totals) : StatFs{}, c.attr_of(*c.root), acl ? *acl : ""};
+  const std::string* acl = meta::find_xattr(c.cache.root()->rec, kAccessAcl);
+  return {totals ? usage_of(c, *totals) : StatFs{}, c.attr_of(*c.cache.root()), acl ? *acl : ""};
 }
 
 void Filesystem::publish_metrics() {
@@ -183,7 +183,7 @@ void Filesystem::publish_metrics() {
   Impl& c = *impl_;
   metrics::set(Gauge::kSuspended, !c.lease.serving());
   metrics::set(Gauge::kDirtyBytes, c.io.dirty_bytes());
-  metrics::set(Gauge::kCachedInodes, c.cached_inodes);
+  metrics::set(Gauge::kCachedInodes, c.cache.inode_count());
   if (const auto space = c.d.space.cached_totals()) {
     metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
     metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);
@@ -206,7 +206,7 @@ std::string Filesystem::cached_path(Ino ino) const {
   while (ino != kRootIno) {
     const auto* reference = impl_->references.find(ino);
     const FamilyState* parent =
-        reference ? impl_->find_family(reference->parent.family()) : nullptr;
+        reference ? impl_->cache.find_family(reference->parent.family()) : nullptr;
     const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
     if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
     path.insert(0, '/' + *name);
@@ -216,7 +216,8 @@ std::string Filesystem::cached_path(Ino ino) const {
 }
 
 Filesystem::Stats Filesystem::stats() const {
-  return {impl_->cached_inodes, impl_->families.size(), impl_->io.dirty_bytes(), impl_->operations};
+  return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
+          impl_->operations};
 }
 
 }  // namespace etcfs::fs

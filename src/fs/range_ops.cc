@@ -29,7 +29,7 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
   ETCFS_TRY(const InodeRef target, regular_for_change(c, ino));
   if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
-  const Pin pin(c, target);
+  const Pin pin(c.cache, target);
   if (!asked.keep_size && asked.offset + asked.length > target->size) c.drop_last_page(*target);
   if (const auto r = c.io.allocate(target, asked); !r) return c.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
@@ -66,7 +66,7 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
     return {};
   }));
   if (!target->is_regular()) return Reason::kInvalid;
-  Pin pin(c, target, mapped ? Pin::For::kChange : Pin::For::kRead);
+  Pin pin(c.cache, target, mapped ? Pin::For::kChange : Pin::For::kRead);
   for (std::uint64_t written_back = 0;;) {
     const auto at = c.io.seek(target, offset, what);
     ETCFS_CHECK(c.lease.wait());

@@ -29,7 +29,7 @@ Result<void> refuse_running_program(Core& c, Ino ino) {
   ETCFS_TRY(const bool possible, c.run(false, [&](Attempt& a) -> Result<bool> {
     ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
     return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
-           c.family(ino.family()).held_elsewhere(ino);
+           c.cache.family(ino.family()).held_elsewhere(ino);
   }));
   if (!possible) return {};
   for (unsigned check = 0; check < kChecks; ++check) {

@@ -75,9 +75,7 @@ Advisory::File* Advisory::find_file(Ino ino) {
   return it == files_.end() ? nullptr : it->second.get();
 }
 
-LockMode Advisory::held(const File& file) const {
-  return c_.d.locks.usable(file.ino.family()).files.at(file.ino.index());
-}
+LockMode Advisory::held(const File& file) const { return c_.cache.file_lock(file.ino); }
 
 void Advisory::set_mode(File& file, Mode mode) {
   if (file.mode != mode) file.era++;
@@ -146,12 +144,12 @@ Result<void> Advisory::find_mode(File& file) {
   return c_.run(false, [&](Attempt& a) -> Result<void> {
     if (file.mode != Mode::kUnknown) return {};
     LockMode mode = held(file);
-    const FamilyState* fam = c_.find_family(f);
+    const FamilyState* fam = c_.cache.find_family(f);
     const bool shared = mode != LockMode::kNone && fam && fam->plocks.contains(file.ino);
     if (!shared) mode = LockMode::kExclusive;
     auto inode = a.inode(file.ino, mode);
     if (!inode) return inode.error();
-    fam = c_.find_family(f);
+    fam = c_.cache.find_family(f);
     set_mode(file, fam->plocks.contains(file.ino) ? Mode::kShared : Mode::kLocal);
     file.list = {};
     file.revision = {};
@@ -302,7 +300,7 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     file.last_foreign = file.last_used = rt::now();
     file.uses = 0;
     out.push_back({c_.d.keys.plock(file.ino), file.own_value});
-    if (kept == LockMode::kShared) c_.family(family).plocks.insert(file.ino);
+    if (kept == LockMode::kShared) c_.cache.family(family).plocks.insert(file.ino);
     file.changed.notify_all();
     if (!file.list.waiting.empty()) follow_in_background(file);
   }

@@ -93,15 +93,16 @@ void Advisory::come_home(File& file) {
       if (!inode) return inode.error();
       return {};
     });
-  const InodeRef inode = c_.find_file(file.ino);
+  const InodeRef inode = c_.cache.find_file(file.ino);
   if (!inode || held(file) != LockMode::kExclusive) return;
   struct Pinned {
     Core& c;
     InodeRef inode;
     bool yes;
-    explicit Pinned(Core& core, InodeRef i) : c(core), inode(std::move(i)), yes(c.pin(*inode)) {}
+    explicit Pinned(Core& core, InodeRef i)
+        : c(core), inode(std::move(i)), yes(c.cache.try_pin(*inode)) {}
     ~Pinned() {
-      if (yes) c.unpin(*inode);
+      if (yes) c.cache.unpin(*inode);
     }
   } pinned(c_, inode);
   if (!pinned.yes) return;
@@ -143,7 +144,7 @@ void Advisory::make_local(File& file) {
     drop_dead(file.list, [this](const NodeName& n, Epoch e) { return current(n, e); });
     set_mode(file, Mode::kLocal);
     file.revision = {};
-    c_.family(file.ino.family()).plocks.erase(file.ino);
+    c_.cache.family(file.ino.family()).plocks.erase(file.ino);
     note_local(file);
   }
 }

@@ -83,12 +83,12 @@ Result<void> Advisory::make_current(File& file, bool in_doubt) {
   }
   const Family f = file.ino.family();
   const auto has_it = [&] { return held(file) != LockMode::kNone; };
-  const FamilyState* before = has_it() ? c_.find_family(f) : nullptr;
+  const FamilyState* before = has_it() ? c_.cache.find_family(f) : nullptr;
   const auto generation = before ? before->files_generation : 0;
   ETCFS_TRY(const bool found, read_key(file));
   if (found) return {};
   // Nobody else can have put it since, as long as we hold the family.
-  FamilyState* fam = c_.find_family(f);
+  FamilyState* fam = c_.cache.find_family(f);
   if (before && fam == before && fam->files_generation == generation && has_it())
     fam->plocks.erase(file.ino);
   return gone(file, in_doubt);

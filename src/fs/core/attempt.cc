@@ -22,7 +22,7 @@ void Attempt::hint(Family family, const LockModes& modes) {
 }
 
 FamilyState* Attempt::names(Family family, LockMode mode) {
-  FamilyState* state = core_.find_family(family);
+  FamilyState* state = core_.cache.find_family(family);
   if (state && state->names_loaded && meta::covers(core_.d.locks.usable(family).names, mode))
     return at_hand(family, state);
   need(family, core_.hints.widen(family, mode));
@@ -30,7 +30,7 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
 }
 
 void Attempt::foresee_change(Family directory, std::string_view name) {
-  FamilyState* state = core_.find_family(directory);
+  FamilyState* state = core_.cache.find_family(directory);
   if (!state || core_.d.locks.usable(directory).names == LockMode::kNone) return;
   const DirEntry* there = state->find(name);
   if (there && !there->ino.is_directory() && !Damage::is_placeholder(there->ino))
@@ -38,7 +38,7 @@ void Attempt::foresee_change(Family directory, std::string_view name) {
 }
 
 FamilyState* Attempt::file(Family family, std::uint32_t index, LockMode mode) {
-  FamilyState* state = core_.find_family(family);
+  FamilyState* state = core_.cache.find_family(family);
   if (state && meta::covers(core_.d.locks.usable(family).files.at(index), mode))
     return at_hand(family, state);
   need(family, {LockMode::kNone, FileModes::one(index, mode)});
@@ -165,7 +165,7 @@ Result<void> Attempt::satisfy() {
   if (inode_) ETCFS_CHECK(core_.load_inode(*inode_));
   if (complete_) ETCFS_CHECK(core_.load_complete(*complete_));
   if (flush_ && !flush_->gone) {
-    Pin pin(core_, flush_);
+    Pin pin(core_.cache, flush_);
     ETCFS_CHECK(core_.io.flush(flush_));
   }
   return {};
@@ -174,7 +174,7 @@ Result<void> Attempt::satisfy() {
 void Attempt::served() {
   for (Family f : used_) {
     core_.d.locks.note_served(f);
-    FamilyState* fam = core_.find_family(f);
+    FamilyState* fam = core_.cache.find_family(f);
     if (!fam) continue;
     fam->last_used = rt::now();
     if (fam->ahead) {

@@ -60,7 +60,7 @@ Result<void> Core::reap(Ino ino) {
       continue;
     }
     InodeRef ref = *inode;
-    FamilyState& fam = family(ino.family());
+    FamilyState& fam = this->cache.family(ino.family());
     if (ref->rec.nlink > 0 || is_open(ino) || retainer.protect(ino)) return {};
     if (fam.held_elsewhere(ino)) {
       // So it was when we got the lock. The orphan key is committed first: whoever closes the file
@@ -70,18 +70,16 @@ Result<void> Core::reap(Ino ino) {
       ETCFS_CHECK(look_at_holds(ino));
       continue;
     }
-    Pin pin(*this, ref);
+    Pin pin(this->cache, ref);
     // Nobody can open it any more: it has no name. (A handle by number finds it gone.)
-    forget_file(*ref, FamilyState::kNotAppended);
+    advisory.forget(ino);
+    this->cache.delete_file(*ref, FamilyState::kNotAppended);
     Transaction txn(store);
     if (ref->is_regular()) {
       if (auto r = io.add_deletion(ref, txn); !r) {
         ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
                         log::field("reason", reason_name(r.error())));
-        if (FamilyState* now = find_family(ino.family())) {  // it is there, and to be read again
-          now->deleted.erase(ino.index());
-          now->files_complete = false;
-        }
+        this->cache.cancel_deletion(ino);
         return r;
       }
     } else {
@@ -89,7 +87,7 @@ Result<void> Core::reap(Ino ino) {
     }
     txn.erase_orphan(ino);
     if (fam.plocks.erase(ino)) txn.step().erase(d.keys.plock(ino));  // nobody has it open: no locks
-    deleted_by(ino, txn.commit());
+    this->cache.deleted_by(ino, txn.commit());
     return {};
   }
 }
@@ -98,11 +96,11 @@ Result<void> Core::reap(Ino ino) {
 Result<void> Core::look_at_holds(Ino ino) {
   ETCFS_CHECK(d.stream.wait_committed(d.stream.last_appended()));
   const std::string prefix = d.keys.holds(ino);
-  const FamilyState* before = find_family(ino.family());
+  const FamilyState* before = this->cache.find_family(ino.family());
   if (!before) return {};
   const auto generation = before->files_generation;
   ETCFS_TRY(auto reply, this->reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
-  FamilyState* fam = find_family(ino.family());
+  FamilyState* fam = this->cache.find_family(ino.family());
   if (!fam || fam->files_generation != generation) return {};
   std::erase_if(fam->holds, [&](const auto& hold) {
     if (hold.first.first != ino) return false;
@@ -155,7 +153,7 @@ std::vector<Family> Core::next_to_walk(std::size_t most) {
   std::size_t looked_at = 0;
   while (!walk_stack.empty() && batch.size() < most) {
     WalkPlace& place = walk_stack.back();
-    FamilyState* dir = find_family(place.directory);
+    FamilyState* dir = this->cache.find_family(place.directory);
     if (!dir || !dir->names_loaded) {
       walk_stack.pop_back();
       continue;
@@ -166,7 +164,7 @@ std::vector<Family> Core::next_to_walk(std::size_t most) {
       ++looked_at;
       place.cookie = it->first;
       const DirEntry& entry = it->second->second;
-      if (entry.ino.is_directory() && !find_family(entry.ino.family()))
+      if (entry.ino.is_directory() && !this->cache.find_family(entry.ino.family()))
         batch.push_back(entry.ino.family());
     }
     if (it == dir->order.end()) walk_stack.pop_back();
@@ -187,7 +185,8 @@ void Core::walk_loop() {
     } else {
       if (!acquire_free(batch, reading_mode())) return;
       for (auto f = batch.rbegin(); f != batch.rend(); ++f)  // the first one is to be on top
-        if (FamilyState* fam = find_family(*f); fam && fam->names_loaded && !fam->ahead) {
+        if (FamilyState* fam = this->cache.find_family(*f);
+            fam && fam->names_loaded && !fam->ahead) {
           fam->ahead = true;
           ahead_unused++;
           walk_from(*fam);
@@ -203,15 +202,15 @@ void Core::budget_loop() {
   while (!this->lifecycle.stopping()) {
     this->lifecycle.wait_for_wakeup(200ms);
     this->hints.expire();
-    if (this->lifecycle.stopping() || cached_inodes <= options.cached_inodes) continue;
+    if (this->lifecycle.stopping() || this->cache.inode_count() <= options.cached_inodes) continue;
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time lately =
         rt::now() - kInUse;  // else one larger than the budget could never be listed
-    for (auto& [f, fam] : families)
+    for (auto& [f, fam] : this->cache.families())
       if (fam->pins == 0 && !fam->closing && fam->last_used < lately && !loading.contains(f))
         idle.emplace_back(fam->last_used, fam.get());
     std::sort(idle.begin(), idle.end());
-    std::size_t excess = cached_inodes - options.cached_inodes * 9 / 10;
+    std::size_t excess = this->cache.inode_count() - options.cached_inodes * 9 / 10;
     std::vector<Family> victims;
     std::vector<Ino> inodes;
     for (auto& [when, fam] : idle) {

@@ -72,8 +72,8 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
   }
   next_handle = (opts.generation << 40) + 1;  // also where the kernel still has to close an old one
   d.locks.set_client(*this);
-  io.set_pin([this](InodeState& inode) { return pin(inode); },
-             [this](InodeState& inode) { unpin(inode); });
+  io.set_pin([this](InodeState& inode) { return this->cache.try_pin(inode); },
+             [this](InodeState& inode) { this->cache.unpin(inode); });
 }
 
 Core::~Core() = default;
@@ -129,20 +129,20 @@ AttrReply Core::reply_of(InodeState& inode, Nanos timeout) {
 }
 
 AttrReply Core::reply_of(InodeState& inode) {
-  FamilyState* fam = find_family(inode.ino.family());
+  FamilyState* fam = this->cache.find_family(inode.ino.family());
   const AttrReply r = reply_of(inode, fam ? attr_timeout(*fam) : Nanos{0});
   if (r.attr_timeout.count()) fam->attrs_given = rt::now();
   return r;
 }
 
 AttrReply Core::getattr_reply(InodeState& inode) {
-  const FamilyState& fam = *find_family(inode.ino.family());
+  const FamilyState& fam = *this->cache.find_family(inode.ino.family());
   // A file's are not worth a notification with each hand-over; a directory is invalidated anyway.
   return reply_of(inode, inode.is_dir() ? droppable_attr_timeout(fam) : attr_timeout(fam));
 }
 
 void Core::created(Entry& entry, InodeState& inode, Handle handle) {
-  FamilyState& fam = *find_family(inode.ino.family());
+  FamilyState& fam = *this->cache.find_family(inode.ino.family());
   if (entry.attr_timeout.count()) return;
   entry.attr_timeout = droppable_attr_timeout(fam);
   if (entry.attr_timeout == Nanos{0}) return;
@@ -155,7 +155,7 @@ void Core::created(Entry& entry, InodeState& inode, Handle handle) {
 void Core::taken(Handle handle) {
   const auto it = handles.find(handle);
   if (it == handles.end() || !std::exchange(it->second->untaken, false)) return;
-  FamilyState* fam = find_family(it->second->ino.family());
+  FamilyState* fam = this->cache.find_family(it->second->ino.family());
   if (fam && fam->untaken.erase(handle) && fam->untaken.empty()) fam->all_taken.notify_all();
 }
 
@@ -229,75 +229,6 @@ Result<void> Core::acquire_free(const std::vector<Family>& families, LockMode mo
   auto r = d.locks.acquire_ahead(families, {mode, mode});
   if (!r && (r.error() == Reason::kFenced || r.error() == Reason::kShutdown)) return r;
   return {};
-}
-
-void Core::forget_file(InodeState& inode, StepNo by) {
-  FamilyState& fam = family(inode.ino.family());
-  inode.gone = true;
-  advisory.forget(inode.ino);
-  cached_inodes--;
-  fam.deleted.insert_or_assign(inode.ino.index(), by);
-  if (const auto it = fam.files.find(inode.ino.index()); it != fam.files.end()) {
-    if (inode.pins > 0) fam.forgotten.push_back(it->second);
-    fam.files.erase(it);
-  }
-  // While the part is incomplete a read under way may still show what has gone: that read is void
-  // then.
-  if (!fam.files_complete && fam.deleted.size() >= fam.deleted_sweep)
-    fam.files_generation = next_generation();
-  sweep_deleted(fam);
-}
-
-void Core::deleted_by(Ino ino, StepNo step) {
-  FamilyState* fam = find_family(ino.family());
-  if (!fam) return;
-  if (const auto found = fam->deleted.find(ino.index()); found != fam->deleted.end())
-    found->second = step;
-}
-
-// No read that is under way is taken any more, or none is as large.
-void Core::sweep_deleted(FamilyState& fam) {
-  sweep(fam.deleted, fam.deleted_sweep,
-        [committed = d.stream.last_committed()](const auto& deleted) {
-          return deleted.second <= committed;
-        });
-}
-
-static void add_pin(FamilyState& fam, InodeState& inode, Pin::For what) {
-  fam.pins++;
-  inode.pins++;
-  if (what == Pin::For::kChange) inode.writer_pins++;
-}
-
-static void drop_pin(FamilyState& fam, InodeState& inode, Pin::For what) {
-  ETCFS_ASSERT(fam.pins > 0 && inode.pins > 0);
-  inode.pins--;
-  fam.pins--;
-  if (what == Pin::For::kChange) inode.writer_pins--;
-  fam.unpinned.notify_all();
-}
-
-Pin::Pin(Core& core, InodeRef inode, For what)
-    : inode_(std::move(inode)), family_(core.family(inode_->ino.family())), what_(what) {
-  add_pin(family_, *inode_, what_);
-}
-
-Pin::~Pin() { drop_pin(family_, *inode_, what_); }
-
-bool Core::pin(InodeState& inode) {
-  if (inode.gone) return false;
-  FamilyState* fam = find_family(inode.ino.family());
-  if (!fam) return false;
-  if (d.locks.usable(inode.ino.family()).files.at(inode.ino.index()) != LockMode::kExclusive)
-    return false;
-  add_pin(*fam, inode, Pin::For::kChange);
-  return true;
-}
-
-void Core::unpin(InodeState& inode) {
-  FamilyState* fam = find_family(inode.ino.family());
-  ETCFS_ASSERT(fam);
-  drop_pin(*fam, inode, Pin::For::kChange);
 }
 
 void Core::touch_dir(InodeState& dir, WallTime when) {

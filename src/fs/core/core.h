@@ -22,6 +22,7 @@
 #include "fs/advisory/advisory.h"
 #include "fs/cache/contention_hints.h"
 #include "fs/cache/family.h"
+#include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
@@ -140,8 +141,6 @@ struct Core : cluster::LockClient {
   const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
-
-  std::unordered_map<Family, std::unique_ptr<FamilyState>> families;
   std::map<Ino, OpenInfo> opens;
   std::unordered_map<Handle, std::unique_ptr<OpenFile>> handles;
   Handle next_handle = 1;
@@ -176,7 +175,6 @@ struct Core : cluster::LockClient {
   Time inherited_names_until{}, inherited_until{};
   std::map<Ino, Kept> unheard;  // of these something is lost, and no descriptor has heard so
   std::uint64_t operations = 0;
-  std::size_t cached_inodes = 0;
 
   // family numbers reserved from the counter
   std::uint64_t family_next = 0, family_end = 0;
@@ -197,18 +195,13 @@ struct Core : cluster::LockClient {
 
   std::size_t dropping = 0;  // calls of drop_pages() under way
   std::size_t dropping_copies =
-      0;          // calls under way, by suspension, which takes the marks away first
-  InodeRef root;  // its last known state; set from start() on
+      0;  // calls under way, by suspension, which takes the marks away first
 
   // in_every_state: also where this node cannot prove that it still holds what it holds.
   template <class F>
   auto run(bool changes, F&& body, bool in_every_state = false)
       -> decltype(body(std::declval<Attempt&>()));
-
-  FamilyState& family(Family f);  // created on demand
-  FamilyState* find_family(Family f);
-  InodeRef find_file(Ino ino);  // null: not in memory
-  bool alone() const;           // no other live node: locks cost nobody anything
+  bool alone() const;  // no other live node: locks cost nobody anything
   LockMode reading_mode() const { return alone() ? LockMode::kExclusive : LockMode::kShared; }
   // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
   Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
@@ -239,11 +232,6 @@ struct Core : cluster::LockClient {
   Result<void> finish(StepNo step);                     // waits with -o sync; StepNo 0: nothing
   // The same for an answer: what was allowed before the wait may be over, so nothing is cached.
   Result<Entry> finish(StepNo step, Entry entry);
-  // It is deleted by step `by`; kNotAppended: deleted_by() follows when that step has been
-  // appended.
-  void forget_file(InodeState& inode, StepNo by);
-  void deleted_by(Ino ino, StepNo step);
-  void sweep_deleted(FamilyState& fam);
   // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
   void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
   // An empty directory's entry went away: its inode, and its family where nothing is left of it.
@@ -252,8 +240,7 @@ struct Core : cluster::LockClient {
   bool writes_direct(Ino ino, int flags);
   bool opened_direct(Handle handle) const;
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
-  InodeRef pinned_for_change(Ino ino);
-  void hold_inherited();  // blocks
+  void hold_inherited();                       // blocks
   Result<void> close_handle(Handle handle);
   Result<void> take_write_error(Handle handle);  // kIo once per handle and failure
   Result<void> take_lock_loss(Handle handle);    // the same of advisory locks
@@ -365,8 +352,6 @@ struct Core : cluster::LockClient {
 
   void flush_files(const Leaving& files);  // failures are counted per file and logged
   void drop_unwritten(const Leaving& files);
-  bool pin(InodeState& inode);  // for a change; false: being given up
-  void unpin(InodeState& inode);
 
   // background.cc
   void reap_loop();
@@ -386,20 +371,7 @@ struct Core : cluster::LockClient {
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
   RemovedInodes removed{{d.kernel, references}};
   ContentionHints hints;
-};
-
-// Held while an operation uses an inode across blocking calls.
-class Pin {
- public:
-  enum class For { kRead, kChange };
-  Pin(Core& core, InodeRef inode, For what = For::kChange);
-  ~Pin();
-  Pin(const Pin&) = delete;
-
- private:
-  InodeRef inode_;
-  FamilyState& family_;
-  For what_;
+  MetadataCache cache{{d.stream, d.locks}};
 };
 
 template <class F>

@@ -143,7 +143,8 @@ void Core::drop_inherited_pages(const std::vector<Ino>& files) {
   for (Ino ino : files) inherited_pages.erase(ino);
   // A lock release protects only the files that this process has loaded.
   std::vector<Ino> unloaded = files;
-  std::erase_if(unloaded, [this](Ino ino) { return ino.is_directory() || find_file(ino); });
+  std::erase_if(unloaded,
+                [this](Ino ino) { return ino.is_directory() || this->cache.find_file(ino); });
   retainer.protect_unlocked(std::move(unloaded));
 }
 
@@ -173,7 +174,7 @@ Result<void> Core::restore_file(const LegacyFile& file, std::span<const std::byt
     return {};
   }));
   if (!inode->is_regular()) return Reason::kCorrupt;
-  Pin pin(*this, inode);
+  Pin pin(this->cache, inode);
   if (file.cut <= inode->size) ETCFS_CHECK(io.truncate(inode, file.cut));
   for (const LegacySegment& s : file.segments) {
     const std::uint64_t at = s.first << kBlockShift;

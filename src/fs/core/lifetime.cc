@@ -24,9 +24,9 @@ InodeRetainer::Files Core::retainer_files() {
           .close = [this](Handle handle) { (void)close_handle(handle); },
           .at_risk =
               [this](Ino ino) {
-                const InodeRef file = find_file(ino);
+                const InodeRef file = this->cache.find_file(ino);
                 return !file || file->rec.nlink == 0 ||
-                       d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kNone;
+                       this->cache.file_lock(ino) == LockMode::kNone;
               },
           .open_by_user = [this](Ino ino) { return open_by_user(ino); },
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
@@ -72,7 +72,7 @@ void Core::publish_execution(Ino ino) {
 bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
-  FamilyState& fam = family(ino.family());
+  FamilyState& fam = this->cache.family(ino.family());
   if (is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
   const StepNo before = d.stream.last_appended();
   if (file.is_regular()) {
@@ -85,13 +85,14 @@ bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
     if (!S_ISLNK(file.rec.mode)) this->removed.add(ino, file.rec);
   }
   if (fam.plocks.erase(ino) > 0) txn.step().erase(d.keys.plock(ino));
-  forget_file(file, StepNo{before.v + 1});
+  advisory.forget(ino);
+  this->cache.delete_file(file, StepNo{before.v + 1});
   return true;
 }
 
 void Core::delete_orphan(const InodeRef& inode) {
   const Ino ino = inode->ino;
-  const LockMode held = d.locks.usable(ino.family()).files.at(ino.index());
+  const LockMode held = this->cache.file_lock(ino);
   Transaction txn(store);
   if (held != LockMode::kExclusive || !this->lease.valid() || !try_delete(inode, txn))
     return queue_reap(ino);

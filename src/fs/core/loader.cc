@@ -18,24 +18,6 @@ constexpr std::int64_t kMostNew = 4096;
 constexpr std::uint32_t kNeighbours = 512;  // files read along with one
 }  // namespace
 
-FamilyState& Core::family(Family f) {
-  auto& slot = families[f];
-  if (!slot) slot = std::make_unique<FamilyState>(f);
-  return *slot;
-}
-
-FamilyState* Core::find_family(Family f) {
-  auto it = families.find(f);
-  return it == families.end() ? nullptr : it->second.get();
-}
-
-InodeRef Core::find_file(Ino ino) {
-  const FamilyState* fam = find_family(ino.family());
-  if (!fam) return nullptr;
-  const auto it = fam->files.find(ino.index());
-  return it == fam->files.end() ? nullptr : it->second;
-}
-
 void Core::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
   if (fam.entries_complete) return;  // what was removed since is not remembered any more
   auto key = d.keys.parse_dirent(kv.key);
@@ -53,15 +35,9 @@ InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   d.space.note_unwritten(rec.extents);
   inode->rec = std::move(rec);
   inode->kernel_tail = inherited_pages.contains(ino);
-  cached_inodes++;
-  if (ino.is_directory()) {
-    if (inode->rec.birth_family == fam.family)
-      fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
-    fam.dir = inode;
-    if (ino == kRootIno) root = inode;
-  } else {
-    fam.files.emplace(ino.index(), inode);
-  }
+  if (ino.is_directory() && inode->rec.birth_family == fam.family)
+    fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
+  this->cache.insert(fam, inode);
   return inode;
 }
 
@@ -102,7 +78,7 @@ void Core::decode_contents(FamilyState& fam, const LockModes& before, const Lock
 void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
                       cluster::GrantData data) {
   const FamilyContents contents = FamilyContents::from(std::move(data));
-  FamilyState& fam = family(f);
+  FamilyState& fam = this->cache.family(f);
   fam.closing = false;
   fam.closed = {};
   fam.last_used = rt::now();
@@ -157,7 +133,7 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
 void Core::erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided) {
   std::erase_if(voided, [&](const auto& v) {
     const Ino ino = v.first;
-    return d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive;
+    return this->cache.file_lock(ino) != LockMode::kExclusive;
   });
   const std::size_t most = d.stream.limits().txn_ops / 2;
   for (std::size_t at = 0; at < voided.size();) {
@@ -169,13 +145,13 @@ void Core::erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided) {
 }
 
 Result<void> Core::load_entry(Ino directory, const std::string& name) {
-  FamilyState* fam = find_family(directory.family());
+  FamilyState* fam = this->cache.find_family(directory.family());
   if (!fam || !fam->names_loaded) return {};
   if (++fam->single_loads > options.single_loads || given_up_names.contains(directory.family()))
     return load_names(directory.family());
   const auto generation = fam->names_generation;
   ETCFS_TRY(auto reply, this->reader.range({.key = d.keys.dirent(directory, name)}));
-  fam = find_family(directory.family());
+  fam = this->cache.find_family(directory.family());
   if (!fam || fam->names_generation != generation || fam->find(name) || fam->entries_complete)
     return {};
   if (!reply.kvs.empty()) take_entry(*fam, reply.kvs[0]);
@@ -186,8 +162,8 @@ Result<void> Core::load_entry(Ino directory, const std::string& name) {
 Result<void> Core::load_inode(Ino ino) {
   // Held now and until the reply (or the generation moves): else it may be gone, or made,
   // meanwhile.
-  FamilyState* fam = find_family(ino.family());
-  if (!fam || d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kNone) return {};
+  FamilyState* fam = this->cache.find_family(ino.family());
+  if (!fam || this->cache.file_lock(ino) == LockMode::kNone) return {};
   const auto generation = fam->files_generation;
   meta::RangeOp op{.key = d.keys.inode(ino)};
   if (++fam->single_file_loads > options.single_loads) {
@@ -197,7 +173,7 @@ Result<void> Core::load_inode(Ino ino) {
           .end = d.keys.inode(Ino(ino.family(), last)) + '\0'};
   }
   ETCFS_TRY(auto reply, this->reader.range(op));
-  fam = find_family(ino.family());
+  fam = this->cache.find_family(ino.family());
   if (!fam || fam->files_generation != generation) return {};
   const std::string key = d.keys.inode(ino);
   bool there = false;
@@ -223,14 +199,14 @@ struct Core::Loading {
   // changed: then false.
   Result<bool> pages(std::uint64_t FamilyState::*part, const std::string& prefix,
                      const std::function<void(FamilyState&, const meta::KeyValue&)>& take) {
-    FamilyState* fam = c.find_family(f);
+    FamilyState* fam = c.cache.find_family(f);
     if (!fam) return false;
     const std::uint64_t generation = fam->*part;
     meta::PagedRange range({prefix, meta::prefix_end(prefix), c.options.load_page});
     for (;;) {
       ETCFS_TRY(auto reply, c.reader.range(range.request()));
       range.advance(reply);
-      fam = c.find_family(f);
+      fam = c.cache.find_family(f);
       if (!fam || fam->*part != generation) return false;
       for (auto& kv : reply.kvs) take(*fam, kv);
       if (range.done()) return true;
@@ -245,7 +221,7 @@ struct Core::Loading {
 Result<void> Core::load_names(Family f) {
   Loading loading(*this, f);
   const auto missing = [&] {
-    FamilyState* fam = find_family(f);
+    FamilyState* fam = this->cache.find_family(f);
     return fam && fam->names_loaded && !fam->entries_complete;
   };
   if (missing()) ETCFS_CHECK(recall_names(f));
@@ -255,7 +231,7 @@ Result<void> Core::load_names(Family f) {
                                         take_entry(fam, kv);
                                       }));
   if (!valid) return {};
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   fam->entries_complete = true;
   fam->absent.clear();
   return {};
@@ -264,7 +240,7 @@ Result<void> Core::load_names(Family f) {
 Result<void> Core::load_complete(Family f) {
   ETCFS_CHECK(load_names(f));
   Loading loading(*this, f);
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   // An interrupted load of the names is repeated first: the directory grows while inodes are read.
   if (!fam || !fam->entries_complete) return {};
   if (d.locks.usable(f).files.none() || fam->files_complete) return {};
@@ -275,9 +251,9 @@ Result<void> Core::load_complete(Family f) {
                                         take_inode(fam, kv);
                                       }));
   if (!valid) return {};
-  fam = find_family(f);
+  fam = this->cache.find_family(f);
   fam->files_complete = true;
-  sweep_deleted(*fam);
+  this->cache.sweep_deleted(*fam);
   return {};
 }
 
@@ -305,13 +281,13 @@ Result<void> Core::recall_names(Family f) {
   if (node.empty()) return {};
   KnownNames known = std::move(node.mapped());
   given_up_count -= known.entries.size();
-  const std::uint64_t generation = find_family(f)->names_generation;
+  const std::uint64_t generation = this->cache.find_family(f)->names_generation;
   const std::string prefix = d.keys.entries(Ino(f, 0));
   ETCFS_TRY(auto reply, this->reader.range({.key = prefix,
                                             .end = meta::prefix_end(prefix),
                                             .limit = kMostNew,
                                             .since = Revision{known.at.v + 1}}));
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   if (!fam || fam->names_generation != generation || reply.more) return {};
   std::size_t fresh = 0;
   for (const auto& kv : reply.kvs) {

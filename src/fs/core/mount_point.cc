@@ -12,12 +12,13 @@ constexpr Nanos kLeaseCheck = 20ms;
 
 Result<void> Core::load_root() {
   ETCFS_TRY(const auto reply, this->reader.range({.key = d.keys.inode(kRootIno)}));
-  if (root) return {};
+  if (this->cache.root()) return {};
   if (reply.kvs.empty()) return Reason::kCorrupt;
   ETCFS_TRY(meta::Inode record, meta::decode_inode(reply.kvs[0].value));
-  root = std::make_shared<InodeState>();
-  root->ino = kRootIno;
-  root->rec = std::move(record);
+  const auto inode = std::make_shared<InodeState>();
+  inode->ino = kRootIno;
+  inode->rec = std::move(record);
+  this->cache.set_root(inode);
   return {};
 }
 

@@ -67,7 +67,7 @@ Core::LockedPages Core::locked_pages(const std::vector<Ino>& inodes) const {
   const auto among = [&](Ino ino) { return std::binary_search(inodes.begin(), inodes.end(), ino); };
   for (const auto& [ino, writes] : pending_writes) {
     if (!among(ino)) continue;
-    const bool changes = d.locks.usable(ino.family()).files.at(ino.index()) == LockMode::kExclusive;
+    const bool changes = this->cache.file_lock(ino) == LockMode::kExclusive;
     for (const PendingRequest& w : writes) {
       // Pages of a mapping on their way here. With X it is answered soon, and must be before that
       // goes.
@@ -229,7 +229,7 @@ bool Core::is_size_taught(Ino ino) {
 // the old size, or with one that the file never had. The lock is here, and stays meanwhile. False:
 // the kernel may have a wrong one.
 bool Core::teach_size(const InodeRef& inode) {
-  const Pin pin(*this, inode, Pin::For::kRead);
+  const Pin pin(this->cache, inode, Pin::For::kRead);
   const Ino ino = inode->ino;
   taught.wait([&] {
     const OpenInfo* info = open_info(ino);

@@ -165,7 +165,7 @@ void Core::drop_unwritten(const Leaving& files) {
 // because a pass may be blocked on their pages. After that, requests wait for the close, so that
 // steady local I/O cannot starve the other node. The caller's pin keeps the family alive.
 void Core::hold_back(const InodeState& inode) {
-  const FamilyState* fam = find_family(inode.ino.family());
+  const FamilyState* fam = this->cache.find_family(inode.ino.family());
   if (!fam || !fam->closing) return;
   const std::uint32_t index = inode.ino.index();
   if (meta::covers(fam->keep.files.at(index), d.locks.usable(inode.ino.family()).files.at(index)))
@@ -234,7 +234,7 @@ bool Core::busy(const InodeState& inode) {
 // given.
 LockModes Core::choose_keep(Family f, const LockModes& held, const LockModes& most,
                             const LockModes& asked, bool spread) {
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   LockModes keep = most;
   if (!fam) return keep;
   const auto give_from = [&](std::uint32_t first) {
@@ -297,7 +297,7 @@ LockModes Core::choose_keep(Family f, const LockModes& held, const LockModes& mo
 }
 
 std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& keep) {
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   if (!fam) {
     d.locks.close(f, keep);
     return {};
@@ -376,23 +376,22 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
 }
 
 void Core::on_released(Family f, const LockModes& keep) {
-  FamilyState* fam = find_family(f);
+  FamilyState* fam = this->cache.find_family(f);
   if (!fam) return;
   if (keep.names == LockMode::kNone) {
     if (fam->dir) {
       this->hints.note_released(f, fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex);
-      cached_inodes--;
       this->removed.note_unlocked(fam->dir->ino, fam->dir->rec);
       // Whoever gets the directory may give the indices of its second birth family from the bound
       // on.
-      if (FamilyState* birth = find_family(fam->dir->rec.birth_family); birth && birth != fam)
+      if (FamilyState* birth = this->cache.find_family(fam->dir->rec.birth_family);
+          birth && birth != fam)
         birth->birth_next = birth->birth_safe = 0;
     }
     keep_names(*fam);
-    fam->drop_names();
+    this->cache.drop_names(*fam);
   }
   if (!fam->closed.none() || keep.files.none()) {
-    const std::size_t before = fam->files.size();
     for (auto& [index, inode] : fam->files)
       if (keep.files.at(index) == LockMode::kNone) {
         ETCFS_ASSERT(inode->pins == 0);
@@ -400,11 +399,7 @@ void Core::on_released(Family f, const LockModes& keep) {
           info->kernel_size = is_size_taught(inode->ino) ? inode->size : OpenInfo::kUnknown;
         if (inode->is_regular()) io.drop(*inode);
       }
-    if (keep.files.none())
-      fam->drop_files();
-    else
-      fam->drop_files(keep.files);
-    cached_inodes -= before - fam->files.size();
+    this->cache.drop_files(*fam, keep.files);
   }
   fam->closing = false;
   fam->closed = {};
@@ -412,7 +407,7 @@ void Core::on_released(Family f, const LockModes& keep) {
     fam->ahead = false;
     if (ahead_unused) ahead_unused--;
   }
-  if (keep.none()) families.erase(f);
+  if (keep.none()) this->cache.drop_family(f);
   released.notify_all();
 }
 

@@ -32,7 +32,7 @@ void Core::drop_kernel_copies() {
     std::vector<Ino> files, listings, inherited;
     for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
     files = inherited;
-    for (auto& [f, fam] : families) {
+    for (auto& [f, fam] : this->cache.families()) {
       if (fam->dir) invalidate_acl(*fam->dir);
       for (auto& [index, inode] : fam->files) {
         invalidate_acl(*inode);
@@ -58,7 +58,7 @@ void Core::drop_kernel_copies() {
 void Core::take_back(Time since, std::span<const Ino> inodes) {
   if (this->lifecycle.stopping()) return;
   const Nanos by = rt::now() - since;
-  for (const auto& [f, fam] : families) {
+  for (const auto& [f, fam] : this->cache.families()) {
     if (fam->names_given < since) continue;
     std::vector<std::string> names;
     for (auto& [name, entry] : fam->entries)
@@ -92,7 +92,7 @@ void Filesystem::abandon() {
   c.requests_changed.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
-  for (const auto& [f, fam] : c.families)
+  for (const auto& [f, fam] : c.cache.families())
     for (const auto& [index, inode] : fam->files) files.push_back(inode->ino);
   c.retainer.protect_unlocked(std::move(files));
 }

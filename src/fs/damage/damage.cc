@@ -13,8 +13,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxLogged = 1000;
-constexpr unsigned kMaxDepth = 2048;       // damaged parent fields can form a cycle
-constexpr std::uint64_t kAfterDotDot = 3;  // the lowest cookie that a listing returns
+constexpr unsigned kMaxDepth = 2048;  // damaged parent fields can form a cycle
 
 bool plausible(Ino ino, const meta::Inode& inode) {
   if (S_ISDIR(inode.mode) != ino.is_directory()) return false;
@@ -29,27 +28,6 @@ bool plausible(const meta::Dirent& entry) {
 }
 
 }  // namespace
-
-// A damaged entry has no cookie, or one that is taken or out of range. It is listed at an unused
-// one.
-void FamilyState::keep_order() {
-  const bool all_placed = order.size() == entries.size() && !order.contains(0);
-  if (std::exchange(listed, true) && all_placed) return;
-  order.clear();
-  const std::uint64_t end = dir ? dir->rec.next_cookie : UINT64_MAX;
-  std::map<std::string_view, Entries::value_type*> unplaced;
-  for (auto& entry : entries) {
-    const std::uint64_t cookie = entry.second.cookie;
-    if (cookie < kAfterDotDot || cookie >= end || !order.emplace(cookie, &entry).second)
-      unplaced.emplace(entry.first, &entry);
-  }
-  std::uint64_t cookie = kAfterDotDot;
-  for (const auto& [name, entry] : unplaced) {
-    while (!order.emplace(cookie, entry).second) ++cookie;
-    entry->second.cookie = cookie;
-    if (cookie >= end) dir->rec.next_cookie = cookie + 1;  // the limit itself was damaged
-  }
-}
 
 std::optional<meta::Inode> Damage::decode_inode(Ino ino, std::string_view value) {
   auto inode = meta::decode_inode(value);
@@ -113,13 +91,13 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
       if (entry.ino == ino) return Link{Ino(family.family, 0), name};
     return std::nullopt;
   };
-  const FamilyState* own = core_.find_family(ino.family());
+  const FamilyState* own = core_.cache.find_family(ino.family());
   if (own != nullptr && own->dir && ino.is_directory()) {
-    const FamilyState* parent = core_.find_family(own->dir->rec.parent.family());
+    const FamilyState* parent = core_.cache.find_family(own->dir->rec.parent.family());
     return parent != nullptr ? search(*parent) : std::nullopt;
   }
   if (auto link = own != nullptr ? search(*own) : std::nullopt) return link;
-  for (const auto& [number, family] : core_.families)
+  for (const auto& [number, family] : core_.cache.families())
     if (auto link = search(*family)) return link;
   return std::nullopt;
 }

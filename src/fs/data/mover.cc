@@ -64,7 +64,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
   const GatePass pass = c_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
   ETCFS_TRY(const InodeRef file, regular_for_change(c_, ino));
-  const Pin pin(c_, file);
+  const Pin pin(c_.cache, file);
   const Result<std::uint64_t> data = c_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;
   const std::uint64_t first = data ? std::min(*data >> kBlockShift, end) : end;
@@ -87,7 +87,7 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
   for (std::uint64_t block = first; block < end && !c_.lifecycle.stopping();) {
     if (paused(c_.options.mover)) return Reason::kReadOnly;
     // Idle nodes keep their locks, so an operator's request must revoke them.
-    if (!job_ && c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) {
+    if (!job_ && c_.cache.file_lock(ino) != LockMode::kExclusive) {
       ETCFS_TRY(const bool used, used_elsewhere(c_, ino));
       if (used) return Reason::kBusy;
     }
@@ -133,7 +133,7 @@ void Mover::run() {
 // Only what is ours now: whoever writes a file next notes it, too.
 void Mover::join_noted() {
   for (const Ino ino : c_.io.take_noted(rt::now() - c_.options.mover.quiet)) {
-    if (c_.d.locks.usable(ino.family()).files.at(ino.index()) != LockMode::kExclusive) continue;
+    if (c_.cache.file_lock(ino) != LockMode::kExclusive) continue;
     (void)move_file(ino, 0, UINT64_MAX, c_.options.mover.rate, {});
     if (c_.lifecycle.stopping()) return;
   }
@@ -203,7 +203,7 @@ Result<void> Mover::join(const Caller& caller, std::string_view request) {
     return Reason::kInvalid;
   const Ino ino{number};
   if (ino.is_directory()) return Reason::kInvalid;
-  if (!c_.find_file(ino)) {  // any number may be asked for, also of families that are to come
+  if (!c_.cache.find_file(ino)) {  // any number may be asked for, also of families that are to come
     ETCFS_TRY(const auto there, c_.reader.range({.key = c_.d.keys.inode(ino)}));
     if (there.kvs.empty()) return Reason::kNotFound;
   }

@@ -26,7 +26,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
   dirty_.clear();
   std::size_t searched = 0;
   for (std::vector<Ino> todo{directory}; !todo.empty();) {
-    const FamilyState* family = core_.find_family(todo.back().family());
+    const FamilyState* family = core_.cache.find_family(todo.back().family());
     todo.pop_back();
     if (!family || !family->entries_complete) return false;
     searched += family->entries.size();
@@ -34,7 +34,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
     for (const auto& [name, entry] : family->entries) {
       if (entry.ino.is_directory()) {
         todo.push_back(entry.ino);
-      } else if (InodeRef file = core_.find_file(entry.ino);
+      } else if (InodeRef file = core_.cache.find_file(entry.ino);
                  file && file->is_regular() && core_.io.is_dirty(*file)) {
         dirty_.push_back(std::move(file));
       }
@@ -47,13 +47,12 @@ Result<void> NameBarrier::flush_tree() {
   const GatePass pass = core_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   const auto held = [this](const InodeRef& file) {
-    return !file->gone && core_.d.locks.usable(file->ino.family()).files.at(file->ino.index()) ==
-                              LockMode::kExclusive;
+    return !file->gone && core_.cache.file_lock(file->ino) == LockMode::kExclusive;
   };
   Result<void> written;
   if (tree_known_ && std::all_of(dirty_.begin(), dirty_.end(), held)) {
     std::deque<Pin> pins;
-    for (const InodeRef& file : dirty_) pins.emplace_back(core_, file);
+    for (const InodeRef& file : dirty_) pins.emplace_back(core_.cache, file);
     written = core_.io.flush_many(dirty_);
   } else {
     written = write_back_all(core_);

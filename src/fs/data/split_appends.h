@@ -21,11 +21,12 @@ class SplitAppends {
     end(file->ino);
     if (offset % kBlockBytes == 0 || (offset + size) % kBlockBytes != 0) return;
     const auto ended = open_[file->ino] = std::make_shared<rt::Future<bool>>();
-    core_.lifecycle.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_, file)] {
-      ended->wait_until(rt::now() + kLongestGap);
-      if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
-        open_.erase(it);
-    });
+    core_.lifecycle.spawn(
+        [this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_.cache, file)] {
+          ended->wait_until(rt::now() + kLongestGap);
+          if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
+            open_.erase(it);
+        });
   }
   // True if the file is pinned for a second part, which must not wait for a lock release.
   bool expects_more(Ino ino) const { return open_.contains(ino); }

@@ -29,8 +29,8 @@ static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, Transacti
   const std::uint32_t bound = std::min(birth.birth_next + kBirthAhead, kMaxIndex + 1);
   dir.dir->rec.birth_bound = std::max(dir.dir->rec.birth_bound, bound);
   txn.step().on_commit = [&c, home = dir.family, family = birth.family, bound] {
-    FamilyState* parent = c.find_family(home);
-    FamilyState* fam = c.find_family(family);
+    FamilyState* parent = c.cache.find_family(home);
+    FamilyState* fam = c.cache.find_family(family);
     // A release may have lowered it meanwhile.
     if (fam && parent && parent->dir && parent->dir->rec.birth_bound >= bound)
       fam->birth_safe = std::max(fam->birth_safe, bound);
@@ -40,7 +40,7 @@ static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, Transacti
 // The birth family of a directory with room for one more file; may take a fresh family in the step.
 static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, Transaction& txn) {
   const Family f = dir.dir->rec.birth_family;
-  FamilyState* birth = c.find_family(f);
+  FamilyState* birth = c.cache.find_family(f);
   const std::uint32_t next =
       birth && birth->birth_next != 0 ? birth->birth_next : dir.dir->rec.birth_bound;
   birth = a.file(f, std::min(next, kMaxIndex), LockMode::kExclusive);
@@ -62,7 +62,7 @@ static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, 
   auto fresh = a.new_family();
   if (!fresh) return Reason::kRetry;
   c.d.locks.adopt(txn.step(), *fresh);
-  FamilyState& made = c.family(*fresh);
+  FamilyState& made = c.cache.family(*fresh);
   made.names_loaded = made.files_complete = made.entries_complete = true;
   made.birth_next = 1;
   made.birth_safe = dir.dir->rec.birth_bound = 1 + kBirthAhead;
@@ -93,7 +93,7 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
     auto family = a.new_family();
     if (!family) return Reason::kRetry;
     c.d.locks.adopt(txn.step(), *family);
-    home = &c.family(*family);
+    home = &c.cache.family(*family);
     home->names_loaded = home->entries_complete = home->files_complete = true;
     home->birth_next = 1;
     home->birth_safe = 1 + kBirthAhead;
@@ -118,12 +118,9 @@ Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyS
     rec.birth_family = home->family;
     rec.birth_bound = 1 + kBirthAhead;
     rec.next_cookie = meta::kFirstCookie;
-    home->dir = inode;
     pdir.rec.nlink++;
-  } else {
-    home->files.emplace(ino.index(), inode);
   }
-  c.cached_inodes++;
+  c.cache.insert(*home, inode);
   return inode;
 }
 

@@ -11,7 +11,7 @@ constexpr Nanos kCommitDelay = 250ms;
 // A lock on a family that does not exist yet would collide with the mkdir that creates it.
 Result<bool> family_exists(Core& c, Ino ino) {
   if (ino.family() == kRenameFamily) return false;
-  if (c.find_family(ino.family())) return true;
+  if (c.cache.find_family(ino.family())) return true;
   const Ino directory(ino.family(), 0);
   for (bool last = c.alone() || c.removed.contains(directory);; last = true) {
     for (const Ino member : {ino, directory}) {

@@ -59,9 +59,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
   txn.erase_inode(*dir);
   const meta::Inode rec = dir->rec;
   this->removed.add(dir->ino, rec);
-  dir->gone = true;
-  fam.dir.reset();
-  cached_inodes--;
+  this->cache.delete_directory(fam);
   const LockModes all{LockMode::kExclusive, LockMode::kExclusive};
   auto open_here = opens.lower_bound(Ino(fam.family, 0));
   const bool open = open_here != opens.end() && open_here->first.family() == fam.family;
@@ -70,7 +68,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
     const Family f = fam.family;
     if (fam.ahead && ahead_unused) ahead_unused--;
     d.locks.abandon(txn.step(), f);
-    families.erase(f);
+    this->cache.drop_family(f);
   }
 }
 

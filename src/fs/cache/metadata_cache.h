@@ -1,0 +1,80 @@
+// MetadataCache: the families that this node has locked, with their inodes and directory entries.
+// Inodes enter and leave only through this class, which counts them. No member blocks.
+#pragma once
+
+#include <memory>
+#include <unordered_map>
+#include <utility>
+
+#include "cluster/lock_service.h"
+#include "fs/cache/family.h"
+#include "meta/commit_stream.h"
+
+namespace etcfs::fs {
+
+class MetadataCache {
+ public:
+  struct Deps {
+    const meta::CommitStream& stream;
+    cluster::LockService& locks;
+  };
+  explicit MetadataCache(const Deps& deps) : d_(deps) {}
+
+  using Families = std::unordered_map<Family, std::unique_ptr<FamilyState>>;
+
+  FamilyState& family(Family f);             // created on demand
+  FamilyState* find_family(Family f) const;  // null if it is not cached
+  InodeRef find_file(Ino ino) const;         // null if it is not cached
+  const Families& families() const { return families_; }
+  std::size_t inode_count() const { return inode_count_; }
+  // The mode in which an operation may use this file now.
+  LockMode file_lock(Ino ino) const { return d_.locks.usable(ino.family()).files.at(ino.index()); }
+  // The file or directory, if it is cached under a usable lock.
+  InodeRef find_locked(Ino ino) const;
+  // The root's last known state, which outlives its lock.
+  const InodeRef& root() const { return root_; }
+  void set_root(InodeRef root) { root_ = std::move(root); }
+
+  void insert(FamilyState& fam, const InodeRef& inode);
+  // Replaces a file that step `by` deletes with a tombstone, because etcd may still return it.
+  // After FamilyState::kNotAppended, the caller calls deleted_by() or cancel_deletion().
+  void delete_file(InodeState& inode, StepNo by);
+  void deleted_by(Ino ino, StepNo step);
+  void cancel_deletion(Ino ino);
+  // Removes committed tombstones if there are many. No load in flight may depend on them.
+  void sweep_deleted(FamilyState& fam);
+  void delete_directory(FamilyState& fam);
+
+  // After a lock release.
+  void drop_names(FamilyState& fam);
+  void drop_files(FamilyState& fam, const FileModes& keep);
+  void drop_family(Family f) { families_.erase(f); }
+
+  // Pins a file for a change in the background. False if its exclusive lock is not usable.
+  bool try_pin(InodeState& inode);
+  void unpin(InodeState& inode);
+  // The file if it is pinned for a change, so that even a release in progress keeps its lock.
+  InodeRef pinned_for_change(Ino ino) const;
+
+ private:
+  const Deps d_;
+  Families families_;
+  std::size_t inode_count_ = 0;
+  InodeRef root_;
+};
+
+// Delays the release of an inode's lock while an operation uses it across blocking calls.
+class Pin {
+ public:
+  enum class For { kRead, kChange };
+  Pin(MetadataCache& cache, InodeRef inode, For what = For::kChange);
+  ~Pin();
+  Pin(const Pin&) = delete;
+
+ private:
+  InodeRef inode_;
+  FamilyState& family_;
+  For what_;
+};
+
+}  // namespace etcfs::fs
