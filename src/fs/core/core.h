@@ -159,7 +159,6 @@ struct Core : cluster::LockClient {
   std::size_t given_up_count = 0;  // of names in them
   FoundNames found_names;
   Advisory advisory{*this};
-  Damage damage{*this};
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // For a successor of this process, and from its predecessor (inherited.cc).
@@ -372,6 +371,7 @@ struct Core : cluster::LockClient {
   RemovedInodes removed{{d.kernel, references}};
   ContentionHints hints;
   MetadataCache cache{{d.stream, d.locks}};
+  Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
 };
 
 template <class F>

@@ -6,7 +6,6 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
-#include "fs/core/core.h"
 #include "meta/paged_range.h"
 
 namespace etcfs::fs {
@@ -35,14 +34,14 @@ std::optional<meta::Inode> Damage::decode_inode(Ino ino, std::string_view value)
     if (inode->nlink > 0) inodes_.erase(ino);
     return std::move(*inode);
   }
-  if (inodes_.insert(ino).second) report(core_.d.keys.inode(ino), "invalid inode", ino);
+  if (inodes_.insert(ino).second) report(d_.keys.inode(ino), "invalid inode", ino);
   return std::nullopt;
 }
 
 DirEntry Damage::decode_entry(Ino directory, const std::string& name, std::string_view value) {
   if (const auto entry = meta::decode_dirent(value); entry && plausible(*entry))
     return {entry->ino, entry->cookie, static_cast<std::uint8_t>(entry->type)};
-  const std::string key = core_.d.keys.dirent(directory, name);
+  const std::string key = d_.keys.dirent(directory, name);
   report(key, "invalid directory entry", directory, name);
   // Family 0 has no inodes. Number 1 is FUSE's name for the root.
   const auto index = static_cast<std::uint32_t>(2 + StringHash{}(key) % (kMaxIndex - 1));
@@ -52,8 +51,8 @@ DirEntry Damage::decode_entry(Ino directory, const std::string& name, std::strin
 void Damage::note_unusable(Ino ino) {
   if (is_placeholder(ino)) return;
   inodes_.insert(ino);
-  core_.removed.erase(ino);  // it has not been removed
-  report(core_.d.keys.inode(ino), "missing or invalid inode", ino);
+  d_.removed.erase(ino);  // it has not been removed
+  report(d_.keys.inode(ino), "missing or invalid inode", ino);
 }
 
 void Damage::report(const std::string& key, std::string_view problem, Ino ino, std::string name) {
@@ -61,10 +60,10 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
   if (first) metrics::add(metrics::Counter::kDamagedRecords);
   if (first && reported_.size() == kMaxLogged + 1)
     ETCFS_LOG_ERROR("further damaged records are not logged; etcfsctl fsck lists them all");
-  if (known->second || reported_.size() > kMaxLogged || core_.lifecycle.stopping()) return;
+  if (known->second || reported_.size() > kMaxLogged || d_.lifecycle.stopping()) return;
   if (!first && !cached_link(ino)) return;
   known->second = true;
-  core_.lifecycle.spawn(
+  d_.lifecycle.spawn(
       [this, key, ino, again = !first, problem = std::string(problem), name = std::move(name)] {
         const std::lock_guard one_at_a_time(resolving_);
         std::string path = path_of(ino);
@@ -91,13 +90,13 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
       if (entry.ino == ino) return Link{Ino(family.family, 0), name};
     return std::nullopt;
   };
-  const FamilyState* own = core_.cache.find_family(ino.family());
+  const FamilyState* own = d_.cache.find_family(ino.family());
   if (own != nullptr && own->dir && ino.is_directory()) {
-    const FamilyState* parent = core_.cache.find_family(own->dir->rec.parent.family());
+    const FamilyState* parent = d_.cache.find_family(own->dir->rec.parent.family());
     return parent != nullptr ? search(*parent) : std::nullopt;
   }
   if (auto link = own != nullptr ? search(*own) : std::nullopt) return link;
-  for (const auto& [number, family] : core_.cache.families())
+  for (const auto& [number, family] : d_.cache.families())
     if (auto link = search(*family)) return link;
   return std::nullopt;
 }
@@ -106,15 +105,14 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
 Result<Damage::Link> Damage::stored_link(Ino ino) {
   Ino directory(ino.family(), 0);
   if (ino.is_directory()) {
-    ETCFS_TRY(const auto stored, core_.reader.range({.key = core_.d.keys.inode(ino)}));
+    ETCFS_TRY(const auto stored, d_.reader.range({.key = d_.keys.inode(ino)}));
     if (stored.kvs.empty()) return Reason::kNotFound;
     ETCFS_TRY(const meta::Inode inode, meta::decode_inode(stored.kvs[0].value));
     directory = inode.parent;
   }
-  const std::string prefix = core_.d.keys.entries(directory);
-  for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), core_.options.load_page});
-       !pages.done();) {
-    ETCFS_TRY(const auto page, core_.reader.range(pages.request()));
+  const std::string prefix = d_.keys.entries(directory);
+  for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), d_.load_page}); !pages.done();) {
+    ETCFS_TRY(const auto page, d_.reader.range(pages.request()));
     pages.advance(page);
     for (const meta::KeyValue& stored : page.kvs)
       if (const auto entry = meta::decode_dirent(stored.value); entry && entry->ino == ino)

@@ -9,15 +9,27 @@
 #include <string_view>
 
 #include "fs/cache/family.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/cache/removed_inodes.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/store/record_reader.h"
+#include "fs/types.h"
 #include "meta/kv.h"
+#include "meta/schema/keys.h"
 
 namespace etcfs::fs {
 
-struct Core;
-
 class Damage {
  public:
-  explicit Damage(Core& core) : core_(core) {}
+  struct Deps {
+    const meta::Keys& keys;
+    Lifecycle& lifecycle;
+    const RecordReader& reader;
+    RemovedInodes& removed;
+    MetadataCache& cache;
+    std::int64_t load_page;
+  };
+  explicit Damage(const Deps& deps) : d_(deps) {}
 
   // Both report a record that does not decode or contradicts its key.
   std::optional<meta::Inode> decode_inode(Ino ino, std::string_view value);
@@ -41,7 +53,7 @@ class Damage {
   Result<Link> stored_link(Ino ino);  // blocks
   std::string path_of(Ino ino);       // blocks
 
-  Core& core_;
+  const Deps d_;
   std::set<Ino> inodes_;
   std::map<std::string, bool> reported_;  // by key; false: its path was not found
   rt::Mutex resolving_;
