@@ -57,7 +57,7 @@ MUTATIONS = [
      "  if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};\n",
      ""),
     ("hold not written", "src/fs/core/release.cc",
-     "        out.push_back(own_hold(it->first));\n",
+     "out.push_back(own_hold(ino, *this->opens.info(ino)));",
      ""),
     ("answers past the deadline", "src/fs/lifecycle/lease_monitor.cc",
      "  while (!valid()) {\n",

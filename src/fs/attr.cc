@@ -17,7 +17,7 @@ void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime 
 // Makes the kernel send what shared mappings have stored, so that those WRITEs precede the
 // caller's change. Without the exclusive lock the kernel has no dirty page. Blocks.
 void write_back_mappings(Core& c, Ino ino) {
-  const OpenInfo* info = c.open_info(ino);
+  const OpenInfo* info = c.opens.info(ino);
   if (!info || info->read_writers == 0) return;
   const InodeRef file = c.cache.find_file(ino);
   if (file && (file->kernel_pages || c.dropping > 0)) c.launder_pages({ino});
@@ -85,8 +85,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     done = commit_attributes(c, caller, file);
     reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
   };
-  const OpenInfo* open = c.open_info(ino);
-  const bool open_for_writing = open && open->writers > 0;
+  const bool open_for_writing = c.opens.has_writers(ino);
   if (set.size && !open_for_writing) ETCFS_CHECK(refuse_running_program(c, ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);

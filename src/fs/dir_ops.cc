@@ -29,7 +29,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
     if (!ino.is_directory()) return Reason::kNotDirectory;
     if (!dir->dir) return c.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
     OpenReply reply = c.open_handle(ino, 0, true);
-    reply.cache_readdir = !dir->closing && c.open_info(ino)->handles == 1;
+    reply.cache_readdir = !dir->closing && c.opens.info(ino)->handles == 1;
     reply.keep_cache =
         reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
                                                  [dir] { return layout_of(*dir); });
@@ -122,7 +122,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
 
 // Steps that are lost with the epoch are not appended again: the next one must tell.
 Result<void> Filesystem::fsyncdir(Ino, Handle handle) {
-  ETCFS_CHECK(impl_->take_write_error(handle));
+  ETCFS_CHECK(impl_->opens.take_write_error(handle));
   ETCFS_CHECK(impl_->d.stream.sync());
   return impl_->lease.wait();  // as in fsync
 }

@@ -4,7 +4,6 @@
 
 #include <algorithm>
 
-#include "base/log.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/impl.h"
 
@@ -89,32 +88,14 @@ bool Core::writes_direct(Ino ino, int flags) {
   return fam && fam->held_elsewhere(ino) && d.kernel.maps_direct();
 }
 
-bool Core::opened_direct(Handle handle) const {
-  const auto file = handles.find(handle);
-  return file != handles.end() && file->second->direct;
-}
-
-bool Filesystem::opened_direct(Handle handle) const { return impl_->opened_direct(handle); }
+bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
 
 OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
-  auto file = std::make_unique<OpenFile>();
-  file->ino = ino;
-  file->flags = flags;
-  file->directory = directory;
-  file->direct = !directory && writes_direct(ino, flags);
-  OpenInfo& info = opens[ino];
-  info.count(flags, 1);
-  if (flags & kOpenForExec) publish_execution(ino);
-  const std::uint64_t untold = unheard.count(ino);
-  info.write_errors = std::max(info.write_errors, untold);
-  file->errors_seen = info.write_errors - untold;
-  const Handle handle = next_handle++;
-  keep_open(handle, *file);
-  // Whatever the kernel has cached is right as long as we hold the lock, and dropped with it.
-  const OpenReply reply{
-      .handle = handle, .keep_cache = true, .direct_io = file->direct, .cache_readdir = directory};
-  handles.emplace(handle, std::move(file));
-  return reply;
+  const bool direct = !directory && writes_direct(ino, flags);
+  const Handle handle = this->opens.open(ino, flags, directory, direct);
+  if (flags & kOpenForExec) publish_execution(ino, *this->opens.info(ino));
+  // The kernel's cache is valid under the lock, and is invalidated at its release.
+  return {.handle = handle, .keep_cache = true, .direct_io = direct, .cache_readdir = directory};
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
@@ -195,9 +176,8 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     InodeRef target;
     LockMode mode{};
     ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
-      OpenInfo* info = c.open_info(ino);
-      // A page of a file that may be written here through a mapping is cached under X only.
-      mode = info && info->writers ? LockMode::kExclusive : LockMode::kShared;
+      // Pages that a mapping may write are cached only under the exclusive lock.
+      mode = c.opens.has_writers(ino) ? LockMode::kExclusive : LockMode::kShared;
       auto inode = a.inode(ino, mode);
       if (!inode) return inode.error();
       if (!(*inode)->is_regular()) return Reason::kInvalid;
@@ -247,8 +227,8 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   Impl& c = *impl_;
   if (data.empty()) return std::size_t{0};
   c.taken(handle);
-  if (!flags.writeback) ETCFS_CHECK(c.take_lock_loss(handle));
-  const bool direct = !flags.writeback && c.opened_direct(handle);
+  if (!flags.writeback) ETCFS_CHECK(c.opens.take_lock_loss(handle));
+  const bool direct = !flags.writeback && c.opens.is_direct(handle);
   const bool append = flags.append && !flags.writeback;
   Registered registered(c, c.pending_writes, ino,
                         {.begin = offset,
@@ -323,7 +303,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
                            [](const PendingRequest& w) { return w.writeback; });
     });
   }
-  if (OpenInfo* info = c.open_info(ino)) info->written = rt::now();
+  c.opens.note_written(ino);
   if (!append && offset > target->size) c.drop_last_page(*target);
   if (!flags.writeback && !direct) c.hold_back(*target);
   auto at = c.io.write(target, offset, data, append, buffer);
@@ -344,9 +324,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     c.has_pages(*target);
   }
   // So is the size that the kernel will take from the answer, unless it has a larger one by then.
-  if (OpenInfo* info = c.open_info(ino); info && *at != offset) {
+  if (KernelSize* info = c.opens.kernel_size(ino); info && *at != offset) {
     c.d.kernel.invalidate_attributes(ino);
-    info->kernel_size = OpenInfo::kUnknown;
+    info->size = KernelSize::kUnknown;
     if (direct && *at > offset) c.teach_size(target);
   }
   if (!flags.writeback && !c.lease.valid()) {
@@ -358,48 +338,12 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   return data.size();
 }
 
-Result<void> Core::take_write_error(Handle handle) {
-  auto it = handles.find(handle);
-  if (it == handles.end()) return {};
-  OpenInfo* info = open_info(it->second->ino);
-  if (!info || it->second->errors_seen == info->write_errors) return {};
-  if (rt::cancelled()) return Reason::kIo;  // nobody receives it, so it stays unreported
-  it->second->errors_seen = info->write_errors;
-  unheard.erase(it->second->ino);
-  if (auto* request = RequestContext::current()) request->note_reported_error(handle);
-  return Reason::kIo;
-}
-
-Result<void> Core::take_lock_loss(Handle handle) {
-  const auto it = handles.find(handle);
-  if (it == handles.end() || !std::exchange(it->second->unlocked, false)) return {};
-  if (auto* request = RequestContext::current()) request->note_reported_error(handle);
-  return Reason::kIo;
-}
-
-void Core::note_write_error(Ino ino) {
-  OpenInfo* info = open_info(ino);
-  if (!info) return;
-  info->write_errors++;
-  for (const auto& [handle, file] : handles)
-    if (file->ino == ino) keep_open(handle, *file);
-}
-
-void Core::note_loss(Ino ino) {
-  ETCFS_LOG_WARN("lost changes", log::field("ino", ino.v));
-  if (d.losses) d.losses->record(1);
-  note_write_error(ino);
-  if (!open_by_user(ino)) unheard[ino].put(d.memory, MemoryFile::Table::kLost, {ino.v});
-}
-
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
   Impl& c = *impl_;
   c.taken(handle);
-  bool writer = false;
-  if (const auto it = c.handles.find(handle); it != c.handles.end()) {
-    it->second->lock_owners.erase(lock_owner);
-    writer = writes(it->second->flags);
-  }
+  const OpenFile* file = c.opens.file(handle);
+  const bool writer = file && writes(file->flags);
+  c.opens.remove_lock_owner(handle, lock_owner);
   c.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
   ETCFS_CHECK(c.lease.wait());  // else what is lost with this epoch would go unheard
   return writer ? c.refused.take_error(ino, handle)
@@ -409,37 +353,31 @@ Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner)
 Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
   Impl& c = *impl_;
   // One that a dead process had done and not answered comes again; its number may be another's now.
-  if (auto it = c.handles.find(handle); it != c.handles.end() && it->second->ino != ino)
+  if (const OpenFile* file = c.opens.file(handle); file && file->ino != ino)
     return Reason::kInvalid;
   c.taken(handle);
-  if (const OpenInfo* info = c.open_info(ino); info && info->user_handles == 1)
+  if (const OpenInfo* info = c.opens.info(ino); info && info->user_handles == 1)
     c.split_appends.end(ino);
   if (flock_owner) c.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
   // Processes drop what they have locked as they close; what is left are OFD locks, which the
   // kernel does not mention again, and a flock that was granted after its caller was killed.
-  if (auto it = c.handles.find(handle); it != c.handles.end())
-    for (const auto& [owner, kept] : std::exchange(it->second->lock_owners, {}))
-      for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
-        c.advisory.drop_owner(ino, kind, owner);
+  for (const auto& [owner, record] : c.opens.take_lock_owners(handle))
+    for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
+      c.advisory.drop_owner(ino, kind, owner);
   return c.close_handle(handle);
 }
 
 Result<void> Core::close_handle(Handle handle) {
-  auto it = handles.find(handle);
-  if (it == handles.end()) return Reason::kInvalid;
-  const Ino ino = it->second->ino;
-  const int flags = it->second->flags;
-  handles.erase(it);
-  if (!ino.is_directory() && !(flags & O_PATH) && opens[ino].handles == 1) retainer.protect(ino);
-  OpenInfo& info = opens[ino];
-  ETCFS_ASSERT(info.handles > 0);
-  info.count(flags, -1);
-  if (flags & kOpenForExec) publish_execution(ino);
-  if (info.handles > 0) return {};
-  const bool held = info.held;
-  opens.erase(ino);
-  if (ino.is_directory()) return {};
-  if (held) {
+  const OpenFile* open = this->opens.file(handle);
+  if (!open) return Reason::kInvalid;
+  const Ino ino = open->ino;
+  const int flags = open->flags;
+  if (!ino.is_directory() && !(flags & O_PATH) && this->opens.info(ino)->handles == 1)
+    retainer.protect(ino);
+  const OpenInfo rest = this->opens.close(handle);
+  if (flags & kOpenForExec) publish_execution(ino, rest);
+  if (rest.handles > 0 || ino.is_directory()) return {};
+  if (rest.published) {
     // In the same moment: a deletion, or another hold of the file, comes after it in the stream.
     meta::Step step;
     step.erase(d.keys.hold(ino, d.guard.node()));
@@ -455,7 +393,7 @@ Result<void> Core::close_handle(Handle handle) {
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   Impl& c = *impl_;
   c.split_appends.end(ino);
-  ETCFS_CHECK(c.take_lock_loss(handle));
+  ETCFS_CHECK(c.opens.take_lock_loss(handle));
   ETCFS_CHECK(c.refused.take_error(ino, handle));
   // Being given up: that writes everything back and appends it.
   c.released.wait([&] {
@@ -468,16 +406,16 @@ Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   if (target && target->is_regular()) {
     Pin pin(c.cache, target);
     if (auto r = c.io.flush(target, data_only); !r) {
-      c.note_write_error(ino);
+      c.opens.note_write_error(ino);
       ETCFS_CHECK(c.lease.wait());
-      (void)c.take_write_error(handle);
+      (void)c.opens.take_write_error(handle);
       return r;
     }
   }
   ETCFS_CHECK(c.d.stream.sync());
   // With nothing to commit, nobody has asked etcd whether this node may still promise anything.
   ETCFS_CHECK(c.lease.wait());
-  return c.take_write_error(handle);  // of a release that has lost what it could not write
+  return c.opens.take_write_error(handle);  // of a release that has lost what it could not write
 }
 
 }  // namespace etcfs::fs

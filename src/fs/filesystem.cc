@@ -20,47 +20,30 @@ Filesystem::~Filesystem() = default;
 void Filesystem::inherit(const std::vector<OpenDescriptor>& open) {
   Impl& c = *impl_;
   for (const OpenDescriptor& o : open) {
-    auto file = std::make_unique<OpenFile>();
-    file->ino = o.ino;
-    file->flags = o.flags;
-    file->directory = o.directory;
-    file->direct = o.direct;
-    OpenInfo& info = c.opens[o.ino];
-    info.count(o.flags, 1);
-    info.write_errors = 1;  // which those have seen that have lost nothing
-    if (!o.directory) info.kernel_size = OpenInfo::kUnknown;
-    file->errors_seen = o.lost ? 0 : 1;
-    file->unlocked = o.unlocked;
-    c.keep_open(o.handle, *file);
-    c.handles.emplace(o.handle, std::move(file));
+    c.opens.adopt(o);
     if (o.flags & O_PATH) c.retainer.adopt(o.ino, o.handle);
-    c.next_handle = std::max(c.next_handle, o.handle + 1);
   }
 }
 
 // Takes S of the files that were inherited. A hold counts only for those who read it with a grant,
 // so it must go out with a release of ours: then whoever has X later knows that they are open here.
 void Core::hold_inherited() {
-  std::vector<Ino> inherited;
-  for (const auto& [ino, info] : opens)
-    if (!ino.is_directory()) inherited.push_back(ino);
-  for (Ino ino : inherited)
+  for (const Ino ino : this->opens.files())
     (void)run(false, [&](Attempt& a) -> Result<void> {
-      if (!is_open(ino)) return {};
+      if (!this->opens.is_open(ino)) return {};
       auto inode = a.inode(ino, LockMode::kShared);
       return inode ? Result<void>{} : inode.error();
     });
 }
 
 void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
-  for (Ino ino : inodes)
-    impl_->unheard[ino].put(impl_->d.memory, MemoryFile::Table::kLost, {ino.v});
+  for (Ino ino : inodes) impl_->opens.note_unreported(ino);
 }
 
 std::vector<Ino> Filesystem::lost() const {
   const std::vector<Ino> recent = lost_in_this_epoch();
   std::set<Ino> lost(recent.begin(), recent.end());
-  for (const auto& [ino, kept] : impl_->unheard) lost.insert(ino);
+  for (const auto& [ino, kept] : impl_->opens.unreported()) lost.insert(ino);
   return {lost.begin(), lost.end()};
 }
 
@@ -79,15 +62,14 @@ std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
   const Impl& c = *impl_;
   const std::vector<Ino> lost = this->lost();
   std::vector<OpenDescriptor> out;
-  for (const auto& [handle, file] : c.handles) {
-    const auto info = c.opens.find(file->ino);
-    const bool unheard = info != c.opens.end() && info->second.write_errors != file->errors_seen;
-    const bool locked =
-        std::any_of(file->lock_owners.begin(), file->lock_owners.end(),
-                    [&](const auto& owner) { return c.advisory.held_by(file->ino, owner.first); });
-    out.push_back({handle, file->ino, file->flags, file->directory, file->direct,
-                   unheard || std::binary_search(lost.begin(), lost.end(), file->ino),
-                   file->unlocked || locked});
+  for (const auto& [handle, file] : c.opens.handles()) {
+    const bool locked = std::any_of(
+        file.lock_owners.begin(), file.lock_owners.end(),
+        [&c, ino = file.ino](const auto& owner) { return c.advisory.held_by(ino, owner.first); });
+    const bool failed =
+        c.opens.has_write_error(file) || std::binary_search(lost.begin(), lost.end(), file.ino);
+    out.push_back({handle, file.ino, file.flags, file.directory, file.direct, failed,
+                   file.unlocked || locked});
   }
   std::sort(out.begin(), out.end(),
             [](const auto& a, const auto& b) { return a.handle < b.handle; });

@@ -14,8 +14,6 @@
 
 namespace etcfs::fs {
 
-inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
-
 // file_ops.cc: a regular file under its exclusive lock, for a change of its data; kInvalid for any
 // other kind. Blocks.
 Result<InodeRef> regular_for_change(Core& c, Ino ino);

@@ -40,8 +40,8 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
 
 // The kernel sends no FSYNC after fallocate or copy_file_range.
 bool is_synchronous(const Core& c, Handle handle) {
-  const auto file = c.handles.find(handle);
-  return c.options.sync || (file != c.handles.end() && (file->second->flags & O_DSYNC));
+  const OpenFile* file = c.opens.file(handle);
+  return c.options.sync || (file && (file->flags & O_DSYNC));
 }
 
 constexpr std::uint64_t kPieceBytes = kMiB;
@@ -58,8 +58,7 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
   InodeRef target;
   bool mapped = false;
   ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
-    const OpenInfo* info = c.open_info(ino);
-    mapped = info && info->writers > 0;
+    mapped = c.opens.has_writers(ino);
     auto inode = a.inode(ino, mapped ? LockMode::kExclusive : LockMode::kShared);
     if (!inode) return inode.error();
     target = *inode;
@@ -89,7 +88,7 @@ Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle,
   if (!what) return Reason::kNotSupported;
   if (length == 0) return Reason::kInvalid;
   c.taken(handle);
-  ETCFS_CHECK(c.take_lock_loss(handle));
+  ETCFS_CHECK(c.opens.take_lock_loss(handle));
   ETCFS_CHECK(
       change_range(c, caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));
   if (is_synchronous(c, handle) && !fsync(ino, handle, false)) return Reason::kIo;
@@ -103,7 +102,7 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
   Caller unnoted =
       caller;  // a part is no answer: who is asked again before the end does it all again
   unnoted.request = 0;
-  ETCFS_CHECK(c.take_lock_loss(asked.to_handle));
+  ETCFS_CHECK(c.opens.take_lock_loss(asked.to_handle));
   const std::uint64_t length = std::min(asked.length, kMostLength);
   std::uint64_t done = 0, copied = 0;
   const auto piece = [&]() -> Result<std::uint64_t> {

@@ -96,7 +96,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   FamilyState* fam = file(ino.family(), ino.index(), mode);
   if (!fam) {
     // Who reads a file that is written here will write it: not S first and then X.
-    const OpenInfo* open = core_.open_info(ino);
+    const OpenInfo* open = core_.opens.info(ino);
     if (open && open->writers > 0 && open->written + ContentionHints::kWriterWindow > rt::now())
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;

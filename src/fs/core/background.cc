@@ -61,7 +61,7 @@ Result<void> Core::reap(Ino ino) {
     }
     InodeRef ref = *inode;
     FamilyState& fam = this->cache.family(ino.family());
-    if (ref->rec.nlink > 0 || is_open(ino) || retainer.protect(ino)) return {};
+    if (ref->rec.nlink > 0 || this->opens.is_open(ino) || retainer.protect(ino)) return {};
     if (fam.held_elsewhere(ino)) {
       // So it was when we got the lock. The orphan key is committed first: whoever closes the file
       // after our look finds it.

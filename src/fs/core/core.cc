@@ -27,15 +27,6 @@ bool valid_name(std::string_view name) {
          name.find('\0') == std::string_view::npos;
 }
 
-void OpenInfo::count(int open_flags, int change) {
-  handles += change;
-  if (!(open_flags & O_PATH)) user_handles += change;
-  if (writes(open_flags)) writers += change;
-  if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
-  if (open_flags & kOpenForExec) executors += change;
-  if (change > 0 && (open_flags & O_TMPFILE) == O_TMPFILE) linkable = true;
-}
-
 Result<void> check_name(std::string_view name) {
   if (name.size() > 255) return Reason::kNameTooLong;
   if (!valid_name(name)) return Reason::kInvalid;
@@ -58,7 +49,7 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
           .wall_now = [] { return rt::Runtime::current().wall_now(); },
           .metadata_full = [this] { return d.etcd && d.etcd->full(); },
           .mark_in_place = [this](auto files) { return d.locks.mark_in_place(files); },
-          .is_open = [this](Ino ino) { return opens.contains(ino); },
+          .is_open = [this](Ino ino) { return opens.is_open(ino); },
           .memory = deps.memory,
           .many_pieces = opts.mover.many_pieces,
           .step_changes = opts.step_changes,
@@ -70,7 +61,7 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
     inherited_until = rt::now() + opts.copies_last;
     inherited_names_until = std::min(inherited_until, rt::now() + opts.name_timeout + kAnswerSlack);
   }
-  next_handle = (opts.generation << 40) + 1;  // also where the kernel still has to close an old one
+
   d.locks.set_client(*this);
   io.set_pin([this](InodeState& inode) { return this->cache.try_pin(inode); },
              [this](InodeState& inode) { this->cache.unpin(inode); });
@@ -79,11 +70,6 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
 Core::~Core() = default;
 
 bool Core::alone() const { return d.membership.members().size() <= 1; }
-
-OpenInfo* Core::open_info(Ino ino) {
-  auto it = opens.find(ino);
-  return it == opens.end() ? nullptr : &it->second;
-}
 
 Attr Core::attr_of(const InodeState& inode) const {
   const meta::Inode& rec = inode.rec;
@@ -149,13 +135,12 @@ void Core::created(Entry& entry, InodeState& inode, Handle handle) {
   inode.kernel_attrs = true;
   if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
   fam.untaken.emplace(handle, rt::now());
-  handles.at(handle)->untaken = true;
+  this->opens.mark_unused(handle);
 }
 
 void Core::taken(Handle handle) {
-  const auto it = handles.find(handle);
-  if (it == handles.end() || !std::exchange(it->second->untaken, false)) return;
-  FamilyState* fam = this->cache.find_family(it->second->ino.family());
+  if (!this->opens.take_unused(handle)) return;
+  FamilyState* fam = this->cache.find_family(this->opens.file(handle)->ino.family());
   if (fam && fam->untaken.erase(handle) && fam->untaken.empty()) fam->all_taken.notify_all();
 }
 
@@ -206,8 +191,7 @@ void Filesystem::answered(std::uint64_t request) {
   if (!c.effects.empty()) c.effects.erase(request);
   RequestContext* context = RequestContext::current();
   if (!context) return;
-  for (const Handle handle : context->take_reported_errors())
-    if (auto it = c.handles.find(handle); it != c.handles.end()) c.keep_open(handle, *it->second);
+  c.opens.reply_sent(*context);
   if (const auto since = context->first_timeout(); since && rt::now() - *since > kAnswerSlack)
     c.take_back(*since, context->cached_attributes());
   context->clear_timeouts();

@@ -32,6 +32,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/open/open_file_table.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
@@ -91,37 +92,6 @@ class Attempt {
   InodeRef flush_;
 };
 
-struct OpenFile {
-  Ino ino;
-  int flags = 0;
-  bool directory = false;
-  bool direct = false;   // reads and writes pass the kernel's page cache by
-  bool untaken = false;  // of a CREATE whose answer the kernel may still be about to take
-  std::uint64_t errors_seen = 0;
-  bool unlocked = false;  // advisory locks taken through it went with an epoch; not heard of yet
-  std::map<std::uint64_t, Kept>
-      lock_owners;  // who has locked through it and has not closed it since
-  Kept kept;
-};
-struct OpenInfo {                          // per inode that is open here
-  void count(int open_flags, int change);  // a handle is opened (1) or closed (-1)
-
-  std::uint32_t handles = 0, writers = 0;
-  std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
-  std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
-  std::uint32_t executors = 0;     // opened by execve(2)
-  bool linkable = false;           // made with O_TMPFILE and not linked since
-  Time written{};                  // when it was last written through one of these
-  bool held = false;               // hold/<ino>/<me> stands or is on its way
-  std::uint64_t write_errors = 0;  // failed write-backs so far; a handle that saw fewer reports one
-  // The size that the kernel had for it when others could change it; kFollows: it knows what has
-  // become of it, and follows what is done here.
-  static constexpr std::uint64_t kFollows = UINT64_MAX, kUnknown = UINT64_MAX - 1;
-  std::uint64_t kernel_size = kFollows;
-  bool teaching = false;  // whatever is learned of the kernel's size meanwhile counts
-  Time next_lesson{};     // after one that has failed
-};
-
 struct PendingRequest {  // a READ or WRITE from its arrival to its answer
   std::uint64_t begin = 0, end = 0, serial = 0;
   bool direct = false;     // past the kernel's page cache: locks no page of it
@@ -141,9 +111,6 @@ struct Core : cluster::LockClient {
   const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
-  std::map<Ino, OpenInfo> opens;
-  std::unordered_map<Handle, std::unique_ptr<OpenFile>> handles;
-  Handle next_handle = 1;
   std::unordered_map<Ino, std::vector<PendingRequest>> pending_writes, pending_reads;
   rt::Condition requests_changed;  // these, or a Tasks has ended
   rt::Condition released;          // some family was given up, or weakened
@@ -172,7 +139,6 @@ struct Core : cluster::LockClient {
   std::map<Ino, Kept> inherited_pages;
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
-  std::map<Ino, Kept> unheard;  // of these something is lost, and no descriptor has heard so
   std::uint64_t operations = 0;
 
   // family numbers reserved from the counter
@@ -204,8 +170,6 @@ struct Core : cluster::LockClient {
   LockMode reading_mode() const { return alone() ? LockMode::kExclusive : LockMode::kShared; }
   // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
   Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
-  OpenInfo* open_info(Ino ino);
-  bool is_open(Ino ino) { return open_info(ino) != nullptr; }
 
   // Answers.
   Attr attr_of(const InodeState& inode) const;
@@ -237,22 +201,17 @@ struct Core : cluster::LockClient {
   void drop_directory(FamilyState& fam, Transaction& txn);
   OpenReply open_handle(Ino ino, int flags, bool directory);
   bool writes_direct(Ino ino, int flags);
-  bool opened_direct(Handle handle) const;
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
   void hold_inherited();                       // blocks
   Result<void> close_handle(Handle handle);
-  Result<void> take_write_error(Handle handle);  // kIo once per handle and failure
-  Result<void> take_lock_loss(Handle handle);    // the same of advisory locks
-  void note_write_error(Ino ino);
-  void note_loss(Ino ino);  // the same; where nobody has it open the next one to open it hears so
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
-  bool open_by_user(Ino ino);
   void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
-  meta::Mutation own_hold(Ino ino) const;  // the hold/ key of a file that is open here
+  meta::Mutation own_hold(Ino ino,
+                          const OpenInfo& info) const;  // the hold/ key of a file that is open here
   // After an open or close by execve(2): rewrites that key, if it exists.
-  void publish_execution(Ino ino);
+  void publish_execution(Ino ino, const OpenInfo& info);
   // Adds the deletion of a file without links to `txn`, which the caller appends before it blocks.
   // False, with nothing done, if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, Transaction& txn);
@@ -291,8 +250,6 @@ struct Core : cluster::LockClient {
   // inherited.cc
   // In the same moment as the change: what the request asked for is done.
   void effect(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
-  void keep_open(Handle handle, OpenFile& file);
-  void add_lock_owner(Handle handle, std::uint64_t owner);
   void journal_kernel_copy(InodeState& inode);  // so that a restarted process invalidates it
   void has_pages(InodeState& inode);            // the kernel, from this answer on
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
@@ -372,6 +329,7 @@ struct Core : cluster::LockClient {
   ContentionHints hints;
   MetadataCache cache{{d.stream, d.locks}};
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
+  OpenFileTable opens{{d.memory, d.losses, options.generation}};
 };
 
 template <class F>

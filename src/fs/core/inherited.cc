@@ -35,7 +35,7 @@ const Effect* Filesystem::effect_of(std::uint64_t request) const {
 void Filesystem::asked_again(std::uint64_t request) { impl_->effects.at(request).asked = true; }
 
 OpenReply Filesystem::open_reply(Handle handle) const {
-  return {.handle = handle, .direct_io = impl_->opened_direct(handle)};
+  return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
 }
 
 std::vector<Effect> Filesystem::unanswered() const {
@@ -44,25 +44,6 @@ std::vector<Effect> Filesystem::unanswered() const {
   std::sort(out.begin(), out.end(),
             [](const Effect& a, const Effect& b) { return a.request < b.request; });
   return out;
-}
-
-void Core::keep_open(Handle handle, OpenFile& file) {
-  const OpenInfo* info = open_info(file.ino);
-  file.kept.put(d.memory, Table::kOpens,
-                record_of(OpenDescriptor{.handle = handle,
-                                         .ino = file.ino,
-                                         .flags = file.flags,
-                                         .directory = file.directory,
-                                         .direct = file.direct,
-                                         .lost = info && info->write_errors != file.errors_seen,
-                                         .unlocked = file.unlocked}));
-}
-
-void Core::add_lock_owner(Handle handle, std::uint64_t owner) {
-  const auto file = handles.find(handle);
-  if (file == handles.end()) return;
-  Kept& kept = file->second->lock_owners[owner];
-  if (!kept) kept.put(d.memory, Table::kOwners, record_of(LockOwner{handle, owner}));
 }
 
 void Core::has_pages(InodeState& inode) {
@@ -112,12 +93,11 @@ void Filesystem::inherit(const Legacy& legacy) {
   inherit_lost(legacy.lost);
   // Of those that we have given up the hold stands; where it does not, nobody can have taken the
   // file yet.
-  for (auto& [ino, info] : c.opens) {
-    if (ino.is_directory()) continue;
-    info.held = true;
-    c.d.stream.append({.mutations = {c.own_hold(ino)}});
+  for (const Ino ino : c.opens.files()) {
+    c.opens.note_published(ino);
+    c.d.stream.append({.mutations = {c.own_hold(ino, *c.opens.info(ino))}});
   }
-  for (const LockOwner& o : legacy.lock_owners) c.add_lock_owner(o.handle, o.owner);
+  for (const LockOwner& o : legacy.lock_owners) c.opens.add_lock_owner(o.handle, o.owner);
   c.advisory.inherit(legacy.locks);
 }
 
@@ -158,8 +138,7 @@ bool Core::drop_inherited_attributes(Family f) {
   std::vector<Ino> all_of_it;
   for (const meta::KeyValue& kv : found->kvs)
     if (const auto ino = d.keys.parse_inode(kv.key)) all_of_it.push_back(*ino);
-  for (auto it = opens.lower_bound(Ino(f, 0)); it != opens.end() && it->first.family() == f; ++it)
-    all_of_it.push_back(it->first);
+  for (const Ino ino : this->opens.in_family(f)) all_of_it.push_back(ino);
   for (const Ino ino : all_of_it) d.kernel.invalidate_attributes(ino);
   return true;
 }
@@ -210,7 +189,7 @@ Result<void> Filesystem::restore(const Legacy& legacy) {
     }
     ETCFS_LOG_ERROR("data of a predecessor cannot be taken over", log::field("ino", file.ino.v),
                     log::field("reason", reason_name(done.error())));
-    c.note_loss(file.ino);
+    c.opens.note_loss(file.ino);
     c.refused.invalidate(file.ino, 0, file.size);
   });
   if (!result) return result;

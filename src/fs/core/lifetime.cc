@@ -28,18 +28,13 @@ InodeRetainer::Files Core::retainer_files() {
                 return !file || file->rec.nlink == 0 ||
                        this->cache.file_lock(ino) == LockMode::kNone;
               },
-          .open_by_user = [this](Ino ino) { return open_by_user(ino); },
+          .open_by_user = [this](Ino ino) { return this->opens.open_by_user(ino); },
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
           .announce_orphans =
               [this, running = std::make_shared<Tasks>()](const std::vector<Ino>& files) {
                 if (running->left == 0 && !this->lifecycle.stopping())
                   start_task(running, [this, files] { announce_orphans(files); });
               }};
-}
-
-bool Core::open_by_user(Ino ino) {
-  const OpenInfo* info = open_info(ino);
-  return info && info->user_handles > 0;
 }
 
 // An inotify watch pins an inode until the kernel drops a name of it while it knows the link count
@@ -59,21 +54,20 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   }
 }
 
-meta::Mutation Core::own_hold(Ino ino) const {
-  return {d.keys.hold(ino, d.guard.node()),
-          meta::encode_hold(d.guard.epoch(), opens.at(ino).executors > 0)};
+meta::Mutation Core::own_hold(Ino ino, const OpenInfo& info) const {
+  return {d.keys.hold(ino, d.guard.node()), meta::encode_hold(d.guard.epoch(), info.executors > 0)};
 }
 
-void Core::publish_execution(Ino ino) {
-  const OpenInfo& info = opens.at(ino);
-  if (info.held && info.executors <= 1) this->d.stream.append({.mutations = {own_hold(ino)}});
+void Core::publish_execution(Ino ino, const OpenInfo& info) {
+  if (info.published && info.executors <= 1)
+    this->d.stream.append({.mutations = {own_hold(ino, info)}});
 }
 
 bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
   FamilyState& fam = this->cache.family(ino.family());
-  if (is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
+  if (this->opens.is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
   const StepNo before = d.stream.last_appended();
   if (file.is_regular()) {
     if (io.deletion_may_block(file)) return false;

@@ -220,8 +220,8 @@ void Core::drop_last_page(InodeState& inode) {
 }
 
 bool Core::is_size_taught(Ino ino) {
-  const OpenInfo* info = open_info(ino);
-  return !info || (!info->teaching && info->kernel_size == OpenInfo::kFollows);
+  const KernelSize* info = this->opens.kernel_size(ino);
+  return !info || (!info->refreshing && info->size == KernelSize::kCurrent);
 }
 
 // Before anything is answered by which the kernel would end a read, or tell the size. Where another
@@ -232,26 +232,26 @@ bool Core::teach_size(const InodeRef& inode) {
   const Pin pin(this->cache, inode, Pin::For::kRead);
   const Ino ino = inode->ino;
   taught.wait([&] {
-    const OpenInfo* info = open_info(ino);
-    return !info || !info->teaching;
+    const KernelSize* info = this->opens.kernel_size(ino);
+    return !info || !info->refreshing;
   });
   if (is_size_taught(ino)) return true;
-  OpenInfo* info = open_info(ino);
-  if (info->kernel_size == inode->size) {
-    info->kernel_size = OpenInfo::kFollows;
+  KernelSize* info = this->opens.kernel_size(ino);
+  if (info->size == inode->size) {
+    info->size = KernelSize::kCurrent;
     return true;
   }
-  if (rt::now() < info->next_lesson) return false;
-  info->teaching = true;
-  info->kernel_size = OpenInfo::kFollows;
+  if (rt::now() < info->retry_at) return false;
+  info->refreshing = true;
+  info->size = KernelSize::kCurrent;
   const bool known = d.kernel.teach_size(ino, inode->size, rt::now() + kForTaught);
   taught.notify_all();
-  info = open_info(ino);
+  info = this->opens.kernel_size(ino);
   if (!info) return true;  // closed meanwhile
-  info->teaching = false;
+  info->refreshing = false;
   if (!known) {  // it learns none while a call here resizes the file
-    info->kernel_size = OpenInfo::kUnknown;
-    info->next_lesson = rt::now() + kNextLesson;
+    info->size = KernelSize::kUnknown;
+    info->retry_at = rt::now() + kNextLesson;
   }
   return is_size_taught(ino);
 }
@@ -265,8 +265,7 @@ void Core::drop_file_pages(const Leaving& files) {
   };
   for (const InodeRef& inode : files.going) drop(inode);
   for (const InodeRef& inode : files.to_shared) {  // only what might be written through a mapping
-    const OpenInfo* info = open_info(inode->ino);
-    if (info && info->writers > 0) drop(inode);
+    if (this->opens.has_writers(inode->ino)) drop(inode);
   }
   std::sort(inodes.begin(), inodes.end());
   if (!inodes.empty()) drop_pages(inodes);

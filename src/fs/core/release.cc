@@ -115,8 +115,7 @@ bool Core::clean(const Leaving& files) {
   const auto marked = [](const InodeRef& i) { return i->kernel_pages || i->kernel_attrs; };
   return std::none_of(files.going.begin(), files.going.end(), marked) &&
          std::none_of(files.to_shared.begin(), files.to_shared.end(), [&](const InodeRef& i) {
-           const OpenInfo* info = open_info(i->ino);
-           return info && info->writers > 0 && marked(i);
+           return this->opens.has_writers(i->ino) && marked(i);
          });
 }
 
@@ -136,7 +135,7 @@ void Core::flush_files(const Leaving& files) {
   // error it is, which may be one of before.
   (void)io.flush_many(dirty);
   for (auto& inode : dirty)
-    if (!io.flush(inode)) note_write_error(inode->ino);
+    if (!io.flush(inode)) this->opens.note_write_error(inode->ino);
 }
 
 // What the last write-back before a release could not write is lost, loudly: to write it later,
@@ -147,7 +146,7 @@ void Core::drop_unwritten(const Leaving& files) {
     for (const InodeRef& inode : *list) {
       if (!inode->is_regular() || !io.is_dirty(*inode)) continue;
       io.discard_unwritten(*inode);
-      note_loss(inode->ino);
+      this->opens.note_loss(inode->ino);
       lost.push_back(inode->ino);
     }
   if (lost.empty()) return;
@@ -225,8 +224,7 @@ void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
 bool Core::busy(const InodeState& inode) {
   if (inode.pins > 0 || inode.used + kBusyFor > rt::now()) return true;
   if (inode.is_regular() && io.is_dirty(inode)) return true;
-  const OpenInfo* info = open_info(inode.ino);
-  return (info && info->writers > 0) || advisory.held_here(inode.ino);
+  return this->opens.has_writers(inode.ino) || advisory.held_here(inode.ino);
 }
 
 // What is in use stays as it is. The rest is kept shared (its pages stay in the kernel), or given
@@ -252,8 +250,8 @@ LockModes Core::choose_keep(Family f, const LockModes& held, const LockModes& mo
     std::vector<std::uint32_t> written;
     std::size_t dirty = 0;
     for (const auto& [index, inode] : fam->files) {
-      const OpenInfo* info = open_info(inode->ino);
-      if ((info && info->writers > 0) || inode->writer_pins > 0 || advisory.held_here(inode->ino))
+      if (this->opens.has_writers(inode->ino) || inode->writer_pins > 0 ||
+          advisory.held_here(inode->ino))
         written.push_back(index);
       else if (inode->is_regular() && io.is_dirty(*inode))
         ++dirty;
@@ -365,10 +363,10 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     return lost.at(ino.index()) != LockMode::kNone && keep.files.at(ino.index()) == LockMode::kNone;
   };
   if (files_lost) {
-    for (auto it = opens.lower_bound(Ino(f, 1)); it != opens.end() && it->first.family() == f; ++it)
-      if (!it->second.held && goes(it->first)) {
-        it->second.held = true;
-        out.push_back(own_hold(it->first));
+    for (const Ino ino : this->opens.in_family(f))
+      if (!ino.is_directory() && !this->opens.info(ino)->published && goes(ino)) {
+        this->opens.note_published(ino);
+        out.push_back(own_hold(ino, *this->opens.info(ino)));
       }
   }
   advisory.publish(f, have.files, keep.files, out);
@@ -395,8 +393,8 @@ void Core::on_released(Family f, const LockModes& keep) {
     for (auto& [index, inode] : fam->files)
       if (keep.files.at(index) == LockMode::kNone) {
         ETCFS_ASSERT(inode->pins == 0);
-        if (OpenInfo* info = open_info(inode->ino))
-          info->kernel_size = is_size_taught(inode->ino) ? inode->size : OpenInfo::kUnknown;
+        if (KernelSize* info = this->opens.kernel_size(inode->ino))
+          info->size = is_size_taught(inode->ino) ? inode->size : KernelSize::kUnknown;
         if (inode->is_regular()) io.drop(*inode);
       }
     this->cache.drop_files(*fam, keep.files);

@@ -99,8 +99,8 @@ void Filesystem::abandon() {
 
 void Filesystem::invalidate_kernel_copy(Ino ino) {
   Impl& c = *impl_;
-  if (OpenInfo* info = c.open_info(ino); info && !ino.is_directory())
-    info->kernel_size = OpenInfo::kUnknown;
+  if (KernelSize* info = c.opens.kernel_size(ino); info && !ino.is_directory())
+    info->size = KernelSize::kUnknown;
   c.d.kernel.invalidate_attributes(ino);
   if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.launder_pages({ino}); });
 }

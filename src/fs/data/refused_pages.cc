@@ -22,15 +22,16 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
     causes_[inode->ino] = cause;
   }
   // One line and one count up to the next report, by a descriptor or by syncfs.
-  if (core_.unheard.contains(inode->ino) && (!core_.d.losses || core_.d.losses->has_unreported())) {
-    core_.note_write_error(inode->ino);
+  if (core_.opens.unreported().contains(inode->ino) &&
+      (!core_.d.losses || core_.d.losses->has_unreported())) {
+    core_.opens.note_write_error(inode->ino);
   } else {
     ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),
                     log::field("offset", offset), log::field("reason", reason_name(cause)));
-    core_.note_loss(inode->ino);
+    core_.opens.note_loss(inode->ino);
   }
   // A mapping can outlive its descriptor. Then the next descriptor has to report the loss.
-  core_.unheard[inode->ino].put(core_.d.memory, MemoryFile::Table::kLost, {inode->ino.v});
+  core_.opens.note_unreported(inode->ino);
   invalidate(inode->ino, offset, data.size());
   return data.size();
 }
@@ -54,7 +55,7 @@ void RefusedPages::wait(Ino ino) {
 
 Result<void> RefusedPages::take_error(Ino ino, std::uint64_t handle) {
   wait(ino);
-  const Result<void> result = core_.take_write_error(handle);
+  const Result<void> result = core_.opens.take_write_error(handle);
   if (result) return result;
   const auto cause = causes_.extract(ino);
   return cause ? cause.mapped() : result.error();

@@ -37,7 +37,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     InodeState& file = **inode;
     if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))
       return Reason::kPermission;
-    OpenInfo* open = c.open_info(ino);
+    const OpenInfo* open = c.opens.info(ino);
     if (file.rec.nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
     ETCFS_CHECK(barrier.require(a, *inode));
@@ -45,7 +45,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     Transaction txn(c.store);
     if (file.rec.nlink++ == 0) {
       txn.erase_orphan(ino);
-      open->linkable = false;
+      c.opens.note_linked(ino);
     }
     file.rec.ctime = when;
     const auto type = static_cast<std::uint8_t>((file.rec.mode & 0170000) >> 12);

@@ -18,10 +18,10 @@ void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
     return;
   }
   const Ino ino = file.ino;
-  if (!is_open(ino) && !retainer.protect(ino) && try_delete(inode, txn)) return;
+  if (!this->opens.is_open(ino) && !retainer.protect(ino) && try_delete(inode, txn)) return;
   txn.put_orphan(ino);
   put_inode(txn, file);
-  if (!is_open(ino)) queue_reap(ino);
+  if (!this->opens.is_open(ino)) queue_reap(ino);
 }
 
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
@@ -61,8 +61,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
   this->removed.add(dir->ino, rec);
   this->cache.delete_directory(fam);
   const LockModes all{LockMode::kExclusive, LockMode::kExclusive};
-  auto open_here = opens.lower_bound(Ino(fam.family, 0));
-  const bool open = open_here != opens.end() && open_here->first.family() == fam.family;
+  const bool open = !this->opens.in_family(fam.family).empty();
   if (fam.files_complete && fam.files.empty() && rec.birth_family == fam.family && !open &&
       fam.pins == 0 && fam.holds.empty() && !fam.closing && d.locks.usable(fam.family) == all) {
     const Family f = fam.family;

@@ -1,0 +1,177 @@
+#include "fs/open/open_file_table.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "base/log.h"
+#include "fs/legacy.h"
+#include "rt/cancel.h"
+
+namespace etcfs::fs {
+namespace {
+
+Reason report_error(Handle handle) {
+  if (auto* request = RequestContext::current()) request->note_reported_error(handle);
+  return Reason::kIo;
+}
+
+}  // namespace
+
+Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
+  OpenInfo& info = inodes_[ino];
+  info.count(flags, 1);
+  const std::uint64_t unreported = unreported_.count(ino);
+  info.write_errors = std::max(info.write_errors, unreported);
+  const Handle handle = next_handle_++;
+  OpenFile& file =
+      handles_[handle] = {.ino = ino, .flags = flags, .directory = directory, .direct = direct};
+  file.errors_seen = info.write_errors - unreported;
+  journal(handle, file);
+  return handle;
+}
+
+void OpenFileTable::adopt(const OpenDescriptor& o) {
+  OpenInfo& info = inodes_[o.ino];
+  info.count(o.flags, 1);
+  info.write_errors = 1;  // handles without a loss have seen it
+  if (!o.directory) info.kernel_size.size = KernelSize::kUnknown;
+  OpenFile& file = handles_[o.handle] = {
+      .ino = o.ino, .flags = o.flags, .directory = o.directory, .direct = o.direct};
+  file.errors_seen = o.lost ? 0 : 1;
+  file.unlocked = o.unlocked;
+  journal(o.handle, file);
+  next_handle_ = std::max(next_handle_, o.handle + 1);
+}
+
+OpenInfo OpenFileTable::close(Handle handle) {
+  const auto file = handles_.extract(handle);
+  ETCFS_ASSERT(file);
+  const auto inode = inodes_.find(file.mapped().ino);
+  inode->second.count(file.mapped().flags, -1);
+  const OpenInfo rest = inode->second;
+  if (rest.handles == 0) inodes_.erase(inode);
+  return rest;
+}
+
+bool OpenFileTable::open_by_user(Ino ino) const {
+  const OpenInfo* open = info(ino);
+  return open && open->user_handles > 0;
+}
+
+bool OpenFileTable::has_writers(Ino ino) const {
+  const OpenInfo* open = info(ino);
+  return open && open->writers > 0;
+}
+
+bool OpenFileTable::is_direct(Handle handle) const {
+  const OpenFile* open = file(handle);
+  return open && open->direct;
+}
+
+std::vector<Ino> OpenFileTable::in_family(Family f) const {
+  std::vector<Ino> out;
+  for (auto it = inodes_.lower_bound(Ino(f, 0)); it != inodes_.end() && it->first.family() == f;
+       ++it)
+    out.push_back(it->first);
+  return out;
+}
+
+std::vector<Ino> OpenFileTable::files() const {
+  std::vector<Ino> out;
+  for (const auto& [ino, info] : inodes_)
+    if (!ino.is_directory()) out.push_back(ino);
+  return out;
+}
+
+void OpenFileTable::note_written(Ino ino) {
+  if (OpenInfo* open = find(inodes_, ino)) open->written = rt::now();
+}
+
+KernelSize* OpenFileTable::kernel_size(Ino ino) {
+  OpenInfo* open = find(inodes_, ino);
+  return open ? &open->kernel_size : nullptr;
+}
+
+bool OpenFileTable::take_unused(Handle handle) {
+  OpenFile* open = find(handles_, handle);
+  return open && std::exchange(open->unused, false);
+}
+
+void OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {
+  OpenFile* open = find(handles_, handle);
+  if (!open) return;
+  Kept& record = open->lock_owners[owner];
+  if (!record)
+    record.put(d_.memory, MemoryFile::Table::kOwners, record_of(LockOwner{handle, owner}));
+}
+
+void OpenFileTable::remove_lock_owner(Handle handle, std::uint64_t owner) {
+  if (OpenFile* open = find(handles_, handle)) open->lock_owners.erase(owner);
+}
+
+OpenFile::LockOwners OpenFileTable::take_lock_owners(Handle handle) {
+  OpenFile* open = find(handles_, handle);
+  if (!open) return {};
+  return std::exchange(open->lock_owners, {});
+}
+
+void OpenFileTable::note_write_error(Ino ino) {
+  OpenInfo* open = find(inodes_, ino);
+  if (!open) return;
+  open->write_errors++;
+  for (auto& [handle, file] : handles_)
+    if (file.ino == ino) journal(handle, file);
+}
+
+void OpenFileTable::note_loss(Ino ino) {
+  ETCFS_LOG_WARN("lost changes", log::field("ino", ino.v));
+  if (d_.losses) d_.losses->record(1);
+  note_write_error(ino);
+  if (!open_by_user(ino)) note_unreported(ino);
+}
+
+void OpenFileTable::note_unreported(Ino ino) {
+  unreported_[ino].put(d_.memory, MemoryFile::Table::kLost, {ino.v});
+}
+
+Result<void> OpenFileTable::take_write_error(Handle handle) {
+  OpenFile* open = find(handles_, handle);
+  if (!open || !has_write_error(*open)) return {};
+  if (rt::cancelled()) return Reason::kIo;  // nobody receives it, so it stays unreported
+  open->errors_seen = inodes_.at(open->ino).write_errors;
+  unreported_.erase(open->ino);
+  return report_error(handle);
+}
+
+Result<void> OpenFileTable::take_lock_loss(Handle handle) {
+  OpenFile* open = find(handles_, handle);
+  if (!open || !std::exchange(open->unlocked, false)) return {};
+  return report_error(handle);
+}
+
+void OpenFileTable::reply_sent(RequestContext& request) {
+  for (const Handle handle : request.take_reported_errors())
+    if (OpenFile* open = find(handles_, handle)) journal(handle, *open);
+}
+
+void OpenFileTable::journal(Handle handle, OpenFile& file) {
+  file.kept.put(d_.memory, MemoryFile::Table::kOpens,
+                record_of(OpenDescriptor{.handle = handle,
+                                         .ino = file.ino,
+                                         .flags = file.flags,
+                                         .directory = file.directory,
+                                         .direct = file.direct,
+                                         .lost = has_write_error(file),
+                                         .unlocked = file.unlocked}));
+}
+
+void OpenInfo::count(int open_flags, int change) {
+  handles += change;
+  if (!(open_flags & O_PATH)) user_handles += change;
+  if (writes(open_flags)) writers += change;
+  if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
+  if (open_flags & kOpenForExec) executors += change;
+  if (change > 0 && (open_flags & O_TMPFILE) == O_TMPFILE) linkable = true;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,128 @@
+// OpenFileTable: the open handles of this node, and the errors that they have yet to report. Both
+// are journaled in the memory file for a restarted process. No member blocks.
+#pragma once
+
+#include <fcntl.h>
+
+#include <cstdint>
+#include <map>
+#include <unordered_map>
+#include <vector>
+
+#include "base/memory_file.h"
+#include "fs/durability/loss_ledger.h"
+#include "fs/lifecycle/request_context.h"
+
+namespace etcfs::fs {
+
+inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
+
+struct OpenFile {
+  using LockOwners = std::map<std::uint64_t, Kept>;
+
+  Ino ino;
+  int flags = 0;
+  bool directory = false;
+  bool direct = false;  // reads and writes bypass the page cache
+  bool unused = false;  // see OpenFileTable::mark_unused()
+  std::uint64_t errors_seen = 0;
+  bool unlocked = false;   // its advisory locks ended with an epoch, which it has yet to report
+  LockOwners lock_owners;  // they have locked through it and have not closed it since
+  Kept kept;
+};
+
+// The size that the kernel believes an open file to have.
+struct KernelSize {
+  static constexpr std::uint64_t kCurrent = UINT64_MAX, kUnknown = UINT64_MAX - 1;
+  std::uint64_t size = kCurrent;  // otherwise the size at the last lock release
+  bool refreshing = false;
+  Time retry_at{};  // after a failed refresh
+};
+
+// The state of an inode that is open on this node.
+struct OpenInfo {
+  void count(int open_flags, int change);  // a handle is opened (1) or closed (-1)
+
+  std::uint32_t handles = 0, writers = 0;
+  std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
+  std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
+  std::uint32_t executors = 0;     // opened by execve(2)
+  bool linkable = false;           // created with O_TMPFILE and not linked since
+  bool published = false;          // its open reference is in etcd or in the commit stream
+  Time written{};                  // the last write through any handle
+  std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
+  KernelSize kernel_size;
+};
+
+class OpenFileTable {
+ public:
+  struct Deps {
+    MemoryFile* memory;  // may be null
+    LossLedger* losses;  // may be null
+    std::uint64_t generation;
+  };
+  explicit OpenFileTable(const Deps& deps) : d_(deps) {}
+
+  Handle open(Ino ino, int flags, bool directory, bool direct);
+  // Adds a handle of a previous process or epoch.
+  void adopt(const OpenDescriptor& o);
+  // Returns the state of the inode without this handle, which must exist.
+  OpenInfo close(Handle handle);
+
+  // Both return null if it is not open.
+  const OpenFile* file(Handle handle) const { return find(handles_, handle); }
+  const OpenInfo* info(Ino ino) const { return find(inodes_, ino); }
+  const std::unordered_map<Handle, OpenFile>& handles() const { return handles_; }
+  bool is_open(Ino ino) const { return inodes_.contains(ino); }
+  bool open_by_user(Ino ino) const;
+  bool has_writers(Ino ino) const;
+  bool is_direct(Handle handle) const;
+  // The open inodes of a family, and all open inodes but directories. Both are sorted.
+  std::vector<Ino> in_family(Family f) const;
+  std::vector<Ino> files() const;
+
+  void note_written(Ino ino);
+  void note_linked(Ino ino) { inodes_.at(ino).linkable = false; }
+  void note_published(Ino ino) { inodes_.at(ino).published = true; }
+  // For SizeRefresher. Null if the file is not open.
+  KernelSize* kernel_size(Ino ino);
+  // A handle from CREATE is unused until a request proves that the kernel has processed the reply.
+  void mark_unused(Handle handle) { handles_.at(handle).unused = true; }
+  bool take_unused(Handle handle);
+
+  void add_lock_owner(Handle handle, std::uint64_t owner);
+  void remove_lock_owner(Handle handle, std::uint64_t owner);
+  OpenFile::LockOwners take_lock_owners(Handle handle);
+
+  // Each handle that is open now reports the failure once.
+  void note_write_error(Ino ino);
+  // The same for lost data. If no user has the file open, later handles report it.
+  void note_loss(Ino ino);
+  // Handles that are opened from now on report an error, until one of them has.
+  void note_unreported(Ino ino);
+  const std::map<Ino, Kept>& unreported() const { return unreported_; }
+  bool has_write_error(const OpenFile& file) const {
+    return inodes_.at(file.ino).write_errors != file.errors_seen;
+  }
+  // Both return kIo once. A restarted process repeats the error unless reply_sent() followed.
+  Result<void> take_write_error(Handle handle);
+  Result<void> take_lock_loss(Handle handle);
+  void reply_sent(RequestContext& request);
+
+ private:
+  template <class Map>
+  static auto find(Map& map, typename Map::key_type key) -> decltype(&map.begin()->second) {
+    const auto it = map.find(key);
+    return it == map.end() ? nullptr : &it->second;
+  }
+  void journal(Handle handle, OpenFile& file);
+
+  const Deps d_;
+  std::map<Ino, OpenInfo> inodes_;
+  std::unordered_map<Handle, OpenFile> handles_;
+  // The kernel may still close a handle of a previous process, so each has its own numbers.
+  Handle next_handle_ = (d_.generation << 40) + 1;
+  std::map<Ino, Kept> unreported_;
+};
+
+}  // namespace etcfs::fs
