@@ -93,7 +93,7 @@ bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_dir
 OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
   const bool direct = !directory && writes_direct(ino, flags);
   const Handle handle = this->opens.open(ino, flags, directory, direct);
-  if (flags & kOpenForExec) publish_execution(ino, *this->opens.info(ino));
+  if (flags & kOpenForExec) this->open_refs.publish_execution(ino, *this->opens.info(ino));
   // The kernel's cache is valid under the lock, and is invalidated at its release.
   return {.handle = handle, .keep_cache = true, .direct_io = direct, .cache_readdir = directory};
 }
@@ -375,13 +375,11 @@ Result<void> Core::close_handle(Handle handle) {
   if (!ino.is_directory() && !(flags & O_PATH) && this->opens.info(ino)->handles == 1)
     retainer.protect(ino);
   const OpenInfo rest = this->opens.close(handle);
-  if (flags & kOpenForExec) publish_execution(ino, rest);
+  if (flags & kOpenForExec) this->open_refs.publish_execution(ino, rest);
   if (rest.handles > 0 || ino.is_directory()) return {};
   if (rest.published) {
-    // In the same moment: a deletion, or another hold of the file, comes after it in the stream.
-    meta::Step step;
-    step.erase(d.keys.hold(ino, d.guard.node()));
-    const StepNo done = this->d.stream.append(std::move(step));
+    // Appended at once, so that a deletion or a new reference follows it in the stream.
+    const StepNo done = this->open_refs.withdraw(ino);
     this->lifecycle.spawn([this, ino, done] { look_for_orphan(ino, done); });
     return {};
   }

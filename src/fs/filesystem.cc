@@ -94,15 +94,7 @@ Result<void> Filesystem::start() {
   ETCFS_CHECK(c.load_root());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.
-    for (auto& [f, fam] : c.cache.families()) {
-      std::vector<std::pair<Ino, NodeName>> voided;
-      std::erase_if(fam->holds, [&](const auto& h) {
-        if (c.d.membership.is_current(h.first.second, h.second)) return false;
-        voided.push_back(h.first);
-        return true;
-      });
-      c.erase_void_holds(std::move(voided));
-    }
+    c.open_refs.drop_dead_nodes();
     c.advisory.on_epoch_raised();
     if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.walk_orphans(); });
   });

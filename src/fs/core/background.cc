@@ -67,7 +67,7 @@ Result<void> Core::reap(Ino ino) {
       // after our look finds it.
       if (looked) return {};
       looked = true;
-      ETCFS_CHECK(look_at_holds(ino));
+      ETCFS_CHECK(this->open_refs.refresh(ino));
       continue;
     }
     Pin pin(this->cache, ref);
@@ -90,28 +90,6 @@ Result<void> Core::reap(Ino ino) {
     this->cache.deleted_by(ino, txn.commit());
     return {};
   }
-}
-
-// Takes from memory what others no longer hold of the file. Under X nobody puts a hold.
-Result<void> Core::look_at_holds(Ino ino) {
-  ETCFS_CHECK(d.stream.wait_committed(d.stream.last_appended()));
-  const std::string prefix = d.keys.holds(ino);
-  const FamilyState* before = this->cache.find_family(ino.family());
-  if (!before) return {};
-  const auto generation = before->files_generation;
-  ETCFS_TRY(auto reply, this->reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
-  FamilyState* fam = this->cache.find_family(ino.family());
-  if (!fam || fam->files_generation != generation) return {};
-  std::erase_if(fam->holds, [&](const auto& hold) {
-    if (hold.first.first != ino) return false;
-    for (const auto& kv : reply.kvs)
-      if (auto key = d.keys.parse_hold(kv.key); key && key->node == hold.first.second) {
-        auto epoch = meta::decode_hold(kv.value);
-        return epoch && !d.membership.is_current(key->node, *epoch);
-      }
-    return true;
-  });
-  return {};
 }
 
 // The last handle of a file is closed whose family we had given up with it open. The hold goes with

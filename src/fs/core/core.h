@@ -33,6 +33,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/open/open_file_table.h"
+#include "fs/open/open_references.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
@@ -208,10 +209,6 @@ struct Core : cluster::LockClient {
   // lifetime.cc
   InodeRetainer::Files retainer_files();
   void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
-  meta::Mutation own_hold(Ino ino,
-                          const OpenInfo& info) const;  // the hold/ key of a file that is open here
-  // After an open or close by execve(2): rewrites that key, if it exists.
-  void publish_execution(Ino ino, const OpenInfo& info);
   // Adds the deletion of a file without links to `txn`, which the caller appends before it blocks.
   // False, with nothing done, if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, Transaction& txn);
@@ -312,7 +309,6 @@ struct Core : cluster::LockClient {
   // background.cc
   void reap_loop();
   Result<void> reap(Ino ino);
-  Result<void> look_at_holds(Ino ino);  // blocks
   void walk_loop();
   bool walk_from(FamilyState& fam);
   std::vector<Family> next_to_walk(std::size_t most);
@@ -320,7 +316,6 @@ struct Core : cluster::LockClient {
   Result<void> walk_orphans();
   void queue_reap(Ino ino);
   void look_for_orphan(Ino ino, StepNo dropped);  // blocks
-  void erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided);
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -330,6 +325,7 @@ struct Core : cluster::LockClient {
   MetadataCache cache{{d.stream, d.locks}};
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
   OpenFileTable opens{{d.memory, d.losses, options.generation}};
+  OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
 };
 
 template <class F>

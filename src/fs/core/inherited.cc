@@ -91,12 +91,7 @@ void Filesystem::inherit(const Legacy& legacy) {
   c.inherited_effects = legacy.effects;
   inherit(legacy.open);
   inherit_lost(legacy.lost);
-  // Of those that we have given up the hold stands; where it does not, nobody can have taken the
-  // file yet.
-  for (const Ino ino : c.opens.files()) {
-    c.opens.note_published(ino);
-    c.d.stream.append({.mutations = {c.own_hold(ino, *c.opens.info(ino))}});
-  }
+  c.open_refs.publish_all();
   for (const LockOwner& o : legacy.lock_owners) c.opens.add_lock_owner(o.handle, o.owner);
   c.advisory.inherit(legacy.locks);
 }

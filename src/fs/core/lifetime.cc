@@ -54,15 +54,6 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   }
 }
 
-meta::Mutation Core::own_hold(Ino ino, const OpenInfo& info) const {
-  return {d.keys.hold(ino, d.guard.node()), meta::encode_hold(d.guard.epoch(), info.executors > 0)};
-}
-
-void Core::publish_execution(Ino ino, const OpenInfo& info) {
-  if (info.published && info.executors <= 1)
-    this->d.stream.append({.mutations = {own_hold(ino, info)}});
-}
-
 bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;

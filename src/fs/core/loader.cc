@@ -103,45 +103,10 @@ void Core::on_granted(Family f, const LockModes& before, const LockModes& now,
   const bool had_all = before.files.none() || fam.files_complete;
   fam.files_complete = had_all && !contents.inodes_more;
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
-  std::erase_if(fam.holds, [&](const auto& hold) { return is_fresh(hold.first.first); });
   std::erase_if(fam.plocks, is_fresh);
   for (const auto& kv : contents.plocks)
     if (auto ino = d.keys.parse_plock(kv.key); ino && is_fresh(*ino)) fam.plocks.insert(*ino);
-  std::vector<std::pair<Ino, NodeName>> voided;
-  for (const auto& kv : contents.holds) {
-    auto key = d.keys.parse_hold(kv.key);
-    auto epoch = meta::decode_hold(kv.value);
-    if (!key || !is_fresh(key->ino)) continue;
-    if (!epoch) {  // whose it may be is not known: it counts
-      damage.report(kv.key, "invalid open reference", key->ino);
-      fam.holds.emplace(std::pair(key->ino, key->node), Epoch{UINT64_MAX});
-      continue;
-    }
-    if (key->node == d.guard.node() ? *epoch == d.guard.epoch()
-                                    : d.membership.is_current(key->node, *epoch)) {
-      if (key->node != d.guard.node()) fam.holds.emplace(std::pair(key->ino, key->node), *epoch);
-    } else {
-      voided.emplace_back(key->ino, key->node);
-    }
-  }
-  erase_void_holds(std::move(voided));
-}
-
-// Holds of epochs that are over. Under X of the files nobody can put a hold of the family, so
-// what goes is what was seen; the step comes before any release of ours. Else they stay until
-// somebody has X.
-void Core::erase_void_holds(std::vector<std::pair<Ino, NodeName>> voided) {
-  std::erase_if(voided, [&](const auto& v) {
-    const Ino ino = v.first;
-    return this->cache.file_lock(ino) != LockMode::kExclusive;
-  });
-  const std::size_t most = d.stream.limits().txn_ops / 2;
-  for (std::size_t at = 0; at < voided.size();) {
-    meta::Step step;
-    for (; at < voided.size() && step.mutations.size() < most; ++at)
-      step.erase(d.keys.hold(voided[at].first, voided[at].second));
-    this->d.stream.append(std::move(step));
-  }
+  this->open_refs.load(fam, fresh, contents.holds);
 }
 
 Result<void> Core::load_entry(Ino directory, const std::string& name) {

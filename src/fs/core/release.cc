@@ -359,16 +359,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     txn.put_inode(*fam->dir);
   }
   std::vector<meta::Mutation> out = txn.take_mutations();
-  const auto goes = [&](Ino ino) {
-    return lost.at(ino.index()) != LockMode::kNone && keep.files.at(ino.index()) == LockMode::kNone;
-  };
-  if (files_lost) {
-    for (const Ino ino : this->opens.in_family(f))
-      if (!ino.is_directory() && !this->opens.info(ino)->published && goes(ino)) {
-        this->opens.note_published(ino);
-        out.push_back(own_hold(ino, *this->opens.info(ino)));
-      }
-  }
+  if (files_lost) this->open_refs.publish(f, lost, keep.files, out);
   advisory.publish(f, have.files, keep.files, out);
   return out;
 }

@@ -1,0 +1,128 @@
+#include "fs/open/open_references.h"
+
+#include <string>
+
+namespace etcfs::fs {
+
+void OpenReferences::publish(Family f, const FileModes& lost, const FileModes& keep,
+                             std::vector<meta::Mutation>& out) {
+  for (const Ino ino : d_.opens.in_family(f)) {
+    const OpenInfo& info = *d_.opens.info(ino);
+    if (ino.is_directory() || info.published) continue;
+    if (lost.at(ino.index()) == LockMode::kNone || keep.at(ino.index()) != LockMode::kNone)
+      continue;
+    d_.opens.note_published(ino);
+    out.push_back(own_record(ino, info));
+  }
+}
+
+void OpenReferences::publish_all() {
+  for (const Ino ino : d_.opens.files()) {
+    d_.opens.note_published(ino);
+    d_.stream.append({.mutations = {own_record(ino, *d_.opens.info(ino))}});
+  }
+}
+
+void OpenReferences::publish_execution(Ino ino, const OpenInfo& info) {
+  if (info.published && info.executors <= 1)
+    d_.stream.append({.mutations = {own_record(ino, info)}});
+}
+
+StepNo OpenReferences::withdraw(Ino ino) {
+  meta::Step step;
+  step.erase(d_.keys.hold(ino, d_.guard.node()));
+  return d_.stream.append(std::move(step));
+}
+
+void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
+                          const std::vector<meta::KeyValue>& records) {
+  const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
+  std::erase_if(fam.holds, [&](const auto& hold) { return is_fresh(hold.first.first); });
+  std::vector<std::pair<Ino, NodeName>> stale;
+  for (const auto& kv : records) {
+    auto key = d_.keys.parse_hold(kv.key);
+    auto epoch = meta::decode_hold(kv.value);
+    if (!key || !is_fresh(key->ino)) continue;
+    if (!epoch) {  // it may belong to a live node, so it counts
+      d_.damage.report(kv.key, "invalid open reference", key->ino);
+      fam.holds.emplace(std::pair(key->ino, key->node), Epoch{UINT64_MAX});
+      continue;
+    }
+    if (key->node == d_.guard.node() ? *epoch == d_.guard.epoch()
+                                     : d_.membership.is_current(key->node, *epoch)) {
+      if (key->node != d_.guard.node()) fam.holds.emplace(std::pair(key->ino, key->node), *epoch);
+    } else {
+      stale.emplace_back(key->ino, key->node);
+    }
+  }
+  erase_stale(std::move(stale));
+}
+
+Result<void> OpenReferences::refresh(Ino ino) {
+  ETCFS_CHECK(d_.stream.wait_committed(d_.stream.last_appended()));
+  const std::string prefix = d_.keys.holds(ino);
+  const FamilyState* before = d_.cache.find_family(ino.family());
+  if (!before) return {};
+  const auto generation = before->files_generation;
+  ETCFS_TRY(auto reply, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
+  FamilyState* fam = d_.cache.find_family(ino.family());
+  if (!fam || fam->files_generation != generation) return {};
+  std::erase_if(fam->holds, [&](const auto& hold) {
+    if (hold.first.first != ino) return false;
+    for (const auto& kv : reply.kvs)
+      if (auto key = d_.keys.parse_hold(kv.key); key && key->node == hold.first.second) {
+        auto epoch = meta::decode_hold(kv.value);
+        return epoch && !d_.membership.is_current(key->node, *epoch);
+      }
+    return true;
+  });
+  return {};
+}
+
+void OpenReferences::drop_dead_nodes() {
+  for (auto& [f, fam] : d_.cache.families()) {
+    std::vector<std::pair<Ino, NodeName>> stale;
+    std::erase_if(fam->holds, [&](const auto& h) {
+      if (d_.membership.is_current(h.first.second, h.second)) return false;
+      stale.push_back(h.first);
+      return true;
+    });
+    erase_stale(std::move(stale));
+  }
+}
+
+Result<bool> OpenReferences::runs_elsewhere(Ino ino) const {
+  const std::string prefix = d_.keys.holds(ino);
+  ETCFS_TRY(const auto holds, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
+  for (const meta::KeyValue& hold : holds.kvs) {
+    const auto key = d_.keys.parse_hold(hold.key);
+    if (!key || key->node == d_.guard.node()) continue;
+    ETCFS_TRY(const Epoch epoch, meta::decode_hold(hold.value));
+    ETCFS_TRY(const bool executing, meta::decode_hold_executing(hold.value));
+    if (executing && d_.membership.is_current(key->node, epoch)) return true;
+  }
+  return false;
+}
+
+meta::Mutation OpenReferences::own_record(Ino ino, const OpenInfo& info) const {
+  return {d_.keys.hold(ino, d_.guard.node()),
+          meta::encode_hold(d_.guard.epoch(), info.executors > 0)};
+}
+
+// References of ended epochs are deleted only under the exclusive lock. Nobody can replace them
+// then, and the deletion precedes the release in the commit stream.
+void OpenReferences::erase_stale(std::vector<std::pair<Ino, NodeName>> stale) {
+  std::erase_if(stale, [&](const auto& v) {
+    const Ino ino = v.first;
+    return d_.cache.file_lock(ino) != LockMode::kExclusive;
+  });
+  const std::size_t batch = d_.stream.limits().txn_ops / 2;
+  for (std::size_t at = 0; at < stale.size();) {
+    meta::Step step;
+    for (; at < stale.size() && step.mutations.size() < batch; ++at)
+      step.erase(d_.keys.hold(stale[at].first, stale[at].second));
+    d_.stream.append(std::move(step));
+  }
+}
+
+}  // namespace etcfs::fs

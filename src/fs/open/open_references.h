@@ -1,0 +1,59 @@
+// OpenReferences: the hold/ keys, which tell the holder of a file's lock that another node has the
+// file open (docs/protocol/inode-lifetime.md). Only refresh() and runs_elsewhere() block.
+#pragma once
+
+#include <utility>
+#include <vector>
+
+#include "cluster/membership.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/damage/damage.h"
+#include "fs/open/open_file_table.h"
+#include "fs/store/record_reader.h"
+#include "meta/commit_stream.h"
+#include "meta/guard.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::fs {
+
+class OpenReferences {
+ public:
+  struct Deps {
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    meta::CommitStream& stream;
+    const cluster::Membership& membership;
+    const RecordReader& reader;
+    MetadataCache& cache;
+    Damage& damage;
+    OpenFileTable& opens;
+  };
+  explicit OpenReferences(const Deps& deps) : d_(deps) {}
+
+  // Adds this node's references to a release that ends the `lost` locks, except for those in
+  // `keep`.
+  void publish(Family f, const FileModes& lost, const FileModes& keep,
+               std::vector<meta::Mutation>& out);
+  // For a restarted process, which does not know which references are stored already.
+  void publish_all();
+  // Rewrites a stored reference after an open or close by execve(2).
+  void publish_execution(Ino ino, const OpenInfo& info);
+  // Deletes this node's reference after the last close.
+  StepNo withdraw(Ino ino);
+
+  // Replaces the cached references of the `fresh` files with the records of a lock grant.
+  void load(FamilyState& fam, const FileModes& fresh, const std::vector<meta::KeyValue>& records);
+  // Forgets the references that other nodes have withdrawn. The exclusive lock rules out new ones.
+  Result<void> refresh(Ino ino);
+  void drop_dead_nodes();
+  // Whether a live node other than this one executes the file.
+  Result<bool> runs_elsewhere(Ino ino) const;
+
+ private:
+  meta::Mutation own_record(Ino ino, const OpenInfo& info) const;
+  void erase_stale(std::vector<std::pair<Ino, NodeName>> stale);
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
