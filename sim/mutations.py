@@ -37,9 +37,12 @@ MUTATIONS = [
      "  if (fam.names_until + kLatelyFound <= start) return;\n",
      "  fam.names_until = {};\n  return;\n"),
     ("pages are not invalidated", "src/fs/core/release.cc",
-     "    drop_file_pages(files);\n    flush_files(files);\n"
-     "    requests_changed.wait([this] { return dropping_copies == 0; });\n    if (clean(leaving(fam, keep))) return;",
-     "    flush_files(files);\n    return;"),
+     "    drop_file_pages(files);\n"
+     "    flush_files(files);\n"
+     "    this->pending.wait([this] { return dropping_copies == 0; });\n"
+     "    if (clean(leaving(fam, keep))) return;",
+     "    flush_files(files);\n"
+     "    return;"),
     ("release before flush", "src/cluster/locks/release.cc",
      "  std::vector<meta::Mutation> mutations = d_.client",
      "  d_.writer.rewrite(lock, keep);\n"

@@ -8,52 +8,6 @@
 #include "fs/impl.h"
 
 namespace etcfs::fs {
-namespace {
-
-struct Registered {  // a READ or WRITE from its arrival to its answer
-  using Requests = std::unordered_map<Ino, std::vector<PendingRequest>>;
-  Registered(Core& c, Requests& requests, Ino ino, PendingRequest request)
-      : c(c), requests(requests), ino(ino), serial(request.serial = ++c.request_serial) {
-    requests[ino].push_back(request);
-    c.requests_changed.notify_all();
-  }
-  ~Registered() {
-    auto it = requests.find(ino);
-    std::erase_if(it->second, [&](const PendingRequest& r) { return r.serial == serial; });
-    if (it->second.empty()) requests.erase(it);
-    c.requests_changed.notify_all();
-  }
-  PendingRequest& request() const {
-    for (PendingRequest& r : requests[ino])
-      if (r.serial == serial) return r;
-    ETCFS_ASSERT(false);
-  }
-  // As if it had come just now.
-  void renew() {
-    PendingRequest& r = request();
-    r.serial = serial = ++c.request_serial;
-    c.requests_changed.notify_all();
-  }
-  void admit(LockMode mode) const {
-    if (std::exchange(request().admitted, mode) > mode) c.requests_changed.notify_all();
-  }
-  Core& c;
-  Requests& requests;
-  const Ino ino;
-  std::uint64_t serial;
-};
-
-template <class Predicate>
-bool any_overlaps(const Registered::Requests& requests, Ino ino, std::uint64_t begin,
-                  std::uint64_t end, Predicate also) {
-  auto it = requests.find(ino);
-  return it != requests.end() &&
-         std::any_of(it->second.begin(), it->second.end(), [&](const PendingRequest& r) {
-           return r.begin < end && begin < r.end && also(r);
-         });
-}
-
-}  // namespace
 
 Result<InodeRef> regular_for_change(Core& c, Ino ino) {
   InodeRef target;
@@ -154,25 +108,25 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
                                    bool direct) {
   Impl& c = *impl_;
   c.taken(handle);
-  const Registered registered(c, c.pending_reads, ino,
+  PendingIo::Scope registered(c.pending, PendingIo::kRead, ino,
                               {.begin = offset, .end = offset + size, .direct = direct});
   auto overlaps = [&] {
-    return any_overlaps(c.pending_writes, ino, offset, offset + size,
-                        [&](const PendingRequest& w) { return w.serial < registered.serial; });
+    return c.pending.overlaps(PendingIo::kWrite, ino, offset, offset + size,
+                              [&](const PendingRequest& w) { return registered.follows(w); });
   };
   // The kernel takes the size from the first answer that is short, and from no READ that it had
   // sent before. So one behind the end waits for those that came before it and meet the end.
   std::uint64_t end = UINT64_MAX;
   auto too_early = [&] {
     return !direct && offset > end &&
-           any_overlaps(c.pending_reads, ino, end, end + 1, [&](const PendingRequest& r) {
-             return !r.direct && r.serial < registered.serial;
+           c.pending.overlaps(PendingIo::kRead, ino, end, end + 1, [&](const PendingRequest& r) {
+             return !r.direct && registered.follows(r);
            });
   };
   bool looked_around = false;
   for (;;) {
     registered.admit(LockMode::kNone);
-    c.requests_changed.wait([&] { return (!overlaps() && !too_early()) || c.d.stream.fenced(); });
+    c.pending.wait([&] { return (!overlaps() && !too_early()) || c.d.stream.fenced(); });
     InodeRef target;
     LockMode mode{};
     ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
@@ -230,11 +184,11 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!flags.writeback) ETCFS_CHECK(c.opens.take_lock_loss(handle));
   const bool direct = !flags.writeback && c.opens.is_direct(handle);
   const bool append = flags.append && !flags.writeback;
-  Registered registered(c, c.pending_writes, ino,
-                        {.begin = offset,
-                         .end = offset + data.size(),
-                         .direct = direct,
-                         .writeback = flags.writeback});
+  PendingIo::Scope registered(c.pending, PendingIo::kWrite, ino,
+                              {.begin = offset,
+                               .end = offset + data.size(),
+                               .direct = direct,
+                               .writeback = flags.writeback});
   // Of pages that were dirty when this node's epoch was lost: others may have written there since.
   if (flags.writeback && c.d.stream.fenced()) {
     if (c.d.losses) c.d.losses->record_refused_pages(ino);
@@ -273,17 +227,16 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   ETCFS_CHECK(acquire());
   std::uint64_t expected = offset;
   if (direct) {
-    registered.renew();
+    registered.requeue();
     const auto reads_before = [&] {
-      return any_overlaps(c.pending_reads, ino, expected, expected + data.size(),
-                          [&](const PendingRequest& r) { return r.serial < registered.serial; });
+      return c.pending.overlaps(PendingIo::kRead, ino, expected, expected + data.size(),
+                                [&](const PendingRequest& r) { return registered.follows(r); });
     };
     for (;;) {
       if (append) expected = target->size;
-      registered.request().begin = expected;
-      registered.request().end = expected + data.size();
+      registered.set_range(expected, expected + data.size());
       if (!reads_before()) break;
-      c.requests_changed.wait([&] { return !reads_before() || c.d.stream.fenced(); });
+      c.pending.wait([&] { return !reads_before() || c.d.stream.fenced(); });
       ETCFS_CHECK(acquire());
     }
   }
@@ -297,10 +250,10 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   const FamilyState* fam = c.cache.find_family(ino.family());
   if (direct && (target->kernel_pages || !fam || fam->closing)) {
     c.drop_pages_of(ino, expected, data.size());
-    c.requests_changed.wait([&] {
+    c.pending.wait([&] {
       return c.d.stream.fenced() ||
-             !any_overlaps(c.pending_writes, ino, expected, expected + data.size(),
-                           [](const PendingRequest& w) { return w.writeback; });
+             !c.pending.overlaps(PendingIo::kWrite, ino, expected, expected + data.size(),
+                                 [](const PendingRequest& w) { return w.writeback; });
     });
   }
   c.opens.note_written(ino);

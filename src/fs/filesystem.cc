@@ -87,7 +87,7 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
     c.released.notify_all();
-    c.requests_changed.notify_all();
+    c.pending.notify();
     c.lease.wake();
   });
   ETCFS_CHECK(c.load_families());

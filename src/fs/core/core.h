@@ -29,6 +29,7 @@
 #include "fs/filesystem.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/pending_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
@@ -93,16 +94,6 @@ class Attempt {
   InodeRef flush_;
 };
 
-struct PendingRequest {  // a READ or WRITE from its arrival to its answer
-  std::uint64_t begin = 0, end = 0, serial = 0;
-  bool direct = false;     // past the kernel's page cache: locks no page of it
-  bool writeback = false;  // a WRITE of pages of a mapping
-  // A READ that started on its data under this mode in time. A lock release waits for its reply.
-  LockMode admitted = LockMode::kNone;
-  // Its handler. If that is cancelled, the kernel has had a reply and has unlocked the pages.
-  const rt::Fiber* fiber = rt::Runtime::current().self();
-};
-
 struct Core : cluster::LockClient {
   Core(Filesystem::Deps deps, FsOptions options);
   ~Core() override;
@@ -112,11 +103,8 @@ struct Core : cluster::LockClient {
   const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
-  std::unordered_map<Ino, std::vector<PendingRequest>> pending_writes, pending_reads;
-  rt::Condition requests_changed;  // these, or a Tasks has ended
-  rt::Condition released;          // some family was given up, or weakened
-  rt::Condition taught;            // the kernel, of a size
-  std::uint64_t request_serial = 0;
+  rt::Condition released;  // some family was given up, or weakened
+  rt::Condition taught;    // the kernel, of a size
   // The names of large directories that were known whole when they were given up, and a revision
   // before which they were as they stand here but for what has been put since.
   struct KnownNames {
@@ -277,21 +265,13 @@ struct Core : cluster::LockClient {
     auto operator<=>(const LockedRange&) const = default;
   };
   using LockedPages = std::map<Ino, std::vector<LockedRange>>;
-  struct Tasks {
-    std::size_t left = 0;
-    rt::Condition ended;
-  };
   LockedPages locked_pages(const std::vector<Ino>& inodes) const;
-  void start_task(const std::shared_ptr<Tasks>& tasks, std::function<void()> body);
-  void start_dropping(const std::vector<Ino>& inodes, const LockedPages& locked,
-                      const std::shared_ptr<Tasks>& tasks);
+  void start_dropping(const std::vector<Ino>& inodes, const LockedPages& locked, TaskSet& tasks);
   std::uint64_t start_dropping_gaps(Ino ino, std::uint64_t first,
-                                    const std::vector<LockedRange>& around,
-                                    const std::shared_ptr<Tasks>& tasks);
+                                    const std::vector<LockedRange>& around, TaskSet& tasks);
   void start_dropping_perhaps_locked(Ino ino, const std::vector<LockedRange>& ranges,
-                                     const std::shared_ptr<Tasks>& tasks);
-  void wait_for_perhaps_locked(Tasks& perhaps);                                // blocks
-  bool wait_for_dropping(Tasks& tasks, const std::function<bool()>& changed);  // blocks
+                                     TaskSet& tasks);
+  bool wait_for_dropping(TaskSet& tasks, const std::function<bool()>& changed);  // blocks
   void drop_pages(const std::vector<Ino>& inodes);
   void launder_pages(const std::vector<Ino>& inodes);  // ascending; blocks
   void drop_file_pages(const Leaving& files);
@@ -326,6 +306,7 @@ struct Core : cluster::LockClient {
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
   OpenFileTable opens{{d.memory, d.losses, options.generation}};
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
+  PendingIo pending;
 };
 
 template <class F>

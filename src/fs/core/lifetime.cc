@@ -31,9 +31,9 @@ InodeRetainer::Files Core::retainer_files() {
           .open_by_user = [this](Ino ino) { return this->opens.open_by_user(ino); },
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
           .announce_orphans =
-              [this, running = std::make_shared<Tasks>()](const std::vector<Ino>& files) {
-                if (running->left == 0 && !this->lifecycle.stopping())
-                  start_task(running, [this, files] { announce_orphans(files); });
+              [this, running = TaskSet(lifecycle, pending)](const std::vector<Ino>& files) mutable {
+                if (running.done() && !lifecycle.stopping())
+                  running.start([this, files] { announce_orphans(files); });
               }};
 }
 

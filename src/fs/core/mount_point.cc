@@ -24,13 +24,13 @@ Result<void> Core::load_root() {
 
 // The lock request runs in a fiber of its own, because it waits for as long as etcd is away.
 bool Core::root_unreachable() {
-  for (std::shared_ptr<Tasks> request;;) {
+  for (std::optional<TaskSet> request;;) {
     if (!this->lease.serving()) return true;
     if (this->lifecycle.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared))
       return false;
-    if (!request) request = std::make_shared<Tasks>();
-    if (request->left == 0)
-      start_task(request, [this] {
+    if (!request) request.emplace(this->lifecycle, this->pending);
+    if (request->done())
+      request->start([this] {
         const GatePass pass = this->lifecycle.enter();
         Attempt attempt(*this);
         if (!pass || attempt.names(kRootFamily, LockMode::kShared)) return;
@@ -38,7 +38,7 @@ bool Core::root_unreachable() {
         if (!attempt.satisfy()) rt::sleep_for(kLeaseCheck);
       });
     const rt::WaitScope wait_scope(rt::WaitCause::kLock);
-    request->ended.wait_until(rt::now() + kLeaseCheck);
+    request->wait_for(kLeaseCheck);
   }
 }
 

@@ -27,16 +27,6 @@ std::uint64_t page_of(std::uint64_t at) { return at & ~(kBlockBytes - 1); }
 
 }  // namespace
 
-void Core::start_task(const std::shared_ptr<Tasks>& tasks, std::function<void()> body) {
-  tasks->left++;
-  this->lifecycle.spawn([this, tasks, body = std::move(body)] {
-    body();
-    if (--tasks->left > 0) return;
-    tasks->ended.notify_all();
-    requests_changed.notify_all();
-  });
-}
-
 namespace {
 
 // Cut at each end of a range, without overlap, ascending; what one of them has surely locked is so.
@@ -65,7 +55,7 @@ void disjoin(std::vector<Core::LockedRange>& ranges) {
 Core::LockedPages Core::locked_pages(const std::vector<Ino>& inodes) const {
   LockedPages out;
   const auto among = [&](Ino ino) { return std::binary_search(inodes.begin(), inodes.end(), ino); };
-  for (const auto& [ino, writes] : pending_writes) {
+  for (const auto& [ino, writes] : this->pending.all(PendingIo::kWrite)) {
     if (!among(ino)) continue;
     const bool changes = this->cache.file_lock(ino) == LockMode::kExclusive;
     for (const PendingRequest& w : writes) {
@@ -77,7 +67,7 @@ Core::LockedPages Core::locked_pages(const std::vector<Ino>& inodes) const {
         out[ino].push_back({last, last + kBlockBytes, true});
     }
   }
-  for (const auto& [ino, reads] : pending_reads) {
+  for (const auto& [ino, reads] : this->pending.all(PendingIo::kRead)) {
     if (!among(ino)) continue;
     for (const PendingRequest& r : reads)
       if (!r.direct && !rt::cancelled(r.fiber))
@@ -89,7 +79,7 @@ Core::LockedPages Core::locked_pages(const std::vector<Ino>& inodes) const {
 
 // Starts to drop all of these files but what is locked. `tasks` counts what has not ended.
 void Core::start_dropping(const std::vector<Ino>& inodes, const LockedPages& locked,
-                          const std::shared_ptr<Tasks>& tasks) {
+                          TaskSet& tasks) {
   std::vector<Ino> whole;
   for (Ino ino : inodes) {
     auto it = locked.find(ino);
@@ -98,19 +88,18 @@ void Core::start_dropping(const std::vector<Ino>& inodes, const LockedPages& loc
       continue;
     }
     const std::uint64_t end = start_dropping_gaps(ino, 0, it->second, tasks);
-    start_task(tasks, [this, ino, end] { d.kernel.invalidate(ino, end, 0); });
+    tasks.start([this, ino, end] { d.kernel.invalidate(ino, end, 0); });
   }
   if (!whole.empty())
-    start_task(tasks, [this, whole = std::move(whole)] { d.kernel.invalidate_all(whole); });
+    tasks.start([this, whole = std::move(whole)] { d.kernel.invalidate_all(whole); });
 }
 
 // What lies between `first` and the last of these ranges, and not in them; answers where that ends.
 std::uint64_t Core::start_dropping_gaps(Ino ino, std::uint64_t first,
-                                        const std::vector<LockedRange>& around,
-                                        const std::shared_ptr<Tasks>& tasks) {
+                                        const std::vector<LockedRange>& around, TaskSet& tasks) {
   for (const LockedRange& r : around) {
     if (r.begin > first)
-      start_task(tasks, [this, ino, first, length = r.begin - first] {
+      tasks.start([this, ino, first, length = r.begin - first] {
         d.kernel.invalidate(ino, first, length);
       });
     first = std::max(first, r.end);
@@ -119,53 +108,40 @@ std::uint64_t Core::start_dropping_gaps(Ino ino, std::uint64_t first,
 }
 
 void Core::start_dropping_perhaps_locked(Ino ino, const std::vector<LockedRange>& ranges,
-                                         const std::shared_ptr<Tasks>& tasks) {
+                                         TaskSet& tasks) {
   for (const LockedRange& r : ranges)
     if (r.perhaps)
-      start_task(tasks, [this, ino, r] { d.kernel.invalidate(ino, r.begin, r.end - r.begin); });
-}
-
-// Those that are locked need not be waited for.
-void Core::wait_for_perhaps_locked(Tasks& perhaps) {
-  perhaps.ended.wait_until(rt::now() + kForUnlocked, [&] { return perhaps.left == 0; });
+      tasks.start([this, ino, r] { d.kernel.invalidate(ino, r.begin, r.end - r.begin); });
 }
 
 // True: all of them have ended; false: what they had to go around has changed meanwhile.
-bool Core::wait_for_dropping(Tasks& tasks, const std::function<bool()>& changed) {
-  const auto done = [&] { return tasks.left == 0; };
+bool Core::wait_for_dropping(TaskSet& tasks, const std::function<bool()>& changed) {
   const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
-  while (!tasks.ended.wait_until(rt::now() + kPatience, done))
-    if (changed()) return done();
+  while (!tasks.wait_for(kPatience))
+    if (changed()) return tasks.done();
   return true;
 }
 
 // Blocks until no page of these files (ascending) is readable in the kernel but those of requests
 // under way.
 void Core::drop_pages(const std::vector<Ino>& inodes) {
-  struct Dropping {
-    Core& c;
-    explicit Dropping(Core& core) : c(core) { ++c.dropping; }
-    ~Dropping() {
-      --c.dropping;
-      c.requests_changed.notify_all();
-    }
-  } under_way(*this);
+  const InvalidationScope in_progress(this->pending, dropping);
   for (;;) {
     const LockedPages locked = locked_pages(inodes);
-    auto tasks = std::make_shared<Tasks>(), perhaps = std::make_shared<Tasks>();
+    TaskSet tasks(this->lifecycle, this->pending), perhaps(this->lifecycle, this->pending);
     start_dropping(inodes, locked, tasks);
     for (const auto& [ino, ranges] : locked) start_dropping_perhaps_locked(ino, ranges, perhaps);
-    wait_for_perhaps_locked(*perhaps);
-    if (wait_for_dropping(*tasks, [&] { return locked_pages(inodes) != locked; })) return;
+    perhaps.wait_for(kForUnlocked);
+    if (wait_for_dropping(tasks, [&] { return locked_pages(inodes) != locked; })) return;
   }
 }
 
 // Makes the kernel write back what mappings have stored so far, for a caller that holds no pin. One
 // pass is enough. Only without a lease can the pass be stuck behind a READ, and must go around it.
 void Core::launder_pages(const std::vector<Ino>& inodes) {
-  auto pass = std::make_shared<Tasks>();
+  TaskSet pass(this->lifecycle, this->pending);
   start_dropping(inodes, {}, pass);
-  if (!wait_for_dropping(*pass, [this] { return !this->lease.serving(); })) drop_pages(inodes);
+  if (!wait_for_dropping(pass, [this] { return !this->lease.serving(); })) drop_pages(inodes);
 }
 
 // The pages that a WRITE hands to the kernel whole: readable there before the answer.
@@ -194,15 +170,14 @@ void Core::drop_range(Ino ino, std::uint64_t first, std::uint64_t last) {
   };
   for (;;) {
     const std::vector<LockedRange> around = locked();
-    auto tasks = std::make_shared<Tasks>(), perhaps = std::make_shared<Tasks>();
+    TaskSet tasks(this->lifecycle, this->pending), perhaps(this->lifecycle, this->pending);
     const std::uint64_t at = start_dropping_gaps(ino, first, around, tasks);
-    if (at < last)
-      start_task(tasks, [this, ino, at, last] { d.kernel.invalidate(ino, at, last - at); });
+    if (at < last) tasks.start([this, ino, at, last] { d.kernel.invalidate(ino, at, last - at); });
     start_dropping_perhaps_locked(ino, around, perhaps);
-    wait_for_perhaps_locked(*perhaps);
+    perhaps.wait_for(kForUnlocked);
     // A READ that came just now may have locked a page first, and waits for our caller.
-    requests_changed.wait([&] { return tasks->left == 0 || locked() != around; });
-    if (tasks->left == 0) return;
+    this->pending.wait([&] { return tasks.done() || locked() != around; });
+    if (tasks.done()) return;
   }
 }
 
@@ -211,12 +186,12 @@ void Core::drop_range(Ino ino, std::uint64_t first, std::uint64_t last) {
 // a page that it has not got whole: by a READ, or by a WRITE before the file was cut.
 void Core::drop_last_page(InodeState& inode) {
   if (!std::exchange(inode.kernel_tail, false) || inode.size % kBlockBytes == 0) return;
-  auto tasks = std::make_shared<Tasks>();
-  start_task(tasks, [this, ino = inode.ino, page = page_of(inode.size)] {
+  TaskSet tasks(this->lifecycle, this->pending);
+  tasks.start([this, ino = inode.ino, page = page_of(inode.size)] {
     d.kernel.invalidate(ino, page, kBlockBytes);
   });
   // Not for ever: a READ of that page may wait for the lock that our caller keeps from its release.
-  tasks->ended.wait_until(rt::now() + kForUnlocked, [&] { return tasks->left == 0; });
+  tasks.wait_for(kForUnlocked);
 }
 
 bool Core::is_size_taught(Ino ino) {

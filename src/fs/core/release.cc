@@ -188,11 +188,12 @@ void Core::drain_reads(FamilyState& fam) {
                        [kept](const PendingRequest& r) { return r.admitted > kept; });
   };
   const auto drained = [&] {
-    return std::none_of(pending_reads.begin(), pending_reads.end(), in_flight);
+    const PendingIo::ByFile& reads = this->pending.all(PendingIo::kRead);
+    return std::none_of(reads.begin(), reads.end(), in_flight);
   };
   fam.admits_reads_until = rt::now() + kReadersTurn;
   for (;;) {
-    requests_changed.wait(drained);
+    this->pending.wait(drained);
     if (fam.read_replied + kReaderWakeUp <= rt::now()) break;
     rt::sleep_until(fam.read_replied + kReaderWakeUp);
     if (drained()) break;
@@ -215,7 +216,7 @@ void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
     const Leaving files = leaving(fam, keep);
     drop_file_pages(files);
     flush_files(files);
-    requests_changed.wait([this] { return dropping_copies == 0; });
+    this->pending.wait([this] { return dropping_copies == 0; });
     if (clean(leaving(fam, keep))) return;  // also those born or opened meanwhile
   }
 }

@@ -20,14 +20,7 @@ constexpr Nanos kTaken = std::chrono::milliseconds(50);  // by then the kernel h
 
 // Until nothing is left that was marked, or it need not be.
 void Core::drop_kernel_copies() {
-  struct Dropping {
-    Core& c;
-    explicit Dropping(Core& core) : c(core) { ++c.dropping_copies; }
-    ~Dropping() {
-      --c.dropping_copies;
-      c.requests_changed.notify_all();
-    }
-  } under_way(*this);
+  const InvalidationScope in_progress(this->pending, dropping_copies);
   while (this->lease.kernel_must_be_empty()) {
     std::vector<Ino> files, listings, inherited;
     for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
@@ -89,7 +82,7 @@ void Filesystem::abandon() {
   c.lease.suspend_after_fence();
   c.drop_kernel_copies();
   // Others may have begun it, and taken the marks away.
-  c.requests_changed.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
+  c.pending.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
   for (const auto& [f, fam] : c.cache.families())
@@ -107,12 +100,9 @@ void Filesystem::invalidate_kernel_copy(Ino ino) {
 
 void Filesystem::keep_locked(const Parked& request) {
   Impl& c = *impl_;
-  auto& list = (request.write ? c.pending_writes : c.pending_reads)[request.ino];
-  list.push_back({.begin = request.offset,
-                  .end = request.offset + request.size,
-                  .serial = ++c.request_serial,
-                  .direct = request.direct});
-  c.requests_changed.notify_all();
+  c.pending.add(
+      request.write ? PendingIo::kWrite : PendingIo::kRead, request.ino,
+      {.begin = request.offset, .end = request.offset + request.size, .direct = request.direct});
 }
 
 }  // namespace etcfs::fs
