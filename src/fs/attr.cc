@@ -20,7 +20,7 @@ void write_back_mappings(Core& c, Ino ino) {
   const OpenInfo* info = c.opens.info(ino);
   if (!info || info->read_writers == 0) return;
   const InodeRef file = c.cache.find_file(ino);
-  if (file && (file->kernel_pages || c.dropping > 0)) c.launder_pages({ino});
+  if (file && (file->kernel_pages || c.pages.busy())) c.pages.launder({ino});
 }
 
 }  // namespace
@@ -106,7 +106,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   }));
   if (resized) {
     const Pin pin(c.cache, resized);
-    if (*set.size > resized->size) c.drop_last_page(*resized);
+    if (*set.size > resized->size) c.pages.invalidate_tail(*resized);
     resized->kernel_tail =
         resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);
     if (const auto r = c.io.truncate(resized, *set.size); !r) return c.lease.failure(r.error());

@@ -198,7 +198,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   bool waited = false;
   if (c.lease.suspended() && !flags.writeback && !direct) {  // as below
     waited = true;
-    c.drop_full_pages(ino, offset, data.size());
+    c.pages.invalidate_covered(ino, offset, data.size());
   }
   const auto acquire = [&]() -> Result<void> {
     for (target = nullptr;;) {
@@ -221,7 +221,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
       if (target) return {};
       // Parked: others may read these pages in the kernel; they are not the file's yet.
       waited = true;
-      c.drop_full_pages(ino, offset, data.size());
+      c.pages.invalidate_covered(ino, offset, data.size());
     }
   };
   ETCFS_CHECK(acquire());
@@ -249,7 +249,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   // While a release drops pages the mark is gone before they are.
   const FamilyState* fam = c.cache.find_family(ino.family());
   if (direct && (target->kernel_pages || !fam || fam->closing)) {
-    c.drop_pages_of(ino, expected, data.size());
+    c.pages.invalidate_touched(ino, expected, data.size());
     c.pending.wait([&] {
       return c.d.stream.fenced() ||
              !c.pending.overlaps(PendingIo::kWrite, ino, expected, expected + data.size(),
@@ -257,7 +257,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     });
   }
   c.opens.note_written(ino);
-  if (!append && offset > target->size) c.drop_last_page(*target);
+  if (!append && offset > target->size) c.pages.invalidate_tail(*target);
   if (!flags.writeback && !direct) c.hold_back(*target);
   auto at = c.io.write(target, offset, data, append, buffer);
   if (!at && flags.writeback) return c.refused.lose(target, offset, data, at.error());
@@ -267,13 +267,13 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
   take_privileges(c, caller, *target, flags.kill_suidgid);
   if (direct) {
-    if (*at != expected) c.drop_pages_of(ino, *at, data.size());
+    if (*at != expected) c.pages.invalidate_touched(ino, *at, data.size());
   } else {
     // Placed at the true end: what the kernel cached at its own idea of it is wrong.
     // (Not those of a write-back: the kernel keeps them locked until it is answered.)
     if (!flags.writeback &&
         (*at != offset || waited || c.cache.file_lock(ino) != LockMode::kExclusive))
-      c.drop_full_pages(ino, offset, data.size());
+      c.pages.invalidate_covered(ino, offset, data.size());
     c.has_pages(*target);
   }
   // So is the size that the kernel will take from the answer, unless it has a larger one by then.

@@ -30,7 +30,8 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
   if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
   const Pin pin(c.cache, target);
-  if (!asked.keep_size && asked.offset + asked.length > target->size) c.drop_last_page(*target);
+  if (!asked.keep_size && asked.offset + asked.length > target->size)
+    c.pages.invalidate_tail(*target);
   if (const auto r = c.io.allocate(target, asked); !r) return c.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
   take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
@@ -76,7 +77,7 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
     if (!end && end.error() != Reason::kNoSuchOffset) return end;
     const std::uint64_t behind = end ? *end : target->size;
     if (behind <= std::max(hole, written_back)) return at;
-    c.drop_pages_of(ino, hole, behind - hole);
+    c.pages.invalidate_touched(ino, hole, behind - hole);
     written_back = behind;
   }
 }

@@ -29,6 +29,7 @@
 #include "fs/filesystem.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -146,8 +147,6 @@ struct Core : cluster::LockClient {
   std::vector<WalkPlace> walk_stack;
   rt::Condition walk_progress;
   std::size_t ahead_unused = 0;
-
-  std::size_t dropping = 0;  // calls of drop_pages() under way
   std::size_t dropping_copies =
       0;  // calls under way, by suspension, which takes the marks away first
 
@@ -257,31 +256,9 @@ struct Core : cluster::LockClient {
   bool clean(const Leaving& files);
   void pass_over_files(FamilyState& fam, const FileModes& keep);
   bool busy(const InodeState& inode);
-
-  // pages.cc
-  struct LockedRange {
-    std::uint64_t begin = 0, end = 0;
-    bool perhaps = false;  // of a WRITE: if it was not cached
-    auto operator<=>(const LockedRange&) const = default;
-  };
-  using LockedPages = std::map<Ino, std::vector<LockedRange>>;
-  LockedPages locked_pages(const std::vector<Ino>& inodes) const;
-  void start_dropping(const std::vector<Ino>& inodes, const LockedPages& locked, TaskSet& tasks);
-  std::uint64_t start_dropping_gaps(Ino ino, std::uint64_t first,
-                                    const std::vector<LockedRange>& around, TaskSet& tasks);
-  void start_dropping_perhaps_locked(Ino ino, const std::vector<LockedRange>& ranges,
-                                     TaskSet& tasks);
-  bool wait_for_dropping(TaskSet& tasks, const std::function<bool()>& changed);  // blocks
-  void drop_pages(const std::vector<Ino>& inodes);
-  void launder_pages(const std::vector<Ino>& inodes);  // ascending; blocks
   void drop_file_pages(const Leaving& files);
-  void drop_last_page(InodeState& inode);  // blocks
   bool is_size_taught(Ino ino);
   bool teach_size(const InodeRef& inode);  // blocks
-  // Of the pages that a WRITE touches those that it covers, or all; both block.
-  void drop_full_pages(Ino ino, std::uint64_t offset, std::size_t size);
-  void drop_pages_of(Ino ino, std::uint64_t offset, std::size_t size);
-  void drop_range(Ino ino, std::uint64_t first, std::uint64_t last);
 
   void flush_files(const Leaving& files);  // failures are counted per file and logged
   void drop_unwritten(const Leaving& files);
@@ -307,6 +284,7 @@ struct Core : cluster::LockClient {
   OpenFileTable opens{{d.memory, d.losses, options.generation}};
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
   PendingIo pending;
+  PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
 };
 
 template <class F>

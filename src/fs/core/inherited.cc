@@ -114,7 +114,7 @@ void Core::drop_inherited(Family f, bool files) {
 
 void Core::drop_inherited_pages(const std::vector<Ino>& files) {
   if (files.empty()) return;
-  drop_pages(files);
+  this->pages.invalidate(files);
   for (Ino ino : files) inherited_pages.erase(ino);
   // A lock release protects only the files that this process has loaded.
   std::vector<Ino> unloaded = files;

@@ -157,7 +157,7 @@ void Core::drop_unwritten(const Leaving& files) {
     ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
                     log::field("files", lost.size()), log::field("ino", lost.front().v));
   std::sort(lost.begin(), lost.end());
-  drop_pages(lost);
+  this->pages.invalidate(lost);
 }
 
 // A reply sent now would require another invalidation pass. The first passes only delay requests,

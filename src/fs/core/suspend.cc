@@ -39,7 +39,7 @@ void Core::drop_kernel_copies() {
     std::sort(files.begin(), files.end());
     files.erase(std::unique(files.begin(), files.end()), files.end());
     std::sort(listings.begin(), listings.end());
-    if (!files.empty()) drop_pages(files);
+    if (!files.empty()) this->pages.invalidate(files);
     d.kernel.invalidate_all(std::move(listings));
     // Until here a successor must know of them.
     for (Ino ino : inherited) inherited_pages.erase(ino);
@@ -82,7 +82,7 @@ void Filesystem::abandon() {
   c.lease.suspend_after_fence();
   c.drop_kernel_copies();
   // Others may have begun it, and taken the marks away.
-  c.pending.wait([&c] { return c.dropping == 0 && c.dropping_copies == 0; });
+  c.pending.wait([&c] { return !c.pages.busy() && c.dropping_copies == 0; });
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
   for (const auto& [f, fam] : c.cache.families())
@@ -95,7 +95,7 @@ void Filesystem::invalidate_kernel_copy(Ino ino) {
   if (KernelSize* info = c.opens.kernel_size(ino); info && !ino.is_directory())
     info->size = KernelSize::kUnknown;
   c.d.kernel.invalidate_attributes(ino);
-  if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.launder_pages({ino}); });
+  if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.pages.launder({ino}); });
 }
 
 void Filesystem::keep_locked(const Parked& request) {

@@ -40,7 +40,7 @@ void RefusedPages::invalidate(Ino ino, std::uint64_t offset, std::size_t size) {
   if (core_.lifecycle.stopping() || core_.d.stream.fenced()) return;
   const auto entry = running_.emplace(ino, ++serial_).first;
   core_.lifecycle.spawn([this, ino, offset, size, entry] {
-    core_.drop_pages_of(ino, offset, size);
+    core_.pages.invalidate_touched(ino, offset, size);
     running_.erase(entry);
     ended_.notify_all();
   });

@@ -25,7 +25,7 @@ void collect_mapped_pages(Core& c) {
   const auto give_up = [&c, deadline = rt::now() + kKernelWritebackTimeout] {
     return !c.lease.serving() || rt::now() >= deadline;
   };
-  if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.launder_pages(sorted);
+  if (give_up() || !c.d.kernel.write_back(sorted, give_up)) c.pages.launder(sorted);
 }
 
 }  // namespace

@@ -1,0 +1,170 @@
+#include "fs/kernel/page_invalidator.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "rt/cancel.h"
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kRecheckInterval = 50ms;
+// An unlocked page is invalidated within microseconds.
+constexpr Nanos kUnlockedTimeout = 20ms;
+
+std::uint64_t page_of(std::uint64_t at) { return at & ~(kBlockBytes - 1); }
+
+}  // namespace
+
+void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
+  const InvalidationScope in_progress(d_.pending, running_);
+  for (;;) {
+    const LockedPages locked = locked_pages(inodes);
+    TaskSet tasks(d_.lifecycle, d_.pending), perhaps(d_.lifecycle, d_.pending);
+    start_files(inodes, locked, tasks);
+    for (const auto& [ino, ranges] : locked) start_possibly_locked(ino, ranges, perhaps);
+    perhaps.wait_for(kUnlockedTimeout);
+    if (wait_unless(tasks, [&] { return locked_pages(inodes) != locked; })) return;
+  }
+}
+
+// One pass is enough. Only without a lease can it be stuck behind a READ, and must go around it.
+void PageInvalidator::launder(const std::vector<Ino>& inodes) {
+  TaskSet pass(d_.lifecycle, d_.pending);
+  start_files(inodes, {}, pass);
+  if (!wait_unless(pass, [this] { return !d_.lease.serving(); })) invalidate(inodes);
+}
+
+void PageInvalidator::invalidate_covered(Ino ino, std::uint64_t offset, std::size_t size) {
+  invalidate_range(ino, (offset + kBlockBytes - 1) & ~(kBlockBytes - 1), page_of(offset + size));
+}
+
+void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size) {
+  invalidate_range(ino, page_of(offset), page_of(offset + size + kBlockBytes - 1));
+}
+
+void PageInvalidator::invalidate_tail(InodeState& inode) {
+  if (!std::exchange(inode.kernel_tail, false) || inode.size % kBlockBytes == 0) return;
+  TaskSet tasks(d_.lifecycle, d_.pending);
+  tasks.start([this, ino = inode.ino, page = page_of(inode.size)] {
+    d_.kernel.invalidate(ino, page, kBlockBytes);
+  });
+  // A READ of that page may wait for a lock release that the caller's pin delays.
+  tasks.wait_for(kUnlockedTimeout);
+}
+
+PageInvalidator::LockedPages PageInvalidator::locked_pages(const std::vector<Ino>& inodes) const {
+  LockedPages out;
+  const auto among = [&](Ino ino) { return std::binary_search(inodes.begin(), inodes.end(), ino); };
+  for (const auto& [ino, writes] : d_.pending.all(PendingIo::kWrite)) {
+    if (!among(ino)) continue;
+    const bool changes = d_.cache.file_lock(ino) == LockMode::kExclusive;
+    for (const PendingRequest& w : writes) {
+      // Under the exclusive lock a writeback completes soon, and must do so before the release.
+      if (w.writeback && changes) continue;
+      const std::uint64_t last = page_of(w.end - 1);
+      if (!w.direct && (w.end != last + kBlockBytes || w.begin > last))
+        out[ino].push_back({last, last + kBlockBytes, true});
+    }
+  }
+  for (const auto& [ino, reads] : d_.pending.all(PendingIo::kRead)) {
+    if (!among(ino)) continue;
+    for (const PendingRequest& r : reads)
+      if (!r.direct && !rt::cancelled(r.fiber))
+        out[ino].push_back({page_of(r.begin), page_of(r.end + kBlockBytes - 1), false});
+  }
+  for (auto& [ino, ranges] : out) disjoin(ranges);
+  return out;
+}
+
+void PageInvalidator::start_files(const std::vector<Ino>& inodes, const LockedPages& locked,
+                                  TaskSet& tasks) {
+  std::vector<Ino> whole;
+  for (Ino ino : inodes) {
+    auto it = locked.find(ino);
+    if (it == locked.end()) {
+      whole.push_back(ino);
+      continue;
+    }
+    const std::uint64_t end = start_gaps(ino, 0, it->second, tasks);
+    tasks.start([this, ino, end] { d_.kernel.invalidate(ino, end, 0); });
+  }
+  if (!whole.empty())
+    tasks.start([this, whole = std::move(whole)] { d_.kernel.invalidate_all(whole); });
+}
+
+std::uint64_t PageInvalidator::start_gaps(Ino ino, std::uint64_t first,
+                                          const std::vector<LockedRange>& around, TaskSet& tasks) {
+  for (const LockedRange& r : around) {
+    if (r.begin > first)
+      tasks.start([this, ino, first, length = r.begin - first] {
+        d_.kernel.invalidate(ino, first, length);
+      });
+    first = std::max(first, r.end);
+  }
+  return first;
+}
+
+void PageInvalidator::start_possibly_locked(Ino ino, const std::vector<LockedRange>& ranges,
+                                            TaskSet& tasks) {
+  for (const LockedRange& r : ranges)
+    if (r.perhaps)
+      tasks.start([this, ino, r] { d_.kernel.invalidate(ino, r.begin, r.end - r.begin); });
+}
+
+bool PageInvalidator::wait_unless(TaskSet& tasks, const std::function<bool()>& changed) {
+  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
+  while (!tasks.wait_for(kRecheckInterval))
+    if (changed()) return tasks.done();
+  return true;
+}
+
+// A pending READ may wait for the caller. Its pages are skipped, and it later gets the new bytes.
+void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64_t last) {
+  if (last <= first) return;
+  const auto locked = [&] {
+    std::vector<LockedRange> out;
+    for (auto& [of, ranges] : locked_pages({ino}))
+      for (LockedRange r : ranges) {
+        r.begin = std::max(r.begin, first);
+        r.end = std::min(r.end, last);
+        if (r.begin < r.end) out.push_back(r);
+      }
+    return out;
+  };
+  for (;;) {
+    const std::vector<LockedRange> around = locked();
+    TaskSet tasks(d_.lifecycle, d_.pending), perhaps(d_.lifecycle, d_.pending);
+    const std::uint64_t at = start_gaps(ino, first, around, tasks);
+    if (at < last) tasks.start([this, ino, at, last] { d_.kernel.invalidate(ino, at, last - at); });
+    start_possibly_locked(ino, around, perhaps);
+    perhaps.wait_for(kUnlockedTimeout);
+    // A new READ may have locked a page first, and may wait for the caller.
+    d_.pending.wait([&] { return tasks.done() || locked() != around; });
+    if (tasks.done()) return;
+  }
+}
+
+// Splits the ranges into sorted, disjoint parts. A part is certainly locked if any of its ranges
+// is.
+void PageInvalidator::disjoin(std::vector<LockedRange>& ranges) {
+  std::vector<std::uint64_t> cuts;
+  for (const auto& r : ranges) cuts.insert(cuts.end(), {r.begin, r.end});
+  std::sort(cuts.begin(), cuts.end());
+  cuts.erase(std::unique(cuts.begin(), cuts.end()), cuts.end());
+  std::vector<LockedRange> out;
+  for (std::size_t i = 0; i + 1 < cuts.size(); i++) {
+    LockedRange piece{cuts[i], cuts[i + 1], true};
+    bool covered = false;
+    for (const auto& r : ranges)
+      if (r.begin <= piece.begin && piece.end <= r.end) {
+        covered = true;
+        piece.perhaps = piece.perhaps && r.perhaps;
+      }
+    if (covered) out.push_back(piece);
+  }
+  ranges = std::move(out);
+}
+
+}  // namespace etcfs::fs
