@@ -108,9 +108,9 @@ MUTATIONS = [
      "      if (meta::Step early; segment.relocated && old.kind == MapRun::Kind::kData) {\n"
      "        space_.release(early, std::vector<block::DeviceRange>{{old.device_block, old.blocks}});\n"
      "        (void)stream_.append(std::move(early));\n      }\n"),
-    ("the kernel is not taught a size", "src/fs/core/pages.cc",
-     "  const bool known = d.kernel.teach_size(ino, inode->size, now() + kForTaught);\n",
-     "  const bool known = true;\n"),
+    ("the kernel is not taught a size", "src/fs/kernel/size_refresher.cc",
+     "d_.kernel.teach_size(ino, inode->size, rt::now() + kTimeout);",
+     "true;"),
     ("a failed fence counts as done", "src/cluster/fence_service.cc",
      "  conclude(node, intent, *dead, done.has_value());\n",
      "  conclude(node, intent, *dead, true);\n"),

@@ -52,7 +52,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
           a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
         return inode.error();
       }
-      if (untaught && !c.is_size_taught(ino)) {
+      if (untaught && !c.sizes.is_current(ino)) {
         *untaught = *inode;
         return AttrReply{};
       }
@@ -64,7 +64,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
     Result<AttrReply> reply = answer(&untaught);
     if (!untaught) return reply;
     const auto kept = c.d.locks.reserve({{ino.family()}});  // until it is answered
-    if (!c.teach_size(untaught)) return answer(nullptr);
+    if (!c.sizes.refresh(untaught)) return answer(nullptr);
   }
 }
 

@@ -154,9 +154,9 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
       c.hold_back(*target);
     if (!in_time()) continue;
     std::unique_ptr<cluster::LockService::Reservation> kept;  // else it may never come to an end
-    if (!direct && offset + size > target->size && !c.is_size_taught(ino)) {
+    if (!direct && offset + size > target->size && !c.sizes.is_current(ino)) {
       kept = c.d.locks.reserve({{ino.family()}});
-      c.teach_size(target);
+      c.sizes.refresh(target);
     }
     auto data = c.io.read(target, offset, size);
     if (!data) return c.lease.failure(data.error());
@@ -277,10 +277,10 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     c.has_pages(*target);
   }
   // So is the size that the kernel will take from the answer, unless it has a larger one by then.
-  if (KernelSize* info = c.opens.kernel_size(ino); info && *at != offset) {
+  if (*at != offset && c.opens.is_open(ino)) {
     c.d.kernel.invalidate_attributes(ino);
-    info->size = KernelSize::kUnknown;
-    if (direct && *at > offset) c.teach_size(target);
+    c.sizes.note_unknown(ino);
+    if (direct && *at > offset) c.sizes.refresh(target);
   }
   if (!flags.writeback && !c.lease.valid()) {
     c.lease.invalidate_again();  // others here can read them meanwhile

@@ -31,6 +31,7 @@
 #include "fs/kernel/inode_retainer.h"
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
+#include "fs/kernel/size_refresher.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
@@ -105,7 +106,6 @@ struct Core : cluster::LockClient {
   block::GuardedDevice device;
   FileIo io;
   rt::Condition released;  // some family was given up, or weakened
-  rt::Condition taught;    // the kernel, of a size
   // The names of large directories that were known whole when they were given up, and a revision
   // before which they were as they stand here but for what has been put since.
   struct KnownNames {
@@ -257,8 +257,6 @@ struct Core : cluster::LockClient {
   void pass_over_files(FamilyState& fam, const FileModes& keep);
   bool busy(const InodeState& inode);
   void drop_file_pages(const Leaving& files);
-  bool is_size_taught(Ino ino);
-  bool teach_size(const InodeRef& inode);  // blocks
 
   void flush_files(const Leaving& files);  // failures are counted per file and logged
   void drop_unwritten(const Leaving& files);
@@ -285,6 +283,7 @@ struct Core : cluster::LockClient {
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
   PendingIo pending;
   PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
+  SizeRefresher sizes{{d.kernel, cache, opens}};
 };
 
 template <class F>

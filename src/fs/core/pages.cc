@@ -15,49 +15,6 @@
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
-namespace {
-
-constexpr Nanos kForTaught = std::chrono::milliseconds(50);
-constexpr Nanos kNextLesson = std::chrono::milliseconds(500);
-
-}  // namespace
-
-bool Core::is_size_taught(Ino ino) {
-  const KernelSize* info = this->opens.kernel_size(ino);
-  return !info || (!info->refreshing && info->size == KernelSize::kCurrent);
-}
-
-// Before anything is answered by which the kernel would end a read, or tell the size. Where another
-// node has changed that, several readers here who are answered at once can leave the kernel with
-// the old size, or with one that the file never had. The lock is here, and stays meanwhile. False:
-// the kernel may have a wrong one.
-bool Core::teach_size(const InodeRef& inode) {
-  const Pin pin(this->cache, inode, Pin::For::kRead);
-  const Ino ino = inode->ino;
-  taught.wait([&] {
-    const KernelSize* info = this->opens.kernel_size(ino);
-    return !info || !info->refreshing;
-  });
-  if (is_size_taught(ino)) return true;
-  KernelSize* info = this->opens.kernel_size(ino);
-  if (info->size == inode->size) {
-    info->size = KernelSize::kCurrent;
-    return true;
-  }
-  if (rt::now() < info->retry_at) return false;
-  info->refreshing = true;
-  info->size = KernelSize::kCurrent;
-  const bool known = d.kernel.teach_size(ino, inode->size, rt::now() + kForTaught);
-  taught.notify_all();
-  info = this->opens.kernel_size(ino);
-  if (!info) return true;  // closed meanwhile
-  info->refreshing = false;
-  if (!known) {  // it learns none while a call here resizes the file
-    info->size = KernelSize::kUnknown;
-    info->retry_at = rt::now() + kNextLesson;
-  }
-  return is_size_taught(ino);
-}
 
 void Core::drop_file_pages(const Leaving& files) {
   std::vector<Ino> inodes;

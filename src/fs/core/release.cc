@@ -385,8 +385,7 @@ void Core::on_released(Family f, const LockModes& keep) {
     for (auto& [index, inode] : fam->files)
       if (keep.files.at(index) == LockMode::kNone) {
         ETCFS_ASSERT(inode->pins == 0);
-        if (KernelSize* info = this->opens.kernel_size(inode->ino))
-          info->size = is_size_taught(inode->ino) ? inode->size : KernelSize::kUnknown;
+        this->sizes.note_unlocked(*inode);
         if (inode->is_regular()) io.drop(*inode);
       }
     this->cache.drop_files(*fam, keep.files);

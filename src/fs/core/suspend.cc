@@ -92,8 +92,7 @@ void Filesystem::abandon() {
 
 void Filesystem::invalidate_kernel_copy(Ino ino) {
   Impl& c = *impl_;
-  if (KernelSize* info = c.opens.kernel_size(ino); info && !ino.is_directory())
-    info->size = KernelSize::kUnknown;
+  if (!ino.is_directory()) c.sizes.note_unknown(ino);
   c.d.kernel.invalidate_attributes(ino);
   if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.pages.launder({ino}); });
 }

@@ -1,0 +1,41 @@
+// SizeRefresher: updates the kernel's cached size of an open file that another node may have
+// resized. Without that, concurrent replies can leave the kernel with the old size, or with one
+// that the file never had.
+#pragma once
+
+#include "fs/cache/kernel_cache.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/open/open_file_table.h"
+
+namespace etcfs::fs {
+
+class SizeRefresher {
+ public:
+  struct Deps {
+    KernelCache& kernel;
+    MetadataCache& cache;
+    OpenFileTable& opens;
+  };
+  explicit SizeRefresher(const Deps& deps) : d_(deps) {}
+
+  bool is_current(Ino ino) const;
+  // Precedes any reply that reports the size or the end of the file. The node holds the file's
+  // lock. May block. Returns false if the kernel's size may still be wrong.
+  bool refresh(const InodeRef& inode);
+  void note_unknown(Ino ino) {
+    if (KernelSize* info = d_.opens.kernel_size(ino)) info->size = KernelSize::kUnknown;
+  }
+  // The file's lock is released, so other nodes can resize it from now on.
+  void note_unlocked(const InodeState& file) {
+    if (KernelSize* info = d_.opens.kernel_size(file.ino))
+      info->size = is_current(file.ino) ? file.size : KernelSize::kUnknown;
+  }
+
+ private:
+  static constexpr Nanos kTimeout = 50ms, kRetryDelay = 500ms;
+
+  const Deps d_;
+  rt::Condition refreshed_;
+};
+
+}  // namespace etcfs::fs
