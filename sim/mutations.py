@@ -39,7 +39,7 @@ MUTATIONS = [
     ("pages are not invalidated", "src/fs/core/release.cc",
      "    drop_file_pages(files);\n"
      "    flush_files(files);\n"
-     "    this->pending.wait([this] { return dropping_copies == 0; });\n"
+     "    this->copies.wait_until_idle();\n"
      "    if (clean(leaving(fam, keep))) return;",
      "    flush_files(files);\n"
      "    return;"),

@@ -162,7 +162,7 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     if (!data) return c.lease.failure(data.error());
     if (!in_time() || target->gone || overlaps() || !c.lease.valid()) continue;
     if (!direct) fam.read_replied = rt::now();
-    c.has_pages(*target);
+    c.copies.note_pages(*target);
     target->kernel_tail = target->kernel_tail ||
                           (!direct && offset + size > target->size - target->size % kBlockBytes);
     return data;
@@ -274,7 +274,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
     if (!flags.writeback &&
         (*at != offset || waited || c.cache.file_lock(ino) != LockMode::kExclusive))
       c.pages.invalidate_covered(ino, offset, data.size());
-    c.has_pages(*target);
+    c.copies.note_pages(*target);
   }
   // So is the size that the kernel will take from the answer, unless it has a larger one by then.
   if (*at != offset && c.opens.is_open(ino)) {
@@ -285,7 +285,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!flags.writeback && !c.lease.valid()) {
     c.lease.invalidate_again();  // others here can read them meanwhile
     ETCFS_CHECK(c.lease.wait());
-    c.has_pages(*target);  // the mark has gone with those that were dropped meanwhile
+    c.copies.note_pages(*target);  // the mark has gone with those that were dropped meanwhile
   }
   if (append && !direct) c.split_appends.appended(target, offset, data.size());
   return data.size();

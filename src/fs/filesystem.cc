@@ -83,7 +83,7 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.retainer.run(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.walk_loop(); });
   c.lifecycle.spawn([&c] { c.budget_loop(); });
-  c.lifecycle.spawn([&c] { c.lease.run([&c] { c.drop_kernel_copies(); }); });
+  c.lifecycle.spawn([&c] { c.lease.run([&c] { c.copies.invalidate_all(); }); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
     c.released.notify_all();
@@ -193,5 +193,9 @@ Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
           impl_->operations};
 }
+
+void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
+
+void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
 
 }  // namespace etcfs::fs

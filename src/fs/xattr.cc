@@ -100,8 +100,7 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   return c.run(false, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
     if (is_acl_name(name) && !inode->gone) {
-      inode->kernel_acl = true;
-      c.journal_kernel_copy(*inode);
+      c.copies.note_acl(*inode);
     }
     return value_of(inode->rec, name);
   });

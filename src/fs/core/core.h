@@ -29,6 +29,7 @@
 #include "fs/filesystem.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/kernel_copies.h"
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
 #include "fs/kernel/size_refresher.h"
@@ -126,7 +127,6 @@ struct Core : cluster::LockClient {
   };
   std::unordered_map<std::uint64_t, Done> effects;  // of requests that are not answered yet
   std::vector<Effect> inherited_effects;            // until the kernel asks again
-  std::map<Ino, Kept> inherited_pages;
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
   std::uint64_t operations = 0;
@@ -147,8 +147,6 @@ struct Core : cluster::LockClient {
   std::vector<WalkPlace> walk_stack;
   rt::Condition walk_progress;
   std::size_t ahead_unused = 0;
-  std::size_t dropping_copies =
-      0;  // calls under way, by suspension, which takes the marks away first
 
   // in_every_state: also where this node cannot prove that it still holds what it holds.
   template <class F>
@@ -205,7 +203,6 @@ struct Core : cluster::LockClient {
   Result<void> load_root();
   // Waits until this node holds the root's lock (false) or has no lease (true).
   bool root_unreachable();
-  void drop_kernel_copies();  // blocks
   void take_back(Time since, std::span<const Ino> inodes);
 
   // LockClient
@@ -234,8 +231,6 @@ struct Core : cluster::LockClient {
   // inherited.cc
   // In the same moment as the change: what the request asked for is done.
   void effect(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
-  void journal_kernel_copy(InodeState& inode);  // so that a restarted process invalidates it
-  void has_pages(InodeState& inode);            // the kernel, from this answer on
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
@@ -246,7 +241,6 @@ struct Core : cluster::LockClient {
   void wait_until_taken(FamilyState& fam);  // CREATEs, or too long ago; blocks
   void hold_back(const InodeState& inode);  // an answer, while it is being given up; blocks
   void drain_reads(FamilyState& fam);       // blocks
-  void invalidate_acl(InodeState& inode);
   void drop_names_copies(FamilyState& fam);
   struct Leaving {  // files of a family under release
     std::vector<InodeRef> going, to_shared;
@@ -284,6 +278,7 @@ struct Core : cluster::LockClient {
   PendingIo pending;
   PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
   SizeRefresher sizes{{d.kernel, cache, opens}};
+  KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
 };
 
 template <class F>

@@ -46,25 +46,7 @@ std::vector<Effect> Filesystem::unanswered() const {
   return out;
 }
 
-void Core::has_pages(InodeState& inode) {
-  inode.kernel_pages = true;
-  if (this->lease.suspended()) this->lease.invalidate_again();
-  journal_kernel_copy(inode);
-}
-
-void Core::journal_kernel_copy(InodeState& inode) {
-  if (!inode.kept_pages) inode.kept_pages.put(d.memory, Table::kPages, {inode.ino.v});
-}
-
-void Filesystem::note_pages(Ino ino) {
-  impl_->inherited_pages[ino].put(impl_->d.memory, Table::kPages, {ino.v});
-}
-
-void Filesystem::drop_noted_pages() {
-  std::vector<Ino> files;
-  for (const auto& [ino, kept] : impl_->inherited_pages) files.push_back(ino);
-  impl_->drop_inherited_pages(files);
-}
+void Filesystem::drop_noted_pages() { impl_->drop_inherited_pages(impl_->copies.inherited()); }
 
 void Filesystem::disown(const std::vector<Effect>& effects) {
   for (const Effect& e : effects) note(*impl_, {.request = e.request});
@@ -104,18 +86,13 @@ void Core::drop_inherited(Family f, bool files) {
   if (!files) return;
   if (inherited_until > rt::now() && !this->lifecycle.closed() && !drop_inherited_attributes(f))
     rt::sleep_until(inherited_until);
-  if (inherited_pages.empty()) return;
-  std::vector<Ino> some;
-  for (auto it = inherited_pages.lower_bound(Ino(f, 0));
-       it != inherited_pages.end() && it->first.family() == f; ++it)
-    some.push_back(it->first);
-  drop_inherited_pages(some);
+  drop_inherited_pages(this->copies.inherited(f));
 }
 
 void Core::drop_inherited_pages(const std::vector<Ino>& files) {
   if (files.empty()) return;
   this->pages.invalidate(files);
-  for (Ino ino : files) inherited_pages.erase(ino);
+  for (Ino ino : files) this->copies.forget_inherited(ino);
   // A lock release protects only the files that this process has loaded.
   std::vector<Ino> unloaded = files;
   std::erase_if(unloaded,

@@ -34,7 +34,7 @@ InodeRef Core::make_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   inode->extents_loaded = !rec.external_extents;
   d.space.note_unwritten(rec.extents);
   inode->rec = std::move(rec);
-  inode->kernel_tail = inherited_pages.contains(ino);
+  inode->kernel_tail = this->copies.is_inherited(ino);
   if (ino.is_directory() && inode->rec.birth_family == fam.family)
     fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
   this->cache.insert(fam, inode);

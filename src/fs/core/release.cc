@@ -201,10 +201,6 @@ void Core::drain_reads(FamilyState& fam) {
   fam.admits_reads_until = {};
 }
 
-void Core::invalidate_acl(InodeState& inode) {
-  if (std::exchange(inode.kernel_acl, false)) d.kernel.invalidate_attributes(inode.ino);
-}
-
 void Core::drop_names_copies(FamilyState& fam) {
   expire_names(fam);
   d.kernel.invalidate(Ino(fam.family, 0), 0, 0);
@@ -216,7 +212,7 @@ void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
     const Leaving files = leaving(fam, keep);
     drop_file_pages(files);
     flush_files(files);
-    this->pending.wait([this] { return dropping_copies == 0; });
+    this->copies.wait_until_idle();
     if (clean(leaving(fam, keep))) return;  // also those born or opened meanwhile
   }
 }
@@ -332,12 +328,12 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   // meanwhile.
   if (names_go && fam->listed_at >= dropped) d.kernel.invalidate(Ino(f, 0), 0, 0);
   // The kernel discards an ACL whose reply is overtaken by this invalidation.
-  if (names_go && fam->dir) invalidate_acl(*fam->dir);
+  if (names_go && fam->dir) this->copies.invalidate_acl(*fam->dir);
   if (files_lost) {
     const Leaving files = leaving(*fam, keep.files);
     std::vector<Ino> unlocked;
     for (const InodeRef& file : files.going) {
-      invalidate_acl(*file);
+      this->copies.invalidate_acl(*file);
       unlocked.push_back(file->ino);
     }
     retainer.protect_unlocked(std::move(unlocked));

@@ -18,34 +18,6 @@ namespace {
 constexpr Nanos kTaken = std::chrono::milliseconds(50);  // by then the kernel has taken an answer
 }  // namespace
 
-// Until nothing is left that was marked, or it need not be.
-void Core::drop_kernel_copies() {
-  const InvalidationScope in_progress(this->pending, dropping_copies);
-  while (this->lease.kernel_must_be_empty()) {
-    std::vector<Ino> files, listings, inherited;
-    for (const auto& [ino, kept] : inherited_pages) inherited.push_back(ino);
-    files = inherited;
-    for (auto& [f, fam] : this->cache.families()) {
-      if (fam->dir) invalidate_acl(*fam->dir);
-      for (auto& [index, inode] : fam->files) {
-        invalidate_acl(*inode);
-        if (!inode->kernel_pages) continue;
-        inode->kernel_pages = inode->kernel_attrs = false;
-        files.push_back(inode->ino);
-      }
-      if (fam->listing.clear()) listings.push_back(Ino(f, 0));
-    }
-    if (files.empty() && listings.empty()) return;
-    std::sort(files.begin(), files.end());
-    files.erase(std::unique(files.begin(), files.end()), files.end());
-    std::sort(listings.begin(), listings.end());
-    if (!files.empty()) this->pages.invalidate(files);
-    d.kernel.invalidate_all(std::move(listings));
-    // Until here a successor must know of them.
-    for (Ino ino : inherited) inherited_pages.erase(ino);
-  }
-}
-
 // This process was stopped between the look at the clock and the answer: the kernel counts from the
 // answer, and would keep what it was told for as much too long, maybe past the deadline.
 void Core::take_back(Time since, std::span<const Ino> inodes) {
@@ -79,22 +51,12 @@ void Core::take_back(Time since, std::span<const Ino> inodes) {
 
 void Filesystem::abandon() {
   Impl& c = *impl_;
-  c.lease.suspend_after_fence();
-  c.drop_kernel_copies();
-  // Others may have begun it, and taken the marks away.
-  c.pending.wait([&c] { return !c.pages.busy() && c.dropping_copies == 0; });
+  c.copies.abandon();
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
   for (const auto& [f, fam] : c.cache.families())
     for (const auto& [index, inode] : fam->files) files.push_back(inode->ino);
   c.retainer.protect_unlocked(std::move(files));
-}
-
-void Filesystem::invalidate_kernel_copy(Ino ino) {
-  Impl& c = *impl_;
-  if (!ino.is_directory()) c.sizes.note_unknown(ino);
-  c.d.kernel.invalidate_attributes(ino);
-  if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c, ino] { c.pages.launder({ino}); });
 }
 
 void Filesystem::keep_locked(const Parked& request) {

@@ -16,7 +16,7 @@ void collect_mapped_pages(Core& c) {
   std::set<Ino> files;
   for (const auto& [handle, file] : c.opens.handles()) {
     if ((file.flags & O_ACCMODE) != O_RDWR) continue;
-    if (c.cache.find_file(file.ino) || c.inherited_pages.contains(file.ino)) files.insert(file.ino);
+    if (c.cache.find_file(file.ino) || c.copies.is_inherited(file.ino)) files.insert(file.ino);
   }
   if (files.empty()) return;
   const std::vector<Ino> sorted(files.begin(), files.end());

@@ -1,0 +1,87 @@
+#include "fs/kernel/kernel_copies.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace etcfs::fs {
+
+void KernelCopies::note_pages(InodeState& inode) {
+  inode.kernel_pages = true;
+  if (d_.lease.suspended()) d_.lease.invalidate_again();
+  journal(inode);
+}
+
+void KernelCopies::note_acl(InodeState& inode) {
+  inode.kernel_acl = true;
+  journal(inode);
+}
+
+void KernelCopies::invalidate_acl(InodeState& inode) {
+  if (std::exchange(inode.kernel_acl, false)) d_.kernel.invalidate_attributes(inode.ino);
+}
+
+void KernelCopies::note_inherited(Ino ino) {
+  inherited_[ino].put(d_.memory, MemoryFile::Table::kPages, {ino.v});
+}
+
+std::vector<Ino> KernelCopies::inherited() const {
+  std::vector<Ino> out;
+  for (const auto& [ino, record] : inherited_) out.push_back(ino);
+  return out;
+}
+
+std::vector<Ino> KernelCopies::inherited(Family f) const {
+  std::vector<Ino> out;
+  for (auto it = inherited_.lower_bound(Ino(f, 0));
+       it != inherited_.end() && it->first.family() == f; ++it)
+    out.push_back(it->first);
+  return out;
+}
+
+void KernelCopies::invalidate_all() {
+  const InvalidationScope in_progress(d_.pending, running_);
+  while (d_.lease.kernel_must_be_empty()) {
+    const std::vector<Ino> previous = inherited();
+    std::vector<Ino> files = previous, listings;
+    for (auto& [f, fam] : d_.cache.families()) {
+      if (fam->dir) invalidate_acl(*fam->dir);
+      for (auto& [index, inode] : fam->files) {
+        invalidate_acl(*inode);
+        if (!inode->kernel_pages) continue;
+        inode->kernel_pages = inode->kernel_attrs = false;
+        files.push_back(inode->ino);
+      }
+      if (fam->listing.clear()) listings.push_back(Ino(f, 0));
+    }
+    if (files.empty() && listings.empty()) return;
+    std::sort(files.begin(), files.end());
+    files.erase(std::unique(files.begin(), files.end()), files.end());
+    std::sort(listings.begin(), listings.end());
+    if (!files.empty()) d_.pages.invalidate(files);
+    d_.kernel.invalidate_all(std::move(listings));
+    // A restarted process needs these records until the invalidation has ended.
+    for (Ino ino : previous) inherited_.erase(ino);
+  }
+}
+
+void KernelCopies::wait_until_idle() {
+  d_.pending.wait([this] { return running_ == 0; });
+}
+
+void KernelCopies::abandon() {
+  d_.lease.suspend_after_fence();
+  invalidate_all();
+  d_.pending.wait([this] { return !d_.pages.busy() && running_ == 0; });
+}
+
+void KernelCopies::invalidate_in_background(Ino ino) {
+  if (!ino.is_directory()) d_.sizes.note_unknown(ino);
+  d_.kernel.invalidate_attributes(ino);
+  if (!d_.lifecycle.stopping()) d_.lifecycle.spawn([this, ino] { d_.pages.launder({ino}); });
+}
+
+void KernelCopies::journal(InodeState& inode) {
+  if (!inode.kept_pages) inode.kept_pages.put(d_.memory, MemoryFile::Table::kPages, {inode.ino.v});
+}
+
+}  // namespace etcfs::fs
