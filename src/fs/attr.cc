@@ -39,11 +39,11 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
   const auto answer = [&](InodeRef* untaught) {
     return c.run(false, [&](Attempt& a) -> Result<AttrReply> {
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
-      if (inode && (*inode)->gone) return AttrReply{c.attr_of(**inode), Nanos{0}};
+      if (inode && (*inode)->gone) return AttrReply{c.replies.attr_of(**inode), Nanos{0}};
       if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
         // rm(1) calls rmdir only for what it can stat.
         const DirEntry entry{ino, 0, static_cast<std::uint8_t>(FileType::kDirectory)};
-        return AttrReply{c.attr_of(*Damage::substitute(entry, ino)), Nanos{0}};
+        return AttrReply{c.replies.attr_of(*Damage::substitute(entry, ino)), Nanos{0}};
       }
       if (!inode) {
         // A single inode of a family that nobody has touched: names come along (most walks want
@@ -56,7 +56,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
         *untaught = *inode;
         return AttrReply{};
       }
-      return c.getattr_reply(**inode);
+      return c.replies.getattr_reply(**inode);
     });
   };
   for (;;) {
@@ -72,7 +72,7 @@ Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
   Impl& c = *impl_;
   const InodeRef file = ino == kRootIno ? c.cache.root() : c.cache.find_file(ino);
   if (!file) return Reason::kStale;
-  return AttrReply{c.attr_of(*file), Nanos{0}};
+  return AttrReply{c.replies.attr_of(*file), Nanos{0}};
 }
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
@@ -83,7 +83,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   const auto change = [&](InodeState& file) {
     apply(caller, file.rec, set, wall_now());
     done = commit_attributes(c, caller, file);
-    reply = file.gone ? AttrReply{c.attr_of(file), Nanos{0}} : c.reply_of(file);
+    reply = file.gone ? AttrReply{c.replies.attr_of(file), Nanos{0}} : c.replies.reply_of(file);
   };
   const bool open_for_writing = c.opens.has_writers(ino);
   if (set.size && !open_for_writing) ETCFS_CHECK(refuse_running_program(c, ino));

@@ -68,7 +68,7 @@ static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus
     if (plus) {
       const InodeRef inode = c.cache.find_locked(entry.ino);
       if (inode && inode->rec.nlink > 0) {
-        full = c.entry_of(dir, entry, inode);
+        full = c.replies.entry_of(dir, entry, inode);
         item.entry = &full;
       }
     }

@@ -107,7 +107,7 @@ bool Core::read_with_next(const InodeRef& inode) {
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                    bool direct) {
   Impl& c = *impl_;
-  c.taken(handle);
+  c.replies.note_handle_used(handle);
   PendingIo::Scope registered(c.pending, PendingIo::kRead, ino,
                               {.begin = offset, .end = offset + size, .direct = direct});
   auto overlaps = [&] {
@@ -180,7 +180,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
                                       WriteFlags flags, block::Buffer* buffer) {
   Impl& c = *impl_;
   if (data.empty()) return std::size_t{0};
-  c.taken(handle);
+  c.replies.note_handle_used(handle);
   if (!flags.writeback) ETCFS_CHECK(c.opens.take_lock_loss(handle));
   const bool direct = !flags.writeback && c.opens.is_direct(handle);
   const bool append = flags.append && !flags.writeback;
@@ -293,7 +293,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
 
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
   Impl& c = *impl_;
-  c.taken(handle);
+  c.replies.note_handle_used(handle);
   const OpenFile* file = c.opens.file(handle);
   const bool writer = file && writes(file->flags);
   c.opens.remove_lock_owner(handle, lock_owner);
@@ -308,7 +308,7 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
   // One that a dead process had done and not answered comes again; its number may be another's now.
   if (const OpenFile* file = c.opens.file(handle); file && file->ino != ino)
     return Reason::kInvalid;
-  c.taken(handle);
+  c.replies.note_handle_used(handle);
   if (const OpenInfo* info = c.opens.info(ino); info && info->user_handles == 1)
     c.split_appends.end(ino);
   if (flock_owner) c.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);

@@ -149,7 +149,8 @@ MountSummary Filesystem::summary() const {
   const Impl& c = *impl_;
   const auto totals = c.d.space.cached_totals();
   const std::string* acl = meta::find_xattr(c.cache.root()->rec, kAccessAcl);
-  return {totals ? usage_of(c, *totals) : StatFs{}, c.attr_of(*c.cache.root()), acl ? *acl : ""};
+  return {totals ? usage_of(c, *totals) : StatFs{}, c.replies.attr_of(*c.cache.root()),
+          acl ? *acl : ""};
 }
 
 void Filesystem::publish_metrics() {

@@ -88,7 +88,7 @@ Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle,
   const auto what = what_of(mode);
   if (!what) return Reason::kNotSupported;
   if (length == 0) return Reason::kInvalid;
-  c.taken(handle);
+  c.replies.note_handle_used(handle);
   ETCFS_CHECK(c.opens.take_lock_loss(handle));
   ETCFS_CHECK(
       change_range(c, caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));

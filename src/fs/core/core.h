@@ -32,6 +32,7 @@
 #include "fs/kernel/kernel_copies.h"
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
+#include "fs/kernel/reply_builder.h"
 #include "fs/kernel/size_refresher.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -157,24 +158,6 @@ struct Core : cluster::LockClient {
   // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
   Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
 
-  // Answers.
-  Attr attr_of(const InodeState& inode) const;
-  Nanos attr_timeout(const FamilyState& family) const;
-  // For an answer that a notification cannot pass by unnoticed.
-  Nanos droppable_attr_timeout(const FamilyState& family) const;
-  Nanos name_timeout(const FamilyState& family) const;
-  Entry entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode);
-  AttrReply reply_of(InodeState& inode);
-  AttrReply reply_of(InodeState& inode,
-                     Nanos timeout);  // the caller sees to what it needs to be dropped
-  // The kernel does not take the attributes of a GETATTR during which it was told to drop them
-  // (attr_version), so they can be kept also where others want the family.
-  AttrReply getattr_reply(InodeState& inode);
-  // Those of a CREATE it takes always; but it has done so when it uses the handle.
-  void created(Entry& entry, InodeState& inode, Handle handle);
-  void taken(Handle handle);
-  Entry negative(FamilyState& parent, std::string_view name);
-
   // Steps.
   void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
   void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
@@ -279,6 +262,7 @@ struct Core : cluster::LockClient {
   PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
   SizeRefresher sizes{{d.kernel, cache, opens}};
   KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
+  ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
 };
 
 template <class F>

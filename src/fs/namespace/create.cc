@@ -162,8 +162,8 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
   born.step = txn.commit();
   c.effect(caller, ino);
   born.inode = inode;
-  born.entry =
-      name.empty() ? Entry{ino, c.attr_of(*inode)} : c.entry_of(*dir, *dir->find(name), inode);
+  born.entry = name.empty() ? Entry{ino, c.replies.attr_of(*inode)}
+                            : c.replies.entry_of(*dir, *dir->find(name), inode);
   return born;
 }
 
@@ -247,7 +247,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
       }
       if (!opened) opened = {inode->ino, c.open_handle(inode->ino, open_flags, false)};
       c.effect(caller, inode->ino, opened->second.handle);
-      Filesystem::Created out{c.entry_of(*dir, **entry, inode), opened->second};
+      Filesystem::Created out{c.replies.entry_of(*dir, **entry, inode), opened->second};
       out.entry.entry_timeout = Nanos{0};
       opened.reset();
       return out;
@@ -269,7 +269,7 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
     if (!born) return born;
     open = c.open_handle(born->inode->ino, open_flags, false);
     c.effect(caller, born->inode->ino, open.handle);
-    c.created(born->entry, *born->inode, open.handle);
+    c.replies.cache_created(born->entry, *born->inode, open.handle);
     return born;
   }));
   const auto entry = c.finish(made.step, made.entry);

@@ -33,7 +33,7 @@ Result<Entry> Filesystem::lookup_handle(Ino ino) {
   return c.run(false, [&](Attempt& a) -> Result<Entry> {
     ETCFS_TRY(const InodeRef inode, a.inode(ino, LockMode::kShared));
     if (inode->rec.nlink == 0) return Reason::kStale;
-    const AttrReply reply = c.reply_of(*inode);
+    const AttrReply reply = c.replies.reply_of(*inode);
     return Entry{ino, reply.attr, reply.attr_timeout};
   });
 }

@@ -57,7 +57,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     Out o;
     o.step = txn.commit();
     c.effect(caller, ino);
-    o.entry = c.entry_of(*dir, *dir->find(new_name), *inode);
+    o.entry = c.replies.entry_of(*dir, *dir->find(new_name), *inode);
     return o;
   }));
   return c.finish(out.step, out.entry);

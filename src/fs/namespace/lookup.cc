@@ -66,7 +66,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
         case Attempt::Found::kMissing:
           return Reason::kRetry;
         case Attempt::Found::kNo:
-          return c.negative(*dir, name);
+          return c.replies.negative(*dir, name);
         case Attempt::Found::kYes:
           break;
       }
@@ -102,10 +102,10 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       } else {
         ETCFS_TRY(inode, a.named_or_substitute(*entry, parent, LockMode::kShared));
         // The kernel sends UNLINK and RENAME only after a successful LOOKUP.
-        if (inode->gone) return Entry{entry->ino, c.attr_of(*inode)};
+        if (inode->gone) return Entry{entry->ino, c.replies.attr_of(*inode)};
       }
       if (inode && !inode->is_dir()) c.hints.note_lookup(inode->ino);
-      Entry answer = c.entry_of(*dir, *entry, inode);
+      Entry answer = c.replies.entry_of(*dir, *entry, inode);
       if (!inode && seen) {
         answer.attr.mode = seen->second.mode;
         answer.attr.uid = seen->second.uid;

@@ -1,0 +1,53 @@
+// ReplyBuilder: builds the attributes and entries of replies, chooses their cache timeouts, and
+// records what the kernel may cache, so that ReplyInvalidator can revoke it. No member blocks.
+#pragma once
+
+#include <string_view>
+
+#include "cluster/lock_service.h"
+#include "cluster/membership.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/file/file_io.h"
+#include "fs/open/open_file_table.h"
+
+namespace etcfs::fs {
+
+// The kernel starts a timeout when it processes the reply. Timeouts leave this much room for that.
+inline constexpr Nanos kReplySlack = 100ms;
+
+class ReplyBuilder {
+ public:
+  struct Deps {
+    const cluster::Membership& membership;
+    cluster::LockService& locks;
+    FileIo& io;
+    MetadataCache& cache;
+    OpenFileTable& opens;
+    Nanos max_name_timeout;
+  };
+  explicit ReplyBuilder(const Deps& deps) : d_(deps) {}
+
+  Attr attr_of(const InodeState& inode) const;
+  AttrReply reply_of(InodeState& inode);
+  // The kernel discards a GETATTR reply that an invalidation overtakes. Such a reply can therefore
+  // be cached even if other nodes use the family.
+  AttrReply getattr_reply(InodeState& inode);
+  // Without an inode, the reply has only the number and the type.
+  Entry entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode);
+  Entry negative(FamilyState& parent, std::string_view name);
+  // Lets the kernel cache the attributes of a new file, even under contention. A lock release then
+  // waits for note_handle_used(), which proves that the kernel has processed the reply.
+  void cache_created(Entry& entry, InodeState& inode, Handle handle);
+  void note_handle_used(Handle handle);
+
+ private:
+  AttrReply reply_of(InodeState& inode, Nanos timeout);
+  Nanos attr_timeout(const FamilyState& fam) const;
+  // For a reply that no invalidation can overtake unnoticed.
+  Nanos revocable_timeout(const FamilyState& fam) const;
+  Nanos name_timeout(const FamilyState& fam) const;
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
