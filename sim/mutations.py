@@ -33,9 +33,10 @@ MUTATIONS = [
      "Trigger::kUnmount) return needed_ > record.confirmed;", "Trigger::kUnmount) return false;"),
     ("a map that contradicts its summary is used", "src/block/space/arena_ownership.cc",
      "published_blocks() != summary_used)", "published_blocks() > summary_used)"),
-    ("names are not invalidated", "src/fs/core/release.cc",
-     "  if (fam.names_until + kLatelyFound <= start) return;\n",
-     "  fam.names_until = {};\n  return;\n"),
+    ("names are not invalidated", "src/fs/kernel/reply_invalidator.cc",
+     "  if (fam.names_until + kRecentlyResolved <= start) return;\n",
+     "  fam.names_until = {};\n"
+     "  return;\n"),
     ("pages are not invalidated", "src/fs/core/release.cc",
      "    drop_file_pages(files);\n"
      "    flush_files(files);\n"

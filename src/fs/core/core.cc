@@ -71,9 +71,7 @@ void Filesystem::answered(std::uint64_t request) {
   RequestContext* context = RequestContext::current();
   if (!context) return;
   c.opens.reply_sent(*context);
-  if (const auto since = context->first_timeout(); since && rt::now() - *since > kReplySlack)
-    c.take_back(*since, context->cached_attributes());
-  context->clear_timeouts();
+  c.invalidator.reply_sent(*context);
 }
 
 Result<void> Core::finish(StepNo step) {

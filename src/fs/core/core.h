@@ -33,6 +33,7 @@
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
 #include "fs/kernel/reply_builder.h"
+#include "fs/kernel/reply_invalidator.h"
 #include "fs/kernel/size_refresher.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -186,7 +187,6 @@ struct Core : cluster::LockClient {
   Result<void> load_root();
   // Waits until this node holds the root's lock (false) or has no lease (true).
   bool root_unreachable();
-  void take_back(Time since, std::span<const Ino> inodes);
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -218,14 +218,9 @@ struct Core : cluster::LockClient {
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
   void drop_inherited_pages(const std::vector<Ino>& files);  // blocks
-
-  // release.cc
-  void expire_names(FamilyState& fam);
-  void wait_until_taken(FamilyState& fam);  // CREATEs, or too long ago; blocks
   void hold_back(const InodeState& inode);  // an answer, while it is being given up; blocks
   void drain_reads(FamilyState& fam);       // blocks
-  void drop_names_copies(FamilyState& fam);
-  struct Leaving {  // files of a family under release
+  struct Leaving {                          // files of a family under release
     std::vector<InodeRef> going, to_shared;
     bool pinned() const;
   };
@@ -263,6 +258,7 @@ struct Core : cluster::LockClient {
   SizeRefresher sizes{{d.kernel, cache, opens}};
   KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
   ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
+  ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
 };
 
 template <class F>

@@ -15,15 +15,11 @@
 
 namespace etcfs::fs {
 namespace {
-// expire_entry can be overtaken by the answer to a revalidating LOOKUP given this shortly before.
-constexpr Nanos kOvertaken = std::chrono::milliseconds(50);
-constexpr Nanos kRunOutMargin = std::chrono::milliseconds(20);
 // Time for a reader to wake up and copy the pages of a READ before they are invalidated.
 constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
 constexpr Nanos kReadersTurn = std::chrono::milliseconds(100);
 // Invalidation passes during which READ and WRITE are still served.
 constexpr unsigned kOpenPasses = 2;
-constexpr Nanos kLatelyFound = std::chrono::seconds(1);
 constexpr Nanos kBusyFor = std::chrono::seconds(1);
 constexpr std::size_t kMostAlong = 16;                 // dirty files
 constexpr std::size_t kMostInUse = 8, kMostKept = 16;  // ranges
@@ -43,56 +39,6 @@ FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
 }
 
 }  // namespace
-
-// When this returns no name of the directory is answered from the kernel's cache. Those that ran
-// out by themselves a thread in a rename may have found just before: nothing proves that it has
-// not.
-void Core::expire_names(FamilyState& fam) {
-  const Time start = rt::now();
-  if (fam.names_until + kLatelyFound <= start) return;
-  const Ino directory(fam.family, 0);
-  struct Held {
-    std::string name;
-    Ino ino;
-    Time until;
-  };
-  std::vector<std::string> names;
-  std::vector<Held> held;
-  for (auto& [name, entry] : fam.entries) {
-    if (entry.kernel_until > start) {
-      names.push_back(name);
-      held.push_back({name, entry.ino, entry.kernel_until});
-    } else if (entry.kernel_until + kLatelyFound > start) {
-      found_names.left({directory, name}, entry.ino, start);
-      entry.kernel_until = {};
-    }
-  }
-  for (const auto& [name, until] : fam.negatives)
-    if (until > start) names.push_back(name);
-  const Time last = std::exchange(fam.names_until, Time{});
-  if (last <= start) return;
-  if (names.empty()) names.emplace_back("\1etcfs-barrier");
-  // Answered lately: the answer may not have been taken yet.
-  rt::sleep_until(std::min(fam.names_given + kOvertaken, last + kRunOutMargin));
-  const bool expired = d.kernel.expire_names(directory, std::move(names), last + kRunOutMargin);
-  if (!expired) rt::sleep_until(last + kRunOutMargin);
-  fam.negatives.clear();
-  for (const Held& h : held) {
-    // A rename may have taken the name's time along to another name meanwhile.
-    if (DirEntry* entry = fam.find(h.name); entry && entry->kernel_until == h.until)
-      entry->kernel_until = {};
-    // Whoever holds the directory's lock may have found them before.
-    if (!expired) found_names.left({directory, h.name}, h.ino, rt::now());
-  }
-}
-
-void Core::wait_until_taken(FamilyState& fam) {
-  std::erase_if(fam.untaken, [t = rt::now()](const auto& u) { return u.second + kOvertaken <= t; });
-  Time last{};
-  for (const auto& [handle, when] : fam.untaken) last = std::max(last, when);
-  fam.all_taken.wait_until(last + kOvertaken, [&] { return fam.untaken.empty(); });
-  fam.untaken.clear();
-}
 
 Core::Leaving Core::leaving(const FamilyState& fam, const FileModes& keep) const {
   Leaving out;
@@ -201,12 +147,6 @@ void Core::drain_reads(FamilyState& fam) {
   fam.admits_reads_until = {};
 }
 
-void Core::drop_names_copies(FamilyState& fam) {
-  expire_names(fam);
-  d.kernel.invalidate(Ino(fam.family, 0), 0, 0);
-  if (fam.dir) fam.dir->kernel_attrs = false;
-}
-
 void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
   for (fam.passes = 0;; fam.passes++) {
     const Leaving files = leaving(fam, keep);
@@ -307,17 +247,15 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   });
   const bool files_lost = !lost.none();
   if (options.generation != 0) drop_inherited(f, files_lost);
-  // Attributes that were answered lately may not have been taken yet: then there would be nothing
-  // to drop, and they would be planted afterwards.
-  if (fam->attrs_given + kOvertaken > rt::now()) rt::sleep_until(fam->attrs_given + kOvertaken);
+  this->invalidator.wait_for_attributes(*fam);
   // Names given with a timeout before `closing` run out here; since then none was given.
   const Time dropped = rt::now();
-  if (names_go) drop_names_copies(*fam);
-  if (files_lost) wait_until_taken(*fam);
+  if (names_go) this->invalidator.invalidate_directory(*fam);
+  if (files_lost) this->invalidator.wait_for_creates(*fam);
   if (files_lost) drain_reads(*fam);
   do {
     // A rename may have moved entries here that the kernel still answers.
-    while (names_go && fam->names_until > rt::now()) expire_names(*fam);
+    while (names_go && fam->names_until > rt::now()) this->invalidator.expire_names(*fam);
     if (files_lost) pass_over_files(*fam, keep.files);
   } while (names_go && fam->names_until > rt::now());
   // From the end of the pass to here nothing blocks.

@@ -14,40 +14,6 @@
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
-namespace {
-constexpr Nanos kTaken = std::chrono::milliseconds(50);  // by then the kernel has taken an answer
-}  // namespace
-
-// This process was stopped between the look at the clock and the answer: the kernel counts from the
-// answer, and would keep what it was told for as much too long, maybe past the deadline.
-void Core::take_back(Time since, std::span<const Ino> inodes) {
-  if (this->lifecycle.stopping()) return;
-  const Nanos by = rt::now() - since;
-  for (const auto& [f, fam] : this->cache.families()) {
-    if (fam->names_given < since) continue;
-    std::vector<std::string> names;
-    for (auto& [name, entry] : fam->entries)
-      if (entry.kernel_until > since) {
-        entry.kernel_until += by;
-        names.push_back(name);
-      }
-    for (auto& [name, until] : fam->negatives)
-      if (until > since) {
-        until += by;
-        names.push_back(name);
-      }
-    fam->names_until += by;
-    this->lifecycle.spawn(
-        [this, directory = Ino(f, 0), names = std::move(names), until = fam->names_until] {
-          d.kernel.expire_names(directory, names, until);
-        });
-  }
-  this->lifecycle.spawn([this, attributes = std::vector(inodes.begin(), inodes.end())] {
-    for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
-    rt::sleep_for(kTaken);
-    for (Ino ino : attributes) d.kernel.invalidate_attributes(ino);
-  });
-}
 
 void Filesystem::abandon() {
   Impl& c = *impl_;
