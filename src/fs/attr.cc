@@ -29,7 +29,7 @@ StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
   if (inode.gone) return {};
   Transaction txn(c.store);
   c.put_inode(txn, inode);
-  c.effect(caller, inode.ino);
+  c.reply_cache.record(caller, inode.ino);
   return txn.commit();
 }
 

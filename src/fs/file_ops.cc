@@ -70,7 +70,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
         return OpenReply{};
       }
       const OpenReply opened = c.open_handle(ino, open_flags, false);
-      c.effect(caller, ino, opened.handle);
+      c.reply_cache.record(caller, ino, opened.handle);
       return opened;
     }));
     if (!target) return reply;
@@ -78,7 +78,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
     if (const auto r = c.io.truncate(target, 0); !r) return c.lease.failure(r.error());
     take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
     c.io.keep(*target);
-    c.effect(caller, ino);  // whoever is asked again does not cut once more
+    c.reply_cache.record(caller, ino);  // whoever is asked again does not cut once more
     cut = true;
   }
 }
@@ -263,7 +263,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!at && flags.writeback) return c.refused.lose(target, offset, data, at.error());
   if (!at && !direct) c.refused.invalidate(ino, offset, data.size());
   if (!at) return c.lease.failure(at.error());
-  c.effect(caller, ino, handle, data.size());
+  c.reply_cache.record(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
   take_privileges(c, caller, *target, flags.kill_suidgid);
   if (direct) {

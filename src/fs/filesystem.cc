@@ -199,4 +199,16 @@ void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
 
 void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
 
+const Effect* Filesystem::effect_of(std::uint64_t request) const {
+  return impl_->reply_cache.find(request);
+}
+
+std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
+
+void Filesystem::disown(const std::vector<Effect>& effects) { impl_->reply_cache.disown(effects); }
+
+void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_replayed(request); }
+
+void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
+
 }  // namespace etcfs::fs

@@ -35,7 +35,7 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
   if (const auto r = c.io.allocate(target, asked); !r) return c.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
   take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
-  c.effect(caller, ino);
+  c.reply_cache.record(caller, ino);
   return c.lease.wait();
 }
 
@@ -138,7 +138,7 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
   }
   if (is_synchronous(c, asked.to_handle))
     if (!fsync(asked.to, asked.to_handle, false)) return Reason::kIo;
-  c.effect(caller, asked.to, asked.to_handle, done);
+  c.reply_cache.record(caller, asked.to, asked.to_handle, done);
   return done;
 }
 

@@ -67,7 +67,7 @@ void Core::put_inode(Transaction& txn, InodeState& inode) {
 
 void Filesystem::answered(std::uint64_t request) {
   Impl& c = *impl_;
-  if (!c.effects.empty()) c.effects.erase(request);
+  c.reply_cache.reply_sent(request);
   RequestContext* context = RequestContext::current();
   if (!context) return;
   c.opens.reply_sent(*context);

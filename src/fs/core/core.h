@@ -40,6 +40,7 @@
 #include "fs/lifecycle/request_context.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/request/reply_cache.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
@@ -121,14 +122,6 @@ struct Core : cluster::LockClient {
   Advisory advisory{*this};
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
-  // For a successor of this process, and from its predecessor (inherited.cc).
-  struct Done {
-    Effect effect;
-    Kept kept;
-    bool asked = false;  // the kernel has, and gets the answer
-  };
-  std::unordered_map<std::uint64_t, Done> effects;  // of requests that are not answered yet
-  std::vector<Effect> inherited_effects;            // until the kernel asks again
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
   std::uint64_t operations = 0;
@@ -210,10 +203,6 @@ struct Core : cluster::LockClient {
   InodeRef make_inode(FamilyState& fam, Ino ino, meta::Inode rec);
   void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
                        const FamilyContents& contents);
-
-  // inherited.cc
-  // In the same moment as the change: what the request asked for is done.
-  void effect(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
@@ -259,6 +248,7 @@ struct Core : cluster::LockClient {
   KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
   ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
   ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
+  ReplyCache reply_cache{{d.memory, lifecycle}};
 };
 
 template <class F>

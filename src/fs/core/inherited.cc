@@ -11,66 +11,21 @@ namespace etcfs::fs {
 namespace {
 using Table = MemoryFile::Table;
 constexpr std::size_t kFilesAtOnce = 64;
-constexpr Nanos kAskedAgain = 60s;  // the kernel has asked for all that it will by then
 // Files of a family whose attributes are dropped one by one.
 constexpr std::int64_t kMostDropped = 4096;
 
-void note(Core& c, const Effect& effect) {
-  Core::Done& done = c.effects[effect.request];
-  done.effect = effect;
-  done.kept.put(c.d.memory, Table::kEffects, record_of(effect));
-}
 }  // namespace
-
-void Core::effect(const Caller& caller, Ino ino, Handle handle, std::uint64_t value) {
-  if (!d.memory || caller.request == 0) return;
-  note(*this, {caller.request, ino, handle, value});
-}
-
-const Effect* Filesystem::effect_of(std::uint64_t request) const {
-  const auto found = impl_->effects.find(request);
-  return found == impl_->effects.end() ? nullptr : &found->second.effect;
-}
-
-void Filesystem::asked_again(std::uint64_t request) { impl_->effects.at(request).asked = true; }
 
 OpenReply Filesystem::open_reply(Handle handle) const {
   return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
 }
 
-std::vector<Effect> Filesystem::unanswered() const {
-  std::vector<Effect> out;
-  for (const auto& [request, done] : impl_->effects) out.push_back(done.effect);
-  std::sort(out.begin(), out.end(),
-            [](const Effect& a, const Effect& b) { return a.request < b.request; });
-  return out;
-}
-
 void Filesystem::drop_noted_pages() { impl_->drop_inherited_pages(impl_->copies.inherited()); }
-
-void Filesystem::disown(const std::vector<Effect>& effects) {
-  for (const Effect& e : effects) note(*impl_, {.request = e.request});
-  impl_->inherited_effects.insert(impl_->inherited_effects.end(), effects.begin(), effects.end());
-}
-
-// One that had been answered in the last moment does not come again.
-void Filesystem::kernel_asks_again() {
-  Impl& c = *impl_;
-  if (c.inherited_effects.empty()) return;
-  c.lifecycle.spawn([&c, some = std::exchange(c.inherited_effects, {})] {
-    if (!c.lifecycle.sleep_for(kAskedAgain)) return;
-    for (const Effect& e : some)
-      if (const auto done = c.effects.find(e.request);
-          done != c.effects.end() && !done->second.asked)
-        c.effects.erase(done);
-  });
-}
 
 void Filesystem::inherit(const Legacy& legacy) {
   Impl& c = *impl_;
   for (Ino ino : legacy.pages) note_pages(ino);
-  for (const Effect& e : legacy.effects) note(c, e);
-  c.inherited_effects = legacy.effects;
+  c.reply_cache.inherit(legacy.effects);
   inherit(legacy.open);
   inherit_lost(legacy.lost);
   c.open_refs.publish_all();

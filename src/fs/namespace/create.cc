@@ -160,7 +160,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
   c.put_inode(txn, pdir);
   Born born;
   born.step = txn.commit();
-  c.effect(caller, ino);
+  c.reply_cache.record(caller, ino);
   born.inode = inode;
   born.entry = name.empty() ? Entry{ino, c.replies.attr_of(*inode)}
                             : c.replies.entry_of(*dir, *dir->find(name), inode);
@@ -246,7 +246,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
         return Filesystem::Created{};
       }
       if (!opened) opened = {inode->ino, c.open_handle(inode->ino, open_flags, false)};
-      c.effect(caller, inode->ino, opened->second.handle);
+      c.reply_cache.record(caller, inode->ino, opened->second.handle);
       Filesystem::Created out{c.replies.entry_of(*dir, **entry, inode), opened->second};
       out.entry.entry_timeout = Nanos{0};
       opened.reset();
@@ -268,7 +268,7 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
     auto born = give_birth(c, a, caller, parent, name, {.mode = (mode & 07777) | S_IFREG});
     if (!born) return born;
     open = c.open_handle(born->inode->ino, open_flags, false);
-    c.effect(caller, born->inode->ino, open.handle);
+    c.reply_cache.record(caller, born->inode->ino, open.handle);
     c.replies.cache_created(born->entry, *born->inode, open.handle);
     return born;
   }));

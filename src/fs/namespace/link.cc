@@ -56,7 +56,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     c.put_inode(txn, *dir->dir);
     Out o;
     o.step = txn.commit();
-    c.effect(caller, ino);
+    c.reply_cache.record(caller, ino);
     o.entry = c.replies.entry_of(*dir, *dir->find(new_name), *inode);
     return o;
   }));

@@ -218,7 +218,7 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
     auto renamed = Rename(c, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
                           {.parent = new_parent, .name = new_name}, mode, barrier)
                        .run();
-    if (renamed) c.effect(caller, new_parent);  // nothing has blocked since the step
+    if (renamed) c.reply_cache.record(caller, new_parent);  // nothing has blocked since the step
     return renamed;
   };
   for (;;) {

@@ -46,7 +46,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     c.drop_entry_target(inode, when, txn);
     c.touch_dir(*dir->dir, when);
     c.put_inode(txn, *dir->dir);
-    c.effect(caller, parent);
+    c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
   return c.finish(done);
@@ -96,7 +96,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     dir->dir->rec.nlink--;
     c.touch_dir(*dir->dir, when);
     c.put_inode(txn, *dir->dir);
-    c.effect(caller, parent);
+    c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
   return c.finish(done);
