@@ -90,7 +90,7 @@ Result<void> Filesystem::start() {
     c.pending.notify();
     c.lease.wake();
   });
-  ETCFS_CHECK(c.load_families());
+  ETCFS_CHECK(c.family_numbers.refill());
   ETCFS_CHECK(c.load_root());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.

@@ -125,7 +125,7 @@ bool Attempt::complete(FamilyState& family) {
 }
 
 std::optional<Family> Attempt::new_family() {
-  if (core_.family_next < core_.family_end) return Family(core_.family_next++);
+  if (const auto family = core_.family_numbers.take()) return family;
   families_ = true;
   return std::nullopt;
 }
@@ -160,7 +160,7 @@ Result<void> Attempt::satisfy() {
   if (complete_ || entry_)
     load = core_.d.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());
   if (commit_.v) ETCFS_CHECK(core_.d.stream.wait_committed(commit_));
-  if (families_) ETCFS_CHECK(core_.load_families());
+  if (families_) ETCFS_CHECK(core_.family_numbers.refill());
   if (entry_) ETCFS_CHECK(core_.load_entry(entry_->first, entry_->second));
   if (inode_) ETCFS_CHECK(core_.load_inode(*inode_));
   if (complete_) ETCFS_CHECK(core_.load_complete(*complete_));

@@ -38,6 +38,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/load/family_allocator.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/reply_cache.h"
@@ -126,10 +127,6 @@ struct Core : cluster::LockClient {
   Time inherited_names_until{}, inherited_until{};
   std::uint64_t operations = 0;
 
-  // family numbers reserved from the counter
-  std::uint64_t family_next = 0, family_end = 0;
-  rt::Mutex family_mutex;
-
   std::set<Family> loading;  // by load_complete()
   rt::Condition loaded;
 
@@ -196,7 +193,6 @@ struct Core : cluster::LockClient {
   Result<void> recall_names(Family f);
   void keep_names(FamilyState& fam);  // into given_up_names
   struct Loading;                     // one load of a whole family at a time
-  Result<void> load_families();
   // Of a stored record; what memory knows already stays.
   void take_inode(FamilyState& fam, const meta::KeyValue& kv);
   void take_entry(FamilyState& fam, const meta::KeyValue& kv);
@@ -249,6 +245,7 @@ struct Core : cluster::LockClient {
   ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
   ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
   ReplyCache reply_cache{{d.memory, lifecycle}};
+  FamilyAllocator family_numbers{{d.kv, d.keys, d.guard, d.stream, reader, damage}};
 };
 
 template <class F>

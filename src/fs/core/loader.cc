@@ -269,38 +269,4 @@ Result<void> Core::recall_names(Family f) {
   return {};
 }
 
-// Raises the counter by a block. An unknown outcome loses at most a block of numbers: never reuse
-// them.
-Result<void> Core::load_families() {
-  family_mutex.lock();
-  struct Unlock {
-    rt::Mutex& m;
-    ~Unlock() { m.unlock(); }
-  } unlock{family_mutex};
-  while (family_next >= family_end) {
-    if (d.stream.fenced()) return Reason::kFenced;
-    const auto counter =
-        read_family_counter([this](auto& op) { return this->reader.range(op); }, d.keys);
-    if (!counter && counter.error() == Reason::kCorrupt)
-      damage.report(d.keys.family_counter(), "missing or invalid counter", kRootIno);
-    if (!counter) return counter.error();
-    const Family next = counter->next;
-    meta::Txn txn;
-    txn.compares.push_back(d.guard.compare());
-    txn.compares.push_back({.target = meta::Compare::Target::kModRevision,
-                            .key = d.keys.family_counter(),
-                            .number = counter->modified.v});
-    txn.success.push_back(meta::PutOp{d.keys.family_counter(),
-                                      meta::encode_family_counter(Family(next.v + kFamilyBlock))});
-    auto outcome = d.kv.txn(txn, rt::now() + std::chrono::seconds(10));
-    if (outcome.done() && outcome.reply.succeeded) {
-      family_next = next.v;
-      family_end = next.v + kFamilyBlock;
-    } else if (!outcome.done()) {
-      rt::sleep_for(std::chrono::milliseconds(50));
-    }
-  }
-  return {};
-}
-
 }  // namespace etcfs::fs
