@@ -57,7 +57,7 @@ MUTATIONS = [
     ("taken over a current holder", "src/cluster/locks/handoff_policy.cc",
      "  if (!blocking.empty())\n",
      "  if (false)\n"),
-    ("names recalled without a count", "src/fs/core/loader.cc",
+    ("names recalled without a count", "src/fs/load/metadata_loader.cc",
      "  if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};\n",
      ""),
     ("hold not written", "src/fs/open/open_references.cc",

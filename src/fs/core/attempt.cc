@@ -161,9 +161,9 @@ Result<void> Attempt::satisfy() {
     load = core_.d.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());
   if (commit_.v) ETCFS_CHECK(core_.d.stream.wait_committed(commit_));
   if (families_) ETCFS_CHECK(core_.family_numbers.refill());
-  if (entry_) ETCFS_CHECK(core_.load_entry(entry_->first, entry_->second));
-  if (inode_) ETCFS_CHECK(core_.load_inode(*inode_));
-  if (complete_) ETCFS_CHECK(core_.load_complete(*complete_));
+  if (entry_) ETCFS_CHECK(core_.loader.load_entry(entry_->first, entry_->second));
+  if (inode_) ETCFS_CHECK(core_.loader.load_inode(*inode_));
+  if (complete_) ETCFS_CHECK(core_.loader.load_complete(*complete_));
   if (flush_ && !flush_->gone) {
     Pin pin(core_.cache, flush_);
     ETCFS_CHECK(core_.io.flush(flush_));

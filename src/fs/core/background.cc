@@ -185,7 +185,7 @@ void Core::budget_loop() {
     const Time lately =
         rt::now() - kInUse;  // else one larger than the budget could never be listed
     for (auto& [f, fam] : this->cache.families())
-      if (fam->pins == 0 && !fam->closing && fam->last_used < lately && !loading.contains(f))
+      if (fam->pins == 0 && !fam->closing && fam->last_used < lately && !this->loader.is_loading(f))
         idle.emplace_back(fam->last_used, fam.get());
     std::sort(idle.begin(), idle.end());
     std::size_t excess = this->cache.inode_count() - options.cached_inodes * 9 / 10;

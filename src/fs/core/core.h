@@ -39,6 +39,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/load/family_allocator.h"
+#include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/reply_cache.h"
@@ -111,14 +112,6 @@ struct Core : cluster::LockClient {
   block::GuardedDevice device;
   FileIo io;
   rt::Condition released;  // some family was given up, or weakened
-  // The names of large directories that were known whole when they were given up, and a revision
-  // before which they were as they stand here but for what has been put since.
-  struct KnownNames {
-    FamilyState::Entries entries;
-    Revision at;
-  };
-  std::map<Family, KnownNames> given_up_names;
-  std::size_t given_up_count = 0;  // of names in them
   FoundNames found_names;
   Advisory advisory{*this};
   KernelReferences references;
@@ -126,9 +119,6 @@ struct Core : cluster::LockClient {
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
   std::uint64_t operations = 0;
-
-  std::set<Family> loading;  // by load_complete()
-  rt::Condition loaded;
 
   // background work
   std::vector<Ino> reap_queue;
@@ -181,24 +171,13 @@ struct Core : cluster::LockClient {
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
                         const LockModes& asked, bool spread) override;
-  void on_granted(Family f, const LockModes& before, const LockModes& now,
-                  cluster::GrantData data) override;
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override;
   void on_released(Family f, const LockModes& keep) override;
+  void on_granted(Family f, const LockModes& before, const LockModes& now,
+                  cluster::GrantData data) override {
+    loader.on_granted(f, before, now, std::move(data));
+  }
   Result<void> settle_late_writes() override { return d.device.flush(); }
-  Result<void> load_entry(Ino directory, const std::string& name);
-  Result<void> load_inode(Ino ino);
-  Result<void> load_names(Family f);
-  Result<void> load_complete(Family f);  // also the inodes that are held
-  Result<void> recall_names(Family f);
-  void keep_names(FamilyState& fam);  // into given_up_names
-  struct Loading;                     // one load of a whole family at a time
-  // Of a stored record; what memory knows already stays.
-  void take_inode(FamilyState& fam, const meta::KeyValue& kv);
-  void take_entry(FamilyState& fam, const meta::KeyValue& kv);
-  InodeRef make_inode(FamilyState& fam, Ino ino, meta::Inode rec);
-  void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                       const FamilyContents& contents);
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
@@ -246,6 +225,9 @@ struct Core : cluster::LockClient {
   ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
   ReplyCache reply_cache{{d.memory, lifecycle}};
   FamilyAllocator family_numbers{{d.kv, d.keys, d.guard, d.stream, reader, damage}};
+  MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
+                         copies, options.load_page, options.single_loads,
+                         options.least_known_names}};
 };
 
 template <class F>

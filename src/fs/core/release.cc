@@ -312,7 +312,7 @@ void Core::on_released(Family f, const LockModes& keep) {
           birth && birth != fam)
         birth->birth_next = birth->birth_safe = 0;
     }
-    keep_names(*fam);
+    this->loader.retain_entries(*fam);
     this->cache.drop_names(*fam);
   }
   if (!fam->closed.none() || keep.files.none()) {

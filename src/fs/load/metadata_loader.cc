@@ -1,0 +1,270 @@
+#include "fs/load/metadata_loader.h"
+
+#include <algorithm>
+#include <memory>
+#include <utility>
+
+#include "meta/paged_range.h"
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+namespace {
+
+// In a larger directory, the search for changes costs etcd more than a few single lookups.
+constexpr std::size_t kMaxRetained = 20'000, kMaxRetainedTotal = 100'000;
+constexpr std::int64_t kMaxChangedEntries = 4096;
+constexpr std::uint32_t kNeighbours = 512;  // inodes that are loaded together
+
+}  // namespace
+
+// Allows one load of a whole family at a time.
+class MetadataLoader::BulkLoad {
+ public:
+  BulkLoad(MetadataLoader& loader, Family family) : loader_(loader), family_(family) {
+    const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
+    loader.loaded_.wait([&] { return !loader.is_loading(family); });
+    loader.loading_.insert(family);
+  }
+  ~BulkLoad() {
+    loader_.loading_.erase(family_);
+    loader_.loaded_.notify_all();
+  }
+  BulkLoad(const BulkLoad&) = delete;
+
+ private:
+  MetadataLoader& loader_;
+  const Family family_;
+};
+
+void MetadataLoader::on_granted(Family f, const LockModes& before, const LockModes& now,
+                                cluster::GrantData data) {
+  const FamilyContents contents = FamilyContents::from(std::move(data));
+  FamilyState& fam = d_.cache.family(f);
+  fam.closing = false;
+  fam.closed = {};
+  fam.last_used = rt::now();
+  decode_contents(fam, before, now, contents);
+  if (before.names == LockMode::kNone && now.names != LockMode::kNone) {
+    fam.names_loaded = true;
+    fam.read_at = contents.at;
+    fam.names_generation = next_generation();
+    d_.hints.note_granted(f);
+    d_.removed.note_locked(Ino(f, 0), fam.dir || d_.damage.affects(Ino(f, 0)));
+    fam.entries_complete = !contents.entries_more;
+  }
+  // For new and upgraded locks, other nodes may have stored open references or advisory locks.
+  const FileModes fresh =
+      FileModes::combine(before.files, now.files, [](LockMode had, LockMode has) {
+        return has != had && (had == LockMode::kNone || has == LockMode::kExclusive)
+                   ? LockMode::kShared
+                   : LockMode::kNone;
+      });
+  if (fresh.none()) return;
+  fam.files_generation = next_generation();
+  const bool had_all = before.files.none() || fam.files_complete;
+  fam.files_complete = had_all && !contents.inodes_more;
+  const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
+  std::erase_if(fam.plocks, is_fresh);
+  for (const auto& kv : contents.plocks)
+    if (auto ino = d_.keys.parse_plock(kv.key); ino && is_fresh(*ino)) fam.plocks.insert(*ino);
+  d_.open_refs.load(fam, fresh, contents.holds);
+}
+
+Result<void> MetadataLoader::load_entry(Ino directory, const std::string& name) {
+  FamilyState* fam = d_.cache.find_family(directory.family());
+  if (!fam || !fam->names_loaded) return {};
+  if (++fam->single_loads > d_.max_single_loads || retained_.contains(directory.family()))
+    return load_names(directory.family());
+  const auto generation = fam->names_generation;
+  ETCFS_TRY(auto reply, d_.reader.range({.key = d_.keys.dirent(directory, name)}));
+  fam = d_.cache.find_family(directory.family());
+  if (!fam || fam->names_generation != generation || fam->find(name) || fam->entries_complete)
+    return {};
+  if (!reply.kvs.empty()) take_entry(*fam, reply.kvs[0]);
+  if (!fam->find(name)) fam->absent.insert(name);
+  return {};
+}
+
+Result<void> MetadataLoader::load_inode(Ino ino) {
+  // Without the lock, another node could create or delete the inode during the read.
+  FamilyState* fam = d_.cache.find_family(ino.family());
+  if (!fam || d_.cache.file_lock(ino) == LockMode::kNone) return {};
+  const auto generation = fam->files_generation;
+  meta::RangeOp op{.key = d_.keys.inode(ino)};
+  if (++fam->single_file_loads > d_.max_single_loads) {
+    const std::uint32_t first = ino.index() - ino.index() % kNeighbours,
+                        last = first + kNeighbours - 1;
+    op = {.key = d_.keys.inode(Ino(ino.family(), std::max(first, 1u))),
+          .end = d_.keys.inode(Ino(ino.family(), last)) + '\0'};
+  }
+  ETCFS_TRY(auto reply, d_.reader.range(op));
+  fam = d_.cache.find_family(ino.family());
+  if (!fam || fam->files_generation != generation) return {};
+  const std::string key = d_.keys.inode(ino);
+  bool there = false;
+  for (const auto& kv : reply.kvs) {
+    take_inode(*fam, kv);
+    if (kv.key == key) there = !d_.damage.affects(ino);
+  }
+  if (!there && !fam->files.contains(ino.index())) fam->deleted.try_emplace(ino.index(), StepNo{});
+  return {};
+}
+
+Result<void> MetadataLoader::load_complete(Family f) {
+  ETCFS_CHECK(load_names(f));
+  const BulkLoad exclusive(*this, f);
+  FamilyState* fam = d_.cache.find_family(f);
+  // An interrupted load of the names is repeated first: the directory grows while inodes are read.
+  if (!fam || !fam->entries_complete) return {};
+  if (d_.locks.usable(f).files.none() || fam->files_complete) return {};
+  ETCFS_TRY(bool valid, scan(f, &FamilyState::files_generation, d_.keys.family_inodes(f),
+                             [&](FamilyState& fam, const meta::KeyValue& kv) {
+                               auto ino = d_.keys.parse_inode(kv.key);
+                               if (ino && ino->is_directory()) return;
+                               take_inode(fam, kv);
+                             }));
+  if (!valid) return {};
+  fam = d_.cache.find_family(f);
+  fam->files_complete = true;
+  d_.cache.sweep_deleted(*fam);
+  return {};
+}
+
+void MetadataLoader::retain_entries(FamilyState& fam) {
+  if (!fam.entries_complete || fam.read_at.v == 0 || fam.entries.size() < d_.min_retained_entries ||
+      fam.entries.size() > kMaxRetained)
+    return;
+  for (auto& [name, entry] : fam.entries) entry.kernel_until = {};
+  auto& known = retained_[fam.family];
+  retained_count_ += fam.entries.size() - known.entries.size();
+  known = {std::move(fam.entries), fam.read_at};
+  while (retained_count_ > kMaxRetainedTotal) {
+    auto other = retained_.begin();
+    if (other->first == fam.family) ++other;
+    retained_count_ -= other->second.entries.size();
+    retained_.erase(other);
+  }
+}
+
+void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
+  auto inode = std::make_shared<InodeState>();
+  inode->ino = ino;
+  inode->size = rec.size;
+  inode->stored = InodeSummary::of(rec);
+  inode->extents_loaded = !rec.external_extents;
+  d_.space.note_unwritten(rec.extents);
+  inode->rec = std::move(rec);
+  inode->kernel_tail = d_.copies.is_inherited(ino);
+  if (ino.is_directory() && inode->rec.birth_family == fam.family)
+    fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
+  d_.cache.insert(fam, inode);
+}
+
+void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
+  auto key = d_.keys.parse_inode(kv.key);
+  if (!key) return d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
+  const Ino ino = *key;
+  if (ino.is_directory()) {
+    if (fam.dir) return;
+  } else if (fam.files_complete || fam.files.contains(ino.index()) ||
+             fam.deleted.contains(ino.index()) ||
+             d_.locks.usable(fam.family).files.at(ino.index()) == LockMode::kNone) {
+    return;
+  }
+  if (auto rec = d_.damage.decode_inode(ino, kv.value)) cache_inode(fam, ino, std::move(*rec));
+}
+
+void MetadataLoader::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
+  if (fam.entries_complete) return;  // a complete directory has no tombstones
+  auto key = d_.keys.parse_dirent(kv.key);
+  if (!key) return d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
+  if (!fam.find(key->name) && !fam.absent.contains(key->name))
+    fam.insert(key->name, d_.damage.decode_entry(key->directory, key->name, kv.value));
+}
+
+void MetadataLoader::decode_contents(FamilyState& fam, const LockModes& before,
+                                     const LockModes& now, const FamilyContents& contents) {
+  const bool names = before.names == LockMode::kNone && now.names != LockMode::kNone;
+  for (const auto& kv : contents.inodes) {
+    auto ino = d_.keys.parse_inode(kv.key);
+    if (!ino) {
+      d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
+      continue;
+    }
+    if (ino->is_directory() ? !names
+                            : before.files.at(ino->index()) != LockMode::kNone ||
+                                  now.files.at(ino->index()) == LockMode::kNone)
+      continue;
+    if (auto rec = d_.damage.decode_inode(*ino, kv.value)) cache_inode(fam, *ino, std::move(*rec));
+  }
+  if (names)
+    for (const auto& kv : contents.entries) take_entry(fam, kv);
+}
+
+Result<bool> MetadataLoader::scan(Family f, std::uint64_t FamilyState::*part,
+                                  const std::string& prefix, const RecordSink& take) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam) return false;
+  const std::uint64_t generation = fam->*part;
+  meta::PagedRange range({prefix, meta::prefix_end(prefix), d_.load_page});
+  for (;;) {
+    ETCFS_TRY(auto reply, d_.reader.range(range.request()));
+    range.advance(reply);
+    fam = d_.cache.find_family(f);
+    if (!fam || fam->*part != generation) return false;
+    for (auto& kv : reply.kvs) take(*fam, kv);
+    if (range.done()) return true;
+  }
+}
+
+// The pages need not share a revision: under the lock only this node changes entries, and the cache
+// has those changes.
+Result<void> MetadataLoader::load_names(Family f) {
+  const BulkLoad exclusive(*this, f);
+  const auto missing = [&] {
+    FamilyState* fam = d_.cache.find_family(f);
+    return fam && fam->names_loaded && !fam->entries_complete;
+  };
+  if (missing()) ETCFS_CHECK(restore_entries(f));
+  if (!missing()) return {};  // or released meanwhile
+  ETCFS_TRY(bool valid,
+            scan(f, &FamilyState::names_generation, d_.keys.entries(Ino(f, 0)),
+                 [&](FamilyState& fam, const meta::KeyValue& kv) { take_entry(fam, kv); }));
+  if (!valid) return {};
+  FamilyState* fam = d_.cache.find_family(f);
+  fam->entries_complete = true;
+  fam->absent.clear();
+  return {};
+}
+
+// Every current entry is either retained or was stored since. If their number equals etcd's count,
+// none was deleted, and the directory is complete.
+Result<void> MetadataLoader::restore_entries(Family f) {
+  auto node = retained_.extract(f);
+  if (node.empty()) return {};
+  RetainedEntries known = std::move(node.mapped());
+  retained_count_ -= known.entries.size();
+  const std::uint64_t generation = d_.cache.find_family(f)->names_generation;
+  const std::string prefix = d_.keys.entries(Ino(f, 0));
+  ETCFS_TRY(auto reply, d_.reader.range({.key = prefix,
+                                         .end = meta::prefix_end(prefix),
+                                         .limit = kMaxChangedEntries,
+                                         .since = Revision{known.at.v + 1}}));
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam || fam->names_generation != generation || reply.more) return {};
+  std::size_t fresh = 0;
+  for (const auto& kv : reply.kvs) {
+    auto key = d_.keys.parse_dirent(kv.key);
+    if (!key) return {};
+    if (!known.entries.contains(key->name)) fresh++;
+  }
+  if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};
+  for (const auto& kv : reply.kvs) take_entry(*fam, kv);
+  for (const auto& [name, entry] : known.entries)
+    if (!fam->find(name) && !fam->absent.contains(name)) fam->insert(name, entry);
+  fam->entries_complete = true;
+  fam->absent.clear();
+  return {};
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,83 @@
+// MetadataLoader: fills the MetadataCache from lock grants and from etcd.
+//
+// A result is discarded if the family's generation changed during the read, because the lock may
+// have been released. Cached state, including known deletions, always wins: etcd can lag behind
+// this node's commit stream.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <set>
+#include <string>
+
+#include "block/space.h"
+#include "cluster/lock_service.h"
+#include "fs/cache/contention_hints.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/cache/removed_inodes.h"
+#include "fs/damage/damage.h"
+#include "fs/kernel/kernel_copies.h"
+#include "fs/open/open_references.h"
+#include "fs/store/family_contents.h"
+#include "fs/store/record_reader.h"
+#include "meta/schema/keys.h"
+
+namespace etcfs::fs {
+
+class MetadataLoader {
+ public:
+  struct Deps {
+    const meta::Keys& keys;
+    cluster::LockService& locks;
+    block::Space& space;
+    const RecordReader& reader;
+    RemovedInodes& removed;
+    ContentionHints& hints;
+    MetadataCache& cache;
+    Damage& damage;
+    OpenReferences& open_refs;
+    const KernelCopies& copies;
+    std::int64_t load_page;
+    unsigned max_single_loads;
+    std::size_t min_retained_entries;
+  };
+  explicit MetadataLoader(const Deps& deps) : d_(deps) {}
+
+  void on_granted(Family f, const LockModes& before, const LockModes& now, cluster::GrantData data);
+  // These block. Success does not guarantee that anything was cached, so the caller checks again.
+  Result<void> load_entry(Ino directory, const std::string& name);
+  Result<void> load_inode(Ino ino);
+  Result<void> load_complete(Family f);  // all entries, and all inodes that are locked
+  bool is_loading(Family f) const { return loading_.contains(f); }
+  // At a release, takes the entries of a large directory, so that the next load reads only changes.
+  void retain_entries(FamilyState& fam);
+
+ private:
+  class BulkLoad;
+  struct RetainedEntries {
+    FamilyState::Entries entries;
+    Revision at;  // any entry that is not listed was stored after this revision
+  };
+  using RecordSink = std::function<void(FamilyState&, const meta::KeyValue&)>;
+
+  void cache_inode(FamilyState& fam, Ino ino, meta::Inode rec);
+  void take_inode(FamilyState& fam, const meta::KeyValue& kv);
+  void take_entry(FamilyState& fam, const meta::KeyValue& kv);
+  // Caches the records of a grant that earlier locks did not cover.
+  void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
+                       const FamilyContents& contents);
+  // Passes each record under the prefix to `take`. False if the generation `part` changed first.
+  Result<bool> scan(Family f, std::uint64_t FamilyState::*part, const std::string& prefix,
+                    const RecordSink& take);
+  Result<void> load_names(Family f);
+  Result<void> restore_entries(Family f);
+
+  const Deps d_;
+  std::map<Family, RetainedEntries> retained_;
+  std::size_t retained_count_ = 0;  // of entries
+  std::set<Family> loading_;
+  rt::Condition loaded_;
+};
+
+}  // namespace etcfs::fs
