@@ -100,7 +100,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
         want.push_back(ino.family());  // only if it disturbs nobody
         return {};
       }
-      if (offset == 0 && c.walk_from(*dir) && plus && !waited_ahead) {
+      if (offset == 0 && c.prefetcher.prefetch_children(*dir) && plus && !waited_ahead) {
         ahead = true;
         return {};
       }
@@ -110,13 +110,13 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
     }));
     if (!want.empty()) {
       tried_files = true;
-      ETCFS_CHECK(c.acquire_free(want, LockMode::kShared));
+      ETCFS_CHECK(c.prefetcher.acquire_free(want, LockMode::kShared));
       continue;
     }
     if (!ahead) return {};
     waited_ahead = true;
     const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
-    c.walk_progress.wait_until(rt::now() + std::chrono::milliseconds(20));
+    c.prefetcher.wait_for_batch(20ms);
   }
 }
 

@@ -81,7 +81,7 @@ Result<void> Filesystem::start() {
   c.io.start();
   c.lifecycle.spawn([&c] { c.reap_loop(); });
   c.lifecycle.spawn([&c] { c.retainer.run(); });
-  for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.walk_loop(); });
+  for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.prefetcher.run(); });
   c.lifecycle.spawn([&c] { c.budget_loop(); });
   c.lifecycle.spawn([&c] { c.lease.run([&c] { c.copies.invalidate_all(); }); });
   c.lifecycle.spawn([&c] { c.mover.run(); });

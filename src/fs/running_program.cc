@@ -12,7 +12,7 @@ constexpr Nanos kCheckInterval = 40ms;
 }  // namespace
 
 Result<void> refuse_running_program(Core& c, Ino ino) {
-  if (ino.is_directory() || c.alone()) return {};
+  if (ino.is_directory() || is_alone(c.d.membership)) return {};
   ETCFS_TRY(const bool possible, c.run(false, [&](Attempt& a) -> Result<bool> {
     ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
     return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&

@@ -133,7 +133,7 @@ std::optional<Family> Attempt::new_family() {
 Result<void> Attempt::satisfy() {
   if (auto* request = RequestContext::current()) request->clear_timeouts();
   if (!needs_.empty()) {
-    if (core_.alone())
+    if (is_alone(core_.d.membership))
       for (auto& n : needs_) n.hint = {LockMode::kExclusive, LockMode::kExclusive};
     std::sort(needs_.begin(), needs_.end(),
               [](const auto& a, const auto& b) { return a.family < b.family; });
@@ -177,11 +177,7 @@ void Attempt::served() {
     FamilyState* fam = core_.cache.find_family(f);
     if (!fam) continue;
     fam->last_used = rt::now();
-    if (fam->ahead) {
-      fam->ahead = false;
-      core_.ahead_unused--;
-      core_.lifecycle.wake_workers();
-    }
+    core_.prefetcher.note_used(*fam);
   }
 }
 

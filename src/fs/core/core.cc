@@ -58,8 +58,6 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
 
 Core::~Core() = default;
 
-bool Core::alone() const { return d.membership.members().size() <= 1; }
-
 void Core::put_inode(Transaction& txn, InodeState& inode) {
   if (inode.is_regular()) io.keep(inode);
   txn.put_inode(inode);
@@ -84,12 +82,6 @@ Result<Entry> Core::finish(StepNo step, Entry entry) {
   ETCFS_CHECK(finish(step));
   if (options.sync) entry.entry_timeout = entry.attr_timeout = Nanos{0};
   return entry;
-}
-
-Result<void> Core::acquire_free(const std::vector<Family>& families, LockMode mode) {
-  auto r = d.locks.acquire_ahead(families, {mode, mode});
-  if (!r && (r.error() == Reason::kFenced || r.error() == Reason::kShutdown)) return r;
-  return {};
 }
 
 void Core::touch_dir(InodeState& dir, WallTime when) {

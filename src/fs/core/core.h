@@ -38,6 +38,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
@@ -122,22 +123,11 @@ struct Core : cluster::LockClient {
 
   // background work
   std::vector<Ino> reap_queue;
-  struct WalkPlace {
-    Family directory;
-    std::uint64_t cookie = 0;  // its entries up to here have been walked
-  };
-  std::vector<WalkPlace> walk_stack;
-  rt::Condition walk_progress;
-  std::size_t ahead_unused = 0;
 
   // in_every_state: also where this node cannot prove that it still holds what it holds.
   template <class F>
   auto run(bool changes, F&& body, bool in_every_state = false)
       -> decltype(body(std::declval<Attempt&>()));
-  bool alone() const;  // no other live node: locks cost nobody anything
-  LockMode reading_mode() const { return alone() ? LockMode::kExclusive : LockMode::kShared; }
-  // A courtesy: takes those that are free. Fails only where nothing more can be had at all; blocks.
-  Result<void> acquire_free(const std::vector<Family>& families, LockMode mode);
 
   // Steps.
   void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
@@ -200,9 +190,6 @@ struct Core : cluster::LockClient {
   // background.cc
   void reap_loop();
   Result<void> reap(Ino ino);
-  void walk_loop();
-  bool walk_from(FamilyState& fam);
-  std::vector<Family> next_to_walk(std::size_t most);
   void budget_loop();
   Result<void> walk_orphans();
   void queue_reap(Ino ino);
@@ -228,6 +215,7 @@ struct Core : cluster::LockClient {
   MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
                          copies, options.load_page, options.single_loads,
                          options.least_known_names}};
+  DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
 };
 
 template <class F>

@@ -326,10 +326,7 @@ void Core::on_released(Family f, const LockModes& keep) {
   }
   fam->closing = false;
   fam->closed = {};
-  if (fam->ahead) {
-    fam->ahead = false;
-    if (ahead_unused) ahead_unused--;
-  }
+  this->prefetcher.note_dropped(*fam);
   if (keep.none()) this->cache.drop_family(f);
   released.notify_all();
 }

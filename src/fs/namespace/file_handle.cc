@@ -13,7 +13,7 @@ Result<bool> family_exists(Core& c, Ino ino) {
   if (ino.family() == kRenameFamily) return false;
   if (c.cache.find_family(ino.family())) return true;
   const Ino directory(ino.family(), 0);
-  for (bool last = c.alone() || c.removed.contains(directory);; last = true) {
+  for (bool last = is_alone(c.d.membership) || c.removed.contains(directory);; last = true) {
     for (const Ino member : {ino, directory}) {
       ETCFS_TRY(const auto reply,
                 c.reader.range({.key = c.d.keys.inode(member), .keys_only = true}));

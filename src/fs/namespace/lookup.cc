@@ -123,7 +123,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
       if (*step == RenameStep::kNone) c.found_names.ended(caller.pid);
     } else if (!ahead.empty()) {
       tried = true;
-      ETCFS_CHECK(c.acquire_free(ahead, c.reading_mode()));
+      ETCFS_CHECK(c.prefetcher.acquire_free(ahead, c.prefetcher.reading_mode()));
     } else if (look_at) {
       ETCFS_TRY(const auto reply, c.reader.range({.key = c.d.keys.inode(*look_at)}));
       const auto rec =

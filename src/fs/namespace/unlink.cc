@@ -65,7 +65,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
   if (fam.files_complete && fam.files.empty() && rec.birth_family == fam.family && !open &&
       fam.pins == 0 && fam.holds.empty() && !fam.closing && d.locks.usable(fam.family) == all) {
     const Family f = fam.family;
-    if (fam.ahead && ahead_unused) ahead_unused--;
+    this->prefetcher.note_dropped(fam);
     d.locks.abandon(txn.step(), f);
     this->cache.drop_family(f);
   }
