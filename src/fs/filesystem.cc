@@ -82,7 +82,7 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.reap_loop(); });
   c.lifecycle.spawn([&c] { c.retainer.run(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.prefetcher.run(); });
-  c.lifecycle.spawn([&c] { c.budget_loop(); });
+  c.lifecycle.spawn([&c] { c.evictor.run(); });
   c.lifecycle.spawn([&c] { c.lease.run([&c] { c.copies.invalidate_all(); }); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {

@@ -7,7 +7,6 @@
 
 namespace etcfs::fs {
 namespace {
-constexpr Nanos kInUse = std::chrono::seconds(1);
 constexpr Nanos kDeadline = std::chrono::seconds(30);
 }  // namespace
 
@@ -109,38 +108,6 @@ Result<void> Core::walk_orphans() {
       if (auto ino = d.keys.parse_orphan(kv.key)) queue_reap(*ino);
     pages.advance(reply);
     if (pages.done()) return {};
-  }
-}
-
-// Keeps the number of cached inodes within the budget by giving up idle families, oldest first. The
-// kernel is told to forget them, too: it would keep them, useless, for as long as it has memory.
-void Core::budget_loop() {
-  while (!this->lifecycle.stopping()) {
-    this->lifecycle.wait_for_wakeup(200ms);
-    this->hints.expire();
-    if (this->lifecycle.stopping() || this->cache.inode_count() <= options.cached_inodes) continue;
-    std::vector<std::pair<Time, FamilyState*>> idle;
-    const Time lately =
-        rt::now() - kInUse;  // else one larger than the budget could never be listed
-    for (auto& [f, fam] : this->cache.families())
-      if (fam->pins == 0 && !fam->closing && fam->last_used < lately && !this->loader.is_loading(f))
-        idle.emplace_back(fam->last_used, fam.get());
-    std::sort(idle.begin(), idle.end());
-    std::size_t excess = this->cache.inode_count() - options.cached_inodes * 9 / 10;
-    std::vector<Family> victims;
-    std::vector<Ino> inodes;
-    for (auto& [when, fam] : idle) {
-      if (excess == 0) break;
-      victims.push_back(fam->family);
-      for (const auto& [index, inode] : fam->files) inodes.push_back(inode->ino);
-      if (fam->dir) inodes.push_back(fam->dir->ino);
-      excess -= std::min(excess, fam->files.size() + 1);
-    }
-    d.locks.release_idle(victims);
-    rt::sleep_for(std::chrono::milliseconds(100));
-    // What is still held, or again, is in use.
-    std::erase_if(inodes, [this](Ino ino) { return !d.locks.usable(ino.family()).none(); });
-    d.kernel.prune(std::move(inodes));
   }
 }
 

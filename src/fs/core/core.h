@@ -38,6 +38,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/load/cache_evictor.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
@@ -190,7 +191,6 @@ struct Core : cluster::LockClient {
   // background.cc
   void reap_loop();
   Result<void> reap(Ino ino);
-  void budget_loop();
   Result<void> walk_orphans();
   void queue_reap(Ino ino);
   void look_for_orphan(Ino ino, StepNo dropped);  // blocks
@@ -216,6 +216,7 @@ struct Core : cluster::LockClient {
                          copies, options.load_page, options.single_loads,
                          options.least_known_names}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
+  CacheEvictor evictor{{d.locks, d.kernel, lifecycle, hints, cache, loader, options.cached_inodes}};
 };
 
 template <class F>

@@ -1,0 +1,70 @@
+// CacheEvictor: limits the number of cached inodes by releasing idle families, least recently used
+// first. It also asks the kernel to forget their inodes.
+#pragma once
+
+#include <algorithm>
+#include <utility>
+#include <vector>
+
+#include "cluster/lock_service.h"
+#include "fs/cache/contention_hints.h"
+#include "fs/cache/kernel_cache.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/load/metadata_loader.h"
+
+namespace etcfs::fs {
+
+class CacheEvictor {
+ public:
+  struct Deps {
+    cluster::LockService& locks;
+    KernelCache& kernel;
+    Lifecycle& lifecycle;
+    ContentionHints& hints;
+    MetadataCache& cache;
+    const MetadataLoader& loader;
+    std::size_t max_inodes;
+  };
+  explicit CacheEvictor(const Deps& deps) : d_(deps) {}
+
+  // The background fiber.
+  void run();
+
+ private:
+  // Without this delay, a directory above the limit could never be listed.
+  static constexpr Nanos kMinIdle = 1s;
+
+  const Deps d_;
+};
+
+inline void CacheEvictor::run() {
+  while (!d_.lifecycle.stopping()) {
+    d_.lifecycle.wait_for_wakeup(200ms);
+    d_.hints.expire();
+    if (d_.lifecycle.stopping() || d_.cache.inode_count() <= d_.max_inodes) continue;
+    std::vector<std::pair<Time, FamilyState*>> idle;
+    const Time cutoff = rt::now() - kMinIdle;
+    for (auto& [f, fam] : d_.cache.families())
+      if (fam->pins == 0 && !fam->closing && fam->last_used < cutoff && !d_.loader.is_loading(f))
+        idle.emplace_back(fam->last_used, fam.get());
+    std::sort(idle.begin(), idle.end());
+    std::size_t excess = d_.cache.inode_count() - d_.max_inodes * 9 / 10;
+    std::vector<Family> victims;
+    std::vector<Ino> inodes;
+    for (auto& [when, fam] : idle) {
+      if (excess == 0) break;
+      victims.push_back(fam->family);
+      for (const auto& [index, inode] : fam->files) inodes.push_back(inode->ino);
+      if (fam->dir) inodes.push_back(fam->dir->ino);
+      excess -= std::min(excess, fam->files.size() + 1);
+    }
+    d_.locks.release_idle(victims);
+    rt::sleep_for(100ms);
+    // A family that is locked now is in use.
+    std::erase_if(inodes, [this](Ino ino) { return !d_.locks.usable(ino.family()).none(); });
+    d_.kernel.prune(std::move(inodes));
+  }
+}
+
+}  // namespace etcfs::fs
