@@ -36,7 +36,7 @@ void Core::reap_loop() {
 Result<void> Core::reap(Ino ino) {
   ETCFS_CHECK(d.stream.wait_room());
   for (bool looked = false;;) {
-    Attempt a(*this);
+    Attempt a(this->attempts);
     auto inode = a.inode(ino, LockMode::kExclusive);
     if (!inode && inode.error() == Reason::kRetry) {
       ETCFS_CHECK(a.satisfy());

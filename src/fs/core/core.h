@@ -44,6 +44,7 @@
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/request/attempt.h"
 #include "fs/request/reply_cache.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
@@ -53,56 +54,6 @@
 namespace etcfs::fs {
 
 struct Core;
-
-// What one run of an operation's body found missing.
-class Attempt {
- public:
-  explicit Attempt(Core& core) : core_(core) {}
-
-  // The family with at least this lock and its directory loaded; null: noted as missing.
-  FamilyState* names(Family family, LockMode mode);
-  // The same for one index of the files part (which need not be loaded).
-  FamilyState* file(Family family, std::uint32_t index, LockMode mode);
-
-  enum class Found { kYes, kNo, kMissing };
-  // Entry of a directory whose names part is at hand.
-  Found entry(FamilyState& family, std::string_view name, DirEntry** out);
-  Result<DirEntry*> existing(FamilyState& family, std::string_view name);  // kNotFound
-  // Inode that an entry names: it must be there (kCorrupt).
-  Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
-  // The same, with Damage::substitute() in place of that error.
-  Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
-  // Inode whose lock is at hand (directories: names part, else files part). kStale: no such inode.
-  Result<InodeRef> inode(Ino ino, LockMode mode);
-  // The same, or the last state of a removed directory, with InodeState::gone set.
-  Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
-  bool complete(FamilyState& family);  // entries and, where held, inodes
-  std::optional<Family> new_family();  // an unused family number
-  void need(Family family, const LockModes& modes);
-  void hint(Family family, const LockModes& modes);  // with the need, where it is free
-  // The names are missing in the mode needed, and what `name` stands for will be changed with them:
-  // asked for at once, as far as it is known.
-  void foresee_change(Family directory, std::string_view name);
-  void need_commit(StepNo step) { commit_ = step; }
-  void need_flush(InodeRef inode) { flush_ = std::move(inode); }
-
-  Result<void> satisfy();  // blocks
-  void served();
-
- private:
-  FamilyState* at_hand(Family family, FamilyState* state);
-  cluster::LockNeed& needed(Family family);
-
-  Core& core_;
-  std::vector<cluster::LockNeed> needs_;
-  std::vector<Family> used_;
-  std::optional<std::pair<Ino, std::string>> entry_;
-  std::optional<Ino> inode_;
-  std::optional<Family> complete_;
-  bool families_ = false;
-  StepNo commit_;
-  InodeRef flush_;
-};
 
 struct Core : cluster::LockClient {
   Core(Filesystem::Deps deps, FsOptions options);
@@ -217,6 +168,9 @@ struct Core : cluster::LockClient {
                          options.least_known_names}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
   CacheEvictor evictor{{d.locks, d.kernel, lifecycle, hints, cache, loader, options.cached_inodes}};
+  const Attempt::Deps attempts{d.stream, d.membership,   d.locks, io,
+                               removed,  hints,          cache,   damage,
+                               opens,    family_numbers, loader,  prefetcher};
 };
 
 template <class F>
@@ -230,7 +184,7 @@ auto Core::run(bool changes, F&& body, bool in_every_state)
   for (;;) {
     if (!in_every_state && !this->lease.valid()) ETCFS_CHECK(this->lease.wait());
     if (rt::cancelled()) return Reason::kInterrupted;
-    Attempt attempt(*this);
+    Attempt attempt(this->attempts);
     auto result = [&] {
       const rt::NoBlockScope atomic;
       return body(attempt);

@@ -26,13 +26,13 @@ Result<void> Core::load_root() {
 bool Core::root_unreachable() {
   for (std::optional<TaskSet> request;;) {
     if (!this->lease.serving()) return true;
-    if (this->lifecycle.closed() || Attempt(*this).names(kRootFamily, LockMode::kShared))
+    if (this->lifecycle.closed() || Attempt(this->attempts).names(kRootFamily, LockMode::kShared))
       return false;
     if (!request) request.emplace(this->lifecycle, this->pending);
     if (request->done())
       request->start([this] {
         const GatePass pass = this->lifecycle.enter();
-        Attempt attempt(*this);
+        Attempt attempt(this->attempts);
         if (!pass || attempt.names(kRootFamily, LockMode::kShared)) return;
         attempt.hint(kRootFamily, {LockMode::kShared, LockMode::kShared});
         if (!attempt.satisfy()) rt::sleep_for(kLeaseCheck);

@@ -134,15 +134,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     return Reason::kRetry;
   }
   if (!dir->dir) return Reason::kNotFound;
-  DirEntry* there = nullptr;
-  switch (name.empty() ? Attempt::Found::kNo : a.entry(*dir, name, &there)) {
-    case Attempt::Found::kMissing:
-      return Reason::kRetry;
-    case Attempt::Found::kYes:
-      return Reason::kExists;
-    case Attempt::Found::kNo:
-      break;
-  }
+  if (!name.empty()) ETCFS_CHECK(a.require_absent(*dir, name));
   Transaction txn(c.store);
   ETCFS_TRY(const InodeRef inode, create_inode(c, a, caller, *dir, what, txn));
   const Ino ino = inode->ino;

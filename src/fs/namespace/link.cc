@@ -24,15 +24,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     if (!dir) return Reason::kRetry;
     if (!inode) return inode.error();
     if (!dir->dir) return Reason::kNotFound;
-    DirEntry* there = nullptr;
-    switch (a.entry(*dir, new_name, &there)) {
-      case Attempt::Found::kMissing:
-        return Reason::kRetry;
-      case Attempt::Found::kYes:
-        return Reason::kExists;
-      case Attempt::Found::kNo:
-        break;
-    }
+    ETCFS_CHECK(a.require_absent(*dir, new_name));
     if (c.limits.full()) return Reason::kMetadataFull;
     InodeState& file = **inode;
     if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))

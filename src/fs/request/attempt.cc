@@ -1,6 +1,6 @@
-#include <algorithm>
+#include "fs/request/attempt.h"
 
-#include "fs/core/core.h"
+#include <algorithm>
 
 namespace etcfs::fs {
 
@@ -22,30 +22,30 @@ void Attempt::hint(Family family, const LockModes& modes) {
 }
 
 FamilyState* Attempt::names(Family family, LockMode mode) {
-  FamilyState* state = core_.cache.find_family(family);
-  if (state && state->names_loaded && meta::covers(core_.d.locks.usable(family).names, mode))
-    return at_hand(family, state);
-  need(family, core_.hints.widen(family, mode));
+  FamilyState* state = d_.cache.find_family(family);
+  if (state && state->names_loaded && meta::covers(d_.locks.usable(family).names, mode))
+    return use(family, state);
+  need(family, d_.hints.widen(family, mode));
   return nullptr;
 }
 
 void Attempt::foresee_change(Family directory, std::string_view name) {
-  FamilyState* state = core_.cache.find_family(directory);
-  if (!state || core_.d.locks.usable(directory).names == LockMode::kNone) return;
+  FamilyState* state = d_.cache.find_family(directory);
+  if (!state || d_.locks.usable(directory).names == LockMode::kNone) return;
   const DirEntry* there = state->find(name);
   if (there && !there->ino.is_directory() && !Damage::is_placeholder(there->ino))
     (void)file(there->ino.family(), there->ino.index(), LockMode::kExclusive);
 }
 
 FamilyState* Attempt::file(Family family, std::uint32_t index, LockMode mode) {
-  FamilyState* state = core_.cache.find_family(family);
-  if (state && meta::covers(core_.d.locks.usable(family).files.at(index), mode))
-    return at_hand(family, state);
+  FamilyState* state = d_.cache.find_family(family);
+  if (state && meta::covers(d_.locks.usable(family).files.at(index), mode))
+    return use(family, state);
   need(family, {LockMode::kNone, FileModes::one(index, mode)});
   return nullptr;
 }
 
-FamilyState* Attempt::at_hand(Family family, FamilyState* state) {
+FamilyState* Attempt::use(Family family, FamilyState* state) {
   if (std::find(used_.begin(), used_.end(), family) == used_.end()) used_.push_back(family);
   return state;
 }
@@ -70,11 +70,17 @@ Result<DirEntry*> Attempt::existing(FamilyState& family, std::string_view name) 
   return found;
 }
 
+Result<void> Attempt::require_absent(FamilyState& family, std::string_view name) {
+  const auto found = existing(family, name);
+  if (found) return Reason::kExists;
+  return found.error() == Reason::kNotFound ? Result<void>{} : found.error();
+}
+
 Result<InodeRef> Attempt::named_inode(const DirEntry& entry, LockMode mode) {
   auto found = inode(entry.ino, mode);
   const bool usable = found && ((*found)->rec.nlink > 0 || (*found)->is_dir());
   if (usable || (!found && found.error() == Reason::kRetry)) return found;
-  core_.damage.note_unusable(entry.ino);
+  d_.damage.note_unusable(entry.ino);
   return Reason::kCorrupt;
 }
 
@@ -86,7 +92,7 @@ Result<InodeRef> Attempt::named_or_substitute(const DirEntry& entry, Ino parent,
 
 Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   if (Damage::is_placeholder(ino)) return Reason::kCorrupt;
-  const auto absent = [&] { return core_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale; };
+  const auto absent = [&] { return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale; };
   if (ino.is_directory()) {
     FamilyState* fam = names(ino.family(), mode);
     if (!fam) return Reason::kRetry;
@@ -95,8 +101,8 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   }
   FamilyState* fam = file(ino.family(), ino.index(), mode);
   if (!fam) {
-    // Who reads a file that is written here will write it: not S first and then X.
-    const OpenInfo* open = core_.opens.info(ino);
+    // A recent writer will write again, so it avoids an upgrade.
+    const OpenInfo* open = d_.opens.info(ino);
     if (open && open->writers > 0 && open->written + ContentionHints::kWriterWindow > rt::now())
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
@@ -104,7 +110,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   auto it = fam->files.find(ino.index());
   if (it != fam->files.end()) {
     // Its last close would delete a file that still has a name.
-    if (it->second->rec.nlink == 0 && core_.damage.affects(ino)) return Reason::kCorrupt;
+    if (it->second->rec.nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
     it->second->used = rt::now();
     return it->second;
   }
@@ -114,7 +120,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
 }
 
 Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
-  if (InodeRef removed = core_.removed.find(ino)) return removed;
+  if (InodeRef removed = d_.removed.find(ino)) return removed;
   return inode(ino, mode);
 }
 
@@ -125,7 +131,7 @@ bool Attempt::complete(FamilyState& family) {
 }
 
 std::optional<Family> Attempt::new_family() {
-  if (const auto family = core_.family_numbers.take()) return family;
+  if (const auto family = d_.family_numbers.take()) return family;
   families_ = true;
   return std::nullopt;
 }
@@ -133,51 +139,50 @@ std::optional<Family> Attempt::new_family() {
 Result<void> Attempt::satisfy() {
   if (auto* request = RequestContext::current()) request->clear_timeouts();
   if (!needs_.empty()) {
-    if (is_alone(core_.d.membership))
+    if (is_alone(d_.membership))
       for (auto& n : needs_) n.hint = {LockMode::kExclusive, LockMode::kExclusive};
     std::sort(needs_.begin(), needs_.end(),
               [](const auto& a, const auto& b) { return a.family < b.family; });
-    // In increasing order, also over several attempts: what comes before the first that is waited
-    // for is kept, the rest is not in use now. Otherwise nodes that need the same two families in
-    // turn can take them from each other for ever. The same with the two parts of one family: they
-    // are asked for at once.
-    const auto kept = core_.d.locks.reserve({});
+    // Locks are acquired in ascending order, also across attempts: only families below the first
+    // missing one stay reserved. Otherwise two nodes could take two families from each other for
+    // ever. For the same reason, both parts of a family are requested together.
+    const auto kept = d_.locks.reserve({});
     for (Family f : used_) {
       const auto need =
           std::find_if(needs_.begin(), needs_.end(), [&](const auto& n) { return n.family == f; });
       if (need != needs_.end())
-        need->modes.names = cluster::stronger(need->modes.names, core_.d.locks.usable(f).names);
+        need->modes.names = cluster::stronger(need->modes.names, d_.locks.usable(f).names);
       else if (f < needs_.front().family)
         kept->add(f);
       else
-        core_.d.locks.note_unserved(f);
+        d_.locks.note_unserved(f);
     }
-    ETCFS_CHECK(core_.d.locks.acquire(needs_));
+    ETCFS_CHECK(d_.locks.acquire(needs_));
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};
-  const auto kept = core_.d.locks.reserve(used_);
+  const auto kept = d_.locks.reserve(used_);
   std::unique_ptr<cluster::LockService::Reservation> load;
   if (complete_ || entry_)
-    load = core_.d.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());
-  if (commit_.v) ETCFS_CHECK(core_.d.stream.wait_committed(commit_));
-  if (families_) ETCFS_CHECK(core_.family_numbers.refill());
-  if (entry_) ETCFS_CHECK(core_.loader.load_entry(entry_->first, entry_->second));
-  if (inode_) ETCFS_CHECK(core_.loader.load_inode(*inode_));
-  if (complete_) ETCFS_CHECK(core_.loader.load_complete(*complete_));
+    load = d_.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());
+  if (commit_.v) ETCFS_CHECK(d_.stream.wait_committed(commit_));
+  if (families_) ETCFS_CHECK(d_.family_numbers.refill());
+  if (entry_) ETCFS_CHECK(d_.loader.load_entry(entry_->first, entry_->second));
+  if (inode_) ETCFS_CHECK(d_.loader.load_inode(*inode_));
+  if (complete_) ETCFS_CHECK(d_.loader.load_complete(*complete_));
   if (flush_ && !flush_->gone) {
-    Pin pin(core_.cache, flush_);
-    ETCFS_CHECK(core_.io.flush(flush_));
+    Pin pin(d_.cache, flush_);
+    ETCFS_CHECK(d_.io.flush(flush_));
   }
   return {};
 }
 
 void Attempt::served() {
   for (Family f : used_) {
-    core_.d.locks.note_served(f);
-    FamilyState* fam = core_.cache.find_family(f);
+    d_.locks.note_served(f);
+    FamilyState* fam = d_.cache.find_family(f);
     if (!fam) continue;
     fam->last_used = rt::now();
-    core_.prefetcher.note_used(*fam);
+    d_.prefetcher.note_used(*fam);
   }
 }
 

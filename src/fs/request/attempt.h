@@ -1,0 +1,89 @@
+// Attempt: gives one run of an operation's body access to the cache, and collects what is missing.
+// A null result or kRetry means that the body must return kRetry. See OperationRunner.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "cluster/lock_service.h"
+#include "cluster/membership.h"
+#include "fs/cache/contention_hints.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/cache/removed_inodes.h"
+#include "fs/damage/damage.h"
+#include "fs/file/file_io.h"
+#include "fs/load/directory_prefetcher.h"
+#include "fs/load/family_allocator.h"
+#include "fs/load/metadata_loader.h"
+#include "fs/open/open_file_table.h"
+#include "meta/commit_stream.h"
+
+namespace etcfs::fs {
+
+class Attempt {
+ public:
+  struct Deps {
+    meta::CommitStream& stream;
+    const cluster::Membership& membership;
+    cluster::LockService& locks;
+    FileIo& io;
+    const RemovedInodes& removed;
+    ContentionHints& hints;
+    MetadataCache& cache;
+    Damage& damage;
+    const OpenFileTable& opens;
+    FamilyAllocator& family_numbers;
+    MetadataLoader& loader;
+    DirectoryPrefetcher& prefetcher;
+  };
+  explicit Attempt(const Deps& deps) : d_(deps) {}
+
+  // The family, with its directory loaded and locked in at least this mode.
+  FamilyState* names(Family family, LockMode mode);
+  // The family, with this inode index locked. The inode need not be loaded.
+  FamilyState* file(Family family, std::uint32_t index, LockMode mode);
+
+  enum class Found { kYes, kNo, kMissing };
+  // These need a family that names() has returned.
+  Found entry(FamilyState& family, std::string_view name, DirEntry** out);
+  Result<DirEntry*> existing(FamilyState& family, std::string_view name);   // kNotFound
+  Result<void> require_absent(FamilyState& family, std::string_view name);  // kExists
+  // The inode that an entry names. kCorrupt if it is missing.
+  Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
+  // The same, with Damage::substitute() in place of that error.
+  Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
+  // The locked inode. kStale if it does not exist.
+  Result<InodeRef> inode(Ino ino, LockMode mode);
+  // The same, or the last state of a removed directory, with InodeState::gone set.
+  Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
+  bool complete(FamilyState& family);  // entries and, where held, inodes
+  std::optional<Family> new_family();  // an unused family number
+  void need(Family family, const LockModes& modes);
+  void hint(Family family, const LockModes& modes);  // acquired too, if it is free
+  // Requests the lock of a cached entry's file together with the missing directory lock.
+  void foresee_change(Family directory, std::string_view name);
+  void need_commit(StepNo step) { commit_ = step; }
+  void need_flush(InodeRef inode) { flush_ = std::move(inode); }
+
+  Result<void> satisfy();  // fetches what is missing; blocks
+  void served();           // the body has completed
+
+ private:
+  FamilyState* use(Family family, FamilyState* state);
+  cluster::LockNeed& needed(Family family);
+
+  const Deps& d_;
+  std::vector<cluster::LockNeed> needs_;
+  std::vector<Family> used_;
+  std::optional<std::pair<Ino, std::string>> entry_;
+  std::optional<Ino> inode_;
+  std::optional<Family> complete_;
+  bool families_ = false;
+  StepNo commit_;
+  InodeRef flush_;
+};
+
+}  // namespace etcfs::fs
