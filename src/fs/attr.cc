@@ -37,7 +37,7 @@ Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
   if (ino == kRootIno && c.root_unreachable()) return known_attributes(ino);
   const auto answer = [&](InodeRef* untaught) {
-    return c.run(false, [&](Attempt& a) -> Result<AttrReply> {
+    return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
       if (inode && (*inode)->gone) return AttrReply{c.replies.attr_of(**inode), Nanos{0}};
       if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
@@ -89,7 +89,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   if (set.size && !open_for_writing) ETCFS_CHECK(refuse_running_program(c, ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);
-  ETCFS_CHECK(c.run(true, [&](Attempt& a) -> Result<void> {
+  ETCFS_CHECK(c.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
     auto inode = a.inode_or_removed(ino, LockMode::kExclusive);
     if (!inode) return inode.error();
     InodeState& file = **inode;
@@ -122,13 +122,13 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
       reply.attr_timeout = Nanos{0};
     }
   }
-  ETCFS_CHECK(c.finish(done));
+  ETCFS_CHECK(c.runner.finish(done));
   if (c.options.sync) reply.attr_timeout = Nanos{0};
   return reply;
 }
 
 Result<std::uint32_t> Filesystem::flags(Ino ino) {
-  return impl_->run(false, [&](Attempt& a) -> Result<std::uint32_t> {
+  return impl_->runner.run(Access::kRead, [&](Attempt& a) -> Result<std::uint32_t> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
     return inode->rec.flags;
   });
@@ -139,7 +139,7 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
   if (flags & ~permissions::kSupportedFlags) return Reason::kNotSupported;
   if (flags != 0) ETCFS_CHECK(c.limits.require_feature(meta::kFeatureInodeFlags));
   write_back_mappings(c, ino);
-  ETCFS_TRY(const StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo done, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_set_flags(caller, inode->rec, flags)) return Reason::kPermission;
     inode->rec.flags = flags;
@@ -147,12 +147,12 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
     c.d.kernel.invalidate_attributes(ino);
     return commit_attributes(c, caller, *inode);
   }));
-  return c.finish(done);
+  return c.runner.finish(done);
 }
 
 Result<std::string> Filesystem::readlink(Ino ino) {
   Impl& c = *impl_;
-  return c.run(false, [&](Attempt& a) -> Result<std::string> {
+  return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode(ino, LockMode::kShared);
     if (!inode) return inode.error();
     if (!S_ISLNK((*inode)->rec.mode)) return Reason::kInvalid;

@@ -19,7 +19,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
   Impl& c = *impl_;
   if (ino == kRootIno && c.root_unreachable())
     return OpenReply{.handle = c.open_handle(ino, 0, true).handle};
-  return c.run(false, [&](Attempt& a) -> Result<OpenReply> {
+  return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<OpenReply> {
     if (c.removed.contains(ino)) return c.open_handle(ino, 0, true);
     FamilyState* dir = a.names(ino.family(), LockMode::kShared);
     if (!dir) {
@@ -84,7 +84,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
   for (;;) {
     std::vector<Family> want;
     bool ahead = false;
-    ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
+    ETCFS_CHECK(c.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
       if (c.removed.contains(ino)) return {};
       FamilyState* dir = a.names(ino.family(), LockMode::kShared);
       if (!dir) {

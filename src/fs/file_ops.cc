@@ -9,18 +9,6 @@
 
 namespace etcfs::fs {
 
-Result<InodeRef> regular_for_change(Core& c, Ino ino) {
-  InodeRef target;
-  ETCFS_CHECK(c.run(true, [&](Attempt& a) -> Result<void> {
-    auto inode = a.inode(ino, LockMode::kExclusive);
-    if (!inode) return inode.error();
-    if (!(*inode)->is_regular()) return Reason::kInvalid;
-    target = *inode;
-    return {};
-  }));
-  return target;
-}
-
 void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id) {
   if (!permissions::remove_privileges(caller, inode.rec, set_id)) return;
   Transaction txn(c.store);
@@ -59,20 +47,22 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
   if (writes(open_flags) || !cut) ETCFS_CHECK(refuse_running_program(c, ino));
   for (;;) {
     InodeRef target;
-    ETCFS_TRY(OpenReply reply, c.run(!cut, [&](Attempt& a) -> Result<OpenReply> {
-      auto inode =
-          a.inode(ino, writes(open_flags) || !cut ? LockMode::kExclusive : LockMode::kShared);
-      if (!inode) return inode.error();
-      if ((*inode)->is_dir()) return Reason::kIsDirectory;
-      if (!permissions::flags_allow_open((*inode)->rec, open_flags)) return Reason::kPermission;
-      if (!cut && (*inode)->is_regular()) {
-        target = *inode;
-        return OpenReply{};
-      }
-      const OpenReply opened = c.open_handle(ino, open_flags, false);
-      c.reply_cache.record(caller, ino, opened.handle);
-      return opened;
-    }));
+    ETCFS_TRY(
+        OpenReply reply,
+        c.runner.run(cut ? Access::kRead : Access::kChange, [&](Attempt& a) -> Result<OpenReply> {
+          auto inode =
+              a.inode(ino, writes(open_flags) || !cut ? LockMode::kExclusive : LockMode::kShared);
+          if (!inode) return inode.error();
+          if ((*inode)->is_dir()) return Reason::kIsDirectory;
+          if (!permissions::flags_allow_open((*inode)->rec, open_flags)) return Reason::kPermission;
+          if (!cut && (*inode)->is_regular()) {
+            target = *inode;
+            return OpenReply{};
+          }
+          const OpenReply opened = c.open_handle(ino, open_flags, false);
+          c.reply_cache.record(caller, ino, opened.handle);
+          return opened;
+        }));
     if (!target) return reply;
     Pin pin(c.cache, target);
     if (const auto r = c.io.truncate(target, 0); !r) return c.lease.failure(r.error());
@@ -129,7 +119,7 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     c.pending.wait([&] { return (!overlaps() && !too_early()) || c.d.stream.fenced(); });
     InodeRef target;
     LockMode mode{};
-    ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
+    ETCFS_CHECK(c.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
       // Pages that a mapping may write are cached only under the exclusive lock.
       mode = c.opens.has_writers(ino) ? LockMode::kExclusive : LockMode::kShared;
       auto inode = a.inode(ino, mode);
@@ -202,9 +192,8 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   }
   const auto acquire = [&]() -> Result<void> {
     for (target = nullptr;;) {
-      ETCFS_CHECK(c.run(
-          !flags.writeback,
-          [&](Attempt& a) -> Result<void> {
+      ETCFS_CHECK(c.runner.run(
+          flags.writeback ? Access::kWriteback : Access::kChange, [&](Attempt& a) -> Result<void> {
             const bool second_part =
                 append && !direct && offset % kBlockBytes == 0 && c.split_appends.expects_more(ino);
             if ((flags.writeback || second_part) && (target = c.cache.pinned_for_change(ino)))
@@ -216,8 +205,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
             if (!(*inode)->is_regular()) return Reason::kInvalid;
             target = *inode;
             return {};
-          },
-          flags.writeback));
+          }));
       if (target) return {};
       // Parked: others may read these pages in the kernel; they are not the file's yet.
       waited = true;

@@ -29,7 +29,7 @@ void Filesystem::inherit(const std::vector<OpenDescriptor>& open) {
 // so it must go out with a release of ours: then whoever has X later knows that they are open here.
 void Core::hold_inherited() {
   for (const Ino ino : this->opens.files())
-    (void)run(false, [&](Attempt& a) -> Result<void> {
+    (void)this->runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
       if (!this->opens.is_open(ino)) return {};
       auto inode = a.inode(ino, LockMode::kShared);
       return inode ? Result<void>{} : inode.error();
@@ -192,7 +192,7 @@ std::string Filesystem::cached_path(Ino ino) const {
 
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
-          impl_->operations};
+          impl_->runner.operations()};
 }
 
 void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }

@@ -14,9 +14,6 @@
 
 namespace etcfs::fs {
 
-// file_ops.cc: a regular file under its exclusive lock, for a change of its data; kInvalid for any
-// other kind. Blocks.
-Result<InodeRef> regular_for_change(Core& c, Ino ino);
 // Applies permissions::remove_privileges() and commits the result.
 void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id);
 

@@ -26,7 +26,7 @@ std::optional<Allocation::What> what_of(int mode) {
 }
 
 Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocation& asked) {
-  ETCFS_TRY(const InodeRef target, regular_for_change(c, ino));
+  ETCFS_TRY(const InodeRef target, c.runner.regular_for_change(ino));
   if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
   const Pin pin(c.cache, target);
@@ -58,7 +58,7 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
   Impl& c = *impl_;
   InodeRef target;
   bool mapped = false;
-  ETCFS_CHECK(c.run(false, [&](Attempt& a) -> Result<void> {
+  ETCFS_CHECK(c.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
     mapped = c.opens.has_writers(ino);
     auto inode = a.inode(ino, mapped ? LockMode::kExclusive : LockMode::kShared);
     if (!inode) return inode.error();
@@ -125,7 +125,7 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
     bytes.reserve(n);
     for (const auto& part : reply.pieces) bytes.insert(bytes.end(), part.begin(), part.end());
     copied += bytes.size();
-    ETCFS_TRY(const InodeRef target, regular_for_change(c, asked.to));
+    ETCFS_TRY(const InodeRef target, c.runner.regular_for_change(asked.to));
     const bool clears = permissions::write_clears_set_id(caller, target->rec);
     return write(unnoted, asked.to, asked.to_handle, to, bytes, {.kill_suidgid = clears});
   };

@@ -13,7 +13,7 @@ constexpr Nanos kCheckInterval = 40ms;
 
 Result<void> refuse_running_program(Core& c, Ino ino) {
   if (ino.is_directory() || is_alone(c.d.membership)) return {};
-  ETCFS_TRY(const bool possible, c.run(false, [&](Attempt& a) -> Result<bool> {
+  ETCFS_TRY(const bool possible, c.runner.run(Access::kRead, [&](Attempt& a) -> Result<bool> {
     ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
     return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
            c.cache.family(ino.family()).held_elsewhere(ino);

@@ -47,14 +47,14 @@ Result<void> check_room(const Core& c, const meta::Inode& rec, std::string_view 
 // Runs `edit` on the record under its exclusive lock and commits the result. Blocks.
 Result<void> change_xattr(Core& c, const Caller& caller, Ino ino, std::string_view name,
                           const std::function<Result<void>(meta::Inode&)>& edit) {
-  ETCFS_TRY(const StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo done, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_change_xattr(caller, inode->rec, name)) return Reason::kPermission;
     ETCFS_CHECK(edit(inode->rec));
     inode->rec.ctime = wall_now();
     return commit_attributes(c, caller, *inode);
   }));
-  return c.finish(done);
+  return c.runner.finish(done);
 }
 
 Result<void> set_acl(Core& c, const Caller& caller, Ino ino, std::string_view name,
@@ -97,7 +97,7 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   // Permission checks and ls -l read these of the mount point.
   if (ino == kRootIno && (is_acl_name(name) || name == "security.selinux") && c.root_unreachable())
     return value_of(c.cache.root()->rec, name);
-  return c.run(false, [&](Attempt& a) -> Result<std::string> {
+  return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
     if (is_acl_name(name) && !inode->gone) {
       c.copies.note_acl(*inode);
@@ -108,7 +108,7 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
 
 Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
   Impl& c = *impl_;
-  return c.run(false, [&](Attempt& a) -> Result<std::string> {
+  return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode_or_removed(ino, LockMode::kShared);
     if (!inode) return inode.error();
     std::string names;

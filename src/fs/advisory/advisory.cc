@@ -141,7 +141,7 @@ Result<void> Advisory::find_mode(File& file) {
     ETCFS_TRY(const bool found, read_key(file));
     if (found) return {};
   }
-  return c_.run(false, [&](Attempt& a) -> Result<void> {
+  return c_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
     if (file.mode != Mode::kUnknown) return {};
     LockMode mode = held(file);
     const FamilyState* fam = c_.cache.find_family(f);

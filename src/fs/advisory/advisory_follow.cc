@@ -88,11 +88,7 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
-    (void)c_.run(false, [&](Attempt& a) -> Result<void> {
-      auto inode = a.inode(file.ino, LockMode::kExclusive);
-      if (!inode) return inode.error();
-      return {};
-    });
+    (void)c_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
   const InodeRef inode = c_.cache.find_file(file.ino);
   if (!inode || held(file) != LockMode::kExclusive) return;
   struct Pinned {

@@ -72,18 +72,6 @@ void Filesystem::answered(std::uint64_t request) {
   c.invalidator.reply_sent(*context);
 }
 
-Result<void> Core::finish(StepNo step) {
-  if (!options.sync || step.v == 0) return {};
-  // It has been done here; whether it was committed before the epoch was lost is not known.
-  return d.stream.wait_committed(step) ? Result<void>{} : Reason::kIo;
-}
-
-Result<Entry> Core::finish(StepNo step, Entry entry) {
-  ETCFS_CHECK(finish(step));
-  if (options.sync) entry.entry_timeout = entry.attr_timeout = Nanos{0};
-  return entry;
-}
-
 void Core::touch_dir(InodeState& dir, WallTime when) {
   dir.rec.mtime = dir.rec.ctime = when;
   if (d.locks.contended(dir.ino.family())) this->hints.note_changed(dir.ino.family());

@@ -45,6 +45,7 @@
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
+#include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
@@ -71,22 +72,13 @@ struct Core : cluster::LockClient {
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
-  std::uint64_t operations = 0;
 
   // background work
   std::vector<Ino> reap_queue;
 
-  // in_every_state: also where this node cannot prove that it still holds what it holds.
-  template <class F>
-  auto run(bool changes, F&& body, bool in_every_state = false)
-      -> decltype(body(std::declval<Attempt&>()));
-
   // Steps.
   void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
   void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
-  Result<void> finish(StepNo step);                     // waits with -o sync; StepNo 0: nothing
-  // The same for an answer: what was allowed before the wait may be over, so nothing is cached.
-  Result<Entry> finish(StepNo step, Entry entry);
   // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
   void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
   // An empty directory's entry went away: its inode, and its family where nothing is left of it.
@@ -171,31 +163,8 @@ struct Core : cluster::LockClient {
   const Attempt::Deps attempts{d.stream, d.membership,   d.locks, io,
                                removed,  hints,          cache,   damage,
                                opens,    family_numbers, loader,  prefetcher};
+  OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
 };
-
-template <class F>
-auto Core::run(bool changes, F&& body, bool in_every_state)
-    -> decltype(body(std::declval<Attempt&>())) {
-  rt::assert_in_fiber();
-  const GatePass pass = this->lifecycle.enter();
-  if (!pass) return Reason::kShutdown;
-  operations++;
-  if (changes) ETCFS_CHECK(d.stream.wait_room());
-  for (;;) {
-    if (!in_every_state && !this->lease.valid()) ETCFS_CHECK(this->lease.wait());
-    if (rt::cancelled()) return Reason::kInterrupted;
-    Attempt attempt(this->attempts);
-    auto result = [&] {
-      const rt::NoBlockScope atomic;
-      return body(attempt);
-    }();
-    if (result || result.error() != Reason::kRetry) {
-      attempt.served();
-      return result;
-    }
-    if (const auto r = attempt.satisfy(); !r) return this->lease.failure(r.error());
-  }
-}
 
 bool valid_name(std::string_view name);
 Result<void> check_name(std::string_view name);

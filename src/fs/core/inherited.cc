@@ -72,13 +72,8 @@ bool Core::drop_inherited_attributes(Family f) {
 
 // The same calls again that led to what was there: cut, bytes, size, times.
 Result<void> Core::restore_file(const LegacyFile& file, std::span<const std::byte> buffers) {
-  InodeRef inode;
-  ETCFS_CHECK(run(true, [&](Attempt& a) -> Result<void> {
-    auto found = a.inode(file.ino, LockMode::kExclusive);
-    if (!found) return found.error();
-    inode = *found;
-    return {};
-  }));
+  ETCFS_TRY(const InodeRef inode,
+            this->runner.lock_inode(Access::kChange, file.ino, LockMode::kExclusive));
   if (!inode->is_regular()) return Reason::kCorrupt;
   Pin pin(this->cache, inode);
   if (file.cut <= inode->size) ETCFS_CHECK(io.truncate(inode, file.cut));

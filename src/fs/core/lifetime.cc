@@ -49,7 +49,7 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   for (const meta::KeyValue& orphan : orphans->kvs) {
     const auto ino = d.keys.parse_orphan(orphan.key);
     if (!ino || !std::binary_search(files.begin(), files.end(), *ino)) continue;
-    const auto file = run(false, [&](Attempt& a) { return a.inode(*ino, LockMode::kShared); });
+    const auto file = this->runner.lock_inode(Access::kRead, *ino, LockMode::kShared);
     if (file) d.kernel.teach_size(*ino, (*file)->size, rt::now() + kTimeout);
   }
 }

@@ -63,7 +63,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
                                        const FileIo::Which& which) {
   const GatePass pass = c_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
-  ETCFS_TRY(const InodeRef file, regular_for_change(c_, ino));
+  ETCFS_TRY(const InodeRef file, c_.runner.regular_for_change(ino));
   const Pin pin(c_.cache, file);
   const Result<std::uint64_t> data = c_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;

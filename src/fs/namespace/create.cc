@@ -168,10 +168,10 @@ Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_vi
     return Reason::kInvalid;
   if (!S_ISCHR(mode) && !S_ISBLK(mode)) rdev = 0;
   c.limits.settle();
-  ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
+  ETCFS_TRY(Born born, c.runner.run(Access::kChange, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name, {.mode = mode, .rdev = rdev, .symlink = {}});
   }));
-  return c.finish(born.step, born.entry);
+  return c.runner.finish(born.step, born.entry);
 }
 
 Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_view name,
@@ -180,10 +180,10 @@ Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_vi
   ETCFS_CHECK(check_name(name));
   mode = (mode & 07777) | S_IFDIR;
   c.limits.settle();
-  ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
+  ETCFS_TRY(Born born, c.runner.run(Access::kChange, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name, {.mode = mode, .rdev = 0, .symlink = {}});
   }));
-  return c.finish(born.step, born.entry);
+  return c.runner.finish(born.step, born.entry);
 }
 
 Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
@@ -193,11 +193,11 @@ Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_
   if (target.empty()) return Reason::kNotFound;
   if (target.size() > 4095) return Reason::kNameTooLong;
   c.limits.settle();
-  ETCFS_TRY(Born born, c.run(true, [&](Attempt& a) {
+  ETCFS_TRY(Born born, c.runner.run(Access::kChange, [&](Attempt& a) {
     return give_birth(c, a, caller, parent, name,
                       {.mode = S_IFLNK | 0777, .rdev = 0, .symlink = target});
   }));
-  return c.finish(born.step, born.entry);
+  return c.runner.finish(born.step, born.entry);
 }
 
 // By name, in one moment: the entry, the handle and the attributes belong together. A file that is
@@ -216,7 +216,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
   } close{c, opened};
   for (;;) {
     std::optional<Ino> to_cut;
-    auto made = c.run(true, [&](Attempt& a) -> Result<Filesystem::Created> {
+    auto made = c.runner.run(Access::kChange, [&](Attempt& a) -> Result<Filesystem::Created> {
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) return Reason::kRetry;
       if (!dir->dir) return Reason::kNotFound;
@@ -256,7 +256,7 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
                                                    int open_flags) {
   OpenReply open;
   c.limits.settle();
-  ETCFS_TRY(const Born made, c.run(true, [&](Attempt& a) -> Result<Born> {
+  ETCFS_TRY(const Born made, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<Born> {
     auto born = give_birth(c, a, caller, parent, name, {.mode = (mode & 07777) | S_IFREG});
     if (!born) return born;
     open = c.open_handle(born->inode->ino, open_flags, false);
@@ -264,7 +264,7 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
     c.replies.cache_created(born->entry, *born->inode, open.handle);
     return born;
   }));
-  const auto entry = c.finish(made.step, made.entry);
+  const auto entry = c.runner.finish(made.step, made.entry);
   if (entry) return Filesystem::Created{*entry, open};
   (void)c.close_handle(open.handle);
   return entry.error();

@@ -30,7 +30,7 @@ Result<Entry> Filesystem::lookup_handle(Ino ino) {
   Impl& c = *impl_;
   ETCFS_TRY(const bool exists, family_exists(c, ino));
   if (!exists) return Reason::kStale;
-  return c.run(false, [&](Attempt& a) -> Result<Entry> {
+  return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<Entry> {
     ETCFS_TRY(const InodeRef inode, a.inode(ino, LockMode::kShared));
     if (inode->rec.nlink == 0) return Reason::kStale;
     const AttrReply reply = c.replies.reply_of(*inode);
@@ -39,7 +39,7 @@ Result<Entry> Filesystem::lookup_handle(Ino ino) {
 }
 
 Result<Entry> Filesystem::lookup_parent(Ino directory) {
-  ETCFS_TRY(const Ino parent, impl_->run(false, [&](Attempt& a) -> Result<Ino> {
+  ETCFS_TRY(const Ino parent, impl_->runner.run(Access::kRead, [&](Attempt& a) -> Result<Ino> {
     ETCFS_TRY(const InodeRef inode, a.inode(directory, LockMode::kShared));
     return inode->rec.parent;
   }));

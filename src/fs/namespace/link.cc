@@ -17,7 +17,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
   };
   c.limits.settle();
   NameBarrier barrier(c);
-  ETCFS_TRY(Out out, c.run(true, [&](Attempt& a) -> Result<Out> {
+  ETCFS_TRY(Out out, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<Out> {
     if (c.removed.contains(new_parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(new_parent.family(), LockMode::kExclusive);
     auto inode = a.inode(ino, LockMode::kExclusive);
@@ -52,7 +52,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     o.entry = c.replies.entry_of(*dir, *dir->find(new_name), *inode);
     return o;
   }));
-  return c.finish(out.step, out.entry);
+  return c.runner.finish(out.step, out.entry);
 }
 
 }  // namespace etcfs::fs

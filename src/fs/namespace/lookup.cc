@@ -52,7 +52,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
     std::vector<Family> ahead;
     std::optional<Ino> look_at;
     bool must_know = false;
-    auto result = c.run(false, [&](Attempt& a) -> Result<Entry> {
+    auto result = c.runner.run(Access::kRead, [&](Attempt& a) -> Result<Entry> {
       if (c.removed.contains(parent)) return Reason::kNotFound;
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) {

@@ -222,8 +222,8 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
     return renamed;
   };
   for (;;) {
-    const Result<StepNo> done = c.run(true, body);
-    if (done) return c.finish(*done);
+    const Result<StepNo> done = c.runner.run(Access::kChange, body);
+    if (done) return c.runner.finish(*done);
     if (done.error() != Reason::kWouldBlock) return done.error();
     ETCFS_CHECK(barrier.flush_tree());
   }

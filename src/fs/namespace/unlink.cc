@@ -27,7 +27,7 @@ void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
-  ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(StepNo done, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
     if (c.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) {
@@ -49,7 +49,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
-  return c.finish(done);
+  return c.runner.finish(done);
 }
 
 // What a directory's removal means for its family, in memory and in the step. The lock record goes
@@ -74,7 +74,7 @@ void Core::drop_directory(FamilyState& fam, Transaction& txn) {
 Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
-  ETCFS_TRY(StepNo done, c.run(true, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(StepNo done, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
     if (c.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
@@ -99,7 +99,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
-  return c.finish(done);
+  return c.runner.finish(done);
 }
 
 }  // namespace etcfs::fs

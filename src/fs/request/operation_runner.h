@@ -1,0 +1,93 @@
+// OperationRunner: the retry loop of all operations (docs/architecture/requests.md).
+//
+// An operation's body uses only memory and never blocks. Either it completes its checks and
+// changes, or it notes in its Attempt what is missing and returns kRetry. The runner then fetches
+// that and starts the body again. Bodies are therefore atomic, and operations need no mutexes. An
+// operation on file data, which must block, pins the inode that its body has returned.
+#pragma once
+
+#include <cstdint>
+
+#include "fs/lifecycle/lease_monitor.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/request/attempt.h"
+#include "meta/commit_stream.h"
+#include "rt/cancel.h"
+
+namespace etcfs::fs {
+
+enum class Access {
+  kRead,
+  kChange,    // first waits for room in the commit stream
+  kWriteback  // of mapped pages, which must also be accepted without a valid lease
+};
+
+class OperationRunner {
+ public:
+  struct Deps {
+    meta::CommitStream& stream;
+    Lifecycle& lifecycle;
+    const LeaseMonitor& lease;
+    const Attempt::Deps& attempts;
+    bool sync_mount;
+  };
+  explicit OperationRunner(const Deps& deps) : d_(deps) {}
+
+  // Blocks. `body` takes an Attempt& and returns a Result.
+  template <class Body>
+  auto run(Access access, Body&& body) -> decltype(body(std::declval<Attempt&>())) {
+    rt::assert_in_fiber();
+    const GatePass pass = d_.lifecycle.enter();
+    if (!pass) return Reason::kShutdown;
+    operations_++;
+    if (access == Access::kChange) ETCFS_CHECK(d_.stream.wait_room());
+    for (;;) {
+      if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
+      if (rt::cancelled()) return Reason::kInterrupted;
+      Attempt attempt(d_.attempts);
+      auto result = [&] {
+        const rt::NoBlockScope atomic;
+        return body(attempt);
+      }();
+      if (result || result.error() != Reason::kRetry) {
+        attempt.served();
+        return result;
+      }
+      if (const auto r = attempt.satisfy(); !r) return d_.lease.failure(r.error());
+    }
+  }
+  // The inode, whose lock is held until the caller blocks.
+  Result<InodeRef> lock_inode(Access access, Ino ino, LockMode mode) {
+    return run(access, [&](Attempt& a) { return a.inode(ino, mode); });
+  }
+  // The same for a change of a file's data. kInvalid unless it is a regular file.
+  Result<InodeRef> regular_for_change(Ino ino) {
+    ETCFS_TRY(InodeRef file, lock_inode(Access::kChange, ino, LockMode::kExclusive));
+    if (!file->is_regular()) return Reason::kInvalid;
+    return file;
+  }
+
+  // With -o sync, waits until the step has committed; step 0 is none. The lock may be released
+  // during that wait, so an entry loses its timeouts.
+  Result<void> finish(StepNo step) const;
+  Result<Entry> finish(StepNo step, Entry entry) const;
+  std::uint64_t operations() const { return operations_; }
+
+ private:
+  const Deps d_;
+  std::uint64_t operations_ = 0;
+};
+
+inline Result<void> OperationRunner::finish(StepNo step) const {
+  if (!d_.sync_mount || step.v == 0) return {};
+  // After fencing, it is unknown whether the step has committed.
+  return d_.stream.wait_committed(step) ? Result<void>{} : Reason::kIo;
+}
+
+inline Result<Entry> OperationRunner::finish(StepNo step, Entry entry) const {
+  ETCFS_CHECK(finish(step));
+  if (d_.sync_mount) entry.entry_timeout = entry.attr_timeout = Nanos{0};
+  return entry;
+}
+
+}  // namespace etcfs::fs
