@@ -35,7 +35,7 @@ StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
 
 Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
-  if (ino == kRootIno && c.root_unreachable()) return known_attributes(ino);
+  if (ino == kRootIno && c.mount_point.unreachable()) return known_attributes(ino);
   const auto answer = [&](InodeRef* untaught) {
     return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
       auto inode = a.inode_or_removed(ino, LockMode::kShared);

@@ -17,7 +17,7 @@ static ListingCache::Layout layout_of(const FamilyState& dir) {
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   Impl& c = *impl_;
-  if (ino == kRootIno && c.root_unreachable())
+  if (ino == kRootIno && c.mount_point.unreachable())
     return OpenReply{.handle = c.open_handle(ino, 0, true).handle};
   return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<OpenReply> {
     if (c.removed.contains(ino)) return c.open_handle(ino, 0, true);

@@ -91,7 +91,7 @@ Result<void> Filesystem::start() {
     c.lease.wake();
   });
   ETCFS_CHECK(c.family_numbers.refill());
-  ETCFS_CHECK(c.load_root());
+  ETCFS_CHECK(c.mount_point.load());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.
     c.open_refs.drop_dead_nodes();

@@ -95,7 +95,8 @@ Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   }
   ETCFS_CHECK(check_xattr_name(name));
   // Permission checks and ls -l read these of the mount point.
-  if (ino == kRootIno && (is_acl_name(name) || name == "security.selinux") && c.root_unreachable())
+  if (ino == kRootIno && (is_acl_name(name) || name == "security.selinux") &&
+      c.mount_point.unreachable())
     return value_of(c.cache.root()->rec, name);
   return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));

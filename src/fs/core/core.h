@@ -45,6 +45,7 @@
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
+#include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
 #include "fs/store/family_contents.h"
@@ -96,11 +97,6 @@ struct Core : cluster::LockClient {
   // False, with nothing done, if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, Transaction& txn);
   void delete_orphan(const InodeRef& inode);  // now, or by the reaper
-
-  // mount_point.cc; both block
-  Result<void> load_root();
-  // Waits until this node holds the root's lock (false) or has no lease (true).
-  bool root_unreachable();
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -164,6 +160,7 @@ struct Core : cluster::LockClient {
                                removed,  hints,          cache,   damage,
                                opens,    family_numbers, loader,  prefetcher};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
+  MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
 };
 
 bool valid_name(std::string_view name);
