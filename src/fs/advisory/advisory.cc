@@ -5,7 +5,6 @@
 
 #include "base/log.h"
 #include "fs/advisory/lock_report.h"
-#include "fs/core/core.h"
 
 namespace etcfs::fs {
 namespace {
@@ -44,8 +43,8 @@ Advisory::Use::~Use() {
 
 AdvisoryLock Advisory::lock_of(const LockRequest& request) const {
   AdvisoryLock out;
-  out.node = c_.d.guard.node();
-  out.epoch = c_.d.guard.epoch();
+  out.node = d_.guard.node();
+  out.epoch = d_.guard.epoch();
   out.flock = request.kind == LockRequest::Kind::kFlock;
   out.exclusive = request.type == LockRequest::Type::kWrite;
   out.start = request.start;
@@ -56,12 +55,12 @@ AdvisoryLock Advisory::lock_of(const LockRequest& request) const {
 }
 
 bool Advisory::ours(const AdvisoryLock& lock) const {
-  return lock.epoch == c_.d.guard.epoch() && lock.node == c_.d.guard.node();
+  return lock.epoch == d_.guard.epoch() && lock.node == d_.guard.node();
 }
 
 bool Advisory::current(const NodeName& node, Epoch epoch) const {
-  if (node == c_.d.guard.node()) return epoch == c_.d.guard.epoch();
-  return c_.d.membership.is_current(node, epoch);
+  if (node == d_.guard.node()) return epoch == d_.guard.epoch();
+  return d_.membership.is_current(node, epoch);
 }
 
 bool Advisory::owns(const AdvisoryLocks& list) const {
@@ -75,7 +74,7 @@ Advisory::File* Advisory::find_file(Ino ino) {
   return it == files_.end() ? nullptr : it->second.get();
 }
 
-LockMode Advisory::held(const File& file) const { return c_.cache.file_lock(file.ino); }
+LockMode Advisory::held(const File& file) const { return d_.cache.file_lock(file.ino); }
 
 void Advisory::set_mode(File& file, Mode mode) {
   if (file.mode != mode) file.era++;
@@ -102,8 +101,8 @@ void Advisory::note_local(File& file) {
 }
 
 Result<void> Advisory::going() const {
-  if (c_.d.stream.fenced()) return Reason::kFenced;
-  if (c_.lifecycle.closed()) return Reason::kShutdown;
+  if (d_.stream.fenced()) return Reason::kFenced;
+  if (d_.lifecycle.closed()) return Reason::kShutdown;
   return {};
 }
 
@@ -117,8 +116,8 @@ Result<Locked> Advisory::change(File& file, const Edit& edit, Refusal refusal) {
         break;
       }
       case Mode::kLocal: {
-        if (rt::now() >= c_.d.membership.deadline()) {  // somebody else may have X by now
-          ETCFS_CHECK(c_.lease.wait());
+        if (rt::now() >= d_.membership.deadline()) {  // somebody else may have X by now
+          ETCFS_CHECK(d_.lease.wait());
           break;
         }
         const Locked result = edit(file.list);
@@ -141,15 +140,15 @@ Result<void> Advisory::find_mode(File& file) {
     ETCFS_TRY(const bool found, read_key(file));
     if (found) return {};
   }
-  return c_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
+  return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
     if (file.mode != Mode::kUnknown) return {};
     LockMode mode = held(file);
-    const FamilyState* fam = c_.cache.find_family(f);
+    const FamilyState* fam = d_.cache.find_family(f);
     const bool shared = mode != LockMode::kNone && fam && fam->plocks.contains(file.ino);
     if (!shared) mode = LockMode::kExclusive;
     auto inode = a.inode(file.ino, mode);
     if (!inode) return inode.error();
-    fam = c_.cache.find_family(f);
+    fam = d_.cache.find_family(f);
     set_mode(file, fam->plocks.contains(file.ino) ? Mode::kShared : Mode::kLocal);
     file.list = {};
     file.revision = {};
@@ -161,7 +160,7 @@ Result<void> Advisory::find_mode(File& file) {
 
 Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& request, bool wait) {
   AdvisoryLock lock = lock_of(request);
-  if (wait) lock.serial = (c_.options.generation << 32) + ++serial_;
+  if (wait) lock.serial = (d_.generation << 32) + ++serial_;
   Use file(*this, ino);
   ETCFS_TRY(const Locked result,
             change(
@@ -299,8 +298,8 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     file.own_value = meta::encode(file.list);
     file.last_foreign = file.last_used = rt::now();
     file.uses = 0;
-    out.push_back({c_.d.keys.plock(file.ino), file.own_value});
-    if (kept == LockMode::kShared) c_.cache.family(family).plocks.insert(file.ino);
+    out.push_back({d_.keys.plock(file.ino), file.own_value});
+    if (kept == LockMode::kShared) d_.cache.family(family).plocks.insert(file.ino);
     file.changed.notify_all();
     if (!file.list.waiting.empty()) follow_in_background(file);
   }

@@ -19,21 +19,42 @@
 #include <vector>
 
 #include "base/ids.h"
+#include "base/memory_file.h"
 #include "cluster/lock_modes.h"
+#include "cluster/membership.h"
 #include "fs/advisory/lock_list.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/damage/damage.h"
 #include "fs/legacy.h"
+#include "fs/lifecycle/lease_monitor.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/request/operation_runner.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
+#include "meta/guard.h"
 #include "meta/kv.h"
+#include "meta/schema/keys.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
 
-struct Core;
-
 class Advisory {
  public:
-  explicit Advisory(Core& core) : c_(core) {}
+  struct Deps {
+    meta::Kv& kv;
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    meta::CommitStream& stream;
+    const cluster::Membership& membership;
+    MemoryFile* memory;  // may be null
+    Lifecycle& lifecycle;
+    const LeaseMonitor& lease;
+    MetadataCache& cache;
+    Damage& damage;
+    OperationRunner& runner;
+    std::uint64_t generation;
+  };
+  explicit Advisory(const Deps& deps) : d_(deps) {}
 
   // All block, but on a file whose list is in memory they do not wait for anything but a lock.
   // kWouldBlock, kInterrupted, kNoLocks (too many), kStale; kFenced, kShutdown.
@@ -137,7 +158,7 @@ class Advisory {
   void come_home(File& file);
   void make_local(File& file);
 
-  Core& c_;
+  const Deps d_;
   std::map<Ino, std::unique_ptr<File>> files_;
   std::deque<Ino> idle_;  // in memory, lately without locks
   std::uint64_t serial_ = 0;

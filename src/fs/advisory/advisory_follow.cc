@@ -5,7 +5,6 @@
 
 #include "base/log.h"
 #include "fs/advisory/advisory_turn.h"
-#include "fs/core/core.h"
 
 namespace etcfs::fs {
 namespace {
@@ -19,7 +18,7 @@ constexpr std::uint64_t kBusy = 50;  // so many changes of ours in that time are
 void Advisory::follow_in_background(File& file) {
   if (file.followed || stopping_) return;
   file.followed = true;
-  c_.lifecycle.spawn([this, use = std::make_shared<Use>(*this, file.ino)] { follow(**use); });
+  d_.lifecycle.spawn([this, use = std::make_shared<Use>(*this, file.ino)] { follow(**use); });
 }
 
 bool Advisory::waits_here(const File& file) const {
@@ -58,8 +57,8 @@ void Advisory::open_watch(File& file) {
   file.watch.reset();
   file.watch_lost = false;
   file.watch_era = file.era;
-  auto watch = c_.d.kv.watch(
-      c_.d.keys.plock(file.ino), {}, Revision{},
+  auto watch = d_.kv.watch(
+      d_.keys.plock(file.ino), {}, Revision{},
       [this, &file](const meta::WatchBatch& batch) { on_watch(file, batch); },
       [&file] {
         file.watch_lost = true;
@@ -88,20 +87,11 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
-    (void)c_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
-  const InodeRef inode = c_.cache.find_file(file.ino);
+    (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
+  const InodeRef inode = d_.cache.find_file(file.ino);
   if (!inode || held(file) != LockMode::kExclusive) return;
-  struct Pinned {
-    Core& c;
-    InodeRef inode;
-    bool yes;
-    explicit Pinned(Core& core, InodeRef i)
-        : c(core), inode(std::move(i)), yes(c.cache.try_pin(*inode)) {}
-    ~Pinned() {
-      if (yes) c.cache.unpin(*inode);
-    }
-  } pinned(c_, inode);
-  if (!pinned.yes) return;
+  if (inode->gone) return;
+  const Pin pin(d_.cache, inode);
   const Turn turn(file);
   make_local(file);
 }
@@ -117,7 +107,7 @@ void Advisory::make_local(File& file) {
     };
     Result<bool> is_gone = false;
     if (file.revision.v == 0) {  // also when a watch has told of our delete
-      if (file.published && !c_.d.stream.sync()) return;
+      if (file.published && !d_.stream.sync()) return;
       file.published = false;
       is_gone = gone_from_etcd();
     } else if (others_in(file.list)) {
@@ -140,7 +130,7 @@ void Advisory::make_local(File& file) {
     drop_dead(file.list, [this](const NodeName& n, Epoch e) { return current(n, e); });
     set_mode(file, Mode::kLocal);
     file.revision = {};
-    c_.cache.family(file.ino.family()).plocks.erase(file.ino);
+    d_.cache.family(file.ino.family()).plocks.erase(file.ino);
     note_local(file);
   }
 }

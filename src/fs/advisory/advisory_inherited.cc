@@ -3,12 +3,12 @@
 // file is given up; a key that stands already says more than we know.
 #include <algorithm>
 
-#include "fs/core/core.h"
+#include "fs/advisory/advisory.h"
 
 namespace etcfs::fs {
 
 void Advisory::keep(File& file) {
-  if (!c_.d.memory) return;
+  if (!d_.memory) return;
   std::size_t count = 0;
   for (const AdvisoryLock& lock : file.list.held) {
     if (!ours(lock)) continue;
@@ -20,7 +20,7 @@ void Advisory::keep(File& file) {
     legacy.lock.end = lock.end;
     legacy.lock.owner = lock.owner;
     legacy.lock.pid = lock.pid;
-    file.kept[count++].put(c_.d.memory, MemoryFile::Table::kLocks, record_of(legacy));
+    file.kept[count++].put(d_.memory, MemoryFile::Table::kLocks, record_of(legacy));
   }
   file.kept.resize(count);
 }
@@ -38,12 +38,11 @@ void Advisory::inherit(const std::vector<LegacyLock>& locks) {
     file.own_value = meta::encode(file.list);
     file.last_foreign = file.last_used = rt::now();
     auto put = std::make_shared<meta::Txn>();
-    put->compares.push_back(
-        {.target = meta::Compare::Target::kVersion, .key = c_.d.keys.plock(ino)});
-    put->success.emplace_back(meta::PutOp{c_.d.keys.plock(ino), file.own_value, 0});
+    put->compares.push_back({.target = meta::Compare::Target::kVersion, .key = d_.keys.plock(ino)});
+    put->success.emplace_back(meta::PutOp{d_.keys.plock(ino), file.own_value, 0});
     meta::Step step;
     step.conditional.push_back(std::move(put));
-    c_.d.stream.append(std::move(step));
+    d_.stream.append(std::move(step));
   }
 }
 

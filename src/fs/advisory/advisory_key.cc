@@ -7,7 +7,6 @@
 // applied yet; so the same is sent again, until a definite answer or a moved revision decides.
 #include "base/log.h"
 #include "fs/advisory/advisory_turn.h"
-#include "fs/core/core.h"
 
 namespace etcfs::fs {
 namespace {
@@ -31,8 +30,8 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
     AdvisoryLocks next = file.list;
     // Waits of a process that had this epoch before: their requests come again, as new ones.
     const auto orphaned = std::erase_if(next.waiting, [&](const AdvisoryLock& w) {
-      return w.node == c_.d.guard.node() && w.epoch == c_.d.guard.epoch() &&
-             w.serial < c_.options.generation << 32;
+      return w.node == d_.guard.node() && w.epoch == d_.guard.epoch() &&
+             w.serial < d_.generation << 32;
     });
     if (drop_dead(next, [this](const NodeName& n, Epoch e) { return current(n, e); }) ||
         orphaned > 0)
@@ -78,17 +77,17 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
 // The file's turn is ours.
 Result<void> Advisory::make_current(File& file, bool in_doubt) {
   if (file.published) {
-    ETCFS_CHECK(c_.d.stream.sync());
+    ETCFS_CHECK(d_.stream.sync());
     file.published = false;
   }
   const Family f = file.ino.family();
   const auto has_it = [&] { return held(file) != LockMode::kNone; };
-  const FamilyState* before = has_it() ? c_.cache.find_family(f) : nullptr;
+  const FamilyState* before = has_it() ? d_.cache.find_family(f) : nullptr;
   const auto generation = before ? before->files_generation : 0;
   ETCFS_TRY(const bool found, read_key(file));
   if (found) return {};
   // Nobody else can have put it since, as long as we hold the family.
-  FamilyState* fam = c_.cache.find_family(f);
+  FamilyState* fam = d_.cache.find_family(f);
   if (before && fam == before && fam->files_generation == generation && has_it())
     fam->plocks.erase(file.ino);
   return gone(file, in_doubt);
@@ -111,9 +110,9 @@ Result<void> Advisory::gone(File& file, bool in_doubt) {
 }
 
 Result<Advisory::Sent> Advisory::send(File& file, const AdvisoryLocks* next) {
-  const std::string key = c_.d.keys.plock(file.ino);
+  const std::string key = d_.keys.plock(file.ino);
   meta::Txn txn;
-  txn.compares.push_back(c_.d.guard.compare());
+  txn.compares.push_back(d_.guard.compare());
   txn.compares.push_back(
       {.target = meta::Compare::Target::kModRevision, .key = key, .number = file.revision.v});
   if (next) {
@@ -122,9 +121,9 @@ Result<Advisory::Sent> Advisory::send(File& file, const AdvisoryLocks* next) {
   } else {
     txn.success.emplace_back(meta::DeleteOp{key, {}});
   }
-  txn.failure.emplace_back(c_.d.guard.read());
+  txn.failure.emplace_back(d_.guard.read());
   txn.failure.emplace_back(meta::RangeOp{key});
-  const meta::TxnOutcome outcome = c_.d.kv.txn(txn, rt::now() + kTxnDeadline);
+  const meta::TxnOutcome outcome = d_.kv.txn(txn, rt::now() + kTxnDeadline);
   if (outcome.reason == Reason::kMetadataFull) rt::sleep_for(4 * kPause);  // the alarm lasts
   if (outcome.kind == meta::TxnOutcome::Kind::kUnknown) return Sent::kUnknown;
   if (!outcome.done()) {
@@ -149,11 +148,11 @@ Result<Advisory::Sent> Advisory::send(File& file, const AdvisoryLocks* next) {
 
 Result<bool> Advisory::read_key(File& file) {
   meta::Txn txn;
-  txn.success.emplace_back(c_.d.guard.read());
-  txn.success.emplace_back(meta::RangeOp{c_.d.keys.plock(file.ino)});
+  txn.success.emplace_back(d_.guard.read());
+  txn.success.emplace_back(meta::RangeOp{d_.keys.plock(file.ino)});
   for (const std::uint64_t era = file.era;;) {
     ETCFS_CHECK(going());
-    const meta::TxnOutcome outcome = c_.d.kv.txn(txn, rt::now() + kTxnDeadline);
+    const meta::TxnOutcome outcome = d_.kv.txn(txn, rt::now() + kTxnDeadline);
     if (file.era != era) return true;
     if (outcome.done()) return take_answer(file, outcome.reply);
     rt::sleep_for(kPause);
@@ -168,8 +167,8 @@ Result<bool> Advisory::take_answer(File& file, const meta::TxnReply& reply) {
   if (!epoch || !key) return Reason::kCorrupt;
   const auto now =
       epoch->kvs.empty() ? Result<Epoch>(Epoch{}) : meta::decode_epoch(epoch->kvs[0].value);
-  if (!now || *now != c_.d.guard.epoch()) {
-    c_.d.stream.fence_now();
+  if (!now || *now != d_.guard.epoch()) {
+    d_.stream.fence_now();
     return Reason::kFenced;
   }
   file.last_read = rt::now();
@@ -187,7 +186,7 @@ Result<void> Advisory::adopt(File& file, const meta::KeyValue& kv) {
     return {};
   auto list = meta::decode_advisory(kv.value);
   if (!list) {
-    c_.damage.report(kv.key, "invalid advisory locks", file.ino);
+    d_.damage.report(kv.key, "invalid advisory locks", file.ino);
     return list.error();
   }
   if (kv.value != file.own_value) {

@@ -68,7 +68,6 @@ struct Core : cluster::LockClient {
   FileIo io;
   rt::Condition released;  // some family was given up, or weakened
   FoundNames found_names;
-  Advisory advisory{*this};
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // Names that the predecessor has answered run out, and attributes.
@@ -161,6 +160,8 @@ struct Core : cluster::LockClient {
                                opens,    family_numbers, loader,  prefetcher};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
+  Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
+                     cache, damage, runner, options.generation}};
 };
 
 bool valid_name(std::string_view name);
