@@ -25,14 +25,6 @@ void write_back_mappings(Core& c, Ino ino) {
 
 }  // namespace
 
-StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode) {
-  if (inode.gone) return {};
-  Transaction txn(c.store);
-  c.put_inode(txn, inode);
-  c.reply_cache.record(caller, inode.ino);
-  return txn.commit();
-}
-
 Result<AttrReply> Filesystem::getattr(Ino ino) {
   Impl& c = *impl_;
   if (ino == kRootIno && c.mount_point.unreachable()) return known_attributes(ino);
@@ -82,7 +74,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   AttrReply reply;
   const auto change = [&](InodeState& file) {
     apply(caller, file.rec, set, wall_now());
-    done = commit_attributes(c, caller, file);
+    done = c.writer.commit_attributes(caller, file);
     reply = file.gone ? AttrReply{c.replies.attr_of(file), Nanos{0}} : c.replies.reply_of(file);
   };
   const bool open_for_writing = c.opens.has_writers(ino);
@@ -145,7 +137,7 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
     inode->rec.flags = flags;
     inode->rec.ctime = wall_now();
     c.d.kernel.invalidate_attributes(ino);
-    return commit_attributes(c, caller, *inode);
+    return c.writer.commit_attributes(caller, *inode);
   }));
   return c.runner.finish(done);
 }

@@ -9,14 +9,6 @@
 
 namespace etcfs::fs {
 
-void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id) {
-  if (!permissions::remove_privileges(caller, inode.rec, set_id)) return;
-  Transaction txn(c.store);
-  c.put_inode(txn, inode);
-  txn.commit();
-  c.d.kernel.invalidate_attributes(inode.ino);
-}
-
 // Past the page cache, for two reasons. A write that appends must come as one request, or another
 // node's may come between its parts: through the page cache the kernel cuts it at a page that it
 // does not have. And what another node has open may be wanted there at any time: through the page
@@ -66,7 +58,8 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
     if (!target) return reply;
     Pin pin(c.cache, target);
     if (const auto r = c.io.truncate(target, 0); !r) return c.lease.failure(r.error());
-    take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
+    c.writer.remove_privileges(caller, *target,
+                               permissions::write_clears_set_id(caller, target->rec));
     c.io.keep(*target);
     c.reply_cache.record(caller, ino);  // whoever is asked again does not cut once more
     cut = true;
@@ -253,7 +246,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   if (!at) return c.lease.failure(at.error());
   c.reply_cache.record(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !direct) c.io.begin_write_back(target);  // an FSYNC follows
-  take_privileges(c, caller, *target, flags.kill_suidgid);
+  c.writer.remove_privileges(caller, *target, flags.kill_suidgid);
   if (direct) {
     if (*at != expected) c.pages.invalidate_touched(ino, *at, data.size());
   } else {

@@ -14,13 +14,6 @@
 
 namespace etcfs::fs {
 
-// Applies permissions::remove_privileges() and commits the result.
-void take_privileges(Core& c, const Caller& caller, InodeState& inode, bool set_id);
-
-// attr.cc: appends the changed record as the effect of the caller's request. A removed directory
-// changes in memory only, and the result is then StepNo 0.
-StepNo commit_attributes(Core& c, const Caller& caller, InodeState& inode);
-
 // durability/sync.cc: writes all dirty data back. Blocks.
 Result<void> write_back_all(Core& c);
 

@@ -34,7 +34,8 @@ Result<void> change_range(Core& c, const Caller& caller, Ino ino, const Allocati
     c.pages.invalidate_tail(*target);
   if (const auto r = c.io.allocate(target, asked); !r) return c.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
-  take_privileges(c, caller, *target, permissions::write_clears_set_id(caller, target->rec));
+  c.writer.remove_privileges(caller, *target,
+                             permissions::write_clears_set_id(caller, target->rec));
   c.reply_cache.record(caller, ino);
   return c.lease.wait();
 }

@@ -52,7 +52,7 @@ Result<void> change_xattr(Core& c, const Caller& caller, Ino ino, std::string_vi
     if (!permissions::may_change_xattr(caller, inode->rec, name)) return Reason::kPermission;
     ETCFS_CHECK(edit(inode->rec));
     inode->rec.ctime = wall_now();
-    return commit_attributes(c, caller, *inode);
+    return c.writer.commit_attributes(caller, *inode);
   }));
   return c.runner.finish(done);
 }

@@ -58,11 +58,6 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
 
 Core::~Core() = default;
 
-void Core::put_inode(Transaction& txn, InodeState& inode) {
-  if (inode.is_regular()) io.keep(inode);
-  txn.put_inode(inode);
-}
-
 void Filesystem::answered(std::uint64_t request) {
   Impl& c = *impl_;
   c.reply_cache.reply_sent(request);
@@ -70,11 +65,6 @@ void Filesystem::answered(std::uint64_t request) {
   if (!context) return;
   c.opens.reply_sent(*context);
   c.invalidator.reply_sent(*context);
-}
-
-void Core::touch_dir(InodeState& dir, WallTime when) {
-  dir.rec.mtime = dir.rec.ctime = when;
-  if (d.locks.contended(dir.ino.family())) this->hints.note_changed(dir.ino.family());
 }
 
 }  // namespace etcfs::fs

@@ -45,6 +45,7 @@
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
+#include "fs/request/inode_writer.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
@@ -75,10 +76,6 @@ struct Core : cluster::LockClient {
 
   // background work
   std::vector<Ino> reap_queue;
-
-  // Steps.
-  void put_inode(Transaction& txn, InodeState& inode);  // replaces an earlier put of it in the step
-  void touch_dir(InodeState& dir, WallTime when);       // mtime and ctime
   // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
   void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
   // An empty directory's entry went away: its inode, and its family where nothing is left of it.
@@ -162,6 +159,7 @@ struct Core : cluster::LockClient {
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
                      cache, damage, runner, options.generation}};
+  InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
 };
 
 bool valid_name(std::string_view name);

@@ -54,7 +54,7 @@ static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, 
     // The bound comes first: an index above the committed one could be given again after a crash.
     Transaction bound(c.store);
     raise_bound(c, dir, *birth, bound);
-    c.put_inode(bound, *dir.dir);
+    bound.put_inode(*dir.dir);
     a.need_commit(bound.commit());
     return Reason::kRetry;
   }
@@ -146,10 +146,12 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
     const auto type = static_cast<std::uint8_t>((what.mode & S_IFMT) >> 12);
     const DirEntry entry{ino, pdir.rec.next_cookie++, type, Time{}};
     txn.put_entry(*dir, name, entry);
-    c.touch_dir(pdir, inode->rec.mtime);
   }
-  c.put_inode(txn, *inode);
-  c.put_inode(txn, pdir);
+  c.writer.put(txn, *inode);
+  if (name.empty())
+    txn.put_inode(pdir);
+  else
+    c.writer.put_modified(txn, pdir, inode->rec.mtime);
   Born born;
   born.step = txn.commit();
   c.reply_cache.record(caller, ino);

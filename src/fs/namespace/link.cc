@@ -42,10 +42,9 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     file.rec.ctime = when;
     const auto type = static_cast<std::uint8_t>((file.rec.mode & 0170000) >> 12);
     DirEntry entry{ino, dir->dir->rec.next_cookie++, type, Time{}};
-    c.touch_dir(*dir->dir, when);
-    c.put_inode(txn, file);
+    c.writer.put(txn, file);
     txn.put_entry(*dir, new_name, entry);
-    c.put_inode(txn, *dir->dir);
+    c.writer.put_modified(txn, *dir->dir, when);
     Out o;
     o.step = txn.commit();
     c.reply_cache.record(caller, ino);

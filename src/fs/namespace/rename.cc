@@ -129,14 +129,12 @@ class Rename {
     inode.rec.ctime = when_;
     if (inode.is_dir())
       c_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
-    if (!inode.gone) c_.put_inode(txn, inode);
+    if (!inode.gone) c_.writer.put(txn, inode);
   }
 
   void finish_dirs(Transaction& txn) {
-    c_.touch_dir(*from_.dir->dir, when_);
-    c_.touch_dir(*to_.dir->dir, when_);
-    c_.put_inode(txn, *from_.dir->dir);
-    if (cross()) c_.put_inode(txn, *to_.dir->dir);
+    c_.writer.put_modified(txn, *from_.dir->dir, when_);
+    if (cross()) c_.writer.put_modified(txn, *to_.dir->dir, when_);
   }
 
   Result<StepNo> replace() {
@@ -164,7 +162,7 @@ class Rename {
       const DirEntry entry{.ino = whiteout->ino,
                            .type = static_cast<std::uint8_t>(FileType::kChar)};
       put_entry(txn, from_, entry, source.cookie);
-      c_.put_inode(txn, *whiteout);
+      c_.writer.put(txn, *whiteout);
     } else {
       txn.erase_entry(*from_.dir, from_.name);
     }

@@ -14,13 +14,13 @@ void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
   file.rec.nlink--;
   file.rec.ctime = when;
   if (file.rec.nlink > 0) {
-    put_inode(txn, file);
+    this->writer.put(txn, file);
     return;
   }
   const Ino ino = file.ino;
   if (!this->opens.is_open(ino) && !retainer.protect(ino) && try_delete(inode, txn)) return;
   txn.put_orphan(ino);
-  put_inode(txn, file);
+  this->writer.put(txn, file);
   if (!this->opens.is_open(ino)) queue_reap(ino);
 }
 
@@ -44,8 +44,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     Transaction txn(c.store);
     txn.erase_entry(*dir, name);
     c.drop_entry_target(inode, when, txn);
-    c.touch_dir(*dir->dir, when);
-    c.put_inode(txn, *dir->dir);
+    c.writer.put_modified(txn, *dir->dir, when);
     c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
@@ -94,8 +93,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     txn.erase_entry(*dir, name);
     if (victim->dir) c.drop_directory(*victim, txn);
     dir->dir->rec.nlink--;
-    c.touch_dir(*dir->dir, when);
-    c.put_inode(txn, *dir->dir);
+    c.writer.put_modified(txn, *dir->dir, when);
     c.reply_cache.record(caller, parent);
     return txn.commit();
   }));
