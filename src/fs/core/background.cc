@@ -66,25 +66,7 @@ Result<void> Core::reap(Ino ino) {
       ETCFS_CHECK(this->open_refs.refresh(ino));
       continue;
     }
-    Pin pin(this->cache, ref);
-    // Nobody can open it any more: it has no name. (A handle by number finds it gone.)
-    advisory.forget(ino);
-    this->cache.delete_file(*ref, FamilyState::kNotAppended);
-    Transaction txn(store);
-    if (ref->is_regular()) {
-      if (auto r = io.add_deletion(ref, txn); !r) {
-        ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
-                        log::field("reason", reason_name(r.error())));
-        this->cache.cancel_deletion(ino);
-        return r;
-      }
-    } else {
-      txn.erase_inode(*ref);
-    }
-    txn.erase_orphan(ino);
-    if (fam.plocks.erase(ino)) txn.step().erase(d.keys.plock(ino));  // nobody has it open: no locks
-    this->cache.deleted_by(ino, txn.commit());
-    return {};
+    return this->deleter.delete_orphan(ref);
   }
 }
 

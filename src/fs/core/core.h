@@ -38,6 +38,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/lifetime/inode_deleter.h"
 #include "fs/load/cache_evictor.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
@@ -78,8 +79,6 @@ struct Core : cluster::LockClient {
   std::vector<Ino> reap_queue;
   // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
   void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
-  // An empty directory's entry went away: its inode, and its family where nothing is left of it.
-  void drop_directory(FamilyState& fam, Transaction& txn);
   OpenReply open_handle(Ino ino, int flags, bool directory);
   bool writes_direct(Ino ino, int flags);
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
@@ -89,10 +88,7 @@ struct Core : cluster::LockClient {
   // lifetime.cc
   InodeRetainer::Files retainer_files();
   void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
-  // Adds the deletion of a file without links to `txn`, which the caller appends before it blocks.
-  // False, with nothing done, if the file is in use or its deletion would block.
-  bool try_delete(const InodeRef& inode, Transaction& txn);
-  void delete_orphan(const InodeRef& inode);  // now, or by the reaper
+  void delete_orphan(const InodeRef& inode);             // now, or by the reaper
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -160,6 +156,8 @@ struct Core : cluster::LockClient {
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
                      cache, damage, runner, options.generation}};
   InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
+  InodeDeleter deleter{
+      {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
 };
 
 bool valid_name(std::string_view name);

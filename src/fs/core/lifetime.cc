@@ -54,32 +54,11 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   }
 }
 
-bool Core::try_delete(const InodeRef& inode, Transaction& txn) {
-  InodeState& file = *inode;
-  const Ino ino = file.ino;
-  FamilyState& fam = this->cache.family(ino.family());
-  if (this->opens.is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
-  const StepNo before = d.stream.last_appended();
-  if (file.is_regular()) {
-    if (io.deletion_may_block(file)) return false;
-    const Result<void> added = io.add_deletion(inode, txn);
-    ETCFS_ASSERT(added && d.stream.last_appended() == before);
-  } else {
-    txn.erase_inode(file);
-    // An open FIFO or device node outlives its retention on a kernel that cannot evict.
-    if (!S_ISLNK(file.rec.mode)) this->removed.add(ino, file.rec);
-  }
-  if (fam.plocks.erase(ino) > 0) txn.step().erase(d.keys.plock(ino));
-  advisory.forget(ino);
-  this->cache.delete_file(file, StepNo{before.v + 1});
-  return true;
-}
-
 void Core::delete_orphan(const InodeRef& inode) {
   const Ino ino = inode->ino;
   const LockMode held = this->cache.file_lock(ino);
   Transaction txn(store);
-  if (held != LockMode::kExclusive || !this->lease.valid() || !try_delete(inode, txn))
+  if (held != LockMode::kExclusive || !this->lease.valid() || !this->deleter.try_delete(inode, txn))
     return queue_reap(ino);
   txn.erase_orphan(ino);
   txn.commit();

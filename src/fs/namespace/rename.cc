@@ -150,7 +150,7 @@ class Rename {
       // The name keeps its place in listings, so that none of them misses it.
       cookie = to_.entry->cookie;
       if (to_.entry->type == kDir) {
-        c_.drop_directory(*c_.cache.find_family(to_.entry->ino.family()), txn);
+        c_.deleter.delete_directory(*c_.cache.find_family(to_.entry->ino.family()), txn);
         to_.dir->dir->rec.nlink--;
       } else {
         c_.drop_entry_target(to_.inode, when_, txn);

@@ -18,7 +18,8 @@ void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
     return;
   }
   const Ino ino = file.ino;
-  if (!this->opens.is_open(ino) && !retainer.protect(ino) && try_delete(inode, txn)) return;
+  if (!this->opens.is_open(ino) && !retainer.protect(ino) && this->deleter.try_delete(inode, txn))
+    return;
   txn.put_orphan(ino);
   this->writer.put(txn, file);
   if (!this->opens.is_open(ino)) queue_reap(ino);
@@ -51,25 +52,6 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
   return c.runner.finish(done);
 }
 
-// What a directory's removal means for its family, in memory and in the step. The lock record goes
-// with it where nothing of the family can be left; else it is given up when idle.
-void Core::drop_directory(FamilyState& fam, Transaction& txn) {
-  InodeRef dir = fam.dir;
-  txn.erase_inode(*dir);
-  const meta::Inode rec = dir->rec;
-  this->removed.add(dir->ino, rec);
-  this->cache.delete_directory(fam);
-  const LockModes all{LockMode::kExclusive, LockMode::kExclusive};
-  const bool open = !this->opens.in_family(fam.family).empty();
-  if (fam.files_complete && fam.files.empty() && rec.birth_family == fam.family && !open &&
-      fam.pins == 0 && fam.holds.empty() && !fam.closing && d.locks.usable(fam.family) == all) {
-    const Family f = fam.family;
-    this->prefetcher.note_dropped(fam);
-    d.locks.abandon(txn.step(), f);
-    this->cache.drop_family(f);
-  }
-}
-
 Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
@@ -91,7 +73,7 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
     const WallTime when = wall_now();
     Transaction txn(c.store);
     txn.erase_entry(*dir, name);
-    if (victim->dir) c.drop_directory(*victim, txn);
+    if (victim->dir) c.deleter.delete_directory(*victim, txn);
     dir->dir->rec.nlink--;
     c.writer.put_modified(txn, *dir->dir, when);
     c.reply_cache.record(caller, parent);
