@@ -314,11 +314,11 @@ Result<void> Core::close_handle(Handle handle) {
   if (rest.published) {
     // Appended at once, so that a deletion or a new reference follows it in the stream.
     const StepNo done = this->open_refs.withdraw(ino);
-    this->lifecycle.spawn([this, ino, done] { look_for_orphan(ino, done); });
+    this->lifecycle.spawn([this, ino, done] { this->reaper.check_after_close(ino, done); });
     return {};
   }
   if (const InodeRef file = this->cache.find_file(ino); file && file->rec.nlink == 0)
-    delete_orphan(file);
+    this->reaper.delete_orphan(file);
   return {};
 }
 

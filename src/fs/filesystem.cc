@@ -79,7 +79,7 @@ std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
 Result<void> Filesystem::start() {
   Impl& c = *impl_;
   c.io.start();
-  c.lifecycle.spawn([&c] { c.reap_loop(); });
+  c.lifecycle.spawn([&c] { c.reaper.run(); });
   c.lifecycle.spawn([&c] { c.retainer.run(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.prefetcher.run(); });
   c.lifecycle.spawn([&c] { c.evictor.run(); });
@@ -96,13 +96,13 @@ Result<void> Filesystem::start() {
     // A dead node's open files count for nothing any more.
     c.open_refs.drop_dead_nodes();
     c.advisory.on_epoch_raised();
-    if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.walk_orphans(); });
+    if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.reaper.scan(); });
   });
   if (c.options.generation == 0) c.lifecycle.spawn([&c] { c.hold_inherited(); });
-  return c.walk_orphans();
+  return c.reaper.scan();
 }
 
-void Filesystem::reclaim_orphan(Ino ino) { impl_->queue_reap(ino); }
+void Filesystem::reclaim_orphan(Ino ino) { impl_->reaper.enqueue(ino); }
 
 Result<void> Filesystem::stop() {
   Impl& c = *impl_;

@@ -39,6 +39,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/lifetime/inode_deleter.h"
+#include "fs/lifetime/orphan_reaper.h"
 #include "fs/load/cache_evictor.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
@@ -74,11 +75,6 @@ struct Core : cluster::LockClient {
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
-
-  // background work
-  std::vector<Ino> reap_queue;
-  // A file's entry went away: one link less; deletes the inode or leaves it to the reaper.
-  void drop_entry_target(InodeRef inode, WallTime when, Transaction& txn);
   OpenReply open_handle(Ino ino, int flags, bool directory);
   bool writes_direct(Ino ino, int flags);
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
@@ -88,7 +84,6 @@ struct Core : cluster::LockClient {
   // lifetime.cc
   InodeRetainer::Files retainer_files();
   void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
-  void delete_orphan(const InodeRef& inode);             // now, or by the reaper
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -118,13 +113,6 @@ struct Core : cluster::LockClient {
 
   void flush_files(const Leaving& files);  // failures are counted per file and logged
   void drop_unwritten(const Leaving& files);
-
-  // background.cc
-  void reap_loop();
-  Result<void> reap(Ino ino);
-  Result<void> walk_orphans();
-  void queue_reap(Ino ino);
-  void look_for_orphan(Ino ino, StepNo dropped);  // blocks
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -158,6 +146,8 @@ struct Core : cluster::LockClient {
   InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
   InodeDeleter deleter{
       {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
+  OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
+                       opens, open_refs, attempts, writer, deleter}};
 };
 
 bool valid_name(std::string_view name);

@@ -54,14 +54,4 @@ void Core::announce_orphans(const std::vector<Ino>& files) {
   }
 }
 
-void Core::delete_orphan(const InodeRef& inode) {
-  const Ino ino = inode->ino;
-  const LockMode held = this->cache.file_lock(ino);
-  Transaction txn(store);
-  if (held != LockMode::kExclusive || !this->lease.valid() || !this->deleter.try_delete(inode, txn))
-    return queue_reap(ino);
-  txn.erase_orphan(ino);
-  txn.commit();
-}
-
 }  // namespace etcfs::fs

@@ -153,7 +153,7 @@ class Rename {
         c_.deleter.delete_directory(*c_.cache.find_family(to_.entry->ino.family()), txn);
         to_.dir->dir->rec.nlink--;
       } else {
-        c_.drop_entry_target(to_.inode, when_, txn);
+        c_.reaper.drop_link(to_.inode, when_, txn);
       }
     } else {
       cookie = to_.dir->dir->rec.next_cookie++;

@@ -4,27 +4,6 @@
 
 namespace etcfs::fs {
 
-// Takes one link from a file whose entry goes away, in the same step. The last one: the inode and
-// its blocks go too, unless it is in use somewhere, or busy, or has more to free than the step
-// should carry; then it becomes an orphan, and the reaper does the rest. Does not block.
-void Core::drop_entry_target(InodeRef inode, WallTime when, Transaction& txn) {
-  InodeState& file = *inode;
-  if (file.gone) return;  // damaged: its records stay for fsck
-  ETCFS_ASSERT(file.rec.nlink > 0);
-  file.rec.nlink--;
-  file.rec.ctime = when;
-  if (file.rec.nlink > 0) {
-    this->writer.put(txn, file);
-    return;
-  }
-  const Ino ino = file.ino;
-  if (!this->opens.is_open(ino) && !retainer.protect(ino) && this->deleter.try_delete(inode, txn))
-    return;
-  txn.put_orphan(ino);
-  this->writer.put(txn, file);
-  if (!this->opens.is_open(ino)) queue_reap(ino);
-}
-
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
   Impl& c = *impl_;
   ETCFS_CHECK(check_name(name));
@@ -44,7 +23,7 @@ Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_vi
     const WallTime when = wall_now();
     Transaction txn(c.store);
     txn.erase_entry(*dir, name);
-    c.drop_entry_target(inode, when, txn);
+    c.reaper.drop_link(inode, when, txn);
     c.writer.put_modified(txn, *dir->dir, when);
     c.reply_cache.record(caller, parent);
     return txn.commit();

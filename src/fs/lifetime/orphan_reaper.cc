@@ -1,0 +1,122 @@
+#include "fs/lifetime/orphan_reaper.h"
+
+#include <string>
+
+#include "base/log.h"
+#include "meta/paged_range.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kReadTimeout = 30s;
+
+}  // namespace
+
+void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
+  InodeState& file = *inode;
+  if (file.gone) return;  // damaged: its records stay for fsck
+  ETCFS_ASSERT(file.rec.nlink > 0);
+  file.rec.nlink--;
+  file.rec.ctime = when;
+  if (file.rec.nlink > 0) {
+    d_.writer.put(txn, file);
+    return;
+  }
+  const Ino ino = file.ino;
+  if (!d_.opens.is_open(ino) && !d_.retainer.protect(ino) && d_.deleter.try_delete(inode, txn))
+    return;
+  txn.put_orphan(ino);
+  d_.writer.put(txn, file);
+  if (!d_.opens.is_open(ino)) enqueue(ino);
+}
+
+void OrphanReaper::delete_orphan(const InodeRef& inode) {
+  const Ino ino = inode->ino;
+  const LockMode held = d_.cache.file_lock(ino);
+  Transaction txn(d_.store);
+  if (held != LockMode::kExclusive || !d_.lease.valid() || !d_.deleter.try_delete(inode, txn))
+    return enqueue(ino);
+  txn.erase_orphan(ino);
+  txn.commit();
+}
+
+void OrphanReaper::check_after_close(Ino ino, StepNo dropped) {
+  const block::Space::PendingFree pending(d_.space);
+  if (!d_.stream.wait_committed(dropped)) return;
+  auto orphan = d_.kv.range({.key = d_.keys.orphan(ino)}, Revision{}, rt::now() + kReadTimeout);
+  if (!orphan || orphan->kvs.empty()) return;  // after a failed read, the next scan finds it
+  enqueue(ino);
+}
+
+void OrphanReaper::enqueue(Ino ino) {
+  queue_.push_back(ino);
+  d_.lifecycle.wake_workers();
+}
+
+Result<void> OrphanReaper::scan() {
+  const std::string prefix = d_.keys.all("orphan");
+  meta::PagedRange pages(
+      {.key = prefix, .end = meta::prefix_end(prefix), .limit = 1000, .keys_only = true});
+  for (;;) {
+    ETCFS_TRY(auto reply, d_.kv.range(pages.request(), Revision{}, rt::now() + kReadTimeout));
+    for (const auto& kv : reply.kvs)
+      if (auto ino = d_.keys.parse_orphan(kv.key)) enqueue(*ino);
+    pages.advance(reply);
+    if (pages.done()) return {};
+  }
+}
+
+void OrphanReaper::run() {
+  for (;;) {
+    d_.lifecycle.wait_for_work([&] { return !queue_.empty(); });
+    if (queue_.empty()) return;
+    const block::Space::PendingFree pending(d_.space);
+    std::vector<Ino> batch;
+    batch.swap(queue_);
+    for (Ino ino : batch) {
+      if (d_.lifecycle.stopping()) return;  // other nodes scan the orphans after this one has left
+      auto r = reap(ino);
+      if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
+        ETCFS_LOG_WARN("an unused inode could not be deleted; it stays in orphan/",
+                       log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
+    }
+  }
+}
+
+Result<void> OrphanReaper::reap(Ino ino) {
+  ETCFS_CHECK(d_.stream.wait_room());
+  for (bool refreshed = false;;) {
+    Attempt a(d_.attempts);
+    auto inode = a.inode(ino, LockMode::kExclusive);
+    if (!inode && inode.error() == Reason::kRetry) {
+      ETCFS_CHECK(a.satisfy());
+      continue;
+    }
+    if (!inode && inode.error() == Reason::kCorrupt) return Reason::kCorrupt;
+    if (!inode) {  // another node has deleted it
+      Transaction txn(d_.store);
+      txn.erase_orphan(ino);
+      txn.commit();
+      return {};
+    }
+    // Without a lease, the cached state may be stale.
+    if (!d_.lease.valid()) {
+      ETCFS_CHECK(d_.lease.wait());
+      continue;
+    }
+    InodeRef ref = *inode;
+    FamilyState& fam = d_.cache.family(ino.family());
+    if (ref->rec.nlink > 0 || d_.opens.is_open(ino) || d_.retainer.protect(ino)) return {};
+    if (fam.held_elsewhere(ino)) {
+      // The references date from the lock grant. refresh() commits the orphan key first, so a node
+      // that closes the file later finds that key.
+      if (refreshed) return {};
+      refreshed = true;
+      ETCFS_CHECK(d_.open_refs.refresh(ino));
+      continue;
+    }
+    return d_.deleter.delete_orphan(ref);
+  }
+}
+
+}  // namespace etcfs::fs
