@@ -39,6 +39,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/lifetime/inode_deleter.h"
+#include "fs/lifetime/orphan_announcer.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/load/cache_evictor.h"
 #include "fs/load/directory_prefetcher.h"
@@ -83,7 +84,6 @@ struct Core : cluster::LockClient {
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
-  void announce_orphans(const std::vector<Ino>& files);  // ascending; blocks
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -148,6 +148,7 @@ struct Core : cluster::LockClient {
       {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
   OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
                        opens, open_refs, attempts, writer, deleter}};
+  OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
 };
 
 bool valid_name(std::string_view name);

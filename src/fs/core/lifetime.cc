@@ -30,28 +30,7 @@ InodeRetainer::Files Core::retainer_files() {
               },
           .open_by_user = [this](Ino ino) { return this->opens.open_by_user(ino); },
           .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
-          .announce_orphans =
-              [this, running = TaskSet(lifecycle, pending)](const std::vector<Ino>& files) mutable {
-                if (running.done() && !lifecycle.stopping())
-                  running.start([this, files] { announce_orphans(files); });
-              }};
-}
-
-// An inotify watch pins an inode until the kernel drops a name of it while it knows the link count
-// to be zero. teach_size() makes both happen.
-void Core::announce_orphans(const std::vector<Ino>& files) {
-  constexpr Nanos kTimeout = 1s;
-  const meta::RangeOp range{.key = d.keys.orphan(files.front()),
-                            .end = d.keys.orphan(files.back()) + '\0',
-                            .keys_only = true};
-  const auto orphans = d.kv.range(range, Revision{}, rt::now() + kTimeout);
-  if (!orphans) return;  // the retainer asks again
-  for (const meta::KeyValue& orphan : orphans->kvs) {
-    const auto ino = d.keys.parse_orphan(orphan.key);
-    if (!ino || !std::binary_search(files.begin(), files.end(), *ino)) continue;
-    const auto file = this->runner.lock_inode(Access::kRead, *ino, LockMode::kShared);
-    if (file) d.kernel.teach_size(*ino, (*file)->size, rt::now() + kTimeout);
-  }
+          .announce_orphans = [this](const std::vector<Ino>& files) { announcer.start(files); }};
 }
 
 }  // namespace etcfs::fs
