@@ -78,7 +78,7 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
     reply = file.gone ? AttrReply{c.replies.attr_of(file), Nanos{0}} : c.replies.reply_of(file);
   };
   const bool open_for_writing = c.opens.has_writers(ino);
-  if (set.size && !open_for_writing) ETCFS_CHECK(refuse_running_program(c, ino));
+  if (set.size && !open_for_writing) ETCFS_CHECK(c.opener.refuse_running_program(ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(c, ino);
   ETCFS_CHECK(c.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {

@@ -18,9 +18,9 @@ static ListingCache::Layout layout_of(const FamilyState& dir) {
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   Impl& c = *impl_;
   if (ino == kRootIno && c.mount_point.unreachable())
-    return OpenReply{.handle = c.open_handle(ino, 0, true).handle};
+    return OpenReply{.handle = c.opener.open(ino, 0, true).handle};
   return c.runner.run(Access::kRead, [&](Attempt& a) -> Result<OpenReply> {
-    if (c.removed.contains(ino)) return c.open_handle(ino, 0, true);
+    if (c.removed.contains(ino)) return c.opener.open(ino, 0, true);
     FamilyState* dir = a.names(ino.family(), LockMode::kShared);
     if (!dir) {
       a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
@@ -28,7 +28,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
     }
     if (!ino.is_directory()) return Reason::kNotDirectory;
     if (!dir->dir) return c.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
-    OpenReply reply = c.open_handle(ino, 0, true);
+    OpenReply reply = c.opener.open(ino, 0, true);
     reply.cache_readdir = !dir->closing && c.opens.info(ino)->handles == 1;
     reply.keep_cache =
         reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
@@ -37,7 +37,7 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
   });
 }
 
-Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->close_handle(handle); }
+Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->opener.close(handle); }
 
 // Fills entries of a complete directory; attributes where their inode is at hand.
 static void fill_from(Core& c, FamilyState& dir, std::uint64_t offset, bool plus,

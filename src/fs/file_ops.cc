@@ -9,34 +9,13 @@
 
 namespace etcfs::fs {
 
-// Past the page cache, for two reasons. A write that appends must come as one request, or another
-// node's may come between its parts: through the page cache the kernel cuts it at a page that it
-// does not have. And what another node has open may be wanted there at any time: through the page
-// cache others here could read what a WRITE brings before it has got the lock, while the other node
-// still reads what was there before.
-bool Core::writes_direct(Ino ino, int flags) {
-  if (!writes(flags)) return false;
-  // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
-  if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d.kernel.maps_direct();
-  const FamilyState* fam = this->cache.find_family(ino.family());
-  return fam && fam->held_elsewhere(ino) && d.kernel.maps_direct();
-}
-
 bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
-
-OpenReply Core::open_handle(Ino ino, int flags, bool directory) {
-  const bool direct = !directory && writes_direct(ino, flags);
-  const Handle handle = this->opens.open(ino, flags, directory, direct);
-  if (flags & kOpenForExec) this->open_refs.publish_execution(ino, *this->opens.info(ino));
-  // The kernel's cache is valid under the lock, and is invalidated at its release.
-  return {.handle = handle, .keep_cache = true, .direct_io = direct, .cache_readdir = directory};
-}
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   Impl& c = *impl_;
   c.refused.wait(ino);
   bool cut = !(open_flags & O_TRUNC);
-  if (writes(open_flags) || !cut) ETCFS_CHECK(refuse_running_program(c, ino));
+  if (writes(open_flags) || !cut) ETCFS_CHECK(c.opener.refuse_running_program(ino));
   for (;;) {
     InodeRef target;
     ETCFS_TRY(
@@ -51,7 +30,7 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
             target = *inode;
             return OpenReply{};
           }
-          const OpenReply opened = c.open_handle(ino, open_flags, false);
+          const OpenReply opened = c.opener.open(ino, open_flags, false);
           c.reply_cache.record(caller, ino, opened.handle);
           return opened;
         }));
@@ -298,28 +277,7 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
   for (const auto& [owner, record] : c.opens.take_lock_owners(handle))
     for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
       c.advisory.drop_owner(ino, kind, owner);
-  return c.close_handle(handle);
-}
-
-Result<void> Core::close_handle(Handle handle) {
-  const OpenFile* open = this->opens.file(handle);
-  if (!open) return Reason::kInvalid;
-  const Ino ino = open->ino;
-  const int flags = open->flags;
-  if (!ino.is_directory() && !(flags & O_PATH) && this->opens.info(ino)->handles == 1)
-    retainer.protect(ino);
-  const OpenInfo rest = this->opens.close(handle);
-  if (flags & kOpenForExec) this->open_refs.publish_execution(ino, rest);
-  if (rest.handles > 0 || ino.is_directory()) return {};
-  if (rest.published) {
-    // Appended at once, so that a deletion or a new reference follows it in the stream.
-    const StepNo done = this->open_refs.withdraw(ino);
-    this->lifecycle.spawn([this, ino, done] { this->reaper.check_after_close(ino, done); });
-    return {};
-  }
-  if (const InodeRef file = this->cache.find_file(ino); file && file->rec.nlink == 0)
-    this->reaper.delete_orphan(file);
-  return {};
+  return c.opener.close(handle);
 }
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {

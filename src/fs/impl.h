@@ -17,9 +17,6 @@ namespace etcfs::fs {
 // durability/sync.cc: writes all dirty data back. Blocks.
 Result<void> write_back_all(Core& c);
 
-// running_program.cc: kTextBusy if another node runs this file. Blocks.
-Result<void> refuse_running_program(Core& c, Ino ino);
-
 // xattr.cc: a setxattr of this name discards what is free.
 inline constexpr std::string_view kTrimRequest = "system.etcfs.trim";
 

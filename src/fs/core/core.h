@@ -38,6 +38,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/lifetime/file_opener.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_announcer.h"
 #include "fs/lifetime/orphan_reaper.h"
@@ -76,11 +77,8 @@ struct Core : cluster::LockClient {
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   // Names that the predecessor has answered run out, and attributes.
   Time inherited_names_until{}, inherited_until{};
-  OpenReply open_handle(Ino ino, int flags, bool directory);
-  bool writes_direct(Ino ino, int flags);
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
   void hold_inherited();                       // blocks
-  Result<void> close_handle(Handle handle);
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
@@ -149,6 +147,8 @@ struct Core : cluster::LockClient {
   OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
                        opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
+  FileOpener opener{
+      {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
 };
 
 bool valid_name(std::string_view name);

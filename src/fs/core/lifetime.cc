@@ -20,8 +20,8 @@ void Filesystem::forget(Ino ino, std::uint64_t lookups) {
 
 // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.
 InodeRetainer::Files Core::retainer_files() {
-  return {.open = [this](Ino ino) { return open_handle(ino, O_PATH, false).handle; },
-          .close = [this](Handle handle) { (void)close_handle(handle); },
+  return {.open = [this](Ino ino) { return this->opener.open(ino, O_PATH, false).handle; },
+          .close = [this](Handle handle) { (void)this->opener.close(handle); },
           .at_risk =
               [this](Ino ino) {
                 const InodeRef file = this->cache.find_file(ino);

@@ -213,7 +213,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
     Core& c;
     std::optional<std::pair<Ino, OpenReply>>& opened;
     ~Close() {
-      if (opened) (void)c.close_handle(opened->second.handle);
+      if (opened) (void)c.opener.close(opened->second.handle);
     }
   } close{c, opened};
   for (;;) {
@@ -228,7 +228,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
       // Not for us to open: the kernel walks the path again, and does what is right.
       if ((*entry)->type != static_cast<std::uint8_t>(FileType::kRegular)) return Reason::kStale;
       if (opened && opened->first != (*entry)->ino) {
-        (void)c.close_handle(opened->second.handle);
+        (void)c.opener.close(opened->second.handle);
         opened.reset();
       }
       ETCFS_TRY(InodeRef inode, a.named_inode(**entry, mode));
@@ -239,7 +239,7 @@ static Result<Filesystem::Created> open_existing(Filesystem& fs, Core& c, const 
         to_cut = (*entry)->ino;
         return Filesystem::Created{};
       }
-      if (!opened) opened = {inode->ino, c.open_handle(inode->ino, open_flags, false)};
+      if (!opened) opened = {inode->ino, c.opener.open(inode->ino, open_flags, false)};
       c.reply_cache.record(caller, inode->ino, opened->second.handle);
       Filesystem::Created out{c.replies.entry_of(*dir, **entry, inode), opened->second};
       out.entry.entry_timeout = Nanos{0};
@@ -261,14 +261,14 @@ static Result<Filesystem::Created> create_and_open(Core& c, const Caller& caller
   ETCFS_TRY(const Born made, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<Born> {
     auto born = give_birth(c, a, caller, parent, name, {.mode = (mode & 07777) | S_IFREG});
     if (!born) return born;
-    open = c.open_handle(born->inode->ino, open_flags, false);
+    open = c.opener.open(born->inode->ino, open_flags, false);
     c.reply_cache.record(caller, born->inode->ino, open.handle);
     c.replies.cache_created(born->entry, *born->inode, open.handle);
     return born;
   }));
   const auto entry = c.runner.finish(made.step, made.entry);
   if (entry) return Filesystem::Created{*entry, open};
-  (void)c.close_handle(open.handle);
+  (void)c.opener.close(open.handle);
   return entry.error();
 }
 

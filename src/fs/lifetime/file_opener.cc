@@ -1,0 +1,73 @@
+#include "fs/lifetime/file_opener.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include "fs/lifecycle/lease_monitor.h"
+
+namespace etcfs::fs {
+namespace {
+
+// The end of a program reaches etcd with that node's next commit.
+constexpr unsigned kChecks = 8;
+constexpr Nanos kCheckInterval = 40ms;
+
+}  // namespace
+
+OpenReply FileOpener::open(Ino ino, int flags, bool directory) {
+  const bool direct = !directory && writes_direct(ino, flags);
+  const Handle handle = d_.opens.open(ino, flags, directory, direct);
+  if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, *d_.opens.info(ino));
+  // The kernel's cache is valid under the lock, and is invalidated at its release.
+  return {.handle = handle, .keep_cache = true, .direct_io = direct, .cache_readdir = directory};
+}
+
+Result<void> FileOpener::close(Handle handle) {
+  const OpenFile* open = d_.opens.file(handle);
+  if (!open) return Reason::kInvalid;
+  const Ino ino = open->ino;
+  const int flags = open->flags;
+  if (!ino.is_directory() && !(flags & O_PATH) && d_.opens.info(ino)->handles == 1)
+    d_.retainer.protect(ino);
+  const OpenInfo rest = d_.opens.close(handle);
+  if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);
+  if (rest.handles > 0 || ino.is_directory()) return {};
+  if (rest.published) {
+    // Appended at once, so that a deletion or a new reference follows it in the stream.
+    const StepNo done = d_.open_refs.withdraw(ino);
+    d_.lifecycle.spawn([this, ino, done] { d_.reaper.check_after_close(ino, done); });
+    return {};
+  }
+  if (const InodeRef file = d_.cache.find_file(ino); file && file->rec.nlink == 0)
+    d_.reaper.delete_orphan(file);
+  return {};
+}
+
+Result<void> FileOpener::refuse_running_program(Ino ino) {
+  if (ino.is_directory() || is_alone(d_.membership)) return {};
+  ETCFS_TRY(const bool possible, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<bool> {
+    ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
+    return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
+           d_.cache.family(ino.family()).held_elsewhere(ino);
+  }));
+  if (!possible) return {};
+  for (unsigned check = 0; check < kChecks; ++check) {
+    if (check > 0) rt::sleep_for(kCheckInterval);
+    ETCFS_TRY(const bool running, d_.open_refs.runs_elsewhere(ino));
+    if (!running) return {};
+  }
+  return Reason::kTextBusy;
+}
+
+// Two kinds of writers bypass the page cache. An append must arrive as one request, but the kernel
+// splits a cached write at a missing page. And if another node has the file open, local readers
+// could see cached bytes before the WRITE has its lock, while that node still reads the old ones.
+bool FileOpener::writes_direct(Ino ino, int flags) const {
+  if (!writes(flags)) return false;
+  // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
+  if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d_.kernel.maps_direct();
+  const FamilyState* fam = d_.cache.find_family(ino.family());
+  return fam && fam->held_elsewhere(ino) && d_.kernel.maps_direct();
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,43 @@
+// FileOpener: opens and closes handles, with the effects on other nodes and on unlinked files.
+#pragma once
+
+#include "cluster/membership.h"
+#include "fs/cache/kernel_cache.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/kernel/inode_retainer.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/lifetime/orphan_reaper.h"
+#include "fs/open/open_file_table.h"
+#include "fs/open/open_references.h"
+#include "fs/request/operation_runner.h"
+
+namespace etcfs::fs {
+
+class FileOpener {
+ public:
+  struct Deps {
+    const cluster::Membership& membership;
+    KernelCache& kernel;
+    InodeRetainer& retainer;
+    Lifecycle& lifecycle;
+    MetadataCache& cache;
+    OpenFileTable& opens;
+    OpenReferences& open_refs;
+    OperationRunner& runner;
+    OrphanReaper& reaper;
+  };
+  explicit FileOpener(const Deps& deps) : d_(deps) {}
+
+  // Neither blocks.
+  OpenReply open(Ino ino, int flags, bool directory);
+  Result<void> close(Handle handle);
+  // kTextBusy if another node executes the file. The kernel checks its own node. Blocks.
+  Result<void> refuse_running_program(Ino ino);
+
+ private:
+  bool writes_direct(Ino ino, int flags) const;
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
