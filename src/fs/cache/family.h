@@ -119,6 +119,8 @@ struct FamilyState {
   Time small_read_at{};  // when a small file was last read from the device
   bool walked = false;   // its subdirectories were queued for the walk
 
+  // The directory's new files get their numbers from this family.
+  bool allocates_here() const { return dir && dir->rec.birth_family == family; }
   bool held_elsewhere(Ino ino) const {  // another node has it open
     auto it = holds.lower_bound({ino, NodeName()});
     return it != holds.end() && it->first.first == ino;

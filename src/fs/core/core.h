@@ -27,6 +27,7 @@
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/handoff/release_policy.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
 #include "fs/kernel/kernel_copies.h"
@@ -85,7 +86,9 @@ struct Core : cluster::LockClient {
 
   // LockClient
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
-                        const LockModes& asked, bool spread) override;
+                        const LockModes& asked, bool spread) override {
+    return policy.choose_keep(f, held, most, asked, spread);
+  }
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override;
   void on_released(Family f, const LockModes& keep) override;
   void on_granted(Family f, const LockModes& before, const LockModes& now,
@@ -106,7 +109,6 @@ struct Core : cluster::LockClient {
   Leaving leaving(const FamilyState& fam, const FileModes& keep) const;
   bool clean(const Leaving& files);
   void pass_over_files(FamilyState& fam, const FileModes& keep);
-  bool busy(const InodeState& inode);
   void drop_file_pages(const Leaving& files);
 
   void flush_files(const Leaving& files);  // failures are counted per file and logged
@@ -149,6 +151,7 @@ struct Core : cluster::LockClient {
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
   FileOpener opener{
       {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
+  ReleasePolicy policy{{io, cache, opens, advisory}};
 };
 
 bool valid_name(std::string_view name);

@@ -20,23 +20,6 @@ constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
 constexpr Nanos kReadersTurn = std::chrono::milliseconds(100);
 // Invalidation passes during which READ and WRITE are still served.
 constexpr unsigned kOpenPasses = 2;
-constexpr Nanos kBusyFor = std::chrono::seconds(1);
-constexpr std::size_t kMostAlong = 16;                 // dirty files
-constexpr std::size_t kMostInUse = 8, kMostKept = 16;  // ranges
-
-// Few ranges that cover these indices (ascending); nearer ones are joined first.
-FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
-  for (std::uint64_t gap = 1;; gap *= 2) {
-    std::vector<meta::FileRange> ranges;
-    for (std::uint32_t i : indices) {
-      if (!ranges.empty() && i - ranges.back().last <= gap)
-        ranges.back().last = i;
-      else
-        ranges.push_back({i, i, LockMode::kExclusive});
-    }
-    if (ranges.size() <= kMostInUse) return FileModes::of(ranges);
-  }
-}
 
 }  // namespace
 
@@ -155,80 +138,6 @@ void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
     this->copies.wait_until_idle();
     if (clean(leaving(fam, keep))) return;  // also those born or opened meanwhile
   }
-}
-
-// In use here, or just now: whoever asks for another file of the family leaves it alone.
-bool Core::busy(const InodeState& inode) {
-  if (inode.pins > 0 || inode.used + kBusyFor > rt::now()) return true;
-  if (inode.is_regular() && io.is_dirty(inode)) return true;
-  return this->opens.has_writers(inode.ino) || advisory.held_here(inode.ino);
-}
-
-// What is in use stays as it is. The rest is kept shared (its pages stay in the kernel), or given
-// up where others want one file after the other. Who wants to create gets the indices not yet
-// given.
-LockModes Core::choose_keep(Family f, const LockModes& held, const LockModes& most,
-                            const LockModes& asked, bool spread) {
-  FamilyState* fam = this->cache.find_family(f);
-  LockModes keep = most;
-  if (!fam) return keep;
-  const auto give_from = [&](std::uint32_t first) {
-    if (first > kMaxIndex) return;
-    const auto tail = FileModes::range(first, kMaxIndex, LockMode::kExclusive);
-    keep.files = FileModes::combine(keep.files, tail, [](LockMode k, LockMode t) {
-      return t == LockMode::kExclusive ? LockMode::kNone : k;
-    });
-  };
-  const bool creator = asked.names == LockMode::kExclusive && held.names == LockMode::kExclusive;
-  if (creator && fam->dir && fam->dir->rec.birth_family == f) give_from(fam->birth_next);
-  if (asked.names == LockMode::kShared && asked.files.none()) {
-    // A reader of the names will look at the files: those that nobody writes here go along, shared,
-    // if little has to be written for it.
-    std::vector<std::uint32_t> written;
-    std::size_t dirty = 0;
-    for (const auto& [index, inode] : fam->files) {
-      if (this->opens.has_writers(inode->ino) || inode->writer_pins > 0 ||
-          advisory.held_here(inode->ino))
-        written.push_back(index);
-      else if (inode->is_regular() && io.is_dirty(*inode))
-        ++dirty;
-    }
-    std::sort(written.begin(), written.end());
-    if (dirty <= kMostAlong) {
-      FileModes stays = ranges_over(written);
-      if (fam->dir && fam->dir->rec.birth_family == f && fam->birth_next <= kMaxIndex)
-        stays = merge(stays, FileModes::range(fam->birth_next, kMaxIndex, LockMode::kExclusive));
-      keep.files = FileModes::combine(keep.files, stays, [](LockMode k, LockMode w) {
-        return w != LockMode::kNone ? k : cluster::weaker(k, LockMode::kShared);
-      });
-    }
-  }
-  if (!asked.files.none()) {
-    const bool exclusive = asked.files.strongest() == LockMode::kExclusive;
-    std::vector<std::uint32_t> in_use;
-    std::uint32_t last = 0;
-    for (const auto& [index, inode] : fam->files) {
-      last = std::max(last, index);
-      if (busy(*inode)) in_use.push_back(index);
-    }
-    std::sort(in_use.begin(), in_use.end());
-    const FileModes use = ranges_over(in_use);
-    keep.files = FileModes::combine(keep.files, use, [&](LockMode k, LockMode u) {
-      if (u != LockMode::kNone) return k;
-      return exclusive && spread ? LockMode::kNone : cluster::weaker(k, LockMode::kShared);
-    });
-    if (exclusive && fam->files_complete) give_from(std::max(last + 1, fam->birth_next));
-  }
-  // A record stays small: the lowest ranges go, which were used first.
-  const auto ranges = keep.files.ranges();
-  if (ranges.size() > kMostKept) {
-    const std::uint32_t first = ranges[ranges.size() - kMostKept].first;
-    const auto low = FileModes::range(0, first - 1, LockMode::kExclusive);
-    keep.files = FileModes::combine(keep.files, low, [](LockMode k, LockMode l) {
-      return l == LockMode::kExclusive ? LockMode::kNone : k;
-    });
-  }
-  return keep;
 }
 
 std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& keep) {

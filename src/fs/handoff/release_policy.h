@@ -1,0 +1,34 @@
+// ReleasePolicy: chooses how much of a family's lock to keep when another node requests a part. It
+// releases more than was requested where that saves a second handoff. It changes no state.
+#pragma once
+
+#include "fs/advisory/advisory.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/file/file_io.h"
+#include "fs/open/open_file_table.h"
+
+namespace etcfs::fs {
+
+class ReleasePolicy {
+ public:
+  struct Deps {
+    FileIo& io;
+    MetadataCache& cache;
+    const OpenFileTable& opens;
+    const Advisory& advisory;
+  };
+  explicit ReleasePolicy(const Deps& deps) : d_(deps) {}
+
+  // See cluster::LockClient::choose_keep().
+  LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
+                        const LockModes& asked, bool spread) const;
+
+ private:
+  void share_with_reader(const FamilyState& fam, FileModes& keep) const;
+  void yield_idle_files(const FamilyState& fam, LockMode asked, bool spread, FileModes& keep) const;
+  bool busy(const InodeState& inode) const;
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
