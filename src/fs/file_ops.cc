@@ -109,11 +109,10 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
     // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
     // nothing, and its pin keeps the lock.
     const auto in_time = [&] { return direct || meta::covers(c.cache.file_lock(ino), mode); };
-    if (!direct && (!fam.closing || rt::now() < fam.admits_reads_until ||
-                    meta::covers(fam.keep.files.at(ino.index()), mode)))
+    if (!direct && ReleaseGate::admits_read(fam, ino, mode))
       registered.admit(mode);
     else
-      c.hold_back(*target);
+      c.release_gate.hold_back(*target);
     if (!in_time()) continue;
     std::unique_ptr<cluster::LockService::Reservation> kept;  // else it may never come to an end
     if (!direct && offset + size > target->size && !c.sizes.is_current(ino)) {
@@ -218,7 +217,7 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   }
   c.opens.note_written(ino);
   if (!append && offset > target->size) c.pages.invalidate_tail(*target);
-  if (!flags.writeback && !direct) c.hold_back(*target);
+  if (!flags.writeback && !direct) c.release_gate.hold_back(*target);
   auto at = c.io.write(target, offset, data, append, buffer);
   if (!at && flags.writeback) return c.refused.lose(target, offset, data, at.error());
   if (!at && !direct) c.refused.invalidate(ino, offset, data.size());
@@ -285,11 +284,7 @@ Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   c.split_appends.end(ino);
   ETCFS_CHECK(c.opens.take_lock_loss(handle));
   ETCFS_CHECK(c.refused.take_error(ino, handle));
-  // Being given up: that writes everything back and appends it.
-  c.released.wait([&] {
-    FamilyState* fam = c.cache.find_family(ino.family());
-    return !fam || fam->closed.at(ino.index()) == LockMode::kNone || c.d.stream.fenced();
-  });
+  c.release_gate.wait_for_end(ino);
   if (c.d.stream.fenced()) return Reason::kFenced;
   const InodeRef target = c.cache.find_file(ino);
   // Not in memory: nothing of it is dirty, its steps were appended before the lock was given up.

@@ -86,7 +86,7 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.lease.run([&c] { c.copies.invalidate_all(); }); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
-    c.released.notify_all();
+    c.release_gate.wake();
     c.pending.notify();
     c.lease.wake();
   });

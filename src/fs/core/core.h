@@ -27,6 +27,7 @@
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/inode_retainer.h"
@@ -72,7 +73,6 @@ struct Core : cluster::LockClient {
   const RecordStore store{d.keys, d.stream};
   block::GuardedDevice device;
   FileIo io;
-  rt::Condition released;  // some family was given up, or weakened
   FoundNames found_names;
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
@@ -100,9 +100,7 @@ struct Core : cluster::LockClient {
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
   void drop_inherited_pages(const std::vector<Ino>& files);  // blocks
-  void hold_back(const InodeState& inode);  // an answer, while it is being given up; blocks
-  void drain_reads(FamilyState& fam);       // blocks
-  struct Leaving {                          // files of a family under release
+  struct Leaving {                                           // files of a family under release
     std::vector<InodeRef> going, to_shared;
     bool pinned() const;
   };
@@ -152,6 +150,7 @@ struct Core : cluster::LockClient {
   FileOpener opener{
       {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
   ReleasePolicy policy{{io, cache, opens, advisory}};
+  ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
 };
 
 bool valid_name(std::string_view name);

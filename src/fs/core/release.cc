@@ -14,14 +14,6 @@
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
-namespace {
-// Time for a reader to wake up and copy the pages of a READ before they are invalidated.
-constexpr Nanos kReaderWakeUp = std::chrono::milliseconds(2);
-constexpr Nanos kReadersTurn = std::chrono::milliseconds(100);
-// Invalidation passes during which READ and WRITE are still served.
-constexpr unsigned kOpenPasses = 2;
-
-}  // namespace
 
 Core::Leaving Core::leaving(const FamilyState& fam, const FileModes& keep) const {
   Leaving out;
@@ -89,47 +81,6 @@ void Core::drop_unwritten(const Leaving& files) {
   this->pages.invalidate(lost);
 }
 
-// A reply sent now would require another invalidation pass. The first passes only delay requests,
-// because a pass may be blocked on their pages. After that, requests wait for the close, so that
-// steady local I/O cannot starve the other node. The caller's pin keeps the family alive.
-void Core::hold_back(const InodeState& inode) {
-  const FamilyState* fam = this->cache.find_family(inode.ino.family());
-  if (!fam || !fam->closing) return;
-  const std::uint32_t index = inode.ino.index();
-  if (meta::covers(fam->keep.files.at(index), d.locks.usable(inode.ino.family()).files.at(index)))
-    return;
-  const rt::WaitScope wait_scope(rt::WaitCause::kLock);
-  rt::sleep_for(std::chrono::milliseconds(1 + std::min(fam->passes, kOpenPasses)));
-  released.wait([&] {
-    return !fam->closing || fam->passes < kOpenPasses || !fam->closed.none() || d.stream.fenced();
-  });
-}
-
-// Lets the READs that started before this release finish. If they restarted instead, a READ that
-// takes longer than another node needs to request the lock would never complete. A reader that
-// keeps the device busy gets a turn, because the invalidation discards its readahead.
-void Core::drain_reads(FamilyState& fam) {
-  const auto in_flight = [&](const auto& file) {
-    const auto& [ino, reads] = file;
-    if (ino.family() != fam.family) return false;
-    const LockMode kept = fam.keep.files.at(ino.index());
-    return std::any_of(reads.begin(), reads.end(),
-                       [kept](const PendingRequest& r) { return r.admitted > kept; });
-  };
-  const auto drained = [&] {
-    const PendingIo::ByFile& reads = this->pending.all(PendingIo::kRead);
-    return std::none_of(reads.begin(), reads.end(), in_flight);
-  };
-  fam.admits_reads_until = rt::now() + kReadersTurn;
-  for (;;) {
-    this->pending.wait(drained);
-    if (fam.read_replied + kReaderWakeUp <= rt::now()) break;
-    rt::sleep_until(fam.read_replied + kReaderWakeUp);
-    if (drained()) break;
-  }
-  fam.admits_reads_until = {};
-}
-
 void Core::pass_over_files(FamilyState& fam, const FileModes& keep) {
   for (fam.passes = 0;; fam.passes++) {
     const Leaving files = leaving(fam, keep);
@@ -147,9 +98,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     return {};
   }
   const LockModes have = d.locks.usable(f);
-  fam->closing = true;
-  fam->keep = keep;
-  fam->passes = 0;
+  this->release_gate.begin(*fam, keep);
   const bool names_go = have.names != LockMode::kNone && keep.names == LockMode::kNone;
   const FileModes lost = FileModes::combine(have.files, keep.files, [](LockMode h, LockMode k) {
     return k < h ? LockMode::kExclusive : LockMode::kNone;
@@ -161,16 +110,14 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   const Time dropped = rt::now();
   if (names_go) this->invalidator.invalidate_directory(*fam);
   if (files_lost) this->invalidator.wait_for_creates(*fam);
-  if (files_lost) drain_reads(*fam);
+  if (files_lost) this->release_gate.drain_reads(*fam);
   do {
     // A rename may have moved entries here that the kernel still answers.
     while (names_go && fam->names_until > rt::now()) this->invalidator.expire_names(*fam);
     if (files_lost) pass_over_files(*fam, keep.files);
   } while (names_go && fam->names_until > rt::now());
   // From the end of the pass to here nothing blocks.
-  fam->closed = lost;
-  d.locks.close(f, keep);
-  released.notify_all();
+  this->release_gate.close(*fam, lost, keep);
   // Through a directory that has been open since before the kernel may have taken a new listing
   // meanwhile.
   if (names_go && fam->listed_at >= dropped) d.kernel.invalidate(Ino(f, 0), 0, 0);
@@ -233,11 +180,9 @@ void Core::on_released(Family f, const LockModes& keep) {
       }
     this->cache.drop_files(*fam, keep.files);
   }
-  fam->closing = false;
-  fam->closed = {};
+  this->release_gate.end(*fam);
   this->prefetcher.note_dropped(*fam);
   if (keep.none()) this->cache.drop_family(f);
-  released.notify_all();
 }
 
 }  // namespace etcfs::fs
