@@ -37,10 +37,10 @@ MUTATIONS = [
      "  if (fam.names_until + kRecentlyResolved <= start) return;\n",
      "  fam.names_until = {};\n"
      "  return;\n"),
-    ("pages are not invalidated", "src/fs/core/release.cc",
-     "    drop_file_pages(files);\n"
+    ("pages are not invalidated", "src/fs/handoff/file_revoker.cc",
+     "    invalidate_pages(files);\n"
      "    flush_files(files);\n"
-     "    this->copies.wait_until_idle();\n"
+     "    d_.copies.wait_until_idle();\n"
      "    if (clean(leaving(fam, keep))) return;",
      "    flush_files(files);\n"
      "    return;"),

@@ -27,6 +27,7 @@
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/handoff/file_revoker.h"
 #include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
 #include "fs/kernel/found_names.h"
@@ -100,17 +101,6 @@ struct Core : cluster::LockClient {
   void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
   bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
   void drop_inherited_pages(const std::vector<Ino>& files);  // blocks
-  struct Leaving {                                           // files of a family under release
-    std::vector<InodeRef> going, to_shared;
-    bool pinned() const;
-  };
-  Leaving leaving(const FamilyState& fam, const FileModes& keep) const;
-  bool clean(const Leaving& files);
-  void pass_over_files(FamilyState& fam, const FileModes& keep);
-  void drop_file_pages(const Leaving& files);
-
-  void flush_files(const Leaving& files);  // failures are counted per file and logged
-  void drop_unwritten(const Leaving& files);
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -151,6 +141,8 @@ struct Core : cluster::LockClient {
       {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
   ReleasePolicy policy{{io, cache, opens, advisory}};
   ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
+  FileRevoker file_revoker{
+      {d.stream, d.locks, d.losses, io, retainer, cache, opens, pages, sizes, copies}};
 };
 
 bool valid_name(std::string_view name);

@@ -1,0 +1,128 @@
+#include "fs/handoff/file_revoker.h"
+
+#include <algorithm>
+#include <cstdint>
+#include <utility>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+
+void FileRevoker::invalidate(FamilyState& fam, const FileModes& keep) {
+  for (fam.passes = 0;; fam.passes++) {
+    const Leaving files = leaving(fam, keep);
+    invalidate_pages(files);
+    flush_files(files);
+    d_.copies.wait_until_idle();
+    if (clean(leaving(fam, keep))) return;  // includes files created or opened meanwhile
+  }
+}
+
+void FileRevoker::finish(FamilyState& fam, const FileModes& lost, const FileModes& keep) {
+  const Leaving files = leaving(fam, keep);
+  std::vector<Ino> unlocked;
+  for (const InodeRef& file : files.released) {
+    d_.copies.invalidate_acl(*file);
+    unlocked.push_back(file->ino);
+  }
+  d_.retainer.protect_unlocked(std::move(unlocked));
+  fam.unpinned.wait([&] {
+    std::erase_if(fam.forgotten, [](const InodeRef& i) { return i->pins == 0; });
+    return !files.pinned() &&
+           std::none_of(fam.forgotten.begin(), fam.forgotten.end(), [&](const InodeRef& i) {
+             return lost.at(i->ino.index()) != LockMode::kNone;
+           });
+  });
+  flush_files(files);
+  drop_unwritten(files);
+}
+
+void FileRevoker::forget(FamilyState& fam, const FileModes& keep) {
+  for (auto& [index, inode] : fam.files)
+    if (keep.at(index) == LockMode::kNone) {
+      ETCFS_ASSERT(inode->pins == 0);
+      d_.sizes.note_unlocked(*inode);
+      if (inode->is_regular()) d_.io.drop(*inode);
+    }
+  d_.cache.drop_files(fam, keep);
+}
+
+FileRevoker::Leaving FileRevoker::leaving(const FamilyState& fam, const FileModes& keep) const {
+  Leaving out;
+  const FileModes& have = d_.locks.usable(fam.family).files;
+  for (const auto& [index, inode] : fam.files) {
+    const LockMode stays = keep.at(index), had = fam.closed.at(index) != LockMode::kNone
+                                                     ? LockMode::kExclusive
+                                                     : have.at(index);
+    if (stays == LockMode::kNone)
+      out.released.push_back(inode);
+    else if (stays < had)
+      out.downgraded.push_back(inode);
+  }
+  return out;
+}
+
+// invalidate_pages() clears the flags first, and each cacheable reply sets them again.
+bool FileRevoker::clean(const Leaving& files) const {
+  const auto marked = [](const InodeRef& i) { return i->kernel_pages || i->kernel_attrs; };
+  return std::none_of(files.released.begin(), files.released.end(), marked) &&
+         std::none_of(files.downgraded.begin(), files.downgraded.end(),
+                      [&](const InodeRef& i) { return d_.opens.has_writers(i->ino) && marked(i); });
+}
+
+void FileRevoker::invalidate_pages(const Leaving& files) {
+  std::vector<Ino> inodes;
+  const auto drop = [&](const InodeRef& inode) {
+    if (!inode->kernel_attrs && !inode->kernel_pages) return;
+    inodes.push_back(inode->ino);
+    inode->kernel_attrs = inode->kernel_pages = false;
+  };
+  for (const InodeRef& inode : files.released) drop(inode);
+  for (const InodeRef& inode : files.downgraded) {  // only mappings can have dirty pages
+    if (d_.opens.has_writers(inode->ino)) drop(inode);
+  }
+  std::sort(inodes.begin(), inodes.end());
+  if (!inodes.empty()) d_.pages.invalidate(inodes);
+}
+
+void FileRevoker::flush_files(const Leaving& files) {
+  std::vector<InodeRef> dirty;
+  for (const auto* list : {&files.released, &files.downgraded})
+    for (const InodeRef& inode : *list)
+      if (inode->is_regular() && d_.io.is_dirty(*inode)) dirty.push_back(inode);
+  // One device flush covers all files. The calls for single files then collect their errors.
+  (void)d_.io.flush_many(dirty);
+  for (auto& inode : dirty)
+    if (!d_.io.flush(inode)) d_.opens.note_write_error(inode->ino);
+}
+
+// Data that the last writeback could not store is reported as lost. Writing it without the lock
+// could overwrite another node's changes.
+void FileRevoker::drop_unwritten(const Leaving& files) {
+  std::vector<Ino> lost;
+  for (const auto* list : {&files.released, &files.downgraded})
+    for (const InodeRef& inode : *list) {
+      if (!inode->is_regular() || !d_.io.is_dirty(*inode)) continue;
+      d_.io.discard_unwritten(*inode);
+      d_.opens.note_loss(inode->ino);
+      lost.push_back(inode->ino);
+    }
+  if (lost.empty()) return;
+  if (d_.stream.fenced() && d_.losses)
+    ETCFS_LOG_ERROR("unsynced data was lost: this node was fenced during a lock release",
+                    log::field("files", lost.size()));
+  if (!d_.stream.fenced())
+    ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
+                    log::field("files", lost.size()), log::field("ino", lost.front().v));
+  std::sort(lost.begin(), lost.end());
+  d_.pages.invalidate(lost);
+}
+
+bool FileRevoker::Leaving::pinned() const {
+  const auto any = [](const std::vector<InodeRef>& list, std::uint32_t InodeState::*pins) {
+    return std::any_of(list.begin(), list.end(), [&](const auto& i) { return (*i).*pins > 0; });
+  };
+  return any(released, &InodeState::pins) || any(downgraded, &InodeState::writer_pins);
+}
+
+}  // namespace etcfs::fs
