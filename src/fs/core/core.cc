@@ -46,11 +46,6 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
               [this](const std::string& key, Ino ino) {
                 damage.report(key, "missing or invalid extents", ino);
               }}) {
-  if (opts.generation != 0) {
-    inherited_until = rt::now() + opts.copies_last;
-    inherited_names_until = std::min(inherited_until, rt::now() + opts.name_timeout + kReplySlack);
-  }
-
   d.locks.set_client(*this);
   io.set_pin([this](InodeState& inode) { return this->cache.try_pin(inode); },
              [this](InodeState& inode) { this->cache.unpin(inode); });

@@ -28,6 +28,7 @@
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/file_revoker.h"
+#include "fs/handoff/inherited_copies.h"
 #include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
 #include "fs/kernel/found_names.h"
@@ -77,8 +78,6 @@ struct Core : cluster::LockClient {
   FoundNames found_names;
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
-  // Names that the predecessor has answered run out, and attributes.
-  Time inherited_names_until{}, inherited_until{};
   bool read_with_next(const InodeRef& inode);  // true: it has blocked
   void hold_inherited();                       // blocks
 
@@ -98,9 +97,6 @@ struct Core : cluster::LockClient {
   }
   Result<void> settle_late_writes() override { return d.device.flush(); }
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
-  void drop_inherited(Family f, bool files);  // of a family that is being given up; blocks
-  bool drop_inherited_attributes(Family f);   // blocks; false: they must run out
-  void drop_inherited_pages(const std::vector<Ino>& files);  // blocks
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -143,6 +139,9 @@ struct Core : cluster::LockClient {
   ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
   FileRevoker file_revoker{
       {d.stream, d.locks, d.losses, io, retainer, cache, opens, pages, sizes, copies}};
+  InheritedCopies inherited{{d.keys, d.kernel, retainer, lifecycle, reader, cache, opens, pages,
+                             copies, options.name_timeout, options.generation,
+                             options.copies_last}};
 };
 
 bool valid_name(std::string_view name);

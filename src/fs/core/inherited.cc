@@ -11,8 +11,6 @@ namespace etcfs::fs {
 namespace {
 using Table = MemoryFile::Table;
 constexpr std::size_t kFilesAtOnce = 64;
-// Files of a family whose attributes are dropped one by one.
-constexpr std::int64_t kMostDropped = 4096;
 
 }  // namespace
 
@@ -20,7 +18,9 @@ OpenReply Filesystem::open_reply(Handle handle) const {
   return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
 }
 
-void Filesystem::drop_noted_pages() { impl_->drop_inherited_pages(impl_->copies.inherited()); }
+void Filesystem::drop_noted_pages() {
+  impl_->inherited.invalidate_pages(impl_->copies.inherited());
+}
 
 void Filesystem::inherit(const Legacy& legacy) {
   Impl& c = *impl_;
@@ -31,43 +31,6 @@ void Filesystem::inherit(const Legacy& legacy) {
   c.open_refs.publish_all();
   for (const LockOwner& o : legacy.lock_owners) c.opens.add_lock_owner(o.handle, o.owner);
   c.advisory.inherit(legacy.locks);
-}
-
-// Everybody who asks for the family waits for this; requests are served meanwhile, with zero
-// timeouts. Names cannot be dropped, since it is not known which; they last a second at most.
-void Core::drop_inherited(Family f, bool files) {
-  if (inherited_names_until > rt::now() && !this->lifecycle.closed())
-    rt::sleep_until(inherited_names_until);
-  if (!files) return;
-  if (inherited_until > rt::now() && !this->lifecycle.closed() && !drop_inherited_attributes(f))
-    rt::sleep_until(inherited_until);
-  drop_inherited_pages(this->copies.inherited(f));
-}
-
-void Core::drop_inherited_pages(const std::vector<Ino>& files) {
-  if (files.empty()) return;
-  this->pages.invalidate(files);
-  for (Ino ino : files) this->copies.forget_inherited(ino);
-  // A lock release protects only the files that this process has loaded.
-  std::vector<Ino> unloaded = files;
-  std::erase_if(unloaded,
-                [this](Ino ino) { return ino.is_directory() || this->cache.find_file(ino); });
-  retainer.protect_unlocked(std::move(unloaded));
-}
-
-// All that the predecessor had made stands in etcd since this process has started, and what it had
-// removed can only be seen through an open descriptor.
-bool Core::drop_inherited_attributes(Family f) {
-  const std::string all = d.keys.family_inodes(f);
-  const auto found = this->reader.range(
-      {.key = all, .end = meta::prefix_end(all), .limit = kMostDropped, .keys_only = true});
-  if (!found || std::ssize(found->kvs) == kMostDropped) return false;
-  std::vector<Ino> all_of_it;
-  for (const meta::KeyValue& kv : found->kvs)
-    if (const auto ino = d.keys.parse_inode(kv.key)) all_of_it.push_back(*ino);
-  for (const Ino ino : this->opens.in_family(f)) all_of_it.push_back(ino);
-  for (const Ino ino : all_of_it) d.kernel.invalidate_attributes(ino);
-  return true;
 }
 
 // The same calls again that led to what was there: cut, bytes, size, times.

@@ -28,7 +28,7 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
     return k < h ? LockMode::kExclusive : LockMode::kNone;
   });
   const bool files_lost = !lost.none();
-  if (options.generation != 0) drop_inherited(f, files_lost);
+  this->inherited.invalidate_family(f, files_lost);
   this->invalidator.wait_for_attributes(*fam);
   // Names given with a timeout before `closing` run out here; since then none was given.
   const Time dropped = rt::now();
