@@ -43,6 +43,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/lifetime/file_opener.h"
+#include "fs/lifetime/inode_allocator.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_announcer.h"
 #include "fs/lifetime/orphan_reaper.h"
@@ -142,6 +143,7 @@ struct Core : cluster::LockClient {
   InheritedCopies inherited{{d.keys, d.kernel, retainer, lifecycle, reader, cache, opens, pages,
                              copies, options.name_timeout, options.generation,
                              options.copies_last}};
+  InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 };
 
 bool valid_name(std::string_view name);

@@ -53,11 +53,8 @@ std::vector<meta::Mutation> Core::prepare_release(Family f, const LockModes& kee
   Transaction txn(store);
   // A node that may be fenced leaves the record alone: the failed update would count as data loss.
   if (this->lease.valid() && have.names == LockMode::kExclusive &&
-      keep.names != LockMode::kExclusive && fam->dir && fam->dir->rec.birth_family == f &&
-      fam->dir->rec.birth_bound > fam->birth_next) {
-    fam->dir->rec.birth_bound = fam->birth_safe = fam->birth_next;
-    txn.put_inode(*fam->dir);
-  }
+      keep.names != LockMode::kExclusive)
+    InodeAllocator::return_unused(*fam, txn);
   std::vector<meta::Mutation> out = txn.take_mutations();
   if (files_lost) this->open_refs.publish(f, lost, keep.files, out);
   advisory.publish(f, have.files, keep.files, out);
@@ -69,13 +66,9 @@ void Core::on_released(Family f, const LockModes& keep) {
   if (!fam) return;
   if (keep.names == LockMode::kNone) {
     if (fam->dir) {
-      this->hints.note_released(f, fam->dir->rec.birth_family == f ? fam->birth_next : kMaxIndex);
+      this->hints.note_released(f, fam->allocates_here() ? fam->birth_next : kMaxIndex);
       this->removed.note_unlocked(fam->dir->ino, fam->dir->rec);
-      // Whoever gets the directory may give the indices of its second birth family from the bound
-      // on.
-      if (FamilyState* birth = this->cache.find_family(fam->dir->rec.birth_family);
-          birth && birth != fam)
-        birth->birth_next = birth->birth_safe = 0;
+      this->allocator.note_released(*fam);
     }
     this->loader.retain_entries(*fam);
     this->cache.drop_names(*fam);

@@ -1,6 +1,5 @@
 // Births: mknod, mkdir, symlink, create. One step: the inode, its entry, the directory (times,
 // counts, bounds) and for a directory the lock record of its family, which is ours from birth.
-#include "fs/namespace/create.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>
@@ -10,12 +9,6 @@
 #include "fs/impl.h"
 
 namespace etcfs::fs {
-namespace {
-
-constexpr std::uint32_t kMaxSubdirectories = 0xfffffff0;
-constexpr std::uint32_t kBirthAhead = 8192;
-
-}  // namespace
 
 struct Born {
   Entry entry;
@@ -23,110 +16,9 @@ struct Born {
   StepNo step;
 };
 
-// Raises the birth bound in `txn` (to which the caller adds the directory's inode). Indices below
-// the new bound may be given once the step has committed.
-static void raise_bound(Core& c, FamilyState& dir, FamilyState& birth, Transaction& txn) {
-  const std::uint32_t bound = std::min(birth.birth_next + kBirthAhead, kMaxIndex + 1);
-  dir.dir->rec.birth_bound = std::max(dir.dir->rec.birth_bound, bound);
-  txn.step().on_commit = [&c, home = dir.family, family = birth.family, bound] {
-    FamilyState* parent = c.cache.find_family(home);
-    FamilyState* fam = c.cache.find_family(family);
-    // A release may have lowered it meanwhile.
-    if (fam && parent && parent->dir && parent->dir->rec.birth_bound >= bound)
-      fam->birth_safe = std::max(fam->birth_safe, bound);
-  };
-}
-
-// The birth family of a directory with room for one more file; may take a fresh family in the step.
-static Result<FamilyState*> birth_family(Core& c, Attempt& a, FamilyState& dir, Transaction& txn) {
-  const Family f = dir.dir->rec.birth_family;
-  FamilyState* birth = c.cache.find_family(f);
-  const std::uint32_t next =
-      birth && birth->birth_next != 0 ? birth->birth_next : dir.dir->rec.birth_bound;
-  birth = a.file(f, std::min(next, kMaxIndex), LockMode::kExclusive);
-  if (!birth) return Reason::kRetry;
-  if (birth->birth_next == 0) birth->birth_next = birth->birth_safe = dir.dir->rec.birth_bound;
-  if (birth->files.contains(birth->birth_next)) {
-    c.damage.report(c.d.keys.inode(dir.dir->ino), "the next inode number is in use", dir.dir->ino);
-    return Reason::kCorrupt;
-  }
-  if (birth->birth_next <= kMaxIndex && birth->birth_next >= birth->birth_safe) {
-    // The bound comes first: an index above the committed one could be given again after a crash.
-    Transaction bound(c.store);
-    raise_bound(c, dir, *birth, bound);
-    bound.put_inode(*dir.dir);
-    a.need_commit(bound.commit());
-    return Reason::kRetry;
-  }
-  if (birth->birth_next <= kMaxIndex) return birth;
-  auto fresh = a.new_family();
-  if (!fresh) return Reason::kRetry;
-  c.d.locks.adopt(txn.step(), *fresh);
-  FamilyState& made = c.cache.family(*fresh);
-  made.names_loaded = made.files_complete = made.entries_complete = true;
-  made.birth_next = 1;
-  made.birth_safe = dir.dir->rec.birth_bound = 1 + kBirthAhead;
-  dir.dir->rec.birth_family = *fresh;
-  return &made;
-}
-
-static Ino next_ino(Core& c, FamilyState& dir, FamilyState& birth, Transaction& txn) {
-  const std::uint32_t index = birth.birth_next++;
-  if (index + kBirthAhead / 2 >= dir.dir->rec.birth_bound && dir.dir->rec.birth_bound <= kMaxIndex)
-    raise_bound(c, dir, birth, txn);
-  return Ino(birth.family, index);
-}
-
-Result<InodeRef> create_inode(Core& c, Attempt& a, const Caller& caller, FamilyState& dir,
-                              const Birth& what, Transaction& txn) {
-  if (c.limits.full()) return Reason::kMetadataFull;
-  const bool is_dir = S_ISDIR(what.mode);
-  InodeState& pdir = *dir.dir;
-  if (is_dir && pdir.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
-  if (permissions::is_immutable(pdir.rec)) return Reason::kPermission;
-  ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, pdir.rec, what.mode));
-
-  // From here on nothing can be found missing except a fresh family number, asked for first.
-  FamilyState* home = nullptr;
-  Ino ino;
-  if (is_dir) {
-    auto family = a.new_family();
-    if (!family) return Reason::kRetry;
-    c.d.locks.adopt(txn.step(), *family);
-    home = &c.cache.family(*family);
-    home->names_loaded = home->entries_complete = home->files_complete = true;
-    home->birth_next = 1;
-    home->birth_safe = 1 + kBirthAhead;
-    home->last_used = rt::now();
-    ino = Ino(*family, 0);
-  } else {
-    auto birth = birth_family(c, a, dir, txn);
-    if (!birth) return birth.error();
-    home = *birth;
-    ino = next_ino(c, dir, *home, txn);
-  }
-
-  auto inode = std::make_shared<InodeState>();
-  inode->ino = ino;
-  meta::Inode& rec = inode->rec = std::move(initial);
-  rec.nlink = is_dir ? 2 : 1;
-  rec.atime = rec.mtime = rec.ctime = rec.btime = wall_now();
-  rec.rdev = what.rdev;
-  rec.symlink = what.symlink;
-  if (is_dir) {
-    rec.parent = pdir.ino;
-    rec.birth_family = home->family;
-    rec.birth_bound = 1 + kBirthAhead;
-    rec.next_cookie = meta::kFirstCookie;
-    pdir.rec.nlink++;
-  }
-  c.cache.insert(*home, inode);
-  return inode;
-}
-
 // With an empty name the file starts as an orphan.
 static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino parent,
-                               std::string_view name, const Birth& what) {
+                               std::string_view name, const NewInode& what) {
   if (c.removed.contains(parent)) return Reason::kNotFound;
   FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
   if (!dir) {
@@ -136,7 +28,7 @@ static Result<Born> give_birth(Core& c, Attempt& a, const Caller& caller, Ino pa
   if (!dir->dir) return Reason::kNotFound;
   if (!name.empty()) ETCFS_CHECK(a.require_absent(*dir, name));
   Transaction txn(c.store);
-  ETCFS_TRY(const InodeRef inode, create_inode(c, a, caller, *dir, what, txn));
+  ETCFS_TRY(const InodeRef inode, c.allocator.create(a, caller, *dir, what, txn));
   const Ino ino = inode->ino;
   InodeState& pdir = *dir->dir;
   if (name.empty()) {

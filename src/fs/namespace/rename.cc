@@ -4,7 +4,6 @@
 // loop cannot be overtaken.
 #include "fs/data/name_barrier.h"
 #include "fs/impl.h"
-#include "fs/namespace/create.h"
 
 namespace etcfs::fs {
 namespace {
@@ -141,7 +140,7 @@ class Rename {
     Transaction txn(c_.store);
     InodeRef whiteout;
     if (from_.whiteout) {
-      ETCFS_TRY(whiteout, create_inode(c_, a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
+      ETCFS_TRY(whiteout, c_.allocator.create(a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
     }
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
