@@ -141,8 +141,8 @@ MUTATIONS = [
     ("preallocation pins an arena", "src/block/space/arena_releaser.cc",
      "if (arena.map.free_blocks() == 0 ||",
      "if (arena.map.unwritten_blocks() > 0 || arena.map.free_blocks() == 0 ||"),
-    ("a release restarts reads", "src/fs/core/release.cc",
-     "  if (files_lost) this->release_gate.drain_reads(*fam);\n",
+    ("a release restarts reads", "src/fs/handoff/lock_revoker.cc",
+     "  if (files_lost) d_.release_gate.drain_reads(*fam);\n",
      ""),
     # Bugs of the checker, which cause false verdicts.
     ("checker: no exact search", "sim/history.cc", "search(true)", "search(false)"),

@@ -46,7 +46,7 @@ Core::Core(Filesystem::Deps deps, FsOptions opts)
               [this](const std::string& key, Ino ino) {
                 damage.report(key, "missing or invalid extents", ino);
               }}) {
-  d.locks.set_client(*this);
+  d.locks.set_client(lock_client);
   io.set_pin([this](InodeState& inode) { return this->cache.try_pin(inode); },
              [this](InodeState& inode) { this->cache.unpin(inode); });
 }

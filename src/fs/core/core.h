@@ -27,8 +27,10 @@
 #include "fs/damage/damage.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
+#include "fs/handoff/family_lock_client.h"
 #include "fs/handoff/file_revoker.h"
 #include "fs/handoff/inherited_copies.h"
+#include "fs/handoff/lock_revoker.h"
 #include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
 #include "fs/kernel/found_names.h"
@@ -67,9 +69,9 @@ namespace etcfs::fs {
 
 struct Core;
 
-struct Core : cluster::LockClient {
+struct Core {
   Core(Filesystem::Deps deps, FsOptions options);
-  ~Core() override;
+  ~Core();
 
   Filesystem::Deps d;
   FsOptions options;
@@ -84,19 +86,6 @@ struct Core : cluster::LockClient {
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
-
-  // LockClient
-  LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
-                        const LockModes& asked, bool spread) override {
-    return policy.choose_keep(f, held, most, asked, spread);
-  }
-  std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override;
-  void on_released(Family f, const LockModes& keep) override;
-  void on_granted(Family f, const LockModes& before, const LockModes& now,
-                  cluster::GrantData data) override {
-    loader.on_granted(f, before, now, std::move(data));
-  }
-  Result<void> settle_late_writes() override { return d.device.flush(); }
   Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
@@ -144,6 +133,10 @@ struct Core : cluster::LockClient {
                              copies, options.name_timeout, options.generation,
                              options.copies_last}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
+  LockRevoker revoker{{d.locks, d.kernel, store, lease, removed, hints, cache, open_refs, copies,
+                       invalidator, loader, prefetcher, advisory, release_gate, file_revoker,
+                       inherited, allocator}};
+  FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
 };
 
 bool valid_name(std::string_view name);

@@ -1,0 +1,43 @@
+// FamilyLockClient: routes the lock service's callbacks to the classes that handle them.
+#pragma once
+
+#include <utility>
+#include <vector>
+
+#include "block/device.h"
+#include "cluster/lock_client.h"
+#include "fs/handoff/lock_revoker.h"
+#include "fs/handoff/release_policy.h"
+#include "fs/load/metadata_loader.h"
+
+namespace etcfs::fs {
+
+class FamilyLockClient final : public cluster::LockClient {
+ public:
+  struct Deps {
+    block::Device& device;
+    MetadataLoader& loader;
+    const ReleasePolicy& policy;
+    LockRevoker& revoker;
+  };
+  explicit FamilyLockClient(const Deps& deps) : d_(deps) {}
+
+  void on_granted(Family f, const LockModes& before, const LockModes& now,
+                  cluster::GrantData data) override {
+    d_.loader.on_granted(f, before, now, std::move(data));
+  }
+  LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
+                        const LockModes& asked, bool spread) override {
+    return d_.policy.choose_keep(f, held, most, asked, spread);
+  }
+  std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override {
+    return d_.revoker.prepare_release(f, keep);
+  }
+  void on_released(Family f, const LockModes& keep) override { d_.revoker.on_released(f, keep); }
+  Result<void> settle_late_writes() override { return d_.device.flush(); }
+
+ private:
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,69 @@
+#include "fs/handoff/lock_revoker.h"
+
+namespace etcfs::fs {
+
+std::vector<meta::Mutation> LockRevoker::prepare_release(Family f, const LockModes& keep) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam) {
+    d_.locks.close(f, keep);
+    return {};
+  }
+  const LockModes have = d_.locks.usable(f);
+  d_.release_gate.begin(*fam, keep);
+  const bool names_lost = have.names != LockMode::kNone && keep.names == LockMode::kNone;
+  const FileModes lost = FileModes::combine(have.files, keep.files, [](LockMode h, LockMode k) {
+    return k < h ? LockMode::kExclusive : LockMode::kNone;
+  });
+  const bool files_lost = !lost.none();
+  d_.inherited.invalidate_family(f, files_lost);
+  d_.invalidator.wait_for_attributes(*fam);
+  const Time invalidated_at = rt::now();
+  if (names_lost) d_.invalidator.invalidate_directory(*fam);
+  if (files_lost) d_.invalidator.wait_for_creates(*fam);
+  if (files_lost) d_.release_gate.drain_reads(*fam);
+  do {
+    // A rename may have moved cached entries into this directory.
+    while (names_lost && fam->names_until > rt::now()) d_.invalidator.expire_names(*fam);
+    if (files_lost) d_.file_revoker.invalidate(*fam, keep.files);
+  } while (names_lost && fam->names_until > rt::now());
+  // Nothing may block between the last invalidation pass and the close.
+  d_.release_gate.close(*fam, lost, keep);
+  // A handle that was already open may have cached a new listing meanwhile.
+  if (names_lost && fam->listed_at >= invalidated_at) d_.kernel.invalidate(Ino(f, 0), 0, 0);
+  // The kernel discards an ACL whose reply is overtaken by this invalidation.
+  if (names_lost && fam->dir) d_.copies.invalidate_acl(*fam->dir);
+  if (files_lost) d_.file_revoker.finish(*fam, lost, keep.files);
+  return release_records(*fam, have, keep, lost);
+}
+
+void LockRevoker::on_released(Family f, const LockModes& keep) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam) return;
+  if (keep.names == LockMode::kNone) {
+    if (fam->dir) {
+      d_.hints.note_released(f, fam->allocates_here() ? fam->birth_next : kMaxIndex);
+      d_.removed.note_unlocked(fam->dir->ino, fam->dir->rec);
+      d_.allocator.note_released(*fam);
+    }
+    d_.loader.retain_entries(*fam);
+    d_.cache.drop_names(*fam);
+  }
+  if (!fam->closed.none() || keep.files.none()) d_.file_revoker.forget(*fam, keep.files);
+  d_.release_gate.end(*fam);
+  d_.prefetcher.note_dropped(*fam);
+  if (keep.none()) d_.cache.drop_family(f);
+}
+
+std::vector<meta::Mutation> LockRevoker::release_records(FamilyState& fam, const LockModes& have,
+                                                         const LockModes& keep,
+                                                         const FileModes& lost) {
+  Transaction txn(d_.store);
+  // A node that may be fenced leaves the record alone: the failed update would count as data loss.
+  if (d_.lease.valid() && have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive)
+    InodeAllocator::return_unused(fam, txn);
+  if (!lost.none()) d_.open_refs.publish(fam.family, lost, keep.files, txn.step().mutations);
+  d_.advisory.publish(fam.family, have.files, keep.files, txn.step().mutations);
+  return txn.take_mutations();
+}
+
+}  // namespace etcfs::fs
