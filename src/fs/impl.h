@@ -24,7 +24,6 @@ struct Filesystem::Impl : Core {
   using Core::Core;
   Mover mover{*this};
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
-  RefusedPages refused{*this};
   SplitAppends split_appends{*this};
 };
 

@@ -25,6 +25,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
+#include "fs/data/refused_pages.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
@@ -137,6 +138,7 @@ struct Core {
                        invalidator, loader, prefetcher, advisory, release_gate, file_revoker,
                        inherited, allocator}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
+  RefusedPages refused{{d.stream, d.losses, io, lifecycle, opens, pages}};
 };
 
 bool valid_name(std::string_view name);

@@ -1,7 +1,6 @@
 #include "fs/data/refused_pages.h"
 
 #include "base/log.h"
-#include "fs/core/core.h"
 #include "fs/durability/loss_ledger.h"
 
 namespace etcfs::fs {
@@ -16,31 +15,30 @@ constexpr Nanos kInvalidationTimeout = 5s;
 // the kernel would send neither: msync() would return while the lost bytes are still readable.
 Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offset,
                                        std::span<const std::byte> data, Reason cause) {
-  if (core_.d.stream.fenced()) return cause;  // rejoining invalidates all pages
+  if (d_.stream.fenced()) return cause;  // rejoining invalidates all pages
   if (cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
-    core_.io.write_allocated(inode, offset, data);
+    d_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }
   // One line and one count up to the next report, by a descriptor or by syncfs.
-  if (core_.opens.unreported().contains(inode->ino) &&
-      (!core_.d.losses || core_.d.losses->has_unreported())) {
-    core_.opens.note_write_error(inode->ino);
+  if (d_.opens.unreported().contains(inode->ino) && (!d_.losses || d_.losses->has_unreported())) {
+    d_.opens.note_write_error(inode->ino);
   } else {
     ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),
                     log::field("offset", offset), log::field("reason", reason_name(cause)));
-    core_.opens.note_loss(inode->ino);
+    d_.opens.note_loss(inode->ino);
   }
   // A mapping can outlive its descriptor. Then the next descriptor has to report the loss.
-  core_.opens.note_unreported(inode->ino);
+  d_.opens.note_unreported(inode->ino);
   invalidate(inode->ino, offset, data.size());
   return data.size();
 }
 
 void RefusedPages::invalidate(Ino ino, std::uint64_t offset, std::size_t size) {
-  if (core_.lifecycle.stopping() || core_.d.stream.fenced()) return;
+  if (d_.lifecycle.stopping() || d_.stream.fenced()) return;
   const auto entry = running_.emplace(ino, ++serial_).first;
-  core_.lifecycle.spawn([this, ino, offset, size, entry] {
-    core_.pages.invalidate_touched(ino, offset, size);
+  d_.lifecycle.spawn([this, ino, offset, size, entry] {
+    d_.pages.invalidate_touched(ino, offset, size);
     running_.erase(entry);
     ended_.notify_all();
   });
@@ -55,7 +53,7 @@ void RefusedPages::wait(Ino ino) {
 
 Result<void> RefusedPages::take_error(Ino ino, std::uint64_t handle) {
   wait(ino);
-  const Result<void> result = core_.opens.take_write_error(handle);
+  const Result<void> result = d_.opens.take_write_error(handle);
   if (result) return result;
   const auto cause = causes_.extract(ino);
   return cause ? cause.mapped() : result.error();
