@@ -24,7 +24,6 @@ struct Filesystem::Impl : Core {
   using Core::Core;
   Mover mover{*this};
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
-  SplitAppends split_appends{*this};
 };
 
 }  // namespace etcfs::fs

@@ -26,6 +26,7 @@
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/data/refused_pages.h"
+#include "fs/data/split_appends.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
@@ -139,6 +140,7 @@ struct Core {
                        inherited, allocator}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
   RefusedPages refused{{d.stream, d.losses, io, lifecycle, opens, pages}};
+  SplitAppends split_appends{{lifecycle, cache}};
 };
 
 bool valid_name(std::string_view name);

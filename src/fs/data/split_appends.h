@@ -8,25 +8,29 @@
 #include <map>
 #include <memory>
 
-#include "fs/core/core.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/lifecycle/lifecycle.h"
 
 namespace etcfs::fs {
 
 class SplitAppends {
  public:
-  explicit SplitAppends(Core& core) : core_(core) {}
+  struct Deps {
+    Lifecycle& lifecycle;
+    MetadataCache& cache;
+  };
+  explicit SplitAppends(const Deps& deps) : d_(deps) {}
 
   // Records a cached append, at the kernel's offset. The caller pins the file.
   void appended(const InodeRef& file, std::uint64_t offset, std::size_t size) {
     end(file->ino);
     if (offset % kBlockBytes == 0 || (offset + size) % kBlockBytes != 0) return;
     const auto ended = open_[file->ino] = std::make_shared<rt::Future<bool>>();
-    core_.lifecycle.spawn(
-        [this, ended, ino = file->ino, pin = std::make_shared<Pin>(core_.cache, file)] {
-          ended->wait_until(rt::now() + kLongestGap);
-          if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
-            open_.erase(it);
-        });
+    d_.lifecycle.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(d_.cache, file)] {
+      ended->wait_until(rt::now() + kLongestGap);
+      if (const auto it = open_.find(ino); it != open_.end() && it->second == ended)
+        open_.erase(it);
+    });
   }
   // True if the file is pinned for a second part, which must not wait for a lock release.
   bool expects_more(Ino ino) const { return open_.contains(ino); }
@@ -39,7 +43,7 @@ class SplitAppends {
   // An append that merely ends at a page boundary can delay another node this long.
   static constexpr Nanos kLongestGap = std::chrono::seconds(1);
 
-  Core& core_;
+  const Deps d_;
   std::map<Ino, std::shared_ptr<rt::Future<bool>>> open_;
 };
 
