@@ -22,7 +22,6 @@ inline constexpr std::string_view kTrimRequest = "system.etcfs.trim";
 
 struct Filesystem::Impl : Core {
   using Core::Core;
-  Mover mover{*this};
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
 };
 

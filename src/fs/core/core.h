@@ -25,6 +25,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
+#include "fs/data/mover.h"
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
 #include "fs/file/file_io.h"
@@ -141,6 +142,8 @@ struct Core {
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
   RefusedPages refused{{d.stream, d.losses, io, lifecycle, opens, pages}};
   SplitAppends split_appends{{lifecycle, cache}};
+  Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
+               cache, runner, options.mover}};
 };
 
 bool valid_name(std::string_view name);

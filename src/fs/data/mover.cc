@@ -6,7 +6,6 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
-#include "fs/impl.h"
 #include "meta/paged_range.h"
 
 namespace etcfs::fs {
@@ -33,48 +32,48 @@ bool parse(std::string_view text, std::initializer_list<std::uint64_t*> numbers)
   return at == end;
 }
 
-// Whether a live node other than this one has the file, or waits for something in its family.
-Result<bool> used_elsewhere(Core& c, Ino ino) {
-  const Family f = ino.family();
-  const auto others = [&](const std::optional<meta::Keys::HolderKey>& key) {
-    return key && key->node != c.d.guard.node() && c.d.membership.is_current(key->node, key->epoch);
-  };
-  const std::string locks = c.d.keys.family_locks(f), wants = c.d.keys.family_wants(f);
-  ETCFS_TRY(const meta::RangeReply held, c.reader.range({locks, meta::prefix_end(locks)}));
-  for (const meta::KeyValue& kv : held.kvs) {
-    if (!others(c.d.keys.parse_lock(kv.key))) continue;
-    const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
-    if (!record || FileModes::of(record->files).at(ino.index()) != LockMode::kNone) return true;
-  }
-  ETCFS_TRY(const meta::RangeReply asked, c.reader.range({wants, meta::prefix_end(wants)}));
-  return std::any_of(asked.kvs.begin(), asked.kvs.end(),
-                     [&](const meta::KeyValue& kv) { return others(c.d.keys.parse_want(kv.key)); });
-}
-
 bool paused(const MoverOptions& options) { return options.paused && options.paused(); }
 
 }  // namespace
 
 // --- one file
 
+// Whether a live node other than this one has the file, or waits for something in its family.
+Result<bool> Mover::used_elsewhere(Ino ino) const {
+  const Family f = ino.family();
+  const auto others = [&](const std::optional<meta::Keys::HolderKey>& key) {
+    return key && key->node != d_.guard.node() && d_.membership.is_current(key->node, key->epoch);
+  };
+  const std::string locks = d_.keys.family_locks(f), wants = d_.keys.family_wants(f);
+  ETCFS_TRY(const meta::RangeReply held, d_.reader.range({locks, meta::prefix_end(locks)}));
+  for (const meta::KeyValue& kv : held.kvs) {
+    if (!others(d_.keys.parse_lock(kv.key))) continue;
+    const Result<meta::LockRecord> record = meta::decode_lock(kv.value);
+    if (!record || FileModes::of(record->files).at(ino.index()) != LockMode::kNone) return true;
+  }
+  ETCFS_TRY(const meta::RangeReply asked, d_.reader.range({wants, meta::prefix_end(wants)}));
+  return std::any_of(asked.kvs.begin(), asked.kvs.end(),
+                     [&](const meta::KeyValue& kv) { return others(d_.keys.parse_want(kv.key)); });
+}
+
 // The next part from *block on that has data, and where it ends. Answers how many blocks were
 // moved; which null: all of it, if it is scattered.
 Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint64_t end,
                                        const FileIo::Which& which) {
-  const GatePass pass = c_.lifecycle.enter();  // the last write-back comes after us
+  const GatePass pass = d_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
-  ETCFS_TRY(const InodeRef file, c_.runner.regular_for_change(ino));
-  const Pin pin(c_.cache, file);
-  const Result<std::uint64_t> data = c_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
+  ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(ino));
+  const Pin pin(d_.cache, file);
+  const Result<std::uint64_t> data = d_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;
   const std::uint64_t first = data ? std::min(*data >> kBlockShift, end) : end;
   const std::uint64_t part_end = first + std::min(end - first, kPartBlocks);
   bool wanted = first < part_end;
   if (wanted && !which) {
-    ETCFS_TRY(wanted, c_.io.scattered(file, first, part_end));
+    ETCFS_TRY(wanted, d_.io.scattered(file, first, part_end));
   }
   Result<std::uint64_t> moved = 0;
-  if (wanted) moved = c_.io.relocate(file, first, part_end, which);
+  if (wanted) moved = d_.io.relocate(file, first, part_end, which);
   if (moved) metrics::add(metrics::Counter::kMovedBytes, *moved << kBlockShift);
   // It may have stopped before the end; what has been moved out of an arena is not there any more.
   if (moved && (!which || *moved == 0)) *block = part_end;
@@ -84,11 +83,11 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
 Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                               const FileIo::Which& which) {
   unsigned tries = 0;
-  for (std::uint64_t block = first; block < end && !c_.lifecycle.stopping();) {
-    if (paused(c_.options.mover)) return Reason::kReadOnly;
+  for (std::uint64_t block = first; block < end && !d_.lifecycle.stopping();) {
+    if (paused(d_.options)) return Reason::kReadOnly;
     // Idle nodes keep their locks, so an operator's request must revoke them.
-    if (!job_ && c_.cache.file_lock(ino) != LockMode::kExclusive) {
-      ETCFS_TRY(const bool used, used_elsewhere(c_, ino));
+    if (!job_ && d_.cache.file_lock(ino) != LockMode::kExclusive) {
+      ETCFS_TRY(const bool used, used_elsewhere(ino));
       if (used) return Reason::kBusy;
     }
     const Result<std::uint64_t> moved = move_part(ino, &block, end, which);
@@ -107,24 +106,24 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
   return {};
 }
 
-void Mover::rest(Nanos duration) { c_.lifecycle.sleep_for(duration); }
+void Mover::rest(Nanos duration) { d_.lifecycle.sleep_for(duration); }
 
 // --- in the background
 
 void Mover::run() {
-  const MoverOptions& o = c_.options.mover;
+  const MoverOptions& o = d_.options;
   Time next_emptying = rt::now() + kLooksBetween * o.look;
   while (true) {
-    c_.lifecycle.wait_for_work(o.look, [this] { return job_.has_value(); });
-    if (c_.lifecycle.stopping()) return;
+    d_.lifecycle.wait_for_work(o.look, [this] { return job_.has_value(); });
+    if (d_.lifecycle.stopping()) return;
     if (job_) {
       empty_arenas(*job_);
       job_.reset();
       continue;
     }
-    if (o.rate == 0 || c_.lease.suspended() || paused(o)) continue;
+    if (o.rate == 0 || d_.lease.suspended() || paused(o)) continue;
     join_noted();
-    if (rt::now() < next_emptying || !c_.d.space.pieces_scarce(o.free_arenas)) continue;
+    if (rt::now() < next_emptying || !d_.space.pieces_scarce(o.free_arenas)) continue;
     empty_arenas({kSparsePercent, o.rate});
     next_emptying = rt::now() + kLooksBetween * o.look;
   }
@@ -132,23 +131,23 @@ void Mover::run() {
 
 // Only what is ours now: whoever writes a file next notes it, too.
 void Mover::join_noted() {
-  for (const Ino ino : c_.io.take_noted(rt::now() - c_.options.mover.quiet)) {
-    if (c_.cache.file_lock(ino) != LockMode::kExclusive) continue;
-    (void)move_file(ino, 0, UINT64_MAX, c_.options.mover.rate, {});
-    if (c_.lifecycle.stopping()) return;
+  for (const Ino ino : d_.io.take_noted(rt::now() - d_.options.quiet)) {
+    if (d_.cache.file_lock(ino) != LockMode::kExclusive) continue;
+    (void)move_file(ino, 0, UINT64_MAX, d_.options.rate, {});
+    if (d_.lifecycle.stopping()) return;
   }
 }
 
 void Mover::empty_arenas(const Job& job) {
   progress_ = {.running = true};
-  const Result<std::uint64_t> chosen = c_.d.space.start_emptying(job.percent);
+  const Result<std::uint64_t> chosen = d_.space.start_emptying(job.percent);
   if (chosen && *chosen > 0) {
     // What has been published by now is in etcd, and nothing new comes to these arenas.
-    Result<void> done = c_.d.stream.sync();
+    Result<void> done = d_.stream.sync();
     if (done) done = scan("i", job);
     if (done) done = scan("x", job);
   }
-  progress_.arenas = c_.d.space.stop_emptying();
+  progress_.arenas = d_.space.stop_emptying();
   if (chosen && *chosen > 0)
     ETCFS_LOG_INFO("arenas emptied", log::field("arenas", progress_.arenas),
                    log::field("chosen", *chosen), log::field("bytes", progress_.bytes),
@@ -158,18 +157,18 @@ void Mover::empty_arenas(const Job& job) {
 
 // Looks through all inodes, or all lists of further extents, for what lies in these arenas.
 Result<void> Mover::scan(const std::string& kind, const Job& job) {
-  const auto which = [this](block::DeviceRange range) { return c_.d.space.emptied_part(range); };
-  auto pages = meta::PagedRange::of_families(c_.d.keys, kind, {.limit = kPage});
-  while (!c_.lifecycle.stopping()) {
-    ETCFS_TRY(const meta::RangeReply reply, c_.reader.range(pages.request()));
+  const auto which = [this](block::DeviceRange range) { return d_.space.emptied_part(range); };
+  auto pages = meta::PagedRange::of_families(d_.keys, kind, {.limit = kPage});
+  while (!d_.lifecycle.stopping()) {
+    ETCFS_TRY(const meta::RangeReply reply, d_.reader.range(pages.request()));
     pages.advance(reply);
     for (const meta::KeyValue& kv : reply.kvs) {
       Ino ino;
       std::vector<meta::Extent> extents;
-      if (const auto inode = c_.d.keys.parse_inode(kv.key)) {
+      if (const auto inode = d_.keys.parse_inode(kv.key)) {
         ino = *inode;
         if (auto record = meta::decode_inode(kv.value)) extents = std::move(record->extents);
-      } else if (const auto chunk = c_.d.keys.parse_extents(kv.key)) {
+      } else if (const auto chunk = d_.keys.parse_extents(kv.key)) {
         if (auto stored = meta::decode_extents(kv.value)) extents = std::move(*stored);
         ino = chunk->ino;
       }
@@ -185,7 +184,7 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
         ETCFS_LOG_DEBUG("a file is left alone", log::field("ino", ino.v),
                         log::field("reason", reason_name(moved.error())));
       }
-      if (c_.lifecycle.stopping()) return Reason::kShutdown;
+      if (d_.lifecycle.stopping()) return Reason::kShutdown;
     }
     if (pages.done()) return {};
     rest(kPagePause * std::ssize(reply.kvs) / kPage);
@@ -203,8 +202,8 @@ Result<void> Mover::join(const Caller& caller, std::string_view request) {
     return Reason::kInvalid;
   const Ino ino{number};
   if (ino.is_directory()) return Reason::kInvalid;
-  if (!c_.cache.find_file(ino)) {  // any number may be asked for, also of families that are to come
-    ETCFS_TRY(const auto there, c_.reader.range({.key = c_.d.keys.inode(ino)}));
+  if (!d_.cache.find_file(ino)) {  // any number may be asked for, also of families that are to come
+    ETCFS_TRY(const auto there, d_.reader.range({.key = d_.keys.inode(ino)}));
     if (there.kvs.empty()) return Reason::kNotFound;
   }
   std::uint64_t block = first >> kBlockShift;
@@ -220,7 +219,7 @@ Result<void> Mover::evacuate(const Caller& caller, std::string_view request) {
     return Reason::kInvalid;
   if (job_ || progress_.running) return Reason::kBusy;
   job_ = Job{static_cast<unsigned>(percent), rate};
-  c_.lifecycle.wake_workers();
+  d_.lifecycle.wake_workers();
   return {};
 }
 

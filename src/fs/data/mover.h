@@ -12,13 +12,38 @@
 #include <string>
 #include <string_view>
 
-#include "fs/core/core.h"
+#include "block/space.h"
+#include "cluster/membership.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/file/file_io.h"
+#include "fs/lifecycle/lease_monitor.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/options.h"
+#include "fs/request/operation_runner.h"
+#include "fs/store/record_reader.h"
+#include "meta/commit_stream.h"
+#include "meta/guard.h"
+#include "meta/schema/keys.h"
 
 namespace etcfs::fs {
 
 class Mover {
  public:
-  explicit Mover(Core& core) : c_(core) {}
+  struct Deps {
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    meta::CommitStream& stream;
+    const cluster::Membership& membership;
+    block::Space& space;
+    FileIo& io;
+    Lifecycle& lifecycle;
+    const LeaseMonitor& lease;
+    const RecordReader& reader;
+    MetadataCache& cache;
+    OperationRunner& runner;
+    MoverOptions options;
+  };
+  explicit Mover(const Deps& deps) : d_(deps) {}
   void run();  // the fiber that works in the background, until the filesystem stops
 
   // Requests of root, as values of extended attributes (names below). Of all: kInvalid,
@@ -46,12 +71,13 @@ class Mover {
                                   const FileIo::Which& which);
   Result<void> move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                          const FileIo::Which& which);
+  Result<bool> used_elsewhere(Ino ino) const;
   void join_noted();
   void empty_arenas(const Job& job);
   Result<void> scan(const std::string& kind, const Job& job);
   void rest(Nanos duration);  // blocks; ends early when the filesystem stops
 
-  Core& c_;
+  const Deps d_;
   std::optional<Job> job_;  // asked for
   Progress progress_;
 };
