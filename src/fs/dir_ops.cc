@@ -120,11 +120,4 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
   }
 }
 
-// Steps that are lost with the epoch are not appended again: the next one must tell.
-Result<void> Filesystem::fsyncdir(Ino, Handle handle) {
-  ETCFS_CHECK(impl_->opens.take_write_error(handle));
-  ETCFS_CHECK(impl_->d.stream.sync());
-  return impl_->lease.wait();  // as in fsync
-}
-
 }  // namespace etcfs::fs

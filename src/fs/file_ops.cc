@@ -279,28 +279,4 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
   return c.opener.close(handle);
 }
 
-Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
-  Impl& c = *impl_;
-  c.split_appends.end(ino);
-  ETCFS_CHECK(c.opens.take_lock_loss(handle));
-  ETCFS_CHECK(c.refused.take_error(ino, handle));
-  c.release_gate.wait_for_end(ino);
-  if (c.d.stream.fenced()) return Reason::kFenced;
-  const InodeRef target = c.cache.find_file(ino);
-  // Not in memory: nothing of it is dirty, its steps were appended before the lock was given up.
-  if (target && target->is_regular()) {
-    Pin pin(c.cache, target);
-    if (auto r = c.io.flush(target, data_only); !r) {
-      c.opens.note_write_error(ino);
-      ETCFS_CHECK(c.lease.wait());
-      (void)c.opens.take_write_error(handle);
-      return r;
-    }
-  }
-  ETCFS_CHECK(c.d.stream.sync());
-  // With nothing to commit, nobody has asked etcd whether this node may still promise anything.
-  ETCFS_CHECK(c.lease.wait());
-  return c.opens.take_write_error(handle);  // of a release that has lost what it could not write
-}
-
 }  // namespace etcfs::fs

@@ -211,4 +211,14 @@ void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_re
 
 void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
 
+Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
+  return impl_->syncer.fsync(ino, handle, data_only);
+}
+
+Result<void> Filesystem::fsyncdir(Ino, Handle handle) { return impl_->syncer.fsyncdir(handle); }
+
+Result<void> Filesystem::sync() { return impl_->syncer.sync(); }
+
+Result<void> Filesystem::syncfs() { return impl_->syncer.syncfs(); }
+
 }  // namespace etcfs::fs

@@ -14,9 +14,6 @@
 
 namespace etcfs::fs {
 
-// durability/sync.cc: writes all dirty data back. Blocks.
-Result<void> write_back_all(Core& c);
-
 // xattr.cc: a setxattr of this name discards what is free.
 inline constexpr std::string_view kTrimRequest = "system.etcfs.trim";
 

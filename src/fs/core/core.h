@@ -28,6 +28,7 @@
 #include "fs/data/mover.h"
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
+#include "fs/data/syncer.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
@@ -144,6 +145,8 @@ struct Core {
   SplitAppends split_appends{{lifecycle, cache}};
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover}};
+  Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
+                 copies, release_gate, refused, split_appends, options.soft}};
 };
 
 bool valid_name(std::string_view name);

@@ -55,7 +55,7 @@ Result<void> NameBarrier::flush_tree() {
     for (const InodeRef& file : dirty_) pins.emplace_back(core_.cache, file);
     written = core_.io.flush_many(dirty_);
   } else {
-    written = write_back_all(core_);
+    written = core_.syncer.write_back_all();
   }
   return written ? written : core_.lease.failure(written.error());
 }

@@ -1,0 +1,91 @@
+#include "fs/data/syncer.h"
+
+#include <fcntl.h>
+
+#include <set>
+#include <vector>
+
+#include "rt/cancel.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kKernelWritebackTimeout = 10s;
+
+}  // namespace
+
+Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
+  d_.split_appends.end(ino);
+  ETCFS_CHECK(d_.opens.take_lock_loss(handle));
+  ETCFS_CHECK(d_.refused.take_error(ino, handle));
+  d_.release_gate.wait_for_end(ino);
+  if (d_.stream.fenced()) return Reason::kFenced;
+  const InodeRef target = d_.cache.find_file(ino);
+  // An uncached file is clean: its changes were appended before its lock was released.
+  if (target && target->is_regular()) {
+    Pin pin(d_.cache, target);
+    if (auto r = d_.io.flush(target, data_only); !r) {
+      d_.opens.note_write_error(ino);
+      ETCFS_CHECK(d_.lease.wait());
+      (void)d_.opens.take_write_error(handle);
+      return r;
+    }
+  }
+  ETCFS_CHECK(d_.stream.sync());
+  // If there was nothing to commit, etcd has not confirmed this node's epoch.
+  ETCFS_CHECK(d_.lease.wait());
+  return d_.opens.take_write_error(handle);  // a lock release may have lost data
+}
+
+// Changes that were lost with an epoch are not repeated, so the handle reports them.
+Result<void> Syncer::fsyncdir(Handle handle) {
+  ETCFS_CHECK(d_.opens.take_write_error(handle));
+  ETCFS_CHECK(d_.stream.sync());
+  return d_.lease.wait();  // as in fsync
+}
+
+Result<void> Syncer::sync() {
+  const GatePass pass = d_.lifecycle.enter();
+  if (!pass) return Reason::kShutdown;
+  d_.retainer.await_forget();
+  collect_mapped_pages();
+  const Result<void> written = write_back_all();
+  ETCFS_CHECK(d_.stream.sync());  // one file's error must not keep the others from being durable
+  return written ? written : d_.lease.failure(written.error());
+}
+
+Result<void> Syncer::syncfs() {
+  ETCFS_CHECK(sync());
+  ETCFS_CHECK(d_.lease.wait());                      // as in fsync
+  if (rt::cancelled()) return Reason::kInterrupted;  // nobody would receive the report
+  if (d_.losses && d_.losses->take_unreported()) return Reason::kIo;
+  return {};
+}
+
+// sync_all() times out behind a slow lock release. Only a soft mount may pass that on.
+Result<void> Syncer::write_back_all() {
+  for (;; rt::sleep_for(10ms)) {
+    const Result<void> written = d_.io.sync_all();
+    if (written || written.error() != Reason::kTimeout) return written;
+    if (d_.soft_timeout > Nanos{0} || d_.lifecycle.closed()) return written;
+    ETCFS_CHECK(d_.lease.wait());
+  }
+}
+
+void Syncer::collect_mapped_pages() {
+  std::set<Ino> files;
+  for (const auto& [handle, file] : d_.opens.handles()) {
+    if ((file.flags & O_ACCMODE) != O_RDWR) continue;
+    if (d_.cache.find_file(file.ino) || d_.copies.is_inherited(file.ino)) files.insert(file.ino);
+  }
+  if (files.empty()) return;
+  const std::vector<Ino> sorted(files.begin(), files.end());
+  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
+  // state.
+  const auto give_up = [this, deadline = rt::now() + kKernelWritebackTimeout] {
+    return !d_.lease.serving() || rt::now() >= deadline;
+  };
+  if (give_up() || !d_.kernel.write_back(sorted, give_up)) d_.pages.launder(sorted);
+}
+
+}  // namespace etcfs::fs
