@@ -26,6 +26,7 @@
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/data/mover.h"
+#include "fs/data/name_barrier.h"
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
 #include "fs/data/syncer.h"
@@ -147,6 +148,7 @@ struct Core {
                cache, runner, options.mover}};
   Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
                  copies, release_gate, refused, split_appends, options.soft}};
+  const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer};
 };
 
 bool valid_name(std::string_view name);

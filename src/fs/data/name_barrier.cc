@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <deque>
 
-#include "fs/impl.h"
-
 namespace etcfs::fs {
 namespace {
 constexpr std::size_t kMaxEntriesSearched = 4096;
@@ -15,7 +13,7 @@ Result<void> NameBarrier::require(Attempt& attempt, const InodeRef& inode) {
     tree_known_ = find_dirty_files(inode->ino);
     if (!tree_known_ || !dirty_.empty()) return Reason::kWouldBlock;
   }
-  if (inode->is_regular() && core_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
+  if (inode->is_regular() && d_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
     attempt.need_flush(inode);
     return Reason::kRetry;
   }
@@ -26,7 +24,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
   dirty_.clear();
   std::size_t searched = 0;
   for (std::vector<Ino> todo{directory}; !todo.empty();) {
-    const FamilyState* family = core_.cache.find_family(todo.back().family());
+    const FamilyState* family = d_.cache.find_family(todo.back().family());
     todo.pop_back();
     if (!family || !family->entries_complete) return false;
     searched += family->entries.size();
@@ -34,8 +32,8 @@ bool NameBarrier::find_dirty_files(Ino directory) {
     for (const auto& [name, entry] : family->entries) {
       if (entry.ino.is_directory()) {
         todo.push_back(entry.ino);
-      } else if (InodeRef file = core_.cache.find_file(entry.ino);
-                 file && file->is_regular() && core_.io.is_dirty(*file)) {
+      } else if (InodeRef file = d_.cache.find_file(entry.ino);
+                 file && file->is_regular() && d_.io.is_dirty(*file)) {
         dirty_.push_back(std::move(file));
       }
     }
@@ -44,20 +42,20 @@ bool NameBarrier::find_dirty_files(Ino directory) {
 }
 
 Result<void> NameBarrier::flush_tree() {
-  const GatePass pass = core_.lifecycle.enter();
+  const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   const auto held = [this](const InodeRef& file) {
-    return !file->gone && core_.cache.file_lock(file->ino) == LockMode::kExclusive;
+    return !file->gone && d_.cache.file_lock(file->ino) == LockMode::kExclusive;
   };
   Result<void> written;
   if (tree_known_ && std::all_of(dirty_.begin(), dirty_.end(), held)) {
     std::deque<Pin> pins;
-    for (const InodeRef& file : dirty_) pins.emplace_back(core_.cache, file);
-    written = core_.io.flush_many(dirty_);
+    for (const InodeRef& file : dirty_) pins.emplace_back(d_.cache, file);
+    written = d_.io.flush_many(dirty_);
   } else {
-    written = core_.syncer.write_back_all();
+    written = d_.syncer.write_back_all();
   }
-  return written ? written : core_.lease.failure(written.error());
+  return written ? written : d_.lease.failure(written.error());
 }
 
 }  // namespace etcfs::fs

@@ -9,13 +9,25 @@
 #include <set>
 #include <vector>
 
-#include "fs/core/core.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/data/syncer.h"
+#include "fs/file/file_io.h"
+#include "fs/lifecycle/lease_monitor.h"
+#include "fs/lifecycle/lifecycle.h"
+#include "fs/request/attempt.h"
 
 namespace etcfs::fs {
 
 class NameBarrier {
  public:
-  explicit NameBarrier(Core& core) : core_(core) {}
+  struct Deps {
+    FileIo& io;
+    Lifecycle& lifecycle;
+    const LeaseMonitor& lease;
+    MetadataCache& cache;
+    Syncer& syncer;
+  };
+  explicit NameBarrier(const Deps& deps) : d_(deps) {}
 
   // For the body of the operation; does not block. Returns kRetry if a file must be written back,
   // which the attempt then does, and kWouldBlock if the caller must run flush_tree() and try again.
@@ -27,7 +39,7 @@ class NameBarrier {
  private:
   bool find_dirty_files(Ino directory);  // false: the tree is too large or not fully cached
 
-  Core& core_;
+  const Deps& d_;
   std::set<Ino> flushed_;
   std::vector<InodeRef> dirty_;
   bool tree_known_ = true;

@@ -16,7 +16,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
     StepNo step;
   };
   c.limits.settle();
-  NameBarrier barrier(c);
+  NameBarrier barrier(c.barriers);
   ETCFS_TRY(Out out, c.runner.run(Access::kChange, [&](Attempt& a) -> Result<Out> {
     if (c.removed.contains(new_parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(new_parent.family(), LockMode::kExclusive);

@@ -210,7 +210,7 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
   c.found_names.ended(caller.pid);
-  NameBarrier barrier(c);
+  NameBarrier barrier(c.barriers);
   const auto body = [&](Attempt& a) -> Result<StepNo> {
     auto renamed = Rename(c, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
                           {.parent = new_parent, .name = new_name}, mode, barrier)
