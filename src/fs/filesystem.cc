@@ -221,4 +221,22 @@ Result<void> Filesystem::sync() { return impl_->syncer.sync(); }
 
 Result<void> Filesystem::syncfs() { return impl_->syncer.syncfs(); }
 
+Result<AttrReply> Filesystem::getattr(Ino ino) { return impl_->attribute_ops.getattr(ino); }
+
+Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
+  return impl_->attribute_ops.known_attributes(ino);
+}
+
+Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
+  return impl_->attribute_ops.setattr(caller, ino, set);
+}
+
+Result<std::uint32_t> Filesystem::flags(Ino ino) { return impl_->attribute_ops.flags(ino); }
+
+Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
+  return impl_->attribute_ops.set_flags(caller, ino, flags);
+}
+
+Result<std::string> Filesystem::readlink(Ino ino) { return impl_->attribute_ops.readlink(ino); }
+
 }  // namespace etcfs::fs

@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "fs/advisory/advisory.h"
+#include "fs/attributes/attribute_ops.h"
 #include "fs/cache/contention_hints.h"
 #include "fs/cache/family.h"
 #include "fs/cache/metadata_cache.h"
@@ -149,6 +150,8 @@ struct Core {
   Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
                  copies, release_gate, refused, split_appends, options.soft}};
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer};
+  AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
+                              sizes, replies, runner, mount_point, writer, opener, options.sync}};
 };
 
 bool valid_name(std::string_view name);

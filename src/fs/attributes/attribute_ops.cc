@@ -1,0 +1,148 @@
+#include "fs/attributes/attribute_ops.h"
+
+#include <sys/stat.h>
+
+#include "fs/permissions/permissions.h"
+#include "meta/schema/features.h"
+
+namespace etcfs::fs {
+namespace {
+
+void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime now) {
+  permissions::set_mode_and_owner(caller, rec, set);
+  if (set.atime) rec.atime = set.atime->now ? now : set.atime->time;
+  if (set.mtime) rec.mtime = set.mtime->now ? now : set.mtime->time;
+  rec.ctime = set.ctime ? *set.ctime : now;
+}
+
+}  // namespace
+
+Result<AttrReply> AttributeOps::getattr(Ino ino) {
+  if (ino == kRootIno && d_.mount_point.unreachable()) return known_attributes(ino);
+  const auto try_reply = [&](InodeRef* stale_size) {
+    return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
+      auto inode = a.inode_or_removed(ino, LockMode::kShared);
+      if (inode && (*inode)->gone) return AttrReply{d_.replies.attr_of(**inode), Nanos{0}};
+      if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
+        // rm(1) calls rmdir only for what it can stat.
+        const DirEntry entry{ino, 0, static_cast<std::uint8_t>(FileType::kDirectory)};
+        return AttrReply{d_.replies.attr_of(*Damage::substitute(entry, ino)), Nanos{0}};
+      }
+      if (!inode) {
+        // Most tree walks need the rest of an untouched family next.
+        if (inode.error() == Reason::kRetry && d_.locks.usable(ino.family()).none())
+          a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
+        return inode.error();
+      }
+      if (stale_size && !d_.sizes.is_current(ino)) {
+        *stale_size = *inode;
+        return AttrReply{};
+      }
+      return d_.replies.getattr_reply(**inode);
+    });
+  };
+  for (;;) {
+    InodeRef stale_size;
+    Result<AttrReply> reply = try_reply(&stale_size);
+    if (!stale_size) return reply;
+    const auto kept = d_.locks.reserve({{ino.family()}});  // until the reply
+    if (!d_.sizes.refresh(stale_size)) return try_reply(nullptr);
+  }
+}
+
+Result<AttrReply> AttributeOps::known_attributes(Ino ino) const {
+  const InodeRef file = ino == kRootIno ? d_.cache.root() : d_.cache.find_file(ino);
+  if (!file) return Reason::kStale;
+  return AttrReply{d_.replies.attr_of(*file), Nanos{0}};
+}
+
+Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
+  InodeRef resized;
+  StepNo done;
+  AttrReply reply;
+  const auto change = [&](InodeState& file) {
+    apply(caller, file.rec, set, wall_now());
+    done = d_.writer.commit_attributes(caller, file);
+    reply = file.gone ? AttrReply{d_.replies.attr_of(file), Nanos{0}} : d_.replies.reply_of(file);
+  };
+  const bool open_for_writing = d_.opens.has_writers(ino);
+  if (set.size && !open_for_writing) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
+  // During a truncate the kernel writes no mapped page back.
+  if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(ino);
+  ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
+    auto inode = a.inode_or_removed(ino, LockMode::kExclusive);
+    if (!inode) return inode.error();
+    InodeState& file = **inode;
+    if (!permissions::may_set_attributes(caller, file.rec, set, open_for_writing))
+      return Reason::kPermission;
+    if (set.size && !file.is_regular())
+      return file.is_dir() ? Reason::kIsDirectory : Reason::kInvalid;
+    if (set.size) {
+      resized = *inode;
+    } else {
+      change(file);
+    }
+    return {};
+  }));
+  if (resized) {
+    const Pin pin(d_.cache, resized);
+    if (*set.size > resized->size) d_.pages.invalidate_tail(*resized);
+    resized->kernel_tail =
+        resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);
+    if (const auto r = d_.io.truncate(resized, *set.size); !r) return d_.lease.failure(r.error());
+    // Nothing blocks between the new size and the other attributes, so the change is atomic.
+    if (resized->gone) return Reason::kStale;
+    change(*resized);
+    if (d_.sync_mount) {  // the new size is committed with the file's next writeback
+      if (!d_.io.flush(resized)) return Reason::kIo;
+      done = d_.stream.last_appended();
+    }
+    if (!d_.lease.valid()) {
+      ETCFS_CHECK(d_.lease.wait());
+      reply.attr_timeout = Nanos{0};
+    }
+  }
+  ETCFS_CHECK(d_.runner.finish(done));
+  if (d_.sync_mount) reply.attr_timeout = Nanos{0};
+  return reply;
+}
+
+Result<std::uint32_t> AttributeOps::flags(Ino ino) {
+  return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::uint32_t> {
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
+    return inode->rec.flags;
+  });
+}
+
+Result<void> AttributeOps::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
+  if (flags & ~permissions::kSupportedFlags) return Reason::kNotSupported;
+  if (flags != 0) ETCFS_CHECK(d_.limits.require_feature(meta::kFeatureInodeFlags));
+  write_back_mappings(ino);
+  ETCFS_TRY(const StepNo done, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+    if (!permissions::may_set_flags(caller, inode->rec, flags)) return Reason::kPermission;
+    inode->rec.flags = flags;
+    inode->rec.ctime = wall_now();
+    d_.kernel.invalidate_attributes(ino);
+    return d_.writer.commit_attributes(caller, *inode);
+  }));
+  return d_.runner.finish(done);
+}
+
+Result<std::string> AttributeOps::readlink(Ino ino) {
+  return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
+    auto inode = a.inode(ino, LockMode::kShared);
+    if (!inode) return inode.error();
+    if (!S_ISLNK((*inode)->rec.mode)) return Reason::kInvalid;
+    return (*inode)->rec.symlink;
+  });
+}
+
+void AttributeOps::write_back_mappings(Ino ino) {
+  const OpenInfo* info = d_.opens.info(ino);
+  if (!info || info->read_writers == 0) return;
+  const InodeRef file = d_.cache.find_file(ino);
+  if (file && (file->kernel_pages || d_.pages.busy())) d_.pages.launder({ino});
+}
+
+}  // namespace etcfs::fs
