@@ -239,4 +239,23 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
 
 Result<std::string> Filesystem::readlink(Ino ino) { return impl_->attribute_ops.readlink(ino); }
 
+Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
+  if (auto reply = impl_->control.get(name)) return std::move(*reply);
+  return impl_->xattr_ops.getxattr(ino, name);
+}
+
+Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
+  return impl_->xattr_ops.listxattr(caller, ino);
+}
+
+Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
+                                  std::string_view value, XattrMode mode) {
+  if (const auto reply = impl_->control.set(caller, name, value)) return *reply;
+  return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
+}
+
+Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
+  return impl_->xattr_ops.removexattr(caller, ino, name);
+}
+
 }  // namespace etcfs::fs

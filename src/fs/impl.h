@@ -14,9 +14,6 @@
 
 namespace etcfs::fs {
 
-// xattr.cc: a setxattr of this name discards what is free.
-inline constexpr std::string_view kTrimRequest = "system.etcfs.trim";
-
 struct Filesystem::Impl : Core {
   using Core::Core;
   InodeCounter inode_counter{d.kv, d.keys, d.stream};

@@ -21,6 +21,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/attributes/attribute_ops.h"
+#include "fs/attributes/xattr_ops.h"
 #include "fs/cache/contention_hints.h"
 #include "fs/cache/family.h"
 #include "fs/cache/metadata_cache.h"
@@ -59,6 +60,7 @@
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
+#include "fs/mount/control_requests.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
@@ -152,6 +154,8 @@ struct Core {
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer};
   AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
                               sizes, replies, runner, mount_point, writer, opener, options.sync}};
+  XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
+  ControlRequests control{{d.space, advisory, mover, syncer}};
 };
 
 bool valid_name(std::string_view name);

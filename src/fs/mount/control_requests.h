@@ -1,0 +1,62 @@
+// ControlRequests: the commands that etcfsctl sends to a mount as extended attributes.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "base/log.h"
+#include "block/space.h"
+#include "fs/advisory/advisory.h"
+#include "fs/advisory/lock_report.h"
+#include "fs/data/mover.h"
+#include "fs/data/syncer.h"
+#include "fs/durability/sync_request.h"
+#include "input/values.h"
+
+namespace etcfs::fs {
+
+class ControlRequests {
+ public:
+  struct Deps {
+    block::Space& space;
+    const Advisory& advisory;
+    Mover& mover;
+    Syncer& syncer;
+  };
+  explicit ControlRequests(const Deps& deps) : d_(deps) {}
+
+  // Both return nothing if the name is that of an ordinary attribute. They may block.
+  std::optional<Result<std::string>> get(std::string_view name) {
+    if (name == kEvacuateRequest) return d_.mover.progress();
+    if (name.starts_with(kLocksRequest))
+      if (const auto first = input::parse_count(name.substr(kLocksRequest.size())))
+        return d_.advisory.report(*first);
+    if (name != kSyncRequest) return std::nullopt;
+    ETCFS_CHECK(d_.syncer.syncfs());
+    return std::string();
+  }
+  std::optional<Result<void>> set(const Caller& caller, std::string_view name,
+                                  std::string_view value) {
+    if (name == kMoveRequest) return d_.mover.join(caller, value);
+    if (name == kEvacuateRequest) return d_.mover.evacuate(caller, value);
+    if (name == kSyncRequest) return d_.syncer.syncfs();
+    if (name == kTrimRequest) return trim(caller);
+    return std::nullopt;
+  }
+
+ private:
+  static constexpr std::string_view kTrimRequest = "system.etcfs.trim";
+
+  Result<void> trim(const Caller& caller) {
+    if (caller.uid != 0) return Reason::kPermission;
+    ETCFS_TRY(const std::uint64_t blocks, d_.space.trim());
+    ETCFS_LOG_INFO("free space discarded", log::field("blocks", blocks));
+    return {};
+  }
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
