@@ -258,4 +258,9 @@ Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_
   return impl_->xattr_ops.removexattr(caller, ino, name);
 }
 
+Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+                                   bool direct) {
+  return impl_->read_op.read(ino, handle, offset, size, direct);
+}
+
 }  // namespace etcfs::fs

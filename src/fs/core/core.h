@@ -29,6 +29,7 @@
 #include "fs/damage/damage.h"
 #include "fs/data/mover.h"
 #include "fs/data/name_barrier.h"
+#include "fs/data/read_op.h"
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
 #include "fs/data/syncer.h"
@@ -89,8 +90,7 @@ struct Core {
   FoundNames found_names;
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
-  bool read_with_next(const InodeRef& inode);  // true: it has blocked
-  void hold_inherited();                       // blocks
+  void hold_inherited();  // blocks
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
@@ -156,6 +156,8 @@ struct Core {
                               sizes, replies, runner, mount_point, writer, opener, options.sync}};
   XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
   ControlRequests control{{d.space, advisory, mover, syncer}};
+  ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
+                  runner, release_gate}};
 };
 
 bool valid_name(std::string_view name);
