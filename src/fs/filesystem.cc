@@ -263,4 +263,10 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
   return impl_->read_op.read(ino, handle, offset, size, direct);
 }
 
+Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
+                                      std::uint64_t offset, std::span<const std::byte> data,
+                                      WriteFlags flags, block::Buffer* buffer) {
+  return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
+}
+
 }  // namespace etcfs::fs

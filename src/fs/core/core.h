@@ -33,6 +33,7 @@
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
 #include "fs/data/syncer.h"
+#include "fs/data/write_op.h"
 #include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
@@ -158,6 +159,9 @@ struct Core {
   ControlRequests control{{d.space, advisory, mover, syncer}};
   ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
                   runner, release_gate}};
+  WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
+                    copies, replies, reply_cache, runner, writer, release_gate, refused,
+                    split_appends}};
 };
 
 bool valid_name(std::string_view name);
