@@ -269,4 +269,27 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
   return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
 }
 
+bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
+
+Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
+  return impl_->handle_ops.open(caller, ino, open_flags);
+}
+
+Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
+  return impl_->handle_ops.flush(ino, handle, lock_owner);
+}
+
+Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
+  return impl_->handle_ops.release(ino, handle, flock_owner);
+}
+
+Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
+  return impl_->handle_ops.getlk(ino, request);
+}
+
+Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
+                               const LockRequest& request, bool wait) {
+  return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
+}
+
 }  // namespace etcfs::fs

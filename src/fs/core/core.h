@@ -27,6 +27,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
+#include "fs/data/handle_ops.h"
 #include "fs/data/mover.h"
 #include "fs/data/name_barrier.h"
 #include "fs/data/read_op.h"
@@ -162,6 +163,8 @@ struct Core {
   WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
                     copies, replies, reply_cache, runner, writer, release_gate, refused,
                     split_appends}};
+  HandleOps handle_ops{{io, lease, cache, opens, replies, reply_cache, runner, advisory, writer,
+                        opener, refused, split_appends}};
 };
 
 bool valid_name(std::string_view name);

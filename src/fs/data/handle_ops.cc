@@ -1,0 +1,82 @@
+#include "fs/data/handle_ops.h"
+
+#include <fcntl.h>
+
+#include "fs/permissions/permissions.h"
+
+namespace etcfs::fs {
+
+Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
+  d_.refused.wait(ino);
+  bool truncate = open_flags & O_TRUNC;
+  if (writes(open_flags) || truncate) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
+  for (;;) {
+    const LockMode mode = writes(open_flags) || truncate ? LockMode::kExclusive : LockMode::kShared;
+    ETCFS_TRY(const InodeRef target,
+              d_.runner.lock_inode(truncate ? Access::kChange : Access::kRead, ino, mode));
+    if (target->is_dir()) return Reason::kIsDirectory;
+    if (!permissions::flags_allow_open(target->rec, open_flags)) return Reason::kPermission;
+    if (!truncate || !target->is_regular()) {
+      const OpenReply reply = d_.opener.open(ino, open_flags, false);
+      d_.reply_cache.record(caller, ino, reply.handle);
+      return reply;
+    }
+    Pin pin(d_.cache, target);
+    if (const auto r = d_.io.truncate(target, 0); !r) return d_.lease.failure(r.error());
+    d_.writer.remove_privileges(caller, *target,
+                                permissions::write_clears_set_id(caller, target->rec));
+    d_.io.keep(*target);
+    d_.reply_cache.record(caller, ino);  // a replay must not truncate again
+    truncate = false;
+  }
+}
+
+Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
+  d_.replies.note_handle_used(handle);
+  const OpenFile* file = d_.opens.file(handle);
+  const bool writer = file && writes(file->flags);
+  d_.opens.remove_lock_owner(handle, lock_owner);
+  d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
+  ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
+  return writer ? d_.refused.take_error(ino, handle)
+                : Result<void>{};  // readers get errors only from fsync
+}
+
+Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
+  // A replayed RELEASE may carry a number that now belongs to another file.
+  if (const OpenFile* file = d_.opens.file(handle); file && file->ino != ino)
+    return Reason::kInvalid;
+  d_.replies.note_handle_used(handle);
+  if (const OpenInfo* info = d_.opens.info(ino); info && info->user_handles == 1)
+    d_.split_appends.end(ino);
+  if (flock_owner) d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
+  // Processes drop what they have locked as they close; what is left are OFD locks, which the
+  // kernel does not mention again, and a flock that was granted after its caller was killed.
+  for (const auto& [owner, record] : d_.opens.take_lock_owners(handle))
+    for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
+      d_.advisory.drop_owner(ino, kind, owner);
+  return d_.opener.close(handle);
+}
+
+Result<LockRequest> HandleOps::getlk(Ino ino, const LockRequest& request) {
+  const Result<LockRequest> found = d_.advisory.find(ino, request);
+  ETCFS_CHECK(d_.lease.wait());
+  return found;
+}
+
+Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
+                              const LockRequest& request, bool wait) {
+  ETCFS_CHECK(d_.opens.take_lock_loss(handle));
+  if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
+  // The descriptor may be closed before the lock is granted.
+  d_.opens.add_lock_owner(handle, request.owner);
+  const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
+  // Without a lease, neither a grant nor a conflict is certain.
+  if (const Result<void> renewed = d_.lease.wait(); !renewed) {
+    if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
+    return renewed;
+  }
+  return locked;
+}
+
+}  // namespace etcfs::fs
