@@ -292,4 +292,17 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }
 
+Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
+  return impl_->range_ops.lseek(ino, offset, what);
+}
+
+Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
+                                   std::uint64_t offset, std::uint64_t length) {
+  return impl_->range_ops.fallocate(caller, ino, handle, mode, offset, length);
+}
+
+Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
+  return impl_->range_ops.copy_range(caller, asked);
+}
+
 }  // namespace etcfs::fs

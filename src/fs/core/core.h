@@ -30,6 +30,7 @@
 #include "fs/data/handle_ops.h"
 #include "fs/data/mover.h"
 #include "fs/data/name_barrier.h"
+#include "fs/data/range_ops.h"
 #include "fs/data/read_op.h"
 #include "fs/data/refused_pages.h"
 #include "fs/data/split_appends.h"
@@ -165,6 +166,8 @@ struct Core {
                     split_appends}};
   HandleOps handle_ops{{io, lease, cache, opens, replies, reply_cache, runner, advisory, writer,
                         opener, refused, split_appends}};
+  RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, runner, writer, syncer,
+                      attribute_ops, read_op, write_op, options.sync}};
 };
 
 bool valid_name(std::string_view name);

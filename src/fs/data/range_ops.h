@@ -1,0 +1,56 @@
+// RangeOps: lseek, fallocate and copy_file_range. Before the last two the kernel writes back the
+// dirty pages of the range, and after the reply it invalidates them.
+#pragma once
+
+#include <cstdint>
+
+#include "fs/attributes/attribute_ops.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/data/read_op.h"
+#include "fs/data/syncer.h"
+#include "fs/data/write_op.h"
+#include "fs/file/file_io.h"
+#include "fs/kernel/page_invalidator.h"
+#include "fs/kernel/reply_builder.h"
+#include "fs/lifecycle/lease_monitor.h"
+#include "fs/open/open_file_table.h"
+#include "fs/request/inode_writer.h"
+#include "fs/request/operation_runner.h"
+#include "fs/request/reply_cache.h"
+
+namespace etcfs::fs {
+
+class RangeOps {
+ public:
+  struct Deps {
+    FileIo& io;
+    const LeaseMonitor& lease;
+    MetadataCache& cache;
+    OpenFileTable& opens;
+    PageInvalidator& pages;
+    ReplyBuilder& replies;
+    ReplyCache& reply_cache;
+    OperationRunner& runner;
+    InodeWriter& writer;
+    Syncer& syncer;
+    AttributeOps& attribute_ops;
+    ReadOp& read_op;
+    WriteOp& write_op;
+    bool sync_mount;
+  };
+  explicit RangeOps(const Deps& deps) : d_(deps) {}
+
+  Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what);
+  Result<void> fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
+                         std::uint64_t offset, std::uint64_t length);
+  Result<std::uint64_t> copy_range(const Caller& caller, const CopyRange& asked);
+
+ private:
+  Result<void> change_range(const Caller& caller, Ino ino, const Allocation& asked);
+  // The kernel sends no FSYNC after fallocate or copy_file_range.
+  bool is_synchronous(Handle handle) const;
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
