@@ -305,4 +305,30 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
   return impl_->range_ops.copy_range(caller, asked);
 }
 
+Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_view name,
+                                std::uint32_t mode, std::uint64_t rdev) {
+  return impl_->create_ops.mknod(caller, parent, name, mode, rdev);
+}
+
+Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_view name,
+                                std::uint32_t mode) {
+  return impl_->create_ops.mkdir(caller, parent, name, mode);
+}
+
+Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
+                                  std::string_view target) {
+  return impl_->create_ops.symlink(caller, parent, name, target);
+}
+
+Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
+                                               std::string_view name, std::uint32_t mode,
+                                               int open_flags) {
+  return impl_->create_ops.create(caller, parent, name, mode, open_flags);
+}
+
+Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
+                                                std::uint32_t mode, int open_flags) {
+  return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
+}
+
 }  // namespace etcfs::fs

@@ -48,6 +48,15 @@ struct Entry {
   bool stand_in = false;
 };
 
+// For a name that is to be created or removed.
+inline Result<void> check_name(std::string_view name) {
+  if (name.size() > 255) return Reason::kNameTooLong;
+  const bool valid = !name.empty() && name != "." && name != ".." &&
+                     name.find('/') == std::string_view::npos &&
+                     name.find('\0') == std::string_view::npos;
+  return valid ? Result<void>{} : Reason::kInvalid;
+}
+
 // Fields of chmod/chown/truncate/utimens; set ones only.
 struct SetAttr {
   std::optional<std::uint32_t> mode, uid, gid;

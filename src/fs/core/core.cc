@@ -11,17 +11,6 @@
 
 namespace etcfs::fs {
 
-bool valid_name(std::string_view name) {
-  return !name.empty() && name != "." && name != ".." && name.find('/') == std::string_view::npos &&
-         name.find('\0') == std::string_view::npos;
-}
-
-Result<void> check_name(std::string_view name) {
-  if (name.size() > 255) return Reason::kNameTooLong;
-  if (!valid_name(name)) return Reason::kInvalid;
-  return {};
-}
-
 Core::Core(Filesystem::Deps deps, FsOptions opts)
     : d(deps),
       options(opts),

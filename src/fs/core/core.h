@@ -65,6 +65,7 @@
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/mount/control_requests.h"
+#include "fs/namespace/create_ops.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
@@ -168,9 +169,8 @@ struct Core {
                         opener, refused, split_appends}};
   RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, runner, writer, syncer,
                       attribute_ops, read_op, write_op, options.sync}};
+  CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,
+                        allocator, handle_ops}};
 };
-
-bool valid_name(std::string_view name);
-Result<void> check_name(std::string_view name);
 
 }  // namespace etcfs::fs
