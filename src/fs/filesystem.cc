@@ -331,4 +331,17 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
   return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
 }
 
+Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
+                               std::string_view new_name) {
+  return impl_->link_ops.link(caller, ino, new_parent, new_name);
+}
+
+Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
+  return impl_->link_ops.unlink(caller, parent, name);
+}
+
+Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
+  return impl_->link_ops.rmdir(caller, parent, name);
+}
+
 }  // namespace etcfs::fs

@@ -66,6 +66,7 @@
 #include "fs/load/metadata_loader.h"
 #include "fs/mount/control_requests.h"
 #include "fs/namespace/create_ops.h"
+#include "fs/namespace/link_ops.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
@@ -171,6 +172,8 @@ struct Core {
                       attribute_ops, read_op, write_op, options.sync}};
   CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,
                         allocator, handle_ops}};
+  LinkOps link_ops{{store, limits, removed, opens, replies, reply_cache, runner, writer, deleter,
+                    reaper, barriers}};
 };
 
 }  // namespace etcfs::fs
