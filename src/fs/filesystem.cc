@@ -344,4 +344,10 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
   return impl_->link_ops.rmdir(caller, parent, name);
 }
 
+Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
+                                Ino new_parent, std::string_view new_name, RenameMode mode,
+                                bool whiteout) {
+  return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
+}
+
 }  // namespace etcfs::fs

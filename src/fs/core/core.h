@@ -67,6 +67,7 @@
 #include "fs/mount/control_requests.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
+#include "fs/namespace/rename_op.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
@@ -174,6 +175,8 @@ struct Core {
                         allocator, handle_ops}};
   LinkOps link_ops{{store, limits, removed, opens, replies, reply_cache, runner, writer, deleter,
                     reaper, barriers}};
+  RenameOp rename_op{{store, references, found_names, removed, cache, reply_cache, runner, writer,
+                      deleter, reaper, allocator, barriers}};
 };
 
 }  // namespace etcfs::fs

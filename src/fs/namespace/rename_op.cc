@@ -1,9 +1,11 @@
-// rename. Families, all taken before anything changes: both directories' names; the moved inode
-// (its ctime, a directory's parent); what is replaced. A directory that gets another parent also
-// takes the cluster-wide rename lock (family 0), under which the walk to the root that refuses a
-// loop cannot be overtaken.
-#include "fs/data/name_barrier.h"
-#include "fs/impl.h"
+#include "fs/namespace/rename_op.h"
+
+#include <sys/stat.h>
+
+#include <cstdint>
+#include <utility>
+
+#include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
 namespace {
@@ -26,8 +28,8 @@ Result<void> find(Attempt& a, Side& side) {
   return {};
 }
 
-// kLoop if `moved` is `to` or one of its ancestors. All of them are held at once, so there is an
-// end to how deep it goes (a path that can be written down has 2,000 names).
+// kLoop if `moved` is `to` or one of its ancestors. All of them are locked at once, so the depth is
+// limited. A path of PATH_MAX bytes has at most 2,048 names.
 Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
   constexpr unsigned kDeepest = 20'000;
   unsigned depth = 0;
@@ -44,12 +46,12 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
 
 class Rename {
  public:
-  Rename(Core& c, const Caller& caller, Attempt& a, Side from, Side to, RenameMode mode,
-         NameBarrier& barrier)
-      : c_(c), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), barrier_(barrier) {}
+  Rename(const RenameOp::Deps& deps, const Caller& caller, Attempt& a, Side from, Side to,
+         RenameMode mode, NameBarrier& barrier)
+      : d_(deps), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), barrier_(barrier) {}
 
   Result<StepNo> run() {
-    if (c_.removed.contains(from_.parent) || c_.removed.contains(to_.parent))
+    if (d_.removed.contains(from_.parent) || d_.removed.contains(to_.parent))
       return Reason::kNotFound;
     from_.dir = a_.names(from_.parent.family(), LockMode::kExclusive);
     to_.dir = a_.names(to_.parent.family(), LockMode::kExclusive);
@@ -127,20 +129,20 @@ class Rename {
   void moved(Transaction& txn, InodeState& inode, Ino parent) {
     inode.rec.ctime = when_;
     if (inode.is_dir())
-      c_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
-    if (!inode.gone) c_.writer.put(txn, inode);
+      d_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
+    if (!inode.gone) d_.writer.put(txn, inode);
   }
 
   void finish_dirs(Transaction& txn) {
-    c_.writer.put_modified(txn, *from_.dir->dir, when_);
-    if (cross()) c_.writer.put_modified(txn, *to_.dir->dir, when_);
+    d_.writer.put_modified(txn, *from_.dir->dir, when_);
+    if (cross()) d_.writer.put_modified(txn, *to_.dir->dir, when_);
   }
 
   Result<StepNo> replace() {
-    Transaction txn(c_.store);
+    Transaction txn(d_.store);
     InodeRef whiteout;
     if (from_.whiteout) {
-      ETCFS_TRY(whiteout, c_.allocator.create(a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
+      ETCFS_TRY(whiteout, d_.allocator.create(a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
     }
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
@@ -149,10 +151,10 @@ class Rename {
       // The name keeps its place in listings, so that none of them misses it.
       cookie = to_.entry->cookie;
       if (to_.entry->type == kDir) {
-        c_.deleter.delete_directory(*c_.cache.find_family(to_.entry->ino.family()), txn);
+        d_.deleter.delete_directory(*d_.cache.find_family(to_.entry->ino.family()), txn);
         to_.dir->dir->rec.nlink--;
       } else {
-        c_.reaper.drop_link(to_.inode, when_, txn);
+        d_.reaper.drop_link(to_.inode, when_, txn);
       }
     } else {
       cookie = to_.dir->dir->rec.next_cookie++;
@@ -161,7 +163,7 @@ class Rename {
       const DirEntry entry{.ino = whiteout->ino,
                            .type = static_cast<std::uint8_t>(FileType::kChar)};
       put_entry(txn, from_, entry, source.cookie);
-      c_.writer.put(txn, *whiteout);
+      d_.writer.put(txn, *whiteout);
     } else {
       txn.erase_entry(*from_.dir, from_.name);
     }
@@ -176,7 +178,7 @@ class Rename {
   }
 
   StepNo exchange() {
-    Transaction txn(c_.store);
+    Transaction txn(d_.store);
     const DirEntry one = *from_.entry, two = *to_.entry;
     put_entry(txn, from_, two, one.cookie);
     put_entry(txn, to_, one, two.cookie);
@@ -191,7 +193,7 @@ class Rename {
     return txn.commit();
   }
 
-  Core& c_;
+  const RenameOp::Deps& d_;
   const Caller& caller_;
   Attempt& a_;
   Side from_, to_;
@@ -203,24 +205,23 @@ class Rename {
 
 }  // namespace
 
-Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
-                                Ino new_parent, std::string_view new_name, RenameMode mode,
-                                bool whiteout) {
-  Impl& c = *impl_;
+Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view name,
+                              Ino new_parent, std::string_view new_name, RenameMode mode,
+                              bool whiteout) {
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
-  c.found_names.ended(caller.pid);
-  NameBarrier barrier(c.barriers);
+  d_.found_names.ended(caller.pid);
+  NameBarrier barrier(d_.barriers);
   const auto body = [&](Attempt& a) -> Result<StepNo> {
-    auto renamed = Rename(c, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
+    auto renamed = Rename(d_, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
                           {.parent = new_parent, .name = new_name}, mode, barrier)
                        .run();
-    if (renamed) c.reply_cache.record(caller, new_parent);  // nothing has blocked since the step
+    if (renamed) d_.reply_cache.record(caller, new_parent);  // nothing has blocked since the step
     return renamed;
   };
   for (;;) {
-    const Result<StepNo> done = c.runner.run(Access::kChange, body);
-    if (done) return c.runner.finish(*done);
+    const Result<StepNo> done = d_.runner.run(Access::kChange, body);
+    if (done) return d_.runner.finish(*done);
     if (done.error() != Reason::kWouldBlock) return done.error();
     ETCFS_CHECK(barrier.flush_tree());
   }
