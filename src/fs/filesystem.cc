@@ -350,4 +350,14 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
   return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
 }
 
+Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
+  return impl_->lookup_ops.lookup(caller, parent, name);
+}
+
+Result<Entry> Filesystem::lookup_handle(Ino ino) { return impl_->lookup_ops.lookup_handle(ino); }
+
+Result<Entry> Filesystem::lookup_parent(Ino directory) {
+  return impl_->lookup_ops.lookup_parent(directory);
+}
+
 }  // namespace etcfs::fs

@@ -67,6 +67,7 @@
 #include "fs/mount/control_requests.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
+#include "fs/namespace/lookup_ops.h"
 #include "fs/namespace/rename_op.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
@@ -177,6 +178,8 @@ struct Core {
                     reaper, barriers}};
   RenameOp rename_op{{store, references, found_names, removed, cache, reply_cache, runner, writer,
                       deleter, reaper, allocator, barriers}};
+  LookupOps lookup_ops{{d.keys, d.membership, d.locks, d.kernel, references, found_names, reader,
+                        removed, hints, cache, damage, replies, prefetcher, runner}};
 };
 
 }  // namespace etcfs::fs
