@@ -360,4 +360,13 @@ Result<Entry> Filesystem::lookup_parent(Ino directory) {
   return impl_->lookup_ops.lookup_parent(directory);
 }
 
+Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->opener.close(handle); }
+
+Result<OpenReply> Filesystem::opendir(Ino ino) { return impl_->listing_ops.opendir(ino); }
+
+Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
+                                 const DirFiller& fill) {
+  return impl_->listing_ops.readdir(ino, offset, plus, fill);
+}
+
 }  // namespace etcfs::fs

@@ -67,6 +67,7 @@
 #include "fs/mount/control_requests.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
+#include "fs/namespace/listing_ops.h"
 #include "fs/namespace/lookup_ops.h"
 #include "fs/namespace/rename_op.h"
 #include "fs/open/open_file_table.h"
@@ -180,6 +181,8 @@ struct Core {
                       deleter, reaper, allocator, barriers}};
   LookupOps lookup_ops{{d.keys, d.membership, d.locks, d.kernel, references, found_names, reader,
                         removed, hints, cache, damage, replies, prefetcher, runner}};
+  ListingOps listing_ops{
+      {d.locks, removed, cache, damage, opens, replies, prefetcher, runner, mount_point, opener}};
 };
 
 }  // namespace etcfs::fs

@@ -1,0 +1,46 @@
+// ListingOps: opendir and readdir. Offsets contain cookies, which are never reused in a directory,
+// so a listing continues at the right place after any change. Cookies 1 and 2 follow "." and "..".
+#pragma once
+
+#include <cstdint>
+
+#include "cluster/lock_service.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/cache/removed_inodes.h"
+#include "fs/damage/damage.h"
+#include "fs/kernel/reply_builder.h"
+#include "fs/lifetime/file_opener.h"
+#include "fs/load/directory_prefetcher.h"
+#include "fs/open/open_file_table.h"
+#include "fs/request/mount_point.h"
+#include "fs/request/operation_runner.h"
+
+namespace etcfs::fs {
+
+class ListingOps {
+ public:
+  struct Deps {
+    cluster::LockService& locks;
+    const RemovedInodes& removed;
+    MetadataCache& cache;
+    const Damage& damage;
+    const OpenFileTable& opens;
+    ReplyBuilder& replies;
+    DirectoryPrefetcher& prefetcher;
+    OperationRunner& runner;
+    MountPoint& mount_point;
+    FileOpener& opener;
+  };
+  explicit ListingOps(const Deps& deps) : d_(deps) {}
+
+  Result<OpenReply> opendir(Ino ino);
+  Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill);
+
+ private:
+  // Lists a completely cached directory, with attributes for the inodes that are cached.
+  void fill_from(FamilyState& dir, std::uint64_t offset, bool plus, const DirFiller& fill);
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
