@@ -17,65 +17,6 @@ Filesystem::Filesystem(Deps deps, FsOptions options)
     : impl_(std::make_unique<Impl>(std::move(deps), options)) {}
 Filesystem::~Filesystem() = default;
 
-void Filesystem::inherit(const std::vector<OpenDescriptor>& open) {
-  Impl& c = *impl_;
-  for (const OpenDescriptor& o : open) {
-    c.opens.adopt(o);
-    if (o.flags & O_PATH) c.retainer.adopt(o.ino, o.handle);
-  }
-}
-
-// Takes S of the files that were inherited. A hold counts only for those who read it with a grant,
-// so it must go out with a release of ours: then whoever has X later knows that they are open here.
-void Core::hold_inherited() {
-  for (const Ino ino : this->opens.files())
-    (void)this->runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
-      if (!this->opens.is_open(ino)) return {};
-      auto inode = a.inode(ino, LockMode::kShared);
-      return inode ? Result<void>{} : inode.error();
-    });
-}
-
-void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
-  for (Ino ino : inodes) impl_->opens.note_unreported(ino);
-}
-
-std::vector<Ino> Filesystem::lost() const {
-  const std::vector<Ino> recent = lost_in_this_epoch();
-  std::set<Ino> lost(recent.begin(), recent.end());
-  for (const auto& [ino, kept] : impl_->opens.unreported()) lost.insert(ino);
-  return {lost.begin(), lost.end()};
-}
-
-std::vector<Ino> Filesystem::lost_in_this_epoch() const {
-  const Impl& c = *impl_;
-  std::set<Ino> lost;
-  for (const std::string& key : c.d.stream.lost_keys())
-    if (const auto ino = c.d.keys.parse_inode(key)) lost.insert(*ino);
-  for (const auto& [f, fam] : c.cache.families())
-    for (const auto& [index, inode] : fam->files)
-      if (inode->is_regular() && c.io.is_dirty(*inode)) lost.insert(inode->ino);
-  return {lost.begin(), lost.end()};
-}
-
-std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
-  const Impl& c = *impl_;
-  const std::vector<Ino> lost = this->lost();
-  std::vector<OpenDescriptor> out;
-  for (const auto& [handle, file] : c.opens.handles()) {
-    const bool locked = std::any_of(
-        file.lock_owners.begin(), file.lock_owners.end(),
-        [&c, ino = file.ino](const auto& owner) { return c.advisory.held_by(ino, owner.first); });
-    const bool failed =
-        c.opens.has_write_error(file) || std::binary_search(lost.begin(), lost.end(), file.ino);
-    out.push_back({handle, file.ino, file.flags, file.directory, file.direct, failed,
-                   file.unlocked || locked});
-  }
-  std::sort(out.begin(), out.end(),
-            [](const auto& a, const auto& b) { return a.handle < b.handle; });
-  return out;
-}
-
 Result<void> Filesystem::start() {
   Impl& c = *impl_;
   c.io.start();
@@ -98,7 +39,7 @@ Result<void> Filesystem::start() {
     c.advisory.on_epoch_raised();
     if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.reaper.scan(); });
   });
-  if (c.options.generation == 0) c.lifecycle.spawn([&c] { c.hold_inherited(); });
+  if (c.options.generation == 0) c.lifecycle.spawn([&c] { c.recovery.lock_open_files(); });
   return c.reaper.scan();
 }
 
@@ -368,5 +309,31 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
                                  const DirFiller& fill) {
   return impl_->listing_ops.readdir(ino, offset, plus, fill);
 }
+
+OpenReply Filesystem::open_reply(Handle handle) const {
+  return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
+}
+
+void Filesystem::abandon() { impl_->recovery.abandon(); }
+
+std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
+  return impl_->recovery.open_descriptors();
+}
+
+std::vector<Ino> Filesystem::lost() const { return impl_->recovery.lost(); }
+
+std::vector<Ino> Filesystem::lost_in_this_epoch() const {
+  return impl_->recovery.lost_in_this_epoch();
+}
+
+void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
+
+void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
+
+void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
+  impl_->recovery.inherit_lost(inodes);
+}
+
+Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
 
 }  // namespace etcfs::fs

@@ -65,6 +65,7 @@
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/mount/control_requests.h"
+#include "fs/mount/recovery.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
 #include "fs/namespace/listing_ops.h"
@@ -98,11 +99,9 @@ struct Core {
   FoundNames found_names;
   KernelReferences references;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
-  void hold_inherited();  // blocks
 
   // lifetime.cc
   InodeRetainer::Files retainer_files();
-  Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);  // blocks
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -183,6 +182,8 @@ struct Core {
                         removed, hints, cache, damage, replies, prefetcher, runner}};
   ListingOps listing_ops{
       {d.locks, removed, cache, damage, opens, replies, prefetcher, runner, mount_point, opener}};
+  Recovery recovery{{d.keys, d.stream, d.locks, io, retainer, lifecycle, cache, opens, open_refs,
+                     copies, reply_cache, runner, advisory, refused}};
 };
 
 }  // namespace etcfs::fs

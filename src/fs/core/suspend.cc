@@ -15,16 +15,6 @@
 
 namespace etcfs::fs {
 
-void Filesystem::abandon() {
-  Impl& c = *impl_;
-  c.copies.abandon();
-  // The next epoch starts without locks, and inherits only handles.
-  std::vector<Ino> files;
-  for (const auto& [f, fam] : c.cache.families())
-    for (const auto& [index, inode] : fam->files) files.push_back(inode->ino);
-  c.retainer.protect_unlocked(std::move(files));
-}
-
 void Filesystem::keep_locked(const Parked& request) {
   Impl& c = *impl_;
   c.pending.add(
