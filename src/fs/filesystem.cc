@@ -61,76 +61,6 @@ Result<void> Filesystem::stop() {
   return written;
 }
 
-static std::uint64_t estimated_inodes(const Core& c) {
-  return c.d.etcd ? c.d.etcd->used_bytes() / kEtcdBytesPerInode : 0;
-}
-
-static StatFs usage_of(const Filesystem::Impl& c, const block::SpaceTotals& totals) {
-  StatFs s;
-  s.blocks = totals.total_blocks;
-  s.free_blocks = totals.free_blocks;
-  s.available_blocks = totals.available_blocks;
-  s.free_files = c.d.etcd ? c.d.etcd->available_bytes() / kEtcdBytesPerInode : 0;
-  s.files = c.inode_counter.last().value_or(estimated_inodes(c)) + s.free_files;
-  return s;
-}
-
-Result<StatFs> Filesystem::statfs() {
-  Impl& c = *impl_;
-  rt::assert_in_fiber();
-  c.retainer.await_forget();
-  const bool connected = c.lease.serving();
-  if (connected) c.inode_counter.refresh(estimated_inodes(c));
-  ETCFS_TRY(auto totals, connected ? c.d.space.totals() : c.d.space.cached_totals());
-  if (connected) c.inode_counter.wait();
-  return usage_of(c, totals);
-}
-
-MountSummary Filesystem::summary() const {
-  const Impl& c = *impl_;
-  const auto totals = c.d.space.cached_totals();
-  const std::string* acl = meta::find_xattr(c.cache.root()->rec, kAccessAcl);
-  return {totals ? usage_of(c, *totals) : StatFs{}, c.replies.attr_of(*c.cache.root()),
-          acl ? *acl : ""};
-}
-
-void Filesystem::publish_metrics() {
-  using metrics::Gauge;
-  Impl& c = *impl_;
-  metrics::set(Gauge::kSuspended, !c.lease.serving());
-  metrics::set(Gauge::kDirtyBytes, c.io.dirty_bytes());
-  metrics::set(Gauge::kCachedInodes, c.cache.inode_count());
-  if (const auto space = c.d.space.cached_totals()) {
-    metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
-    metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);
-  }
-}
-
-// Directories have no index by inode number, so `budget` limits the entries that are examined.
-static const std::string* cached_name(const FamilyState& directory, Ino ino, int& budget) {
-  for (const auto& [name, entry] : directory.entries) {
-    if (--budget < 0) break;
-    if (entry.ino == ino) return &name;
-  }
-  return nullptr;
-}
-
-std::string Filesystem::cached_path(Ino ino) const {
-  constexpr std::size_t kMaxBytes = 1024;
-  int budget = 10'000;
-  std::string path;
-  while (ino != kRootIno) {
-    const auto* reference = impl_->references.find(ino);
-    const FamilyState* parent =
-        reference ? impl_->cache.find_family(reference->parent.family()) : nullptr;
-    const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
-    if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
-    path.insert(0, '/' + *name);
-    ino = reference->parent;
-  }
-  return path.empty() ? "/" : path;
-}
-
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
           impl_->runner.operations()};
@@ -335,5 +265,13 @@ void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
 }
 
 Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
+
+Result<StatFs> Filesystem::statfs() { return impl_->status.statfs(); }
+
+MountSummary Filesystem::summary() const { return impl_->status.summary(); }
+
+void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
+
+std::string Filesystem::cached_path(Ino ino) const { return impl_->status.cached_path(ino); }
 
 }  // namespace etcfs::fs

@@ -16,7 +16,6 @@ namespace etcfs::fs {
 
 struct Filesystem::Impl : Core {
   using Core::Core;
-  InodeCounter inode_counter{d.kv, d.keys, d.stream};
 };
 
 }  // namespace etcfs::fs

@@ -65,6 +65,7 @@
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/mount/control_requests.h"
+#include "fs/mount/mount_status.h"
 #include "fs/mount/recovery.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
@@ -182,8 +183,11 @@ struct Core {
                         removed, hints, cache, damage, replies, prefetcher, runner}};
   ListingOps listing_ops{
       {d.locks, removed, cache, damage, opens, replies, prefetcher, runner, mount_point, opener}};
+  InodeCounter inode_counter{d.kv, d.keys, d.stream};
   Recovery recovery{{d.keys, d.stream, d.locks, io, retainer, lifecycle, cache, opens, open_refs,
                      copies, reply_cache, runner, advisory, refused}};
+  MountStatus status{
+      {d.space, d.etcd, io, references, retainer, inode_counter, lease, cache, replies}};
 };
 
 }  // namespace etcfs::fs

@@ -1,0 +1,79 @@
+#include "fs/mount/mount_status.h"
+
+#include "base/metrics.h"
+#include "fs/permissions/permissions.h"
+#include "meta/schema/xattrs.h"
+
+namespace etcfs::fs {
+namespace {
+
+// Directories have no index by inode number, so `budget` limits the entries that are examined.
+const std::string* cached_name(const FamilyState& directory, Ino ino, int& budget) {
+  for (const auto& [name, entry] : directory.entries) {
+    if (--budget < 0) break;
+    if (entry.ino == ino) return &name;
+  }
+  return nullptr;
+}
+
+}  // namespace
+
+Result<StatFs> MountStatus::statfs() {
+  rt::assert_in_fiber();
+  d_.retainer.await_forget();
+  const bool connected = d_.lease.serving();
+  if (connected) d_.inode_counter.refresh(estimated_inodes());
+  ETCFS_TRY(auto totals, connected ? d_.space.totals() : d_.space.cached_totals());
+  if (connected) d_.inode_counter.wait();
+  return usage_of(totals);
+}
+
+MountSummary MountStatus::summary() const {
+  const auto totals = d_.space.cached_totals();
+  const std::string* acl = meta::find_xattr(d_.cache.root()->rec, kAccessAcl);
+  return {totals ? usage_of(*totals) : StatFs{}, d_.replies.attr_of(*d_.cache.root()),
+          acl ? *acl : ""};
+}
+
+void MountStatus::publish_metrics() const {
+  using metrics::Gauge;
+  metrics::set(Gauge::kSuspended, !d_.lease.serving());
+  metrics::set(Gauge::kDirtyBytes, d_.io.dirty_bytes());
+  metrics::set(Gauge::kCachedInodes, d_.cache.inode_count());
+  if (const auto space = d_.space.cached_totals()) {
+    metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
+    metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);
+  }
+}
+
+std::string MountStatus::cached_path(Ino ino) const {
+  constexpr std::size_t kMaxBytes = 1024;
+  int budget = 10'000;
+  std::string path;
+  while (ino != kRootIno) {
+    const auto* reference = d_.references.find(ino);
+    const FamilyState* parent =
+        reference ? d_.cache.find_family(reference->parent.family()) : nullptr;
+    const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
+    if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
+    path.insert(0, '/' + *name);
+    ino = reference->parent;
+  }
+  return path.empty() ? "/" : path;
+}
+
+std::uint64_t MountStatus::estimated_inodes() const {
+  return d_.etcd ? d_.etcd->used_bytes() / kEtcdBytesPerInode : 0;
+}
+
+StatFs MountStatus::usage_of(const block::SpaceTotals& totals) const {
+  StatFs s;
+  s.blocks = totals.total_blocks;
+  s.free_blocks = totals.free_blocks;
+  s.available_blocks = totals.available_blocks;
+  s.free_files = d_.etcd ? d_.etcd->available_bytes() / kEtcdBytesPerInode : 0;
+  s.files = d_.inode_counter.last().value_or(estimated_inodes()) + s.free_files;
+  return s;
+}
+
+}  // namespace etcfs::fs
