@@ -1,24 +1,46 @@
-// Life of the filesystem, and what concerns the whole of it.
+// Starts and stops the components, and forwards each operation to its class.
 #include "fs/filesystem.h"
 
-#include <algorithm>
 #include <memory>
-#include <set>
 #include <utility>
 
 #include "base/log.h"
-#include "base/metrics.h"
-#include "fs/impl.h"
-#include "meta/schema/xattrs.h"
+#include "fs/components.h"
 
 namespace etcfs::fs {
 
 Filesystem::Filesystem(Deps deps, FsOptions options)
-    : impl_(std::make_unique<Impl>(std::move(deps), options)) {}
+    : impl_(std::make_unique<Components>(std::move(deps), std::move(options))) {}
 Filesystem::~Filesystem() = default;
 
+void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
+
+void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
+
+void Filesystem::disown(const std::vector<Effect>& effects) { impl_->reply_cache.disown(effects); }
+
+std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
+
+void Filesystem::drop_noted_pages() {
+  impl_->inherited.invalidate_pages(impl_->copies.inherited());
+}
+
+std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
+  return impl_->recovery.open_descriptors();
+}
+
+std::vector<Ino> Filesystem::lost() const { return impl_->recovery.lost(); }
+
+std::vector<Ino> Filesystem::lost_in_this_epoch() const {
+  return impl_->recovery.lost_in_this_epoch();
+}
+
+void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
+  impl_->recovery.inherit_lost(inodes);
+}
+
 Result<void> Filesystem::start() {
-  Impl& c = *impl_;
+  Components& c = *impl_;
   c.io.start();
   c.lifecycle.spawn([&c] { c.reaper.run(); });
   c.lifecycle.spawn([&c] { c.retainer.run(); });
@@ -43,10 +65,44 @@ Result<void> Filesystem::start() {
   return c.reaper.scan();
 }
 
-void Filesystem::reclaim_orphan(Ino ino) { impl_->reaper.enqueue(ino); }
+void Filesystem::abandon() { impl_->recovery.abandon(); }
+
+void Filesystem::keep_locked(const Parked& request) {
+  Components& c = *impl_;
+  c.pending.add(
+      request.write ? PendingIo::kWrite : PendingIo::kRead, request.ino,
+      {.begin = request.offset, .end = request.offset + request.size, .direct = request.direct});
+}
+
+Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
+
+void Filesystem::answered(std::uint64_t request) {
+  Components& c = *impl_;
+  c.reply_cache.reply_sent(request);
+  RequestContext* context = RequestContext::current();
+  if (!context) return;
+  c.opens.reply_sent(*context);
+  c.invalidator.reply_sent(*context);
+}
+
+const Effect* Filesystem::effect_of(std::uint64_t request) const {
+  return impl_->reply_cache.find(request);
+}
+
+void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_replayed(request); }
+
+void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
+
+OpenReply Filesystem::open_reply(Handle handle) const {
+  return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
+}
+
+void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
+
+void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
 
 Result<void> Filesystem::stop() {
-  Impl& c = *impl_;
+  Components& c = *impl_;
   c.lifecycle.close();
   c.retainer.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
@@ -61,36 +117,24 @@ Result<void> Filesystem::stop() {
   return written;
 }
 
-Filesystem::Stats Filesystem::stats() const {
-  return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
-          impl_->runner.operations()};
+Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
+  return impl_->lookup_ops.lookup(caller, parent, name);
 }
 
-void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
+Result<Entry> Filesystem::lookup_handle(Ino ino) { return impl_->lookup_ops.lookup_handle(ino); }
 
-void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
-
-const Effect* Filesystem::effect_of(std::uint64_t request) const {
-  return impl_->reply_cache.find(request);
+Result<Entry> Filesystem::lookup_parent(Ino directory) {
+  return impl_->lookup_ops.lookup_parent(directory);
 }
 
-std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
-
-void Filesystem::disown(const std::vector<Effect>& effects) { impl_->reply_cache.disown(effects); }
-
-void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_replayed(request); }
-
-void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
-
-Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
-  return impl_->syncer.fsync(ino, handle, data_only);
+void Filesystem::add_reference(Ino ino, Ino parent) {
+  impl_->references.add(ino, parent, rt::now());
 }
 
-Result<void> Filesystem::fsyncdir(Ino, Handle handle) { return impl_->syncer.fsyncdir(handle); }
-
-Result<void> Filesystem::sync() { return impl_->syncer.sync(); }
-
-Result<void> Filesystem::syncfs() { return impl_->syncer.syncfs(); }
+void Filesystem::forget(Ino ino, std::uint64_t lookups) {
+  impl_->references.forget(ino, lookups);
+  impl_->retainer.on_forget(ino);
+}
 
 Result<AttrReply> Filesystem::getattr(Ino ino) { return impl_->attribute_ops.getattr(ino); }
 
@@ -110,72 +154,6 @@ Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t 
 
 Result<std::string> Filesystem::readlink(Ino ino) { return impl_->attribute_ops.readlink(ino); }
 
-Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
-  if (auto reply = impl_->control.get(name)) return std::move(*reply);
-  return impl_->xattr_ops.getxattr(ino, name);
-}
-
-Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
-  return impl_->xattr_ops.listxattr(caller, ino);
-}
-
-Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
-                                  std::string_view value, XattrMode mode) {
-  if (const auto reply = impl_->control.set(caller, name, value)) return *reply;
-  return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
-}
-
-Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
-  return impl_->xattr_ops.removexattr(caller, ino, name);
-}
-
-Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
-                                   bool direct) {
-  return impl_->read_op.read(ino, handle, offset, size, direct);
-}
-
-Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
-                                      std::uint64_t offset, std::span<const std::byte> data,
-                                      WriteFlags flags, block::Buffer* buffer) {
-  return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
-}
-
-bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
-
-Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
-  return impl_->handle_ops.open(caller, ino, open_flags);
-}
-
-Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
-  return impl_->handle_ops.flush(ino, handle, lock_owner);
-}
-
-Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
-  return impl_->handle_ops.release(ino, handle, flock_owner);
-}
-
-Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
-  return impl_->handle_ops.getlk(ino, request);
-}
-
-Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
-                               const LockRequest& request, bool wait) {
-  return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
-}
-
-Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
-  return impl_->range_ops.lseek(ino, offset, what);
-}
-
-Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
-                                   std::uint64_t offset, std::uint64_t length) {
-  return impl_->range_ops.fallocate(caller, ino, handle, mode, offset, length);
-}
-
-Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
-  return impl_->range_ops.copy_range(caller, asked);
-}
-
 Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode, std::uint64_t rdev) {
   return impl_->create_ops.mknod(caller, parent, name, mode, rdev);
@@ -189,17 +167,6 @@ Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_vi
 Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
                                   std::string_view target) {
   return impl_->create_ops.symlink(caller, parent, name, target);
-}
-
-Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
-                                               std::string_view name, std::uint32_t mode,
-                                               int open_flags) {
-  return impl_->create_ops.create(caller, parent, name, mode, open_flags);
-}
-
-Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
-                                                std::uint32_t mode, int open_flags) {
-  return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
 }
 
 Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
@@ -221,17 +188,58 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
   return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
 }
 
-Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
-  return impl_->lookup_ops.lookup(caller, parent, name);
+Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
+                                               std::string_view name, std::uint32_t mode,
+                                               int open_flags) {
+  return impl_->create_ops.create(caller, parent, name, mode, open_flags);
 }
 
-Result<Entry> Filesystem::lookup_handle(Ino ino) { return impl_->lookup_ops.lookup_handle(ino); }
-
-Result<Entry> Filesystem::lookup_parent(Ino directory) {
-  return impl_->lookup_ops.lookup_parent(directory);
+Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
+                                                std::uint32_t mode, int open_flags) {
+  return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
 }
 
-Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->opener.close(handle); }
+Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
+  return impl_->handle_ops.open(caller, ino, open_flags);
+}
+
+Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+                                   bool direct) {
+  return impl_->read_op.read(ino, handle, offset, size, direct);
+}
+
+Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
+                                      std::uint64_t offset, std::span<const std::byte> data,
+                                      WriteFlags flags, block::Buffer* buffer) {
+  return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
+}
+
+bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
+
+Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
+  return impl_->handle_ops.flush(ino, handle, lock_owner);
+}
+
+Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
+  return impl_->handle_ops.release(ino, handle, flock_owner);
+}
+
+Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
+  return impl_->syncer.fsync(ino, handle, data_only);
+}
+
+Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
+  return impl_->range_ops.lseek(ino, offset, what);
+}
+
+Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
+                                   std::uint64_t offset, std::uint64_t length) {
+  return impl_->range_ops.fallocate(caller, ino, handle, mode, offset, length);
+}
+
+Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
+  return impl_->range_ops.copy_range(caller, asked);
+}
 
 Result<OpenReply> Filesystem::opendir(Ino ino) { return impl_->listing_ops.opendir(ino); }
 
@@ -240,37 +248,54 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
   return impl_->listing_ops.readdir(ino, offset, plus, fill);
 }
 
-OpenReply Filesystem::open_reply(Handle handle) const {
-  return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
-}
+Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->opener.close(handle); }
 
-void Filesystem::abandon() { impl_->recovery.abandon(); }
-
-std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
-  return impl_->recovery.open_descriptors();
-}
-
-std::vector<Ino> Filesystem::lost() const { return impl_->recovery.lost(); }
-
-std::vector<Ino> Filesystem::lost_in_this_epoch() const {
-  return impl_->recovery.lost_in_this_epoch();
-}
-
-void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
-
-void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
-
-void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
-  impl_->recovery.inherit_lost(inodes);
-}
-
-Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
+Result<void> Filesystem::fsyncdir(Ino, Handle handle) { return impl_->syncer.fsyncdir(handle); }
 
 Result<StatFs> Filesystem::statfs() { return impl_->status.statfs(); }
 
 MountSummary Filesystem::summary() const { return impl_->status.summary(); }
 
 void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
+
+Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
+  if (auto reply = impl_->control.get(name)) return std::move(*reply);
+  return impl_->xattr_ops.getxattr(ino, name);
+}
+
+Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
+  return impl_->xattr_ops.listxattr(caller, ino);
+}
+
+Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
+                                  std::string_view value, XattrMode mode) {
+  if (const auto reply = impl_->control.set(caller, name, value)) return *reply;
+  return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
+}
+
+Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
+  return impl_->xattr_ops.removexattr(caller, ino, name);
+}
+
+Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
+  return impl_->handle_ops.getlk(ino, request);
+}
+
+Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
+                               const LockRequest& request, bool wait) {
+  return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
+}
+
+Result<void> Filesystem::sync() { return impl_->syncer.sync(); }
+
+Result<void> Filesystem::syncfs() { return impl_->syncer.syncfs(); }
+
+void Filesystem::reclaim_orphan(Ino ino) { impl_->reaper.enqueue(ino); }
+
+Filesystem::Stats Filesystem::stats() const {
+  return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
+          impl_->runner.operations()};
+}
 
 std::string Filesystem::cached_path(Ino ino) const { return impl_->status.cached_path(ino); }
 

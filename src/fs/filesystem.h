@@ -35,7 +35,9 @@ class EtcdCare;
 
 namespace etcfs::fs {
 
+struct Components;
 class LossLedger;
+class RecordObserver;
 
 class Filesystem {
  public:
@@ -54,6 +56,7 @@ class Filesystem {
         nullptr;                   // says when etcd has no room for more records; null: there is
     MemoryFile* memory = nullptr;  // for a successor of this process; may be null
     LossLedger* losses = nullptr;  // of the whole mount; may be null
+    RecordObserver* observer = nullptr;  // sees every change of a record; may be null
   };
   Filesystem(Deps deps, FsOptions options);
   ~Filesystem();
@@ -201,10 +204,8 @@ class Filesystem {
   // blocks.
   std::string cached_path(Ino ino) const;
 
-  struct Impl;
-
  private:
-  std::unique_ptr<Impl> impl_;
+  std::unique_ptr<Components> impl_;
 };
 
 }  // namespace etcfs::fs

@@ -1,29 +1,18 @@
-// Core: the state behind Filesystem and what its operations are made of. Private to fs.
+// Components: constructs the classes of one Filesystem and connects them. No class receives it:
+// only filesystem.cc and tests include this file.
 //
-// How an operation runs. Its body is a function that looks only at memory and never blocks. It
-// either does all of its work (checks, changes memory, appends one step) and answers, or finds
-// something missing (a lock, an entry, an inode), notes it in its Attempt and returns kRetry. Then
-// the operation waits for what was noted, holding nothing, and the body starts again from the
-// beginning. So there are no locks between operations of a node, nothing is held while waiting, and
-// "check and change" cannot be interleaved. Only operations on file data block in the middle; they
-// pin the family for that time.
+// Each member depends on earlier ones only. The exceptions are the callbacks of the lock service,
+// of FileIo and of InodeRetainer, which this file connects, and those that Filesystem::start()
+// registers.
 #pragma once
 
-#include <functional>
 #include <memory>
-#include <optional>
-#include <set>
-#include <span>
-#include <string>
-#include <string_view>
-#include <unordered_map>
-#include <vector>
+#include <utility>
 
 #include "fs/advisory/advisory.h"
 #include "fs/attributes/attribute_ops.h"
 #include "fs/attributes/xattr_ops.h"
 #include "fs/cache/contention_hints.h"
-#include "fs/cache/family.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
@@ -36,7 +25,6 @@
 #include "fs/data/split_appends.h"
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
-#include "fs/file/file_io.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
 #include "fs/handoff/file_revoker.h"
@@ -44,8 +32,6 @@
 #include "fs/handoff/lock_revoker.h"
 #include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
-#include "fs/kernel/found_names.h"
-#include "fs/kernel/inode_retainer.h"
 #include "fs/kernel/kernel_copies.h"
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
@@ -54,7 +40,6 @@
 #include "fs/kernel/size_refresher.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
-#include "fs/lifecycle/request_context.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/lifetime/inode_deleter.h"
@@ -79,61 +64,81 @@
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
-#include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
-#include "rt/cancel.h"
 
 namespace etcfs::fs {
 
-struct Core;
+struct Components {
+  Components(Filesystem::Deps deps, FsOptions settings)
+      : d(std::move(deps)), options(std::move(settings)) {
+    d.locks.set_client(lock_client);
+    io.set_pin([this](InodeState& inode) { return cache.try_pin(inode); },
+               [this](InodeState& inode) { cache.unpin(inode); });
+  }
+  Components(const Components&) = delete;
 
-struct Core {
-  Core(Filesystem::Deps deps, FsOptions options);
-  ~Core();
+  const Filesystem::Deps d;
+  const FsOptions options;
 
-  Filesystem::Deps d;
-  FsOptions options;
-  const RecordStore store{d.keys, d.stream};
-  block::GuardedDevice device;
-  FileIo io;
-  FoundNames found_names;
-  KernelReferences references;
-  InodeRetainer retainer{d.kernel, references, retainer_files()};
+  // file/ comes first, because it must outlive the cached inodes.
+  block::GuardedDevice device{d.device, d.space};
+  FileIo io{file_io_deps()};
 
-  // lifetime.cc
-  InodeRetainer::Files retainer_files();
+  // lifecycle/
   Lifecycle lifecycle;
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
-  RecordReader reader{{d.kv, d.stream, lifecycle}};
-  StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
+
+  // cache/
+  KernelReferences references;
   RemovedInodes removed{{d.kernel, references}};
   ContentionHints hints;
   MetadataCache cache{{d.stream, d.locks}};
+
+  // store/
+  const RecordStore store{d.keys, d.stream, d.observer};
+  RecordReader reader{{d.kv, d.stream, lifecycle}};
+  StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
+
+  // damage/
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
+
+  // open/
   OpenFileTable opens{{d.memory, d.losses, options.generation}};
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
+
+  // kernel/
+  FoundNames found_names;
+  InodeRetainer retainer{d.kernel, references, retainer_files()};
   PendingIo pending;
   PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
   SizeRefresher sizes{{d.kernel, cache, opens}};
   KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
   ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
   ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
-  ReplyCache reply_cache{{d.memory, lifecycle}};
+
+  // load/
   FamilyAllocator family_numbers{{d.kv, d.keys, d.guard, d.stream, reader, damage}};
   MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
                          copies, options.load_page, options.single_loads,
                          options.least_known_names}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
   CacheEvictor evictor{{d.locks, d.kernel, lifecycle, hints, cache, loader, options.cached_inodes}};
+
+  // request/
+  ReplyCache reply_cache{{d.memory, lifecycle}};
   const Attempt::Deps attempts{d.stream, d.membership,   d.locks, io,
                                removed,  hints,          cache,   damage,
                                opens,    family_numbers, loader,  prefetcher};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
+  InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
+
+  // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
                      cache, damage, runner, options.generation}};
-  InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
+
+  // lifetime/
   InodeDeleter deleter{
       {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
   OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
@@ -141,6 +146,9 @@ struct Core {
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
   FileOpener opener{
       {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
+  InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
+
+  // handoff/
   ReleasePolicy policy{{io, cache, opens, advisory}};
   ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
   FileRevoker file_revoker{
@@ -148,11 +156,17 @@ struct Core {
   InheritedCopies inherited{{d.keys, d.kernel, retainer, lifecycle, reader, cache, opens, pages,
                              copies, options.name_timeout, options.generation,
                              options.copies_last}};
-  InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
   LockRevoker revoker{{d.locks, d.kernel, store, lease, removed, hints, cache, open_refs, copies,
                        invalidator, loader, prefetcher, advisory, release_gate, file_revoker,
                        inherited, allocator}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
+
+  // attributes/
+  AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
+                              sizes, replies, runner, mount_point, writer, opener, options.sync}};
+  XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
+
+  // data/
   RefusedPages refused{{d.stream, d.losses, io, lifecycle, opens, pages}};
   SplitAppends split_appends{{lifecycle, cache}};
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
@@ -160,10 +174,6 @@ struct Core {
   Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
                  copies, release_gate, refused, split_appends, options.soft}};
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer};
-  AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
-                              sizes, replies, runner, mount_point, writer, opener, options.sync}};
-  XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
-  ControlRequests control{{d.space, advisory, mover, syncer}};
   ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
                   runner, release_gate}};
   WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
@@ -173,6 +183,8 @@ struct Core {
                         opener, refused, split_appends}};
   RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, runner, writer, syncer,
                       attribute_ops, read_op, write_op, options.sync}};
+
+  // namespace/
   CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,
                         allocator, handle_ops}};
   LinkOps link_ops{{store, limits, removed, opens, replies, reply_cache, runner, writer, deleter,
@@ -183,11 +195,53 @@ struct Core {
                         removed, hints, cache, damage, replies, prefetcher, runner}};
   ListingOps listing_ops{
       {d.locks, removed, cache, damage, opens, replies, prefetcher, runner, mount_point, opener}};
+
+  // mount/
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
+  ControlRequests control{{d.space, advisory, mover, syncer}};
   Recovery recovery{{d.keys, d.stream, d.locks, io, retainer, lifecycle, cache, opens, open_refs,
                      copies, reply_cache, runner, advisory, refused}};
   MountStatus status{
       {d.space, d.etcd, io, references, retainer, inode_counter, lease, cache, replies}};
+
+ private:
+  FileIo::Deps file_io_deps() {
+    return {.kv = d.kv,
+            .keys = d.keys,
+            .stream = d.stream,
+            .space = d.space,
+            .device = device,
+            .overwrite = d.super.overwrite,
+            .dirty_bytes = options.dirty_bytes,
+            .dirty_age = options.dirty_age,
+            .deadline = [this] { return d.membership.deadline(); },
+            .wall_now = [] { return wall_now(); },
+            .metadata_full = [this] { return limits.full(); },
+            .mark_in_place = [this](auto files) { return d.locks.mark_in_place(files); },
+            .is_open = [this](Ino ino) { return opens.is_open(ino); },
+            .memory = d.memory,
+            .many_pieces = options.mover.many_pieces,
+            .step_changes = options.step_changes,
+            .on_damaged_extents =
+                [this](const std::string& key, Ino ino) {
+                  damage.report(key, "missing or invalid extents", ino);
+                },
+            .observer = d.observer};
+  }
+
+  // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.
+  InodeRetainer::Files retainer_files() {
+    return {.open = [this](Ino ino) { return opener.open(ino, O_PATH, false).handle; },
+            .close = [this](Handle handle) { (void)opener.close(handle); },
+            .at_risk =
+                [this](Ino ino) {
+                  const InodeRef file = cache.find_file(ino);
+                  return !file || file->rec.nlink == 0 || cache.file_lock(ino) == LockMode::kNone;
+                },
+            .open_by_user = [this](Ino ino) { return opens.open_by_user(ino); },
+            .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },
+            .announce_orphans = [this](const std::vector<Ino>& files) { announcer.start(files); }};
+  }
 };
 
 }  // namespace etcfs::fs
