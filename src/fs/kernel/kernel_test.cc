@@ -1,0 +1,190 @@
+#include <gtest/gtest.h>
+
+#include <chrono>
+
+#include "tests/fixtures/fs_fixture.h"
+
+namespace etcfs::fs::test {
+namespace {
+
+using namespace std::chrono_literals;
+using Names = std::vector<FoundNames::Name>;
+constexpr Time kNow{std::chrono::hours(1)};
+const Ino kDir(Family(5), 0), kOther(Family(6), 0), kFile(Family(5), 1), kElse(Family(5), 2);
+const FoundNames::Name kOld{kOther, "old"}, kNew{kDir, "new"}, kThird{kDir, "third"};
+
+TEST(FoundNames, WhatWasLeftWithoutProofEverybodyMayHaveFound) {
+  FoundNames found;
+  found.left(kOld, kFile, kNow);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{kOld});
+  EXPECT_EQ(found.others(2, kNew, kFile, kNow - 1s), Names{kOld});
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow + 1s),
+            Names{kOld});  // it may have lost the processor
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow + 1s + 1ns), Names{});
+  EXPECT_EQ(found.others(1, kOld, kFile, kNow), Names{});  // the name it asks for
+  EXPECT_EQ(found.others(1, kNew, kElse, kNow), Names{});
+}
+
+TEST(FoundNames, WhatWasToldOnlyTheOneWhoAskedBefore) {
+  FoundNames found;
+  found.told(1, kOld, kFile, false, kNow);
+  found.asks(1, kNew, kNow);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{kOld});
+  EXPECT_EQ(found.others(2, kNew, kFile, kNow), Names{});
+  found.told(1, kNew, kElse, false, kNow);  // what the kernel had there: it asks again
+  found.asks(1, kNew, kNow);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{kOld});
+  found.asks(1, kThird, kNow);
+  EXPECT_EQ(found.others(1, kThird, kFile, kNow), Names{});
+}
+
+TEST(FoundNames, WhatMayBeCachedIsTheKernels) {
+  FoundNames found;
+  found.told(1, kOld, kFile, true, kNow);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});
+}
+
+TEST(FoundNames, ARenameThatWasSentEndsIt) {
+  FoundNames found;
+  found.told(1, kOld, kFile, false, kNow);
+  found.walks_again(1, kNew, kNow);
+  found.ended(1);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});
+  EXPECT_FALSE(found.is_second_walk(1, kNow));
+}
+
+TEST(FoundNames, InTheSecondWalkItIsKnownWhatWasFound) {
+  FoundNames found;
+  found.left(kOld, kFile, kNow);
+  found.told(1, kThird, kFile, false, kNow);
+  found.walks_again(1, kNew, kNow);
+  ASSERT_TRUE(found.is_second_walk(1, kNow));
+  EXPECT_FALSE(found.is_second_walk(2, kNow));
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});  // the new name is looked up first
+  found.told(1, kOld, kFile, true, kNow + 50ms);
+  found.asks(1, kNew, kNow + 50ms);
+  EXPECT_EQ(found.others(1, kNew, kFile, kNow + 50ms), Names{kOld});
+  EXPECT_EQ(found.others(1, kNew, kElse, kNow + 50ms), Names{});
+  EXPECT_EQ(found.others(2, kNew, kFile, kNow), Names{kOld});
+}
+
+TEST(FoundNames, ASecondWalkEndsWithItsNames) {
+  FoundNames found;
+  found.walks_again(1, kNew, kNow);
+  EXPECT_TRUE(found.is_second_walk(1, kNow + 10s));  // it had to wait for its directories
+  EXPECT_FALSE(found.is_second_walk(1, kNow + 10s + 1ns));
+  found.told(1, kOld, kFile, false, kNow + 5s);
+  EXPECT_TRUE(found.is_second_walk(1, kNow + 10s));
+  found.missed(1, kNew, kNow + 6s);  // what was not there is asked for twice
+  EXPECT_TRUE(found.is_second_walk(1, kNow + 6100ms));
+  EXPECT_FALSE(found.is_second_walk(1, kNow + 6101ms));
+
+  found.walks_again(2, kNew, kNow);
+  found.missed(2, kOld, kNow + 1ms);  // there is nothing to be renamed
+  EXPECT_FALSE(found.is_second_walk(2, kNow + 2ms));
+
+  found.walks_again(3, kNew, kNow);
+  found.told(3, kNew, kElse, false, kNow + 1s);
+  EXPECT_TRUE(found.is_second_walk(3, kNow + 1100ms));
+  EXPECT_FALSE(found.is_second_walk(3, kNow + 1101ms));
+}
+
+TEST(PendingIo, OrdersOverlappingRequests) {
+  with_fs([](Fs&) {
+    PendingIo pending;
+    {
+      PendingIo::Scope write(pending, PendingIo::kWrite, kFile, {.end = 10});
+      const PendingIo::Scope read(pending, PendingIo::kRead, kFile, {.begin = 5, .end = 20});
+      const auto earlier = [&](const PendingRequest& r) { return write.follows(r); };
+      EXPECT_FALSE(pending.overlaps(PendingIo::kRead, kFile, 0, 10, earlier));
+      write.requeue();
+      EXPECT_TRUE(pending.overlaps(PendingIo::kRead, kFile, 0, 10, earlier));
+      EXPECT_FALSE(pending.overlaps(PendingIo::kRead, kFile, 0, 5, earlier));
+    }
+    EXPECT_TRUE(pending.all(PendingIo::kRead).empty());
+  });
+}
+
+TEST(PageInvalidator, SkipsThePagesOfBufferedReads) {
+  with_fs([](Fs& fs) {
+    using Ranges = std::set<std::pair<std::uint64_t, std::uint64_t>>;
+    Ranges ranges;
+    fs.kernel.on_call([&](const Fs::Call& call) { ranges.emplace(call.offset, call.length); });
+    fs.pending.add(PendingIo::kRead, kFile, {.begin = 4096, .end = 8192});
+    fs.pending.add(PendingIo::kRead, kFile, {.end = 4096, .direct = true});
+    fs.pages.invalidate({kFile});
+    EXPECT_EQ(std::exchange(ranges, {}), (Ranges{{0, 4096}, {8192, 0}}));
+    fs.pages.invalidate_covered(kFile, 1, 16000);
+    EXPECT_EQ(ranges, (Ranges{{8192, 4096}}));
+  });
+}
+
+TEST(SizeRefresher, AsksTheKernelOnlyAfterAResize) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    fs.opens.open(file->ino, O_RDONLY, false, false);
+    for (const std::size_t growth : {0U, 1U}) {
+      fs.sizes.note_unlocked(*file);
+      EXPECT_FALSE(fs.sizes.is_current(file->ino));
+      file->size += growth;
+      EXPECT_TRUE(fs.sizes.refresh(file));
+      EXPECT_EQ(fs.notified(Fs::Call::Type::kTeachSize).size(), growth);
+    }
+  });
+}
+
+TEST(KernelCopies, InvalidatesPagesAndAclsAfterFencing) {
+  with_fs([](Fs& fs) {
+    const InodeRef mapped = fs.file("a"), with_acl = fs.file("b");
+    fs.copies.note_pages(*mapped);
+    fs.copies.note_acl(*with_acl);
+    fs.copies.note_inherited(kFile);
+    fs.stream.fence_now();
+    fs.copies.abandon();
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{mapped->ino, kFile}));
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidateAttributes), Inodes{with_acl->ino});
+    EXPECT_EQ(fs.copies.inherited(), Inodes{});
+  });
+}
+
+TEST(ReplyBuilder, TimeoutsEndBeforeTheLeaseAndAtARelease) {
+  with_fs([](Fs& fs) {
+    FamilyState& root = fs.root();
+    EXPECT_EQ(rt::now() + fs.replies.reply_of(*root.dir).attr_timeout,
+              fs.membership.deadline() - kReplySlack);
+    EXPECT_TRUE(root.dir->kernel_attrs);
+    EXPECT_EQ(fs.replies.negative(root, "x").entry_timeout, 1s);
+    ReleaseGate::begin(root, {});
+    EXPECT_EQ(fs.replies.getattr_reply(*root.dir).attr_timeout, 0s);
+    EXPECT_EQ(fs.replies.negative(root, "y").entry_timeout, 0s);
+  });
+}
+
+TEST(ReplyInvalidator, ExpiresOnlyEntriesThatMayBeCached) {
+  with_fs([](Fs& fs) {
+    fs.file("old");
+    rt::sleep_for(2s);
+    fs.file("new");
+    fs.replies.negative(fs.root(), "missing");
+    const Time replied = rt::now();
+    fs.invalidator.expire_names(fs.root());
+    EXPECT_EQ(rt::now(), replied + 50ms);
+    EXPECT_EQ(fs.kernel.calls().at(0).names, (std::vector<std::string>{"new", "missing"}));
+  });
+}
+
+TEST(ReplyInvalidator, RevokesOnlyALateReply) {
+  with_fs([](Fs& fs) {
+    for (const Nanos stall : {kReplySlack, kReplySlack + 1ms}) {
+      RequestContext request;
+      request.note_cached_attributes(kFile);
+      rt::sleep_for(stall);
+      fs.invalidator.reply_sent(request);
+      fs.lifecycle.join();
+      EXPECT_EQ(fs.kernel.calls().size(), stall > kReplySlack ? 2U : 0U);
+    }
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::fs::test

@@ -1,0 +1,209 @@
+// The classes of load/, request/, attributes/ and data/.
+#include "tests/fixtures/fs_fixture.h"
+
+namespace etcfs::fs::test {
+namespace {
+
+TEST(FamilyAllocator, TwoAllocatorsGetSeparateBlocks) {
+  with_fs([](Fs& fs) {
+    FamilyAllocator other({fs.kv, fs.keys, fs.guard, fs.stream, fs.reader, fs.damage});
+    EXPECT_FALSE(other.take());
+    ASSERT_TRUE(fs.family_numbers.refill());
+    ASSERT_TRUE(other.refill());
+    EXPECT_EQ(other.take().value().v, fs.family_numbers.take().value().v + meta::kFamilyBlock);
+  });
+}
+
+TEST(MetadataLoader, TheCacheWinsOverEtcd) {
+  with_fs([](Fs& fs) {
+    for (const char* name : {"a", "b", "c", "d", "e", "f"}) fs.file(name);
+    fs.release(kRootFamily);
+    FamilyState& root = fs.root();
+    EXPECT_FALSE(root.entries_complete);
+    root.erase("a");  // as by an uncommitted unlink
+    ASSERT_TRUE(fs.loader.load_complete(kRootFamily));
+    EXPECT_TRUE(root.entries_complete);
+    EXPECT_FALSE(root.find("a"));
+    EXPECT_EQ(root.entries.size(), 5U);
+    EXPECT_EQ(root.files.size(), 6U);
+  });
+}
+
+TEST(DirectoryPrefetcher, LoadsTheSubtreeOnce) {
+  with_fs([](Fs& fs) {
+    const Ino child = fs.directory("c"), grandchild = fs.directory("g", child);
+    fs.release(child.family());
+    fs.release(grandchild.family());
+    fs.lifecycle.spawn([&] { fs.prefetcher.run(); });
+    EXPECT_TRUE(fs.prefetcher.prefetch_children(fs.root()));
+    EXPECT_FALSE(fs.prefetcher.prefetch_children(fs.root()));
+    rt::sleep_for(1s);
+    EXPECT_TRUE(fs.cache.find_locked(grandchild));
+  });
+}
+
+TEST(CacheEvictor, ReleasesIdleFamiliesButNoPinnedOne) {
+  const FsOptions options{.cached_inodes = 1};
+  with_fs(
+      [](Fs& fs) {
+        const Pin pin(fs.cache, fs.file("f"));
+        const Ino idle = fs.directory("d");
+        fs.lifecycle.spawn([&] { fs.evictor.run(); });
+        rt::sleep_for(900ms);
+        EXPECT_TRUE(fs.cache.find_locked(idle));
+        rt::sleep_for(2s);
+        EXPECT_FALSE(fs.cache.find_locked(idle));
+        EXPECT_EQ(fs.cache.inode_count(), 2U);
+      },
+      options);
+}
+
+TEST(Attempt, FetchesWhatWasMissing) {
+  with_fs([](Fs& fs) {
+    Attempt first(fs.attempts);
+    EXPECT_FALSE(first.names(kRootFamily, kShared));
+    ASSERT_TRUE(first.satisfy());
+    Attempt second(fs.attempts);
+    FamilyState* root = second.names(kRootFamily, kShared);
+    ASSERT_TRUE(root);
+    EXPECT_TRUE(second.require_absent(*root, "x"));
+    EXPECT_EQ(error_of(second.inode(Ino(kRootFamily, 1), kShared)), Reason::kStale);
+  });
+}
+
+TEST(OperationRunner, OnlyWritebackRunsWithoutALease) {
+  const FsOptions options{.soft = 1s};
+  with_fs(
+      [](Fs& fs) {
+        fs.root();
+        fs.lose_lease();
+        EXPECT_TRUE(fs.runner.lock_inode(Access::kWriteback, kRootIno, kShared));
+        EXPECT_EQ(error_of(fs.runner.lock_inode(Access::kRead, kRootIno, kShared)),
+                  Reason::kTimeout);
+        fs.lifecycle.close();
+        EXPECT_EQ(error_of(fs.runner.lock_inode(Access::kWriteback, kRootIno, kShared)),
+                  Reason::kShutdown);
+      },
+      options);
+}
+
+TEST(MountPoint, KnowsTheRootWithoutALease) {
+  with_fs([](Fs& fs) {
+    ASSERT_TRUE(fs.mount_point.load());
+    fs.world.server.set_available(false);
+    EXPECT_TRUE(fs.mount_point.unreachable());
+    EXPECT_EQ(fs.cache.root()->rec.nlink, 2U);
+  });
+}
+
+TEST(ReplyCache, KeepsResultsUntilTheReplyOrTheReplayTimeout) {
+  with_fs([](Fs& fs) {
+    ReplyCache cache({fs.memory.get(), fs.lifecycle});
+    cache.inherit({{.request = 1}, {.request = 2}});
+    cache.record({.request = 3}, kRootIno, 0, 42);
+    cache.start_replay();
+    cache.note_replayed(2);
+    fs.lifecycle.join();
+    EXPECT_FALSE(cache.find(1));
+    EXPECT_TRUE(cache.find(2));
+    cache.reply_sent(2);
+    ASSERT_EQ(fs.journal().effects.size(), 1U);
+    EXPECT_EQ(fs.journal().effects[0].value, 42U);
+  });
+}
+
+TEST(InodeWriter, DoesNotStoreADeletedInode) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    file->rec.uid = 7;
+    fs.writer.commit_attributes({}, *file);
+    EXPECT_EQ(fs.stored(file->ino).uid, 7U);
+    ASSERT_TRUE(fs.link_ops.unlink({}, kRootIno, "f"));
+    EXPECT_EQ(fs.writer.commit_attributes({}, *file), StepNo{});
+    EXPECT_FALSE(fs.stored(fs.keys.inode(file->ino)));
+  });
+}
+
+TEST(AttributeOps, ChecksTheOwnerAndTheType) {
+  with_fs([](Fs& fs) {
+    const Ino ino = fs.file("f")->ino;
+    EXPECT_EQ(error_of(fs.attribute_ops.setattr({.uid = 5}, ino, {.mode = 0600})),
+              Reason::kPermission);
+    EXPECT_EQ(error_of(fs.attribute_ops.setattr({}, kRootIno, {.size = 0})), Reason::kIsDirectory);
+    ASSERT_TRUE(fs.attribute_ops.setattr({}, ino, {.size = 9}));
+    EXPECT_EQ(fs.attribute_ops.getattr(ino)->attr.size, 9U);
+  });
+}
+
+TEST(XattrOps, HonoursCreateAndReplace) {
+  with_fs([](Fs& fs) {
+    EXPECT_EQ(error_of(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "0", XattrMode::kReplace)),
+              Reason::kNoAttribute);
+    ASSERT_TRUE(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "1", XattrMode::kCreate));
+    EXPECT_EQ(error_of(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "2", XattrMode::kCreate)),
+              Reason::kExists);
+    fs.release(kRootFamily);
+    EXPECT_EQ(*fs.xattr_ops.getxattr(kRootIno, "user.a"), "1");
+  });
+}
+
+TEST(ReadOp, WaitsForAnEarlierOverlappingWrite) {
+  with_fs([](Fs& fs) {
+    const Ino ino = fs.file("f")->ino;
+    fs.lifecycle.spawn([&] {
+      const PendingIo::Scope write(fs.pending, PendingIo::kWrite, ino, {.end = 5});
+      rt::sleep_for(1s);
+      fs.write(ino, 0, 5);
+    });
+    rt::sleep_for(1ms);
+    EXPECT_EQ(fs.read_op.read(ino, 0, 0, 4096, false)->bytes(), 5U);
+  });
+}
+
+TEST(WriteOp, InvalidatesAnAppendThatTheKernelMisplaced) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    fs.write(file->ino, 0, 10);
+    EXPECT_TRUE(fs.kernel.calls().empty());
+    fs.write(file->ino, 0, 4096, {.append = true});
+    EXPECT_EQ(file->size, 4106U);
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{file->ino});
+  });
+}
+
+TEST(HandleOps, OpenTruncatesAndReleaseUnlocks) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    fs.write(file->ino, 0, 10);
+    const Handle handle = fs.handle_ops.open({}, file->ino, O_RDWR | O_TRUNC)->handle;
+    EXPECT_EQ(file->size, 0U);
+    ASSERT_TRUE(fs.handle_ops.setlk({}, file->ino, handle,
+                                    {.type = LockRequest::Type::kWrite, .owner = 1}, false));
+    EXPECT_EQ(error_of(fs.handle_ops.release(kRootIno, handle, 0)), Reason::kInvalid);
+    EXPECT_TRUE(fs.advisory.held_here(file->ino));
+    ASSERT_TRUE(fs.handle_ops.release(file->ino, handle, 0));
+    EXPECT_FALSE(fs.advisory.held_here(file->ino));
+  });
+}
+
+TEST(RangeOps, ACopyPreservesHoles) {
+  with_fs([](Fs& fs) {
+    const Ino from = fs.file("a")->ino, to = fs.file("b")->ino;
+    fs.write(from, 8192, 10);
+    EXPECT_EQ(*fs.range_ops.copy_range({}, {.from = from, .to = to, .length = kMiB}), 8202U);
+    EXPECT_EQ(*fs.range_ops.lseek(to, 0, SeekWhat::kData), 8192U);
+  });
+}
+
+TEST(Syncer, FsyncCommitsTheData) {
+  with_fs([](Fs& fs) {
+    const Ino ino = fs.file("f")->ino;
+    fs.write(ino, 0, 10);
+    EXPECT_EQ(fs.stored(ino).size, 0U);
+    ASSERT_TRUE(fs.syncer.fsync(ino, 0, false));
+    EXPECT_EQ(fs.world.published(ino).read(0, 100), Bytes(10, std::byte{1}));
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::fs::test
