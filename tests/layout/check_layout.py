@@ -11,6 +11,8 @@
   folders    at most 20 sources in one folder
   fixtures   src has no test fixtures, and only its _test.cc files include test code
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
+  fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
+  records    only Transaction writes or deletes the keys of inodes, entries and extents
 
 Before that it shows on small examples that each rule can fail.
 """
@@ -22,6 +24,15 @@ import tempfile
 
 ORDER = ("base", "input", "rt", "meta", "block", "check", "cluster", "fs", "fuse", "daemon")
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
+
+FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "file", "damage", "open", "kernel", "load",
+            "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "mount")
+
+# mkfs and fsck work on a filesystem that nobody has mounted.
+RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/")
+RECORD_KEY = r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of)\("
+RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
+MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"
 
 # Headers of a library, and the folders whose own headers may include them. Sources (.cc) of other
 # folders may not either, but for the daemon's start-up, which hands over to them.
@@ -85,6 +96,25 @@ def check_lock_service(name: str, lines: list[str]) -> list[str]:
             for number, line in enumerate(lines, 1) if pattern.search(line.partition("//")[0])]
 
 
+def fs_order_violations(name: str, includes: list[str]) -> list[str]:
+    forbidden = [] if name == "src/fs/filesystem.cc" else ["fs/components.h"]
+    if match := re.match(r"src/fs/(\w+)/", name):
+        if match[1] not in FS_ORDER:
+            return [f"{name}: fs order: folder {match[0]} has no place in the order"]
+        forbidden += ["fs/filesystem.h"] + [f"fs/{later}/" for later in FS_ORDER[FS_ORDER.index(match[1]) + 1:]]
+    return [f"{name}: fs order: may not include {target}" for target in includes if target.startswith(tuple(forbidden))]
+
+
+def record_violations(name: str, code: str) -> list[str]:
+    """Finds encoded records, and mutations whose key is built in place or held in a variable."""
+    if name.startswith(RECORD_WRITERS):
+        return []
+    variables = re.findall(rf"(?<![.\w])(\w+)\s*=\s*{RECORD_KEY}", code)
+    keys = "|".join([RECORD_KEY] + [rf"(?:std::move\()?{variable}\b" for variable in variables])
+    lines = {code.count("\n", 0, m.start()) + 1 for m in re.finditer(f"{MUTATION}(?:{keys})|{RECORD_VALUE}", code)}
+    return [f"{name}:{line}: records: use fs::Transaction" for line in sorted(lines)]
+
+
 def check_file(root, path, out):
     name = path.relative_to(root).as_posix()
     raw = path.read_text(errors="replace")
@@ -120,6 +150,7 @@ def check_file(root, path, out):
                 out.append(f"{name}:{number}: libraries: {target} in a header outside {', '.join(homes)}")
     if in_src and not test:
         out += check_lock_service(name, raw_lines)
+        out += fs_order_violations(name, includes) + record_violations(name, code)
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -171,9 +202,18 @@ def self_test():
         "src/fs/d.h": ('#pragma once\n#include "tests/fixtures/a.h"\n', "fixtures"),
         "src/fs/e.h": ("#pragma once\n#include <gtest/gtest.h>\n", "fixtures"),
         "src/fs/test_image.h": ("#pragma once\n", "fixtures"),
+        "src/fs/cache/a.cc": ('#include "fs/load/a.h"\n', "fs order"),
+        "src/fs/data/a.cc": ('#include "fs/filesystem.h"\n', "fs order"),
+        "src/fuse/a.cc": ('#include "fs/components.h"\n', "fs order"),
+        "src/fs/odd/a.cc": ("\n", "fs order"),
+        "src/fs/f.cc": ("step.erase(\n  d_.keys.dirent(d, n));\n", "records"),
+        "src/fs/g.cc": ("auto k = keys_.inode(i);\nstep.put(std::move(k), v);\n", "records"),
+        "src/fs/h.cc": ("out.push_back({k, meta::encode(file->rec)});\n", "records"),
+        "src/cluster/h.cc": ("meta::DeleteOp{job.keys().extents(i, 0)};\n", "records"),
         "src/odd/a.cc": ("\n", "no place in the order"),
     }
     fine = {
+        "src/fs/load/a.cc": '#include "fs/cache/a.h"\nrange({.key = keys.inode(i)}); step.erase(keys.plock(i));\n',
         "src/rt/a.cc": "std::thread t; std::mutex m;\n",
         "src/meta/etcd/a.h": "#pragma once\n#include <grpcpp/grpcpp.h>\n",
         "src/cluster/a.cc": '// std::thread in a comment\nauto s = "std::mutex"; auto t = rt::now();\n',
