@@ -1,4 +1,4 @@
-/* Handing a lock over with write-behind and kernel caches (design sections 5 and 7, src/fs/core/release.cc,
+/* Handing a lock over with write-behind and kernel caches (design sections 5 and 7, src/fs/handoff/,
  * docs/protocol/family-locks.md).
  *
  * Shows: of two nodes at most one has X (I3); whatever a process reads, from the kernel's page or from the

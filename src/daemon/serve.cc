@@ -89,7 +89,7 @@ bool Daemon::rejoin() {
   return false;
 }
 
-// As fs/core/suspend.cc has it: from there on the kernel must have nothing more. With the epoch
+// As fs::LeaseMonitor has it: from there on the kernel must have nothing more. With the epoch
 // also its proof goes on; another epoch's says nothing of what the kernel has.
 Time Daemon::pages_until() const {
   if (!handover_.predecessor())
