@@ -195,6 +195,20 @@ TEST(RangeOps, ACopyPreservesHoles) {
   });
 }
 
+TEST(RequestContext, KeepsNoTimeoutThatTheReplyDoesNotCarry) {
+  const FsOptions options{.sync = true};
+  with_fs(
+      [](Fs& fs) {
+        RequestContext request;
+        const Ino from = fs.file("a")->ino, to = fs.file("b")->ino;
+        EXPECT_FALSE(request.first_timeout());
+        fs.write(from, 0, 10);
+        ASSERT_TRUE(fs.range_ops.copy_range({}, {.from = from, .to = to, .length = 10}));
+        EXPECT_FALSE(request.first_timeout());
+      },
+      options);
+}
+
 TEST(Syncer, FsyncCommitsTheData) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.file("f")->ino;

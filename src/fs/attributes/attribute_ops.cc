@@ -98,6 +98,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
       done = d_.stream.last_appended();
     }
     if (!d_.lease.valid()) {
+      if (auto* request = RequestContext::current()) request->clear_timeouts();
       ETCFS_CHECK(d_.lease.wait());
       reply.attr_timeout = Nanos{0};
     }

@@ -84,6 +84,8 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
   const auto piece = [&]() -> Result<std::uint64_t> {
     const std::uint64_t from = asked.from_offset + done, to = asked.to_offset + done;
     ETCFS_TRY(const AttrReply attr, d_.attribute_ops.getattr(asked.from));
+    // The kernel does not receive these attributes, so a slow copy has nothing to revoke.
+    if (auto* request = RequestContext::current()) request->clear_timeouts();
     if (from >= attr.attr.size) return std::uint64_t{0};
     std::uint64_t n = std::min(length - done, attr.attr.size - from);
     const auto data = lseek(asked.from, from, SeekWhat::kData);

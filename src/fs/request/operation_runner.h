@@ -68,7 +68,7 @@ class OperationRunner {
   }
 
   // With -o sync, waits until the step has committed; step 0 is none. The lock may be released
-  // during that wait, so an entry loses its timeouts.
+  // during that wait, so the reply loses its timeouts.
   Result<void> finish(StepNo step) const;
   Result<Entry> finish(StepNo step, Entry entry) const;
   std::uint64_t operations() const { return operations_; }
@@ -80,6 +80,7 @@ class OperationRunner {
 
 inline Result<void> OperationRunner::finish(StepNo step) const {
   if (!d_.sync_mount || step.v == 0) return {};
+  if (auto* request = RequestContext::current()) request->clear_timeouts();
   // After fencing, it is unknown whether the step has committed.
   return d_.stream.wait_committed(step) ? Result<void>{} : Reason::kIo;
 }
