@@ -1,7 +1,7 @@
 // Mover: gives data a better place on the device. By itself, slowly, it joins files that lie in
 // many pieces, and empties arenas that hold little, so that free space stays together; on demand it
-// does the same at once (etcfsctl defrag, evacuate). What others use is left alone, and nobody is
-// asked to give anything up for it.
+// does the same at once (etcfsctl defrag, evacuate). Only those two commands revoke the locks of
+// other nodes.
 //
 // Copy, flush, one guarded step, and only then the old blocks are free: FileIo::relocate() makes
 // the move a write-back like any other, so a crash leaves the file as it was or as it is to be.
@@ -48,14 +48,14 @@ class Mover {
 
   // Requests of root, as values of extended attributes (names below). Of all: kInvalid,
   // kPermission. "INO FIRST BYTES": joins that part of a file, 8 MiB at most. kNoAttribute: it is
-  // not scattered; kBusy: others have the file, or much is to be written now (not EAGAIN, which the
+  // not scattered; kBusy: much is to be written now (not EAGAIN, which the
   // kernel takes for a filesystem without attributes); kNoSpace: there is none to spare. Blocks.
   Result<void> join(const Caller& caller, std::string_view request);
   // "PERCENT RATE" (1 MiB/s at least): begins to empty arenas of which at most so much is used, at
   // so many bytes a second. kBusy: that is under way already.
   Result<void> evacuate(const Caller& caller, std::string_view request);
   // "RUNNING ARENAS BYTES LEFT": of the last one; arenas that are empty now, bytes that were moved,
-  // files that were left alone because others use them or there is no space to spare.
+  // files that were left alone for lack of space or after an error.
   std::string progress() const;
 
  private:
