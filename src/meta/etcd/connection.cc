@@ -70,10 +70,12 @@ void Connection::run() {
 void Connection::leave_endpoint(std::size_t index) {
   if (index != current_ || endpoints_.size() == 1) return;
   current_ = (current_ + 1) % endpoints_.size();
-  last_answer_ = {};
+  const bool had_answered = std::exchange(last_answer_, {}) != Time{};
   probed_.notify_all();
-  ETCFS_LOG_INFO("etcd endpoint left for the next", log::field("left", endpoints_[index]->address),
-                 log::field("now", endpoints_[current_]->address));
+  if (had_answered)
+    ETCFS_LOG_INFO("etcd endpoint left for the next",
+                   log::field("left", endpoints_[index]->address),
+                   log::field("now", endpoints_[current_]->address));
   if (endpoint_changed_) endpoint_changed_();
 }
 
