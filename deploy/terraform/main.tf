@@ -1,0 +1,35 @@
+# An EtcFS cluster on EC2. docs/terraform.md is the manual.
+
+locals {
+  roles        = toset(["node", "etcd"])
+  etcd_members = ["etcd0", "etcd1", "etcd2"]
+  ami_id       = coalesce(var.ami_id, one(data.aws_ami.debian[*].id))
+  device_name  = "/dev/sdf" # Only the EC2 API uses it. Instances find a volume by its id.
+}
+
+data "aws_region" "current" {}
+
+data "aws_partition" "current" {}
+
+data "aws_ami" "debian" {
+  count       = var.ami_id == null ? 1 : 0
+  owners      = ["136693071363"] # Debian
+  most_recent = true
+
+  filter {
+    name   = "name"
+    values = ["debian-12-amd64-*"]
+  }
+}
+
+data "aws_ec2_instance_type" "this" {
+  for_each      = { node = var.node_instance_type, etcd = var.etcd_instance_type }
+  instance_type = each.value
+
+  lifecycle {
+    postcondition {
+      condition     = self.hypervisor != "xen" && contains(self.supported_architectures, "x86_64")
+      error_message = "${each.key}_instance_type must be an x86-64 type on the Nitro System, which shows volumes as NVMe devices."
+    }
+  }
+}

@@ -1,0 +1,134 @@
+mock_provider "aws" {
+  mock_data "aws_region" {
+    defaults = { region = "eu-west-1" }
+  }
+  mock_data "aws_partition" {
+    defaults = { partition = "aws" }
+  }
+  mock_data "aws_subnet" {
+    defaults = { vpc_id = "vpc-1", availability_zone = "eu-west-1a" }
+  }
+  mock_data "aws_ec2_instance_type" {
+    defaults = { hypervisor = "nitro", supported_architectures = ["x86_64"] }
+  }
+  mock_resource "aws_network_interface" {
+    defaults = { private_ip = "10.0.0.4" }
+  }
+}
+
+variables {
+  subnet_id           = "subnet-1"
+  package             = { path = "tests/placeholder.deb", sha256 = "30c363a567445fb6c37bc0559cb7948c5f2268530b2eceb22f683c0c04dca693" }
+  deletion_protection = false
+}
+
+run "bad_values" {
+  command = plan
+
+  variables {
+    name             = "a b"
+    etcd_subnet_ids  = ["subnet-1", "subnet-2"]
+    package          = { path = "tests/placeholder.deb", sha256 = "0" }
+    etcd_archive     = { path = "missing.tar.gz", sha256 = "0" }
+    node_count       = 17
+    volume_iops      = 100001
+    kms_key_arn      = "alias/data"
+    filesystem       = "a/b"
+    mountpoint       = "/mnt/.."
+    fencing          = "none"
+    daemon_options   = { device = "/dev/nvme0n1" }
+    etcd_volume_size = 15
+    root_volume_size = 7
+    egress_cidrs     = ["10.0.0.1"]
+    restore          = { snapshot_id = "snap-1", etcd = [] }
+  }
+
+  expect_failures = [
+    var.name, var.etcd_subnet_ids, var.package, var.etcd_archive, var.node_count, var.volume_iops, var.kms_key_arn,
+    var.filesystem, var.mountpoint, var.fencing, var.daemon_options, var.etcd_volume_size, var.root_volume_size,
+    var.egress_cidrs, var.restore,
+  ]
+}
+
+run "more_bad_values" {
+  command = plan
+
+  variables {
+    node_count     = 1
+    volume_size    = 4.5
+    etcd_quota     = 0
+    mountpoint     = "/mnt/data\n"
+    daemon_options = { "ttl = 1\nfs" = "other" }
+  }
+
+  expect_failures = [var.node_count, var.volume_size, var.etcd_quota, var.mountpoint, var.daemon_options]
+}
+
+run "largest_cluster_with_reservations" {
+  command = plan
+
+  variables {
+    node_count             = 16
+    fencing                = "pr"
+    kms_key_arn            = "arn:aws:kms:eu-west-1:123456789012:key/1234"
+    etcd_subnet_ids        = ["subnet-a", "subnet-b", "subnet-c"]
+    ssh_security_group_ids = ["sg-1"]
+  }
+
+  assert {
+    condition     = length(aws_volume_attachment.node) == 16 && length(aws_iam_role_policy.fencing) == 0
+    error_message = "All nodes need the volume, and reservations need no EC2 rights."
+  }
+  assert {
+    condition     = join(",", aws_network_interface.etcd[*].subnet_id) == "subnet-a,subnet-b,subnet-c"
+    error_message = "Each member must be in its subnet."
+  }
+  assert {
+    condition     = alltrue([for volume in concat([aws_ebs_volume.shared], aws_ebs_volume.etcd) : volume.kms_key_id == var.kms_key_arn])
+    error_message = "All data volumes must use the key."
+  }
+  assert {
+    condition     = [for rule in aws_vpc_security_group_ingress_rule.ssh : rule.referenced_security_group_id] == ["sg-1", "sg-1"]
+    error_message = "SSH must be open to the given group on both roles."
+  }
+}
+
+run "defaults" {
+  assert {
+    condition     = aws_ebs_volume.shared.type == "io2" && aws_ebs_volume.shared.multi_attach_enabled
+    error_message = "The shared volume must be io2 with Multi-Attach."
+  }
+  assert {
+    condition     = alltrue([for volume in concat([aws_ebs_volume.shared], aws_ebs_volume.etcd) : volume.encrypted && volume.final_snapshot])
+    error_message = "Data volumes must be encrypted and leave a snapshot."
+  }
+  assert {
+    condition = alltrue([for instance in concat(aws_instance.node, aws_instance.etcd) :
+      instance.metadata_options[0].http_tokens == "required" && instance.root_block_device[0].encrypted
+    ])
+    error_message = "Instances need IMDSv2 and an encrypted root volume."
+  }
+  assert {
+    condition = alltrue([for instance in concat(aws_instance.node, aws_instance.etcd) :
+      startswith(instance.user_data, "#!/bin/sh\n") && length(instance.user_data) < 4096 && !strcontains(instance.user_data, "PRIVATE KEY")
+    ])
+    error_message = "User data must be a script without keys, and well below EC2's limit of 16 KB."
+  }
+  assert {
+    condition = [for statement in jsondecode(aws_iam_role_policy.fencing[0].policy).Statement :
+      try(statement.Condition.StringEquals["aws:ResourceTag/etcfs:volume"], statement.Resource)
+      if contains(statement.Action, "ec2:DetachVolume")
+    ] == [aws_ebs_volume.shared.arn, aws_instance.node[0].tags["etcfs:volume"]]
+    error_message = "Nodes may detach only the shared volume, and only from nodes."
+  }
+  assert {
+    condition     = jsondecode(aws_iam_role_policy.boot["node"].policy).Statement[*].Resource == ["${aws_s3_bucket.boot.arn}/node/*"]
+    error_message = "Nodes must not read the members' keys."
+  }
+  assert {
+    condition = alltrue([for name, bundle in aws_s3_object.bundle :
+      length(regexall("BEGIN EC PRIVATE KEY", bundle.content)) == 1 && jsondecode(bundle.content)["key.pem"] == tls_private_key.this[name].private_key_pem
+    ])
+    error_message = "A bundle must hold its own key and no other."
+  }
+}
