@@ -67,7 +67,8 @@ class Cluster:
     def __init__(self, settings: Settings, directory: Path, device: str, kernels: tuple[str, str]) -> None:
         self.settings = settings
         self.takeovers: list[float] = []
-        self._directory = directory
+        self.directory = directory
+        self.connection = f"--etcd {ETCD}"  # For etcfsctl.
         self._with_loss: set[Guest] = set()
         self._expected_logs: list[str] = []
         network = Network()
@@ -111,7 +112,7 @@ class Cluster:
         self.disk.attach(node)
 
     def ctl(self, arguments: str, fs: str = FS) -> str:
-        return f"etcfsctl {arguments} --etcd {ETCD} --fs {fs}"
+        return f"etcfsctl {arguments} {self.connection} --fs {fs}"
 
     def mkfs(self, options: str = "") -> str:
         return self.a.run(self.ctl(f"mkfs --device {self.disk.path} {options}"))
@@ -160,7 +161,7 @@ class Cluster:
         return int(children[0]) if len(children) == 1 else None
 
     def log(self, node: Guest) -> str:
-        return (self._directory / f"{node.name}.log").read_text(errors="replace")
+        return (self.directory / f"{node.name}.log").read_text(errors="replace")
 
     def allow_log(self, pattern: str) -> None:
         self._expected_logs.append(pattern)
@@ -176,5 +177,5 @@ class Cluster:
             for line in re.findall(r"^.*(?:T[\d:.]+ E |assertion failed|process has died).*", self.log(node), re.M):
                 if not any(re.search(pattern, line) for pattern in self._expected_logs):
                     raise Failure(f"{node.name} has logged: {line}")
-            console = (self._directory / f"{node.name}.console").read_text(errors="replace")
+            console = (self.directory / f"{node.name}.console").read_text(errors="replace")
             expect(re.findall(r"\] ((?:BUG:|Oops|WARNING: CPU).*)", console), [], f"kernel faults on {node.name}")

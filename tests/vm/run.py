@@ -149,6 +149,9 @@ def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: 
     kernels = sorted({storage.TARGET_KERNEL, *(kernel for scenario in scenarios for kernel in scenario.kernels)})
     for kernel in kernels:
         images.boot_files(kernel)
+    for scenario in scenarios:
+        if scenario.prepare:
+            scenario.prepare(deb, output)
     settings = Settings(images.root_image([deb]), images.root_image(), arguments.ttl, arguments.rounds)
     report = {"package": deb.name, "ttl": settings.ttl, "kernels": {k: images.kernel_release(k) for k in kernels}}
     results = []

@@ -55,9 +55,9 @@ class Guest:
         for disk in disks:
             self._command += ["-drive", f"if=virtio,cache=unsafe,format=raw,file={disk},id={disk}"]
 
-    def boot(self) -> None:
+    def boot(self, *qemu_arguments: str) -> None:
         """Boots from the root disk as the last run left it. Follow with `wait_until_up`."""
-        self._start()
+        self._start(*qemu_arguments)
 
     def restore(self) -> None:
         """Resumes a state that was saved after the first boot and `setup`, with a new boot id.

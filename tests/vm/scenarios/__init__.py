@@ -2,11 +2,12 @@
 
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Callable
 
 from cluster import Cluster
 
-from . import fencing, reservations, restarts, sharing
+from . import fencing, reservations, restarts, sharing, terraform
 
 OLD = ("6.1", "5.10")
 NEW = ("6.1", "recent")
@@ -18,6 +19,8 @@ class Scenario:
     device: str
     kernels: tuple[str, str]
     function: Callable[[Cluster], None]
+    # Gets the package and the output directory before any guest starts, and may download.
+    prepare: Callable[[Path, Path], None] | None = None
 
 
 SCENARIOS = [
@@ -55,4 +58,5 @@ SCENARIOS = [
     Scenario("service-killed", "scsi", OLD, partial(restarts.service_killed, whom="all")),
     Scenario("supervisor-killed", "scsi", OLD, partial(restarts.service_killed, whom="main")),
     Scenario("oom", "nvme", NEW, restarts.oom_kill),
+    Scenario("terraform", "nvme", OLD, terraform.boot_scripts, terraform.prepare),
 ]
