@@ -1,6 +1,7 @@
 """A moto server on loopback, with the behaviour of EC2 that moto lacks and the module depends on."""
 
 import collections
+import copy
 import functools
 import ipaddress
 import itertools
@@ -11,6 +12,7 @@ from moto.core import DEFAULT_ACCOUNT_ID
 from moto.ec2.exceptions import VolumeInUseError
 from moto.ec2.models import ec2_backends, elastic_network_interfaces
 from moto.ec2.models.elastic_block_store import EBSBackend
+from moto.ec2.models.instances import Instance
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
 from werkzeug.serving import make_server
@@ -55,6 +57,21 @@ def add_multi_attach():
     EBSBackend.describe_volumes = describe_volumes
 
 
+def release_interfaces_on_termination():
+    terminate = Instance.terminate
+
+    def terminate_and_release(self):
+        state = terminate(self)
+        for interface in self.nics.values():
+            if not interface.delete_on_termination:
+                self.nics[interface.device_index] = copy.copy(interface)  # moto still describes the instance with it.
+                interface.instance = interface.attachment_id = interface.attach_time = None
+                interface.status = "available"
+        return state
+
+    Instance.terminate = terminate_and_release
+
+
 def add_debian_image(name):
     backend = ec2_backends[DEFAULT_ACCOUNT_ID][REGION]
     image = backend.register_image(name=name)
@@ -65,6 +82,7 @@ def add_debian_image(name):
 @functools.cache
 def start():
     add_multi_attach()
+    release_interfaces_on_termination()
     SecurityGroupRule.description = property(lambda rule: (rule.ip_range or rule.source_group).get("Description"))
     hosts = itertools.count(100)  # moto's random addresses can collide.
     elastic_network_interfaces.random_private_ip = lambda cidr: str(ipaddress.ip_network(cidr)[next(hosts)])
