@@ -1,4 +1,5 @@
 # docs/kubernetes.md is the guide. Set `image` and one source in `device`; a new disk also needs `mkfs.enabled`.
+# In your own values, a key without a value deletes its defaults: omit the key, or write {}.
 
 image:
   repository: localhost/etcfs # the name in the archive that `./dev image` writes
@@ -48,7 +49,7 @@ etcd:
   bundled:
     image: "" # a full reference to an image with `etcd` in its PATH; default: the EtcFS image
     storageClassName: "" # default: the cluster's default class
-    size: 8Gi
+    size: 8Gi # at least four times quotaGiB
     antiAffinity: required # `preferred` lets members share a node, whose loss then stops the filesystem
     minReadySeconds: 35 # pause between members in an upgrade; longer than the cluster's DNS caches an address
     initialClusterState: new # `existing` while you replace a member
@@ -107,7 +108,7 @@ storageClass:
   default: false
   reclaimPolicy: Delete # Retain keeps the files of a deleted claim
   parameters: {} # mode, uid and gid of a new volume's directory, as strings
-  mountOptions: []
+  mountOptions: [] # such as ro, nosuid, nodev or noexec
 
 monitoring:
   port: 0 # such as 9555: serve metrics on this port of each node. Each release needs its own.

@@ -83,7 +83,7 @@ tolerations: {{ .Values.tolerateAllTaints | ternary (list (dict "operator" "Exis
 
 {{- define "etcfs.diskNodes" -}}
 {{ include "etcfs.podDefaults" . }}
-nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") (.Values.nodeSelector | default dict) | toJson }}
 {{- with .Values.nodeAffinity }}
 affinity:
   nodeAffinity: {{ toJson . }}

@@ -1,9 +1,16 @@
-{{- /* Rules that span several values. values.schema.json checks each value on its own. */}}
+{{- /* Rules that values.schema.json cannot express or explain. */}}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,29}$" .Release.Name) }}
   {{- fail "the release name is part of socket paths and host names: use at most 30 letters, digits or hyphens, starting with a letter" }}
 {{- end }}
 
+{{- if not (regexMatch "^([^[:space:]@]+/)?[a-z0-9._-]+$" .Values.image.repository) }}
+  {{- fail "image.repository must be an image's name without a tag or digest, which belong in image.tag" }}
+{{- end }}
+
 {{- with .Values.device }}
+  {{- if not (regexMatch "^([1-9][0-9]*([.][0-9]+)?[MGTP]i?)?$" .claim.size) }}
+    {{- fail "device.claim.size must be a quantity such as 100Gi" }}
+  {{- end }}
   {{- if ne 1 (list .hostPath .existingClaim .claim.size | compact | len) }}
     {{- fail "name the shared disk with exactly one of device.hostPath, device.existingClaim and device.claim.size" }}
   {{- end }}
@@ -43,7 +50,19 @@
   {{- fail "mount.ttl must be between 0.5s and 600s" }}
 {{- end }}
 
+{{- /* An upgrade cannot change the size: users enlarge the claims instead. */}}
+{{- if and .Release.IsInstall (not .Values.etcd.endpoints) }}
+  {{- $size := .Values.etcd.bundled.size }}
+  {{- $gib := mulf (regexFind "[0-9.]+" $size) (get (dict "M" 0.001 "G" 1 "T" 1e3 "P" 1e6) (regexFind "[MGTP]" $size)) }}
+  {{- if lt $gib (mulf 4 .Values.etcd.quotaGiB) }}
+    {{- fail "etcd.bundled.size must be at least four times etcd.quotaGiB, for the log, snapshots and defragmentation" }}
+  {{- end }}
+{{- end }}
+
 {{- range .Values.mount.extraArgs }}
+  {{- if regexMatch "^--[a-z-]+ " . }}
+    {{- fail (printf "mount.extraArgs: write %q as --option=value" .) }}
+  {{- end }}
   {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file|standby)(=|$)" . }}
     {{- fail (printf "mount.extraArgs: the chart sets %q from its other values" .) }}
   {{- end }}
