@@ -7,6 +7,7 @@ were kept too long, writes that met in one page, space that was freed under a re
 
 import errno
 import mmap
+import multiprocessing
 import os
 import pathlib
 import random
@@ -153,6 +154,7 @@ class Bytes(Sharing):
     def append_records(self, each, longest):
         seed = workers.new_seed()
         (self.da / "f").touch()
+        meeting = multiprocessing.Barrier(2)  # however they are scheduled, both write in each fifth of the run
 
         def line(me, i):
             return f"{me} {i:06} {me * (longest // 2 + i * 7919 % (longest // 2))} end\n".encode()
@@ -161,6 +163,8 @@ class Bytes(Sharing):
             rng = random.Random(f"{seed} {me}")
             with opened(d / "f", os.O_WRONLY | os.O_APPEND) as fd:
                 for i in range(each):
+                    if i % (each // 5) == 0:
+                        meeting.wait(100)
                     assert os.write(fd, line(me, i)) == len(line(me, i))
                     if rng.random() < 0.1:  # the workload: let the other in, also within a page
                         time.sleep(rng.uniform(0, 0.010))
