@@ -20,6 +20,7 @@ from .restarts import POWEROFF, SERVICE, expect_files
 PACKAGES = ("etcd-server", "etcd-client", "e2fsprogs", "libext2fs2", "libss2", "logsave")
 INPUTS = "terraform-inputs"
 TIMEOUT = 600
+LAST_MESSAGES = {"etcd": "is healthy", "node": "filesystem 'data' is mounted"}
 
 
 def prepare(deb, output):
@@ -74,10 +75,15 @@ class Deployment:
     def wait_for_log(self, guest, text, start=0):
         wait_for(f"'{text}' on {guest.name}", lambda: text in self.cluster.log(guest)[start:], TIMEOUT, 1)
 
+    def is_set_up(self, guest, role):
+        """Reads the log first, because starting a process in a guest is slow."""
+        last_run = self.cluster.log(guest).rpartition(f"Starting etcfs-boot@{role}")[2]
+        return (LAST_MESSAGES[role] in last_run
+                and guest.run(f"systemctl show --value -p SubState etcfs-boot@{role}") == "exited")
+
     def wait_for_setup(self, guest):
         for role in ("etcd", "node") if guest in self.nodes else ("etcd",):
-            wait_for(f"the {role} setup of {guest.name}",
-                     lambda: guest.run(f"systemctl show --value -p SubState etcfs-boot@{role}") == "exited", TIMEOUT, 5)
+            wait_for(f"the {role} setup of {guest.name}", lambda: self.is_set_up(guest, role), TIMEOUT, 2)
 
     def write(self, node):
         path = f"{self.mountpoint}/{len(self.files)}"
@@ -98,7 +104,7 @@ def first_boot(cluster, site):
     for guest, member in site.members.items():
         site.cloud.attach(member["volume_id"], guest)
     for guest in site.members:
-        site.wait_for_log(guest, "is healthy")
+        site.wait_for_log(guest, LAST_MESSAGES["etcd"])
     for node in site.nodes:
         site.cloud.attach(site.volume, node)
     in_parallel(site.wait_for_setup, site.members)
