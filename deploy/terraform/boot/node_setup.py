@@ -100,6 +100,8 @@ class Node:
         say(run("etcfsctl", "mkfs", "--config", self._config, "--device", self._volume.path, "--timeout", "60s"))
 
     def _start(self) -> None:
+        if run("systemctl", "show", "--value", "-p", "ActiveState", self._service) in ("inactive", "failed"):
+            instance.record("config", self._config.read_text())  # A new daemon reads it, and needs no reload.
         if instance.attempt("systemctl", "enable", "--now", self._service).returncode != 0:
             log = run("journalctl", "--unit", self._service, "--lines=10", "--output=cat")
             raise SetupError(f"{self._service} did not start:\n{log}")
