@@ -124,7 +124,8 @@ def run_each(run: Callable[[Scenario], Result], scenarios: list[Scenario], jobs:
         yield from map(run, scenarios)
         return
     with multiprocessing.get_context("fork").Pool(jobs, leave_interrupts_to_parent) as pool:
-        yield from pool.imap(run, scenarios)
+        yield from pool.imap(run, [scenario for scenario in scenarios if not scenario.alone])
+    yield from map(run, [scenario for scenario in scenarios if scenario.alone])
 
 
 def leave_interrupts_to_parent() -> None:

@@ -21,6 +21,7 @@ class Scenario:
     function: Callable[[Cluster], None]
     # Gets the package and the output directory before any guest starts, and may download.
     prepare: Callable[[Path, Path], None] | None = None
+    alone: bool = False  # It needs several CPUs, so a concurrent scenario would miss its time limits.
 
 
 SCENARIOS = [
@@ -58,5 +59,5 @@ SCENARIOS = [
     Scenario("service-killed", "scsi", OLD, partial(restarts.service_killed, whom="all")),
     Scenario("supervisor-killed", "scsi", OLD, partial(restarts.service_killed, whom="main")),
     Scenario("oom", "nvme", NEW, restarts.oom_kill),
-    Scenario("terraform", "nvme", OLD, terraform.boot_scripts, terraform.prepare),
+    Scenario("terraform", "nvme", OLD, terraform.boot_scripts, terraform.prepare, alone=True),
 ]

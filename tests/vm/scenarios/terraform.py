@@ -21,6 +21,13 @@ PACKAGES = ("etcd-server", "etcd-client", "e2fsprogs", "libext2fs2", "libss2", "
 INPUTS = "terraform-inputs"
 TIMEOUT = 600
 LAST_MESSAGES = {"etcd": "is healthy", "node": "filesystem 'data' is mounted"}
+# With the default timing and a warning for each slow request, an emulated etcd overloads its CPU.
+TUNE_ETCD = """mkdir -p /etc/systemd/system/etcfs-etcd.service.d
+cat >/etc/systemd/system/etcfs-etcd.service.d/emulation.conf <<END
+[Service]
+Environment=ETCD_HEARTBEAT_INTERVAL=500 ETCD_ELECTION_TIMEOUT=4000 ETCD_LOGGER=zap ETCD_LOG_LEVEL=error GOGC=400
+END
+"""
 
 
 def prepare(deb, output):
@@ -56,6 +63,7 @@ class Deployment:
         name = self.nodes.get(guest, member)["instance_id"]
         start = len(self.cluster.log(guest))
         self.cloud.launch(guest, name, member["address"])
+        guest.run(TUNE_ETCD)
         self.cloud.run_user_data(guest, member["user_data"])
         self.wait_for_log(guest, f"waiting for {member['volume_id']}", start)
         if guest in self.nodes:
@@ -187,7 +195,10 @@ def empty_etcd(cluster, site):
     cluster.on_both(lambda node: expect_refusal(node, "etcfs-boot node", f"refusing to format {site.volume}"))
     expect(digest(site.cloud.volume_file(site.volume)), before, "the volume's checksum")
     restart_etcd("rm -r data; mv saved data")
-    cluster.on_both(lambda node: node.run("etcfs-boot node", TIMEOUT))
+    program = cluster.b.run("ls -i /usr/sbin/etcfs")  # b has not run with the option of update_node.
+    for node in cluster.nodes:
+        node.run("etcfs-boot node", TIMEOUT)
+    expect(cluster.b.run("ls -i /usr/sbin/etcfs"), program, "the program's inode, which a needless reload changes")
 
 
 def boot_scripts(cluster):
