@@ -34,8 +34,13 @@ variable "package" {
   nullable    = false
 
   validation {
-    condition     = try(endswith(var.package.path, ".deb") && filesha256(var.package.path) == lower(var.package.sha256), false)
-    error_message = "package.path must be an existing .deb file whose SHA-256 checksum is package.sha256."
+    condition     = try(endswith(var.package.path, ".deb") && fileexists(var.package.path), false)
+    error_message = "package.path must be an existing .deb file."
+  }
+
+  validation {
+    condition     = !try(fileexists(var.package.path), false) || try(filesha256(var.package.path) == lower(var.package.sha256), false)
+    error_message = "package.sha256 is not the SHA-256 checksum of package.path."
   }
 }
 
@@ -45,8 +50,13 @@ variable "etcd_archive" {
   default     = null
 
   validation {
-    condition     = var.etcd_archive == null || try(endswith(var.etcd_archive.path, ".tar.gz") && filesha256(var.etcd_archive.path) == lower(var.etcd_archive.sha256), false)
-    error_message = "etcd_archive.path must be an existing .tar.gz file whose SHA-256 checksum is etcd_archive.sha256."
+    condition     = var.etcd_archive == null || try(endswith(var.etcd_archive.path, ".tar.gz") && fileexists(var.etcd_archive.path), false)
+    error_message = "etcd_archive.path must be an existing .tar.gz file."
+  }
+
+  validation {
+    condition     = !try(fileexists(var.etcd_archive.path), false) || try(filesha256(var.etcd_archive.path) == lower(var.etcd_archive.sha256), false)
+    error_message = "etcd_archive.sha256 is not the SHA-256 checksum of etcd_archive.path."
   }
 }
 
@@ -239,7 +249,7 @@ variable "egress_cidrs" {
 }
 
 variable "deletion_protection" {
-  description = "Whether to reject plans that delete a data volume or an etcd address. See protection.tf for how to lift it."
+  description = "Whether to reject plans that delete a data volume or an etcd address. docs/terraform.md#destroy says how to lift it."
   type        = bool
   default     = true
   nullable    = false

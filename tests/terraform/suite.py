@@ -37,11 +37,16 @@ def basic(home):
     (home / "key.pub").write_text("ssh-ed25519 AAAA")
     (workspace.directory / "terraform.tfvars.json").write_text(json.dumps({
         "region": REGION, "availability_zone": f"{REGION}a", "ssh_public_key_file": "~/key.pub",
+        "restore": {"snapshot_id": "snap-3",
+                    "etcd": [{"snapshot_id": f"snap-{i}", "address": f"10.0.1.1{i}"} for i in range(3)]},
         "package": lifecycle.software(home / "deploy/terraform/tests/placeholder.deb")}))
     workspace.run("plan", "-out=plan")
     changes = json.loads(workspace.run("show", "-json", "plan"))["resource_changes"]
     expect([item["change"]["after"]["ami"] for item in changes if item["type"] == "aws_instance"], [image] * 5,
            "the plan has five instances with Debian 12")
+    volumes = [item["change"]["after"] for item in changes if item["type"] == "aws_ebs_volume"]
+    expect({volume["snapshot_id"]: volume["size"] for volume in volumes},
+           {"snap-0": 32, "snap-1": 32, "snap-2": 32, "snap-3": 100}, "the module gets restore and keeps its defaults")
 
 
 def eks(home):

@@ -25,6 +25,11 @@ module "etcfs" {
   package                = var.package
   etcd_archive           = var.etcd_archive
   node_count             = var.node_count
+  volume_size            = var.volume_size
+  fencing                = var.fencing
+  daemon_options         = var.daemon_options
+  deletion_protection    = var.deletion_protection
+  restore                = var.restore
   key_name               = aws_key_pair.admin.key_name
   ssh_security_group_ids = [aws_security_group.ssh.id]
 }
@@ -35,8 +40,8 @@ output "cluster" {
 }
 
 output "ssh" {
-  description = "A command that logs in to each node."
-  value = [for node in module.etcfs.nodes :
-    "ssh -o ProxyCommand='aws ec2-instance-connect open-tunnel --region ${var.region} --instance-id %h' admin@${node.instance_id}"
-  ]
+  description = "A command that logs in to each node and etcd member."
+  value = { for role in ["nodes", "etcd_members"] : role => [for host in module.etcfs[role] :
+    "ssh -o ProxyCommand='aws ec2-instance-connect open-tunnel --region ${var.region} --instance-id %h' admin@${host.instance_id}"
+  ] }
 }

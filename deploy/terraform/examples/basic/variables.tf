@@ -30,3 +30,35 @@ variable "ssh_public_key_file" {
   type        = string
   default     = "~/.ssh/id_ed25519.pub"
 }
+
+# The module checks these variables, and null selects its default.
+
+variable "volume_size" {
+  description = "Size of the shared volume in GiB."
+  type        = number
+  default     = null
+}
+
+variable "fencing" {
+  description = "Either detach or pr."
+  type        = string
+  default     = null
+}
+
+variable "daemon_options" {
+  description = "More keys of the daemon's configuration file."
+  type        = map(string)
+  default     = null
+}
+
+variable "deletion_protection" {
+  description = "Whether to reject plans that delete a data volume."
+  type        = bool
+  default     = null
+}
+
+variable "restore" {
+  description = "Snapshots to create the cluster from."
+  type        = any
+  default     = null
+}
