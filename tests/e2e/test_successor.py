@@ -371,7 +371,7 @@ class Supervised(testbed.Case):
         config.write_text("no-such-option = 1\n")  # since it was started
         os.kill(pid, signal.SIGUSR2)
         log, deadline = self.bed.log("node-u"), time.monotonic() + 20
-        while "cannot go on with what the running one has" not in log.read_text():
+        while "the running one stays" not in log.read_text():
             self.assertLess(time.monotonic(), deadline)
             time.sleep(0.01)
         self.assertEqual(first, self.bed.serving("u"))
