@@ -166,6 +166,10 @@ class Templates(ChartTest):
                 if o["metadata"].get("annotations", {}).get("helm.sh/resource-policy") == "keep"}
         self.assertEqual(kept, {*SECRETS, "PersistentVolumeClaim/a-device"})
 
+    def test_an_upgrade_spreads_the_new_controllers(self):
+        spec = self.render({})["Deployment/a-controller"]["spec"]["template"]["spec"]
+        self.assertEqual(spec["topologySpreadConstraints"][0]["matchLabelKeys"], ["pod-template-hash"])
+
     def test_smallest_release(self):
         objects = self.render({"etcd": {"endpoints": ["e"], "clientSecret": "s"}, "controller": {"enabled": False},
                                "storageClass": {"create": False}})

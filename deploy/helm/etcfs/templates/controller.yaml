@@ -22,6 +22,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+          matchLabelKeys: [pod-template-hash] # otherwise an upgrade counts the old pods and can put all new ones on one node
           labelSelector:
             matchLabels: {{- include "etcfs.selector" $self | nindent 14 }}
       containers:
