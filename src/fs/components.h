@@ -144,8 +144,7 @@ struct Components {
   OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
                        opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
-  FileOpener opener{
-      {d.membership, d.kernel, retainer, lifecycle, cache, opens, open_refs, runner, reaper}};
+  FileOpener opener{{d.membership, d.kernel, retainer, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 
   // handoff/

@@ -34,8 +34,7 @@ Result<void> FileOpener::close(Handle handle) {
   if (rest.handles > 0 || ino.is_directory()) return {};
   if (rest.published) {
     // Appended at once, so that a deletion or a new reference follows it in the stream.
-    const StepNo done = d_.open_refs.withdraw(ino);
-    d_.lifecycle.spawn([this, ino, done] { d_.reaper.check_after_close(ino, done); });
+    d_.reaper.check_after_close(ino, d_.open_refs.withdraw(ino));
     return {};
   }
   if (const InodeRef file = d_.cache.find_file(ino); file && file->rec.nlink == 0)

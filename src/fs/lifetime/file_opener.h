@@ -5,7 +5,6 @@
 #include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/kernel/inode_retainer.h"
-#include "fs/lifecycle/lifecycle.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
@@ -19,7 +18,6 @@ class FileOpener {
     const cluster::Membership& membership;
     KernelCache& kernel;
     InodeRetainer& retainer;
-    Lifecycle& lifecycle;
     MetadataCache& cache;
     OpenFileTable& opens;
     OpenReferences& open_refs;

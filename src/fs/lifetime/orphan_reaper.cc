@@ -1,5 +1,6 @@
 #include "fs/lifetime/orphan_reaper.h"
 
+#include <memory>
 #include <string>
 
 #include "base/log.h"
@@ -40,15 +41,20 @@ void OrphanReaper::delete_orphan(const InodeRef& inode) {
   txn.commit();
 }
 
+// A PendingFree exists without a gap from the close to the deletion. Otherwise this node could tell
+// a peer that no more space is coming, and the peer would return ENOSPC.
 void OrphanReaper::check_after_close(Ino ino, StepNo dropped) {
-  const block::Space::PendingFree pending(d_.space);
-  if (!d_.stream.wait_committed(dropped)) return;
-  auto orphan = d_.kv.range({.key = d_.keys.orphan(ino)}, Revision{}, rt::now() + kReadTimeout);
-  if (!orphan || orphan->kvs.empty()) return;  // after a failed read, the next scan finds it
-  enqueue(ino);
+  const auto pending = std::make_shared<block::Space::PendingFree>(d_.space);
+  d_.lifecycle.spawn([this, ino, dropped, pending] {
+    if (!d_.stream.wait_committed(dropped)) return;
+    auto orphan = d_.kv.range({.key = d_.keys.orphan(ino)}, Revision{}, rt::now() + kReadTimeout);
+    if (!orphan || orphan->kvs.empty()) return;  // after a failed read, the next scan finds it
+    enqueue(ino);
+  });
 }
 
 void OrphanReaper::enqueue(Ino ino) {
+  if (queue_.empty()) queued_free_.emplace(d_.space);
   queue_.push_back(ino);
   d_.lifecycle.wake_workers();
 }
@@ -73,6 +79,7 @@ void OrphanReaper::run() {
     const block::Space::PendingFree pending(d_.space);
     std::vector<Ino> batch;
     batch.swap(queue_);
+    queued_free_.reset();
     for (Ino ino : batch) {
       if (d_.lifecycle.stopping()) return;  // other nodes scan the orphans after this one has left
       auto r = reap(ino);

@@ -1,6 +1,7 @@
 // OrphanReaper: decides when a file without links is deleted (docs/protocol/inode-lifetime.md).
 #pragma once
 
+#include <optional>
 #include <vector>
 
 #include "block/space.h"
@@ -46,7 +47,8 @@ class OrphanReaper {
   // After the last local close of an orphan: deletes it now or in the background.
   void delete_orphan(const InodeRef& inode);
   // Queues the file if it is an orphan once step `dropped` has withdrawn this node's open
-  // reference. In that order, this node or the one that unlinks sees the other's change. Blocks.
+  // reference. In that order, this node or the one that unlinks sees the other's change. The check
+  // runs in the background.
   void check_after_close(Ino ino, StepNo dropped);
   void enqueue(Ino ino);
   // Queues all orphans in etcd. Blocks.
@@ -60,6 +62,7 @@ class OrphanReaper {
 
   const Deps d_;
   std::vector<Ino> queue_;
+  std::optional<block::Space::PendingFree> queued_free_;  // while the queue is not empty
 };
 
 }  // namespace etcfs::fs
