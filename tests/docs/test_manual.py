@@ -84,7 +84,7 @@ class Reference(unittest.TestCase):
         table = sections(DOCS / "configuration.md")["Options of the daemon"]
         documented = re.findall(r"`-?([\w-]+)`", " ".join(re.findall(r"^\|[^|]*", table, re.M)))
         # The table lists the keys of the configuration file.
-        keys = {option.lstrip("-") for option in options("etcfs")} - {"config"} | {"mountpoint"}
+        keys = {option.lstrip("-") for option in options("etcfs")} - {"config", "keep-mount"} | {"mountpoint"}
         self.assertEqual(set(documented), keys)
 
 
