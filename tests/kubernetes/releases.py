@@ -72,7 +72,8 @@ class Release:
 
     def wait_until_ready(self) -> None:
         def is_ready() -> bool:
-            found = [pod for pod in api.find("Pod", self._selector) if pod["status"]["phase"] != "Succeeded"]
+            found = [pod for pod in api.find("Pod", self._selector)
+                     if pod["status"]["phase"] != "Succeeded" or "deletionTimestamp" in pod["metadata"]]
             owners = [pod["metadata"]["ownerReferences"][0]["kind"] for pod in found]
             return all(map(api.is_ready, found)) and owners.count("DaemonSet") == 2 * len(NODES)
 
