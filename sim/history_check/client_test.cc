@@ -73,7 +73,7 @@ TEST_F(ClientTest, OneProcessIsRight) {
 
 // The names of a local filesystem are in order whatever overlaps; so are words of eight bytes.
 TEST_F(ClientTest, ManyProcessesAreRight) {
-  record(8, 1500);
+  record(4, 3000);  // the search grows exponentially with the calls in progress
   right();
   EXPECT_GT(judged().partitions.size(), 40u);
 }
