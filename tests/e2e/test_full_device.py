@@ -9,6 +9,7 @@ import signal
 import time
 
 import testbed
+from workers import rounds
 
 BLOCK = 4096
 MIB = 1 << 20
@@ -95,11 +96,13 @@ class Redirect(Base):
             list(pool.map(overwrite, range(3)))
 
     def test_the_last_close_on_another_node_makes_room(self):
-        self.fill(0)
-        with open_raw(self.b / "filler"):
-            (self.a / "filler").unlink()
-            self.assert_no_space(preallocate, self.c / "next", MIB)
-        preallocate(self.c / "next", CAPACITY)
+        for _ in range(rounds(10)):  # the request for space must meet each stage of the deletion
+            self.fill(0)
+            with open_raw(self.b / "filler"):
+                (self.a / "filler").unlink()
+                self.assert_no_space(preallocate, self.c / "next", MIB)
+            preallocate(self.c / "next", CAPACITY)
+            (self.c / "next").unlink()
 
     def test_a_restarted_daemon_restores_dirty_data(self):
         store_buffered(self.a / "f", bytes(MIB))
