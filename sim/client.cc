@@ -163,12 +163,14 @@ bool Client::is_one_file(const Op& op) {
     return found;
   };
   Ino old{};
+  bool old_stands_in = false;
   if (d_.use_cache) old = d_.kernel.find_name(op.ino, op.name).value_or(Ino{});
   for (bool again : {false, true}) {
     if (old == Ino{}) {
       const auto found = look(Step::kLookup, op.ino, op.name);
       if (!found && found.error() == Reason::kStale && !again) continue;
       if (!found || found->ino == Ino{}) return false;
+      old_stands_in = found->stand_in;
       old = found->ino;
     }
     // Perhaps it knows something under the new name, and sees that this has changed: whatever the
@@ -176,7 +178,8 @@ bool Client::is_one_file(const Op& op) {
     if (rt::Runtime::current().random_below(2) == 0)
       (void)look(Step::kRevalidation, op.ino2, op.name2);
     const auto found = look(Step::kLookup, op.ino2, op.name2);
-    if (found) victims_.push_back(found->ino);
+    if (found && !found->stand_in) victims_.push_back(found->ino);
+    if (found && (found->stand_in || old_stands_in)) return false;
     // A directory has one name in the kernel: the old one has become the new one.
     if (found) return found->ino == old && (!old.is_directory() || op.ino == op.ino2);
     if (found.error() != Reason::kStale || again) return false;

@@ -110,10 +110,8 @@ void SimKernelCache::invalidate_all(std::vector<Ino> inodes) {
 
 void SimKernelCache::invalidate_attributes(Ino ino) {
   note({Call::Type::kInvalidateAttributes, ino, {}, 0, 0});
-  within_latency([&] {
-    sizes_[ino].learned = ++learned_;
-    attrs_.erase(ino);
-  });
+  sizes_[ino].learned = ++learned_;  // like the real notification, this does not block
+  attrs_.erase(ino);
 }
 
 bool SimKernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {

@@ -1,8 +1,39 @@
 // Tests of src/fs/namespace/rename.cc.
+#include "daemon/node.h"
+#include "sim/fakes/sim_kernel_cache.h"
 #include "sim/scenarios/fixture.h"
 
 namespace etcfs::sim {
 namespace {
+
+// Another node exchanges the names between the two lookups of both walks. The kernel would return a
+// second ESTALE to the caller, and ENOENT too if the call is an exchange.
+TEST(Rename, RaceInBothWalksStillReachesTheDaemon) {
+  scenario({}, [](Cluster& cluster) {
+    Mount &a = cluster.mount("a"), &b = cluster.mount("b");
+    ASSERT_EQ(a.create("one"), 0);
+    ASSERT_EQ(a.create("two"), 0);
+    const auto exchange = [&] { ASSERT_EQ(b.rename("one", "two", fs::RenameMode::kExchange), 0); };
+    const fs::Caller caller{.pid = 7};
+    a.kernel().begin_rename(caller.pid, fs::KernelCache::RenameStep::kLookup);
+    const auto walk = [&] {
+      const SimKernelCache::DirectoryLock lock(a.kernel(), kRootIno, {});
+      const auto source = a.fs().lookup(caller, kRootIno, "one");
+      exchange();
+      rt::sleep_for(200ms);
+      const auto target = a.fs().lookup(caller, kRootIno, "two");
+      EXPECT_TRUE(source && (!target || target->ino == source->ino));
+      return target;
+    };
+    EXPECT_EQ(walk().error(), Reason::kStale);
+    const auto target = walk();
+    ASSERT_TRUE(target && target->stand_in);
+    EXPECT_EQ(target->entry_timeout, 0s);
+    a.kernel().took_attr(target->attr, 10s);
+    EXPECT_TRUE(a.fs().rename(caller, kRootIno, "one", kRootIno, "two", fs::RenameMode::kExchange));
+    EXPECT_FALSE(a.kernel().find_attr(target->ino)) << "the real inode has a new ctime";
+  });
+}
 
 TEST(Rename, MovesTheInodeAndUpdatesTimes) {
   on_one_and_two_nodes([](Mount& a, Mount& b) {

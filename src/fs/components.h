@@ -188,8 +188,8 @@ struct Components {
                         allocator, handle_ops}};
   LinkOps link_ops{{store, limits, removed, opens, replies, reply_cache, runner, writer, deleter,
                     reaper, barriers}};
-  RenameOp rename_op{{store, references, found_names, removed, cache, reply_cache, runner, writer,
-                      deleter, reaper, allocator, barriers}};
+  RenameOp rename_op{{store, d.kernel, references, found_names, removed, cache, reply_cache, runner,
+                      writer, deleter, reaper, allocator, barriers}};
   LookupOps lookup_ops{{d.keys, d.membership, d.locks, d.kernel, references, found_names, reader,
                         removed, hints, cache, damage, replies, prefetcher, runner}};
   ListingOps listing_ops{

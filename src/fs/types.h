@@ -43,8 +43,9 @@ struct Entry {
   Ino ino;
   Attr attr;
   Nanos attr_timeout{0}, entry_timeout{0};
-  // A directory that another node has moved, looked up by a rename. The kernel cannot move its
-  // cached entry during a rename and would fail with ESTALE, so it gets a node id for one use.
+  // An inode that another node has moved, looked up by a rename. The kernel gets a node id for one
+  // use. It would otherwise fail to move a directory's cached entry, or find one inode under both
+  // names and complete the rename by itself.
   bool stand_in = false;
 };
 

@@ -50,7 +50,8 @@ constexpr bool is_close(const fuse_in_header& request) {
          request.opcode == FUSE_RELEASEDIR;
 }
 
-// The node id for fs::Entry::stand_in: this bit, the directory's family, and a serial as the index.
+// The node id for fs::Entry::stand_in: this bit, the inode's family, and a serial as the index.
+// A rename checks permissions only on directories, so only their stand-ins are ever resolved.
 inline constexpr std::uint64_t kStandInBit = 1ull << 63;
 constexpr bool is_stand_in(std::uint64_t node) { return (node & kStandInBit) != 0; }
 

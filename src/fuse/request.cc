@@ -87,7 +87,8 @@ void Request::entry(const Result<fs::Entry>& entry, bool named) {
   // Absence without a time to keep it: plain ENOENT, which the kernel forgets at once.
   if (entry->ino.v == 0 && entry->entry_timeout <= Nanos{0}) return error(ENOENT);
   fuse_entry_out out = to_entry_out(*entry);
-  if (entry->stand_in) out.nodeid |= kStandInBit | (header_->unique >> 1 & kMaxIndex);
+  if (entry->stand_in)
+    out.nodeid = kStandInBit | Ino(entry->ino.family(), header_->unique >> 1 & kMaxIndex).v;
   if (payload(out) && entry->ino.v != 0 && !entry->stand_in)
     fs_->add_reference(entry->ino, named ? ino() : Ino{});
 }

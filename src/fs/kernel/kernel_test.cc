@@ -47,46 +47,14 @@ TEST(FoundNames, WhatMayBeCachedIsTheKernels) {
 TEST(FoundNames, ARenameThatWasSentEndsIt) {
   FoundNames found;
   found.told(1, kOld, kFile, false, kNow);
-  found.walks_again(1, kNew, kNow);
-  found.ended(1);
+  found.walks_again(1, kNow);
+  EXPECT_TRUE(found.is_second_walk(1, kNow + 20s));
+  EXPECT_FALSE(found.is_second_walk(1, kNow + 21s));
+  EXPECT_FALSE(found.is_second_walk(2, kNow));
+  found.stood_in(1, kFile, kNow);
+  EXPECT_EQ(found.ended(1), std::vector{kFile});
   EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});
   EXPECT_FALSE(found.is_second_walk(1, kNow));
-}
-
-TEST(FoundNames, InTheSecondWalkItIsKnownWhatWasFound) {
-  FoundNames found;
-  found.left(kOld, kFile, kNow);
-  found.told(1, kThird, kFile, false, kNow);
-  found.walks_again(1, kNew, kNow);
-  ASSERT_TRUE(found.is_second_walk(1, kNow));
-  EXPECT_FALSE(found.is_second_walk(2, kNow));
-  EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});  // the new name is looked up first
-  found.told(1, kOld, kFile, true, kNow + 50ms);
-  found.asks(1, kNew, kNow + 50ms);
-  EXPECT_EQ(found.others(1, kNew, kFile, kNow + 50ms), Names{kOld});
-  EXPECT_EQ(found.others(1, kNew, kElse, kNow + 50ms), Names{});
-  EXPECT_EQ(found.others(2, kNew, kFile, kNow), Names{kOld});
-}
-
-TEST(FoundNames, ASecondWalkEndsWithItsNames) {
-  FoundNames found;
-  found.walks_again(1, kNew, kNow);
-  EXPECT_TRUE(found.is_second_walk(1, kNow + 10s));  // it had to wait for its directories
-  EXPECT_FALSE(found.is_second_walk(1, kNow + 10s + 1ns));
-  found.told(1, kOld, kFile, false, kNow + 5s);
-  EXPECT_TRUE(found.is_second_walk(1, kNow + 10s));
-  found.missed(1, kNew, kNow + 6s);  // what was not there is asked for twice
-  EXPECT_TRUE(found.is_second_walk(1, kNow + 6100ms));
-  EXPECT_FALSE(found.is_second_walk(1, kNow + 6101ms));
-
-  found.walks_again(2, kNew, kNow);
-  found.missed(2, kOld, kNow + 1ms);  // there is nothing to be renamed
-  EXPECT_FALSE(found.is_second_walk(2, kNow + 2ms));
-
-  found.walks_again(3, kNew, kNow);
-  found.told(3, kNew, kElse, false, kNow + 1s);
-  EXPECT_TRUE(found.is_second_walk(3, kNow + 1100ms));
-  EXPECT_FALSE(found.is_second_walk(3, kNow + 1101ms));
 }
 
 TEST(PendingIo, OrdersOverlappingRequests) {

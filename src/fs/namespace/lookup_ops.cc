@@ -21,14 +21,9 @@ Result<Entry> LookupOps::lookup(const Caller& caller, Ino parent, std::string_vi
   if (name.size() > 255) return Reason::kNameTooLong;
   Lookup l{.pid = caller.pid, .asked = {parent, std::string(name)}};
   d_.found_names.asks(l.pid, l.asked, l.begin);
-  l.second_walk = d_.found_names.is_second_walk(l.pid, l.begin);
   for (;;) {
     auto result = d_.runner.run(Access::kRead, [&](Attempt& a) { return resolve(a, l); });
-    if (l.need == Lookup::Need::kNothing) {
-      if (l.second_walk && (!result || result->ino == Ino{}))
-        d_.found_names.missed(l.pid, l.asked, rt::now());
-      return result;
-    }
+    if (l.need == Lookup::Need::kNothing) return result;
     ETCFS_CHECK(satisfy(l));
   }
 }
@@ -71,9 +66,11 @@ Result<Entry> LookupOps::resolve(Attempt& a, Lookup& l) {
     if (*l.step == RenameStep::kNone || *l.step == RenameStep::kPath) break;
     ETCFS_TRY(const bool there, still_there(a, other, l.target));
     if (there) continue;
-    if (l.second_walk) return Reason::kNotFound;  // must not be cached
     // A failed revalidation only makes the kernel look the name up.
-    if (*l.step == RenameStep::kLookup) d_.found_names.walks_again(l.pid, l.asked, rt::now());
+    if (*l.step == RenameStep::kRevalidation) return Reason::kStale;
+    l.found_twice = d_.found_names.is_second_walk(l.pid, l.begin);
+    if (l.found_twice) break;
+    d_.found_names.walks_again(l.pid, rt::now());
     return Reason::kStale;
   }
   return describe(a, l, *dir, **entry);
@@ -106,8 +103,11 @@ Result<Entry> LookupOps::describe(Attempt& a, Lookup& l, FamilyState& dir, DirEn
     reply.attr.gid = rec.gid;
     d_.removed.note_unlocked(entry.ino, rec);
   }
-  reply.stand_in = moved && *l.step == RenameStep::kLookup;
-  if (reply.stand_in) reply.entry_timeout = reply.attr_timeout = Nanos{0};
+  reply.stand_in = l.found_twice || (moved && *l.step == RenameStep::kLookup);
+  if (reply.stand_in) {
+    reply.entry_timeout = reply.attr_timeout = Nanos{0};
+    d_.found_names.stood_in(l.pid, reply.ino, rt::now());
+  }
   d_.found_names.told(l.pid, l.asked, reply.ino, reply.entry_timeout.count() > 0, rt::now());
   return reply;
 }

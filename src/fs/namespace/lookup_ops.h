@@ -57,7 +57,7 @@ class LookupOps {
     const std::int32_t pid;
     const FoundNames::Name asked;
     const Time begin = rt::now();
-    bool second_walk = false;
+    bool found_twice = false;  // the caller may have the target under a name that is gone
     Need need = Need::kNothing;
     Ino target;
     std::optional<RenameStep> step;

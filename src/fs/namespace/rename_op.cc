@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <utility>
+#include <vector>
 
 #include "fs/permissions/permissions.h"
 
@@ -210,7 +211,7 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
                               bool whiteout) {
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
-  d_.found_names.ended(caller.pid);
+  const std::vector<Ino> stand_ins = d_.found_names.ended(caller.pid);
   NameBarrier barrier(d_.barriers);
   const auto body = [&](Attempt& a) -> Result<StepNo> {
     auto renamed = Rename(d_, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
@@ -221,7 +222,11 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
   };
   for (;;) {
     const Result<StepNo> done = d_.runner.run(Access::kChange, body);
-    if (done) return d_.runner.finish(*done);
+    if (done) {
+      // The kernel updates the attributes of a stand-in instead.
+      for (const Ino ino : stand_ins) d_.kernel.invalidate_attributes(ino);
+      return d_.runner.finish(*done);
+    }
     if (done.error() != Reason::kWouldBlock) return done.error();
     ETCFS_CHECK(barrier.flush_tree());
   }

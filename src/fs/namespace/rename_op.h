@@ -26,6 +26,7 @@ class RenameOp {
  public:
   struct Deps {
     const RecordStore& store;
+    KernelCache& kernel;
     KernelReferences& references;
     FoundNames& found_names;
     const RemovedInodes& removed;
