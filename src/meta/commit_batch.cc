@@ -1,5 +1,6 @@
 #include "meta/commit_batch.h"
 
+#include <algorithm>
 #include <functional>
 #include <string_view>
 
@@ -8,6 +9,25 @@
 namespace etcfs::meta {
 
 CommitBatch::CommitBatch() : slots_(512, kEmpty) {}
+
+std::size_t CommitBatch::cost(const Txn& conditional) {
+  std::size_t bytes = kOverhead;
+  for (const Compare& compare : conditional.compares)
+    bytes += compare.key.size() + compare.end.size() + compare.value.size() + kOverhead;
+  for (const KvOp& op : conditional.success) {
+    if (const auto* put = std::get_if<PutOp>(&op)) bytes += put->key.size() + put->value.size();
+    if (const auto* erase = std::get_if<DeleteOp>(&op)) bytes += erase->key.size();
+    bytes += kOverhead;
+  }
+  return bytes;
+}
+
+std::size_t CommitBatch::conditional_ops(const Step& step) {
+  std::size_t ops = 0;
+  for (const auto& txn : step.conditional)
+    ops += 1 + std::max(txn->compares.size(), txn->success.size());
+  return ops;
+}
 
 std::uint32_t CommitBatch::find_slot(std::size_t hash, const std::string& key) const {
   const std::size_t mask = slots_.size() - 1;
@@ -52,10 +72,8 @@ bool CommitBatch::add(Step& step, Room room) {
       if (winners_.size() * 2 > slots_.size()) grow();
     }
   }
-  // A server counts the operations of a nested transaction on top of those around it.
-  std::size_t nested = 0;
-  for (const auto& txn : step.conditional) nested += 1 + txn->success.size();
-  bytes_ += step.conditional.size() * kConditionalBytes;
+  const std::size_t nested = conditional_ops(step);
+  for (const auto& txn : step.conditional) bytes_ += cost(*txn);
   if (steps_ > 0 && (ops() + nested > room.ops || bytes_ > room.bytes)) {
     roll_back(first_new);
     bytes_ = bytes_before;

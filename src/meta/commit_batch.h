@@ -36,16 +36,20 @@ class CommitBatch {
   void clear();
 
   static std::size_t cost(const Step& step) {
-    std::size_t bytes = step.conditional.size() * kConditionalBytes;
+    std::size_t bytes = 0;
+    for (const auto& txn : step.conditional) bytes += cost(*txn);
     for (const Mutation& m : step.mutations) bytes += cost(m);
     return bytes;
   }
+  static std::size_t cost(const Txn& conditional);
+  // A server counts the operations of a nested transaction on top of those around it.
+  static std::size_t conditional_ops(const Step& step);
   static std::size_t cost(const Mutation& m) {  // bytes on the wire, about
     return m.key.size() + (m.value ? m.value->size() : 0) + kOverhead;
   }
 
  private:
-  static constexpr std::size_t kOverhead = 24, kConditionalBytes = 512;
+  static constexpr std::size_t kOverhead = 24;
   static constexpr std::uint32_t kEmpty = UINT32_MAX;
   struct Winner {
     Mutation* mutation;

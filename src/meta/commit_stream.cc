@@ -382,8 +382,7 @@ StepNo CommitStream::append(Step step) {
     return s.appended;
   }
   ETCFS_ASSERT(s.group && !s.ended);
-  std::size_t ops = step.mutations.size();
-  for (const auto& txn : step.conditional) ops += 1 + txn->success.size();
+  const std::size_t ops = step.mutations.size() + CommitBatch::conditional_ops(step);
   ETCFS_ASSERT(ops + kFixedOps <= s.limits.txn_ops);
   const std::size_t bytes = CommitBatch::cost(step);
   ETCFS_ASSERT(bytes <= s.limits.txn_bytes);

@@ -289,6 +289,8 @@ std::string encode(const LockRecord& v) {
   set_ranges(m.mutable_files(), v.files);
   set_ranges(m.mutable_in_place(), v.in_place);
   m.set_serial(v.serial);
+  m.set_note(v.note);
+  m.set_basis(v.basis.v);
   return serialize(m);
 }
 Result<LockRecord> decode_lock(std::string_view bytes) {
@@ -298,6 +300,8 @@ Result<LockRecord> decode_lock(std::string_view bytes) {
       !get_ranges(m.in_place(), v.in_place))
     return Reason::kCorrupt;
   v.serial = m.serial();
+  v.note = std::move(*m.mutable_note());
+  v.basis = Revision{m.basis()};
   return v;
 }
 

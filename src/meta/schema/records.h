@@ -118,6 +118,8 @@ struct LockRecord {  // also the value of a want
   std::vector<FileRange> files;
   std::vector<FileRange> in_place;
   std::uint64_t serial = 0;  // of a want: what tells it from the others of its node and epoch
+  std::string note;          // of a grant: see grant_note.h
+  Revision basis;            // of a want: see cluster::locks::Request
   bool empty() const { return names == LockMode::kNone && files.empty(); }
 };
 
