@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <string>
 #include <vector>
 
 #include "base/ids.h"
@@ -16,7 +17,8 @@ namespace etcfs::cluster {
 struct LockOptions {
   // The length of a busy holder's turn while another node waits.
   Nanos minimum_hold = 40ms;
-  Nanos changers_hold = 120ms;  // replaces the minimum if all waiters modify the directory
+  Nanos changers_hold = 100ms;  // replaces the minimum if all waiters modify the directory
+  Nanos round = 250ms;          // turns are shortened so that all waiters get one in this time
   Nanos maximum_hold = 200ms;
   // An older request is skipped if its node leaves a free lock untaken for this long.
   Nanos want_patience = 50ms;
@@ -41,7 +43,9 @@ struct LockCounters {
 struct LockNeed {
   Family family;
   LockModes modes;
-  LockModes hint;  // acquired too if it is free, but never requested from another node
+  LockModes hint;      // acquired too if it is free, but never requested from another node
+  LockModes expected;  // what a grant probably adds unasked; it is read along with the grant
+  Time deadline = Time::max();
 };
 
 // Chooses the keys that are read in the same round trip that acquires a lock.
@@ -66,7 +70,21 @@ struct GrantData {
     std::optional<meta::RangeReply> reply;  // empty if etcd's reply was malformed
   };
   std::vector<Range> ranges;
-  bool partial = false;  // the grant covers more files than the reads were chosen for
+  bool partial = false;    // the grant covers more files than the reads were chosen for
+  bool requested = false;  // this node had to wait for another one
+  std::string note;        // from the granting node's LockClient::annotate_grant()
+};
+
+// How a node uses a family that it holds.
+enum class Pace : std::uint8_t {
+  kOccasional,
+  kSteady,     // its processes do not pause, so a gap means that they were preempted
+  kInRequest,  // the same, and one of their requests is in progress
+};
+
+struct GrantAnnotation {
+  std::string note;
+  std::vector<meta::Mutation> mutations;  // at most one; it commits even if the grant does not
 };
 
 // The owner of the cached state that the locks protect. Only methods that say so may block.
@@ -91,6 +109,15 @@ class LockClient {
   // atomically with its last check. Returns mutations that must commit no later than the release.
   // The release proceeds even after a device error. Blocks.
   virtual std::vector<meta::Mutation> prepare_release(Family family, const LockModes& keep) = 0;
+
+  // Called after prepare_release() if this node passes its exclusive directory lock on in `mode`.
+  // `waiters` nodes have requested the family.
+  virtual GrantAnnotation annotate_grant(Family /*family*/, LockMode /*mode*/,
+                                         std::size_t /*waiters*/) {
+    return {};
+  }
+
+  virtual Pace pace(Family /*family*/) const { return Pace::kOccasional; }
 
   // The release is in the commit stream. The client must forget what `keep` does not cover.
   virtual void on_released(Family family, const LockModes& keep) = 0;

@@ -29,7 +29,7 @@ LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard
       std::make_unique<Lifecycle>(options.generation != 0, [this] { table_->notify_all(); });
   table_ = std::make_unique<LockTable>(lifecycle_->changed());
   store_ = std::make_unique<LockStore>(kv, keys, guard, membership, loader, options.load_limit,
-                                       [this] { lifecycle_->fence(); });
+                                       stream.limits().txn_ops, [this] { lifecycle_->fence(); });
   requests_ = make_request_mirror();
   writer_ = std::make_unique<RecordWriter>(*table_, *store_, stream, counters_, options.generation);
 }
@@ -143,7 +143,8 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
   std::map<Family, LockNeed> ordered;
   for (const LockNeed& need : needs) {
     LockNeed& sum = ordered[need.family];
-    sum = {need.family, merge(sum.modes, need.modes), merge(sum.hint, need.hint)};
+    sum = {need.family, merge(sum.modes, need.modes), merge(sum.hint, need.hint),
+           merge(sum.expected, need.expected), std::min(sum.deadline, need.deadline)};
   }
   // Without this, two nodes that need the same families could take them from each other forever.
   Reservation reserved(*this);
@@ -211,6 +212,11 @@ bool LockService::contended(Family family) const {
   FamilyLock* lock = table_->find(family);
   if (lock && !lock->revocation().is(RevocationState::kNone)) return true;
   return history_->knows(family) && history_->contended(family, rt::now());
+}
+
+bool LockService::awaited(Family family) const {
+  FamilyLock* lock = table_->find(family);
+  return lock && lock->pinned() && !lock->waiters().all_satisfied();
 }
 
 void LockService::adopt(meta::Step& step, Family family) {

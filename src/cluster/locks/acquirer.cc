@@ -12,6 +12,9 @@ using ReplyKind = LockStore::Reply::Kind;
 constexpr Nanos kMinRefreshInterval = 50ms, kMaxRefreshInterval = 400ms;
 constexpr Nanos kMinBackoff = 10ms, kMaxBackoff = 500ms;
 constexpr Nanos kSoftTimeoutPoll = 100ms;
+// A guard can fail, and a node of release 0.1 makes no guarded grants. The view is therefore read
+// early. A watch comes later, because one per family would slow down a batch of requests.
+constexpr Nanos kGuardedGrantCheck = 25ms, kGuardedGrantPatience = 100ms;
 // These limits keep a claim or a release within one transaction.
 constexpr std::size_t kMaxUnmergedGrants = 16, kMaxStaleDeletions = 16;
 
@@ -48,6 +51,14 @@ Outcome Acquisition::attempt(const LockModes& needed) {
   return outcome == Outcome::kRetry ? decide(needed, extra) : outcome;
 }
 
+// A grant to another reader can free the lock for this node too, without a grant or a watch event.
+void Acquisition::apply(const RequestChange& change) {
+  mirror_.apply(change);
+  const Request* own = d_.requests.own(lock_.family());
+  if (!change.request && own && own->modes.names != LockMode::kExclusive && !mirror_.watching())
+    invalidate_view();
+}
+
 void Acquisition::expire_view() {
   if (view_valid_ && rt::now() >= refresh_at_) {
     invalidate_view();
@@ -76,7 +87,8 @@ Outcome Acquisition::observe(LockStore::Reply& reply) {
 // revision from the grant on will do.
 Outcome Acquisition::read_view() {
   const OwnRequest::ExpectedGrant expected = lock_.request().take_expected();
-  const LockModes loaded = merge(lock_.held(), expected.modes);
+  LockModes loaded = merge(lock_.held(), expected.modes);
+  if (!expected.modes.none()) loaded = merge(loaded, lock_.waiters().expected());
   LockStore::Reply reply = d_.store.read(lock_.family(), lock_.held(), loaded, expected.not_before);
   if (observe(reply) == Outcome::kFailed) return Outcome::kFailed;
   return accept_grants(loaded, std::move(reply)) ? Outcome::kAcquired : Outcome::kRetry;
@@ -118,7 +130,7 @@ Outcome Acquisition::claim_optimistically(const LockModes& needed, Extra extra) 
   const LockModes target = merge(lock_.held(), {extra.names, extra.files});
   const Revision since = lock_.held().none() ? Revision{} : lock_.uncontended_at();
   std::optional<Request> fallback;
-  if (d_.store.can_request()) fallback = d_.writer.issue_request(lock_, needed);
+  if (d_.store.can_request()) fallback = d_.writer.issue_request(lock_, needed, since);
   return finish_claim(target, d_.store.claim_if_uncontended(claim_for(target), since, fallback),
                       /*uncontended=*/true);
 }
@@ -141,6 +153,7 @@ Outcome Acquisition::finish_claim(const LockModes& target, LockStore::Reply repl
   ++d_.counters.acquire_txns;
   if (reply.kind != ReplyKind::kClaimed) return observe(reply);
   invalidate_view();
+  reply.data.requested = waited_;
   lock_.request().close();  // the claim has deleted the request, or never stored it
   lock_.records().replace(target);
   d_.on_acquired(lock_, {.modes = target,
@@ -150,15 +163,16 @@ Outcome Acquisition::finish_claim(const LockModes& target, LockStore::Reply repl
   return Outcome::kAcquired;
 }
 
-Outcome Acquisition::send_request(const LockModes& needed) {
+Outcome Acquisition::send_request(const LockModes& needed, Revision basis) {
   LockStore::Reply reply =
-      d_.store.send_request(lock_.family(), d_.writer.issue_request(lock_, needed));
+      d_.store.send_request(lock_.family(), d_.writer.issue_request(lock_, needed, basis));
   return observe(reply);
 }
 
 // Before this node waits, no stray record of its own may block a peer, its request must be stored,
 // and a watch must be in place to wake it.
 Outcome Acquisition::wait_in_queue(const Admission& admission, const LockModes& needed) {
+  waited_ = true;
   if (std::exchange(behind_, admission.behind) != admission.behind) behind_since_ = rt::now();
   const Time skip_at = behind_ ? behind_since_ + d_.options.want_patience : Time::max();
   if (rt::now() >= skip_at) {
@@ -172,9 +186,14 @@ Outcome Acquisition::wait_in_queue(const Admission& admission, const LockModes& 
   }
   const auto own = view().requests.find(d_.holders.self());
   const bool requested = own != view().requests.end() && own->second.modes.covers(needed);
-  if (!requested && d_.store.can_request()) return send_request(needed);
+  if (!requested && d_.store.can_request()) return send_request(needed, mirror_.read_at());
   // A grant deletes the request, which the RequestMirror reports.
-  if (!mirror_.watching() && !admission.grant_expected) {
+  if (!watch_from_ && admission.grant_possible && !admission.grant_expected) {
+    watch_from_ = rt::now() + kGuardedGrantPatience;
+    refresh_at_ = std::min(refresh_at_, rt::now() + kGuardedGrantCheck);
+  }
+  const bool hopeful = admission.grant_possible && watch_from_ && rt::now() < *watch_from_;
+  if (!mirror_.watching() && !admission.grant_expected && !hopeful) {
     invalidate_view();
     if (!mirror_.watch(d_.store, lock_.family(), lock_.changed()))
       rt::sleep_for(jittered(kMinRefreshInterval));
@@ -196,6 +215,7 @@ bool Acquisition::accept_grants(const LockModes& loaded, LockStore::Reply read) 
     if (id.holder != d_.holders.self() || !lock_.request().awaits(id.serial)) continue;
     target = merge(target, record.modes);
     granted_at = std::max(granted_at, record.modified);
+    if (!record.note.empty()) read.data.note = record.note;
     serials.push_back(id.serial);
   }
   if (serials.empty()) return false;
@@ -215,6 +235,7 @@ bool Acquisition::accept_grants(const LockModes& loaded, LockStore::Reply read) 
   lock_.records().add_grants(serials);
   if (lock_.records().grants().size() >= kMaxUnmergedGrants) d_.writer.rewrite(lock_, target);
   ++d_.counters.grants;
+  read.data.requested = true;
   d_.on_acquired(lock_, {.modes = target, .data = std::move(read.data), .latency = read.latency});
   return true;
 }
@@ -252,7 +273,12 @@ Result<void> Acquirer::acquire(const LockNeed& need) {
   start(*lock);
   rt::Condition& progress = lock->waiters().progress();
   const auto done = [&] { return waiter.satisfied() || lifecycle_.ended(); };
-  if (d_.options.soft == Nanos{0}) {
+  if (need.deadline != Time::max()) {
+    if (!progress.wait_until(need.deadline, done)) {
+      lock->notify();  // the request is withdrawn unless another operation waits
+      return Reason::kTimeout;
+    }
+  } else if (d_.options.soft == Nanos{0}) {
     progress.wait(done);
   } else {
     const Time begin = rt::now();

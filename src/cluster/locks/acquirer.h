@@ -40,7 +40,7 @@ class Acquisition {
   Outcome attempt(const LockModes& needed);
   Time refresh_at() const { return refresh_at_; }
 
-  void apply(const RequestChange& change) { mirror_.apply(change); }
+  void apply(const RequestChange& change);
   void invalidate_view() { view_valid_ = false; }
 
  private:
@@ -61,7 +61,7 @@ class Acquisition {
   Outcome claim_from_view(const LockModes& target);
   Outcome finish_claim(const LockModes& target, LockStore::Reply reply, bool uncontended);
 
-  Outcome send_request(const LockModes& needed);
+  Outcome send_request(const LockModes& needed, Revision basis = {});
   Outcome wait_in_queue(const Admission& admission, const LockModes& needed);
   bool accept_grants(const LockModes& loaded, LockStore::Reply read);
   LockModes inherited_modes() const;
@@ -75,6 +75,8 @@ class Acquisition {
   Time refresh_at_{};
   Nanos refresh_interval_{};
 
+  bool waited_ = false;
+  std::optional<Time> watch_from_;  // until then, a guarded grant may make a watch unnecessary
   std::optional<QueuePosition> behind_;
   Time behind_since_{};
   std::set<QueuePosition> skipped_;

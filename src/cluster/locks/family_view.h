@@ -5,6 +5,7 @@
 #include <functional>
 #include <map>
 #include <optional>
+#include <string>
 #include <utility>
 
 #include "base/ids.h"
@@ -52,6 +53,7 @@ struct Record {
   LockModes modes;
   FileModes in_place;  // X for the files that the holder may be overwriting in place
   Revision modified;
+  std::string note;  // of a grant
 };
 
 // A value under want/<family>/. The revisions are 0 in a request that has yet to be stored.
@@ -60,6 +62,9 @@ struct Request {
   Serial serial = 0;
   Revision arrived;  // requests are served in this order
   Revision modified;
+  // The requester's records up to this revision give it nothing of `modes` exclusively. A newer one
+  // may, because a request can cross a grant or arrive late. 0 if it knows no such revision.
+  Revision basis;
 };
 
 using Records = std::map<RecordId, Record>;

@@ -12,6 +12,10 @@ namespace {
 // process may only have been preempted.
 constexpr Nanos kIdleGap = 1ms, kIdleGapAfterBurst = 6ms;
 constexpr std::uint32_t kBurstOperations = 32;
+constexpr Nanos kShortestTurn = 20ms;
+// A node that joins the contention needs several turns for its first call, so those are short.
+constexpr Nanos kFirstTurn = 8ms;
+constexpr int kAgePerTurnLength = 6;
 constexpr unsigned kMaxTurnDoublings = 6;
 constexpr Nanos kSpreadWindow = 3s;
 constexpr unsigned kSpreadRequests = 3;
@@ -25,6 +29,19 @@ std::map<HolderId, LockModes> blockers(const Records& records, const Holders& ho
     if (id.holder != requester && holders.is_live(id.holder) && conflict(modes, record.modes))
       out[id.holder] = merge(out[id.holder], record.modes);
   return out;
+}
+
+Admission expect_grant(const FamilyView& view, const Holders& holders,
+                       const std::map<HolderId, LockModes>& blocking, const LockModes& needed) {
+  if (blocking.size() != 1) return {};
+  const auto own = view.requests.find(holders.self());
+  const Revision basis = own == view.requests.end() ? Revision{} : own->second.basis;
+  const auto fails_guard = [&](const auto& item) {
+    const auto& [id, record] = item;
+    return id.holder == holders.self() ? record.modified > basis : !blocking.contains(id.holder);
+  };
+  return {.grant_expected = owns(blocking.begin()->second, needed),
+          .grant_possible = std::ranges::none_of(view.records, fails_guard)};
 }
 
 // A node without a request is last in the queue.
@@ -71,8 +88,7 @@ Admission admit(const FamilyView& view, const Holders& holders, const LockModes&
                 const LockModes& needed, const std::set<QueuePosition>& skipped) {
   const LockModes target = merge(held, needed);
   const auto blocking = blockers(view.records, holders, holders.self(), target);
-  if (!blocking.empty())
-    return {.grant_expected = blocking.size() == 1 && owns(blocking.begin()->second, needed)};
+  if (!blocking.empty()) return expect_grant(view, holders, blocking, needed);
 
   // An earlier attempt was applied and its reply was lost, so the queue no longer matters.
   const auto own = view.records.find({holders.self(), kMainSerial});
@@ -86,7 +102,9 @@ Admission admit(const FamilyView& view, const Holders& holders, const LockModes&
         out.push_back({id, other.arrived});
     return out;
   };
-  const auto older = queued_before(target, own_arrival(view.requests, holders));
+  // The directory's holder may add files during its turn, which that does not extend.
+  const LockModes& contested = held.names == LockMode::kExclusive ? needed : target;
+  const auto older = queued_before(contested, own_arrival(view.requests, holders));
   Admission admission{.admitted = older.empty()};
   for (const QueuePosition& position : older) {
     const LockModes& modes = view.requests.at(position.requester).modes;
@@ -115,39 +133,51 @@ LockModes widen(const FamilyView& view, const Holders& holders, LockModes target
 Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders) {
   LockModes modes;
   bool all_write = held.names == LockMode::kExclusive;
+  std::size_t waiters = 0;
   for (const auto& [id, request] : requests) {
     if (!holders.is_live_peer(id) || !conflict(held, request.modes)) continue;
+    ++waiters;
     modes = merge(modes, request.modes);
     all_write = all_write && request.modes.names == LockMode::kExclusive;
   }
-  return {modes, all_write && !modes.none()};
+  return {modes, all_write && !modes.none(), waiters};
 }
 
 LockModes max_keep(const LockModes& held, const Requests& requests, const Holders& holders,
                    bool requesting) {
   const Revision own = requesting ? own_arrival(requests, holders) : kNotQueued;
+  const bool awaits_directory = own != kNotQueued && held.names == LockMode::kNone &&
+                                requests.at(holders.self()).modes.names != LockMode::kNone;
+  const auto goes_first = [&](const Request& request) {
+    return request.arrived <= own || (awaits_directory && request.modes.names == LockMode::kNone);
+  };
   LockModes keep = held;
   for (const auto& [id, request] : requests)
-    if (holders.is_live_peer(id) && request.arrived <= own && conflict(held, request.modes))
+    if (holders.is_live_peer(id) && goes_first(request) && conflict(held, request.modes))
       keep = {yield_to(keep.names, request.modes.names),
               FileModes::combine(keep.files, request.modes.files, yield_to)};
   return keep;
 }
 
 std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
-                               const Requests& requests, const Holders& holders) {
+                               const Requests& requests, const Holders& holders, bool may_guard) {
   std::vector<Grant> queue, grants;
   for (const auto& [id, request] : requests)
     if (holders.is_live_peer(id)) queue.push_back({id, request, request.modes});
   std::sort(queue.begin(), queue.end(),
             [](const Grant& a, const Grant& b) { return a.request.arrived < b.request.arrived; });
-  LockModes granted;
+  LockModes earlier;
   for (Grant& next : queue) {
-    if (grants.size() == kMaxGrantsPerRelease || conflict(granted, next.modes)) break;
+    const bool queued = conflict(earlier, next.modes);
+    earlier = merge(earlier, next.modes);
+    if (!conflict(held, next.modes)) continue;  // it waits for another node
+    if (grants.size() == kMaxGrantsPerRelease || queued) break;
     if (next.request.serial == kMainSerial) break;  // its grant would have no key of its own
-    if (!owns(held, next.modes) || conflict(keep, next.modes)) break;
-    granted = merge(granted, next.modes);
+    if (conflict(keep, next.modes)) break;
+    next.guarded = !owns(held, next.modes);
+    if (next.guarded && !(may_guard && grants.empty())) break;
     grants.push_back(std::move(next));
+    if (grants.back().guarded) break;
   }
   if (grants.size() == 1) {
     Grant& sole = grants.front();
@@ -191,7 +221,8 @@ void Turn::unreserve(Purpose purpose) {
   if (purpose == Purpose::kDirectoryLoad) --loads_;
 }
 
-Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads) const {
+Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads,
+               Pace pace) const {
   // An interrupted load starts over, so it would never finish in turns of a fixed length.
   if (loading())
     return began_ + options.maximum_hold * (1 << std::min(interrupted_loads, kMaxTurnDoublings));
@@ -199,20 +230,24 @@ Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interr
   if (reserved()) return latest;
   if (phase_ == Phase::kUnused) return began_;
 
-  const auto length = [&](Nanos minimum) {
+  const Nanos share = options.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
+  const auto length = [&](Nanos usual) {
+    const Nanos minimum = std::min(usual, std::max(share, kShortestTurn));
     return std::min(std::max<Nanos>(minimum, 2 * cost_), options.maximum_hold);
   };
   if (phase_ == Phase::kAwaited)
     return std::min(latest, awaited_since_ + length(options.minimum_hold));
-  // A handoff between nodes that create in one directory stops all of them for about 20 ms.
   const bool writers = demand.directory_writers_only;
-  const Nanos idle_gap = writers && served_ >= kBurstOperations ? kIdleGapAfterBurst : kIdleGap;
-  return std::min(first_served_ + length(writers ? options.changers_hold : options.minimum_hold),
-                  last_served_ + idle_gap);
+  const bool burst = served_ >= kBurstOperations || pace != Pace::kOccasional;
+  const Nanos idle_gap = writers && burst ? kIdleGapAfterBurst : kIdleGap;
+  const Nanos usual = std::min(writers ? options.changers_hold : options.minimum_hold,
+                               std::max(kFirstTurn, demand.age / kAgePerTurnLength));
+  return std::min(first_served_ + length(usual), last_served_ + idle_gap);
 }
 
 void HandoffHistory::note_handoff(Family family, bool interrupted_load, Time now) {
   Handoffs& handoffs = families_[family];
+  if (handoffs.last == Time{} || now - handoffs.last > kContentionWindow) handoffs.first = now;
   handoffs.previous = std::exchange(handoffs.last, now);
   if (interrupted_load) ++handoffs.interrupted_loads;
 }
@@ -236,6 +271,12 @@ bool HandoffHistory::contended(Family family, Time now) const {
   const Handoffs& handoffs = it->second;
   return handoffs.previous != Time{} && handoffs.last - handoffs.previous <= kContentionWindow &&
          now - handoffs.last <= kContentionWindow;
+}
+
+Nanos HandoffHistory::age(Family family, Time now) const {
+  const auto it = families_.find(family);
+  const bool recent = it != families_.end() && now - it->second.last <= kContentionWindow;
+  return recent ? now - it->second.first : Nanos{0};
 }
 
 unsigned HandoffHistory::interrupted_loads(Family family) const {

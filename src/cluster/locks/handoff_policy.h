@@ -27,6 +27,8 @@ struct Admission {
   std::optional<QueuePosition> behind;
   // A single holder is in the way and has all that is needed exclusively, so it will grant it.
   bool grant_expected = false;
+  // A single holder is in the way, and the guard of its grant would hold.
+  bool grant_possible = false;
 };
 
 // Decides whether this node, which holds `held`, may add `needed`. Ignores `skipped` requests.
@@ -44,26 +46,32 @@ LockModes widen(const FamilyView& view, const Holders& holders, LockModes target
 struct Demand {
   LockModes modes;
   bool directory_writers_only = false;  // the holder has the directory in X, and all request that
+  std::size_t waiters = 0;
+  Nanos age = Nanos::max();  // of the contention for the directory; the caller fills it in
 };
 Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders);
 
 // The most that the requests leave of `held`. A holder that is itself `requesting` yields only to
-// older requests, so that one of two upgrading nodes wins.
+// older requests, so that one of two upgrading nodes wins. While it waits for the directory, it
+// also yields to requests for files alone, which mostly come from the directory's holder.
 LockModes max_keep(const LockModes& held, const Requests& requests, const Holders& holders,
                    bool requesting);
 
 struct Grant {
   HolderId receiver;
   Request request;
-  LockModes modes;  // at least those of the request
+  LockModes modes;       // at least those of the request
+  bool guarded = false;  // it was not held exclusively, so a third node may hold some of it
 };
 inline constexpr std::size_t kMaxGrantsPerRelease = 8;
 
 // The grants for a release from `held` down to `keep`, in order of arrival up to the first request
-// that must wait. Only what was held exclusively is granted. A sole receiver also gets the released
-// files that no other node could use now.
+// that must wait for this node or for an earlier request. Only what was held exclusively is
+// granted, except that with `may_guard` the first request can get a guarded grant instead. A sole
+// receiver also gets the released files that no other node could use now.
 std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
-                               const Requests& requests, const Holders& holders);
+                               const Requests& requests, const Holders& holders,
+                               bool may_guard = false);
 
 // Detects peers that request the files of one family one after another.
 class SpreadDetector {
@@ -97,6 +105,7 @@ class Turn {
     last_served_ = now;
     ++served_;
   }
+  void note_in_request(Time now) { last_served_ = now; }
   // The awaited operations will not run soon. Returns false if there were none.
   bool stop_awaiting();
   // Gives the awaited operations their full time again.
@@ -105,7 +114,8 @@ class Turn {
   void unreserve(Purpose purpose);
 
   // The earliest time to release the lock to `demand`. Later operations may move it.
-  Time end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads) const;
+  Time end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads,
+           Pace pace = Pace::kOccasional) const;
 
   bool has_served() const { return served_ > 0; }
   Time last_served() const { return last_served_; }
@@ -131,12 +141,14 @@ class HandoffHistory {
   bool knows(Family family) const { return families_.contains(family); }
   // True shortly after two handoffs in quick succession.
   bool contended(Family family, Time now) const;
+  // The time since the first of the current series of handoffs.
+  Nanos age(Family family, Time now) const;
   // The number of consecutive directory loads that a handoff has interrupted.
   unsigned interrupted_loads(Family family) const;
 
  private:
   struct Handoffs {
-    Time previous{}, last{};
+    Time first{}, previous{}, last{};
     unsigned interrupted_loads = 0;
   };
   std::map<Family, Handoffs> families_;

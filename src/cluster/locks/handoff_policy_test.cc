@@ -50,6 +50,15 @@ TEST(LockAdmission, OlderRequestsGoFirstUnlessSkipped) {
   EXPECT_TRUE(admit(view, kHolders, {}, all, {}).admitted);
 }
 
+TEST(LockAdmission, DirectoryHolderAddsFilesBeforeItsWaiters) {
+  const LockModes file{kNo, FileModes::one(7, kX)};
+  FamilyView view{.requests = {{kB, request({kX, kNo}, 5)}}};
+  EXPECT_TRUE(admit(view, kHolders, {kX, kNo}, file, {}).admitted);
+  EXPECT_FALSE(admit(view, kHolders, {kS, kNo}, file, {}).admitted);
+  view.requests[kB].modes.files = file.files;
+  EXPECT_FALSE(admit(view, kHolders, {kX, kNo}, file, {}).admitted);
+}
+
 TEST(LockAdmission, WideningIgnoresRequestsThatWaitForTheDirectory) {
   FamilyView view;
   view.records[{kC}] = {{kNo, FileModes::range(1, 9, kX)}};
@@ -69,6 +78,17 @@ TEST(LockHandoff, RequestingHolderYieldsOnlyToOlderRequests) {
                           {kDead, request({kX, kX}, 1)}};
   EXPECT_EQ(max_keep({kS, kX}, requests, kHolders, true), (LockModes{kS, kS}));
   EXPECT_EQ(max_keep({kS, kX}, requests, kHolders, false), (LockModes{kNo, kS}));
+}
+
+TEST(LockHandoff, NodeThatWaitsForTheDirectoryPassesFilesToItsHolder) {
+  const LockModes file{kNo, FileModes::one(7, kX)};
+  Requests requests{
+      {kC, request({kX, kNo}, 5)}, {kMe, request({kX, kNo}, 6)}, {kB, request(file, 7)}};
+  EXPECT_EQ(max_keep(file, requests, kHolders, true), LockModes{});
+  EXPECT_EQ(plan_grants(file, {}, requests, kHolders).at(0).receiver, kB);
+  requests[kB].modes.names = kX;
+  EXPECT_EQ(max_keep(file, requests, kHolders, true), file);
+  EXPECT_TRUE(plan_grants(file, {}, requests, kHolders, true).empty());
 }
 
 TEST(LockHandoff, DemandCountsOnlyConflictingRequests) {
@@ -94,6 +114,16 @@ TEST(LockHandoff, GrantsStopAtTheFirstRequestThatMustWait) {
   EXPECT_EQ(receivers({kS, kNo}), "");
   for (int i = 0; i < 10; ++i) requests[{std::to_string(i), Epoch{1}}] = request({kS, kNo}, 10 + i);
   EXPECT_EQ(receivers({kX, kNo}), "db012345");
+}
+
+TEST(LockHandoff, SharedHolderMakesOneGuardedGrant) {
+  const Requests requests{{kB, request({kX, kNo}, 5)}, {kC, request({kNo, kS}, 6)}};
+  const auto grants = plan_grants({kS, kX}, {}, requests, kHolders, true);
+  ASSERT_EQ(grants.size(), 1u);
+  EXPECT_TRUE(grants[0].receiver == kB && grants[0].guarded);
+  EXPECT_FALSE(plan_grants({kX, kX}, {}, requests, kHolders, true).at(0).guarded);
+  EXPECT_TRUE(plan_grants({kS, kX}, {kS, kNo}, requests, kHolders, true).empty());
+  EXPECT_EQ(plan_grants({kNo, kX}, {}, requests, kHolders, true).at(0).receiver, kC);
 }
 
 TEST(LockHandoff, UnallocatedIndicesFollowTheDirectory) {
@@ -150,7 +180,21 @@ TEST(LockTurn, UsedTurnEndsWhenIdleOrAtItsLength) {
   EXPECT_EQ(turn.end({}, writers, 0), kStart + 16ms);
   turn.note_served(kStart + 1s);
   EXPECT_EQ(turn.end({}, {}, 0), kStart + 45ms);
-  EXPECT_EQ(turn.end({}, writers, 0), kStart + 125ms);
+  EXPECT_EQ(turn.end({}, writers, 0), kStart + 105ms);
+  for (const auto& [waiters, length] : {std::pair{5U, 50ms}, {100U, 20ms}})
+    EXPECT_EQ(turn.end({}, {{}, true, waiters}, 0), kStart + 5ms + length);
+  for (const auto& [age, length] : {std::pair{0ms, 8ms}, {300ms, 50ms}, {9000ms, 100ms}})
+    EXPECT_EQ(turn.end({}, {{}, true, 1, age}, 0), kStart + 5ms + length);
+}
+
+TEST(LockTurn, SteadyWriterIsNotIdleAfterItsFirstOperation) {
+  const Demand writers{.directory_writers_only = true};
+  Turn turn;
+  turn.begin(Turn::Phase::kAwaited, 1ms, kStart);
+  turn.note_served(kStart);
+  EXPECT_EQ(turn.end({}, writers, 0, Pace::kSteady), kStart + 6ms);
+  turn.note_in_request(kStart + 20ms);
+  EXPECT_EQ(turn.end({}, writers, 0, Pace::kInRequest), kStart + 26ms);
 }
 
 TEST(LockTurn, OnlyInterruptedLoadsExceedTheMaximum) {
@@ -171,7 +215,9 @@ TEST(LockHandoffHistory, InterruptedLoadsOutlastContention) {
   EXPECT_FALSE(history.contended(family, kStart));
   history.note_handoff(family, true, kStart + 1s);
   EXPECT_TRUE(history.contended(family, kStart + 4s));
+  EXPECT_EQ(history.age(family, kStart + 4s), 4s);
   EXPECT_FALSE(history.contended(family, kStart + 5s));
+  EXPECT_EQ(history.age(family, kStart + 5s), 0s);
   history.expire(kStart + 30s);
   EXPECT_EQ(history.interrupted_loads(family), 2u);
   history.note_load_completed(family);

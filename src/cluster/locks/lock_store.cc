@@ -1,5 +1,6 @@
 #include "cluster/locks/lock_store.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "base/assert.h"
@@ -16,12 +17,16 @@ meta::RangeOp prefix_range(const std::string& prefix, std::int64_t limit = 0) {
   return {prefix, meta::prefix_end(prefix), limit};
 }
 
-// Holds if no key under the prefix was written after `revision`; for 0, if there is no key.
-meta::Compare none_newer(const std::string& prefix, Revision revision) {
+// Holds if no key of the range was written after `revision`; for 0, if there is no key.
+meta::Compare none_newer(std::string key, std::string end, Revision revision) {
   return {.op = meta::Compare::Op::kLess,
-          .key = prefix,
-          .end = meta::prefix_end(prefix),
+          .key = std::move(key),
+          .end = std::move(end),
           .number = revision.v + 1};
+}
+
+meta::Compare none_newer(const std::string& prefix, Revision revision) {
+  return none_newer(prefix, meta::prefix_end(prefix), revision);
 }
 
 meta::Compare unchanged(const std::string& key, Revision modified) {
@@ -42,9 +47,10 @@ const meta::RangeReply* range_at(const meta::TxnReply& reply, std::size_t positi
 RecordId id_of(const meta::Keys::HolderKey& key) { return {{key.node, key.epoch}, key.serial}; }
 
 std::optional<Record> decode_record(const meta::KeyValue& kv) {
-  const Result<meta::LockRecord> stored = meta::decode_lock(kv.value);
+  Result<meta::LockRecord> stored = meta::decode_lock(kv.value);
   if (!stored) return std::nullopt;
-  return Record{modes_of(*stored), FileModes::of(stored->in_place), kv.mod_revision};
+  return Record{modes_of(*stored), FileModes::of(stored->in_place), kv.mod_revision,
+                std::move(stored->note)};
 }
 
 Record decode_or_assume_exclusive(const meta::KeyValue& kv) {
@@ -55,7 +61,7 @@ Record decode_or_assume_exclusive(const meta::KeyValue& kv) {
 
 Request decode_request(const meta::KeyValue& kv) {
   if (const Result<meta::LockRecord> stored = meta::decode_lock(kv.value))
-    return {modes_of(*stored), stored->serial, kv.create_revision, kv.mod_revision};
+    return {modes_of(*stored), stored->serial, kv.create_revision, kv.mod_revision, stored->basis};
   return {{LockMode::kExclusive, LockMode::kExclusive}, 0, kv.create_revision, kv.mod_revision};
 }
 
@@ -63,7 +69,7 @@ Request decode_request(const meta::KeyValue& kv) {
 
 LockStore::LockStore(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
                      Membership& membership, const GrantLoader& loader, std::int64_t load_limit,
-                     std::function<void()> on_fenced)
+                     std::size_t txn_ops, std::function<void()> on_fenced)
     : kv_(kv),
       keys_(keys),
       guard_(guard),
@@ -71,7 +77,8 @@ LockStore::LockStore(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& gu
       loader_(loader),
       load_limit_(load_limit),
       on_fenced_(std::move(on_fenced)),
-      self_{guard.node(), guard.epoch()} {}
+      self_{guard.node(), guard.epoch()},
+      batcher_(kv, txn_ops) {}
 
 LockStore::Reply LockStore::claim_if_uncontended(const Claim& claim, Revision since,
                                                  const std::optional<Request>& fallback) {
@@ -86,7 +93,7 @@ LockStore::Reply LockStore::claim_if_uncontended(const Claim& claim, Revision si
     txn.failure.emplace_back(meta::TxnOp{std::move(request)});
   }
   add_view_reads(txn.failure, claim.family);
-  return send_claim(claim.family, txn, loads);
+  return send_claim(claim.family, std::move(txn), loads);
 }
 
 LockStore::Reply LockStore::claim_if_unchanged(const Claim& claim, Revision read_at,
@@ -98,7 +105,7 @@ LockStore::Reply LockStore::claim_if_unchanged(const Claim& claim, Revision read
   for (const RecordId& id : stale)
     txn.success.emplace_back(meta::DeleteOp{record_key(claim.family, id), {}});
   add_view_reads(txn.failure, claim.family);
-  return send_claim(claim.family, txn, loads);
+  return send_claim(claim.family, std::move(txn), loads);
 }
 
 Result<std::map<Family, LockStore::Reply>> LockStore::claim_unused(std::span<const Claim> claims) {
@@ -140,7 +147,7 @@ LockStore::Reply LockStore::read(Family family, const LockModes& held, const Loc
   add_view_reads(txn.success, family);
   const Loads loads = expected == held ? Loads{} : add_loads(txn.success, family, held, expected);
   const Time begin = rt::now();
-  meta::TxnOutcome outcome = send(txn);
+  meta::TxnOutcome outcome = send_batched(std::move(txn));
   if (!outcome.done()) return fail(outcome, std::nullopt);
   Reply reply = decode_view(outcome.reply, 0);
   if (reply.kind == Reply::Kind::kFailed) return reply;
@@ -153,7 +160,7 @@ LockStore::Reply LockStore::send_request(Family family, const Request& request) 
   meta::Txn txn{.compares = {guard_.compare()}, .failure = {guard_.read()}};
   txn.success.emplace_back(put_request(family, request));
   add_view_reads(txn.success, family);
-  const meta::TxnOutcome outcome = send(txn);
+  const meta::TxnOutcome outcome = send_batched(std::move(txn));
   if (!outcome.done()) return fail(outcome, family);  // a late request may be granted unnoticed
   if (outcome.reply.succeeded) return decode_view(outcome.reply, 1);
   check_epoch(outcome.reply, 0);
@@ -284,15 +291,41 @@ void LockStore::stage_request(meta::Step& step, Family family, const Request& re
   step.put(std::move(put.key), std::move(put.value));  // a step cannot carry the lease
 }
 
-void LockStore::stage_grant(meta::Step& step, Family family, const HolderId& receiver,
-                            const Request& request, const LockModes& modes) const {
-  const std::string key = request_key(family, receiver);
-  auto grant = std::make_shared<meta::Txn>();
-  grant->compares = {unchanged(key, request.modified)};
-  grant->success = {
-      meta::PutOp{record_key(family, {receiver, request.serial}), meta::encode(record_of(modes))},
+void LockStore::stage_grant(meta::Step& step, Family family, const Grant& grant, std::string note,
+                            std::span<const Serial> own_grants) const {
+  const std::string key = request_key(family, grant.receiver);
+  meta::LockRecord record = record_of(grant.modes);
+  record.note = std::move(note);
+  auto txn = std::make_shared<meta::Txn>();
+  txn->compares = {unchanged(key, grant.request.modified)};
+  if (grant.guarded) add_guard(*txn, family, grant, own_grants);
+  txn->success = {
+      meta::PutOp{record_key(family, {grant.receiver, grant.request.serial}), meta::encode(record)},
       meta::DeleteOp{key, {}}};
-  step.conditional.push_back(std::move(grant));
+  step.conditional.push_back(std::move(txn));
+}
+
+// Every range between the permitted keys must be empty. A grant that this node has not accepted yet
+// counts as a third holder, because the release does not know its modes. The receiver must have
+// gained nothing since its request, or it could pass the same lock on without a guard.
+void LockStore::add_guard(meta::Txn& txn, Family family, const Grant& grant,
+                          std::span<const Serial> own_grants) const {
+  const std::string receivers = record_key(family, {grant.receiver});
+  txn.compares.push_back(
+      none_newer(receivers, std::min(grant.request.basis, grant.request.modified)));
+  std::map<std::string, std::string> permitted{{receivers, meta::prefix_end(receivers)}};
+  const auto permit = [&](Serial serial) {
+    const std::string key = record_key(family, {self_, serial});
+    permitted.emplace(key, key + '\0');
+  };
+  permit(kMainSerial);
+  permit(kMarksSerial);
+  std::ranges::for_each(own_grants, permit);
+  const std::string all = keys_.family_locks(family);
+  std::string from = all;
+  for (const auto& [first, end] : permitted)
+    txn.compares.push_back(none_newer(std::exchange(from, end), first, {}));
+  txn.compares.push_back(none_newer(from, meta::prefix_end(all), {}));
 }
 
 std::string LockStore::request_key(Family family, const HolderId& requester) const {
@@ -305,8 +338,9 @@ std::string LockStore::record_key(Family family, const RecordId& id) const {
 }
 
 meta::PutOp LockStore::put_request(Family family, const Request& request) const {
-  return {request_key(family, self_), meta::encode(record_of(request.modes, request.serial)),
-          membership_.lease()};
+  meta::LockRecord record = record_of(request.modes, request.serial);
+  record.basis = request.basis;
+  return {request_key(family, self_), meta::encode(record), membership_.lease()};
 }
 
 LockStore::Loads LockStore::add_loads(std::vector<meta::KvOp>& ops, Family family,
@@ -349,12 +383,17 @@ meta::TxnOutcome LockStore::send(const meta::Txn& txn) {
   return kv_.txn(txn, rt::now() + kCallTimeout);
 }
 
+meta::TxnOutcome LockStore::send_batched(meta::Txn txn) {
+  return batcher_.send(std::move(txn), rt::now() + kCallTimeout);
+}
+
 // The failure branch of `txn` must end with the reads of a view.
-LockStore::Reply LockStore::send_claim(Family family, const meta::Txn& txn, const Loads& loads) {
+LockStore::Reply LockStore::send_claim(Family family, meta::Txn txn, const Loads& loads) {
   const Time begin = rt::now();
-  meta::TxnOutcome outcome = send(txn);
+  const std::size_t view_position = txn.failure.size() - kViewReads;
+  meta::TxnOutcome outcome = send_batched(std::move(txn));
   if (!outcome.done()) return fail(outcome, family);
-  if (!outcome.reply.succeeded) return decode_view(outcome.reply, txn.failure.size() - kViewReads);
+  if (!outcome.reply.succeeded) return decode_view(outcome.reply, view_position);
   return {.kind = Reply::Kind::kClaimed,
           .at = outcome.reply.revision,
           .latency = rt::now() - begin,

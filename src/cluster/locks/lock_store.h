@@ -11,9 +11,10 @@
 #include <vector>
 
 #include "cluster/lock_client.h"
-#include "cluster/locks/family_view.h"
+#include "cluster/locks/handoff_policy.h"
 #include "cluster/membership.h"
 #include "meta/paged_range.h"
+#include "meta/txn_batcher.h"
 
 namespace etcfs::cluster::locks {
 
@@ -52,7 +53,8 @@ class LockStore {
 
   // `on_fenced` is called when a reply shows that this node's epoch has ended.
   LockStore(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, Membership& membership,
-            const GrantLoader& loader, std::int64_t load_limit, std::function<void()> on_fenced);
+            const GrantLoader& loader, std::int64_t load_limit, std::size_t txn_ops,
+            std::function<void()> on_fenced);
 
   const HolderId& self() const { return self_; }
   // True once a write had an unknown outcome. etcd may apply it at any later time.
@@ -103,9 +105,11 @@ class LockStore {
   void stage_marks(meta::Step& step, Family family, const FileModes& marks) const;
   void stage_request(meta::Step& step, Family family, const Request& request) const;
   // Replaces the request with a grant if it is unchanged. A node that has deleted its request can
-  // thus rely on getting no grant afterwards.
-  void stage_grant(meta::Step& step, Family family, const HolderId& receiver,
-                   const Request& request, const LockModes& modes) const;
+  // thus rely on getting no grant afterwards. A guarded grant also requires that the family has no
+  // records but the receiver's up to Request::basis, and this node's main record, marks and
+  // `own_grants`.
+  void stage_grant(meta::Step& step, Family family, const Grant& grant, std::string note = {},
+                   std::span<const Serial> own_grants = {}) const;
 
   std::string request_key(Family family, const HolderId& requester) const;
 
@@ -123,9 +127,13 @@ class LockStore {
                   const LockModes& target) const;
   Loads add_claim(std::vector<meta::KvOp>& ops, const Claim& claim) const;
   void add_view_reads(std::vector<meta::KvOp>& ops, Family family) const;
+  void add_guard(meta::Txn& txn, Family family, const Grant& grant,
+                 std::span<const Serial> own_grants) const;
 
   meta::TxnOutcome send(const meta::Txn& txn);
-  Reply send_claim(Family family, const meta::Txn& txn, const Loads& loads);
+  // For a family in RecordState::kAcquiring, which has no other transaction in flight.
+  meta::TxnOutcome send_batched(meta::Txn txn);
+  Reply send_claim(Family family, meta::Txn txn, const Loads& loads);
   Reply fail(const meta::TxnOutcome& outcome, std::optional<Family> written);
   bool check_epoch(const meta::TxnReply& reply, std::size_t position);
   Reply decode_view(const meta::TxnReply& reply, std::size_t first);
@@ -139,6 +147,7 @@ class LockStore {
   const std::int64_t load_limit_;
   const std::function<void()> on_fenced_;
   const HolderId self_;
+  meta::TxnBatcher batcher_;
   std::unordered_set<Family> suspects_;
   bool refusal_logged_ = false;
 };

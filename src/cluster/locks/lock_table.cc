@@ -24,10 +24,10 @@ LockModes WaitQueue::needed_beyond(const LockModes& held, const FileModes& unava
   return sum;
 }
 
-LockModes WaitQueue::hints() const {
+LockModes WaitQueue::sum_of(LockModes LockNeed::*part) const {
   LockModes sum;
   for (const Waiter* waiter : waiters_)
-    if (!waiter->satisfied_) sum = merge(sum, waiter->need_.hint);
+    if (!waiter->satisfied_) sum = merge(sum, waiter->need_.*part);
   return sum;
 }
 
@@ -98,7 +98,10 @@ std::vector<FamilyLock*> LockTable::by_family(std::vector<FamilyLock*> locks) {
 
 void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
   ETCFS_ASSERT(lock.record_state_.is(RecordState::kAcquiring));
-  lock.turn_.begin(acquired.phase, acquired.latency, rt::now());
+  if (lock.held_.names == LockMode::kExclusive && !lock.revocation_.is(RevocationState::kNone))
+    lock.turn_.note_served(rt::now());  // or a stream of new files would starve the waiters
+  else
+    lock.turn_.begin(acquired.phase, acquired.latency, rt::now());
   lock.uncontended_at_ = acquired.uncontended_at;
   set_held(lock, acquired.modes);
 }

@@ -36,13 +36,16 @@ class WaitQueue {
   bool all_satisfied() const;
   // What unsatisfied waiters need beyond `held`, except those that need an `unavailable` file.
   LockModes needed_beyond(const LockModes& held, const FileModes& unavailable = {}) const;
-  LockModes hints() const;
+  LockModes hints() const { return sum_of(&LockNeed::hint); }
+  LockModes expected() const { return sum_of(&LockNeed::expected); }
 
   // Satisfies the waiters that `usable` covers and notifies progress().
   void satisfy(const LockModes& usable);
   rt::Condition& progress() { return progress_; }
 
  private:
+  LockModes sum_of(LockModes LockNeed::*part) const;
+
   std::vector<Waiter*> waiters_;
   rt::Condition progress_;
 };

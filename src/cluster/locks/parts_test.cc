@@ -73,6 +73,7 @@ struct Parts {
                   node.membership,
                   node.client,
                   100,
+                  node.stream->limits().txn_ops,
                   [this] { lifecycle.fence(); }};
   RequestMirror requests{store,
                          lifecycle,
@@ -146,12 +147,43 @@ TEST(LockStore, ChangedRequestIsNotGranted) {
   with_parts([](Parts& p) {
     p.put_request(kOne, kPeer, kNamesS);
     meta::Step step;
-    p.store.stage_grant(step, kOne, kPeer, p.requests.of(kOne).at(kPeer), kNamesS);
+    p.store.stage_grant(step, kOne, {kPeer, p.requests.of(kOne).at(kPeer), kNamesS});
     p.put_request(kOne, kPeer, kBothX, 6);
     ASSERT_TRUE(p.server.txn(*step.conditional.at(0)).done());
     EXPECT_TRUE(p.stored(kOne).records.empty());
     EXPECT_EQ(p.stored(kOne).requests.at(kPeer).serial, 6u);
   });
+}
+
+TEST(LockStore, GuardedGrantFailsOnAnyThirdRecord) {
+  const auto granted_beside = [](const std::string& key, bool known_to_receiver = true) {
+    bool granted = false;
+    with_parts([&](Parts& p) {
+      p.put(key, meta::encode(record_of(kNamesS)));
+      p.put_request(kOne, kPeer, kNamesX);
+      meta::Step step;
+      const Serial accepted[] = {3};
+      Request request = p.requests.of(kOne).at(kPeer);
+      request.basis = Revision{request.modified.v - (known_to_receiver ? 1 : 2)};
+      p.store.stage_grant(step, kOne, {kPeer, request, kNamesX, true}, "", accepted);
+      granted = p.server.txn(*step.conditional.at(0)).reply.succeeded;
+    });
+    return granted;
+  };
+  for (const HolderId& id : {kSelf, kPeer}) {
+    EXPECT_TRUE(granted_beside(kKeys.lock(kOne, id.node, id.epoch)));
+    for (const Serial serial : {Serial{3}, kMarksSerial})
+      EXPECT_TRUE(granted_beside(kKeys.grant(kOne, id.node, id.epoch, serial)));
+    EXPECT_FALSE(granted_beside(kKeys.lock(kOne, id.node, Epoch{id.epoch.v + 1})));
+    EXPECT_FALSE(granted_beside(kKeys.lock(kOne, id.node + "-2", id.epoch)));
+  }
+  EXPECT_FALSE(granted_beside(kKeys.lock(kOne, kPeer.node, kPeer.epoch), false));
+  EXPECT_FALSE(granted_beside(kKeys.grant(kOne, kPeer.node, kPeer.epoch, 3), false));
+  for (const char* third : {"0", "zz"})
+    EXPECT_FALSE(granted_beside(kKeys.lock(kOne, third, Epoch{1})));
+  for (const Serial unaccepted : {2, 4})
+    EXPECT_FALSE(granted_beside(kKeys.grant(kOne, kSelf.node, kSelf.epoch, unaccepted)));
+  EXPECT_TRUE(granted_beside(kKeys.lock(Family{kOne.v + 1}, "zz", Epoch{1})));
 }
 
 TEST(LockRequestMirror, DistinguishesOwnStaleAndPeerRequests) {

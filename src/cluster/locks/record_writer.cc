@@ -90,9 +90,9 @@ Result<void> RecordWriter::mark_in_place(std::span<const Ino> files) {
   return stream_.wait_committed(last);
 }
 
-Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes) {
+Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes, Revision basis) {
   if (!lock.requesting()) ++counters_.waits;
-  Request request{.modes = modes, .serial = ++last_serial_};
+  Request request{.modes = modes, .serial = ++last_serial_, .basis = basis};
   lock.request().issue(request);
   return request;
 }

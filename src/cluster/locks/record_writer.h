@@ -33,7 +33,7 @@ class RecordWriter {
   Result<void> mark_in_place(std::span<const Ino> files);
 
   // Numbers a request and makes it pending. The caller stores it.
-  Request issue_request(FamilyLock& lock, const LockModes& modes);
+  Request issue_request(FamilyLock& lock, const LockModes& modes, Revision basis = {});
 
  private:
   LockTable& table_;

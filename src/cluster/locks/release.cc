@@ -6,7 +6,7 @@
 
 namespace etcfs::cluster::locks {
 namespace {
-constexpr std::size_t kOpsPerGrant = 3;
+constexpr std::size_t kOpsPerGrant = 3, kOpsPerGuard = 5;
 constexpr Nanos kPollPause = 100us;
 constexpr Nanos kMinIdleForEviction = 10ms;
 constexpr Nanos kEvictAllInterval = 100ms;
@@ -23,8 +23,9 @@ std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep)
 
   const rt::NoBlockScope atomic;
   meta::Step step = append_overflow(std::move(mutations), lock.records().grants().size());
+  add_grants(step, lock, keep);
   d_.writer.replace(step, lock, keep);
-  add_handoff(step, lock, keep);
+  add_request(step, lock, keep);
   d_.table.release(lock, keep);
   ++d_.counters.releases;
   const StepNo number = d_.stream.append(std::move(step));
@@ -54,10 +55,43 @@ meta::Step Releaser::append_overflow(std::vector<meta::Mutation> mutations,
   return step;
 }
 
-void Releaser::add_handoff(meta::Step& step, FamilyLock& lock, const LockModes& keep) {
+void Releaser::add_grants(meta::Step& step, FamilyLock& lock, const LockModes& keep) {
   const Family family = lock.family();
-  for (const Grant& grant : plan_grants(lock.held(), keep, d_.requests.of(family), d_.holders))
-    d_.store.stage_grant(step, family, grant.receiver, grant.request, grant.modes);
+  const std::vector<Serial>& own_grants = lock.records().grants();
+  const auto has_room = [&](std::size_t ops) {
+    return step.mutations.size() + own_grants.size() + RecordWriter::kSpareOps + ops <=
+           d_.stream.limits().txn_ops;
+  };
+  // etcd evaluates a guard before the whole batch, so it would not see an earlier step's grant.
+  const bool may_guard =
+      !lock.has_uncommitted_steps() && has_room(kOpsPerGrant + kOpsPerGuard + own_grants.size());
+  const std::vector<Grant> grants =
+      plan_grants(lock.held(), keep, d_.requests.of(family), d_.holders, may_guard);
+  std::string note;
+  if (lock.held().names == LockMode::kExclusive && has_room(kOpsPerGrant * grants.size()))
+    note = annotate(step, family, grants);
+  for (const Grant& grant : grants)
+    d_.store.stage_grant(step, family, grant, grant.modes.names == LockMode::kNone ? "" : note,
+                         own_grants);
+}
+
+// Returns the note for those of the grants that include the directory. They all have one mode.
+std::string Releaser::annotate(meta::Step& step, Family family, const std::vector<Grant>& grants) {
+  LockMode mode = LockMode::kNone;
+  for (const Grant& grant : grants) mode = stronger(mode, grant.modes.names);
+  if (mode == LockMode::kNone) return {};
+  GrantAnnotation annotation =
+      d_.client.annotate_grant(family, mode, d_.requests.of(family).size());
+  for (meta::Mutation& mutation : annotation.mutations) {
+    std::erase_if(step.mutations, [&](const meta::Mutation& m) { return m.key == mutation.key; });
+    step.mutations.push_back(std::move(mutation));
+  }
+  if (annotation.note.size() * grants.size() > d_.stream.limits().txn_bytes / 4) return {};
+  return std::move(annotation.note);
+}
+
+void Releaser::add_request(meta::Step& step, FamilyLock& lock, const LockModes& keep) {
+  const Family family = lock.family();
   // Only an acquisition fiber would accept the grant or withdraw the request.
   if (lock.requesting() || lock.acquisition().is(AcquisitionState::kNone)) return;
   if (const LockModes needed = lock.waiters().needed_beyond(keep); !needed.none())
@@ -78,6 +112,12 @@ LockModes Revoker::keepable(const FamilyLock& lock) const {
   return max_keep(lock.held(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
 }
 
+// A holder that waits for one of the family's files would lose its turn before the file arrives.
+Pace Revoker::pace_of(const FamilyLock& lock) const {
+  return std::max(d_.client.pace(lock.family()),
+                  lock.requesting() ? Pace::kSteady : Pace::kOccasional);
+}
+
 void Revoker::run(FamilyLock& lock) {
   const Family family = lock.family();
   bool polled = false;
@@ -86,8 +126,12 @@ void Revoker::run(FamilyLock& lock) {
       lock.changed().wait();
       continue;
     }
-    const Demand demand = demand_on(lock.held(), d_.requests.of(family), d_.holders);
-    const Time end = lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family));
+    Demand demand = demand_on(lock.held(), d_.requests.of(family), d_.holders);
+    if (demand.modes.names != LockMode::kNone) demand.age = d_.history.age(family, rt::now());
+    const Pace pace = demand.directory_writers_only ? pace_of(lock) : Pace::kOccasional;
+    if (pace == Pace::kInRequest) lock.turn().note_in_request(rt::now());
+    const Time end =
+        lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family), pace);
     const bool just_polled = std::exchange(polled, false);
     if (rt::now() < end) {
       lock.changed().wait_until(end);

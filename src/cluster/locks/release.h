@@ -3,6 +3,7 @@
 
 #include <deque>
 #include <optional>
+#include <string>
 #include <vector>
 
 #include "cluster/locks/mirrors.h"
@@ -34,7 +35,9 @@ class Releaser {
 
  private:
   meta::Step append_overflow(std::vector<meta::Mutation> mutations, std::size_t own_grants);
-  void add_handoff(meta::Step& step, FamilyLock& lock, const LockModes& keep);
+  void add_grants(meta::Step& step, FamilyLock& lock, const LockModes& keep);
+  std::string annotate(meta::Step& step, Family family, const std::vector<Grant>& grants);
+  void add_request(meta::Step& step, FamilyLock& lock, const LockModes& keep);
 
   const Deps d_;
 };
@@ -60,6 +63,7 @@ class Revoker {
  private:
   LockModes keepable(const FamilyLock& lock) const;
   bool must_yield(const FamilyLock& lock) const { return keepable(lock) != lock.held(); }
+  Pace pace_of(const FamilyLock& lock) const;
   void run(FamilyLock& lock);
   void hand_off(FamilyLock& lock, const Demand& demand);
 
