@@ -49,6 +49,10 @@ std::optional<Outcome> Client::run(Op op) {
   fs::RequestContext request_context;
   if (!alive_) return std::nullopt;
   op.node = d_.node;
+  if (d_.use_cache && (op.kind == OpKind::kLookup || ModelFs::changes_names(op))) {
+    for (const Ino directory : {op.ino, op.ino2})
+      if (!check_permission(directory)) return std::nullopt;
+  }
   std::optional<Outcome> out = d_.use_cache && !d_.just_woken() ? from_cache(op) : std::nullopt;
   Record& record = d_.history.call(op);
   if (!out) {
@@ -104,6 +108,23 @@ std::optional<Outcome> Client::run(Op op) {
     (void)d_.daemon->fs().releasedir(ino, handle);
   }
   return out;
+}
+
+// A path walk needs a directory's attributes before it uses a cached name. False if the node serves
+// no more. If they are unavailable for another reason, no cached name of the directory is used.
+bool Client::check_permission(Ino directory) {
+  if (directory == Ino{} || !directory.is_directory() || d_.kernel.find_attr(directory))
+    return true;
+  if (!d_.kernel.has_names(directory)) return true;
+  const std::uint64_t asked = d_.kernel.learned();
+  const auto reply = d_.daemon->fs().getattr(directory);
+  if (reply) {
+    d_.kernel.took_attr(reply->attr, reply->attr_timeout, asked);
+  } else {
+    d_.kernel.forget_names(directory);
+    alive_ = !serves_no_more(failed(reply));
+  }
+  return alive_;
 }
 
 // What the kernel would answer by itself.

@@ -62,6 +62,7 @@ class Client {
     int flags = 0;
     bool direct = false;  // past the kernel's pages
   };
+  bool check_permission(Ino directory);
   std::optional<Outcome> from_cache(Op& op);
   bool is_one_file(const Op& op);
   void find_victim(const Op& op);

@@ -219,6 +219,18 @@ std::optional<Ino> SimKernelCache::find_name(Ino parent, const std::string& name
   return it->second.ino;
 }
 
+bool SimKernelCache::has_names(Ino parent) const {
+  for (auto it = names_.lower_bound({parent, ""}); it != names_.end(); ++it) {
+    if (it->first.first != parent) break;
+    if (it->second.until > runtime_.now()) return true;
+  }
+  return false;
+}
+
+void SimKernelCache::forget_names(Ino parent) {
+  std::erase_if(names_, [parent](const auto& name) { return name.first.first == parent; });
+}
+
 std::optional<fs::Attr> SimKernelCache::find_attr(Ino ino) const {
   auto it = attrs_.find(ino);
   if (it == attrs_.end() || it->second.until <= runtime_.now()) return std::nullopt;

@@ -40,6 +40,8 @@ class SimKernelCache final : public fs::KernelCache {
 
   // --- the seam
   bool expire_names(Ino directory, std::vector<std::string> names, Time deadline) override;
+  bool can_expire_names() const override { return true; }
+  bool orders_attributes() const override { return true; }
   void invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) override;
   void invalidate_all(std::vector<Ino> inodes) override;
   void invalidate_attributes(Ino ino) override;
@@ -89,6 +91,7 @@ class SimKernelCache final : public fs::KernelCache {
   void took_listing(Ino ino, Listing listing);
 
   std::optional<Ino> find_name(Ino parent, const std::string& name) const;  // Ino{}: known absent
+  bool has_names(Ino parent) const;
   std::optional<fs::Attr> find_attr(Ino ino) const;
   // The whole answer to a read, if every page of it and the attributes are cached.
   std::optional<std::string> find_bytes(Ino ino, std::uint64_t offset, std::size_t size) const;
@@ -129,6 +132,7 @@ class SimKernelCache final : public fs::KernelCache {
   void end_rename(std::int32_t pid) { renaming_.erase(pid); }
 
   void forget_name(Ino parent, const std::string& name);
+  void forget_names(Ino parent);
   void forget_attr(Ino ino) { attrs_.erase(ino); }
   void forget_pages(Ino ino) { pages_.erase(ino); }
   void forget_listing(Ino ino) { listings_.erase(ino); }

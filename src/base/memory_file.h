@@ -57,8 +57,9 @@ class MemoryFile {
     kReportedLosses,
     kSummary,  // fs::MountSummary
     kSummaryEnd = kSummary + 18,
-    kEtcdClusterId = 59,  // 0: not known
-    kMountFeatures = 63,  // format features that the INIT reply of this mount supports
+    kEtcdClusterId = 59,    // 0: not known
+    kStaleNamesUntil = 60,  // boot time in ns; see fs::StaleNames
+    kMountFeatures = 63,    // format features that the INIT reply of this mount supports
     kWords = 64,
   };
 

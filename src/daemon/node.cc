@@ -251,6 +251,7 @@ struct Node::Impl {
                                                                .stream = *stream,
                                                                .membership = *membership,
                                                                .locks = *locks,
+                                                               .grants = grant_loader,
                                                                .space = *space,
                                                                .device = device,
                                                                .kernel = kernel,

@@ -384,6 +384,7 @@ std::string Daemon::start_session() {
     session_->pages_are_stale(false);
   }
   kernel_.set_expire_entries(session_->kernel().expire_entries);
+  kernel_.set_protocol_minor(session_->kernel().minor);
   kernel_.set_maps_direct(session_->kernel().maps_direct);
   if (!session_->kernel().expire_entries || !session_->kernel().killpriv_v2) {
     ETCFS_LOG_WARN("an old kernel: sharing directories and writing will be slower",

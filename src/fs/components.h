@@ -38,6 +38,7 @@
 #include "fs/kernel/reply_builder.h"
 #include "fs/kernel/reply_invalidator.h"
 #include "fs/kernel/size_refresher.h"
+#include "fs/kernel/stale_names.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifetime/file_opener.h"
@@ -49,6 +50,8 @@
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
+#include "fs/load/retained_directories.h"
+#include "fs/load/walk_requester.h"
 #include "fs/mount/control_requests.h"
 #include "fs/mount/mount_status.h"
 #include "fs/mount/recovery.h"
@@ -109,21 +112,27 @@ struct Components {
 
   // kernel/
   FoundNames found_names;
+  StaleNames stale_names{d.memory};
+  UnconfirmedReplies unconfirmed;
   InodeRetainer retainer{d.kernel, references, retainer_files()};
   PendingIo pending;
   PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
   SizeRefresher sizes{{d.kernel, cache, opens}};
   KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
-  ReplyBuilder replies{{d.membership, d.locks, io, cache, opens, options.name_timeout}};
-  ReplyInvalidator invalidator{{d.kernel, found_names, lifecycle, cache}};
+  ReplyBuilder replies{{d.membership, d.locks, d.kernel, stale_names, unconfirmed, hints, io, cache,
+                        opens, options.name_timeout}};
+  ReplyInvalidator invalidator{
+      {d.locks, d.kernel, found_names, stale_names, unconfirmed, lifecycle, cache}};
 
   // load/
   FamilyAllocator family_numbers{{d.kv, d.keys, d.guard, d.stream, reader, damage}};
+  RetainedDirectories retained{{d.grants, options.least_known_names}};
   MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
-                         copies, options.load_page, options.single_loads,
-                         options.least_known_names}};
+                         copies, retained, options.load_page, options.single_loads}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
-  CacheEvictor evictor{{d.locks, d.kernel, lifecycle, hints, cache, loader, options.cached_inodes}};
+  WalkRequester walks{{d.locks, lifecycle, cache, opens}};
+  CacheEvictor evictor{
+      {d.locks, d.kernel, lifecycle, hints, cache, retained, loader, options.cached_inodes}};
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
@@ -148,7 +157,7 @@ struct Components {
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 
   // handoff/
-  ReleasePolicy policy{{io, cache, opens, advisory}};
+  ReleasePolicy policy{{io, hints, cache, opens, advisory}};
   ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
   FileRevoker file_revoker{
       {d.stream, d.locks, d.losses, io, retainer, cache, opens, pages, sizes, copies}};
@@ -156,13 +165,14 @@ struct Components {
                              copies, options.name_timeout, options.generation,
                              options.copies_last}};
   LockRevoker revoker{{d.locks, d.kernel, store, lease, removed, hints, cache, open_refs, copies,
-                       invalidator, loader, prefetcher, advisory, release_gate, file_revoker,
+                       invalidator, retained, prefetcher, advisory, release_gate, file_revoker,
                        inherited, allocator}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
 
   // attributes/
   AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
-                              sizes, replies, runner, mount_point, writer, opener, options.sync}};
+                              sizes, stale_names, replies, runner, mount_point, writer, opener,
+                              options.sync}};
   XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
 
   // data/
@@ -186,14 +196,14 @@ struct Components {
   // namespace/
   CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,
                         allocator, handle_ops}};
-  LinkOps link_ops{{store, limits, removed, opens, replies, reply_cache, runner, writer, deleter,
-                    reaper, barriers}};
-  RenameOp rename_op{{store, d.kernel, references, found_names, removed, cache, reply_cache, runner,
-                      writer, deleter, reaper, allocator, barriers}};
+  LinkOps link_ops{{store, limits, removed, opens, replies, walks, reply_cache, runner, writer,
+                    deleter, reaper, barriers}};
+  RenameOp rename_op{{store, d.kernel, references, found_names, stale_names, removed, cache,
+                      reply_cache, runner, writer, deleter, reaper, allocator, barriers}};
   LookupOps lookup_ops{{d.keys, d.membership, d.locks, d.kernel, references, found_names, reader,
                         removed, hints, cache, damage, replies, prefetcher, runner}};
-  ListingOps listing_ops{
-      {d.locks, removed, cache, damage, opens, replies, prefetcher, runner, mount_point, opener}};
+  ListingOps listing_ops{{d.locks, removed, cache, damage, opens, replies, prefetcher, walks,
+                          runner, mount_point, opener}};
 
   // mount/
   InodeCounter inode_counter{d.kv, d.keys, d.stream};

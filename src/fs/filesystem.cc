@@ -15,7 +15,10 @@ Filesystem::~Filesystem() = default;
 
 void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
 
-void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
+void Filesystem::inherit(const Legacy& legacy) {
+  impl_->stale_names.inherit(legacy.stale_names_until);
+  impl_->recovery.inherit(legacy);
+}
 
 void Filesystem::disown(const std::vector<Effect>& effects) { impl_->reply_cache.disown(effects); }
 
@@ -75,6 +78,11 @@ void Filesystem::keep_locked(const Parked& request) {
 }
 
 Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
+
+void Filesystem::asked_by(std::int32_t thread) {
+  impl_->unconfirmed.confirm(thread);
+  if (RequestContext* context = RequestContext::current()) context->set_thread(thread);
+}
 
 void Filesystem::answered(std::uint64_t request) {
   Components& c = *impl_;

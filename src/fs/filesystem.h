@@ -36,6 +36,7 @@ class EtcdCare;
 namespace etcfs::fs {
 
 struct Components;
+class FamilyContentsLoader;
 class LossLedger;
 class RecordObserver;
 
@@ -48,6 +49,7 @@ class Filesystem {
     meta::CommitStream& stream;
     cluster::Membership& membership;
     cluster::LockService& locks;
+    FamilyContentsLoader& grants;  // the one that `locks` uses
     block::Space& space;
     block::Device& device;
     KernelCache& kernel;
@@ -91,6 +93,8 @@ class Filesystem {
   // stand. Blocks. An error is only that the epoch is over, or shutdown: what cannot be taken is
   // reported to its descriptors.
   Result<void> restore(const Legacy& legacy);
+  // Before an operation for which this thread waits in the kernel, within its RequestContext.
+  void asked_by(std::int32_t thread);
   // In the moment after each answer. The kernel has its answer to this request (Caller::request):
   // no successor will be asked again. The fiber that served the request calls this, within the
   // RequestContext that covers the operation.

@@ -78,6 +78,7 @@ void merge_doubles(std::vector<OpenDescriptor>& open) {
 Legacy legacy_of(const MemoryFile& file) {
   Legacy out;
   out.buffers = file.buffers();
+  out.stale_names_until = Time(Nanos(file.get(MemoryFile::kStaleNamesUntil)));
   std::unordered_map<Ino, std::size_t> place;
   file.each(Table::kFiles, [&](const MemoryFile::Record& r) {
     LegacyFile f{.ino = Ino{r[0]}, .size = r[1], .cut = r[2]};

@@ -56,6 +56,7 @@ struct Legacy {
   std::vector<LockOwner> lock_owners;
   std::vector<Ino> lost;  // something of them, and nobody has heard so
   std::span<const std::byte> buffers;
+  Time stale_names_until{};
 };
 Legacy legacy_of(const MemoryFile& file);
 

@@ -94,8 +94,9 @@ TEST(ReleasePolicy, KeepsWhatIsInUse) {
     EXPECT_EQ(kept({kExclusive, {}}, false), (std::vector{kExclusive, kExclusive, kNone}));
     EXPECT_EQ(kept({kShared, {}}, false), (std::vector{kExclusive, kShared, kExclusive}));
     const LockModes one_file{kNone, FileModes::one(9, kExclusive)};
-    EXPECT_EQ(kept(one_file, false), (std::vector{kExclusive, kShared, kNone}));
-    EXPECT_EQ(kept(one_file, true), (std::vector{kExclusive, kNone, kNone}));
+    EXPECT_EQ(kept(one_file, false), (std::vector{kExclusive, kShared, kExclusive}));
+    EXPECT_EQ(kept(one_file, true), (std::vector{kExclusive, kNone, kExclusive}));
+    EXPECT_EQ(kept({kExclusive, one_file.files}, true), (std::vector{kExclusive, kNone, kNone}));
   });
 }
 

@@ -60,6 +60,33 @@ TEST(RequestContext, BelongsToOneFiber) {
   });
 }
 
+TEST(ContentionHints, FilesMoveOnlyWithFrequentChangesWithoutPauses) {
+  with_fs([](Fs&) {
+    const Family dir{5};
+    InodeState file;
+    file.ino = Ino(dir, 1);
+    const auto moves_whole = [&](int reads_per_change, Nanos pause, bool foreign) {
+      ContentionHints hints;
+      file.loaded = foreign;
+      for (int change = 0; change < 10; ++change) {
+        rt::sleep_for(pause);
+        for (int i = 0; i < reads_per_change; ++i) hints.note_served(dir, rt::now());
+        hints.note_used(file);
+        hints.note_changed(dir);
+      }
+      cluster::LockNeed need{dir, {LockMode::kNone, FileModes::one(1, kShared)}};
+      hints.complete(need, {});
+      EXPECT_EQ(need.modes.names == kExclusive, hints.moves_whole(dir));
+      return hints.moves_whole(dir);
+    };
+    rt::sleep_for(ContentionHints::kWriterWindow);
+    EXPECT_TRUE(moves_whole(50, 1ms, true));
+    EXPECT_FALSE(moves_whole(50, 1ms, false));
+    EXPECT_FALSE(moves_whole(50, 5ms, true));
+    EXPECT_FALSE(moves_whole(1000, 1ms, true));
+  });
+}
+
 TEST(ContentionHints, WidensRequestsOnlyWhileTheNodeMakesChanges) {
   with_fs([](Fs&) {
     ContentionHints hints;

@@ -31,6 +31,7 @@ constexpr Nanos kMostlyTaught = std::chrono::microseconds(300);  // nothing was 
 constexpr std::size_t kInodesPerJob = 256;  // of invalidate_all(): a blocked one holds up this many
 constexpr std::size_t kPrunePerCall = 256;
 constexpr int kStopPatienceMs = 1000;
+constexpr unsigned kMinorOfLinux516 = 35;
 
 void log_unless_gone(const char* what, Ino ino, int error) {
   if (error == 0 || means_nothing_cached(error)) return;
@@ -83,6 +84,7 @@ struct KernelCache::Impl {
   // of its own under it, which stays when this one is closed.
   int descriptor = -1;
   bool expire_entries = false, maps_direct = false;
+  unsigned protocol_minor = 0;
   std::map<Ino, std::deque<ExpiryRef>> expiring;  // the front one is in a thread
   ThreadPool names{"kc-names", kMostNameThreads};
   ThreadPool pages{"kc-pages", kMostPageThreads};
@@ -111,6 +113,12 @@ void KernelCache::attach(int fd) {
 }
 
 void KernelCache::set_expire_entries(bool can) { impl_->expire_entries = can; }
+
+void KernelCache::set_protocol_minor(unsigned minor) { impl_->protocol_minor = minor; }
+
+bool KernelCache::can_expire_names() const { return impl_->expire_entries; }
+
+bool KernelCache::orders_attributes() const { return impl_->protocol_minor >= kMinorOfLinux516; }
 
 void KernelCache::set_mount(OwnMount mount) { impl_->mount = std::move(mount); }
 

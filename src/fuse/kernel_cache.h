@@ -33,6 +33,7 @@ class KernelCache final : public fs::KernelCache {
   // until this is said, expire_names() is false.
   void set_expire_entries(bool can);
   void set_maps_direct(bool can);  // the same for maps_direct() (before 6.6)
+  void set_protocol_minor(unsigned minor);
   // Where the mount is. Without it, or where something else has been mounted upon it, teach_size()
   // cannot.
   void set_mount(OwnMount mount);
@@ -44,6 +45,8 @@ class KernelCache final : public fs::KernelCache {
   void detach();
 
   bool expire_names(Ino directory, std::vector<std::string> names, Time deadline) override;
+  bool can_expire_names() const override;
+  bool orders_attributes() const override;
   void invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) override;
   void invalidate_all(std::vector<Ino> inodes) override;
   bool write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) override;

@@ -50,6 +50,32 @@ constexpr bool is_close(const fuse_in_header& request) {
          request.opcode == FUSE_RELEASEDIR;
 }
 
+// True if the calling thread has processed its earlier replies, and waits for this one. That does
+// not hold for background requests, or for a GETXATTR that a security module sends during a lookup.
+constexpr bool follows_earlier_replies(const fuse_in_header& request) {
+  switch (request.opcode) {
+    case FUSE_LOOKUP:
+    case FUSE_GETATTR:
+    case FUSE_SETATTR:
+    case FUSE_CREATE:
+    case FUSE_MKNOD:
+    case FUSE_MKDIR:
+    case FUSE_SYMLINK:
+    case FUSE_LINK:
+    case FUSE_UNLINK:
+    case FUSE_RMDIR:
+    case FUSE_RENAME:
+    case FUSE_RENAME2:
+    case FUSE_OPEN:
+    case FUSE_OPENDIR:
+    case FUSE_READDIRPLUS:
+    case FUSE_FLUSH:
+      return true;
+    default:
+      return false;
+  }
+}
+
 // The node id for fs::Entry::stand_in: this bit, the inode's family, and a serial as the index.
 // A rename checks permissions only on directories, so only their stand-ins are ever resolved.
 inline constexpr std::uint64_t kStandInBit = 1ull << 63;

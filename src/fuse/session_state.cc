@@ -133,6 +133,7 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
     const bool repeated = request.replayed || (header.unique & kResent) != 0;
     const bool left = !done && !locks && repeated && answer_dying(header);
+    if (fs && follows_earlier_replies(header)) fs->asked_by(static_cast<std::int32_t>(header.pid));
     if (!done && !left) dispatch(session, buf);
     if (watched.abandoned() && !over && file_changed_by(header) != Ino{})
       fs->invalidate_kernel_copy(file_changed_by(header));

@@ -18,9 +18,16 @@ void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime 
 }  // namespace
 
 Result<AttrReply> AttributeOps::getattr(Ino ino) {
-  if (ino == kRootIno && d_.mount_point.unreachable()) return known_attributes(ino);
+  const auto has_stale_names = [&] {
+    return ino.is_directory() && d_.stale_names.contains(ino.family());
+  };
+  while (ino == kRootIno && d_.mount_point.unreachable()) {
+    if (!has_stale_names()) return known_attributes(ino);
+    d_.stale_names.wait(ino.family());
+  }
   const auto try_reply = [&](InodeRef* stale_size) {
     return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
+      if (has_stale_names()) return Reason::kWouldBlock;
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
       if (inode && (*inode)->gone) return AttrReply{d_.replies.attr_of(**inode), Nanos{0}};
       if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
@@ -44,6 +51,10 @@ Result<AttrReply> AttributeOps::getattr(Ino ino) {
   for (;;) {
     InodeRef stale_size;
     Result<AttrReply> reply = try_reply(&stale_size);
+    if (!reply && reply.error() == Reason::kWouldBlock) {
+      d_.stale_names.wait(ino.family());
+      continue;
+    }
     if (!stale_size) return reply;
     const auto kept = d_.locks.reserve({{ino.family()}});  // until the reply
     if (!d_.sizes.refresh(stale_size)) return try_reply(nullptr);

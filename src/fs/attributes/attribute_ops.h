@@ -35,6 +35,7 @@ class AttributeOps {
     const OpenFileTable& opens;
     PageInvalidator& pages;
     SizeRefresher& sizes;
+    StaleNames& stale_names;
     ReplyBuilder& replies;
     OperationRunner& runner;
     MountPoint& mount_point;

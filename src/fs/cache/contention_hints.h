@@ -2,10 +2,10 @@
 // lock request then includes what the node will probably need next, which saves a second handoff.
 #pragma once
 
-#include <algorithm>
 #include <cstdint>
 #include <unordered_map>
 
+#include "cluster/lock_client.h"
 #include "fs/cache/family.h"
 
 namespace etcfs::fs {
@@ -15,57 +15,44 @@ class ContentionHints {
   // For this long after a change, the node is expected to make another one.
   static constexpr Nanos kWriterWindow = 2s;
 
-  void note_changed(Family directory) {
-    Usage& usage = usage_[directory];
-    usage.changed = rt::now();
-    usage.unchanged_turns = 0;
+  void note_changed(Family directory);
+  void note_lookup(Ino file);
+  void note_used(const InodeState& file) {
+    if (Usage* usage = file.loaded ? find(file.ino.family()) : nullptr) usage->shared = rt::now();
   }
-  void note_lookup(Ino file) {
-    Usage* usage = find(file.family());
-    if (usage && file.index() >= usage->first_foreign) usage->reads_foreign = true;
-  }
-  void note_granted(Family directory) {
-    if (Usage* usage = find(directory)) {
-      usage->reads_foreign = false;
-      usage->unchanged_turns++;
-    }
-  }
-  void note_released(Family directory, std::uint32_t next_index) {
-    if (Usage* usage = find(directory)) usage->first_foreign = next_index;
-  }
-  void expire() {
-    std::erase_if(usage_,
-                  [t = rt::now()](const auto& u) { return u.second.changed + kLifetime < t; });
-  }
+  // An operation that arrived at `begin` has used the family.
+  void note_served(Family family, Time begin);
+  void note_granted(Family directory);
+  void note_released(Family directory, std::uint32_t next_index);
+  void expire();
+
+  // True if the node's processes change the directory often and without pauses.
+  bool is_steady(Family directory) const;
+  // True if they also use files that other nodes have had. Taking those one by one would cost a
+  // handoff each, so the idle files move together with the directory.
+  bool moves_whole(Family directory) const;
 
   // The locks to request when an operation needs the directory lock in this mode.
-  LockModes widen(Family directory, LockMode mode) {
-    LockModes modes{mode, {}};
-    const Usage* usage = find(directory);
-    if (!usage || usage->changed + kWriterWindow <= rt::now()) return modes;
-    if (usage->unchanged_turns < kMaxUnchangedTurns) modes.names = LockMode::kExclusive;
-    if (usage->reads_foreign && mode == LockMode::kShared) {
-      const std::uint32_t last = std::min(usage->first_foreign + kForeignFiles - 1, kMaxIndex);
-      modes.files = FileModes::range(usage->first_foreign, last, LockMode::kShared);
-    }
-    return modes;
-  }
+  LockModes widen(Family directory, LockMode mode) const;
+  // An operation is about to wait for `need`, and the node has `usable`. Adjusts the need.
+  void complete(cluster::LockNeed& need, const LockModes& usable);
 
  private:
-  static constexpr Nanos kLifetime = 5s;
-  static constexpr unsigned kMaxUnchangedTurns = 2;
-  static constexpr std::uint32_t kForeignFiles = 16;
-
   struct Usage {
-    Time changed{};
+    Time changed{}, served{}, shared{};
     unsigned unchanged_turns = 0;             // grants since the last change
     std::uint32_t first_foreign = kMaxIndex;  // other nodes allocated the indices from here on
     bool reads_foreign = false;               // one of them was looked up since the last grant
+    unsigned operations = 0;                  // since the last change
+    bool paused = false;                      // since the last change
+    unsigned steadiness = 0;
+    unsigned doubt = 0;  // frequent changes that are still needed to outweigh a rare one
   };
   Usage* find(Family directory) {
     const auto it = usage_.find(directory);
     return it == usage_.end() ? nullptr : &it->second;
   }
+  const Usage* find_writer(Family directory) const;
 
   std::unordered_map<Family, Usage> usage_;
 };

@@ -23,6 +23,7 @@
 #include "base/ids.h"
 #include "base/units.h"
 #include "cluster/lock_modes.h"
+#include "fs/cache/entry_log.h"
 #include "fs/cache/inode_state.h"
 #include "fs/cache/listing_cache.h"
 #include "rt/rt.h"
@@ -73,6 +74,7 @@ struct FamilyState {
   Entries entries;
   bool entries_complete = false;
   Revision read_at;  // of the store, in this tenure
+  EntryLog entry_log;
   std::unordered_set<std::string, StringHash, std::equal_to<>> absent;  // while incomplete
   unsigned single_loads = 0;
   bool listed = false;                                  // order is kept from the first listing on
@@ -112,12 +114,13 @@ struct FamilyState {
   // void. Never the same twice, also not in the next life of the family.
   std::uint64_t names_generation = next_generation(), files_generation = next_generation();
   Time last_used{};
-  bool ahead = false;    // got by walking ahead and not used yet
-  ListingCache listing;  // of this tenure
-  Time listed_at{};      // when a part of it was last answered
-  Time read_replied{};   // when a READ last filled pages of the kernel
-  Time small_read_at{};  // when a small file was last read from the device
-  bool walked = false;   // its subdirectories were queued for the walk
+  bool ahead = false;        // got by walking ahead and not used yet
+  bool handed_over = false;  // its lock came from another node, and no tree walk has noted that
+  ListingCache listing;      // of this tenure
+  Time listed_at{};          // when a part of it was last answered
+  Time read_replied{};       // when a READ last filled pages of the kernel
+  Time small_read_at{};      // when a small file was last read from the device
+  bool walked = false;       // its subdirectories were queued for the walk
 
   // The directory's new files get their numbers from this family.
   bool allocates_here() const { return dir && dir->rec.birth_family == family; }
@@ -156,6 +159,7 @@ struct FamilyState {
     listing.clear();
     order.clear();
     entries.clear();
+    entry_log = {};
     absent.clear();
     negatives.clear();
     single_loads = 0;

@@ -37,6 +37,7 @@ struct InodeState {
   bool attrs_dirty = false;    // times in rec not yet appended to the commit stream
   bool extents_loaded = true;  // false: rec.external_extents and x/ not read yet
   bool gone = false;           // deleted, or no longer covered by our lock: operations start again
+  bool loaded = false;         // read from etcd, not created by this node
   bool kernel_pages = false;   // a READ or WRITE was answered: the kernel may have pages
   bool kernel_tail = false;    // the page of the end may be among them, with bytes behind the end
   bool kernel_attrs = false;   // attributes were handed out with a timeout

@@ -20,6 +20,9 @@ class KernelCache {
   // until the deadline; false: some may not have been expired (the directory's kernel lock is held
   // by a parked request). Late completions do no harm.
   virtual bool expire_names(Ino directory, std::vector<std::string> names, Time deadline) = 0;
+  virtual bool can_expire_names() const = 0;  // Linux 6.2 and later
+  // The kernel discards a GETATTR reply that an invalidation has overtaken. Linux 5.16 and later.
+  virtual bool orders_attributes() const = 0;
   // Drops attributes and the pages of [offset, offset + length); length 0 = to the end. Blocks: may
   // cause WRITE requests and wait for their answers. Also drops a directory's cached listing.
   virtual void invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) = 0;

@@ -33,6 +33,10 @@ class FamilyLockClient final : public cluster::LockClient {
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override {
     return d_.revoker.prepare_release(f, keep);
   }
+  cluster::GrantAnnotation annotate_grant(Family f, LockMode mode, std::size_t waiters) override {
+    return d_.revoker.annotate_grant(f, mode, waiters);
+  }
+  cluster::Pace pace(Family f) const override { return d_.policy.pace(f); }
   void on_released(Family f, const LockModes& keep) override { d_.revoker.on_released(f, keep); }
   Result<void> settle_late_writes() override { return d_.device.flush(); }
 

@@ -36,6 +36,17 @@ std::vector<meta::Mutation> LockRevoker::prepare_release(Family f, const LockMod
   return release_records(*fam, have, keep, lost);
 }
 
+cluster::GrantAnnotation LockRevoker::annotate_grant(Family f, LockMode mode, std::size_t waiters) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam || !fam->dir || !d_.lease.valid()) return {};
+  meta::GrantNote note;
+  Transaction txn(d_.store);
+  if (mode == LockMode::kExclusive)
+    note.first_reserved = InodeAllocator::reserve_for_next_holder(*fam, txn);
+  if (d_.retained.is_large(*fam)) note.history = fam->entry_log.finish_turn(waiters + 1);
+  return {meta::encode(note), txn.take_mutations()};
+}
+
 void LockRevoker::on_released(Family f, const LockModes& keep) {
   FamilyState* fam = d_.cache.find_family(f);
   if (!fam) return;
@@ -45,7 +56,7 @@ void LockRevoker::on_released(Family f, const LockModes& keep) {
       d_.removed.note_unlocked(fam->dir->ino, fam->dir->rec);
       d_.allocator.note_released(*fam);
     }
-    d_.loader.retain_entries(*fam);
+    d_.retained.retain(*fam);
     d_.cache.drop_names(*fam);
   }
   if (!fam->closed.none() || keep.files.none()) d_.file_revoker.forget(*fam, keep.files);

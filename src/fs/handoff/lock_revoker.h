@@ -21,7 +21,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/load/directory_prefetcher.h"
-#include "fs/load/metadata_loader.h"
+#include "fs/load/retained_directories.h"
 #include "fs/open/open_references.h"
 #include "fs/store/transaction.h"
 
@@ -40,7 +40,7 @@ class LockRevoker {
     OpenReferences& open_refs;
     KernelCopies& copies;
     ReplyInvalidator& invalidator;
-    MetadataLoader& loader;
+    RetainedDirectories& retained;
     DirectoryPrefetcher& prefetcher;
     Advisory& advisory;
     ReleaseGate& release_gate;
@@ -52,6 +52,7 @@ class LockRevoker {
 
   // See cluster::LockClient.
   std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep);
+  cluster::GrantAnnotation annotate_grant(Family f, LockMode mode, std::size_t waiters);
   void on_released(Family f, const LockModes& keep);
 
  private:

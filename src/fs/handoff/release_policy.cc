@@ -9,7 +9,11 @@ namespace {
 
 constexpr Nanos kBusyFor = 1s;
 constexpr std::size_t kMaxDirtyFiles = 16;
-constexpr std::size_t kMaxBusyRanges = 8, kMaxKeptRanges = 16;
+constexpr std::size_t kMaxBusyRanges = 8, kMaxKeptRanges = 32;
+// A file that has been open for this long will probably stay open during the next turns.
+constexpr Nanos kLongOpen = 500ms;
+// Operations continue during the first part of a release. The files that they create stay here.
+constexpr std::uint32_t kLateCreates = 8;
 
 // Covers sorted indices with few ranges, by closing the smallest gaps first.
 FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
@@ -31,6 +35,11 @@ void weaken(FileModes& keep, LockMode limit, const FileModes& exempt) {
   });
 }
 
+FileModes unused_indices(const FamilyState& fam) {
+  if (!fam.allocates_here() || fam.birth_next > kMaxIndex) return {};
+  return FileModes::range(fam.birth_next, kMaxIndex, LockMode::kExclusive);
+}
+
 void release_range(FileModes& keep, std::uint32_t first, std::uint32_t last) {
   if (first > last) return;
   keep = FileModes::combine(
@@ -46,14 +55,37 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
   LockModes keep = most;
   if (!fam) return keep;
   // A node that will create files also needs the unused indices.
-  const bool creator = asked.names == LockMode::kExclusive && held.names == LockMode::kExclusive;
-  if (creator && fam->allocates_here()) release_range(keep.files, fam->birth_next, kMaxIndex);
+  if (asked.names == LockMode::kExclusive && fam->allocates_here()) {
+    const bool creating = held.names == LockMode::kExclusive && d_.hints.is_steady(f);
+    release_range(keep.files, fam->birth_next + (creating ? kLateCreates : 0), kMaxIndex);
+  }
   if (asked.names == LockMode::kShared && asked.files.none()) share_with_reader(*fam, keep.files);
-  if (!asked.files.none()) yield_idle_files(*fam, asked.files.strongest(), spread, keep.files);
-  // The lock record must stay small. The lowest indices are the oldest.
+  if (keep.names == LockMode::kNone && (spread ? d_.hints.is_steady(f) : d_.hints.moves_whole(f)))
+    release_with_directory(*fam, keep.files);
+  else if (!asked.files.none())
+    yield_idle_files(*fam, asked.files.strongest(), spread, keep);
+  // The lock record must stay small. The lowest indices are the oldest. Half of the ranges go at
+  // once, so that few handoffs have to write files back.
   if (const auto ranges = keep.files.ranges(); ranges.size() > kMaxKeptRanges)
-    release_range(keep.files, 0, ranges[ranges.size() - kMaxKeptRanges].first - 1);
+    release_range(keep.files, 0, ranges[ranges.size() - kMaxKeptRanges / 2].first - 1);
   return keep;
+}
+
+cluster::Pace ReleasePolicy::pace(Family f) const {
+  if (!d_.hints.is_steady(f)) return cluster::Pace::kOccasional;
+  const FamilyState* fam = d_.cache.find_family(f);
+  return fam && fam->pins > 0 ? cluster::Pace::kInRequest : cluster::Pace::kSteady;
+}
+
+void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& keep) const {
+  std::vector<std::uint32_t> in_use;
+  for (const Ino ino : d_.opens.in_family(fam.family)) {
+    const OpenInfo& open = *d_.opens.info(ino);
+    const bool long_open = open.user_handles > 0 && open.since + kLongOpen <= rt::now();
+    if (!ino.is_directory() && (open.writers > 0 || long_open || d_.advisory.held_here(ino)))
+      in_use.push_back(ino.index());
+  }
+  weaken(keep, LockMode::kNone, merge(ranges_over(in_use), unused_indices(fam)));
 }
 
 // A reader of the directory will stat its files next. Files without a local writer are downgraded
@@ -62,41 +94,43 @@ void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) c
   std::vector<std::uint32_t> written;
   std::size_t dirty = 0;
   for (const auto& [index, inode] : fam.files) {
-    if (d_.opens.has_writers(inode->ino) || inode->writer_pins > 0 ||
-        d_.advisory.held_here(inode->ino))
+    if (has_writer(*inode))
       written.push_back(index);
     else if (inode->is_regular() && d_.io.is_dirty(*inode))
       ++dirty;
   }
   if (dirty > kMaxDirtyFiles) return;
   std::sort(written.begin(), written.end());
-  FileModes exempt = ranges_over(written);
-  if (fam.allocates_here() && fam.birth_next <= kMaxIndex)
-    exempt = merge(exempt, FileModes::range(fam.birth_next, kMaxIndex, LockMode::kExclusive));
-  weaken(keep, LockMode::kShared, exempt);
+  weaken(keep, LockMode::kShared, merge(ranges_over(written), unused_indices(fam)));
 }
 
 // Idle files stay shared, so that the kernel keeps their pages, unless other nodes take one file
-// after another.
+// after another. If they read one after another, they get all that have no writer here.
 void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, bool spread,
-                                     FileModes& keep) const {
+                                     LockModes& keep) const {
   std::vector<std::uint32_t> in_use;
   std::uint32_t last = 0;
+  const bool exclusive = asked == LockMode::kExclusive;
   for (const auto& [index, inode] : fam.files) {
     last = std::max(last, index);
-    if (busy(*inode)) in_use.push_back(index);
+    if (spread && !exclusive ? has_writer(*inode) : busy(*inode)) in_use.push_back(index);
   }
   std::sort(in_use.begin(), in_use.end());
-  const bool exclusive = asked == LockMode::kExclusive;
-  weaken(keep, exclusive && spread ? LockMode::kNone : LockMode::kShared, ranges_over(in_use));
-  if (exclusive && fam.files_complete)
-    release_range(keep, std::max(last + 1, fam.birth_next), kMaxIndex);
+  weaken(keep.files, exclusive && spread ? LockMode::kNone : LockMode::kShared,
+         merge(ranges_over(in_use), unused_indices(fam)));
+  if (exclusive && fam.files_complete && keep.names != LockMode::kExclusive)
+    release_range(keep.files, std::max(last + 1, fam.birth_next), kMaxIndex);
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {
   if (inode.pins > 0 || inode.used + kBusyFor > rt::now()) return true;
   if (inode.is_regular() && d_.io.is_dirty(inode)) return true;
-  return d_.opens.has_writers(inode.ino) || d_.advisory.held_here(inode.ino);
+  return has_writer(inode);
+}
+
+bool ReleasePolicy::has_writer(const InodeState& inode) const {
+  return d_.opens.has_writers(inode.ino) || inode.writer_pins > 0 ||
+         d_.advisory.held_here(inode.ino);
 }
 
 }  // namespace etcfs::fs

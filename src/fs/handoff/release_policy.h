@@ -3,6 +3,7 @@
 #pragma once
 
 #include "fs/advisory/advisory.h"
+#include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
 #include "fs/open/open_file_table.h"
@@ -13,6 +14,7 @@ class ReleasePolicy {
  public:
   struct Deps {
     FileIo& io;
+    const ContentionHints& hints;
     MetadataCache& cache;
     const OpenFileTable& opens;
     const Advisory& advisory;
@@ -22,11 +24,14 @@ class ReleasePolicy {
   // See cluster::LockClient::choose_keep().
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
                         const LockModes& asked, bool spread) const;
+  cluster::Pace pace(Family f) const;
 
  private:
+  void release_with_directory(const FamilyState& fam, FileModes& keep) const;
   void share_with_reader(const FamilyState& fam, FileModes& keep) const;
-  void yield_idle_files(const FamilyState& fam, LockMode asked, bool spread, FileModes& keep) const;
+  void yield_idle_files(const FamilyState& fam, LockMode asked, bool spread, LockModes& keep) const;
   bool busy(const InodeState& inode) const;
+  bool has_writer(const InodeState& inode) const;
 
   const Deps d_;
 };

@@ -141,6 +141,41 @@ TEST(ReplyInvalidator, ExpiresOnlyEntriesThatMayBeCached) {
   });
 }
 
+TEST(UnconfirmedReplies, OnlyTheAskingThreadConfirmsItsReply) {
+  with_fs([](Fs& fs) {
+    const auto wait_after_request_of = [&](std::int32_t asker, std::int32_t next) {
+      UnconfirmedReplies replies;
+      RequestContext request;
+      request.set_thread(asker);
+      const Time begin = rt::now();
+      replies.add();
+      fs.lifecycle.spawn([&] {
+        rt::sleep_for(1ms);
+        replies.confirm(next);
+      });
+      replies.wait(begin);
+      return rt::now() - begin;
+    };
+    EXPECT_EQ(wait_after_request_of(7, 7), 1ms);
+    EXPECT_EQ(wait_after_request_of(7, 8), kReplyDelay);
+    EXPECT_EQ(wait_after_request_of(0, 0), kReplyDelay);
+  });
+}
+
+TEST(StaleNames, RestartedProcessWaitsInEveryDirectory) {
+  with_fs([](Fs& fs) {
+    const Time until = rt::now() + 1s;
+    StaleNames first(fs.memory.get());
+    first.add(Family{5}, until);
+    EXPECT_TRUE(first.contains(Family{5}) && !first.contains(Family{6}));
+    StaleNames second(nullptr);
+    second.inherit(fs.journal().stale_names_until);
+    second.wait(Family{6});
+    EXPECT_EQ(rt::now(), until);
+    EXPECT_FALSE(second.contains(Family{5}));
+  });
+}
+
 TEST(ReplyInvalidator, RevokesOnlyALateReply) {
   with_fs([](Fs& fs) {
     for (const Nanos stall : {kReplySlack, kReplySlack + 1ms}) {

@@ -49,14 +49,16 @@ AttrReply ReplyBuilder::reply_of(InodeState& inode, Nanos timeout) {
 AttrReply ReplyBuilder::reply_of(InodeState& inode) {
   FamilyState* fam = d_.cache.find_family(inode.ino.family());
   const AttrReply r = reply_of(inode, fam ? attr_timeout(*fam) : Nanos{0});
-  if (r.attr_timeout.count()) fam->attrs_given = rt::now();
+  if (r.attr_timeout.count()) {
+    d_.unconfirmed.add();
+    fam->attrs_given = rt::now();
+  }
   return r;
 }
 
 AttrReply ReplyBuilder::getattr_reply(InodeState& inode) {
-  const FamilyState& fam = *d_.cache.find_family(inode.ino.family());
-  // Each handoff invalidates the directory anyway. A file would need an extra notification.
-  return reply_of(inode, inode.is_dir() ? revocable_timeout(fam) : attr_timeout(fam));
+  if (!d_.kernel.orders_attributes()) return reply_of(inode);
+  return reply_of(inode, revocable_timeout(*d_.cache.find_family(inode.ino.family())));
 }
 
 Entry ReplyBuilder::entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode) {
@@ -74,6 +76,7 @@ Entry ReplyBuilder::entry_of(FamilyState& parent, DirEntry& entry, const InodeRe
   e.entry_timeout = name_timeout(parent);
   if (e.entry_timeout.count()) {
     if (auto* request = RequestContext::current()) request->note_timeout();
+    d_.unconfirmed.add();
     entry.kernel_until = rt::now() + e.entry_timeout + kReplySlack;
     parent.handed_out(rt::now(), entry.kernel_until);
   }
@@ -87,6 +90,7 @@ Entry ReplyBuilder::negative(FamilyState& parent, std::string_view name) {
     e.entry_timeout = std::min(e.entry_timeout, kSharedNegativeTimeout);
   if (e.entry_timeout.count()) {
     if (auto* request = RequestContext::current()) request->note_timeout();
+    d_.unconfirmed.add();
     const Time until = rt::now() + e.entry_timeout + kReplySlack;
     sweep(parent.negatives, parent.negatives_sweep,
           [t = rt::now()](const auto& n) { return n.second <= t; });
@@ -114,16 +118,21 @@ void ReplyBuilder::note_handle_used(Handle handle) {
 }
 
 Nanos ReplyBuilder::attr_timeout(const FamilyState& fam) const {
-  return d_.locks.contended(fam.family) ? Nanos{0} : revocable_timeout(fam);
+  if (!d_.locks.contended(fam.family)) return revocable_timeout(fam);
+  // A steady process confirms the reply with its next request, so the release need not wait.
+  const RequestContext* request = RequestContext::current();
+  const bool confirmed_soon = request && request->thread() != 0 && d_.hints.is_steady(fam.family);
+  return confirmed_soon ? revocable_timeout(fam) : Nanos{0};
 }
 
 Nanos ReplyBuilder::revocable_timeout(const FamilyState& fam) const {
-  if (fam.closing) return Nanos{0};
+  if (fam.closing || d_.stale_names.contains(fam.family)) return Nanos{0};
   return std::clamp(d_.membership.deadline() - rt::now() - kReplySlack, Nanos{0}, kMaxAttrTimeout);
 }
 
 Nanos ReplyBuilder::name_timeout(const FamilyState& fam) const {
-  return std::min(attr_timeout(fam), d_.max_name_timeout);
+  if (d_.locks.contended(fam.family)) return Nanos{0};
+  return std::min(revocable_timeout(fam), d_.max_name_timeout);
 }
 
 }  // namespace etcfs::fs

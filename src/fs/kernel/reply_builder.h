@@ -6,8 +6,12 @@
 
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
+#include "fs/cache/contention_hints.h"
+#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
+#include "fs/kernel/stale_names.h"
+#include "fs/kernel/unconfirmed_replies.h"
 #include "fs/open/open_file_table.h"
 
 namespace etcfs::fs {
@@ -20,6 +24,10 @@ class ReplyBuilder {
   struct Deps {
     const cluster::Membership& membership;
     cluster::LockService& locks;
+    const KernelCache& kernel;
+    const StaleNames& stale_names;
+    UnconfirmedReplies& unconfirmed;
+    const ContentionHints& hints;
     FileIo& io;
     MetadataCache& cache;
     OpenFileTable& opens;
@@ -29,8 +37,8 @@ class ReplyBuilder {
 
   Attr attr_of(const InodeState& inode) const;
   AttrReply reply_of(InodeState& inode);
-  // The kernel discards a GETATTR reply that an invalidation overtakes. Such a reply can therefore
-  // be cached even if other nodes use the family.
+  // If the kernel discards a GETATTR reply that an invalidation overtakes, the reply can be cached
+  // even though other nodes use the family.
   AttrReply getattr_reply(InodeState& inode);
   // Without an inode, the reply has only the number and the type.
   Entry entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode);

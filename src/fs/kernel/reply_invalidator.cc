@@ -1,6 +1,7 @@
 #include "fs/kernel/reply_invalidator.h"
 
 #include <algorithm>
+#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
@@ -11,10 +12,10 @@
 namespace etcfs::fs {
 namespace {
 
-// Coherence assumes that the kernel processes a reply within this time.
-constexpr Nanos kReplyDelay = 50ms;
 constexpr Nanos kExpiryMargin = 20ms;
 constexpr Nanos kRecentlyResolved = 1s;
+// An expiry that takes longer than this is probably blocked.
+constexpr Nanos kExpiryPatience = 5ms, kExpiryPatiencePerName = 20us;
 
 }  // namespace
 
@@ -46,27 +47,53 @@ void ReplyInvalidator::expire_names(FamilyState& fam) {
   if (last <= start) return;
   if (names.empty()) names.emplace_back("\1etcfs-barrier");
   // The reply to a recent LOOKUP could overtake the expiry.
-  rt::sleep_until(std::min(fam.names_given + kReplyDelay, last + kExpiryMargin));
-  const bool expired = d_.kernel.expire_names(directory, std::move(names), last + kExpiryMargin);
-  if (!expired) rt::sleep_until(last + kExpiryMargin);
+  d_.unconfirmed.wait(fam.names_given);
+  const bool expired = expire_or_defer(fam.family, std::move(names), last + kExpiryMargin);
   fam.negatives.clear();
   for (const Held& h : held) {
     // A rename may have moved the entry and its timeout meanwhile.
     if (DirEntry* entry = fam.find(h.name); entry && entry->kernel_until == h.until)
       entry->kernel_until = {};
     // The holder of the kernel's directory lock may have resolved the name.
-    if (!expired) d_.found_names.left({directory, h.name}, h.ino, rt::now());
+    if (!expired) d_.found_names.left({directory, h.name}, h.ino, std::max(last, rt::now()));
   }
+}
+
+// An expiry needs the kernel's lock on the directory. A request that holds that lock may wait for
+// the node that waits for this release. Then the release goes ahead, and the expiry follows it.
+bool ReplyInvalidator::expire_or_defer(Family directory, std::vector<std::string> names,
+                                       Time timeout) {
+  struct Expiry {
+    rt::Future<bool> expired;
+    bool deferred = false;
+  };
+  const auto expiry = std::make_shared<Expiry>();
+  const Nanos patience = kExpiryPatience + kExpiryPatiencePerName * std::ssize(names);
+  auto expire = [this, expiry, directory, names = std::move(names), timeout]() mutable {
+    bool expired = true;
+    for (; expired && !names.empty(); names = d_.stale_names.take_moved(directory))
+      expired = d_.kernel.expire_names(Ino(directory, 0), std::move(names), timeout);
+    if (!expired) rt::sleep_until(timeout);
+    if (expiry->deferred) d_.stale_names.remove(directory);
+    expiry->expired.set(expired);
+  };
+  if (d_.lifecycle.stopping() || !d_.kernel.can_expire_names())
+    expire();
+  else
+    d_.lifecycle.spawn(std::move(expire));
+  while (!expiry->expired.wait_until(rt::now() + patience)) {
+    if (!d_.locks.awaited(directory)) continue;
+    expiry->deferred = true;
+    d_.stale_names.add(directory, timeout);
+    return false;
+  }
+  return expiry->expired.get();
 }
 
 void ReplyInvalidator::invalidate_directory(FamilyState& fam) {
   expire_names(fam);
   d_.kernel.invalidate(Ino(fam.family, 0), 0, 0);
   if (fam.dir) fam.dir->kernel_attrs = false;
-}
-
-void ReplyInvalidator::wait_for_attributes(const FamilyState& fam) {
-  if (fam.attrs_given + kReplyDelay > rt::now()) rt::sleep_until(fam.attrs_given + kReplyDelay);
 }
 
 void ReplyInvalidator::wait_for_creates(FamilyState& fam) {

@@ -28,6 +28,10 @@ class RequestContext {
     return rt::Runtime::in_fiber() ? static_cast<RequestContext*>(rt::fiber_local()) : nullptr;
   }
 
+  // The thread that waits for the reply; 0 if that is unknown.
+  std::int32_t thread() const { return thread_; }
+  void set_thread(std::int32_t thread) { thread_ = thread; }
+
   // The reply carries a cache timeout, which was computed just now.
   void note_timeout() {
     if (!first_timeout_) first_timeout_ = rt::now();
@@ -55,6 +59,7 @@ class RequestContext {
 
   void*& slot_;
   void* const outer_;
+  std::int32_t thread_ = 0;
   std::optional<Time> first_timeout_;
   boost::container::small_vector<Ino, kInlineInodes> attributes_;
   std::vector<Handle> reported_;

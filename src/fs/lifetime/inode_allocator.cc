@@ -13,7 +13,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::uint32_t kMaxSubdirectories = 0xfffffff0;
-constexpr std::uint32_t kReservedIndices = 8192;
+constexpr std::uint32_t kReservedIndices = 8192, kGrantedIndices = 1024;
 
 }  // namespace
 
@@ -48,8 +48,20 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
 
 void InodeAllocator::return_unused(FamilyState& dir, Transaction& txn) {
   if (!dir.allocates_here() || dir.dir->rec.birth_bound <= dir.birth_next) return;
+  // The next holder starts behind the indices that this node keeps (ReleasePolicy).
+  const FileModes& kept = dir.keep.files;
+  if (kept.at(kMaxIndex) == LockMode::kNone && kept.at(dir.birth_next) != LockMode::kNone)
+    for (const meta::FileRange& range : kept.ranges())
+      if (range.first <= dir.birth_next) dir.birth_next = std::max(dir.birth_next, range.last + 1);
   dir.dir->rec.birth_bound = dir.birth_safe = dir.birth_next;
   txn.put_inode(*dir.dir);
+}
+
+std::uint32_t InodeAllocator::reserve_for_next_holder(FamilyState& dir, Transaction& txn) {
+  if (!dir.allocates_here() || dir.birth_next + kGrantedIndices > kMaxIndex) return 0;
+  dir.dir->rec.birth_bound = dir.birth_next + kGrantedIndices;
+  txn.put_inode(*dir.dir);
+  return dir.birth_next;
 }
 
 void InodeAllocator::note_released(const FamilyState& dir) {
@@ -73,8 +85,13 @@ Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& 
   meta::Inode& rec = dir.dir->rec;
   FamilyState* home = d_.cache.find_family(rec.birth_family);
   const std::uint32_t next = home && home->birth_next != 0 ? home->birth_next : rec.birth_bound;
-  home = a.file(rec.birth_family, std::min(next, kMaxIndex), LockMode::kExclusive);
-  if (!home) return Reason::kRetry;
+  const std::uint32_t index = std::min(next, kMaxIndex);
+  home = a.file(rec.birth_family, index, LockMode::kExclusive);
+  if (!home) {  // the next files need the following indices
+    a.need(rec.birth_family,
+           {LockMode::kNone, FileModes::range(index, kMaxIndex, LockMode::kExclusive)});
+    return Reason::kRetry;
+  }
   if (home->birth_next == 0) home->birth_next = home->birth_safe = rec.birth_bound;
   if (home->files.contains(home->birth_next)) {
     d_.damage.report(d_.keys.inode(dir.dir->ino), "the next inode number is in use", dir.dir->ino);

@@ -23,6 +23,7 @@ class CacheEvictor {
     Lifecycle& lifecycle;
     ContentionHints& hints;
     MetadataCache& cache;
+    RetainedDirectories& retained;
     const MetadataLoader& loader;
     std::size_t max_inodes;
   };
@@ -42,6 +43,7 @@ inline void CacheEvictor::run() {
   while (!d_.lifecycle.stopping()) {
     d_.lifecycle.wait_for_wakeup(200ms);
     d_.hints.expire();
+    d_.retained.expire();
     if (d_.lifecycle.stopping() || d_.cache.inode_count() <= d_.max_inodes) continue;
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time cutoff = rt::now() - kMinIdle;

@@ -8,14 +8,13 @@ namespace {
 
 constexpr std::size_t kBatchSize = 40;
 constexpr std::size_t kMaxUnused = 600;
-constexpr std::size_t kEntriesPerYield = 10'000;
 
 }  // namespace
 
 bool DirectoryPrefetcher::prefetch_children(FamilyState& fam) {
-  if (fam.walked || !fam.names_loaded || !fam.dir || fam.dir->rec.nlink <= 2) return false;
+  if (fam.walked || !SubdirectoryQueue::has_subdirectories(fam)) return false;
   fam.walked = true;
-  stack_.push_back({fam.family, 0});
+  queue_.add(fam.family);
   d_.lifecycle.wake_workers();
   return unused_ < kMaxUnused;
 }
@@ -32,10 +31,11 @@ void DirectoryPrefetcher::note_dropped(FamilyState& fam) {
 
 void DirectoryPrefetcher::run() {
   for (;;) {
-    d_.lifecycle.wait_for_work([&] { return !stack_.empty() && unused_ < kMaxUnused; });
+    d_.lifecycle.wait_for_work([&] { return !queue_.empty() && unused_ < kMaxUnused; });
     if (d_.lifecycle.stopping()) return;
     const std::vector<Family> batch =
-        next_batch(std::min(kBatchSize, d_.stream.limits().txn_ops / 3));
+        queue_.take(std::min(kBatchSize, d_.stream.limits().txn_ops / 3),
+                    [this](Family f) { return !d_.cache.find_family(f); });
     if (batch.empty()) {
       rt::yield();
     } else {
@@ -55,31 +55,6 @@ Result<void> DirectoryPrefetcher::acquire_free(const std::vector<Family>& famili
   auto r = d_.locks.acquire_ahead(families, {mode, mode});
   if (!r && (r.error() == Reason::kFenced || r.error() == Reason::kShutdown)) return r;
   return {};
-}
-
-std::vector<Family> DirectoryPrefetcher::next_batch(std::size_t limit) {
-  std::vector<Family> batch;
-  std::size_t looked_at = 0;
-  while (!stack_.empty() && batch.size() < limit) {
-    Position& place = stack_.back();
-    FamilyState* dir = d_.cache.find_family(place.directory);
-    if (!dir || !dir->names_loaded) {
-      stack_.pop_back();
-      continue;
-    }
-    dir->keep_order();
-    auto it = dir->order.upper_bound(place.cookie);
-    for (; it != dir->order.end() && batch.size() < limit && looked_at < kEntriesPerYield; ++it) {
-      ++looked_at;
-      place.cookie = it->first;
-      const DirEntry& entry = it->second->second;
-      if (entry.ino.is_directory() && !d_.cache.find_family(entry.ino.family()))
-        batch.push_back(entry.ino.family());
-    }
-    if (it == dir->order.end()) stack_.pop_back();
-    if (looked_at >= kEntriesPerYield) break;
-  }
-  return batch;
 }
 
 }  // namespace etcfs::fs

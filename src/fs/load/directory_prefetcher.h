@@ -10,6 +10,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/load/subdirectory_queue.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -42,15 +43,8 @@ class DirectoryPrefetcher {
   }
 
  private:
-  struct Position {
-    Family directory;
-    std::uint64_t cookie = 0;  // of the last entry visited
-  };
-  // The next uncached families, in the order of a tree walk.
-  std::vector<Family> next_batch(std::size_t limit);
-
   const Deps d_;
-  std::vector<Position> stack_;
+  SubdirectoryQueue queue_{d_.cache};
   std::size_t unused_ = 0;
   rt::Condition batch_done_;
 };

@@ -10,8 +10,6 @@
 namespace etcfs::fs {
 namespace {
 
-// In a larger directory, the search for changes costs etcd more than a few single lookups.
-constexpr std::size_t kMaxRetained = 20'000, kMaxRetainedTotal = 100'000;
 constexpr std::int64_t kMaxChangedEntries = 4096;
 constexpr std::uint32_t kNeighbours = 512;  // inodes that are loaded together
 
@@ -38,20 +36,16 @@ class MetadataLoader::BulkLoad {
 
 void MetadataLoader::on_granted(Family f, const LockModes& before, const LockModes& now,
                                 cluster::GrantData data) {
-  const FamilyContents contents = FamilyContents::from(std::move(data));
   FamilyState& fam = d_.cache.family(f);
+  const bool upgraded = before.names == LockMode::kShared && now.names == LockMode::kExclusive;
+  fam.handed_over = fam.handed_over || upgraded || data.requested;
+  FamilyContents contents = FamilyContents::from(std::move(data));
   fam.closing = false;
   fam.closed = {};
   fam.last_used = rt::now();
-  decode_contents(fam, before, now, contents);
-  if (before.names == LockMode::kNone && now.names != LockMode::kNone) {
-    fam.names_loaded = true;
-    fam.read_at = contents.at;
-    fam.names_generation = next_generation();
-    d_.hints.note_granted(f);
-    d_.removed.note_locked(Ino(f, 0), fam.dir || d_.damage.affects(Ino(f, 0)));
-    fam.entries_complete = !contents.entries_more;
-  }
+  decode_inodes(fam, before, now, contents);
+  if (before.names == LockMode::kNone && now.names != LockMode::kNone)
+    take_directory(fam, contents);
   // For new and upgraded locks, other nodes may have stored open references or advisory locks.
   const FileModes fresh =
       FileModes::combine(before.files, now.files, [](LockMode had, LockMode has) {
@@ -73,7 +67,8 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
 Result<void> MetadataLoader::load_entry(Ino directory, const std::string& name) {
   FamilyState* fam = d_.cache.find_family(directory.family());
   if (!fam || !fam->names_loaded) return {};
-  if (++fam->single_loads > d_.max_single_loads || retained_.contains(directory.family()))
+  if (++fam->single_loads > d_.max_single_loads ||
+      d_.retained.is_worth_comparing(directory.family()))
     return load_names(directory.family());
   const auto generation = fam->names_generation;
   ETCFS_TRY(auto reply, d_.reader.range({.key = d_.keys.dirent(directory, name)}));
@@ -130,25 +125,25 @@ Result<void> MetadataLoader::load_complete(Family f) {
   return {};
 }
 
-void MetadataLoader::retain_entries(FamilyState& fam) {
-  if (!fam.entries_complete || fam.read_at.v == 0 || fam.entries.size() < d_.min_retained_entries ||
-      fam.entries.size() > kMaxRetained)
-    return;
-  for (auto& [name, entry] : fam.entries) entry.kernel_until = {};
-  auto& known = retained_[fam.family];
-  retained_count_ += fam.entries.size() - known.entries.size();
-  known = {std::move(fam.entries), fam.read_at};
-  while (retained_count_ > kMaxRetainedTotal) {
-    auto other = retained_.begin();
-    if (other->first == fam.family) ++other;
-    retained_count_ -= other->second.entries.size();
-    retained_.erase(other);
-  }
+void MetadataLoader::take_directory(FamilyState& fam, FamilyContents& contents) {
+  const Ino directory(fam.family, 0);
+  fam.names_loaded = true;
+  fam.read_at = contents.at;
+  fam.names_generation = next_generation();
+  d_.hints.note_granted(fam.family);
+  d_.removed.note_locked(directory, fam.dir || d_.damage.affects(directory));
+  const std::uint32_t reserved = contents.note.first_reserved;
+  if (reserved != 0 && fam.allocates_here()) fam.birth_next = std::min(reserved, fam.birth_safe);
+  fam.entry_log = EntryLog(std::move(contents.note.history));
+  if (d_.retained.restore(fam)) return;
+  for (const auto& kv : contents.entries) take_entry(fam, kv);
+  fam.entries_complete = !contents.entries_more;
 }
 
 void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   auto inode = std::make_shared<InodeState>();
   inode->ino = ino;
+  inode->loaded = true;
   inode->size = rec.size;
   inode->stored = InodeSummary::of(rec);
   inode->extents_loaded = !rec.external_extents;
@@ -182,8 +177,8 @@ void MetadataLoader::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
     fam.insert(key->name, d_.damage.decode_entry(key->directory, key->name, kv.value));
 }
 
-void MetadataLoader::decode_contents(FamilyState& fam, const LockModes& before,
-                                     const LockModes& now, const FamilyContents& contents) {
+void MetadataLoader::decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,
+                                   const FamilyContents& contents) {
   const bool names = before.names == LockMode::kNone && now.names != LockMode::kNone;
   for (const auto& kv : contents.inodes) {
     auto ino = d_.keys.parse_inode(kv.key);
@@ -197,8 +192,6 @@ void MetadataLoader::decode_contents(FamilyState& fam, const LockModes& before,
       continue;
     if (auto rec = d_.damage.decode_inode(*ino, kv.value)) cache_inode(fam, *ino, std::move(*rec));
   }
-  if (names)
-    for (const auto& kv : contents.entries) take_entry(fam, kv);
 }
 
 Result<bool> MetadataLoader::scan(Family f, std::uint64_t FamilyState::*part,
@@ -240,16 +233,14 @@ Result<void> MetadataLoader::load_names(Family f) {
 // Every current entry is either retained or was stored since. If their number equals etcd's count,
 // none was deleted, and the directory is complete.
 Result<void> MetadataLoader::restore_entries(Family f) {
-  auto node = retained_.extract(f);
-  if (node.empty()) return {};
-  RetainedEntries known = std::move(node.mapped());
-  retained_count_ -= known.entries.size();
+  if (!d_.retained.is_worth_comparing(f)) return {};
+  const RetainedDirectories::Directory known = *d_.retained.take(f);
   const std::uint64_t generation = d_.cache.find_family(f)->names_generation;
   const std::string prefix = d_.keys.entries(Ino(f, 0));
   ETCFS_TRY(auto reply, d_.reader.range({.key = prefix,
                                          .end = meta::prefix_end(prefix),
                                          .limit = kMaxChangedEntries,
-                                         .since = Revision{known.at.v + 1}}));
+                                         .since = Revision{known.read_at.v + 1}}));
   FamilyState* fam = d_.cache.find_family(f);
   if (!fam || fam->names_generation != generation || reply.more) return {};
   std::size_t fresh = 0;

@@ -7,7 +7,6 @@
 
 #include <cstdint>
 #include <functional>
-#include <map>
 #include <set>
 #include <string>
 
@@ -18,6 +17,7 @@
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/kernel/kernel_copies.h"
+#include "fs/load/retained_directories.h"
 #include "fs/open/open_references.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
@@ -38,9 +38,9 @@ class MetadataLoader {
     Damage& damage;
     OpenReferences& open_refs;
     const KernelCopies& copies;
+    RetainedDirectories& retained;
     std::int64_t load_page;
     unsigned max_single_loads;
-    std::size_t min_retained_entries;
   };
   explicit MetadataLoader(const Deps& deps) : d_(deps) {}
 
@@ -50,23 +50,18 @@ class MetadataLoader {
   Result<void> load_inode(Ino ino);
   Result<void> load_complete(Family f);  // all entries, and all inodes that are locked
   bool is_loading(Family f) const { return loading_.contains(f); }
-  // At a release, takes the entries of a large directory, so that the next load reads only changes.
-  void retain_entries(FamilyState& fam);
 
  private:
   class BulkLoad;
-  struct RetainedEntries {
-    FamilyState::Entries entries;
-    Revision at;  // any entry that is not listed was stored after this revision
-  };
   using RecordSink = std::function<void(FamilyState&, const meta::KeyValue&)>;
 
   void cache_inode(FamilyState& fam, Ino ino, meta::Inode rec);
   void take_inode(FamilyState& fam, const meta::KeyValue& kv);
   void take_entry(FamilyState& fam, const meta::KeyValue& kv);
-  // Caches the records of a grant that earlier locks did not cover.
-  void decode_contents(FamilyState& fam, const LockModes& before, const LockModes& now,
-                       const FamilyContents& contents);
+  // Caches the inodes of a grant that earlier locks did not cover.
+  void decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,
+                     const FamilyContents& contents);
+  void take_directory(FamilyState& fam, FamilyContents& contents);
   // Passes each record under the prefix to `take`. False if the generation `part` changed first.
   Result<bool> scan(Family f, std::uint64_t FamilyState::*part, const std::string& prefix,
                     const RecordSink& take);
@@ -74,8 +69,6 @@ class MetadataLoader {
   Result<void> restore_entries(Family f);
 
   const Deps d_;
-  std::map<Family, RetainedEntries> retained_;
-  std::size_t retained_count_ = 0;  // of entries
   std::set<Family> loading_;
   rt::Condition loaded_;
 };

@@ -101,6 +101,7 @@ Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view n
     // A damaged directory loses only its name; fsck reconnects its entries.
     if (victim->dir && !victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;
+    if (victim->dir) d_.walks.note_removing(*victim);
     const WallTime when = wall_now();
     Transaction txn(d_.store);
     txn.erase_entry(*dir, name);

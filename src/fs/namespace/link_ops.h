@@ -8,6 +8,7 @@
 #include "fs/kernel/reply_builder.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_reaper.h"
+#include "fs/load/walk_requester.h"
 #include "fs/open/open_file_table.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
@@ -25,6 +26,7 @@ class LinkOps {
     const RemovedInodes& removed;
     OpenFileTable& opens;
     ReplyBuilder& replies;
+    WalkRequester& walks;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     InodeWriter& writer;

@@ -32,6 +32,7 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
     }
     if (!ino.is_directory()) return Reason::kNotDirectory;
     if (!dir->dir) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
+    d_.walks.note_opened(*dir);
     OpenReply reply = d_.opener.open(ino, 0, true);
     reply.cache_readdir = !dir->closing && d_.opens.info(ino)->handles == 1;
     reply.keep_cache =

@@ -11,6 +11,7 @@
 #include "fs/kernel/reply_builder.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/load/directory_prefetcher.h"
+#include "fs/load/walk_requester.h"
 #include "fs/open/open_file_table.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
@@ -27,6 +28,7 @@ class ListingOps {
     const OpenFileTable& opens;
     ReplyBuilder& replies;
     DirectoryPrefetcher& prefetcher;
+    WalkRequester& walks;
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;

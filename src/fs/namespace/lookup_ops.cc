@@ -93,7 +93,7 @@ Result<Entry> LookupOps::describe(Attempt& a, Lookup& l, FamilyState& dir, DirEn
     ETCFS_TRY(inode, a.named_or_substitute(entry, parent, LockMode::kShared));
     // The kernel sends UNLINK and RENAME only after a successful LOOKUP.
     if (inode->gone) return Entry{entry.ino, d_.replies.attr_of(*inode)};
-    if (!inode->is_dir()) d_.hints.note_lookup(inode->ino);
+    if (!inode->is_dir() && inode->loaded) d_.hints.note_lookup(inode->ino);
   }
   Entry reply = d_.replies.entry_of(dir, entry, inode);
   if (!inode) {

@@ -3,6 +3,7 @@
 #include <sys/stat.h>
 
 #include <cstdint>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -213,7 +214,14 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
   ETCFS_CHECK(check_name(new_name));
   const std::vector<Ino> stand_ins = d_.found_names.ended(caller.pid);
   NameBarrier barrier(d_.barriers);
+  std::optional<Family> stale;
   const auto body = [&](Attempt& a) -> Result<StepNo> {
+    for (const Family directory : {parent.family(), new_parent.family()})
+      if (d_.stale_names.contains(directory)) stale = directory;
+    if (stale && parent == new_parent && d_.stale_names.note_moved_to(*stale, name) &&
+        d_.stale_names.note_moved_to(*stale, new_name))
+      stale.reset();
+    if (stale) return Reason::kWouldBlock;
     auto renamed = Rename(d_, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
                           {.parent = new_parent, .name = new_name}, mode, barrier)
                        .run();
@@ -228,7 +236,10 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
       return d_.runner.finish(*done);
     }
     if (done.error() != Reason::kWouldBlock) return done.error();
-    ETCFS_CHECK(barrier.flush_tree());
+    if (stale)
+      d_.stale_names.wait(*std::exchange(stale, std::nullopt));
+    else
+      ETCFS_CHECK(barrier.flush_tree());
   }
 }
 

@@ -12,6 +12,7 @@
 #include "fs/cache/removed_inodes.h"
 #include "fs/data/name_barrier.h"
 #include "fs/kernel/found_names.h"
+#include "fs/kernel/stale_names.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_reaper.h"
@@ -29,6 +30,7 @@ class RenameOp {
     KernelCache& kernel;
     KernelReferences& references;
     FoundNames& found_names;
+    StaleNames& stale_names;
     const RemovedInodes& removed;
     MetadataCache& cache;
     ReplyCache& reply_cache;

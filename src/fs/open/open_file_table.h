@@ -49,6 +49,7 @@ struct OpenInfo {
   std::uint32_t executors = 0;     // opened by execve(2)
   bool linkable = false;           // created with O_TMPFILE and not linked since
   bool published = false;          // its open reference is in etcd or in the commit stream
+  Time since = rt::now();
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
   KernelSize kernel_size;

@@ -39,8 +39,10 @@ void Attempt::foresee_change(Family directory, std::string_view name) {
 
 FamilyState* Attempt::file(Family family, std::uint32_t index, LockMode mode) {
   FamilyState* state = d_.cache.find_family(family);
-  if (state && meta::covers(d_.locks.usable(family).files.at(index), mode))
+  if (state && meta::covers(d_.locks.usable(family).files.at(index), mode)) {
+    used_files_.emplace_back(Ino(family, index), mode);
     return use(family, state);
+  }
   need(family, {LockMode::kNone, FileModes::one(index, mode)});
   return nullptr;
 }
@@ -112,6 +114,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
     // Its last close would delete a file that still has a name.
     if (it->second->rec.nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
     it->second->used = rt::now();
+    d_.hints.note_used(*it->second);
     return it->second;
   }
   if (fam->files_complete || fam->deleted.contains(ino.index())) return absent();
@@ -136,11 +139,19 @@ std::optional<Family> Attempt::new_family() {
   return std::nullopt;
 }
 
+// The files that the operation has are part of the need, in case they are released while it waits.
+void Attempt::complete_need(cluster::LockNeed& need) {
+  for (const auto& [ino, mode] : used_files_)
+    if (ino.family() == need.family)
+      need.modes.files = merge(need.modes.files, FileModes::one(ino.index(), mode));
+  d_.hints.complete(need, d_.locks.usable(need.family));
+  if (is_alone(d_.membership)) need.hint = {LockMode::kExclusive, LockMode::kExclusive};
+}
+
 Result<void> Attempt::satisfy() {
   if (auto* request = RequestContext::current()) request->clear_timeouts();
   if (!needs_.empty()) {
-    if (is_alone(d_.membership))
-      for (auto& n : needs_) n.hint = {LockMode::kExclusive, LockMode::kExclusive};
+    for (auto& n : needs_) complete_need(n);
     std::sort(needs_.begin(), needs_.end(),
               [](const auto& a, const auto& b) { return a.family < b.family; });
     // Locks are acquired in ascending order, also across attempts: only families below the first
@@ -176,9 +187,10 @@ Result<void> Attempt::satisfy() {
   return {};
 }
 
-void Attempt::served() {
+void Attempt::served(Time begin) {
   for (Family f : used_) {
     d_.locks.note_served(f);
+    d_.hints.note_served(f, begin);
     FamilyState* fam = d_.cache.find_family(f);
     if (!fam) continue;
     fam->last_used = rt::now();

@@ -2,6 +2,7 @@
 // A null result or kRetry means that the body must return kRetry. See OperationRunner.
 #pragma once
 
+#include <boost/container/small_vector.hpp>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -68,16 +69,18 @@ class Attempt {
   void need_commit(StepNo step) { commit_ = step; }
   void need_flush(InodeRef inode) { flush_ = std::move(inode); }
 
-  Result<void> satisfy();  // fetches what is missing; blocks
-  void served();           // the body has completed
+  Result<void> satisfy();   // fetches what is missing; blocks
+  void served(Time begin);  // the body of an operation that arrived at `begin` has completed
 
  private:
   FamilyState* use(Family family, FamilyState* state);
+  void complete_need(cluster::LockNeed& need);
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
+  boost::container::small_vector<std::pair<Ino, LockMode>, 2> used_files_;
   std::optional<std::pair<Ino, std::string>> entry_;
   std::optional<Ino> inode_;
   std::optional<Family> complete_;

@@ -40,6 +40,7 @@ class OperationRunner {
     const GatePass pass = d_.lifecycle.enter();
     if (!pass) return Reason::kShutdown;
     operations_++;
+    const Time begin = rt::now();
     if (access == Access::kChange) ETCFS_CHECK(d_.stream.wait_room());
     for (;;) {
       if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
@@ -50,7 +51,7 @@ class OperationRunner {
         return body(attempt);
       }();
       if (result || result.error() != Reason::kRetry) {
-        attempt.served();
+        attempt.served(begin);
         return result;
       }
       if (const auto r = attempt.satisfy(); !r) return d_.lease.failure(r.error());

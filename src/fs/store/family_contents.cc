@@ -52,7 +52,7 @@ std::vector<cluster::GrantLoader::Read> FamilyContentsLoader::reads(
                                               : keys_.inode(Ino{family, range.last + 1});
     out.push_back({kInodes, {keys_.inode(Ino{family, first}), std::move(end), limit}});
   }
-  if (names) {
+  if (names && !large_.contains(family)) {
     const std::string prefix = keys_.entries(directory);
     out.push_back({kEntries, {prefix, meta::prefix_end(prefix), limit}});
   }
@@ -68,13 +68,21 @@ std::vector<cluster::GrantLoader::Read> FamilyContentsLoader::reads(
   return out;
 }
 
+void FamilyContentsLoader::set_large(Family directory, bool large) {
+  if (large)
+    large_.insert(directory);
+  else
+    large_.erase(directory);
+}
+
 FamilyContents FamilyContents::from(cluster::GrantData data) {
   FamilyContents out;
   out.inodes_more = data.partial;
+  if (auto note = meta::decode_grant_note(data.note)) out.note = std::move(*note);
   for (auto& [tag, reply] : data.ranges) {
     const bool incomplete = !reply || reply->more;
     if (incomplete && tag == kInodes) out.inodes_more = true;
-    if (incomplete && tag == kEntries) out.entries_more = true;
+    if (tag == kEntries) out.entries_more = incomplete;
     if (!reply) continue;
     out.at = reply->revision;
     auto& records = tag == kInodes           ? out.inodes

@@ -1,9 +1,11 @@
 // The metadata that a family's lock covers and that is read together with the lock.
 #pragma once
 
+#include <unordered_set>
 #include <vector>
 
 #include "cluster/lock_client.h"
+#include "meta/schema/grant_note.h"
 #include "meta/schema/keys.h"
 
 namespace etcfs::fs {
@@ -16,10 +18,11 @@ struct FamilyContents {
   std::vector<meta::KeyValue> inodes;
   bool inodes_more = false;  // further inodes may exist
   std::vector<meta::KeyValue> entries;
-  bool entries_more = false;
+  bool entries_more = true;
   std::vector<meta::KeyValue> holds;   // all open references of the family
   std::vector<meta::KeyValue> plocks;  // all advisory lock keys of the family, without values
   Revision at;                         // of the read; 0 if nothing was read
+  meta::GrantNote note;
 };
 
 // Reads what a lock newly covers. The directory lock covers the directory's inode and entries.
@@ -29,9 +32,12 @@ class FamilyContentsLoader final : public cluster::GrantLoader {
   explicit FamilyContentsLoader(const meta::Keys& keys) : keys_(keys) {}
   std::vector<Read> reads(Family family, const cluster::LockModes& before,
                           const cluster::LockModes& after, std::int64_t limit) const override;
+  // etcd counts all keys of a range, whatever the limit. Large directories are therefore not read.
+  void set_large(Family directory, bool large);
 
  private:
   const meta::Keys& keys_;
+  std::unordered_set<Family> large_;
 };
 
 }  // namespace etcfs::fs

@@ -33,17 +33,19 @@ void Transaction::put_orphan(Ino ino) { step_.put(store_.keys.orphan(ino), meta:
 void Transaction::erase_orphan(Ino ino) { step_.erase(store_.keys.orphan(ino)); }
 
 void Transaction::report_entry(FamilyState& directory, std::string_view name,
-                               std::optional<Ino> target) const {
-  if (!store_.observer) return;
-  Change<Ino> change{std::nullopt, target};
+                               const std::optional<meta::Dirent>& entry) const {
+  if (!store_.observer && !directory.entry_log.active()) return;
+  Change<Ino> change;
   if (const DirEntry* old = directory.find(name)) change.before = old->ino;
-  store_.observer->entry_changed(Ino(directory.family, 0), name, change);
+  if (entry) change.after = entry->ino;
+  directory.entry_log.record(name, change.before.has_value(), entry);
+  if (store_.observer) store_.observer->entry_changed(Ino(directory.family, 0), name, change);
 }
 
 void Transaction::put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry) {
-  report_entry(directory, name, entry.ino);
-  step_.put(store_.keys.dirent(Ino(directory.family, 0), name),
-            meta::encode(meta::Dirent{entry.ino, entry.type, entry.cookie}));
+  const meta::Dirent record{entry.ino, entry.type, entry.cookie};
+  report_entry(directory, name, record);
+  step_.put(store_.keys.dirent(Ino(directory.family, 0), name), meta::encode(record));
   directory.insert(name, entry);
 }
 

@@ -79,7 +79,8 @@ class Transaction {
 
  private:
   void set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const;
-  void report_entry(FamilyState& directory, std::string_view name, std::optional<Ino> target) const;
+  void report_entry(FamilyState& directory, std::string_view name,
+                    const std::optional<meta::Dirent>& entry) const;
 
   const RecordStore store_;
   meta::Step step_;

@@ -1,0 +1,32 @@
+#include "fs/load/subdirectory_queue.h"
+
+namespace etcfs::fs {
+namespace {
+constexpr std::size_t kMaxEntriesSearched = 10'000;
+}  // namespace
+
+std::vector<Family> SubdirectoryQueue::take(std::size_t limit,
+                                            const std::function<bool(Family)>& wanted) {
+  std::vector<Family> batch;
+  std::size_t searched = 0;
+  const auto has_room = [&] { return batch.size() < limit && searched < kMaxEntriesSearched; };
+  while (!stack_.empty() && has_room()) {
+    Position& place = stack_.back();
+    FamilyState* dir = cache_.find_family(place.directory);
+    if (!dir || !dir->names_loaded) {
+      stack_.pop_back();
+      continue;
+    }
+    dir->keep_order();
+    auto it = dir->order.upper_bound(place.cookie);
+    for (; it != dir->order.end() && has_room(); ++it, ++searched) {
+      place.cookie = it->first;
+      const Ino ino = it->second->second.ino;
+      if (ino.is_directory() && wanted(ino.family())) batch.push_back(ino.family());
+    }
+    if (it == dir->order.end()) stack_.pop_back();
+  }
+  return batch;
+}
+
+}  // namespace etcfs::fs
