@@ -52,6 +52,12 @@ def bin_dir():
     return pathlib.Path(os.environ.get("ETCFS_BIN") or REPO / "build" / "bin")
 
 
+def release_bin_dir(node):
+    """In a mixed cluster, the programs of release 0.1.0 for the nodes b, d and f."""
+    directory = os.environ.get("ETCFS_RELEASE_BIN")
+    return pathlib.Path(directory) if directory and node in ("b", "d", "f") else None
+
+
 def beds_root():
     return pathlib.Path(os.environ.get("ETCFS_TEST_DIR") or "/var/tmp")
 
@@ -494,7 +500,8 @@ class Testbed:
         return json.loads(self.ctl("status", "--json").stdout)
 
     def mkfs(self, *args):
-        return self.ctl("mkfs", "--device", self.device, *args)
+        mixed = ("--no-features",) if release_bin_dir("b") else ()
+        return self.ctl("mkfs", "--device", self.device, *mixed, *args)
 
     # -- nodes --
 
@@ -503,7 +510,7 @@ class Testbed:
 
     def mount_argv(self, node, *args, device=None, mountpoint=None):
         return [str(a) for a in (
-            bin_dir() / "etcfs", "--etcd", self.endpoints, "--fs", self.fs, "--device",
+            (release_bin_dir(node) or bin_dir()) / "etcfs", "--etcd", self.endpoints, "--fs", self.fs, "--device",
             device or self.device, "--node", f"node-{node}", mountpoint or self.mountpoint(node), *args)]
 
     def mount(self, node, *args):
@@ -548,7 +555,7 @@ class Testbed:
     def start_node(self, node, argv):
         record = self.dir / f"metrics-{node}"  # a file, because another process may remount the node
         record.unlink(missing_ok=True)
-        if not (self.scraped and accepts_metrics_option(argv)):
+        if release_bin_dir(node) or not (self.scraped and accepts_metrics_option(argv)):  # a scrape crashes 0.1.0
             self.spawn(f"node-{node}", argv)
             return
         host, port = self.address_of(node), free_port()
