@@ -14,6 +14,7 @@
 #include <sstream>
 #include <tuple>
 
+#include "cluster/lock_modes.h"
 #include "ctl/inspect/paths.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
@@ -50,11 +51,8 @@ class LockReader {
           if (const auto node = keys.parse_node("epoch", item.key)) epochs_[*node] = epoch;
           return {};
         }));
-    const auto add = [this](const meta::KeyValue& item) { return add_cluster_lock(item); };
-    ETCFS_CHECK(
-        for_each_key(context_, file_ ? keys.family_locks(file_->family()) : keys.all("lock"), add));
-    return for_each_key(context_, file_ ? keys.family_wants(file_->family()) : keys.all("want"),
-                        add);
+    ETCFS_CHECK(read_records(file_ ? keys.family_locks(file_->family()) : keys.all("lock"), false));
+    return read_records(file_ ? keys.family_wants(file_->family()) : keys.all("want"), true);
   }
 
   Result<void> read_advisory_locks() {
@@ -86,22 +84,36 @@ class LockReader {
   const std::vector<Lock>& locks() const { return locks_; }
 
  private:
-  Result<void> add_cluster_lock(const meta::KeyValue& item) {
-    const auto request = context_.keys.parse_want(item.key);
-    const auto key = request ? request : context_.keys.parse_lock(item.key);
-    if (!key || epochs_[key->node] != key->epoch) return {};
-    ETCFS_TRY(const meta::LockRecord record, meta::decode_lock(item.value));
-    const Ino directory(key->family, 0);
+  // A node holds the union of its record and its grants.
+  Result<void> read_records(const std::string& prefix, bool requests) {
+    std::map<std::pair<Family, NodeName>, cluster::LockModes> sums;
+    ETCFS_CHECK(for_each_key(context_, prefix, [&](const meta::KeyValue& item) -> Result<void> {
+      const meta::Keys& keys = context_.keys;
+      const auto key = requests ? keys.parse_want(item.key) : keys.parse_lock(item.key);
+      if (!key || epochs_[key->node] != key->epoch) return {};
+      ETCFS_TRY(const meta::LockRecord record, meta::decode_lock(item.value));
+      cluster::LockModes& sum = sums[{key->family, key->node}];
+      sum = merge(sum, {record.names, cluster::FileModes::of(record.files)});
+      return {};
+    }));
+    for (const auto& [holder, modes] : sums)
+      add_cluster_lock(holder.first, holder.second, modes, requests);
+    return {};
+  }
+
+  void add_cluster_lock(Family family, const NodeName& node, const cluster::LockModes& modes,
+                        bool waiting) {
+    const Ino directory(family, 0);
     const auto add = [&](Ino ino, std::string_view type, meta::LockMode mode, Ino first, Ino last) {
       if (mode == meta::LockMode::kNone) return;
-      locks_.push_back({ino, type, request.has_value(), mode == meta::LockMode::kExclusive,
-                        key->node, first.v, last.v});
+      locks_.push_back(
+          {ino, type, waiting, mode == meta::LockMode::kExclusive, node, first.v, last.v});
     };
-    const bool rename = key->family == kRenameFamily;
-    if (!file_) add(directory, rename ? "rename" : "entries", record.names, {}, {});
-    if (rename) return {};
-    for (const meta::FileRange& range : record.files) {
-      const Ino first(key->family, std::max(range.first, 1U)), last(key->family, range.last);
+    const bool rename = family == kRenameFamily;
+    if (!file_) add(directory, rename ? "rename" : "entries", modes.names, {}, {});
+    if (rename) return;
+    for (const meta::FileRange& range : modes.files.ranges()) {
+      const Ino first(family, std::max(range.first, 1U)), last(family, range.last);
       if (file_) {
         if (first <= *file_ && *file_ <= last) add(*file_, "inode", range.mode, {}, {});
       } else if (first == last) {
@@ -110,7 +122,6 @@ class LockReader {
         add(directory, "inodes", range.mode, first, last);
       }
     }
-    return {};
   }
 
   Result<void> add_advisory_locks(const meta::KeyValue& item) {
