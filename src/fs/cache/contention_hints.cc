@@ -11,23 +11,27 @@ constexpr unsigned kMaxUnchangedTurns = 2;
 constexpr std::uint32_t kForeignFiles = 16;
 
 // A change raises the steadiness by one if it follows the previous change without a pause and
-// within kMaxOperations. Any other change lowers it. With rarer changes, shared locks are faster.
+// within kMaxOperations. A pause or a rarer change lowers it: shared locks are faster then.
 constexpr Nanos kPause = 3ms;
 constexpr unsigned kMaxOperations = 256;
 constexpr unsigned kSteady = 3, kMaxSteadiness = 12, kSteadinessPenalty = 2;
 
 }  // namespace
 
+void ContentionHints::lower_steadiness(Usage& usage) {
+  usage.steadiness -= std::min(usage.steadiness, kSteadinessPenalty);
+  usage.doubt = kSteady;
+}
+
 void ContentionHints::note_changed(Family directory) {
   Usage& usage = usage_[directory];
   if (usage.served == Time{}) usage.served = rt::now();
   usage.changed = rt::now();
   usage.unchanged_turns = 0;
-  const bool soon = std::exchange(usage.operations, 0) <= kMaxOperations;
-  if (std::exchange(usage.paused, false) || !soon) {
-    usage.steadiness -= std::min(usage.steadiness, kSteadinessPenalty);
-    usage.doubt = kSteady;
-  } else {
+  const bool paused = std::exchange(usage.paused, false);
+  if (std::exchange(usage.operations, 0) > kMaxOperations) {
+    lower_steadiness(usage);
+  } else if (!paused) {
     usage.steadiness = std::min(usage.steadiness + 1, kMaxSteadiness);
     usage.doubt -= std::min(usage.doubt, 1U);
   }
@@ -42,7 +46,10 @@ void ContentionHints::note_served(Family family, Time begin) {
   Usage* usage = find(family);
   if (!usage) return;
   usage->operations++;
-  usage->paused = usage->paused || begin > usage->served + kPause;
+  if (begin > usage->served + kPause) {
+    usage->paused = true;
+    lower_steadiness(*usage);
+  }
   usage->served = rt::now();
 }
 
@@ -93,7 +100,7 @@ void ContentionHints::complete(cluster::LockNeed& need, const LockModes& usable)
   constexpr LockMode kExclusive = LockMode::kExclusive;
   // While every operation waits for a handoff, it would take long to collect enough changes.
   Usage* usage = find(need.family);
-  if (usage && !usage->paused && rt::now() <= usage->served + kPause && usage->doubt == 0)
+  if (usage && usage->doubt == 0 && rt::now() <= usage->served + kPause)
     usage->steadiness = std::min(usage->steadiness + 1, kMaxSteadiness);
   if (moves_whole(need.family)) {
     // The files probably come with the directory, and its holder can grant a request without them.

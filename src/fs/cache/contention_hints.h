@@ -46,12 +46,13 @@ class ContentionHints {
     unsigned operations = 0;                  // since the last change
     bool paused = false;                      // since the last change
     unsigned steadiness = 0;
-    unsigned doubt = 0;  // frequent changes that are still needed to outweigh a rare one
+    unsigned doubt = 0;  // frequent changes that are still needed to outweigh a pause
   };
   Usage* find(Family directory) {
     const auto it = usage_.find(directory);
     return it == usage_.end() ? nullptr : &it->second;
   }
+  static void lower_steadiness(Usage& usage);
   const Usage* find_writer(Family directory) const;
 
   std::unordered_map<Family, Usage> usage_;
