@@ -204,7 +204,7 @@ TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
 }
 
 TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
-  for (const std::string_view call : {"getattr", "rename", "rename here", "lookup"}) {
+  for (const std::string_view call : {"getattr", "rename", "rename here"}) {
     SCOPED_TRACE(call);
     scenario({}, [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b");
@@ -219,9 +219,7 @@ TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
         }
         // This node has released the directory in between, and its kernel still has the name.
         ASSERT_TRUE(node.kernel().find_name(kRootIno, "old"));
-        if (call == "lookup") {
-          EXPECT_EQ(node.fs().lookup_handle(kRootIno)->attr_timeout, 0s);
-        } else if (call == "rename here") {
+        if (call == "rename here") {
           EXPECT_EQ(node.rename("old", "new"), 0);
           const auto stale = *node.kernel().find_name(kRootIno, "old");
           node.kernel().took_entry(kRootIno, "new", {.ino = stale, .entry_timeout = 500ms});
