@@ -25,7 +25,7 @@ from forwarding import forwarded
 from shared_workloads import HOT_FILES, WORKLOADS, put
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import testbed  # noqa: E402
+import testbed  # type: ignore[import]  # noqa: E402
 
 GROUPS = ("busy", "paced", "tree", "large")
 PAUSE_S = 0.005
