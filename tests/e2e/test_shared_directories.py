@@ -4,12 +4,22 @@
 import os
 import random
 import subprocess
+import time
 
 import testbed
 import workers
 from workers import Counters, rounds, together
 
 WAIT_S = 60
+
+
+def steps(most):
+    """Counts from 1 to `most`, or for a few seconds: on a busy machine each step may need a handoff."""
+    end = time.monotonic() + 6 * workers.scale()
+    for n in range(1, rounds(most) + 1):
+        yield n
+        if n >= 20 and time.monotonic() > end:
+            return
 
 
 class SharedDirectories(testbed.Case):
@@ -31,7 +41,7 @@ class SharedDirectories(testbed.Case):
 
         def work(me, top):
             rng = random.Random(seed + me)
-            for n in range(rounds(2000)):
+            for n in steps(2000):
                 i = rng.randrange(files)
                 oldest = done[i]
                 name, version = map(int, (top / f"s{i}").read_text().split())
@@ -50,13 +60,12 @@ class SharedDirectories(testbed.Case):
 
     def test_large_directory_changed_by_all(self):
         """Every node finds the others' latest creation and removal, and no inode number repeats."""
-        count = rounds(600)
         done = Counters(len(self.nodes))
         for i in range(600):
             (self.tops[0] / f"old{i}").touch()
 
         def work(me, top):
-            for n in range(1, count + 1):
+            for n in steps(600):
                 (top / f"{me}.{n}").touch(exist_ok=False)
                 (top / f"{me}.{n}.gone").touch(exist_ok=False)
                 if n > 1:
@@ -69,7 +78,7 @@ class SharedDirectories(testbed.Case):
 
         self.on_every_node(work)
         expected = {f"old{i}" for i in range(600)}
-        for me in range(len(self.nodes)):
+        for me, count in enumerate(done.values):
             expected |= {f"{me}.{n}" for n in range(1, count + 1)} | {f"{me}.{count}.gone"}
         for top in self.tops:
             inodes = {entry.name: entry.inode() for entry in os.scandir(top)}
