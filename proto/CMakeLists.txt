@@ -11,11 +11,13 @@ add_custom_command(
           -I ${CMAKE_CURRENT_SOURCE_DIR} etcd_rpc.proto
   DEPENDS etcfs.proto etcd_rpc.proto)
 add_library(etcfs_proto STATIC ${gen}/etcfs.pb.cc ${gen}/etcd_rpc.pb.cc ${gen}/etcd_rpc.grpc.pb.cc)
-add_custom_command(
-  OUTPUT ${gen}/scrub.pb.cc ${gen}/scrub.pb.h
-  COMMAND protobuf::protoc --cpp_out=${gen} -I ${CMAKE_CURRENT_SOURCE_DIR} scrub.proto
-  DEPENDS scrub.proto)
-target_sources(etcfs_proto PRIVATE ${gen}/scrub.pb.cc)
+foreach(name scrub volumes)
+  add_custom_command(
+    OUTPUT ${gen}/${name}.pb.cc ${gen}/${name}.pb.h
+    COMMAND protobuf::protoc --cpp_out=${gen} -I ${CMAKE_CURRENT_SOURCE_DIR} ${name}.proto
+    DEPENDS ${name}.proto)
+  target_sources(etcfs_proto PRIVATE ${gen}/${name}.pb.cc)
+endforeach()
 target_include_directories(etcfs_proto SYSTEM PUBLIC ${gen})
 target_link_libraries(etcfs_proto PUBLIC protobuf::libprotobuf PkgConfig::GRPCPP)
 

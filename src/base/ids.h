@@ -43,6 +43,11 @@ inline constexpr Family kRenameFamily{0};
 inline constexpr Family kRootFamily{1};
 inline constexpr Ino kRootIno{kRootFamily, 0};
 
+// A volume has the number of its root directory's family. Volume 0 is everything outside volumes.
+using VolumeId = Family;
+// A snapshot has the highest of the family numbers under which its files appear.
+using SnapshotId = Family;
+
 using NodeName = std::string;  // [a-zA-Z0-9._-]{1,63}
 
 }  // namespace etcfs

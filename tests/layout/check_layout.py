@@ -22,14 +22,16 @@ import re
 import sys
 import tempfile
 
-ORDER = ("base", "input", "rt", "meta", "block", "check", "cluster", "fs", "fuse", "daemon")
+ORDER = ("base", "input", "rt", "meta", "block", "volume", "check", "cluster", "fs", "fuse", "daemon")
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
-FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "file", "damage", "open", "kernel", "load",
-            "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "mount")
+FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
+            "load", "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "mount", "jobs",
+            "snapshots", "volumes")
 
-# mkfs and fsck work on a filesystem that nobody has mounted.
-RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/")
+# mkfs, fsck and restore work on a filesystem that nobody has mounted, and a volume is loaded before it has a name.
+RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/",
+                  "src/volume/", "src/fs/volumes/volume_loader.cc")
 RECORD_KEY = r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of)\("
 RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
 MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"

@@ -4,11 +4,13 @@
 #include <functional>
 #include <map>
 
+#include "block/block_set.h"
 #include "check/paths.h"
-#include "check/repair/block_set.h"
 #include "check/repair/plan.h"
 
 namespace etcfs::repair {
+
+using block::BlockSet;
 
 // The order in which changes are committed. A reference to blocks is stored before the old one is
 // removed, and the free maps come late because they are the only trace of a lost inode's data.

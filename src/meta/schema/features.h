@@ -11,13 +11,16 @@ namespace etcfs::meta {
 inline constexpr std::uint64_t kFeatureAcl = 1;
 inline constexpr std::uint64_t kFeatureInodeFlags = 2;
 inline constexpr std::uint64_t kFeatureStamps = 4;
-inline constexpr std::uint64_t kKnownFeatures = kFeatureAcl | kFeatureInodeFlags | kFeatureStamps;
+inline constexpr std::uint64_t kFeatureVolumes = 8;
+inline constexpr std::uint64_t kKnownFeatures =
+    kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
   if (bits & kFeatureAcl) names.emplace_back("acl");
   if (bits & kFeatureInodeFlags) names.emplace_back("inode-flags");
   if (bits & kFeatureStamps) names.emplace_back("stamps");
+  if (bits & kFeatureVolumes) names.emplace_back("volumes");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

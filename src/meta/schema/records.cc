@@ -60,7 +60,8 @@ bool get_extents(const Repeated& in, std::vector<Extent>& out) {
     if (x.blocks == 0 || x.blocks > kMaxBlock || x.file_block > kMaxBlock ||
         x.device_block > kMaxBlock)
       return false;
-    if ((x.flags & ~Extent::kUnwritten) != 0 || x.file_block < end) return false;
+    if (x.flags != 0 && x.flags != Extent::kUnwritten && x.flags != Extent::kBorrowed) return false;
+    if (x.file_block < end) return false;
     end = x.file_end();
   }
   return true;
@@ -230,6 +231,7 @@ std::string encode(const Inode& v) {
   m.set_birth_bound(v.birth_bound);
   m.set_next_cookie(v.next_cookie);
   m.set_flags(v.flags);
+  m.set_volume(v.volume.v);
   return serialize(m);
 }
 
@@ -255,11 +257,12 @@ Result<Inode> decode_inode(std::string_view bytes) {
   v.birth_bound = m.birth_bound();
   v.next_cookie = m.next_cookie();
   v.flags = m.flags();
+  v.volume = VolumeId{m.volume()};
   bool ok = get_time(m.atime(), v.atime) && get_time(m.mtime(), v.mtime) &&
             get_time(m.ctime(), v.ctime) && get_time(m.btime(), v.btime);
   ok = ok && (v.mode >> 16) == 0 && known_type((v.mode & kTypeMask) >> 12) &&
        v.size <= kMaxFileBytes;
-  ok = ok && v.birth_bound <= kMaxIndex + 1 && v.birth_family.v >> 40 == 0;
+  ok = ok && v.birth_bound <= kMaxIndex + 1 && (v.birth_family.v | v.volume.v) >> 40 == 0;
   ok = ok && get_extents(m.extents(), v.extents);
   v.xattrs.reserve(static_cast<std::size_t>(m.xattrs_size()));
   for (const pb::Xattr& x : m.xattrs()) {
@@ -310,13 +313,15 @@ std::string encode(const Arena& v) {
   m.set_owner(v.owner);
   m.set_owner_epoch(v.owner_epoch.v);
   m.set_used_blocks(v.used_blocks);
+  m.set_retained_blocks(v.retained_blocks);
   return serialize(m);
 }
 Result<Arena> decode_arena(std::string_view bytes) {
   pb::Arena m;
   if (!parse(m, bytes) || (!m.owner().empty() && !valid_node_name(m.owner())))
     return Reason::kCorrupt;
-  return Arena{m.owner(), Epoch{m.owner_epoch()}, m.used_blocks()};
+  if (m.retained_blocks() >> 52 != 0) return Reason::kCorrupt;
+  return Arena{m.owner(), Epoch{m.owner_epoch()}, m.used_blocks(), m.retained_blocks()};
 }
 
 std::string encode_epoch(Epoch v) {

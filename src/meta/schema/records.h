@@ -25,7 +25,10 @@ struct Extent {
   std::uint32_t flags = 0;
   std::uint64_t birth = 0;
   static constexpr std::uint32_t kUnwritten = 1;
+  // The blocks belong to the snapshot that the volume was cloned from, not to the free map.
+  static constexpr std::uint32_t kBorrowed = 2;
   bool unwritten() const { return flags & kUnwritten; }
+  bool borrowed() const { return flags & kBorrowed; }
   std::uint64_t file_end() const { return file_block + blocks; }
   friend bool operator==(const Extent&, const Extent&) = default;
 };
@@ -85,6 +88,7 @@ struct Inode {
   std::uint32_t birth_bound = 0;
   std::uint64_t next_cookie = 0;
   std::uint32_t flags = 0;  // FS_*_FL, for regular files and directories
+  VolumeId volume;          // never changes
 };
 inline constexpr std::size_t kInlineExtents = 64;  // more go to x/<ino>/<chunk>
 inline constexpr unsigned kExtentChunkShift = 14;  // file blocks per chunk: 64 MiB
@@ -127,6 +131,9 @@ struct Arena {
   NodeName owner;
   Epoch owner_epoch;
   std::uint64_t used_blocks = 0;  // published, by the map
+  // Free in the map, but kept for snapshots. An estimate, which the next owner corrects.
+  std::uint64_t retained_blocks = 0;
+  std::uint64_t unavailable_blocks() const { return used_blocks + retained_blocks; }
 };
 inline constexpr unsigned kArenaChunkShift = 12;  // blocks per amap chunk: 16 MiB
 inline constexpr std::uint64_t kArenaChunkBlocks = 1u << kArenaChunkShift;

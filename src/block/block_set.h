@@ -7,7 +7,7 @@
 
 #include "meta/schema/records.h"
 
-namespace etcfs::repair {
+namespace etcfs::block {
 
 class BlockSet {
  public:
@@ -64,4 +64,4 @@ class BlockSet {
   std::map<std::uint64_t, std::uint64_t> runs_;  // first block -> end
 };
 
-}  // namespace etcfs::repair
+}  // namespace etcfs::block

@@ -1,0 +1,78 @@
+// The requests that programs send to a mount to manage volumes and snapshots, and their replies.
+// volume/client.h sends them.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "meta/schema/volumes.h"
+
+namespace etcfs::meta {
+
+// Each operation lists the fields that it reads, and what its reply contains.
+enum class ControlOperation : std::uint32_t {
+  // parent, name, label; optional limits, mode, uid and gid -> the volume
+  kCreateVolume = 1,
+  // The same and snapshot. Limits and attributes default to those in the snapshot.
+  kCloneVolume = 2,
+  // As kCreateVolume, with the tree in manifest_file. An extent in it is either borrowed from
+  // `snapshot`, or its device_block is a block number within data_file. The volume takes over the
+  // blocks of data_file, each of which must be used exactly once. The client keeps both files
+  // open; they have no links and are outside any volume.
+  kRestoreVolume = 3,
+  kResizeVolume = 4,  // volume; optional limits -> the volume
+  kRemoveVolume = 5,  // volume, keep_snapshots. The space returns in the background.
+  kListVolumes = 6,   // optional volume -> that one, or all
+  // volume (0: the whole filesystem), name, label, temporary -> the snapshot. A temporary one is
+  // removed when the client's connection ends.
+  kCreateSnapshot = 7,
+  kKeepSnapshot = 8,    // snapshot: it is no longer temporary
+  kRemoveSnapshot = 9,  // snapshot. The space returns in the background.
+  kListSnapshots = 10,  // optional snapshot, optional volume, with_space -> the matching ones
+};
+
+struct ControlRequest {
+  ControlOperation operation = ControlOperation::kListVolumes;
+  Ino parent;  // a directory outside any volume
+  std::string name;
+  VolumeId volume;
+  SnapshotId snapshot;
+  std::optional<std::uint64_t> max_blocks, max_inodes;  // 0: no limit
+  std::optional<std::uint32_t> mode, uid, gid;          // of the volume's root
+  bool temporary = false;
+  bool keep_snapshots = false;  // otherwise a volume with snapshots is refused with ENOTEMPTY
+  bool with_space = false;      // computes SnapshotInfo::exclusive_blocks, which reads all pins
+  Ino data_file, manifest_file;
+  std::string label;  // any bytes, at most kMaxLabelBytes
+};
+inline constexpr std::size_t kMaxLabelBytes = 1024;
+
+struct VolumeInfo {
+  VolumeId id;
+  Volume record;
+  Amount usage;
+  bool removing = false;  // it has no name any more, and disappears once its space has returned
+};
+
+struct SnapshotInfo {
+  SnapshotId id;
+  Snapshot record;                     // with `removed`, it disappears once its space has returned
+  std::uint64_t exclusive_blocks = 0;  // that its removal would free
+  std::uint64_t clones = 0;
+  bool temporary = false;
+};
+
+struct ControlReply {
+  int error = 0;        // an errno
+  std::string message;  // with an error: its cause, for the user
+  std::vector<VolumeInfo> volumes;
+  std::vector<SnapshotInfo> snapshots;
+};
+
+std::string encode(const ControlRequest& request);
+std::string encode(const ControlReply& reply);
+Result<ControlRequest> decode_control_request(std::string_view bytes);
+Result<ControlReply> decode_control_reply(std::string_view bytes);
+
+}  // namespace etcfs::meta

@@ -1,0 +1,266 @@
+// The encoding of volumes.h and control.h.
+#include "meta/schema/volumes.h"
+
+#include "meta/schema/control.h"
+#include "meta/schema/keys.h"
+#include "volumes.pb.h"
+
+namespace etcfs::meta {
+namespace {
+
+template <class Message>
+Result<Message> parse(std::string_view bytes) {
+  Message message;
+  if (bytes.size() > INT32_MAX ||
+      !message.ParseFromArray(bytes.data(), static_cast<int>(bytes.size())))
+    return Reason::kCorrupt;
+  return message;
+}
+
+bool is_family(std::uint64_t number) { return number <= kFirstSnapshot.v; }
+
+void store(pb::Amount& out, Amount amount) {
+  out.set_blocks(amount.blocks);
+  out.set_inodes(amount.inodes);
+}
+
+// The bound keeps the sum of many amounts from overflowing.
+Result<Amount> load(const pb::Amount& in, std::int64_t least = -2 * kMaxLimit) {
+  for (const std::int64_t value : {in.blocks(), in.inodes()})
+    if (value < least || value > 2 * kMaxLimit) return Reason::kCorrupt;
+  return Amount{in.blocks(), in.inodes()};
+}
+
+void store(pb::Volume& out, const Volume& volume) {
+  out.set_name(volume.name);
+  out.set_parent(volume.parent.v);
+  store(*out.mutable_limit(), volume.limit);
+  out.set_origin(volume.origin.v);
+  out.set_created(volume.created);
+  out.set_label(volume.label);
+}
+
+Result<Volume> load(const pb::Volume& in) {
+  if (in.name().empty() || !is_family(in.origin())) return Reason::kCorrupt;
+  ETCFS_TRY(const Amount limit, load(in.limit(), 0));
+  return Volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
+                in.created(), in.label()};
+}
+
+void store(pb::Snapshot& out, const Snapshot& snapshot) {
+  out.set_name(snapshot.name);
+  out.set_volume(snapshot.volume.v);
+  out.set_created(snapshot.created);
+  out.set_families(snapshot.families);
+  out.set_manifest_bytes(snapshot.manifest_bytes);
+  store(*out.mutable_usage(), snapshot.usage);
+  store(*out.mutable_limit(), snapshot.limit);
+  out.set_token_hash(snapshot.token_hash);
+  out.set_removed(snapshot.removed);
+  out.set_label(snapshot.label);
+}
+
+Result<Snapshot> load(const pb::Snapshot& in) {
+  if (in.name().empty() || !is_family(in.volume()) || !is_family(in.families()))
+    return Reason::kCorrupt;
+  ETCFS_TRY(const Amount usage, load(in.usage(), 0));
+  ETCFS_TRY(const Amount limit, load(in.limit(), 0));
+  return Snapshot{
+      in.name(), VolumeId{in.volume()}, in.created(), in.families(), in.manifest_bytes(), usage,
+      limit,     in.token_hash(),       in.removed(), in.label()};
+}
+
+template <class Message, class Record>
+std::string encode_as(const Record& record) {
+  Message message;
+  store(message, record);
+  return message.SerializeAsString();
+}
+
+template <class Message>
+auto decode_as(std::string_view bytes) -> decltype(load(Message())) {
+  ETCFS_TRY(const Message message, parse<Message>(bytes));
+  return load(message);
+}
+
+std::string bitmap_of(std::span<const DeviceRange> ranges) {
+  std::string bits((ranges.back().end() + 7) / 8, '\0');
+  for (const DeviceRange range : ranges)
+    for (std::uint64_t b = range.block; b < range.end(); ++b)
+      bits[b / 8] = static_cast<char>(bits[b / 8] | 1 << b % 8);
+  return bits;
+}
+
+}  // namespace
+
+std::string encode(Amount amount) { return encode_as<pb::Amount>(amount); }
+std::string encode(const Volume& volume) { return encode_as<pb::Volume>(volume); }
+std::string encode(const Snapshot& snapshot) { return encode_as<pb::Snapshot>(snapshot); }
+Result<Amount> decode_amount(std::string_view bytes) { return decode_as<pb::Amount>(bytes); }
+Result<Volume> decode_volume(std::string_view bytes) { return decode_as<pb::Volume>(bytes); }
+Result<Snapshot> decode_snapshot(std::string_view bytes) { return decode_as<pb::Snapshot>(bytes); }
+
+std::string encode(const Job& job) {
+  pb::Job message;
+  message.set_owner(job.owner);
+  message.set_owner_epoch(job.owner_epoch.v);
+  message.set_snapshot(job.snapshot.v);
+  message.set_reading(job.reading);
+  message.set_families(job.families);
+  message.set_since(job.since.v);
+  return message.SerializeAsString();
+}
+
+Result<Job> decode_job(std::string_view bytes) {
+  ETCFS_TRY(const pb::Job in, parse<pb::Job>(bytes));
+  if (!valid_node_name(in.owner()) || !is_family(in.snapshot()) || !is_family(in.families()))
+    return Reason::kCorrupt;
+  return Job{in.owner(),   Epoch{in.owner_epoch()}, SnapshotId{in.snapshot()},
+             in.reading(), in.families(),           Revision{in.since()}};
+}
+
+std::string encode(const JobAck& ack) {
+  pb::JobAck message;
+  message.set_epoch(ack.epoch.v);
+  message.set_revision(ack.revision.v);
+  return message.SerializeAsString();
+}
+
+Result<JobAck> decode_job_ack(std::string_view bytes) {
+  ETCFS_TRY(const pb::JobAck in, parse<pb::JobAck>(bytes));
+  return JobAck{Epoch{in.epoch()}, Revision{in.revision()}};
+}
+
+std::string encode_number(std::uint64_t value) {
+  pb::Number message;
+  message.set_value(value);
+  return message.SerializeAsString();
+}
+
+Result<std::uint64_t> decode_number(std::string_view bytes) {
+  ETCFS_TRY(const pb::Number in, parse<pb::Number>(bytes));
+  if (!is_family(in.value())) return Reason::kCorrupt;
+  return in.value();
+}
+
+std::string encode_pins(std::span<const DeviceRange> ranges) {
+  ETCFS_ASSERT(!ranges.empty() && ranges.back().end() <= kPinPartBlocks);
+  pb::Pins message;
+  std::uint64_t end = 0;
+  for (const DeviceRange range : ranges) {
+    message.add_runs(static_cast<std::uint32_t>(range.block - end));
+    message.add_runs(static_cast<std::uint32_t>(range.blocks));
+    end = range.end();
+  }
+  if (message.ByteSizeLong() > end / 8 + 8) {
+    message.clear_runs();
+    message.set_bits(bitmap_of(ranges));
+  }
+  return message.SerializeAsString();
+}
+
+Result<std::vector<DeviceRange>> decode_pins(std::string_view bytes, std::uint64_t first_block) {
+  ETCFS_TRY(const pb::Pins in, parse<pb::Pins>(bytes));
+  const std::string& bits = in.bits();
+  if (in.runs().empty() == bits.empty() || in.runs_size() % 2 != 0) return Reason::kCorrupt;
+  std::vector<DeviceRange> ranges;
+  std::uint64_t end = first_block;
+  for (int i = 0; i < in.runs_size(); i += 2) {
+    if (in.runs(i + 1) == 0) return Reason::kCorrupt;
+    ranges.push_back({end + in.runs(i), in.runs(i + 1)});
+    end = ranges.back().end();
+  }
+  for (std::uint64_t b = 0; b < 8 * bits.size(); ++b) {
+    if ((bits[b / 8] >> b % 8 & 1) == 0) continue;
+    if (ranges.empty() || end != first_block + b) ranges.push_back({first_block + b, 0});
+    ++ranges.back().blocks;
+    end = ranges.back().end();
+  }
+  if (ranges.empty() || end > first_block + kPinPartBlocks) return Reason::kCorrupt;
+  return ranges;
+}
+
+// --- Control requests
+
+std::string encode(const ControlRequest& request) {
+  pb::ControlRequest out;
+  out.set_operation(static_cast<std::uint32_t>(request.operation));
+  out.set_parent(request.parent.v);
+  out.set_name(request.name);
+  out.set_volume(request.volume.v);
+  out.set_snapshot(request.snapshot.v);
+  if (request.max_blocks) out.set_max_blocks(*request.max_blocks);
+  if (request.max_inodes) out.set_max_inodes(*request.max_inodes);
+  if (request.mode) out.set_mode(*request.mode);
+  if (request.uid) out.set_uid(*request.uid);
+  if (request.gid) out.set_gid(*request.gid);
+  out.set_temporary(request.temporary);
+  out.set_keep_snapshots(request.keep_snapshots);
+  out.set_with_space(request.with_space);
+  out.set_data_file(request.data_file.v);
+  out.set_manifest_file(request.manifest_file.v);
+  out.set_label(request.label);
+  return out.SerializeAsString();
+}
+
+Result<ControlRequest> decode_control_request(std::string_view bytes) {
+  ETCFS_TRY(const pb::ControlRequest in, parse<pb::ControlRequest>(bytes));
+  if (!is_family(in.volume()) || !is_family(in.snapshot())) return Reason::kCorrupt;
+  ControlRequest request{.operation = static_cast<ControlOperation>(in.operation()),
+                         .parent = Ino{in.parent()},
+                         .name = in.name(),
+                         .volume = VolumeId{in.volume()},
+                         .snapshot = SnapshotId{in.snapshot()},
+                         .temporary = in.temporary(),
+                         .keep_snapshots = in.keep_snapshots(),
+                         .with_space = in.with_space(),
+                         .data_file = Ino{in.data_file()},
+                         .manifest_file = Ino{in.manifest_file()},
+                         .label = in.label()};
+  if (in.has_max_blocks()) request.max_blocks = in.max_blocks();
+  if (in.has_max_inodes()) request.max_inodes = in.max_inodes();
+  if (in.has_mode()) request.mode = in.mode();
+  if (in.has_uid()) request.uid = in.uid();
+  if (in.has_gid()) request.gid = in.gid();
+  return request;
+}
+
+std::string encode(const ControlReply& reply) {
+  pb::ControlReply out;
+  out.set_error(reply.error);
+  out.set_message(reply.message);
+  for (const VolumeInfo& info : reply.volumes) {
+    pb::ControlReply::VolumeInfo& item = *out.add_volumes();
+    item.set_id(info.id.v);
+    store(*item.mutable_record(), info.record);
+    store(*item.mutable_usage(), info.usage);
+    item.set_removing(info.removing);
+  }
+  for (const SnapshotInfo& info : reply.snapshots) {
+    pb::ControlReply::SnapshotInfo& item = *out.add_snapshots();
+    item.set_id(info.id.v);
+    store(*item.mutable_record(), info.record);
+    item.set_exclusive_blocks(info.exclusive_blocks);
+    item.set_clones(info.clones);
+    item.set_temporary(info.temporary);
+  }
+  return out.SerializeAsString();
+}
+
+Result<ControlReply> decode_control_reply(std::string_view bytes) {
+  ETCFS_TRY(const pb::ControlReply in, parse<pb::ControlReply>(bytes));
+  ControlReply reply{.error = in.error(), .message = in.message()};
+  for (const auto& item : in.volumes()) {
+    ETCFS_TRY(Volume record, load(item.record()));
+    ETCFS_TRY(const Amount usage, load(item.usage()));
+    reply.volumes.push_back({VolumeId{item.id()}, std::move(record), usage, item.removing()});
+  }
+  for (const auto& item : in.snapshots()) {
+    ETCFS_TRY(Snapshot record, load(item.record()));
+    reply.snapshots.push_back({SnapshotId{item.id()}, std::move(record), item.exclusive_blocks(),
+                               item.clones(), item.temporary()});
+  }
+  return reply;
+}
+
+}  // namespace etcfs::meta

@@ -1,0 +1,102 @@
+// The records of volumes, quotas and snapshots (proto/volumes.proto, docs/format/volumes.md).
+// Each decode function returns kCorrupt for bytes that are not such a record.
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "meta/schema/records.h"
+
+namespace etcfs::meta {
+
+// The directory in a volume's root that lists its snapshots.
+inline constexpr std::string_view kSnapshotsName = ".snapshots";
+
+// Families from here on belong to snapshots. The lowest ones number the `.snapshots` directories.
+inline constexpr Family kFirstViewFamily{std::uint64_t{1} << 38};
+// Snapshot numbers descend from the first to the last.
+inline constexpr SnapshotId kFirstSnapshot{(std::uint64_t{1} << 39) - 1};
+inline constexpr SnapshotId kLastSnapshot{kFirstViewFamily.v + (std::uint64_t{1} << 14)};
+
+// A usage, a change of usage, an allowance, or a limit. In a limit, 0 means none.
+struct Amount {
+  std::int64_t blocks = 0, inodes = 0;
+  friend Amount operator+(Amount a, Amount b) { return {a.blocks + b.blocks, a.inodes + b.inodes}; }
+  friend Amount operator-(Amount a, Amount b) { return {a.blocks - b.blocks, a.inodes - b.inodes}; }
+  friend bool operator==(Amount, Amount) = default;
+  bool within(Amount limit) const {
+    return (limit.blocks == 0 || blocks <= limit.blocks) &&
+           (limit.inodes == 0 || inodes <= limit.inodes);
+  }
+};
+inline constexpr std::int64_t kMaxLimit = std::int64_t{1} << 50;
+
+struct Volume {
+  std::string name;
+  Ino parent;
+  Amount limit;
+  SnapshotId origin;
+  std::int64_t created = 0;
+  std::string label;
+};
+
+struct Snapshot {
+  std::string name;
+  VolumeId volume;
+  std::int64_t created = 0;
+  std::uint64_t families = 0, manifest_bytes = 0;
+  Amount usage, limit;
+  std::string token_hash;
+  bool removed = false;
+  std::string label;
+};
+
+// Work that outlives the node that began it.
+enum class JobKind {
+  kCreate,     // the one snapshot that is being created; the key's number is 0
+  kTemporary,  // a snapshot that is removed when its client or its owner's epoch ends
+  kRelease,    // a removed or aborted snapshot, whose blocks are still pinned
+  kSettle,     // the pins of a snapshot have changed, and the arena summaries must follow
+  kLoad,       // a volume that is being filled, and has no entry yet
+  kReclaim,    // a removed volume that still has inodes
+};
+
+struct Job {
+  NodeName owner;
+  Epoch owner_epoch;
+  SnapshotId snapshot;
+  bool reading = false;
+  std::uint64_t families = 0;
+  Revision since;
+};
+
+struct JobAck {
+  Epoch epoch;
+  Revision revision;
+};
+
+// One pin/ key covers at most this many blocks. Parts are counted from the start of their arena.
+inline constexpr std::uint64_t kPinPartBlocks = std::uint64_t{1} << 18;
+
+std::string encode(Amount amount);
+std::string encode(const Volume& volume);
+std::string encode(const Snapshot& snapshot);
+std::string encode(const Job& job);
+std::string encode(const JobAck& ack);
+std::string encode_number(std::uint64_t value);
+// The ranges are sorted, disjoint, not adjacent, and relative to the start of the part.
+std::string encode_pins(std::span<const DeviceRange> ranges);
+
+Result<Amount> decode_amount(std::string_view bytes);
+Result<Volume> decode_volume(std::string_view bytes);
+Result<Snapshot> decode_snapshot(std::string_view bytes);
+Result<Job> decode_job(std::string_view bytes);
+Result<JobAck> decode_job_ack(std::string_view bytes);
+Result<std::uint64_t> decode_number(std::string_view bytes);
+// Returns device blocks, given the part's first one.
+Result<std::vector<DeviceRange>> decode_pins(std::string_view bytes, std::uint64_t first_block);
+
+}  // namespace etcfs::meta

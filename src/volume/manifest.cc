@@ -1,0 +1,146 @@
+#include "volume/manifest.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+#include "block/little_endian.h"
+
+namespace etcfs::volume {
+namespace {
+
+// The list of families follows all other records, in values of this many numbers.
+constexpr std::size_t kFamiliesPerRecord = 4096, kFamilyBytes = 8;
+
+std::string families_prefix() { return manifest_keys().all("~families"); }
+
+}  // namespace
+
+const meta::Keys& manifest_keys() {
+  static const meta::Keys keys("m");
+  return keys;
+}
+
+Result<void> ManifestWriter::add_inode(Ino ino, const meta::Inode& inode) {
+  return add_inode(ino, inode, meta::encode(inode));
+}
+
+Result<void> ManifestWriter::add_inode(Ino ino, const meta::Inode& inode, std::string_view value) {
+  families_.insert(families_.end(), ino.family());
+  if (ino.is_directory()) families_.insert(inode.birth_family);
+  return table_.add(manifest_keys().inode(ino), value);
+}
+
+Result<std::uint64_t> ManifestWriter::finish() {
+  std::size_t records = 0;
+  for (auto family = families_.begin(); family != families_.end();) {
+    std::string value;
+    for (std::size_t i = 0; i < kFamiliesPerRecord && family != families_.end(); ++i, ++family) {
+      value.resize(value.size() + kFamilyBytes);
+      block::store_le(value, i * kFamilyBytes, family->v);
+    }
+    ETCFS_CHECK(table_.add(fmt::format("{}{:08x}", families_prefix(), records++), value));
+  }
+  return table_.finish();
+}
+
+Result<std::unique_ptr<Manifest>> Manifest::open(ByteSource source, std::uint64_t size) {
+  ETCFS_TRY(auto table, TableReader::open(std::move(source), size));
+  std::unique_ptr<Manifest> manifest(new Manifest(std::move(table)));
+  std::vector<Family>& families = manifest->families_;
+  const auto take = [&families](const TableReader::Record& record) -> Result<bool> {
+    if (record.value.size() % kFamilyBytes != 0) return Reason::kCorrupt;
+    for (std::size_t at = 0; at < record.value.size(); at += kFamilyBytes) {
+      const Family family{block::load_le(record.value, at)};
+      const Family previous = families.empty() ? kRenameFamily : families.back();
+      if (family <= previous || family >= meta::kFirstViewFamily) return Reason::kCorrupt;
+      families.push_back(family);
+    }
+    return true;
+  };
+  ETCFS_CHECK(manifest->table_->scan(families_prefix(), take));
+  if (families.empty()) return Reason::kCorrupt;
+  return manifest;
+}
+
+Result<std::uint64_t> Manifest::rank(Family family) const {
+  const auto found = std::lower_bound(families_.begin(), families_.end(), family);
+  if (found == families_.end() || *found != family) return Reason::kCorrupt;
+  return static_cast<std::uint64_t>(found - families_.begin());
+}
+
+Result<meta::Inode> Manifest::decode(Ino ino, std::string_view value) {
+  ETCFS_TRY(meta::Inode inode, meta::decode_inode(value));
+  if (!std::exchange(inode.external_extents, false)) return inode;
+  const auto append = [&inode](const TableReader::Record& record) -> Result<bool> {
+    ETCFS_TRY(const auto chunk, meta::decode_extents(record.value));
+    if (chunk.empty()) return Reason::kCorrupt;
+    if (!inode.extents.empty() && chunk.front().file_block < inode.extents.back().file_end())
+      return Reason::kCorrupt;
+    inode.extents.insert(inode.extents.end(), chunk.begin(), chunk.end());
+    return true;
+  };
+  ETCFS_CHECK(table_->scan(manifest_keys().extents_of(ino), append));
+  return inode;
+}
+
+Result<std::optional<meta::Inode>> Manifest::inode(Ino ino) {
+  ETCFS_TRY(const auto value, table_->find(manifest_keys().inode(ino)));
+  if (!value) return std::optional<meta::Inode>();
+  ETCFS_TRY(meta::Inode inode, decode(ino, *value));
+  return std::optional(std::move(inode));
+}
+
+Result<void> Manifest::for_each_inode(const InodeVisitor& visit) {
+  return table_->scan(manifest_keys().all("i"), [&](const auto& record) -> Result<bool> {
+    const std::optional<Ino> ino = manifest_keys().parse_inode(record.key);
+    if (!ino) return Reason::kCorrupt;
+    ETCFS_TRY(meta::Inode inode, decode(*ino, record.value));
+    ETCFS_CHECK(visit(*ino, std::move(inode)));
+    return true;
+  });
+}
+
+Result<std::optional<meta::Dirent>> Manifest::entry(Ino directory, std::string_view name) {
+  ETCFS_TRY(const auto value, table_->find(manifest_keys().dirent(directory, name)));
+  if (!value) return std::optional<meta::Dirent>();
+  ETCFS_TRY(const meta::Dirent dirent, meta::decode_dirent(*value));
+  return std::optional(dirent);
+}
+
+Result<void> Manifest::scan_entries(const std::string& prefix, const EntryVisitor& visit,
+                                    std::uint64_t position) {
+  const auto decode_and_visit = [&visit](const TableReader::Record& record) -> Result<bool> {
+    const auto key = manifest_keys().parse_dirent(record.key);
+    if (!key) return Reason::kCorrupt;
+    ETCFS_TRY(const meta::Dirent dirent, meta::decode_dirent(record.value));
+    return visit({key->directory, key->name, dirent, record.position});
+  };
+  return table_->scan(prefix, decode_and_visit, position);
+}
+
+Result<void> Manifest::list(Ino directory, const EntryVisitor& visit, std::uint64_t position) {
+  return scan_entries(manifest_keys().entries(directory), visit, position);
+}
+
+Result<void> Manifest::for_each_entry(const EntryVisitor& visit) {
+  return scan_entries(manifest_keys().all("d"), visit, 0);
+}
+
+std::vector<std::pair<std::uint32_t, std::string>> split_extents(meta::Inode& inode) {
+  std::vector<std::pair<std::uint32_t, std::string>> chunks;
+  inode.external_extents = inode.extents.size() > meta::kInlineExtents;
+  if (!inode.external_extents) return chunks;
+  const std::vector<meta::Extent> all = std::exchange(inode.extents, {});
+  for (auto first = all.begin(); first != all.end();) {
+    const std::uint32_t chunk = meta::extent_chunk(first->file_block);
+    const auto end = std::find_if(first, all.end(), [chunk](const meta::Extent& e) {
+      return meta::extent_chunk(e.file_block) != chunk;
+    });
+    chunks.emplace_back(chunk, meta::encode_extents({first, end}));
+    first = end;
+  }
+  return chunks;
+}
+
+}  // namespace etcfs::volume

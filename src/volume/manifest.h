@@ -1,0 +1,80 @@
+// A manifest is a tree of inodes, entries and extents in a table (docs/format/volumes.md). Its
+// records have the keys and values that they would have in etcd.
+#pragma once
+
+#include <set>
+
+#include "meta/schema/keys.h"
+#include "meta/schema/volumes.h"
+#include "volume/table.h"
+
+namespace etcfs::volume {
+
+// The keys of all manifests, whichever filesystem they describe.
+const meta::Keys& manifest_keys();
+
+// Add records in key order: entries, inodes, other records, extents. The lowest family must be
+// that of the root directory.
+class ManifestWriter {
+ public:
+  explicit ManifestWriter(ByteSink sink) : table_(std::move(sink)) {}
+
+  Result<void> add(std::string_view key, std::string_view value) { return table_.add(key, value); }
+  // Inodes must be added with this function, which collects their families.
+  Result<void> add_inode(Ino ino, const meta::Inode& inode);
+  // The same with the encoded form of `inode`.
+  Result<void> add_inode(Ino ino, const meta::Inode& inode, std::string_view value);
+  // Returns the size of the manifest.
+  Result<std::uint64_t> finish();
+  std::uint64_t families() const { return families_.size(); }
+
+ private:
+  TableWriter table_;
+  std::set<Family> families_;
+};
+
+// All functions that return a Result may block, and return kCorrupt for damage.
+class Manifest {
+ public:
+  struct Entry {
+    Ino directory;
+    std::string_view name;
+    meta::Dirent dirent;
+    std::uint64_t position = 0;  // in the table
+  };
+  using EntryVisitor = std::function<Result<bool>(const Entry&)>;  // returns whether to continue
+  using InodeVisitor = std::function<Result<void>(Ino, meta::Inode)>;
+
+  static Result<std::unique_ptr<Manifest>> open(ByteSource source, std::uint64_t size);
+
+  // Those of the inodes, and those in which directories allocate. Ascending, and never empty.
+  const std::vector<Family>& families() const { return families_; }
+  Result<std::uint64_t> rank(Family family) const;  // its index in families()
+  Ino root() const { return {families_.front(), 0}; }
+
+  // The inodes that these return have all their extents in `extents`, however many there are.
+  Result<std::optional<meta::Inode>> inode(Ino ino);
+  Result<void> for_each_inode(const InodeVisitor& visit);
+
+  Result<std::optional<meta::Dirent>> entry(Ino directory, std::string_view name);
+  // In the order of their names, without those before `position`.
+  Result<void> list(Ino directory, const EntryVisitor& visit, std::uint64_t position = 0);
+  Result<void> for_each_entry(const EntryVisitor& visit);
+
+  TableReader& table() { return *table_; }
+
+ private:
+  explicit Manifest(std::unique_ptr<TableReader> table) : table_(std::move(table)) {}
+  Result<meta::Inode> decode(Ino ino, std::string_view value);
+  Result<void> scan_entries(const std::string& prefix, const EntryVisitor& visit,
+                            std::uint64_t position);
+
+  const std::unique_ptr<TableReader> table_;
+  std::vector<Family> families_;
+};
+
+// Moves the extents out of an inode that has too many, and returns the values of its x/ keys by
+// chunk.
+std::vector<std::pair<std::uint32_t, std::string>> split_extents(meta::Inode& inode);
+
+}  // namespace etcfs::volume

@@ -1,0 +1,31 @@
+#include "volume/stored_manifest.h"
+
+#include <algorithm>
+
+namespace etcfs::volume {
+
+ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange> blocks) {
+  std::vector<std::uint64_t> ends;  // of each range, counted in blocks from the token on
+  ends.reserve(blocks.size());
+  for (const meta::DeviceRange range : blocks)
+    ends.push_back((ends.empty() ? 0 : ends.back()) + range.blocks);
+  return [&device, blocks = std::move(blocks), ends = std::move(ends)](
+             std::uint64_t offset, std::size_t length) -> Result<std::string> {
+    if (length == 0) return std::string();
+    const std::uint64_t first = kTokenBlocks + (offset >> kBlockShift);
+    const std::uint64_t end = kTokenBlocks + blocks_of(offset + length);
+    if (ends.empty() || end > ends.back() || end <= first) return Reason::kCorrupt;
+    block::Buffer buffer = block::Buffer::scratch((end - first) << kBlockShift);
+    auto i =
+        static_cast<std::size_t>(std::upper_bound(ends.begin(), ends.end(), first) - ends.begin());
+    for (std::uint64_t b = first; b < end; b = ends[i++]) {
+      const std::uint64_t count = std::min(end, ends[i]) - b;
+      ETCFS_CHECK(
+          device.read((blocks[i].end() - (ends[i] - b)) << kBlockShift,
+                      buffer.span().subspan((b - first) << kBlockShift, count << kBlockShift)));
+    }
+    return std::string(reinterpret_cast<const char*>(buffer.data()) + offset % kBlockBytes, length);
+  };
+}
+
+}  // namespace etcfs::volume

@@ -1,0 +1,16 @@
+// A snapshot's own blocks on the device: the token, and then the manifest.
+#pragma once
+
+#include "block/device.h"
+#include "meta/schema/records.h"
+#include "volume/table.h"
+
+namespace etcfs::volume {
+
+inline constexpr std::uint64_t kTokenBlocks = 1;
+
+// `blocks` comes from Catalog::manifest_blocks(). What the source returns is valid only if the
+// snapshot is still not removed after the read. The device must outlive the source.
+ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange> blocks);
+
+}  // namespace etcfs::volume
