@@ -223,6 +223,27 @@ void add_option(CLI::App& sub, const Option& option) {
         ->type_name(option.value_name);
 }
 
+void add_config(CLI::App& sub, Parsed& p) {
+  sub.add_option("--config", p.config_file, "Take the connection options from this file of etcfs")
+      ->type_name("FILE");
+}
+
+void add_positionals(CLI::App& sub, Parsed& p, const Verb& verb) {
+  for (const Positional& positional : verb.positionals) {
+    const auto take = [&p, &positional](const std::string& text) {
+      if (text.empty()) throw CLI::ValidationError(positional.name, "must not be empty");
+      p.common.operands.push_back(text);
+      if (positional.selects_mount) p.mountpoint = text;
+    };
+    sub.add_option_function<std::string>(positional.name, take, positional.help)
+        ->type_name("")
+        ->required(!positional.optional);
+  }
+  if (verb.run_without_etcd) return;
+  sub.get_option("--etcd")->allow_extra_args(false);
+  add_config(sub, p);
+}
+
 void add_verb(CLI::App& app, Parsed& p, const Verb& verb) {
   CLI::App* sub = app.add_subcommand(verb.name, verb.help);
   sub->footer(verb.exit_help.empty() ? kExitStatus : verb.exit_help);
@@ -232,9 +253,14 @@ void add_verb(CLI::App& app, Parsed& p, const Verb& verb) {
     for (const Verb& inner : verb.sub_verbs) add_verb(*sub, p, inner);
     return;
   }
-  add_common(*sub, p.common, true);
+  if (verb.run_without_etcd)
+    sub->add_flag("--json", p.common.json, "Print JSON");
+  else
+    add_common(*sub, p.common, true);
   for (const Option& option : verb.options) add_option(*sub, option);
-  if (verb.operands == Operands::kPath)
+  if (!verb.positionals.empty())
+    add_positionals(*sub, p, verb);
+  else if (verb.operands == Operands::kPath)
     sub->add_option("path", p.file, "Path on a mount, or path from the filesystem's root")
         ->type_name("PATH");
   else if (verb.operands != Operands::kNone)
@@ -245,10 +271,8 @@ void add_verb(CLI::App& app, Parsed& p, const Verb& verb) {
 void add_targets(CLI::App& app, Parsed& p) {
   for (CLI::App* sub : app.get_subcommands({})) {
     add_targets(*sub, p);
-    if (!sub->get_option_no_throw("--etcd")) continue;
-    sub->add_option("--config", p.config_file,
-                    "Take the connection options from this file of etcfs")
-        ->type_name("FILE");
+    if (!sub->get_option_no_throw("--etcd") || sub->get_option_no_throw("--config")) continue;
+    add_config(*sub, p);
     if (sub->get_name() == "mkfs") continue;
     sub->add_option("mountpoint", p.mountpoint, "Take the connection options from this mount")
         ->type_name("DIRECTORY");
@@ -324,7 +348,7 @@ void find_mountpoint(const CLI::App& sub, Parsed& p) {
 
 // Completes the connection options. Returns what is wrong, or an empty string.
 std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
-  find_mountpoint(sub, p);
+  if (!p.verb || p.verb->positionals.empty()) find_mountpoint(sub, p);
   const auto target = find_target(p.common, p.mountpoint, p.config_file);
   if (!target) return target.error();
   for (const std::string& warning : target->warnings)
@@ -377,6 +401,8 @@ std::string take_path(Parsed& p) {
 
 int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
   const Verb& verb = *p.verb;
+  if (verb.run_without_etcd)
+    return in_runtime([&] { return verb.run_without_etcd(p.common, out, err); });
   const std::string path = take_path(p);
   std::string why = apply_target(chosen_command(app), p, err);
   auto& operands = p.common.operands;

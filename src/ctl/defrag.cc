@@ -148,18 +148,6 @@ const char* why_no_trim(const std::string& mountpoint) {
              : "mounted without the option discard";
 }
 
-int in_runtime(const std::function<int()>& body) {
-  int status = kFailed;
-  rt::Runtime runtime;  // for its clock
-  rt::Group group(runtime, "etcfsctl");
-  group.spawn([&] {
-    status = body();
-    runtime.stop();
-  });
-  runtime.run();
-  return status;
-}
-
 }  // namespace
 
 int defrag(const DefragOptions& options, std::ostream& out, std::ostream& err) {

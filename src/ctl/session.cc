@@ -158,6 +158,18 @@ int run_session(const Common& common, std::ostream& out, std::ostream& err,
   return status;
 }
 
+int in_runtime(const std::function<int()>& body) {
+  int status = kFailed;
+  rt::Runtime runtime({.stack_bytes = 1024 * 1024});
+  rt::Group group(runtime, "etcfsctl");
+  group.spawn([&] {
+    status = body();
+    runtime.stop();
+  });
+  runtime.run();
+  return status;
+}
+
 Result<std::vector<std::string>> list_filesystems(meta::Kv& kv, Time deadline) {
   constexpr std::string_view kRoot = "/etcfs/";
   std::vector<std::string> names;

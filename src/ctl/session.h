@@ -71,6 +71,9 @@ inline constexpr int kFailed = 1, kUsage = 2;
 int run_session(const Common& common, std::ostream& out, std::ostream& err,
                 const std::function<int(const Context&)>& command, int failed = kFailed);
 
+// Runs `body` in a fiber, so that it has a clock, and returns its exit status.
+int in_runtime(const std::function<int()>& body);
+
 // Names of all filesystems in this etcd. Blocks.
 Result<std::vector<std::string>> list_filesystems(meta::Kv& kv, Time deadline);
 

@@ -9,7 +9,8 @@
 //             .run = [yes](const Context& context) { return destroy(context, *yes); }};
 //   }
 //
-// Every verb also accepts a mount point, --config, the connection options and --json.
+// Every verb also accepts --json. Unless it sets `run_without_etcd`, it accepts --config and the
+// connection options, and a mount point unless it declares `positionals`.
 #pragma once
 
 #include <cstdint>
@@ -45,20 +46,31 @@ enum class Operands {
   kPath,   // optional; relative to Common::mountpoint, or else to the root of the filesystem
 };
 
+// An argument in a fixed position, such as FILE in `backup MOUNTPOINT FILE`.
+struct Positional {
+  std::string name;
+  std::string help;
+  bool optional = false;       // only the last ones; Common::operands then ends before it
+  bool selects_mount = false;  // a path on the mount that supplies the connection options
+};
+
 struct Verb {
   std::string name;
   std::string help;
   std::vector<Option> options;
   Operands operands = Operands::kNone;
+  std::vector<Positional> positionals;  // instead of `operands`; they arrive in Common::operands
 
   std::string exit_help;  // replaces the standard "Exit status: ..." line of --help
   int usage_status = kUsage;
   int failed_status = kFailed;  // when the etcd client cannot be set up
 
-  // Set exactly one of the next three. The functions return the exit status.
+  // Set exactly one of the next four. The functions return the exit status.
   std::function<int(const Context&)> run;  // in a fiber, connected to etcd
   // Outside any runtime. --etcd and --fs may be missing. The function may call run_session().
   std::function<int(const Common&, std::ostream& out, std::ostream& err)> run_local;
+  // In a fiber, for a verb that only talks to a mount. Common has only `json` and `operands`.
+  std::function<int(const Common&, std::ostream& out, std::ostream& err)> run_without_etcd;
   std::vector<Verb> sub_verbs;
 };
 

@@ -1,0 +1,116 @@
+#include "ctl/volumes/common.h"
+
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <system_error>
+
+#include "base/text.h"
+#include "ctl/session.h"
+#include "input/mounts.h"
+
+namespace etcfs::ctl {
+namespace {
+
+using Operation = meta::ControlOperation;
+
+std::uint64_t non_negative(std::int64_t value) {
+  return static_cast<std::uint64_t>(std::max<std::int64_t>(value, 0));
+}
+
+void add_usage(Json& json, meta::Amount usage, meta::Amount limit) {
+  const auto add_limit = [&json](std::string_view key, std::uint64_t value) {
+    value == 0 ? json.null_field(key) : json.field(key, value);
+  };
+  json.field("used_bytes", non_negative(usage.blocks) * kBlockBytes);
+  add_limit("limit_bytes", non_negative(limit.blocks) * kBlockBytes);
+  json.field("used_inodes", non_negative(usage.inodes));
+  add_limit("limit_inodes", non_negative(limit.inodes));
+}
+
+}  // namespace
+
+int fail(std::ostream& err, std::string_view message) {
+  err << "etcfsctl: " << escape_controls(message) << '\n';
+  return kFailed;
+}
+
+input::Checked<MountedDirectory> resolve_directory(const std::string& path) {
+  struct stat status {};
+  if (::stat(path.c_str(), &status) != 0)
+    return input::Invalid{path + ": " + std::generic_category().message(errno)};
+  const auto holder = input::mount_of_path(path);
+  if (!holder) return input::Invalid{holder.error()};
+  if (!S_ISDIR(status.st_mode)) return input::Invalid{path + ": not a directory"};
+  const auto mounts = input::mount_table();
+  if (!mounts) return input::Invalid{mounts.error()};
+  for (const input::Mount& mount : *mounts) {
+    struct stat root {};  // another mount may cover the mount point
+    if (mount.device == holder->device && ::stat(mount.mountpoint.c_str(), &root) == 0 &&
+        root.st_dev == status.st_dev && Ino(root.st_ino) == kRootIno)
+      return MountedDirectory{mount.mountpoint, Ino(status.st_ino)};
+  }
+  return input::Invalid{path + ": this command needs a mount of the filesystem's root directory"};
+}
+
+input::Checked<MountedVolume> resolve_volume(const std::string& path) {
+  const auto directory = resolve_directory(path);
+  if (!directory) return input::Invalid{directory.error()};
+  const VolumeId id = directory->ino.family();
+  const auto reply = volume::Client(directory->mountpoint)
+                         .call({.operation = Operation::kListVolumes, .volume = id});
+  if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
+  for (const meta::VolumeInfo& volume : reply.volumes)
+    if (volume.id == id && !volume.removing) return MountedVolume{directory->mountpoint, volume};
+  return input::Invalid{path + ": not the root directory of a volume"};
+}
+
+input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path) {
+  const auto directory = resolve_directory(path);
+  if (!directory) return input::Invalid{directory.error()};
+  const SnapshotId id = directory->ino.family();
+  const auto reply = volume::Client(directory->mountpoint)
+                         .call({.operation = Operation::kListSnapshots, .snapshot = id});
+  if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
+  for (const meta::SnapshotInfo& snapshot : reply.snapshots)
+    if (snapshot.id == id && !snapshot.record.removed)
+      return MountedSnapshot{directory->mountpoint, snapshot};
+  return input::Invalid{path + ": not a snapshot; its path is VOLUME_PATH/.snapshots/NAME"};
+}
+
+Progress::Progress(std::ostream& err) : bar_(err), visible_(::isatty(STDERR_FILENO) == 1) {}
+
+void Progress::show(std::string_view phase, std::uint64_t done, std::uint64_t total) {
+  if (visible_) bar_.show(phase, done, total);
+}
+
+meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
+                        std::ostream& err) {
+  Progress progress(err);
+  meta::ControlReply reply = client.call(
+      request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
+  progress.clear();
+  if (reply.error != 0) fail(err, reply.message);
+  return reply;
+}
+
+void add_fields(Json& json, const meta::VolumeInfo& volume) {
+  const meta::Volume& record = volume.record;
+  json.field("id", volume.id.v).field("name", record.name).field("parent_inode", record.parent.v);
+  json.field("created", utc({.sec = record.created}));
+  add_usage(json, volume.usage, record.limit);
+  record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
+  json.field("label", record.label).field("removing", volume.removing);
+}
+
+void add_fields(Json& json, const meta::SnapshotInfo& snapshot) {
+  const meta::Snapshot& record = snapshot.record;
+  json.field("id", snapshot.id.v).field("name", record.name).field("volume_id", record.volume.v);
+  json.field("created", utc({.sec = record.created}));
+  add_usage(json, record.usage, record.limit);
+  json.field("clones", snapshot.clones).field("label", record.label);
+  json.field("temporary", snapshot.temporary).field("removed", record.removed);
+}
+
+}  // namespace etcfs::ctl

@@ -1,0 +1,64 @@
+// What the verbs for volumes, snapshots, dumps and backups share: resolving their paths, sending
+// requests to a mount, and printing the results. Everything here must run in a fiber.
+#pragma once
+
+#include <ostream>
+#include <string>
+#include <string_view>
+
+#include "ctl/fsck/progress_bar.h"
+#include "ctl/output.h"
+#include "input/checked.h"
+#include "volume/client.h"
+
+namespace etcfs::ctl {
+
+// Prints "etcfsctl: <message>" and returns kFailed.
+int fail(std::ostream& err, std::string_view message);
+
+// In these three, `mountpoint` shows the root of the filesystem, as volume::Client requires. It
+// need not be the mount that holds the path.
+struct MountedDirectory {
+  std::string mountpoint;
+  Ino ino;
+};
+struct MountedVolume {
+  std::string mountpoint;
+  meta::VolumeInfo volume;
+};
+struct MountedSnapshot {
+  std::string mountpoint;
+  meta::SnapshotInfo snapshot;
+};
+
+input::Checked<MountedDirectory> resolve_directory(const std::string& path);
+// `path` must be the root directory of a volume.
+input::Checked<MountedVolume> resolve_volume(const std::string& path);
+// `path` must lead to VOLUME_PATH/.snapshots/NAME.
+input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path);
+
+// A progress bar on `err` that is drawn only if standard error is a terminal.
+class Progress {
+ public:
+  explicit Progress(std::ostream& err);
+  Progress(const Progress&) = delete;
+  ~Progress() { clear(); }
+
+  // With a `total` of 0, only the count is shown.
+  void show(std::string_view phase, std::uint64_t done, std::uint64_t total);
+  void clear() { bar_.clear(); }
+
+ private:
+  ProgressBar bar_;
+  const bool visible_;
+};
+
+// Shows the request's progress. If the reply has an error, this has printed it through fail().
+meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
+                        std::ostream& err);
+
+// Add the fields of `volume list --json` and `snapshot list --json` to the open object.
+void add_fields(Json& json, const meta::VolumeInfo& volume);
+void add_fields(Json& json, const meta::SnapshotInfo& snapshot);
+
+}  // namespace etcfs::ctl
