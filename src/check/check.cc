@@ -73,6 +73,8 @@ Findings check_all(const Image& image) {
   check_files(image, out);
   check_space(image, out);
   check_holders(image, out);
+  check_volumes(image, out);
+  check_snapshots(image, out);
   return out;
 }
 

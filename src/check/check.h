@@ -28,6 +28,14 @@ void check_files(const Image& image, Findings& out);
 void check_space(const Image& image, Findings& out);
 // Locks, wants, holds, advisory locks, beats, arenas: epochs that exist, and I3.
 void check_holders(const Image& image, Findings& out);
+// The family ranges, roots, usage and jobs of volumes.
+void check_volumes(const Image& image, Findings& out);
+// The names, jobs and pins of snapshots, and what clones borrow. It does not read manifests.
+void check_snapshots(const Image& image, Findings& out);
+
+// Reports that a volume's quota keys do not add up to what it holds.
+Finding usage_finding(const meta::VolumeKeys& keys, VolumeId id, meta::Amount stored,
+                      meta::Amount counted);
 
 // Nullopt if the device matches etcd. No part of check_all().
 std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state,

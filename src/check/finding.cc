@@ -45,6 +45,8 @@ std::string next_step(Code code, const std::string& fsck_options) {
     case Code::kRepairUnfinished:
       return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair " +
              fsck_options + "'";
+    case Code::kSnapshotDamaged:
+      return "remove the snapshot with 'etcfsctl snapshot delete'; its volume is not affected";
     default:
       return "unmount all nodes and run 'etcfsctl fsck --repair " + fsck_options + "'";
   }

@@ -1,5 +1,7 @@
 #include "check/image.h"
 
+#include <algorithm>
+
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 #include "meta/schema/repair_mark.h"
@@ -15,10 +17,7 @@ void decoded(Image& image, const meta::KeyValue& kv, Result<T> record, Put put) 
   if (record) {
     put(std::move(*record));
   } else {
-    image.broken.insert(kv.key);
-    image.findings.push_back(
-        {Code::kRecordCorrupt, kv.key,
-         "value of " + std::to_string(kv.value.size()) + " bytes does not decode"});
+    image.add_undecodable(kv.key, kv.value);
   }
 }
 
@@ -43,7 +42,21 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
   return true;
 }
 
+void note_borrowed(Image& image, const std::vector<meta::Extent>& extents) {
+  if (std::ranges::none_of(extents, &meta::Extent::borrowed)) return;
+  image.has_borrowed_extents = true;
+  image.features_used |= meta::kFeatureVolumes;
+}
+
+void add_chunk(Image& image, meta::Keys::ExtentsKey key, std::vector<meta::Extent> extents) {
+  if (image.volume_records.is_loading(key.ino.family())) return;
+  note_borrowed(image, extents);
+  image.external[key.ino][key.chunk] = std::move(extents);
+}
+
 void add_inode(Image& image, Ino ino, meta::Inode inode) {
+  note_borrowed(image, inode.extents);
+  if (inode.volume != VolumeId{}) image.features_used |= meta::kFeatureVolumes;
   if (inode.flags != 0) image.features_used |= meta::kFeatureInodeFlags;
   for (const auto& [name, value] : inode.xattrs)
     if (name.starts_with("system.posix_acl_")) image.features_used |= meta::kFeatureAcl;
@@ -68,7 +81,7 @@ bool add_tree(Image& image, const meta::KeyValue& kv) {
     });
   } else if (auto x = keys.parse_extents(kv.key)) {
     decoded(image, kv, meta::decode_extents(kv.value),
-            [&](std::vector<meta::Extent> v) { image.external[x->ino][x->chunk] = std::move(v); });
+            [&](std::vector<meta::Extent> v) { add_chunk(image, *x, std::move(v)); });
   } else if (auto orphan = keys.parse_orphan(kv.key)) {
     image.orphans.insert(*orphan);
     if (!kv.value.empty())
@@ -182,8 +195,26 @@ Result<Image> load_once(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout
 void Image::add(const meta::KeyValue& kv) {
   ++key_count;
   if (!add_tree(*this, kv) && !add_space(*this, kv) && !add_holder(*this, kv) &&
-      !add_node(*this, kv) && !add_single(*this, kv))
+      !add_node(*this, kv) && !add_single(*this, kv) && !add_volume_record(*this, kv.key, kv.value))
     findings.push_back({Code::kKeyUnknown, kv.key, "no key of this format looks like this"});
+}
+
+void Image::add_undecodable(const std::string& key, const std::string& value) {
+  broken.insert(key);
+  findings.push_back({Code::kRecordCorrupt, key,
+                      "value of " + std::to_string(value.size()) + " bytes does not decode"});
+}
+
+bool Image::has_broken(const std::string& prefix) const {
+  const auto key = broken.lower_bound(prefix);
+  return key != broken.end() && key->starts_with(prefix);
+}
+
+const Entry* Image::find_entry(Ino directory, std::string_view name) const {
+  const auto list = entries.find(directory);
+  if (list == entries.end()) return nullptr;
+  const auto entry = std::ranges::lower_bound(list->second, name, {}, &Entry::name);
+  return entry != list->second.end() && entry->name == name ? &*entry : nullptr;
 }
 
 Result<Image> load_image(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout,

@@ -15,6 +15,7 @@
 #include "base/result.h"
 #include "check/finding.h"
 #include "check/inode_table.h"
+#include "check/volume_records.h"
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
@@ -45,7 +46,8 @@ struct Image {
   std::optional<meta::Super> super;
   std::optional<Family> family_counter;
   InodeTable inodes;
-  std::uint64_t features_used = 0;  // by the inodes
+  std::uint64_t features_used = 0;  // by the records
+  bool has_borrowed_extents = false;
   StringPool names;
   std::map<Ino, std::vector<Entry>> entries;  // by directory; names ascending
   std::map<Ino, std::map<std::uint32_t, std::vector<meta::Extent>>> external;
@@ -64,12 +66,19 @@ struct Image {
   std::map<NodeName, Revision> beat_revisions;  // mod_revision of beat/<node>
   std::map<NodeName, meta::Live> lives;
   std::set<NodeName> fences;
+  VolumeRecords volume_records;
+  // If set, the image has only this volume and the records that it depends on.
+  std::optional<VolumeId> only_volume;
 
   Findings findings;             // records that do not decode, keys that nobody spells
   std::set<std::string> broken;  // keys of records that do not decode: there, but unreadable
 
-  // Keys are added in ascending order.
+  // Keys are added in ascending order. The image omits volumes that are being loaded.
   void add(const meta::KeyValue& kv);
+  void add_undecodable(const std::string& key, const std::string& value);
+
+  bool has_broken(const std::string& prefix) const;
+  const Entry* find_entry(Ino directory, std::string_view name) const;
 };
 
 // Reads every key of the filesystem at one revision, by pages of at most page_keys. Blocks. Each

@@ -35,6 +35,15 @@ std::size_t InodeTable::rows_up_to(Ino ino) const {
   return static_cast<std::size_t>(after - rows_.begin());
 }
 
+std::size_t InodeTable::rows_below(Family family) const {
+  return family.v == 0 ? 0 : rows_up_to(Ino(Family{family.v - 1}, kMaxIndex));
+}
+
+void InodeTable::erase(Family first, Family end) {
+  rows_.erase(rows_.begin() + static_cast<std::ptrdiff_t>(rows_below(first)),
+              rows_.begin() + static_cast<std::ptrdiff_t>(rows_below(end)));
+}
+
 meta::Inode InodeTable::unpack(std::size_t row) const {
   std::uint32_t length = 0;
   std::memcpy(&length, rows_[row].packed, sizeof length);

@@ -41,10 +41,12 @@ class InodeTable {
   };
 
   void add(Ino ino, meta::Inode inode);  // constant time in ascending order
+  void erase(Family first, Family end);
 
   std::size_t size() const { return rows_.size(); }
   Iterator begin() const { return {*this, 0}; }
   Iterator end() const { return {*this, size()}; }
+  Iterator from(Family first) const { return {*this, rows_below(first)}; }
   std::optional<std::size_t> row_of(Ino ino) const;  // below size()
   bool contains(Ino ino) const { return row_of(ino).has_value(); }
   std::optional<meta::Inode> find(Ino ino) const;
@@ -57,6 +59,7 @@ class InodeTable {
     const char* packed;  // a 32-bit length and the encoded record
   };
   std::size_t rows_up_to(Ino ino) const;
+  std::size_t rows_below(Family family) const;
   meta::Inode unpack(std::size_t row) const;
 
   std::vector<Row> rows_;

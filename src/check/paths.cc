@@ -36,6 +36,22 @@ std::string Paths::of(Ino directory, std::string_view name) const {
   return (directory == kRootIno ? "/" : of(directory) + '/') += name;
 }
 
+std::string Paths::of_snapshot(const meta::Snapshot& snapshot) const {
+  const Ino root = snapshot.volume == VolumeId{} ? kRootIno : Ino(snapshot.volume, 0);
+  return of(root, meta::kSnapshotsName) + '/' + snapshot.name;
+}
+
+// The volume that the key belongs to, or else the snapshot.
+std::optional<std::string> Paths::of(const meta::VolumeKey& key) const {
+  const bool is_job = key.kind == meta::VolumeKey::Kind::kJob;
+  const VolumeId volume = is_job ? VolumeId{key.number} : key.volume;
+  if (const Ino root(volume, 0); image_.inodes.contains(root)) return of(root);
+  const auto& snapshots = image_.volume_records.snapshots;
+  const auto snapshot = snapshots.find(is_job ? SnapshotId{key.number} : key.snapshot);
+  if (snapshot == snapshots.end()) return std::nullopt;
+  return of_snapshot(snapshot->second);
+}
+
 std::vector<std::string> Paths::of(const Finding& finding) const {
   const meta::Keys& keys = image_.keys;
   const std::string& key = finding.key;
@@ -45,6 +61,8 @@ std::vector<std::string> Paths::of(const Finding& finding) const {
   if (const auto hold = keys.parse_hold(key)) paths.push_back(of(hold->ino));
   for (const auto& ino : {keys.parse_inode(key), keys.parse_orphan(key), keys.parse_plock(key)})
     if (ino) paths.push_back(of(*ino));
+  if (const auto parsed = meta::VolumeKeys(keys).parse(key))
+    if (auto path = of(*parsed)) paths.push_back(std::move(*path));
   for (const Ino ino : finding.files) paths.push_back(of(ino));
   paths.erase(std::unique(paths.begin(), paths.end()), paths.end());
   return paths;

@@ -16,6 +16,7 @@ class Paths {
   // begins with "#N", the decimal number of its topmost ancestor.
   std::string of(Ino ino) const;
   std::string of(Ino directory, std::string_view name) const;
+  std::string of_snapshot(const meta::Snapshot& snapshot) const;
   // The files that a finding concerns; none for the records of nodes, for example.
   std::vector<std::string> of(const Finding& finding) const;
 
@@ -25,6 +26,7 @@ class Paths {
     const Entry* entry;
   };
   const Link* first_link(Ino ino) const;
+  std::optional<std::string> of(const meta::VolumeKey& key) const;
 
   const Image& image_;
   mutable std::vector<Link> links_;  // by target; built on first use

@@ -1,6 +1,7 @@
 // Space: every block of the device is either free in its arena's map, or shown as published there
-// and named by exactly one extent or one freed key. Block 0 holds the identity of the device:
-// nothing names it, the map never shows it as published, and it counts as neither free nor used.
+// and named by exactly one extent, freed key or snapmap key. Block 0 holds the identity of the
+// device: nothing names it, the map never shows it as published, and it counts as neither free nor
+// used.
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -16,11 +17,11 @@ namespace {
 using meta::kArenaChunkBlocks;
 constexpr std::uint64_t kIdentityBlocks = 1;
 
-struct Reference {  // of device blocks, by an extent (ino) or a freed key (freed)
+struct Reference {  // of device blocks, by an extent (ino) or another record (key)
   std::uint64_t block = 0, end = 0;
   Ino ino;
   std::uint64_t file_block = 0;
-  const Freed* freed = nullptr;
+  std::size_t key = 0;  // in SpaceCheck::other_keys_, from 1
 };
 
 class SpaceCheck {
@@ -41,11 +42,11 @@ class SpaceCheck {
 
  private:
   void report(Code code, std::string key, std::string message, std::vector<Ino> files = {}) {
-    std::erase(files, Ino{});  // of freed keys
+    std::erase(files, Ino{});  // of other records
     out_.push_back({code, std::move(key), std::move(message), std::move(files)});
   }
   std::string key_of(const Reference& r) const {
-    if (r.freed != nullptr) return keys_.freed(r.freed->key.arena, r.freed->key.unique);
+    if (r.key != 0) return other_keys_[r.key - 1];
     const auto inode = image_.inodes.find(r.ino);
     const bool inlined = inode && !inode->external_extents;
     return inlined ? keys_.inode(r.ino) : keys_.extents(r.ino, meta::extent_chunk(r.file_block));
@@ -57,16 +58,24 @@ class SpaceCheck {
     for (const auto& [ino, chunks] : image_.external)
       for (const auto& [chunk, extents] : chunks)
         for (const meta::Extent& e : extents) add_extent(ino, e);
-    for (const Freed& freed : image_.freed)
+    for (const Freed& freed : image_.freed) {
+      other_keys_.push_back(keys_.freed(freed.key.arena, freed.key.unique));
       for (const meta::DeviceRange& range : freed.ranges) add_freed(freed, range);
+    }
+    for (const auto& [id, parts] : image_.volume_records.manifests)
+      for (const auto& [part, ranges] : parts) {
+        other_keys_.push_back(meta::VolumeKeys(keys_).manifest_part(id, part));
+        for (const meta::DeviceRange& range : ranges)
+          add({range.block, range.end(), Ino{}, 0, other_keys_.size()});
+      }
     // A total order, because a stable sort would need a second copy in memory.
     std::sort(references_.begin(), references_.end(), [](const Reference& a, const Reference& b) {
       if (a.block != b.block) return a.block < b.block;
-      return std::tie(a.freed, a.ino, a.file_block) < std::tie(b.freed, b.ino, b.file_block);
+      return std::tie(a.key, a.ino, a.file_block) < std::tie(b.key, b.ino, b.file_block);
     });
   }
   void add_extent(Ino ino, const meta::Extent& e) {
-    add({e.device_block, e.device_block + e.blocks, ino, e.file_block, nullptr});
+    if (!e.borrowed()) add({e.device_block, e.device_block + e.blocks, ino, e.file_block});
   }
   void add_freed(const Freed& freed, const meta::DeviceRange& range) {
     const std::uint64_t first = std::uint64_t{freed.key.arena.v} * super_.arena_blocks;
@@ -74,7 +83,7 @@ class SpaceCheck {
       report(Code::kFreedPlace, keys_.freed(freed.key.arena, freed.key.unique),
              fmt::format("blocks {} to {}, the arena has {} to {}", range.block, range.end(), first,
                          first + super_.arena_blocks));
-    add({range.block, range.end(), Ino{}, 0, &freed});
+    add({range.block, range.end(), Ino{}, 0, other_keys_.size()});
   }
   void add(Reference r) {
     if (r.end > super_.device_blocks) {
@@ -227,6 +236,7 @@ class SpaceCheck {
   const std::uint64_t arenas_;
   Findings& out_;
   std::deque<Reference> references_;
+  std::vector<std::string> other_keys_;
 };
 
 }  // namespace

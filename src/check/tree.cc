@@ -146,7 +146,7 @@ class Tree {
 
   void check_links(Ino ino, const meta::Inode& inode) {
     const Links links = links_of(ino, inode);
-    if (ino != kRootIno && links.entries == 0) {
+    if (ino != kRootIno && links.entries == 0 && !image_.volume_records.is_reclaimed_root(ino)) {
       report(Code::kInodeWithoutEntry, keys_.inode(ino), fmt::format("nlink is {}", inode.nlink));
       return;
     }
@@ -158,7 +158,7 @@ class Tree {
     if (links.entries > 1)
       report(Code::kDirectoryTwice, keys_.inode(ino),
              fmt::format("{} entries name this directory", links.entries));
-    else if (inode.parent != links.directory)
+    else if (links.entries == 1 && inode.parent != links.directory)
       report(Code::kDirectoryParent, keys_.inode(ino),
              fmt::format("parent is {:016x}, its entry stands in {:016x}", inode.parent.v,
                          links.directory.v));
