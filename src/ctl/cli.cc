@@ -107,7 +107,7 @@ void add_mkfs(CLI::App& app, Parsed& p) {
       "Destroy what is on the device or under the name (never what is mounted or in use)");
   sub->add_flag(
       "--no-features", p.mkfs.no_features,
-      "Leave ACLs, inode flags and stamps off, so that nodes of release 0.1 can mount it");
+      "Leave ACLs, inode flags, stamps and volumes off, so that release 0.1 can mount it");
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");
@@ -430,10 +430,9 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_check(app, p);
   add_extents(app, p);
   add_plain(app, p, "df", "Space and inodes, without a mount", &df);
-  add_plain(
-      app, p, "upgrade",
-      "Enable ACLs, inode flags and stamps; release 0.1 cannot mount the filesystem afterwards",
-      &upgrade);
+  add_plain(app, p, "upgrade",
+            "Enable ACLs, inode flags, stamps and volumes; release 0.1 cannot mount it afterwards",
+            &upgrade);
   add_plain(app, p, "rescue",
             "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);
   add_defrag(app, p, out, err);

@@ -217,10 +217,11 @@ class Upgrade(testbed.Case):
         run([*etcdctl, "put", f"{prefix}epoch/old", "\x08\x02"])
 
         self.assertEqual([], self.bed.status()["features"])
+        features = ["acl", "inode-flags", "stamps", "volumes"]
         for changed in (True, False):
-            self.assertEqual({"fs": "test", "changed": changed, "features": ["acl", "inode-flags", "stamps"]},
+            self.assertEqual({"fs": "test", "changed": changed, "features": features},
                              json.loads(self.bed.ctl("upgrade", "--json").stdout))
-        self.assertEqual(["acl", "inode-flags", "stamps"], self.bed.status()["features"])
+        self.assertEqual(features, self.bed.status()["features"])
         self.assertEqual("EACCES", as_user(STRANGER, (self.b / "f").read_bytes))
         run(["setfacl", "-m", f"u:{STRANGER}:r", path])
         self.assertEqual(b"data", as_user(STRANGER, (self.b / "f").read_bytes))

@@ -9,6 +9,7 @@
 #include "base/text.h"
 #include "ctl/session.h"
 #include "input/mounts.h"
+#include "input/values.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -27,6 +28,23 @@ void add_usage(Json& json, meta::Amount usage, meta::Amount limit) {
   add_limit("limit_bytes", non_negative(limit.blocks) * kBlockBytes);
   json.field("used_inodes", non_negative(usage.inodes));
   add_limit("limit_inodes", non_negative(limit.inodes));
+}
+
+// Stores the value in units of `unit`, rounded up. A sign is refused, because other programs take
+// +1G as an increment.
+auto limit_setter(std::optional<std::uint64_t>& limit,
+                  std::optional<std::uint64_t> (*parse)(std::string_view), std::uint64_t unit,
+                  const char* expected) {
+  return [&limit, parse, unit, expected](const std::string& text) -> std::string {
+    const std::string word = lower_case(trimmed(text));
+    const auto value = word == "none" || word == "unlimited" ? 0 : parse(word);
+    if (!value || word.starts_with('+') || word.starts_with('-'))
+      return in_quotes(text) + " is not " + expected + ", or 'none'";
+    if (*value / unit >= static_cast<std::uint64_t>(meta::kMaxLimit))
+      return in_quotes(text) + " is too large";
+    limit = (*value + unit - 1) / unit;
+    return {};
+  };
 }
 
 }  // namespace
@@ -93,6 +111,33 @@ meta::ControlReply send(volume::Client& client, const meta::ControlRequest& requ
   progress.clear();
   if (reply.error != 0) fail(err, reply.message);
   return reply;
+}
+
+std::vector<Option> limit_options(Limits& limits, const std::string& default_text) {
+  const std::string end = ", or 'none' (default: " + default_text + ")";
+  return {{"--size", "SIZE", "Limit of the file data, such as 10G or 1.5T" + end,
+           limit_setter(limits.max_blocks, input::parse_size, kBlockBytes,
+                        "an absolute size such as 10G")},
+          {"--inodes", "N", "Limit of the number of files and directories" + end,
+           limit_setter(limits.max_inodes, input::parse_count, 1, "an absolute count")}};
+}
+
+void warn_if_over_limit(std::ostream& err, const meta::VolumeInfo& volume) {
+  const meta::Amount usage = volume.usage, limit = volume.record.limit;
+  if (!usage.within({.blocks = limit.blocks}))
+    err << fmt::format(
+        "etcfsctl: warning: the volume uses {}, which is above its limit of {}; new data is "
+        "refused until enough is deleted\n",
+        size_text(usage.blocks), size_text(limit.blocks));
+  if (!usage.within({.inodes = limit.inodes}))
+    err << fmt::format(
+        "etcfsctl: warning: the volume has {} inodes, which is above its limit of {}; new files "
+        "are refused until enough are deleted\n",
+        usage.inodes, limit.inodes);
+}
+
+std::string size_text(std::int64_t blocks) {
+  return human_bytes(non_negative(blocks) * kBlockBytes);
 }
 
 void add_fields(Json& json, const meta::VolumeInfo& volume) {

@@ -2,12 +2,15 @@
 // requests to a mount, and printing the results. Everything here must run in a fiber.
 #pragma once
 
+#include <optional>
 #include <ostream>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "ctl/fsck/progress_bar.h"
 #include "ctl/output.h"
+#include "ctl/verb.h"
 #include "input/checked.h"
 #include "volume/client.h"
 
@@ -56,6 +59,16 @@ class Progress {
 // Shows the request's progress. If the reply has an error, this has printed it through fail().
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err);
+
+// The values of --size and --inodes, as in meta::ControlRequest.
+struct Limits {
+  std::optional<std::uint64_t> max_blocks, max_inodes;
+};
+// `limits` must live as long as the verb. `default_text` appears in the help.
+std::vector<Option> limit_options(Limits& limits, const std::string& default_text);
+void warn_if_over_limit(std::ostream& err, const meta::VolumeInfo& volume);
+
+std::string size_text(std::int64_t blocks);
 
 // Add the fields of `volume list --json` and `snapshot list --json` to the open object.
 void add_fields(Json& json, const meta::VolumeInfo& volume);

@@ -1,37 +1,314 @@
-// etcfsctl volume and its sub-verbs.
-#include "ctl/verb.h"
-#include "ctl/volumes/common.h"
+// etcfsctl volume and its sub-verbs (docs/volumes.md).
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <iostream>
+
+#include "base/text.h"
+#include "ctl/volumes/inventory.h"
 
 namespace etcfs::ctl {
 namespace {
 
-int list(const Common& common, std::ostream& out, std::ostream& err) {
-  const auto directory = resolve_directory(common.operands[0]);
-  if (!directory) return fail(err, directory.error());
-  volume::Client client(directory->mountpoint);
-  const auto reply = send(client, {.operation = meta::ControlOperation::kListVolumes}, err);
-  if (reply.error != 0) return kFailed;
-  Json json;
-  json.begin_object().begin_array("volumes");
-  for (const meta::VolumeInfo& volume : reply.volumes) {
-    add_fields(json.begin_object(), volume);
-    json.end();
+using Operation = meta::ControlOperation;
+
+struct Arguments {
+  Limits limits;
+  std::string parent;
+  bool yes = false, force = false, wait = false;
+};
+
+// One run of a sub-verb. Each method returns the exit status.
+class VolumeCommand {
+ public:
+  VolumeCommand(const Arguments& arguments, const Common& common, std::ostream& out,
+                std::ostream& err)
+      : arguments_(arguments), common_(common), out_(out), err_(err) {}
+
+  int create() {
+    const auto parent = resolve_directory(path());
+    if (!parent) return fail(err_, parent.error());
+    return change(parent->mountpoint, "created",
+                  {.operation = Operation::kCreateVolume, .parent = parent->ino, .name = name()});
   }
-  out << json.end().end().text();
-  return 0;
+
+  int clone() {
+    const auto origin = resolve_snapshot(path());
+    if (!origin) return fail(err_, origin.error());
+    const std::optional<Ino> parent = parent_of_clone(*origin);
+    if (!parent) return kFailed;
+    return change(origin->mountpoint, "created",
+                  {.operation = Operation::kCloneVolume,
+                   .parent = *parent,
+                   .name = name(),
+                   .snapshot = origin->snapshot.id});
+  }
+
+  int resize() {
+    if (!arguments_.limits.max_blocks && !arguments_.limits.max_inodes) {
+      fail(err_, "--size or --inodes is required (see etcfsctl volume resize --help)");
+      return kUsage;
+    }
+    const auto found = find();
+    if (!found) return kFailed;
+    return change(found->mountpoint, "resized",
+                  {.operation = Operation::kResizeVolume, .volume = found->volume.id});
+  }
+
+  int list() {
+    const auto directory = resolve_directory(path());
+    if (!directory) return fail(err_, directory.error());
+    std::optional<std::vector<meta::VolumeInfo>> volumes;
+    if (common_.operands.size() == 1) {
+      volume::Client client(directory->mountpoint);
+      volumes = list_volumes(client, err_);
+    } else if (const auto found = find()) {
+      volumes = {found->volume};
+    }
+    if (!volumes) return kFailed;
+    out_ << (common_.json ? json_list(directory->mountpoint, *volumes)
+                          : table(directory->mountpoint, *volumes));
+    return 0;
+  }
+
+  int remove() {
+    const auto found = find();
+    if (!found) return kFailed;
+    const meta::VolumeInfo& volume = found->volume;
+    const std::string where = path_of(found->mountpoint, volume);
+    volume::Client client(found->mountpoint);
+    auto snapshots = list_snapshots(client, err_, {.volume = volume.id});
+    if (!snapshots) return kFailed;
+    std::erase_if(*snapshots, [](const auto& snapshot) { return snapshot.record.removed; });
+    if (!snapshots->empty() && !arguments_.force)
+      return fail(err_, fmt::format("volume {} has {}: remove them first, or pass --force",
+                                    in_quotes(name()), snapshot_count(snapshots->size())));
+    if (!arguments_.yes && !confirm_removal(snapshots->size()))
+      return fail(err_, "nothing was done");
+
+    for (const meta::SnapshotInfo& snapshot : *snapshots) {
+      const auto reply =
+          client.call({.operation = Operation::kRemoveSnapshot, .snapshot = snapshot.id});
+      if (reply.error != 0 && reply.error != ENOENT) return fail(err_, reply.message);
+    }
+    if (send(client, {.operation = Operation::kRemoveVolume, .volume = volume.id}, err_).error != 0)
+      return kFailed;
+    forget_path(path() + '/' + name());
+    if (arguments_.wait && !await_space(client, volume, *snapshots)) return kFailed;
+    report_removal(where, volume, snapshots->size());
+    return 0;
+  }
+
+ private:
+  const std::string& path() const { return common_.operands[0]; }
+  const std::string& name() const { return common_.operands[1]; }
+
+  // The volume NAME in the directory MOUNTPOINT. A symbolic link of that name does not count.
+  std::optional<MountedVolume> find() {
+    const auto parent = resolve_directory(path());
+    if (!parent) {
+      fail(err_, parent.error());
+      return std::nullopt;
+    }
+    volume::Client client(parent->mountpoint);
+    const auto volumes = list_volumes(client, err_);
+    if (!volumes) return std::nullopt;
+    for (const meta::VolumeInfo& volume : *volumes)
+      if (volume.record.parent == parent->ino && volume.record.name == name() && !volume.removing)
+        return MountedVolume{parent->mountpoint, volume};
+    fail(err_, fmt::format("{} has no volume {}", path(), in_quotes(name())));
+    return std::nullopt;
+  }
+
+  std::optional<Ino> parent_of_clone(const MountedSnapshot& origin) {
+    if (!arguments_.parent.empty()) {
+      const auto parent = resolve_directory(arguments_.parent);
+      if (parent && parent->mountpoint == origin.mountpoint) return parent->ino;
+      fail(err_, parent ? "--parent must be on the same mount as the snapshot" : parent.error());
+      return std::nullopt;
+    }
+    volume::Client client(origin.mountpoint);
+    const auto volumes = list_volumes(client, err_, origin.snapshot.record.volume);
+    if (!volumes) return std::nullopt;
+    if (!volumes->empty() && !volumes->front().removing) return volumes->front().record.parent;
+    fail(err_, "the snapshot's volume has been removed: pass --parent");
+    return std::nullopt;
+  }
+
+  // Sends a request that takes limits and returns the volume.
+  int change(const std::string& mountpoint, const char* action, meta::ControlRequest request) {
+    request.max_blocks = arguments_.limits.max_blocks;
+    request.max_inodes = arguments_.limits.max_inodes;
+    volume::Client client(mountpoint);
+    const auto reply = send(client, request, err_);
+    if (reply.error != 0) return kFailed;
+    const meta::VolumeInfo& volume = reply.volumes.at(0);
+    const std::string where = path_of(mountpoint, volume);
+    warn_if_over_limit(err_, volume);
+    if (common_.json) {
+      Json json;
+      out_ << describe(json.begin_object(), where, volume).end().text();
+    } else {
+      const meta::Amount limit = volume.record.limit;
+      out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {})\n", action,
+                          escape_controls(where.empty() ? name() : where),
+                          limit.blocks == 0 ? "none" : size_text(limit.blocks),
+                          limit.inodes == 0 ? "none" : std::to_string(limit.inodes));
+    }
+    return 0;
+  }
+
+  static Json& describe(Json& json, const std::string& where, const meta::VolumeInfo& volume) {
+    add_fields(json, volume);
+    return where.empty() ? json.null_field("path") : json.field("path", where);
+  }
+
+  static std::string json_list(const std::string& mountpoint,
+                               const std::vector<meta::VolumeInfo>& volumes) {
+    Json json;
+    json.begin_object().begin_array("volumes");
+    for (const meta::VolumeInfo& volume : volumes)
+      describe(json.begin_object(), path_of(mountpoint, volume), volume).end();
+    return json.end().end().text();
+  }
+
+  static std::string table(const std::string& mountpoint,
+                           const std::vector<meta::VolumeInfo>& volumes) {
+    Table table({"USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "CREATED", "PATH"});
+    for (const meta::VolumeInfo& volume : volumes) {
+      const meta::Volume& record = volume.record;
+      std::string where = path_of(mountpoint, volume);
+      if (volume.removing)
+        where = record.name + " (being removed)";
+      else if (where.empty())
+        where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
+      else if (record.origin.v != 0)
+        where += fmt::format(" (clone of snapshot {})", record.origin.v);
+      table.row({size_text(volume.usage.blocks),
+                 record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
+                 std::to_string(volume.usage.inodes),
+                 record.limit.inodes == 0 ? "-" : std::to_string(record.limit.inodes),
+                 utc({.sec = record.created}), where});
+    }
+    return table.text();
+  }
+
+  static std::string snapshot_count(std::size_t count) {
+    return fmt::format("{} snapshot{}", count, count == 1 ? "" : "s");
+  }
+
+  bool confirm_removal(std::size_t snapshots) {
+    (common_.json ? err_ : out_) << fmt::format(
+                                        "This permanently deletes all files{} of volume {}.\n"
+                                        "Type the name of the volume to continue: ",
+                                        snapshots > 0 ? " and " + snapshot_count(snapshots) : "",
+                                        in_quotes(name()))
+                                 << std::flush;
+    std::string answer;
+    return std::getline(std::cin, answer) && answer == name();
+  }
+
+  // The removal of the last clone also releases an origin that was removed earlier.
+  bool await_space(volume::Client& client, const meta::VolumeInfo& volume,
+                   const std::vector<meta::SnapshotInfo>& snapshots) {
+    const auto released = [&](SnapshotId id) { return await_released(client, err_, id) == 0; };
+    const SnapshotId origin = volume.record.origin;
+    return await_reclaimed(client, err_, volume.id) == 0 &&
+           std::ranges::all_of(snapshots, released, &meta::SnapshotInfo::id) &&
+           (origin.v == 0 || released(origin));
+  }
+
+  void report_removal(const std::string& where, const meta::VolumeInfo& volume,
+                      std::size_t snapshots) {
+    if (common_.json) {
+      Json json;
+      json.begin_object().field("id", volume.id.v).field("name", name());
+      out_ << json.field("removed_snapshots", std::uint64_t{snapshots}).end().text();
+      return;
+    }
+    out_ << fmt::format("removed volume {}{}{}\n", escape_controls(where.empty() ? name() : where),
+                        snapshots > 0 ? " and " + snapshot_count(snapshots) : "",
+                        arguments_.wait ? "" : "; its space returns in the background");
+  }
+
+  const Arguments& arguments_;
+  const Common& common_;
+  std::ostream& out_;
+  std::ostream& err_;
+};
+
+Positional parent_operand() {
+  return {"MOUNTPOINT", "The mount point, or a directory below it that is outside any volume"};
+}
+
+// Completes `verb`, whose options write to `arguments`.
+Verb with_method(Verb verb, std::shared_ptr<Arguments> arguments, int (VolumeCommand::*method)()) {
+  verb.run_without_etcd = [arguments = std::move(arguments), method](
+                              const Common& common, std::ostream& out, std::ostream& err) {
+    return (VolumeCommand(*arguments, common, out, err).*method)();
+  };
+  return verb;
+}
+
+Verb create_verb() {
+  const auto arguments = std::make_shared<Arguments>();
+  return with_method({.name = "create",
+                      .help = "Create the empty volume MOUNTPOINT/NAME",
+                      .options = limit_options(arguments->limits, "none"),
+                      .positionals = {parent_operand(), {"NAME", "Name of the new volume"}}},
+                     arguments, &VolumeCommand::create);
 }
 
 Verb list_verb() {
-  return {.name = "list",
-          .help = "List the volumes with their usage and limits",
-          .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
-          .run_without_etcd = list};
+  return with_method(
+      {.name = "list",
+       .help = "List the filesystem's volumes with their usage and limits",
+       .positionals = {parent_operand(), {"NAME", "Show only this volume", /*optional=*/true}}},
+      std::make_shared<Arguments>(), &VolumeCommand::list);
+}
+
+Verb resize_verb() {
+  const auto arguments = std::make_shared<Arguments>();
+  return with_method({.name = "resize",
+                      .help = "Change or lift the limits of a volume",
+                      .options = limit_options(arguments->limits, "unchanged"),
+                      .positionals = {parent_operand(), {"NAME", "Name of the volume"}}},
+                     arguments, &VolumeCommand::resize);
+}
+
+Verb remove_verb() {
+  const auto arguments = std::make_shared<Arguments>();
+  return with_method(
+      {.name = "remove",
+       .help = "Delete a volume with all its files",
+       .options = {flag_option("--yes", arguments->yes, "Do not ask"),
+                   flag_option("--force", arguments->force, "Also remove the volume's snapshots"),
+                   flag_option("-w,--wait", arguments->wait, "Wait until the space has returned")},
+       .positionals = {parent_operand(), {"NAME", "Name of the volume"}}},
+      arguments, &VolumeCommand::remove);
+}
+
+Verb clone_verb() {
+  const auto arguments = std::make_shared<Arguments>();
+  std::vector<Option> options = limit_options(arguments->limits, "as in the snapshot");
+  options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
+                                "Create the clone here (default: beside the snapshot's volume)"));
+  return with_method({.name = "clone",
+                      .help = "Create a writable volume from a snapshot, without copying data",
+                      .options = std::move(options),
+                      .positionals = {{"SNAPSHOT_PATH", "VOLUME_PATH/.snapshots/SNAPSHOT"},
+                                      {"NAME", "Name of the new volume"}}},
+                     arguments, &VolumeCommand::clone);
 }
 
 }  // namespace
 
 Verb volume_verb() {
   Verb verb{.name = "volume", .help = "Manage volumes: directories with quotas and snapshots"};
+  verb.sub_verbs.push_back(create_verb());
+  verb.sub_verbs.push_back(resize_verb());
+  verb.sub_verbs.push_back(remove_verb());
+  verb.sub_verbs.push_back(clone_verb());
   verb.sub_verbs.push_back(list_verb());
   return verb;
 }

@@ -1,0 +1,243 @@
+// etcfsctl snapshot and its sub-verbs (docs/volumes.md).
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <map>
+
+#include "base/text.h"
+#include "ctl/volumes/inventory.h"
+
+namespace etcfs::ctl {
+namespace {
+
+using Operation = meta::ControlOperation;
+
+struct RemoveOptions {
+  std::uint64_t id = 0;
+  bool wait = false;
+};
+
+// The snapshots that a path selects: those of a volume, or all if it is the mount point.
+struct Selection {
+  std::string mountpoint;
+  bool whole_filesystem = false;
+  std::vector<meta::SnapshotInfo> snapshots;
+  std::map<VolumeId, meta::VolumeInfo> volumes;  // without removed ones
+
+  std::string volume_path(const meta::SnapshotInfo& snapshot) const {
+    const auto found = volumes.find(snapshot.record.volume);
+    return found == volumes.end() ? std::string() : path_of(mountpoint, found->second);
+  }
+};
+
+std::optional<Selection> select(const std::string& path, bool with_space, std::ostream& err) {
+  const auto directory = resolve_directory(path);
+  if (!directory) {
+    fail(err, directory.error());
+    return std::nullopt;
+  }
+  Selection selection{directory->mountpoint, directory->ino == kRootIno};
+  const VolumeId id = selection.whole_filesystem ? VolumeId() : directory->ino.family();
+  volume::Client client(selection.mountpoint);
+  const auto volumes = list_volumes(client, err, id);
+  if (!volumes) return std::nullopt;
+  for (const meta::VolumeInfo& volume : *volumes)
+    if (!volume.removing) selection.volumes[volume.id] = volume;
+  if (!selection.whole_filesystem && !selection.volumes.contains(id)) {
+    fail(err, path + ": neither the root directory of a volume nor the mount point");
+    return std::nullopt;
+  }
+  auto snapshots = list_snapshots(client, err, {.volume = id, .with_space = with_space});
+  if (!snapshots) return std::nullopt;
+  selection.snapshots = std::move(*snapshots);
+  return selection;
+}
+
+// Empty if the snapshot cannot be browsed.
+std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot) {
+  if (volume_path.empty() || snapshot.record.removed) return {};
+  return fmt::format("{}/{}/{}", volume_path, meta::kSnapshotsName, snapshot.record.name);
+}
+
+Json& describe(Json& json, const std::string& path, const meta::SnapshotInfo& snapshot) {
+  add_fields(json, snapshot);
+  return path.empty() ? json.null_field("path") : json.field("path", path);
+}
+
+// 20261130T204716Z
+std::string name_from_clock() {
+  std::string name = utc(rt::Runtime::current().wall_now());
+  std::erase_if(name, [](char c) { return c == '-' || c == ':'; });
+  return name;
+}
+
+int create(const Common& common, std::ostream& out, std::ostream& err) {
+  const auto found = resolve_volume(common.operands[0]);
+  if (!found) return fail(err, found.error());
+  volume::Client client(found->mountpoint);
+  meta::ControlRequest request{.operation = Operation::kCreateSnapshot, .volume = found->volume.id};
+  if (common.operands.size() > 1) {
+    request.name = common.operands[1];
+  } else {
+    const auto existing = list_snapshots(client, err, {.volume = request.volume});
+    if (!existing) return kFailed;
+    const auto taken = [&](const auto& snapshot) { return snapshot.record.name == request.name; };
+    for (request.name = name_from_clock(); std::ranges::any_of(*existing, taken);
+         request.name = name_from_clock())
+      rt::sleep_for(50ms);
+  }
+  const auto reply = send(client, request, err);
+  if (reply.error != 0) return kFailed;
+  const meta::SnapshotInfo& snapshot = reply.snapshots.at(0);
+  const std::string path = snapshot_path(path_of(found->mountpoint, found->volume), snapshot);
+  Json json;
+  if (common.json)
+    out << describe(json.begin_object(), path, snapshot).end().text();
+  else
+    out << "created snapshot " << escape_controls(path.empty() ? request.name : path) << '\n';
+  return 0;
+}
+
+std::string state_text(const meta::SnapshotInfo& snapshot) {
+  if (snapshot.record.removed) return snapshot.clones > 0 ? "kept for clones" : "being removed";
+  return snapshot.temporary ? "temporary" : "ready";
+}
+
+std::string volume_text(const Selection& selection, const meta::SnapshotInfo& snapshot) {
+  if (snapshot.record.volume.v == 0) return "(whole filesystem)";
+  const auto volume = selection.volumes.find(snapshot.record.volume);
+  if (volume == selection.volumes.end()) return "(removed volume)";
+  const std::string path = selection.volume_path(snapshot);
+  return path.empty() ? volume->second.record.name : path;
+}
+
+std::string table(const Selection& selection) {
+  Table table({"NAME", "ID", "CREATED", "DATA", "EXCLUSIVE", "CLONES", "STATE", "VOLUME"});
+  for (const meta::SnapshotInfo& snapshot : selection.snapshots)
+    table.row({snapshot.record.name, std::to_string(snapshot.id.v),
+               utc({.sec = snapshot.record.created}), size_text(snapshot.record.usage.blocks),
+               human_bytes(snapshot.exclusive_blocks * kBlockBytes),
+               std::to_string(snapshot.clones), state_text(snapshot),
+               volume_text(selection, snapshot)});
+  return table.text();
+}
+
+int fail_absent(const Common& common, std::ostream& err) {
+  return fail(err, common.operands[0] + " has no snapshot " + in_quotes(common.operands[1]));
+}
+
+int list(const Common& common, std::ostream& out, std::ostream& err) {
+  auto selection = select(common.operands[0], /*with_space=*/true, err);
+  if (!selection) return kFailed;
+  if (common.operands.size() > 1) {
+    std::erase_if(selection->snapshots,
+                  [&](const auto& snapshot) { return snapshot.record.name != common.operands[1]; });
+    if (selection->snapshots.empty()) return fail_absent(common, err);
+  }
+  if (!common.json) {
+    out << table(*selection);
+    return 0;
+  }
+  Json json;
+  json.begin_object().begin_array("snapshots");
+  for (const meta::SnapshotInfo& snapshot : selection->snapshots) {
+    const std::string path = snapshot_path(selection->volume_path(snapshot), snapshot);
+    describe(json.begin_object(), path, snapshot);
+    json.field("exclusive_bytes", snapshot.exclusive_blocks * kBlockBytes).end();
+  }
+  out << json.end().end().text();
+  return 0;
+}
+
+// Leaves only the snapshot to remove in `selection`. Returns an exit status.
+int narrow(Selection& selection, const Common& common, SnapshotId id, std::ostream& err) {
+  auto& snapshots = selection.snapshots;
+  std::erase_if(snapshots, [&](const meta::SnapshotInfo& snapshot) {
+    if (snapshot.record.removed) return true;
+    return id.v != 0 ? snapshot.id != id : snapshot.record.name != common.operands[1];
+  });
+  if (snapshots.empty() && id.v != 0)
+    return fail(err, fmt::format("{} has no snapshot with the ID {}", common.operands[0], id.v));
+  if (snapshots.empty()) return fail_absent(common, err);
+  if (id.v != 0 || !selection.whole_filesystem) return 0;
+
+  // A mistyped path must not select another volume's snapshot of the same name.
+  const std::string name = in_quotes(common.operands[1]);
+  std::erase_if(snapshots, [&](const meta::SnapshotInfo& snapshot) {
+    return selection.volumes.contains(snapshot.record.volume);
+  });
+  if (snapshots.empty())
+    return fail(err, "snapshot " + name + " belongs to a volume: pass the volume's path, or --id");
+  if (snapshots.size() > 1) return fail(err, "several snapshots are named " + name + ": pass --id");
+  return 0;
+}
+
+int remove(const RemoveOptions& options, const Common& common, std::ostream& out,
+           std::ostream& err) {
+  if ((common.operands.size() > 1) == (options.id != 0)) {
+    fail(err, "either NAME or --id is required (see etcfsctl snapshot remove --help)");
+    return kUsage;
+  }
+  auto selection = select(common.operands[0], /*with_space=*/false, err);
+  if (!selection) return kFailed;
+  if (const int status = narrow(*selection, common, SnapshotId(options.id), err)) return status;
+  const meta::SnapshotInfo& snapshot = selection->snapshots.front();
+  const std::string path = snapshot_path(selection->volume_path(snapshot), snapshot);
+  volume::Client client(selection->mountpoint);
+  const auto reply =
+      send(client, {.operation = Operation::kRemoveSnapshot, .snapshot = snapshot.id}, err);
+  if (reply.error != 0) return kFailed;
+  forget_path(path);
+  if (options.wait && await_released(client, err, snapshot.id) != 0) return kFailed;
+  if (common.json) {
+    Json json;
+    json.begin_object().field("id", snapshot.id.v).field("name", snapshot.record.name);
+    out << json.field("clones", snapshot.clones).end().text();
+    return 0;
+  }
+  out << "removed snapshot " << escape_controls(path.empty() ? snapshot.record.name : path);
+  if (snapshot.clones > 0)
+    out << "; its space returns once its clones are removed";
+  else if (!options.wait)
+    out << "; its space returns in the background";
+  out << '\n';
+  return 0;
+}
+
+Verb remove_verb() {
+  const auto options = std::make_shared<RemoveOptions>();
+  return {
+      .name = "remove",
+      .help = "Delete a snapshot",
+      .options = {count_option("--id", options->id, "The ID from the list, instead of NAME"),
+                  flag_option("-w,--wait", options->wait, "Wait until the space has returned")},
+      .positionals = {{"VOLUME_PATH",
+                       "The volume; or the mount point, for a snapshot without a volume"},
+                      {"NAME", "Name of the snapshot", /*optional=*/true}},
+      .run_without_etcd = [options](const Common& common, std::ostream& out, std::ostream& err) {
+        return remove(*options, common, out, err);
+      }};
+}
+
+}  // namespace
+
+Verb snapshot_verb() {
+  Verb verb{.name = "snapshot", .help = "Manage the read-only snapshots of volumes"};
+  verb.sub_verbs.push_back(
+      {.name = "create",
+       .help = "Create the snapshot VOLUME_PATH/.snapshots/NAME while all nodes keep writing",
+       .positionals = {{"VOLUME_PATH", "The volume's root directory"},
+                       {"NAME", "Default: the time in UTC, such as 20261130T204716Z",
+                        /*optional=*/true}},
+       .run_without_etcd = create});
+  verb.sub_verbs.push_back(
+      {.name = "list",
+       .help = "List snapshots with the space that they hold",
+       .positionals = {{"VOLUME_PATH", "The volume; or the mount point, for all snapshots"},
+                       {"NAME", "Show only snapshots of this name", /*optional=*/true}},
+       .run_without_etcd = list});
+  verb.sub_verbs.push_back(remove_verb());
+  return verb;
+}
+
+}  // namespace etcfs::ctl
