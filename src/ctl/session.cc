@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "ctl/backup/restore.h"
 #include "ctl/mkfs_etcd.h"
 #include "input/advice.h"
 #include "input/endpoint.h"
@@ -99,6 +100,9 @@ int Context::fail_etcd(Reason reason, int status) const {
   return fail(explain(reason, common), status);
 }
 int Context::fail_absent(int status) const {
+  const Result<bool> unfinished = backup::unfinished_restore(kv, keys, deadline());
+  if (!unfinished) return fail_etcd(unfinished.error(), status);
+  if (*unfinished) return fail(backup::kUnfinishedRestore, status);
   const std::string inodes = keys.all("i");
   const auto left = kv.range({inodes, meta::prefix_end(inodes), 1}, Revision{}, deadline());
   if (!left) return fail_etcd(left.error(), status);

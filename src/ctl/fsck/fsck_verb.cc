@@ -9,6 +9,7 @@
 #include "block/reservations/operations.h"
 #include "block/uring_device.h"
 #include "check/repair/fsck.h"
+#include "ctl/backup/restore.h"
 #include "ctl/fsck/problems.h"
 #include "ctl/fsck/progress_bar.h"
 #include "ctl/mkfs_device.h"
@@ -190,6 +191,8 @@ class Command {
   }
 
   Result<void> work() {
+    ETCFS_TRY(const bool restoring, backup::unfinished_restore(c_.kv, c_.keys, c_.deadline()));
+    if (restoring) return refuse(std::string(backup::kUnfinishedRestore));
     if (writes_) {
       ETCFS_TRY(const Liveness life, look_for_life(c_.kv, c_.keys, c_.common.ttl, c_.deadline()));
       if (!life.alive.empty())

@@ -1,0 +1,224 @@
+// etcfsctl restore. Everything that can be refused is checked before the first write.
+#include <fcntl.h>
+#include <fmt/format.h>
+
+#include "base/text.h"
+#include "block/reservations/operations.h"
+#include "block/uring_device.h"
+#include "ctl/backup/records.h"
+#include "ctl/backup/restore.h"
+#include "ctl/mkfs_device.h"
+#include "ctl/verb.h"
+#include "ctl/volumes/common.h"
+#include "input/advice.h"
+
+namespace etcfs::ctl {
+namespace {
+
+struct RestoreOptions {
+  std::string device;
+  bool check = false, yes = false;
+};
+
+// Each node on this host locks a byte from 2^62 on, whatever its mount namespace is.
+bool used_by_local_node(const block::UringDevice& device) {
+  struct flock lock {};
+  lock.l_type = F_WRLCK;
+  lock.l_whence = SEEK_SET;
+  lock.l_start = off_t{1} << 62;
+  return ::fcntl(device.descriptor(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+class RestoreCommand {
+ public:
+  RestoreCommand(const Common& common, const RestoreOptions& options,
+                 const backup::Backup& contents, std::ostream& out, std::ostream& err)
+      : common_(common),
+        options_(options),
+        backup_(contents),
+        header_(contents.header),
+        out_(out),
+        err_(err),
+        progress_(err) {}
+
+  int check() {
+    if (const int status = open_device()) return status;
+    if (const int status = verify_file()) return status;
+    report(header_.super);
+    return 0;
+  }
+
+  int restore(const Context& context) {
+    if (const int status = refuse_mounted()) return status;
+    if (const int status = open_device()) return status;
+    const Time watched = rt::now() + common_.ttl;
+    if (const int status = look_at_reservations()) return status;
+    backup::Restore restore(context.kv, context.keys, *device_, backup_,
+                            context.deadline() - rt::now());
+    if (const auto vacant = restore.inspect_etcd(view_, why_); !vacant)
+      return explain(context, vacant.error());
+    if (const int status = verify_file()) return status;
+    progress_.show("watching device", 0, 0);
+    do {
+      rt::sleep_for(100ms);
+      if (!restore.require_idle(view_, why_)) return refuse(why_);
+    } while (rt::now() < watched);
+    progress_.clear();
+    if (!options_.yes && !context.confirm(question(), common_.fs_name))
+      return fail(err_, "nothing was done");
+    if (!restore.require_idle(view_, why_)) return refuse(why_);
+
+    const Result<meta::Super> super = restore.run(view_, on_progress_, why_);
+    progress_.clear();
+    if (super) {
+      report(*super);
+      return 0;
+    }
+    explain(context, super.error());
+    return fail(err_, "no node can mount until a restore has run to its end; it can be repeated");
+  }
+
+ private:
+  const std::string& file() const { return common_.operands.front(); }
+
+  int refuse(const std::string& cause) {
+    progress_.clear();
+    return fail(err_, fmt::format("cannot restore {} as '{}' on {}: {}", file(), common_.fs_name,
+                                  options_.device, cause));
+  }
+
+  int explain(const Context& context, Reason reason) {
+    return why_.empty() ? context.fail_etcd(reason) : refuse(why_);
+  }
+
+  int refuse_mounted() {
+    const Result<std::string> mounted = find_mount(options_.device, why_);
+    if (!mounted) return fail(err_, why_);
+    if (mounted->empty()) return 0;
+    return refuse(fmt::format("the device is mounted at {}: unmount it first", *mounted));
+  }
+
+  int open_device() {
+    if (!device_bytes(options_.device, why_)) return fail(err_, why_);
+    const bool writes = !options_.check;
+    auto opened = block::UringDevice::open(
+        options_.device, {.allow_file = true, .read_only = !writes, .exclusive = writes});
+    if (!opened && opened.error() != Reason::kBusy)
+      return refuse(fmt::format("the device cannot be opened: {}", reason_text(opened.error())));
+    if (!opened || (writes && (used_by_local_node(**opened) ||
+                               !(*opened)->try_lock_node("etcfsctl restore").value_or(false))))
+      return refuse("the device is in use by a mount, another restore or another program");
+    device_ = std::move(*opened);
+    auto view = backup::inspect_device(*device_, header_, why_);
+    if (!view) return refuse(why_);
+    view_ = std::move(*view);
+    return 0;
+  }
+
+  int look_at_reservations() {
+    const block::ReservationReport report = block::inspect_reservations(options_.device);
+    if (report.shuts_out_this_host())
+      return refuse(fmt::format(
+          "other hosts hold a persistent reservation (keys {}): once they are off or have "
+          "unmounted, run etcfsctl reservations --clear --foreign --yes {}",
+          block::keys_text(report.state->keys), common_.offline_options(options_.device)));
+    if (report.reserved() && !common_.json)
+      err_ << "persistent reservations: " << report.summary() << '\n';
+    return 0;
+  }
+
+  int verify_file() {
+    const Result<void> intact = backup::verify(backup_, on_progress_);
+    progress_.clear();
+    return intact ? 0 : fail(err_, file() + " " + backup::damage_text(intact.error()));
+  }
+
+  std::string created() const { return utc({.sec = header_.snapshot.created}); }
+
+  std::string question() const {
+    return fmt::format(
+        "This returns all files to their state of {}. Later changes, all other\n"
+        "snapshots and all other backups are lost. A node that still runs can corrupt the files:\n"
+        "every host must have unmounted the filesystem, be off, or be detached from the device.\n"
+        "Type the name of the filesystem to go on: ",
+        created());
+  }
+
+  void report(const meta::Super& super) const {
+    const auto inodes = static_cast<std::uint64_t>(header_.snapshot.usage.inodes);
+    const auto bytes = static_cast<std::uint64_t>(header_.snapshot.usage.blocks) * kBlockBytes;
+    if (common_.json) {
+      Json json;
+      json.begin_object().field("fs", common_.fs_name).field("uuid", uuid_text(super.uuid));
+      json.field("file", file()).field("device", options_.device);
+      json.field("snapshot", header_.snapshot.name).field("created", created());
+      json.field("inodes", inodes).field("used_bytes", bytes).field("restored", !options_.check);
+      out_ << json.end().text();
+      return;
+    }
+    const std::string state = fmt::format("filesystem '{}' as of {}, {} inodes and {}",
+                                          common_.fs_name, created(), inodes, human_bytes(bytes));
+    if (options_.check) {
+      out_ << escape_controls(
+                  fmt::format("{} can be restored on {}: {}", file(), options_.device, state))
+           << '\n';
+      return;
+    }
+    out_ << fmt::format("restored {}; its new uuid is {}\n", state, uuid_text(super.uuid));
+  }
+
+  const Common& common_;
+  const RestoreOptions& options_;
+  const backup::Backup& backup_;
+  const backup::Header& header_;
+  std::ostream &out_, &err_;
+  Progress progress_;
+  const backup::OnProgress on_progress_ = [this](auto phase, auto done, auto total) {
+    progress_.show(phase, done, total);
+  };
+  std::unique_ptr<block::UringDevice> device_;
+  backup::DeviceView view_;
+  std::string why_;
+};
+
+int restore(Common common, RestoreOptions options, std::ostream& out, std::ostream& err) {
+  if (options.device.empty()) options.device = common.setting("device");
+  if (options.device.empty() || (common.endpoints.empty() && !options.check)) {
+    fail(err, fmt::format("{} is required (see etcfsctl restore --help)",
+                          options.device.empty() ? "--device" : "--etcd"));
+    return kUsage;
+  }
+  const std::string path = common.operands.front();
+  std::string why;
+  const auto file = backup::open_input(path, why);
+  if (!file) return fail(err, path + " " + why);
+  const auto contents = backup::read_backup(file->source, file->size, why);
+  if (!contents) return fail(err, path + " " + why);
+  if (common.fs_name.empty()) common.fs_name = contents->header.fs_name;
+  if (options.check)
+    return in_runtime([&] { return RestoreCommand(common, options, *contents, out, err).check(); });
+  return run_session(common, out, err, [&](const Context& context) {
+    return RestoreCommand(context.common, options, *contents, out, err).restore(context);
+  });
+}
+
+}  // namespace
+
+Verb restore_verb() {
+  auto options = std::make_shared<RestoreOptions>();
+  return {.name = "restore",
+          .help = "Recover a filesystem from a metadata backup after its etcd was lost",
+          .options = {text_option("--device", "PATH", options->device,
+                                  "The shared device (default: that of --config)"),
+                      flag_option("--check", options->check,
+                                  "Only verify the file against the device; needs no etcd, and "
+                                  "works while the filesystem is mounted"),
+                      flag_option("--yes", options->yes,
+                                  "Do not ask whether all nodes are stopped or fenced")},
+          .positionals = {{"FILE", "Written by etcfsctl backup; it supplies the default of --fs"}},
+          .run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
+            return restore(common, *options, out, err);
+          }};
+}
+
+}  // namespace etcfs::ctl
