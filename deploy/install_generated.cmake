@@ -11,6 +11,8 @@ endfunction()
 
 configure_file("${CMAKE_CURRENT_LIST_DIR}/systemd/etcfs@.service.in" "${generated}/etcfs@.service" @ONLY)
 install_generated(etcfs@.service "${prefix}/lib/systemd/system")
+configure_file("${CMAKE_CURRENT_LIST_DIR}/systemd/etcfs-backup@.service.in" "${generated}/etcfs-backup@.service" @ONLY)
+install_generated(etcfs-backup@.service "${prefix}/lib/systemd/system")
 configure_file("${CMAKE_CURRENT_LIST_DIR}/logrotate.conf.in" "${generated}/logrotate.conf" @ONLY)
 install_generated(logrotate.conf "${prefix}/share/etcfs")
 

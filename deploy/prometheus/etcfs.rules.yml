@@ -68,6 +68,14 @@ groups:
         for: 1h
         annotations:
           summary: "No scrub of {{ $labels.fs }} has completed for a week"
+      # The gauge falls to 0 when the last backup is removed. A filesystem that never had one is silent.
+      - alert: EtcfsBackupOverdue
+        expr: >
+          time() - max by (fs) (etcfs_backup_last_completed_timestamp_seconds) > 26 * 3600
+          and max by (fs) (max_over_time(etcfs_backup_last_completed_timestamp_seconds[7d])) > 0
+        for: 1h
+        annotations:
+          summary: "{{ $labels.fs }} has no metadata backup from the last 26 hours"
       # Not increase(): damage lasts until it is repaired, and may be found before the first scrape.
       - alert: EtcfsDamagedRecords
         expr: etcfs_damaged_records_total > 0

@@ -9,6 +9,7 @@
 #include "block/identity.h"
 #include "block/space.h"
 #include "block/stamps/stamper.h"
+#include "cluster/backup_monitor.h"
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/guarded_device.h"
@@ -65,6 +66,7 @@ struct Node::Impl {
   std::unique_ptr<fs::Filesystem> fs;
   std::optional<cluster::scrub::Scrubber> scrubber;
   std::optional<rt::Periodic> gauge_refresh;
+  std::optional<cluster::BackupMonitor> backups;
   std::vector<fs::OpenDescriptor> inherited;
   std::vector<fs::Effect> disowned;
   std::vector<Ino> lost;
@@ -272,6 +274,7 @@ struct Node::Impl {
     fencing->start();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
+    if (config.metrics) backups.emplace(kv, keys);
     start_scrubber();
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
@@ -335,6 +338,7 @@ struct Node::Impl {
     if (gauge_refresh) gauge_refresh->stop();
     if (care) care->stop();
     dead_space.reset();
+    backups.reset();
     if (growth) growth->stop();
     if (locks && !fenced) locks->release_all();
     if (space && !fenced) space->give_back();
@@ -372,6 +376,7 @@ Node::~Node() {
   impl_->fs.reset();
   impl_->care.reset();
   impl_->dead_space.reset();
+  impl_->backups.reset();
   impl_->growth.reset();
   impl_->stamper.reset();
   impl_->fencing.reset();
