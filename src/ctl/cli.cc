@@ -220,7 +220,8 @@ void add_option(CLI::App& sub, const Option& option) {
         option.name, [set] { set("yes"); }, option.help);
   else
     sub.add_option_function<std::string>(option.name, set, option.help)
-        ->type_name(option.value_name);
+        ->type_name(option.value_name)
+        ->trigger_on_parse(option.repeatable);
 }
 
 void add_config(CLI::App& sub, Parsed& p) {

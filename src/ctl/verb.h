@@ -28,6 +28,7 @@ struct Option {
   std::string help;
   // Stores the value. Returns what is wrong with it, or an empty string.
   std::function<std::string(const std::string&)> set;
+  bool repeatable = false;  // `set` is called for each occurrence
 };
 
 // Each option writes to `value`, which must live as long as the verb. State defaults in `help`.

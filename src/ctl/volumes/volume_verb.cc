@@ -5,6 +5,7 @@
 #include <iostream>
 
 #include "base/text.h"
+#include "ctl/dump/verbs.h"
 #include "ctl/volumes/inventory.h"
 
 namespace etcfs::ctl {
@@ -310,6 +311,8 @@ Verb volume_verb() {
   verb.sub_verbs.push_back(remove_verb());
   verb.sub_verbs.push_back(clone_verb());
   verb.sub_verbs.push_back(list_verb());
+  verb.sub_verbs.push_back(volume_dump_verb());
+  verb.sub_verbs.push_back(volume_restore_verb());
   return verb;
 }
 

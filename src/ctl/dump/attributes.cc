@@ -1,0 +1,381 @@
+#include "ctl/dump/attributes.h"
+
+#include <archive_entry.h>
+#include <endian.h>
+#include <fmt/format.h>
+#include <grp.h>
+#include <linux/limits.h>
+#include <linux/posix_acl.h>
+#include <linux/posix_acl_xattr.h>
+#include <pwd.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+
+#include <algorithm>
+#include <array>
+#include <charconv>
+#include <cstring>
+#include <map>
+
+#include "base/text.h"
+#include "fs/permissions/permissions.h"
+#include "meta/schema/xattrs.h"
+
+namespace etcfs::ctl::dump {
+namespace {
+
+using input::Checked;
+using input::Invalid;
+using Xattrs = std::map<std::string, std::string, std::less<>>;
+
+constexpr std::uint32_t kNanosPerSecond = 1'000'000'000;
+constexpr std::string_view kRaw = "SCHILY.xattr.", kBase64 = "LIBARCHIVE.xattr.";
+constexpr std::uint32_t kNoId = UINT32_MAX;
+constexpr unsigned kMaxMajor = (1U << 12) - 1, kMaxMinor = (1U << 20) - 1;
+// The limits of fs::XattrOps.
+constexpr std::size_t kMaxXattrBytes = 32 * kKiB, kMaxXattrRecordBytes = 66 * kKiB;
+constexpr std::size_t kXattrOverhead = 16;
+
+struct AclTag {
+  std::string_view word;
+  bool named;
+  std::uint16_t kernel;
+  int archive;
+};
+constexpr std::array kAclTags{AclTag{"user", false, ACL_USER_OBJ, ARCHIVE_ENTRY_ACL_USER_OBJ},
+                              AclTag{"user", true, ACL_USER, ARCHIVE_ENTRY_ACL_USER},
+                              AclTag{"group", false, ACL_GROUP_OBJ, ARCHIVE_ENTRY_ACL_GROUP_OBJ},
+                              AclTag{"group", true, ACL_GROUP, ARCHIVE_ENTRY_ACL_GROUP},
+                              AclTag{"mask", false, ACL_MASK, ARCHIVE_ENTRY_ACL_MASK},
+                              AclTag{"other", false, ACL_OTHER, ARCHIVE_ENTRY_ACL_OTHER}};
+
+std::vector<std::string_view> split(std::string_view text, std::string_view separators) {
+  std::vector<std::string_view> parts;
+  for (std::size_t start = 0; start <= text.size();) {
+    const std::size_t end = std::min(text.find_first_of(separators, start), text.size());
+    parts.push_back(text.substr(start, end - start));
+    start = end + 1;
+  }
+  return parts;
+}
+
+// In pax, the fraction has the sign of the seconds.
+std::string negative_time_text(WallTime time) {
+  if (time.nsec == 0) return std::to_string(time.sec);
+  return fmt::format("-{}.{:09}", -(time.sec + 1), kNanosPerSecond - time.nsec);
+}
+
+std::optional<WallTime> parse_time(std::string_view text) {
+  const std::size_t point = std::min(text.find('.'), text.size());
+  WallTime time;
+  const auto [end, error] = std::from_chars(text.data(), text.data() + point, time.sec);
+  if (error != std::errc() || end != text.data() + point) return std::nullopt;
+  std::string fraction(text.substr(std::min(point + 1, text.size())));
+  fraction.resize(9, '0');
+  const auto nanos = parse_number(fraction);
+  if (!nanos) return std::nullopt;
+  time.nsec = static_cast<std::uint32_t>(*nanos);
+  if (!text.starts_with('-') || time.nsec == 0) return time;
+  if (time.sec == INT64_MIN) return std::nullopt;
+  return WallTime{time.sec - 1, kNanosPerSecond - time.nsec};
+}
+
+void add_acl(archive_entry* entry, int type, std::string_view bytes) {
+  posix_acl_xattr_entry raw{};
+  for (std::size_t at = sizeof(posix_acl_xattr_header); at + sizeof raw <= bytes.size();
+       at += sizeof raw) {
+    std::memcpy(&raw, bytes.data() + at, sizeof raw);
+    // The id goes in as a name, because libarchive would write one above INT_MAX as 0.
+    const std::string id = std::to_string(le32toh(raw.e_id));
+    for (const AclTag& tag : kAclTags)
+      if (tag.kernel == le16toh(raw.e_tag))
+        archive_entry_acl_add_entry(entry, type, le16toh(raw.e_perm), tag.archive, -1,
+                                    tag.named ? id.c_str() : nullptr);
+  }
+}
+
+std::optional<std::uint64_t> id_of_name(const std::string& name, bool group) {
+  if (const auto number = parse_number(name)) return number;
+  std::vector<char> buffer(256 * kKiB);
+  if (group) {
+    struct group record {
+    }, *found = nullptr;
+    ::getgrnam_r(name.c_str(), &record, buffer.data(), buffer.size(), &found);
+    return found ? std::optional<std::uint64_t>(record.gr_gid) : std::nullopt;
+  }
+  passwd record{}, *found = nullptr;
+  ::getpwnam_r(name.c_str(), &record, buffer.data(), buffer.size(), &found);
+  return found ? std::optional<std::uint64_t>(record.pw_uid) : std::nullopt;
+}
+
+// The form is [default:]TAG:NAME:PERMISSIONS[:ID].
+Checked<posix_acl_xattr_entry> parse_acl_entry(std::string_view text) {
+  const Invalid malformed{"the ACL entry " + in_quotes(text) + " is malformed"};
+  std::vector<std::string_view> fields = split(text, ":");
+  if (fields[0] == "default") fields.erase(fields.begin());
+  if (fields.size() == 2) fields.emplace(fields.begin() + 1);
+  if (fields.size() < 3 || fields.size() > 4) return malformed;
+  const auto* tag = std::ranges::find_if(kAclTags, [&](const AclTag& candidate) {
+    return candidate.word == fields[0] && candidate.named == !fields[1].empty();
+  });
+  if (tag == kAclTags.end() || fields[2].find_first_not_of("rwx-") != std::string_view::npos)
+    return malformed;
+  const auto bit = [&](char letter, int value) {
+    return fields[2].find(letter) == std::string_view::npos ? 0 : value;
+  };
+  const auto permissions = static_cast<std::uint16_t>(bit('r', 4) | bit('w', 2) | bit('x', 1));
+  if (!tag->named) return posix_acl_xattr_entry{htole16(tag->kernel), htole16(permissions), kNoId};
+  const auto id = id_of_name(std::string(fields[fields.size() == 4 ? 3 : 1]), tag->word == "group");
+  if (!id || *id >= kNoId)
+    return Invalid{fmt::format("the ACL names the {} {}, which this host does not know", tag->word,
+                               in_quotes(fields[1]))};
+  return posix_acl_xattr_entry{htole16(tag->kernel), htole16(permissions),
+                               htole32(static_cast<std::uint32_t>(*id))};
+}
+
+// Returns Linux's encoding.
+Checked<std::string> parse_acl(std::string_view text) {
+  std::vector<posix_acl_xattr_entry> entries;
+  for (std::string_view line : split(text, ",\n")) {
+    line = trimmed(line.substr(0, line.find('#')));
+    if (line.empty()) continue;
+    const auto entry = parse_acl_entry(line);
+    if (!entry) return Invalid{entry.error()};
+    entries.push_back(*entry);
+  }
+  std::ranges::stable_sort(entries, {}, [](const auto& entry) { return le16toh(entry.e_tag); });
+  const posix_acl_xattr_header header{htole32(POSIX_ACL_XATTR_VERSION)};
+  std::string bytes(reinterpret_cast<const char*>(&header), sizeof header);
+  for (const auto& entry : entries)
+    bytes.append(reinterpret_cast<const char*>(&entry), sizeof entry);
+  return bytes;
+}
+
+// libarchive writes all unusual bytes of a name as %XX. GNU tar does so only for '%' and '='.
+std::string decode_name(std::string_view text, bool all_bytes) {
+  std::string name;
+  for (std::size_t i = 0; i < text.size(); ++i) {
+    unsigned char byte = 0;
+    const char* digits = text.data() + i + 1;
+    const bool escaped = text[i] == '%' && i + 2 < text.size() &&
+                         std::from_chars(digits, digits + 2, byte, 16).ptr == digits + 2 &&
+                         (all_bytes || byte == '%' || byte == '=');
+    name += escaped ? static_cast<char>(byte) : text[i];
+    if (escaped) i += 2;
+  }
+  return name;
+}
+
+std::string encode_name(std::string_view name) {
+  std::string text;
+  for (const char byte : name)
+    text += byte == '%' ? "%25" : byte == '=' ? "%3D" : std::string{byte};
+  return text;
+}
+
+Xattrs xattrs_read_by_libarchive(archive_entry* entry) {
+  Xattrs xattrs;
+  const char* name = nullptr;
+  const void* value = nullptr;
+  std::size_t size = 0;
+  for (int left = archive_entry_xattr_reset(entry); left > 0; --left) {
+    archive_entry_xattr_next(entry, &name, &value, &size);
+    xattrs.try_emplace(name, std::string_view(static_cast<const char*>(value), size));
+  }
+  return xattrs;
+}
+
+Checked<Xattrs> collect_xattrs(archive_entry* entry, const PaxRecords& records) {
+  // bsdtar writes each attribute in both forms.
+  const bool base64 = std::ranges::any_of(
+      records, [&](const auto& record) { return record.first.starts_with(kBase64); });
+  const Xattrs decoded = base64 ? xattrs_read_by_libarchive(entry) : Xattrs();
+  Xattrs xattrs;
+  for (const auto& [keyword, value] : records) {
+    if (keyword.starts_with(kBase64)) {
+      const auto found = decoded.find(decode_name(keyword.substr(kBase64.size()), true));
+      if (found == decoded.end()) return Invalid{in_quotes(keyword) + " is malformed"};
+      xattrs.insert(*found);
+    } else if (keyword.starts_with(kRaw) && !base64) {
+      xattrs[decode_name(keyword.substr(kRaw.size()), false)] = value;
+    } else if (keyword == "RHT.security.selinux") {
+      xattrs.try_emplace("security.selinux", value);
+    } else if (keyword == "SCHILY.acl.ace") {
+      return Invalid{"EtcFS cannot store an NFSv4 ACL"};
+    }
+  }
+  for (const auto& [keyword, name] : {std::pair{"SCHILY.acl.access", fs::kAccessAcl},
+                                      std::pair{"SCHILY.acl.default", fs::kDefaultAcl}}) {
+    const std::string* text = find_record(records, keyword);
+    if (!text || text->empty() || xattrs.contains(name)) continue;
+    const auto acl = parse_acl(*text);
+    if (!acl) return Invalid{acl.error()};
+    xattrs.emplace(name, *acl);
+  }
+  return xattrs;
+}
+
+// The following functions return what is wrong, or an empty string.
+
+std::string apply_acls(meta::Inode& inode) {
+  if (const std::string* bytes = meta::find_xattr(inode, fs::kDefaultAcl)) {
+    if (!S_ISDIR(inode.mode)) return "only a directory can have a default ACL";
+    if (!fs::Acl::decode(*bytes)) return "the default ACL is invalid";
+  }
+  const std::string* bytes = meta::find_xattr(inode, fs::kAccessAcl);
+  if (!bytes) return {};
+  const auto acl = fs::Acl::decode(*bytes);
+  if (!acl) return "the ACL is invalid";
+  inode.mode = (inode.mode & ~std::uint32_t{ACCESSPERMS}) | acl->mode();
+  if (!acl->extended()) return meta::erase_xattr(inode, fs::kAccessAcl), std::string();
+  return S_ISLNK(inode.mode) ? "a symbolic link cannot have an ACL" : "";
+}
+
+std::string check_xattrs(const meta::Inode& inode) {
+  // A new directory inherits a default ACL twice, whatever its size.
+  const bool inherited = meta::find_xattr(inode, fs::kDefaultAcl) != nullptr;
+  const bool takes_user = S_ISREG(inode.mode) || S_ISDIR(inode.mode);
+  std::size_t bytes = 0;
+  for (const auto& [name, value] : inode.xattrs) {
+    const bool known = (takes_user && name.starts_with("user.")) || name.starts_with("trusted.") ||
+                       name.starts_with("security.") || fs::is_acl_name(name);
+    if (!known || name.size() > XATTR_NAME_MAX || name.find('\0') != std::string::npos)
+      return "EtcFS cannot store the extended attribute " + in_quotes(name) + " here";
+    if (value.size() > XATTR_SIZE_MAX)
+      return "the extended attribute " + in_quotes(name) + " is larger than 64 KiB";
+    if (!inherited || name != fs::kAccessAcl) bytes += name.size() + value.size();
+  }
+  if (bytes > kMaxXattrBytes && bytes + inode.xattrs.size() * kXattrOverhead > kMaxXattrRecordBytes)
+    return fmt::format("the extended attributes have {} bytes, more than EtcFS can store", bytes);
+  return {};
+}
+
+std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Inode& inode) {
+  if (S_ISREG(inode.mode) || S_ISDIR(inode.mode)) {
+    unsigned long set = 0, clear = 0;
+    archive_entry_fflags(entry, &set, &clear);
+    inode.flags = static_cast<std::uint32_t>(set) & fs::permissions::kSupportedFlags;
+    if (S_ISREG(inode.mode)) inode.size = static_cast<std::uint64_t>(archive_entry_size(entry));
+    return inode.size > kMaxFileBytes ? "the size is negative" : "";
+  }
+  if (S_ISLNK(inode.mode)) {
+    const std::string* raw = find_record(records, "linkpath");
+    const char* target = archive_entry_symlink(entry);
+    inode.symlink = raw ? *raw : std::string(target ? target : "");
+    inode.mode = S_IFLNK | ACCESSPERMS;
+    const bool valid = !inode.symlink.empty() && inode.symlink.size() < PATH_MAX &&
+                       inode.symlink.find('\0') == std::string::npos;
+    return valid ? "" : "the target of a symbolic link must have 1 to 4095 bytes, and no NUL";
+  }
+  if (S_ISCHR(inode.mode) || S_ISBLK(inode.mode)) {
+    inode.rdev = archive_entry_rdev(entry);
+    const bool valid =
+        archive_entry_rdevmajor(entry) <= kMaxMajor && archive_entry_rdevminor(entry) <= kMaxMinor;
+    return valid ? "" : "the device number is out of range";
+  }
+  return S_ISFIFO(inode.mode) ? "" : "the file type is unknown";
+}
+
+}  // namespace
+
+std::optional<std::uint64_t> parse_number(std::string_view text) {
+  std::uint64_t value = 0;
+  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
+  if (error != std::errc() || end != text.data() + text.size()) return std::nullopt;
+  return value;
+}
+
+bool parse_pax_records(std::string_view body, PaxRecords& records) {
+  while (!body.empty()) {
+    const std::size_t space = body.find(' '), equals = body.find('=');
+    const auto length = parse_number(body.substr(0, space));
+    if (!length || *length > body.size() || space >= *length || equals >= *length ||
+        equals <= space + 1 || body[*length - 1] != '\n')
+      return false;
+    records.emplace_back(body.substr(space + 1, equals - space - 1),
+                         body.substr(equals + 1, *length - equals - 2));
+    body.remove_prefix(*length);
+  }
+  return true;
+}
+
+std::string pax_record(std::string_view keyword, std::string_view value) {
+  // The length counts its own digits.
+  const std::size_t rest = keyword.size() + value.size() + 3;
+  const std::size_t estimate = rest + std::to_string(rest).size();
+  return fmt::format("{} {}={}\n", rest + std::to_string(estimate).size(), keyword, value);
+}
+
+const std::string* find_record(const PaxRecords& records, std::string_view keyword) {
+  const std::string* last = nullptr;
+  for (const auto& record : records)
+    if (record.first == keyword) last = &record.second;
+  return last;
+}
+
+void describe(const meta::Inode& inode, archive_entry* entry) {
+  archive_entry_set_mode(entry, inode.mode);
+  archive_entry_set_uid(entry, inode.uid);
+  archive_entry_set_gid(entry, inode.gid);
+  archive_entry_set_size(entry, static_cast<la_int64_t>(inode.size));
+  archive_entry_set_rdev(entry, inode.rdev);
+  archive_entry_set_fflags(entry, inode.flags, 0);
+  if (S_ISLNK(inode.mode)) archive_entry_copy_symlink(entry, inode.symlink.c_str());
+  archive_entry_set_atime(entry, inode.atime.sec, inode.atime.nsec);
+  archive_entry_set_mtime(entry, inode.mtime.sec, inode.mtime.nsec);
+  for (const auto& [name, value] : inode.xattrs) {
+    if (name == fs::kAccessAcl)
+      add_acl(entry, ARCHIVE_ENTRY_ACL_TYPE_ACCESS, value);
+    else if (name == fs::kDefaultAcl)
+      add_acl(entry, ARCHIVE_ENTRY_ACL_TYPE_DEFAULT, value);
+    else
+      archive_entry_xattr_add_entry(entry, name.c_str(), value.data(), value.size());
+  }
+}
+
+std::string corrected_records(std::string_view body, std::string_view path,
+                              const meta::Inode& inode) {
+  PaxRecords records;
+  const bool parsed = parse_pax_records(body, records);
+  ETCFS_ASSERT(parsed);
+  std::string corrected;
+  for (auto& [keyword, value] : records) {
+    if (keyword == "GNU.sparse.name") value = path;
+    if (keyword == "atime" && inode.atime.sec < 0) value = negative_time_text(inode.atime);
+    if (keyword == "mtime" && inode.mtime.sec < 0) value = negative_time_text(inode.mtime);
+    if (keyword.starts_with(kRaw)) keyword = encode_name(decode_name(keyword, true));
+    corrected += pax_record(keyword, value);
+  }
+  return corrected;
+}
+
+Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump) {
+  const la_int64_t uid = archive_entry_uid(entry), gid = archive_entry_gid(entry);
+  if (uid < 0 || uid >= kNoId || gid < 0 || gid >= kNoId)
+    return Invalid{"the owner or the group is out of range"};
+  meta::Inode inode{.mode = archive_entry_mode(entry) & (S_IFMT | ALLPERMS),
+                    .uid = static_cast<std::uint32_t>(uid),
+                    .gid = static_cast<std::uint32_t>(gid)};
+  if (std::string why = take_type(entry, records, inode); !why.empty()) return Invalid{why};
+
+  const auto time = [&records](std::string_view keyword, WallTime otherwise) {
+    const std::string* text = find_record(records, keyword);
+    return text ? parse_time(*text) : otherwise;
+  };
+  const auto mtime = time("mtime", {.sec = archive_entry_mtime(entry)});
+  // libarchive omits an access time of 0.
+  const auto atime = time("atime", from_dump ? WallTime() : mtime.value_or(WallTime()));
+  if (!mtime || !atime) return Invalid{"a time is malformed"};
+  inode.mtime = *mtime;
+  inode.atime = *atime;
+
+  const auto xattrs = collect_xattrs(entry, records);
+  if (!xattrs) return Invalid{xattrs.error()};
+  inode.xattrs.assign(xattrs->begin(), xattrs->end());
+  std::string why = apply_acls(inode);
+  if (why.empty()) why = check_xattrs(inode);
+  if (!why.empty()) return Invalid{why};
+  return inode;
+}
+
+}  // namespace etcfs::ctl::dump

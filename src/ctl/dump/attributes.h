@@ -1,0 +1,42 @@
+// Converts an inode's attributes to and from those of a pax member.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "input/checked.h"
+#include "meta/schema/records.h"
+
+struct archive_entry;
+
+namespace etcfs::ctl::dump {
+
+// The keywords and values of an extended header, in their order.
+using PaxRecords = std::vector<std::pair<std::string, std::string>>;
+
+// Appends the records of `body`. Returns false if it is malformed.
+bool parse_pax_records(std::string_view body, PaxRecords& records);
+std::string pax_record(std::string_view keyword, std::string_view value);
+// The last value of the keyword, or null.
+const std::string* find_record(const PaxRecords& records, std::string_view keyword);
+
+void describe(const meta::Inode& inode, archive_entry* entry);
+
+// Returns the body of the extended header that libarchive wrote for describe(), with its errors
+// corrected. Version 3.6 garbles negative times and the long names of sparse files, and encodes
+// the names of extended attributes in a way that no program decodes.
+std::string corrected_records(std::string_view body, std::string_view path,
+                              const meta::Inode& inode);
+
+// Refuses what EtcFS cannot store. Times, ACLs and extended attributes come from `records`, because
+// libarchive misreads negative times and encoded names. `from_dump`: describe() made the member.
+input::Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records,
+                                     bool from_dump);
+
+// A decimal number that is the whole of `text`.
+std::optional<std::uint64_t> parse_number(std::string_view text);
+
+}  // namespace etcfs::ctl::dump

@@ -1,0 +1,163 @@
+#include "ctl/dump/files.h"
+
+#include <fcntl.h>
+#include <fmt/format.h>
+#include <poll.h>
+#include <sys/stat.h>
+
+#include <csignal>
+#include <system_error>
+
+#include "rt/rt.h"
+
+namespace etcfs::ctl::dump {
+namespace {
+
+constexpr int kPipeBytes = 1 << 20;
+
+Reason system_failure(Failure& failure, std::string_view action, std::string_view name) {
+  const std::string cause = std::generic_category().message(errno);
+  return failure.set(fmt::format("cannot {} {}: {}", action, name, cause));
+}
+
+struct stat status_of(int fd) {
+  struct stat status {};
+  return ::fstat(fd, &status) == 0 ? status : decltype(status){};
+}
+
+// Whether to repeat the call that has just failed. An inherited descriptor may be non-blocking.
+bool may_retry(int fd, short events) {
+  if (errno != EAGAIN) return errno == EINTR;
+  pollfd wanted{.fd = fd, .events = events};
+  return ::poll(&wanted, 1, -1) >= 0 || errno == EINTR;
+}
+
+block::Fd duplicate(int fd) { return block::Fd(::fcntl(fd, F_DUPFD_CLOEXEC, 0)); }
+
+std::string directory_of(const std::string& path) { return path.substr(0, path.rfind('/') + 1); }
+
+}  // namespace
+
+Result<File> File::open_input(const std::string& path, Failure& failure) {
+  const bool standard = path.empty() || path == "-";
+  const std::string name = standard ? "standard input" : path;
+  block::Fd fd =
+      standard ? duplicate(STDIN_FILENO) : block::Fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  if (fd.get() < 0) return system_failure(failure, "open", name);
+  if (::isatty(fd.get()) == 1)
+    return failure.set(name + " is a terminal: pass --file, or redirect the input");
+  ::fcntl(fd.get(), F_SETPIPE_SZ, kPipeBytes);
+  ::posix_fadvise(fd.get(), 0, 0, POSIX_FADV_SEQUENTIAL);
+  return File(std::move(fd), name, failure);
+}
+
+Result<File> File::open_unlinked(const std::string& directory, int flags, Failure& failure) {
+  block::Fd fd(::open(directory.c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC | flags, 0600));
+  if (fd.get() < 0 && errno == EOPNOTSUPP)
+    return failure.set("restoring a volume needs O_TMPFILE, which FUSE has since Linux 6.1");
+  if (fd.get() < 0) return system_failure(failure, "create a temporary file in", directory);
+  return File(std::move(fd), directory, failure);
+}
+
+Result<std::size_t> File::read(std::span<char> buffer) {
+  for (;;) {
+    const ssize_t got = ::read(fd(), buffer.data(), buffer.size());
+    if (got >= 0) return static_cast<std::size_t>(got);
+    if (!may_retry(fd(), POLLIN)) return failed("read");
+  }
+}
+
+Result<void> File::write(std::string_view bytes) {
+  while (!bytes.empty()) {
+    const ssize_t done = ::write(fd(), bytes.data(), bytes.size());
+    if (done == 0) errno = ENOSPC;
+    if (done > 0)
+      bytes.remove_prefix(static_cast<std::size_t>(done));
+    else if (!may_retry(fd(), POLLOUT))
+      return failed("write to");
+  }
+  return {};
+}
+
+Result<void> File::punch(meta::DeviceRange blocks) {
+  while (::fallocate(fd(), FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
+                     static_cast<off_t>(blocks.block << kBlockShift),
+                     static_cast<off_t>(blocks.blocks << kBlockShift)) != 0)
+    if (errno != EINTR) return failed("free replaced data in");
+  return {};
+}
+
+Result<void> File::sync() {
+  return ::fsync(fd()) == 0 || errno == EINVAL ? Result<void>() : failed("write to");
+}
+
+Ino File::ino() const { return Ino(status_of(fd()).st_ino); }
+
+std::uint64_t File::size() const {
+  const struct stat status = status_of(fd());
+  return S_ISREG(status.st_mode) ? static_cast<std::uint64_t>(status.st_size) : 0;
+}
+
+Reason File::failed(std::string_view action) const {
+  return system_failure(*failure_, action, name_);
+}
+
+Output::~Output() {
+  if (named_) ::unlink(temporary_.c_str());
+}
+
+Result<void> Output::open(const std::string& path) {
+  // Both signals would end the process without a message.
+  (void)std::signal(SIGPIPE, SIG_IGN);
+  (void)std::signal(SIGXFSZ, SIG_IGN);
+  standard_ = path.empty() || path == "-";
+  const std::string name = standard_ ? "standard output" : path;
+  struct stat status {};
+  block::Fd fd;
+  if (standard_) {
+    fd = duplicate(STDOUT_FILENO);
+  } else if (::stat(path.c_str(), &status) == 0 && !S_ISREG(status.st_mode)) {
+    // O_EXCL refuses a block device that is in use, such as the filesystem's own.
+    const int exclusive = S_ISBLK(status.st_mode) ? O_EXCL : 0;
+    fd = block::Fd(::open(path.c_str(), O_WRONLY | O_CLOEXEC | O_NOCTTY | exclusive));
+  } else {
+    const std::unique_ptr<char, decltype(&std::free)> target(::realpath(path.c_str(), nullptr),
+                                                             std::free);
+    path_ = target ? target.get() : path;
+    const std::string directory = directory_of(path_);
+    temporary_ = fmt::format("{}.etcfs-dump-{:016x}", directory, rt::Runtime::current().random());
+    fd = block::Fd(::open((directory + ".").c_str(), O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600));
+    if (fd.get() < 0) {
+      fd = block::Fd(::open(temporary_.c_str(), O_CREAT | O_EXCL | O_WRONLY | O_CLOEXEC, 0600));
+      named_ = fd.get() >= 0;
+    }
+  }
+  if (fd.get() < 0) return system_failure(failure_, "write to", name);
+  if (::isatty(fd.get()) == 1)
+    return failure_.set(name + " is a terminal: pass --file, or redirect the output");
+  const struct stat own = status_of(fd.get()), output = status_of(STDOUT_FILENO);
+  standard_ = own.st_dev == output.st_dev && own.st_ino == output.st_ino;  // as /dev/stdout is
+  ::fcntl(fd.get(), F_SETPIPE_SZ, kPipeBytes);
+  file_.emplace(std::move(fd), name, failure_);
+  return {};
+}
+
+Result<void> Output::write(std::string_view bytes) {
+  bytes_ += bytes.size();
+  return file_->write(bytes);
+}
+
+Result<void> Output::commit() {
+  ETCFS_CHECK(file_->sync());
+  if (path_.empty()) return {};
+  const std::string link = fmt::format("/proc/self/fd/{}", file_->fd());
+  if (!named_)
+    named_ = ::linkat(AT_FDCWD, link.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) == 0;
+  if (!named_ || ::rename(temporary_.c_str(), path_.c_str()) != 0)
+    return system_failure(failure_, "create", path_);
+  named_ = false;
+  const std::string directory = directory_of(path_) + ".";
+  return File(block::Fd(::open(directory.c_str(), O_RDONLY | O_CLOEXEC)), path_, failure_).sync();
+}
+
+}  // namespace etcfs::ctl::dump

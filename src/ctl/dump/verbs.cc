@@ -1,0 +1,455 @@
+#include "ctl/dump/verbs.h"
+
+#include <fcntl.h>
+#include <fmt/format.h>
+#include <linux/limits.h>
+#include <sys/stat.h>
+
+#include "base/text.h"
+#include "block/stamps/device_check.h"
+#include "block/uring_device.h"
+#include "ctl/dump/dumper.h"
+#include "ctl/dump/files.h"
+#include "ctl/dump/restorer.h"
+#include "ctl/volumes/common.h"
+#include "volume/catalog.h"
+#include "volume/stored_manifest.h"
+
+namespace etcfs::ctl::dump {
+namespace {
+
+using Operation = meta::ControlOperation;
+
+struct OpenSnapshot {
+  SnapshotId id;
+  meta::Snapshot record;
+  SnapshotName name;
+  std::unique_ptr<volume::Manifest> manifest;
+};
+
+// Reads snapshots from etcd and the device. It must outlive their manifests.
+class SnapshotReader {
+ public:
+  SnapshotReader(const Context& context, Failure& failure) : context_(context), failure_(failure) {}
+
+  // An empty path means the mount's device.
+  Result<void> open_device(std::string path) {
+    if (path.empty()) path = context_.common.setting("device");
+    if (path.empty()) return failure_.set("the mount does not name its device: pass --device");
+    auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
+    if (!device)
+      return failure_.set(fmt::format("cannot open the device {}: {}; --device names another path",
+                                      path, reason_text(device.error())));
+    device_ = std::move(*device);
+    ETCFS_TRY(const block::DeviceState state,
+              block::read_device_state(context_.kv, context_.keys, *device_, context_.deadline()));
+    if (state.verdict() != block::DeviceVerdict::kMatches)
+      return failure_.set(fmt::format(
+          "device {} {}", path,
+          state.explain(context_.common.fs_name, context_.common.offline_options(path))));
+    uuid_ = uuid_text(state.super.uuid);
+    return {};
+  }
+
+  Result<const OpenSnapshot*> open(const meta::SnapshotInfo& info) {
+    OpenSnapshot& snapshot = snapshots_.emplace_back(OpenSnapshot{info.id, info.record});
+    ETCFS_CHECK(check_not_removed());
+    // A filesystem that was restored from a backup may use a snapshot's number again.
+    snapshot.name = {fmt::format("{}/{:010x}/{}", uuid_, info.id.v, info.record.created),
+                     info.record.name};
+    ETCFS_TRY(auto blocks, catalog().manifest_blocks(info.id));
+    ETCFS_TRY(snapshot.manifest,
+              volume::Manifest::open(volume::manifest_source(*device_, std::move(blocks)),
+                                     info.record.manifest_bytes));
+    return &snapshot;
+  }
+
+  // Success means that everything read so far is valid.
+  Result<void> check_not_removed() {
+    for (const OpenSnapshot& snapshot : snapshots_) {
+      const auto stored = catalog().snapshot(snapshot.id);
+      if (!stored && stored.error() != Reason::kNotFound) return stored.error();
+      if (!stored || stored->record.removed)
+        return failure_.set(fmt::format("snapshot {} was removed while it was being read",
+                                        in_quotes(snapshot.record.name)));
+    }
+    return {};
+  }
+
+  // Prints the cause of an error and returns the exit status.
+  int report(Reason reason) {
+    if (reason == Reason::kCorrupt && !snapshots_.empty() && check_not_removed())
+      failure_.set("the snapshot's manifest is damaged; run etcfsctl fsck");
+    if (reason == Reason::kIo) failure_.set("cannot read the device: input/output error");
+    return failure_.message().empty() ? context_.fail_etcd(reason)
+                                      : context_.fail(failure_.message());
+  }
+
+  block::Device& device() { return *device_; }
+
+ private:
+  volume::Catalog catalog() const {
+    return {context_.kv, context_.keys, [deadline = context_.deadline()]() -> Result<void> {
+              return rt::now() < deadline ? Result<void>() : Reason::kTimeout;
+            }};
+  }
+
+  const Context& context_;
+  Failure& failure_;
+  std::unique_ptr<block::UringDevice> device_;
+  std::string uuid_;
+  std::deque<OpenSnapshot> snapshots_;
+};
+
+template <class T>
+Result<T> checked(const input::Checked<T>& value, Failure& failure) {
+  return value ? Result<T>(*value) : failure.set(value.error());
+}
+
+Result<meta::ControlReply> call(volume::Client& client, const meta::ControlRequest& request,
+                                Progress& progress, Failure& failure) {
+  meta::ControlReply reply = client.call(
+      request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
+  if (reply.error != 0) return failure.set(reply.message);
+  return reply;
+}
+
+struct DumpOptions {
+  std::string since, file, device;
+};
+
+class DumpCommand {
+ public:
+  DumpCommand(const DumpOptions& options, const Context& context)
+      : options_(options), context_(context), path_(context.common.operands[0]) {}
+
+  int run() {
+    const Result<DumpTotals> totals = dump();
+    if (!totals) writer_.abandon();
+    progress_.clear();
+    if (!totals) return reader_.report(totals.error());
+    report(*totals);
+    return 0;
+  }
+
+ private:
+  Result<DumpTotals> dump() {
+    ETCFS_TRY(const MountedDirectory directory, checked(resolve_directory(path_), failure_));
+    live_ = directory.ino.family() < meta::kFirstViewFamily;
+    if (live_) {
+      ETCFS_TRY(const MountedVolume found, checked(resolve_volume(path_), failure_));
+      snapshot_.record.volume = found.volume.id;
+    } else {
+      ETCFS_TRY(const MountedSnapshot found, checked(resolve_snapshot(path_), failure_));
+      snapshot_ = found.snapshot;
+    }
+    if (snapshot_.record.volume == VolumeId{})
+      return failure_.set(path_ + " is a snapshot of the whole filesystem, not of a volume");
+    ETCFS_CHECK(find_base(directory.mountpoint));
+    ETCFS_CHECK(output_.open(options_.file));
+    ETCFS_CHECK(reader_.open_device(options_.device));
+    volume::Client client(directory.mountpoint);  // keeps the temporary snapshot
+    if (live_) {
+      const meta::ControlRequest request{
+          .operation = Operation::kCreateSnapshot,
+          .name = fmt::format("dump-{:016x}", rt::Runtime::current().random()),
+          .volume = snapshot_.record.volume,
+          .temporary = true};
+      ETCFS_TRY(const meta::ControlReply reply, call(client, request, progress_, failure_));
+      snapshot_ = reply.snapshots.at(0);
+    }
+    ETCFS_TRY(const DumpTotals totals, write_members());
+    ETCFS_CHECK(reader_.check_not_removed());
+    ETCFS_CHECK(writer_.finish());
+    ETCFS_CHECK(output_.commit());
+    return totals;
+  }
+
+  Result<void> find_base(const std::string& mountpoint) {
+    const std::string& since = options_.since;
+    if (since.empty()) return {};
+    const std::string siblings = path_ + (live_ ? "/.snapshots/" : "/../");
+    const bool is_name = since.find('/') == std::string::npos;
+    const auto found = resolve_snapshot(is_name ? siblings + since : since);
+    if (!found)
+      return failure_.set(is_name ? "--since: the volume has no snapshot " + in_quotes(since)
+                                  : "--since: " + found.error());
+    if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
+      return failure_.set("--since: " + since + " belongs to another volume or mount");
+    if (found->snapshot.id < snapshot_.id)
+      return failure_.set("--since: " + since + " is newer than " + path_);
+    base_ = found->snapshot;
+    return {};
+  }
+
+  Result<DumpTotals> write_members() {
+    ETCFS_TRY(const OpenSnapshot* snapshot, reader_.open(snapshot_));
+    DumpSource source{.device = reader_.device(),
+                      .snapshot = *snapshot->manifest,
+                      .header = {.snapshot = snapshot->name, .limit = snapshot->record.limit}};
+    if (base_) {
+      ETCFS_TRY(const OpenSnapshot* base, reader_.open(*base_));
+      source.base = base->manifest.get();
+      source.header.base = base->name;
+    }
+    constexpr Nanos kCheckInterval = 30s;
+    Time next_check = rt::now() + kCheckInterval;
+    source.on_progress = [&](std::uint64_t done, std::uint64_t total) -> Result<void> {
+      progress_.show("dumping (MiB)", done / kMiB, total / kMiB);
+      if (rt::now() < next_check) return {};
+      // This only ends a futile dump early, so an outage of etcd does not matter yet.
+      const Result<void> present = reader_.check_not_removed();
+      next_check = rt::now() + kCheckInterval;
+      return failure_.message().empty() ? Result<void>() : present;
+    };
+    return write_dump(source, writer_, failure_);
+  }
+
+  void report(const DumpTotals& totals) {
+    std::ostream& out = output_.is_standard_output() ? context_.err : context_.out;
+    if (context_.common.json) {
+      Json json;
+      json.begin_object().field("volume_id", snapshot_.record.volume.v);
+      live_ ? json.null_field("snapshot") : json.field("snapshot", snapshot_.record.name);
+      base_ ? json.field("since", base_->record.name) : json.null_field("since");
+      json.field("members", totals.members).field("data_bytes", totals.data_bytes);
+      json.field("stream_bytes", output_.bytes());
+      out << json.field("skipped_sockets", totals.skipped_sockets).end().text();
+      return;
+    }
+    if (totals.skipped_sockets > 0)
+      context_.err << "etcfsctl: warning: sockets left out: " << totals.skipped_sockets << '\n';
+    if (!output_.is_standard_output())
+      out << fmt::format("dumped {} to {} (members: {}, size: {})\n", escape_controls(path_),
+                         escape_controls(options_.file), totals.members,
+                         human_bytes(output_.bytes()));
+  }
+
+  const DumpOptions& options_;
+  const Context& context_;
+  const std::string& path_;
+  Failure failure_;
+  Progress progress_{context_.err};
+  SnapshotReader reader_{context_, failure_};
+  Output output_{failure_};
+  StreamWriter writer_{[this](std::string_view bytes) { return output_.write(bytes); }, failure_};
+  bool live_ = false;
+  meta::SnapshotInfo snapshot_;
+  std::optional<meta::SnapshotInfo> base_;
+};
+
+struct RestoreOptions {
+  std::vector<std::string> files;
+  std::string base, device;
+  Limits limits;
+};
+
+class RestoreCommand {
+ public:
+  RestoreCommand(const RestoreOptions& options, const Common& common, std::ostream& out,
+                 std::ostream& err)
+      : options_(options),
+        common_(common),
+        out_(out),
+        err_(err),
+        path_(common.operands[0] + (common.operands[0].ends_with('/') ? "" : "/") +
+              common.operands[1]) {
+    request_.name = common.operands[1];
+  }
+
+  // `etcd` is needed only for --base.
+  int run(const Context* etcd) {
+    if (etcd) reader_.emplace(*etcd, failure_);
+    const Result<meta::VolumeInfo> volume = restore();
+    progress_.clear();
+    if (!volume && reader_) return reader_->report(volume.error());
+    if (!volume) {
+      failure_.set(std::string(reason_text(volume.error())));
+      return fail(err_, failure_.message());
+    }
+    report(*volume);
+    return 0;
+  }
+
+ private:
+  Result<meta::VolumeInfo> restore() {
+    const std::string& directory = common_.operands[0];
+    ETCFS_TRY(const MountedDirectory parent, checked(resolve_directory(directory), failure_));
+    request_.parent = parent.ino;
+    volume::Client client(parent.mountpoint);
+    ETCFS_CHECK(check_destination(client));
+    std::vector<File> inputs;
+    for (const std::string& file :
+         options_.files.empty() ? std::vector{std::string()} : options_.files) {
+      ETCFS_TRY(File input, File::open_input(file, failure_));
+      inputs.push_back(std::move(input));
+    }
+    ETCFS_TRY(data_, File::open_unlinked(directory, O_DIRECT, failure_));
+    ETCFS_TRY(File manifest, File::open_unlinked(directory, 0, failure_));
+    if (reader_) ETCFS_CHECK(load_base(parent.mountpoint));
+    ETCFS_CHECK(read_inputs(inputs));
+
+    progress_.show("writing metadata", 0, 0);
+    ETCFS_CHECK(write_manifest(manifest));
+    ETCFS_CHECK(data_->sync());
+    request_.data_file = data_->ino();
+    request_.manifest_file = manifest.ino();
+    // A volume may have been over its limit when it was dumped.
+    const auto inherited = [](std::int64_t limit, std::int64_t usage) {
+      return static_cast<std::uint64_t>(limit == 0 ? 0 : std::max(limit, usage));
+    };
+    const meta::Amount limit = restorer_.header().limit, usage = restorer_.usage();
+    request_.max_blocks =
+        options_.limits.max_blocks.value_or(inherited(limit.blocks, usage.blocks));
+    request_.max_inodes =
+        options_.limits.max_inodes.value_or(inherited(limit.inodes, usage.inodes));
+    ETCFS_TRY(const meta::ControlReply reply, call(client, request_, progress_, failure_));
+    return reply.volumes.at(0);
+  }
+
+  // The daemon checks the same, but only after all the data has been written.
+  Result<void> check_destination(volume::Client& client) {
+    const std::string& name = request_.name;
+    if (name == "." || name == ".." || name.size() > NAME_MAX || name.find('/') != name.npos)
+      return failure_.set(in_quotes(name) + " is not a valid name for a volume");
+    struct stat status {};
+    if (::lstat(path_.c_str(), &status) == 0) return failure_.set(path_ + " exists already");
+    ETCFS_CHECK(call(client, {.operation = Operation::kListVolumes}, progress_, failure_));
+    struct stat above {};
+    for (std::string at = common_.operands[0];
+         ::stat(at.c_str(), &above) == 0 && Ino(above.st_ino) != kRootIno && at.size() < PATH_MAX;
+         at += "/..")
+      if (resolve_volume(at)) return failure_.set("a volume cannot be inside another volume");
+    return {};
+  }
+
+  Result<void> load_base(const std::string& mountpoint) {
+    ETCFS_TRY(const MountedSnapshot found, checked(resolve_snapshot(options_.base), failure_));
+    if (found.mountpoint != mountpoint)
+      return failure_.set("--base must be on the same mount as the new volume");
+    ETCFS_CHECK(reader_->open_device(options_.device));
+    ETCFS_TRY(const OpenSnapshot* base, reader_->open(found.snapshot));
+    request_.snapshot = base->id;  // the daemon refuses it if it has been removed by then
+    return restorer_.load_base(*base->manifest, base->name);
+  }
+
+  Result<void> read_inputs(std::vector<File>& inputs) {
+    std::uint64_t done = 0, total = 0;
+    for (const File& input : inputs) total += input.size();
+    for (File& input : inputs) {
+      // An earlier stream may be larger than the result.
+      if (&input == &inputs.back())
+        restorer_.enforce({static_cast<std::int64_t>(options_.limits.max_blocks.value_or(0)),
+                           static_cast<std::int64_t>(options_.limits.max_inodes.value_or(0))});
+      const auto read = [&](std::span<char> buffer) -> Result<std::size_t> {
+        ETCFS_TRY(const std::size_t got, input.read(buffer));
+        done += got;
+        progress_.show("reading (MiB)", done / kMiB, total / kMiB);
+        return got;
+      };
+      const Result<void> result = read_streams(read, restorer_, failure_);
+      if (!result && inputs.size() > 1) failure_.locate(input.name());
+      ETCFS_CHECK(result);
+    }
+    return {};
+  }
+
+  Result<void> write_manifest(File& file) {
+    std::string buffer;
+    ETCFS_CHECK(restorer_.write_manifest([&](std::string_view bytes) -> Result<void> {
+      buffer += bytes;
+      return buffer.size() < kMiB ? Result<void>() : file.write(std::exchange(buffer, {}));
+    }));
+    ETCFS_CHECK(file.write(buffer));
+    return file.sync();
+  }
+
+  void report(const meta::VolumeInfo& volume) {
+    const meta::Amount usage = restorer_.usage();
+    if (common_.json) {
+      Json json;
+      add_fields(json.begin_object(), volume);
+      json.field("streams", restorer_.streams()).field("members", restorer_.members());
+      out_ << json.end().text();
+    } else {
+      out_ << fmt::format("restored volume {} (inodes: {}, size: {})\n", escape_controls(path_),
+                          usage.inodes, size_text(usage.blocks));
+    }
+  }
+
+  const RestoreOptions& options_;
+  const Common& common_;
+  std::ostream& out_;
+  std::ostream& err_;
+  const std::string path_;
+  meta::ControlRequest request_{.operation = Operation::kRestoreVolume};
+  Failure failure_;
+  Progress progress_{err_};
+  std::optional<SnapshotReader> reader_;
+  std::optional<File> data_;
+  Restorer restorer_{{.append = [this](std::string_view bytes) { return data_->write(bytes); },
+                      .punch = [this](meta::DeviceRange blocks) { return data_->punch(blocks); }},
+                     rt::Runtime::current().wall_now(),
+                     failure_};
+};
+
+Option device_option(std::string& path) {
+  return text_option("--device", "PATH", path, "Read snapshots from here (default: the mount's)");
+}
+
+}  // namespace
+}  // namespace etcfs::ctl::dump
+
+namespace etcfs::ctl {
+
+Verb volume_dump_verb() {
+  const auto options = std::make_shared<dump::DumpOptions>();
+  return {.name = "dump",
+          .help = "Write a volume or a snapshot as a pax archive",
+          .options = {text_option("--since", "SNAPSHOT", options->since,
+                                  "Write only the changes since this snapshot (a name or a path)"),
+                      text_option("-f,--file", "FILE", options->file,
+                                  "Write to this file (default: standard output)"),
+                      dump::device_option(options->device)},
+          .positionals = {{.name = "PATH",
+                           .help = "A volume, or VOLUME_PATH/.snapshots/SNAPSHOT",
+                           .selects_mount = true}},
+          .run = [options](const Context& context) {
+            return dump::DumpCommand(*options, context).run();
+          }};
+}
+
+Verb volume_restore_verb() {
+  const auto options = std::make_shared<dump::RestoreOptions>();
+  Verb verb{.name = "restore",
+            .help = "Create the volume MOUNTPOINT/NAME from dumps or a tar archive",
+            .options = limit_options(options->limits, "as in the last dump"),
+            .positionals = {{.name = "MOUNTPOINT",
+                             .help = "The mount point, or a directory below it that is outside "
+                                     "any volume",
+                             .selects_mount = true},
+                            {"NAME", "Name of the new volume"}}};
+  verb.options.push_back(
+      {.name = "-f,--file",
+       .value_name = "FILE",
+       .help = "Read this file; repeat it for each incremental dump (default: standard input)",
+       .set =
+           [options](const std::string& file) {
+             options->files.push_back(file);
+             return std::string(file.empty() ? "must not be empty" : "");
+           },
+       .repeatable = true});
+  verb.options.push_back(text_option("--base", "SNAPSHOT_PATH", options->base,
+                                     "Apply incremental dumps to a clone of this snapshot"));
+  verb.options.push_back(dump::device_option(options->device));
+  verb.run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
+    const auto run = [&](const Context* etcd) {
+      return dump::RestoreCommand(*options, common, out, err).run(etcd);
+    };
+    if (options->base.empty()) return in_runtime([&] { return run(nullptr); });
+    return run_session(common, out, err, [&](const Context& context) { return run(&context); });
+  };
+  return verb;
+}
+
+}  // namespace etcfs::ctl

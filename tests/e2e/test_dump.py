@@ -1,0 +1,298 @@
+#!/usr/bin/env python3
+"""etcfsctl volume dump and restore on real mounts. src/ctl/dump/dump_test.cc covers damaged streams."""
+
+import errno
+import hashlib
+import json
+import os
+import pty
+import socket
+import stat
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import testbed
+
+MIB = 1 << 20
+
+
+def describe(root, times=("st_mtime_ns",)):
+    """Everything that a dump keeps, by path. It uses descriptors, because paths may exceed PATH_MAX."""
+    found, first_paths = {}, {}
+
+    def visit(path, name, parent):
+        st = os.stat(name, dir_fd=parent, follow_symlinks=False)
+        if stat.S_ISSOCK(st.st_mode):
+            return
+        facts = found[path] = {key: getattr(st, key) for key in ("st_mode", "st_uid", "st_gid", "st_rdev", *times)}
+        if not stat.S_ISDIR(st.st_mode):
+            facts.update(nlink=st.st_nlink, size=st.st_size, first=first_paths.setdefault(st.st_ino, path))
+        if stat.S_ISLNK(st.st_mode):
+            facts["target"] = os.readlink(name, dir_fd=parent)
+        if stat.S_IFMT(st.st_mode) not in (stat.S_IFREG, stat.S_IFDIR):
+            return
+        fd = os.open(name, os.O_RDONLY | os.O_NOATIME, dir_fd=parent)
+        try:
+            facts["xattrs"] = {key: os.getxattr(fd, key) for key in os.listxattr(fd)}
+            if stat.S_ISREG(st.st_mode):
+                facts["data"] = data_digest(fd)
+                return
+            for child in sorted(set(os.listdir(fd)) - {".snapshots"}):
+                visit(f"{path}/{child}", child, fd)
+        finally:
+            os.close(fd)
+
+    visit("", str(root), None)
+    return found
+
+
+def data_digest(fd):
+    digest, offset = hashlib.sha256(), 0
+    while True:
+        try:
+            offset = os.lseek(fd, offset, os.SEEK_DATA)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return digest.hexdigest()
+        end = os.lseek(fd, offset, os.SEEK_HOLE)
+        for at in range(offset, end, 4096):
+            if block := os.pread(fd, 4096, at).rstrip(b"\0"):
+                digest.update(b"%d:%s" % (at, block))
+        offset = end
+
+
+def overwrite(path, offset, data):
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def populate(root):
+    """Files of every kind that tar can extract."""
+    (root / "dir/sub").mkdir(parents=True)
+    for size in (0, 1, 4096, 5000, 3 * MIB + 7):
+        (root / f"dir/size-{size}").write_bytes(os.urandom(size))
+    for name in (b"\xff\xfe", "e\u0301 \u212a\n".encode(), b"n" * 255):
+        (root / "dir/sub" / os.fsdecode(name)).write_bytes(name)
+    for name in ("sparse", "hole"):
+        (root / name).touch()
+        os.truncate(root / name, 1 << 40)
+    for index in range(70):  # more extents than an inode holds
+        overwrite(root / "sparse", index << 30, os.urandom(100))
+    os.link(root / "dir/size-5000", root / "second")
+    os.symlink("/" + "t" * 300, root / "symlink")
+    os.mkfifo(root / "fifo")
+    os.mknod(root / "device", stat.S_IFCHR | 0o600, os.makedev(240, 70000))
+    os.chown(root / "dir/size-1", 3_000_000, 12)
+    os.chmod(root / "dir/size-1", 0o6751)
+    os.setxattr(root / "dir/size-1", "user.binary", b"\0\n\xff")
+    os.setxattr(root / "dir", "trusted.note", b"x" * 1000)
+    testbed.run(["setfacl", "-m", "u:1234:rwx,g:77:r,m:r", root / "dir/size-4096"])
+    testbed.run(["setfacl", "-m", "d:u:daemon:rx,g:bin:r", root / "dir/sub"])
+    os.utime(root / "dir/size-0", ns=(1, 1_234_567_890_123_456_789))
+
+
+class Dump(testbed.Case):
+    nodes = ("a", "b")
+    device_size = "256M"
+
+    def setUp(self):
+        self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.addCleanup(self.remove_volumes)
+
+    def remove_volumes(self):
+        for volume in self.volumes():
+            self.ctl("volume", "remove", self.a, volume, "--yes", "--force", "--wait")
+
+    def start(self, *args, **streams):
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
+        process = self.enterContext(subprocess.Popen([testbed.bin_dir() / "etcfsctl", *args], **streams))
+        self.addCleanup(process.kill)
+        return process
+
+    def ctl(self, *args, data=None, fails_with=None, **streams):
+        process = self.start(*args, **streams, **({} if data is None else {"stdin": subprocess.PIPE}))
+        out, err = process.communicate(data, timeout=60)
+        self.assertEqual(1 if fails_with else 0, process.returncode, err)
+        self.assertIn(fails_with or "", err.decode())
+        return out
+
+    def volumes(self):
+        listed = json.loads(self.ctl("volume", "list", self.a, "--json"))["volumes"]
+        return {volume["name"]: volume for volume in listed if not volume["removing"]}
+
+    def create(self, name, *args):
+        self.ctl("volume", "create", self.a, name, *args)
+        return self.a / name
+
+    def snapshot(self, volume, name):
+        self.ctl("snapshot", "create", volume, name)
+        return volume / ".snapshots" / name
+
+    def until(self, condition):
+        deadline = time.monotonic() + 30
+        while not condition():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.05)
+
+    def used_bytes(self):
+        testbed.syncfs(self.a)
+        st = os.statvfs(self.a)
+        return (st.f_blocks - st.f_bfree) * st.f_frsize
+
+    def test_a_pipe_copies_a_live_volume(self):
+        source = self.create("source", "--size", "50M", "--inodes", "1000")
+        populate(source)
+        os.setxattr(source / "second", "user.a b=%41\u00e9", b"v" * 65536)
+        os.utime(source / "second", ns=(-1, -5_250_000_000))
+        with socket.socket(socket.AF_UNIX) as server:
+            server.bind(str(source / "socket"))
+        fd = os.open(source, os.O_RDONLY)
+        for _ in range(20):
+            os.mkdir("d" * 250, dir_fd=fd)
+            parent, fd = fd, os.open("d" * 250, os.O_RDONLY, dir_fd=fd)
+            os.close(parent)
+        os.close(fd)
+        testbed.run(["chattr", "+i", "+d", source / "dir/size-0"])
+
+        dump = self.start("volume", "dump", source, "--json")
+        result = json.loads(self.ctl("volume", "restore", self.b, "copy", "--json", stdin=dump.stdout))
+        report = json.loads(dump.stderr.read())
+        self.assertEqual(0, dump.wait())
+        times = ("st_mtime_ns", "st_atime_ns")
+        expected = describe(source, times)
+        self.assertEqual(expected, describe(self.a / "copy", times))
+        self.assertEqual((len(expected), 1, None), (report["members"], report["skipped_sockets"], report["snapshot"]))
+        self.assertEqual((50 * MIB, 1000, len(expected) - 1),
+                         (result["limit_bytes"], result["limit_inodes"], result["used_inodes"]))
+        self.assertEqual(70 * 8, (self.a / "copy/sparse").stat().st_blocks)
+        self.assertEqual("id", testbed.run(["lsattr", self.a / "copy/dir/size-0"]).stdout.split()[0].replace("-", ""))
+        self.until(lambda: not os.listdir(source / ".snapshots"))
+
+        (self.a / "copy/dir/new").write_bytes(b"new")
+        os.truncate(self.a / "copy/dir/size-1", 100)
+        self.assertEqual(b"new", (self.b / "copy/dir/new").read_bytes())
+        self.assertEqual(bytes(99), (self.b / "copy/dir/size-1").read_bytes()[1:])
+
+    def test_tar_extracts_a_dump_and_its_archives_are_restored(self):
+        source = self.create("source")
+        populate(source)
+        expected = describe(source)
+        self.ctl("volume", "dump", source, "--file", self.scratch / "dump")
+        self.assertEqual(0o600, stat.S_IMODE((self.scratch / "dump").stat().st_mode))
+        programs = {"tar": ["--xattrs", "--xattrs-include=*", "--acls", "--sparse", "--gzip"], "bsdtar": ["--xz"]}
+        for program, options in programs.items():
+            with self.subTest(program):
+                tree, archive = self.scratch / program, self.scratch / f"{program}.compressed"
+                tree.mkdir()
+                testbed.run([program, *options[:-1], "-C", tree, "-xpf", self.scratch / "dump"])
+                self.assertEqual(expected, describe(tree))
+                os.truncate(tree / "dir" / f"size-{3 * MIB + 7}", 10)  # quicker to compress
+                testbed.run([program, *options, "--format=pax", "-C", tree, "-cf", archive, "."])
+                self.ctl("volume", "restore", self.a, program, "--file", archive)
+                self.assertEqual(describe(tree), describe(self.b / program))
+                self.ctl("volume", "restore", self.a, "cut", data=archive.read_bytes()[:-4], fails_with="truncated")
+
+    def test_incremental_dumps(self):
+        source = self.create("source")
+        populate(source)
+        one = self.snapshot(source, "one")
+        other = self.b / "source"
+        os.rename(other / "dir/sub", other / "outer")
+        os.rename(other / "dir", other / "outer/inner")
+        overwrite(other / "outer/inner" / f"size-{3 * MIB + 7}", MIB, b"changed")
+        os.link(other / "sparse", other / "outer/sparse")
+        os.truncate(other / "second", 10)
+        os.chown(other / "symlink", 5, 6, follow_symlinks=False)
+        os.unlink(other / "fifo")
+        (other / "fifo").mkdir()
+        two = self.snapshot(source, "two")
+        os.truncate(other / "second", 9000)
+        os.truncate(other / "sparse", 1)
+        (other / "fifo/new").write_bytes(b"new")
+
+        full = self.ctl("volume", "dump", one)
+        first = self.ctl("volume", "dump", two, "--since", "one")
+        second = self.ctl("volume", "dump", source, "--since", two)
+        self.assertLess(len(first) + len(second), 64 << 10)
+        files = []
+        for index, stream in enumerate((full, first, second)):
+            (self.scratch / str(index)).write_bytes(stream)
+            files += ["--file", self.scratch / str(index)]
+        self.ctl("volume", "restore", self.a, "chain", *files)
+        self.ctl("volume", "restore", self.a, "joined", data=full + first)
+        self.ctl("volume", "restore", self.a, "clone", "--base", one, data=first + second)
+        self.assertEqual(describe(two), describe(self.b / "joined"))
+        self.assertEqual(describe(source), describe(self.b / "chain"))
+        self.assertEqual(describe(source), describe(self.b / "clone"))
+        self.assertEqual(self.volumes()["source"]["used_bytes"], self.volumes()["chain"]["used_bytes"])
+
+        self.ctl("volume", "restore", self.a, "x", data=full + second, fails_with="but it follows snapshot 'one'")
+        self.ctl("volume", "restore", self.a, "x", "--base", two, data=first, fails_with="follows snapshot 'two'")
+        self.ctl("volume", "dump", one, "--since", "two", fails_with="is newer than")
+        self.ctl("volume", "dump", self.a / "chain", "--since", one, fails_with="another volume")
+
+    def test_a_failed_restore_leaves_nothing(self):
+        source = self.create("source")
+        (source / "file").write_bytes(os.urandom(20 * MIB))
+        dump = self.ctl("volume", "dump", self.snapshot(source, "one"))
+        before = self.used_bytes()
+        damaged = dump[:MIB] + bytes([dump[MIB] ^ 1]) + dump[MIB + 1:]
+        for args, data, message in (((self.a, "x"), dump[:-1024], "truncated"),
+                                    ((self.a, "x"), damaged, "checksum differs"),
+                                    ((self.a, "x", "--size", "1M"), dump[:1024], "more than --size"),
+                                    ((self.a, "source"), b"", "exists already"),
+                                    ((source, "x"), b"", "inside another volume"),
+                                    ((self.a, "x/y"), b"", "not a valid name")):
+            self.ctl("volume", "restore", *args, data=data, fails_with=message)
+
+        killed = self.start("volume", "restore", self.a, "x", stdin=subprocess.PIPE)
+        killed.stdin.write(dump[:15 * MIB])
+        killed.stdin.flush()
+        killed.kill()
+        killed.wait()
+        self.until(lambda: self.used_bytes() <= before)
+
+        with open(self.a / "filler", "wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, os.statvfs(self.a).f_bavail * 4096 - 5 * MIB)
+        self.ctl("volume", "restore", self.a, "x", data=dump, fails_with="No space left on device")
+        os.unlink(self.a / "filler")
+        self.until(lambda: self.used_bytes() <= before)
+        self.assertEqual((["source"], ["source"]), (os.listdir(self.b), list(self.volumes())))
+
+    def test_a_failed_dump_is_not_complete(self):
+        source = self.create("source")
+        (source / "file").write_bytes(os.urandom(4 * MIB))
+        one = self.snapshot(source, "one")
+        self.ctl("volume", "dump", one, "--file", "/dev/full", fails_with="No space left on device")
+        self.ctl("volume", "dump", self.a, fails_with="not the root directory of a volume")
+        for end in (terminal := pty.openpty()):
+            self.addCleanup(os.close, end)
+        self.ctl("volume", "dump", one, stdout=terminal[1], fails_with="is a terminal")
+
+        old, blank = self.scratch / "old", self.scratch / "blank"
+        old.write_bytes(b"old")
+        blank.write_bytes(bytes(MIB))
+        self.ctl("volume", "dump", one, "--file", old, "--device", blank, fails_with=f"device {blank}")
+        self.assertEqual((b"old", ["blank", "old"]), (old.read_bytes(), sorted(os.listdir(self.scratch))))
+
+        unread = self.start("volume", "dump", one)
+        unread.stdout.close()
+        self.assertEqual((b"etcfsctl: cannot write to standard output: Broken pipe\n", 1),
+                         (unread.stderr.read(), unread.wait()))
+
+        stalled = self.start("volume", "dump", one)
+        stream = stalled.stdout.read(1)
+        self.ctl("snapshot", "remove", source, "one")
+        stream += stalled.stdout.read()
+        self.assertEqual((b"etcfsctl: snapshot 'one' was removed while it was being read\n", 1),
+                         (stalled.stderr.read(), stalled.wait()))
+        self.ctl("volume", "restore", self.a, "x", data=stream, fails_with="malformed")
+        self.assertEqual(2, subprocess.run(["tar", "-t"], input=stream, capture_output=True).returncode)
+
+
+if __name__ == "__main__":
+    testbed.main()
