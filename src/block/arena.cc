@@ -196,6 +196,10 @@ void ArenaMap::extend(std::uint64_t blocks) {
   used_.resize(chunks * kChunkWords, ~0ull);  // as what lies behind the end has always been
   published_.resize(chunks * kChunkWords, 0);
   if (!unwritten_.empty()) unwritten_.resize(chunks * kChunkWords, 0);
+  if (has_pins()) {
+    pinned_.resize(chunks * kChunkWords, 0);
+    withheld_.resize(chunks * kChunkWords, 0);
+  }
   chunk_free_.resize(chunks, 0);
   span_.blocks = blocks;
   capacity_ += blocks - had;
@@ -206,13 +210,52 @@ void ArenaMap::give_back(DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
-    used_[w] &= ~mask;
-    auto& n = chunk_free_[w / kChunkWords];
-    n = static_cast<std::uint16_t>(n + count(mask));
+    const std::uint64_t pinned = has_pins() ? pinned_[w] & mask : 0;
+    if (pinned != 0) withheld_[w] |= pinned;
+    mark_free(w, mask & ~pinned);
   });
   ETCFS_ASSERT(span_.block != 0 || range.block >= kIdentityBlocks);
-  free_ += range.blocks;
+}
+
+void ArenaMap::mark_free(std::uint64_t word, std::uint64_t mask) {
+  used_[word] &= ~mask;
+  auto& n = chunk_free_[word / kChunkWords];
+  n = static_cast<std::uint16_t>(n + count(mask));
+  free_ += count(mask);
   run_bound_ = free_;
+}
+
+void ArenaMap::pin(DeviceRange range) {
+  ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
+  pinned_.resize(used_.size(), 0);
+  withheld_.resize(used_.size(), 0);
+  each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
+    retained_count_ += count(mask & ~pinned_[w] & ~published_[w]);
+    pinned_[w] |= mask;
+    const std::uint64_t was_free = mask & ~used_[w];
+    used_[w] |= was_free;
+    withheld_[w] |= was_free;
+    auto& n = chunk_free_[w / kChunkWords];
+    n = static_cast<std::uint16_t>(n - count(was_free));
+    free_ -= count(was_free);
+  });
+  run_bound_ = std::min(run_bound_, free_);
+}
+
+void ArenaMap::set_pins(std::span<const DeviceRange> ranges) {
+  for (std::uint64_t w = 0; w < withheld_.size(); ++w) mark_free(w, withheld_[w]);
+  pinned_ = Words();
+  withheld_ = Words();
+  retained_count_ = 0;
+  for (const DeviceRange range : ranges) pin(range);
+}
+
+std::uint64_t ArenaMap::uniformly_pinned(DeviceRange range) const {
+  if (!has_pins()) return range.blocks;
+  const bool pinned = is_pinned(range.block);
+  std::uint64_t length = 1;
+  while (length < range.blocks && is_pinned(range.block + length) == pinned) ++length;
+  return length;
 }
 
 void ArenaMap::publish(DeviceRange range) {
@@ -220,6 +263,7 @@ void ArenaMap::publish(DeviceRange range) {
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
     published_[w] |= mask;
+    if (has_pins()) retained_count_ -= count(pinned_[w] & mask);
   });
   published_count_ += range.blocks;
 }
@@ -229,6 +273,7 @@ std::uint64_t ArenaMap::unpublish(DeviceRange range) {
   std::uint64_t n = 0;
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     n += count(published_[w] & mask);
+    if (has_pins()) retained_count_ += count(published_[w] & pinned_[w] & mask);
     published_[w] &= ~mask;
   });
   published_count_ -= n;

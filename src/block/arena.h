@@ -10,6 +10,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -60,8 +61,19 @@ class ArenaMap {
   std::uint64_t run_bound() const { return run_bound_; }
   // The device has grown, and the last arena with it: now of `blocks` blocks, the new ones free.
   void extend(std::uint64_t blocks);
-  // Used, unpublished blocks become free.
+  // Used, unpublished blocks become free. Pinned ones stay used until they are unpinned.
   void give_back(DeviceRange range);
+
+  // --- the blocks that snapshots need. Both functions may change free_blocks().
+  void pin(DeviceRange range);
+  void set_pins(std::span<const DeviceRange> ranges);
+  bool has_pins() const { return !pinned_.empty(); }
+  bool is_pinned(std::uint64_t block) const {
+    return has_pins() && bit(pinned_, block - span_.block);
+  }
+  // How many leading blocks of `range` are all pinned, or all not.
+  std::uint64_t uniformly_pinned(DeviceRange range) const;
+  std::uint64_t retained_blocks() const { return retained_count_; }  // pinned and not published
 
   // --- the published map. publish: used, unpublished blocks. unpublish: how many of the blocks
   // were published; they stay used.
@@ -84,6 +96,7 @@ class ArenaMap {
   using Words = std::vector<std::uint64_t>;
   static bool bit(const Words& words, std::uint64_t i) { return words[i >> 6] >> (i & 63) & 1; }
   Run find_run(std::uint64_t from, std::uint64_t want) const;
+  void mark_free(std::uint64_t word, std::uint64_t mask);
   void mark_used(std::uint64_t at, std::uint64_t length);
   DeviceRange take(std::uint64_t at, std::uint64_t length);
   void move_cursor(std::uint64_t at) { cursor_ = at < span_.blocks ? at : 0; }
@@ -92,7 +105,8 @@ class ArenaMap {
   std::uint64_t capacity_ = 0, free_ = 0, published_count_ = 0;
   std::uint64_t cursor_ = 0;  // where the next search begins
   std::uint64_t run_bound_ = 0;
-  std::uint64_t unwritten_count_ = 0;
+  std::uint64_t unwritten_count_ = 0, retained_count_ = 0;
+  Words pinned_, withheld_;  // empty without pins. Withheld blocks are used only because of a pin.
   Words used_, published_, unwritten_;     // the last one is empty while there are none
   std::vector<std::uint16_t> chunk_free_;  // per chunk: free blocks
 };

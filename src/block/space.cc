@@ -10,6 +10,7 @@
 #include "block/overwrite_reserve.h"
 #include "block/space/arena_releaser.h"
 #include "block/space/evacuation.h"
+#include "block/space/pin_keeper.h"
 #include "block/space/space_requester.h"
 
 namespace etcfs::block {
@@ -48,6 +49,9 @@ struct Space::Impl {
   ArenaReleaser releaser{session, wakeup, geometry, allocator, directory,
                          frees,   inbox,  queue,    ownership, writer};
 
+  PinKeeper pins{session, geometry, allocator, directory, maps, ownership};
+
+  InPlace in_place = InPlace::kAllowed;
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
   std::optional<rt::Group> group;
   std::unique_ptr<meta::Watch> watch;
@@ -305,10 +309,32 @@ DeviceRange Space::emptied_part(DeviceRange range) const {
   DeviceRange found;
   impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
     const OwnedArena* arena = impl_->allocator.find(n);
-    if (found.blocks == 0 && arena && arena->evacuating) found = part;
+    if (found.blocks == 0 && arena && arena->evacuating && !arena->map.has_pins()) found = part;
   });
   return found;
 }
+
+// --- Snapshots
+
+void Space::set_in_place(InPlace state) { impl_->in_place = state; }
+Space::InPlace Space::in_place() const { return impl_->in_place; }
+bool Space::restoring() const { return impl_->restoring; }
+
+bool Space::snapshot_protects(DeviceRange& range, bool buffered) const {
+  const Impl& s = *impl_;
+  if (buffered ? s.in_place == InPlace::kFrozen : s.in_place != InPlace::kAllowed) return true;
+  const ArenaMap& map = s.allocator.find(s.geometry.arena_of(range.block))->map;
+  range.blocks = map.uniformly_pinned(range);
+  return map.is_pinned(range.block);
+}
+
+void Space::withhold_frees() { impl_->pins.withhold_frees(); }
+Result<void> Space::reload_pins() { return impl_->pins.reload(); }
+Result<void> Space::recount_retained(Revision since) { return impl_->pins.recount_unowned(since); }
+Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
+  return impl_->pins.any_pinned(ranges);
+}
+Result<void> Space::abort_snapshot() { return abort_snapshot_for_space(impl_->session); }
 
 // --- Counts
 

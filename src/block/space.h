@@ -158,6 +158,30 @@ class Space {
   bool may_write(
       DeviceRange range) const;  // … or that go once all that is in memory for them is written
 
+  // --- Snapshots (docs/protocol/volumes.md)
+
+  enum class InPlace {
+    kAllowed,
+    kEnding,  // new data must reserve space, but what has been accepted may still be written
+    kFrozen,
+  };
+  void set_in_place(InPlace state);
+  InPlace in_place() const;
+  // Shortens a range within one owned arena to its leading blocks that are alike, and returns
+  // whether a snapshot forbids to write them in place. `buffered`: the data has been accepted
+  // earlier.
+  bool snapshot_protects(DeviceRange& range, bool buffered) const;
+  bool restoring() const;  // until restored()
+
+  // These functions block.
+  void withhold_frees();  // until reload_pins() finds that the snapshot has its revision
+  Result<void> reload_pins();
+  // Corrects the summaries of the arenas without a live owner that have changed after `since`.
+  Result<void> recount_retained(Revision since);
+  Result<bool> any_pinned(std::span<const DeviceRange> ranges);  // in any node's arenas
+  // Aborts the creation of a snapshot, and waits a limited time for the blocks that it withholds.
+  Result<void> abort_snapshot();
+
   // Held by every device request that reads or overwrites published blocks, from before it looks up
   // the extents until it has ended: blocks released in the meantime are not allocated again before
   // (I8).

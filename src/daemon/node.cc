@@ -225,6 +225,7 @@ struct Node::Impl {
     if (generation != 0) ETCFS_CHECK(stream->sync());
     config.locks.generation = config.fs.generation = generation;
     config.fs.copies_last = config.membership.ttl;
+    config.fs.in_place_grace = config.locks.in_place_grace;
     locks = std::make_unique<cluster::LockService>(kv, keys, *guard, *stream, *membership,
                                                    grant_loader, config.locks);
     fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,

@@ -85,6 +85,7 @@ struct Components {
   const FsOptions options;
 
   // file/ comes first, because it must outlive the cached inodes.
+  QuotaLedger quota{d.keys, d.guard, d.observer};
   block::GuardedDevice device{d.device, d.space};
   FileIo io{file_io_deps()};
 
@@ -99,9 +100,13 @@ struct Components {
   MetadataCache cache{{d.stream, d.locks}};
 
   // store/
-  const RecordStore store{d.keys, d.stream, d.observer};
+  const RecordStore store{d.keys, d.stream, &quota};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
+  GuardedWriter guarded{{d.kv, d.guard, reader}};
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
+
+  // quota/
+  QuotaEscrow escrow{{d.kv, d.keys, d.guard, d.stream, d.space, lifecycle, reader, guarded, quota}};
 
   // damage/
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
@@ -125,7 +130,7 @@ struct Components {
       {d.locks, d.kernel, found_names, stale_names, unconfirmed, lifecycle, cache}};
 
   // load/
-  FamilyAllocator family_numbers{{d.kv, d.keys, d.guard, d.stream, reader, damage}};
+  FamilyAllocator family_numbers{{d.keys, reader, guarded, damage}};
   RetainedDirectories retained{{d.grants, options.least_known_names}};
   MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
                          copies, retained, options.load_page, options.single_loads}};
@@ -154,7 +159,7 @@ struct Components {
                        opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
   FileOpener opener{{d.membership, d.kernel, retainer, cache, opens, open_refs, runner, reaper}};
-  InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
+  InodeAllocator allocator{{d.keys, d.locks, store, limits, quota, escrow, cache, damage}};
 
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};
@@ -235,7 +240,9 @@ struct Components {
                 [this](const std::string& key, Ino ino) {
                   damage.report(key, "missing or invalid extents", ino);
                 },
-            .observer = d.observer};
+            .observer = &quota,
+            .quota = &quota,
+            .obtain_quota = [this](VolumeId id, Amount more) { return escrow.obtain(id, more); }};
   }
 
   // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.

@@ -5,12 +5,13 @@
 #include <utility>
 
 #include "base/log.h"
-#include "fs/components.h"
+#include "fs/volume_components.h"
 
 namespace etcfs::fs {
 
 Filesystem::Filesystem(Deps deps, FsOptions options)
-    : impl_(std::make_unique<Components>(std::move(deps), std::move(options))) {}
+    : impl_(std::make_unique<Components>(std::move(deps), std::move(options))),
+      volumes_(std::make_unique<VolumeComponents>(*impl_)) {}
 Filesystem::~Filesystem() = default;
 
 void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
@@ -58,6 +59,7 @@ Result<void> Filesystem::start() {
   });
   ETCFS_CHECK(c.family_numbers.refill());
   ETCFS_CHECK(c.mount_point.load());
+  ETCFS_CHECK(volumes_->start());
   c.d.membership.on_epoch_raised([&c](const NodeName&, Epoch) {
     // A dead node's open files count for nothing any more.
     c.open_refs.drop_dead_nodes();
@@ -126,16 +128,29 @@ Result<void> Filesystem::stop() {
 }
 
 Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
+  if (in_snapshots(parent)) return volumes_->view_ops.lookup(parent, name);
+  if (name == meta::kSnapshotsName) {
+    ETCFS_TRY(const std::optional<Entry> entry, volumes_->view_ops.enter(parent));
+    if (entry) return *entry;
+  }
   return impl_->lookup_ops.lookup(caller, parent, name);
 }
 
-Result<Entry> Filesystem::lookup_handle(Ino ino) { return impl_->lookup_ops.lookup_handle(ino); }
+Result<Entry> Filesystem::lookup_handle(Ino ino) {
+  if (in_snapshots(ino)) return volumes_->view_ops.lookup_handle(ino);
+  return impl_->lookup_ops.lookup_handle(ino);
+}
 
 Result<Entry> Filesystem::lookup_parent(Ino directory) {
+  if (in_snapshots(directory)) {
+    ETCFS_TRY(const Ino parent, volumes_->view_ops.parent_of(directory));
+    return lookup_handle(parent);
+  }
   return impl_->lookup_ops.lookup_parent(directory);
 }
 
 void Filesystem::add_reference(Ino ino, Ino parent) {
+  if (in_snapshots(ino)) return;
   impl_->references.add(ino, parent, rt::now());
 }
 
@@ -144,123 +159,174 @@ void Filesystem::forget(Ino ino, std::uint64_t lookups) {
   impl_->retainer.on_forget(ino);
 }
 
-Result<AttrReply> Filesystem::getattr(Ino ino) { return impl_->attribute_ops.getattr(ino); }
+Result<AttrReply> Filesystem::getattr(Ino ino) {
+  if (in_snapshots(ino)) return volumes_->view_ops.getattr(ino);
+  return impl_->attribute_ops.getattr(ino);
+}
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
   return impl_->attribute_ops.known_attributes(ino);
 }
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->attribute_ops.setattr(caller, ino, set);
 }
 
-Result<std::uint32_t> Filesystem::flags(Ino ino) { return impl_->attribute_ops.flags(ino); }
+Result<std::uint32_t> Filesystem::flags(Ino ino) {
+  if (in_snapshots(ino)) {
+    ETCFS_TRY(const auto record, volumes_->view_ops.record(ino));
+    return record->flags;
+  }
+  return impl_->attribute_ops.flags(ino);
+}
 
 Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->attribute_ops.set_flags(caller, ino, flags);
 }
 
-Result<std::string> Filesystem::readlink(Ino ino) { return impl_->attribute_ops.readlink(ino); }
+Result<std::string> Filesystem::readlink(Ino ino) {
+  if (in_snapshots(ino)) {
+    ETCFS_TRY(const auto record, volumes_->view_ops.record(ino));
+    return record->symlink;
+  }
+  return impl_->attribute_ops.readlink(ino);
+}
 
 Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode, std::uint64_t rdev) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->create_ops.mknod(caller, parent, name, mode, rdev);
 }
 
 Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->create_ops.mkdir(caller, parent, name, mode);
 }
 
 Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
                                   std::string_view target) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->create_ops.symlink(caller, parent, name, target);
 }
 
 Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
                                std::string_view new_name) {
+  if (in_snapshots(new_parent)) return Reason::kReadOnly;
+  if (in_snapshots(ino)) return Reason::kCrossVolume;
   return impl_->link_ops.link(caller, ino, new_parent, new_name);
 }
 
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->link_ops.unlink(caller, parent, name);
 }
 
 Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->link_ops.rmdir(caller, parent, name);
 }
 
 Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
                                 Ino new_parent, std::string_view new_name, RenameMode mode,
                                 bool whiteout) {
+  if (in_snapshots(parent) || in_snapshots(new_parent)) return Reason::kReadOnly;
   return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
                                                std::string_view name, std::uint32_t mode,
                                                int open_flags) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->create_ops.create(caller, parent, name, mode, open_flags);
 }
 
 Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
                                                 std::uint32_t mode, int open_flags) {
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
+  if (in_snapshots(ino)) return volumes_->view_ops.open(ino, open_flags);
   return impl_->handle_ops.open(caller, ino, open_flags);
 }
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                    bool direct) {
+  if (in_snapshots(ino)) return volumes_->view_ops.read(ino, offset, size);
   return impl_->read_op.read(ino, handle, offset, size, direct);
 }
 
 Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
                                       std::uint64_t offset, std::span<const std::byte> data,
                                       WriteFlags flags, block::Buffer* buffer) {
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
 }
 
 bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
 
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
+  if (in_snapshots(ino)) return {};
   return impl_->handle_ops.flush(ino, handle, lock_owner);
 }
 
 Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
+  if (in_snapshots(ino)) return {};
   return impl_->handle_ops.release(ino, handle, flock_owner);
 }
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
+  if (in_snapshots(ino)) return {};
   return impl_->syncer.fsync(ino, handle, data_only);
 }
 
 Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
+  if (in_snapshots(ino)) return volumes_->view_ops.lseek(ino, offset, what);
   return impl_->range_ops.lseek(ino, offset, what);
 }
 
 Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
                                    std::uint64_t offset, std::uint64_t length) {
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->range_ops.fallocate(caller, ino, handle, mode, offset, length);
 }
 
 Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
+  // The kernel then copies through its page cache.
+  if (in_snapshots(asked.from)) return Reason::kCrossVolume;
   return impl_->range_ops.copy_range(caller, asked);
 }
 
-Result<OpenReply> Filesystem::opendir(Ino ino) { return impl_->listing_ops.opendir(ino); }
+Result<OpenReply> Filesystem::opendir(Ino ino) {
+  if (in_snapshots(ino)) return volumes_->view_ops.open(ino, O_RDONLY);
+  return impl_->listing_ops.opendir(ino);
+}
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {
+  if (in_snapshots(ino)) return volumes_->view_ops.readdir(ino, offset, plus, fill);
   return impl_->listing_ops.readdir(ino, offset, plus, fill);
 }
 
-Result<void> Filesystem::releasedir(Ino, Handle handle) { return impl_->opener.close(handle); }
+Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
+  if (in_snapshots(ino)) return {};
+  volumes_->sessions.close(handle);
+  return impl_->opener.close(handle);
+}
 
-Result<void> Filesystem::fsyncdir(Ino, Handle handle) { return impl_->syncer.fsyncdir(handle); }
+Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) {
+  if (in_snapshots(ino)) return {};
+  return impl_->syncer.fsyncdir(handle);
+}
 
-Result<StatFs> Filesystem::statfs() { return impl_->status.statfs(); }
+Result<StatFs> Filesystem::statfs(Ino ino) {
+  ETCFS_TRY(const StatFs whole, impl_->status.statfs());
+  return ino == kRootIno || in_snapshots(ino) ? whole : volumes_->statfs.narrow(whole, ino);
+}
 
 MountSummary Filesystem::summary() const { return impl_->status.summary(); }
 
@@ -268,30 +334,58 @@ void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
 
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   if (auto reply = impl_->control.get(name)) return std::move(*reply);
+  if (in_snapshots(ino)) return volumes_->view_ops.getxattr(ino, name);
   return impl_->xattr_ops.getxattr(ino, name);
 }
 
 Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
+  if (in_snapshots(ino)) return volumes_->view_ops.listxattr(caller, ino);
   return impl_->xattr_ops.listxattr(caller, ino);
 }
 
 Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
                                   std::string_view value, XattrMode mode) {
   if (const auto reply = impl_->control.set(caller, name, value)) return *reply;
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
 }
 
 Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
+  if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->xattr_ops.removexattr(caller, ino, name);
 }
 
 Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
+  if (in_snapshots(ino)) return LockRequest{};
   return impl_->handle_ops.getlk(ino, request);
 }
 
 Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
+  // Shared locks never conflict where no exclusive lock is granted.
+  if (in_snapshots(ino))
+    return request.type == LockRequest::Type::kWrite ? Reason::kNoLocks : Result<void>();
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
+}
+
+meta::ControlReply Filesystem::control(const Caller& caller, Handle session,
+                                       const meta::ControlRequest& request) {
+  if (caller.uid != 0) return {reason_errno(Reason::kPermission), "only root may do that"};
+  return volumes_->sessions.call(session, request);
+}
+
+Result<void> Filesystem::submit_control(const Caller& caller, Handle session,
+                                        std::string_view request) {
+  if (caller.uid != 0) return Reason::kPermission;
+  // The root was opened between two epochs, so no release would end the session.
+  if (session == 0) return Reason::kNoAttribute;
+  return volumes_->sessions.submit(session, request);
+}
+
+Result<void> Filesystem::poll_control(const Caller& caller, Handle session,
+                                      volume::PollArgument& out) {
+  if (caller.uid != 0) return Reason::kPermission;
+  return volumes_->sessions.poll(session, out);
 }
 
 Result<void> Filesystem::sync() { return impl_->syncer.sync(); }

@@ -26,8 +26,10 @@
 #include "fs/types.h"
 #include "meta/commit_stream.h"
 #include "meta/kv.h"
+#include "meta/schema/control.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
+#include "volume/control_ioctl.h"
 
 namespace etcfs::cluster {
 class EtcdCare;
@@ -36,6 +38,7 @@ class EtcdCare;
 namespace etcfs::fs {
 
 struct Components;
+struct VolumeComponents;
 class FamilyContentsLoader;
 class LossLedger;
 class RecordObserver;
@@ -177,9 +180,9 @@ class Filesystem {
   Result<void> releasedir(Ino ino, Handle handle);
   Result<void> fsyncdir(Ino ino, Handle handle);
 
-  Result<StatFs> statfs();       // answered from memory in every state
-  MountSummary summary() const;  // after start(); does not block
-  void publish_metrics();        // brings the gauges up to date; does not block
+  Result<StatFs> statfs(Ino ino = kRootIno);  // of its volume; answered in every state
+  MountSummary summary() const;               // after start(); does not block
+  void publish_metrics();                     // brings the gauges up to date; does not block
   Result<std::string> getxattr(Ino ino, std::string_view name);
   Result<std::string> listxattr(const Caller& caller, Ino ino);  // NUL-terminated names
   Result<void> setxattr(const Caller& caller, Ino ino, std::string_view name,
@@ -191,6 +194,14 @@ class Filesystem {
   Result<LockRequest> getlk(Ino ino, const LockRequest& request);  // type kUnlock: free
   Result<void> setlk(const Caller& caller, Ino ino, Handle handle, const LockRequest& request,
                      bool wait);
+
+  // Manages volumes and snapshots; only for root. `session` is a handle of the root directory,
+  // whose release ends its temporary snapshots. control() blocks until the request is done. The
+  // other two do the same in steps (volume/control_ioctl.h).
+  meta::ControlReply control(const Caller& caller, Handle session,
+                             const meta::ControlRequest& request);
+  Result<void> submit_control(const Caller& caller, Handle session, std::string_view request);
+  Result<void> poll_control(const Caller& caller, Handle session, volume::PollArgument& out);
 
   // Blocks until everything acknowledged so far is on the device and in etcd.
   Result<void> sync();
@@ -210,6 +221,7 @@ class Filesystem {
 
  private:
   std::unique_ptr<Components> impl_;
+  std::unique_ptr<VolumeComponents> volumes_;
 };
 
 }  // namespace etcfs::fs

@@ -6,7 +6,7 @@ namespace {
 
 TEST(FamilyAllocator, TwoAllocatorsGetSeparateBlocks) {
   with_fs([](Fs& fs) {
-    FamilyAllocator other({fs.kv, fs.keys, fs.guard, fs.stream, fs.reader, fs.damage});
+    FamilyAllocator other({fs.keys, fs.reader, fs.guarded, fs.damage});
     EXPECT_FALSE(other.take());
     ASSERT_TRUE(fs.family_numbers.refill());
     ASSERT_TRUE(other.refill());

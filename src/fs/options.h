@@ -29,6 +29,7 @@ struct FsOptions {
   std::size_t cached_inodes = 400'000;  // beyond: idle families are released
   std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
   MoverOptions mover;
+  Nanos in_place_grace{0};       // see cluster::LockService::Options
   std::uint64_t generation = 0;  // processes that had this epoch before this one
   Nanos copies_last{0};          // how long the kernel may cache their replies
 };

@@ -71,9 +71,9 @@ void removexattr(fuse_req_t r, fuse_ino_t ino, const char* name) {
   req.result(req.fs().removexattr(req.caller(), to_ino(ino), name));
 }
 
-void statfs(fuse_req_t r, fuse_ino_t) {
+void statfs(fuse_req_t r, fuse_ino_t ino) {
   Request req(r);
-  const Result<fs::StatFs> stat = req.fs().statfs();
+  const Result<fs::StatFs> stat = req.fs().statfs(ino == 0 ? kRootIno : to_ino(ino));
   if (!stat) return req.error(stat.error());
   fuse_statfs_out out{};
   out.st = to_statfs(*stat);

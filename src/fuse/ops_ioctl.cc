@@ -1,4 +1,5 @@
-// The ioctls behind lsattr(1) and chattr(1). Linux has two encodings of the same inode flags.
+// The ioctls behind lsattr(1) and chattr(1), and those that manage volumes. Linux has two encodings
+// of the same inode flags.
 #include <linux/fs.h>
 
 #include <algorithm>
@@ -39,7 +40,7 @@ Result<std::uint32_t> to_flags(const fsxattr& attributes) {
 template <class T>
 T argument(const void* input, std::size_t size) {
   T value{};
-  if (size > 0) std::memcpy(&value, input, std::min(size, sizeof value));
+  if (size > 0) std::memcpy(static_cast<void*>(&value), input, std::min(size, sizeof value));
   return value;
 }
 
@@ -59,9 +60,28 @@ void set_flags(Request& req, const Result<std::uint32_t>& flags) {
   req.payload(fuse_ioctl_out{});
 }
 
-void ioctl(fuse_req_t r, fuse_ino_t, unsigned int command, void*, fuse_file_info*, unsigned,
+// A container that has only a subdirectory mounted cannot reach the root.
+void control(Request& req, unsigned command, fs::Handle session, const void* input,
+             std::size_t size) {
+  if (req.ino() != kRootIno) return req.error(ENOTTY);
+  if (command == volume::kPollIoctl) {
+    volume::PollArgument out;
+    const Result<void> polled = req.fs().poll_control(req.caller(), session, out);
+    return polled ? reply_with(req, out) : req.error(polled.error());
+  }
+  const auto in = argument<volume::SubmitArgument>(input, size);
+  if (in.length > in.bytes.size()) return req.error(EINVAL);
+  const Result<void> done =
+      req.fs().submit_control(req.caller(), session, {in.bytes.data(), in.length});
+  if (!done) return req.error(done.error());
+  req.payload(fuse_ioctl_out{});
+}
+
+void ioctl(fuse_req_t r, fuse_ino_t, unsigned int command, void*, fuse_file_info* fi, unsigned,
            const void* input, size_t size, size_t) {
   Request req(r);
+  if (command == volume::kSubmitIoctl || command == volume::kPollIoctl)
+    return control(req, command, fi->fh, input, size);
   if (command == FS_IOC_SETFLAGS) return set_flags(req, argument<std::uint32_t>(input, size));
   if (command == FS_IOC_FSSETXATTR) return set_flags(req, to_flags(argument<fsxattr>(input, size)));
   if (command != FS_IOC_GETFLAGS && command != FS_IOC_FSGETXATTR) return req.error(ENOTTY);

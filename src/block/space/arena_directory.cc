@@ -43,7 +43,7 @@ void ArenaDirectory::apply(const meta::RangeReply& summaries, Time requested_at)
 
 std::uint64_t ArenaDirectory::free_blocks(ArenaNo n) const {
   const std::uint64_t capacity = geometry_.capacity(n);
-  return capacity - std::min(capacity, record(n).summary.used_blocks);
+  return capacity - std::min(capacity, record(n).summary.unavailable_blocks());
 }
 
 bool ArenaDirectory::awaits_fencing(const meta::Arena& summary) const {
@@ -76,8 +76,7 @@ Result<SpaceTotals> ArenaDirectory::cached_totals() const {
   std::uint64_t free = 0, withheld = overwrite_reserve_blocks(geometry_.fs_blocks());
   for (ArenaNo n{0}; n.v < records_.size(); ++n.v) {
     const OwnedArena* own = allocator_.find(n);
-    const std::uint64_t blocks =
-        own ? own->map.unpublished_blocks() - own->unpublished : free_blocks(n);
+    const std::uint64_t blocks = own ? own->unused() : free_blocks(n);
     free += blocks;
     if (own ? own->damaged : awaits_fencing(record(n).summary) || damaged_.contains(n))
       withheld += blocks;
@@ -93,7 +92,8 @@ std::uint64_t ArenaDirectory::empty_arenas() const {
   for (ArenaNo n{0}; n.v < records_.size(); ++n.v) {
     const OwnedArena* own = allocator_.find(n);
     const meta::Arena& summary = record(n).summary;
-    if (own ? own->map.wholly_free() : summary.owner.empty() && summary.used_blocks == 0) ++empty;
+    if (own ? own->map.wholly_free() : summary.owner.empty() && summary.unavailable_blocks() == 0)
+      ++empty;
   }
   return empty;
 }
@@ -128,7 +128,7 @@ ArenaDirectory::FreeCount ArenaDirectory::count_summaries(const meta::RangeReply
                                          !awaits_fencing(arenas[n.v]));
     if (!count.obtainable.back()) continue;
     const std::uint64_t capacity = geometry_.capacity(n);
-    count.blocks += capacity - std::min(capacity, arenas[n.v].used_blocks + invisible);
+    count.blocks += capacity - std::min(capacity, arenas[n.v].unavailable_blocks() + invisible);
   }
   return count;
 }

@@ -36,7 +36,9 @@ class ArenaDirectory {
   std::span<const Record> records() const { return records_; }
   const Record& record(ArenaNo n) const { return records_[n.v]; }
   void update(ArenaNo n, Record record) { records_[n.v] = std::move(record); }
-  void set_unowned(ArenaNo n, std::uint64_t used) { records_[n.v].summary = {{}, {}, used}; }
+  void set_unowned(ArenaNo n, const meta::Arena& counts) {
+    records_[n.v].summary = {{}, {}, counts.used_blocks, counts.retained_blocks};
+  }
   std::uint64_t free_blocks(ArenaNo n) const;
 
   // Sets the earlier epochs of this node whose device writes have provably ended.

@@ -42,17 +42,17 @@ bool ArenaOwnership::claimable(ArenaNo n) const {
 Result<bool> ArenaOwnership::claim(ArenaNo n) {
   ETCFS_TRY(const bool owned, swap_owner(n));
   if (!owned) return false;
-  const std::uint64_t used = directory_.record(n).summary.used_blocks;
+  const meta::Arena counts = directory_.record(n).summary;
   ETCFS_TRY(const bool visible, confirm_fully_visible(n));
   if (!visible) {
-    store_unowned(n, used);
+    store_unowned(n, counts);
     return false;
   }
-  if (const Result<void> loaded = load(n, used); !loaded) {
+  if (const Result<void> loaded = load(n, counts); !loaded) {
     inbox_.close(n);
     if (loaded.error() != Reason::kCorrupt) return loaded.error();
-    directory_.report_damage(n, "the map does not decode");
-    store_unowned(n, used);
+    directory_.report_damage(n, "the map or the pins do not decode");
+    store_unowned(n, counts);
     return false;
   }
   ETCFS_LOG_DEBUG("arena claimed", log::field("arena", n.v),
@@ -68,8 +68,9 @@ Result<bool> ArenaOwnership::swap_owner(ArenaNo n) {
   unchanged.target = meta::Compare::Target::kModRevision;
   unchanged.key = key;
   unchanged.number = directory_.record(n).modified.v;
-  const meta::Arena summary{session_.node(), session_.epoch(),
-                            directory_.record(n).summary.used_blocks};
+  meta::Arena summary = directory_.record(n).summary;
+  summary.owner = session_.node();
+  summary.owner_epoch = session_.epoch();
   meta::Txn txn;
   txn.compares = {session_.guard().compare(), std::move(unchanged)};
   txn.success.emplace_back(meta::PutOp{key, meta::encode(summary), 0});
@@ -116,16 +117,18 @@ Result<bool> ArenaOwnership::confirm_fully_visible(ArenaNo n) {
   return geometry_.fully_visible(n);
 }
 
-Result<void> ArenaOwnership::load(ArenaNo n, std::uint64_t summary_used) {
+Result<void> ArenaOwnership::load(ArenaNo n, const meta::Arena& summary) {
   inbox_.open(n);
   ETCFS_TRY(ArenaMap map, maps_.load(n));
+  ETCFS_TRY(const ArenaPins pins, maps_.load_pins(n));
   ETCFS_CHECK(inbox_.load(n));
-  if (map.published_blocks() != summary_used) {
+  if (map.published_blocks() != summary.used_blocks) {
     directory_.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",
-                                            summary_used, map.published_blocks()));
+                                            summary.used_blocks, map.published_blocks()));
     return Reason::kCorrupt;
   }
   allocator_.add(n, std::move(map), rt::now());
+  maps_.set_pins(n, pins, summary.retained_blocks);
   unmerged_.erase(n);
   if (inbox_.merges_pending()) wakeup_.signal();
   return {};
@@ -263,19 +266,19 @@ void ArenaOwnership::release(ArenaNo n) {
     ETCFS_LOG_WARN("an arena is left with allocations that were never published",
                    log::field("arena", n.v), log::field("writes", arena.writes),
                    log::field("unpublished", arena.unpublished));
-  const std::uint64_t used = arena.summary();
+  const meta::Arena counts{{}, {}, arena.summary(), arena.map.retained_blocks()};
   const bool writing = arena.writes != 0;
   allocator_.remove(n);
   inbox_.close(n);
   if (writing) {
-    directory_.set_unowned(n, used);  // not in etcd: no node may claim it until the writes end
+    directory_.set_unowned(n, counts);  // not in etcd: no node may claim it until the writes end
   } else {
-    store_unowned(n, used);
+    store_unowned(n, counts);
   }
 }
 
-void ArenaOwnership::store_unowned(ArenaNo n, std::uint64_t used_blocks) {
-  directory_.set_unowned(n, used_blocks);
+void ArenaOwnership::store_unowned(ArenaNo n, const meta::Arena& counts) {
+  directory_.set_unowned(n, counts);
   releasing_.insert(n);
   meta::Step step;
   step.put(session_.keys().arena(n), meta::encode(directory_.record(n).summary));

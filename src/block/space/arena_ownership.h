@@ -22,7 +22,7 @@ namespace etcfs::block {
 class ArenaOwnership {
  public:
   ArenaOwnership(const SpaceSession& session, Wakeup& wakeup, Geometry& geometry,
-                 BlockAllocator& allocator, ArenaDirectory& directory, const FreeMapStore& maps,
+                 BlockAllocator& allocator, ArenaDirectory& directory, FreeMapStore& maps,
                  FreedInbox& inbox, const RequestQueue& queue)
       : session_(session),
         wakeup_(wakeup),
@@ -57,18 +57,18 @@ class ArenaOwnership {
   Result<bool> swap_owner(ArenaNo n);
   Result<bool> owned_despite_failure(ArenaNo n, const meta::TxnReply& reply);
   Result<bool> confirm_fully_visible(ArenaNo n);
-  Result<void> load(ArenaNo n, std::uint64_t summary_used);
+  Result<void> load(ArenaNo n, const meta::Arena& summary);
   Result<bool> claim_emptiest(std::set<ArenaNo>& tried);
   Result<bool> claim_with_freed_keys(std::set<ArenaNo>& tried);
   Result<void> check_released();
-  void store_unowned(ArenaNo n, std::uint64_t used_blocks);
+  void store_unowned(ArenaNo n, const meta::Arena& counts);
 
   const SpaceSession& session_;
   Wakeup& wakeup_;
   Geometry& geometry_;
   BlockAllocator& allocator_;
   ArenaDirectory& directory_;
-  const FreeMapStore& maps_;
+  FreeMapStore& maps_;
   FreedInbox& inbox_;
   const RequestQueue& queue_;
   rt::Mutex mutex_;

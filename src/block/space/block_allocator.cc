@@ -80,6 +80,18 @@ std::uint64_t BlockAllocator::stop_evacuating() {
   return empty;
 }
 
+void BlockAllocator::set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bool partial) {
+  OwnedArena& arena = at(n);
+  if (!arena.closed()) free_ -= arena.map.free_blocks();
+  arena.withholds = partial;
+  if (partial) {
+    for (const DeviceRange range : ranges) arena.map.pin(range);
+  } else {
+    arena.map.set_pins(ranges);
+  }
+  if (!arena.closed()) free_ += arena.map.free_blocks();
+}
+
 // --- Blocks
 
 void BlockAllocator::unreserve(std::uint64_t blocks) {
@@ -158,8 +170,9 @@ void BlockAllocator::enter_pending(OwnedArena& arena, std::uint64_t blocks) {
 
 // Every used block becomes allocatable again through this function.
 void BlockAllocator::make_free(OwnedArena& arena, DeviceRange part) {
+  const std::uint64_t before = arena.map.free_blocks();
   arena.map.give_back(part);
-  if (!arena.closed()) free_ += part.blocks;
+  if (!arena.closed()) free_ += arena.map.free_blocks() - before;
 }
 
 void BlockAllocator::unallocate(std::span<const DeviceRange> ranges) {
@@ -184,6 +197,7 @@ void BlockAllocator::publish(DeviceRange part) {
 bool BlockAllocator::unpublish(DeviceRange part) {
   OwnedArena& arena = at(geometry_.arena_of(part.block));
   if (!arena.map.all_published(part)) return false;
+  if (arena.withholds) arena.map.pin(part);
   arena.map.unpublish(part);
   enter_pending(arena, part.blocks);
   return true;

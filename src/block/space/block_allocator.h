@@ -40,9 +40,16 @@ struct OwnedArena {
   bool evacuating = false;                     // gets allocations only if no other arena has room
   bool damaged = false;                        // quarantined: never reopens and takes no writes
 
+  bool withholds = false;  // pins every block that is freed
+
   bool closed() const { return state != State::kOpen; }
   bool takes_allocations() const { return !closed() && !evacuating; }
   bool busy() const { return unpublished != 0 || pending != 0 || writes != 0; }
+  // Free now, or once pending frees have completed.
+  std::uint64_t unused() const {
+    const std::uint64_t blocks = map.unpublished_blocks() - unpublished;
+    return blocks - std::min(blocks, map.retained_blocks());
+  }
   // The count for arena/<n>. One that differs from the map makes every later claim quarantine the
   // arena too.
   std::uint64_t summary() const { return map.published_blocks() + (damaged ? 1 : 0); }
@@ -68,6 +75,9 @@ class BlockAllocator {
   void mark_damaged(ArenaNo n);
   void start_evacuating(ArenaNo n) { at(n).evacuating = true; }
   std::uint64_t stop_evacuating();  // returns how many of those arenas are empty now
+  // With `partial`, the ranges add to the present pins, and the arena withholds freed blocks.
+  void set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bool partial);
+
   // The current arena is the first choice for the next allocation.
   bool is_current(const OwnedArena& arena) const { return &arena == current_; }
   void tick() { ++tick_; }

@@ -39,6 +39,7 @@ Result<std::uint64_t> start_evacuation(const Geometry& geometry, BlockAllocator&
   for (ArenaNo n{0}; geometry.exists(n); ++n.v) {
     const OwnedArena* own = allocator.find(n);
     if (own ? own->closed() || own->map.unwritten_blocks() > 0 : !ownership.claimable(n)) continue;
+    if (own ? own->map.has_pins() : directory.record(n).summary.retained_blocks > 0) continue;
     const std::uint64_t capacity = geometry.capacity(n);
     const std::uint64_t used =
         own ? own->map.published_blocks() : directory.record(n).summary.used_blocks;
@@ -55,7 +56,8 @@ Result<std::uint64_t> start_evacuation(const Geometry& geometry, BlockAllocator&
   std::uint64_t marked = 0;
   for (const ArenaNo n : plan.sources) {
     ETCFS_CHECK(try_claim(n));
-    if (!allocator.find(n) || allocator.find(n)->closed()) continue;
+    const OwnedArena* source = allocator.find(n);
+    if (!source || source->closed() || source->map.has_pins()) continue;
     allocator.start_evacuating(n);
     ++marked;
   }

@@ -36,6 +36,19 @@ Result<ArenaMap> FreeMapStore::load(ArenaNo n) const {
   return map;
 }
 
+Result<ArenaPins> FreeMapStore::load_pins(ArenaNo n) const {
+  return read_pins(session_, geometry_.visible_span(n), n);
+}
+
+void FreeMapStore::set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained) {
+  allocator_.set_pins(n, pins.ranges, pins.partial);
+  if (allocator_.find(n)->map.retained_blocks() == retained) return;
+  meta::Step step;
+  put_summary(step, n);
+  session_.stream().append(std::move(step));
+  wakeup_.signal();
+}
+
 void FreeMapStore::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     allocator_.publish(part);
@@ -87,7 +100,9 @@ void FreeMapStore::assert_not_in_other_step(ArenaNo n, std::uint32_t chunk) {
 }
 
 void FreeMapStore::put_summary(meta::Step& step, ArenaNo n) {
-  const meta::Arena summary{session_.node(), session_.epoch(), allocator_.find(n)->summary()};
+  const OwnedArena& arena = *allocator_.find(n);
+  const meta::Arena summary{session_.node(), session_.epoch(), arena.summary(),
+                            arena.map.retained_blocks()};
   set_mutation(step, session_.keys().arena(n), meta::encode(summary));
 }
 

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "block/space/arena_directory.h"
+#include "block/space/arena_pins.h"
 #include "block/space/block_allocator.h"
 #include "block/space/session.h"
 
@@ -29,7 +30,12 @@ class FreeMapStore {
         allocator_(allocator),
         directory_(directory) {}
 
-  Result<ArenaMap> load(ArenaNo n) const;  // blocks; kCorrupt if the map does not decode
+  // These two block, and return kCorrupt if a record does not decode.
+  Result<ArenaMap> load(ArenaNo n) const;
+  Result<ArenaPins> load_pins(ArenaNo n) const;
+
+  // Applies them to an owned arena, and appends a step if its summary no longer counts `retained`.
+  void set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained);
   void publish(meta::Step& step, std::span<const DeviceRange> ranges);
   // Makes blocks of one arena pending. If the map shows any of them as free, quarantines the arena
   // instead and returns false.

@@ -49,10 +49,7 @@ Result<std::string> XattrOps::listxattr(const Caller& caller, Ino ino) {
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode_or_removed(ino, LockMode::kShared);
     if (!inode) return inode.error();
-    std::string names;
-    for (const auto& [name, value] : (*inode)->rec.xattrs)
-      if (permissions::may_list_xattr(caller, name)) names.append(name).push_back('\0');
-    return names;
+    return permissions::listed_xattrs(caller, (*inode)->rec);
   });
 }
 

@@ -21,8 +21,11 @@ struct FileData;  // fs/file: dirty blocks, write-back state; absent while there
 struct InodeSummary {
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
   std::uint64_t size = 0;
+  VolumeId volume;
 
-  static InodeSummary of(const meta::Inode& r) { return {r.mode, r.uid, r.gid, r.nlink, r.size}; }
+  static InodeSummary of(const meta::Inode& r) {
+    return {r.mode, r.uid, r.gid, r.nlink, r.size, r.volume};
+  }
   friend bool operator==(const InodeSummary&, const InodeSummary&) = default;
 };
 
@@ -49,6 +52,7 @@ struct InodeState {
   std::unique_ptr<FileData> data;
 
   bool is_dir() const { return (rec.mode & 0170000) == 0040000; }
+  bool is_volume_root() const { return ino == Ino(rec.volume, 0); }
   bool is_regular() const { return (rec.mode & 0170000) == 0100000; }
 };
 using InodeRef = std::shared_ptr<InodeState>;

@@ -62,7 +62,13 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
                                        const FileIo::Which& which) {
   const GatePass pass = d_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
+  if (!d_.cache.find_family(ino.family())) {
+    ETCFS_TRY(const bool loading, d_.reader.is_loading(d_.keys, ino.family()));
+    if (loading) return Reason::kBusy;
+  }
   ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(ino));
+  // A file without links is temporary, and a restore relies on its blocks staying in place.
+  if (file->rec.nlink == 0) return Reason::kBusy;
   const Pin pin(d_.cache, file);
   const Result<std::uint64_t> data = d_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;

@@ -16,7 +16,7 @@ constexpr Nanos kInvalidationTimeout = 5s;
 Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offset,
                                        std::span<const std::byte> data, Reason cause) {
   if (d_.stream.fenced()) return cause;  // rejoining invalidates all pages
-  if (cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
+  if (cause == Reason::kNoSpace || cause == Reason::kMetadataFull || cause == Reason::kQuota) {
     d_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }

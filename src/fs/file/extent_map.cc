@@ -51,7 +51,22 @@ MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end) {
   if (it->file_block > block)
     return {MapRun::Kind::kHole, std::min(end, it->file_block) - block, 0};
   return {it->unwritten() ? MapRun::Kind::kUnwritten : MapRun::Kind::kData,
-          std::min(end, it->file_end()) - block, it->device_block + (block - it->file_block)};
+          std::min(end, it->file_end()) - block, it->device_block + (block - it->file_block),
+          it->borrowed()};
+}
+
+Result<std::uint64_t> seek_in(std::uint64_t size, std::uint64_t offset, SeekWhat what,
+                              const std::function<MapRun(std::uint64_t, std::uint64_t)>& run_at) {
+  if (offset >= size) return Reason::kNoSuchOffset;
+  const std::uint64_t end = blocks_of(size);
+  for (std::uint64_t b = offset >> kBlockShift; b < end;) {
+    const MapRun run = run_at(b, end);
+    if ((run.kind == MapRun::Kind::kData) == (what == SeekWhat::kData))
+      return std::max(offset, b << kBlockShift);
+    b += run.blocks;
+  }
+  if (what == SeekWhat::kData) return Reason::kNoSuchOffset;
+  return size;
 }
 
 void apply_changes(Extents& extents, std::span<const MapChange> changes) {

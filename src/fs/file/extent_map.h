@@ -10,6 +10,7 @@
 #include <span>
 #include <vector>
 
+#include "fs/types.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::fs {
@@ -21,6 +22,7 @@ struct MapRun {
   enum class Kind { kHole, kData, kUnwritten } kind = Kind::kHole;
   std::uint64_t blocks = 0;
   std::uint64_t device_block = 0;  // not for kHole
+  bool borrowed = false;           // see meta::Extent
 };
 
 // [file_block, file_block + blocks) gets this place, or becomes a hole.
@@ -35,6 +37,10 @@ struct MapChange {
 Extents::const_iterator find_extent(const Extents& extents, std::uint64_t block);
 // How `block` is mapped, and for how many blocks from there, at most up to `end` (> block).
 MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end);
+// SEEK_DATA and SEEK_HOLE in a file of `size` bytes. `run_at` works like map_at().
+Result<std::uint64_t> seek_in(std::uint64_t size, std::uint64_t offset, SeekWhat what,
+                              const std::function<MapRun(std::uint64_t, std::uint64_t)>& run_at);
+
 // Applies changes that are sorted and do not overlap; neighbours that a change has touched are
 // merged. Costs what lies between the first and the last change.
 void apply_changes(Extents& extents, std::span<const MapChange> changes);

@@ -44,7 +44,7 @@ struct Piece {
 struct Segment {
   std::uint64_t first = 0;   // file block
   std::uint32_t blocks = 0;  // in use; a cut shortens it
-  std::uint32_t fresh = 0;   // blocks that have no other place yet, for st_blocks
+  std::uint32_t fresh = 0;   // blocks that have no other place yet, for st_blocks and the quota
   bool reserved = false;     // holds one reserved block of Space for each of its blocks
   bool relocated = false;    // to a new place, wherever it has been
   bool moves = false;        // in a write set: some piece is not over published bytes

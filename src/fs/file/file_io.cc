@@ -44,9 +44,10 @@ struct FileIo::Impl {
   ReadCache cache{io, d.is_open};
   FileReader reader{extents, io, cache};
   OverwritePolicy policy{d.space, d.overwrite};
-  ReservationLedger ledger{d.space, [this](const SpaceAdmission::Writers& writers) {
-                             return scheduler.flush_for_space(writers);
-                           }};
+  ReservationLedger ledger{
+      d.space,
+      [this](const SpaceAdmission::Writers& writers) { return scheduler.flush_for_space(writers); },
+      {d.quota, d.obtain_quota}};
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
   Writeback writeback{d.stream, d.space, extents,
                       policy,   ledger,  buffer,
@@ -55,7 +56,7 @@ struct FileIo::Impl {
   FileWriter writer{d.space, extents,   policy,    ledger,         buffer,
                     reader,  writeback, scheduler, d.metadata_full};
   Fallocator fallocator{d.stream, extents, ledger, buffer, writeback, writer};
-  Relocator relocator{extents, fragmented, ledger, buffer, io, reader, writeback};
+  Relocator relocator{d.space, extents, fragmented, ledger, buffer, io, reader, writeback};
 };
 
 FileIo::FileIo(Deps deps) : impl_(std::make_unique<Impl>(std::move(deps))) {}
@@ -132,6 +133,30 @@ void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite
 Result<void> FileIo::sync_all() { return impl_->scheduler.sync_all(); }
 bool FileIo::is_dirty(const InodeState& inode) const { return needs_flush(inode); }
 std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
+
+void FileIo::wait_for_writeback() {
+  impl_->writeback.wait_for_rounds_before(impl_->writeback.next_round());
+}
+
+// --- Restoring a volume
+
+Result<Extents> FileIo::committed_extents(const InodeRef& inode) {
+  ETCFS_CHECK(flush(inode));
+  ETCFS_CHECK(impl_->d.stream.sync());
+  ETCFS_CHECK(impl_->extents.load(inode));
+  return published(*inode);
+}
+
+bool FileIo::has_extents(const InodeState& inode, const Extents& extents) {
+  return inode.extents_loaded && inode.pins == 0 && !needs_flush(inode) &&
+         published(inode) == extents;
+}
+
+void FileIo::surrender_blocks(InodeState& inode, Transaction& txn) {
+  if (inode.data) inode.data->forget_copies();
+  impl_->fragmented.forget(inode.ino);
+  ExtentStore::surrender(inode, txn);
+}
 
 // --- Defragmentation
 

@@ -19,6 +19,7 @@
 #include "block/device.h"
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
+#include "fs/quota/quota_ledger.h"
 #include "fs/store/transaction.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
@@ -63,6 +64,8 @@ class FileIo {
     std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
     std::function<void(const std::string& key, Ino)> on_damaged_extents;  // may be null
     RecordObserver* observer = nullptr;                                   // of its transactions
+    QuotaLedger* quota = nullptr;                                // null: no volume has a limit
+    std::function<Result<void>(VolumeId, Amount)> obtain_quota;  // see QuotaEscrow
   };
   explicit FileIo(Deps deps);
   ~FileIo();
@@ -130,6 +133,16 @@ class FileIo {
   Result<void> add_deletion(const InodeRef& inode, Transaction& txn);
   // False: add_deletion() would not block now, and would need no step of its own.
   bool deletion_may_block(const InodeState& inode) const;
+  // Writes the file back, commits it, and returns its extents.
+  Result<std::vector<meta::Extent>> committed_extents(const InodeRef& inode);
+  // Whether the file is idle, and still has these extents in memory. Does not block.
+  static bool has_extents(const InodeState& inode, const std::vector<meta::Extent>& extents);
+  // After has_extents(): empties the file without freeing its blocks, which `txn` gives to other
+  // files. Does not block.
+  void surrender_blocks(InodeState& inode, Transaction& txn);
+  // Waits for the writeback that has begun so far.
+  void wait_for_writeback();
+
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   // st_blocks, counting dirty blocks that have no place yet.
   std::uint64_t blocks512(const InodeState& inode) const;

@@ -36,9 +36,25 @@ class Enqueued {
 
 }  // namespace
 
+// The snapshot withholds freed blocks. The end of it may also lower the caller's demand.
+Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) {
+  const auto snapshot_under_way = [this] {
+    return space_.in_place() != block::Space::InPlace::kAllowed;
+  };
+  const Time until = rt::now() + kMinWait;
+  for (unsigned attempt = 1;; ++attempt) {
+    const bool before = snapshot_under_way();
+    const Result<void> reserved = try_reserve(inode, demand);
+    if (!no_space(reserved) || (!before && !snapshot_under_way())) return reserved;
+    if (attempt >= kMinAttempts && rt::now() >= until) return reserved;
+    ETCFS_CHECK(space_.abort_snapshot());
+    rt::sleep_for(kPollInterval);
+  }
+}
+
 // A node admits growth only while its own arenas also hold the whole reserve. The reserve therefore
 // survives any number of nodes that grow files at once, without a shared counter.
-Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) {
+Result<void> SpaceAdmission::try_reserve(const InodeRef& inode, SpaceDemand demand) {
   rt::assert_in_fiber();
   const bool grows = demand.growth > 0;
   const std::uint64_t required =

@@ -29,9 +29,11 @@ class SpaceAdmission {
   SpaceAdmission(block::Space& space, Flush flush) : space_(space), flush_(std::move(flush)) {}
 
   // Reserves demand.blocks. The caller pins the file and holds no other reservation. May block.
+  // Before it returns kNoSpace, it aborts the creation of a snapshot.
   Result<void> reserve(const InodeRef& inode, SpaceDemand demand);
 
  private:
+  Result<void> try_reserve(const InodeRef& inode, SpaceDemand demand);
   Result<void> fail_if_full(std::uint64_t blocks);
   Result<void> reserve_in_turn(const InodeRef& inode, std::uint64_t blocks, bool flush_first);
   void wait_for_handover();

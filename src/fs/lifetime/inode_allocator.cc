@@ -25,7 +25,13 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
   if (is_dir && parent.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
   if (permissions::is_immutable(parent.rec)) return Reason::kPermission;
   ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, parent.rec, what.mode));
-  ETCFS_TRY(FamilyState* const home, is_dir ? new_family(a, txn) : allocation_family(a, dir, txn));
+  const VolumeId volume = initial.volume = parent.rec.volume;
+  if (!d_.quota.fits(volume, {.inodes = 1})) {
+    a.need_task([this, volume] { return d_.escrow.obtain(volume, {.inodes = 1}); });
+    return Reason::kRetry;
+  }
+  ETCFS_TRY(FamilyState* const home,
+            is_dir ? new_family(a, volume, txn) : allocation_family(a, dir, txn));
 
   auto inode = std::make_shared<InodeState>();
   inode->ino = is_dir ? Ino(home->family, 0) : next_ino(dir, *home, txn);
@@ -69,8 +75,8 @@ void InodeAllocator::note_released(const FamilyState& dir) {
   if (home && home != &dir) home->birth_next = home->birth_safe = 0;
 }
 
-Result<FamilyState*> InodeAllocator::new_family(Attempt& a, Transaction& txn) {
-  const std::optional<Family> number = a.new_family();
+Result<FamilyState*> InodeAllocator::new_family(Attempt& a, VolumeId volume, Transaction& txn) {
+  const std::optional<Family> number = a.new_family(volume);
   if (!number) return Reason::kRetry;
   d_.locks.adopt(txn.step(), *number);
   FamilyState& fam = d_.cache.family(*number);
@@ -98,7 +104,7 @@ Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& 
     return Reason::kCorrupt;
   }
   if (home->birth_next > kMaxIndex) {
-    ETCFS_TRY(home, new_family(a, txn));
+    ETCFS_TRY(home, new_family(a, rec.volume, txn));
     rec.birth_family = home->family;
     rec.birth_bound = home->birth_safe;
   }

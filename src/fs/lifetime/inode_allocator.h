@@ -11,6 +11,7 @@
 #include "cluster/lock_service.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/damage/damage.h"
+#include "fs/quota/quota_escrow.h"
 #include "fs/request/attempt.h"
 #include "fs/store/store_limits.h"
 #include "fs/store/transaction.h"
@@ -31,6 +32,8 @@ class InodeAllocator {
     cluster::LockService& locks;
     const RecordStore& store;
     const StoreLimits& limits;
+    QuotaLedger& quota;
+    QuotaEscrow& escrow;
     MetadataCache& cache;
     Damage& damage;
   };
@@ -50,7 +53,7 @@ class InodeAllocator {
 
  private:
   // An empty family, whose lock is created by `txn`.
-  Result<FamilyState*> new_family(Attempt& a, Transaction& txn);
+  Result<FamilyState*> new_family(Attempt& a, VolumeId volume, Transaction& txn);
   // The family for the directory's next file. Replaces one whose indices are used up.
   Result<FamilyState*> allocation_family(Attempt& a, FamilyState& dir, Transaction& txn);
   Ino next_ino(FamilyState& dir, FamilyState& home, Transaction& txn);

@@ -6,6 +6,7 @@
 #include <optional>
 #include <utility>
 
+#include "fs/namespace/volume_boundary.h"
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -60,6 +61,7 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
     return Reason::kRetry;
   }
   if (!dir->dir) return Reason::kNotFound;
+  if (is_snapshots_name(*dir->dir, name)) return Reason::kExists;
   if (!name.empty()) ETCFS_CHECK(a.require_absent(*dir, name));
   Transaction txn(d_.store);
   ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, caller, *dir, what, txn));
@@ -134,6 +136,7 @@ Result<Created> CreateOps::open_existing(const Caller& caller, Ino parent, std::
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) return Reason::kRetry;
       if (!dir->dir) return Reason::kNotFound;
+      if (is_snapshots_name(*dir->dir, name)) return Reason::kIsDirectory;
       auto entry = a.existing(*dir, name);
       if (!entry) return entry.error();
       if ((*entry)->ino.is_directory()) return Reason::kIsDirectory;

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 
+#include "fs/namespace/volume_boundary.h"
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -28,7 +29,9 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
     if (!dir) return Reason::kRetry;
     if (!inode) return inode.error();
     if (!dir->dir) return Reason::kNotFound;
+    if (is_snapshots_name(*dir->dir, new_name)) return Reason::kExists;
     ETCFS_CHECK(a.require_absent(*dir, new_name));
+    if ((*inode)->rec.volume != dir->dir->rec.volume) return Reason::kCrossVolume;
     if (d_.limits.full()) return Reason::kMetadataFull;
     InodeState& file = **inode;
     if (permissions::is_immutable(dir->dir->rec) || permissions::is_protected(file.rec))
@@ -91,6 +94,7 @@ Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view n
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
     if (!dir->dir) return Reason::kNotFound;
+    if (is_snapshots_name(*dir->dir, name)) return Reason::kBusy;
     ETCFS_TRY(DirEntry * entry, a.existing(*dir, name));
     if (entry->type != static_cast<std::uint8_t>(FileType::kDirectory))
       return Reason::kNotDirectory;
@@ -98,6 +102,7 @@ Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view n
     if (!victim) return Reason::kRetry;
     ETCFS_TRY(const InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
     if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
+    ETCFS_CHECK(check_not_volume_root(*inode));
     // A damaged directory loses only its name; fsck reconnects its entries.
     if (victim->dir && !victim->entries.empty()) return Reason::kNotEmpty;
     if (!a.complete(*victim)) return Reason::kRetry;

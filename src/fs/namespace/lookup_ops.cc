@@ -157,7 +157,9 @@ Result<bool> LookupOps::family_exists(Ino ino) {
     for (const Ino member : {ino, directory}) {
       ETCFS_TRY(const auto reply,
                 d_.reader.range({.key = d_.keys.inode(member), .keys_only = true}));
-      if (!reply.kvs.empty()) return true;
+      if (reply.kvs.empty()) continue;
+      ETCFS_TRY(const bool loading, d_.reader.is_loading(d_.keys, ino.family()));
+      return !loading;
     }
     if (last) return false;
     rt::sleep_for(kCommitDelay);

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "fs/namespace/volume_boundary.h"
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -62,6 +63,9 @@ class Rename {
       return Reason::kRetry;
     }
     if (!from_.dir->dir || !to_.dir->dir) return Reason::kNotFound;
+    if (from_.dir->dir->rec.volume != to_.dir->dir->rec.volume) return Reason::kCrossVolume;
+    for (const Side* side : {&from_, &to_})
+      if (is_snapshots_name(*side->dir->dir, side->name)) return Reason::kBusy;
     auto found = find(a_, from_);
     auto target = find(a_, to_);
     for (auto* r : {&found, &target})
@@ -92,6 +96,8 @@ class Rename {
     } else if (mode_ == RenameMode::kExchange) {
       return Reason::kNotFound;
     }
+    ETCFS_CHECK(check_not_volume_root(*from_.inode));
+    if (to_.entry) ETCFS_CHECK(check_not_volume_root(*to_.inode));
     if (to_.entry && mode_ == RenameMode::kReplace) {
       const bool to_dir = to_.entry->type == kDir;
       if (dir && !to_dir) return Reason::kNotDirectory;

@@ -184,6 +184,13 @@ Result<meta::Inode> new_inode(const Caller& caller, const meta::Inode& directory
   return inode;
 }
 
+std::string listed_xattrs(const Caller& caller, const meta::Inode& inode) {
+  std::string names;
+  for (const auto& [name, value] : inode.xattrs)
+    if (may_list_xattr(caller, name)) names.append(name).push_back('\0');
+  return names;
+}
+
 void set_mode_and_owner(const Caller& caller, meta::Inode& inode, const SetAttr& set) {
   const bool chown =
       set.uid || set.gid || (is_empty(set) && !is_protected(inode) && acts_as_owner(caller, inode));

@@ -43,6 +43,8 @@ bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const Se
 bool may_set_flags(const Caller& caller, const meta::Inode& inode, std::uint32_t flags);
 bool may_change_xattr(const Caller& caller, const meta::Inode& inode, std::string_view name);
 bool may_list_xattr(const Caller& caller, std::string_view name);
+// Those names, each followed by a NUL.
+std::string listed_xattrs(const Caller& caller, const meta::Inode& inode);
 
 // The mode, owner, group, ACLs and flags of an inode created in `directory`. `mode` has the file
 // type, and the umask is not yet applied. kCorrupt: the default ACL does not decode.

@@ -133,9 +133,9 @@ bool Attempt::complete(FamilyState& family) {
   return false;
 }
 
-std::optional<Family> Attempt::new_family() {
-  if (const auto family = d_.family_numbers.take()) return family;
-  families_ = true;
+std::optional<Family> Attempt::new_family(VolumeId volume) {
+  if (const auto family = d_.family_numbers.take(volume)) return family;
+  families_ = volume;
   return std::nullopt;
 }
 
@@ -150,6 +150,7 @@ void Attempt::complete_need(cluster::LockNeed& need) {
 
 Result<void> Attempt::satisfy() {
   if (auto* request = RequestContext::current()) request->clear_timeouts();
+  if (task_) return task_();
   if (!needs_.empty()) {
     for (auto& n : needs_) complete_need(n);
     std::sort(needs_.begin(), needs_.end(),
@@ -176,7 +177,7 @@ Result<void> Attempt::satisfy() {
   if (complete_ || entry_)
     load = d_.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());
   if (commit_.v) ETCFS_CHECK(d_.stream.wait_committed(commit_));
-  if (families_) ETCFS_CHECK(d_.family_numbers.refill());
+  if (families_) ETCFS_CHECK(d_.family_numbers.refill(*families_));
   if (entry_) ETCFS_CHECK(d_.loader.load_entry(entry_->first, entry_->second));
   if (inode_) ETCFS_CHECK(d_.loader.load_inode(*inode_));
   if (complete_) ETCFS_CHECK(d_.loader.load_complete(*complete_));

@@ -60,14 +60,17 @@ class Attempt {
   Result<InodeRef> inode(Ino ino, LockMode mode);
   // The same, or the last state of a removed directory, with InodeState::gone set.
   Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
-  bool complete(FamilyState& family);  // entries and, where held, inodes
-  std::optional<Family> new_family();  // an unused family number
+  bool complete(FamilyState& family);                 // entries and, where held, inodes
+  std::optional<Family> new_family(VolumeId volume);  // an unused family number
   void need(Family family, const LockModes& modes);
   void hint(Family family, const LockModes& modes);  // acquired too, if it is free
   // Requests the lock of a cached entry's file together with the missing directory lock.
   void foresee_change(Family directory, std::string_view name);
   void need_commit(StepNo step) { commit_ = step; }
   void need_flush(InodeRef inode) { flush_ = std::move(inode); }
+
+  // Runs without any lock reserved, because it may wait for other nodes.
+  void need_task(std::function<Result<void>()> task) { task_ = std::move(task); }
 
   Result<void> satisfy();   // fetches what is missing; blocks
   void served(Time begin);  // the body of an operation that arrived at `begin` has completed
@@ -84,7 +87,8 @@ class Attempt {
   std::optional<std::pair<Ino, std::string>> entry_;
   std::optional<Ino> inode_;
   std::optional<Family> complete_;
-  bool families_ = false;
+  std::optional<VolumeId> families_;
+  std::function<Result<void>()> task_;
   StepNo commit_;
   InodeRef flush_;
 };

@@ -22,6 +22,9 @@ class StoreLimits {
 
   // If true, operations that add records fail with kMetadataFull.
   bool full() const { return d_.etcd && d_.etcd->full(); }
+  std::uint64_t available_bytes() const {
+    return d_.etcd ? d_.etcd->available_bytes() : UINT64_MAX;
+  }
   // Blocks while a running compaction may still change full().
   void settle() const {
     if (d_.etcd) d_.etcd->settle();

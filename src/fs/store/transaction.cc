@@ -65,7 +65,13 @@ void Transaction::erase_extents(Ino file, std::uint32_t chunk) {
   step_.erase(store_.keys.extents(file, chunk));
 }
 
-void Transaction::remap_blocks(Ino file, BlockRanges mapped, BlockRanges unmapped) {
+void Transaction::erase_all_extents(Ino file) {
+  const std::string prefix = store_.keys.extents_of(file);
+  step_.conditional.push_back(std::make_shared<meta::Txn>(
+      meta::Txn{.success = {meta::DeleteOp{prefix, meta::prefix_end(prefix)}}}));
+}
+
+void Transaction::remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) {
   if (store_.observer) store_.observer->blocks_changed(file, mapped, unmapped);
 }
 

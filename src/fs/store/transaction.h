@@ -34,7 +34,7 @@ class RecordObserver {
   virtual ~RecordObserver() = default;
   virtual void inode_changed(Ino ino, const Change<InodeSummary>& change) = 0;
   virtual void entry_changed(Ino directory, std::string_view name, const Change<Ino>& target) = 0;
-  virtual void blocks_changed(Ino file, BlockRanges mapped, BlockRanges unmapped) = 0;
+  virtual void blocks_changed(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) = 0;
   // Ends a transaction. What the observer adds to `step` commits atomically with it.
   virtual void committing(meta::Step& step) = 0;
 };
@@ -66,8 +66,10 @@ class Transaction {
   // One chunk of the extents that do not fit in the inode.
   void put_extents(Ino file, std::uint32_t chunk, std::span<const meta::Extent> extents);
   void erase_extents(Ino file, std::uint32_t chunk);
+  // Deletes any number of chunks. No change of them may be waiting in the commit stream.
+  void erase_all_extents(Ino file);
   // Declares the difference between the file's old and new extents, inline or not.
-  void remap_blocks(Ino file, BlockRanges mapped, BlockRanges unmapped);
+  void remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped);
 
   // For records of other services that commit atomically with these, such as locks and free maps.
   meta::Step& step() { return step_; }

@@ -1,6 +1,7 @@
 // The encoding of volumes.h and control.h.
 #include "meta/schema/volumes.h"
 
+#include "meta/schema/bitmap.h"
 #include "meta/schema/control.h"
 #include "meta/schema/keys.h"
 #include "volumes.pb.h"
@@ -170,13 +171,8 @@ Result<std::vector<DeviceRange>> decode_pins(std::string_view bytes, std::uint64
     ranges.push_back({end + in.runs(i), in.runs(i + 1)});
     end = ranges.back().end();
   }
-  for (std::uint64_t b = 0; b < 8 * bits.size(); ++b) {
-    if ((bits[b / 8] >> b % 8 & 1) == 0) continue;
-    if (ranges.empty() || end != first_block + b) ranges.push_back({first_block + b, 0});
-    ++ranges.back().blocks;
-    end = ranges.back().end();
-  }
-  if (ranges.empty() || end > first_block + kPinPartBlocks) return Reason::kCorrupt;
+  append_runs(bits, first_block, ranges);
+  if (ranges.empty() || ranges.back().end() > first_block + kPinPartBlocks) return Reason::kCorrupt;
   return ranges;
 }
 

@@ -7,6 +7,7 @@ namespace etcfs::fs {
 // Preallocated blocks take their first write in place in both modes, because nobody reads them
 // before the commit.
 bool OverwritePolicy::allows_in_place(const MapRun& run) const {
+  if (run.borrowed) return false;
   return run.kind == MapRun::Kind::kUnwritten ||
          (run.kind == MapRun::Kind::kData && mode_ == meta::Overwrite::kInPlace);
 }
@@ -29,8 +30,10 @@ MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std
   // Arenas consist of whole map chunks, so one chunk has one owner.
   const std::uint64_t chunk_end = (run.device_block | (meta::kArenaChunkBlocks - 1)) + 1;
   run.blocks = std::min(run.blocks, chunk_end - run.device_block);
-  const block::DeviceRange range{run.device_block, run.blocks};
-  if (!(buffered ? space_.may_write(range) : space_.owns(range))) run.kind = MapRun::Kind::kHole;
+  block::DeviceRange range{run.device_block, run.blocks};
+  const bool owned = buffered ? space_.may_write(range) : space_.owns(range);
+  if (!owned || space_.snapshot_protects(range, buffered)) run.kind = MapRun::Kind::kHole;
+  run.blocks = range.blocks;
   return run;
 }
 

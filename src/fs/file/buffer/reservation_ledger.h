@@ -14,6 +14,7 @@
 #include "block/space.h"
 #include "fs/file/file_data.h"
 #include "fs/file/space_admission.h"
+#include "fs/quota/quota_ledger.h"
 
 namespace etcfs::fs {
 
@@ -46,8 +47,28 @@ class ReservationLedger {
     std::uint64_t blocks_ = 0;
   };
 
-  ReservationLedger(block::Space& space, SpaceAdmission::Flush flush)
-      : space_(space), admission_(space, std::move(flush)) {}
+  // Without a quota, no volume has a limit.
+  struct Quota {
+    QuotaLedger* ledger;
+    std::function<Result<void>(VolumeId, Amount)> obtain;  // see QuotaEscrow
+  };
+
+  ReservationLedger(block::Space& space, SpaceAdmission::Flush flush, Quota quota = {})
+      : space_(space), admission_(space, std::move(flush)), quota_(std::move(quota)) {}
+
+  // Whether the file's volume has room for more blocks. The caller charges them before it blocks.
+  // The data of a previous process has been admitted already.
+  bool within_quota(const InodeState& inode, std::uint64_t blocks) const {
+    return !quota_.ledger || blocks == 0 || space_.restoring() ||
+           quota_.ledger->fits(inode.rec.volume, {.blocks = static_cast<std::int64_t>(blocks)});
+  }
+  Result<void> obtain_quota(const InodeState& inode, std::uint64_t blocks) const {  // blocks
+    return quota_.obtain(inode.rec.volume, {.blocks = static_cast<std::int64_t>(blocks)});
+  }
+  // Counts blocks that the file has accepted and that have no extent yet, or takes them back.
+  void charge_quota(const InodeState& inode, std::int64_t blocks) const {
+    if (quota_.ledger) quota_.ledger->add_delayed(inode.rec.volume, blocks);
+  }
 
   // For a write or fallocate, the only operations that grow a file. Replaces the reservation: two
   // writers that each kept a part of the last free blocks would wait for each other. May block.
@@ -103,6 +124,7 @@ class ReservationLedger {
 
   block::Space& space_;
   SpaceAdmission admission_;
+  const Quota quota_;
 };
 
 using SpaceReservation = ReservationLedger::Reservation;

@@ -22,6 +22,16 @@ std::uint32_t fresh_blocks(const InodeState& inode, std::uint64_t first, std::ui
   return static_cast<std::uint32_t>(fresh);
 }
 
+std::uint32_t holes(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  std::uint64_t blocks = 0;
+  for (std::uint64_t b = first; b < end;) {
+    const MapRun run = published_at(inode, b, end);
+    if (run.kind == MapRun::Kind::kHole) blocks += run.blocks;
+    b += run.blocks;
+  }
+  return static_cast<std::uint32_t>(blocks);
+}
+
 Segment& new_segment(FileData& data, std::uint64_t first, block::Buffer buffer, bool reserved) {
   Segment& segment = data.dirty[first];
   segment.first = first;
@@ -72,6 +82,12 @@ void WriteBuffer::count_added(FileData& data, std::uint64_t blocks) {
   data.dirty_blocks += blocks;
   blocks_ += blocks;
   if (!was_half_full && half_full()) work_.notify_all();
+}
+
+void WriteBuffer::set_fresh(InodeState& inode, Segment& segment, std::uint32_t blocks) {
+  const std::int64_t change = std::int64_t{blocks} - std::exchange(segment.fresh, blocks);
+  inode.data->fresh_blocks += static_cast<std::uint64_t>(change);
+  ledger_.charge_quota(inode, change);
 }
 
 void WriteBuffer::count_removed(std::uint64_t blocks) {
@@ -158,10 +174,9 @@ void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, bloc
 
 void WriteBuffer::extend(InodeState& inode, Segment& segment, std::uint64_t blocks,
                          SpaceReservation* reservation) {
-  const std::uint32_t fresh = fresh_blocks(inode, segment.end(), segment.end() + blocks);
+  set_fresh(inode, segment,
+            segment.fresh + fresh_blocks(inode, segment.end(), segment.end() + blocks));
   segment.blocks += static_cast<std::uint32_t>(blocks);
-  segment.fresh += fresh;
-  inode.data->fresh_blocks += fresh;
   if (reservation) reservation->hand_over(blocks);
   count_added(*inode.data, blocks);
   journal_newest(inode, segment);
@@ -181,10 +196,7 @@ void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint
     Segment& segment = it->second;
     const auto dropped = static_cast<std::uint32_t>(segment.end() - std::max(first, segment.first));
     segment.blocks -= dropped;
-    if (segment.fresh > segment.blocks) {
-      data.fresh_blocks -= segment.fresh - segment.blocks;
-      segment.fresh = segment.blocks;
-    }
+    if (segment.fresh > segment.blocks) set_fresh(inode, segment, segment.blocks);
     if (segment.kept) journal_segment(segment);
     count_removed(dropped);
     if (dirty) {
@@ -227,11 +239,8 @@ void WriteBuffer::split(InodeState& inode, std::uint64_t block) {
   if (!head || head->first == block) return;
   Segment& tail = copy_segment(data, *head, block, head->end(), head->reserved);
   head->blocks -= tail.blocks;
-  data.fresh_blocks -= head->fresh;
-  for (Segment* segment : {head, &tail}) {
-    segment->fresh = fresh_blocks(inode, segment->first, segment->end());
-    data.fresh_blocks += segment->fresh;
-  }
+  for (Segment* segment : {head, &tail})
+    set_fresh(inode, *segment, fresh_blocks(inode, segment->first, segment->end()));
   if (head->kept) journal_segment(*head);
   journal_newest(inode, tail);
 }
@@ -287,13 +296,21 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
     while (b < end && !hidden(b)) ++b;
     if (b == start) continue;
     Segment& segment = copy_segment(data, from, start, b, reserved);
-    if (published_at(inode, start, start + 1).kind == MapRun::Kind::kHole)
-      segment.fresh = segment.blocks;
-    data.fresh_blocks += segment.fresh;
+    set_fresh(inode, segment, holes(inode, start, b));
     zero_beyond(segment, inode.size);
     count_added(data, segment.blocks);
     journal_newest(inode, segment);
     total += segment.blocks;
+  }
+  // The newer data was not counted, because these blocks were about to get an extent.
+  const auto recount = [&](SegmentMap& newer) {
+    for (auto& [start, segment] : newer)
+      if (start < end && first < segment.end())
+        set_fresh(inode, segment, holes(inode, start, segment.end()));
+  };
+  if (total < end - first) {
+    recount(data.dirty);
+    for (const auto& newer : std::span(data.sets).subspan(1)) recount(newer->segments);
   }
   return total;
 }
@@ -301,8 +318,8 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
 void WriteBuffer::end_write_set(const InodeRef& inode, const WriteSet& oldest) {
   FileData& data = *inode->data;
   ETCFS_ASSERT(!data.sets.empty() && data.sets.front().get() == &oldest);
-  for (const auto& [first, segment] : oldest.segments) {
-    data.fresh_blocks -= segment.fresh;
+  for (auto& [first, segment] : data.sets.front()->segments) {
+    set_fresh(*inode, segment, 0);
     count_removed(segment.blocks);
   }
   write_sets_.erase(&oldest);

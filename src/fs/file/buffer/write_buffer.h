@@ -89,6 +89,7 @@ class WriteBuffer {
  private:
   void list(const InodeRef& inode);
   void count_added(FileData& data, std::uint64_t blocks);
+  void set_fresh(InodeState& inode, Segment& segment, std::uint32_t blocks);
   void count_removed(std::uint64_t blocks);
   void extend(InodeState& inode, Segment& segment, std::uint64_t blocks,
               SpaceReservation* reservation);

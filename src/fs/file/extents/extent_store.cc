@@ -158,15 +158,25 @@ void ExtentStore::shrink_for_erase(InodeState& inode) {
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
-  std::vector<block::DeviceRange> ranges;
+  std::vector<block::DeviceRange> owned, borrowed;
   std::set<std::uint32_t> chunks;
   for (const meta::Extent& e : published(inode)) {
-    ranges.push_back({e.device_block, e.blocks});
+    (e.borrowed() ? borrowed : owned).push_back({e.device_block, e.blocks});
     if (inode.rec.external_extents) chunks.insert(meta::extent_chunk(e.file_block));
   }
   txn.erase_inode(inode);
   for (const std::uint32_t chunk : chunks) txn.erase_extents(inode.ino, chunk);
-  update_free_map(txn, space_, inode.ino, {}, ranges);
+  update_free_map(txn, space_, inode, {}, owned, borrowed);
+  clear(inode);
+}
+
+void ExtentStore::surrender(InodeState& inode, Transaction& txn) {
+  if (inode.rec.external_extents) txn.erase_all_extents(inode.ino);
+  clear(inode);
+  txn.put_inode(inode);
+}
+
+void ExtentStore::clear(InodeState& inode) {
   inode.rec.extents.clear();
   inode.rec.external_extents = false;
   inode.rec.size = inode.size = 0;

@@ -82,8 +82,10 @@ class ExtentStore {
   void shrink_for_erase(InodeState& inode);  // until can_erase_at_once(); may block
   // Adds the deletion of the inode and its extents to `txn`, and frees the blocks. Does not block.
   void erase(InodeState& inode, Transaction& txn);
+  static void surrender(InodeState& inode, Transaction& txn);  // see FileIo
 
  private:
+  static void clear(InodeState& inode);
   Result<void> load_external(const InodeRef& inode);
   Result<Extents> read_chunks(Ino ino) const;
   Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at) const;

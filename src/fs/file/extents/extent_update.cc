@@ -26,9 +26,10 @@ std::uint64_t blocks_to_chunk_end(std::uint64_t device_block) {
 
 }  // namespace
 
-void update_free_map(Transaction& txn, block::Space& space, Ino file, BlockRanges mapped,
-                     BlockRanges unmapped) {
+void update_free_map(Transaction& txn, block::Space& space, const InodeState& file,
+                     BlockRanges mapped, BlockRanges unmapped, BlockRanges returned) {
   txn.remap_blocks(file, mapped, unmapped);
+  if (!returned.empty()) txn.remap_blocks(file, {}, returned);
   if (!mapped.empty()) space.publish(txn.step(), mapped);
   if (!unmapped.empty()) space.release(txn.step(), unmapped);
 }
@@ -125,7 +126,7 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       }
       const std::uint64_t target = change.device_block + (b - change.file_block);
       const bool stays = was_mapped && !change.hole && old.device_block == target;
-      const bool maps = !change.hole && !stays, unmaps = was_mapped && !stays;
+      const bool maps = !change.hole && !stays, unmaps = was_mapped && !stays && !old.borrowed;
       std::uint64_t n = old.blocks;  // limited to one map chunk on each side
       if (maps) n = std::min(n, blocks_to_chunk_end(target));
       if (unmaps) n = std::min(n, blocks_to_chunk_end(old.device_block));
@@ -138,6 +139,7 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       }
       if (maps) add_range(batch_.mapped, to);
       if (unmaps) add_range(batch_.unmapped, from);
+      if (old.borrowed) batch_.returned.push_back(from);
       add_chunks(chunks);
       add_change({b, n, change.hole ? 0 : target, change.hole, change.unwritten});
       b += n;
@@ -168,8 +170,8 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
       commit(truncated_size(new_size), false);
       continue;
     }
-    batch_.map_chunks.insert(map_chunk(tail.block));
-    batch_.unmapped.push_back(tail);
+    if (!last.borrowed()) batch_.map_chunks.insert(map_chunk(tail.block));
+    (last.borrowed() ? batch_.returned : batch_.unmapped).push_back(tail);
     add_chunks(chunks);
     cut_extents(extents(), last.file_end() - blocks);
   }
@@ -196,7 +198,9 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   std::vector<meta::Extent> fragments;
   std::copy_if(first, in_chunk.end(), std::back_inserter(fragments),
                [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
-  if (fragments.size() <= std::min(kManyFragments, max_changes_)) {
+  // A borrowed extent cannot be marked unwritten.
+  if (fragments.size() <= std::min(kManyFragments, max_changes_) ||
+      std::any_of(first, in_chunk.end(), [](const meta::Extent& e) { return e.borrowed(); })) {
     unfragmented_chunk_ = chunk;
     return false;
   }
@@ -257,7 +261,7 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   Transaction txn(records_);
   put_extents(txn, last);
   txn.put_inode(inode_);
-  update_free_map(txn, space_, inode_.ino, batch_.mapped, batch_.unmapped);
+  update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
   txn.commit();

@@ -20,9 +20,10 @@ namespace etcfs::fs {
 inline constexpr std::size_t kStreamOps = 4;         // kept free for what the commit stream adds
 inline constexpr std::size_t kFreedRangeBytes = 24;  // upper bound in a freed/ record
 
-// Every block that a file gains or loses reaches the free map through this function.
-void update_free_map(Transaction& txn, block::Space& space, Ino file, BlockRanges mapped,
-                     BlockRanges unmapped);
+// Every block that a file gains or loses reaches the free map through this function. The borrowed
+// blocks that it has `returned` are only counted.
+void update_free_map(Transaction& txn, block::Space& space, const InodeState& file,
+                     BlockRanges mapped, BlockRanges unmapped, BlockRanges returned);
 
 class ExtentUpdate {
  public:
@@ -45,7 +46,7 @@ class ExtentUpdate {
   struct Batch {                           // the next transaction
     bool started = false;
     std::vector<MapChange> changes;
-    std::vector<block::DeviceRange> mapped, unmapped;
+    std::vector<block::DeviceRange> mapped, unmapped, returned;
     std::set<std::uint64_t> map_chunks;
     Chunks chunks;
     std::size_t inode_bytes = 0, chunk_bytes = 0;

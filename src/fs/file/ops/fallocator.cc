@@ -21,6 +21,27 @@ MapChange unwritten_extent(std::uint64_t file_block, block::DeviceRange range) {
 
 }  // namespace
 
+// Holds a volume's room for blocks that get their extents in several steps.
+class Fallocator::QuotaCharge {
+ public:
+  QuotaCharge(const ReservationLedger& ledger, const InodeState& inode, std::uint64_t blocks)
+      : ledger_(ledger), inode_(inode), blocks_(blocks) {
+    ledger_.charge_quota(inode_, static_cast<std::int64_t>(blocks_));
+  }
+  ~QuotaCharge() { release(blocks_); }
+  QuotaCharge(const QuotaCharge&) = delete;
+
+  void release(std::uint64_t blocks) {
+    blocks_ -= blocks;
+    ledger_.charge_quota(inode_, -static_cast<std::int64_t>(blocks));
+  }
+
+ private:
+  const ReservationLedger& ledger_;
+  const InodeState& inode_;
+  std::uint64_t blocks_;
+};
+
 Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& request) {
   if (request.offset > kMaxFileBytes || request.length > kMaxFileBytes - request.offset)
     return Reason::kFileTooBig;
@@ -49,14 +70,15 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   return {};
 }
 
-// Dirty blocks have their own reservation, but kZero drops them.
+// Dirty blocks have their own reservation, but kZero drops them. It also replaces borrowed blocks.
 std::uint64_t Fallocator::blocks_needed(const InodeState& inode, Mode mode, Blocks touched) {
   if (mode == Mode::kPunch) return 0;
   std::uint64_t blocks = 0;
   for (std::uint64_t b = touched.first; b < touched.end;) {
     const MapRun run = mode == Mode::kZero ? published_at(inode, b, touched.end)
                                            : placed_at(inode, b, touched.end);
-    if (run.kind == MapRun::Kind::kHole) blocks += run.blocks;
+    if (run.kind == MapRun::Kind::kHole || (run.borrowed && mode == Mode::kZero))
+      blocks += run.blocks;
     b += run.blocks;
   }
   return blocks;
@@ -69,9 +91,11 @@ Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks 
     ETCFS_CHECK(reserve(inode, mode, touched, reservation));  // may wait for writeback
     const std::lock_guard no_writes(inode->data->write_turn);
     const std::lock_guard no_commits(inode->data->publish_turn);
-    if (blocks_needed(*inode, mode, touched) > reservation.blocks()) continue;
+    const std::uint64_t needed = blocks_needed(*inode, mode, touched);
+    if (needed > reservation.blocks() || !ledger_.within_quota(*inode, needed)) continue;
+    QuotaCharge charge(ledger_, *inode, needed);
     if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole));
-    return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation);
+    return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation, charge);
   }
 }
 
@@ -79,6 +103,11 @@ Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touche
                                  SpaceReservation& reservation) {
   while (true) {
     const std::uint64_t needed = blocks_needed(*inode, mode, touched);
+    if (!ledger_.within_quota(*inode, needed)) {
+      reservation.reset();
+      ETCFS_CHECK(ledger_.obtain_quota(*inode, needed));
+      continue;
+    }
     if (needed <= reservation.blocks()) return {};
     if (writer_.metadata_full()) return Reason::kMetadataFull;
     const auto admitted = ledger_.admit(reservation, inode, {.blocks = needed, .growth = needed});
@@ -103,7 +132,7 @@ Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks) 
       if (run.kind != MapRun::Kind::kHole) {
         run.blocks = std::min(run.blocks, budget);
         budget -= run.blocks;
-        if (mode == Mode::kPunch) {
+        if (mode == Mode::kPunch || run.borrowed) {
           changes.push_back({.file_block = b, .blocks = run.blocks, .hole = true});
         } else if (run.kind == MapRun::Kind::kData) {
           changes.push_back(unwritten_extent(b, {run.device_block, run.blocks}));
@@ -121,7 +150,7 @@ Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks) 
 }
 
 Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
-                                    SpaceReservation& reservation) {
+                                    SpaceReservation& reservation, QuotaCharge& charge) {
   const auto block_after = [](const MapRun& run) {
     return run.kind == MapRun::Kind::kHole || run.device_block == 0 ? 0
                                                                     : run.device_block + run.blocks;
@@ -144,6 +173,7 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
       const std::uint64_t count = std::min(run.blocks, budget);
       budget -= count;
       reservation.hand_over(count);
+      charge.release(count);
       for (const block::DeviceRange range : ledger_.allocate(*inode, count, near)) {
         changes.push_back(unwritten_extent(b, range));
         b += range.blocks;

@@ -31,6 +31,7 @@ class Fallocator {
   Result<void> allocate(const InodeRef& inode, const Allocation& request);  // see FileIo
 
  private:
+  class QuotaCharge;
   using Mode = Allocation::What;
   struct Blocks {
     std::uint64_t first = 0, end = 0;
@@ -41,7 +42,8 @@ class Fallocator {
   Result<void> reserve(const InodeRef& inode, Mode mode, Blocks touched,
                        SpaceReservation& reservation);
   Result<void> clear(const InodeRef& inode, Mode mode, Blocks blocks);
-  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& reservation);
+  Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& reservation,
+                          QuotaCharge& charge);
   void commit_batch(const InodeRef& inode, std::span<const MapChange> changes);
 
   meta::CommitStream& stream_;

@@ -107,16 +107,9 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
 
 Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   ETCFS_CHECK(extents_.load(inode));
-  if (offset >= inode->size) return Reason::kNoSuchOffset;
-  const std::uint64_t end = blocks_of(inode->size);
-  for (std::uint64_t b = offset >> kBlockShift; b < end;) {
-    const MapRun run = inode->data ? placed_at(*inode, b, end) : published_at(*inode, b, end);
-    if ((run.kind == MapRun::Kind::kData) == (what == SeekWhat::kData))
-      return std::max(offset, b << kBlockShift);
-    b += run.blocks;
-  }
-  if (what == SeekWhat::kData) return Reason::kNoSuchOffset;
-  return inode->size;
+  return seek_in(inode->size, offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
+    return inode->data ? placed_at(*inode, block, end) : published_at(*inode, block, end);
+  });
 }
 
 std::uint64_t FileReader::used_blocks(const InodeState& inode) {

@@ -196,6 +196,11 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
+    if (!ledger_.within_quota(*inode, demand.growth)) {
+      plan.reservation.reset();
+      ETCFS_CHECK(ledger_.obtain_quota(*inode, demand.growth));
+      continue;
+    }
     if (demand.blocks <= plan.reservation.blocks()) return {};
     if (plan.has_bytes() && metadata_full() &&
         ExtentStore::needs_new_key(*inode, plan.first, plan.end)) {

@@ -13,9 +13,11 @@ namespace etcfs::fs {
 
 class Relocator {
  public:
-  Relocator(ExtentStore& extents, FragmentedFiles& fragmented, ReservationLedger& ledger,
-            WriteBuffer& buffer, const BlockIo& io, FileReader& reader, Writeback& writeback)
-      : extents_(extents),
+  Relocator(block::Space& space, ExtentStore& extents, FragmentedFiles& fragmented,
+            ReservationLedger& ledger, WriteBuffer& buffer, const BlockIo& io, FileReader& reader,
+            Writeback& writeback)
+      : space_(space),
+        extents_(extents),
         fragmented_(fragmented),
         ledger_(ledger),
         buffer_(buffer),
@@ -28,9 +30,11 @@ class Relocator {
                                  const FileIo::Which& which);
 
  private:
+  Result<bool> shares_blocks(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   Result<std::uint64_t> buffer_next(const InodeRef& inode, std::uint64_t& cursor, std::uint64_t end,
                                     const FileIo::Which& which);
 
+  block::Space& space_;
   ExtentStore& extents_;
   FragmentedFiles& fragmented_;
   ReservationLedger& ledger_;

@@ -1,0 +1,37 @@
+// PinKeeper brings the arenas up to date when snapshots come and go (docs/protocol/volumes.md).
+// All functions block. Space documents them.
+#pragma once
+
+#include "block/space/arena_ownership.h"
+
+namespace etcfs::block {
+
+class PinKeeper {
+ public:
+  PinKeeper(const SpaceSession& session, const Geometry& geometry, const BlockAllocator& allocator,
+            ArenaDirectory& directory, FreeMapStore& maps, ArenaOwnership& ownership)
+      : session_(session),
+        geometry_(geometry),
+        allocator_(allocator),
+        directory_(directory),
+        maps_(maps),
+        ownership_(ownership) {}
+
+  void withhold_frees();
+  Result<void> reload();
+  Result<void> recount_unowned(Revision since);
+  Result<bool> any_pinned(std::span<const DeviceRange> ranges) const;
+
+ private:
+  Result<std::map<NodeName, Epoch>> read_epochs() const;
+  Result<bool> recount(ArenaNo n, ArenaDirectory::Record record) const;
+
+  const SpaceSession& session_;
+  const Geometry& geometry_;
+  const BlockAllocator& allocator_;
+  ArenaDirectory& directory_;
+  FreeMapStore& maps_;
+  ArenaOwnership& ownership_;
+};
+
+}  // namespace etcfs::block

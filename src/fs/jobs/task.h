@@ -1,0 +1,39 @@
+// Task: the progress of one control request, and the explanation of its failure.
+#pragma once
+
+#include <string>
+
+#include "base/result.h"
+
+namespace etcfs::fs {
+
+class Task {
+ public:
+  struct Progress {
+    std::string phase;
+    std::uint64_t done = 0, total = 0;  // total 0: unknown
+  };
+
+  // kInterrupted once the client has gone.
+  Result<void> report(std::string_view phase, std::uint64_t done = 0, std::uint64_t total = 0) {
+    progress_.phase = phase;
+    progress_.done = done;
+    progress_.total = total;
+    return cancelled_ ? Reason::kInterrupted : Result<void>();
+  }
+  const Progress& progress() const { return progress_; }
+  void cancel() { cancelled_ = true; }
+
+  Err fail(Reason reason, std::string message) {
+    message_ = std::move(message);
+    return {reason};
+  }
+  const std::string& message() const { return message_; }  // empty: the reason says it all
+
+ private:
+  Progress progress_;
+  std::string message_;
+  bool cancelled_ = false;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,282 @@
+#include "fs/quota/quota_escrow.h"
+
+#include <algorithm>
+#include <mutex>
+
+#include "rt/wait_account.h"
+#include "volume/catalog.h"
+
+namespace etcfs::fs {
+namespace {
+
+using Kind = meta::VolumeKey::Kind;
+
+constexpr std::int64_t kShare = 16;    // a raise takes this fraction of what is left
+constexpr Nanos kScarceTime = 200ms;   // after a recall, a raise takes only what it needs
+constexpr std::size_t kMaxFolded = 4;  // ended epochs per transaction
+constexpr Nanos kRepeatInterval = 2s;
+constexpr Nanos kReadTimeout = 5s, kReadPause = 50ms, kFirstPoll = 1ms, kLastPoll = 50ms;
+
+meta::RangeOp prefix_range(const std::string& prefix) { return {prefix, meta::prefix_end(prefix)}; }
+
+}  // namespace
+
+// A volume's quota at one revision.
+struct QuotaEscrow::State {
+  struct Share {
+    Amount usage, allowance;
+    Revision first_seen{INT64_MAX}, allowance_modified;
+    bool ended = false;
+  };
+
+  Revision revision, volume_modified, recall, folded_modified;
+  Amount limit, folded;
+  std::map<std::pair<NodeName, Epoch>, Share> shares;
+
+  Result<void> add(const meta::VolumeKey& key, const meta::KeyValue& stored) {
+    ETCFS_TRY(const Amount amount, meta::decode_amount(stored.value));
+    if (key.kind == Kind::kFoldedUsage) {
+      folded = amount;
+      folded_modified = stored.mod_revision;
+      return {};
+    }
+    Share& share = shares[{key.node, key.epoch}];
+    share.first_seen = std::min(share.first_seen, stored.create_revision);
+    (key.kind == Kind::kUsage ? share.usage : share.allowance) = amount;
+    if (key.kind == Kind::kAllowance) share.allowance_modified = stored.mod_revision;
+    return {};
+  }
+};
+
+QuotaEscrow::QuotaEscrow(const Deps& deps)
+    : d_(deps),
+      keys_(deps.keys),
+      watch_(deps.kv, deps.reader, deps.lifecycle, deps.keys.all("recall"),
+             [this](const meta::WatchEvent& event) { on_recall(event); }) {}
+
+// --- Reading
+
+Result<QuotaEscrow::State> QuotaEscrow::read_once(VolumeId volume, Time deadline) const {
+  const meta::TxnOutcome outcome = d_.kv.txn(
+      {.success = {meta::RangeOp{keys_.volume(volume)}, meta::RangeOp{keys_.recall(volume)},
+                   prefix_range(keys_.quota_records(volume)), prefix_range(d_.keys.all("epoch"))}},
+      deadline);
+  if (!outcome.done()) return Reason::kUnavailable;
+  const auto records = [&outcome](std::size_t op) -> const std::vector<meta::KeyValue>& {
+    return std::get<meta::RangeReply>(outcome.reply.ops.at(op).v).kvs;
+  };
+  if (records(0).empty()) return Reason::kStale;
+  ETCFS_TRY(const meta::Volume record, meta::decode_volume(records(0)[0].value));
+  State state{.revision = outcome.reply.revision,
+              .volume_modified = records(0)[0].mod_revision,
+              .recall = records(1).empty() ? Revision{} : records(1)[0].mod_revision,
+              .limit = record.limit};
+  for (const meta::KeyValue& stored : records(2)) {
+    const auto key = keys_.parse(stored.key);
+    if (!key) return Reason::kCorrupt;
+    ETCFS_CHECK(state.add(*key, stored));
+  }
+  for (const meta::KeyValue& stored : records(3)) {
+    const auto node = d_.keys.parse_node("epoch", stored.key);
+    const Epoch current = meta::decode_epoch(stored.value).value_or({});
+    for (auto& [holder, share] : state.shares)
+      if (holder.first == node) share.ended = holder.second < current;
+  }
+  return state;
+}
+
+Result<QuotaEscrow::State> QuotaEscrow::read(VolumeId volume) const {
+  for (;; rt::sleep_for(kReadPause)) {
+    ETCFS_CHECK(d_.reader.may_wait());
+    Result<State> state = read_once(volume, rt::now() + kReadTimeout);
+    if (state || state.error() != Reason::kUnavailable) return state;
+  }
+}
+
+Result<QuotaEscrow::Usage> QuotaEscrow::usage(VolumeId volume, Time deadline) const {
+  ETCFS_TRY(State state, read_once(volume, deadline));
+  if (const auto own = d_.ledger.accounts().find(volume); own != d_.ledger.accounts().end())
+    state.shares[self()].usage = own->second->charged();
+  Amount used = state.folded;
+  for (const auto& [holder, share] : state.shares) used = used + share.usage;
+  return Usage{used, state.limit};
+}
+
+Result<void> QuotaEscrow::resume() {
+  const volume::Catalog catalog(d_.kv, d_.keys, [this] { return d_.reader.may_wait(); });
+  const auto take = [this](const meta::KeyValue& stored) -> Result<void> {
+    const auto key = keys_.parse(stored.key);
+    if (!key || key->node != d_.guard.node() || key->epoch != d_.guard.epoch()) return {};
+    QuotaAccount& account = *d_.ledger.account(key->volume);
+    if (key->kind == Kind::kUsage) account.usage = meta::decode_amount(stored.value).value_or({});
+    return {};
+  };
+  Result<void> scanned = Reason::kCompacted;
+  while (!scanned && scanned.error() == Reason::kCompacted)
+    scanned = catalog.scan(d_.keys.all("quota"), {}, take);
+  ETCFS_CHECK(scanned);
+  for (const auto& [volume, account] : QuotaLedger::Accounts(d_.ledger.accounts()))
+    ETCFS_CHECK(adopt_allowance(volume, *account));
+  return {};
+}
+
+// A lowering of the previous process may still arrive, so the allowance is stored again as it is.
+Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account) {
+  for (std::optional<Revision> stored; !stored;) {
+    Result<State> state = read(volume);
+    if (!state) return d_.reader.may_wait();  // the volume is gone or damaged
+    account.ceiling = state->shares[self()].allowance;
+    ETCFS_TRY(stored, d_.writer.attempt(store_allowance(volume, *state, account.ceiling)));
+  }
+  return {};
+}
+
+// --- The allowance
+
+Amount QuotaEscrow::raised_ceiling(const State& state, const QuotaAccount& account,
+                                   Amount more) const {
+  Amount others = state.folded;
+  for (const auto& [holder, share] : state.shares)
+    if (holder != self()) others = others + (share.ended ? share.usage : share.allowance);
+  const Amount wanted = account.charged() + more;
+  const bool scarce =
+      account.recalled_at != Time{} && rt::now() < account.recalled_at + kScarceTime;
+  Amount ceiling = account.ceiling;
+  for (const auto part : {&Amount::blocks, &Amount::inodes}) {
+    const std::int64_t left = state.limit.*part - others.*part - wanted.*part;
+    if (state.limit.*part == 0)
+      ceiling.*part = meta::kMaxLimit;
+    else if (left >= 0)
+      ceiling.*part = std::max(ceiling.*part, wanted.*part + (scarce ? 0 : left / kShare));
+    else if (more.*part > 0 && wanted.*part > ceiling.*part)
+      return account.ceiling;
+  }
+  return ceiling;
+}
+
+meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amount ceiling) const {
+  const std::string allowances = keys_.allowances(volume);
+  meta::Txn txn{.compares = {unchanged(keys_.volume(volume), state.volume_modified),
+                             unchanged(keys_.recall(volume), state.recall),
+                             unchanged(keys_.folded_usage(volume), state.folded_modified),
+                             {.op = meta::Compare::Op::kLess,
+                              .key = allowances,
+                              .end = meta::prefix_end(allowances),
+                              .number = state.revision.v + 1}},
+                .success = {meta::PutOp{keys_.allowance(volume, d_.guard.node(), d_.guard.epoch()),
+                                        meta::encode(ceiling)}}};
+  Amount folded = state.folded;
+  std::size_t count = 0;
+  for (const auto& [holder, share] : state.shares) {
+    if (!share.ended || holder == self()) continue;
+    if (count++ == kMaxFolded) break;
+    folded = folded + share.usage;
+    txn.success.emplace_back(meta::DeleteOp{keys_.usage(volume, holder.first, holder.second)});
+    txn.success.emplace_back(meta::DeleteOp{keys_.allowance(volume, holder.first, holder.second)});
+  }
+  if (count > 0)
+    txn.success.emplace_back(meta::PutOp{keys_.folded_usage(volume), meta::encode(folded)});
+  return txn;
+}
+
+Result<bool> QuotaEscrow::update(VolumeId volume, Amount more) {
+  const std::shared_ptr<QuotaAccount> account = d_.ledger.account(volume);
+  const std::lock_guard one_at_a_time(account->updating);
+  for (;;) {
+    if (more != Amount{} && account->fits(more)) return true;
+    ETCFS_TRY(const State state, read(volume));
+    if (state.recall > account->answered) {
+      const Amount charged = account->charged();
+      account->ceiling = {std::min(account->ceiling.blocks, charged.blocks),
+                          std::min(account->ceiling.inodes, charged.inodes)};
+      // The usage in etcd must have fallen below the new ceiling before other nodes rely on it.
+      ETCFS_CHECK(d_.stream.sync());
+      account->answered = state.recall;
+      account->unstored = true;
+    }
+    const Amount ceiling =
+        more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);
+    if (ceiling == account->ceiling && !account->unstored) return account->fits(more);
+    ETCFS_TRY(const auto stored, d_.writer.attempt(store_allowance(volume, state, ceiling)));
+    // After an unknown outcome etcd may hold more than this node uses, until the next recall.
+    if (!stored) continue;
+    account->ceiling = ceiling;
+    account->unstored = false;
+    if (more == Amount{}) return true;
+  }
+}
+
+Result<void> QuotaEscrow::obtain(VolumeId volume, Amount more) {
+  const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
+  for (unsigned recalls = 0;; ++recalls) {
+    ETCFS_TRY(const bool fits, update(volume, more));
+    if (fits) return {};
+    if (recalls == 2) return Reason::kQuota;
+    if (recalls == 1) ETCFS_CHECK(d_.space.commit_pending_frees());
+    ETCFS_CHECK(recall(volume));
+  }
+}
+
+// --- Recalls
+
+// The recall is repeated now and then, for a node whose watch has missed it.
+Result<void> QuotaEscrow::recall(VolumeId volume) {
+  const meta::Txn put{.compares = {exists(keys_.volume(volume))},
+                      .success = {meta::PutOp{keys_.recall(volume)}}};
+  std::optional<Revision> recalled;
+  while (!recalled) {
+    ETCFS_TRY(recalled, d_.writer.attempt(put));
+    if (!recalled) ETCFS_CHECK(read(volume));
+  }
+  Time repeat_at = rt::now() + kRepeatInterval;
+  const auto due = [&recalled](const auto& item) {
+    const State::Share& share = item.second;
+    return !share.ended && share.first_seen < *recalled && share.allowance_modified < *recalled;
+  };
+  for (Nanos pause = kFirstPoll;; pause = std::min(kLastPoll, pause + pause / 2)) {
+    rt::sleep_for(pause);
+    ETCFS_TRY(const State state, read(volume));
+    if (std::none_of(state.shares.begin(), state.shares.end(), due)) return {};
+    if (rt::now() < repeat_at) continue;
+    ETCFS_CHECK(d_.writer.attempt(put));
+    repeat_at = rt::now() + kRepeatInterval;
+  }
+}
+
+void QuotaEscrow::on_recall(const meta::WatchEvent& event) {
+  const auto key = keys_.parse(event.kv.key);
+  if (!key) return;
+  if (d_.ledger.accounts().contains(key->volume))
+    d_.ledger.account(key->volume)->recalled_at = rt::now();
+  recalled_.insert(key->volume);
+}
+
+// An allowance without an account is a raise of the previous process that has arrived late.
+Result<void> QuotaEscrow::answer(VolumeId volume) {
+  if (!d_.ledger.accounts().contains(volume)) {
+    ETCFS_TRY(const State state, read(volume));
+    if (!state.shares.contains(self())) return {};
+  }
+  ETCFS_CHECK(update(volume, {}));
+  return {};
+}
+
+void QuotaEscrow::run() {
+  // The previous process has accepted data that the ledger does not count yet.
+  while (d_.space.restoring())
+    if (!d_.lifecycle.sleep_for(kReadPause)) return;
+  while (d_.reader.may_wait()) {
+    if (watch_.lost()) {
+      if (!watch_.restart()) return;
+      for (const auto& [volume, account] : d_.ledger.accounts()) recalled_.insert(volume);
+    }
+    while (!recalled_.empty()) {
+      const VolumeId volume = recalled_.extract(recalled_.begin()).value();
+      const Result<void> answered = answer(volume);
+      if (!answered && answered.error() == Reason::kStale) d_.ledger.close(volume);
+    }
+    d_.lifecycle.wait_for_work([this] { return watch_.lost() || !recalled_.empty(); });
+  }
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,68 @@
+// QuotaEscrow: divides the limits of volumes among the nodes (docs/protocol/volumes.md).
+#pragma once
+
+#include <set>
+
+#include "block/space.h"
+#include "fs/quota/quota_ledger.h"
+#include "fs/store/guarded_writer.h"
+#include "fs/store/prefix_watch.h"
+
+namespace etcfs::fs {
+
+class QuotaEscrow {
+ public:
+  struct Deps {
+    meta::Kv& kv;
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    meta::CommitStream& stream;
+    block::Space& space;
+    Lifecycle& lifecycle;
+    const RecordReader& reader;
+    const GuardedWriter& writer;
+    QuotaLedger& ledger;
+  };
+  explicit QuotaEscrow(const Deps& deps);
+
+  // All functions block.
+
+  // For a process that continues an epoch: loads its accounts, before the first change.
+  Result<void> resume();
+  // The background fiber, which answers recalls.
+  void run();
+
+  // Returns once the ledger has room for `more`, which lasts until the caller blocks. kQuota if the
+  // volume has none. kStale if it no longer exists.
+  Result<void> obtain(VolumeId volume, Amount more);
+  // Makes all nodes return the allowance that they do not use.
+  Result<void> recall(VolumeId volume);
+
+  struct Usage {
+    Amount used, limit;
+  };
+  // Includes this node's uncommitted changes. Makes one attempt to reach etcd.
+  Result<Usage> usage(VolumeId volume, Time deadline) const;
+
+ private:
+  struct State;
+
+  Result<State> read_once(VolumeId volume, Time deadline) const;
+  Result<State> read(VolumeId volume) const;
+  // Answers a recall if one is due, and raises the ceiling if `more` needs that and the limit
+  // permits it. Returns whether `more` fits.
+  Result<bool> update(VolumeId volume, Amount more);
+  Result<void> adopt_allowance(VolumeId volume, QuotaAccount& account);
+  Amount raised_ceiling(const State& state, const QuotaAccount& account, Amount more) const;
+  meta::Txn store_allowance(VolumeId volume, const State& state, Amount ceiling) const;
+  void on_recall(const meta::WatchEvent& event);
+  Result<void> answer(VolumeId volume);
+  std::pair<NodeName, Epoch> self() const { return {d_.guard.node(), d_.guard.epoch()}; }
+
+  const Deps d_;
+  const meta::VolumeKeys keys_;
+  PrefixWatch watch_;
+  std::set<VolumeId> recalled_;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,247 @@
+#include "fs/snapshots/manifest_builder.h"
+
+#include <algorithm>
+#include <cstring>
+#include <unordered_set>
+
+#include "base/text.h"
+#include "block/identity.h"
+#include "block/little_endian.h"
+#include "volume/manifest.h"
+
+namespace etcfs::fs {
+namespace {
+
+using meta::DeviceRange;
+using meta::KeyValue;
+using volume::FamilyRange;
+
+constexpr std::size_t kWriteBytes = kMiB;
+// Each range changes up to four keys of the free map, and a part is freed in one step.
+constexpr std::size_t kRangesPerPart = 4;
+constexpr std::size_t kTokenBytes = 32;
+constexpr std::uint64_t kRecordsPerYield = 512;
+
+// Appends bytes to the blocks that the snapshot's snapmap/ keys own.
+class BlockAppender {
+ public:
+  BlockAppender(const ManifestServices& services, SnapshotId id) : s_(services), id_(id) {}
+
+  Result<void> append(std::string_view bytes) {
+    pending_ += bytes;
+    while (pending_.size() >= kWriteBytes) ETCFS_CHECK(write(kWriteBytes));
+    return {};
+  }
+
+  Result<void> finish() {
+    pending_.resize(blocks_of(pending_.size()) << kBlockShift);
+    if (!pending_.empty()) ETCFS_CHECK(write(pending_.size()));
+    return s_.stream.sync();
+  }
+
+ private:
+  Result<void> write(std::size_t bytes) {
+    block::Buffer buffer = block::Buffer::scratch(bytes);
+    std::memcpy(buffer.data(), pending_.data(), bytes);
+    pending_.erase(0, bytes);
+    const std::uint64_t blocks = bytes >> kBlockShift, headroom = s_.space.overwrite_reserve();
+    ETCFS_CHECK(s_.space.reserve(blocks + headroom));
+    s_.space.unreserve(headroom);
+    const std::vector<DeviceRange> ranges = s_.space.allocate(blocks, next_block_);
+    next_block_ = ranges.back().end();
+    if (const Result<void> written = write_durably(ranges, buffer.span()); !written) {
+      s_.space.abandon(ranges);
+      return written;
+    }
+    for (std::span rest(ranges); !rest.empty();) {
+      const auto part = rest.first(std::min(rest.size(), kRangesPerPart));
+      rest = rest.subspan(part.size());
+      meta::Step step;
+      step.put(s_.catalog.keys().manifest_part(id_, parts_++),
+               meta::encode_freed({part.begin(), part.end()}));
+      s_.space.publish(step, part);
+      s_.stream.append(std::move(step));
+    }
+    return {};
+  }
+
+  Result<void> write_durably(std::span<const DeviceRange> ranges,
+                             std::span<const std::byte> bytes) {
+    for (const DeviceRange range : ranges) {
+      const std::span<const std::byte> piece = bytes.first(range.blocks << kBlockShift);
+      ETCFS_CHECK(s_.device.write(range.block, {&piece, 1}, {.durable = true}));
+      bytes = bytes.subspan(piece.size());
+    }
+    return {};
+  }
+
+  const ManifestServices& s_;
+  const SnapshotId id_;
+  std::string pending_;
+  std::uint64_t parts_ = 0, next_block_ = 0;
+};
+
+class Builder {
+ public:
+  Builder(const ManifestServices& services, SnapshotId id, Revision at, meta::Snapshot& snapshot,
+          Task& task)
+      : catalog_(services.catalog),
+        keys_(catalog_.tree_keys()),
+        at_(at),
+        snapshot_(snapshot),
+        task_(task),
+        blocks_(services, id),
+        manifest_([this](std::string_view bytes) { return blocks_.append(bytes); }) {}
+
+  Result<block::BlockSet> build() {
+    ETCFS_CHECK(whole() ? select_filesystem() : select_volume());
+    ETCFS_CHECK(blocks_.append(make_token()));
+    ETCFS_CHECK(scan("d", &Builder::copy));
+    ETCFS_CHECK(scan("i", &Builder::add_inode));
+    if (whole()) ETCFS_CHECK(add_volumes());
+    if (any_external_) ETCFS_CHECK(scan("x", &Builder::add_extents));
+    ETCFS_TRY(snapshot_.manifest_bytes, manifest_.finish());
+    snapshot_.families = manifest_.families();
+    ETCFS_CHECK(blocks_.finish());
+    return std::move(pinned_);
+  }
+
+ private:
+  bool whole() const { return snapshot_.volume == VolumeId{}; }
+
+  Result<void> select_volume() {
+    const VolumeId id = snapshot_.volume;
+    ETCFS_TRY(const auto removal,
+              catalog_.get(catalog_.keys().job(meta::JobKind::kReclaim, id), at_));
+    ETCFS_TRY(families_, catalog_.families(id, at_));
+    if (removal || families_.empty())
+      return task_.fail(Reason::kNotFound, "the volume has been removed");
+    ETCFS_TRY(const auto volume, catalog_.volume(id, at_));
+    snapshot_.limit = volume.record.limit;
+    ETCFS_TRY(const meta::Amount usage, catalog_.usage(id, at_));
+    expected_records_ = 2 * static_cast<std::uint64_t>(usage.inodes);
+    return {};
+  }
+
+  // All families but those of volumes that have no name.
+  Result<void> select_filesystem() {
+    ETCFS_TRY(const auto jobs, catalog_.jobs(at_));
+    ETCFS_TRY(std::vector<FamilyRange> omitted, catalog_.loading_families(at_));
+    for (const volume::StoredJob& job : jobs) {
+      if (job.kind != meta::JobKind::kReclaim) continue;
+      reclaimed_.insert(job.number);
+      ETCFS_TRY(const auto ranges, catalog_.families(job.number, at_));
+      omitted.insert(omitted.end(), ranges.begin(), ranges.end());
+    }
+    ETCFS_TRY(const auto counter, catalog_.get(keys_.family_counter(), at_));
+    ETCFS_TRY(const Family end, meta::decode_family_counter(counter ? counter->value : ""));
+    if (end <= kRootFamily) return damaged(keys_.family_counter());
+    block::BlockSet numbers;
+    for (const FamilyRange range : omitted)
+      numbers.add({range.first.v, range.end.v - range.first.v});
+    for (const DeviceRange range : numbers.outside({kRootFamily.v, end.v - kRootFamily.v}))
+      families_.push_back({Family{range.block}, Family{range.end()}});
+    return {};
+  }
+
+  std::string make_token() {
+    std::string token(kBlockBytes, '\0');
+    if (!whole()) return token;
+    for (std::size_t at = 0; at < kTokenBytes; at += 8)
+      block::store_le(token, at, rt::Runtime::current().random());
+    snapshot_.token_hash = block::sha256(token);
+    return token;
+  }
+
+  Err damaged(std::string_view key) {
+    return task_.fail(Reason::kCorrupt,
+                      "the record " + in_quotes(key) + " is damaged; run etcfsctl check");
+  }
+
+  Result<void> scan(std::string_view kind, Result<void> (Builder::*add)(const KeyValue&)) {
+    return catalog_.scan_tree(kind, families_, at_, [&](const KeyValue& stored) -> Result<void> {
+      if (++records_ % kRecordsPerYield == 0) {
+        ETCFS_CHECK(task_.report("reading records", records_, expected_records_));
+        rt::yield_to_all();
+      }
+      return (this->*add)(stored);
+    });
+  }
+
+  Result<void> add(std::string_view key, std::string_view value) {
+    key_.assign(volume::manifest_keys().prefix()).append(key.substr(keys_.prefix().size()));
+    return manifest_.add(key_, value);
+  }
+  Result<void> copy(const KeyValue& stored) { return add(stored.key, stored.value); }
+
+  // Drops the unwritten extents, and returns whether there were any.
+  bool pin_written(std::vector<meta::Extent>& extents) {
+    const bool dropped = std::erase_if(extents, [](const auto& e) { return e.unwritten(); }) > 0;
+    for (const meta::Extent& e : extents) {
+      pinned_.add({e.device_block, e.blocks});
+      snapshot_.usage.blocks += static_cast<std::int64_t>(e.blocks);
+    }
+    return dropped;
+  }
+
+  Result<void> add_inode(const KeyValue& stored) {
+    const std::optional<Ino> ino = keys_.parse_inode(stored.key);
+    Result<meta::Inode> inode = meta::decode_inode(stored.value);
+    if (!ino || !inode) return damaged(stored.key);
+    if (inode->nlink == 0) {
+      orphans_.insert(*ino);
+      return {};
+    }
+    ++snapshot_.usage.inodes;
+    any_external_ = any_external_ || inode->external_extents;
+    return pin_written(inode->extents) ? manifest_.add_inode(*ino, *inode)
+                                       : manifest_.add_inode(*ino, *inode, stored.value);
+  }
+
+  Result<void> add_extents(const KeyValue& stored) {
+    const auto key = keys_.parse_extents(stored.key);
+    Result<std::vector<meta::Extent>> extents = meta::decode_extents(stored.value);
+    if (!key || !extents) return damaged(stored.key);
+    if (orphans_.contains(key->ino)) return {};
+    if (!pin_written(*extents)) return copy(stored);
+    return extents->empty() ? Result<void>() : add(stored.key, meta::encode_extents(*extents));
+  }
+
+  Result<void> add_volumes() {
+    ETCFS_TRY(const auto super, catalog_.get(keys_.super(), at_));
+    if (!super) return damaged(keys_.super());
+    ETCFS_CHECK(copy(*super));
+    for (const char* kind : {"vfam", "volume"})
+      ETCFS_CHECK(
+          catalog_.scan(keys_.all(kind), at_, [this](const KeyValue& stored) -> Result<void> {
+            const auto key = catalog_.keys().parse(stored.key);
+            if (!key) return damaged(stored.key);
+            return reclaimed_.contains(key->volume) ? Result<void>() : copy(stored);
+          }));
+    return {};
+  }
+
+  const volume::Catalog& catalog_;
+  const meta::Keys& keys_;
+  const Revision at_;
+  meta::Snapshot& snapshot_;
+  Task& task_;
+  BlockAppender blocks_;
+  volume::ManifestWriter manifest_;
+  std::vector<FamilyRange> families_;
+  std::unordered_set<VolumeId> reclaimed_;
+  std::unordered_set<Ino> orphans_;
+  block::BlockSet pinned_;
+  bool any_external_ = false;
+  std::uint64_t records_ = 0, expected_records_ = 0;
+  std::string key_;  // a buffer
+};
+
+}  // namespace
+
+Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
+                                       meta::Snapshot& snapshot, Task& task) {
+  return Builder(services, id, at, snapshot, task).build();
+}
+
+}  // namespace etcfs::fs

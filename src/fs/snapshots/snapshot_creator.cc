@@ -1,0 +1,178 @@
+#include "fs/snapshots/snapshot_creator.h"
+
+#include <mutex>
+
+#include "base/log.h"
+#include "base/text.h"
+#include "volume/bulk_writer.h"
+#include "volume/pins.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kPollInterval = 20ms;
+constexpr Nanos kFreezeTimeout = 120s;
+
+Err aborted(Task& task) {
+  return task.fail(Reason::kBusy,
+                   "the snapshot was aborted, because the device filled up, etcd compacted its "
+                   "history, or it took too long; the nodes' logs say which");
+}
+
+}  // namespace
+
+Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
+                                                         Task& task) {
+  ETCFS_CHECK(task.report("waiting"));
+  const std::lock_guard one_at_a_time(creating_);
+  std::optional<JobBoard::Claim> claim;
+  ETCFS_TRY(StoredJob intent, put_intent(request, claim, task));
+  ETCFS_CHECK(await_freeze(intent, task));
+  ETCFS_CHECK(await_dead_writers(intent, task));
+  ETCFS_TRY(intent, fix_revision(intent, task));
+
+  Created created{.info = {.id = intent.record.snapshot,
+                           .record = {.name = request.name,
+                                      .volume = request.volume,
+                                      .created = wall_now().sec,
+                                      .label = request.label},
+                           .temporary = request.temporary}};
+  meta::SnapshotInfo& info = created.info;
+  const Result<block::BlockSet> blocks =
+      build_manifest(d_.services, info.id, intent.modified, info.record, task);
+  const Result<void> pinned = blocks ? put_pins(intent, *blocks) : blocks.error();
+  if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
+    return aborted(task);
+  ETCFS_CHECK(pinned);
+  ETCFS_CHECK(task.report("finishing"));
+  if (request.temporary)
+    created.temporary = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kTemporary, info.id);
+  ETCFS_CHECK(mark_ready(intent, info, task));
+  ETCFS_LOG_INFO("snapshot created", log::field("name", in_quotes(request.name)),
+                 log::field("snapshot", info.id.v), log::field("volume", request.volume.v),
+                 log::field("inodes", info.record.usage.inodes));
+  return created;
+}
+
+// Only the holder of the intent adds names, and it changes the counter. The compare of the counter
+// therefore covers the check of the name.
+Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& request,
+                                              std::optional<JobBoard::Claim>& claim, Task& task) {
+  const meta::VolumeKeys& keys = catalog_.keys();
+  for (meta::Job job = d_.board.new_job();;) {
+    ETCFS_TRY(const auto counter, catalog_.get(keys.snapshot_counter()));
+    ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
+    if (intent && d_.board.is_own(intent->record) && intent->record.snapshot == job.snapshot)
+      return *intent;
+    ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(request.volume, request.name)));
+    if (taken)
+      return task.fail(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
+    ETCFS_CHECK(task.report("waiting"));
+    if (intent) {
+      rt::sleep_for(kPollInterval);
+      continue;
+    }
+    job.snapshot = meta::kFirstSnapshot;
+    if (counter) {
+      ETCFS_TRY(job.snapshot.v, meta::decode_number(counter->value));
+    }
+    claim.emplace(d_.board, JobKind::kCreate, job.snapshot);
+    ETCFS_TRY(
+        const auto stored,
+        d_.writer.attempt({.compares = {unchanged(keys.intent(), {}),
+                                        unchanged(keys.snapshot_counter(),
+                                                  counter ? counter->mod_revision : Revision{})},
+                           .success = {meta::PutOp{keys.intent(), meta::encode(job)},
+                                       meta::PutOp{keys.snapshot_counter(),
+                                                   meta::encode_number(job.snapshot.v - 1)}}}));
+    if (stored) return StoredJob{JobKind::kCreate, {}, job, *stored, *stored};
+  }
+}
+
+Result<StoredJob> SnapshotCreator::reread(const StoredJob& intent, Task& task) const {
+  ETCFS_TRY(const auto now, d_.board.read(JobKind::kCreate, {}));
+  if (!now || now->created != intent.created) return aborted(task);
+  return *now;
+}
+
+Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) const {
+  const Time deadline = rt::now() + kFreezeTimeout;
+  return d_.board.await_acks(intent.created, [&](const NodeName& node) -> Result<void> {
+    ETCFS_CHECK(task.report("syncing nodes"));
+    ETCFS_CHECK(reread(intent, task));
+    if (rt::now() < deadline) return {};
+    return task.fail(Reason::kTimeout, "node '" + node + "' did not write back its data in time");
+  });
+}
+
+// A dead node writes in place only within its arenas.
+Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& task) const {
+  if (d_.super.overwrite != meta::Overwrite::kInPlace) return {};
+  ETCFS_TRY(const auto arenas, catalog_.list(catalog_.tree_keys().all("arena")));
+  ETCFS_TRY(auto epochs, catalog_.epochs());
+  for (const meta::KeyValue& stored : arenas) {
+    const meta::Arena arena = meta::decode_arena(stored.value).value_or({});
+    if (arena.owner.empty() || arena.owner_epoch >= epochs[arena.owner]) continue;
+    while (rt::now() <
+           d_.membership.writes_over_at(arena.owner, arena.owner_epoch, d_.in_place_grace)) {
+      ETCFS_CHECK(task.report("fencing a node"));
+      ETCFS_CHECK(reread(intent, task));
+      rt::sleep_for(kPollInterval);
+    }
+  }
+  return d_.services.device.flush();  // its late writes must not be lost after the snapshot
+}
+
+Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent, Task& task) const {
+  while (!intent.record.reading) {
+    meta::Job reading = intent.record;
+    reading.reading = true;
+    const std::string key = d_.board.key(intent);
+    ETCFS_CHECK(d_.writer.attempt({.compares = {unchanged(key, intent.modified)},
+                                   .success = {meta::PutOp{key, meta::encode(reading)}}}));
+    ETCFS_TRY(intent, reread(intent, task));
+  }
+  return intent;
+}
+
+Result<void> SnapshotCreator::put_pins(const StoredJob& intent,
+                                       const block::BlockSet& blocks) const {
+  volume::BulkWriter writer(d_.kv, d_.services.stream.limits().txn_ops,
+                            {d_.guard.compare(), unchanged(d_.board.key(intent), intent.modified)},
+                            [this] { return d_.reader.may_wait(); });
+  for (meta::PutOp& put :
+       volume::pin_records(catalog_.keys(), d_.super.arena_blocks, intent.record.snapshot, blocks))
+    ETCFS_CHECK(writer.put(std::move(put.key), std::move(put.value)));
+  return writer.finish();
+}
+
+Result<void> SnapshotCreator::mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
+                                         Task& task) const {
+  const meta::VolumeKeys& keys = catalog_.keys();
+  if (info.id.v < meta::kLastSnapshot.v + info.record.families)
+    return task.fail(Reason::kNoSpace, "the inode numbers for snapshots are used up");
+  meta::Job settle = d_.board.new_job();
+  settle.since = intent.created;
+  meta::Txn txn{
+      .compares = {unchanged(keys.intent(), intent.modified)},
+      .success = {meta::DeleteOp{keys.intent()},
+                  meta::PutOp{keys.snapshot(info.id), meta::encode(info.record)},
+                  meta::PutOp{keys.snapshot_name(info.record.volume, info.record.name),
+                              meta::encode_number(info.id.v)},
+                  meta::PutOp{keys.snapshot_counter(),
+                              meta::encode_number(info.id.v - info.record.families)},
+                  meta::PutOp{keys.job(JobKind::kSettle, info.id), meta::encode(settle)}}};
+  if (info.temporary)
+    txn.success.emplace_back(
+        meta::PutOp{keys.job(JobKind::kTemporary, info.id), meta::encode(d_.board.new_job())});
+  for (;;) {
+    ETCFS_TRY(const auto stored, d_.writer.attempt(txn));
+    if (stored) return {};
+    ETCFS_TRY(const auto now, d_.board.read(JobKind::kCreate, {}));
+    if (now && now->created == intent.created) continue;
+    ETCFS_TRY(const auto record, catalog_.get(keys.snapshot(info.id)));
+    return record ? Result<void>() : aborted(task);
+  }
+}
+
+}  // namespace etcfs::fs

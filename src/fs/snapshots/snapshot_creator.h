@@ -1,0 +1,50 @@
+// SnapshotCreator: the coordinator's part in creating a snapshot (docs/protocol/volumes.md).
+#pragma once
+
+#include "cluster/membership.h"
+#include "fs/jobs/job_board.h"
+#include "fs/snapshots/manifest_builder.h"
+#include "meta/schema/control.h"
+
+namespace etcfs::fs {
+
+class SnapshotCreator {
+ public:
+  struct Deps {
+    meta::Kv& kv;
+    const meta::Guard& guard;
+    const cluster::Membership& membership;
+    const meta::Super& super;
+    const RecordReader& reader;
+    const GuardedWriter& writer;
+    const ManifestServices services;
+    JobBoard& board;
+    Nanos in_place_grace;
+  };
+  explicit SnapshotCreator(const Deps& deps) : d_(deps), catalog_(deps.services.catalog) {}
+
+  struct Created {
+    meta::SnapshotInfo info;
+    std::unique_ptr<JobBoard::Claim> temporary;  // keeps a temporary snapshot
+  };
+  // After a failure the intent is abandoned, and JobRunner aborts it. Blocks.
+  Result<Created> create(const meta::ControlRequest& request, Task& task);
+
+ private:
+  Result<StoredJob> put_intent(const meta::ControlRequest& request,
+                               std::optional<JobBoard::Claim>& claim, Task& task);
+  // The intent as it is now. Fails if it has been aborted.
+  Result<StoredJob> reread(const StoredJob& intent, Task& task) const;
+  Result<void> await_freeze(const StoredJob& intent, Task& task) const;
+  Result<void> await_dead_writers(const StoredJob& intent, Task& task) const;
+  Result<StoredJob> fix_revision(StoredJob intent, Task& task) const;
+  Result<void> put_pins(const StoredJob& intent, const block::BlockSet& blocks) const;
+  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
+                          Task& task) const;
+
+  const Deps d_;
+  const volume::Catalog& catalog_;
+  rt::Mutex creating_;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,73 @@
+#include "fs/snapshots/snapshot_follower.h"
+
+namespace etcfs::fs {
+namespace {
+
+using InPlace = block::Space::InPlace;
+
+constexpr Nanos kRetryPause = 50ms;
+
+}  // namespace
+
+// The coordinator does not wait for a node that joins late, nor for a restarted one that had
+// acknowledged.
+void SnapshotFollower::start() {
+  if (d_.board.intent()) d_.space.set_in_place(InPlace::kFrozen);
+  d_.lifecycle.spawn([this] { run(); });
+}
+
+void SnapshotFollower::run() {
+  while (d_.reader.may_wait() && follow())
+    d_.lifecycle.wait_for_work([this] { return d_.board.revision() != seen_ || freeze_ended_; });
+}
+
+Result<void> SnapshotFollower::follow() {
+  const std::vector<StoredJob> jobs = d_.board.jobs();
+  const Revision previous = std::exchange(seen_, d_.board.revision());
+  freeze_ended_ = false;
+
+  Revision intent, newest;  // `newest`: of the changes that need an acknowledgement
+  bool reload = false, ready = true;
+  for (const StoredJob& job : jobs) {
+    const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
+    if (job.kind == JobKind::kCreate) intent = job.created;
+    if (awaits_freeze && frozen_for_ != intent) ready = false;
+    if (awaits_freeze || job.kind == JobKind::kRelease || job.kind == JobKind::kSettle)
+      newest = std::max(newest, job.modified);
+    if (job.kind == JobKind::kRelease && job.modified > previous) d_.views.close(job.number);
+    if (job.kind == JobKind::kSettle || (job.kind == JobKind::kCreate && job.record.reading))
+      reload = reload || job.modified > reloaded_;
+  }
+
+  if (std::exchange(intent_, intent) != intent && intent != Revision{}) {
+    if (d_.space.in_place() == InPlace::kAllowed) d_.space.set_in_place(InPlace::kEnding);
+    d_.lifecycle.spawn([this, intent] { freeze(intent); });
+  }
+  const bool thaw = intent == Revision{} && d_.space.in_place() != InPlace::kAllowed;
+  if (reload || thaw) {
+    ETCFS_CHECK(d_.space.reload_pins());
+    reloaded_ = seen_;
+  }
+  if (thaw) d_.space.set_in_place(InPlace::kAllowed);
+  if (!ready || newest <= acknowledged_) return {};
+  acknowledged_ = seen_;
+  return d_.board.acknowledge(seen_);
+}
+
+void SnapshotFollower::freeze(Revision intent) {
+  const auto wanted = [&] { return intent_ == intent && d_.reader.may_wait(); };
+  while (d_.space.restoring() && wanted()) rt::sleep_for(kRetryPause);
+  // Data that cannot be written now is missing from the snapshot, as it would be after a crash.
+  if (wanted()) (void)d_.syncer.sync();
+  if (!wanted()) return;
+  d_.space.set_in_place(InPlace::kFrozen);
+  d_.io.wait_for_writeback();
+  while (wanted() && !d_.device.flush()) rt::sleep_for(kRetryPause);
+  if (!wanted()) return;
+  d_.space.withhold_frees();
+  frozen_for_ = intent;
+  freeze_ended_ = true;
+  d_.lifecycle.wake_workers();
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,41 @@
+// SnapshotFollower: every node's part in creating and removing snapshots. It freezes writes in
+// place, closes views, reloads pins, and then acknowledges (docs/protocol/volumes.md).
+#pragma once
+
+#include "fs/data/syncer.h"
+#include "fs/jobs/job_board.h"
+#include "fs/snapshots/snapshot_views.h"
+
+namespace etcfs::fs {
+
+class SnapshotFollower {
+ public:
+  struct Deps {
+    block::Space& space;
+    block::GuardedDevice& device;
+    FileIo& io;
+    Lifecycle& lifecycle;
+    const RecordReader& reader;
+    Syncer& syncer;
+    JobBoard& board;
+    SnapshotViews& views;
+  };
+  explicit SnapshotFollower(const Deps& deps) : d_(deps) {}
+
+  // After JobBoard::load(), and before the first write. Does not block.
+  void start();
+
+ private:
+  void run();
+  Result<void> follow();
+  // Runs in a fiber of its own, because it may wait for a writer that waits for the abort.
+  void freeze(Revision intent);
+
+  const Deps d_;
+  // Intents are identified by the revision that created them. 0: none.
+  Revision intent_, frozen_for_;
+  Revision seen_, reloaded_, acknowledged_;  // revisions of the board
+  bool freeze_ended_ = false;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,116 @@
+#include "fs/snapshots/snapshot_list.h"
+
+#include "meta/schema/bitmap.h"
+#include "rt/rt.h"
+#include "volume/pins.h"
+#include "volume/stored_manifest.h"
+
+namespace etcfs::fs {
+namespace {
+
+using meta::DeviceRange;
+using Snapshots = std::map<SnapshotId, meta::SnapshotInfo>;
+
+// Counts, one arena at a time, the blocks that one snapshot pins and nothing else uses.
+class ExclusiveSpace {
+ public:
+  ExclusiveSpace(const volume::Catalog& catalog, std::uint64_t arena_blocks, Revision at,
+                 Snapshots& snapshots)
+      : catalog_(catalog), arena_blocks_(arena_blocks), at_(at), snapshots_(snapshots) {}
+
+  Result<void> count() {
+    ETCFS_CHECK(catalog_.scan(catalog_.tree_keys().all("pin"), at_,
+                              [this](const meta::KeyValue& stored) { return add(stored); }));
+    return end_arena();
+  }
+
+ private:
+  Result<void> add(const meta::KeyValue& stored) {
+    const auto key = catalog_.keys().parse(stored.key);
+    if (!key) return Reason::kCorrupt;
+    if (key->arena != arena_) ETCFS_CHECK(end_arena());
+    arena_ = key->arena;
+    ETCFS_TRY(auto ranges, volume::pinned_blocks(*key, stored.value, arena_blocks_));
+    for (const DeviceRange range : ranges) {
+      for (const DeviceRange again : pinned_.inside(range)) shared_.add(again);
+      pinned_.add(range);
+    }
+    if (snapshots_.contains(key->snapshot)) listed_.emplace_back(key->snapshot, std::move(ranges));
+    rt::yield_to_all();
+    return {};
+  }
+
+  Result<void> add_live(const meta::KeyValue& chunk) {
+    const auto key = catalog_.tree_keys().parse_amap(chunk.key);
+    if (!key) return Reason::kCorrupt;
+    ETCFS_TRY(const std::string bits, meta::decode_amap(chunk.value));
+    std::vector<DeviceRange> live;
+    meta::append_runs(bits, arena_.v * arena_blocks_ + key->chunk * meta::kArenaChunkBlocks, live);
+    for (const DeviceRange range : live) shared_.add(range);
+    return {};
+  }
+
+  Result<void> end_arena() {
+    if (!listed_.empty())
+      ETCFS_CHECK(catalog_.scan(catalog_.tree_keys().arena_map(arena_), at_,
+                                [this](const meta::KeyValue& chunk) { return add_live(chunk); }));
+    for (const auto& [id, ranges] : listed_)
+      for (const DeviceRange range : ranges)
+        snapshots_[id].exclusive_blocks += range.blocks - shared_.count(range);
+    listed_.clear();
+    pinned_ = shared_ = {};
+    return {};
+  }
+
+  const volume::Catalog& catalog_;
+  const std::uint64_t arena_blocks_;
+  const Revision at_;
+  Snapshots& snapshots_;
+  ArenaNo arena_;
+  block::BlockSet pinned_, shared_;
+  std::vector<std::pair<SnapshotId, std::vector<DeviceRange>>> listed_;
+};
+
+Result<Snapshots> select(const volume::Catalog& catalog, const meta::ControlRequest& request,
+                         Revision at) {
+  std::map<SnapshotId, meta::Snapshot> records;
+  if (request.snapshot == SnapshotId{}) {
+    ETCFS_TRY(records, catalog.snapshots(at));
+  } else if (auto one = catalog.snapshot(request.snapshot, at)) {
+    records[request.snapshot] = std::move(one->record);
+  } else if (one.error() != Reason::kNotFound) {
+    return one.error();
+  }
+  Snapshots selected;
+  for (auto& [id, record] : records)
+    if (request.volume == VolumeId{} || request.volume == record.volume)
+      selected[id] = {.id = id, .record = std::move(record)};
+  return selected;
+}
+
+}  // namespace
+
+Result<std::vector<meta::SnapshotInfo>> list_snapshots(const volume::Catalog& catalog,
+                                                       std::uint64_t arena_blocks,
+                                                       const meta::ControlRequest& request) {
+  ETCFS_TRY(const Revision at, catalog.revision());
+  ETCFS_TRY(Snapshots snapshots, select(catalog, request, at));
+  ETCFS_TRY(const auto jobs, catalog.jobs(at));
+  for (const volume::StoredJob& job : jobs)
+    if (job.kind == meta::JobKind::kTemporary && snapshots.contains(job.number))
+      snapshots[job.number].temporary = true;
+  ETCFS_TRY(const auto clones, catalog.list(catalog.tree_keys().all("clone"), at));
+  for (const meta::KeyValue& clone : clones)
+    if (const auto key = catalog.keys().parse(clone.key); key && snapshots.contains(key->snapshot))
+      ++snapshots[key->snapshot].clones;
+  if (request.with_space) ETCFS_CHECK(ExclusiveSpace(catalog, arena_blocks, at, snapshots).count());
+  std::vector<meta::SnapshotInfo> list;
+  for (auto it = snapshots.rbegin(); it != snapshots.rend(); ++it) {
+    meta::SnapshotInfo& info = list.emplace_back(std::move(it->second));
+    if (request.with_space && info.record.manifest_bytes > 0)
+      info.exclusive_blocks += volume::kTokenBlocks + blocks_of(info.record.manifest_bytes);
+  }
+  return list;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,147 @@
+#include "fs/snapshots/snapshot_remover.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kMaxArenasPerTxn = 64;
+constexpr Nanos kPollInterval = 50ms;
+
+}  // namespace
+
+meta::Txn SnapshotRemover::removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const {
+  snapshot.record.removed = true;
+  return {.compares = {unchanged(keys_.snapshot(id), snapshot.modified)},
+          .success = {
+              meta::PutOp{keys_.snapshot(id), meta::encode(snapshot.record)},
+              meta::DeleteOp{keys_.snapshot_name(snapshot.record.volume, snapshot.record.name)},
+              meta::DeleteOp{keys_.backup(id)}, meta::DeleteOp{keys_.job(JobKind::kTemporary, id)},
+              meta::PutOp{keys_.job(JobKind::kRelease, id), meta::encode(d_.board.new_job())}}};
+}
+
+Result<void> SnapshotRemover::remove(SnapshotId id) const {
+  for (bool attempted = false;; attempted = true) {
+    const auto snapshot = d_.catalog.snapshot(id);
+    if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
+      return attempted ? Result<void>() : Reason::kNotFound;
+    ETCFS_CHECK(snapshot);
+    ETCFS_TRY(const auto stored, d_.writer.attempt(removal(id, *snapshot)));
+    if (stored) return {};
+  }
+}
+
+Result<void> SnapshotRemover::keep(SnapshotId id) const {
+  for (;;) {
+    ETCFS_TRY(const auto snapshot, d_.catalog.snapshot(id));
+    if (snapshot.record.removed) return Reason::kNotFound;
+    ETCFS_TRY(const auto stored,
+              d_.writer.attempt({.compares = {unchanged(keys_.snapshot(id), snapshot.modified)},
+                                 .success = {meta::DeleteOp{keys_.job(JobKind::kTemporary, id)}}}));
+    if (stored) return {};
+  }
+}
+
+Result<void> SnapshotRemover::expire(const StoredJob& temporary) const {
+  const auto snapshot = d_.catalog.snapshot(temporary.number);
+  if (!snapshot && snapshot.error() != Reason::kNotFound) return snapshot.error();
+  if (snapshot && !snapshot->record.removed)
+    return d_.board.commit(temporary, removal(temporary.number, *snapshot));
+  return d_.board.commit(temporary, {.success = {meta::DeleteOp{d_.board.key(temporary)}}});
+}
+
+// A job that exists already is left to its owner, whose last look at the clones is a compare.
+Result<void> SnapshotRemover::drop_clone(SnapshotId origin, VolumeId volume, meta::Txn& txn) const {
+  if (origin == SnapshotId{}) return {};
+  txn.success.emplace_back(meta::DeleteOp{keys_.clone(origin, volume)});
+  const auto snapshot = d_.catalog.snapshot(origin);
+  if (!snapshot) return snapshot.error() == Reason::kNotFound ? Result<void>() : snapshot.error();
+  txn.compares.push_back(unchanged(keys_.snapshot(origin), snapshot->modified));
+  if (!snapshot->record.removed) return {};
+  const std::string release = keys_.job(JobKind::kRelease, origin);
+  txn.success.emplace_back(meta::TxnOp{std::make_shared<meta::Txn>(
+      meta::Txn{.compares = {unchanged(release, {})},
+                .success = {meta::PutOp{release, meta::encode(d_.board.new_job())}}})});
+  return {};
+}
+
+Result<void> SnapshotRemover::release(const StoredJob& job) const {
+  const SnapshotId id = job.number;
+  ETCFS_CHECK(d_.board.await_acks(job.modified));
+  const std::string clones = keys_.clones(id);
+  ETCFS_TRY(const auto clone, d_.catalog.read({clones, meta::prefix_end(clones), 1}));
+  if (!clone.kvs.empty())
+    return d_.board.commit(job, {.compares = {exists(clone.kvs[0].key)},
+                                 .success = {meta::DeleteOp{d_.board.key(job)}}});
+  // An aborted snapshot has no record, and nobody has the hash of its token.
+  const auto snapshot = d_.catalog.snapshot(id);
+  if (!snapshot && snapshot.error() != Reason::kNotFound) return snapshot.error();
+  ETCFS_CHECK(free_manifest(id, snapshot && !snapshot->record.token_hash.empty()));
+  ETCFS_CHECK(unpin(job));
+  return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)},
+                                           meta::PutOp{keys_.job(JobKind::kSettle, id),
+                                                       meta::encode(d_.board.new_job())}}});
+}
+
+// Only the arena's owner may write there. If it dies, its write has ended before the block is
+// reused.
+Result<void> SnapshotRemover::erase_token(std::uint64_t block) const {
+  const meta::DeviceRange range{block, 1};
+  if (!d_.space.owns(range)) ETCFS_CHECK(d_.space.request_arenas({&range, 1}));
+  const block::Space::ReadGuard guard(d_.space);
+  if (!d_.space.has_published(range)) return Reason::kBusy;
+  block::Buffer zeros = block::Buffer::scratch(kBlockBytes);
+  std::fill_n(zeros.data(), kBlockBytes, std::byte{});
+  const std::span<const std::byte> piece = zeros.span();
+  return d_.device.write(block, {&piece, 1}, {.durable = true});
+}
+
+// After an interruption, the first remaining block may be another than the token. It is the
+// snapshot's own too.
+Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const {
+  ETCFS_CHECK(d_.stream.sync());  // parts that this node has added or freed before
+  ETCFS_TRY(const auto parts, d_.catalog.list(keys_.manifest_parts(id)));
+  for (const meta::KeyValue& part : parts) {
+    ETCFS_TRY(const auto ranges, meta::decode_freed(part.value));
+    if (ranges.empty()) return Reason::kCorrupt;
+    if (std::exchange(has_token, false)) ETCFS_CHECK(erase_token(ranges.front().block));
+    ETCFS_CHECK(d_.stream.wait_room());
+    meta::Step step;
+    step.erase(part.key);
+    d_.space.release(step, ranges);
+    d_.stream.append(std::move(step));
+  }
+  return d_.stream.sync();
+}
+
+Result<void> SnapshotRemover::unpin(const StoredJob& job) const {
+  ETCFS_TRY(const auto stored, d_.catalog.get(d_.catalog.tree_keys().super()));
+  ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
+  const std::size_t batch = std::min(kMaxArenasPerTxn, d_.stream.limits().txn_ops);
+  for (ArenaNo n{0}; n.v < super.arenas();) {
+    meta::Txn txn{.compares = {unchanged(keys_.intent(), {})}};
+    for (; n.v < super.arenas() && txn.success.size() < batch; ++n.v)
+      txn.success.emplace_back(
+          meta::DeleteOp{keys_.pin(n, job.number, 0), keys_.pin(n, job.number, UINT32_MAX)});
+    for (Result<void> done; !(done = d_.board.commit(job, txn)); rt::sleep_for(kPollInterval)) {
+      ETCFS_TRY(const auto intent, d_.catalog.get(keys_.intent()));
+      if (!intent || done.error() != Reason::kConflict) return done;
+    }
+  }
+  return {};
+}
+
+Result<void> SnapshotRemover::settle(const StoredJob& job) const {
+  ETCFS_CHECK(d_.board.await_acks(job.modified));
+  ETCFS_CHECK(d_.space.recount_retained(job.record.since));
+  meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
+  const bool released = job.record.since == Revision{};
+  if (released) txn.success.emplace_back(meta::DeleteOp{keys_.snapshot(job.number)});
+  ETCFS_CHECK(d_.board.commit(job, std::move(txn)));
+  if (released) ETCFS_LOG_INFO("snapshot released", log::field("snapshot", job.number.v));
+  return {};
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,44 @@
+// SnapshotRemover: removes snapshots, and carries out their release and settle jobs
+// (docs/protocol/volumes.md). All functions block.
+#pragma once
+
+#include "block/space.h"
+#include "fs/jobs/job_board.h"
+
+namespace etcfs::fs {
+
+class SnapshotRemover {
+ public:
+  struct Deps {
+    meta::CommitStream& stream;
+    block::Space& space;
+    block::GuardedDevice& device;
+    const volume::Catalog& catalog;
+    const GuardedWriter& writer;
+    JobBoard& board;
+  };
+  explicit SnapshotRemover(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
+
+  // Both return kNotFound if the snapshot does not exist, or has been removed before.
+  Result<void> remove(SnapshotId id) const;
+  Result<void> keep(SnapshotId id) const;  // a temporary one
+
+  // One attempt at a job that this node owns. kConflict: its state has changed; try again.
+  Result<void> expire(const StoredJob& temporary) const;
+  Result<void> release(const StoredJob& job) const;
+  Result<void> settle(const StoredJob& job) const;
+
+  // Adds to `txn` the end of a volume's use of its origin.
+  Result<void> drop_clone(SnapshotId origin, VolumeId volume, meta::Txn& txn) const;
+
+ private:
+  meta::Txn removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const;
+  Result<void> erase_token(std::uint64_t block) const;
+  Result<void> free_manifest(SnapshotId id, bool has_token) const;
+  Result<void> unpin(const StoredJob& job) const;
+
+  const Deps d_;
+  const meta::VolumeKeys& keys_;
+};
+
+}  // namespace etcfs::fs

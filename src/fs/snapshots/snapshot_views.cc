@@ -1,0 +1,89 @@
+#include "fs/snapshots/snapshot_views.h"
+
+#include <algorithm>
+
+#include "volume/stored_manifest.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kMaxIdleViews = 8, kMaxCachedInodes = 256;
+
+}  // namespace
+
+Result<Ino> SnapshotView::shown(Ino stored) const {
+  ETCFS_TRY(const std::uint64_t rank, manifest_->rank(stored.family()));
+  return Ino(Family{id_.v - rank}, stored.index());
+}
+
+Ino SnapshotView::stored(Ino shown) const {
+  return {manifest_->families().at(id_.v - shown.family().v), shown.index()};
+}
+
+Result<std::shared_ptr<const meta::Inode>> SnapshotView::inode(Ino shown) {
+  if (const auto cached = inodes_.find(shown); cached != inodes_.end()) return cached->second;
+  ETCFS_TRY(std::optional<meta::Inode> inode, manifest_->inode(stored(shown)));
+  if (!inode) return Reason::kStale;
+  if (inodes_.size() >= kMaxCachedInodes) inodes_.clear();
+  return inodes_[shown] = std::make_shared<const meta::Inode>(std::move(*inode));
+}
+
+// Snapshot numbers descend, so the first one from the family on is the only candidate.
+Result<ViewRef> SnapshotViews::load(Family family) const {
+  const meta::VolumeKeys& keys = d_.catalog.keys();
+  ETCFS_TRY(const meta::RangeReply found,
+            d_.catalog.read({keys.snapshot(family),
+                             meta::prefix_end(d_.catalog.tree_keys().all("snapshot")), 1}));
+  if (found.kvs.empty()) return Reason::kStale;
+  const auto key = keys.parse(found.kvs[0].key);
+  if (!key) return Reason::kCorrupt;
+  ETCFS_TRY(meta::Snapshot record, meta::decode_snapshot(found.kvs[0].value));
+  if (record.removed || record.volume == VolumeId{} ||
+      key->snapshot.v - family.v >= record.families)
+    return Reason::kStale;
+  ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(key->snapshot, found.revision));
+  ETCFS_TRY(auto manifest,
+            volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
+                                   record.manifest_bytes));
+  if (manifest->families().size() != record.families) return Reason::kCorrupt;
+  return std::make_shared<SnapshotView>(key->snapshot, std::move(record), std::move(manifest));
+}
+
+Result<ViewRef> SnapshotViews::open(Family family) {
+  const auto has_family = [family](const ViewRef& view) { return view->contains(family); };
+  for (;;) {
+    if (const auto found = std::find_if(views_.begin(), views_.end(), has_family);
+        found != views_.end()) {
+      views_.splice(views_.begin(), views_, found);
+      return views_.front();
+    }
+    const std::uint64_t removals = removals_;
+    Result<ViewRef> loaded = load(family);
+    ETCFS_CHECK(d_.lease.wait());
+    if (removals != removals_ || (!loaded && loaded.error() == Reason::kCompacted)) continue;
+    if (!loaded) return loaded;
+    if (std::any_of(views_.begin(), views_.end(), has_family)) continue;
+    // A view in use stays in the list, so that close() finds it.
+    std::size_t idle = 0;
+    views_.remove_if(
+        [&idle](const ViewRef& view) { return view.use_count() == 1 && ++idle >= kMaxIdleViews; });
+    views_.push_front(*loaded);
+    return loaded;
+  }
+}
+
+// With a valid lease this epoch is current, so the blocks stay pinned until it has closed the view.
+Result<void> SnapshotViews::confirm(const SnapshotView& view) const {
+  ETCFS_CHECK(d_.lease.wait());
+  return view.closed() ? Reason::kStale : Result<void>();
+}
+
+void SnapshotViews::close(SnapshotId id) {
+  ++removals_;
+  views_.remove_if([id](const ViewRef& view) {
+    if (view->id() == id) view->close();
+    return view->closed();
+  });
+}
+
+}  // namespace etcfs::fs

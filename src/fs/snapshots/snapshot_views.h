@@ -1,0 +1,73 @@
+// SnapshotViews: the open manifests of the snapshots that this node is reading.
+#pragma once
+
+#include <list>
+#include <memory>
+#include <unordered_map>
+
+#include "block/device.h"
+#include "fs/lifecycle/lease_monitor.h"
+#include "volume/catalog.h"
+#include "volume/manifest.h"
+
+namespace etcfs::fs {
+
+class SnapshotView {
+ public:
+  SnapshotView(SnapshotId id, meta::Snapshot record, std::unique_ptr<volume::Manifest> manifest)
+      : id_(id), record_(std::move(record)), manifest_(std::move(manifest)) {}
+
+  SnapshotId id() const { return id_; }
+  const meta::Snapshot& record() const { return record_; }
+  volume::Manifest& manifest() { return *manifest_; }
+
+  Ino root() const { return {id_, 0}; }
+  bool contains(Family family) const { return family <= id_ && id_.v - family.v < families(); }
+  // Convert between the inode numbers in the manifest and those that the kernel sees.
+  Result<Ino> shown(Ino stored) const;
+  Ino stored(Ino shown) const;
+
+  // With all its extents. kStale if there is none. May block.
+  Result<std::shared_ptr<const meta::Inode>> inode(Ino shown);
+
+  // The snapshot has been removed, so its blocks may have been reused.
+  bool closed() const { return closed_; }
+  void close() { closed_ = true; }
+
+ private:
+  std::size_t families() const { return manifest_->families().size(); }
+
+  const SnapshotId id_;
+  const meta::Snapshot record_;
+  const std::unique_ptr<volume::Manifest> manifest_;
+  std::unordered_map<Ino, std::shared_ptr<const meta::Inode>> inodes_;  // a cache
+  bool closed_ = false;
+};
+
+using ViewRef = std::shared_ptr<SnapshotView>;
+
+class SnapshotViews {
+ public:
+  struct Deps {
+    const volume::Catalog& catalog;
+    block::Device& device;
+    const LeaseMonitor& lease;
+  };
+  explicit SnapshotViews(const Deps& deps) : d_(deps) {}
+
+  // The snapshot whose files have this family. kStale if it has been removed. Blocks.
+  Result<ViewRef> open(Family family);
+  // Confirms what has been read of the view so far. kStale if it is closed. May block.
+  Result<void> confirm(const SnapshotView& view) const;
+  // Before this node acknowledges the removal. Does not block.
+  void close(SnapshotId id);
+
+ private:
+  Result<ViewRef> load(Family family) const;
+
+  const Deps d_;
+  std::list<ViewRef> views_;  // the most recently used first
+  std::uint64_t removals_ = 0;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,192 @@
+#include "fs/snapshots/view_ops.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include "fs/file/extent_map.h"
+#include "fs/permissions/permissions.h"
+#include "meta/schema/xattrs.h"
+
+namespace etcfs::fs {
+namespace {
+
+// What the kernel has of a snapshot never becomes wrong. Only the snapshots' names are not cached.
+constexpr Nanos kTimeout = 10s;
+constexpr Handle kViewHandle = UINT64_MAX;
+constexpr std::uint64_t kFirstOffset = 2;  // of a listing, after "." and ".."
+constexpr std::uint64_t kIndexBase = Ino(meta::kFirstViewFamily, 0).v;
+
+// The `.snapshots` directory of a volume.
+Ino index_of(VolumeId volume) { return Ino{kIndexBase + volume.v}; }
+bool is_index(Ino ino) { return ino.family() < meta::kLastSnapshot; }
+VolumeId volume_of(Ino index) { return VolumeId{index.v - kIndexBase}; }
+
+Attr attr_of(Ino ino, const meta::Inode& rec) {
+  const std::uint64_t size = S_ISDIR(rec.mode) ? kBlockBytes : rec.size + rec.symlink.size();
+  const std::uint64_t blocks512 = mapped_blocks(rec.extents, UINT64_MAX) * (kBlockBytes / 512);
+  return {ino,       rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
+          blocks512, rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
+}
+
+Result<Entry> entry_of(SnapshotView& view, Ino ino) {
+  ETCFS_TRY(const auto inode, view.inode(ino));
+  return Entry{ino, attr_of(ino, *inode), kTimeout, kTimeout};
+}
+
+}  // namespace
+
+template <class Body>
+auto ViewOps::with_view(Ino ino, const Body& body)
+    -> decltype(body(std::declval<SnapshotView&>())) {
+  const GatePass pass = d_.lifecycle.enter();
+  if (!pass) return Reason::kShutdown;
+  ETCFS_TRY(const ViewRef view, d_.views.open(ino.family()));
+  auto result = body(*view);
+  ETCFS_CHECK(d_.views.confirm(*view));
+  return result;
+}
+
+Result<std::optional<Entry>> ViewOps::enter(Ino directory) {
+  const auto inode = d_.runner.lock_inode(Access::kRead, directory, LockMode::kShared);
+  if (!inode || !(*inode)->is_volume_root()) return std::optional<Entry>();
+  ETCFS_TRY(Entry entry, lookup_handle(index_of(directory.family())));
+  entry.entry_timeout = kTimeout;
+  return std::optional(entry);
+}
+
+Result<std::shared_ptr<const meta::Inode>> ViewOps::record(Ino ino) {
+  if (!is_index(ino)) return with_view(ino, [ino](SnapshotView& view) { return view.inode(ino); });
+  const auto volume = d_.catalog.volume(volume_of(ino));
+  if (!volume) return volume.error() == Reason::kNotFound ? Reason::kStale : volume.error();
+  const WallTime created{volume->record.created};
+  // A link count of 1 tells find(1) that the number of subdirectories is unknown.
+  return std::make_shared<const meta::Inode>(meta::Inode{.mode = S_IFDIR | 0555,
+                                                         .nlink = 1,
+                                                         .atime = created,
+                                                         .mtime = created,
+                                                         .ctime = created,
+                                                         .btime = created});
+}
+
+Result<AttrReply> ViewOps::getattr(Ino ino) {
+  ETCFS_TRY(const auto inode, record(ino));
+  return AttrReply{attr_of(ino, *inode), kTimeout};
+}
+
+Result<Entry> ViewOps::lookup_handle(Ino ino) {
+  ETCFS_TRY(const AttrReply reply, getattr(ino));
+  return Entry{ino, reply.attr, reply.attr_timeout};
+}
+
+Result<Entry> ViewOps::lookup(Ino parent, std::string_view name) {
+  if (name.size() > 255) return Reason::kNameTooLong;
+  if (is_index(parent)) {
+    ETCFS_TRY(const SnapshotId id, d_.catalog.snapshot_named(volume_of(parent), name));
+    const Result<Entry> entry = lookup_handle(Ino(id, 0));
+    return !entry && entry.error() == Reason::kStale ? Reason::kNotFound : entry;
+  }
+  return with_view(parent, [&](SnapshotView& view) -> Result<Entry> {
+    ETCFS_TRY(const auto dirent, view.manifest().entry(view.stored(parent), name));
+    if (!dirent) return Entry{.entry_timeout = kTimeout};
+    ETCFS_TRY(const Ino ino, view.shown(dirent->ino));
+    return entry_of(view, ino);
+  });
+}
+
+Result<Ino> ViewOps::parent_of(Ino directory) {
+  if (is_index(directory)) return Ino(volume_of(directory), 0);
+  return with_view(directory, [directory](SnapshotView& view) -> Result<Ino> {
+    if (directory == view.root()) return index_of(view.record().volume);
+    ETCFS_TRY(const auto inode, view.inode(directory));
+    return view.shown(inode->parent);
+  });
+}
+
+Result<std::string> ViewOps::getxattr(Ino ino, std::string_view name) {
+  ETCFS_TRY(const auto inode, record(ino));
+  const std::string* value = meta::find_xattr(*inode, name);
+  if (!value) return Reason::kNoAttribute;
+  return *value;
+}
+
+Result<std::string> ViewOps::listxattr(const Caller& caller, Ino ino) {
+  ETCFS_TRY(const auto inode, record(ino));
+  return permissions::listed_xattrs(caller, *inode);
+}
+
+Result<OpenReply> ViewOps::open(Ino ino, int open_flags) {
+  if ((open_flags & O_ACCMODE) != O_RDONLY || (open_flags & O_TRUNC)) return Reason::kReadOnly;
+  ETCFS_CHECK(record(ino));
+  return OpenReply{.handle = kViewHandle, .keep_cache = true};
+}
+
+Result<ReadReply> ViewOps::read(Ino ino, std::uint64_t offset, std::size_t size) {
+  return with_view(ino, [&](SnapshotView& view) -> Result<ReadReply> {
+    ETCFS_TRY(const auto inode, view.inode(ino));
+    ReadReply reply;
+    if (offset >= inode->size || size == 0) return reply;
+    const std::uint64_t bytes = std::min<std::uint64_t>(size, inode->size - offset);
+    const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + bytes);
+    block::Buffer& buffer =
+        reply.owned.emplace_back(block::Buffer::scratch((end - first) << kBlockShift));
+    for (std::uint64_t b = first; b < end;) {
+      const MapRun run = map_at(inode->extents, b, end);
+      const auto into =
+          buffer.span().subspan((b - first) << kBlockShift, run.blocks << kBlockShift);
+      if (run.kind == MapRun::Kind::kData)
+        ETCFS_CHECK(d_.device.read(run.device_block, into));
+      else
+        std::fill(into.begin(), into.end(), std::byte{});
+      b += run.blocks;
+    }
+    reply.pieces.emplace_back(buffer.data() + offset % kBlockBytes, bytes);
+    return reply;
+  });
+}
+
+Result<std::uint64_t> ViewOps::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
+  ETCFS_TRY(const auto inode, record(ino));
+  return seek_in(inode->size, offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
+    return map_at(inode->extents, block, end);
+  });
+}
+
+// The offset behind a snapshot grows with its age, so a listing survives creations and removals.
+Result<void> ViewOps::list_snapshots(VolumeId volume, std::uint64_t offset, const DirFiller& fill) {
+  ETCFS_TRY(const auto names, d_.catalog.list(d_.catalog.keys().snapshot_names(volume)));
+  std::map<std::uint64_t, std::pair<std::string, SnapshotId>> by_offset;
+  for (const meta::KeyValue& stored : names) {
+    const auto key = d_.catalog.keys().parse(stored.key);
+    ETCFS_TRY(const std::uint64_t id, meta::decode_number(stored.value));
+    if (!key) return Reason::kCorrupt;
+    by_offset[kFirstOffset + 1 + meta::kFirstSnapshot.v - id] = {key->name, SnapshotId{id}};
+  }
+  for (auto it = by_offset.upper_bound(offset); it != by_offset.end(); ++it)
+    if (!fill({it->second.first, Ino(it->second.second, 0), FileType::kDirectory, it->first}))
+      break;
+  return {};
+}
+
+Result<void> ViewOps::readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) {
+  if (offset < 1 && !fill({".", ino, FileType::kDirectory, 1})) return {};
+  if (offset < kFirstOffset) {
+    ETCFS_TRY(const Ino parent, parent_of(ino));
+    if (!fill({"..", parent, FileType::kDirectory, kFirstOffset})) return {};
+  }
+  if (is_index(ino)) return list_snapshots(volume_of(ino), offset, fill);
+  return with_view(ino, [&](SnapshotView& view) {
+    const auto add = [&](const volume::Manifest::Entry& stored) -> Result<bool> {
+      DirItem item{.name = stored.name,
+                   .type = static_cast<FileType>(stored.dirent.type),
+                   .next_offset = kFirstOffset + stored.position + 1};
+      ETCFS_TRY(item.ino, view.shown(stored.dirent.ino));
+      if (!plus) return fill(item);
+      ETCFS_TRY(const Entry entry, entry_of(view, item.ino));
+      item.entry = &entry;
+      return fill(item);
+    };
+    return view.manifest().list(view.stored(ino), add, offset - std::min(offset, kFirstOffset));
+  });
+}
+
+}  // namespace etcfs::fs

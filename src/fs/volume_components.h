@@ -1,0 +1,64 @@
+// VolumeComponents: constructs the classes for volumes and snapshots on top of Components, and
+// connects them. Only filesystem.cc includes this file.
+#pragma once
+
+#include "fs/components.h"
+#include "fs/snapshots/snapshot_follower.h"
+#include "fs/snapshots/view_ops.h"
+#include "fs/volumes/control_sessions.h"
+#include "fs/volumes/job_runner.h"
+#include "fs/volumes/volume_statfs.h"
+
+namespace etcfs::fs {
+
+struct VolumeComponents {
+  explicit VolumeComponents(Components& components) : c(components) {}
+  VolumeComponents(const VolumeComponents&) = delete;
+
+  // Before the first change of a file. Blocks.
+  Result<void> start() {
+    if (c.options.generation != 0) ETCFS_CHECK(c.escrow.resume());
+    ETCFS_CHECK(board.load());
+    follower.start();
+    c.lifecycle.spawn([this] { board.run(); });
+    c.lifecycle.spawn([this] { runner.run(); });
+    c.lifecycle.spawn([this] { c.escrow.run(); });
+    return {};
+  }
+
+  Components& c;
+  const Filesystem::Deps& d = c.d;
+  const std::function<bool()> read_only = [this] {
+    return c.options.mover.paused && c.options.mover.paused();
+  };
+
+  // jobs/
+  const volume::Catalog catalog{d.kv, d.keys, [this] { return c.reader.may_wait(); }};
+  JobBoard board{{d.kv, d.keys, d.guard, d.stream, c.lifecycle, c.reader, c.guarded, catalog}};
+
+  // snapshots/
+  SnapshotViews views{{catalog, d.device, c.lease}};
+  ViewOps view_ops{{catalog, c.device, c.lifecycle, c.runner, views}};
+  SnapshotFollower follower{
+      {d.space, c.device, c.io, c.lifecycle, c.reader, c.syncer, board, views}};
+  SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,
+                           ManifestServices{catalog, d.stream, d.space, c.device}, board,
+                           c.options.in_place_grace}};
+  SnapshotRemover snapshots{{d.stream, d.space, c.device, catalog, c.guarded, board}};
+
+  // volumes/
+  VolumeEntries entries{{d.stream, d.kernel, c.store, c.runner, c.writer}};
+  VolumeLoader loader{{d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
+                       c.family_numbers, board, snapshots, entries,
+                       StagedFiles::Deps{c.io, c.cache, c.runner}}};
+  VolumeRemover remover{
+      {d.stream, c.store, catalog, c.runner, c.deleter, c.reaper, board, snapshots, entries}};
+  JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, board,
+                    snapshots, loader, remover, read_only}};
+  VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, creator,
+                         snapshots, loader, remover, read_only}};
+  ControlSessions sessions{{c.lifecycle, service}};
+  VolumeStatFs statfs{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
+};
+
+}  // namespace etcfs::fs

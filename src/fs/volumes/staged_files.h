@@ -1,0 +1,44 @@
+// StagedFiles: the two unlinked files in which a client hands over a restored volume
+// (ControlOperation::kRestoreVolume).
+#pragma once
+
+#include "block/block_set.h"
+#include "fs/file/extent_map.h"
+#include "fs/jobs/task.h"
+#include "fs/request/operation_runner.h"
+#include "volume/manifest.h"
+
+namespace etcfs::fs {
+
+class StagedFiles {
+ public:
+  struct Deps {
+    FileIo& io;
+    MetadataCache& cache;
+    OperationRunner& runner;
+  };
+  StagedFiles(const Deps& deps, Ino data, Ino manifest, Task& task)
+      : d_(deps), data_(data), manifest_(manifest), task_(task) {}
+
+  // Commits the data, and opens the manifest, which must not outlive this object. Blocks.
+  Result<std::unique_ptr<volume::Manifest>> open();
+
+  // Appends the extents that hold these blocks of the data file. Each may be used only once.
+  Result<void> place(const meta::Extent& staged, Extents& out);
+  // In the body of an operation: takes all blocks from the data file, which must be unchanged.
+  Result<void> hand_over(Attempt& a, Transaction& txn);
+
+ private:
+  Result<InodeRef> lock(Ino ino) const;
+  Result<Extents> data_extents() const;
+  Result<std::string> read_manifest(std::uint64_t offset, std::size_t length) const;
+
+  const Deps d_;
+  const Ino data_, manifest_;
+  Task& task_;
+  Extents extents_;
+  block::BlockSet used_;  // blocks of the data file
+  std::uint64_t unused_ = 0;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,80 @@
+#include "fs/volumes/volume_entries.h"
+
+#include "base/text.h"
+#include "fs/permissions/permissions.h"
+
+namespace etcfs::fs {
+
+Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& volume,
+                                                Task& task) {
+  FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
+  if (!dir) return Reason::kRetry;
+  if (!dir->dir) return task.fail(Reason::kNotFound, "the parent directory does not exist");
+  if (dir->dir->rec.volume != VolumeId{})
+    return task.fail(Reason::kInvalid, "a volume cannot be created inside another volume");
+  if (permissions::is_immutable(dir->dir->rec))
+    return task.fail(Reason::kPermission, "the parent directory is immutable");
+  const Result<void> absent = a.require_absent(*dir, volume.name);
+  if (!absent && absent.error() == Reason::kExists)
+    return task.fail(Reason::kExists, in_quotes(volume.name) + " exists");
+  ETCFS_CHECK(absent);
+  return dir;
+}
+
+Result<void> VolumeEntries::check_free(const meta::Volume& volume, Task& task) const {
+  ETCFS_CHECK(
+      d_.runner.run(Access::kRead, [&](Attempt& a) { return free_parent(a, volume, task); }));
+  return {};
+}
+
+Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const Extend& extend,
+                                Task& task) const {
+  const auto body = [&](Attempt& a) -> Result<Time> {
+    ETCFS_TRY(FamilyState* const dir, free_parent(a, volume, task));
+    Transaction txn(d_.store);
+    ETCFS_CHECK(extend(a, txn));
+    meta::Inode& parent = dir->dir->rec;
+    const auto type = static_cast<std::uint8_t>(FileType::kDirectory);
+    txn.put_entry(*dir, volume.name, {Ino(id, 0), parent.next_cookie++, type});
+    parent.nlink++;
+    d_.writer.put_modified(txn, *dir->dir, wall_now());
+    txn.commit();
+    return dir->names_until;
+  };
+  ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kChange, body));
+  return finish(volume, cached_until);
+}
+
+Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
+                                   const Extend& extend) const {
+  const auto body = [&](Attempt& a) -> Result<Time> {
+    FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
+    if (!dir) return Reason::kRetry;
+    if (!dir->dir) return Reason::kNotFound;
+    ETCFS_TRY(const DirEntry* const entry, a.existing(*dir, volume.name));
+    if (entry->ino != Ino(id, 0)) return Reason::kNotFound;
+    if (permissions::is_protected(dir->dir->rec)) return Reason::kPermission;
+    Transaction txn(d_.store);
+    ETCFS_CHECK(extend(a, txn));
+    // A lock release expires these names too.
+    dir->negatives.insert_or_assign(volume.name, dir->names_until);
+    txn.erase_entry(*dir, volume.name);
+    dir->dir->rec.nlink--;
+    d_.writer.put_modified(txn, *dir->dir, wall_now());
+    txn.commit();
+    return dir->names_until;
+  };
+  ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kChange, body));
+  return finish(volume, cached_until);
+}
+
+Result<void> VolumeEntries::finish(const meta::Volume& volume, Time cached_until) const {
+  d_.kernel.invalidate(volume.parent, 0, 0);
+  if (rt::now() < cached_until &&
+      !(d_.kernel.can_expire_names() &&
+        d_.kernel.expire_names(volume.parent, {volume.name}, cached_until)))
+    rt::sleep_until(cached_until);
+  return d_.stream.sync();
+}
+
+}  // namespace etcfs::fs

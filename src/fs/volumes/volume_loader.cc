@@ -1,0 +1,279 @@
+#include "fs/volumes/volume_loader.h"
+
+#include <fmt/format.h>
+#include <sys/stat.h>
+
+#include "base/log.h"
+#include "base/text.h"
+#include "fs/mount/inode_counter.h"
+#include "fs/permissions/permissions.h"
+#include "meta/paged_range.h"
+#include "volume/bulk_writer.h"
+#include "volume/stored_manifest.h"
+
+namespace etcfs::fs {
+namespace {
+
+using meta::Amount;
+using meta::ControlOperation;
+
+constexpr std::int64_t kPurgePageKeys = 2000;
+constexpr std::uint64_t kRecordsPerYield = 256;
+
+}  // namespace
+
+Amount requested_limit(const meta::ControlRequest& request, Amount otherwise) {
+  if (request.max_blocks) otherwise.blocks = static_cast<std::int64_t>(*request.max_blocks);
+  if (request.max_inodes) otherwise.inodes = static_cast<std::int64_t>(*request.max_inodes);
+  return otherwise;
+}
+
+// One request.
+class VolumeLoader::Load {
+ public:
+  Load(const Deps& deps, const meta::ControlRequest& request, Task& task)
+      : d_(deps),
+        keys_(deps.catalog.keys()),
+        tree_keys_(deps.catalog.tree_keys()),
+        request_(request),
+        task_(task) {}
+
+  Result<meta::VolumeInfo> run() {
+    info_.record = {.name = request_.name,
+                    .parent = request_.parent,
+                    .limit = requested_limit(request_, {}),
+                    .created = wall_now().sec,
+                    .label = request_.label};
+    ETCFS_CHECK(d_.entries.check_free(info_.record, task_));
+    if (request_.operation != ControlOperation::kCreateVolume) ETCFS_CHECK(open_source());
+    ETCFS_CHECK(reserve());
+    if (request_.operation == ControlOperation::kCloneVolume) ETCFS_CHECK(open_origin());
+    ETCFS_CHECK(write_records());
+    ETCFS_CHECK(task_.report("finishing"));
+    ETCFS_CHECK(d_.entries.add(
+        info_.id, info_.record, [this](Attempt& a, Transaction& txn) { return publish(a, txn); },
+        task_));
+    ETCFS_LOG_INFO("volume created", log::field("name", in_quotes(request_.name)),
+                   log::field("volume", info_.id.v), log::field("inodes", info_.usage.inodes));
+    return info_;
+  }
+
+ private:
+  // --- The source
+
+  Result<Revision> read_origin() {
+    const auto origin = d_.catalog.snapshot(info_.record.origin);
+    if (origin ? origin->record.removed : origin.error() == Reason::kNotFound)
+      return task_.fail(Reason::kNotFound, "the snapshot does not exist");
+    ETCFS_CHECK(origin);
+    origin_ = origin->record;
+    if (origin_.volume == VolumeId{})
+      return task_.fail(Reason::kInvalid, "a snapshot of the whole filesystem cannot be cloned");
+    return origin->modified;
+  }
+
+  Result<void> open_source() {
+    info_.record.origin = request_.snapshot;
+    if (request_.operation == ControlOperation::kCloneVolume) {
+      ETCFS_CHECK(read_origin());
+      info_.record.limit = requested_limit(request_, origin_.limit);
+      families_ = origin_.families;
+      ETCFS_CHECK(check_limit(origin_.usage));
+      return check_room(static_cast<std::uint64_t>(origin_.usage.inodes));
+    }
+    staged_.emplace(d_.staging, request_.data_file, request_.manifest_file, task_);
+    ETCFS_TRY(manifest_, staged_->open());
+    families_ = manifest_->families().size();
+    return check_room(manifest_->table().records() / 2);
+  }
+
+  // The clone/ key keeps the manifest, even if the snapshot is removed now.
+  Result<void> open_origin() {
+    ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(info_.record.origin));
+    ETCFS_TRY(manifest_,
+              volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
+                                     origin_.manifest_bytes));
+    return manifest_->families().size() == families_ ? Result<void>() : Reason::kCorrupt;
+  }
+
+  Result<void> check_limit(Amount usage) {
+    if (usage.within(info_.record.limit)) return {};
+    return task_.fail(
+        Reason::kQuota,
+        fmt::format("the volume needs {} bytes and {} inodes, which exceeds its limit",
+                    usage.blocks << kBlockShift, usage.inodes));
+  }
+
+  Result<void> check_room(std::uint64_t inodes) {
+    if (inodes <= d_.limits.available_bytes() / kEtcdBytesPerInode) return {};
+    return task_.fail(Reason::kMetadataFull,
+                      fmt::format("etcd has no room for the records of {} more files", inodes));
+  }
+
+  Result<void> reserve() {
+    const auto put_job = [this](volume::FamilyRange range, meta::Txn& txn) -> Result<void> {
+      claim_.emplace(d_.board, JobKind::kLoad, range.first);
+      meta::Job job = d_.board.new_job();
+      job.snapshot = info_.record.origin;
+      job.families = range.end.v - range.first.v;
+      txn.success.emplace_back(
+          meta::PutOp{keys_.job(JobKind::kLoad, range.first), meta::encode(job)});
+      if (job.snapshot == SnapshotId{}) return {};
+      ETCFS_TRY(const Revision modified, read_origin());
+      txn.compares.push_back(unchanged(keys_.snapshot(job.snapshot), modified));
+      txn.success.emplace_back(meta::PutOp{keys_.clone(job.snapshot, range.first)});
+      return {};
+    };
+    ETCFS_TRY(reserved_, d_.family_numbers.reserve(families_, put_job));
+    info_.id = reserved_.range.first;
+    return {};
+  }
+
+  // --- The records
+
+  Result<Ino> renumber(Ino ino) const {
+    ETCFS_TRY(const std::uint64_t rank, manifest_->rank(ino.family()));
+    return Ino(Family{info_.id.v + rank}, ino.index());
+  }
+
+  Result<void> put(std::string key, std::string value) {
+    if (++records_ % kRecordsPerYield == 0) {
+      ETCFS_CHECK(task_.report("writing records", records_, manifest_->table().records()));
+      if (d_.limits.full()) return Reason::kMetadataFull;
+      rt::yield_to_all();
+    }
+    return writer_->put(std::move(key), std::move(value));
+  }
+
+  Result<void> put_inode(Ino ino, meta::Inode inode) {
+    inode.volume = info_.id;
+    if (ino == Ino(info_.id, 0)) {
+      inode.parent = request_.parent;
+      if (request_.mode || request_.uid || request_.gid)
+        permissions::set_mode_and_owner({}, inode, {request_.mode, request_.uid, request_.gid});
+      has_root_ = S_ISDIR(inode.mode);
+    }
+    const auto blocks = static_cast<std::int64_t>(mapped_blocks(inode.extents, UINT64_MAX));
+    info_.usage = info_.usage + Amount{blocks, 1};
+    for (auto& [chunk, value] : volume::split_extents(inode))
+      ETCFS_CHECK(put(tree_keys_.extents(ino, chunk), std::move(value)));
+    return put(tree_keys_.inode(ino), meta::encode(inode));
+  }
+
+  Result<void> copy_inode(Ino stored, meta::Inode inode) {
+    if (stored.is_directory() && stored != manifest_->root()) {
+      ETCFS_TRY(inode.parent, renumber(inode.parent));
+    }
+    if (stored.is_directory()) {
+      ETCFS_TRY(const Ino home, renumber(Ino(inode.birth_family, 0)));
+      inode.birth_family = home.family();
+    }
+    for (meta::Extent e : std::exchange(inode.extents, {})) {
+      if (staged_ && !e.borrowed()) {
+        ETCFS_CHECK(staged_->place(e, inode.extents));
+        continue;
+      }
+      if (info_.record.origin == SnapshotId{}) return Reason::kCorrupt;
+      e.flags = meta::Extent::kBorrowed;
+      inode.extents.push_back(e);
+    }
+    ETCFS_TRY(const Ino ino, renumber(stored));
+    return put_inode(ino, std::move(inode));
+  }
+
+  Result<bool> copy_entry(const volume::Manifest::Entry& entry) {
+    meta::Dirent dirent = entry.dirent;
+    ETCFS_TRY(dirent.ino, renumber(dirent.ino));
+    ETCFS_TRY(const Ino directory, renumber(entry.directory));
+    ETCFS_CHECK(put(tree_keys_.dirent(directory, entry.name), meta::encode(dirent)));
+    return true;
+  }
+
+  meta::Inode empty_root() const {
+    const WallTime now = wall_now();
+    return {.mode = S_IFDIR | 0755,
+            .nlink = 2,
+            .atime = now,
+            .mtime = now,
+            .ctime = now,
+            .btime = now,
+            .birth_family = info_.id,
+            .birth_bound = 1,
+            .next_cookie = meta::kFirstCookie};
+  }
+
+  // The step that publishes the volume deletes the job, so that no late transaction applies.
+  Result<void> write_records() {
+    writer_.emplace(d_.kv, d_.stream.limits().txn_ops,
+                    std::vector{d_.guard.compare(),
+                                unchanged(keys_.job(JobKind::kLoad, info_.id), reserved_.revision)},
+                    [this] { return d_.reader.may_wait(); });
+    if (manifest_) {
+      ETCFS_CHECK(
+          manifest_->for_each_entry([this](const auto& entry) { return copy_entry(entry); }));
+      ETCFS_CHECK(manifest_->for_each_inode(
+          [this](Ino ino, meta::Inode inode) { return copy_inode(ino, std::move(inode)); }));
+    } else {
+      ETCFS_CHECK(put_inode(Ino(info_.id, 0), empty_root()));
+    }
+    if (!has_root_) return Reason::kCorrupt;
+    ETCFS_CHECK(check_limit(info_.usage));
+    return writer_->finish();
+  }
+
+  Result<void> publish(Attempt& a, Transaction& txn) {
+    if (staged_) ETCFS_CHECK(staged_->hand_over(a, txn));
+    const auto [first, end] = reserved_.range;
+    meta::Step& step = txn.step();
+    step.put(keys_.volume(first), meta::encode(info_.record));
+    step.put(keys_.family_block(first, first), meta::encode_number(end.v - first.v));
+    step.put(keys_.folded_usage(first), meta::encode(info_.usage));
+    step.put(keys_.recall(first), {});  // its deletion tells the nodes that the volume is gone
+    step.erase(keys_.job(JobKind::kLoad, first));
+    d_.family_numbers.add(first, {Family{first.v + families_}, end});
+    return {};
+  }
+
+  const Deps& d_;
+  const meta::VolumeKeys& keys_;
+  const meta::Keys& tree_keys_;
+  const meta::ControlRequest& request_;
+  Task& task_;
+  meta::VolumeInfo info_;
+  meta::Snapshot origin_;
+  std::optional<JobBoard::Claim> claim_;
+  std::optional<StagedFiles> staged_;
+  std::unique_ptr<volume::Manifest> manifest_;  // null for an empty volume
+  std::optional<volume::BulkWriter> writer_;
+  FamilyAllocator::Reserved reserved_;
+  std::uint64_t families_ = 1, records_ = 0;
+  bool has_root_ = false;
+};
+
+Result<meta::VolumeInfo> VolumeLoader::load(const meta::ControlRequest& request, Task& task) const {
+  d_.limits.settle();
+  if (d_.limits.full()) return Reason::kMetadataFull;
+  return Load(d_, request, task).run();
+}
+
+Result<void> VolumeLoader::purge(const StoredJob& job) const {
+  const meta::Keys& keys = d_.catalog.tree_keys();
+  const volume::FamilyRange families{job.number, Family{job.number.v + job.record.families}};
+  for (const char* kind : {"d", "i", "x"}) {
+    meta::RangeOp op = volume::tree_range(keys, kind, families);
+    op.limit = kPurgePageKeys;
+    op.keys_only = true;
+    for (auto pages = meta::PagedRange::of_families(keys, kind, op, families.end); !pages.done();) {
+      ETCFS_TRY(const meta::RangeReply page, d_.catalog.read(pages.request()));
+      pages.advance(page);
+      if (page.kvs.empty()) continue;
+      ETCFS_CHECK(d_.board.commit(
+          job, {.success = {meta::DeleteOp{page.kvs.front().key, page.kvs.back().key + '\0'}}}));
+    }
+  }
+  meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
+  ETCFS_CHECK(d_.snapshots.drop_clone(job.record.snapshot, job.number, txn));
+  return d_.board.commit(job, std::move(txn));
+}
+
+}  // namespace etcfs::fs

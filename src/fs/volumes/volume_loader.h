@@ -1,0 +1,47 @@
+// VolumeLoader: creates empty, cloned and restored volumes (docs/protocol/volumes.md).
+#pragma once
+
+#include "fs/load/family_allocator.h"
+#include "fs/snapshots/snapshot_remover.h"
+#include "fs/snapshots/snapshot_views.h"
+#include "fs/store/store_limits.h"
+#include "fs/volumes/staged_files.h"
+#include "fs/volumes/volume_entries.h"
+#include "meta/schema/control.h"
+
+namespace etcfs::fs {
+
+class VolumeLoader {
+ public:
+  struct Deps {
+    meta::Kv& kv;
+    const meta::Guard& guard;
+    const meta::CommitStream& stream;
+    block::Device& device;
+    const RecordReader& reader;
+    const StoreLimits& limits;
+    const volume::Catalog& catalog;
+    FamilyAllocator& family_numbers;
+    JobBoard& board;
+    const SnapshotRemover& snapshots;
+    const VolumeEntries& entries;
+    const StagedFiles::Deps staging;
+  };
+  explicit VolumeLoader(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
+
+  // After a failure the load job is abandoned, and JobRunner calls purge(). Both block.
+  Result<meta::VolumeInfo> load(const meta::ControlRequest& request, Task& task) const;
+  // One attempt at a job that this node owns. kConflict: try again.
+  Result<void> purge(const StoredJob& job) const;
+
+ private:
+  class Load;
+
+  const Deps d_;
+  const meta::VolumeKeys& keys_;
+};
+
+// The limits of the request, or else these.
+meta::Amount requested_limit(const meta::ControlRequest& request, meta::Amount otherwise);
+
+}  // namespace etcfs::fs
