@@ -1,4 +1,5 @@
 // The classes of load/, request/, attributes/ and data/.
+#include "meta/paged_range.h"
 #include "tests/fixtures/fs_fixture.h"
 
 namespace etcfs::fs::test {
