@@ -15,11 +15,16 @@ class Controller {
 
   v1::ControllerCapabilities capabilities();
   Outcome<v1::CreateReply> create(const v1::CreateRequest& request, Timeout timeout);
-  Outcome<v1::Empty> remove(const v1::DeleteRequest& request, Timeout timeout);
+  Outcome<v1::Empty> remove(const v1::VolumeReference& request, Timeout timeout);
   Outcome<v1::ExpandReply> expand(const v1::ExpandRequest& request, Timeout timeout);
   Outcome<v1::ValidateReply> validate(const v1::ValidateRequest& request, Timeout timeout);
   Outcome<v1::ListReply> list(const v1::ListRequest& request, Timeout timeout);
   Outcome<v1::CapacityReply> capacity(const v1::CapacityRequest& request, Timeout timeout);
+  Outcome<v1::SnapshotEntry> create_snapshot(const v1::CreateSnapshotRequest& request,
+                                             Timeout timeout);
+  Outcome<v1::Empty> remove_snapshot(const v1::SnapshotReference& request, Timeout timeout);
+  Outcome<v1::ListSnapshotsReply> list_snapshots(const v1::ListSnapshotsRequest& request,
+                                                 Timeout timeout);
 
  private:
   bool accessible_from(const v1::Topology& topology) const;

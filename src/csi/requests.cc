@@ -15,6 +15,9 @@ bool parse_number(std::string_view text, int base, unsigned max, unsigned& numbe
   return error == std::errc() && end == text.data() + text.size() && number <= max;
 }
 
+// Kubernetes adds keys with a domain prefix.
+bool is_from_kubernetes(const std::string& key) { return key.find('/') != std::string::npos; }
+
 }  // namespace
 
 Status require(bool present, const char* field) {
@@ -53,8 +56,9 @@ Outcome<MountFlags> parse_capability(const v1::VolumeCapability& capability) {
   return flags;
 }
 
-Outcome<Ownership> parse_parameters(const StringMap& parameters) {
-  Ownership ownership;
+Outcome<Parameters> parse_parameters(const StringMap& parameters) {
+  Parameters parsed;
+  Ownership& ownership = parsed.ownership;
   for (const auto& [key, value] : parameters) {
     if (key == "mode") {
       if (!parse_number(value, 8, 07777, ownership.mode))
@@ -62,12 +66,22 @@ Outcome<Ownership> parse_parameters(const StringMap& parameters) {
     } else if (key == "uid" || key == "gid") {
       if (!parse_number(value, 10, UINT32_MAX - 1, key == "uid" ? ownership.uid : ownership.gid))
         return invalid(key + " must be a numeric id, not " + in_quotes(value));
-    } else if (key.find('/') == std::string::npos) {  // Kubernetes adds keys with a domain prefix
+    } else if (key == "inodes") {
+      if (!parse_number(value, 10, UINT32_MAX, parsed.inodes) || parsed.inodes == 0)
+        return invalid("inodes must be a number from 1 to 4294967295, not " + in_quotes(value));
+    } else if (!is_from_kubernetes(key)) {
       return invalid("unknown parameter " + in_quotes(key) +
-                     "; known are mode, uid, gid and, for a static volume, create");
+                     "; known are mode, uid, gid, inodes and, for a static volume, create");
     }
   }
-  return ownership;
+  return parsed;
+}
+
+Status check_snapshot_parameters(const StringMap& parameters) {
+  for (const auto& [key, value] : parameters)
+    if (!is_from_kubernetes(key))
+      return invalid("unknown parameter " + in_quotes(key) + "; snapshots have no parameters");
+  return {};
 }
 
 Outcome<std::optional<Ownership>> parse_attributes(const StringMap& attributes) {
@@ -77,8 +91,9 @@ Outcome<std::optional<Ownership>> parse_attributes(const StringMap& attributes) 
   const auto create = input::parse_switch(rest.contains("create") ? rest["create"] : "false");
   if (!create) return invalid("create must be true or false, not " + in_quotes(rest["create"]));
   rest.erase("create");
-  CSI_TRY(const Ownership ownership, parse_parameters(rest));
-  return *create ? std::optional(ownership) : std::nullopt;
+  CSI_TRY(const Parameters parameters, parse_parameters(rest));
+  if (parameters.inodes != 0) return invalid("inodes is a parameter of a StorageClass only");
+  return *create ? std::optional(parameters.ownership) : std::nullopt;
 }
 
 }  // namespace etcfs::csi

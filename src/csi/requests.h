@@ -19,7 +19,9 @@ Status check_complete(const v1::VolumeCapability& capability);
 Outcome<MountFlags> parse_capability(const v1::VolumeCapability& capability);
 
 // The parameters of a StorageClass.
-Outcome<Ownership> parse_parameters(const StringMap& parameters);
+Outcome<Parameters> parse_parameters(const StringMap& parameters);
+// The parameters of a VolumeSnapshotClass.
+Status check_snapshot_parameters(const StringMap& parameters);
 // The attributes of a PersistentVolume. Has a value if they ask to create a missing directory.
 Outcome<std::optional<Ownership>> parse_attributes(const StringMap& attributes);
 

@@ -75,7 +75,7 @@ class ControllerService final : public v1::Controller::Service {
                             v1::CreateReply* reply) override {
     return answer(__func__, controller_.create(*request, timeout_of(*call, settings_)), reply);
   }
-  grpc::Status DeleteVolume(Call* call, const v1::DeleteRequest* request,
+  grpc::Status DeleteVolume(Call* call, const v1::VolumeReference* request,
                             v1::Empty* reply) override {
     return answer(__func__, controller_.remove(*request, timeout_of(*call, settings_)), reply);
   }
@@ -94,6 +94,21 @@ class ControllerService final : public v1::Controller::Service {
   grpc::Status GetCapacity(Call* call, const v1::CapacityRequest* request,
                            v1::CapacityReply* reply) override {
     return answer(__func__, controller_.capacity(*request, timeout_of(*call, settings_)), reply);
+  }
+  grpc::Status CreateSnapshot(Call* call, const v1::CreateSnapshotRequest* request,
+                              v1::SnapshotEntry* reply) override {
+    return answer(__func__, controller_.create_snapshot(*request, timeout_of(*call, settings_)),
+                  reply);
+  }
+  grpc::Status DeleteSnapshot(Call* call, const v1::SnapshotReference* request,
+                              v1::Empty* reply) override {
+    return answer(__func__, controller_.remove_snapshot(*request, timeout_of(*call, settings_)),
+                  reply);
+  }
+  grpc::Status ListSnapshots(Call* call, const v1::ListSnapshotsRequest* request,
+                             v1::ListSnapshotsReply* reply) override {
+    return answer(__func__, controller_.list_snapshots(*request, timeout_of(*call, settings_)),
+                  reply);
   }
 
  private:

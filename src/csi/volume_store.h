@@ -9,24 +9,13 @@
 #include <vector>
 
 #include "csi/bind_mount.h"
+#include "csi/records.h"
 
 namespace etcfs::csi {
 
-// Of a new volume's directory.
-struct Ownership {
-  unsigned mode = 0777, uid = 0, gid = 0;
-  friend bool operator==(const Ownership&, const Ownership&) = default;
-};
-
-// What the store remembers of a dynamic volume. A static volume has no record.
-struct VolumeRecord {
-  std::int64_t capacity_bytes = 0;
-  Ownership ownership;
-};
-
 struct ListedVolume {
   std::string id;
-  std::int64_t capacity_bytes = 0;
+  VolumeRecord record;
 };
 
 struct OpenVolume {
@@ -46,8 +35,6 @@ class VolumeStore {
  public:
   explicit VolumeStore(std::string mountpoint) : mountpoint_(std::move(mountpoint)) {}
 
-  // The id of the dynamic volume with this name, which may be any text.
-  static std::string id_for(const std::string& name);
   // Whether `bind` was made from the volume, going by the mount table alone.
   static bool is_bind_of(const input::Mount& bind, const std::string& id);
   // Whether a mount in this namespace shows the volume or a part of it.
@@ -62,10 +49,11 @@ class VolumeStore {
                                             const Ownership& ownership) const;
   Outcome<std::optional<VolumeRecord>> record(const std::string& id) const;
   // Returns the record of the new volume, or of the one that already has this id.
-  Outcome<VolumeRecord> create(const std::string& id, const VolumeRecord& wanted) const;
+  Outcome<VolumeRecord> create(const std::string& id, const NewVolume& wanted) const;
   // Returns the resulting capacity, which never shrinks.
-  Outcome<std::int64_t> expand(const std::string& id, std::int64_t capacity_bytes) const;
-  // Refuses a static volume, and one that is published here. purge() frees the space.
+  Outcome<std::int64_t> expand(const std::string& id, SizeRange size) const;
+  // Refuses a static volume, and one that is published here. Its snapshots remain. The space
+  // returns in the background, for a plain directory through purge().
   Status remove(const std::string& id) const;
   // Removes deleted and abandoned volumes. kAborted if another process is doing so.
   Status purge() const;
@@ -73,6 +61,13 @@ class VolumeStore {
   Outcome<std::vector<ListedVolume>> list(const std::string& after, std::size_t limit) const;
   Outcome<Usage> usage() const;
   static Outcome<Usage> usage(const OpenVolume& volume);
+
+  // Returns the new snapshot, or the one that already has this name, whatever its volume.
+  Outcome<SnapshotRecord> create_snapshot(const std::string& name, const std::string& volume) const;
+  // Refuses a snapshot that the driver did not create.
+  Status remove_snapshot(const std::string& id) const;
+  // The snapshot with this id, or all if it is empty.
+  Outcome<std::vector<SnapshotRecord>> list_snapshots(const std::string& id) const;
 
  private:
   Outcome<Fd> open_root() const;

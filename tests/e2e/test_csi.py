@@ -3,11 +3,13 @@
 
 import contextlib
 import fcntl
+import itertools
 import json
 import os
 import pathlib
 import signal
 import tempfile
+import time
 
 import testbed
 from csi_driver import PROGRAM, Client, Driver, forbid_mount_setattr, grpc, wait_for
@@ -15,6 +17,7 @@ from linux_calls import outcome
 from testbed import mounts_under, run
 
 DRIVER = "csi.etcfs.io"
+KIB4, MIB = 4096, 1 << 20
 BLOCK = {"block": {}, "access_mode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
 RESTRICTIONS = os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
 
@@ -25,6 +28,14 @@ def capability(*flags, mode="MULTI_NODE_MULTI_WRITER", fs_type=""):
 
 def size(required, limit=0):
     return {"required_bytes": required, "limit_bytes": limit}
+
+
+def from_snapshot(snapshot):
+    return {"snapshot": {"snapshot_id": snapshot}}
+
+
+def from_volume(volume):
+    return {"volume": {"volume_id": volume}}
 
 
 def ownership(path):
@@ -77,6 +88,30 @@ class CsiCase(testbed.Case):
     def listed(self):
         return {entry.volume.volume_id: entry.volume.capacity_bytes for entry in self.csi.call("ListVolumes").entries}
 
+    def expand(self, *capacity, volume=None, **fields):
+        return self.csi.call("ControllerExpandVolume", volume_id=volume or self.name, capacity_range=size(*capacity),
+                             **fields).capacity_bytes
+
+    def snapshot(self, name=None, volume=None, **fields):
+        return self.csi.call("CreateSnapshot", name=name or self.name, source_volume_id=volume or self.name,
+                             **fields).snapshot
+
+    def snapshots(self, **fields):
+        return [entry.snapshot for entry in self.csi.call("ListSnapshots", **fields).entries]
+
+    def ctl(self, *args):
+        return run([testbed.bin_dir() / "etcfsctl", *args]).stdout
+
+    @contextlib.contextmanager
+    def stopped(self, node):
+        self.bed.signal(node, signal.SIGSTOP)
+        try:
+            status = pathlib.Path(f"/proc/{self.bed.serving(node)}/stat")
+            wait_for(lambda: ") T " in status.read_text())
+            yield
+        finally:
+            self.bed.signal(node, signal.SIGCONT)
+
     def publish(self, volume, target=None, access=capability(), **fields):
         target = target or self.target(volume)
         self.csi.call("NodePublishVolume", volume_id=volume, target_path=str(target), volume_capability=access,
@@ -104,7 +139,8 @@ class Process(CsiCase):
         self.assertTrue(self.csi.call("Probe").ready.value)
         self.assertEqual([(1, 0), (0, 1)], [(entry.service.type, entry.volume_expansion.type)
                                             for entry in self.csi.call("GetPluginCapabilities").capabilities])
-        for method, types in (("ControllerGetCapabilities", [1, 3, 4, 9, 13]), ("NodeGetCapabilities", [2, 4, 5])):
+        for method, types in (("ControllerGetCapabilities", [1, 3, 4, 5, 6, 7, 9, 13]),
+                              ("NodeGetCapabilities", [2, 4, 5])):
             self.assertEqual(types, [entry.rpc.type for entry in self.csi.call(method).capabilities])
         self.assertEqual(os.uname().nodename, self.csi.call("NodeGetInfo").node_id)
         with self.fails("UNIMPLEMENTED"):
@@ -115,6 +151,8 @@ class Process(CsiCase):
         for method, fields in {
             "CreateVolume": {"name": "v"} | access,
             "DeleteVolume": volume,
+            "CreateSnapshot": {"name": "s", "source_volume_id": "v"},
+            "DeleteSnapshot": {"snapshot_id": "s"},
             "ControllerExpandVolume": volume | {"capacity_range": size(1)},
             "ValidateVolumeCapabilities": volume | access,
             "NodePublishVolume": volume | {"target_path": path, "volume_capability": capability()},
@@ -182,14 +220,63 @@ class Process(CsiCase):
         self.assertEqual([], os.listdir(registry) + os.listdir(socket.parent))
 
 
-class Controller(CsiCase):
+class AnyVolume:
+    """Holds for EtcFS volumes and for plain directories."""
+
+    def test_controllers_race(self):
+        drivers = {1: self.csi, 2: self.driver(self.b)}
+        for name in (f"race-{i}" for i in range(8)):
+            calls = {n: driver.start("CreateVolume", name=name, capacity_range=size(n * KIB4, n * KIB4),
+                                     volume_capabilities=[capability()]) for n, driver in drivers.items()}
+            self.assertCountEqual(["OK", "ALREADY_EXISTS"], [call.code().name for call in calls.values()])
+            self.assertEqual("OK", calls[self.listed()[name] // KIB4].code().name)
+            for call in [driver.start("ControllerExpandVolume", volume_id=name, capacity_range=size(n * MIB))
+                         for n, driver in drivers.items()]:
+                call.result()
+            self.assertEqual(2 * MIB, self.listed()[name])
+            for call in [driver.start("DeleteVolume", volume_id=name) for driver in drivers.values()]:
+                call.result()
+            self.assertFalse((self.a / name).exists())
+        self.assertEqual([], os.listdir(self.a / ".etcfs-csi/staging"))
+
+    def test_only_its_own_volumes_are_deleted(self):
+        volume = self.a / self.create(parameters={"uid": "12"}).volume_id
+        (volume / "inner").mkdir()
+        (self.a / "plain-file").touch()
+        run(["cp", "-a", volume, self.a / "copy"])
+        for name in ("copy", f"{self.name}/inner"):
+            with self.fails("FAILED_PRECONDITION", "static"):
+                self.delete(name)
+        for name in ("copy", "plain-file"):
+            with self.fails("ALREADY_EXISTS", "did not create"):
+                self.create(name=name)
+            self.assertNotIn(name, self.listed())
+        self.publish(f"{self.name}/inner")
+        with self.fails("FAILED_PRECONDITION", "still published"):
+            self.delete(self.name)
+
+    def test_expand(self):
+        self.create(capacity_range=size(10))
+        self.assertEqual([2**40] * 3, [self.expand(wanted) for wanted in (2**40, 2**40, 20)])
+        with self.fails("OUT_OF_RANGE", "cannot shrink"):
+            self.expand(20, 20)
+        with self.fails("INVALID_ARGUMENT"):
+            self.expand(2**41, volume_capability=BLOCK)
+        with self.fails("NOT_FOUND"):
+            self.expand(1, volume="missing")
+        (self.a / "static").mkdir()
+        self.assertEqual(5, self.expand(5, volume="static"))
+        self.assertEqual([2**40, None], [self.listed().get(name) for name in (self.name, "static")])
+
+
+class Controller(AnyVolume, CsiCase):
     def test_create(self):
         parameters = {"mode": "2750", "uid": "12", "gid": "34", "csi.storage.k8s.io/pvc/name": "claim"}
-        for capacity in (size(1000), size(1000), size(10, 2000), None):
+        for capacity in (size(1000), size(1000), size(10, 5000), None):
             volume = self.create(capacity_range=capacity, parameters=parameters)
-            self.assertEqual((self.name, 1000), (volume.volume_id, volume.capacity_bytes))
+            self.assertEqual((self.name, KIB4), (volume.volume_id, volume.capacity_bytes))
         self.assertEqual((0o2750, 12, 34), ownership(self.b / self.name))
-        for change in ({"capacity_range": size(1001)}, {"capacity_range": size(0, 999)}, {"parameters": {}}):
+        for change in ({"capacity_range": size(4097)}, {"capacity_range": size(0, 999)}, {"parameters": {}}):
             with self.fails("ALREADY_EXISTS"):
                 self.create(**{"parameters": parameters} | change)
 
@@ -198,7 +285,8 @@ class Controller(CsiCase):
                        *({"volume_capabilities": [capability(), other]}
                          for other in (BLOCK, {"mount": {}}, capability(fs_type="ext4"), capability(mode=99))),
                        *({"parameters": dict([item])} for item in
-                         (("mode", "8"), ("mode", "17777"), ("uid", "-1"), ("gid", "4294967295"), ("path", "/")))):
+                         (("mode", "8"), ("mode", "17777"), ("uid", "-1"), ("gid", "4294967295"), ("path", "/"),
+                          ("inodes", "0"), ("inodes", "1M")))):
             with self.subTest(fields), self.fails("INVALID_ARGUMENT"):
                 self.create(**fields)
         with self.fails("OUT_OF_RANGE"):
@@ -215,83 +303,6 @@ class Controller(CsiCase):
             self.assertEqual((0o777, 0, 0), ownership(self.a / volume))
             self.delete(volume)
         self.assertEqual(set(), set(ids) & set(os.listdir(self.a)))
-
-    def test_controllers_race(self):
-        drivers = {1: self.csi, 2: self.driver(self.b)}
-        for name in (f"race-{i}" for i in range(8)):
-            calls = {n: driver.start("CreateVolume", name=name, capacity_range=size(n, n),
-                                     volume_capabilities=[capability()]) for n, driver in drivers.items()}
-            self.assertCountEqual(["OK", "ALREADY_EXISTS"], [call.code().name for call in calls.values()])
-            self.assertEqual("OK", calls[self.listed()[name]].code().name)
-            for call in [driver.start("ControllerExpandVolume", volume_id=name, capacity_range=size(10 * n))
-                         for n, driver in drivers.items()]:
-                call.result()
-            self.assertEqual(20, self.listed()[name])
-            for call in [driver.start("DeleteVolume", volume_id=name) for driver in drivers.values()]:
-                call.result()
-            self.assertFalse((self.a / name).exists())
-        self.assertEqual([], os.listdir(self.a / ".etcfs-csi/staging"))
-
-    def test_another_controller_finishes_a_deletion(self):
-        state, volume = self.a / ".etcfs-csi", self.a / self.create().volume_id
-        kept = self.a / self.create(name="kept").volume_id
-        (kept / "file").write_text("kept")
-        (volume / "link").symlink_to(kept)
-        (volume / ("d/" * 70)).mkdir(parents=True)
-        (volume / ("d/" * 70) / "file").write_text("deep")
-        with open(self.b / ".etcfs-csi/purge.lock") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            self.delete(self.name)
-            self.delete(self.name)
-            self.csi.stop()
-            self.assertFalse(volume.exists())
-            self.assertEqual(1, len(list(state.glob(f"trash/{self.name}~*"))))
-        for name in ("abandoned", "recent"):
-            (state / "staging" / name).mkdir()
-        self.addCleanup((state / "staging/recent").rmdir)
-        os.utime(state / "staging/abandoned", (0, 0))
-        self.driver(self.b)
-        wait_for(lambda: not os.listdir(state / "trash"))
-        self.assertEqual((["recent"], "kept"), (os.listdir(state / "staging"), (kept / "file").read_text()))
-
-    def test_only_its_own_volumes_are_deleted(self):
-        volume = self.a / self.create(parameters={"uid": "12"}).volume_id
-        (volume / "inner").mkdir()
-        (self.a / "plain-file").touch()
-        run(["cp", "-a", volume, self.a / "copy"])
-        for name in ("copy", f"{self.name}/inner"):
-            with self.fails("FAILED_PRECONDITION", "static"):
-                self.delete(name)
-        for name in ("copy", "plain-file"):
-            with self.fails("ALREADY_EXISTS", "did not create"):
-                self.create(name=name)
-            self.assertNotIn(name, self.listed())
-        [attribute] = os.listxattr(volume)
-        self.assertIn("not permitted", run(["setfattr", "-x", attribute, volume], check=False, user=12).stdout)
-        self.publish(f"{self.name}/inner")
-        with self.fails("FAILED_PRECONDITION", "still published"):
-            self.delete(self.name)
-        self.addCleanup(os.removexattr, volume, attribute)
-        os.setxattr(volume, attribute, b"damaged")
-        with self.fails("DATA_LOSS"):
-            self.delete(self.name)
-        self.assertEqual(0, self.listed()[self.name])
-
-    def test_expand(self):
-        def expand(*capacity, volume=self.name, **fields):
-            return self.csi.call("ControllerExpandVolume", volume_id=volume, capacity_range=size(*capacity), **fields)
-
-        self.create(capacity_range=size(10))
-        self.assertEqual([2**40] * 3, [expand(wanted).capacity_bytes for wanted in (2**40, 2**40, 20)])
-        with self.fails("OUT_OF_RANGE", "cannot shrink"):
-            expand(20, 20)
-        with self.fails("INVALID_ARGUMENT"):
-            expand(2**41, volume_capability=BLOCK)
-        with self.fails("NOT_FOUND"):
-            expand(1, volume="missing")
-        (self.a / "static").mkdir()
-        self.assertEqual(5, expand(5, volume="static").capacity_bytes)
-        self.assertEqual([2**40, None], [self.listed().get(name) for name in (self.name, "static")])
 
     def test_validate(self):
         def validate(access, volume=self.name, **fields):
@@ -336,6 +347,261 @@ class Controller(CsiCase):
         self.assertEqual(topology, self.csi.call("NodeGetInfo").accessible_topology)
 
 
+class PlainDirectories(AnyVolume, CsiCase):
+    """A filesystem without the feature `volumes`."""
+
+    mkfs_args = ("--no-features",)
+
+    def test_another_controller_finishes_a_deletion(self):
+        state, volume = self.a / ".etcfs-csi", self.a / self.create().volume_id
+        kept = self.a / self.create(name="kept").volume_id
+        (kept / "file").write_text("kept")
+        (volume / "link").symlink_to(kept)
+        (volume / ("d/" * 70)).mkdir(parents=True)
+        (volume / ("d/" * 70) / "file").write_text("deep")
+        with open(self.b / ".etcfs-csi/purge.lock") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            self.delete(self.name)
+            self.delete(self.name)
+            self.csi.stop()
+            self.assertFalse(volume.exists())
+            self.assertEqual(1, len(list(state.glob(f"trash/{self.name}~*"))))
+        for name in ("abandoned", "recent"):
+            (state / "staging" / name).mkdir()
+        self.addCleanup((state / "staging/recent").rmdir)
+        os.utime(state / "staging/abandoned", (0, 0))
+        self.driver(self.b)
+        wait_for(lambda: not os.listdir(state / "trash"))
+        self.assertEqual((["recent"], "kept"), (os.listdir(state / "staging"), (kept / "file").read_text()))
+
+    def test_the_attribute(self):
+        volume = self.a / self.create(parameters={"uid": "12"}).volume_id
+        [attribute] = os.listxattr(volume)
+        self.assertIn("not permitted", run(["setfattr", "-x", attribute, volume], check=False, user=12).stdout)
+        self.addCleanup(os.removexattr, volume, attribute)
+        os.setxattr(volume, attribute, b"damaged")
+        with self.fails("DATA_LOSS"):
+            self.delete(self.name)
+        self.assertEqual(0, self.listed()[self.name])
+
+    def test_what_needs_the_feature_is_refused(self):
+        self.assertEqual(1000, self.create(capacity_range=size(1000, 1000)).capacity_bytes)
+        self.assertIn("not enforced", self.csi.log.read_text())
+        (self.a / self.name / "file").write_bytes(bytes(MIB))
+        with self.fails("FAILED_PRECONDITION", "plain directory"):
+            self.snapshot()
+        with self.fails("INVALID_ARGUMENT", "plain directory"):
+            self.create(name="clone", volume_content_source=from_volume(self.name))
+        with self.fails("FAILED_PRECONDITION", "etcfsctl upgrade"):
+            self.create(name="clone", parameters={"inodes": "10"})
+        self.assertEqual(([], False), (self.snapshots(), (self.a / "clone").exists()))
+
+
+class Upgrade(CsiCase):
+    nodes = ("a",)
+    mkfs_args = ("--no-features",)
+
+    def test_old_claims_stay_and_can_be_converted(self):
+        for name in ("old", "converted"):
+            self.create(name=name, capacity_range=size(1000))
+            (self.a / name / "file").write_text(name)
+        self.bed.ctl("upgrade")
+        for name in ("old", "new"):
+            self.create(name=name, capacity_range=size(1000))
+        self.assertEqual(2000, self.expand(2000, volume="old"))
+        with self.fails("FAILED_PRECONDITION", "plain directory"):
+            self.snapshot(volume="old")
+
+        (self.a / "converted").rename(self.a / "aside")  # as in docs/kubernetes.md
+        self.ctl("volume", "create", self.a, "converted", "--size", "1M")
+        run(["cp", "-a", f"{self.a}/aside/.", self.a / "converted"])
+        self.assertEqual({"old": 2000, "new": KIB4, "converted": MIB}, self.listed())
+        self.assertEqual(2 * MIB, self.expand(2 * MIB, volume="converted"))
+        self.create(name="clone", volume_content_source=from_snapshot(self.snapshot(volume="converted").snapshot_id))
+        for name in ("old", "new", "converted"):
+            self.delete(name)
+        self.assertEqual([".etcfs-csi", "aside", "clone"], sorted(os.listdir(self.a)))
+        self.assertEqual("converted", (self.a / "clone/file").read_text())
+
+
+class Limits(CsiCase):
+    def test_size_and_inodes_are_enforced_on_both_nodes(self):
+        def usage():
+            return [(u.total, u.used) for u in self.stats(self.name, target).usage]
+
+        self.create(capacity_range=size(MIB), parameters={"inodes": "3"})
+        target, other = self.publish(self.name), self.b / self.name
+        (target / "first").write_bytes(bytes(MIB))
+        self.assertEqual("EDQUOT", outcome((other / "second").write_bytes, b"x"))
+        self.assertEqual("EDQUOT", outcome((target / "third").touch))
+        self.assertEqual(2 * MIB, self.expand(2 * MIB - 1))
+        (other / "second").write_bytes(bytes(MIB))
+        self.assertEqual("EDQUOT", outcome((target / "first").write_bytes, bytes(2 * MIB)))
+        (target / "first").write_bytes(bytes(MIB))
+        testbed.syncfs(other)
+        wait_for(lambda: usage() == [(2 * MIB, 2 * MIB), (3, 3)])
+
+    def test_sizes_are_whole_blocks(self):
+        for wanted, expected in ((size(1), KIB4), (size(0, 2 * KIB4 - 1), KIB4), (size(2**61), 2**61), (None, 0)):
+            self.assertEqual(expected, self.create(name=f"blocks-{wanted}", capacity_range=wanted).capacity_bytes)
+        self.assertEqual(1, self.expand(1, volume="blocks-None"))
+        (self.a / "blocks-None/file").write_bytes(bytes(MIB))
+        for wanted in (size(1, 1), size(0, 1), size(2**62), size(2**63 - 1)):
+            with self.subTest(wanted), self.fails("OUT_OF_RANGE"):
+                self.create(capacity_range=wanted)
+
+
+class Snapshots(CsiCase):
+    def setUp(self):
+        super().setUp()
+        self.create(capacity_range=size(2 * MIB), parameters={"mode": "750", "uid": "12"})
+        self.data = os.urandom(MIB + 1)
+        (self.b / self.name / "file").write_bytes(self.data)  # on the other node, and without fsync
+
+    def clone(self, source, name="clone", **fields):
+        return self.create(name=f"{self.name}-{name}", volume_content_source=source, **fields)
+
+    def test_a_snapshot_outlives_its_volume_and_a_clone_its_snapshot(self):
+        before = int(time.time())
+        snapshot = self.snapshot()
+        self.assertEqual((self.name, 2 * MIB, True),
+                         (snapshot.source_volume_id, snapshot.size_bytes, snapshot.ready_to_use))
+        self.assertTrue(before - 1 <= snapshot.creation_time.seconds <= time.time())
+        target = self.publish(self.name)
+        (target / "file").write_text("later")
+        self.assertEqual(["file"], os.listdir(target))
+        self.assertEqual(self.data, (target / ".snapshots" / self.name / "file").read_bytes())
+        self.unpublish(target)
+        self.delete(self.name)
+        self.assertEqual([snapshot] * 2, [self.snapshot(), *self.snapshots(source_volume_id=self.name)])
+
+        source = from_snapshot(snapshot.snapshot_id)
+        clone = self.clone(source, capacity_range=size(4 * MIB))
+        self.assertEqual((4 * MIB, snapshot.snapshot_id),
+                         (clone.capacity_bytes, clone.content_source.snapshot.snapshot_id))
+        for _ in range(2):
+            self.csi.call("DeleteSnapshot", snapshot_id=snapshot.snapshot_id)
+        self.assertEqual([], self.snapshots(snapshot_id=snapshot.snapshot_id))
+        self.assertEqual(clone, self.clone(source, capacity_range=size(4 * MIB)))
+        with self.fails("NOT_FOUND"):
+            self.clone(source, "late")
+        self.assertEqual(self.data, (self.b / clone.volume_id / "file").read_bytes())
+        self.assertEqual((0o750, 12, 0), ownership(self.b / clone.volume_id))
+
+    def test_clone_of_a_volume(self):
+        clone = self.clone(from_volume(self.name))
+        self.assertEqual((2 * MIB, self.name), (clone.capacity_bytes, clone.content_source.volume.volume_id))
+        self.assertIn(clone, [entry.volume for entry in self.csi.call("ListVolumes").entries])
+        self.assertEqual([], self.snapshots(source_volume_id=self.name))
+        wait_for(lambda: not os.listdir(self.a / self.name / ".snapshots"))
+        second = self.clone(from_volume(clone.volume_id), "second")
+        (self.b / clone.volume_id / "file").write_text("changed")
+        self.assertEqual(self.data, (self.a / self.name / "file").read_bytes())
+        for volume in (self.name, clone.volume_id):
+            self.delete(volume)
+        self.assertEqual(self.data, (self.publish(second.volume_id) / "file").read_bytes())
+        self.assertEqual("EDQUOT", outcome((self.b / second.volume_id / "more").write_bytes, bytes(2 * MIB)))
+
+    def test_refused_clones(self):
+        snapshot = self.snapshot().snapshot_id
+        for source in (from_snapshot(snapshot), from_volume(self.name)):
+            for wanted in (size(2 * MIB - KIB4), size(0, MIB)):
+                with self.fails("OUT_OF_RANGE", "smaller than its source"):
+                    self.clone(source, capacity_range=wanted)
+            with self.fails("INVALID_ARGUMENT", "2 inodes"):
+                self.clone(source, parameters={"inodes": "1"})
+        for source in (from_volume("missing"), from_volume(".."), *map(from_snapshot, (
+                "missing", "0", snapshot + "x", snapshot.partition("-")[0], "9" * 30))):
+            with self.subTest(source), self.fails("NOT_FOUND"):
+                self.clone(source)
+        (self.a / self.name / "inner").mkdir()
+        with self.fails("INVALID_ARGUMENT", "static"):
+            self.clone(from_volume(f"{self.name}/inner"))
+        self.clone(from_snapshot(snapshot))
+        for source in (None, from_volume(self.name)):
+            with self.fails("ALREADY_EXISTS", "another content source"):
+                self.clone(source)
+
+    def test_refused_snapshots(self):
+        other = self.create(name=f"{self.name}-other").volume_id
+        (self.a / other / "inner").mkdir()
+        for code, fields in (("NOT_FOUND", {"volume": "missing"}), ("INVALID_ARGUMENT", {"parameters": {"a": "b"}}),
+                             ("FAILED_PRECONDITION", {"volume": f"{other}/inner"})):
+            with self.fails(code):
+                self.snapshot(**fields)
+        snapshot = self.snapshot(parameters={"csi.storage.k8s.io/volumesnapshot/name": "x"})
+        with self.fails("ALREADY_EXISTS"):
+            self.snapshot(volume=other)
+        for wrong in ("missing", "0", snapshot.snapshot_id[:-1]):
+            self.csi.call("DeleteSnapshot", snapshot_id=wrong)
+        self.assertEqual([snapshot], self.snapshots(snapshot_id=snapshot.snapshot_id))
+
+    def test_snapshots_and_volumes_of_the_administrator(self):
+        self.ctl("snapshot", "create", self.a / self.name, "by hand")
+        [snapshot] = self.snapshots(source_volume_id=self.name)
+        clone = self.clone(from_snapshot(snapshot.snapshot_id))
+        self.assertEqual(self.data, (self.a / clone.volume_id / "file").read_bytes())
+        with self.fails("FAILED_PRECONDITION", "did not create"):
+            self.csi.call("DeleteSnapshot", snapshot_id=snapshot.snapshot_id)
+
+        (self.a / "teams").mkdir()
+        self.ctl("volume", "create", self.a / "teams", "one", "--size", "1M")
+        self.assertEqual(2 * MIB, self.expand(2 * MIB, volume="teams/one"))
+        snapshot = self.snapshot(volume="teams/one")
+        self.assertEqual(("teams/one", 2 * MIB), (snapshot.source_volume_id, snapshot.size_bytes))
+        with self.fails("FAILED_PRECONDITION", "static"):
+            self.delete("teams/one")
+
+    def test_names_and_pages(self):
+        names = ("..", "a/b\nü", "x" * 128, "x" * 127 + "y", "x" * 999)
+        ids = sorted(self.snapshot(name).snapshot_id for name in names)
+        self.assertEqual((5, 128), (len(set(ids)), max(map(len, ids))))
+        token = ""
+        for start in range(0, len(ids), 2):
+            page = self.csi.call("ListSnapshots", source_volume_id=self.name, max_entries=2, starting_token=token)
+            self.assertEqual(ids[start:start + 2], [entry.snapshot.snapshot_id for entry in page.entries])
+            self.csi.call("DeleteSnapshot", snapshot_id=page.entries[-1].snapshot.snapshot_id)
+            token = page.next_token
+        self.assertEqual(("", ids[0:4:2]), (token, [s.snapshot_id for s in self.snapshots(source_volume_id=self.name)]))
+        self.assertEqual([], self.snapshots(snapshot_id=ids[0], source_volume_id="other"))
+        with self.fails("ABORTED"):
+            self.snapshots(starting_token="3")
+
+    def test_controllers_race(self):
+        def on_both(method, *requests):
+            calls = [driver.start(method, **fields) for driver, fields in zip(drivers, itertools.cycle(requests))]
+            return sorted(call.code().name for call in calls)
+
+        drivers, other = (self.csi, self.driver(self.b)), self.create(name=f"{self.name}-other").volume_id
+        for name in (f"contested-{i}" for i in range(3)):
+            self.assertEqual(["ALREADY_EXISTS", "OK"], on_both(
+                "CreateSnapshot", *({"name": name, "source_volume_id": volume} for volume in (self.name, other))))
+            self.assertEqual(["OK", "OK"], on_both(
+                "CreateSnapshot", *({"name": f"{name}-{i}", "source_volume_id": other} for i in range(2))))
+            [snapshot] = (s.snapshot_id for s in self.snapshots() if s.snapshot_id.endswith(name))
+            self.assertEqual(["OK", "OK"], on_both("DeleteSnapshot", {"snapshot_id": snapshot}))
+            self.assertEqual(["OK", "OK"], on_both("CreateVolume", {
+                "name": name, "volume_capabilities": [capability()], "volume_content_source": from_volume(self.name)}))
+            self.assertEqual(self.data, (self.b / name / "file").read_bytes())
+
+    def test_retries_overlap_slow_and_interrupted_calls(self):
+        patient, source = self.csi, from_volume(self.name)
+        for name, interrupt in (("slow", lambda: None), ("daemon", lambda: self.bed.kill_serving("a")),
+                                ("driver", lambda: self.csi.process.kill())):
+            self.csi = self.driver(self.a, timeout="300ms")
+            with self.stopped("b"):  # a snapshot waits for every node
+                for code in ("UNAVAILABLE", "ABORTED"):
+                    for call in (lambda: self.snapshot(f"{self.name}-{name}"), lambda: self.clone(source, name)):
+                        with self.fails(code, "in progress"):
+                            call()
+                interrupt()
+            self.csi = patient
+            self.snapshot(f"{self.name}-{name}")
+            self.assertEqual(self.data, (self.b / self.clone(source, name).volume_id / "file").read_bytes())
+        wait_for(lambda: len(os.listdir(self.b / self.name / ".snapshots")) == 3)
+        self.assertEqual(3, len(self.snapshots(source_volume_id=self.name)))
+
+
 class Node(CsiCase):
     def setUp(self):
         super().setUp()
@@ -355,7 +621,6 @@ class Node(CsiCase):
         self.unpublish(second)
         self.assertEqual("shared", (first / "file").read_text())
         self.delete(self.name)
-        wait_for(lambda: not os.listdir(self.b / ".etcfs-csi/trash"))
         self.csi = on_a
         self.assert_abnormal(first, "does not exist")
         self.create()
@@ -396,7 +661,8 @@ class Node(CsiCase):
         volume = f"{self.name}/team ü"
         with self.fails("NOT_FOUND"):
             self.publish(volume)
-        for attributes in ({"path": ".."}, {"create": "maybe"}, {"csi.storage.k8s.io/ephemeral": "true"}):
+        for attributes in ({"path": ".."}, {"create": "maybe"}, {"inodes": "9"},
+                           {"csi.storage.k8s.io/ephemeral": "true"}):
             with self.fails("INVALID_ARGUMENT"):
                 self.publish(volume, volume_context=attributes)
         for attributes in ({"create": "true", "mode": "770", "gid": "5"}, {"create": "true"}, {}):
@@ -404,6 +670,7 @@ class Node(CsiCase):
             self.assertTrue(target.samefile(self.a / volume))
             self.assertEqual((0o770, 0, 5), ownership(target))
         self.assertFalse(self.stats(volume, target).volume_condition.abnormal)
+        self.assertEqual(["team ü"], os.listdir(self.a / self.name))
 
     def test_no_id_leads_outside(self):
         name, outside = self.name, self.kubelet / "outside"
@@ -452,16 +719,6 @@ class Node(CsiCase):
 
 
 class Outages(CsiCase):
-    @contextlib.contextmanager
-    def stopped(self, node):
-        self.bed.signal(node, signal.SIGSTOP)
-        try:
-            status = pathlib.Path(f"/proc/{self.bed.serving(node)}/stat")
-            wait_for(lambda: ") T " in status.read_text())
-            yield
-        finally:
-            self.bed.signal(node, signal.SIGCONT)
-
     def test_a_bare_mount_point_is_never_used(self):
         bare = self.kubelet / "bare"
         self.csi = self.driver(bare)
