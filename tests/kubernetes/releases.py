@@ -17,7 +17,7 @@ from rig.support import expect, run, say, wait_for
 
 CHART = "/src/deploy/helm/etcfs"
 DISK = "/dev/shared"
-# No package has the CSI sidecars, so the scenarios use static volumes.
+# No package has the CSI sidecars, so the scenarios use static volumes or call the controller themselves.
 COMMON = ("image.pullPolicy=Never", "mkfs.enabled=true", "mount.handoverWaitSeconds=20",
           "controller.replicas=1", "controller.provisioner.enabled=false", "controller.resizer.enabled=false")
 
@@ -83,10 +83,13 @@ class Release:
     def claims(self, count: int, **attributes: str) -> list[str]:
         """Returns bound claims of new volumes. A volume's directory has the name of its claim."""
         names = [f"volume-{uuid.uuid4().hex[:12]}" for _ in range(count)]
+        return self.bind(names, create="true", **attributes)
+
+    def bind(self, names: list[str], **attributes: str) -> list[str]:
+        """Creates a PersistentVolume and a claim for each of these volumes."""
         for name in names:
             pods.create_volume(name, name, pods.LABELS, csi={
-                "driver": f"{self.name}.csi.etcfs.io", "volumeHandle": name,
-                "volumeAttributes": {"create": "true", **attributes}})
+                "driver": f"{self.name}.csi.etcfs.io", "volumeHandle": name, "volumeAttributes": attributes})
             pods.create_claim(name, storageClassName="", volumeName=name)
         for name in names:
             wait_for(f"claim {name}", lambda: api.get("PersistentVolumeClaim", name)["status"]["phase"] == "Bound")

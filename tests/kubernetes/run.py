@@ -96,7 +96,7 @@ def hold(control: Machine, output: Path) -> None:
 
 def run_cluster(control: Machine, arguments: argparse.Namespace, output: Path) -> int:
     binds = [f"{TOP}/tests:/src/tests:ro", f"{TOP}/deploy:/src/deploy:ro", f"{find_tools()}:/opt/tools:ro",
-             f"{output}/images:/opt/images:ro"]
+             f"{TOP}/proto:/src/proto:ro", f"{output}/images:/opt/images:ro"]
     for name in ("images", "logs"):
         shutil.rmtree(output / name, ignore_errors=True)
     programs = (arguments.programs or build_programs()).resolve()

@@ -19,7 +19,9 @@ CHART = REPO / "deploy/helm/etcfs"
 BIN = pathlib.Path(os.environ.get("ETCFS_BIN") or REPO / "build/bin")
 DISK = {"device": {"hostPath": "/dev/disk"}}
 EVERYTHING = {"device": {"claim": {"size": "1Ti", "storageClassName": "io2"}}, "mkfs": {"enabled": True},
+              "controller": {"snapshotter": {"enabled": True}}, "backup": {"enabled": True, "existingClaim": "nfs"},
               "monitoring": {"port": 9555, "serviceMonitor": True, "rules": True, "dashboard": True}}
+RESTORE = {"mkfs": {"enabled": False}, "backup": {"existingClaim": "nfs", "restore": "a b"}}
 SECRETS = [f"Secret/a-etcd-{role}" for role in ("ca", "client", "server")]
 
 
@@ -35,8 +37,9 @@ def run(*command, **options):
 
 
 def pods(objects):
-    return {o["metadata"]["labels"]["app.kubernetes.io/component"]: o["spec"]["template"]["spec"]
-            for o in objects.values() if "template" in o.get("spec", {})}
+    specs = [o.get("spec", {}).get("jobTemplate", o).get("spec", {}) for o in objects.values()]
+    return {spec["template"]["metadata"]["labels"]["app.kubernetes.io/component"]: spec["template"]["spec"]
+            for spec in specs if "template" in spec}
 
 
 def expand(text):
@@ -139,6 +142,12 @@ class Templates(ChartTest):
                 ({"etcd": {"bundled": {"storageClassName": "a"}}}, "that this release provides"),
                 ({"storageClass": {"default": True}}, "etcd.bundled.storageClassName"),
                 ({"storageClass": {"parameters": {"mode": 0o770}}}, "mode"),
+                ({"storageClass": {"parameters": {"inodes": "1M"}}}, "inodes"),
+                ({"backup": {"enabled": True}}, "backup.existingClaim"),
+                ({"backup": {"keep": 0}}, "keep"),
+                ({"backup": {"schedule": "daily"}}, "schedule"),
+                ({"backup": {"existingClaim": "c", "restore": "../f"}}, "restore"),
+                (RESTORE | {"mkfs": {"enabled": True}}, "mkfs.enabled=false"),
                 ({"monitoring": {"serviceMonitor": True}}, "monitoring.port")):
             with self.subTest(values), self.assertRaisesRegex(Failed, message):
                 self.render(values)
@@ -155,11 +164,24 @@ class Templates(ChartTest):
     def test_credentials_reach_only_the_pods_that_need_them(self):
         objects = self.render(EVERYTHING)
         specs = pods(objects)
-        for secret, users in (("ca", set()), ("server", {"etcd"}), ("client", {"mount", "mkfs"})):
+        for secret, users in (("ca", set()), ("server", {"etcd"}), ("client", {"mount", "mkfs", "backup"})):
             self.assertEqual({name for name in specs if f"a-etcd-{secret}" in json.dumps(specs[name])}, users)
         self.assertEqual({name for name in specs if specs[name].get("automountServiceAccountToken", True)},
                          {"controller", "unmount"})
         self.assertNotRegex(json.dumps([o.get("rules") for o in objects.values()]), r"secrets|pods|\*")
+
+    def test_only_the_snapshotter_needs_the_snapshot_api(self):
+        for values in ({}, EVERYTHING | {"controller": {"enabled": False, "snapshotter": {"enabled": True}}}):
+            self.assertNotIn("snapshot.storage.k8s.io", json.dumps(self.render(values)))
+        objects = self.render({"controller": {"provisioner": {"enabled": False}, "resizer": {"enabled": False},
+                                              "snapshotter": {"enabled": True}}})
+        self.assertEqual([c["name"] for c in pods(objects)["controller"]["containers"]], ["csi", "snapshotter"])
+        self.assertEqual(objects["VolumeSnapshotClass/a"]["driver"], "a.csi.etcfs.io")
+        self.assertIn("volumesnapshotcontents/status", json.dumps(objects["ClusterRole/a.csi.etcfs.io"]))
+
+    def test_values_of_a_chart_without_snapshots_and_backups(self):
+        reused = self.render({"controller": {"snapshotter": None}, "volumeSnapshotClass": None, "backup": None})
+        self.assertEqual(reused.keys(), self.render({}).keys())
 
     def test_uninstall_keeps_the_disk_and_certificates(self):
         kept = {name for name, o in self.render(EVERYTHING).items()
@@ -242,7 +264,7 @@ class Scripts(ChartTest):
 
     def setUp(self):
         super().setUp()
-        objects = self.render(EVERYTHING)
+        objects = self.render(EVERYTHING | RESTORE) | self.render(EVERYTHING)
         self.commands = {name: ["busybox", *map(expand, pod["containers"][0]["command"])]
                          for name, pod in pods(objects).items()}
         self.client, self.server = (self.unpack(objects[name]) for name in SECRETS[1:])
@@ -278,6 +300,14 @@ class Scripts(ChartTest):
         with self.assertRaisesRegex(Failed, "holds data"):
             run(*mkfs, "--fs=b", env=self.env)
         self.assertEqual(self.identity(), identity)
+
+    def test_restore_lists_the_backups_and_spares_an_existing_filesystem(self):
+        connection = [*self.start_etcd(), "--fs=a"]
+        self.env["FILE"] = str(self.dir / "no such file")
+        with self.assertRaisesRegex(Failed, r"(?s)no such file does not exist.*disk \$"):
+            run(*self.commands["restore"], *connection, env=self.env)
+        run(*self.commands["mkfs"], *connection, env=self.env)
+        self.assertIn("nothing was changed", run(*self.commands["restore"], *connection, env=self.env))
 
     def test_the_first_mount_waits_for_mkfs(self):
         (self.dir / "host").mkdir(0o755)

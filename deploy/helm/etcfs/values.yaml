@@ -88,7 +88,7 @@ csi:
   resources: # for each container
     requests: {cpu: 10m, memory: 32Mi}
 
-# Creates, expands and deletes volumes for claims. Static volumes work without it.
+# Creates, clones, expands and deletes volumes for claims. Static volumes work without it.
 controller:
   enabled: true
   replicas: 2
@@ -98,6 +98,9 @@ controller:
   resizer:
     enabled: true
     image: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshotter: # needs the VolumeSnapshot CRDs and a snapshot controller in the cluster
+    enabled: false
+    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
   priorityClassName: system-cluster-critical
   resources: # for each container
     requests: {cpu: 10m, memory: 32Mi}
@@ -107,8 +110,26 @@ storageClass:
   name: "" # default: the release's name
   default: false
   reclaimPolicy: Delete # Retain keeps the files of a deleted claim
-  parameters: {} # mode, uid and gid of a new volume's directory, as strings
+  parameters: {} # as strings: mode, uid and gid of a new volume's directory, and inodes, a limit for each volume
   mountOptions: [] # such as ro, nosuid, nodev or noexec
+
+# Created only with controller.snapshotter.enabled.
+volumeSnapshotClass:
+  create: true
+  name: "" # default: the release's name
+  default: false
+  deletionPolicy: Delete # Retain keeps the snapshot of a deleted VolumeSnapshot
+
+# A CronJob that saves the metadata, so that the filesystem survives the loss of etcd.
+backup:
+  enabled: false
+  existingClaim: "" # for the backup files; its storage must not depend on this filesystem, its disk or its etcd
+  schedule: "17 2 * * *"
+  keep: 2 # each backup holds the blocks that have been deleted or overwritten since it was made
+  deadlineSeconds: 3600 # ends a stuck Job, which would hold back the next ones
+  restore: "" # the name of a file in the claim: a Job restores it unless etcd has the filesystem
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
 
 monitoring:
   port: 0 # such as 9555: serve metrics on this port of each node. Each release needs its own.

@@ -5,7 +5,7 @@ from typing import Any, Callable
 
 from releases import BUNDLED, EXTERNAL, Release
 
-from . import benchmark, installation, outages, restarts, volumes
+from . import backups, benchmark, claims, installation, outages, restarts, volumes
 
 
 @dataclass(frozen=True)
@@ -18,10 +18,12 @@ class Scenario:
 SCENARIOS = {
     "sharing": Scenario(BUNDLED, volumes.sharing),
     "options": Scenario(BUNDLED, volumes.options),
+    "claims": Scenario(BUNDLED, claims.life_cycle),
     "credentials": Scenario(BUNDLED, installation.credentials),
     "kills": Scenario(BUNDLED, restarts.kills),
     "etcd-restart": Scenario(BUNDLED, outages.etcd_restart),
     "reinstall": Scenario(BUNDLED, installation.reinstall),
+    "backup": Scenario(BUNDLED, backups.loss_of_etcd),
     "benchmark": Scenario(EXTERNAL, benchmark.compare),
     "many-volumes": Scenario(EXTERNAL, volumes.many),
     "drain": Scenario(EXTERNAL, outages.drain),

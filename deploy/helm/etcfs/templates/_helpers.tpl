@@ -5,6 +5,8 @@
 {{- define "etcfs.devicePath" }}{{ .Values.device.hostPath | default "/device/disk" }}{{ end }}
 {{- define "etcfs.etcdDomain" }}{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
 {{- define "etcfs.imageName" }}{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}
+{{- /* Empty if off. After `helm upgrade --reuse-values`, the values of an older chart lack the key. */}}
+{{- define "etcfs.snapshots" }}{{ if and .Values.controller.enabled (.Values.controller.snapshotter).enabled }}on{{ end }}{{ end }}
 
 {{- /* The next three take (list ROOT COMPONENT). Pods get no version label, so a new chart alone restarts none. */}}
 {{- define "etcfs.selector" -}}

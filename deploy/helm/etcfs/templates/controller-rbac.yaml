@@ -8,9 +8,10 @@ kind: Role
 metadata: {{- include "etcfs.metadata" $self | nindent 2 }}
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
-{{- if or $controller.provisioner.enabled $controller.resizer.enabled }}
+{{- $snapshots := include "etcfs.snapshots" . }}
+{{- if or $controller.provisioner.enabled $controller.resizer.enabled $snapshots }}
 ---
-# The calls that the sidecars make for a driver without attachment, snapshots, clones or secrets.
+# The calls that the sidecars make for a driver without attachment, group snapshots or secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -21,7 +22,11 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
   {{- if $controller.provisioner.enabled }}
-  - {apiGroups: [""], resources: [persistentvolumes], verbs: [create, delete]}
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, create, delete]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [update]} # a finalizer protects a clone's source
+  {{- if $snapshots }}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get]}
+  {{- end }}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list, watch]}
   {{- if .Values.csi.topology }}
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
@@ -31,6 +36,11 @@ rules:
   {{- end }}
   {{- if $controller.resizer.enabled }}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
+  {{- end }}
+  {{- if $snapshots }}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

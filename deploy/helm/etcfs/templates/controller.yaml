@@ -32,7 +32,7 @@ spec:
           volumeMounts:
             - {name: host-dir, mountPath: {{ $dir }}, mountPropagation: HostToContainer}
             - {name: socket, mountPath: /csi}
-        {{- range $name, $sidecar := pick $controller "provisioner" "resizer" }}
+        {{- range $name, $sidecar := pick $controller "provisioner" "resizer" "snapshotter" }}
         {{- if $sidecar.enabled }}
         - name: {{ $name }}
           image: {{ quote $sidecar.image }}

@@ -44,6 +44,15 @@
   {{- fail "monitoring.serviceMonitor needs monitoring.port, such as 9555" }}
 {{- end }}
 
+{{- with .Values.backup }}
+  {{- if and (or .enabled .restore) (not .existingClaim) }}
+    {{- fail "backup.enabled and backup.restore need backup.existingClaim, a claim on other storage" }}
+  {{- end }}
+  {{- if and .restore $.Values.mkfs.enabled }}
+    {{- fail "backup.restore needs mkfs.enabled=false" }}
+  {{- end }}
+{{- end }}
+
 {{- $ttl := toString .Values.mount.ttl }}
 {{- $milliseconds := mulf (regexFind "[0-9.]+" $ttl) (get (dict "ms" 1 "m" 60000 "min" 60000) (regexFind "[a-z]+" $ttl) | default 1000) }}
 {{- if or (lt $milliseconds 500.0) (gt $milliseconds 600000.0) }}
