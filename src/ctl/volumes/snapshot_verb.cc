@@ -1,7 +1,8 @@
 // etcfsctl snapshot and its sub-verbs (docs/volumes.md).
 #include <fmt/format.h>
 
-#include <algorithm>
+#include <cerrno>
+#include <functional>
 #include <map>
 
 #include "base/text.h"
@@ -75,19 +76,15 @@ int create(const Common& common, std::ostream& out, std::ostream& err) {
   const auto found = resolve_volume(common.operands[0]);
   if (!found) return fail(err, found.error());
   volume::Client client(found->mountpoint);
+  const bool named = common.operands.size() > 1;
   meta::ControlRequest request{.operation = Operation::kCreateSnapshot, .volume = found->volume.id};
-  if (common.operands.size() > 1) {
-    request.name = common.operands[1];
-  } else {
-    const auto existing = list_snapshots(client, err, {.volume = request.volume});
-    if (!existing) return kFailed;
-    const auto taken = [&](const auto& snapshot) { return snapshot.record.name == request.name; };
-    for (request.name = name_from_clock(); std::ranges::any_of(*existing, taken);
-         request.name = name_from_clock())
-      rt::sleep_for(50ms);
+  meta::ControlReply reply;
+  for (Progress progress(err);; rt::sleep_for(100ms)) {  // until the default name is a new one
+    request.name = named ? common.operands[1] : name_from_clock();
+    reply = client.call(request, std::bind_front(&Progress::show, &progress));
+    if (named || reply.error != EEXIST) break;
   }
-  const auto reply = send(client, request, err);
-  if (reply.error != 0) return kFailed;
+  if (reply.error != 0) return fail(err, "cannot create the snapshot: " + reply.message);
   const meta::SnapshotInfo& snapshot = reply.snapshots.at(0);
   const std::string path = snapshot_path(path_of(found->mountpoint, found->volume), snapshot);
   Json json;
