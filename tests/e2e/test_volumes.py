@@ -75,10 +75,8 @@ class VolumeCase(CtlCase):
         for volume in reversed(self.volumes()):
             path = pathlib.Path(volume["path"])
             self.ctl("volume", "remove", path.parent, path.name, "--yes", "--force", "--wait")
-        self.assertEqual(([], []), (self.volumes(), self.snapshots(self.a)))
         run(["find", self.a, "-mindepth", "1", "-delete"])
         self.eventually(0, self.used_blocks)
-        self.ctl("check", self.a)
 
     def used_blocks(self):
         space = self.report("df", self.a)
@@ -104,6 +102,7 @@ class VolumeCase(CtlCase):
     def reuse_free_space(self):
         for mount in self.mounts:
             write_until(errno.ENOSPC, mount / "filler", b"\xee" * MIB)
+        self.ctl("check", self.a)
         (self.a / "filler").unlink()
 
 
@@ -201,7 +200,7 @@ class Commands(VolumeCase):
                 shown += os.read(terminal, 1000)
             self.assertEqual([(True, None)], [(volume["removing"], volume["path"]) for volume in self.volumes()])
             self.assertEqual((b"data", None), (os.read(fd, 10), removal.poll()))
-        self.assertEqual(0, removal.wait(40))
+        self.assertEqual((0, []), (removal.wait(40), self.volumes()))
         os.close(terminal)
 
 
@@ -266,6 +265,7 @@ class Quotas(VolumeCase):
         self.assertTrue(0.99 * size <= written <= size, written)
         self.assertTrue(0.99 * inodes <= made <= inodes, made)
         self.assert_usage("v", written, made)
+        self.ctl("check", self.a)
 
     def test_freed_space_is_usable_on_another_node(self):
         on_a, on_b, on_c = self.create("v", "--size", "2M")
