@@ -174,7 +174,8 @@ class BackupCommand {
       return true;
     auto settings = input::recorded_settings(mount->device).value_or(input::MountSettings());
     std::error_code ignored;  // another node on this host
-    return std::filesystem::equivalent(settings["device"], device_path_, ignored) ||
+    return std::filesystem::weakly_canonical(settings["device"], ignored) ==
+               std::filesystem::weakly_canonical(device_path_, ignored) ||
            (settings["fs"] == c_.common.fs_name && settings["etcd"] == c_.common.setting("etcd"));
   }
 

@@ -2,6 +2,8 @@
 #include <fcntl.h>
 #include <fmt/format.h>
 
+#include <filesystem>
+
 #include "base/text.h"
 #include "block/reservations/operations.h"
 #include "block/uring_device.h"
@@ -10,7 +12,7 @@
 #include "ctl/mkfs_device.h"
 #include "ctl/verb.h"
 #include "ctl/volumes/common.h"
-#include "input/advice.h"
+#include "input/mounts.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -27,6 +29,21 @@ bool used_by_local_node(const block::UringDevice& device) {
   lock.l_whence = SEEK_SET;
   lock.l_start = off_t{1} << 62;
   return ::fcntl(device.descriptor(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+// find_mount() sees the mounts of other types. Empty if there is none.
+std::string etcfs_mount_of(const std::string& device) {
+  const auto mounts = input::mount_table();
+  if (!mounts) return {};
+  for (const input::Mount& mount : *mounts) {
+    if (!mount.is_etcfs()) continue;
+    auto settings = input::recorded_settings(mount.device).value_or(input::MountSettings());
+    std::error_code ignored;
+    if (std::filesystem::weakly_canonical(settings["device"], ignored) ==
+        std::filesystem::weakly_canonical(device, ignored))
+      return mount.mountpoint;
+  }
+  return {};
 }
 
 class RestoreCommand {
@@ -92,8 +109,9 @@ class RestoreCommand {
   }
 
   int refuse_mounted() {
-    const Result<std::string> mounted = find_mount(options_.device, why_);
+    Result<std::string> mounted = find_mount(options_.device, why_);
     if (!mounted) return fail(err_, why_);
+    if (mounted->empty()) mounted = etcfs_mount_of(options_.device);
     if (mounted->empty()) return 0;
     return refuse(fmt::format("the device is mounted at {}: unmount it first", *mounted));
   }
