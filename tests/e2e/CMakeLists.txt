@@ -12,6 +12,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   list(APPEND wait stored testbed hosts mount_handover)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
   list(APPEND work fsck scrub containment monitoring operator volumes)
+  list(APPEND wait backup)
   foreach(kind wait work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
