@@ -7,6 +7,7 @@
 #include <linux/limits.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
+#include <openssl/evp.h>
 #include <pwd.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
@@ -16,6 +17,7 @@
 #include <charconv>
 #include <cstring>
 #include <map>
+#include <numeric>
 
 #include "base/text.h"
 #include "fs/permissions/permissions.h"
@@ -173,29 +175,29 @@ std::string encode_name(std::string_view name) {
   return text;
 }
 
-Xattrs xattrs_read_by_libarchive(archive_entry* entry) {
-  Xattrs xattrs;
-  const char* name = nullptr;
-  const void* value = nullptr;
-  std::size_t size = 0;
-  for (int left = archive_entry_xattr_reset(entry); left > 0; --left) {
-    archive_entry_xattr_next(entry, &name, &value, &size);
-    xattrs.try_emplace(name, std::string_view(static_cast<const char*>(value), size));
-  }
-  return xattrs;
+std::optional<std::string> decode_base64(std::string text) {
+  text.erase(text.find_last_not_of('=') + 1);
+  const std::size_t size = text.size() * 3 / 4;
+  text.resize((text.size() + 3) / 4 * 4, 'A');  // libarchive omits the padding
+  std::string bytes(text.size(), '\0');
+  if (EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()),
+                      reinterpret_cast<const unsigned char*>(text.data()),
+                      static_cast<int>(text.size())) < 0)
+    return std::nullopt;
+  bytes.resize(size);
+  return bytes;
 }
 
-Checked<Xattrs> collect_xattrs(archive_entry* entry, const PaxRecords& records) {
+Checked<Xattrs> collect_xattrs(const PaxRecords& records) {
   // bsdtar writes each attribute in both forms.
   const bool base64 = std::ranges::any_of(
       records, [&](const auto& record) { return record.first.starts_with(kBase64); });
-  const Xattrs decoded = base64 ? xattrs_read_by_libarchive(entry) : Xattrs();
   Xattrs xattrs;
   for (const auto& [keyword, value] : records) {
     if (keyword.starts_with(kBase64)) {
-      const auto found = decoded.find(decode_name(keyword.substr(kBase64.size()), true));
-      if (found == decoded.end()) return Invalid{in_quotes(keyword) + " is malformed"};
-      xattrs.insert(*found);
+      const auto bytes = decode_base64(value);
+      if (!bytes) return Invalid{in_quotes(keyword) + " is malformed"};
+      xattrs[decode_name(keyword.substr(kBase64.size()), true)] = *bytes;
     } else if (keyword.starts_with(kRaw) && !base64) {
       xattrs[decode_name(keyword.substr(kRaw.size()), false)] = value;
     } else if (keyword == "RHT.security.selinux") {
@@ -268,10 +270,14 @@ std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Ino
     return valid ? "" : "the target of a symbolic link must have 1 to 4095 bytes, and no NUL";
   }
   if (S_ISCHR(inode.mode) || S_ISBLK(inode.mode)) {
-    inode.rdev = archive_entry_rdev(entry);
-    const bool valid =
-        archive_entry_rdevmajor(entry) <= kMaxMajor && archive_entry_rdevminor(entry) <= kMaxMinor;
-    return valid ? "" : "the device number is out of range";
+    const auto number = [&records](std::string_view keyword, std::uint64_t otherwise) {
+      const std::string* text = find_record(records, keyword);
+      return text ? parse_number(*text).value_or(UINT64_MAX) : otherwise;
+    };
+    const std::uint64_t high = number("SCHILY.devmajor", archive_entry_rdevmajor(entry));
+    const std::uint64_t low = number("SCHILY.devminor", archive_entry_rdevminor(entry));
+    inode.rdev = makedev(static_cast<unsigned>(high), static_cast<unsigned>(low));
+    return high <= kMaxMajor && low <= kMaxMinor ? "" : "the device number is out of range";
   }
   return S_ISFIFO(inode.mode) ? "" : "the file type is unknown";
 }
@@ -304,6 +310,23 @@ std::string pax_record(std::string_view keyword, std::string_view value) {
   const std::size_t rest = keyword.size() + value.size() + 3;
   const std::size_t estimate = rest + std::to_string(rest).size();
   return fmt::format("{} {}={}\n", rest + std::to_string(estimate).size(), keyword, value);
+}
+
+std::string extended_header(char type, std::string_view records) {
+  std::string block(kTarBlock, '\0');
+  const auto put = [&block](std::size_t offset, std::string_view text) {
+    block.replace(offset, text.size(), text);
+  };
+  put(0, type == 'g' ? "pax_global_header" : "PaxHeader");
+  // The mode, owner, group, size, time, a blank checksum and the type.
+  put(100,
+      fmt::format("0000644 0000000 0000000 {:011o} 00000000000 {:8}{}", records.size(), "", type));
+  put(257, "ustar");
+  put(263, "00");
+  put(kChecksumField, fmt::format("{:06o}", std::accumulate(block.begin(), block.end(), 0)) + '\0');
+  block += records;
+  block.resize((block.size() + kTarBlock - 1) / kTarBlock * kTarBlock);
+  return block;
 }
 
 const std::string* find_record(const PaxRecords& records, std::string_view keyword) {
@@ -349,6 +372,30 @@ std::string corrected_records(std::string_view body, std::string_view path,
   return corrected;
 }
 
+const std::string* recorded_path(const PaxRecords& records) {
+  const std::string* path = find_record(records, "path");
+  // For a sparse file, GNU tar has a placeholder in `path`, and bsdtar 3.6 may garble the other.
+  if (path && path->find("GNUSparseFile.") == std::string::npos) return path;
+  const std::string* sparse = find_record(records, "GNU.sparse.name");
+  return sparse ? sparse : path;
+}
+
+std::string header_for_libarchive(const PaxRecords& records) {
+  constexpr std::array kPassed{"size",         "uid", "gid", "SCHILY.fflags", "SCHILY.realsize",
+                               "SUN.holesdata"};
+  std::string body;
+  // A final slash makes a directory, and the shortened path in the tar header may end with one.
+  if (const std::string* path = recorded_path(records))
+    body += pax_record("path", path->ends_with('/') ? "x/" : "x");
+  for (const auto& [keyword, value] : records) {
+    if (keyword == "linkpath") body += pax_record(keyword, "x");
+    if (std::ranges::find(kPassed, keyword) != kPassed.end() ||
+        (keyword.starts_with("GNU.sparse.") && keyword != "GNU.sparse.name"))
+      body += pax_record(keyword, value);
+  }
+  return body.empty() ? body : extended_header('x', body);
+}
+
 Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump) {
   const la_int64_t uid = archive_entry_uid(entry), gid = archive_entry_gid(entry);
   if (uid < 0 || uid >= kNoId || gid < 0 || gid >= kNoId)
@@ -369,7 +416,7 @@ Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, b
   inode.mtime = *mtime;
   inode.atime = *atime;
 
-  const auto xattrs = collect_xattrs(entry, records);
+  const auto xattrs = collect_xattrs(records);
   if (!xattrs) return Invalid{xattrs.error()};
   inode.xattrs.assign(xattrs->begin(), xattrs->end());
   std::string why = apply_acls(inode);

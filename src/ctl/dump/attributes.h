@@ -7,12 +7,14 @@
 #include <utility>
 #include <vector>
 
+#include "ctl/dump/stream.h"
 #include "input/checked.h"
-#include "meta/schema/records.h"
 
 struct archive_entry;
 
 namespace etcfs::ctl::dump {
+
+inline constexpr std::size_t kSizeField = 124, kChecksumField = 148, kTypeField = 156;
 
 // The keywords and values of an extended header, in their order.
 using PaxRecords = std::vector<std::pair<std::string, std::string>>;
@@ -20,6 +22,8 @@ using PaxRecords = std::vector<std::pair<std::string, std::string>>;
 // Appends the records of `body`. Returns false if it is malformed.
 bool parse_pax_records(std::string_view body, PaxRecords& records);
 std::string pax_record(std::string_view keyword, std::string_view value);
+// The blocks of a header with encoded records. `type` is 'x', or 'g' for a global one.
+std::string extended_header(char type, std::string_view records);
 // The last value of the keyword, or null.
 const std::string* find_record(const PaxRecords& records, std::string_view keyword);
 
@@ -31,8 +35,13 @@ void describe(const meta::Inode& inode, archive_entry* entry);
 std::string corrected_records(std::string_view body, std::string_view path,
                               const meta::Inode& inode);
 
-// Refuses what EtcFS cannot store. Times, ACLs and extended attributes come from `records`, because
-// libarchive misreads negative times and encoded names. `from_dump`: describe() made the member.
+// The extended header from which libarchive reads a member. It has only the records that inode_of()
+// takes from the entry. libarchive would change or refuse valid names, times and ACLs.
+std::string header_for_libarchive(const PaxRecords& records);
+// The member's path, or null if only its tar header has it.
+const std::string* recorded_path(const PaxRecords& records);
+
+// Refuses what EtcFS cannot store. `from_dump`: describe() made the member.
 input::Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records,
                                      bool from_dump);
 

@@ -500,6 +500,16 @@ TEST(Restore, LaterMembersReplaceEarlierOnes) {
             restore(archive(member("d/g", '0', "", "old") + last)).listing);
 }
 
+TEST(Restore, TakesNamesAndAttributesFromTheExtendedHeader) {
+  const PaxRecords bsdtar{{"path", "d/e\xcc\x81"},
+                          {"mtime", "-0.25"},
+                          {"SCHILY.xattr.user.a%20b", "hi"},
+                          {"LIBARCHIVE.xattr.user.a%20b", "aGk"}};
+  const Listing listing = restore(archive(member("d/", '0', "", "", bsdtar))).listing;
+  EXPECT_EQ(listing.at("/d/e\xcc\x81"),
+            "100644 0:0 0 -1.750000000 -1.750000000 0 0 ->  = /d/e\xcc\x81 user.a b=hi");
+}
+
 TEST(Restore, FillsTheBlocksAroundUnalignedSparseData) {
   std::string dense(9000, '\0');
   dense.replace(10, 2, "ab").replace(4095, 2, "cd").replace(8500, 1, "e");

@@ -28,7 +28,6 @@ class Failure {
 };
 
 inline constexpr std::size_t kTarBlock = 512;
-inline constexpr std::size_t kSizeField = 124, kChecksumField = 148, kTypeField = 156;
 // A member's extended header may have two paths, and libarchive reads at most 1 MiB of it.
 inline constexpr std::size_t kMaxPathBytes = 256 * kKiB;
 // The value of each `comment` record that belongs to a dump begins with this.

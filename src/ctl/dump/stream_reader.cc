@@ -135,13 +135,13 @@ class Parser {
     return taken;
   }
 
-  // The body of the extension header that begins `offset` bytes ahead.
-  Result<std::string_view> peek_body(std::size_t offset) {
-    ETCFS_TRY(const std::string_view head, peek(offset + kTarBlock));
-    const auto size = octal_field(head.substr(offset + kSizeField, 12));
+  // The body of the extension header that comes next.
+  Result<std::string_view> peek_body() {
+    ETCFS_TRY(const std::string_view head, peek(kTarBlock));
+    const auto size = octal_field(head.substr(kSizeField, 12));
     if (!size || *size > kMaxExtensionBytes) return malformed("an extended header is too large");
-    ETCFS_TRY(const std::string_view all, peek(offset + kTarBlock + padded(*size)));
-    return all.substr(offset + kTarBlock, *size);
+    ETCFS_TRY(const std::string_view all, peek(kTarBlock + padded(*size)));
+    return all.substr(kTarBlock, *size);
   }
 
   Result<void> begin() {
@@ -162,7 +162,7 @@ class Parser {
   }
 
   Result<void> read_global_header() {
-    ETCFS_TRY(const std::string_view body, peek_body(0));
+    ETCFS_TRY(const std::string_view body, peek_body());
     PaxRecords records;
     if (!parse_pax_records(body, records)) return malformed("a global header is damaged");
     const std::string checksum = checksum_.text();
@@ -224,29 +224,40 @@ class Parser {
     return malformed("the record " + in_quotes(word) + " is damaged");
   }
 
-  // Collects the extended headers of the next member, and returns the size of all its headers.
-  Result<std::size_t> peek_headers(PaxRecords& records) {
+  // Consumes the headers of the next member, and prepares those that libarchive is to read.
+  Result<PaxRecords> read_headers() {
     using std::string_view_literals::operator""sv;
     constexpr std::string_view kExtensions = "xXLKV", kFiles = "01234567DS\0"sv;
     constexpr int kMostHeaders = 6;
-    std::size_t offset = 0;
+    PaxRecords records;
+    headers_.clear();
     for (int i = 0; i < kMostHeaders; ++i) {
-      ETCFS_TRY(const std::string_view all, peek(offset + kTarBlock));
-      if (!is_header(all.substr(offset))) return malformed("a header is damaged");
-      const char type = all[offset + kTypeField];
-      if (kFiles.find(type) != std::string_view::npos) return offset + kTarBlock;
+      ETCFS_TRY(const std::string_view block, peek(kTarBlock));
+      if (i > 0 && !is_header(block)) return malformed("a header is damaged");
+      const char type = block[kTypeField];
+      if (kFiles.find(type) != std::string_view::npos) {
+        headers_.insert(0, header_for_libarchive(records)).append(consume(kTarBlock));
+        headers_unread_ = true;
+        return records;
+      }
       if (kExtensions.find(type) == std::string_view::npos)
         return malformed("the member type " + in_quotes({&type, 1}) + " is not supported");
-      ETCFS_TRY(const std::string_view body, peek_body(offset));
+      ETCFS_TRY(const std::string_view body, peek_body());
       if ((type == 'x' || type == 'X') && !parse_pax_records(body, records))
         return malformed("an extended header is damaged");
-      offset += kTarBlock + padded(body.size());
+      const std::string_view whole = consume(kTarBlock + padded(body.size()));
+      if (type == 'L' || type == 'K') headers_ += whole;  // GNU tar's long names
     }
     return malformed("a member has too many headers");
   }
 
   static la_ssize_t on_input(archive* /*archive*/, void* self, const void** data) {
     auto& parser = *static_cast<Parser*>(self);
+    if (std::exchange(parser.headers_unread_, false)) {
+      *data = parser.headers_.data();
+      parser.supplied_ += parser.headers_.size();
+      return static_cast<la_ssize_t>(parser.headers_.size());
+    }
     if (!parser.peek(kTarBlock)) return -1;
     const std::size_t available = parser.input_.peek(0)->size() / kTarBlock * kTarBlock;
     const std::size_t size = std::clamp<std::uint64_t>(parser.expected_, kTarBlock, available);
@@ -265,12 +276,9 @@ class Parser {
         return malformed(error_of(archive_.get()));
     }
     archive_entry* entry = nullptr;
-    const int status = archive_read_next_header(archive_.get(), &entry);
-    if (status == ARCHIVE_OK) return entry;
-    const std::string why = error_of(archive_.get());
-    // Names are taken from the records as they are, so their conversion does not matter.
-    if (status == ARCHIVE_WARN && why.find("can't be converted") != std::string::npos) return entry;
-    return malformed(why);
+    expected_ = 0;
+    if (archive_read_next_header(archive_.get(), &entry) == ARCHIVE_OK) return entry;
+    return malformed(error_of(archive_.get()));
   }
 
   Result<std::string> path_of(const std::string* record, const char* otherwise) {
@@ -283,15 +291,10 @@ class Parser {
 
   Result<void> read_member() {
     ETCFS_CHECK(begin());
-    PaxRecords records;
-    ETCFS_TRY(expected_, peek_headers(records));
+    ETCFS_TRY(const PaxRecords records, read_headers());
     ETCFS_TRY(archive_entry* const entry, next_entry());
     Member member;
-    // For a sparse file, GNU tar has a placeholder in `path`, and bsdtar 3.6 may garble the other.
-    const std::string* name = find_record(records, "path");
-    if (const std::string* sparse = find_record(records, "GNU.sparse.name"))
-      if (!name || name->find("GNUSparseFile.") != std::string::npos) name = sparse;
-    ETCFS_TRY(member.path, path_of(name, archive_entry_pathname(entry)));
+    ETCFS_TRY(member.path, path_of(recorded_path(records), archive_entry_pathname(entry)));
     if (const char* target = archive_entry_hardlink(entry)) {
       ETCFS_TRY(member.link_target, path_of(find_record(records, "linkpath"), target));
       if (member.link_target.empty()) return malformed("a hard link has no target");
@@ -344,6 +347,8 @@ class Parser {
   State state_ = State::kNew;
   Header header_;
   Checksum checksum_;
+  std::string headers_;
+  bool headers_unread_ = false;
   std::uint64_t expected_ = 0;  // bytes that libarchive is certain to need next
   std::uint64_t supplied_ = 0;
   Archive archive_{nullptr, archive_read_free};

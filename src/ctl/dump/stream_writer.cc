@@ -2,9 +2,6 @@
 #include <archive_entry.h>
 #include <sys/mman.h>
 
-#include <numeric>
-
-#include "base/text.h"
 #include "ctl/dump/attributes.h"
 #include "ctl/dump/checksum.h"
 #include "ctl/dump/stream.h"
@@ -20,24 +17,6 @@ const void* zeros() {
   static const void* const mapping =
       ::mmap(nullptr, kZeroBytes, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   return mapping == MAP_FAILED ? nullptr : mapping;
-}
-
-// `type` is 'g' for a global header, or 'x'.
-std::string extended_header(char type, std::string_view records) {
-  std::string block(kTarBlock, '\0');
-  const auto put = [&block](std::size_t offset, std::string_view text) {
-    block.replace(offset, text.size(), text);
-  };
-  put(0, type == 'g' ? "pax_global_header" : "PaxHeader");
-  // The mode, owner, group, size, time, a blank checksum and the type.
-  put(100,
-      fmt::format("0000644 0000000 0000000 {:011o} 00000000000 {:8}{}", records.size(), "", type));
-  put(257, "ustar");
-  put(263, "00");
-  put(kChecksumField, fmt::format("{:06o}", std::accumulate(block.begin(), block.end(), 0)) + '\0');
-  block += records;
-  block.resize((block.size() + kTarBlock - 1) / kTarBlock * kTarBlock);
-  return block;
 }
 
 }  // namespace
