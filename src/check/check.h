@@ -33,6 +33,8 @@ void check_volumes(const Image& image, Findings& out);
 // The names, jobs and pins of snapshots, and what clones borrow. It does not read manifests.
 void check_snapshots(const Image& image, Findings& out);
 
+// Whether the snapshot has the settle job that follows its release, and deletes its record.
+bool is_released(const VolumeRecords& records, SnapshotId id);
 // Reports that a volume's quota keys do not add up to what it holds.
 Finding usage_finding(const meta::VolumeKeys& keys, VolumeId id, meta::Amount stored,
                       meta::Amount counted);

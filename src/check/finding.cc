@@ -46,7 +46,7 @@ std::string next_step(Code code, const std::string& fsck_options) {
       return "wait for the repair; if it was interrupted, run 'etcfsctl fsck --repair " +
              fsck_options + "'";
     case Code::kSnapshotDamaged:
-      return "remove the snapshot with 'etcfsctl snapshot delete'; its volume is not affected";
+      return "remove the snapshot with 'etcfsctl snapshot remove'; its volume is not affected";
     default:
       return "unmount all nodes and run 'etcfsctl fsck --repair " + fsck_options + "'";
   }

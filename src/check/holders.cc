@@ -39,9 +39,21 @@ class Holders {
       if (!image_.epochs.contains(node) && !image_.broken.contains(keys_.epoch(node)))
         report(Code::kEpochUnknown, keys_.seq(node), "the node has no epoch");
     check_conflicts();
+    check_volume_records();
   }
 
  private:
+  // No node takes over such a job, or stops waiting for such an allowance.
+  void check_volume_records() {
+    const meta::VolumeKeys keys(keys_);
+    for (const auto& [name, job] : image_.volume_records.jobs)
+      check_epoch(keys.job(name.first, name.second), job.owner, job.owner_epoch);
+    for (const auto& [id, list] : image_.volume_records.quotas)
+      for (const QuotaRecord& record : list)
+        if (!record.key.node.empty())
+          check_epoch(key_of(keys, record), record.key.node, record.key.epoch);
+  }
+
   void report(Code code, std::string key, std::string message) {
     out_.push_back({code, std::move(key), std::move(message)});
   }

@@ -19,6 +19,8 @@ class SnapshotCheck {
   void check() {
     for (const auto& [id, snapshot] : records_.snapshots) {
       check_counter(id, snapshot);
+      if (is_released(records_, id) && (!snapshot.removed || records_.has_clones(id)))
+        report(Code::kJobInvalid, keys_.job(JobKind::kSettle, id), "the snapshot is not released");
       if (snapshot.removed)
         check_removed(id);
       else
@@ -49,8 +51,8 @@ class SnapshotCheck {
   }
 
   void check_removed(SnapshotId id) {
-    if (!has_job(JobKind::kRelease, id) && !has_job(JobKind::kSettle, id) &&
-        !records_.has_clones(id))
+    if (!has_job(JobKind::kRelease, id) && !is_released(records_, id) &&
+        !broken(keys_.job(JobKind::kSettle, id)) && !records_.has_clones(id))
       report(Code::kSnapshotUnreleased, keys_.snapshot(id),
              "the snapshot is removed, and has neither a job nor a clone");
   }
@@ -184,6 +186,11 @@ class SnapshotCheck {
 };
 
 }  // namespace
+
+bool is_released(const VolumeRecords& records, SnapshotId id) {
+  const meta::Job* const job = records.job(JobKind::kSettle, id);
+  return job != nullptr && job->since == Revision{};
+}
 
 void check_snapshots(const Image& image, Findings& out) {
   if ((image.features_used & meta::kFeatureVolumes) != 0) SnapshotCheck(image, out).check();

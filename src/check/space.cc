@@ -37,7 +37,7 @@ class SpaceCheck {
     gather();
     check_shared();
     check_maps();
-    check_arenas();
+    if (!image_.only_volume) check_arenas();
   }
 
  private:
@@ -154,6 +154,7 @@ class SpaceCheck {
     const std::string none(bits == nullptr ? expected.size() : 0, '\0');
     const std::string& actual = bits == nullptr ? none : *bits;
     if (actual == expected) return;
+    const bool sees_all_files = !image_.only_volume;
     auto bit = [](const std::string& map, std::uint64_t i) {
       return (static_cast<unsigned char>(map[i / 8]) >> (i % 8) & 1) != 0;
     };
@@ -162,7 +163,7 @@ class SpaceCheck {
       std::uint64_t end = i + 1;
       while (end < kArenaChunkBlocks && bit(expected, end) == want && bit(actual, end) == have)
         ++end;
-      if (want != have)
+      if (want != have && (want || sees_all_files))
         report(want ? Code::kMapMissing : Code::kMapLeak, keys_.amap(n, chunk),
                fmt::format("blocks {} to {} are {}", first + i, first + end,
                            want ? "in use but free in the map" : "used in the map but by nothing"),

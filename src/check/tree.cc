@@ -27,8 +27,12 @@ class Tree {
       : image_(image), keys_(image.keys), out_(out), file_links_(image.inodes.size()) {}
 
   void check() {
-    for (const auto& [directory, list] : image_.entries) check_directory(directory, list);
-    check_root();
+    for (const auto& [directory, list] : image_.entries)
+      if (!is_outside(directory))
+        check_directory(directory, list);
+      else if (list.front().dirent.ino == Ino(*image_.only_volume, 0))
+        check_entry(directory, list.front());
+    if (!image_.only_volume) check_root();
     for (const auto& [ino, inode] : image_.inodes) {
       check_inode_shape(keys_, ino, inode, out_);
       if (is_dir(inode)) directories_.push_back(ino);
@@ -50,6 +54,11 @@ class Tree {
     out_.push_back({code, std::move(key), std::move(message)});
   }
   std::optional<meta::Inode> find(Ino ino) const { return image_.inodes.find(ino); }
+  // In the image of one volume: the inode belongs to another, and has not been read.
+  bool is_outside(Ino ino) const {
+    return image_.only_volume && ino.family() != *image_.only_volume &&
+           image_.volume_records.owner_of(ino.family()) != *image_.only_volume;
+  }
   Links links_of(Ino ino, const meta::Inode& inode) const {
     if (!is_dir(inode)) return {.entries = file_links_[*image_.inodes.row_of(ino)]};
     const auto it = links_.find(ino);
@@ -110,7 +119,10 @@ class Tree {
       ++file_links_[*image_.inodes.row_of(ino)];
     else if (Links& links = links_[ino]; links.entries++ == 0)
       links.directory = directory;
-    if (!target && image_.broken.contains(keys_.inode(ino))) {
+    if (is_outside(ino))
+      report(Code::kEntryVolume, key(),
+             fmt::format("names inode {:016x}, which is outside the volume's ranges", ino.v));
+    if (!target && (is_outside(ino) || image_.broken.contains(keys_.inode(ino)))) {
       if (entry.dirent.type == kDirectoryType) ++links_[directory].subdirectories;
       return;
     }

@@ -46,6 +46,9 @@ class VolumeCheck {
   }
 
   void check_ranges() {
+    if (image_.family_counter > meta::kFirstViewFamily)
+      report(Code::kRecordCorrupt, image_.keys.family_counter(),
+             "the counter stands among the families of snapshots");
     const FamilyBlock* last = nullptr;  // the one that reaches furthest
     for (const auto& [first, block] : records_.family_blocks) {
       const std::string key = keys_.family_block(block.volume, first);

@@ -137,12 +137,21 @@ TEST_F(CheckVolumes, JobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, Family{2}, {}, 2);
   put_job(JobKind::kReclaim, kClone);
   put_job(JobKind::kRelease, kSnapshot);
+  put_job(JobKind::kSettle, kSnapshot);
   put_job(JobKind::kCreate, {}, kSnapshot);
   expect({with("job-invalid", v.job(JobKind::kReclaim, kClone)),
           with("job-invalid", v.job(JobKind::kLoad, Family{2})),
           with("job-invalid", v.job(JobKind::kLoad, kVolume)),
+          with("job-invalid", v.job(JobKind::kSettle, kSnapshot)),
           with("job-invalid", v.job(JobKind::kRelease, kSnapshot)),
           with("job-invalid", v.intent())});
+}
+
+TEST_F(CheckVolumes, JobsAndAllowancesOfEpochsThatNeverEnd) {
+  kvs[v.job(JobKind::kTemporary, kSnapshot)] = encode(meta::Job{"nobody", Epoch{1}});
+  kvs[v.allowance(kVolume, "a", Epoch{3})] = "";
+  expect({with("epoch-unknown", v.job(JobKind::kTemporary, kSnapshot)),
+          with("epoch-unknown", v.allowance(kVolume, "a", Epoch{3}))});
 }
 
 TEST_F(CheckVolumes, ALostSnapshotRecordIsOneFinding) {

@@ -4,6 +4,7 @@
 
 #include "block/uring_device.h"
 #include "check/check.h"
+#include "check/manifests.h"
 #include "ctl/check_device.h"
 #include "ctl/commands.h"
 #include "ctl/fsck/problems.h"
@@ -25,6 +26,19 @@ std::string check_json(const Context& context, const check::Image& image, const 
       .field("clean", problems.empty());
   add_problems(json, "findings", problems, fsck_options);
   return json.end().text();
+}
+
+// Returns 0, or the exit status of a failure.
+int check_snapshots(const Context& context, const check::Image& image, const std::string& path,
+                    check::Findings& findings) {
+  if (image.volume_records.snapshots.empty()) return 0;
+  const auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
+  if (!device)
+    return context.fail(fmt::format("cannot open {}: {}", path, reason_text(device.error())),
+                        kCheckUnreadable);
+  const Result<void> checked =
+      check::check_manifests(context.kv, image, **device, context.deadline() - rt::now(), findings);
+  return checked ? 0 : context.fail_etcd(checked.error(), kCheckUnreadable);
 }
 
 }  // namespace
@@ -60,6 +74,8 @@ int check(const Context& context, const CheckOptions& options) {
     if (!state) return context.fail(why, kCheckUnreadable);
     if (auto finding = check::device_finding(context.keys, *state, fsck_options))
       findings.insert(findings.begin(), *finding);
+    else if (const int status = check_snapshots(context, *image, options.device, findings))
+      return status;
   }
   const Problems problems = check::locate(*image, std::move(findings));
   if (context.common.json) {

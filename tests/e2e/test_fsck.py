@@ -274,6 +274,51 @@ class Repair(FsckCase):
 
 
 @testbed.etcfs_only
+class Volumes(FsckCase):
+    device_size = "64M"
+
+    def ctl(self, *args):
+        return json.loads(testbed.run([testbed.bin_dir() / "etcfsctl", *args, "--json"]).stdout)
+
+    def test_check_and_repair_of_a_volume_with_a_snapshot_and_a_clone(self):
+        records, top, old, new = Records(self.bed), self.mount(), os.urandom(256 * BLOCK), os.urandom(256 * BLOCK)
+        volume = self.ctl("volume", "create", top, "v", "--size", "8M")["id"]
+        (top / "v/dir").mkdir()
+        (top / "v/dir/file").write_bytes(old)
+        self.ctl("snapshot", "create", top / "v", "s")
+        self.ctl("volume", "clone", top / "v/.snapshots/s", "c")
+        (top / "v/dir/file").write_bytes(new)
+        directory, file = ((top / name).stat().st_ino for name in ("v/dir", "v/dir/file"))
+        self.assertEqual({True}, {extent["borrowed"] for extent in self.ctl("extents", top / "c/dir/file")["extents"]})
+        for path in ("v", "/c", top / "c"):
+            report = self.ctl("fsck", top, "--volume", path)
+            self.assertEqual((str(path), 3, True), (report["volume"], report["inodes"], report["clean"]))
+        self.assertIn("not the root directory of a volume", self.fsck(8, "--volume", "v/dir"))
+        self.assertIn("unmount it on all nodes", self.fsck(16, "--volume", "v", "--repair"))
+        self.bed.umount("a")
+
+        lost = ("amap/", "arena/", "pin/", "clone/", "snapname/", f"vfam/{volume:010x}/", f"quota/{volume:010x}/")
+        records.write((key, None) for key in records.read() if key.startswith(lost))
+        records.set(entry_key(directory, "file"), None)
+        self.assertIn("borrowed-unpinned", self.fsck(4, "--volume", "c"))
+        self.assertIn("add --device", self.fsck(8, "--repair", device=False))
+        report = self.repair()
+        self.assertEqual([("suspect", "/v/.snapshots/s"), ("reconnected", f"/v/lost+found/#{file}")],
+                         [(action["code"], action["path"]) for action in report["actions"]
+                          if action["code"] not in ("rebuilt", "corrected")])
+        self.assertEqual(len(old), json.loads(self.bed.ctl("df", "--json").stdout)["retained_bytes"])
+
+        self.mount()
+        with self.assertRaisesRegex(OSError, "No space"):
+            (top / "filler").write_bytes(b"x" * (64 << 20))
+        (top / "filler").unlink()
+        for path, data in (("v/.snapshots/s/dir/file", old), ("c/dir/file", old), (f"v/lost+found/#{file}", new)):
+            self.assertTrue((top / path).read_bytes() == data, path)
+        [listed] = self.ctl("volume", "list", top, "v")["volumes"]
+        self.assertEqual((len(new), 4, 8 << 20), (listed["used_bytes"], listed["used_inodes"], listed["limit_bytes"]))
+
+
+@testbed.etcfs_only
 class StoredByTheRelease(FsckCase):
     @classmethod
     def set_up_nodes(cls, bed):

@@ -4,11 +4,13 @@
 #include <fmt/format.h>
 
 #include "meta/paged_range.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::repair {
 namespace {
 
 constexpr std::uint64_t kFamilyLimit = std::uint64_t{1} << 40;
+constexpr std::uint64_t kPlausibleFamilies = std::uint64_t{1} << 24;  // of one volume
 
 meta::Inode with_all_extents(const check::Image& image, Ino ino, meta::Inode inode) {
   if (const auto it = image.external.find(ino); it != image.external.end())
@@ -17,10 +19,71 @@ meta::Inode with_all_extents(const check::Image& image, Ino ino, meta::Inode ino
   return inode;
 }
 
+// A backup/ key has no value here, because a repair only removes these keys.
+std::map<std::string, std::string> encode_all(const meta::VolumeKeys& keys,
+                                              const check::VolumeRecords& records) {
+  std::map<std::string, std::string> all;
+  for (const auto& [id, volume] : records.volumes) all[keys.volume(id)] = encode(volume);
+  for (const auto& [first, block] : records.family_blocks)
+    all[keys.family_block(block.volume, first)] = meta::encode_number(block.end.v - first.v);
+  for (const auto& [id, list] : records.quotas)
+    for (const check::QuotaRecord& record : list) all[key_of(keys, record)] = encode(record.amount);
+  all[keys.snapshot_counter()] = meta::encode_number(records.next_snapshot.v);
+  for (const auto& [id, snapshot] : records.snapshots) all[keys.snapshot(id)] = encode(snapshot);
+  for (const auto& [name, id] : records.snapshot_names)
+    all[keys.snapshot_name(name.first, name.second)] = meta::encode_number(id.v);
+  for (const auto& [id, parts] : records.manifests)
+    for (const auto& [part, ranges] : parts)
+      all[keys.manifest_part(id, part)] = meta::encode_freed(ranges);
+  for (const auto& [id, pins] : records.pins)
+    for (const check::PinRecord& record : pins) all[key_of(keys, record)] = record.value;
+  for (const auto& [origin, id] : records.clones) all[keys.clone(origin, id)];
+  for (const SnapshotId id : records.backups) all[keys.backup(id)];
+  for (const auto& [name, job] : records.jobs) all[keys.job(name.first, name.second)] = encode(job);
+  return all;
+}
+
 }  // namespace
 
-Draft::Draft(const check::Image& image, WallTime now) : image_(image), paths_(image), now_(now) {
+Draft::Draft(const check::Image& image, WallTime now)
+    : image_(image),
+      paths_(image),
+      now_(now),
+      volume_records_(image.volume_records),
+      family_limit_(has_volumes() ? meta::kFirstViewFamily : Family{kFamilyLimit}) {
   find_unused_families();
+}
+
+bool Draft::has_volumes() const { return (image_.features_used & meta::kFeatureVolumes) != 0; }
+
+// A node takes a job over only if the owner's epoch is on record as ended.
+void Draft::put_job(meta::JobKind kind, Family number, meta::Job job) {
+  job.owner_epoch = Epoch{1};
+  const auto node = std::ranges::find_if(
+      image_.epochs, [&job](const auto& item) { return item.second > job.owner_epoch; });
+  job.owner = node != image_.epochs.end() ? node->first : "etcfsctl-fsck";
+  if (node == image_.epochs.end())
+    change(Stage::kNodes, image_.keys.epoch(job.owner), meta::encode_epoch(Epoch{2}));
+  volume_records_.jobs[{kind, number}] = std::move(job);
+}
+
+void Draft::encode_volume_records() {
+  const meta::VolumeKeys keys(image_.keys);
+  auto before = encode_all(keys, image_.volume_records);
+  const auto after = encode_all(keys, volume_records_);
+  for (const std::string& key : image_.broken) {
+    if (!keys.parse(key)) continue;
+    before.erase(key);
+    if (!after.contains(key)) change(Stage::kLeftovers, key, std::nullopt);
+    report(after.contains(key) ? "rebuilt" : "removed", {},
+           fmt::format("{} the undecodable record {}", after.contains(key) ? "replace" : "remove",
+                       check::printable(key)));
+  }
+  for (const auto& [key, value] : after)
+    if (const auto old = before.find(key); old == before.end() || old->second != value)
+      change(Stage::kVolumes, key, value);
+  for (const auto& [key, value] : before)
+    if (!after.contains(key)) change(Stage::kLeftovers, key, std::nullopt);
 }
 
 void Draft::find_unused_families() {
@@ -29,16 +92,22 @@ void Draft::find_unused_families() {
   if (!image_.entries.empty()) last = std::max(last, image_.entries.rbegin()->first);
   if (!image_.external.empty()) last = std::max(last, image_.external.rbegin()->first);
   next_family_ = image_.family_counter.value_or(Family{});
+  if (next_family_ > family_limit_) next_family_ = {};
+  if (const auto& blocks = volume_records_.family_blocks; !blocks.empty())
+    last = std::max(last, Ino(blocks.rbegin()->first, 0));
+  for (const auto& [first, end] : volume_records_.loading)
+    if (next_family_ <= first)
+      last = std::max(last, Ino(Family{std::min(end.v, first.v + kPlausibleFamilies) - 1}, 0));
   if (next_family_ <= last.family()) {
     // The gap makes it unlikely that the number of a removed directory is used again.
-    next_family_.v = std::min(kFamilyLimit, last.family().v + meta::kFamilyBlock);
+    next_family_.v = std::min(family_limit_.v, last.family().v + meta::kFamilyBlock);
     report("rebuilt", {}, fmt::format("set counter/family to {}", next_family_.v));
   }
   first_new_family_ = next_family_;
 }
 
 Family Draft::new_family() {
-  if (next_family_.v < kFamilyLimit) return Family{next_family_.v++};
+  if (next_family_ < family_limit_) return Family{next_family_.v++};
   for (;;) {  // only a damaged counter or key gets this far
     const Family family{++reused_family_.v};
     const auto edited = inodes_.lower_bound(Ino(family, 0));
@@ -114,6 +183,7 @@ Plan Draft::finish() && {
   if (image_.family_counter != next_family_)
     change(Stage::kCounter, image_.keys.family_counter(),
            meta::encode_family_counter(next_family_));
+  encode_volume_records();
   // New files first: a salvage file must be stored before the damaged file loses the extents.
   for (const bool stored : {false, true})
     for (auto& [ino, record] : inodes_)
@@ -128,11 +198,15 @@ Plan Draft::finish() && {
   return std::move(plan_);
 }
 
-Plan make_plan(const check::Image& image, const std::set<NodeName>& fenced, WallTime now) {
+Plan make_plan(const check::Image& image, const check::ManifestStates& manifests,
+               const std::set<NodeName>& fenced, WallTime now) {
   Draft draft(image, now);
   Arenas arenas = plan_nodes(draft, fenced);
   const DetachedExtents detached = plan_inodes(draft);
-  plan_tree(draft, plan_space(draft, std::move(arenas), detached));
+  plan_families(draft);
+  const SnapshotBlocks snapshots = plan_snapshots(draft, manifests);
+  plan_tree(draft, plan_space(draft, std::move(arenas), detached, snapshots));
+  plan_usage(draft);
   return std::move(draft).finish();
 }
 

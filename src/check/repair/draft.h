@@ -14,7 +14,18 @@ using block::BlockSet;
 
 // The order in which changes are committed. A reference to blocks is stored before the old one is
 // removed, and the free maps come late because they are the only trace of a lost inode's data.
-enum class Stage { kNodes, kCounter, kFiles, kUnlinks, kLinks, kLeftovers, kMaps, kArenas, kFreed };
+enum class Stage {
+  kNodes,
+  kCounter,
+  kVolumes,
+  kFiles,
+  kUnlinks,
+  kLinks,
+  kLeftovers,
+  kMaps,
+  kArenas,
+  kFreed
+};
 
 class Draft {
  public:
@@ -33,7 +44,14 @@ class Draft {
   meta::Inode private_inode(std::uint32_t type) const;  // only root has access
 
   bool is_reserved(Family family) const { return family < first_new_family_; }
+  Family first_new_family() const { return first_new_family_; }
   Family new_family();
+
+  // Passes edit these records in place, and finish() stores the differences.
+  bool has_volumes() const;
+  check::VolumeRecords& volume_records() { return volume_records_; }
+  void put_job(meta::JobKind kind, Family number, meta::Job job = {});  // for the next mount
+  void require_device() { plan_.needs_device = true; }
 
   void change(Stage stage, std::string key, Value value);
   void copy(BlockCopy copy) { plan_.copies.push_back(copy); }
@@ -42,12 +60,15 @@ class Draft {
 
  private:
   void find_unused_families();
+  void encode_volume_records();
   void encode_file(Ino ino, std::optional<meta::Inode> inode);
 
   const check::Image& image_;
   const check::Paths paths_;
   const WallTime now_;
   std::map<Ino, std::optional<meta::Inode>> inodes_;
+  check::VolumeRecords volume_records_;
+  const Family family_limit_;
   Family first_new_family_, next_family_;
   Family reused_family_ = kRootFamily;
   std::map<Stage, std::vector<Change>> changes_;
@@ -57,15 +78,25 @@ class Draft {
 using Arenas = std::map<ArenaNo, meta::Arena>;
 using DetachedExtents = std::map<Ino, std::vector<meta::Extent>>;  // by the file that lost them
 using SalvageNames = std::map<Ino, std::string>;                   // in lost+found
+struct SnapshotBlocks {
+  BlockSet manifests, pinned;
+};
 
 // Makes every epoch valid and every lock stale. Returns the arenas with their corrected owners.
 Arenas plan_nodes(Draft& draft, const std::set<NodeName>& fenced);
 // Makes each inode valid by itself, and rebuilds the lost ones that have entries or extents.
 DetachedExtents plan_inodes(Draft& draft);
+// Decides which volumes exist and which families they own, and sets the volume of each inode.
+void plan_families(Draft& draft);
+// Corrects the keys of snapshots and clones. Afterwards every borrowed extent is pinned.
+SnapshotBlocks plan_snapshots(Draft& draft, const check::ManifestStates& manifests);
 // Gives each block at most one reference, salvages the unreferenced, and rebuilds the free maps.
-SalvageNames plan_space(Draft& draft, Arenas arenas, const DetachedExtents& detached);
+SalvageNames plan_space(Draft& draft, Arenas arenas, const DetachedExtents& detached,
+                        const SnapshotBlocks& snapshots);
 // Connects every inode to the root, and corrects the counts that follow from the entries.
 void plan_tree(Draft& draft, const SalvageNames& salvage);
+// Recounts the usage of each volume.
+void plan_usage(Draft& draft);
 
 // The blocks that the stored free maps show as used, if an arena has `arena_blocks`.
 BlockSet mapped_blocks(const check::Image& image, std::uint64_t arena_blocks);

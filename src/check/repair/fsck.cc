@@ -6,6 +6,7 @@
 
 #include "check/check.h"
 #include "check/repair/writer.h"
+#include "check/volume_image.h"
 #include "meta/schema/repair_mark.h"
 #include "rt/rt.h"
 
@@ -123,7 +124,10 @@ class Fsck {
       else
         progress("reading inodes", image.inodes.size(), image.entry_count + 1);
     };
-    ETCFS_TRY(now_.image, check::load_image(kv_, keys_, options_.timeout, kPageKeys, observe));
+    const std::optional<VolumeId> volume = options_.only_volume;
+    ETCFS_TRY(now_.image,
+              volume ? check::load_volume_image(kv_, keys_, *volume, options_.timeout, observe)
+                     : check::load_image(kv_, keys_, options_.timeout, kPageKeys, observe));
     check::Image& image = *now_.image;
     if (!now_.super && image.inodes.size() == 0 && image.entries.empty()) return Reason::kNotFound;
     if (now_.device) image.device_blocks = now_.device->blocks;
@@ -142,6 +146,10 @@ class Fsck {
                 block::read_device_state(kv_, keys_, *device_, rt::now() + options_.timeout));
       if (auto finding = check::device_finding(keys_, state, options_.suggested_options))
         findings.push_back(*finding);
+      else
+        ETCFS_CHECK(check::check_manifests(
+            kv_, *now_.image, *device_, options_.timeout, findings,
+            [this](auto done, auto total) { progress("snapshots", done, total); }));
     }
     if (report_.modified)
       std::erase_if(findings, [](const auto& f) { return f.code == Code::kRepairUnfinished; });
@@ -178,11 +186,27 @@ class Fsck {
                                                   : repair(*super, std::move(plan));
   }
 
+  // A removed snapshot keeps its manifest for as long as it has clones.
+  check::ManifestStates inspect_manifests() const {
+    check::ManifestStates states;
+    const check::VolumeRecords& records = now_.image->volume_records;
+    std::set<SnapshotId> origins;
+    for (const auto& [id, volume] : records.volumes) origins.insert(volume.origin);
+    for (const auto& [origin, id] : records.clones) origins.insert(origin);
+    for (const auto& [id, snapshot] : records.snapshots) {
+      if (device_ == nullptr || (snapshot.removed && !origins.contains(id))) continue;
+      progress("snapshots", states.size(), records.snapshots.size());
+      states[id] = check::inspect_manifest(*now_.image, *device_, id);
+    }
+    return states;
+  }
+
   Result<Plan> plan_round(const std::set<NodeName>& fenced) {
+    const check::ManifestStates manifests = inspect_manifests();
     progress("planning");
-    Plan plan = make_plan(*now_.image, fenced, rt::Runtime::current().wall_now());
-    if (device_ == nullptr &&
-        (!plan.copies.empty() || has(Code::kExtentPastDevice) || has(Code::kMapPlace)))
+    Plan plan = make_plan(*now_.image, manifests, fenced, rt::Runtime::current().wall_now());
+    if (device_ == nullptr && (plan.needs_device || !plan.copies.empty() ||
+                               has(Code::kExtentPastDevice) || has(Code::kMapPlace)))
       return refuse("this damage can be repaired only with the device: add --device");
     return plan;
   }

@@ -24,7 +24,8 @@ struct Report {
 
 struct Options {
   Mode mode = Mode::kCheck;
-  std::string undo_path;  // written by kRepair, read by kUndo
+  std::string undo_path;                // written by kRepair, read by kUndo
+  std::optional<VolumeId> only_volume;  // only with kCheck
   Consent consent;
   std::set<NodeName> fenced;  // dead nodes that the operator has cut off from the device
   // This host and its path to the device. The caller ensures that no other process with the same
@@ -39,7 +40,7 @@ struct Options {
   std::function<void()> on_plan;  // the report has new actions, which are carried out next
 };
 
-// `device` may be null. kNotFound: there is no such filesystem. Blocks.
+// `device` may be null. kNotFound: there is no such filesystem or volume. Blocks.
 Result<void> fsck(meta::Kv& kv, const meta::Keys& keys, block::Device* device,
                   const Options& options, Report& report);
 

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "check/image.h"
+#include "check/manifests.h"
 
 namespace etcfs::repair {
 
@@ -34,12 +34,15 @@ struct Plan {
   // extended attributes, as the image does.
   std::vector<Change> changes;
   std::vector<Action> actions;
+  bool needs_device = false;  // the plan is safe only if it was made with the manifests
 };
 
 // The nodes that are mounted, or have died without proof that their device writes have ended.
 std::set<NodeName> possible_writers(const check::Image& image);
 
 // `image.super` must be valid. The operator has confirmed that the `fenced` nodes cannot write.
-Plan make_plan(const check::Image& image, const std::set<NodeName>& fenced, WallTime now);
+// `manifests` is empty without the device.
+Plan make_plan(const check::Image& image, const check::ManifestStates& manifests,
+               const std::set<NodeName>& fenced, WallTime now);
 
 }  // namespace etcfs::repair

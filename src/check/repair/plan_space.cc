@@ -27,11 +27,13 @@ std::vector<DeviceRange> split(DeviceRange range, std::uint64_t unit) {
 // Decides which file keeps each block.
 class Ownership {
  public:
-  Ownership(Draft& draft, const Arenas& arenas)
+  Ownership(Draft& draft, const Arenas& arenas, const SnapshotBlocks& snapshots)
       : draft_(draft),
         super_(*draft.image().super),
         arenas_(arenas),
-        mapped_(mapped_blocks(draft.image(), super_.arena_blocks)) {}
+        pinned_(snapshots.pinned),
+        mapped_(mapped_blocks(draft.image(), super_.arena_blocks)),
+        used_(snapshots.manifests) {}
 
   void run(const DetachedExtents& detached) {
     draft_.for_each_inode([&](Ino ino, meta::Inode& inode) { claim_written(ino, inode); });
@@ -48,7 +50,7 @@ class Ownership {
  private:
   void claim_written(Ino ino, const meta::Inode& inode) {
     for (const Extent& e : inode.extents) {
-      if (e.unwritten()) continue;
+      if (e.unwritten() || e.borrowed()) continue;
       for (const DeviceRange& part : used_.inside(blocks_in(e))) {
         shared_.add(part);
         duplicates_[ino].add({slice(e, part).file_block, part.blocks});
@@ -67,7 +69,7 @@ class Ownership {
         used_.add(blocks_in(e));
       } else {
         kept.push_back(e);
-        shared += shared_.count(blocks_in(e));
+        if (!e.borrowed()) shared += shared_.count(blocks_in(e));
       }
     }
     if (shared > 0)
@@ -128,7 +130,7 @@ class Ownership {
   void salvage_detached(Ino ino, const std::vector<Extent>& extents) {
     std::vector<Extent> saved;
     for (const Extent& e : extents) {
-      if (e.unwritten() || e.file_end() > kMaxFileBlocks) continue;
+      if (e.unwritten() || e.borrowed() || e.file_end() > kMaxFileBlocks) continue;
       if (!saved.empty() && e.file_block < saved.back().file_end()) continue;
       for (const DeviceRange& part : salvageable(e)) {
         saved.push_back(slice(e, part));
@@ -170,6 +172,7 @@ class Ownership {
   // Free before the repair too, so that an undo finds its data. A dead owner may still write.
   void find_free_blocks() {
     BlockSet taken = mapped_;
+    for (const DeviceRange& run : pinned_.inside(BlockSet::kAll)) taken.add(run);
     for (const auto& [n, arena] : arenas_)
       if (!arena.owner.empty() && n.v < super_.arenas()) taken.add(arena_range(super_, n));
     for (const DeviceRange& range : taken.outside({1, super_.device_blocks - 1}))
@@ -223,6 +226,7 @@ class Ownership {
   Draft& draft_;
   const meta::Super& super_;
   const Arenas& arenas_;
+  const BlockSet& pinned_;
   const BlockSet mapped_;
   std::map<ArenaNo, std::uint64_t> mapped_counts_;  // a cache
   BlockSet used_, shared_;
@@ -275,6 +279,16 @@ bool rebuild_summary(Draft& draft, const BlockSet& used, ArenaNo n, meta::Arena 
   return true;
 }
 
+void count_retained(const meta::Super& super, const BlockSet& used, const BlockSet& pinned,
+                    Arenas& arenas) {
+  for (auto& [n, arena] : arenas) arena.retained_blocks = 0;
+  for (const DeviceRange& run : pinned.inside(BlockSet::kAll))
+    for (const DeviceRange& retained : used.outside(run))
+      for (const DeviceRange& part : split(retained, super.arena_blocks))
+        arenas[ArenaNo(static_cast<std::uint32_t>(part.block / super.arena_blocks))]
+            .retained_blocks += part.blocks;
+}
+
 // No read is in flight, so the pending frees are merged as well.
 void rebuild_arenas(Draft& draft, const BlockSet& used, Arenas& arenas) {
   const check::Image& image = draft.image();
@@ -325,9 +339,11 @@ BlockSet mapped_blocks(const check::Image& image, std::uint64_t arena_blocks) {
   return mapped;
 }
 
-SalvageNames plan_space(Draft& draft, Arenas arenas, const DetachedExtents& detached) {
-  Ownership ownership(draft, arenas);
+SalvageNames plan_space(Draft& draft, Arenas arenas, const DetachedExtents& detached,
+                        const SnapshotBlocks& snapshots) {
+  Ownership ownership(draft, arenas, snapshots);
   ownership.run(detached);
+  count_retained(*draft.image().super, ownership.used(), snapshots.pinned, arenas);
   rebuild_arenas(draft, ownership.used(), arenas);
   return ownership.salvage();
 }

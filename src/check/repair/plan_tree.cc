@@ -2,6 +2,7 @@
 #include <dirent.h>
 #include <fmt/format.h>
 
+#include <climits>
 #include <tuple>
 
 #include "check/repair/draft.h"
@@ -12,6 +13,15 @@ namespace {
 using check::Entry;
 constexpr std::uint64_t kImplausibleCookie = std::uint64_t{1} << 48;
 constexpr std::uint32_t kIndexGap = 1024;  // skips the numbers of recently removed files
+
+bool is_volume_root(const check::VolumeRecords& records, Ino ino) {
+  return ino.is_directory() && records.volumes.contains(ino.family());
+}
+
+bool is_valid_name(std::string_view name) {
+  return !name.empty() && name.size() <= NAME_MAX && name != "." && name != ".." &&
+         name.find('/') == name.npos && name.find('\0') == name.npos;
+}
 
 // Decides which of the stored entries and orphan keys stay.
 class Pruning {
@@ -32,6 +42,10 @@ class Pruning {
 
   bool keeps(const Entry& entry) const { return !removed_.contains(&entry); }
   bool is_orphan(Ino ino) const { return orphans_.contains(ino) && !named_orphans_.contains(ino); }
+  void revive(Ino ino) {
+    orphans_.erase(ino);
+    remove_orphan_key(ino);
+  }
 
  private:
   struct Link {
@@ -56,6 +70,10 @@ class Pruning {
       remove(link, "remove an entry that names the root");
     } else if (draft_.type_of(target) == 0) {
       remove(link, "remove the entry, because its inode is lost", "data-lost");
+    } else if (draft_.volume_records().is_reclaimed_root(target)) {
+      remove(link, "remove an entry that names a removed volume");
+    } else if (crosses_volumes(link.directory, target)) {
+      remove(link, "remove an entry that names an inode of another volume");
     } else if (orphans_.contains(target)) {
       named_orphans_.insert(target);
       remove(link, "remove an entry that names a deleted file");
@@ -65,6 +83,12 @@ class Pruning {
       if (doubt(link) < doubt(best->second)) std::swap(link, best->second);
       remove(link, "remove a second name of a directory");
     }
+  }
+
+  bool crosses_volumes(Ino directory, Ino target) const {
+    const check::VolumeRecords& records = draft_.volume_records();
+    return records.owner_of(directory.family()) !=
+           (is_volume_root(records, target) ? VolumeId{} : records.owner_of(target.family()));
   }
 
   // Orders the entries of a directory from the most credible to the least.
@@ -94,11 +118,12 @@ class Pruning {
         draft_.change(Stage::kLeftovers, finding.key, meta::encode_orphan());
         draft_.report("corrected", draft_.paths().of(*ino), "rewrite the orphan key");
       }
-    for (const Ino ino : image_.orphans) {
-      if (is_orphan(ino)) continue;
-      draft_.change(Stage::kLeftovers, image_.keys.orphan(ino), std::nullopt);
-      draft_.report("removed", draft_.paths().of(ino), "remove the invalid orphan key");
-    }
+    for (const Ino ino : image_.orphans)
+      if (!is_orphan(ino)) remove_orphan_key(ino);
+  }
+  void remove_orphan_key(Ino ino) {
+    draft_.change(Stage::kLeftovers, image_.keys.orphan(ino), std::nullopt);
+    draft_.report("removed", draft_.paths().of(ino), "remove the invalid orphan key");
   }
 
   Draft& draft_;
@@ -113,6 +138,7 @@ class TreePass {
   explicit TreePass(Draft& draft)
       : draft_(draft),
         image_(draft.image()),
+        records_(draft.volume_records()),
         pruning_(draft),
         stored_links_(image_.inodes.size()) {}
 
@@ -120,13 +146,17 @@ class TreePass {
     directories_[kRootIno].parent = kRootIno;
     for (const auto& [directory, list] : image_.entries)
       if (draft_.type_of(directory) == DT_DIR) fix_entries(directory, list);
-    std::vector<Ino> lost;
-    draft_.for_each_inode([&](Ino ino, meta::Inode&) {
+    std::map<VolumeId, std::vector<Ino>> lost;
+    draft_.for_each_inode([&](Ino ino, meta::Inode& inode) {
       std::uint32_t& last = last_index_[ino.family()];
       last = std::max(last, ino.index());
-      if (ino != kRootIno && links(ino) == 0 && !pruning_.is_orphan(ino)) lost.push_back(ino);
+      if (ino != kRootIno && links(ino) == 0 && !pruning_.is_orphan(ino) &&
+          !is_volume_root(records_, ino))
+        lost[inode.volume].push_back(ino);
     });
-    if (!lost.empty()) reconnect(lost, salvage);
+    for (auto& [id, volume] : records_.volumes)
+      if (!connect_volume(id, volume, lost.contains(id))) lost[VolumeId{}].emplace_back(id, 0);
+    for (const auto& [id, inodes] : lost) reconnect(id, inodes, salvage);
     draft_.for_each_inode([&](Ino ino, meta::Inode& inode) { fix_counts(ino, inode); });
   }
 
@@ -140,11 +170,56 @@ class TreePass {
     const auto row = image_.inodes.row_of(ino);
     return row ? stored_links_[*row] : new_links_[ino];
   }
-  void count_link(Ino directory, Ino target) {
+  void count_link(Ino directory, std::string_view name, Ino target) {
     ++links(target);
     if (!target.is_directory()) return;
     ++directories_[directory].subdirectories;
     directories_[target].parent = directory;
+    if (!is_volume_root(records_, target)) return;
+    meta::Volume& volume = records_.volumes.at(target.family());
+    if (volume.parent == directory && volume.name == name) return;
+    volume.parent = directory;
+    volume.name = name;
+    draft_.report("corrected", draft_.paths().of(target), "store the volume's name in its record");
+  }
+
+  // Returns false if the volume's root must go to lost+found.
+  bool connect_volume(VolumeId id, const meta::Volume& volume, bool has_lost_inodes) {
+    const Ino root(id, 0);
+    if (draft_.type_of(root) == 0 || pruning_.is_orphan(root)) {
+      if (!has_lost_inodes) {
+        if (records_.is_reclaimed_root(root)) return true;
+        draft_.put_job(meta::JobKind::kReclaim, id);
+        draft_.report("corrected", draft_.paths().of(root),
+                      "let the next mount delete the records of a volume that has no files");
+        return true;
+      }
+      if (pruning_.is_orphan(root)) pruning_.revive(root);
+      store_directory(root, id);
+      draft_.report("access-reset", draft_.paths().of(root),
+                    "rebuild the volume's root directory; only root has access");
+    }
+    if (records_.is_reclaimed_root(root)) {
+      directories_[root].parent = draft_.inode(root)->parent;
+    } else if (links(root) == 0) {
+      if (!may_link_volume(volume.parent, volume.name)) return false;
+      link(volume.parent, volume.name, root);
+      draft_.report("corrected", draft_.paths().of(volume.parent, volume.name),
+                    "restore the volume's entry");
+    }
+    return true;
+  }
+
+  bool may_link_volume(Ino parent, const std::string& name) const {
+    return draft_.type_of(parent) == DT_DIR && !pruning_.is_orphan(parent) &&
+           records_.owner_of(parent.family()) == VolumeId{} && is_valid_name(name) &&
+           !is_taken(parent, name);
+  }
+
+  void store_directory(Ino ino, VolumeId volume) {
+    meta::Inode inode = draft_.private_inode(DT_DIR);
+    inode.volume = volume;
+    draft_.store(ino, std::move(inode));
   }
 
   void fix_entries(Ino directory, const std::vector<Entry>& list) {
@@ -163,7 +238,7 @@ class TreePass {
     std::uint64_t unused = meta::kFirstCookie, next = end;
     for (const Entry* entry : kept) {
       meta::Dirent dirent = entry->dirent;
-      count_link(directory, dirent.ino);
+      count_link(directory, entry->name, dirent.ino);
       dirent.type = draft_.type_of(dirent.ino);
       if (dirent.cookie >= unused && dirent.cookie < end)
         unused = dirent.cookie + 1;
@@ -185,12 +260,11 @@ class TreePass {
   }
 
   const Entry* find_entry(Ino directory, std::string_view name) const {
-    const auto list = image_.entries.find(directory);
-    if (list == image_.entries.end()) return nullptr;
-    const auto entry = std::partition_point(list->second.begin(), list->second.end(),
-                                            [name](const Entry& e) { return e.name < name; });
-    return entry != list->second.end() && entry->name == name && pruning_.keeps(*entry) ? &*entry
-                                                                                        : nullptr;
+    const Entry* const entry = image_.find_entry(directory, name);
+    return entry != nullptr && pruning_.keeps(*entry) ? entry : nullptr;
+  }
+  bool is_taken(Ino directory, const std::string& name) const {
+    return find_entry(directory, name) != nullptr || volume_links_.contains({directory, name});
   }
 
   void link(Ino directory, const std::string& name, Ino target) {
@@ -198,7 +272,8 @@ class TreePass {
     draft_.change(Stage::kLinks, image_.keys.dirent(directory, name),
                   encode(meta::Dirent{target, draft_.type_of(target), inode.next_cookie++}));
     draft_.store(directory, std::move(inode));
-    count_link(directory, target);
+    count_link(directory, name, target);
+    if (is_volume_root(records_, target)) volume_links_.emplace(directory, name);
   }
 
   static std::string numbered(const std::string& name, int n) {
@@ -207,31 +282,37 @@ class TreePass {
 
   // A lost file may have been protected by its directory, so only root may enter this one. With an
   // ACL, the group bits are its mask.
-  std::pair<Ino, std::string> lost_and_found() {
+  std::pair<Ino, std::string> lost_and_found(VolumeId volume) {
+    const Ino root = volume == VolumeId{} ? kRootIno : Ino(volume, 0);
     for (int n = 0;; ++n) {
       const std::string name = numbered("lost+found", n);
-      if (const Entry* entry = find_entry(kRootIno, name)) {
+      if (const Entry* entry = find_entry(root, name)) {
         const Ino ino = entry->dirent.ino;
         const meta::Inode inode = *draft_.inode(ino);
-        if (ino.is_directory() && inode.uid == 0 && (inode.mode & 077) == 0) return {ino, name};
-      } else {
+        if (ino.is_directory() && inode.uid == 0 && (inode.mode & 077) == 0 &&
+            inode.volume == volume)
+          return {ino, draft_.paths().of(root, name)};
+      } else if (!is_taken(root, name)) {
         const Ino ino(draft_.new_family(), 0);
-        draft_.store(ino, draft_.private_inode(DT_DIR));
-        link(kRootIno, name, ino);
-        return {ino, name};
+        if (volume != VolumeId{})
+          records_.family_blocks.insert({ino.family(), {volume, Family{ino.family().v + 1}}});
+        store_directory(ino, volume);
+        link(root, name, ino);
+        return {ino, draft_.paths().of(root, name)};
       }
     }
   }
 
-  void reconnect(const std::vector<Ino>& lost, const SalvageNames& salvage) {
-    const auto [directory, directory_name] = lost_and_found();
+  // Each volume has its own lost+found.
+  void reconnect(VolumeId volume, const std::vector<Ino>& lost, const SalvageNames& salvage) {
+    const auto [directory, directory_path] = lost_and_found(volume);
     for (const Ino ino : lost) {
       const bool salvaged = salvage.contains(ino);
       const std::string base = salvaged ? salvage.at(ino) : fmt::format("#{}", ino.v);
       int n = 0;
-      while (find_entry(directory, numbered(base, n)) != nullptr) ++n;
+      while (is_taken(directory, numbered(base, n))) ++n;
       link(directory, numbered(base, n), ino);
-      const std::string path = fmt::format("/{}/{}", directory_name, numbered(base, n));
+      const std::string path = fmt::format("{}/{}", directory_path, numbered(base, n));
       const Ino origin = ino.is_directory() ? draft_.inode(ino)->parent : Ino(ino.family(), 0);
       if (salvaged)
         draft_.report("salvaged", path, "save allocated blocks that no file refers to");
@@ -261,6 +342,7 @@ class TreePass {
     const bool valid =
         family == ino.family() ||
         (family != kRenameFamily && draft_.is_reserved(family) &&
+         records_.owner_of(family) == inode.volume && !records_.is_loading(family) &&
          draft_.type_of(Ino(family, 0)) == 0 && extra_families_.insert(family).second);
     if (valid && inode.birth_bound > last_index_[family]) return;
     if (!valid) inode.birth_family = ino.family();
@@ -270,12 +352,14 @@ class TreePass {
 
   Draft& draft_;
   const check::Image& image_;
-  const Pruning pruning_;
+  check::VolumeRecords& records_;
+  Pruning pruning_;
   std::vector<std::uint32_t> stored_links_;  // by row of the inode table
   std::map<Ino, std::uint32_t> new_links_;
   std::map<Ino, Directory> directories_;
   std::map<Family, std::uint32_t> last_index_;
   std::set<Family> extra_families_;
+  std::set<std::pair<Ino, std::string>> volume_links_;  // the new entries that name volumes
 };
 
 }  // namespace

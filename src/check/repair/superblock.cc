@@ -17,10 +17,12 @@ using meta::kArenaChunkBlocks;
 BlockSet referenced_blocks(const check::Image& image) {
   BlockSet used;
   for (const auto& [ino, inode] : image.inodes)
-    for (const meta::Extent& e : inode.extents) used.add(blocks_in(e));
+    for (const meta::Extent& e : inode.extents)
+      if (!e.borrowed()) used.add(blocks_in(e));
   for (const auto& [ino, chunks] : image.external)
     for (const auto& [chunk, extents] : chunks)
-      for (const meta::Extent& e : extents) used.add(blocks_in(e));
+      for (const meta::Extent& e : extents)
+        if (!e.borrowed()) used.add(blocks_in(e));
   return used;
 }
 
@@ -75,6 +77,10 @@ class SuperPass {
     for (const auto step : {&SuperPass::fix_identity, &SuperPass::fix_stamp, &SuperPass::fix_size})
       if (why.empty() && device_) why = (this->*step)();
     if (!why.empty()) return input::Invalid{why};
+    if ((image_.features_used & ~state_.super.incompatible_features & meta::kFeatureVolumes) != 0) {
+      state_.super.incompatible_features |= meta::kFeatureVolumes;
+      report("enable the feature 'volumes', which the records need");
+    }
     plan_.super = state_.super;
     if (device_ && state_.block != device_->first_block) plan_.first_block = state_.block;
     return std::move(plan_);

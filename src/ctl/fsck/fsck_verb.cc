@@ -12,8 +12,10 @@
 #include "ctl/backup/restore.h"
 #include "ctl/fsck/problems.h"
 #include "ctl/fsck/progress_bar.h"
+#include "ctl/inspect/paths.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
+#include "ctl/target.h"
 #include "ctl/verb.h"
 #include "input/values.h"
 
@@ -27,6 +29,7 @@ constexpr int kCorrected = 1, kUncorrected = 4, kError = 8, kBadUsage = 16, kCan
 struct Arguments {
   bool repair = false, dry_run = false, progress = false;
   std::string device, undo;
+  std::optional<std::string> volume;
   std::uint64_t most = 1000;
   repair::Options options;
 };
@@ -61,7 +64,11 @@ std::string first_line(const char* path) {
 class Printer {
  public:
   Printer(const Context& context, const Arguments& arguments, const repair::Report& report)
-      : c_(context), options_(arguments.options), most_(arguments.most), report_(report) {}
+      : c_(context),
+        options_(arguments.options),
+        volume_(arguments.volume),
+        most_(arguments.most),
+        report_(report) {}
 
   void update() {
     if (c_.common.json && options_.mode != Mode::kRepair) return;
@@ -91,7 +98,8 @@ class Printer {
                 "of --dry-run\n";
     else
       print_next_steps(c_.out, report_.remaining, options_.suggested_options);
-    c_.out << c_.common.fs_name << ": " << summary() << '\n';
+    c_.out << c_.common.fs_name << (volume_ ? ", volume " + escape_controls(*volume_) : "") << ": "
+           << summary() << '\n';
   }
 
  private:
@@ -119,6 +127,7 @@ class Printer {
         .field("entries", report_.entries)
         .field("clean", status <= kCorrected && options_.mode != Mode::kUndo)
         .field("modified", report_.modified);
+    if (volume_) json.field("volume", *volume_);
     if (wrote_undo_file()) json.field("undo_file", options_.undo_path);
     if (status == kError) json.field("error", report_.error);
     add_problems(json, "findings", report_.found, options_.suggested_options);
@@ -131,6 +140,7 @@ class Printer {
 
   const Context& c_;
   const repair::Options& options_;
+  const std::optional<std::string>& volume_;
   const std::uint64_t most_;
   const repair::Report& report_;
   bool findings_shown_ = false;
@@ -202,7 +212,28 @@ class Command {
     }
     if (!arguments_.device.empty()) ETCFS_CHECK(open_device(arguments_.device));
     if (device_ && options_.consent.rebuild_super) ETCFS_CHECK(refuse_known_device());
+    if (arguments_.volume) return check_volume(*arguments_.volume);
     return repair::fsck(c_.kv, c_.keys, device_.get(), options_, report_);
+  }
+
+  // The path leads from the root of the filesystem, or else to a local mount of it.
+  Result<void> check_volume(const std::string& path) {
+    ETCFS_TRY(const auto super, c_.kv.range({c_.keys.super()}, {}, c_.deadline()));
+    if (super.kvs.empty()) return Reason::kNotFound;
+    Result<Ino> root = resolve_path(c_, kRootIno, path);
+    if (!root && root.error() == Reason::kNotFound)
+      if (const auto local = inode_on_mount(c_.common, path)) root = *local;
+    if (!root && root.error() == Reason::kCorrupt)
+      return refuse(fmt::format("a record on the path {} is damaged: run fsck without --volume",
+                                in_quotes(path)));
+    if (!root && root.error() != Reason::kNotFound) return root.error();
+    if (root && root->is_directory()) {
+      options_.only_volume = root->family();
+      const Result<void> checked = repair::fsck(c_.kv, c_.keys, device_.get(), options_, report_);
+      if (checked || checked.error() != Reason::kNotFound) return checked;
+    }
+    return refuse(fmt::format("{} is not the root directory of a volume of '{}'", in_quotes(path),
+                              c_.common.fs_name));
   }
 
   Result<void> open_device(const std::string& path) {
@@ -255,6 +286,11 @@ int fsck(const Context& context, Arguments a) {
   if (a.device.empty()) a.device = context.common.setting("device");
   options.suggested_options = context.common.offline_options(a.device);
   const bool consents = consent.rebuild_super || consent.adopt_device || consent.accept_restored;
+  if (a.volume && (a.repair || a.dry_run || !a.undo.empty()))
+    return context.fail(
+        "--volume only checks. A repair covers the whole filesystem: unmount it on all nodes and "
+        "run fsck without --volume",
+        kBadUsage);
   if (!a.undo.empty() && (a.repair || a.dry_run))
     return context.fail("--undo excludes --repair and --dry-run; --undo-file names a new undo file",
                         kBadUsage);
@@ -301,6 +337,13 @@ Verb fsck_verb() {
   verb.options = {
       text_option("--device", "PATH", a->device,
                   "The shared device (default: that of the mount or --config)"),
+      {"--volume", "PATH",
+       "Check only this volume, while nodes stay mounted. PATH leads from the root of the "
+       "filesystem, or to a local mount",
+       [&volume = a->volume](const std::string& path) {
+         volume = path;
+         return std::string();
+       }},
       flag_option("-y,--repair", a->repair, "Repair what the check finds"),
       flag_option("-n,--dry-run", a->dry_run, "Show what a repair would do, and change nothing"),
       text_option("--undo-file", "FILE", a->options.undo_path,
