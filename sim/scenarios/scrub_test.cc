@@ -7,6 +7,7 @@
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
+#include "volume/pins.h"
 
 namespace etcfs::sim {
 namespace {
@@ -401,6 +402,158 @@ TEST(Scrub, NamesTheFilesOnBadMedia) {
     EXPECT_EQ(pass.findings[0].path, "/d/sub/moved");
     EXPECT_TRUE(pass.findings[0].message.starts_with("cannot read file offset 8192 "));
     EXPECT_EQ(pass.findings[1].path, "/d/big");
+  });
+}
+
+// Writes the records of volumes directly, so that they stay in the middle of their jobs.
+struct VolumeBed {
+  static constexpr SnapshotId kSnapshot = meta::kFirstSnapshot;
+  static constexpr std::uint64_t kRetainedBlock = 4000;  // in the arena of the files
+
+  // A snapshot pins d/f and one deleted block. Its manifest takes the blocks of d/lost.
+  explicit VolumeBed(Bed& bed) : b(bed), keys(bed.keys) {
+    b.put(keys.manifest_part(kSnapshot, 0), meta::encode_freed({{b.block_of(b.lost), 3}}));
+    b.leak_three_blocks();
+    block::BlockSet pinned;
+    pinned.add({b.block_of(b.f), 3});
+    pinned.add({retained(), 1});
+    for (const meta::PutOp& op : volume::pin_records(keys, 4096, kSnapshot, pinned)) b.apply(op);
+    b.put(keys.snapshot(kSnapshot), encode(meta::Snapshot{.name = "snap", .families = 1}));
+    b.put(keys.snapshot_name({}, "snap"), meta::encode_number(kSnapshot.v));
+    b.put(keys.snapshot_counter(), meta::encode_number(kSnapshot.v - 1));
+  }
+  std::uint64_t retained() const { return b.arena().v * 4096 + kRetainedBlock; }
+
+  // Its owner's epoch never ends, and it does nothing.
+  static std::string job(std::uint64_t families = 0) {
+    return encode(meta::Job{.owner = "setup", .owner_epoch = Epoch{2}, .families = families});
+  }
+
+  // Starts a volume with one file.
+  VolumeId load(const std::vector<meta::Extent>& extents) const {
+    const VolumeId id = *meta::decode_family_counter(b.get(b.keys.family_counter()).value);
+    b.put(b.keys.family_counter(), meta::encode_family_counter(Family{id.v + 1}));
+    b.put(keys.job(meta::JobKind::kLoad, id), job(1));
+    b.put(b.keys.dirent(Ino(id, 0), "file"), encode(meta::Dirent{Ino(id, 1), 8, 16}));
+    b.put(b.keys.inode(Ino(id, 0)), encode(meta::Inode{.mode = S_IFDIR,
+                                                       .nlink = 2,
+                                                       .parent = kRootIno,
+                                                       .birth_family = id,
+                                                       .birth_bound = 2,
+                                                       .next_cookie = 17,
+                                                       .volume = id}));
+    b.put(b.keys.inode(Ino(id, 1)),
+          encode(meta::Inode{
+              .mode = S_IFREG, .nlink = 1, .size = kMiB, .extents = extents, .volume = id}));
+    return id;
+  }
+
+  // One transaction finishes the load, together with `ops`. The volume is removed at once.
+  void publish(VolumeId id, std::int64_t blocks, SnapshotId origin,
+               std::vector<meta::KvOp> ops = {}) const {
+    const auto put = [&ops](std::string key, std::string value) {
+      ops.emplace_back(meta::PutOp{std::move(key), std::move(value)});
+    };
+    put(keys.volume(id), encode(meta::Volume{.name = "v", .parent = kRootIno, .origin = origin}));
+    put(keys.family_block(id, id), meta::encode_number(1));
+    put(keys.folded_usage(id), encode(meta::Amount{blocks, 2}));
+    put(keys.job(meta::JobKind::kReclaim, id), job());
+    if (origin != SnapshotId{}) put(keys.clone(origin, id), "");
+    ops.emplace_back(meta::DeleteOp{keys.job(meta::JobKind::kLoad, id)});
+    EXPECT_TRUE(b.c.etcd().txn({.success = std::move(ops)}).done());
+  }
+
+  VolumeId clone() const {
+    const VolumeId id = load({{0, b.block_of(b.f), 3, meta::Extent::kBorrowed},
+                              {3, retained(), 1, meta::Extent::kBorrowed}});
+    publish(id, 4, kSnapshot);
+    return id;
+  }
+
+  Bed& b;
+  const meta::VolumeKeys keys;
+};
+
+TEST(Scrub, SnapshotsClonesAndUnfinishedJobsAreNoFinding) {
+  scrub_scenario([](Bed& b) {
+    const VolumeBed volumes(b);
+    volumes.clone();
+    const VolumeId loading = volumes.load(b.inode(b.g).extents);
+    b.erase(b.keys.inode(Ino(loading, 0)));
+    b.c.mount("a");
+    const ScrubPass pass = b.scrub({.read_data = true});
+    EXPECT_EQ(codes_of(pass), Codes{});
+    EXPECT_EQ(pass.reclaimed_bytes, 0U);
+    // The files, the manifest, the retained block, and d/g again for the loading volume.
+    EXPECT_EQ(pass.read_bytes, (6 + 30 + 80 + 3 + 1 + 3) * kBlockBytes);
+  });
+}
+
+// The scan sees neither the old owner of the block nor, among its families, the new one.
+TEST(Scrub, BlocksThatARestoreTakesOverDuringTheScanAreNoLeak) {
+  for (const bool load_first : {false, true})
+    scrub_scenario([&](Bed& b) {
+      const VolumeBed volumes(b);
+      const Ino staged = meta::decode_dirent(b.get(b.keys.dirent(b.sub, "29")).value)->ino;
+      meta::Inode emptied = b.inode(staged);
+      const std::vector<meta::Extent> extents = std::exchange(emptied.extents, {});
+      VolumeId id = load_first ? volumes.load(extents) : VolumeId{};
+      b.c.mount("a");
+      b.request(ScrubPass{.key_rate = 100});
+      while (b.current().base == Revision{}) rt::sleep_for(10ms);
+      if (!load_first) id = volumes.load(extents);
+      volumes.publish(id, 1, {}, {meta::PutOp{b.keys.inode(staged), encode(emptied)}});
+      while (b.state().current) {
+        EXPECT_NE(b.current().stage, meta::ScrubStage::kVerifying);
+        rt::sleep_for(50ms);
+      }
+      EXPECT_EQ(b.finish().finding_count + b.finish().reclaimed_bytes, 0U);
+    });
+}
+
+TEST(Scrub, FindsDamageOfVolumesAndFreesNothing) {
+  using Harm = void (*)(const VolumeBed&, VolumeId);
+  const std::vector<std::pair<Codes, Harm>> cases{
+      {{"volume-usage"},
+       [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.folded_usage(id)); }},
+      {{"clone-key"},
+       [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.clone(v.kSnapshot, id)); }},
+      {{"volume-root", "inode-without-entry"},
+       [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.job(meta::JobKind::kReclaim, id)); }},
+      {{"snapshot-damaged", "map-leak"},
+       [](const VolumeBed& v, VolumeId) { v.b.erase(v.keys.manifest_part(v.kSnapshot, 0)); }},
+      {{"blocks-shared"},
+       [](const VolumeBed& v, VolumeId) {
+         v.b.put(v.keys.manifest_part(v.kSnapshot, 1),
+                 meta::encode_freed({{v.b.block_of(v.b.g), 1}}));
+       }},
+      {{"job-invalid", "link-count", "map-leak"}, [](const VolumeBed& v, VolumeId) {
+         v.b.put(v.keys.job(meta::JobKind::kLoad, v.b.sub.family()), v.job(1));
+       }}};
+  for (const auto& [codes, harm] : cases)
+    scrub_scenario([&](Bed& b) {
+      const VolumeBed volumes(b);
+      const VolumeId id = volumes.clone();
+      const auto intact = b.c.etcd().dump();
+      harm(volumes, id);
+      Mount& a = b.c.mount("a");
+      b.c.errors().expect(kDamage);
+      const ScrubPass pass = b.scrub();
+      EXPECT_EQ(codes_of(pass), codes);
+      EXPECT_EQ(pass.reclaimed_bytes, 0U);
+      b.c.require(a.unmount(), "unmount");
+      b.restore(intact);
+    });
+}
+
+TEST(Scrub, NamesTheSnapshotOnBadMedia) {
+  scrub_scenario([](Bed& b) {
+    const VolumeBed volumes(b);
+    b.c.mount("a").device().make_unreadable(volumes.retained());
+    b.c.errors().expect(kDamage);
+    const ScrubPass pass = b.scrub({.read_data = true});
+    ASSERT_EQ(pass.finding_count, 1U);
+    EXPECT_NE(pass.findings[0].message.find("of snapshot 'snap'"), std::string::npos);
   });
 }
 

@@ -66,6 +66,28 @@ class Scrub(testbed.Case):
         (self.a / "new").write_bytes(bytes(4 * MIB))
         self.assertEqual(data, (self.b / "kept").read_bytes())
 
+    @testbed.etcfs_only
+    def test_snapshots_and_clones_are_read_once_and_are_no_finding(self):
+        def ctl(*args):
+            testbed.run([testbed.bin_dir() / "etcfsctl", *args])
+
+        def scrub():
+            ctl("sync", self.a)
+            last = self.scrub("start", "--restart", "--wait", "--json", "--rate", "0", "--data-rate", "0")["last"]
+            self.assertEqual((0, []), (last["reclaimed_bytes"], last["findings"]))
+            return last["read_bytes"]
+
+        before, data = scrub(), os.urandom(MIB)
+        ctl("volume", "create", self.a, "volume")
+        (self.a / "volume/file").write_bytes(data)
+        ctl("snapshot", "create", self.a / "volume", "snapshot")
+        ctl("volume", "clone", self.a / "volume/.snapshots/snapshot", "clone")
+        self.assertEqual(before + MIB + 2 * 4096, scrub())  # the token and the manifest have a block each
+        ctl("volume", "remove", self.a, "volume", "--yes", "--force")
+        scrub()
+        self.assertEqual(data, (self.b / "clone/file").read_bytes())
+        ctl("volume", "remove", self.a, "clone", "--yes", "--wait")
+
     def test_another_node_resumes_after_a_crash(self):
         (self.a / "large").write_bytes(bytes(48 * MIB))
         testbed.run([testbed.bin_dir() / "etcfsctl", "sync", self.a])

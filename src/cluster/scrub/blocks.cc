@@ -26,6 +26,11 @@ void keep_chunk(const meta::Keys& keys, std::uint64_t chunk, meta::KeyValue& kv)
   }
 }
 
+Result<void> sweep_extents(Job& job, Family end, const Job::Visitor& visit) {
+  ETCFS_CHECK(job.sweep(job.families("i", end), visit));
+  return job.sweep(job.families("x", end, {.limit = kExtentPage}), visit);
+}
+
 }  // namespace
 
 // The records of an arena at one revision.
@@ -43,10 +48,12 @@ std::vector<meta::Extent> extents_in(const meta::Keys& keys, const meta::KeyValu
   return {};
 }
 
-Result<void> sweep_extents(Job& job, Family end, const std::string& from,
-                           const Job::Visitor& visit) {
-  ETCFS_CHECK(job.sweep(job.families("i", end, {.key = from}), visit));
-  return job.sweep(job.families("x", end, {.key = from, .limit = kExtentPage}), visit);
+Result<void> sweep_block_lists(Job& job, std::string_view kind, const std::string& from,
+                               const Job::Visitor& visit) {
+  meta::RangeOp op = under(job.keys().all(kind));
+  op.key = std::max(op.key, from);
+  op.limit = kPinPage;
+  return job.sweep(meta::PagedRange(op), visit);
 }
 
 Result<void> BlockAudit::load_super() {
@@ -73,15 +80,28 @@ Result<void> BlockAudit::check_place(const std::string& key, meta::DeviceRange r
   return {};
 }
 
-void BlockAudit::refer(meta::DeviceRange range) {
+void BlockAudit::refer(meta::DeviceRange range) { add_reference(range, &twice_); }
+void BlockAudit::refer_again(meta::DeviceRange range) { add_reference(range, nullptr); }
+
+Result<void> BlockAudit::add_manifest_part(const meta::KeyValue& kv) {
+  for (const meta::DeviceRange range : meta::decode_freed(kv.value).value_or({})) {
+    ETCFS_CHECK(check_place(kv.key, range));
+    refer(range);
+    manifest_ranges_.emplace_back(kv.key, range);
+  }
+  return {};
+}
+
+void BlockAudit::add_reference(meta::DeviceRange range, BlockSet* twice) {
   if (range.block >= super_.device_blocks) return;
   range.blocks = std::min(range.blocks, super_.device_blocks - range.block);
-  referenced_.add(range, &twice_);
+  referenced_.add(range, twice);
   for (auto n = range.block / super_.arena_blocks; n * super_.arena_blocks < range.end(); ++n)
     note_arena(ArenaNo{static_cast<std::uint32_t>(n)});
 }
 
-Result<void> BlockAudit::audit(Revision base, Family end) {
+Result<void> BlockAudit::audit(Revision base, Family end,
+                               const std::function<bool(Family)>& owns_blocks) {
   job_.pass().used_bytes = 0;
   for (const ArenaNo n : arenas_) {
     Result<void> done = Reason::kCompacted;
@@ -92,10 +112,13 @@ Result<void> BlockAudit::audit(Revision base, Family end) {
     ETCFS_CHECK(done);
   }
   if (suspects_.empty()) return {};
-  ETCFS_CHECK(sweep_extents(job_, end, {}, [this](const Records& page) -> Result<void> {
-    for (const meta::KeyValue& kv : page)
+  for (const auto& [key, range] : manifest_ranges_) note_owner(key, range);
+  ETCFS_CHECK(sweep_extents(job_, end, [&](const Records& page) -> Result<void> {
+    for (const meta::KeyValue& kv : page) {
+      if (!owns_blocks(owner_of(job_.keys(), kv.key).family())) continue;
       for (const meta::Extent& e : extents_in(job_.keys(), kv))
-        note_owner(kv.key, {e.device_block, e.blocks});
+        if (!e.borrowed()) note_owner(kv.key, {e.device_block, e.blocks});
+    }
     return {};
   }));
   for (const auto& [chunk, suspect] : suspects_) ETCFS_CHECK(verify(chunk, suspect.owners));

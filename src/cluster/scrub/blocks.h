@@ -9,10 +9,12 @@ namespace etcfs::cluster::scrub {
 
 // The extents in an i/ or x/ record; none if it is damaged.
 std::vector<meta::Extent> extents_in(const meta::Keys& keys, const meta::KeyValue& kv);
-// Visits i/ and then x/, from the key `from` on. Blocks.
-Result<void> sweep_extents(Job& job, Family end, const std::string& from,
-                           const Job::Visitor& visit);
 inline constexpr std::int64_t kExtentPage = 8;  // an x/ record can hold 16,384 extents
+inline constexpr std::int64_t kPinPage = 32;    // a pin/ record can have 32 KiB
+
+// Visits the keys of a kind from the key `from` on, in pages of kPinPage. Blocks.
+Result<void> sweep_block_lists(Job& job, std::string_view kind, const std::string& from,
+                               const Job::Visitor& visit);
 
 class BlockAudit {
  public:
@@ -24,10 +26,15 @@ class BlockAudit {
   // Reports a range that lies outside the device. Blocks.
   Result<void> check_place(const std::string& key, meta::DeviceRange range);
   void refer(meta::DeviceRange range);
+  // The same for blocks that the scan may have seen under their previous owner.
+  void refer_again(meta::DeviceRange range);
+  // Takes a snapmap/ record.
+  Result<void> add_manifest_part(const meta::KeyValue& kv);
   void note_arena(ArenaNo n) { arenas_.insert(n); }
 
   // Call this after all files were seen. Blocks.
-  Result<void> audit(Revision base, Family end);
+  // `owns_blocks` tells whether the extents of a family count.
+  Result<void> audit(Revision base, Family end, const std::function<bool(Family)>& owns_blocks);
   const ChunkBits& leaks() const { return leaks_; }
   bool had_suspects() const { return !suspects_.empty(); }
   // Arenas whose map shows blocks of a file as free.
@@ -42,6 +49,7 @@ class BlockAudit {
     std::vector<meta::RangeOp> owners;
   };
 
+  void add_reference(meta::DeviceRange range, BlockSet* twice);
   Result<Records> read_arena(ArenaNo n);
   void add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, Arena& arena);
   Result<void> audit_arena(ArenaNo n, Revision base);
@@ -56,6 +64,7 @@ class BlockAudit {
   meta::Super super_;
   BlockSet referenced_, twice_;
   std::set<ArenaNo> arenas_, unsafe_;
+  std::vector<std::pair<std::string, meta::DeviceRange>> manifest_ranges_;  // with their keys
   ChunkBits leaks_;
   std::map<std::uint64_t, Suspect> suspects_;  // by chunk
 };

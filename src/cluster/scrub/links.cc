@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <map>
 
+#include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster::scrub {
@@ -20,17 +21,28 @@ T* row_of(std::deque<T>& rows, Ino ino) {
   return it != rows.end() && it->ino == ino ? &*it : nullptr;
 }
 
-// Reports the suspects whose key has not been written since `base`.
+// Reports the suspects whose key has not been written since `base`. The root of a removed volume
+// has no entry.
 Result<void> report_unchanged(Job& job, Revision base,
                               const std::map<std::string, check::Finding>& suspects,
                               Report& report) {
   if (suspects.empty()) return {};
   std::vector<meta::RangeOp> ops;
-  ops.reserve(suspects.size());
-  for (const auto& [key, finding] : suspects) ops.push_back({.key = key, .keys_only = true});
+  std::map<std::string, std::string> reclaim_jobs;  // by the suspect that each would explain
+  for (const auto& [key, finding] : suspects) {
+    ops.push_back({.key = key, .keys_only = true});
+    const Ino ino = owner_of(job.keys(), key);
+    if (finding.code != Code::kInodeWithoutEntry || !ino.is_directory()) continue;
+    reclaim_jobs[key] = meta::VolumeKeys(job.keys()).job(meta::JobKind::kReclaim, ino.family());
+    ops.push_back({.key = reclaim_jobs[key], .keys_only = true});
+  }
   ETCFS_TRY(const meta::RangeReply reply, job.snapshot(ops));
-  for (const meta::KeyValue& kv : reply.kvs)
+  for (const meta::KeyValue& kv : reply.kvs) {
+    if (!suspects.contains(kv.key) ||
+        std::ranges::count(reply.kvs, reclaim_jobs[kv.key], &meta::KeyValue::key) > 0)
+      continue;
     if (kv.mod_revision <= base) report.add(suspects.at(kv.key));
+  }
   return job.pace();
 }
 

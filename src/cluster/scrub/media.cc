@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include "cluster/scrub/blocks.h"
+#include "volume/pins.h"
 
 namespace etcfs::cluster::scrub {
 namespace {
@@ -23,25 +24,103 @@ Result<void> MediaScan::run() {
   meta::ScrubPass& pass = job_.pass();
   const std::string first_key = pass.cursor;
   const std::uint64_t first_block = pass.cursor_block;
-  ETCFS_CHECK(
-      sweep_extents(job_, pass.family_end, first_key, [&](const Records& page) -> Result<void> {
-        for (const meta::KeyValue& kv : page) {
-          ETCFS_CHECK(read_record(kv, kv.key == first_key ? first_block : 0));
-          if (report_.empty() || rt::now() < publish_due_) continue;
-          ETCFS_CHECK(report_.publish());
-          pass.cursor = kv.key + '\0';
-          publish_due_ = rt::now() + kPublishInterval;
-        }
-        return {};
-      }));
+  const auto visit = [&](const Records& page) -> Result<void> {
+    for (const meta::KeyValue& kv : page) {
+      ETCFS_CHECK(owner_of(job_.keys(), kv.key) == Ino{}
+                      ? read_snapshot_record(kv)
+                      : read_record(kv, kv.key == first_key ? first_block : 0));
+      if (report_.empty() || rt::now() < publish_due_) continue;
+      ETCFS_CHECK(report_.publish());
+      pass.cursor = kv.key + '\0';
+      publish_due_ = rt::now() + kPublishInterval;
+    }
+    return {};
+  };
+  // In the order of the keys, because the cursor is one.
+  ETCFS_CHECK(job_.sweep(job_.families("i", pass.family_end, {first_key}), visit));
+  for (const char* kind : {"pin", "snapmap"})
+    ETCFS_CHECK(sweep_block_lists(job_, kind, first_key, visit));
+  ETCFS_CHECK(job_.sweep(
+      job_.families("x", pass.family_end, {.key = first_key, .limit = kExtentPage}), visit));
   return report_.publish();
+}
+
+Result<void> MediaScan::skip_mapped_blocks(ArenaNo arena, std::uint64_t arena_blocks) {
+  arena_ = arena;
+  skipped_ = {};
+  meta::RangeOp op = under(job_.keys().arena_map(arena));
+  op.limit = job_.page_keys();
+  return job_.sweep(meta::PagedRange(op), [&](const Records& page) -> Result<void> {
+    for (const meta::KeyValue& kv : page)
+      if (const auto key = job_.keys().parse_amap(kv.key))
+        for (const meta::DeviceRange range :
+             ranges_of(arena.v * arena_blocks / kChunkBlocks + key->chunk,
+                       decode_bits(kv.value).value_or({})))
+          skipped_.add(range);
+    return {};
+  });
+}
+
+// The blocks of a snapmap/ record, or those of a pin/ record that the pass does not read otherwise.
+Result<std::vector<meta::DeviceRange>> MediaScan::unread_blocks(const meta::KeyValue& kv) {
+  std::vector<meta::DeviceRange> ranges;
+  const auto key = meta::VolumeKeys(job_.keys()).parse(kv.key);
+  if (!key) return ranges;
+  if (key->kind != meta::VolumeKey::Kind::kPins) return meta::decode_freed(kv.value).value_or({});
+  ETCFS_TRY(const meta::RangeReply reply, job_.read({job_.keys().super()}));
+  const auto super = reply.kvs.empty() ? Reason::kCorrupt : meta::decode_super(reply.kvs[0].value);
+  if (!super) return ranges;
+  if (arena_ != key->arena) ETCFS_CHECK(skip_mapped_blocks(key->arena, super->arena_blocks));
+  for (const meta::DeviceRange pinned :
+       volume::pinned_blocks(*key, kv.value, super->arena_blocks).value_or({}))
+    for (const meta::DeviceRange range : skipped_.outside(pinned)) ranges.push_back(range);
+  return ranges;
+}
+
+// Stops at the record's first bad block. A node that takes over reads the whole record again.
+Result<void> MediaScan::read_snapshot_record(const meta::KeyValue& kv) {
+  if (report_.empty()) {
+    job_.pass().cursor = kv.key;
+    job_.pass().cursor_block = 0;
+  }
+  ETCFS_TRY(const auto ranges, unread_blocks(kv));
+  for (const meta::DeviceRange whole : ranges) {
+    if (whole.end() > device_.size_bytes() / kBlockBytes) continue;
+    for (auto at = whole.block; at < whole.end(); at += kReadBlocks) {
+      const meta::DeviceRange range{at, std::min(kReadBlocks, whole.end() - at)};
+      ETCFS_TRY(const bool good, readable(range));
+      job_.charge_read(range.blocks * kBlockBytes);
+      if (good) skipped_.add(range);
+      for (std::uint64_t block = range.block; !good && block < range.end(); ++block) {
+        ETCFS_TRY(const bool bad, is_bad(block));
+        if (bad) return report_bad_snapshot(kv.key, block);
+      }
+    }
+  }
+  return {};
+}
+
+Result<void> MediaScan::report_bad_snapshot(const std::string& key, std::uint64_t block) {
+  const meta::VolumeKeys keys(job_.keys());
+  ETCFS_TRY(const meta::RangeReply now,
+            job_.snapshot({{key}, {keys.snapshot(keys.parse(key).value().snapshot)}}));
+  if (now.kvs.size() != 2) return {};  // it is being created, or has been released
+  const meta::Snapshot snapshot = meta::decode_snapshot(now.kvs[1].value).value_or({});
+  report_.add(
+      "media-error", key,
+      fmt::format("cannot read device block {} of snapshot '{}', which its clones may use too",
+                  block, check::printable(snapshot.name)),
+      snapshot.volume == VolumeId{} ? kRootIno : Ino(snapshot.volume, 0));
+  return {};
 }
 
 // Stops at a file's first bad block, because each failing read can take seconds.
 Result<void> MediaScan::read_record(const meta::KeyValue& kv, std::uint64_t from) {
   const Ino ino = owner_of(job_.keys(), kv.key);
   for (const meta::Extent& e : extents_in(job_.keys(), kv)) {
-    if (e.unwritten() || e.device_block + e.blocks > device_.size_bytes() / kBlockBytes) continue;
+    if (e.unwritten() || e.borrowed() ||
+        e.device_block + e.blocks > device_.size_bytes() / kBlockBytes)
+      continue;
     for (auto at = std::max(from, e.file_block); at < e.file_end() && ino != last_bad_;
          at += kReadBlocks) {
       if (report_.empty()) {  // the cursor must not pass an unpublished finding
@@ -69,16 +148,21 @@ Result<bool> MediaScan::readable(meta::DeviceRange range) {
   return read.has_value();
 }
 
-// A block is bad if it fails before and after a successful read of the identity block. The file may
-// have given it up meanwhile.
+// A block is bad if it fails before and after a successful read of the identity block.
+Result<bool> MediaScan::is_bad(std::uint64_t block) {
+  ETCFS_TRY(const bool first_try, readable({block, 1}));
+  if (first_try) return false;
+  ETCFS_TRY(const bool reachable, readable({0, 1}));
+  if (!reachable) return Reason::kIo;
+  ETCFS_TRY(const bool second_try, readable({block, 1}));
+  return !second_try;
+}
+
+// The file may have given up the block meanwhile.
 Result<bool> MediaScan::report_bad_block(const std::string& key, meta::DeviceRange range) {
   for (std::uint64_t block = range.block; block < range.end(); ++block) {
-    ETCFS_TRY(const bool first_try, readable({block, 1}));
-    if (first_try) continue;
-    ETCFS_TRY(const bool reachable, readable({0, 1}));
-    if (!reachable) return Reason::kIo;
-    ETCFS_TRY(const bool second_try, readable({block, 1}));
-    if (second_try) continue;
+    ETCFS_TRY(const bool bad, is_bad(block));
+    if (!bad) continue;
     ETCFS_TRY(const meta::RangeReply now, job_.read({key}));
     if (now.kvs.empty()) break;
     for (const meta::Extent& e : extents_in(job_.keys(), now.kvs[0])) {

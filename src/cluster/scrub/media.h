@@ -1,6 +1,8 @@
-// MediaScan: reads the written blocks of every file and reports the files that cannot be read.
+// MediaScan: reads the written blocks of every file and snapshot, and reports those that cannot be
+// read.
 #pragma once
 
+#include "block/block_set.h"
 #include "block/device.h"
 #include "cluster/scrub/report.h"
 #include "meta/schema/records.h"
@@ -18,6 +20,11 @@ class MediaScan {
 
  private:
   Result<void> read_record(const meta::KeyValue& kv, std::uint64_t from);
+  Result<void> read_snapshot_record(const meta::KeyValue& kv);
+  Result<void> skip_mapped_blocks(ArenaNo arena, std::uint64_t arena_blocks);
+  Result<std::vector<meta::DeviceRange>> unread_blocks(const meta::KeyValue& kv);
+  Result<void> report_bad_snapshot(const std::string& key, std::uint64_t block);
+  Result<bool> is_bad(std::uint64_t block);
   Result<bool> readable(meta::DeviceRange range);
   Result<bool> report_bad_block(const std::string& key, meta::DeviceRange range);
 
@@ -27,6 +34,8 @@ class MediaScan {
   Report report_{job_};
   block::Buffer buffer_;
   Ino last_bad_;
+  std::optional<ArenaNo> arena_;  // of the last pin/ record
+  block::BlockSet skipped_;       // its blocks that files own, or that were read for a snapshot
   Time publish_due_{};
 };
 

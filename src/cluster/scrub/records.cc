@@ -10,13 +10,25 @@ constexpr std::size_t kMostCleanups = 100'000;  // the next pass gets the rest
 Result<void> RecordSweep::run(Revision base) {
   const meta::Keys& keys = job_.keys();
   const auto visit = [&](const Records& page) { return check_page(page, base); };
+  ETCFS_CHECK(
+      sweep_block_lists(job_, "pin", {}, [this](const Records& page) { return check_pins(page); }));
   std::string from = keys.prefix();
-  for (const char* skipped : {"ballast", "d", "i", "x"}) {
+  for (const char* skipped : {"ballast", "d", "i", "pin", "x"}) {
     ETCFS_CHECK(job_.sweep(meta::PagedRange({from, keys.all(skipped), job_.page_keys()}), visit));
     from = meta::prefix_end(keys.all(skipped));
   }
   return job_.sweep(meta::PagedRange({from, meta::prefix_end(keys.prefix()), job_.page_keys()}),
                     visit);
+}
+
+// The device only grows, so reading super after the page cannot cause a finding.
+Result<void> RecordSweep::check_pins(Records page) {
+  ETCFS_TRY(const meta::RangeReply super, job_.read({job_.keys().super()}));
+  page.insert(page.end(), super.kvs.begin(), super.kvs.end());
+  for (const check::Finding& finding :
+       check_records(job_.keys(), page, {Code::kRecordCorrupt, Code::kKeyUnknown}))
+    report_.add(finding);
+  return {};
 }
 
 // Epochs only grow, so reading them after the page cannot cause a finding.
@@ -41,6 +53,7 @@ Result<void> RecordSweep::check_record(const meta::KeyValue& kv, Revision base) 
   if (const auto n = keys.parse_arena(kv.key)) blocks_.note_arena(*n);
   if (const auto map = keys.parse_amap(kv.key)) blocks_.note_arena(map->arena);
   if (const auto freed = keys.parse_freed(kv.key)) blocks_.note_arena(freed->arena);
+  if (kv.key.starts_with(keys.all("snapmap"))) return blocks_.add_manifest_part(kv);
   if (of_dead_epoch(kv)) {
     plan_cleanup(kv);
     return {};
@@ -55,7 +68,7 @@ Result<void> RecordSweep::check_record(const meta::KeyValue& kv, Revision base) 
     return report_.verify({{kv.key}, {keys.inode(*user)}, under(keys.all("epoch"))},
                           {Code::kHoldWithoutInode});
   const auto orphan = keys.parse_orphan(kv.key);
-  if (!orphan) return {};
+  if (!orphan || volumes_.is_new(orphan->family())) return {};
   links_.mark_orphan(*orphan);
   if (!held_.contains(*orphan)) orphans_.push_back(*orphan);
   return report_.verify({{kv.key}, {keys.inode(*orphan)}},

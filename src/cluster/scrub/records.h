@@ -3,13 +3,15 @@
 
 #include "cluster/scrub/blocks.h"
 #include "cluster/scrub/links.h"
+#include "cluster/scrub/volumes.h"
 
 namespace etcfs::cluster::scrub {
 
 class RecordSweep {
  public:
-  RecordSweep(Job& job, Report& report, LinkTable& links, BlockAudit& blocks)
-      : job_(job), report_(report), links_(links), blocks_(blocks) {}
+  RecordSweep(Job& job, Report& report, LinkTable& links, BlockAudit& blocks,
+              const VolumeAudit& volumes)
+      : job_(job), report_(report), links_(links), blocks_(blocks), volumes_(volumes) {}
 
   Result<void> run(Revision base);  // blocks
 
@@ -20,6 +22,7 @@ class RecordSweep {
 
  private:
   Result<void> check_page(Records page, Revision base);
+  Result<void> check_pins(Records page);
   Result<void> check_record(const meta::KeyValue& kv, Revision base);
   bool dead(const NodeName& node, Epoch epoch) const;
   bool of_dead_epoch(const meta::KeyValue& kv) const;
@@ -29,6 +32,7 @@ class RecordSweep {
   Report& report_;
   LinkTable& links_;
   BlockAudit& blocks_;
+  const VolumeAudit& volumes_;
   std::map<NodeName, Epoch> epochs_;
   std::set<Ino> held_;
   std::vector<meta::KvOp> cleanups_;

@@ -28,6 +28,12 @@ class GapFinder {
   bool found_ = false;
 };
 
+Family counter_value(const Records& counter) {
+  if (counter.empty()) return {};
+  return std::min(meta::decode_family_counter(counter[0].value).value_or({}),
+                  Ino{UINT64_MAX}.family());
+}
+
 }  // namespace
 
 Result<void> Scan::run() {
@@ -42,14 +48,19 @@ Result<void> Scan::run() {
   resumed_ = mode_ == Mode::kResumable && job_.pass().base != Revision{};
   ETCFS_CHECK(resumed_ ? resume() : begin());
   if (incomplete_) return {};
+  ETCFS_CHECK(volumes_.find_new_volumes(base_));
 
   ETCFS_CHECK(sweep(ScrubStage::kInodes, "i", &Scan::check_inodes));
   ETCFS_CHECK(sweep(ScrubStage::kEntries, "d", &Scan::check_entries));
   ETCFS_CHECK(checkpoint(ScrubStage::kRecords, {}));
-  ETCFS_CHECK(job_.sweep(job_.families("x", family_end_, {.keys_only = true}),
-                         [this](const Records& page) { return check_extent_keys(page); }));
+  ETCFS_CHECK(job_.sweep(
+      job_.families("x", family_end_, {.keys_only = true}),
+      [this](const Records& page) { return check_extent_keys(without_new_volumes(page)); }));
+  ETCFS_CHECK(add_new_volumes());
   ETCFS_CHECK(records_.run(base_));
-  ETCFS_CHECK(blocks_.audit(base_, family_end_));
+  ETCFS_CHECK(blocks_.audit(base_, family_end_,
+                            [this](Family family) { return !volumes_.is_new(family); }));
+  ETCFS_CHECK(volumes_.audit(base_, !resumed_));
   return links_.audit(job_, base_, report_);
 }
 
@@ -67,16 +78,23 @@ std::string Scan::doubt() const {
 
 // Leaves out the families that are reserved later, so that the scan does not chase new files.
 Result<void> Scan::begin() {
-  if (!counter_.empty()) family_end_ = meta::decode_family_counter(counter_[0].value).value_or({});
-  family_end_ = std::min(family_end_, Ino{UINT64_MAX}.family());
-  std::vector<meta::RangeOp> beyond;
-  for (const char* kind : {"d", "i", "x"})
-    beyond.push_back({.key = family_bound(keys_, kind, family_end_),
-                      .end = meta::prefix_end(keys_.all(kind)),
-                      .count_only = true});
-  ETCFS_TRY(const meta::RangeReply reply, job_.snapshot(beyond));
-  if (reply.count != 0) family_end_ = {};
-  base_ = reply.revision;
+  for (;;) {
+    family_end_ = counter_value(counter_);
+    std::vector<meta::RangeOp> ops{{keys_.family_counter()}};
+    for (const char* kind : {"d", "i", "x"})
+      ops.push_back({.key = family_bound(keys_, kind, family_end_),
+                     .end = meta::prefix_end(keys_.all(kind)),
+                     .count_only = true});
+    ETCFS_TRY(const meta::RangeReply reply, job_.snapshot(ops));
+    base_ = reply.revision;
+    counter_ = reply.kvs;
+    if (reply.count == std::ssize(counter_)) break;
+    if (counter_value(counter_) == family_end_) {  // the counter is damaged
+      family_end_ = {};
+      break;
+    }
+    ETCFS_CHECK(job_.pace());
+  }
   if (mode_ == Mode::kVerifying) return {};
   ETCFS_CHECK(count_inodes());
   job_.pass().base = base_;
@@ -113,9 +131,39 @@ Result<void> Scan::sweep(ScrubStage stage, std::string_view kind,
   const std::string from = resumed_ && pass.stage == stage ? pass.cursor : std::string();
   return job_.sweep(job_.families(kind, family_end_, {from}),
                     [&](const Records& page) -> Result<void> {
-                      ETCFS_CHECK((this->*visit)(page));
+                      if (const Records rest = without_new_volumes(page); !rest.empty())
+                        ETCFS_CHECK((this->*visit)(rest));
                       return checkpoint(stage, page.back().key + '\0');
                     });
+}
+
+Records Scan::without_new_volumes(const Records& page) {
+  Records rest;
+  for (const meta::KeyValue& kv : page)
+    if (volumes_.is_new(owner_of(keys_, kv.key).family()))
+      volumes_.check_skipped(kv);
+    else
+      rest.push_back(kv);
+  return rest;
+}
+
+// A restore moves blocks from a file to a new volume while their bits stay 1. If the scan has read
+// that file after the move, the volume exists by now, or the blocks have been freed.
+Result<void> Scan::add_new_volumes() {
+  ETCFS_TRY(const auto ranges, volumes_.find_new_volumes(base_));
+  for (const auto [first, end] : ranges)
+    ETCFS_CHECK(job_.sweep(job_.families("i", end, {keys_.family_inodes(first)}),
+                           [this](const Records& page) -> Result<void> {
+                             for (const meta::KeyValue& kv : page) {
+                               const auto inode = meta::decode_inode(kv.value);
+                               if (inode && keys_.parse_inode(kv.key))
+                                 ETCFS_CHECK(add_file(kv, *inode));
+                               else
+                                 incomplete_ = true;
+                             }
+                             return {};
+                           }));
+  return {};
 }
 
 Result<void> Scan::checkpoint(ScrubStage stage, std::string cursor) {
@@ -159,8 +207,8 @@ Result<void> Scan::check_inodes(const Records& page) {
     if (!ino) continue;
     const meta::Inode inode = meta::decode_inode(kv.value).value_or({});
     learn(LinkTable::inode_fact(*ino, inode, kv.mod_revision > base_));
-    ETCFS_CHECK(inode.external_extents ? check_large_file(*ino)
-                                       : add_extents(kv.key, inode.extents));
+    volumes_.count(inode.volume, {.inodes = 1});
+    ETCFS_CHECK(add_file(kv, inode));
     if (ino->is_directory()) last_directory_ = {kv};
   }
   // A directory in which files are being created would make each of them a suspect.
@@ -168,12 +216,25 @@ Result<void> Scan::check_inodes(const Records& page) {
   return {};
 }
 
-Result<void> Scan::add_extents(const std::string& key, const std::vector<meta::Extent>& extents) {
+Result<void> Scan::add_file(const meta::KeyValue& kv, const meta::Inode& inode) {
+  return inode.external_extents ? check_large_file(owner_of(keys_, kv.key))
+                                : add_extents(kv.key, inode.volume, inode.extents);
+}
+
+Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
+                               const std::vector<meta::Extent>& extents) {
+  if (extents.empty()) return {};
+  volumes_.count(volume, usage_of(extents));
+  const bool is_new = volumes_.is_new(owner_of(keys_, key).family());
   std::size_t added = 0;
   for (const meta::Extent& e : extents) {
     if (++added % kExtentsPerYield == 0) rt::yield_to_all();
     ETCFS_CHECK(blocks_.check_place(key, {e.device_block, e.blocks}));
-    learn({meta::ScrubFact::kBlocks, {e.device_block, e.blocks}});
+    if (e.borrowed()) continue;
+    if (is_new)
+      blocks_.refer_again({e.device_block, e.blocks});
+    else
+      learn({meta::ScrubFact::kBlocks, {e.device_block, e.blocks}});
   }
   return {};
 }
@@ -188,7 +249,7 @@ Result<void> Scan::check_large_file(Ino ino) {
   const auto inode = meta::decode_inode(record.value);
   if (!inode) incomplete_ = true;
   if (!inode) return {};
-  ETCFS_CHECK(add_extents(record.key, inode->extents));
+  ETCFS_CHECK(add_extents(record.key, inode->volume, inode->extents));
   if (!inode->external_extents) return {};
 
   meta::RangeOp op = under(keys_.extents_of(ino));
@@ -215,7 +276,7 @@ Result<void> Scan::check_large_file(Ino ino) {
         report_.add(finding);
       const std::vector<meta::Extent> extents = extents_in(keys_, kv);
       gaps.add(extents);
-      ETCFS_CHECK(add_extents(kv.key, extents));
+      ETCFS_CHECK(add_extents(kv.key, inode->volume, extents));
       previous = kv;
     }
     ETCFS_CHECK(job_.pace());

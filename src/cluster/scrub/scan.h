@@ -31,12 +31,16 @@ class Scan {
   Result<void> count_inodes();
   Result<void> sweep(meta::ScrubStage stage, std::string_view kind,
                      Result<void> (Scan::*visit)(const Records&));
+  Records without_new_volumes(const Records& page);
   Result<void> checkpoint(meta::ScrubStage stage, std::string cursor);
   void learn(const meta::ScrubFact& fact);
   void apply(const meta::ScrubFact& fact);
 
   Result<void> check_inodes(const Records& page);
-  Result<void> add_extents(const std::string& key, const std::vector<meta::Extent>& extents);
+  Result<void> add_file(const meta::KeyValue& kv, const meta::Inode& inode);
+  Result<void> add_extents(const std::string& key, VolumeId volume,
+                           const std::vector<meta::Extent>& extents);
+  Result<void> add_new_volumes();
   Result<void> check_large_file(Ino ino);
   Result<void> check_entries(const Records& page);
   void check_cookie(Ino directory, std::uint64_t cookie, const std::string& key);
@@ -55,7 +59,8 @@ class Scan {
   MapHistory history_{job_};
   LinkTable links_;
   BlockAudit blocks_{job_, report_, history_};
-  RecordSweep records_{job_, report_, links_, blocks_};
+  VolumeAudit volumes_{job_, report_};
+  RecordSweep records_{job_, report_, links_, blocks_, volumes_};
 
   Records counter_, last_directory_;  // at most one each; context for a page of inodes
   Ino cookie_directory_;

@@ -1,0 +1,186 @@
+#include "cluster/scrub/volumes.h"
+
+#include "check/check.h"
+#include "cluster/scrub/blocks.h"
+
+namespace etcfs::cluster::scrub {
+namespace {
+
+using meta::Amount;
+using meta::KeyValue;
+using meta::VolumeKey;
+using volume::FamilyRange;
+
+// What a key adds to the stored usage of its volume.
+Amount stored_usage(const meta::VolumeKeys& keys, const KeyValue& kv) {
+  const auto key = keys.parse(kv.key);
+  const bool is_usage =
+      key && (key->kind == VolumeKey::Kind::kUsage || key->kind == VolumeKey::Kind::kFoldedUsage);
+  return is_usage ? meta::decode_amount(kv.value).value_or({}) : Amount{};
+}
+
+bool has_unchanged(const Records& records, const KeyValue& record) {
+  return std::ranges::any_of(records, [&record](const KeyValue& kv) {
+    return kv.key == record.key && kv.mod_revision == record.mod_revision;
+  });
+}
+
+}  // namespace
+
+Amount usage_of(const std::vector<meta::Extent>& extents) {
+  Amount sum;
+  for (const meta::Extent& e : extents)
+    sum.blocks = std::min(sum.blocks + static_cast<std::int64_t>(e.blocks), meta::kMaxLimit);
+  return sum;
+}
+
+Result<void> VolumeAudit::sweep(
+    std::string_view kind,
+    const std::function<Result<void>(const VolumeKey&, const KeyValue&)>& visit) {
+  meta::RangeOp op = under(job_.keys().all(kind));
+  op.limit = job_.page_keys();
+  return job_.sweep(meta::PagedRange(op), [&](const Records& page) -> Result<void> {
+    for (const KeyValue& kv : page)
+      if (const auto key = keys_.parse(kv.key)) ETCFS_CHECK(visit(*key, kv));
+    return {};
+  });
+}
+
+// One transaction replaces a load job with the volume's records, so the jobs are read first.
+Result<std::vector<FamilyRange>> VolumeAudit::find_new_volumes(Revision base) {
+  ETCFS_CHECK(sweep("job/load", [this](const VolumeKey& key, const KeyValue& kv) -> Result<void> {
+    const std::uint64_t families = meta::decode_job(kv.value).value_or({}).families;
+    new_families_[Family{key.number}] = Family{key.number + families};
+    return {};
+  }));
+  std::vector<FamilyRange> receivers;
+  ETCFS_CHECK(sweep("volume", [&](const VolumeKey& key, const KeyValue& kv) -> Result<void> {
+    if (kv.create_revision <= base) return {};
+    ETCFS_TRY(const meta::RangeReply range,
+              job_.read({keys_.family_block(key.volume, key.volume)}));
+    if (range.kvs.empty()) return job_.pace();  // the volume is gone again
+    const Family end{key.volume.v + meta::decode_number(range.kvs[0].value).value_or(0)};
+    new_families_[key.volume] = end;
+    receivers.push_back({key.volume, end});
+    return job_.pace();
+  }));
+  return receivers;
+}
+
+VolumeId VolumeAudit::new_volume_of(Family family) const {
+  auto range = new_families_.upper_bound(family);
+  if (range == new_families_.begin() || (--range)->second <= family) return {};
+  return range->first;
+}
+
+// A damaged job could otherwise hide files, and their blocks would count as leaked.
+void VolumeAudit::check_skipped(const KeyValue& kv) {
+  const auto ino = job_.keys().parse_inode(kv.key);
+  if (!ino) return;
+  const VolumeId id = new_volume_of(ino->family());
+  if (const auto inode = meta::decode_inode(kv.value); !inode || inode->volume != id)
+    report_.add({Code::kJobInvalid, keys_.job(meta::JobKind::kLoad, id),
+                 "its families have an inode that is damaged or of another volume"});
+}
+
+void VolumeAudit::count(VolumeId id, Amount amount) {
+  if (id == VolumeId{}) return;
+  Amount& sum = counted_[id];
+  sum = {std::min(sum.blocks + amount.blocks, meta::kMaxLimit), sum.inodes + amount.inodes};
+}
+
+Result<void> VolumeAudit::audit(Revision base, bool counted) {
+  ETCFS_CHECK(sweep("volume", [&](const VolumeKey& key, const KeyValue& kv) {
+    return audit_volume(key.volume, kv, counted ? std::optional(base) : std::nullopt);
+  }));
+  return sweep("snapshot", [this](const VolumeKey& key, const KeyValue& kv) {
+    return audit_snapshot(key.snapshot, kv);
+  });
+}
+
+// A sum that differs is only a suspicion, because the inodes were read at different revisions.
+Result<void> VolumeAudit::audit_volume(VolumeId id, const KeyValue& record,
+                                       std::optional<Revision> base) {
+  const auto volume = meta::decode_volume(record.value);
+  if (!volume) return {};
+  ETCFS_TRY(const meta::RangeReply now,
+            job_.snapshot({{record.key},
+                           {job_.keys().dirent(volume->parent, volume->name)},
+                           {keys_.job(meta::JobKind::kReclaim, id)},
+                           {keys_.job(meta::JobKind::kLoad, id)},
+                           {keys_.clone(volume->origin, id)},
+                           under(keys_.quota_records(id)),
+                           under(job_.keys().all("epoch"))}));
+  ETCFS_CHECK(job_.pace());
+  if (!has_unchanged(now.kvs, record)) return {};
+  for (const check::Finding& finding : check_records(
+           job_.keys(), now.kvs,
+           {Code::kVolumeRoot, Code::kVolumeAllowance, Code::kJobInvalid, Code::kCloneKey}))
+    report_.add(finding, Ino(id, 0));
+  if (!base || is_new(id)) return {};
+  Amount stored;
+  for (const KeyValue& kv : now.kvs) {
+    const Amount part = stored_usage(keys_, kv);
+    if (part != Amount{} && kv.mod_revision > *base) return {};
+    stored = stored + part;
+  }
+  if (stored == counted_[id]) return {};
+  const Result<void> recounted = recount(id);
+  return !recounted && recounted.error() == Reason::kCompacted ? Result<void>() : recounted;
+}
+
+Result<void> VolumeAudit::read_at(meta::PagedRange pages, Revision at,
+                                  const std::function<void(const KeyValue&)>& visit) {
+  while (!pages.done()) {
+    ETCFS_TRY(const meta::RangeReply page, job_.read(pages.request(), at));
+    pages.advance(page);
+    for (const KeyValue& kv : page.kvs) visit(kv);
+    ETCFS_CHECK(job_.pace());
+  }
+  return {};
+}
+
+// Reads the whole volume at one revision.
+Result<void> VolumeAudit::recount(VolumeId id) {
+  const meta::Keys& keys = job_.keys();
+  ETCFS_TRY(const meta::RangeReply head,
+            job_.snapshot({under(keys_.quota_records(id)), under(keys_.family_blocks(id))}));
+  Amount stored, counted;
+  const auto add = [&](const KeyValue& kv) {
+    counted.blocks =
+        std::min(counted.blocks + usage_of(extents_in(keys, kv)).blocks, meta::kMaxLimit);
+    if (keys.parse_inode(kv.key)) ++counted.inodes;
+  };
+  for (const KeyValue& kv : head.kvs) {
+    stored = stored + stored_usage(keys_, kv);
+    const auto key = keys_.parse(kv.key);
+    if (!key || key->kind != VolumeKey::Kind::kFamilies) continue;
+    const Family end{key->number + meta::decode_number(kv.value).value_or(0)};
+    for (const std::string_view kind : {"i", "x"}) {
+      const meta::RangeOp from{.key = family_bound(keys, kind, Family{key->number}),
+                               .limit = kind == "x" ? kExtentPage : 0};
+      ETCFS_CHECK(read_at(job_.families(kind, end, from), head.revision, add));
+    }
+  }
+  if (stored != counted) report_.add(check::usage_finding(keys_, id, stored, counted), Ino(id, 0));
+  return {};
+}
+
+// The blocks of a lost snapmap/ key would otherwise count as leaked.
+Result<void> VolumeAudit::audit_snapshot(SnapshotId id, const KeyValue& record) {
+  const auto snapshot = meta::decode_snapshot(record.value);
+  if (!snapshot || snapshot->removed) return {};
+  ETCFS_TRY(const meta::RangeReply now,
+            job_.snapshot({{record.key},
+                           {keys_.snapshot_name(snapshot->volume, snapshot->name)},
+                           {keys_.job(meta::JobKind::kRelease, id)},
+                           under(keys_.manifest_parts(id))}));
+  if (has_unchanged(now.kvs, record))
+    for (const check::Finding& finding :
+         check_records(job_.keys(), now.kvs,
+                       {Code::kSnapshotName, Code::kSnapshotDamaged, Code::kJobInvalid}))
+      report_.add(finding);
+  return job_.pace();
+}
+
+}  // namespace etcfs::cluster::scrub

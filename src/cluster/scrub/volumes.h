@@ -1,0 +1,54 @@
+// VolumeAudit: checks the records of volumes and snapshots, and tells a scan which families to
+// skip.
+#pragma once
+
+#include <map>
+
+#include "cluster/scrub/report.h"
+#include "meta/schema/volume_keys.h"
+#include "volume/catalog.h"
+
+namespace etcfs::cluster::scrub {
+
+// All methods that return a Result block.
+class VolumeAudit {
+ public:
+  VolumeAudit(Job& job, Report& report) : job_(job), keys_(job.keys()), report_(report) {}
+
+  // Finds the volumes that are being loaded, or whose load has ended since `base`. Returns the
+  // families of the latter, which may have taken over the blocks of a file.
+  Result<std::vector<volume::FamilyRange>> find_new_volumes(Revision base);
+  // Whether the family was loaded into such a volume. Its records may be older than the base and
+  // still incomplete.
+  bool is_new(Family family) const { return new_volume_of(family) != VolumeId{}; }
+  // Takes a record of such a family, in place of the scan.
+  void check_skipped(const meta::KeyValue& kv);
+
+  // Adds what the scan has seen to the usage of a volume.
+  void count(VolumeId id, meta::Amount amount);
+  // `counted`: this process has seen all inodes. Only then is the usage checked.
+  Result<void> audit(Revision base, bool counted);
+
+ private:
+  VolumeId new_volume_of(Family family) const;
+  Result<void> sweep(
+      std::string_view kind,
+      const std::function<Result<void>(const meta::VolumeKey&, const meta::KeyValue&)>& visit);
+  Result<void> audit_volume(VolumeId id, const meta::KeyValue& record,
+                            std::optional<Revision> base);
+  Result<void> audit_snapshot(SnapshotId id, const meta::KeyValue& record);
+  Result<void> recount(VolumeId id);
+  Result<void> read_at(meta::PagedRange pages, Revision at,
+                       const std::function<void(const meta::KeyValue&)>& visit);
+
+  Job& job_;
+  const meta::VolumeKeys keys_;
+  Report& report_;
+  std::map<Family, Family> new_families_;  // the first and the end
+  std::map<VolumeId, meta::Amount> counted_;
+};
+
+// The extents in an i/ or x/ record count towards the usage, whatever their flags.
+meta::Amount usage_of(const std::vector<meta::Extent>& extents);
+
+}  // namespace etcfs::cluster::scrub
