@@ -22,6 +22,7 @@ int df(const Context& context) {
                        .field("free_bytes", s.free_blocks * kBlockBytes)
                        .field("available_bytes", s.available_blocks * kBlockBytes)
                        .field("dead_node_bytes", s.dead_node_bytes)
+                       .field("retained_bytes", s.retained_blocks * kBlockBytes)
                        .field("inodes", overview->inodes)
                        .field("arenas", s.arenas)
                        .field("owned_arenas", s.owned_arenas)
@@ -34,12 +35,13 @@ int df(const Context& context) {
   const std::uint64_t percent =
       usable == 0 ? 100 : (used * 100 + usable - 1) / usable;  // as df rounds
   Table table({"FILESYSTEM", "SIZE", "USED", "FREE", "USE%", "INODES", "ARENAS", "OWNED",
-               "AVAILABLE", "DEAD"});
+               "AVAILABLE", "DEAD", "RETAINED"});
   table.row({context.common.fs_name, human_bytes(s.total_blocks * kBlockBytes),
              human_bytes(used * kBlockBytes), human_bytes(s.free_blocks * kBlockBytes),
              fmt::format("{}%", percent), std::to_string(overview->inodes),
              std::to_string(s.arenas), std::to_string(s.owned_arenas),
-             human_bytes(s.available_blocks * kBlockBytes), human_bytes(s.dead_node_bytes)});
+             human_bytes(s.available_blocks * kBlockBytes), human_bytes(s.dead_node_bytes),
+             human_bytes(s.retained_blocks * kBlockBytes)});
   context.out << table.text();
   return report_damage(context, *overview);
 }

@@ -8,7 +8,7 @@
 #include "ctl/output.h"
 #include "ctl/target.h"
 #include "meta/paged_range.h"
-#include "meta/schema/records.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -53,12 +53,19 @@ Result<meta::Inode> load(const Context& context, Ino ino) {
   return inode;
 }
 
+const char* state_of(const meta::Extent& extent) {
+  if (extent.borrowed()) return "borrowed";
+  return extent.unwritten() ? "unwritten" : "written";
+}
+
 }  // namespace
 
 int extents(const Context& context, const std::string& file, bool on_mount) {
   Result<Ino> ino = on_mount ? Reason::kNotFound : find_file(context, file);
   if (!ino && ino.error() == Reason::kNotFound)
     if (const auto local = inode_on_mount(context.common, file)) ino = *local;
+  if (ino && ino->family() >= meta::kFirstViewFamily)
+    return context.fail(fmt::format("{} is in a snapshot, whose extents are not in etcd", file));
   const Result<meta::Inode> inode = ino ? load(context, *ino) : ino.error();
   if (!inode && inode.error() == Reason::kNotFound)
     return context.fail(fmt::format("no file {} in {}", file, context.common.fs_name));
@@ -72,9 +79,10 @@ int extents(const Context& context, const std::string& file, bool on_mount) {
         .field("device_block", e.device_block)
         .field("blocks", e.blocks)
         .field("unwritten", e.unwritten())
+        .field("borrowed", e.borrowed())
         .end();
     table.row({std::to_string(e.file_block), std::to_string(e.device_block),
-               std::to_string(e.blocks), e.unwritten() ? "unwritten" : "written"});
+               std::to_string(e.blocks), state_of(e)});
   }
   context.out << (context.common.json ? json.end().end().text() : table.text());
   return 0;

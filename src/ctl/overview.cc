@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "ctl/output.h"
 #include "rt/rt.h"
@@ -78,8 +79,13 @@ class Loader {
       if (!n || n->v >= super.arenas()) continue;            // check reports it
       meta::Arena arena{.used_blocks = super.arena_blocks};  // a damaged one offers no space
       take(kv, meta::decode_arena(kv.value), arena);
+      // The estimate may exceed what the map leaves.
+      const std::uint64_t capacity = block::arena_capacity(super, *n);
+      arena.retained_blocks =
+          std::min(arena.retained_blocks, capacity - std::min(capacity, arena.used_blocks));
       space.records[n->v] = arena;
-      space.free_blocks -= std::min(space.free_blocks, arena.used_blocks);
+      space.free_blocks -= std::min(space.free_blocks, arena.unavailable_blocks());
+      space.retained_blocks += arena.retained_blocks;
       if (arena.owner.empty()) continue;
       ++space.owned_arenas;
       auto owner = nodes.find(arena.owner);
@@ -173,6 +179,11 @@ std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& n
     out += "Once the former hosts are off or detached: " +
            common.command("fenced --earlier" + returned) + '\n';
   return out;
+}
+
+std::string retained_text(const SpaceInfo& space) {
+  if (space.retained_blocks == 0) return {};
+  return "; snapshots retain " + human_bytes(space.retained_blocks * kBlockBytes);
 }
 
 int report_damage(const Context& context, const Overview& overview) {

@@ -43,6 +43,7 @@ std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& n
 struct SpaceInfo {
   std::uint64_t total_blocks = 0;  // that can hold file data
   std::uint64_t free_blocks = 0;
+  std::uint64_t retained_blocks = 0;   // that only snapshots and clones keep; not free
   std::uint64_t available_blocks = 0;  // free, less the overwrite reserve and dead nodes' arenas
   std::uint64_t dead_node_bytes = 0;
   std::vector<meta::Arena> records;  // by arena number
@@ -50,6 +51,8 @@ struct SpaceInfo {
   std::uint64_t freed_keys =
       0;  // lists of freed blocks that their arena's owner has not merged yet
 };
+// "; snapshots retain 1.0 GiB", or empty.
+std::string retained_text(const SpaceInfo& space);
 
 struct Overview {
   Revision revision;

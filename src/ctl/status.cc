@@ -50,6 +50,7 @@ std::string status_json(const Context& context, const Overview& o,
       .field("free_bytes", o.space.free_blocks * kBlockBytes)
       .field("available_bytes", o.space.available_blocks * kBlockBytes)
       .field("dead_node_bytes", o.space.dead_node_bytes)
+      .field("retained_bytes", o.space.retained_blocks * kBlockBytes)
       .field("inodes", o.inodes)
       .field("revision", static_cast<std::uint64_t>(o.revision.v));
   json.begin_array("features");
@@ -108,9 +109,9 @@ int status(const Context& context) {
               << fmt::format("space       {} free of {}, {} inodes\n",
                              human_bytes(o.space.free_blocks * kBlockBytes),
                              human_bytes(o.space.total_blocks * kBlockBytes), o.inodes)
-              << fmt::format("available   {}; dead nodes hold {}\n",
+              << fmt::format("available   {}; dead nodes hold {}{}\n",
                              human_bytes(o.space.available_blocks * kBlockBytes),
-                             human_bytes(o.space.dead_node_bytes))
+                             human_bytes(o.space.dead_node_bytes), retained_text(o.space))
               << fmt::format("nodes       {} alive, {} silent, {} fenced, {} left\n", counts[0],
                              counts[1], counts[2], counts[3]);
   for (const NodeInfo& node : o.nodes)

@@ -36,7 +36,7 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
     const std::uint64_t capacity = block::arena_capacity(super, *number);
     DeadSpace& space = dead[arena->owner];
     ++space.arenas;
-    space.free_blocks += capacity - std::min(capacity, arena->used_blocks);
+    space.free_blocks += capacity - std::min(capacity, arena->unavailable_blocks());
     owners[*number] = arena->owner;
   }
   if (owners.empty()) return dead;

@@ -183,9 +183,10 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
                                "' once all nodes run this release."));
   checks.push_back(
       verdict("space", space.available_blocks >= space.total_blocks / 10, kWarning,
-              fmt::format("{} of {} available", human_bytes(space.available_blocks * kBlockBytes),
-                          human_bytes(space.total_blocks * kBlockBytes)),
-              "Delete files, grow the device or free the space of dead nodes."));
+              fmt::format("{} of {} available{}", human_bytes(space.available_blocks * kBlockBytes),
+                          human_bytes(space.total_blocks * kBlockBytes), retained_text(space)),
+              fmt::format("Delete files{}, grow the device or free the space of dead nodes.",
+                          space.retained_blocks > 0 ? " or snapshots" : "")));
   checks.push_back(check_nodes(context.common, *overview));
   for (const NodeInfo& node : overview->nodes)
     if (node.suspended())

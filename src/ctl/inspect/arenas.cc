@@ -18,6 +18,7 @@ struct Row {
   NodeName owner;
   Epoch epoch;
   bool dead = false;
+  std::uint64_t retained_bytes = 0;  // the part of used_bytes that only snapshots and clones keep
 
   const char* state() const {
     if (owner.empty()) return used_bytes == 0 ? "free" : "unowned";
@@ -37,24 +38,26 @@ std::vector<Row> rows_of(const Overview& overview) {
     const std::uint64_t capacity = block::arena_capacity(overview.super, number);
     const auto owner = alive.find(arena.owner);
     rows.push_back({number.v, capacity * kBlockBytes,
-                    std::min(capacity, arena.used_blocks) * kBlockBytes, arena.owner,
-                    arena.owner_epoch, owner == alive.end() || owner->second != arena.owner_epoch});
+                    std::min(capacity, arena.unavailable_blocks()) * kBlockBytes, arena.owner,
+                    arena.owner_epoch, owner == alive.end() || owner->second != arena.owner_epoch,
+                    arena.retained_blocks * kBlockBytes});
   }
   return rows;
 }
 
 // Neighbours that look the same share a line.
 std::string table_text(const std::vector<Row>& rows) {
-  Table table({"ARENA", "STATE", "OWNER", "EPOCH", "USED", "FREE", "USE%"});
+  Table table({"ARENA", "STATE", "OWNER", "EPOCH", "USED", "FREE", "USE%", "RETAINED"});
   for (auto first = rows.begin(); first != rows.end();) {
     const auto end = std::find_if(first, rows.end(), [&](const Row& row) {
       return row.owner != first->owner || row.epoch != first->epoch ||
              row.fill_symbol() != first->fill_symbol();
     });
-    std::uint64_t size = 0, used = 0;
+    std::uint64_t size = 0, used = 0, retained = 0;
     for (auto row = first; row != end; ++row) {
       size += row->size_bytes;
       used += row->used_bytes;
+      retained += row->retained_bytes;
     }
     const bool owned = !first->owner.empty();
     table.row({end - first == 1 ? std::to_string(first->number)
@@ -62,7 +65,8 @@ std::string table_text(const std::vector<Row>& rows) {
                first->state(), owned ? first->owner : "-",
                owned ? std::to_string(first->epoch.v) : "-", human_bytes(used),
                human_bytes(size - used),
-               fmt::format("{}%", size == 0 ? 0 : (used * 100 + size - 1) / size)});
+               fmt::format("{}%", size == 0 ? 0 : (used * 100 + size - 1) / size),
+               human_bytes(retained)});
     first = end;
   }
   return table.text();
@@ -106,13 +110,15 @@ int arenas(const Context& context) {
       .field("fs", context.common.fs_name)
       .field("arena_bytes", overview->super.arena_blocks * kBlockBytes)
       .field("dead_node_bytes", overview->space.dead_node_bytes)
+      .field("retained_bytes", overview->space.retained_blocks * kBlockBytes)
       .begin_array("arenas");
   for (const Row& row : rows) {
     json.begin_object()
         .field("arena", row.number)
         .field("state", row.state())
         .field("used_bytes", row.used_bytes)
-        .field("free_bytes", row.size_bytes - row.used_bytes);
+        .field("free_bytes", row.size_bytes - row.used_bytes)
+        .field("retained_bytes", row.retained_bytes);
     if (row.owner.empty()) {
       json.null_field("owner").null_field("epoch").end();
     } else {
