@@ -37,6 +37,43 @@ TEST(ArenaMap, BlockZeroIsNeverGivenOut) {
   EXPECT_EQ(map.free_blocks(), 0u);
 }
 
+TEST(ArenaMap, PinnedBlocksStayUsedUntilTheyAreUnpinned) {
+  ArenaMap map({kChunk, kChunk});
+  const DeviceRange file = map.take_run(200);
+  map.publish(file);
+  map.pin({kChunk + 60, 70});
+  EXPECT_EQ(map.retained_blocks(), 0u);
+  EXPECT_EQ(map.uniformly_pinned(file), 60u);
+  EXPECT_EQ(map.uniformly_pinned({kChunk + 60, 140}), 70u);
+
+  map.unpublish(file);
+  map.give_back(file);
+  EXPECT_EQ(map.retained_blocks(), 70u);
+  EXPECT_EQ(map.free_blocks(), kChunk - 70);
+  EXPECT_EQ(map.take_at(kChunk, 200), (DeviceRange{kChunk, 60}));
+  map.give_back({kChunk, 60});
+
+  const DeviceRange others[] = {{kChunk + 120, 20}, {kChunk + 130, 20}};
+  map.set_pins(others);
+  EXPECT_EQ(map.retained_blocks(), 30u);
+  EXPECT_EQ(map.free_blocks(), kChunk - 30);
+  EXPECT_FALSE(map.is_free(kChunk + 149));
+  map.set_pins({});
+  EXPECT_TRUE(map.wholly_free());
+}
+
+TEST(ArenaMap, UnpinningDoesNotCompleteAPendingFree) {
+  ArenaMap map({kChunk, kChunk});
+  const DeviceRange file = map.take_run(10);
+  map.publish(file);
+  map.pin(file);
+  map.unpublish(file);
+  map.set_pins({});
+  EXPECT_EQ(map.free_blocks(), kChunk - 10);
+  map.give_back(file);
+  EXPECT_TRUE(map.wholly_free());
+}
+
 TEST(ArenaMap, NothingBeyondTheEndIsGivenOut) {
   ArenaMap map({4 * kChunk, kChunk + 70});
   EXPECT_EQ(map.take_longest(10 * kChunk), (DeviceRange{4 * kChunk, kChunk + 70}));

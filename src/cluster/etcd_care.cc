@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -250,6 +251,12 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   const bool due = since >= options.compact_every || (much_history && since >= spacing) ||
                    (pressed && (since >= spacing || compacted_at < unsure_since));
   if (!due || target <= compacted || !my_turn()) return;
+  if (!pressed) {  // a snapshot that is being created reads at the revision of its intent
+    const auto intent = kv.range({.key = meta::VolumeKeys(keys).intent()}, {}, now + kDeadline);
+    if (!intent) return;
+    if (!intent->kvs.empty()) target = std::min(target, intent->kvs[0].mod_revision);
+    if (target <= compacted) return;
+  }
   compacted_at = now;
   if (const auto done = kv.compact(target, now + kDeadline); !done) {
     if (done.error() == Reason::kAccess) note_cannot_compact();

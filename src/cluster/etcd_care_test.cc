@@ -6,6 +6,7 @@
 #include <memory>
 
 #include "base/log.h"
+#include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 #include "sim/fakes/sim_kv.h"
 
@@ -82,6 +83,22 @@ TEST(EtcdCare, HistoryIsCompactedAndSomeOfItStays) {
     EXPECT_GT(bed.server.compacted().v, 0);
     EXPECT_GT(bed.server.revision().v - bed.server.compacted().v, 300);
     EXPECT_LT(bed.server.revision().v - bed.server.compacted().v, 600 * 6);
+  });
+}
+
+TEST(EtcdCare, TheRevisionOfASnapshotStaysUntilItsIntentIsGone) {
+  Bed bed;
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a", kSmall);
+    const std::string intent = meta::VolumeKeys(kKeys).intent();
+    a.put(intent, 1);
+    const Revision at = bed.server.range({.key = intent}, {})->kvs.at(0).mod_revision;
+    rt::sleep_for(1000s);
+    EXPECT_TRUE(bed.server.range({.key = intent}, at));
+    EXPECT_FALSE(bed.server.range({.key = intent}, Revision{at.v - 1}));
+    a.erase(intent);
+    rt::sleep_for(400s);
+    EXPECT_FALSE(bed.server.range({.key = intent}, at));
   });
 }
 

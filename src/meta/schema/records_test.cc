@@ -286,7 +286,9 @@ TEST(Records, InodeIsJudged) {
   EXPECT_TRUE(corrupt([](Inode& v) { v.extents[0].blocks = 5; }));
   EXPECT_TRUE(corrupt([](Inode& v) { v.extents[0].blocks = 0; }));
   EXPECT_TRUE(corrupt([](Inode& v) { v.extents[2].blocks = ~0ull; }));
-  EXPECT_TRUE(corrupt([](Inode& v) { v.extents[2].flags = 2; }));
+  EXPECT_FALSE(corrupt([](Inode& v) { v.extents[2].flags = Extent::kBorrowed; }));
+  EXPECT_TRUE(corrupt([](Inode& v) { v.extents[2].flags = 3; }));
+  EXPECT_TRUE(corrupt([](Inode& v) { v.extents[2].flags = 4; }));
 }
 
 AdvisoryLocks some_advisory() {
