@@ -100,7 +100,8 @@ def check_lock_service(name: str, lines: list[str]) -> list[str]:
 
 
 def fs_order_violations(name: str, includes: list[str]) -> list[str]:
-    forbidden = [] if name == "src/fs/filesystem.cc" else ["fs/components.h"]
+    wiring = ("src/fs/filesystem.cc", "src/fs/volume_components.h")
+    forbidden = [] if name in wiring else ["fs/components.h", "fs/volume_components.h"]
     if match := re.match(r"src/fs/(\w+)/", name):
         if match[1] not in FS_ORDER:
             return [f"{name}: fs order: folder {match[0]} has no place in the order"]

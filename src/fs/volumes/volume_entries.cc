@@ -45,15 +45,16 @@ Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const E
   return finish(volume, cached_until);
 }
 
-Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
-                                   const Extend& extend) const {
+Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume, const Extend& extend,
+                                   Task& task) const {
   const auto body = [&](Attempt& a) -> Result<Time> {
     FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
     if (!dir->dir) return Reason::kNotFound;
     ETCFS_TRY(const DirEntry* const entry, a.existing(*dir, volume.name));
     if (entry->ino != Ino(id, 0)) return Reason::kNotFound;
-    if (permissions::is_protected(dir->dir->rec)) return Reason::kPermission;
+    if (permissions::is_protected(dir->dir->rec))
+      return task.fail(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
     // A lock release expires these names too.

@@ -27,7 +27,8 @@ class VolumeEntries {
   // All three block. add() and remove() return when the change has committed.
   Result<void> check_free(const meta::Volume& volume, Task& task) const;
   Result<void> add(VolumeId id, const meta::Volume& volume, const Extend& extend, Task& task) const;
-  Result<void> remove(VolumeId id, const meta::Volume& volume, const Extend& extend) const;
+  Result<void> remove(VolumeId id, const meta::Volume& volume, const Extend& extend,
+                      Task& task) const;
 
  private:
   static Result<FamilyState*> free_parent(Attempt& a, const meta::Volume& volume, Task& task);

@@ -29,7 +29,7 @@ Result<void> VolumeRemover::remove(VolumeId id, bool keep_snapshots, Task& task)
     txn.step().put(keys_.job(JobKind::kReclaim, id), meta::encode(d_.board.new_job()));
     return {};
   };
-  ETCFS_CHECK(d_.entries.remove(id, volume.record, put_job));
+  ETCFS_CHECK(d_.entries.remove(id, volume.record, put_job, task));
   ETCFS_LOG_INFO("volume removed", log::field("name", in_quotes(volume.record.name)),
                  log::field("volume", id.v));
   return {};
