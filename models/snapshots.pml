@@ -18,7 +18,6 @@
  * fails:  CREATE ACK_WHILE_WRITING          ... before its writes in place have ended
  * fails:  CREATE ACK_WITHOUT_FLUSH          ... before it has flushed the device
  * fails:  CREATE ACK_DURING_CLAIM           ... while it loads an arena with older pins
- * fails:  CREATE ACK_BESIDE_STREAM          ... without its commit stream
  * fails:  CREATE OVERWRITE_WHILE_FROZEN     a frozen node writes in place
  * fails:  CREATE OVERWRITE_PINNED           a node writes over a pinned block
  * fails:  CREATE ALLOCATE_PINNED            a node allocates a pinned block
@@ -30,7 +29,7 @@
  * fails:  CREATE THAW_BEFORE_PINS           a node thaws before it has loaded the pins
  * fails:  CREATE PIN_WITHOUT_COMPARE        pins are written without comparing the intent
  * fails:  CREATE FINISH_WITHOUT_COMPARE     the snapshot is stored without comparing the intent
- * fails:  CREATE SNAPMAP_AFTER_ACK          the coordinator appends `snapmap/` after its node acknowledged the abort
+ * fails:  CREATE RELEASE_BESIDE_COORDINATOR an aborted snapshot is released while its manifest is being written
  * fails:  CREATE SETTLE_WITHOUT_ACKS        the `settle` job ends before the nodes have reloaded their pins
  * fails:  CREATE WITHOUT_TAKEOVER           nobody continues the job of an ended epoch or process
  * fails:  CREATE AGAIN STALE_PINS           a node that sees one intent follow another does not load the pins
@@ -44,7 +43,7 @@
  * fails:  CLONE RELEASE_IGNORES_CLONES      a snapshot with a clone is released
  * fails:  CLONE CLONE_WITHOUT_COMPARE       a clone registers without comparing the snapshot's record
  * fails:  CLONE UNCLONE_WITHOUT_COMPARE     ... or is removed without comparing it
- * fails:  CLONE DEFER_WITHOUT_COMPARE       the `release` job is deleted although it has been put again
+ * fails:  CLONE DEFER_WITHOUT_COMPARE       the `release` job is deleted although its last clone has gone
  */
 #ifndef FAULTS
 #ifdef AGAIN
@@ -96,7 +95,7 @@ byte phase[2], seen[2];      /* 1: must reload its arena; 2: reloading; 3: about
 /* The coordinator and the owners of the `release` and `settle` jobs run on node `worker`. */
 byte worker, creating, releasing[2];
 bool gave_up;                /* the coordinator has gone, but its last transaction may still apply */
-bool abort_acked, in_stream; /* its node is acknowledging the abort; its `snapmap/` step is not committed */
+bool in_stream;              /* its `snapmap/` step is not committed */
 bool ownerless[2];
 
 /* Users. The reader of snapshot 0 is on node 1. */
@@ -222,7 +221,6 @@ end:
   /* The node looks at the jobs, closes a removed snapshot, reloads its arena and acknowledges. */
   :: d_step { alive(me) && news[me] && phase[me] == 0 ->
        news[me] = false; seen[me] = unacked[me];
-       abort_acked = abort_acked || (me == worker && creating != 0 && intent == kNone);
 #ifdef OPEN_ACROSS_ACK
        view = (me == 1 && job[0] == kRelease && view == 2 -> 0 : view);
 #else
@@ -246,9 +244,6 @@ end:
 #ifndef ACK_WHILE_WRITING
               !(owner == me && writing && block != kAllocated && (seen[me] & INTENT)) &&
 #endif
-#ifndef ACK_BESIDE_STREAM
-              !(worker == me && in_stream) &&
-#endif
               !fenced[me] ->
 #ifndef ACK_WITHOUT_FLUSH
        unflushed = unflushed && !(seen[me] & INTENT);
@@ -259,7 +254,7 @@ end:
        faults++; stop_work(me); fenced[me] = true; news[me] = false; unacked[me] = 0;
        old_data = old_data && owner != me;
        if
-       :: worker == me -> worker = 1 - me; creating = 0; gave_up = false; abort_acked = false; in_stream = false
+       :: worker == me -> worker = 1 - me; creating = 0; gave_up = false; in_stream = false
        :: else
        fi }
   /* A restart, after the old process's I/O has ended and its steps have committed. Dirty data survives. */
@@ -279,7 +274,7 @@ end:
 
 inline next_step(value) {
   creating = (gave_up -> 0 : value);
-  gave_up = false; abort_acked = abort_acked && creating != 0
+  gave_up = false
 }
 
 proctype Coordinator() {
@@ -299,11 +294,7 @@ end:
        intent = kReading; announce(); map_at_r = file; has[LAST] = file || cloning == 3;
        assert(!old_data && !(file && unflushed)); next_step(3) }
   /* The manifest's step goes through the commit stream, which cannot compare the intent. */
-#ifdef SNAPMAP_AFTER_ACK
   :: d_step { creating == 3 && !gave_up -> in_stream = true; creating = 4 }
-#else
-  :: d_step { creating == 3 && !gave_up && !abort_acked -> in_stream = true; creating = 4 }
-#endif
   :: d_step { in_stream -> in_stream = false; snapmap[LAST] = true }
 #ifdef PIN_WITHOUT_COMPARE
   :: d_step { creating == 4 && !in_stream ->
@@ -331,7 +322,12 @@ end:
 }
 
 proctype Release(bit it) {
-#define at(step) (job[it] == kRelease && !ownerless[it] && releasing[it] == step)
+#ifdef RELEASE_BESIDE_COORDINATOR
+#define coordinated false
+#else
+#define coordinated (it == LAST && (in_stream || (creating != 0 && !gave_up)))
+#endif
+#define at(step) (job[it] == kRelease && !ownerless[it] && !coordinated && releasing[it] == step)
 end:
   do
   :: d_step { record[it] == kReady -> record[it] = kRemoved; put_job(it, kRelease) }
@@ -348,7 +344,12 @@ end:
 #else
        releasing[it] = (it == 0 && clone_key -> 1 : 2) }
 #endif
+#ifndef DEFER_WITHOUT_COMPARE
+  :: d_step { at(1) && !clone_key -> releasing[it] = 0 }
+  :: d_step { at(1) && clone_key -> job[it] = kNone; releasing[it] = 0; announce() }
+#else
   :: d_step { at(1) -> job[it] = kNone; releasing[it] = 0; announce() }
+#endif
   :: d_step { at(2) ->
 #ifndef TOKEN_NOT_DURABLE
        token = token && it != 0;
@@ -389,15 +390,10 @@ end:
 #endif
   :: d_step { cloning == 5 ->
        clone_key = false; cloning = 6;
-#ifdef DEFER_WITHOUT_COMPARE
        if
-       :: job[0] == kRelease && releasing[0] == 1
+       :: job[0] == kRelease
        :: else -> put_job(0, kRelease)
-       fi
-#else
-       put_job(0, kRelease)
-#endif
-     }
+       fi }
 
   :: d_step { !ending && view == 0 && !reading && record[0] == kReady && !fenced[1] -> view = 1 }
   :: d_step { view == 1 -> view = 2 }
