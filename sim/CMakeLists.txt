@@ -6,7 +6,7 @@ add_library(etcfs_simmodel STATIC op.cc model_fs.cc history.cc checks/error_log.
 target_link_libraries(etcfs_simmodel PUBLIC etcfs_fs)
 
 add_library(etcfs_sim_world STATIC client.cc simulate.cc workload.cc world.cc)
-target_link_libraries(etcfs_sim_world PUBLIC etcfs_sim_scenarios)
+target_link_libraries(etcfs_sim_world PUBLIC etcfs_sim_scenarios etcfs_sim_volumes)
 
 add_executable(etcfs_sim main.cc)
 target_link_libraries(etcfs_sim PRIVATE etcfs_sim_world CLI11::CLI11)
@@ -27,8 +27,13 @@ foreach(workload contention preallocation)
   add_test(NAME sim_${workload} COMMAND etcfs_sim --workload ${workload} --new-seeds --runs 50)
   set_tests_properties(sim_${workload} PROPERTIES TIMEOUT 600)
 endforeach()
+# CI takes a sample. docs/testing.md has the commands for more.
+add_test(NAME sim_volumes COMMAND etcfs_sim --workload volumes --new-seeds --runs 25)
+add_test(NAME sim_volume_steps COMMAND etcfs_sim --workload volume-steps --new-seeds --runs 18)
+set_tests_properties(sim_volumes sim_volume_steps PROPERTIES TIMEOUT 600)
 
 add_subdirectory(scenarios)
+add_subdirectory(volumes)
 add_subdirectory(history_check)
 
 # The mutations still fit the source; `./dev suite mutations` runs them.

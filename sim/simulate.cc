@@ -3,12 +3,15 @@
 #include "rt/random.h"
 #include "sim/scenarios/contention.h"
 #include "sim/scenarios/preallocation.h"
+#include "sim/volumes/workload.h"
 #include "sim/world.h"
 
 namespace etcfs::sim {
 
 SimReport simulate(const SimOptions& options) {
   if (options.workload == "mixed") return simulate_world(options);
+  if (options.workload == "volumes") return simulate_volumes(options);
+  if (options.workload == "volume-steps") return simulate_volume_steps(options);
   rt::Random random(options.seed);
   const unsigned nodes =
       options.nodes > 0 ? options.nodes : 2 + static_cast<unsigned>(random.below(2));

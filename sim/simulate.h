@@ -9,11 +9,11 @@ namespace etcfs::sim {
 
 struct SimOptions {
   std::uint64_t seed = 1;
-  std::string workload = "mixed";  // or "contention" or "preallocation"
+  std::string workload = "mixed";  // etcfs_sim --help lists the others
   unsigned nodes = 0;              // 0: the seed chooses up to 3
   bool verbose = false;            // prints the log with simulated times
 
-  // For the mixed workload only.
+  // For the mixed workload. "volumes" uses steps, crashes and etcd_faults.
   unsigned steps = 300;                // minimum number of client operations
   std::size_t max_states = 2'000'000;  // see History::check()
   bool crashes = true;

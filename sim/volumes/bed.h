@@ -1,0 +1,125 @@
+// VolumeBed: hosts, and the operations of users on files, volumes and snapshots. It checks each
+// result against the files' histories, and ends the scenario at the first violation.
+//
+// Operations block, and any number may run at once. Those that return int return 0, an errno value,
+// or kInterrupted. The caller judges the error.
+#pragma once
+
+#include <array>
+#include <deque>
+
+#include "meta/schema/control.h"
+#include "sim/volumes/file_history.h"
+#include "sim/volumes/host.h"
+#include "sim/volumes/monitor.h"
+
+namespace etcfs::sim {
+
+inline constexpr int kInterrupted = -1;  // the node died or was fenced, and the outcome is unknown
+
+// The files that each volume may have.
+inline constexpr std::array<std::string_view, 5> kFileNames{"a", "b", "c", "d/a", "d/b"};
+using Contents = std::array<std::string, kFileNames.size()>;
+
+struct TestVolume {
+  std::string name;  // "" for volume 0
+  VolumeId id;
+  bool created = false;  // its creation has returned
+  bool doomed = false;   // it may be absent, because it was not created or its removal has begun
+  std::array<FileHistory, kFileNames.size()> files;
+  std::array<bool, kFileNames.size()> busy{};  // a change is in progress
+};
+
+struct TestSnapshot {
+  std::string name;
+  TestVolume* volume = nullptr;
+  SnapshotId id;
+  Tick begun = 0, done = kNever;
+  bool doomed = false;
+  std::optional<Contents> contents;  // as first read
+};
+
+struct FileChange {
+  enum class Kind { kWrite, kTruncate, kPreallocate, kZero, kPunch, kUnlink } kind = Kind::kWrite;
+  std::size_t file = 0;
+  std::uint64_t first = 0, sectors = 0;  // a truncate keeps `first` sectors
+  bool sync = false;
+};
+
+class VolumeBed {
+ public:
+  struct Options {
+    unsigned hosts = 2;
+    bool fence_agent = false;
+    unsigned sample = 1;  // see Monitor
+    std::uint64_t free_per_arena =
+        0;  // a preallocated file takes the other blocks; 0: no such file
+  };
+  VolumeBed(Cluster& cluster, const Options& options);
+  ~VolumeBed();
+  VolumeBed(const VolumeBed&) = delete;
+  VolumeBed& operator=(const VolumeBed&) = delete;
+
+  Cluster& cluster() { return cluster_; }
+  Monitor& monitor() { return monitor_; }
+  Host& host(std::size_t index) { return hosts_.at(index); }
+  std::size_t hosts() const { return hosts_.size(); }
+  std::size_t operations() const { return operations_; }
+  std::deque<TestVolume>& volumes() { return volumes_; }  // the first is volume 0
+  std::deque<TestSnapshot>& snapshots() { return snapshots_; }
+
+  // These only choose a name.
+  TestVolume& new_volume();
+  TestSnapshot& new_snapshot(TestVolume& volume);
+
+  int create(Host& host, TestVolume& volume, meta::Amount limit = {});
+  int clone(Host& host, TestVolume& volume, TestSnapshot& origin);  // which has been read
+  int restore(Host& host, TestVolume& volume);
+  int resize(Host& host, TestVolume& volume, meta::Amount limit);
+  int remove(Host& host, TestVolume& volume, bool keep_snapshots = true);
+  // A temporary snapshot is doomed, because its session ends with the request.
+  int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
+  int remove(Host& host, TestSnapshot& snapshot);
+
+  int change(Host& host, TestVolume& volume, const FileChange& change);
+  int verify(Host& host, TestVolume& volume);
+  int verify(Host& host, TestSnapshot& snapshot);
+  std::uint64_t free_blocks(Host& host);  // as df shows them
+
+  // Waits for `condition`, and ends the scenario if that takes too long.
+  void await(const std::string& what, const std::function<bool()>& condition);
+  // Verifies and removes everything, checks that all space has returned, and unmounts.
+  void finish();
+
+  // The message of the last control request that failed.
+  const std::string& last_message() const { return last_message_; }
+
+ private:
+  using Body = std::function<Result<void>(fs::Filesystem&)>;
+  int run(Host& host, const std::string& what, const Body& body);
+  // `prepare` runs in the node before the request, and `conclude` after it.
+  int control(Host& host, const std::string& what, meta::ControlRequest& request,
+              meta::ControlReply& reply, const Body& prepare = {}, const Body& conclude = {});
+  int load(Host& host, TestVolume& volume, meta::ControlRequest& request, const Body& prepare = {},
+           const Body& conclude = {});
+  std::shared_ptr<Life> life(const Host& host);
+  void epoch_changed(const std::string& node);
+  void fill_device(std::uint64_t free_per_arena);
+  void remove_everything();
+  void check_space_returned();
+
+  Cluster& cluster_;
+  Monitor monitor_;
+  std::unique_ptr<cluster::FenceAgent> agent_;
+  std::map<std::pair<NodeName, Epoch>, std::shared_ptr<Life>> lives_;
+  std::deque<TestVolume> volumes_;
+  std::deque<TestSnapshot> snapshots_;
+  std::uint64_t empty_free_blocks_ = 0, empty_used_blocks_ = 0;
+  Tick clock_ = 0;
+  std::uint64_t tags_ = 0;
+  std::size_t operations_ = 0;
+  std::string last_message_;
+  std::deque<Host> hosts_;
+};
+
+}  // namespace etcfs::sim

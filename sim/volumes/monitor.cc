@@ -1,0 +1,197 @@
+#include "sim/volumes/monitor.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+#include "block/identity.h"
+#include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/cluster.h"
+#include "volume/pins.h"
+
+namespace etcfs::sim {
+namespace {
+
+using Kind = meta::VolumeKey::Kind;
+
+}  // namespace
+
+Monitor::Monitor(Cluster& cluster, unsigned sample)
+    : cluster_(cluster), keys_(cluster.keys()), sample_(sample) {
+  cluster_.etcd().set_observer([this](const meta::WatchEvent& event) { observe(event); });
+  cluster_.disk().on_write([this](const std::string& node, std::uint64_t block,
+                                  std::uint64_t blocks) { check_write(node, block, blocks); });
+}
+
+Monitor::~Monitor() {
+  cluster_.etcd().set_observer({});
+  cluster_.disk().on_write({});
+}
+
+void Monitor::fail(const std::string& text) {
+  cluster_.fail(fmt::format("at revision {}: {}", cluster_.etcd().revision().v, text));
+}
+
+std::vector<meta::KeyValue> Monitor::list(const std::string& prefix) const {
+  return cluster_.etcd().range({prefix, meta::prefix_end(prefix)}, {})->kvs;
+}
+
+std::string Monitor::leftover_key() const {
+  for (const char* kind : {"job", "snapshot", "snapname", "snapmap", "pin", "clone", "volume",
+                           "vfam", "quota", "recall", "orphan"})
+    if (const auto keys = list(cluster_.keys().all(kind)); !keys.empty()) return keys[0].key;
+  return "";
+}
+
+std::uint64_t Monitor::unavailable_blocks() const {
+  std::uint64_t blocks = 0;
+  for (const meta::KeyValue& arena : list(cluster_.keys().all("arena")))
+    blocks += meta::decode_arena(arena.value)->unavailable_blocks();
+  return blocks;
+}
+
+std::uint64_t Monitor::unmerged_blocks() const {
+  std::uint64_t blocks = 0;
+  for (const meta::KeyValue& freed : list(cluster_.keys().all("freed"))) {
+    const std::vector<meta::DeviceRange> ranges = *meta::decode_freed(freed.value);
+    for (const meta::DeviceRange range : ranges) blocks += range.blocks;
+  }
+  return blocks;
+}
+
+meta::Amount Monitor::usage(VolumeId volume) const {
+  meta::Amount sum;
+  for (const meta::KeyValue& stored : list(keys_.quota_records(volume)))
+    if (keys_.parse(stored.key)->kind != Kind::kAllowance)
+      sum = sum + *meta::decode_amount(stored.value);
+  return sum;
+}
+
+// The whole transaction has been applied when its first event arrives.
+void Monitor::observe(const meta::WatchEvent& event) {
+  const bool put = event.type == meta::WatchEvent::Type::kPut;
+  const auto key = keys_.parse(event.kv.key);
+  const auto node = cluster_.keys().parse_node("epoch", event.kv.key);
+  if (key || node || cluster_.keys().parse_freed(event.kv.key))
+    ETCFS_LOG_INFO(put ? "etcd: put" : "etcd: delete", log::field("key", event.kv.key),
+                   log::field("revision", event.kv.mod_revision.v));
+  if (put && cluster_.keys().parse_arena(event.kv.key)) {
+    const meta::Arena arena = *meta::decode_arena(event.kv.value);
+    ETCFS_LOG_INFO("etcd: arena", log::field("key", event.kv.key), log::field("owner", arena.owner),
+                   log::field("used", arena.used_blocks),
+                   log::field("retained", arena.retained_blocks));
+  }
+  if (node && on_epoch) on_epoch(*node);
+  if (event.kv.key.starts_with(cluster_.keys().all("beat"))) return;
+  if (std::exchange(checked_, event.kv.mod_revision) != event.kv.mod_revision &&
+      checked_.v % sample_ == 0)
+    cluster_.check_image();
+  if (!key) return;
+  if (event.kv.key == keys_.intent()) intent_changed(event);
+  if (key->kind == Kind::kSnapshot && put && event.kv.version == 1)
+    snapshot_stored(key->snapshot, *meta::decode_snapshot(event.kv.value));
+  if (key->kind == Kind::kPins && !put) pin_deleted(key->snapshot);
+  if (put &&
+      (key->kind == Kind::kVolume || key->kind == Kind::kUsage || key->kind == Kind::kAllowance))
+    check_quota(key->volume);
+}
+
+void Monitor::intent_changed(const meta::WatchEvent& event) {
+  written_at_r_ = {};
+  if (event.type != meta::WatchEvent::Type::kPut || !meta::decode_job(event.kv.value)->reading)
+    return;
+  const auto add = [this](const std::vector<meta::Extent>& extents) {
+    for (const meta::Extent& extent : extents)
+      if (!extent.unwritten() && !extent.borrowed())
+        written_at_r_.add({extent.device_block, extent.blocks});
+  };
+  // The extents of a volume that is being restored are also those of its data file.
+  if (!list(keys_.jobs(meta::JobKind::kLoad)).empty()) return;
+  for (const meta::KeyValue& inode : list(cluster_.keys().all("i")))
+    add(meta::decode_inode(inode.value)->extents);
+  for (const meta::KeyValue& chunk : list(cluster_.keys().all("x")))
+    add(*meta::decode_extents(chunk.value));
+  require_stable(written_at_r_, "the tree at R");
+}
+
+void Monitor::snapshot_stored(SnapshotId id, const meta::Snapshot& record) {
+  if (record.removed) return;
+  Stored& stored = snapshots_[id];
+  const meta::Super super = *meta::decode_super(list(cluster_.keys().super()).at(0).value);
+  for (const meta::KeyValue& pin : list(cluster_.keys().all("pin"))) {
+    const meta::VolumeKey key = *keys_.parse(pin.key);
+    if (key.snapshot != id) continue;
+    const auto ranges = volume::pinned_blocks(key, pin.value, super.arena_blocks);
+    for (const meta::DeviceRange range : *ranges) stored.pinned.add(range);
+  }
+  block::BlockSet manifest;
+  for (const meta::KeyValue& part : list(keys_.manifest_parts(id))) {
+    const std::vector<meta::DeviceRange> ranges = *meta::decode_freed(part.value);
+    if (manifest.empty()) stored.token_block = ranges.at(0).block;
+    for (const meta::DeviceRange range : ranges) manifest.add(range);
+  }
+  stored.token_hash = record.token_hash;
+  if (manifest.empty()) fail("a snapshot is stored without a manifest");
+  require_stable(stored.pinned, "a new snapshot");
+  require_stable(manifest, "a new manifest");
+}
+
+void Monitor::pin_deleted(SnapshotId id) {
+  const auto stored = snapshots_.extract(id);
+  if (!stored) return;
+  const SimDisk::Block token = cluster_.disk().peek_stable(stored.mapped().token_block);
+  if (block::sha256({reinterpret_cast<const char*>(token.data()), token.size()}) ==
+      stored.mapped().token_hash)
+    fail("a pin is deleted while the snapshot's token is valid");
+  if (!list(keys_.clones(id)).empty()) fail("a pin is deleted while the snapshot has a clone");
+}
+
+// A volume may exceed a limit that has been lowered, so only the highest one counts.
+void Monitor::check_quota(VolumeId volume) {
+  const auto record = list(keys_.volume(volume));
+  if (record.empty()) return fail("a quota key is put for a volume that is gone");
+  const meta::Amount limit = meta::decode_volume(record[0].value)->limit;
+  meta::Amount& highest = highest_limits_[volume];
+  // Each epoch counts with the most that it may leave behind.
+  std::map<std::pair<NodeName, Epoch>, meta::Amount> usages, allowances;
+  for (const meta::KeyValue& stored : list(keys_.quota_records(volume))) {
+    const meta::VolumeKey key = *keys_.parse(stored.key);
+    const std::pair holder{key.node, key.epoch};
+    usages.try_emplace(holder);
+    (key.kind == Kind::kAllowance ? allowances : usages)[holder] =
+        *meta::decode_amount(stored.value);
+  }
+  for (const auto part : {&meta::Amount::blocks, &meta::Amount::inodes}) {
+    highest.*part = std::max(highest.*part, limit.*part == 0 ? INT64_MAX : limit.*part);
+    std::int64_t used = 0, promised = 0;
+    for (const auto& [holder, amount] : usages) {
+      const auto epoch = cluster_.etcd().range({cluster_.keys().epoch(holder.first)}, {})->kvs;
+      const bool current = !epoch.empty() && *meta::decode_epoch(epoch[0].value) == holder.second;
+      used += amount.*part;
+      promised += current ? std::max(amount.*part, allowances[holder].*part) : amount.*part;
+    }
+    if (promised > highest.*part)
+      fail(fmt::format("volume {:x} uses {} {} and has promised {}, with a limit of {}", volume.v,
+                       used, part == &meta::Amount::blocks ? "blocks" : "inodes", promised,
+                       highest.*part));
+  }
+}
+
+void Monitor::check_write(const std::string& node, std::uint64_t block, std::uint64_t blocks) {
+  if (written_at_r_.count({block, blocks}) > 0)
+    fail(fmt::format("{} writes to blocks {}+{}, which were written at R", node, block, blocks));
+  for (const auto& [id, stored] : snapshots_)
+    if (stored.pinned.count({block, blocks}) > 0)
+      fail(fmt::format("{} writes to blocks {}+{}, which snapshot {:x} pins", node, block, blocks,
+                       id.v));
+}
+
+void Monitor::require_stable(const block::BlockSet& blocks, const std::string& what) {
+  if (cluster_.disk().unflushed_blocks() == 0) return;
+  for (const meta::DeviceRange range : blocks.inside(block::BlockSet::kAll))
+    for (std::uint64_t block = range.block; block < range.end(); block++)
+      if (cluster_.disk().peek(block) != cluster_.disk().peek_stable(block))
+        fail(fmt::format("a power cut would change block {} of {}", block, what));
+}
+
+}  // namespace etcfs::sim

@@ -1,0 +1,59 @@
+// Monitor: checks the rules of docs/protocol/volumes.md at every revision of etcd and at every
+// write to the device.
+#pragma once
+
+#include <functional>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "block/block_set.h"
+#include "meta/kv.h"
+#include "meta/schema/volume_keys.h"
+
+namespace etcfs::sim {
+
+class Cluster;
+
+class Monitor {
+ public:
+  // Runs check_all() on one in `sample` revisions. Replaces the observers of etcd and the disk.
+  Monitor(Cluster& cluster, unsigned sample);
+  ~Monitor();
+  Monitor(const Monitor&) = delete;
+  Monitor& operator=(const Monitor&) = delete;
+
+  std::function<void(const std::string& node)> on_epoch;  // the node's epoch has changed
+
+  std::vector<meta::KeyValue> list(const std::string& prefix) const;
+  // A key of a volume, snapshot or job, or "" if there is none.
+  std::string leftover_key() const;
+  std::uint64_t unavailable_blocks() const;  // used or retained, by the arenas' summaries
+  std::uint64_t unmerged_blocks() const;     // in freed/ keys
+  meta::Amount usage(VolumeId volume) const;
+
+ private:
+  struct Stored {  // a snapshot that has been created, until its first pin is deleted
+    block::BlockSet pinned;
+    std::uint64_t token_block = 0;
+    std::string token_hash;
+  };
+  void observe(const meta::WatchEvent& event);
+  void intent_changed(const meta::WatchEvent& event);
+  void snapshot_stored(SnapshotId id, const meta::Snapshot& record);
+  void pin_deleted(SnapshotId id);
+  void check_quota(VolumeId volume);
+  void check_write(const std::string& node, std::uint64_t block, std::uint64_t blocks);
+  void require_stable(const block::BlockSet& blocks, const std::string& what);
+  void fail(const std::string& text);
+
+  Cluster& cluster_;
+  const meta::VolumeKeys keys_;
+  const unsigned sample_;
+  Revision checked_;
+  block::BlockSet written_at_r_;  // while the intent has `reading`
+  std::map<SnapshotId, Stored> snapshots_;
+  std::map<VolumeId, meta::Amount> highest_limits_;
+};
+
+}  // namespace etcfs::sim

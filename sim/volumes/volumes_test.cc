@@ -1,0 +1,672 @@
+// Directed scenarios for the races in models/snapshots.pml and models/quota.pml. VolumeBed and its
+// Monitor check the bytes, the quota and the space; each test only arranges one interleaving.
+#include <deque>
+
+#include "block/space/arena_pins.h"
+#include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/fixture.h"
+#include "sim/volumes/bed.h"
+
+namespace etcfs::sim {
+namespace {
+
+using Kind = FileChange::Kind;
+using meta::JobKind;
+
+constexpr std::uint64_t kBlock = kBlockBytes / kSectorBytes;  // in sectors
+
+// Stops the first fiber of a host that reads or writes keys with a prefix, until open().
+// It lets the first `skip` ones pass.
+class Barrier {
+ public:
+  enum When { kBeforeWrite, kAfterRead };
+  Barrier(Host& host, When when, const std::string& prefix, unsigned skip = 0) : host_(host) {
+    state_->skip = skip;
+    if (when == kBeforeWrite)
+      host.before_write = [state = state_, prefix](const meta::Txn& txn) {
+        if (changes(txn, prefix)) state->stop();
+      };
+    else
+      host.after_read = [state = state_, prefix](const meta::RangeOp& op) {
+        if (op.key.starts_with(prefix)) state->stop();
+      };
+  }
+  void await(VolumeBed& bed) const {
+    bed.await(host_.name() + " to reach the barrier", [this] { return state_->reached; });
+  }
+  void open() const { state_->open = true; }
+
+ private:
+  struct State {
+    bool reached = false, open = false;
+    unsigned skip = 0;
+    void stop() {
+      if (skip > 0) return void(skip--);
+      if (std::exchange(reached, true)) return;
+      while (!open) rt::sleep_for(1ms);
+    }
+  };
+  Host& host_;
+  const std::shared_ptr<State> state_ = std::make_shared<State>();
+};
+
+// Nodes a and b, and a volume whose file 0 has eight blocks, which a has written.
+class Scene : public VolumeBed {
+ public:
+  Scene(Cluster& cluster, unsigned nodes, meta::Amount limit)
+      : VolumeBed(cluster, {.hosts = nodes}), keys(cluster.keys()) {
+    ok(create(a, volume, limit));
+    write(a, volume, 0, 8);
+  }
+  ~Scene() { background_.kill(); }
+  Scene(const Scene&) = delete;
+  Scene& operator=(const Scene&) = delete;
+
+  void ok(int error) { cluster().require(error, "an operation (" + last_message() + ")"); }
+  void write(Host& host, TestVolume& where, std::size_t file, std::uint64_t blocks,
+             bool sync = true) {
+    ok(change(host, where, {.file = file, .sectors = blocks * kBlock, .sync = sync}));
+  }
+  void unlink(Host& host, TestVolume& where, std::size_t file) {
+    ok(change(host, where, {.kind = Kind::kUnlink, .file = file}));
+  }
+  TestSnapshot& snapshot(Host& host, TestVolume& of) {
+    TestSnapshot& taken = new_snapshot(of);
+    ok(create(host, taken));
+    ok(verify(host, taken));
+    settle();
+    return taken;
+  }
+  // Runs `operation` in the background. join() returns its result.
+  std::size_t begin(std::function<int()> operation) {
+    std::optional<int>& result = results_.emplace_back();
+    background_.spawn([&result, operation = std::move(operation)] { result = operation(); });
+    return results_.size() - 1;
+  }
+  int join(std::size_t operation) {
+    await("an operation", [&] { return results_[operation].has_value(); });
+    return *results_[operation];
+  }
+  // Restarts the host's process once it has sent a write with this prefix, which arrives seconds
+  // later. Returns the result of `operation`.
+  int interrupt(Host& host, const std::string& prefix, std::function<int()> operation,
+                const std::function<void()>& after_restart = {}) {
+    bool sent = false;
+    host.before_write = [&](const meta::Txn& txn) {
+      if (changes(txn, prefix) && !std::exchange(sent, true))
+        host.kv().fail_txn(1, SimFault::kLate);
+    };
+    const std::size_t interrupted = begin(std::move(operation));
+    while (!sent) rt::sleep_for(100us);
+    host.restart_process();
+    host.before_write = {};
+    if (after_restart) after_restart();
+    rt::sleep_for(40s);
+    return join(interrupted);
+  }
+  bool has(const std::string& prefix) { return !monitor().list(prefix).empty(); }
+  void settle() {
+    await("all jobs to end", [this] { return !has(cluster().keys().all("job")); });
+  }
+  // Writes to all free blocks of a small device, a few at a time.
+  void reuse_free_blocks(Host& host) {
+    for (int round = 0; round < 12; round++) {
+      write(host, volumes().front(), 0, 32);
+      unlink(host, volumes().front(), 0);
+    }
+  }
+  // What a node does that runs out of space.
+  void abort_creation() {
+    const meta::KeyValue intent = monitor().list(keys.intent()).at(0);
+    const meta::Txn txn =
+        block::abort_intent(keys, *meta::decode_job(intent.value), intent.mod_revision);
+    ASSERT_TRUE(cluster().etcd().txn(txn).reply.succeeded);
+  }
+  std::string all(std::string_view kind) { return cluster().keys().all(kind); }
+
+  const meta::VolumeKeys keys;
+  Host &a = host(0), &b = host(1);
+  TestVolume& volume = new_volume();
+
+ private:
+  std::deque<std::optional<int>> results_;
+  rt::Group background_{rt::Runtime::current(), "background"};
+};
+
+struct Setup {
+  unsigned nodes = 2;
+  meta::Amount limit;
+  std::uint64_t device_bytes = kMiB;  // one arena, which the nodes pass around
+};
+
+// Runs `script` in both overwrite modes.
+void play(const Setup& setup, const std::function<void(Scene&)>& script) {
+  for (std::uint64_t seed = 1; seed <= 2; seed++)
+    scenario({.seed = seed, .device_bytes = setup.device_bytes, .in_place = seed % 2 == 1},
+             [&](Cluster& cluster) {
+               Scene scene(cluster, setup.nodes, setup.limit);
+               script(scene);
+               scene.finish();
+             });
+}
+
+TEST(FileHistory, AcceptsOnlyWhatAWindowMayHaveSeen) {
+  const auto life = std::make_shared<Life>();
+  const std::string first = FileHistory::bytes(1, 2), second = FileHistory::bytes(2, 2);
+  FileHistory history(first);
+  history.complete(history.begin({.end = 2, .tag = 2, .begun = 10}), 20, life);
+  EXPECT_FALSE(history.check(first, 1, 5));
+  EXPECT_TRUE(history.check(second, 1, 5));
+  EXPECT_FALSE(history.check(first, 15, 30));
+  EXPECT_FALSE(history.check(second, 15, 30));
+  EXPECT_TRUE(history.check(first, 25, 30));
+  EXPECT_TRUE(history.check(second.substr(0, kSectorBytes), 25, 30));
+  EXPECT_TRUE(history.check("x" + second.substr(1), 25, 30));
+  life->ended = 28;
+  EXPECT_FALSE(history.check(first, 25, 30));
+  history.sync(*life);
+  EXPECT_TRUE(history.check(first, 25, 30));
+}
+
+// --- Creation
+
+TEST(SnapshotRace, ContainsTheDirtyDataOfAnotherNode) {
+  play({}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 4);
+    s.write(s.b, s.volume, 1, 6, false);
+    s.snapshot(s.a, s.volume);
+  });
+}
+
+TEST(SnapshotRace, WritesAndFreesAtEachStageOfTheCreation) {
+  for (const bool reading : {false, true})
+    for (const Kind kind : {Kind::kWrite, Kind::kZero, Kind::kUnlink})
+      play({}, [&](Scene& s) {
+        const Barrier barrier(s.b, Barrier::kAfterRead, s.all(reading ? "vfam" : "ack"));
+        const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+        barrier.await(s);
+        rt::sleep_for(100ms);
+        s.ok(s.change(s.a, s.volume, {.kind = kind, .sectors = 8 * kBlock, .sync = true}));
+        s.write(s.a, s.volume, 0, 8);
+        if (reading) s.reuse_free_blocks(s.a);
+        barrier.open();
+        s.ok(s.join(creation));
+        s.write(s.a, s.volume, 0, 8);
+        s.reuse_free_blocks(s.b);
+      });
+}
+
+TEST(SnapshotRace, AWriteInPlaceIsInFlightAtTheFreeze) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 3, 1);
+    for (std::size_t file = 0; file < 3; file++) s.write(s.a, s.volume, file, 8);
+    s.a.device().set_options({.turn = 90ms});
+    for (std::size_t file = 0; file < 3; file++) {
+      s.begin([&s, file] {
+        for (int round = 0; round < 6; round++) s.write(s.a, s.volume, file, 8);
+        return 0;
+      });
+      rt::sleep_for(30ms);
+    }
+    s.snapshot(s.b, s.volume);
+    for (std::size_t file = 0; file < 3; file++) s.join(file);
+  });
+}
+
+TEST(SnapshotRace, AFreeAfterRThatPrecedesTheNewsOfR) {
+  for (const bool claims_while_frozen : {false, true})
+    play({}, [&](Scene& s) {
+      s.write(claims_while_frozen ? s.b : s.a, s.volume, 1, 1);
+      const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
+      const Barrier after_r(s.b, Barrier::kAfterRead, s.all("vfam"));
+      const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+      before_r.await(s);
+      s.write(s.a, s.volume, 0, 8);
+      const Barrier news(s.a, Barrier::kAfterRead, s.all("job"));
+      before_r.open();
+      after_r.await(s);
+      const std::uint64_t free_blocks = s.free_blocks(s.a);
+      s.unlink(s.a, s.volume, 0);
+      rt::sleep_for(200ms);
+      EXPECT_EQ(s.free_blocks(s.a), free_blocks);
+      news.open();
+      after_r.open();
+      s.ok(s.join(creation));
+    });
+}
+
+TEST(SnapshotRace, ANodeJoinsOrRestartsAfterR) {
+  for (const bool joins : {false, true})
+    play({}, [&](Scene& s) {
+      if (joins) s.a.unmount();
+      const Barrier barrier(s.b, Barrier::kAfterRead, s.all("vfam"));
+      const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+      barrier.await(s);
+      s.write(s.b, s.volume, 0, 4);
+      s.write(joins ? s.b : s.a, s.volume, 1, 1);
+      s.a.restart_process();
+      s.a.start();
+      s.write(s.a, s.volume, 1, 1);
+      s.write(s.a, s.volume, 0, 8);
+      s.reuse_free_blocks(s.a);
+      barrier.open();
+      s.ok(s.join(creation));
+    });
+}
+
+TEST(SnapshotRace, AClaimThatReadItsPinsBeforeTheIntent) {
+  play({.nodes = 3, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.b.unmount();
+    s.write(s.host(2), s.volume, 2, 1);
+    s.b.start();
+    s.b.wait_until_up();
+    const Barrier barrier(s.b, Barrier::kAfterRead, s.all("pin"));
+    s.a.unmount();
+    const auto claim = s.begin([&] { return s.change(s.b, s.volume, {.file = 1, .sectors = 1}); });
+    barrier.await(s);
+    const auto creation = s.begin([&] { return s.create(s.host(2), s.new_snapshot(s.volume)); });
+    rt::sleep_for(500ms);
+    barrier.open();
+    s.ok(s.join(claim));
+    s.ok(s.join(creation));
+    s.write(s.b, s.volume, 0, 8);
+  });
+}
+
+TEST(SnapshotRace, ANodeSeesOneIntentFollowAnother) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 1);
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
+    const auto first = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+    barrier.await(s);
+    s.write(s.a, s.volume, 0, 8);
+    s.a.pause(500ms);
+    barrier.open();
+    s.ok(s.join(first));
+    s.snapshot(s.b, s.volume);
+    s.reuse_free_blocks(s.a);
+  });
+}
+
+TEST(SnapshotRace, TheLateWriteOfADeadNode) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 1);
+    s.a.device().set_options({.turn = 20ms, .late_writes = 10'000, .late_max = 4s});
+    const auto write =
+        s.begin([&] { return s.change(s.a, s.volume, {.sectors = 8 * kBlock, .sync = true}); });
+    while (s.a.device().last_write().second == 0) rt::sleep_for(100us);
+    s.a.crash(20s);
+    EXPECT_EQ(s.join(write), kInterrupted);
+    s.snapshot(s.b, s.volume);
+  });
+}
+
+TEST(SnapshotRace, AnAbortAtEachWriteOfTheCoordinator) {
+  for (const char* kind : {"vfam", "snapmap", "pin", "snapname"})
+    play({}, [&](Scene& s) {
+      const Barrier barrier(s.a, kind[0] == 'v' ? Barrier::kAfterRead : Barrier::kBeforeWrite,
+                            s.all(kind));
+      const auto creation = s.begin([&] { return s.create(s.a, s.new_snapshot(s.volume)); });
+      barrier.await(s);
+      s.abort_creation();
+      rt::sleep_for(1s);
+      barrier.open();
+      EXPECT_EQ(s.join(creation), EBUSY) << kind;
+      EXPECT_FALSE(s.has(s.all("snapname")));
+    });
+}
+
+TEST(SnapshotRace, AWriterWithoutSpaceAbortsTheCreation) {
+  play({}, [](Scene& s) {
+    s.write(s.a, s.volume, 1, 150);
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
+    const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+    barrier.await(s);
+    s.unlink(s.a, s.volume, 1);
+    const auto write = s.begin([&] {
+      return s.change(s.a, s.volume, {.file = 2, .sectors = 150 * kBlock, .sync = true});
+    });
+    s.await("the abort", [&] { return !s.has(s.keys.intent()); });
+    barrier.open();
+    EXPECT_EQ(s.join(creation), EBUSY);
+    s.ok(s.join(write));
+  });
+}
+
+TEST(SnapshotRace, TheIntentOfThePreviousProcessArrivesLate) {
+  play({}, [](Scene& s) {
+    const auto create = [&] { return s.create(s.a, s.new_snapshot(s.volume)); };
+    EXPECT_EQ(s.interrupt(s.a, s.keys.intent(), create), kInterrupted);
+    EXPECT_TRUE(s.has(s.keys.snapshot_counter()));
+    EXPECT_FALSE(s.has(s.all("job")));
+  });
+}
+
+TEST(SnapshotRace, PinsOfAnAbortedSnapshotArriveLate) {
+  play({}, [](Scene& s) {
+    const auto create = [&] { return s.create(s.a, s.new_snapshot(s.volume)); };
+    EXPECT_EQ(s.interrupt(s.a, s.all("pin"), create), kInterrupted);
+  });
+}
+
+TEST(SnapshotRace, AnotherNodeFinishesTheJobsOfADeadOne) {
+  for (const bool removal : {false, true})
+    play({.device_bytes = 32 * kMiB}, [&](Scene& s) {
+      TestSnapshot& snapshot = removal ? s.snapshot(s.a, s.volume) : s.new_snapshot(s.volume);
+      const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("pin"));
+      s.begin([&] { return removal ? s.remove(s.a, snapshot) : s.create(s.a, snapshot); });
+      barrier.await(s);
+      s.a.crash(15s);
+      s.settle();
+      EXPECT_FALSE(s.a.up());
+    });
+}
+
+// --- Pins
+
+TEST(SnapshotRace, NoChangeTouchesPinnedOrBorrowedBlocks) {
+  for (const Kind kind : {Kind::kWrite, Kind::kZero, Kind::kPunch, Kind::kTruncate})
+    for (const bool owner : {false, true})
+      play({}, [&](Scene& s) {
+        TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+        TestVolume& clone = s.new_volume();
+        s.ok(s.clone(s.b, clone, snapshot));
+        for (TestVolume* volume : {&clone, &s.volume}) {
+          s.ok(s.change(owner ? s.a : s.b, *volume,
+                        {.kind = kind, .first = 3, .sectors = 5 * kBlock, .sync = true}));
+          s.ok(s.verify(s.b, *volume));
+          s.write(s.a, *volume, 0, 8);
+        }
+        s.reuse_free_blocks(s.a);
+        if (kind == Kind::kWrite) s.reuse_free_blocks(s.b);
+      });
+}
+
+TEST(SnapshotRace, AFileWithExternalExtents) {
+  play({.device_bytes = 4 * kMiB}, [](Scene& s) {
+    for (std::uint64_t block = 0; block < 200; block += 2)
+      s.ok(s.change(s.a, s.volume, {.file = 1, .first = block * kBlock, .sectors = kBlock}));
+    TestVolume& clone = s.new_volume();
+    s.ok(s.clone(s.b, clone, s.snapshot(s.b, s.volume)));
+    EXPECT_TRUE(s.has(s.all("x")));
+    s.write(s.b, clone, 1, 30);
+    s.snapshot(s.a, clone);
+    for (TestVolume* volume : {&clone, &s.volume})
+      s.ok(s.change(s.a, *volume, {.kind = Kind::kTruncate, .file = 1, .first = 9}));
+    s.reuse_free_blocks(s.a);
+  });
+}
+
+// --- Removal
+
+// Node b is reading the snapshot, or stands at a barrier after a read of `kind`, while node a
+// removes the snapshot and reuses its blocks.
+void read_across_removal(std::string_view kind) {
+  play({}, [&](Scene& s) {
+    const bool opening = kind == "snapmap";
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    s.unlink(s.a, s.volume, 0);
+    if (!opening) s.ok(s.verify(s.b, snapshot));
+    const Barrier barrier(s.b, Barrier::kAfterRead, s.all(kind));
+    if (!opening) s.b.device().set_options({.latency_min = 2s, .latency_max = 2s + 1ms});
+    const auto read = s.begin([&] { return s.verify(s.b, snapshot); });
+    if (opening) barrier.await(s);
+    rt::sleep_for(20ms);
+    s.b.device().set_options({});
+    s.ok(s.remove(s.a, snapshot));
+    rt::sleep_for(500ms);
+    s.reuse_free_blocks(s.a);
+    rt::sleep_for(2s);
+    barrier.open();
+    const int error = s.join(read);
+    EXPECT_TRUE(kind == "job" ? error == 0 : error == ENOENT || error == ESTALE) << error;
+  });
+}
+
+TEST(SnapshotRace, AnOpenAcrossTheRemoval) { read_across_removal("snapmap"); }
+TEST(SnapshotRace, AReadAcrossTheRemoval) { read_across_removal("no barrier"); }
+TEST(SnapshotRace, AReadOfANodeThatLagsBehindTheRemoval) { read_across_removal("job"); }
+
+TEST(SnapshotRace, AReadOfANodeThatIsFencedMeanwhile) {
+  play({}, [](Scene& s) {
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    s.unlink(s.a, s.volume, 0);
+    s.ok(s.verify(s.b, snapshot));
+    s.b.device().set_options({.latency_min = 8s, .latency_max = 8s + 1ms});
+    const auto read = s.begin([&] { return s.verify(s.b, snapshot); });
+    rt::sleep_for(20ms);
+    s.b.device().set_options({});
+    const auto partition = s.begin([&] { return s.b.partition(12s), 0; });
+    s.ok(s.remove(s.a, snapshot));
+    s.settle();
+    s.reuse_free_blocks(s.a);
+    EXPECT_EQ(s.join(read), kInterrupted);
+    s.join(partition);
+  });
+}
+
+TEST(SnapshotRace, TheTokenIsZeroedBeforeThePinsGo) {
+  play({}, [](Scene& s) {
+    s.ok(s.remove(s.b, s.snapshot(s.a, s.volumes().front())));
+    s.settle();
+  });
+}
+
+TEST(SnapshotRace, SpaceReturnsInAnArenaWithoutOwnerOrWithASlowOne) {
+  for (const bool owned : {false, true})
+    play({.device_bytes = 128 * kMiB}, [&](Scene& s) {
+      TestSnapshot& snapshot = s.snapshot(s.b, s.volume);
+      s.unlink(s.a, s.volume, 0);
+      rt::sleep_for(200ms);
+      if (!owned) s.a.unmount();
+      s.a.after_write = [&](const meta::Txn& txn) {
+        if (changes(txn, s.all("ack"))) s.begin([&] { return s.a.pause(500ms), 0; });
+      };
+      s.ok(s.remove(s.b, snapshot));
+      s.settle();
+      rt::sleep_for(1s);
+      s.a.after_write = {};
+      EXPECT_EQ(s.monitor().unavailable_blocks(), 0U);
+    });
+}
+
+// --- Clones
+
+TEST(CloneRace, TheSnapshotIsRemovedBeforeTheCloneRegisters) {
+  play({}, [](Scene& s) {
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("clone"));
+    const auto cloning = s.begin([&] { return s.clone(s.b, s.new_volume(), snapshot); });
+    barrier.await(s);
+    s.ok(s.remove(s.a, snapshot));
+    rt::sleep_for(500ms);
+    barrier.open();
+    EXPECT_EQ(s.join(cloning), ENOENT);
+  });
+}
+
+TEST(CloneRace, ACloneOutlivesItsSnapshotAndItsVolume) {
+  play({}, [](Scene& s) {
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    s.ok(s.clone(s.b, s.new_volume(), snapshot));
+    s.ok(s.remove(s.a, snapshot));
+    s.ok(s.remove(s.a, s.volume));
+    s.settle();
+    s.reuse_free_blocks(s.a);
+  });
+}
+
+TEST(CloneRace, ASnapshotOfACloneOutlivesTheOrigin) {
+  play({}, [](Scene& s) {
+    TestSnapshot& origin = s.snapshot(s.a, s.volume);
+    TestVolume& clone = s.new_volume();
+    s.ok(s.clone(s.b, clone, origin));
+    s.ok(s.clone(s.a, s.new_volume(), s.snapshot(s.b, clone)));
+    s.ok(s.remove(s.a, origin));
+    s.ok(s.remove(s.a, s.volume));
+    s.ok(s.remove(s.b, clone));
+    s.settle();
+    s.reuse_free_blocks(s.a);
+  });
+}
+
+TEST(CloneRace, ARestoredVolumeOwnsTheStagedBlocks) {
+  play({}, [](Scene& s) {
+    s.ok(s.restore(s.b, s.new_volume()));
+    s.reuse_free_blocks(s.a);
+  });
+}
+
+TEST(CloneRace, TheCloneAndTheSnapshotAreRemovedTogether) {
+  for (const bool clone_waits : {false, true})
+    play({}, [&](Scene& s) {
+      TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+      TestVolume& clone = s.new_volume();
+      s.ok(s.clone(s.b, clone, snapshot));
+      const Barrier barrier = clone_waits ? Barrier(s.b, Barrier::kBeforeWrite, s.all("clone"))
+                                          : Barrier(s.a, Barrier::kAfterRead, s.all("clone"));
+      s.ok(clone_waits ? s.remove(s.b, clone) : s.remove(s.a, snapshot));
+      barrier.await(s);
+      s.ok(clone_waits ? s.remove(s.a, snapshot) : s.remove(s.b, clone));
+      rt::sleep_for(2s);
+      barrier.open();
+      s.await("the release", [&] { return !s.has(s.all("snapshot")); });
+    });
+}
+
+TEST(CloneRace, TheOriginIsReleasedWhileASnapshotOfTheCloneIsCreated) {
+  play({}, [](Scene& s) {
+    TestSnapshot& origin = s.snapshot(s.a, s.volume);
+    TestVolume& clone = s.new_volume();
+    s.ok(s.clone(s.a, clone, origin));
+    s.ok(s.remove(s.a, origin));
+    s.unlink(s.a, s.volume, 0);
+    s.write(s.a, s.volume, 1, 1);
+    s.settle();
+    TestSnapshot& second = s.new_snapshot(clone);
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
+    const auto creation = s.begin([&] { return s.create(s.b, second); });
+    barrier.await(s);
+    s.ok(s.remove(s.a, clone));
+    rt::sleep_for(2s);
+    EXPECT_TRUE(s.has(s.all("pin")));
+    s.reuse_free_blocks(s.a);
+    barrier.open();
+    const int error = s.join(creation);
+    EXPECT_TRUE(error == 0 || error == ENOENT) << error;
+  });
+}
+
+TEST(CloneRace, RecordsOfAnInterruptedLoadArriveLate) {
+  play({}, [](Scene& s) {
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    EXPECT_EQ(s.interrupt(s.b, s.all("i"), [&] { return s.clone(s.b, s.new_volume(), snapshot); }),
+              kInterrupted);
+  });
+}
+
+// --- Quotas
+
+// Appends single blocks to a file until EDQUOT.
+int fill(Scene& s, Host& host, std::size_t file) {
+  for (std::uint64_t block = 0;; block++)
+    if (const int error =
+            s.change(host, s.volume, {.file = file, .first = block * kBlock, .sectors = kBlock}))
+      return error;
+}
+
+void expect_usage(Scene& s, std::int64_t blocks) {
+  rt::sleep_for(3s);
+  EXPECT_EQ(s.monitor().usage(s.volume.id).blocks, blocks);
+}
+
+TEST(QuotaRace, ThreeNodesUseTheWholeLimit) {
+  play({.nodes = 3, .limit = {.blocks = 200}, .device_bytes = 64 * kMiB}, [](Scene& s) {
+    for (std::size_t n = 0; n < 3; n++) s.begin([&s, n] { return fill(s, s.host(n), n + 1); });
+    for (std::size_t n = 0; n < 3; n++) EXPECT_EQ(s.join(n), EDQUOT);
+    expect_usage(s, 200);
+  });
+}
+
+TEST(QuotaRace, TwoRaisesForTheSameRoom) {
+  play({.limit = {.blocks = 20}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.ok(s.change(s.a, s.volume, {.kind = Kind::kTruncate, .file = 1}));
+    s.ok(s.change(s.a, s.volume, {.kind = Kind::kTruncate, .file = 3}));
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.keys.allowances(s.volume.id));
+    const auto write =
+        s.begin([&] { return s.change(s.b, s.volume, {.file = 3, .sectors = 12 * kBlock}); });
+    barrier.await(s);
+    s.write(s.a, s.volume, 1, 12);
+    barrier.open();
+    EXPECT_EQ(s.join(write), EDQUOT);
+  });
+}
+
+TEST(QuotaRace, AnUncommittedDeletionOfAnotherNodeMakesRoom) {
+  for (const Kind kind : {Kind::kUnlink, Kind::kTruncate})
+    play({.limit = {.blocks = 8}, .device_bytes = 32 * kMiB}, [&](Scene& s) {
+      s.ok(s.change(s.a, s.volume, {.kind = Kind::kTruncate, .file = 3}));
+      s.ok(s.change(s.b, s.volume, {.kind = kind}));
+      s.write(s.a, s.volume, 3, 8);
+      expect_usage(s, 8);
+    });
+}
+
+TEST(QuotaRace, ANodeIsRecalledWhileItsFreesAreUncommitted) {
+  play({.limit = {.blocks = 8}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.ok(s.change(s.b, s.volume, {.kind = Kind::kTruncate, .file = 1, .sync = true}));
+    s.ok(s.change(s.a, s.volume, {.kind = Kind::kPreallocate, .sectors = 1, .sync = true}));
+    s.ok(s.change(s.b, s.volume, {.kind = Kind::kTruncate, .file = 1, .sync = true}));
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("amap"));
+    s.ok(s.change(s.a, s.volume, {.kind = Kind::kPunch, .sectors = 8 * kBlock}));
+    barrier.await(s);
+    const auto write = s.begin([&] { return s.change(s.b, s.volume, {.file = 1, .sectors = 64}); });
+    rt::sleep_for(500ms);
+    s.a.crash(10s);
+    EXPECT_EQ(s.join(write), EDQUOT);
+  });
+}
+
+TEST(QuotaRace, ALoweringOfThePreviousProcessArrivesLate) {
+  play({.limit = {.blocks = 200}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.ok(s.interrupt(
+        s.a, s.keys.allowances(s.volume.id),
+        [&] { return s.resize(s.b, s.volume, {.blocks = 199}); },
+        [&] { s.write(s.a, s.volume, 1, 4); }));
+    EXPECT_EQ(fill(s, s.b, 2), EDQUOT);
+    expect_usage(s, 199);
+  });
+}
+
+TEST(QuotaRace, NoNodeExceedsALoweredLimit) {
+  for (const std::int64_t before : {0, 2000})
+    play({.limit = {.blocks = before}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+      s.ok(s.resize(s.b, s.volume, {.blocks = 20}));
+      EXPECT_EQ(fill(s, s.a, 1), EDQUOT);
+      expect_usage(s, 20);
+    });
+}
+
+TEST(QuotaRace, ARaiseThatWasComputedBeforeAResize) {
+  play({.limit = {.blocks = 2000}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.keys.allowances(s.volume.id));
+    const auto writer = s.begin([&] { return fill(s, s.b, 1); });
+    barrier.await(s);
+    s.ok(s.resize(s.a, s.volume, {.blocks = 20}));
+    barrier.open();
+    EXPECT_EQ(s.join(writer), EDQUOT);
+    expect_usage(s, 20);
+  });
+}
+
+TEST(QuotaRace, TheUsageOfAnEndedEpochStillCounts) {
+  play({.limit = {.blocks = 20}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.a.crash(10s);
+    EXPECT_EQ(fill(s, s.b, 3), EDQUOT);
+    expect_usage(s, 20);
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::sim
