@@ -230,6 +230,11 @@ class BackupCommand {
                                            .temporary = true,
                                            .label = std::string(kLabel)},
                                           c_.err);
+    if (reply.error == ENOSPC)
+      return c_.fail(fmt::format(
+          "{} has no room for the backup's snapshot; older backups may hold space (see etcfsctl "
+          "snapshot list)",
+          root_));
     if (reply.error != 0) return kFailed;
     header_.id = reply.snapshots.at(0).id;
     const Result<void> done = read_header();
