@@ -153,12 +153,19 @@ Result<DeviceState> read_device_state(meta::Kv& kv, const meta::Keys& keys, Devi
   }
 }
 
-Restamp restamp(const DeviceState& state) {
+constexpr unsigned kEraShift = 32;  // 136 years of stamps
+
+std::uint64_t era_of(std::string_view block) {
+  return stamp_in(block).value_or(meta::Stamp{}).generation >> kEraShift;
+}
+
+Restamp restamp(const DeviceState& state, bool new_era) {
   Restamp result{state.block};
   meta::Stamp stamp;
   if (state.stamps_enabled()) {
     stamp = stamp_after(std::max(stamp_in(state.block).value_or(stamp).generation,
                                  state.record ? state.record->newest().generation : 0));
+    if (new_era) stamp.generation = ((stamp.generation >> kEraShift) + 1) << kEraShift;
     result.record = meta::encode(meta::StampRecord::of(stamp));
   }
   set_stamp(result.block, stamp);

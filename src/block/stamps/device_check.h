@@ -53,6 +53,10 @@ struct Restamp {
   std::string block;
   std::optional<std::string> record;  // nullopt without the feature: delete the key
 };
-Restamp restamp(const DeviceState& state);
+// `new_era`: etcd may have forgotten snapshots whose tokens are on the device.
+Restamp restamp(const DeviceState& state, bool new_era = false);
+
+// The high bits of the stamp's generation. A backup is valid only within its era.
+std::uint64_t era_of(std::string_view block);
 
 }  // namespace etcfs::block

@@ -151,7 +151,7 @@ class SuperPass {
     state_.block = block::repaired_identity(state_.block, super);
     super.identity_hash = block::identity_hash(state_.block);
     report("rewrite the identity block");
-    if (identity == block::Identity::kMissing) restamp();
+    if (identity == block::Identity::kMissing) restamp(/*new_era=*/true);
     return {};
   }
 
@@ -167,16 +167,18 @@ class SuperPass {
                                                  : "the device is older than etcd");
       plan_.accepted = verdict;
     }
-    restamp();
+    restamp(/*new_era=*/verdict != DeviceVerdict::kStampDamaged);
     return {};
   }
 
-  void restamp() {
-    const block::Restamp fresh = block::restamp(state_);
+  void restamp(bool new_era) {
+    const block::Restamp fresh = block::restamp(state_, new_era);
     state_.block = fresh.block;
     state_.record.reset();
     plan_.changes = {{meta::stamp_key(image_.keys), fresh.record}};
     report("write a new generation stamp");
+    if (new_era && (state_.super.incompatible_features & meta::kFeatureVolumes) != 0)
+      report("invalidate all earlier metadata backups; make a new one after the repair");
   }
 
   std::string fix_size() {

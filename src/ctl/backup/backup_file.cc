@@ -36,6 +36,7 @@ volume::ByteSource from_offset(volume::ByteSource source, std::uint64_t first) {
 
 Result<std::string> encode(const Header& header, const std::string& manifest_hash) {
   std::map<std::string, std::string> records{
+      {"era", meta::encode_number(header.era)},
       {"fs", header.fs_name},
       {"id", meta::encode_number(header.id.v)},
       {"manifest", manifest_hash},
@@ -71,6 +72,8 @@ Result<void> take_record(Parsed& parsed, std::string_view key, std::string_view 
     header.blocks.insert(header.blocks.end(), ranges.begin(), ranges.end());
   } else if (key.starts_with(kEpochPrefix)) {
     ETCFS_TRY(header.epochs[NodeName(key.substr(kEpochPrefix.size()))], meta::decode_epoch(value));
+  } else if (key == "era") {
+    ETCFS_TRY(header.era, meta::decode_number(value));
   } else if (key == "fs") {
     header.fs_name = value;
   } else if (key == "id") {

@@ -23,6 +23,7 @@ struct Header {
   std::map<NodeName, Epoch> epochs;
   Family next_family;
   SnapshotId next_snapshot;
+  std::uint64_t era = 0;  // see block::era_of()
 };
 
 struct Backup {

@@ -11,6 +11,7 @@
 
 #include "base/text.h"
 #include "block/identity.h"
+#include "block/stamps/device_check.h"
 #include "block/uring_device.h"
 #include "ctl/backup/records.h"
 #include "ctl/mkfs_device.h"
@@ -216,6 +217,8 @@ class BackupCommand {
     ETCFS_TRY(header_.next_family, read(c_.keys.family_counter(), meta::decode_family_counter, at));
     ETCFS_TRY(header_.next_snapshot.v,
               read(catalog_.keys().snapshot_counter(), meta::decode_number, at));
+    ETCFS_TRY(const std::string first_block, block::read_first_block(*device_));
+    header_.era = block::era_of(first_block);
     return {};
   }
 

@@ -107,6 +107,10 @@ Result<DeviceView> inspect_device(block::Device& device, const Header& header, s
     return refuse(why, Reason::kNotFound,
                   "the backup's snapshot was deleted, so other data may be in its blocks; use a "
                   "later backup");
+  if (block::era_of(*block) > header.era)
+    return refuse(why, Reason::kNotFound,
+                  "fsck has since joined this device to another state of etcd, so other data may "
+                  "be in the backup's blocks; use a later backup");
   if (*restores == kMaxRestores)
     return refuse(why, Reason::kInvalid,
                   fmt::format("one backup can be restored only {} times", kMaxRestores));

@@ -330,6 +330,12 @@ TEST(Restore, RefusalsChangeNothing) {
       {"another EtcFS filesystem", [](Bed& bed) { (void)block::write_identity(bed.device); }},
       {"too small", [](Bed& bed) { ++bed.header.super.device_blocks; }},
       {"snapshot was deleted", [](Bed& bed) { bed.fill_block(kTokenBlock, '\0'); }},
+      {"another state of etcd",
+       [](Bed& bed) {
+         const block::DeviceState state{.super = bed.header.super,
+                                        .block = *block::read_first_block(bed.device)};
+         ASSERT_TRUE(block::write_first_block(bed.device, block::restamp(state, true).block));
+       }},
       {"cannot read the device", [](Bed& bed) { bed.device.make_unreadable(kTokenBlock); }},
       {"of this name", [&](Bed& bed) { put(bed, kKeys.inode(kRootIno), ""); }},
       {"another backup", [&](Bed& bed) { put(bed, kKeys.prefix() + "restore", "other"); }},
