@@ -9,6 +9,21 @@ namespace {
 
 constexpr std::size_t kMaxArenasPerTxn = 64;
 constexpr Nanos kPollInterval = 50ms;
+constexpr std::size_t kPiecesPerStep = 8;  // each changes two keys of the free map
+
+// Removes as much from the end of the ranges as one step can free, and returns it.
+std::vector<meta::DeviceRange> take_step(std::vector<meta::DeviceRange>& ranges) {
+  std::vector<meta::DeviceRange> pieces;
+  while (!ranges.empty() && pieces.size() < kPiecesPerStep) {
+    meta::DeviceRange& last = ranges.back();
+    const std::uint64_t blocks =
+        std::min(last.blocks, (last.end() - 1) % meta::kArenaChunkBlocks + 1);
+    last.blocks -= blocks;
+    pieces.push_back({last.end(), blocks});
+    if (last.blocks == 0) ranges.pop_back();
+  }
+  return pieces;
+}
 
 }  // namespace
 
@@ -104,14 +119,19 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
   ETCFS_CHECK(d_.stream.sync());  // parts that this node has added or freed before
   ETCFS_TRY(const auto parts, d_.catalog.list(keys_.manifest_parts(id)));
   for (const meta::KeyValue& part : parts) {
-    ETCFS_TRY(const auto ranges, meta::decode_freed(part.value));
+    ETCFS_TRY(auto ranges, meta::decode_freed(part.value));
     if (ranges.empty()) return Reason::kCorrupt;
     if (std::exchange(has_token, false)) ETCFS_CHECK(erase_token(ranges.front().block));
-    ETCFS_CHECK(d_.stream.wait_room());
-    meta::Step step;
-    step.erase(part.key);
-    d_.space.release(step, ranges);
-    d_.stream.append(std::move(step));
+    while (!ranges.empty()) {
+      ETCFS_CHECK(d_.stream.wait_room());
+      meta::Step step;
+      d_.space.release(step, take_step(ranges));
+      if (ranges.empty())
+        step.erase(part.key);
+      else
+        step.put(part.key, meta::encode_freed(ranges));
+      d_.stream.append(std::move(step));
+    }
   }
   return d_.stream.sync();
 }
