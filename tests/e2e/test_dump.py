@@ -3,12 +3,14 @@
 
 import errno
 import hashlib
+import io
 import json
 import os
 import pty
 import socket
 import stat
 import subprocess
+import tarfile
 import tempfile
 import time
 from pathlib import Path
@@ -262,6 +264,20 @@ class Dump(testbed.Case):
         os.unlink(self.a / "filler")
         self.until(lambda: self.used_bytes() <= before)
         self.assertEqual((["source"], ["source"]), (os.listdir(self.b), list(self.volumes())))
+
+    def test_a_file_that_no_transaction_could_change_is_refused(self):
+        pieces, first = 5000, 1 << 58
+        layout = (f"{pieces}\n" + "".join(f"{first + i * 8192}\n1\n" for i in range(pieces))).encode()
+        body = layout + bytes(-len(layout) % 512) + b"x" * pieces
+        member = tarfile.TarInfo("GNUSparseFile.0/f")
+        member.size = len(body)
+        member.pax_headers = {"GNU.sparse.major": "1", "GNU.sparse.minor": "0", "GNU.sparse.name": "f",
+                              "GNU.sparse.realsize": str(first + pieces * 8192)}
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
+            tar.addfile(member, io.BytesIO(body))
+        self.ctl("volume", "restore", self.a, "x", data=archive.getvalue(), fails_with="more than 4096 extents")
+        self.assertEqual([], os.listdir(self.b))
 
     def test_a_failed_dump_is_not_complete(self):
         source = self.create("source")

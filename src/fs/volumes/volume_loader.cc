@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "fs/file/extents/extent_store.h"
 #include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
 #include "meta/paged_range.h"
@@ -19,6 +20,8 @@ using meta::ControlOperation;
 
 constexpr std::int64_t kPurgePageKeys = 2000;
 constexpr std::uint64_t kRecordsPerYield = 256;
+// The write that reaches kMaxFarExtents may add one extent per block.
+constexpr std::ptrdiff_t kFarSlack = kSegmentBlocks + 2;
 
 }  // namespace
 
@@ -153,6 +156,12 @@ class VolumeLoader::Load {
         permissions::set_mode_and_owner({}, inode, {request_.mode, request_.uid, request_.gid});
       has_root_ = S_ISDIR(inode.mode);
     }
+    const auto is_far = [](const meta::Extent& e) { return e.file_block >= kFarBlock; };
+    if (std::count_if(inode.extents.begin(), inode.extents.end(), is_far) >
+        std::ptrdiff_t{kMaxFarExtents} + kFarSlack)
+      return task_.fail(
+          Reason::kFileTooBig,
+          fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
     const auto blocks = static_cast<std::int64_t>(mapped_blocks(inode.extents, UINT64_MAX));
     info_.usage = info_.usage + Amount{blocks, 1};
     for (auto& [chunk, value] : volume::split_extents(inode))
