@@ -323,9 +323,10 @@ bool Space::restoring() const { return impl_->restoring; }
 bool Space::snapshot_protects(DeviceRange& range, bool buffered) const {
   const Impl& s = *impl_;
   if (buffered ? s.in_place == InPlace::kFrozen : s.in_place != InPlace::kAllowed) return true;
-  const ArenaMap& map = s.allocator.find(s.geometry.arena_of(range.block))->map;
-  range.blocks = map.uniformly_pinned(range);
-  return map.is_pinned(range.block);
+  const OwnedArena& arena = *s.allocator.find(s.geometry.arena_of(range.block));
+  if (arena.withholds) return true;  // it was loaded before the snapshot had pins
+  range.blocks = arena.map.uniformly_pinned(range);
+  return arena.map.is_pinned(range.block);
 }
 
 void Space::withhold_frees() { impl_->pins.withhold_frees(); }
@@ -334,7 +335,16 @@ Result<void> Space::recount_retained(Revision since) { return impl_->pins.recoun
 Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
   return impl_->pins.any_pinned(ranges);
 }
-Result<void> Space::abort_snapshot() { return abort_snapshot_for_space(impl_->session); }
+
+Result<bool> Space::end_snapshot(std::uint64_t growth) {
+  ETCFS_CHECK(impl_->directory.refresh());
+  if (const std::uint64_t retained = impl_->directory.retained_blocks(); growth > retained) {
+    ETCFS_TRY(const bool enough, cluster_has_free(growth - retained));
+    if (!enough) return false;
+  }
+  ETCFS_CHECK(end_snapshot_for_space(impl_->session, /*patient=*/growth > 0));
+  return true;
+}
 
 // --- Counts
 

@@ -179,8 +179,10 @@ class Space {
   // Corrects the summaries of the arenas without a live owner that have changed after `since`.
   Result<void> recount_retained(Revision since);
   Result<bool> any_pinned(std::span<const DeviceRange> ranges);  // in any node's arenas
-  // Aborts the creation of a snapshot, and waits a limited time for the blocks that it withholds.
-  Result<void> abort_snapshot();
+  // For a write that lacks space while a snapshot is being created, and fills `growth` blocks of
+  // holes. An overwrite aborts the snapshot at once, and growth first waits a while for its end.
+  // Returns false, and does neither, if the growth could not fit afterwards.
+  Result<bool> end_snapshot(std::uint64_t growth);
 
   // Held by every device request that reads or overwrites published blocks, from before it looks up
   // the extents until it has ended: blocks released in the meantime are not allocated again before

@@ -87,6 +87,12 @@ Result<SpaceTotals> ArenaDirectory::cached_totals() const {
                      .available_blocks = free - std::min(free, withheld)};
 }
 
+std::uint64_t ArenaDirectory::retained_blocks() const {
+  std::uint64_t blocks = 0;
+  for (const Record& record : records_) blocks += record.summary.retained_blocks;
+  return blocks;
+}
+
 std::uint64_t ArenaDirectory::empty_arenas() const {
   std::uint64_t empty = 0;
   for (ArenaNo n{0}; n.v < records_.size(); ++n.v) {

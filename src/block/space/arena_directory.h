@@ -58,6 +58,7 @@ class ArenaDirectory {
   Result<SpaceTotals> cached_totals() const;
   Result<bool> cluster_has_free(std::uint64_t blocks);
   std::uint64_t empty_arenas() const;
+  std::uint64_t retained_blocks() const;  // for snapshots, by the cached summaries
 
  private:
   struct FreeCount {

@@ -9,6 +9,8 @@ namespace {
 
 constexpr std::int64_t kPageKeys = 128;
 constexpr Nanos kReleaseTimeout = 10s, kPollInterval = 10ms;
+// A freeze may be waiting for a lock release, which in turn waits for the writer.
+constexpr Nanos kFreezePatience = 5s, kReadPatience = 60s;
 
 // One attempt. The caller reads the intent again.
 void send_abort(const SpaceSession& session, const meta::Job& intent, Revision modified,
@@ -80,17 +82,20 @@ meta::Txn abort_intent(const meta::VolumeKeys& keys, const meta::Job& intent, Re
                                   meta::encode(release)}}};
 }
 
-Result<void> abort_snapshot_for_space(const SpaceSession& session) {
+Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient) {
   const meta::VolumeKeys keys(session.keys());
   std::optional<Revision> first;  // a later intent is left to the caller's next attempt
-  for (const Time until = rt::now() + kReleaseTimeout; rt::now() < until;) {
+  const Time begin = rt::now();
+  for (Time until = begin + kReleaseTimeout; rt::now() < until;) {
     ETCFS_TRY(const auto jobs, session.read(prefix_range(session.keys().all("job"))));
     first = first.value_or(jobs.revision);
     bool waiting = false;
     for (const meta::KeyValue& stored : jobs.kvs) {
       if (stored.key == keys.intent() && stored.create_revision <= *first) {
         ETCFS_TRY(const meta::Job intent, meta::decode_job(stored.value));
-        send_abort(session, intent, stored.mod_revision, "the device is full");
+        if (!patient || rt::now() > begin + (intent.reading ? kReadPatience : kFreezePatience))
+          send_abort(session, intent, stored.mod_revision, "the device is full");
+        until = std::min(rt::now(), begin + kReadPatience) + kReleaseTimeout;
         waiting = true;
       }
       waiting = waiting || stored.key.starts_with(keys.jobs(meta::JobKind::kRelease)) ||

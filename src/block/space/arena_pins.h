@@ -23,7 +23,8 @@ Result<ArenaPins> read_pins(const SpaceSession& session, DeviceRange span, Arena
 // Replaces the intent with a release job, unless it has changed. Any node may send this.
 meta::Txn abort_intent(const meta::VolumeKeys& keys, const meta::Job& intent, Revision modified);
 
-// Aborts the snapshot that is being created, and waits a limited time for its space. Blocks.
-Result<void> abort_snapshot_for_space(const SpaceSession& session);
+// Aborts the snapshot that is being created, and waits a limited time for its space. If `patient`,
+// the snapshot first gets some time to finish. Blocks.
+Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient);
 
 }  // namespace etcfs::block

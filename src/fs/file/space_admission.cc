@@ -47,7 +47,8 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
     const Result<void> reserved = try_reserve(inode, demand);
     if (!no_space(reserved) || (!before && !snapshot_under_way())) return reserved;
     if (attempt >= kMinAttempts && rt::now() >= until) return reserved;
-    ETCFS_CHECK(space_.abort_snapshot());
+    ETCFS_TRY(const bool ended, space_.end_snapshot(demand.growth));
+    if (!ended) return reserved;
     rt::sleep_for(kPollInterval);
   }
 }

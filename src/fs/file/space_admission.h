@@ -29,7 +29,7 @@ class SpaceAdmission {
   SpaceAdmission(block::Space& space, Flush flush) : space_(space), flush_(std::move(flush)) {}
 
   // Reserves demand.blocks. The caller pins the file and holds no other reservation. May block.
-  // Before it returns kNoSpace, it aborts the creation of a snapshot.
+  // Before it returns kNoSpace, it ends the creation of a snapshot if that could help.
   Result<void> reserve(const InodeRef& inode, SpaceDemand demand);
 
  private:

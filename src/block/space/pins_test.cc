@@ -1,0 +1,66 @@
+// What Space does while a snapshot is being created. The test stands in for the coordinator.
+#include <gtest/gtest.h>
+
+#include "meta/schema/volume_keys.h"
+#include "tests/fixtures/space_test_bed.h"
+
+namespace etcfs::block {
+namespace {
+
+using namespace test;  // NOLINT
+
+const meta::VolumeKeys kVolumeKeys(kKeys);
+constexpr SnapshotId kSnapshot = meta::kFirstSnapshot;
+
+void put_intent(World& w, bool reading) {
+  const meta::Job job{"b", Epoch{1}, kSnapshot, reading};
+  ASSERT_TRUE(
+      w.server.txn({.success = {meta::PutOp{kVolumeKeys.intent(), meta::encode(job)}}}).done());
+}
+
+bool has_intent(World& w) { return !w.server.range({kVolumeKeys.intent()}, {})->kvs.empty(); }
+
+TEST(SpacePins, AnArenaLoadedBeforeThePinsTakesNoWriteInPlace) {
+  World w(1);
+  w.run([&] {
+    put_intent(w, false);
+    Node a(w, "a");
+    a.start();
+    DeviceRange file = a.take(4).at(0);
+    a.create(1, {file});
+    ASSERT_TRUE(w.server.txn({.success = {meta::DeleteOp{kVolumeKeys.intent()}}}).done());
+    EXPECT_TRUE(a.space.snapshot_protects(file, false));
+    EXPECT_TRUE(a.space.snapshot_protects(file, true));
+    ASSERT_TRUE(a.space.reload_pins());
+    EXPECT_FALSE(a.space.snapshot_protects(file, false));
+  });
+}
+
+TEST(SpacePins, OnlyAWriteThatCouldFitEndsASnapshot) {
+  World w(2);
+  w.run([&] {
+    Node a(w, "a");
+    a.start();
+    put_intent(w, true);
+    const Time begin = rt::now();
+    EXPECT_FALSE(*a.space.end_snapshot(w.super.device_blocks));
+    EXPECT_TRUE(has_intent(w));
+    EXPECT_LT(rt::now() - begin, 1s);
+
+    rt::Group writer(w.runtime);
+    writer.spawn([&] { EXPECT_TRUE(*a.space.end_snapshot(1)); });
+    rt::sleep_for(50s);
+    EXPECT_TRUE(has_intent(w)) << "growth waits for the snapshot";
+    writer.wait();
+    EXPECT_FALSE(has_intent(w));
+
+    put_intent(w, true);
+    writer.spawn([&] { EXPECT_TRUE(*a.space.end_snapshot(0)); });
+    rt::sleep_for(1s);
+    EXPECT_FALSE(has_intent(w)) << "an overwrite does not";
+    writer.wait();
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::block
