@@ -202,6 +202,7 @@ MUTATIONS = [
      "if (deps_.space.has_published(range))", "if (true)"),
     ("scrub: changed inodes are judged", "src/cluster/scrub/links.cc",
      "if (kv.mod_revision <= base)", "if (true)"),
+    ("scrub: restored blocks count as leaked", "src/cluster/scrub/scan.cc", "ETCFS_CHECK(add_new_volumes());", ""),
     ("scrub: in-place marks are removed", "src/cluster/scrub/records.cc",
      "record->in_place.empty() && ", ""),
 ]
@@ -261,6 +262,7 @@ DIRECTED = {
     "scrub: frees despite damage": "scenario_test Scrub.FindsTreeDamageAndFreesNothing",
     "scrub: a lost extent record is a hole": "scenario_test Scrub.FindsSpaceDamageAndFreesNothing",
     "scrub: the allocator is not asked": "scenario_test Scrub.KeepsBlocksThatTheOwnerHoldsForFree",
+    "scrub: restored blocks count as leaked": "scenario_test Scrub.BlocksThatARestoreTakesOverDuringTheScanAreNoLeak",
     "scrub: in-place marks are removed": "scenario_test Scrub.ReclaimsUnusedOrphansAndRecordsOfDeadEpochs",
     "checker: no exact search": "sim_model_test *.ALostUnlinkRevealsEitherOrderOfWrites",
     "checker: concurrent operations lost in order": "sim_model_test *.ACrashMayLoseEitherOfTwoConcurrentOperations",
