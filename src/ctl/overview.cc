@@ -218,6 +218,7 @@ Result<Overview> load_overview(meta::Kv& kv, const meta::Keys& keys, Nanos look,
       if (auto node = keys.parse_node("beat", item.key)) later[*node] = item.mod_revision;
   }
   for (auto& [name, node] : nodes) {
+    node.watched = look > Nanos{};
     if (!node.beat) {
       node.state = NodeInfo::State::kLeft;
     } else if (node.beat->epoch < node.epoch) {

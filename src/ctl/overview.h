@@ -31,7 +31,8 @@ struct NodeInfo {
   std::optional<meta::Fence> fence;  // an agent is to end them, or is at it
   cluster::DeadSpace dead;
   // Its process renews the lease, or did until a few seconds ago, but cannot commit heartbeats.
-  bool suspended() const { return state == State::kSilent && live; }
+  bool suspended() const { return watched && state == State::kSilent && live; }
+  bool watched = false;  // for long enough to see a heartbeat
 };
 // The nodes that are not known to be dead. The last node to die is never fenced, but its lease
 // ends.

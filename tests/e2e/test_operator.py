@@ -44,6 +44,7 @@ class Operator(CtlCase):
         df = self.report("df", self.a)
         self.assertEqual((stuck, df["free_bytes"] - stuck - 4 * MIB), (df["dead_node_bytes"], df["available_bytes"]))
         self.eventually(df["available_bytes"], lambda: os.statvfs(self.a).f_bavail * 4096)
+        self.assertNotIn("node-a: suspended", self.ctl("arenas", self.a).stdout)
         self.assertEqual(len(dead), re.search(r"0 owner (.*)", self.ctl("arenas", self.a).stdout)[1].count("!"))
         self.assertIn(f"etcfsctl fenced node-d1 node-d2 {self.a}\n", self.ctl("status", self.a).stdout)
         self.assertRegex(self.ctl("nodes", self.a).stdout, rf"node-d2 +fenced +2 +[1-9]\d* +{socket.gethostname()} ")
