@@ -39,6 +39,7 @@ std::string directory_of(const std::string& path) { return path.substr(0, path.r
 }  // namespace
 
 Result<File> File::open_input(const std::string& path, Failure& failure) {
+  (void)std::signal(SIGPIPE, SIG_IGN);  // gzip stops reading when it finds damage
   const bool standard = path.empty() || path == "-";
   const std::string name = standard ? "standard input" : path;
   block::Fd fd =
