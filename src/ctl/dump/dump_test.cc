@@ -3,10 +3,11 @@
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 
+#include <algorithm>
 #include <cstring>
 #include <map>
-#include <numeric>
 #include <random>
+#include <set>
 
 #include "check/check.h"
 #include "ctl/dump/attributes.h"
