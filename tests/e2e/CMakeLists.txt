@@ -1,19 +1,17 @@
 # Tests on real mounts (root, /dev/fuse, loop devices): those that work most of the time one after another, and
-# beside them those that mostly wait for something to run out. The cost makes ctest begin with them. Each has a
+# beside them two series of those that mostly wait. The cost makes ctest begin with them. Each has a
 # deadline of its own (in the script) that comes before ctest's, so that it can say what hangs and clean up.
 if(TARGET etcfs AND TARGET etcfsctl)
   find_package(Python3 REQUIRED COMPONENTS Interpreter)
   add_executable(e2e_interval_timer interval_timer.c)
   target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
-  set(wait barriers chaos crash commands successor heirs etcd_troubles cut_off etcd_full fencing join_leave
-      input mount_helper dead_mount etcd_setup reattach)
+  set(wait barriers chaos crash successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
+  set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
-  list(APPEND wait stored testbed hosts mount_handover)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
   list(APPEND work fsck scrub containment monitoring operator volumes dump)
-  list(APPEND wait backup)
-  foreach(kind wait work)
+  foreach(kind wait idle work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
                COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_${test}.py)
@@ -23,7 +21,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   endforeach()
   # The script names Debian's Python, which has the gRPC module.
   add_test(NAME e2e.csi COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_csi.py)
-  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT 300
+  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_idle COST 50 TIMEOUT 300
                        ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
   # It calls sync(2), which would flush the mounts of other tests and wait for their stopped nodes.
   set_tests_properties(e2e.barriers PROPERTIES RUN_SERIAL TRUE)
