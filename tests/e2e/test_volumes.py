@@ -412,6 +412,20 @@ class Snapshots(VolumeCase):
         self.assertEqual(contents(on_a), contents(self.b / "clones/c"))
         (self.b / "clones/c/large").unlink()
 
+    def test_overwriting_shared_blocks_leaves_the_reserve_to_other_files(self):
+        volume = self.create("v")
+        overwrite(volume[0] / "shared", os.urandom(8 * MIB))
+        self.ctl("snapshot", "create", volume[0], "s")
+        overwrite(self.a / "own", os.urandom(MIB))
+        write_until(errno.ENOSPC, self.a / "filler", bytes(MIB))
+        for path in volume[:2]:
+            with opened(path / "shared", os.O_WRONLY) as fd, self.assertRaises(OSError) as caught:
+                for block in range(8 * MIB // BLOCK):
+                    os.pwrite(fd, bytes(BLOCK), block * BLOCK)
+            self.assertEqual(errno.ENOSPC, caught.exception.errno)
+        for mount in self.mounts:
+            overwrite(mount / "own", os.urandom(MIB))
+
     def test_space_is_held_until_the_removal(self):
         on_a, on_b, on_c = self.create("v", "--size", "4M")
         overwrite(on_a / "file", os.urandom(4 * MIB))

@@ -13,6 +13,8 @@ void PinKeeper::withhold_frees() {
 
 // An arena that is claimed meanwhile reads its own pins.
 Result<void> PinKeeper::reload() {
+  ++reloads_;
+  pins_exist_.reset();
   for (ArenaNo n{0};; ++n.v) {
     const auto locked = ownership_.lock();
     const auto next = allocator_.arenas().lower_bound(n);
@@ -77,7 +79,18 @@ Result<bool> PinKeeper::recount(ArenaNo n, ArenaDirectory::Record record) const 
   return outcome.done() && outcome.reply.succeeded;
 }
 
-Result<bool> PinKeeper::any_pinned(std::span<const DeviceRange> ranges) const {
+Result<bool> PinKeeper::pins_exist() {
+  while (!pins_exist_) {
+    const std::uint64_t reloads = reloads_;
+    ETCFS_TRY(const auto first, session_.read(prefix_range(session_.keys().all("pin"), 1)));
+    if (reloads == reloads_) pins_exist_ = !first.kvs.empty();
+  }
+  return *pins_exist_;
+}
+
+Result<bool> PinKeeper::any_pinned(std::span<const DeviceRange> ranges) {
+  ETCFS_TRY(const bool possible, pins_exist());
+  if (!possible) return false;
   for (const ArenaNo n : geometry_.arenas_of(ranges)) {
     if (!geometry_.exists(n) || !geometry_.fully_visible(n)) continue;
     std::optional<ArenaMap> foreign;

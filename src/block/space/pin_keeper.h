@@ -20,10 +20,11 @@ class PinKeeper {
   void withhold_frees();
   Result<void> reload();
   Result<void> recount_unowned(Revision since);
-  Result<bool> any_pinned(std::span<const DeviceRange> ranges) const;
+  Result<bool> any_pinned(std::span<const DeviceRange> ranges);
 
  private:
   Result<std::map<NodeName, Epoch>> read_epochs() const;
+  Result<bool> pins_exist();
   Result<bool> recount(ArenaNo n, ArenaDirectory::Record record) const;
 
   const SpaceSession& session_;
@@ -32,6 +33,8 @@ class PinKeeper {
   ArenaDirectory& directory_;
   FreeMapStore& maps_;
   ArenaOwnership& ownership_;
+  std::uint64_t reloads_ = 0;
+  std::optional<bool> pins_exist_;  // in any arena, since the last reload
 };
 
 }  // namespace etcfs::block

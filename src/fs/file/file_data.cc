@@ -61,4 +61,15 @@ MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t 
   return map_at(published(inode), block, std::min(end, cut));
 }
 
+std::vector<meta::DeviceRange> mapped_ranges(const InodeState& inode, std::uint64_t first,
+                                             std::uint64_t end) {
+  std::vector<meta::DeviceRange> ranges;
+  for (std::uint64_t b = first; b < end;) {
+    const MapRun run = published_at(inode, b, end);
+    if (run.kind != MapRun::Kind::kHole) ranges.push_back({run.device_block, run.blocks});
+    b += run.blocks;
+  }
+  return ranges;
+}
+
 }  // namespace etcfs::fs

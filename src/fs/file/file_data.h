@@ -213,6 +213,9 @@ inline std::uint64_t void_block(const InodeState& inode) {
 }
 // map_at() of the published extents, less what is cut.
 MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t end);
+// The device blocks that published_at() gives for [first, end).
+std::vector<meta::DeviceRange> mapped_ranges(const InodeState& inode, std::uint64_t first,
+                                             std::uint64_t end);
 // As published, but what is dirty counts as data: it has its reservation, and gets its place.
 inline MapRun placed_at(const InodeState& inode, std::uint64_t block, std::uint64_t end) {
   const auto memory = inode.data->memory_at(block, end);

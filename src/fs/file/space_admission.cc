@@ -42,8 +42,10 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
     return space_.in_place() != block::Space::InPlace::kAllowed;
   };
   const Time until = rt::now() + kMinWait;
+  const bool kept = demand.frees_nothing;
   for (unsigned attempt = 1;; ++attempt) {
     const bool before = snapshot_under_way();
+    demand.frees_nothing = kept || before;
     const Result<void> reserved = try_reserve(inode, demand);
     if (!no_space(reserved) || (!before && !snapshot_under_way())) return reserved;
     if (attempt >= kMinAttempts && rt::now() >= until) return reserved;
@@ -57,9 +59,10 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
 // survives any number of nodes that grow files at once, without a shared counter.
 Result<void> SpaceAdmission::try_reserve(const InodeRef& inode, SpaceDemand demand) {
   rt::assert_in_fiber();
-  const bool grows = demand.growth > 0;
+  const std::uint64_t growth = demand.frees_nothing ? demand.blocks : demand.growth;
+  const bool grows = growth > 0;
   const std::uint64_t required =
-      std::max(demand.blocks, grows ? demand.growth + space_.overwrite_reserve() : 0);
+      std::max(demand.blocks, grows ? growth + space_.overwrite_reserve() : 0);
   const std::uint64_t headroom = required - demand.blocks;
   if (demand.blocks >= kLargeBlocks) ETCFS_CHECK(fail_if_full(required));
   if (waiting_.empty() && !space_.handing_over()) {

@@ -15,8 +15,9 @@
 namespace etcfs::fs {
 
 struct SpaceDemand {
-  std::uint64_t blocks = 0;  // to reserve
-  std::uint64_t growth = 0;  // how many of them fill holes; each of the others frees an old block
+  std::uint64_t blocks = 0;    // to reserve
+  std::uint64_t growth = 0;    // how many of them fill holes; each of the others frees an old block
+  bool frees_nothing = false;  // unless a snapshot keeps those
 };
 
 class SpaceAdmission {

@@ -241,6 +241,12 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
 
 // Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.
 Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand) {
+  if (demand.blocks > demand.growth &&
+      space_.unreserved_blocks() < demand.blocks + space_.overwrite_reserve()) {
+    const std::uint64_t first = plan.old_tail.value_or(plan.first);
+    ETCFS_TRY(demand.frees_nothing,
+              space_.any_pinned(mapped_ranges(*inode, first, std::max(plan.end, first + 1))));
+  }
   const Result<void> admitted = ledger_.admit(plan.reservation, inode, demand);
   if (admitted || admitted.error() != Reason::kNoSpace) return admitted;
   if (demand.growth == 0) {

@@ -49,18 +49,6 @@ Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first
   return FragmentedFiles::is_fragmented(fragments, blocks);
 }
 
-// Moving blocks that a snapshot keeps would free nothing.
-Result<bool> Relocator::shares_blocks(const InodeState& inode, std::uint64_t first,
-                                      std::uint64_t end) {
-  std::vector<block::DeviceRange> ranges;
-  for (std::uint64_t b = first; b < end;) {
-    const MapRun run = published_at(inode, b, end);
-    if (run.kind == MapRun::Kind::kData) ranges.push_back({run.device_block, run.blocks});
-    b += run.blocks;
-  }
-  return space_.any_pinned(ranges);
-}
-
 Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t first,
                                           std::uint64_t end, const FileIo::Which& which) {
   ETCFS_CHECK(extents_.load(inode));
@@ -69,8 +57,9 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
   if (buffer_.half_full() || io_.consecutive_failures() > 0) return Reason::kWouldBlock;
   if (space_.in_place() != block::Space::InPlace::kAllowed) return Reason::kWouldBlock;
   const DataUse data(inode);
-  if (!which) {  // an arena that is being evacuated has no pins
-    ETCFS_TRY(const bool shared, shares_blocks(*inode, first, end));
+  // Moving blocks that a snapshot keeps would free nothing. An evacuated arena has none.
+  if (!which) {
+    ETCFS_TRY(const bool shared, space_.any_pinned(mapped_ranges(*inode, first, end)));
     if (shared) return 0;
   }
   std::uint64_t moved = 0;

@@ -30,7 +30,6 @@ class Relocator {
                                  const FileIo::Which& which);
 
  private:
-  Result<bool> shares_blocks(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   Result<std::uint64_t> buffer_next(const InodeRef& inode, std::uint64_t& cursor, std::uint64_t end,
                                     const FileIo::Which& which);
 
