@@ -252,44 +252,36 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
 
 int VolumeBed::verify(Host& host, TestVolume& volume) {
   const Tick begun = ++clock_;
-  Contents contents;
-  const int error = run(host, "read " + volume.name, [&](fs::Filesystem& fs) -> Status {
-    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, volume.name));
-    ETCFS_TRY(contents, read_files(fs, root));
-    return {};
-  });
-  for (std::size_t file = 0; error == 0 && !volume.doomed && file < contents.size(); file++)
-    if (const auto wrong = volume.files[file].check(contents[file], begun, ++clock_))
+  const FileVisitor check = [&](std::size_t file, const std::string& bytes) {
+    if (const auto wrong = volume.files[file].check(bytes, begun, ++clock_))
       cluster_.fail(
           fmt::format("{}/{} on {}: {}", volume.name, kFileNames[file], host.name(), *wrong));
-  return error;
+  };
+  return run(host, "read " + volume.name, [&](fs::Filesystem& fs) -> Status {
+    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, volume.name));
+    return read_files(fs, root, check);
+  });
 }
 
 int VolumeBed::verify(Host& host, TestSnapshot& snapshot) {
   if (snapshot.volume->name.empty()) return 0;  // no mount shows that of the whole filesystem
   const std::string path = snapshot.volume->name + "/.snapshots/" + snapshot.name;
   Contents contents;
-  const int error = run(host, "read " + path, [&](fs::Filesystem& fs) -> Status {
+  const FileVisitor check = [&](std::size_t file, const std::string& bytes) {
+    const std::string where = fmt::format("{}/{} on {}", path, kFileNames[file], host.name());
+    if (const auto wrong = snapshot.volume->files[file].check(bytes, snapshot.begun, snapshot.done))
+      cluster_.fail(where + ": " + *wrong);
+    if (snapshot.contents && (*snapshot.contents)[file] != bytes)
+      cluster_.fail(where + " has changed");
+    contents[file] = bytes;
+  };
+  return run(host, "read " + path, [&](fs::Filesystem& fs) -> Status {
     ETCFS_TRY(const Ino root, resolve(fs, kRootIno, path));
-    ETCFS_TRY(contents, read_files(fs, root));
+    ETCFS_CHECK(read_files(fs, root, check));
+    if (snapshot.contents && *snapshot.contents != contents) cluster_.fail(path + " has changed");
+    snapshot.contents = std::move(contents);
     return {};
   });
-  if (error != 0) return error;
-  bool complete = true;
-  for (std::size_t file = 0; file < contents.size(); file++) {
-    const std::string where = fmt::format("{}/{} on {}", path, kFileNames[file], host.name());
-    if (snapshot.doomed && contents[file].empty()) {  // it may have vanished during the read
-      complete = false;
-      continue;
-    }
-    if (const auto wrong =
-            snapshot.volume->files[file].check(contents[file], snapshot.begun, snapshot.done))
-      cluster_.fail(where + ": " + *wrong);
-    if (snapshot.contents && (*snapshot.contents)[file] != contents[file])
-      cluster_.fail(where + " has changed");
-  }
-  if (complete) snapshot.contents = std::move(contents);
-  return 0;
 }
 
 // --- The end
@@ -308,13 +300,9 @@ void VolumeBed::finish() {
     if (!doomed || (error != ENOENT && error != ESTALE)) cluster_.require(error, "reading " + name);
   };
   std::size_t turn = 0;
-  for (TestVolume& volume : volumes_) {
-    const bool doomed = volume.doomed;
-    // A volume whose creation failed is either absent or complete.
-    volume.doomed = doomed && volume.created;
-    expect(verify(host(turn++ % hosts()), volume), doomed, volume.name);
-    volume.doomed = doomed;
-  }
+  // A volume or snapshot whose creation has failed is either absent or complete.
+  for (TestVolume& volume : volumes_)
+    expect(verify(host(turn++ % hosts()), volume), volume.doomed, volume.name);
   for (TestSnapshot& snapshot : snapshots_)
     expect(verify(host(turn++ % hosts()), snapshot), snapshot.doomed || snapshot.volume->doomed,
            snapshot.name);

@@ -40,17 +40,19 @@ Result<void> change_open_file(fs::Filesystem& fs, const fs::Created& file, const
   return change.sync ? fs.fsync(ino, file.open.handle, false) : Result<void>();
 }
 
-Result<std::string> read_file(fs::Filesystem& fs, Ino directory, std::string_view path) {
-  ETCFS_TRY(const Ino ino, resolve(fs, directory, path));
+Result<void> read_file(fs::Filesystem& fs, Ino directory, std::size_t file,
+                       const FileVisitor& visit) {
+  ETCFS_TRY(const Ino ino, resolve(fs, directory, kFileNames[file]));
   ETCFS_TRY(const fs::OpenReply open, fs.open({}, ino, O_RDONLY));
-  Result<std::string> data = std::string();
-  if (const auto reply = fs.read(ino, open.handle, 0, kMiB, false))
+  const auto reply = fs.read(ino, open.handle, 0, kMiB, false);
+  if (reply) {
+    std::string data;
     for (const auto piece : reply->pieces)
-      data->append(reinterpret_cast<const char*>(piece.data()), piece.size());
-  else
-    data = reply.error();
+      data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
+    visit(file, data);
+  }
   ETCFS_CHECK(fs.release(ino, open.handle, 0));
-  return data;
+  return reply ? Result<void>() : reply.error();
 }
 
 // The directories are families 1 and 2. The data file has the files' blocks in order.
@@ -123,16 +125,13 @@ Result<void> apply_change(fs::Filesystem& fs, Ino directory, std::string_view pa
   return changed;
 }
 
-Result<Contents> read_files(fs::Filesystem& fs, Ino directory) {
-  Contents contents;
-  for (std::size_t file = 0; file < contents.size(); file++) {
-    Result<std::string> data = read_file(fs, directory, kFileNames[file]);
-    if (data)
-      contents[file] = std::move(*data);
-    else if (data.error() != Reason::kNotFound)
-      return data.error();
+Result<void> read_files(fs::Filesystem& fs, Ino directory, const FileVisitor& visit) {
+  for (std::size_t file = 0; file < kFileNames.size(); file++) {
+    const Result<void> read = read_file(fs, directory, file, visit);
+    if (!read && read.error() != Reason::kNotFound) return read;
+    if (!read) visit(file, "");
   }
-  return contents;
+  return {};
 }
 
 Result<Ino> RestoreFiles::add(fs::Filesystem& fs, std::string_view bytes) {

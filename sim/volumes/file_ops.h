@@ -12,8 +12,9 @@ Result<Ino> resolve(fs::Filesystem& fs, Ino directory, std::string_view path);
 Result<void> apply_change(fs::Filesystem& fs, Ino directory, std::string_view path,
                           const FileChange& change, std::uint64_t tag);
 
-// Reads kFileNames. An absent file is empty.
-Result<Contents> read_files(fs::Filesystem& fs, Ino directory);
+// Reads kFileNames, and visits each as soon as its read returns. An absent file is empty.
+using FileVisitor = std::function<void(std::size_t file, const std::string& bytes)>;
+Result<void> read_files(fs::Filesystem& fs, Ino directory, const FileVisitor& visit);
 
 // Writes the two unlinked files of a restore request, as `etcfsctl volume restore` does.
 class RestoreFiles {

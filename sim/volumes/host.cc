@@ -117,7 +117,11 @@ Host::~Host() {
 
 daemon::Node& Host::node() { return *process_->node; }
 SimKv& Host::kv() { return process_->kv; }
-bool Host::fenced() const { return process_ && process_->node && process_->node->fenced(); }
+
+bool Host::fenced() const {
+  const auto stored = cluster_.etcd().range({cluster_.keys().epoch(name_)}, {});
+  return *meta::decode_epoch(stored->kvs.at(0).value) != epoch_;
+}
 
 void Host::start() {
   wanted_ = true;
@@ -165,9 +169,10 @@ void Host::boot() {
   if (agent_ != nullptr) config.membership.fence_agent = "simulated";
   if (cluster_.options().configure) cluster_.options().configure(config);
 
-  devices_.emplace_back(Epoch{UINT64_MAX},
-                        std::make_unique<SimDevice>(cluster_.disk(), name_,
-                                                    SimDeviceOptions{.late_max = kLateWrite}));
+  devices_.emplace_back(
+      Epoch{UINT64_MAX},
+      std::make_unique<SimDevice>(cluster_.disk(), name_,
+                                  SimDeviceOptions{.turn = write_delay, .late_max = kLateWrite}));
   process_ = std::make_unique<Process>(*this, cluster_);
   Process& process = *process_;
   std::optional<Result<void>> started;

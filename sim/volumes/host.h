@@ -63,10 +63,11 @@ class Host {
   // These run in the node's fiber, and may block. Heartbeats and reads are no `write`.
   std::function<void(const meta::Txn&)> before_write, after_write;
   std::function<void(const meta::RangeOp&)> after_read;
+  Nanos write_delay{};  // of the device, for the processes that start from now on
 
   const std::string& name() const { return name_; }
   bool up() const { return up_; }
-  bool fenced() const;
+  bool fenced() const;  // in etcd; the node may not know it yet
   Epoch epoch() const { return epoch_; }
   unsigned processes() const { return processes_; }  // how many have ended
   daemon::Node& node();

@@ -168,7 +168,10 @@ void Monitor::check_quota(VolumeId volume) {
       const auto epoch = cluster_.etcd().range({cluster_.keys().epoch(holder.first)}, {})->kvs;
       const bool current = !epoch.empty() && *meta::decode_epoch(epoch[0].value) == holder.second;
       used += amount.*part;
-      promised += current ? std::max(amount.*part, allowances[holder].*part) : amount.*part;
+      promised += current ? allowances[holder].*part : amount.*part;
+      if (current && amount.*part > allowances[holder].*part)
+        fail(fmt::format("{} uses {} of volume {:x}, with an allowance of {}", holder.first,
+                         amount.*part, volume.v, allowances[holder].*part));
     }
     if (promised > highest.*part)
       fail(fmt::format("volume {:x} uses {} {} and has promised {}, with a limit of {}", volume.v,

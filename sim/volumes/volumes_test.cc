@@ -123,6 +123,12 @@ class Scene : public VolumeBed {
         block::abort_intent(keys, *meta::decode_job(intent.value), intent.mod_revision);
     ASSERT_TRUE(cluster().etcd().txn(txn).reply.succeeded);
   }
+  std::uint64_t retained_blocks() {
+    std::uint64_t blocks = 0;
+    for (const meta::KeyValue& arena : monitor().list(all("arena")))
+      blocks += meta::decode_arena(arena.value)->retained_blocks;
+    return blocks;
+  }
   std::string all(std::string_view kind) { return cluster().keys().all(kind); }
 
   const meta::VolumeKeys keys;
@@ -214,25 +220,37 @@ TEST(SnapshotRace, AWriteInPlaceIsInFlightAtTheFreeze) {
   });
 }
 
-TEST(SnapshotRace, AFreeAfterRThatPrecedesTheNewsOfR) {
+// `node` overwrites and deletes file 0 after R, but before it has learned of R. `while_frozen` runs
+// once the intent has been put.
+void change_before_news_of_r(Scene& s, Host& coordinator, Host& node,
+                             const std::function<void(const Barrier& before_r)>& while_frozen) {
+  const Barrier before_r(coordinator, Barrier::kBeforeWrite, s.keys.intent(), 1);
+  const Barrier after_r(coordinator, Barrier::kAfterRead, s.all("vfam"));
+  const auto creation = s.begin([&] { return s.create(coordinator, s.new_snapshot(s.volume)); });
+  while_frozen(before_r);
+  before_r.await(s);
+  const Barrier news(node, Barrier::kAfterRead, s.all("job"));
+  before_r.open();
+  after_r.await(s);
+  s.write(node, s.volume, 0, 4);
+  rt::sleep_for(200ms);
+  const std::uint64_t retained = s.retained_blocks();
+  s.unlink(node, s.volume, 0);
+  rt::sleep_for(200ms);
+  EXPECT_EQ(s.retained_blocks(), retained + 8);
+  news.open();
+  after_r.open();
+  s.ok(s.join(creation));
+}
+
+TEST(SnapshotRace, ChangesAfterRThatPrecedeTheNewsOfR) {
   for (const bool claims_while_frozen : {false, true})
     play({}, [&](Scene& s) {
       s.write(claims_while_frozen ? s.b : s.a, s.volume, 1, 1);
-      const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
-      const Barrier after_r(s.b, Barrier::kAfterRead, s.all("vfam"));
-      const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
-      before_r.await(s);
-      s.write(s.a, s.volume, 0, 8);
-      const Barrier news(s.a, Barrier::kAfterRead, s.all("job"));
-      before_r.open();
-      after_r.await(s);
-      const std::uint64_t free_blocks = s.free_blocks(s.a);
-      s.unlink(s.a, s.volume, 0);
-      rt::sleep_for(200ms);
-      EXPECT_EQ(s.free_blocks(s.a), free_blocks);
-      news.open();
-      after_r.open();
-      s.ok(s.join(creation));
+      change_before_news_of_r(s, s.b, s.a, [&](const Barrier& before_r) {
+        before_r.await(s);
+        s.write(s.a, s.volume, 0, 8);
+      });
     });
 }
 
@@ -255,6 +273,41 @@ TEST(SnapshotRace, ANodeJoinsOrRestartsAfterR) {
     });
 }
 
+TEST(SnapshotRace, ASuccessorWritesBackAfterItsNodeHasAcknowledged) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 1);
+    const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
+    const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+    before_r.await(s);
+    s.write(s.a, s.volume, 0, 8, false);
+    s.a.write_delay = 500ms;
+    s.a.restart_process();
+    s.a.wait_until_up();
+    s.await("the writeback", [&] { return s.a.device().last_write().second == 8; });
+    before_r.open();
+    s.ok(s.join(creation));
+  });
+}
+
+TEST(SnapshotRace, ASuccessorLoadsItsArenaBeforeRAndTheJobsAfterTheEnd) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 1);
+    const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
+    const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+    before_r.await(s);
+    const Barrier arena_loaded(s.a, Barrier::kAfterRead, s.all("freed"));
+    s.a.restart_process();
+    arena_loaded.await(s);
+    before_r.open();
+    s.ok(s.join(creation));
+    const Barrier reload(s.a, Barrier::kAfterRead, s.all("pin"));
+    arena_loaded.open();
+    reload.await(s);
+    s.write(s.a, s.volume, 0, 8);
+    reload.open();
+  });
+}
+
 TEST(SnapshotRace, AClaimThatReadItsPinsBeforeTheIntent) {
   play({.nodes = 3, .device_bytes = 32 * kMiB}, [](Scene& s) {
     s.b.unmount();
@@ -265,12 +318,11 @@ TEST(SnapshotRace, AClaimThatReadItsPinsBeforeTheIntent) {
     s.a.unmount();
     const auto claim = s.begin([&] { return s.change(s.b, s.volume, {.file = 1, .sectors = 1}); });
     barrier.await(s);
-    const auto creation = s.begin([&] { return s.create(s.host(2), s.new_snapshot(s.volume)); });
-    rt::sleep_for(500ms);
-    barrier.open();
-    s.ok(s.join(claim));
-    s.ok(s.join(creation));
-    s.write(s.b, s.volume, 0, 8);
+    change_before_news_of_r(s, s.host(2), s.b, [&](const Barrier&) {
+      rt::sleep_for(500ms);
+      barrier.open();
+      s.ok(s.join(claim));
+    });
   });
 }
 
@@ -289,16 +341,17 @@ TEST(SnapshotRace, ANodeSeesOneIntentFollowAnother) {
   });
 }
 
-TEST(SnapshotRace, TheLateWriteOfADeadNode) {
+TEST(SnapshotRace, TheLateWriteOfAFencedNode) {
   play({.device_bytes = 32 * kMiB}, [](Scene& s) {
     s.write(s.b, s.volume, 1, 1);
-    s.a.device().set_options({.turn = 20ms, .late_writes = 10'000, .late_max = 4s});
+    s.a.device().set_options({.latency_min = 5s, .latency_max = 5s + 1ms});
     const auto write =
         s.begin([&] { return s.change(s.a, s.volume, {.sectors = 8 * kBlock, .sync = true}); });
-    while (s.a.device().last_write().second == 0) rt::sleep_for(100us);
-    s.a.crash(20s);
-    EXPECT_EQ(s.join(write), kInterrupted);
+    rt::sleep_for(100ms);
+    const auto partition = s.begin([&] { return s.a.partition(12s), 0; });
     s.snapshot(s.b, s.volume);
+    s.join(partition);
+    s.join(write);
   });
 }
 
@@ -569,10 +622,10 @@ TEST(CloneRace, RecordsOfAnInterruptedLoadArriveLate) {
 // --- Quotas
 
 // Appends single blocks to a file until EDQUOT.
-int fill(Scene& s, Host& host, std::size_t file) {
+int fill(Scene& s, Host& host, TestVolume& volume, std::size_t file) {
   for (std::uint64_t block = 0;; block++)
     if (const int error =
-            s.change(host, s.volume, {.file = file, .first = block * kBlock, .sectors = kBlock}))
+            s.change(host, volume, {.file = file, .first = block * kBlock, .sectors = kBlock}))
       return error;
 }
 
@@ -583,7 +636,8 @@ void expect_usage(Scene& s, std::int64_t blocks) {
 
 TEST(QuotaRace, ThreeNodesUseTheWholeLimit) {
   play({.nodes = 3, .limit = {.blocks = 200}, .device_bytes = 64 * kMiB}, [](Scene& s) {
-    for (std::size_t n = 0; n < 3; n++) s.begin([&s, n] { return fill(s, s.host(n), n + 1); });
+    for (std::size_t n = 0; n < 3; n++)
+      s.begin([&s, n] { return fill(s, s.host(n), s.volume, n + 1); });
     for (std::size_t n = 0; n < 3; n++) EXPECT_EQ(s.join(n), EDQUOT);
     expect_usage(s, 200);
   });
@@ -613,28 +667,42 @@ TEST(QuotaRace, AnUncommittedDeletionOfAnotherNodeMakesRoom) {
     });
 }
 
+TEST(QuotaRace, AnIdleNodeReturnsItsAllowance) {
+  play({.limit = {.blocks = 40}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    EXPECT_EQ(fill(s, s.b, s.volume, 1), EDQUOT);
+    expect_usage(s, 40);
+  });
+}
+
 TEST(QuotaRace, ANodeIsRecalledWhileItsFreesAreUncommitted) {
   play({.limit = {.blocks = 8}, .device_bytes = 32 * kMiB}, [](Scene& s) {
-    s.ok(s.change(s.b, s.volume, {.kind = Kind::kTruncate, .file = 1, .sync = true}));
-    s.ok(s.change(s.a, s.volume, {.kind = Kind::kPreallocate, .sectors = 1, .sync = true}));
-    s.ok(s.change(s.b, s.volume, {.kind = Kind::kTruncate, .file = 1, .sync = true}));
+    s.ok(s.resize(s.b, s.volume, {.blocks = 8}));  // b now has the locks that a resize needs
     const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("amap"));
-    s.ok(s.change(s.a, s.volume, {.kind = Kind::kPunch, .sectors = 8 * kBlock}));
+    s.unlink(s.a, s.volume, 0);
     barrier.await(s);
-    const auto write = s.begin([&] { return s.change(s.b, s.volume, {.file = 1, .sectors = 64}); });
+    const auto resize = s.begin([&] { return s.resize(s.b, s.volume, {.blocks = 9}); });
     rt::sleep_for(500ms);
     s.a.crash(10s);
-    EXPECT_EQ(s.join(write), EDQUOT);
+    s.ok(s.join(resize));
+    expect_usage(s, 8);
   });
 }
 
 TEST(QuotaRace, ALoweringOfThePreviousProcessArrivesLate) {
   play({.limit = {.blocks = 200}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    // The successor writes before it replies to the recall.
+    std::optional<Barrier> reply;
     s.ok(s.interrupt(
         s.a, s.keys.allowances(s.volume.id),
         [&] { return s.resize(s.b, s.volume, {.blocks = 199}); },
-        [&] { s.write(s.a, s.volume, 1, 4); }));
-    EXPECT_EQ(fill(s, s.b, 2), EDQUOT);
+        [&] {
+          reply.emplace(s.a, Barrier::kAfterRead, s.keys.recall(s.volume.id), 1);
+          s.write(s.a, s.volume, 1, 4);
+        }));
+    const auto writer = s.begin([&] { return fill(s, s.b, s.volume, 2); });
+    rt::sleep_for(2s);
+    reply->open();
+    EXPECT_EQ(s.join(writer), EDQUOT);
     expect_usage(s, 199);
   });
 }
@@ -643,27 +711,28 @@ TEST(QuotaRace, NoNodeExceedsALoweredLimit) {
   for (const std::int64_t before : {0, 2000})
     play({.limit = {.blocks = before}, .device_bytes = 32 * kMiB}, [](Scene& s) {
       s.ok(s.resize(s.b, s.volume, {.blocks = 20}));
-      EXPECT_EQ(fill(s, s.a, 1), EDQUOT);
+      EXPECT_EQ(fill(s, s.a, s.volume, 1), EDQUOT);
       expect_usage(s, 20);
     });
 }
 
 TEST(QuotaRace, ARaiseThatWasComputedBeforeAResize) {
   play({.limit = {.blocks = 2000}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.a.unmount();
     const Barrier barrier(s.b, Barrier::kBeforeWrite, s.keys.allowances(s.volume.id));
-    const auto writer = s.begin([&] { return fill(s, s.b, 1); });
+    const auto write = s.begin([&] { return s.change(s.b, s.volume, {.sectors = 30 * kBlock}); });
     barrier.await(s);
-    s.ok(s.resize(s.a, s.volume, {.blocks = 20}));
+    s.ok(s.resize(s.b, s.volume, {.blocks = 20}));
     barrier.open();
-    EXPECT_EQ(s.join(writer), EDQUOT);
-    expect_usage(s, 20);
+    EXPECT_EQ(s.join(write), EDQUOT);
   });
 }
 
 TEST(QuotaRace, TheUsageOfAnEndedEpochStillCounts) {
   play({.limit = {.blocks = 20}, .device_bytes = 32 * kMiB}, [](Scene& s) {
     s.a.crash(10s);
-    EXPECT_EQ(fill(s, s.b, 3), EDQUOT);
+    EXPECT_EQ(s.change(s.b, s.volume, {.sectors = 21 * kBlock}), EDQUOT);
+    s.write(s.b, s.volume, 0, 20);
     expect_usage(s, 20);
   });
 }
