@@ -347,9 +347,19 @@ void find_mountpoint(const CLI::App& sub, Parsed& p) {
   }
 }
 
+// The path of `fsck --volume` selects the filesystem if nothing else does.
+void take_mountpoint_from_volume(const CLI::App& sub, Parsed& p) {
+  const CLI::Option* volume = sub.get_option_no_throw("--volume");
+  if (!volume || volume->empty() || !(p.mountpoint + p.config_file + p.common.fs_name).empty())
+    return;
+  const std::string& path = volume->results().back();
+  if (p.common.endpoints.empty() || input::mount_of_path(path)) p.mountpoint = path;
+}
+
 // Completes the connection options. Returns what is wrong, or an empty string.
 std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
   if (!p.verb || p.verb->positionals.empty()) find_mountpoint(sub, p);
+  take_mountpoint_from_volume(sub, p);
   const auto target = find_target(p.common, p.mountpoint, p.config_file);
   if (!target) return target.error();
   for (const std::string& warning : target->warnings)

@@ -115,7 +115,8 @@ int Context::fail_absent(int status) const {
   std::string others = "this user may not list the others";
   if (names) others = names->empty() ? "nor any other" : "it has: " + join(*names, ", ");
   return fail(fmt::format("etcd at {} has no filesystem '{}' ({}): check --fs, or make it with "
-                          "'etcfsctl mkfs'",
+                          "'etcfsctl mkfs' if it is new. If its etcd was lost, do not run mkfs: "
+                          "recover it with 'etcfsctl restore'",
                           join(common.endpoints, ","), common.fs_name, others),
               status);
 }

@@ -148,7 +148,8 @@ std::string Daemon::load_super() {
   if (!state && state.error() == Reason::kNotFound) {
     if (resumed_) return no_way_on_ = "the filesystem is not in etcd any more";
     return "etcd at " + endpoints_text(config_) + " has no filesystem '" + config_.fs_name +
-           "'; make it with etcfsctl mkfs";
+           "'; make it with etcfsctl mkfs if it is new. If its etcd was lost, do not run mkfs: "
+           "recover it with etcfsctl restore";
   }
   if (!state && state.error() == Reason::kCorrupt) return damaged_key_text(keys.super(), config_);
   if (!state && state.error() == Reason::kIo) return "device " + config_.device + " cannot be read";

@@ -141,6 +141,7 @@ class Drill(BackupCase):
         self.assertGreater(fill(self.a / "filler") + fill(self.b / "filler"), 70 * MIB)
         self.lose_etcd()
 
+        self.refused("etcfsctl restore", "status", *self.config("lost"))
         self.refused("snapshot was deleted", *self.restore_args(earlier["file"]), "--yes")
         os.truncate(self.bed.dir / "disk.img", 128 * MIB)
         testbed.run(["losetup", "-c", self.bed.device])
@@ -154,6 +155,7 @@ class Drill(BackupCase):
         self.check_busy(synced)
         self.assertEqual(volumes, self.report("volume", "list", self.a)["volumes"])
         self.assertEqual([backup["snapshot"], "lost-in-restore"], self.snapshots())
+        self.assertRegex(self.ctl("snapshot", "list", self.a).stdout, r"lost-in.* kept for clones +\(unknown\)")
         self.eventually(True, lambda: self.gauge("a") > 0)
 
         # The restored pins protect the clone, which borrows, and then the backup.
@@ -167,7 +169,7 @@ class Drill(BackupCase):
         later = self.backup()
         self.assertGreater(fill(self.a / "filler"), 100 * MIB)
         self.lose_etcd()
-        self.ctl(*self.restore_args(backup["file"]), "--yes")
+        self.ctl(*self.restore_args(backup["file"]), "--yes", "--ttl", "0.5s")
         self.refused("another backup has been restored", *self.restore_args(later["file"]), "--check")
         self.assertEqual(expected, self.tree(self.bed.mount("a")))
 

@@ -170,6 +170,7 @@ class Dump(testbed.Case):
         self.assertEqual((len(expected), 1, None), (report["members"], report["skipped_sockets"], report["snapshot"]))
         self.assertEqual((50 * MIB, 1000, len(expected) - 1),
                          (result["limit_bytes"], result["limit_inodes"], result["used_inodes"]))
+        self.assertEqual(str(self.b / "copy"), result["path"])
         self.assertEqual(70 * 8, (self.a / "copy/sparse").stat().st_blocks)
         self.assertEqual("id", testbed.run(["lsattr", self.a / "copy/dir/size-0"]).stdout.split()[0].replace("-", ""))
         self.until(lambda: not os.listdir(source / ".snapshots"))
@@ -261,6 +262,13 @@ class Dump(testbed.Case):
         with open(self.a / "filler", "wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, os.statvfs(self.a).f_bavail * 4096 - 5 * MIB)
         self.ctl("volume", "restore", self.a, "x", data=dump, fails_with="No space left on device")
+        self.until(lambda: os.statvfs(self.a).f_bavail * 4096 > 4 * MIB)
+        with open(self.a / "filler", "ab", buffering=0) as filler, self.assertRaisesRegex(OSError, "No space"):
+            while True:
+                filler.write(bytes(4096))
+        for command in (("volume", "dump", source), ("backup", self.a, self.scratch)):
+            self.ctl(*command, fails_with="the shared device has no room for the snapshot")
+        self.assertTrue(dump == self.ctl("volume", "dump", source / ".snapshots/one"))
         os.unlink(self.a / "filler")
         self.until(lambda: self.used_bytes() <= before)
         self.assertEqual((["source"], ["source"]), (os.listdir(self.b), list(self.volumes())))

@@ -293,6 +293,7 @@ class Volumes(FsckCase):
         for path in ("v", "/c", top / "c"):
             report = self.ctl("fsck", top, "--volume", path)
             self.assertEqual((str(path), 3, True), (report["volume"], report["inodes"], report["clean"]))
+        self.assertEqual(3, self.ctl("fsck", "--volume", top / "c")["inodes"])
         self.assertIn("not the root directory of a volume", self.fsck(8, "--volume", "v/dir"))
         self.assertIn("unmount it on all nodes", self.fsck(16, "--volume", "v", "--repair"))
         self.bed.umount("a")

@@ -34,7 +34,8 @@ class Reload(testbed.Case):
                      "--device", other])
         point = self.bed.mount_by("a", [testbed.bin_dir() / "etcfs", "--foreground", "--config", self.configure()])
         serving = self.bed.serving("a")
-        for changes, cause in (({"fs": "typo"}, "has no filesystem 'typo'"), ({"ca": "missing.pem"}, "missing.pem"),
+        for changes, cause in (({"fs": "typo"}, "has no filesystem 'typo'.*etcfsctl restore"),
+                               ({"ca": "missing.pem"}, "missing.pem"),
                                ({"device": other}, "is smaller than"), ({"ttl": "soon"}, "soon"),
                                ({"fs": "other", "device": other}, "another filesystem")):
             self.configure(**changes)

@@ -134,6 +134,11 @@ class Commands(VolumeCase):
                              ("not on an EtcFS mount", "volume", "list", self.bed.dir),
                              ("has no volume 'plain'", "volume", "remove", self.a, "plain", "--yes"),
                              ("has no volume 'link'", "volume", "remove", self.a, "link", "--yes"),
+                             ("has no volume 'link'", "volume", "remove", f"{self.a}/link/", "--yes"),
+                             ("not the root directory of a volume", "volume", "remove", self.a, "--yes"),
+                             ("not the root directory of a volume", "volume", "remove", volume / "dir", "--yes"),
+                             ("not the root directory of a volume", "snapshot", "remove", self.a / ".snapshots/s"),
+                             ("other than '.' and '..'", "volume", "create", self.a, ".."),
                              ("not the root directory of a volume", "snapshot", "create", volume / "dir"),
                              ("has no snapshot 'other'", "snapshot", "remove", volume, "other"),
                              ("belongs to a volume", "snapshot", "remove", self.a, "s"),
@@ -237,7 +242,7 @@ class Quotas(VolumeCase):
         self.assertIn("uses 2.0 MiB, which is above its limit of 1.0 MiB", warnings)
         self.assertIn("has 3 inodes, which is above its limit of 2", warnings)
         self.assertEqual(MIB, write_until(errno.EDQUOT, on_a / "written", b"x"))
-        resized = self.report("volume", "resize", self.c, "v", "--size", "none")
+        resized = self.report("volume", "resize", f"{self.c}/v/", "--size", "none")
         self.assertEqual((None, 2), (resized["limit_bytes"], resized["limit_inodes"]))
         overwrite(on_a / "written", bytes(9 * MIB))
         self.assertEqual("EDQUOT", outcome((on_a / "new").touch))
@@ -336,7 +341,7 @@ class SnapshotData(VolumeCase):
             checked("fallocate", fd, ZERO_RANGE, ctypes.c_long(0), ctypes.c_long(16 * BLOCK))
         overwrite(paths[0] / "zeroed", os.urandom(16 * BLOCK))
         run(["find", paths[1], "-mindepth", "1", "-delete"])
-        self.ctl("snapshot", "remove", paths[2], "b", "--wait")
+        self.ctl("snapshot", "remove", paths[2] / ".snapshots/b", "--wait")
         self.reuse_free_space()
         for name in ("a", "c"):  # node b has cached nothing of these two
             self.assertEqual(taken[name], contents(paths[1] / ".snapshots" / name))
@@ -347,7 +352,8 @@ class SnapshotData(VolumeCase):
         original, large = contents(on_b), (on_b / "large").read_bytes()
         self.ctl("snapshot", "create", on_b, "s")
         used = self.used_blocks()
-        self.refused("exceeds its limit", "volume", "clone", on_a / ".snapshots/s", "clone", "--size", "1M")
+        for limit, *option in ((f"{MIB} bytes", "--size", "1M"), ("2 inodes", "--inodes", "2")):
+            self.refused(f"exceeds its limit of {limit}", "volume", "clone", on_a / ".snapshots/s", "clone", *option)
         clone = self.report("volume", "clone", on_a / ".snapshots/s", "clone")
         volume = self.volumes()[0]
         self.assertEqual([volume[field] for field in ("used_bytes", "used_inodes", "limit_bytes")],
@@ -360,8 +366,10 @@ class SnapshotData(VolumeCase):
         self.assertEqual(original, contents(on_c))
         self.assertEqual(original, contents(on_c / ".snapshots/s"))
         cloned = contents(self.b / "clone")
-        self.ctl("volume", "remove", self.c, "v", "--yes", "--force", "--wait")
+        self.ctl("volume", "remove", on_c, "--yes", "--force", "--wait")
         self.assertIn("kept for clones", self.ctl("snapshot", "list", self.a).stdout)
+        self.refused(f"already removed; its space returns once these clones are removed: {self.a}/clone\n",
+                     "snapshot", "remove", self.a, "s")
         self.reuse_free_space()
         self.assertEqual(cloned, contents(self.c / "clone"))
 

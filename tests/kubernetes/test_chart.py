@@ -301,6 +301,11 @@ class Scripts(ChartTest):
             run(*mkfs, "--fs=b", env=self.env)
         self.assertEqual(self.identity(), identity)
 
+    def test_restore_watches_the_device_for_the_mounts_ttl(self):
+        container, = pods(self.render(RESTORE | {"mount": {"ttl": "40s"}}))["restore"]["containers"]
+        self.assertIn({"name": "TTL", "value": "40s"}, container["env"])
+        self.assertIn('"--ttl=$TTL"', container["command"][2])
+
     def test_restore_lists_the_backups_and_spares_an_existing_filesystem(self):
         connection = [*self.start_etcd(), "--fs=a"]
         self.env["FILE"] = str(self.dir / "no such file")

@@ -233,11 +233,6 @@ class BackupCommand {
                                            .temporary = true,
                                            .label = std::string(kLabel)},
                                           c_.err);
-    if (reply.error == ENOSPC)
-      return c_.fail(fmt::format(
-          "{} has no room for the backup's snapshot; older backups may hold space (see etcfsctl "
-          "snapshot list)",
-          root_));
     if (reply.error != 0) return kFailed;
     header_.id = reply.snapshots.at(0).id;
     const Result<void> done = read_header();
@@ -338,9 +333,11 @@ class BackupCommand {
         complete += key->has_value();
         continue;
       }
-      const auto reply = client_.call({.operation = Operation::kRemoveSnapshot, .snapshot = id});
+      const meta::ControlRequest request{.operation = Operation::kRemoveSnapshot, .snapshot = id};
+      const auto reply = client_.call(request);
       if (reply.error != 0 && reply.error != ENOENT)
-        return c_.fail(fmt::format("cannot remove snapshot {}: {}", snapshot.name, reply.message));
+        return c_.fail(fmt::format("cannot remove snapshot {}: {}", snapshot.name,
+                                   error_text(request, reply)));
       existing_.erase(id);
       --retained_;
       removed_.push_back(snapshot);

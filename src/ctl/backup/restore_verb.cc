@@ -19,6 +19,7 @@ namespace {
 
 struct RestoreOptions {
   std::string device;
+  Nanos ttl{};
   bool check = false, yes = false;
 };
 
@@ -201,6 +202,7 @@ class RestoreCommand {
 
 int restore(Common common, RestoreOptions options, std::ostream& out, std::ostream& err) {
   if (options.device.empty()) options.device = common.setting("device");
+  if (options.ttl != Nanos{}) common.ttl = options.ttl;
   if (options.device.empty() || (common.endpoints.empty() && !options.check)) {
     fail(err, fmt::format("{} is required (see etcfsctl restore --help)",
                           options.device.empty() ? "--device" : "--etcd"));
@@ -228,6 +230,10 @@ Verb restore_verb() {
           .help = "Recover a filesystem from a metadata backup after its etcd was lost",
           .options = {text_option("--device", "PATH", options->device,
                                   "The shared device (default: that of --config)"),
+                      duration_option("--ttl", options->ttl,
+                                      "The nodes' TTL: watch the device this long for writes "
+                                      "(default: 3s, or that of --config if longer)",
+                                      500ms),
                       flag_option("--check", options->check,
                                   "Only verify the file against the device; needs no etcd, and "
                                   "works while the filesystem is mounted"),

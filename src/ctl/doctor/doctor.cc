@@ -142,7 +142,8 @@ void check_before_mkfs(const Context& context, const std::string& device, Checks
                                  "', or repeat an interrupted 'etcfsctl destroy'."});
   checks.push_back({"filesystem", kWarning,
                     fmt::format("'{}' does not exist", context.common.fs_name),
-                    "Check --fs, or create it with 'etcfsctl mkfs'."});
+                    "Check --fs, or create it with 'etcfsctl mkfs' if it is new. If its etcd was "
+                    "lost, do not run mkfs: recover it with 'etcfsctl restore'."});
   if (device.empty()) return;
   std::string why;
   const auto found = find_signature(device, why);

@@ -11,7 +11,7 @@
 #include "ctl/dump/dumper.h"
 #include "ctl/dump/files.h"
 #include "ctl/dump/restorer.h"
-#include "ctl/volumes/common.h"
+#include "ctl/volumes/inventory.h"
 #include "volume/catalog.h"
 #include "volume/stored_manifest.h"
 
@@ -110,7 +110,7 @@ Result<meta::ControlReply> call(volume::Client& client, const meta::ControlReque
                                 Progress& progress, Failure& failure) {
   meta::ControlReply reply = client.call(
       request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
-  if (reply.error != 0) return failure.set(reply.message);
+  if (reply.error != 0) return failure.set(error_text(request, reply));
   return reply;
 }
 
@@ -276,6 +276,7 @@ class RestoreCommand {
     const std::string& directory = common_.operands[0];
     ETCFS_TRY(const MountedDirectory parent, checked(resolve_directory(directory), failure_));
     request_.parent = parent.ino;
+    mountpoint_ = parent.mountpoint;
     volume::Client client(parent.mountpoint);
     ETCFS_CHECK(check_destination(client));
     std::vector<File> inputs;
@@ -369,6 +370,8 @@ class RestoreCommand {
     if (common_.json) {
       Json json;
       add_fields(json.begin_object(), volume);
+      const std::string path = path_of(mountpoint_, volume);
+      path.empty() ? json.null_field("path") : json.field("path", path);
       json.field("streams", restorer_.streams()).field("members", restorer_.members());
       out_ << json.end().text();
     } else {
@@ -382,6 +385,7 @@ class RestoreCommand {
   std::ostream& out_;
   std::ostream& err_;
   const std::string path_;
+  std::string mountpoint_;
   meta::ControlRequest request_{.operation = Operation::kRestoreVolume};
   Failure failure_;
   Progress progress_{err_};

@@ -216,11 +216,13 @@ class Command {
     return repair::fsck(c_.kv, c_.keys, device_.get(), options_, report_);
   }
 
-  // The path leads from the root of the filesystem, or else to a local mount of it.
+  // The path leads from the root of the filesystem, or else to a local mount of it. A path that
+  // has selected the filesystem is always local.
   Result<void> check_volume(const std::string& path) {
     ETCFS_TRY(const auto super, c_.kv.range({c_.keys.super()}, {}, c_.deadline()));
     if (super.kvs.empty()) return Reason::kNotFound;
-    Result<Ino> root = resolve_path(c_, kRootIno, path);
+    Result<Ino> root = Reason::kNotFound;
+    if (path.empty() || path != c_.common.mountpoint) root = resolve_path(c_, kRootIno, path);
     if (!root && root.error() == Reason::kNotFound)
       if (const auto local = inode_on_mount(c_.common, path)) root = *local;
     if (!root && root.error() == Reason::kCorrupt)
@@ -339,7 +341,7 @@ Verb fsck_verb() {
                   "The shared device (default: that of the mount or --config)"),
       {"--volume", "PATH",
        "Check only this volume, while nodes stay mounted. PATH leads from the root of the "
-       "filesystem, or to a local mount",
+       "filesystem, or to a local mount, which can then supply the connection options",
        [&volume = a->volume](const std::string& path) {
          volume = path;
          return std::string();

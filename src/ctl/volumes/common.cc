@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <filesystem>
 #include <system_error>
 
 #include "base/text.h"
@@ -45,6 +46,17 @@ auto limit_setter(std::optional<std::uint64_t>& limit,
     limit = (*value + unit - 1) / unit;
     return {};
   };
+}
+
+// What to do if the request may or may not be done.
+const char* next_step(const meta::ControlRequest& request) {
+  const Operation operation = request.operation;
+  if (request.temporary || operation == Operation::kKeepSnapshot ||
+      operation == Operation::kListVolumes || operation == Operation::kListSnapshots)
+    return "run the command again";
+  if (operation == Operation::kCreateSnapshot || operation == Operation::kRemoveSnapshot)
+    return "check with etcfsctl snapshot list";
+  return "check with etcfsctl volume list";
 }
 
 }  // namespace
@@ -97,10 +109,31 @@ input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path) {
   return input::Invalid{path + ": not a snapshot; its path is VOLUME_PATH/.snapshots/NAME"};
 }
 
+std::pair<std::string, std::string> split_name(const std::string& path) {
+  std::error_code ignored;
+  std::filesystem::path full = std::filesystem::absolute(path, ignored);
+  if (!full.has_filename()) full = full.parent_path();
+  if (full.filename() == "." || full.filename() == "..")
+    full = std::filesystem::canonical(full, ignored);
+  return {full.parent_path(), full.filename()};
+}
+
 Progress::Progress(std::ostream& err) : bar_(err), visible_(::isatty(STDERR_FILENO) == 1) {}
 
 void Progress::show(std::string_view phase, std::uint64_t done, std::uint64_t total) {
   if (visible_) bar_.show(phase, done, total);
+}
+
+std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply) {
+  if (reply.error == ECONNRESET) return reply.message + "; " + next_step(request);
+  // ENOSPC also stands for a full etcd, which has its own message.
+  if (request.operation == Operation::kCreateSnapshot &&
+      reply.message == reason_text(Reason::kNoSpace))
+    return fmt::format(
+        "the shared device has no room for the snapshot{}; older snapshots and backups may hold "
+        "space (see etcfsctl snapshot list)",
+        request.temporary ? " that this command needs" : "");
+  return reply.message;
 }
 
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
@@ -109,7 +142,7 @@ meta::ControlReply send(volume::Client& client, const meta::ControlRequest& requ
   meta::ControlReply reply = client.call(
       request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
   progress.clear();
-  if (reply.error != 0) fail(err, reply.message);
+  if (reply.error != 0) fail(err, error_text(request, reply));
   return reply;
 }
 

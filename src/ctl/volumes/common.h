@@ -6,6 +6,7 @@
 #include <ostream>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "ctl/fsck/progress_bar.h"
@@ -40,6 +41,9 @@ input::Checked<MountedVolume> resolve_volume(const std::string& path);
 // `path` must lead to VOLUME_PATH/.snapshots/NAME.
 input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path);
 
+// The directory and the last component of `path`. A symbolic link at its end is not followed.
+std::pair<std::string, std::string> split_name(const std::string& path);
+
 // A progress bar on `err` that is drawn only if standard error is a terminal.
 class Progress {
  public:
@@ -55,6 +59,9 @@ class Progress {
   ProgressBar bar_;
   const bool visible_;
 };
+
+// The message of a failed request, with the next step where the reply does not imply one.
+std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply);
 
 // Shows the request's progress. If the reply has an error, this has printed it through fail().
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,

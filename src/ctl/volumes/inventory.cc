@@ -46,7 +46,7 @@ std::optional<meta::ControlReply> query(volume::Client& client, std::ostream& er
   if (reply.error == ECONNRESET) reply = client.call(request);
   const bool filtered = request.volume.v != 0 || request.snapshot.v != 0;
   if (reply.error == 0 || (reply.error == ENOENT && filtered)) return reply;
-  fail(err, reply.message);
+  fail(err, error_text(request, reply));
   return std::nullopt;
 }
 

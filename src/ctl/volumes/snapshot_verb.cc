@@ -1,6 +1,7 @@
 // etcfsctl snapshot and its sub-verbs (docs/volumes.md).
 #include <fmt/format.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <functional>
 #include <map>
@@ -84,7 +85,8 @@ int create(const Common& common, std::ostream& out, std::ostream& err) {
     reply = client.call(request, std::bind_front(&Progress::show, &progress));
     if (named || reply.error != EEXIST) break;
   }
-  if (reply.error != 0) return fail(err, "cannot create the snapshot: " + reply.message);
+  if (reply.error != 0)
+    return fail(err, "cannot create the snapshot: " + error_text(request, reply));
   const meta::SnapshotInfo& snapshot = reply.snapshots.at(0);
   const std::string path = snapshot_path(path_of(found->mountpoint, found->volume), snapshot);
   Json json;
@@ -101,7 +103,9 @@ std::string state_text(const meta::SnapshotInfo& snapshot) {
 }
 
 std::string volume_text(const Selection& selection, const meta::SnapshotInfo& snapshot) {
-  if (snapshot.record.volume.v == 0) return "(whole filesystem)";
+  // A metadata restore recreates the origins of clones without a manifest and without a volume.
+  if (snapshot.record.volume.v == 0)
+    return snapshot.record.manifest_bytes == 0 ? "(unknown)" : "(whole filesystem)";
   const auto volume = selection.volumes.find(snapshot.record.volume);
   if (volume == selection.volumes.end()) return "(removed volume)";
   const std::string path = selection.volume_path(snapshot);
@@ -146,16 +150,37 @@ int list(const Common& common, std::ostream& out, std::ostream& err) {
   return 0;
 }
 
+// All snapshots in `selection` are removed ones.
+int fail_removed(const Selection& selection, std::ostream& err) {
+  volume::Client client(selection.mountpoint);
+  const auto volumes = list_volumes(client, err);
+  if (!volumes) return kFailed;
+  std::string clones;
+  for (const meta::VolumeInfo& volume : *volumes) {
+    const auto is_origin = [&](const auto& found) { return found.id == volume.record.origin; };
+    if (volume.removing || std::ranges::none_of(selection.snapshots, is_origin)) continue;
+    const std::string path = path_of(selection.mountpoint, volume);
+    clones += (clones.empty() ? "" : ", ") + (path.empty() ? volume.record.name : path);
+  }
+  return fail(
+      err, fmt::format(
+               "snapshot {} is already removed; its space returns {}{}",
+               in_quotes(selection.snapshots.front().record.name),
+               clones.empty() ? "in the background" : "once these clones are removed: ", clones));
+}
+
 // Leaves only the snapshot to remove in `selection`. Returns an exit status.
 int narrow(Selection& selection, const Common& common, SnapshotId id, std::ostream& err) {
   auto& snapshots = selection.snapshots;
   std::erase_if(snapshots, [&](const meta::SnapshotInfo& snapshot) {
-    if (snapshot.record.removed) return true;
     return id.v != 0 ? snapshot.id != id : snapshot.record.name != common.operands[1];
   });
   if (snapshots.empty() && id.v != 0)
     return fail(err, fmt::format("{} has no snapshot with the ID {}", common.operands[0], id.v));
   if (snapshots.empty()) return fail_absent(common, err);
+  const auto removed = [](const meta::SnapshotInfo& snapshot) { return snapshot.record.removed; };
+  if (std::ranges::all_of(snapshots, removed)) return fail_removed(selection, err);
+  std::erase_if(snapshots, removed);
   if (id.v != 0 || !selection.whole_filesystem) return 0;
 
   // A mistyped path must not select another volume's snapshot of the same name.
@@ -169,14 +194,26 @@ int narrow(Selection& selection, const Common& common, SnapshotId id, std::ostre
   return 0;
 }
 
-int remove(const RemoveOptions& options, const Common& common, std::ostream& out,
-           std::ostream& err) {
+// Turns the single operand VOLUME_PATH/.snapshots/NAME into VOLUME_PATH and NAME.
+bool split_snapshot_path(std::vector<std::string>& operands) {
+  if (operands.size() != 1) return false;
+  const auto [directory, name] = split_name(operands[0]);
+  const auto [volume, snapshots] = split_name(directory);
+  if (snapshots != meta::kSnapshotsName) return false;
+  operands = {volume, name};
+  return true;
+}
+
+int remove(const RemoveOptions& options, Common common, std::ostream& out, std::ostream& err) {
+  const bool by_path = options.id == 0 && split_snapshot_path(common.operands);
   if ((common.operands.size() > 1) == (options.id != 0)) {
-    fail(err, "either NAME or --id is required (see etcfsctl snapshot remove --help)");
+    fail(err, "pass either a snapshot's path, NAME or --id (see etcfsctl snapshot remove --help)");
     return kUsage;
   }
   auto selection = select(common.operands[0], /*with_space=*/false, err);
   if (!selection) return kFailed;
+  if (by_path && selection->whole_filesystem)
+    return fail(err, common.operands[0] + ": not the root directory of a volume");
   if (const int status = narrow(*selection, common, SnapshotId(options.id), err)) return status;
   const meta::SnapshotInfo& snapshot = selection->snapshots.front();
   const std::string path = snapshot_path(selection->volume_path(snapshot), snapshot);
@@ -208,8 +245,9 @@ Verb remove_verb() {
       .help = "Delete a snapshot",
       .options = {count_option("--id", options->id, "The ID from the list, instead of NAME"),
                   flag_option("-w,--wait", options->wait, "Wait until the space has returned")},
-      .positionals = {{"VOLUME_PATH",
-                       "The volume; or the mount point, for a snapshot without a volume"},
+      .positionals = {{"PATH",
+                       "The snapshot; with NAME or --id its volume, or the mount point for a "
+                       "snapshot without a volume"},
                       {"NAME", "Name of the snapshot", /*optional=*/true}},
       .run_without_etcd = [options](const Common& common, std::ostream& out, std::ostream& err) {
         return remove(*options, common, out, err);

@@ -24,7 +24,7 @@ class VolumeCommand {
  public:
   VolumeCommand(const Arguments& arguments, const Common& common, std::ostream& out,
                 std::ostream& err)
-      : arguments_(arguments), common_(common), out_(out), err_(err) {}
+      : arguments_(arguments), common_(common), operands_(common.operands), out_(out), err_(err) {}
 
   int create() {
     const auto parent = resolve_directory(path());
@@ -88,9 +88,10 @@ class VolumeCommand {
       return fail(err_, "nothing was done");
 
     for (const meta::SnapshotInfo& snapshot : *snapshots) {
-      const auto reply =
-          client.call({.operation = Operation::kRemoveSnapshot, .snapshot = snapshot.id});
-      if (reply.error != 0 && reply.error != ENOENT) return fail(err_, reply.message);
+      const meta::ControlRequest request{.operation = Operation::kRemoveSnapshot,
+                                         .snapshot = snapshot.id};
+      const auto reply = client.call(request);
+      if (reply.error != 0 && reply.error != ENOENT) return fail(err_, error_text(request, reply));
     }
     if (send(client, {.operation = Operation::kRemoveVolume, .volume = volume.id}, err_).error != 0)
       return kFailed;
@@ -101,11 +102,20 @@ class VolumeCommand {
   }
 
  private:
-  const std::string& path() const { return common_.operands[0]; }
-  const std::string& name() const { return common_.operands[1]; }
+  const std::string& path() const { return operands_[0]; }
+  const std::string& name() const { return operands_[1]; }
 
   // The volume NAME in the directory MOUNTPOINT. A symbolic link of that name does not count.
+  // A single operand is the volume's path, and is split into these two.
   std::optional<MountedVolume> find() {
+    if (operands_.size() == 1) {
+      if (const auto volume = resolve_volume(path()); !volume) {
+        fail(err_, volume.error());
+        return std::nullopt;
+      }
+      const auto [directory, last] = split_name(path());
+      operands_ = {directory, last};
+    }
     const auto parent = resolve_directory(path());
     if (!parent) {
       fail(err_, parent.error());
@@ -234,12 +244,18 @@ class VolumeCommand {
 
   const Arguments& arguments_;
   const Common& common_;
+  std::vector<std::string> operands_;
   std::ostream& out_;
   std::ostream& err_;
 };
 
 Positional parent_operand() {
   return {"MOUNTPOINT", "The mount point, or a directory below it that is outside any volume"};
+}
+
+std::vector<Positional> existing_volume_operands() {
+  return {{"PATH", "The volume; or, with NAME, the directory that contains it"},
+          {"NAME", "Name of the volume", /*optional=*/true}};
 }
 
 // Completes `verb`, whose options write to `arguments`.
@@ -273,7 +289,7 @@ Verb resize_verb() {
   return with_method({.name = "resize",
                       .help = "Change or lift the limits of a volume",
                       .options = limit_options(arguments->limits, "unchanged"),
-                      .positionals = {parent_operand(), {"NAME", "Name of the volume"}}},
+                      .positionals = existing_volume_operands()},
                      arguments, &VolumeCommand::resize);
 }
 
@@ -285,7 +301,7 @@ Verb remove_verb() {
        .options = {flag_option("--yes", arguments->yes, "Do not ask"),
                    flag_option("--force", arguments->force, "Also remove the volume's snapshots"),
                    flag_option("-w,--wait", arguments->wait, "Wait until the space has returned")},
-       .positionals = {parent_operand(), {"NAME", "Name of the volume"}}},
+       .positionals = existing_volume_operands()},
       arguments, &VolumeCommand::remove);
 }
 

@@ -100,11 +100,16 @@ class VolumeLoader::Load {
   }
 
   Result<void> check_limit(Amount usage) {
-    if (usage.within(info_.record.limit)) return {};
+    const Amount limit = info_.record.limit;
+    if (usage.within(limit)) return {};
     return task_.fail(
         Reason::kQuota,
-        fmt::format("the volume needs {} bytes and {} inodes, which exceeds its limit",
-                    usage.blocks << kBlockShift, usage.inodes));
+        usage.within({.blocks = limit.blocks})
+            ? fmt::format("the volume needs {} inodes, which exceeds its limit of {} inodes",
+                          usage.inodes, limit.inodes)
+            : fmt::format(
+                  "the volume needs a size of {} bytes, which exceeds its limit of {} bytes",
+                  usage.blocks << kBlockShift, limit.blocks << kBlockShift));
   }
 
   Result<void> check_room(std::uint64_t inodes) {

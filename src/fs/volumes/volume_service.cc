@@ -45,7 +45,8 @@ Result<void> VolumeService::check(const meta::ControlRequest& request, Task& tas
   if (creates_volume(op) || op == Op::kCreateSnapshot)
     if (const Result<void> valid = check_name(request.name); !valid)
       return task.fail(valid.error(), in_quotes(request.name) +
-                                          " is no valid name: use 1 to 255 bytes without a slash");
+                                          " is not a valid name: use 1 to 255 bytes without a "
+                                          "slash, other than '.' and '..'");
   if (request.label.size() > meta::kMaxLabelBytes)
     return task.fail(Reason::kInvalid, "the label is too long");
   for (const auto& limit : {request.max_blocks, request.max_inodes})

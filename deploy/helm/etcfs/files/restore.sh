@@ -8,7 +8,7 @@ while ! reply=$(etcfsctl status --json "$@" 2>&1); do
     *'"uuid"'*) break ;;
     *"has no filesystem"*)
       [ -f "$FILE" ] || { printf '%s does not exist; the claim has:\n' "$FILE" && ls "${FILE%/*}" && exit 1; } >&2
-      exec etcfsctl restore "$FILE" "$@" "--device=$DEVICE" --yes
+      exec etcfsctl restore "$FILE" "$@" "--device=$DEVICE" "--ttl=$TTL" --yes
       ;;
   esac
   printf 'waiting for etcd: %s\n' "$reply" >&2

@@ -26,6 +26,7 @@ spec:
       env:
         - {name: FILE, value: {{ include "etcfs.literal" (print "/backup/" .Values.backup.restore) }}}
         - {name: DEVICE, value: {{ include "etcfs.literal" (include "etcfs.devicePath" .) }}}
+        - {name: TTL, value: {{ quote .Values.mount.ttl }}}
       args: {{- include "etcfs.connection" . | nindent 8 }}
       {{- end }}
       securityContext: {privileged: true, readOnlyRootFilesystem: true} # for the disk
