@@ -376,6 +376,8 @@ VOLUME_MUTATIONS = [
      "    if (recalls == 1) ETCFS_CHECK(d_.space.commit_pending_frees());\n", "", "AnUncommitted"),
     ("quota: a resize without a recall", "src/fs/volumes/volume_service.cc",
      "return d_.escrow.recall(request.volume);", "return {};", "NoNodeExceeds"),
+    ("volumes: a listing fails after a compaction", "src/fs/volumes/volume_service.cc",
+     "result || result.error() != Reason::kCompacted", "true", "EtcdCompacts"),
 ]
 MUTATIONS += [mutation[:4] for mutation in VOLUME_MUTATIONS]
 DIRECTED |= {mutation[0]: f"volume_scenario_test *.{mutation[4]}*" for mutation in VOLUME_MUTATIONS}

@@ -222,6 +222,12 @@ int VolumeBed::remove(Host& host, TestSnapshot& snapshot) {
   return control(host, "remove " + snapshot.name, request, reply);
 }
 
+int VolumeBed::list_snapshots(Host& host) {
+  meta::ControlRequest request{.operation = Operation::kListSnapshots, .with_space = true};
+  meta::ControlReply reply;
+  return control(host, "list snapshots", request, reply);
+}
+
 // --- Files
 
 int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) {

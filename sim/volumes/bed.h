@@ -81,6 +81,8 @@ class VolumeBed {
   int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
   int remove(Host& host, TestSnapshot& snapshot);
 
+  int list_snapshots(Host& host);
+
   int change(Host& host, TestVolume& volume, const FileChange& change);
   int verify(Host& host, TestVolume& volume);
   int verify(Host& host, TestSnapshot& snapshot);

@@ -737,5 +737,25 @@ TEST(QuotaRace, TheUsageOfAnEndedEpochStillCounts) {
   });
 }
 
+// --- Listings
+
+TEST(VolumeRace, EtcdCompactsDuringAListing) {
+  for (const bool snapshots : {false, true})
+    play({}, [&](Scene& s) {
+      s.snapshot(s.a, s.volume);
+      rt::sleep_for(1s);  // until b has read the last change of the jobs
+      const Barrier barrier(s.b, Barrier::kAfterRead, s.all("job"));
+      const auto request = s.begin([&] {
+        return snapshots ? s.list_snapshots(s.b) : s.resize(s.b, s.volume, {.blocks = 20});
+      });
+      barrier.await(s);
+      rt::sleep_for(1s);
+      SimKvServer& etcd = s.cluster().etcd();
+      ASSERT_TRUE(etcd.compact(etcd.revision()));
+      barrier.open();
+      EXPECT_EQ(s.join(request), 0);
+    });
+}
+
 }  // namespace
 }  // namespace etcfs::sim

@@ -15,6 +15,13 @@ bool creates_volume(Op op) {
   return op == Op::kCreateVolume || op == Op::kCloneVolume || op == Op::kRestoreVolume;
 }
 
+// Repeats a read at the newest revision if etcd compacts that revision meanwhile.
+template <class Read>
+auto read_newest(Read read) {
+  for (;;)
+    if (auto result = read(); result || result.error() != Reason::kCompacted) return result;
+}
+
 }  // namespace
 
 meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Task& task,
@@ -75,7 +82,7 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       ETCFS_CHECK(resize(request));
       [[fallthrough]];
     case Op::kListVolumes: {
-      ETCFS_TRY(reply.volumes, list_volumes(request.volume));
+      ETCFS_TRY(reply.volumes, read_newest([&] { return list_volumes(request.volume); }));
       return {};
     }
     case Op::kRemoveVolume:
@@ -96,7 +103,8 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
     case Op::kRemoveSnapshot:
       return d_.snapshots.remove(request.snapshot);
     case Op::kListSnapshots: {
-      ETCFS_TRY(reply.snapshots, list_snapshots(d_.catalog, d_.super.arena_blocks, request));
+      const auto list = [&] { return list_snapshots(d_.catalog, d_.super.arena_blocks, request); };
+      ETCFS_TRY(reply.snapshots, read_newest(list));
       return {};
     }
   }
