@@ -158,7 +158,7 @@ TEST_F(Ctl, MkfsMakesAFilesystemThatCheckFindsClean) {
   Outcome df = ctl("df");
   EXPECT_EQ(df.status, 0);
   EXPECT_EQ(df.out.substr(df.out.find('\n') + 1),
-            name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0      254.0 MiB  0 B\n");
+            name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0      254.0 MiB  0 B   0 B\n");
   Outcome nodes = ctl("nodes");
   EXPECT_EQ(nodes.status, 0);
   EXPECT_EQ(nodes.out, "NODE  STATE  EPOCH  ARENAS  HOST  ADDRESS  VERSION  STARTED  MOUNTPOINT\n");
