@@ -1,0 +1,1 @@
+"""OpenAFS servers on EtcFS and on local filesystems. Start with run.py."""
