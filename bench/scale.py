@@ -1,168 +1,286 @@
-#!/usr/bin/env python3
-"""How the cost of `etcfsctl fsck` and of a scrub pass grows with the number of files. Needs a build, and root.
+#!/usr/bin/python3
+"""Measures whether the costs of a node grow with the number of files. Needs a build, and root.
 
-For each size, the script writes synthetic files of one block straight into a new etcd, and mounts one idle node.
-It prints CPU seconds, peak memory, and the longest interval between that node's heartbeats (0.5 s if none is late).
-The exit status is 1 if a task exceeds 512 MiB, takes 1.2 times as much CPU per file as at the first size, or
-stretches a heartbeat interval to 1 s.
+For each size, the script writes files of 100 bytes straight into an etcd of its own, and restarts that etcd.
+
+  operations  A new node mounts, looks up 200 random files, and creates and syncs 2,000 files in 200 random
+              directories. A second node does the same and is killed, and the first takes one of its files over.
+              The sizes alternate, and the table has the medians.
+  walk        One node reads the attributes of all files, which fills its caches.
+  volume      One node snapshots, scrubs and clones a volume. This task has a filesystem of its own.
+
+The exit status is 1 if a daemon exceeds 512 MiB, or an operation costs more than twice as much as at the first size.
+With the default sizes, etcd needs 12 GiB of memory and 8 GiB of disk.
 """
 import argparse
-import concurrent.futures
-import dataclasses
-import itertools
+import contextlib
+import json
 import os
 import pathlib
+import random
 import re
-import stat
+import signal
+import statistics
 import subprocess
 import sys
-import threading
 import time
-from typing import Iterator, Optional
+from collections.abc import Iterator
+from typing import Any
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests" / "e2e"))
+import synthetic
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
 import testbed  # type: ignore[import]  # noqa: E402
-from raw_records import Records, entry_key, inode_key, message  # type: ignore[import]  # noqa: E402
 
-ROOT = 1 << 24
-ARENA_BLOCKS = 4096
-KEYS_PER_TXN = 2000
-TIMES = message(dict.fromkeys((6, 7, 8, 9), message({1: 3_500_000_000, 2: 123_456_789})))
+TASKS = ("operations", "walk", "volume")
+MEMORY_LIMIT_MIB, GROWTH_LIMIT = 512, 2
+SAMPLES, FILES_PER_SAMPLE = 200, 10
+DEADLINE_S = 6 * 3600
+MIB = 1 << 20
+QUOTA_ARGS = ("--quota-backend-bytes", 8 << 30)
+COSTS = {"seconds": ".3f", "daemon_cpu_s": ".3f", "etcd_cpu_s": ".3f", "etcd_requests": ",.0f", "etcd_bytes": ",.0f"}
+COLUMNS = {**COSTS, "daemon_mib": ".0f"}
 
-
-def directory(ino: int, entries: int, subdirectories: int) -> tuple[str, bytes]:
-    return inode_key(ino), TIMES + message({1: stat.S_IFDIR | 0o755, 4: 2 + subdirectories, 15: ROOT, 16: ino >> 24,
-                                            17: entries + 1, 18: entries + 16})
-
-
-def synthetic_records(files: int, per_directory: int) -> Iterator[tuple[str, bytes]]:
-    """File n has block n + 1."""
-    starts = range(0, files, per_directory)
-    yield directory(ROOT, len(starts), len(starts))
-    yield "counter/family", message({1: len(starts) + 2})
-    attributes = message({1: stat.S_IFREG | 0o644, 2: 1000, 3: 1000, 4: 1, 5: 100}) + TIMES
-    for number, start in enumerate(starts):
-        parent, count = (number + 2) << 24, min(per_directory, files - start)
-        yield directory(parent, count, 0)
-        yield entry_key(ROOT, f"dir-{number}"), message({1: parent, 2: 4, 3: number + 16})
-        for index in range(1, count + 1):
-            yield entry_key(parent, f"file-{start + index:012}"), message({1: parent + index, 2: 8, 3: index + 15})
-            yield inode_key(parent + index), attributes + message({13: message({2: start + index, 3: 1})})
-    for arena, first in enumerate(range(0, files + 1, ARENA_BLOCKS)):
-        bits = (1 << min(ARENA_BLOCKS, files + 1 - first)) - (2 if arena == 0 else 1)
-        yield f"amap/{arena:08x}/00000000", message({1: bits.to_bytes(ARENA_BLOCKS // 8, "little")})
-        yield f"arena/{arena:08x}", message({4: bits.bit_count()})
-
-
-def fill(bed: testbed.Testbed, records: Iterator[tuple[str, bytes]]) -> None:
-    with concurrent.futures.ThreadPoolExecutor(2) as pool:
-        pending = []
-        while batch := list(itertools.islice(records, KEYS_PER_TXN)):
-            pending.append(pool.submit(Records(bed).write, batch))
-            if len(pending) > 2:
-                pending.pop(0).result()
-        for write in pending:
-            write.result()
-
-
-class Heartbeats:
-    """Times the heartbeats as etcd commits them."""
-
-    def __init__(self, bed: testbed.Testbed) -> None:
-        self._times: list[float] = []
-        self._watch = subprocess.Popen(["etcdctl", "--endpoints", bed.endpoints, "watch", "-w", "json", "--prefix",
-                                        f"/etcfs/{bed.fs}/beat/"], stdout=subprocess.PIPE)
-        testbed.record_pid(bed.dir / "pids" / "watch", self._watch.pid)
-        threading.Thread(target=self._follow, daemon=True).start()
-
-    def _follow(self) -> None:
-        for _ in self._watch.stdout or ():
-            self._times.append(time.monotonic())
-
-    def longest_interval(self) -> float:
-        """From the previous call to the next heartbeat."""
-        count, deadline = len(self._times), time.monotonic() + 60
-        while len(self._times) <= max(count, 1):
-            if time.monotonic() > deadline:
-                raise testbed.BedError("the node sends no heartbeats")
-            time.sleep(0.02)
-        times, self._times = self._times, self._times[-1:]
-        return max(b - a for a, b in itertools.pairwise(times))
-
-
-@dataclasses.dataclass
-class Cost:
-    own_cpu: float
-    etcd_cpu: float
-    peak_mib: float
-    heartbeat: float = 0
+Figures = dict[str, float]
 
 
 def cpu_seconds(pid: int) -> float:
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
 
 
-def measure(bed: testbed.Testbed, args: list[str], status: int = 0, daemon: Optional[int] = None) -> Cost:
-    """Runs etcfsctl. `daemon` is the process that does the work for it, if any."""
-    etcd = testbed.recorded_pid(bed.dir / "pids" / "etcd-0")
-    etcd_before, daemon_before = cpu_seconds(etcd), cpu_seconds(daemon) if daemon else 0
-    tool = bed.spawn("tool", [testbed.bin_dir() / "etcfsctl", *args, "--etcd", bed.endpoints, "--fs", bed.fs],
-                     cwd=bed.dir)
-    _, ended, usage = os.wait4(tool.pid, 0)
-    if os.waitstatus_to_exitcode(ended) != status:
-        raise testbed.BedError(f"{' '.join(args)} failed:\n{testbed.tail(bed.log('tool'))}")
-    cost = Cost(usage.ru_utime + usage.ru_stime, cpu_seconds(etcd) - etcd_before, usage.ru_maxrss / 1024)
-    if daemon:
-        cost.own_cpu += cpu_seconds(daemon) - daemon_before
-        [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{daemon}/status").read_text())
-        cost.peak_mib = int(peak_kib) / 1024
-    return cost
+def memory_mib(pid: int, field: str) -> float:
+    [kib] = re.findall(rf"{field}:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return int(kib) / 1024
 
 
-def run_tasks(files: int, per_directory: int, tasks: list[str]) -> Iterator[tuple[str, Cost]]:
-    with testbed.Testbed.temporary(3 * 3600) as bed:
-        bed.etcd_args = ("--max-txn-ops", KEYS_PER_TXN, "--quota-backend-bytes", 8 << 30)
+class Filesystem:
+    """A synthetic tree in an etcd of its own, on a sparse device of 1 TiB."""
+
+    def __init__(self, bed: testbed.Testbed, tree: synthetic.Tree, ttl: str) -> None:
+        self.bed, self.tree, self._ttl = bed, tree, ttl
+        filled = bed.dir / "filled.json"
+        if not filled.exists():
+            filled.write_text(json.dumps(self._fill()))
+        else:
+            bed.device = testbed.attach_loop(bed.dir / "disk.img")
+            bed.ports = json.loads((bed.dir / "etcd.json").read_text())
+        bed.etcd_args = QUOTA_ARGS
+        begin = time.monotonic()
+        self._etcd: int = bed.start_member(0).pid
+        bed.wait_member(0, DEADLINE_S)
+        self.store: Figures = {**json.loads(filled.read_text()), "start_s": time.monotonic() - begin,
+                               "start_cpu_s": cpu_seconds(self._etcd), "heap_mib": memory_mib(self._etcd, "RssAnon")}
+        bed.ctl("upgrade")  # the tree has a key for every chunk of the free map
+
+    def _fill(self) -> Figures:
+        bed = self.bed
+        testbed.say(f"writing {self.tree.files:,} files into etcd")
+        bed.etcd_args = (*QUOTA_ARGS, *synthetic.FILL_ARGS)
         bed.start_etcd()
-        bed.make_device(str(files * 4096 + (1 << 30)))
-        bed.mkfs("--arena-size", "16M")
-        fill(bed, synthetic_records(files, per_directory))
-        bed.mount("a", "--etcd-quota", "8G", "--mover-rate", "0", "--power-saving", "--scrub-interval", "0")
-        heartbeats = Heartbeats(bed)
-        for task, args, daemon in (("fsck", ["fsck", "--device", bed.device], None),
-                                   ("scrub", ["scrub", "start", "--rate", "0", "--wait"], bed.serving("a"))):
-            if task in tasks:
-                heartbeats.longest_interval()
-                cost = measure(bed, args, daemon=daemon)
-                cost.heartbeat = heartbeats.longest_interval()
-                yield task, cost
-        bed.umount("a")
-        if "repair" in tasks:
-            Records(bed).write([(inode_key(2 << 24), None), ("amap/00000000/00000000", None)])
-            yield "repair", measure(bed, ["fsck", "--repair", "--device", bed.device], status=1)
+        bed.make_device("1024G")
+        bed.mkfs()
+        begin = time.monotonic()
+        synthetic.fill(bed, self.tree)
+        seconds = time.monotonic() - begin
+        testbed.kill_recorded(bed.dir / "pids" / "etcd-0", signal.SIGTERM)
+        testbed.wait_gone(bed.dir / "pids" / "etcd-0", DEADLINE_S)
+        return {"fill_s": seconds, "database_mib": (bed.dir / "etcd-0/member/snap/db").stat().st_blocks * 512 / MIB}
+
+    def mount(self, node: str) -> pathlib.Path:
+        """Without polling, CPU time counts only work."""
+        point: pathlib.Path = self.bed.mount(node, "--etcd-quota", "8G", "--power-saving", "--scrub-interval", "0",
+                                             "--ttl", self._ttl)
+        return point
+
+    def _counters(self, node: str) -> Figures:
+        metrics = testbed.http_get(self.bed.ports[0][0], "/metrics")
+
+        def total(name: str) -> float:
+            return sum(map(float, re.findall(rf"^{name}\S* (\S+)$", metrics, re.MULTILINE)))
+
+        return {"daemon_cpu_s": cpu_seconds(self.bed.serving(node)) if self.bed.pid(node) else 0,
+                "etcd_cpu_s": cpu_seconds(self._etcd), "etcd_requests": total("grpc_server_msg_received_total"),
+                "etcd_bytes": total("etcd_network_client_grpc_(?:sent|received)_bytes_total")}
+
+    @contextlib.contextmanager
+    def measured(self, node: str, rows: dict[str, Figures], name: str) -> Iterator[None]:
+        """Adds a row with the costs of the block, and the daemon's peak memory since it started."""
+        before, begin = self._counters(node), time.monotonic()
+        yield
+        seconds, after = time.monotonic() - begin, self._counters(node)
+        rows[name] = {"seconds": seconds, **{cost: after[cost] - before[cost] for cost in after},
+                      "daemon_mib": memory_mib(self.bed.serving(node), "VmHWM")}
+
+    def create_files(self, top: pathlib.Path) -> pathlib.Path:
+        """Returns the last one."""
+        for _ in range(SAMPLES):
+            directory = top / self.tree.directory_path(random.randrange(self.tree.directories))
+            for _ in range(FILES_PER_SAMPLE):
+                path = directory / f"new-{random.getrandbits(64):016x}"
+                path.write_bytes(b"x" * 100)
+        testbed.syncfs(top)
+        return path
+
+    def operations(self) -> dict[str, Figures]:
+        rows: dict[str, Figures] = {}
+        with self.measured("a", rows, "mount"):
+            top = self.mount("a")
+            (top / synthetic.TOP_NAME).stat()
+        with self.measured("a", rows, "lookup"):
+            for _ in range(SAMPLES):
+                (top / self.tree.file_path(random.randrange(self.tree.files))).stat()
+        with self.measured("a", rows, "create"):
+            self.create_files(top)
+        other = self.mount("b")
+        held = top / self.create_files(other).relative_to(other)
+        with self.measured("a", rows, "takeover"):
+            self.bed.kill("b")
+            with held.open("ab", buffering=0) as file:
+                file.write(b"y")
+                os.fsync(file.fileno())
+        self.bed.umount("a")
+        return rows
+
+    def walk(self, most: int) -> dict[str, Figures]:
+        rows: dict[str, Figures] = {}
+        top, directories = self.mount("a"), min(self.tree.directories, -(-most // self.tree.per_directory))
+        expected = min(self.tree.files, directories * self.tree.per_directory)
+        with self.measured("a", rows, "walk"):
+            found = subprocess.run(["find", "-files0-from", "-", "-name", "file-*", "-size", "100c", "-printf", "."],
+                                   input="".join(f"{self.tree.directory_path(n)}\0" for n in range(directories)),
+                                   cwd=top, stdout=subprocess.PIPE, text=True, check=True).stdout
+        if len(found) != expected:
+            raise testbed.BedError(f"the walk found {len(found)} files instead of {expected}")
+        rows["walk"]["files"] = expected
+        with self.measured("a", rows, "create after walk"):
+            self.create_files(top)
+        self.bed.umount("a")
+        return rows
+
+    def volume(self) -> dict[str, Figures]:
+        rows: dict[str, Figures] = {}
+        top, name = self.mount("a"), f"copy-{random.getrandbits(32):08x}"
+        volume, etcfsctl = top / synthetic.TOP_NAME, testbed.bin_dir() / "etcfsctl"
+        for task, words in (
+                ("snapshot", ["snapshot", "create", volume, name]),
+                ("scrub", ["scrub", "start", "--rate", "0", "--wait", "--etcd", self.bed.endpoints, "--fs", self.bed.fs]),
+                ("clone", ["volume", "clone", volume / ".snapshots" / name, name])):
+            pathlib.Path(f"/proc/{self.bed.serving('a')}/clear_refs").write_text("5")  # resets VmHWM
+            with self.measured("a", rows, task):
+                testbed.run([etcfsctl, *words], timeout=DEADLINE_S)
+        self.bed.umount("a")
+        return rows
+
+
+@contextlib.contextmanager
+def filesystem(tree: synthetic.Tree, args: argparse.Namespace) -> Iterator[Filesystem]:
+    kept = args.keep / str(tree.files) if args.keep and not tree.is_volume else None
+    if kept and kept.exists() and not (kept / "filled.json").exists():
+        raise testbed.BedError(f"{kept} has no complete filesystem: remove it")
+    bed = testbed.Testbed(kept) if kept else testbed.Testbed.temporary(DEADLINE_S)
+    try:
+        yield Filesystem(bed, tree, args.ttl)
+    except (OSError, subprocess.SubprocessError):
+        testbed.show_logs(bed.dir)
+        raise
+    finally:
+        if kept:
+            testbed.teardown(kept, keep_files=True)
+        else:
+            bed.close()
+
+
+class Results:
+    """Rewrites the JSON file after each measurement."""
+
+    def __init__(self, path: pathlib.Path | None) -> None:
+        self._path = path
+        self.stores: dict[int, Figures] = {}
+        self.runs: dict[str, dict[int, list[Figures]]] = {}
+
+    def add(self, files: int, rows: dict[str, Figures]) -> None:
+        for name, row in rows.items():
+            self.runs.setdefault(name, {}).setdefault(files, []).append(row)
+            testbed.say(f"{files:,} files: {name} took {row['seconds']:.2f} s")
+        if self._path:
+            report = {"etcd": self.stores, "summary": self.summary(), "missed": self.missed(), "runs": self.runs}
+            self._path.write_text(json.dumps(report, indent=1) + "\n")
+
+    def summary(self) -> list[dict[str, Any]]:
+        return [{"operation": name, "files": files, "daemon_mib": max(run["daemon_mib"] for run in runs),
+                 **{cost: statistics.median(run[cost] for run in runs) for cost in COSTS}}
+                for name, sizes in self.runs.items() for files, runs in sizes.items()]
+
+    def missed(self) -> list[str]:
+        missed: list[str] = []
+        first: dict[str, dict[str, Any]] = {}
+        for row in self.summary():
+            base = first.setdefault(row["operation"], row)
+            over = ["daemon_mib"] if row["daemon_mib"] > MEMORY_LIMIT_MIB else []
+            if row["operation"] in ("mount", "lookup", "create", "takeover"):
+                over += [cost for cost in COSTS if row[cost] > GROWTH_LIMIT * base[cost]]
+            missed += [f"{row['operation']} with {row['files']:,} files: {figure}" for figure in over]
+        return missed
+
+    def show(self) -> None:
+        print(f"| operation | files | {' | '.join(COLUMNS)} |\n{'|---' * (len(COLUMNS) + 2)}|")
+        for row in self.summary():
+            cells = " | ".join(format(row[column], style) for column, style in COLUMNS.items())
+            print(f"| {row['operation']} | {row['files']:,} | {cells} |")
+        print()
+        for files, store in self.stores.items():
+            print(f"etcd with {files:,} files: " + ", ".join(f"{name} {value:,.0f}" for name, value in store.items()))
+        print(f"Missed limits: {'; '.join(self.missed())}" if self.missed() else "All limits are kept.")
+
+
+def measure(args: argparse.Namespace, results: Results) -> None:
+    tasks = args.task or TASKS
+    with contextlib.ExitStack() as stack:
+        sizes = args.files if {"operations", "walk"} & set(tasks) else []
+        systems = [stack.enter_context(filesystem(synthetic.Tree(files), args)) for files in sizes]
+        results.stores = {system.tree.files: system.store for system in systems}
+        for run in range(args.repeat if "operations" in tasks else 0):
+            for system in reversed(systems) if run % 2 else systems:
+                results.add(system.tree.files, system.operations())
+        for system in systems if "walk" in tasks else ():
+            results.add(system.tree.files, system.walk(args.walk or system.tree.files))
+    if "volume" in tasks:
+        with filesystem(synthetic.Tree(args.volume_files, is_volume=True), args) as system:
+            results.add(args.volume_files, system.volume())
+
+
+def count(text: str) -> int:
+    if not 0 < int(text) <= 100_000_000:
+        raise argparse.ArgumentTypeError("must be between 1 and 100000000")
+    return int(text)
 
 
 def main() -> int:
-    tasks = ["fsck", "scrub", "repair"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("files", type=int, nargs="*", default=[200_000, 2_000_000], help="sizes, ascending")
-    parser.add_argument("--per-directory", type=int, default=1000, help="files in each directory (default: 1000)")
-    parser.add_argument("--task", action="append", choices=tasks, help="may be repeated (default: all)")
+    parser.add_argument("files", type=count, nargs="*", default=[1_000_000, 10_000_000],
+                        help="the sizes (default: 1000000 10000000)")
+    parser.add_argument("--task", action="append", choices=TASKS, help="may be repeated (default: all)")
+    parser.add_argument("--repeat", type=count, default=5, metavar="N", help="runs of the operations (default: 5)")
+    parser.add_argument("--walk", type=count, metavar="FILES", help="end the walk after so many (default: all)")
+    parser.add_argument("--volume-files", type=count, default=2_000_000, metavar="FILES", help="default: 2000000")
+    parser.add_argument("--ttl", default="3s", help="of the nodes; a takeover waits for it (default: 3s)")
+    parser.add_argument("--keep", type=pathlib.Path, metavar="DIR", help="keep the filesystems here, and reuse them")
+    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the results here")
     args = parser.parse_args()
+    args.files = sorted(set(args.files))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("scale: terminated"))
     testbed.isolate_mounts()
-    print("| files | task | own CPU, s | etcd CPU, s | growth | peak MiB | longest heartbeat interval, s |")
-    print("|---|---|---|---|---|---|---|")
-    first: dict[str, float] = {}
-    passed = True
-    for files in args.files:
-        for task, cost in run_tasks(files, args.per_directory, args.task or tasks):
-            cpu = cost.own_cpu + cost.etcd_cpu
-            growth = cpu / first.setdefault(task, cpu)
-            print(f"| {files:,} | {task} | {cost.own_cpu:.2f} | {cost.etcd_cpu:.2f} | {growth:.1f} "
-                  f"| {cost.peak_mib:.0f} | {f'{cost.heartbeat:.2f}' if cost.heartbeat else '-'} |", flush=True)
-            passed &= growth <= 1.2 * files / args.files[0] and cost.peak_mib < 512 and cost.heartbeat < 1
-    return 0 if passed else 1
+    results = Results(args.json)
+    try:
+        measure(args, results)
+    finally:
+        if results.runs:
+            results.show()
+    return 1 if results.missed() else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except (testbed.BedError, subprocess.SubprocessError, OSError) as error:
+        sys.exit(f"scale: {error}")

@@ -382,6 +382,23 @@ VOLUME_MUTATIONS = [
 MUTATIONS += [mutation[:4] for mutation in VOLUME_MUTATIONS]
 DIRECTED |= {mutation[0]: f"volume_scenario_test *.{mutation[4]}*" for mutation in VOLUME_MUTATIONS}
 
+# The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
+MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"
+FULL_CHUNK_MUTATIONS = [
+    ("full chunks: not listed", MAP_STORE, "    if (touches_list(n, part)) put_list(step, n);\n", "", "Random"),
+    ("full chunks: listed after a free", MAP_STORE, "if (was_listed)", "if (was_listed && false)", "Random"),
+    ("full chunks: listed without the feature", "src/block/space.cc",
+     "if (features & meta::kFeatureFullChunks)", "if (features != 0)", "AnUpgrade"),
+    ("full chunks: a loaded list goes stale", MAP_STORE, "    start_listing();", "", "ANodeThatHasMissed"),
+    ("full chunks: converted after a claim", "src/block/compact_maps.cc",
+     "txn.compares.push_back({.key = summary.key, .number = summary.mod_revision.v});", "(void)summary;", "AConversion"),
+    ("full chunks: scrub ignores the list", AUDIT, "  arena.listed = *list;\n", "", "TheScrubberFrees"),
+    ("full chunks: scrub trusts a changed list", AUDIT,
+     "if (stable_in_list) stable.set();", "stable.set();", "Random"),
+]
+MUTATIONS += [mutation[:4] for mutation in FULL_CHUNK_MUTATIONS]
+DIRECTED |= {mutation[0]: f"scenario_test FullChunks.{mutation[4]}*" for mutation in FULL_CHUNK_MUTATIONS}
+
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim
 

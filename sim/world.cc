@@ -85,6 +85,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.device_blocks = disk_.size_bytes() / kBlockBytes;
   super_.overwrite = below(3) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
   super_.incompatible_features = meta::kFeatureStamps;
+  if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
   super_.created = runtime_.wall_now();
   fence_agents_ = below(2) == 0;
   if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)

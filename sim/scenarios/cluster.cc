@@ -71,7 +71,7 @@ ScenarioReport Cluster::run(const ClusterOptions& options,
 void Cluster::format() {
   meta::Super super;
   super.uuid = std::string(16, 'u');
-  super.arena_blocks = 16 * kMiB / kBlockBytes;
+  super.arena_blocks = options_.arena_bytes / kBlockBytes;
   super.device_blocks = options_.device_bytes / kBlockBytes;
   super.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
   super.overwrite = options_.in_place ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;

@@ -23,8 +23,9 @@ class SimKvServer;
 
 struct ClusterOptions {
   std::uint64_t seed = 1;
-  std::uint64_t device_bytes = 256 * kMiB;  // in arenas of 16 MiB
-  bool in_place = false;                    // overwrite mode
+  std::uint64_t device_bytes = 256 * kMiB;
+  std::uint64_t arena_bytes = 16 * kMiB;
+  bool in_place = false;  // overwrite mode
   Nanos operation_limit = std::chrono::seconds(20);
   bool verbose = false;
   std::function<void(daemon::NodeConfig&)> configure;  // applied to every node

@@ -15,8 +15,8 @@ namespace {
 
 using meta::kArenaChunkBlocks;
 using meta::kArenaChunkShift;
-constexpr std::uint64_t kWordBits = 64;
-constexpr std::uint64_t kChunkWords = kArenaChunkBlocks / kWordBits;
+constexpr std::uint64_t kWordBits = ChunkedBits::kWordBits;
+constexpr std::uint64_t kChunkWords = ChunkedBits::kChunkWords;
 
 // Calls fn(word index, mask) for each word that [at, at + length) touches.
 template <class Fn>
@@ -53,9 +53,8 @@ std::uint32_t arena_chunks(const meta::Super& super, ArenaNo n) {
 ArenaMap::ArenaMap(DeviceRange span) : span_(span) {
   ETCFS_ASSERT(span.blocks > 0 && span.block % kArenaChunkBlocks == 0);
   const std::uint64_t chunks = (span.blocks + kArenaChunkBlocks - 1) >> kArenaChunkShift;
-  used_.assign(chunks * kChunkWords, 0);
-  published_.assign(chunks * kChunkWords, 0);
-  chunk_free_.assign(chunks, static_cast<std::uint16_t>(kArenaChunkBlocks));
+  used_.resize(chunks);
+  published_.resize(chunks);
   free_ = chunks * kArenaChunkBlocks;
   mark_used(span.blocks, free_ - span.blocks);
   if (span.block == 0) mark_used(0, std::min(kIdentityBlocks, span.blocks));
@@ -63,7 +62,7 @@ ArenaMap::ArenaMap(DeviceRange span) : span_(span) {
 }
 
 Result<void> ArenaMap::load_chunk(std::uint32_t chunk, std::string_view bits) {
-  if (chunk >= chunk_free_.size() || bits.size() != kArenaChunkBlocks / 8) return Reason::kCorrupt;
+  if (chunk >= chunk_count() || bits.size() != kArenaChunkBlocks / 8) return Reason::kCorrupt;
   std::uint64_t words[kChunkWords];
   for (std::uint64_t w = 0; w < kChunkWords; ++w) {
     words[w] = 0;
@@ -73,11 +72,10 @@ Result<void> ArenaMap::load_chunk(std::uint32_t chunk, std::string_view bits) {
   }
   for (std::uint64_t w = 0; w < kChunkWords; ++w) {
     const std::uint64_t n = count(words[w]);
-    used_[chunk * kChunkWords + w] |= words[w];
-    published_[chunk * kChunkWords + w] |= words[w];
+    used_.set(chunk * kChunkWords + w, words[w]);
+    published_.set(chunk * kChunkWords + w, words[w]);
     free_ -= n;
     published_count_ += n;
-    chunk_free_[chunk] = static_cast<std::uint16_t>(chunk_free_[chunk] - n);
   }
   run_bound_ = std::min(run_bound_, free_);
   return {};
@@ -90,12 +88,12 @@ ArenaMap::Run ArenaMap::find_run(std::uint64_t from, std::uint64_t want) const {
     if (run.length > best.length) best = run;
     run.length = 0;
   };
-  const std::uint64_t words = used_.size();
+  const std::uint64_t words = used_.words();
   std::uint64_t w = from / kWordBits;
   std::uint64_t skip = from % kWordBits;  // blocks of the first word that do not count
   while (w < words) {
     if (w % kChunkWords == 0 && skip == 0) {
-      const std::uint64_t n = chunk_free_[w / kChunkWords];
+      const std::uint64_t n = kArenaChunkBlocks - used_.ones(w / kChunkWords);
       if (n == 0 || n == kArenaChunkBlocks) {
         if (n == 0) end_run();
         if (n != 0 && run.length == 0) run.at = w * kWordBits;
@@ -135,9 +133,7 @@ ArenaMap::Run ArenaMap::find_run(std::uint64_t from, std::uint64_t want) const {
 void ArenaMap::mark_used(std::uint64_t at, std::uint64_t length) {
   each_word(at, length, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == 0);  // no block is given out twice
-    used_[w] |= mask;
-    auto& n = chunk_free_[w / kChunkWords];
-    n = static_cast<std::uint16_t>(n - count(mask));
+    used_.set(w, mask);
   });
   free_ -= length;
 }
@@ -193,14 +189,13 @@ void ArenaMap::extend(std::uint64_t blocks) {
   ETCFS_ASSERT(blocks >= had);
   if (blocks == had) return;
   const std::uint64_t chunks = (blocks + kArenaChunkBlocks - 1) >> kArenaChunkShift;
-  used_.resize(chunks * kChunkWords, ~0ull);  // as what lies behind the end has always been
-  published_.resize(chunks * kChunkWords, 0);
-  if (!unwritten_.empty()) unwritten_.resize(chunks * kChunkWords, 0);
+  used_.resize(chunks, true);  // as what lies behind the end has always been
+  published_.resize(chunks);
+  if (!unwritten_.empty()) unwritten_.resize(chunks);
   if (has_pins()) {
-    pinned_.resize(chunks * kChunkWords, 0);
-    withheld_.resize(chunks * kChunkWords, 0);
+    pinned_.resize(chunks);
+    withheld_.resize(chunks);
   }
-  chunk_free_.resize(chunks, 0);
   span_.blocks = blocks;
   capacity_ += blocks - had;
   give_back({span_.block + had, blocks - had});
@@ -211,41 +206,37 @@ void ArenaMap::give_back(DeviceRange range) {
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
     const std::uint64_t pinned = has_pins() ? pinned_[w] & mask : 0;
-    if (pinned != 0) withheld_[w] |= pinned;
+    if (pinned != 0) withheld_.set(w, pinned);
     mark_free(w, mask & ~pinned);
   });
   ETCFS_ASSERT(span_.block != 0 || range.block >= kIdentityBlocks);
 }
 
 void ArenaMap::mark_free(std::uint64_t word, std::uint64_t mask) {
-  used_[word] &= ~mask;
-  auto& n = chunk_free_[word / kChunkWords];
-  n = static_cast<std::uint16_t>(n + count(mask));
+  used_.clear(word, mask);
   free_ += count(mask);
   run_bound_ = free_;
 }
 
 void ArenaMap::pin(DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
-  pinned_.resize(used_.size(), 0);
-  withheld_.resize(used_.size(), 0);
+  pinned_.resize(used_.chunks());
+  withheld_.resize(used_.chunks());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     retained_count_ += count(mask & ~pinned_[w] & ~published_[w]);
-    pinned_[w] |= mask;
+    pinned_.set(w, mask);
     const std::uint64_t was_free = mask & ~used_[w];
-    used_[w] |= was_free;
-    withheld_[w] |= was_free;
-    auto& n = chunk_free_[w / kChunkWords];
-    n = static_cast<std::uint16_t>(n - count(was_free));
+    used_.set(w, was_free);
+    withheld_.set(w, was_free);
     free_ -= count(was_free);
   });
   run_bound_ = std::min(run_bound_, free_);
 }
 
 void ArenaMap::set_pins(std::span<const DeviceRange> ranges) {
-  for (std::uint64_t w = 0; w < withheld_.size(); ++w) mark_free(w, withheld_[w]);
-  pinned_ = Words();
-  withheld_ = Words();
+  for (std::uint64_t w = 0; w < withheld_.words(); ++w) mark_free(w, withheld_[w]);
+  pinned_ = {};
+  withheld_ = {};
   retained_count_ = 0;
   for (const DeviceRange range : ranges) pin(range);
 }
@@ -262,7 +253,7 @@ void ArenaMap::publish(DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
-    published_[w] |= mask;
+    published_.set(w, mask);
     if (has_pins()) retained_count_ -= count(pinned_[w] & mask);
   });
   published_count_ += range.blocks;
@@ -274,7 +265,7 @@ std::uint64_t ArenaMap::unpublish(DeviceRange range) {
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     n += count(published_[w] & mask);
     if (has_pins()) retained_count_ += count(published_[w] & pinned_[w] & mask);
-    published_[w] &= ~mask;
+    published_.clear(w, mask);
   });
   published_count_ -= n;
   set_unwritten(range, false);
@@ -283,13 +274,13 @@ std::uint64_t ArenaMap::unpublish(DeviceRange range) {
 
 void ArenaMap::set_unwritten(DeviceRange range, bool unwritten) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
-  if (unwritten) unwritten_.resize(used_.size(), 0);
+  if (unwritten) unwritten_.resize(used_.chunks());
   if (unwritten_.empty()) return;
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     unwritten_count_ -= count(unwritten_[w] & mask);
-    unwritten_[w] &= ~mask;
+    unwritten_.clear(w, mask);
     if (!unwritten) return;
-    unwritten_[w] |= mask;
+    unwritten_.set(w, mask);
     unwritten_count_ += count(mask);
   });
   if (unwritten_count_ == 0) unwritten_ = {};
@@ -306,19 +297,15 @@ bool ArenaMap::all_published(DeviceRange range) const {
 
 std::string ArenaMap::chunk_bits(std::uint32_t chunk) const {
   std::string bits(kArenaChunkBlocks / 8, '\0');
-  const std::uint64_t* words = published_.data() + chunk * kChunkWords;
-  if constexpr (std::endian::native == std::endian::little) {
-    std::memcpy(bits.data(), words, bits.size());
-  } else {
-    for (std::uint64_t i = 0; i < bits.size(); ++i)
-      bits[i] = static_cast<char>(words[i / 8] >> (8 * (i % 8)) & 0xff);
+  for (std::uint64_t w = 0; w < kChunkWords; ++w) {
+    const std::uint64_t word = published_[chunk * kChunkWords + w];
+    if constexpr (std::endian::native == std::endian::little) {
+      std::memcpy(&bits[8 * w], &word, 8);
+    } else {
+      for (unsigned b = 0; b < 8; ++b) bits[8 * w + b] = static_cast<char>(word >> (8 * b) & 0xff);
+    }
   }
   return bits;
-}
-
-bool ArenaMap::chunk_empty(std::uint32_t chunk) const {
-  const auto first = published_.begin() + static_cast<std::ptrdiff_t>(chunk * kChunkWords);
-  return std::all_of(first, first + kChunkWords, [](std::uint64_t w) { return w == 0; });
 }
 
 }  // namespace etcfs::block

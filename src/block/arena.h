@@ -17,6 +17,7 @@
 
 #include "base/ids.h"
 #include "base/result.h"
+#include "block/chunked_bits.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::block {
@@ -41,7 +42,7 @@ class ArenaMap {
 
   // --- numbers
   DeviceRange span() const { return span_; }
-  std::uint32_t chunk_count() const { return static_cast<std::uint32_t>(chunk_free_.size()); }
+  std::uint32_t chunk_count() const { return static_cast<std::uint32_t>(used_.chunks()); }
   std::uint64_t capacity() const { return capacity_; }
   std::uint64_t free_blocks() const { return free_; }  // to be given out now
   std::uint64_t published_blocks() const { return published_count_; }
@@ -49,7 +50,7 @@ class ArenaMap {
   bool wholly_free() const { return free_ == capacity_; }
 
   // --- giving out: marks blocks used
-  bool is_free(std::uint64_t block) const { return !bit(used_, block - span_.block); }
+  bool is_free(std::uint64_t block) const { return !used_.test(block - span_.block); }
   // The free run that begins at `block` (which is free), at most `most` blocks.
   DeviceRange take_at(std::uint64_t block, std::uint64_t most);
   // One run of exactly `blocks` if there is one, the next behind the last one given out; else
@@ -69,7 +70,7 @@ class ArenaMap {
   void set_pins(std::span<const DeviceRange> ranges);
   bool has_pins() const { return !pinned_.empty(); }
   bool is_pinned(std::uint64_t block) const {
-    return has_pins() && bit(pinned_, block - span_.block);
+    return has_pins() && pinned_.test(block - span_.block);
   }
   // How many leading blocks of `range` are all pinned, or all not.
   std::uint64_t uniformly_pinned(DeviceRange range) const;
@@ -87,14 +88,15 @@ class ArenaMap {
     return static_cast<std::uint32_t>((block - span_.block) >> meta::kArenaChunkShift);
   }
   std::string chunk_bits(std::uint32_t chunk) const;  // of the published map, as amap has them
-  bool chunk_empty(std::uint32_t chunk) const;        // nothing published
+  bool chunk_empty(std::uint32_t chunk) const { return published_.ones(chunk) == 0; }
+  bool chunk_full(std::uint32_t chunk) const {
+    return published_.ones(chunk) == meta::kArenaChunkBlocks;
+  }
 
  private:
   struct Run {
     std::uint64_t at = 0, length = 0;  // relative to the arena
   };
-  using Words = std::vector<std::uint64_t>;
-  static bool bit(const Words& words, std::uint64_t i) { return words[i >> 6] >> (i & 63) & 1; }
   Run find_run(std::uint64_t from, std::uint64_t want) const;
   void mark_free(std::uint64_t word, std::uint64_t mask);
   void mark_used(std::uint64_t at, std::uint64_t length);
@@ -106,9 +108,9 @@ class ArenaMap {
   std::uint64_t cursor_ = 0;  // where the next search begins
   std::uint64_t run_bound_ = 0;
   std::uint64_t unwritten_count_ = 0, retained_count_ = 0;
-  Words pinned_, withheld_;  // empty without pins. Withheld blocks are used only because of a pin.
-  Words used_, published_, unwritten_;     // the last one is empty while there are none
-  std::vector<std::uint16_t> chunk_free_;  // per chunk: free blocks
+  // Empty without pins. Withheld blocks are used only because of a pin.
+  ChunkedBits pinned_, withheld_;
+  ChunkedBits used_, published_, unwritten_;  // the last one is empty while there are none
 };
 
 }  // namespace etcfs::block

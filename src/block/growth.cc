@@ -91,6 +91,7 @@ void Growth::Impl::learn(const meta::KeyValue& seen) {
   const bool grown = now->device_blocks > super.device_blocks;
   super = *now;
   super_at = seen.mod_revision;
+  space.set_features(super.incompatible_features);
   if (!grown) return;
   ETCFS_LOG_INFO("the filesystem has grown", field("blocks", super.device_blocks),
                  field("device_blocks", device_blocks));

@@ -12,6 +12,7 @@
 #include "block/space/evacuation.h"
 #include "block/space/pin_keeper.h"
 #include "block/space/space_requester.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::block {
 
@@ -76,6 +77,10 @@ void Space::Impl::background() {
     if (!restoring) releaser.serve_request();
     ownership.claim_unmerged();
     ownership.claim_to_watermark();
+    if (maps.needs_compaction()) {
+      const auto locked = ownership.lock();
+      maps.compact();
+    }
     if (rt::now() < next_tick) continue;
     next_tick = rt::now() + kTick;
     allocator.tick();
@@ -132,7 +137,9 @@ void Space::Impl::merge_freed() {
 
 Space::Space(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
              meta::CommitStream& stream, meta::Super super)
-    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, std::move(super))) {}
+    : impl_(std::make_unique<Impl>(kv, keys, guard, stream, super)) {
+  set_features(super.incompatible_features);
+}
 
 Space::~Space() = default;
 
@@ -270,6 +277,10 @@ Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
 void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
   impl_->geometry.set_device_blocks(device_blocks);
   impl_->ownership.grow(fs_blocks);
+}
+
+void Space::set_features(std::uint64_t features) {
+  if (features & meta::kFeatureFullChunks) impl_->maps.start_listing();
 }
 
 void Space::set_device_wrong(bool wrong) { impl_->geometry.set_wrong_device(wrong); }

@@ -144,6 +144,7 @@ class Space {
   // The size of the filesystem (`super` in etcd, which only grows) and of the device as this node
   // sees it. What lies behind either of them is not allocated. Does not block.
   void resize(std::uint64_t fs_blocks, std::uint64_t device_blocks);
+  void set_features(std::uint64_t features);  // of `super`, after an upgrade; does not block
   // The device is smaller than the filesystem, or not the one it was: until it is right again
   // nothing is promised and nothing is written.
   void set_device_wrong(bool wrong);

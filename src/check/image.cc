@@ -114,14 +114,26 @@ bool add_holder(Image& image, const meta::KeyValue& kv) {
   return true;
 }
 
+void add_map(Image& image, const meta::KeyValue& kv, meta::Keys::AmapKey key) {
+  if (key.chunk != meta::kFullChunkList)
+    return decoded(image, kv, meta::decode_amap(kv.value), [&](std::string bits) {
+      image.maps[key.arena].try_emplace(key.chunk, std::move(bits));
+    });
+  decoded(image, kv, meta::decode_full_chunks(kv.value), [&](const meta::FullChunks& list) {
+    image.features_used |= meta::kFeatureFullChunks;
+    image.full_chunks[key.arena] = list;
+    for (std::uint32_t c = 0; c < list.size(); ++c)
+      if (list[c]) image.maps[key.arena][c] = {};
+  });
+}
+
 bool add_space(Image& image, const meta::KeyValue& kv) {
   const meta::Keys& keys = image.keys;
   if (auto arena = keys.parse_arena(kv.key)) {
     decoded(image, kv, meta::decode_arena(kv.value),
             [&](meta::Arena v) { image.arenas[*arena] = std::move(v); });
   } else if (auto map = keys.parse_amap(kv.key)) {
-    decoded(image, kv, meta::decode_amap(kv.value),
-            [&](std::string v) { image.maps[map->arena][map->chunk] = std::move(v); });
+    add_map(image, kv, *map);
   } else if (auto freed = keys.parse_freed(kv.key)) {
     decoded(image, kv, meta::decode_freed(kv.value), [&](std::vector<meta::DeviceRange> v) {
       image.freed.push_back({std::move(*freed), std::move(v)});

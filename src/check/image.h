@@ -17,6 +17,7 @@
 #include "check/inode_table.h"
 #include "check/volume_records.h"
 #include "meta/kv.h"
+#include "meta/schema/free_map.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
 
@@ -34,6 +35,20 @@ struct Holder {  // lock/ or want/
 struct Freed {
   meta::Keys::FreedKey key;
   std::vector<meta::DeviceRange> ranges;
+};
+
+// The bits of one chunk of the free map. A full chunk keeps no copy of them.
+class MapChunk {
+ public:
+  MapChunk() = default;  // full
+  explicit MapChunk(std::string bits) {
+    if (bits != meta::full_chunk_bits()) bits_ = std::move(bits);
+  }
+  bool full() const { return bits_.empty(); }
+  const std::string& bits() const { return full() ? meta::full_chunk_bits() : bits_; }
+
+ private:
+  std::string bits_;
 };
 
 struct Image {
@@ -56,7 +71,8 @@ struct Image {
   std::vector<std::pair<meta::Keys::HoldKey, Epoch>> holds;
   std::map<Ino, meta::AdvisoryLocks> plocks;
   std::map<ArenaNo, meta::Arena> arenas;
-  std::map<ArenaNo, std::map<std::uint32_t, std::string>> maps;
+  std::map<ArenaNo, std::map<std::uint32_t, MapChunk>> maps;  // with the listed chunks
+  std::map<ArenaNo, meta::FullChunks> full_chunks;
   std::vector<Freed> freed;
   std::map<NodeName, meta::SpaceWant> space_wants;
   std::map<NodeName, meta::SpaceAnswer> space_answers;

@@ -10,6 +10,7 @@
 #include <tuple>
 
 #include "check/check.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::check {
 namespace {
@@ -133,8 +134,9 @@ class SpaceCheck {
       const auto chunk = static_cast<std::uint32_t>(at % per_arena);
       const std::string* bits = nullptr;
       if (next_stored < stored.size() && stored[next_stored] == at)
-        bits = &image_.maps.at(n).at(chunk);
-      else if (image_.broken.contains(keys_.amap(n, chunk)))
+        bits = &image_.maps.at(n).at(chunk).bits();
+      else if (image_.broken.contains(keys_.amap(n, chunk)) ||
+               image_.broken.contains(keys_.amap(n, meta::kFullChunkList)))
         continue;
       compare(n, chunk, at * kArenaChunkBlocks, bits, next);
     }
@@ -148,8 +150,11 @@ class SpaceCheck {
       const Reference& r = references_[i];
       if (r.block >= first + kArenaChunkBlocks) break;
       const std::uint64_t end = std::min(r.end, first + kArenaChunkBlocks);
-      for (std::uint64_t b = std::max(r.block, first); b < end; ++b)
-        expected[(b - first) / 8] |= static_cast<char>(1u << (b - first) % 8);
+      if (r.block <= first && end == first + kArenaChunkBlocks)
+        expected = meta::full_chunk_bits();
+      else
+        for (std::uint64_t b = std::max(r.block, first); b < end; ++b)
+          expected[(b - first) / 8] |= static_cast<char>(1u << (b - first) % 8);
     }
     const std::string none(bits == nullptr ? expected.size() : 0, '\0');
     const std::string& actual = bits == nullptr ? none : *bits;
@@ -182,6 +187,8 @@ class SpaceCheck {
   }
 
   void check_places() {
+    if ((image_.features_used & ~super_.incompatible_features & meta::kFeatureFullChunks) != 0)
+      report(Code::kFeatureMissing, keys_.super(), "the free map needs the feature 'full-chunks'");
     for (const auto& [n, chunks] : image_.maps)
       for (const auto& [chunk, bits] : chunks)
         if (n.v >= arenas_ || std::uint64_t{chunk} * kArenaChunkBlocks >= super_.arena_blocks)
@@ -197,9 +204,13 @@ class SpaceCheck {
     std::uint64_t count = 0;
     auto it = image_.maps.find(n);
     if (it == image_.maps.end()) return 0;
-    for (const auto& [chunk, bits] : it->second)
-      for (char c : bits)
-        count += static_cast<std::uint64_t>(std::popcount(static_cast<unsigned char>(c)));
+    for (const auto& [chunk, stored] : it->second) {
+      if (stored.full())
+        count += kArenaChunkBlocks;
+      else
+        for (char c : stored.bits())
+          count += static_cast<std::uint64_t>(std::popcount(static_cast<unsigned char>(c)));
+    }
     return count;
   }
   bool map_broken(ArenaNo n) const {

@@ -5,6 +5,7 @@
 // either fails that transaction or sees the new bits.
 #include <spdlog/fmt/fmt.h>
 
+#include "block/compact_maps.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "meta/schema/features.h"
@@ -83,6 +84,15 @@ int report(const Context& context, bool changed) {
   return 0;
 }
 
+int finish(const Context& context, bool changed) {
+  const Result<void> compacted =
+      block::compact_maps(context.kv, context.keys, context.deadline() - rt::now());
+  if (compacted) return report(context, changed);
+  return context.fail(fmt::format(
+      "the features are enabled, but the free map is not fully converted ({}): run upgrade again",
+      reason_text(compacted.error())));
+}
+
 }  // namespace
 
 int upgrade(const Context& context) {
@@ -93,7 +103,7 @@ int upgrade(const Context& context) {
     const std::uint64_t enabled = state->super.incompatible_features;
     if (state->super.format_version != 1 || (enabled & ~meta::kKnownFeatures) != 0)
       return context.fail("the filesystem has a newer format than this etcfsctl knows");
-    if (enabled == meta::kKnownFeatures) return report(context, /*changed=*/false);
+    if (enabled == meta::kKnownFeatures) return finish(context, /*changed=*/false);
     if (!state->outdated.empty())
       return context.fail(fmt::format(
           "these nodes were mounted by an older release: {}. Unmount each and mount it with this "
@@ -101,7 +111,7 @@ int upgrade(const Context& context) {
           fmt::join(state->outdated, ", "), context.common.command("fenced NODE")));
     const meta::TxnOutcome outcome = enable_features(context, *state);
     if (!outcome.done()) return context.fail_etcd(outcome.reason);
-    if (outcome.reply.succeeded) return report(context, /*changed=*/true);
+    if (outcome.reply.succeeded) return finish(context, /*changed=*/true);
   }
   return context.fail("nodes keep joining or leaving; nothing was changed, try again");
 }

@@ -10,7 +10,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
-  list(APPEND work fsck scrub containment monitoring operator volumes dump)
+  list(APPEND work fsck scrub containment monitoring operator volumes dump capacity)
   foreach(kind wait idle work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}

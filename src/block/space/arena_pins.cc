@@ -2,7 +2,7 @@
 
 #include "base/log.h"
 #include "meta/paged_range.h"
-#include "meta/schema/bitmap.h"
+#include "meta/schema/free_map.h"
 
 namespace etcfs::block {
 namespace {
@@ -30,8 +30,7 @@ Result<void> append_map(const SpaceSession& session, DeviceRange span, ArenaNo n
   for (const meta::KeyValue& stored : chunks.kvs) {
     const auto key = session.keys().parse_amap(stored.key);
     if (!key) return Reason::kCorrupt;
-    ETCFS_TRY(const std::string bits, meta::decode_amap(stored.value));
-    meta::append_runs(bits, span.block + key->chunk * meta::kArenaChunkBlocks, ranges);
+    ETCFS_CHECK(meta::append_mapped(key->chunk, stored.value, span.block, ranges));
   }
   return {};
 }

@@ -24,16 +24,53 @@ bool set_mutation(meta::Step& step, std::string key, std::optional<std::string> 
 
 }  // namespace
 
-Result<ArenaMap> FreeMapStore::load(ArenaNo n) const {
+Result<ArenaMap> FreeMapStore::load(ArenaNo n) {
   ArenaMap map(geometry_.visible_span(n));
-  ETCFS_TRY(const auto chunks, session_.read(prefix_range(session_.keys().arena_map(n))));
+  ETCFS_TRY(auto chunks, session_.read(prefix_range(session_.keys().arena_map(n))));
+  meta::FullChunks list;
+  if (!chunks.kvs.empty() &&
+      chunks.kvs.back().key == session_.keys().amap(n, meta::kFullChunkList)) {
+    ETCFS_TRY(list, meta::decode_full_chunks(chunks.kvs.back().value));
+    chunks.kvs.pop_back();
+    start_listing();  // the list must be kept current, even if the watch of `super` is late
+    for (std::uint32_t c = 0; c < list.size(); ++c)
+      if (list[c]) ETCFS_CHECK(map.load_chunk(c, meta::full_chunk_bits()));
+  }
   for (const meta::KeyValue& stored : chunks.kvs) {
     const auto key = session_.keys().parse_amap(stored.key);
     if (!key) return Reason::kCorrupt;
     ETCFS_TRY(const std::string bits, meta::decode_amap(stored.value));
-    ETCFS_CHECK(map.load_chunk(key->chunk, bits));
+    if (!meta::is_listed(list, key->chunk)) ETCFS_CHECK(map.load_chunk(key->chunk, bits));
+    if (map.chunk_full(key->chunk) && uncompacted_.insert(n).second) wakeup_.signal();
   }
   return map;
+}
+
+void FreeMapStore::start_listing() {
+  if (std::exchange(listing_, true)) return;
+  for (const auto& [n, arena] : allocator_.arenas()) uncompacted_.insert(n);
+  wakeup_.signal();
+}
+
+// One arena per call, so that the requests of other nodes do not wait for many arenas.
+void FreeMapStore::compact() {
+  while (needs_compaction()) {
+    if (!session_.stream().wait_room() || !session_.usable()) return;
+    const ArenaNo n = uncompacted_.extract(uncompacted_.begin()).value();
+    const OwnedArena* arena = allocator_.find(n);
+    if (!arena) continue;
+    const std::size_t max_deletes = session_.stream().limits().txn_ops / 2;
+    meta::Step step;
+    for (std::uint32_t c = 0; c < arena->map.chunk_count(); ++c) {
+      if (lists(arena->map, c)) step.erase(session_.keys().amap(n, c));
+      const bool last = c + 1 == arena->map.chunk_count();
+      if (step.mutations.size() < (last ? 1 : max_deletes)) continue;
+      put_list(step, n);
+      session_.stream().append(std::exchange(step, {}));
+    }
+    if (!uncompacted_.empty()) wakeup_.signal();
+    return;
+  }
 }
 
 Result<ArenaPins> FreeMapStore::load_pins(ArenaNo n) const {
@@ -53,14 +90,17 @@ void FreeMapStore::publish(meta::Step& step, std::span<const DeviceRange> ranges
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     allocator_.publish(part);
     put_chunks(step, n, part);
+    if (touches_list(n, part)) put_list(step, n);
     put_summary(step, n);
   });
 }
 
 bool FreeMapStore::unpublish(meta::Step& step, DeviceRange part) {
   const ArenaNo n = geometry_.arena_of(part.block);
+  const bool was_listed = touches_list(n, part);
   if (allocator_.unpublish(part)) {
     put_chunks(step, n, part);
+    if (was_listed) put_list(step, n);
     put_summary(step, n);
     return true;
   }
@@ -82,11 +122,31 @@ void FreeMapStore::quarantine(meta::Step& step, ArenaNo n) {
   wakeup_.signal();
 }
 
+bool FreeMapStore::lists(const ArenaMap& map, std::uint32_t chunk) const {
+  return listing_ && chunk < std::min<std::size_t>(map.chunk_count(), meta::FullChunks().size()) &&
+         map.chunk_full(chunk);
+}
+
+bool FreeMapStore::touches_list(ArenaNo n, DeviceRange part) const {
+  const ArenaMap& map = allocator_.find(n)->map;
+  for (std::uint32_t c = map.chunk_of(part.block); c <= map.chunk_of(part.end() - 1); ++c)
+    if (lists(map, c)) return true;
+  return false;
+}
+
+void FreeMapStore::put_list(meta::Step& step, ArenaNo n) {
+  const ArenaMap& map = allocator_.find(n)->map;
+  meta::FullChunks list;
+  for (std::uint32_t c = 0; c < map.chunk_count(); ++c)
+    if (lists(map, c)) list.set(c);
+  set_mutation(step, session_.keys().amap(n, meta::kFullChunkList), meta::encode_full_chunks(list));
+}
+
 void FreeMapStore::put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed) {
   const ArenaMap& map = allocator_.find(n)->map;
   for (std::uint32_t c = map.chunk_of(changed.block); c <= map.chunk_of(changed.end() - 1); ++c) {
     std::optional<std::string> value;
-    if (!map.chunk_empty(c)) value = meta::encode_amap(map.chunk_bits(c));
+    if (!map.chunk_empty(c) && !lists(map, c)) value = meta::encode_amap(map.chunk_bits(c));
     if (set_mutation(step, session_.keys().amap(n, c), std::move(value)))
       assert_not_in_other_step(n, c);
   }
@@ -113,7 +173,7 @@ std::size_t FreeMapStore::keys_touched(std::span<const DeviceRange> ranges) cons
     const std::uint64_t last = (part.end() - 1) >> meta::kArenaChunkShift;
     for (std::uint64_t c = part.block >> meta::kArenaChunkShift; c <= last; ++c) chunks.insert(c);
   });
-  return chunks.size() + geometry_.arenas_of(ranges).size();
+  return chunks.size() + (listing_ ? 2 : 1) * geometry_.arenas_of(ranges).size();
 }
 
 }  // namespace etcfs::block

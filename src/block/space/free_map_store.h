@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <set>
 #include <span>
 #include <string_view>
 #include <vector>
@@ -14,6 +15,7 @@
 #include "block/space/arena_pins.h"
 #include "block/space/block_allocator.h"
 #include "block/space/session.h"
+#include "meta/schema/free_map.h"
 
 namespace etcfs::block {
 
@@ -31,7 +33,7 @@ class FreeMapStore {
         directory_(directory) {}
 
   // These two block, and return kCorrupt if a record does not decode.
-  Result<ArenaMap> load(ArenaNo n) const;
+  Result<ArenaMap> load(ArenaNo n);
   Result<ArenaPins> load_pins(ArenaNo n) const;
 
   // Applies them to an owned arena, and appends a step if its summary no longer counts `retained`.
@@ -43,8 +45,18 @@ class FreeMapStore {
   void quarantine(meta::Step& step, ArenaNo n);
   std::size_t keys_touched(std::span<const DeviceRange> ranges) const;
 
+  // The feature `full-chunks` is on: from now on, full chunks are listed and have no keys.
+  void start_listing();
+  // Deletes the keys that full chunks of owned arenas had before. Blocks, and requires the lock of
+  // ArenaOwnership.
+  void compact();
+  bool needs_compaction() const { return listing_ && !uncompacted_.empty(); }
+
  private:
+  bool lists(const ArenaMap& map, std::uint32_t chunk) const;
+  bool touches_list(ArenaNo n, DeviceRange part) const;
   void put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed);
+  void put_list(meta::Step& step, ArenaNo n);
   void put_summary(meta::Step& step, ArenaNo n);
   void assert_not_in_other_step(ArenaNo n, std::uint32_t chunk);
 
@@ -53,6 +65,8 @@ class FreeMapStore {
   const Geometry& geometry_;
   BlockAllocator& allocator_;
   ArenaDirectory& directory_;
+  bool listing_ = false;
+  std::set<ArenaNo> uncompacted_;  // may have keys for full chunks
   // The chunks put into any step since the stream took step `appended_`.
   std::vector<std::pair<ArenaNo, std::uint32_t>> unappended_;
   StepNo appended_;

@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::int64_t kLoadPageKeys = 500;
 constexpr std::size_t kMaxMergeMutations = 64;
-constexpr std::size_t kMutationsPerChunk = 3;  // the chunk, the summary and the freed/ key
+constexpr std::size_t kMutationsPerChunk = meta::kKeysPerMapChunk + 1;  // and the freed/ key
 constexpr Nanos kHolderCheckDelay = 2s;
 
 }  // namespace

@@ -3,6 +3,8 @@
 #include <fmt/format.h>
 
 #include "check/repair/draft.h"
+#include "meta/schema/bitmap.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::repair {
 namespace {
@@ -238,6 +240,7 @@ class Ownership {
 };
 
 std::string chunk_bits(const BlockSet& used, std::uint64_t first) {
+  if (used.count({first, kArenaChunkBlocks}) == kArenaChunkBlocks) return meta::full_chunk_bits();
   std::string bits(kArenaChunkBlocks / 8, '\0');
   for (const DeviceRange& run : used.inside({first, kArenaChunkBlocks}))
     for (std::uint64_t i = run.block - first; i < run.end() - first; ++i)
@@ -251,20 +254,33 @@ bool rebuild_map(Draft& draft, const BlockSet& used, ArenaNo n,
   const check::Image& image = draft.image();
   const DeviceRange arena = arena_range(*image.super, n);
   const auto stored = image.maps.find(n);
+  const bool may_list = (image.super->incompatible_features & meta::kFeatureFullChunks) != 0;
+  const auto listed = image.full_chunks.contains(n) ? image.full_chunks.at(n) : meta::FullChunks();
+  meta::FullChunks list;
   bool changed = false;
   for (const std::uint32_t chunk : chunks) {
+    if (chunk == meta::kFullChunkList) continue;
+    const std::string key = image.keys.amap(n, chunk);
     Value value;
     if (n.v < image.super->arenas() && chunk * kArenaChunkBlocks < arena.blocks) {
       const std::string bits = chunk_bits(used, arena.block + chunk * kArenaChunkBlocks);
       if (stored != image.maps.end() && stored->second.contains(chunk) &&
-          stored->second.at(chunk) == bits)
+          stored->second.at(chunk).bits() == bits && !image.broken.contains(key)) {
+        if (meta::is_listed(listed, chunk)) list.set(chunk);
         continue;
-      if (bits.find_first_not_of('\0') != std::string::npos) value = meta::encode_amap(bits);
+      }
+      if (may_list && chunk < list.size() && bits == meta::full_chunk_bits())
+        list.set(chunk);
+      else if (bits.find_first_not_of('\0') != std::string::npos)
+        value = meta::encode_amap(bits);
     }
-    draft.change(Stage::kMaps, image.keys.amap(n, chunk), std::move(value));
+    draft.change(Stage::kMaps, key, std::move(value));
     changed = true;
   }
-  return changed;
+  if (list == listed && !chunks.contains(meta::kFullChunkList)) return changed;
+  draft.change(Stage::kMaps, image.keys.amap(n, meta::kFullChunkList),
+               meta::encode_full_chunks(list));
+  return true;
 }
 
 bool rebuild_summary(Draft& draft, const BlockSet& used, ArenaNo n, meta::Arena arena) {
@@ -325,16 +341,12 @@ void rebuild_arenas(Draft& draft, const BlockSet& used, Arenas& arenas) {
 BlockSet mapped_blocks(const check::Image& image, std::uint64_t arena_blocks) {
   BlockSet mapped;
   for (const auto& [n, chunks] : image.maps)
-    for (const auto& [chunk, bits] : chunks) {
+    for (const auto& [chunk, stored] : chunks) {
       if (chunk * kArenaChunkBlocks >= arena_blocks || n.v > kMaxFileBlocks / arena_blocks)
         continue;
-      DeviceRange run{n.v * arena_blocks + chunk * kArenaChunkBlocks, 0};
-      for (std::uint64_t i = 0; i < kArenaChunkBlocks; ++i)
-        if ((bits[i / 8] >> i % 8 & 1) != 0)
-          ++run.blocks;
-        else
-          mapped.add(std::exchange(run, {run.end() + 1, 0}));
-      mapped.add(run);
+      std::vector<DeviceRange> runs;
+      meta::append_runs(stored.bits(), n.v * arena_blocks + chunk * kArenaChunkBlocks, runs);
+      for (const DeviceRange run : runs) mapped.add(run);
     }
   return mapped;
 }

@@ -37,7 +37,7 @@ std::uint64_t infer_arena_blocks(const check::Image& image, std::uint64_t device
         const std::uint64_t offset = chunk * kArenaChunkBlocks;
         auto difference = static_cast<std::int64_t>(
             offset < size ? used.count({n.v * size + offset, kArenaChunkBlocks}) : 0);
-        for (const unsigned char byte : bits) difference -= std::popcount(byte);
+        for (const unsigned char byte : bits.bits()) difference -= std::popcount(byte);
         blocks += std::abs(difference);
       }
     return blocks;
@@ -77,10 +77,11 @@ class SuperPass {
     for (const auto step : {&SuperPass::fix_identity, &SuperPass::fix_stamp, &SuperPass::fix_size})
       if (why.empty() && device_) why = (this->*step)();
     if (!why.empty()) return input::Invalid{why};
-    if ((image_.features_used & ~state_.super.incompatible_features & meta::kFeatureVolumes) != 0) {
-      state_.super.incompatible_features |= meta::kFeatureVolumes;
-      report("enable the feature 'volumes', which the records need");
-    }
+    const std::uint64_t missing = image_.features_used & ~state_.super.incompatible_features &
+                                  (meta::kFeatureVolumes | meta::kFeatureFullChunks);
+    state_.super.incompatible_features |= missing;
+    for (const std::string_view name : meta::feature_names(missing))
+      report(fmt::format("enable the feature '{}', which the records need", name));
     plan_.super = state_.super;
     if (device_ && state_.block != device_->first_block) plan_.first_block = state_.block;
     return std::move(plan_);

@@ -2,6 +2,7 @@
 
 #include <fmt/format.h>
 
+#include "meta/schema/free_map.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster::scrub {
@@ -36,6 +37,8 @@ Result<void> sweep_extents(Job& job, Family end, const Job::Visitor& visit) {
 // The records of an arena at one revision.
 struct BlockAudit::Arena {
   std::map<std::uint64_t, const meta::KeyValue*> maps;
+  meta::FullChunks listed;
+  Bits stable_in_list;  // chunks that were listed throughout the pass, or never
   BlockSet freed, freed_before_scan, freed_twice;
   std::vector<std::pair<const meta::KeyValue*, meta::DeviceRange>> freed_ranges;
   std::uint64_t used = 0;
@@ -157,6 +160,20 @@ void BlockAudit::add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, A
   }
 }
 
+Result<void> BlockAudit::add_list(const meta::KeyValue& kv, std::uint64_t chunks, Revision base,
+                                  Arena& arena) {
+  const auto list = meta::decode_full_chunks(kv.value);
+  if (!list) {
+    arena.damaged = true;
+    return {};
+  }
+  arena.listed = *list;
+  if ((arena.listed >> chunks).any())
+    report_.add({Code::kMapPlace, kv.key, "the device has no such blocks"});
+  ETCFS_TRY(arena.stable_in_list, history_.stable_bits(kv, base));
+  return {};
+}
+
 Result<void> BlockAudit::audit_arena(ArenaNo n, Revision base) {
   const meta::Keys& keys = job_.keys();
   ETCFS_TRY(const Records records, read_arena(n));
@@ -165,12 +182,15 @@ Result<void> BlockAudit::audit_arena(ArenaNo n, Revision base) {
       std::min(first + arena_chunks(), (super_.device_blocks + kChunkBlocks - 1) / kChunkBlocks);
   Arena arena;
   Result<meta::Arena> summary = meta::Arena{};
+  if (!history_.written(keys.amap(n, meta::kFullChunkList))) arena.stable_in_list.set();
   std::uint64_t visited = 0;
   for (const meta::KeyValue& kv : records) {
     if (++visited % kChunksPerYield == 0) rt::yield_to_all();
     const auto map = keys.parse_amap(kv.key);
     if (keys.parse_freed(kv.key))
       add_freed(n, kv, base, arena);
+    else if (map && map->chunk == meta::kFullChunkList)
+      ETCFS_CHECK(add_list(kv, end - std::min(first, end), base, arena));
     else if (first + (map ? map->chunk : 0) >= end)
       report_.add({Code::kMapPlace, kv.key, "the device has no such blocks"});
     else if (map)
@@ -194,13 +214,18 @@ Result<void> BlockAudit::audit_arena(ArenaNo n, Revision base) {
 Result<void> BlockAudit::audit_chunk(std::uint64_t chunk, Arena& arena, Revision base) {
   Bits used;
   Bits stable;
-  if (const auto map = arena.maps.find(chunk); map != arena.maps.end()) {
+  const std::uint64_t in_arena = chunk % arena_chunks();
+  const bool stable_in_list = in_arena >= arena.listed.size() || arena.stable_in_list[in_arena];
+  if (meta::is_listed(arena.listed, in_arena)) {
+    used.set();
+    if (stable_in_list) stable.set();
+  } else if (const auto map = arena.maps.find(chunk); map != arena.maps.end()) {
     const auto bits = decode_bits(map->second->value);
     arena.damaged = !bits;
     if (!bits) return {};
     used = *bits;
     ETCFS_TRY(stable, history_.stable_bits(*map->second, base));
-  } else if (!history_.written(map_key(chunk))) {
+  } else if (stable_in_list && !history_.written(map_key(chunk))) {
     stable.set();  // only a guess, but an absent chunk has no leak, and suspects are verified
   }
   arena.used += used.count();
@@ -233,6 +258,7 @@ Result<void> BlockAudit::verify(std::uint64_t chunk, std::vector<meta::RangeOp> 
   const Ino file = owner_of(keys, ops.back().key);
   ops.push_back({keys.super()});
   ops.push_back({map_key(chunk)});
+  ops.push_back({keys.amap(arena_of(chunk), meta::kFullChunkList)});
   ETCFS_TRY(meta::RangeReply reply, job_.snapshot(ops));
   for (meta::KeyValue& kv : reply.kvs) keep_chunk(keys, chunk, kv);
   for (const check::Finding& finding :

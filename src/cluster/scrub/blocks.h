@@ -51,6 +51,8 @@ class BlockAudit {
 
   void add_reference(meta::DeviceRange range, BlockSet* twice);
   Result<Records> read_arena(ArenaNo n);
+  Result<void> add_list(const meta::KeyValue& kv, std::uint64_t chunks, Revision base,
+                        Arena& arena);
   void add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, Arena& arena);
   Result<void> audit_arena(ArenaNo n, Revision base);
   Result<void> audit_chunk(std::uint64_t chunk, Arena& arena, Revision base);

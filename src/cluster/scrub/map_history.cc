@@ -1,5 +1,6 @@
 #include "cluster/scrub/map_history.h"
 
+#include "meta/schema/free_map.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster::scrub {
@@ -10,8 +11,12 @@ constexpr Nanos kWatchTimeout = 5s, kWatchLag = 100ms;
 
 }  // namespace
 
+Result<Bits> MapHistory::Chunk::decode(const meta::KeyValue& kv) const {
+  return is_list ? meta::decode_full_chunks(kv.value) : decode_bits(kv.value);
+}
+
 void MapHistory::Chunk::include(const meta::KeyValue& kv, bool consecutive) {
-  const auto bits = decode_bits(kv.value);
+  const auto bits = decode(kv);
   if (bits && consecutive && kv.create_revision == created)
     changed |= *bits ^ first;
   else
@@ -37,7 +42,9 @@ void MapHistory::observe(const meta::KeyValue& kv) {
     chunk.version = kv.version;
   } else if (chunks_.size() < kMostChunks) {
     Chunk& chunk = chunks_[kv.key];
-    chunk.first = decode_bits(kv.value).value_or({});
+    const auto key = job_.keys().parse_amap(kv.key);
+    chunk.is_list = key && key->chunk == meta::kFullChunkList;
+    chunk.first = chunk.decode(kv).value_or({});
     chunk.created = kv.create_revision;
     chunk.first_event = kv.mod_revision;
     chunk.version = kv.version;

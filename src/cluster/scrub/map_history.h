@@ -29,6 +29,8 @@ class MapHistory {
     Revision created, first_event;
     Revision known_from{INT64_MAX};
     std::int64_t version = 0;  // the newest that `changed` includes
+    bool is_list = false;      // of full chunks, with a bit for each
+    Result<Bits> decode(const meta::KeyValue& kv) const;
     void include(const meta::KeyValue& kv, bool consecutive);
   };
   void observe(const meta::KeyValue& kv);

@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include "cluster/scrub/blocks.h"
+#include "meta/schema/free_map.h"
 #include "volume/pins.h"
 
 namespace etcfs::cluster::scrub {
@@ -51,12 +52,11 @@ Result<void> MediaScan::skip_mapped_blocks(ArenaNo arena, std::uint64_t arena_bl
   meta::RangeOp op = under(job_.keys().arena_map(arena));
   op.limit = job_.page_keys();
   return job_.sweep(meta::PagedRange(op), [&](const Records& page) -> Result<void> {
+    std::vector<meta::DeviceRange> mapped;
     for (const meta::KeyValue& kv : page)
       if (const auto key = job_.keys().parse_amap(kv.key))
-        for (const meta::DeviceRange range :
-             ranges_of(arena.v * arena_blocks / kChunkBlocks + key->chunk,
-                       decode_bits(kv.value).value_or({})))
-          skipped_.add(range);
+        (void)meta::append_mapped(key->chunk, kv.value, arena.v * arena_blocks, mapped);
+    for (const meta::DeviceRange range : mapped) skipped_.add(range);
     return {};
   });
 }

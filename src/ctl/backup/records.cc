@@ -3,6 +3,8 @@
 #include <algorithm>
 
 #include "block/arena.h"
+#include "meta/schema/features.h"
+#include "meta/schema/free_map.h"
 #include "volume/pins.h"
 
 namespace etcfs::ctl::backup {
@@ -220,6 +222,8 @@ class Converter {
     ETCFS_CHECK(owned_.for_each_window(meta::kArenaChunkBlocks, [this](auto first, const auto& in) {
       return put_map_chunk(first, in);
     }));
+    for (const auto& [n, list] : full_chunks_)
+      ETCFS_CHECK(put_(keys_.amap(n, meta::kFullChunkList), *meta::encode_full_chunks(list)));
     return held.for_each_window(header_.super.arena_blocks, [this](auto first, const auto& in) {
       meta::Arena arena{.used_blocks = used_blocks_[arena_of(first)]};
       for (const DeviceRange range : in) arena.retained_blocks += range.blocks;
@@ -240,7 +244,11 @@ class Converter {
     }
     const auto chunk =
         static_cast<std::uint32_t>(first % header_.super.arena_blocks >> meta::kArenaChunkShift);
-    return put_(keys_.amap(arena_of(first), chunk), meta::encode_amap(bits));
+    if ((header_.super.incompatible_features & meta::kFeatureFullChunks) == 0 ||
+        chunk >= meta::FullChunks().size() || bits != meta::full_chunk_bits())
+      return put_(keys_.amap(arena_of(first), chunk), meta::encode_amap(bits));
+    full_chunks_[arena_of(first)].set(chunk);
+    return {};
   }
 
   ArenaNo arena_of(std::uint64_t block) const {
@@ -258,6 +266,7 @@ class Converter {
   Runs owned_;
   std::map<SnapshotId, Runs> borrowed_;  // by origin
   std::map<ArenaNo, std::uint64_t> used_blocks_;
+  std::map<ArenaNo, meta::FullChunks> full_chunks_;
 };
 
 }  // namespace

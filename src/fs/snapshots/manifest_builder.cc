@@ -17,8 +17,8 @@ using meta::KeyValue;
 using volume::FamilyRange;
 
 constexpr std::size_t kWriteBytes = kMiB;
-// Each range changes up to four keys of the free map, and a part is one step.
-constexpr std::size_t kRangesPerPart = 4;
+// Each range changes up to six keys of the free map, and a part is one step.
+constexpr std::size_t kRangesPerPart = 3;
 constexpr std::size_t kTokenBytes = 32;
 constexpr std::uint64_t kRecordsPerYield = 512;
 

@@ -1,6 +1,6 @@
 #include "fs/snapshots/snapshot_list.h"
 
-#include "meta/schema/bitmap.h"
+#include "meta/schema/free_map.h"
 #include "rt/rt.h"
 #include "volume/pins.h"
 #include "volume/stored_manifest.h"
@@ -43,9 +43,8 @@ class ExclusiveSpace {
   Result<void> add_live(const meta::KeyValue& chunk) {
     const auto key = catalog_.tree_keys().parse_amap(chunk.key);
     if (!key) return Reason::kCorrupt;
-    ETCFS_TRY(const std::string bits, meta::decode_amap(chunk.value));
     std::vector<DeviceRange> live;
-    meta::append_runs(bits, arena_.v * arena_blocks_ + key->chunk * meta::kArenaChunkBlocks, live);
+    ETCFS_CHECK(meta::append_mapped(key->chunk, chunk.value, arena_.v * arena_blocks_, live));
     for (const DeviceRange range : live) shared_.add(range);
     return {};
   }

@@ -9,7 +9,7 @@ namespace {
 
 constexpr std::size_t kMaxArenasPerTxn = 64;
 constexpr Nanos kPollInterval = 50ms;
-constexpr std::size_t kPiecesPerStep = 8;  // each changes two keys of the free map
+constexpr std::size_t kPiecesPerStep = 5;  // each changes up to three keys of the free map
 
 // Removes as much from the end of the ranges as one step can free, and returns it.
 std::vector<meta::DeviceRange> take_step(std::vector<meta::DeviceRange>& ranges) {

@@ -8,6 +8,7 @@
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
 #include "meta/schema/features.h"
+#include "meta/schema/free_map.h"
 
 namespace etcfs::fs {
 
@@ -139,7 +140,7 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
   for (const meta::Extent& e : published(inode)) {
     const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
-    ops += 2 * (last_map - first_map + (previous_map == first_map ? 0 : 1));
+    ops += meta::kKeysPerMapChunk * (last_map - first_map + (previous_map == first_map ? 0 : 1));
     if (inode.rec.external_extents && previous_chunk != meta::extent_chunk(e.file_block)) ++ops;
     if (ops > max_ops || ++extents > max_extents) return prefix;
     previous_map = last_map;

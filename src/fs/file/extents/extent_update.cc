@@ -6,13 +6,14 @@
 
 #include "base/assert.h"
 #include "block/space/geometry.h"
+#include "meta/schema/free_map.h"
 
 namespace etcfs::fs {
 namespace {
 
 // Upper bounds of encoded sizes.
 constexpr std::size_t kExtentBytes = 40;
-constexpr std::size_t kMapChunkBytes = 640;
+constexpr std::size_t kMapChunkBytes = 1280;
 constexpr std::size_t kKeyBytes = 128;
 // A chunk of x/ with more small extents than this is truncated in device order.
 constexpr std::size_t kManyFragments = 256;
@@ -63,7 +64,7 @@ std::size_t ExtentUpdate::chunk_bytes(std::uint32_t chunk) const {
   return kKeyBytes + extents_of_chunk(extents(), chunk).size() * kExtentBytes;
 }
 
-// Whether the batch can take these as well. Each map chunk may add its arena's summary, and each
+// Whether the batch can take these as well. Each map chunk may add keys of its arena, and each
 // change up to two extents.
 bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
                         const Chunks& chunks, std::size_t changes) const {
@@ -71,7 +72,8 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
   std::size_t maps = batch_.map_chunks.size();
   if (mapped && !batch_.map_chunks.contains(map_chunk(mapped->block))) ++maps;
   if (unmapped && !batch_.map_chunks.contains(map_chunk(unmapped->block))) ++maps;
-  std::size_t ops = 1 + 2 * maps, bytes = batch_.inode_bytes + maps * kMapChunkBytes;
+  std::size_t ops = 1 + meta::kKeysPerMapChunk * maps,
+              bytes = batch_.inode_bytes + maps * kMapChunkBytes;
   const std::size_t added = 2 * (batch_.changes.size() + changes);
   if (inode_.rec.external_extents) {
     ops += batch_.chunks.size();
@@ -192,7 +194,7 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   auto first = std::partition_point(in_chunk.begin(), in_chunk.end(), [&](const meta::Extent& e) {
     return e.file_block < blocks_of(new_size);
   });
-  const std::size_t max_left = std::min(max_ops_ / 2 - 8, max_changes_);
+  const std::size_t max_left = std::min(max_ops_ / meta::kKeysPerMapChunk - 4, max_changes_);
   for (std::set<std::uint64_t> left; first != in_chunk.end() && left.size() < max_left; ++first)
     left.insert(map_chunk(first->device_block));
   std::vector<meta::Extent> fragments;
@@ -236,7 +238,8 @@ void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
   for (const meta::Extent& e : fragments) {
     bytes += kFreedRangeBytes;
     const std::size_t maps = batch_.map_chunks.size() + 2;
-    const bool full = 3 + 2 * maps > max_ops_ || bytes + maps * kMapChunkBytes > max_bytes_;
+    const bool full =
+        3 + meta::kKeysPerMapChunk * maps > max_ops_ || bytes + maps * kMapChunkBytes > max_bytes_;
     if (full && !batch_.changes.empty()) break;
     add_range(batch_.unmapped, {e.device_block, e.blocks});
     batch_.changes.push_back({.file_block = e.file_block, .blocks = e.blocks, .hole = true});
@@ -290,7 +293,8 @@ void ExtentUpdate::put_extents(Transaction& txn, bool last) {
     batch_.chunks = all_chunks();
   } else if (external.size() <= (last ? meta::kInlineExtents / 2 : 0)) {
     const Chunks chunks = all_chunks();
-    if (external.empty() || 1 + 2 * batch_.map_chunks.size() + chunks.size() <= max_ops_) {
+    if (external.empty() ||
+        1 + meta::kKeysPerMapChunk * batch_.map_chunks.size() + chunks.size() <= max_ops_) {
       for (const std::uint32_t chunk : chunks) txn.erase_extents(inode_.ino, chunk);
       rec.extents = std::exchange(external, {});
       rec.external_extents = false;
