@@ -6,6 +6,7 @@ All nodes run on this machine with default options. Needs root and a build. The 
   busy    create, churn (create, stat, unlink), hotset (read 200 files, replace one per 10 reads) and
           read_mostly (one per 1,000), with one client per node that never pauses
   paced   the same with a pause of 5 ms after each operation
+  file    tailed_log (one client appends, another follows) and file_halves (O_DSYNC overwrites in separate halves)
   tree    grep -r and rm -r of 300 directories with 10 files each that the first node has just written
   large   two nodes that take turns creating a file in directories of 20,000 and 200,000 entries
 """
@@ -22,12 +23,12 @@ import time
 from collections.abc import Iterator
 
 from forwarding import forwarded
-from shared_workloads import HOT_FILES, WORKLOADS, put
+from shared_workloads import HALF_BYTES, HOT_FILES, WORKLOADS, Workload, append, overwrite_half, put, tail
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
 import testbed  # type: ignore[import]  # noqa: E402
 
-GROUPS = ("busy", "paced", "tree", "large")
+GROUPS = ("busy", "paced", "file", "tree", "large")
 PAUSE_S = 0.005
 TREE_DIRECTORIES, TREE_FILES = 300, 10
 LARGE_SIZES, LARGE_WARMUP, LARGE_TURNS = (20_000, 200_000), 100, 300
@@ -36,9 +37,9 @@ Figures = dict[str, float]
 Rows = Iterator[tuple[str, int, Figures]]  # workload, nodes, one run's figures
 
 
-def client(workload: str, directory: str, me: int, seconds: float, pause: float, forward: bool) -> tuple[float, float]:
+def client(work: Workload, directory: str, me: int, seconds: float, pause: float, forward: bool) -> tuple[float, float]:
     """Returns the operations per second and the duration of the slowest one."""
-    step, done, slowest = WORKLOADS[workload](directory, me), 0, 0.0
+    step, done, slowest = work(directory, me), 0, 0.0
     if forward and me > 0:
         step = forwarded(step, directory)
     end = time.monotonic() + seconds
@@ -59,12 +60,24 @@ def in_one_directory(args: argparse.Namespace, mounts: list[str], run: int, paus
             os.mkdir(f"{mounts[0]}/{name}")
             for i in range(HOT_FILES):
                 put(f"{mounts[0]}/{name}/s{i}")
-            jobs = [(workload, f"{mounts[0 if args.forward else me]}/{name}", me, args.seconds, pause, args.forward)
-                    for me in range(nodes)]
+            jobs = [(WORKLOADS[workload], f"{mounts[0 if args.forward else me]}/{name}", me, args.seconds, pause,
+                     args.forward) for me in range(nodes)]
             with multiprocessing.Pool(nodes) as pool:
                 rates, slowest = zip(*pool.starmap(client, jobs, 1))
             yield label, nodes, {"per_s": sum(rates), "slowest_ms": max(slowest) * 1000,
                                  "least_share": min(rates) * nodes / sum(rates)}
+
+
+def in_one_file(args: argparse.Namespace, mounts: list[str], run: int) -> Rows:
+    for nodes in (1, 2):
+        for label, size, works, writers in (("tailed_log", 1000, (append, tail), 1),
+                                            ("file_halves", 2 * HALF_BYTES, (overwrite_half, overwrite_half), 2)):
+            name = f"{label} {nodes} {run}"
+            pathlib.Path(mounts[0], name).write_bytes(bytes(size))
+            jobs = [(work, f"{mounts[me % nodes]}/{name}", me, args.seconds, 0, False) for me, work in enumerate(works)]
+            with multiprocessing.Pool(2) as pool:
+                rates, slowest = zip(*pool.starmap(client, jobs, 1))
+            yield label, nodes, {"per_s": sum(rates[:writers]), "slowest_ms": max(slowest) * 1000}
 
 
 def tree(mounts: list[str], run: int) -> Rows:
@@ -100,6 +113,8 @@ def measure(args: argparse.Namespace, mounts: list[str]) -> dict[tuple[str, int]
         for run in range(args.repeat):
             if group in ("busy", "paced"):
                 rows = in_one_directory(args, mounts, run, PAUSE_S if group == "paced" else 0)
+            elif group == "file":
+                rows = in_one_file(args, mounts, run)
             else:
                 rows = tree(mounts, run) if group == "tree" else large(mounts, run)
             for label, nodes, figures in rows:
@@ -135,7 +150,7 @@ def arguments() -> argparse.Namespace:
                         help="numbers of nodes for busy and paced (default: 1 2 6)")
     parser.add_argument("--repeat", type=int, choices=range(1, 100), metavar="N", default=3,
                         help="runs; the table shows medians (default: 3)")
-    parser.add_argument("--seconds", type=float, default=3, help="of each run of busy and paced (default: 3)")
+    parser.add_argument("--seconds", type=float, default=3, help="of each run of busy, paced and file (default: 3)")
     parser.add_argument("--members", type=int, choices=(1, 3, 5), default=1, help="of etcd (default: 1)")
     parser.add_argument("--delay", type=float, metavar="MS", help="added to each round trip from a node to etcd")
     parser.add_argument("--forward", action="store_true", help="busy and paced: the prototype in forwarding.py")

@@ -2,6 +2,7 @@
 
 import os
 import random
+import time
 from collections.abc import Callable
 
 Step = Callable[[int], object]
@@ -9,6 +10,7 @@ Workload = Callable[[str, int], Step]
 
 HOT_FILES = 200
 FILE_BYTES = 1000
+HALF_BYTES = 1 << 23
 
 
 def put(path: str) -> None:
@@ -49,6 +51,25 @@ def hotset(directory: str, me: int) -> Step:
 
 def read_mostly(directory: str, me: int) -> Step:
     return read_and_replace(directory, me, 1000)
+
+
+def append(path: str, me: int) -> Step:
+    fd = os.open(path, os.O_WRONLY | os.O_APPEND)
+    return lambda n: os.write(fd, b"x" * 100)
+
+
+def tail(path: str, me: int) -> Step:
+    fd = os.open(path, os.O_RDONLY)
+
+    def step(n: int) -> None:
+        os.read(fd, 1 << 20)
+        time.sleep(0.01)
+    return step
+
+
+def overwrite_half(path: str, me: int) -> Step:
+    fd = os.open(path, os.O_RDWR | os.O_DSYNC)
+    return lambda n: os.pwrite(fd, b"x" * 4096, me * HALF_BYTES + n * 37 % 2048 * 4096)
 
 
 WORKLOADS: dict[str, Workload] = {work.__name__: work for work in (create, churn, hotset, read_mostly)}

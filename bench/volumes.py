@@ -4,7 +4,7 @@
 The tree has 193,141 files with 1.88 GiB, 17 to a directory, with exponentially distributed sizes. Both filesystems are
 on loop devices. Node a runs the commands, while a writer on node b records its slowest call. Needs root and a build.
 
-With FSBENCH=PATH of fsbench.py, the script also runs fsbench's group meta outside any volume, and inside a volume
+With --meta, the script also runs fsbench's group meta outside any volume, and inside a volume
 with a quota and ten snapshots.
 """
 
@@ -25,10 +25,12 @@ from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from typing import Any
 
-import compare
+from fsbench.results import speed
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
 import testbed  # type: ignore[import]  # noqa: E402
+from comparison.filesystems import mount_ext4  # noqa: E402
+from comparison.options import FSBENCH  # noqa: E402
 
 FILES, FILES_PER_DIRECTORY, MEAN_BYTES, MAX_BYTES = 193_141, 17, 10_473, 65_000
 TINY_MEAN_BYTES = 100
@@ -214,10 +216,10 @@ def measure_meta(cluster: Cluster, args: argparse.Namespace) -> Figures:
 
     def median(label: str, name: str) -> dict[str, Any]:
         return {"value": statistics.median(run[name]["value"] for run in runs[label]),
-                "unit": runs[label][0][name]["unit"]}
+                "better": runs[label][0][name]["better"]}
 
-    speeds = {name: compare.speed(median("inside", name), median("outside", name)) for name in runs["inside"][0]}
-    return {name: speed for name, speed in speeds.items() if speed is not None}
+    speeds = {name: speed(median("inside", name), median("outside", name)) for name in runs["inside"][0]}
+    return {name: ratio for name, ratio in speeds.items() if ratio is not None}
 
 
 def missed_aims(name: str, row: Figures) -> list[str]:
@@ -237,8 +239,8 @@ def show(result: dict[str, Any]) -> None:
         print(f"{name:<17}{BASELINES[name][0] if name in BASELINES else '':<16}" + "".join(cells))
     if "meta" in result:
         print(f"\nSpeed inside a volume with a quota and {SNAPSHOTS} snapshots, relative to outside:")
-        for name, speed in {**result["meta"], "geometric mean": result["meta_mean"]}.items():
-            print(f"{name:<26}{speed:.2f}")
+        for name, ratio in {**result["meta"], "geometric mean": result["meta_mean"]}.items():
+            print(f"{name:<26}{ratio:.2f}")
     print("\n" + (f"Missed aims: {', '.join(result['missed'])}" if result["missed"] else "All aims are reached."))
 
 
@@ -247,7 +249,7 @@ def measure(bed: testbed.Testbed, args: argparse.Namespace) -> dict[str, Any]:
     archive = bed.dir / "tree.tar"
     total = write_archive(archive, files, MEAN_BYTES if args.scale <= 1 else TINY_MEAN_BYTES)
     device_size = f"{4 + (files * 24 * 1024 >> 30)}G"  # ext4 has one inode per 16 KiB; the images are sparse
-    _, ext4 = compare.mount_ext4(bed, device_size)
+    _, ext4 = mount_ext4(bed, device_size)
     baselines = measure_ext4(ext4, archive)
     testbed.run(["umount", ext4])
     testbed.run(["losetup", "-d", *testbed.loops_under(bed.dir)])
@@ -278,14 +280,16 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--scale", type=float, default=1,
                         help=f"factor for the number of files; above 1 they have {TINY_MEAN_BYTES} bytes on average")
     parser.add_argument("--overwrite", default="redirect", choices=("redirect", "in-place"), help="as of mkfs")
-    parser.add_argument("--fsbench", default=os.environ.get("FSBENCH"), metavar="PATH", help="default: $FSBENCH")
+    parser.add_argument("--fsbench", default=os.environ.get("FSBENCH"), metavar="PATH",
+                        help="like --meta, with another fsbench (default: $FSBENCH)")
+    parser.add_argument("--meta", action="store_const", const=FSBENCH, dest="fsbench", help="also run fsbench's meta")
     parser.add_argument("--repeat", type=int, choices=range(1, 100), metavar="N", default=5,
                         help="runs of fsbench in each place (default: 5)")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the results here")
     args = parser.parse_args()
     if not 0 < args.scale <= 100:
         parser.error("--scale must be above 0 and at most 100")
-    if args.fsbench and not os.path.isfile(args.fsbench):
+    if args.fsbench and not os.path.exists(args.fsbench):
         parser.error(f"{args.fsbench}: no such file")
     return args
 

@@ -1,0 +1,1 @@
+"""The parts of bench/compare.py: the filesystems, the measurement, the report and its plots."""
