@@ -10,7 +10,7 @@ For each size, the script writes files of 100 bytes straight into an etcd of its
   volume      One node snapshots, scrubs and clones a volume. This task has a filesystem of its own.
 
 The exit status is 1 if a daemon exceeds 512 MiB, or an operation costs more than twice as much as at the first size.
-With the default sizes, etcd needs 12 GiB of memory and 8 GiB of disk.
+With the default sizes, etcd needs 14 GiB of memory and 8 GiB of disk.
 """
 import argparse
 import contextlib
@@ -87,8 +87,8 @@ class Filesystem:
         return {"fill_s": seconds, "database_mib": (bed.dir / "etcd-0/member/snap/db").stat().st_blocks * 512 / MIB}
 
     def mount(self, node: str) -> pathlib.Path:
-        """Without polling, CPU time counts only work."""
-        point: pathlib.Path = self.bed.mount(node, "--etcd-quota", "8G", "--power-saving", "--scrub-interval", "0",
+        """Without polling, CPU time counts only work. With this quota, no node writes ballast during a measurement."""
+        point: pathlib.Path = self.bed.mount(node, "--etcd-quota", "128G", "--power-saving", "--scrub-interval", "0",
                                              "--ttl", self._ttl)
         return point
 
@@ -157,19 +157,20 @@ class Filesystem:
         self.bed.umount("a")
         return rows
 
-    def volume(self) -> dict[str, Figures]:
+    def volume(self) -> Iterator[dict[str, Figures]]:
         rows: dict[str, Figures] = {}
         top, name = self.mount("a"), f"copy-{random.getrandbits(32):08x}"
         volume, etcfsctl = top / synthetic.TOP_NAME, testbed.bin_dir() / "etcfsctl"
-        for task, words in (
-                ("snapshot", ["snapshot", "create", volume, name]),
-                ("scrub", ["scrub", "start", "--rate", "0", "--wait", "--etcd", self.bed.endpoints, "--fs", self.bed.fs]),
-                ("clone", ["volume", "clone", volume / ".snapshots" / name, name])):
+        commands: dict[str, list[str | pathlib.Path]] = {
+            "snapshot": ["snapshot", "create", volume, name],
+            "scrub": ["scrub", "start", "--rate", "0", "--wait", "--etcd", self.bed.endpoints, "--fs", self.bed.fs],
+            "clone": ["volume", "clone", volume / ".snapshots" / name, name]}
+        for task, words in commands.items():
             pathlib.Path(f"/proc/{self.bed.serving('a')}/clear_refs").write_text("5")  # resets VmHWM
             with self.measured("a", rows, task):
                 testbed.run([etcfsctl, *words], timeout=DEADLINE_S)
+            yield {task: rows[task]}
         self.bed.umount("a")
-        return rows
 
 
 @contextlib.contextmanager
@@ -246,7 +247,8 @@ def measure(args: argparse.Namespace, results: Results) -> None:
             results.add(system.tree.files, system.walk(args.walk or system.tree.files))
     if "volume" in tasks:
         with filesystem(synthetic.Tree(args.volume_files, is_volume=True), args) as system:
-            results.add(args.volume_files, system.volume())
+            for rows in system.volume():
+                results.add(args.volume_files, rows)
 
 
 def count(text: str) -> int:
