@@ -113,8 +113,8 @@ def interrupt(number: int, _: object) -> None:
 
 
 def run(args: argparse.Namespace) -> None:
-    for mount in filter(None, (args.a, args.b)):
-        if not os.path.isdir(mount):
+    for mount in (args.a, args.b):
+        if mount is not None and not os.path.isdir(mount):
             raise ValueError(f"{mount} is not a directory")
     if args.repeat < 1:
         raise ValueError("--repeat must be at least 1")

@@ -31,7 +31,7 @@ def speeds(documents: list[Document], base: Document, names: list[str], style: s
         metrics = [document["metrics"].get(name) for document in documents]
         if not any(metrics):
             continue
-        row = [name, next(filter(None, metrics))["unit"]]
+        row = [name, next(metric["unit"] for metric in metrics if metric)]
         for document, metric in zip(documents, metrics):
             ratio = None if document is base else speed(metric, base["metrics"].get(name))
             row.append((number(metric["value"]) if metric else "-") + (f" ({factor(ratio)})" if ratio else ""))
