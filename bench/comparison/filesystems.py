@@ -145,12 +145,16 @@ class Gluster(Filesystem):
                    "transport-type": "socket", "transport.socket.bind-address": ADDRESS}
         text = "".join(f"    option {name} {value}\n" for name, value in options.items())
         (home / "glusterd.vol").write_text(f"volume management\n    type mgmt/glusterd\n{text}end-volume\n")
-        # The brick is a daemonized child of glusterd. A PID namespace ends it together with glusterd.
-        bed.spawn("glusterd", ["unshare", "--pid", "--kill-child", "--mount-proc", "glusterd", "--no-daemon",
-                               "-f", home / "glusterd.vol", "-l", bed.log("glusterd.log"), "-p", home / "pid"])
+        bed.spawn("glusterd", ["glusterd", "--no-daemon", "-f", home / "glusterd.vol", "-l", bed.log("glusterd.log"),
+                               "-p", home / "pid"])
         wait_until("glusterd", (home / "socket").exists)
-        for command in (["create", "bench", f"{ADDRESS}:{brick}/data"], ["start", "bench"]):
-            output("gluster", "--mode=script", f"--glusterd-sock={home / 'socket'}", "volume", *command)
+        volume = ["gluster", "--mode=script", f"--glusterd-sock={home / 'socket'}", "volume"]
+        output(*volume, "create", "bench", f"{ADDRESS}:{brick}/data")
+        try:
+            output(*volume, "start", "bench")
+        finally:  # the brick is a daemon that outlives glusterd
+            for pid_file in (home / "vols" / "bench").glob("*.pid"):
+                testbed.record_pid(bed.dir / "pids" / "brick", int(pid_file.read_text()))
 
     def client(self, point: pathlib.Path) -> list[object]:
         return ["glusterfs", "--no-daemon", f"--volfile-server={ADDRESS}", "--volfile-id=bench",

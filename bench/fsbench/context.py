@@ -98,8 +98,12 @@ class Context:
         """Empties the caches of node A and of the kernel."""
         subprocess.run(["sync", "-f", self.args.a], check=False)
         if self.args.remount_cmd:
-            subprocess.run(self.args.remount_cmd, shell=True, check=True, stdin=subprocess.DEVNULL,
-                           stdout=subprocess.DEVNULL, timeout=180)
+            try:
+                subprocess.run(self.args.remount_cmd, shell=True, check=True, stdin=subprocess.DEVNULL,
+                               stdout=subprocess.DEVNULL, timeout=180)
+            except subprocess.SubprocessError as error:
+                # Later workloads would measure the filesystem below the mount point.
+                raise SystemExit(f"fsbench: --remount-cmd failed: {error}") from error
         subprocess.run(["sync"], check=False)
         try:
             with open("/proc/sys/vm/drop_caches", "w") as file:
