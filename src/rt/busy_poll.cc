@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <cstdio>
-#include <cstring>
 
 namespace etcfs::rt {
 namespace {
@@ -22,13 +21,8 @@ const char* read_text(int fd, char (&into)[N]) {
 
 }  // namespace
 
-BusyPoll::BusyPoll(const char* driver, const char* load, unsigned cpus) : cpus_(cpus) {
-  if (!driver || cpus < 2) return;  // with a single CPU whoever is to bring work cannot run
-  const int fd = ::open(driver, O_RDONLY | O_CLOEXEC);
-  char name[32];
-  read_text(fd, name);
-  if (fd >= 0) ::close(fd);
-  useful_ = !*name || std::strncmp(name, "none", 4) == 0;
+BusyPoll::BusyPoll(const char* load, unsigned cpus) : cpus_(cpus) {
+  useful_ = load && cpus >= 2;  // with a single CPU whoever is to bring work cannot run
   if (useful_) load_fd_ = ::open(load, O_RDONLY | O_CLOEXEC);
 }
 

@@ -16,17 +16,16 @@ using std::chrono::milliseconds;
 
 class BusyPollTest : public ::testing::Test {
  protected:
-  BusyPollTest() { ::close(::mkstemp(driver_)), ::close(::mkstemp(load_)); }
-  ~BusyPollTest() override { std::remove(driver_), std::remove(load_); }
+  BusyPollTest() { ::close(::mkstemp(load_)); }
+  ~BusyPollTest() override { std::remove(load_); }
   static void put(const char* path, const std::string& text) { std::ofstream(path) << text; }
 
-  char driver_[32] = "/tmp/etcfs-driver-XXXXXX", load_[32] = "/tmp/etcfs-load-XXXXXX";
+  char load_[32] = "/tmp/etcfs-load-XXXXXX";
   const Time start_{std::chrono::seconds(1)};
 };
 
 TEST_F(BusyPollTest, LooksWhereWorkComesSoonAndOnlyThere) {
-  put(driver_, "none\n");
-  BusyPoll poll(driver_, load_, 2);
+  BusyPoll poll(load_, 2);
   EXPECT_EQ(poll.patience(start_), Nanos(0));  // nothing is known yet
   poll.slept(microseconds(30));
   EXPECT_EQ(poll.patience(start_), microseconds(10));
@@ -45,9 +44,8 @@ TEST_F(BusyPollTest, LooksWhereWorkComesSoonAndOnlyThere) {
 }
 
 TEST_F(BusyPollTest, LeavesTheCpusToOthersThatWantThem) {
-  put(driver_, "none\n");
   put(load_, "0.50 0.20 0.10 3/120 4711\n");
-  BusyPoll poll(driver_, load_, 2);
+  BusyPoll poll(load_, 2);
   poll.slept(microseconds(30));
   EXPECT_EQ(poll.patience(start_), Nanos(0));
   put(load_, "0.50 0.20 0.10 2/120 4711\n");
@@ -56,18 +54,16 @@ TEST_F(BusyPollTest, LeavesTheCpusToOthersThatWantThem) {
 }
 
 TEST_F(BusyPollTest, NeverLooksWhereItIsOfNoUse) {
-  put(driver_, "intel_idle\n");  // idle CPUs can be kept awake
-  BusyPoll with_driver(driver_, load_, 2), off(nullptr, load_, 2);
-  put(driver_, "none\n");
-  BusyPoll one_cpu(driver_, load_, 1);
-  for (BusyPoll* poll : {&with_driver, &off, &one_cpu}) {
+  BusyPoll off(nullptr, 2);
+  BusyPoll one_cpu(load_, 1);
+  for (BusyPoll* poll : {&off, &one_cpu}) {
     poll->slept(microseconds(30));
     EXPECT_EQ(poll->patience(start_), Nanos(0));
   }
 }
 
 TEST_F(BusyPollTest, MissingFilesAreNoFault) {
-  BusyPoll poll("/nonexistent/driver", "/nonexistent/load", 2);
+  BusyPoll poll("/nonexistent/load", 2);
   poll.slept(microseconds(30));
   EXPECT_EQ(poll.patience(start_), BusyPoll::kFirst);
 }

@@ -68,7 +68,7 @@ Runtime::Impl::Impl(Runtime& r, Options o)
       scheduler_random(o.seed ^ kSchedulerStream),
       virtual_now(kVirtualStart),
       awake(!o.simulated && o.keep_cpus_awake ? Awake::kDevice : nullptr),
-      busy_poll(!o.simulated && o.keep_cpus_awake ? BusyPoll::kDriver : nullptr, BusyPoll::kLoad,
+      busy_poll(!o.simulated && o.keep_cpus_awake ? BusyPoll::kLoad : nullptr,
                 std::thread::hardware_concurrency()) {
   if (options.simulated) return;
   epoll_fd = ::epoll_create1(EPOLL_CLOEXEC);
@@ -195,7 +195,9 @@ void Runtime::Impl::idle() {
     const Time until =
         timers.empty() ? since + patience : std::min(since + patience, timers.next());
     do {
-      if (has_posted.load(std::memory_order_acquire) || poll(/*may_block=*/false)) return;
+      // The thread that gets the reply still sleeps, so its CPU must stay awake.
+      if (has_posted.load(std::memory_order_acquire) || poll(/*may_block=*/false))
+        return awake.woke(since);
     } while (now() < until);
   }
   poll(/*may_block=*/true);
