@@ -18,6 +18,16 @@ ListingCache::Layout layout_of(const FamilyState& dir) {
   return layout;
 }
 
+// A listing from the kernel's cache renews no names or attributes, so a program that then visits
+// the entries sends a LOOKUP or GETATTR for each. One READDIRPLUS renews about 25 entries for the
+// price of two such requests. Names expire within a second, and a READ invalidates a file's atime.
+bool worth_listing_again(const FamilyState& dir) {
+  constexpr std::size_t kMaxEntries = 1000;  // limits the cost for a program that wants only names
+  constexpr Nanos kMaxAge = 500ms;
+  return dir.entries.size() <= kMaxEntries &&
+         (dir.read_replied > dir.listed_at || rt::now() > dir.listed_at + kMaxAge);
+}
+
 }  // namespace
 
 Result<OpenReply> ListingOps::opendir(Ino ino) {
@@ -38,6 +48,7 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
     reply.keep_cache =
         reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
                                                  [dir] { return layout_of(*dir); });
+    if (worth_listing_again(*dir) && !d_.locks.contended(ino.family())) reply.keep_cache = false;
     return reply;
   });
 }
