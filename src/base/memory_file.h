@@ -59,6 +59,7 @@ class MemoryFile {
     kSummaryEnd = kSummary + 18,
     kEtcdClusterId = 59,    // 0: not known
     kStaleNamesUntil = 60,  // boot time in ns; see fs::StaleNames
+    kLocalLocks = 61,       // 1: the INIT reply of this mount left advisory locks to the kernel
     kMountFeatures = 63,    // format features that the INIT reply of this mount supports
     kWords = 64,
   };

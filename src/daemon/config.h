@@ -61,6 +61,7 @@ struct Config {
   std::uint64_t mover_rate = 16 * kMiB;  // bytes a second
   std::string metrics;                   // where they are served; empty: nowhere
   bool power_saving = false;
+  bool local_locks = false;  // the kernel keeps advisory locks, so other nodes do not see them
   bool discard = false;
   bool scrub = true, scrub_data = false;
   Nanos scrub_interval = cluster::scrub::Options().interval;

@@ -110,6 +110,15 @@ void Handover::seal(const Node& node, bool stale) {
   if (old_fd_ >= 0) (void)!::ftruncate(old_fd_, 0);
 }
 
+bool Handover::choose_local_locks(bool wanted) {
+  const bool local = old_ ? old_->get(Word::kLocalLocks) != 0 : wanted;
+  if (local != wanted)
+    ETCFS_LOG_WARN("a change of localflocks takes effect at the next mount",
+                   log::field("in_effect", local));
+  memory_->set(Word::kLocalLocks, local ? 1 : 0);
+  return local;
+}
+
 void Handover::note_mount(const std::string& device) {
   std::uint64_t major = 0, minor = 0;
   if (std::sscanf(device.c_str(), "%lu:%lu", &major, &minor) != 2) return;

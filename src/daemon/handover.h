@@ -40,6 +40,9 @@ class Handover {
   // The format features that this mount supports. The kernel learns of ACL support once, at mount,
   // so a live upgrade adds none.
   std::uint64_t mount_features() const { return mount_features_; }
+  // Before seal(). Returns whether the kernel keeps this mount's advisory locks. Only the process
+  // that mounts can choose that.
+  bool choose_local_locks(bool wanted);
   // The etcd cluster of this mount; 0 until a serving process has reached etcd.
   std::uint64_t cluster_id() const { return cluster_id_; }
   void note_cluster_id(std::uint64_t id);

@@ -341,7 +341,9 @@ std::string Daemon::start_session() {
     kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
   }
   if (!config_.handover_dir.empty() && mount_is_ours()) mount_record_.adopt(mounted_);
+  const bool local_locks = handover_.choose_local_locks(config_.local_locks);
   input::MountSettings settings = fixed_settings(config_);
+  settings["localflocks"] = local_locks ? "true" : "false";
   settings["cluster-id"] = std::to_string(handover_.cluster_id());
   if (!input::record_mount_settings(mounted_, settings))
     ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
@@ -358,6 +360,7 @@ std::string Daemon::start_session() {
                            .losses = handover_.losses(),
                            .tracker = &monitor_.tracker(),
                            .fuseblk = config_.mount.fuseblk,
+                           .local_locks = local_locks,
                            .die_one_in = die_one_in()});
   beside_.spawn([this] {
     for (; !stopping_; rt::sleep_for(1s)) handover_.note_summary(session_->summary());

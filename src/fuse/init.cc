@@ -50,6 +50,7 @@ void complete_init(const fuse_init_in& in, const SessionOptions& options, fuse_i
   // reference. After an AIO on a closed descriptor that is our own thread, which would wait for
   // itself.
   if (options.fuseblk && in.minor < kAsyncReleaseMinor) flags &= ~std::uint64_t{FUSE_ASYNC_DIO};
+  if (options.local_locks) flags &= ~std::uint64_t{FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS};
   switch (options.readdirplus) {
     case ReaddirPlus::kAlways:
       flags |= FUSE_DO_READDIRPLUS;

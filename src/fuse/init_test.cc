@@ -67,6 +67,13 @@ TEST(Init, NoAsynchronousDirectIoWhereReleaseIsSynchronous) {
   EXPECT_TRUE(asynchronous(false, 44));
 }
 
+TEST(Init, LocalLocksStayInTheKernel) {
+  fuse_init_out out{};
+  out.flags = FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS;
+  complete_init(kernel_offering(~0ull), {.local_locks = true}, out);
+  EXPECT_EQ(flags_of(out) & (FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS), 0u);
+}
+
 TEST(Init, FeaturesOfOldKernels) {
   EXPECT_TRUE(features_of(kernel_offering(~0ull)).expire_entries);
   EXPECT_FALSE(features_of(kernel_offering(~0ull, 37)).expire_entries);

@@ -11,6 +11,7 @@ namespace etcfs::fuse {
 // from the start of a handler to its first blocking call; Request keeps the pointer.
 struct Context {
   fs::Filesystem* fs = nullptr;
+  bool local_locks = false;  // see SessionOptions
   const void* raw = nullptr;
   block::Buffer* written = nullptr;  // where the bytes of this WRITE are; null: behind its header
   const bool* abandoned = nullptr;   // see kill_watch.h; valid for as long as the handler runs

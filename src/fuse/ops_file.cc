@@ -33,13 +33,23 @@ void create(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, fuse
   reply_created(req, req.fs().create(req.caller(), to_ino(parent), name, mode, flags));
 }
 
+// FLUSH reports write errors and releases the POSIX locks of the closing process. A read-only
+// descriptor needs it too, unless the kernel keeps the locks: the process may lock the file later,
+// and no other request tells which process has closed a descriptor.
+bool needs_flush(fuse_req_t r, std::uint32_t open_flags) {
+  return (open_flags & O_ACCMODE) != O_RDONLY ||
+         !static_cast<const Context*>(fuse_req_userdata(r))->local_locks;
+}
+
 void open(fuse_req_t r, fuse_ino_t node, fuse_file_info*) {
   Request req(r);
   const Ino ino = to_ino(node);
   const auto& in = req.arg<fuse_open_in>();
   Result<fs::OpenReply> open = req.fs().open(req.caller(), ino, static_cast<int>(in.flags));
   if (!open) return req.error(open.error());
-  if (!req.payload(to_open_out(*open))) (void)req.fs().release(ino, open->handle, 0);
+  fuse_open_out out = to_open_out(*open);
+  if (!needs_flush(r, in.flags)) out.open_flags |= FOPEN_NOFLUSH;
+  if (!req.payload(out)) (void)req.fs().release(ino, open->handle, 0);
 }
 
 void read(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_info* fi) {

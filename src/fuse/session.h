@@ -39,8 +39,9 @@ struct SessionOptions {
   int request_journal = -1;      // the file of the RequestJournal
   fs::LossLedger* losses = nullptr;
   RequestTracker* tracker = nullptr;
-  bool fuseblk = false;     // the type of the mount
-  unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
+  bool fuseblk = false;      // the type of the mount
+  bool local_locks = false;  // the kernel keeps advisory locks and sends no lock requests
+  unsigned die_one_in = 0;   // of tests: so many answers are prepared, and one not given any more
 };
 
 // What the kernel of this mount can do, known from its INIT request.

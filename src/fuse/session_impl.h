@@ -32,7 +32,7 @@ struct RequestBuffer {
 
 struct Session::Impl : Context {
   Impl(rt::Runtime& rt, fs::Filesystem& filesystem, SessionOptions opts)
-      : Context{&filesystem}, runtime(rt), options(opts), group(rt, "fuse") {}
+      : Context{&filesystem, opts.local_locks}, runtime(rt), options(opts), group(rt, "fuse") {}
 
   // A fiber that reads and serves.
   struct Worker {

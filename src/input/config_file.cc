@@ -50,7 +50,8 @@ constexpr auto kKeys = std::to_array<std::string_view>({"etcd",
                                                         "handover-dir",
                                                         "handover-wait",
                                                         "standby",
-                                                        "ready-file"});
+                                                        "ready-file",
+                                                        "localflocks"});
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 
 bool is_key(std::string_view key) {

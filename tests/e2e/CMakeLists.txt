@@ -6,7 +6,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   add_executable(e2e_interval_timer interval_timer.c)
   target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
   set(wait barriers chaos crash successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
-  set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup)
+  set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup requests)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)

@@ -165,6 +165,8 @@ const std::vector<OptionSpec>& long_options() {
        "Log operations that take at least this long; 0: off"},
       {"power-saving", on_off(&Config::power_saving),
        "Let idle CPUs sleep even while requests follow each other closely (slower)"},
+      {"localflocks", on_off(&Config::local_locks),
+       "flock and fcntl locks exclude only processes of this host (faster)"},
       {"discard", on_off(&Config::discard), "Discard arenas on the device when they become free"},
       {"scrub", on_off(&Config::scrub), "Take part in scrubbing (the default)"},
       {"scrub-interval", duration(&Config::scrub_interval, 0s, 366 * kDay),
