@@ -6,6 +6,7 @@ import pathlib
 import statistics
 from collections.abc import Iterable
 
+from afs.partitions import LOCAL
 from afs.steps import NATIVE_STEPS, STEPS, Run
 
 BASELINE = "ext4"
@@ -82,3 +83,13 @@ def write(results: Results, directory: pathlib.Path) -> None:
     document = {**dataclasses.asdict(results), "summary": summary}
     (directory / "afs.json").write_text(json.dumps(document, indent=1) + "\n")
     (directory / "afs.md").write_text(markdown(results))
+
+
+def write_plot(results: Results, directory: pathlib.Path) -> None:
+    from afs import plot  # here, so that --help works before matplotlib is installed
+
+    medians = {name: results.median_seconds(name) for name in results.runs}
+    panels = {f"{step}, s": {name: times[step] for name, times in medians.items() if step in times} for step in STEPS}
+    panels["worst-case clone, files/s"] = {name: rate for name in medians if (rate := results.worst_clone_rate(name))}
+    plot.write(f"A volume of {results.files:,} files: OpenAFS, and EtcFS's native commands",
+               {heading: values for heading, values in panels.items() if values}, set(LOCAL), directory / "afs.svg")

@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/python3
 """Times OpenAFS 1.8's servers on EtcFS and on local filesystems, each on a loop device. Needs root and a build.
 
 step            OpenAFS                          native (etcfsctl, without OpenAFS)
@@ -17,6 +17,7 @@ The results are rewritten after each step.
 """
 
 import argparse
+import importlib.util
 import os
 import pathlib
 import re
@@ -73,6 +74,8 @@ def arguments() -> argparse.Namespace:
         parser.error(f"{testbed.bin_dir() / 'etcfs'}: no such file")
     if not all(map(shutil.which, ("bosserver", "bwrap", "etcd"))):
         parser.error("OpenAFS, bubblewrap or etcd is missing; ./dev bench afs installs them")
+    if not importlib.util.find_spec("matplotlib"):
+        parser.error("this Python lacks matplotlib; ./dev bench afs installs it for /usr/bin/python3")
     args.steps = {"mkfs", "restore", *args.steps}
     if {"backup", "remove"} <= args.steps or "remove-backup" in args.steps:
         args.steps |= {"backup", "remove-backup"}
@@ -126,6 +129,7 @@ def main() -> int:
     for repetition in range(args.repeat):
         for name in names[::-1] if repetition % 2 else names:
             measure(name, args, results)
+            report.write_plot(results, args.out)
     report.write(results, args.out)
     print(report.markdown(results))
     testbed.say(f"the results are in {args.out}")

@@ -8,7 +8,7 @@ import select
 import signal
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import IO
 
 import testbed  # type: ignore[import]
@@ -38,7 +38,7 @@ class Server:
         self.pid = 0  # of its first process, while it is up
         self.local, self.logs = state / "lib/local", state / "log"
         for path in (state / "etc/openafs/server", state / "lib/db", self.local, self.logs):
-            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            path.mkdir(mode=0o755 if path.name in ("server", "log") else 0o700, parents=True, exist_ok=True)
         hosts = "".join(f"{address} {host}.{CELL} {host}\n" for host, address in ADDRESSES.items())
         (state / "etc/hosts").write_text("127.0.0.1 localhost\n" + hosts)
         (state / "etc/nsswitch.conf").write_text("hosts: files\n")
@@ -96,10 +96,10 @@ class Server:
                 raise testbed.BedError(f"{self.name}: {' '.join(map(str, words))} keeps failing\n{done.stdout}")
             time.sleep(0.2)
 
-    def start_bosserver(self) -> None:
+    def start_bosserver(self, *wrapper: str) -> None:
         """It restarts the servers that were created before."""
         self.run("asetkey", "add", "1", KEY)
-        self.bed.spawn(f"{self.name}-bosserver", self.argv("bosserver", "-nofork"))
+        self.bed.spawn(f"{self.name}-bosserver", self.argv(*wrapper, "bosserver", "-nofork"))
         self.wait_for("bos", "status", self.name)
 
     def create_database_servers(self) -> None:
@@ -108,12 +108,9 @@ class Server:
         self.wait_for("vos", "listvldb")
         self.wait_for("pts", "listmax")
 
-    def create_file_server(self, options: Sequence[str] = ()) -> None:
-        """`options` go to the file server and the volume server."""
-        self.admin("bos", "create", self.name, "dafs", "dafs", "-cmd",
-                   " ".join([f"{PROGRAMS}/dafileserver", "-L", *options]),
-                   " ".join([f"{PROGRAMS}/davolserver", *options]),
-                   f"{PROGRAMS}/salvageserver", f"{PROGRAMS}/dasalvager")
+    def create_file_server(self) -> None:
+        self.admin("bos", "create", self.name, "dafs", "dafs", "-cmd", f"{PROGRAMS}/dafileserver -L",
+                   f"{PROGRAMS}/davolserver", f"{PROGRAMS}/salvageserver", f"{PROGRAMS}/dasalvager")
         self.wait_for_file_server()
 
     def wait_for_file_server(self) -> None:

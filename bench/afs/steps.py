@@ -68,6 +68,15 @@ def boot(machine: server.Server, partition: pathlib.Path) -> None:
     machine.start_bosserver()
 
 
+def confirm_salvage(machine: server.Server) -> None:
+    """The salvage server copies its worker's log a moment after the worker has ended."""
+    deadline = time.monotonic() + server.START_WAIT_S
+    while f"Salvaged {VOLUME} " not in (machine.logs / "SalsrvLog").read_text():
+        if time.monotonic() > deadline:
+            raise testbed.BedError("the salvage server's log does not report the volume as salvaged")
+        time.sleep(0.1)
+
+
 def openafs_steps(session: Session, machine: server.Server, dump: pathlib.Path) -> None:
     def step(name: str, *words: str) -> None:
         if name in session.wanted:
@@ -77,8 +86,8 @@ def openafs_steps(session: Session, machine: server.Server, dump: pathlib.Path) 
     step("restore", "vos", "restore", machine.name, "a", VOLUME, "-file", f"{server.INPUT}/{dump.name}",
          "-overwrite", "full")
     step("salvage", "bos", "salvage", machine.name, "a", VOLUME, "-forceDAFS")
-    if "salvage" in session.wanted and f"Salvaged {VOLUME} " not in (machine.logs / "SalsrvLog").read_text():
-        raise testbed.BedError("the salvage server's log does not report the volume as salvaged")
+    if "salvage" in session.wanted:
+        confirm_salvage(machine)
     if "fsck" in session.wanted:
         machine.shut_down()
         session.check_filesystem()

@@ -11,8 +11,7 @@ from afs.dump_format import DIRECTORY, FILE, Fields
 FILES, FILES_PER_DIRECTORY, MEAN_BYTES, MAX_BYTES = 193_141, 17, 9_900, 65_000
 MAX_FILES = 500_000  # the root directory's link count is a signed 16-bit number
 VOLUME_ID, VOLUME_NAME, TIME, ROOT = 536_870_999, b"synth", 1_100_000_000, 1
-ADMINISTRATORS, ALL_RIGHTS = -204, 0x7f
-ACL = struct.pack(">7i", 28, 1, 1, 1, 0, ADMINISTRATORS, ALL_RIGHTS)  # size, version, total, positive, negative
+ADMINISTRATORS, ANY_USER, ALL_RIGHTS = -204, -101, 0x7f
 
 
 def headers(files: int, directories: int) -> bytes:
@@ -25,25 +24,27 @@ def headers(files: int, directories: int) -> bytes:
             + dump_format.encode(dump_format.VOLUME_HEADER, volume))
 
 
-def vnode(number: int, uniquifier: int, kind: int, links: int, mode: int, parent: int, data: bytes) -> bytes:
+def vnode(number: int, uniquifier: int, kind: int, links: int, mode: int, parent: int, data: bytes,
+          acl: bytes = b"") -> bytes:
     fields: Fields = {"t": kind, "l": links, "v": 1, "m": TIME, "a": 0, "o": 0, "b": mode, "p": parent, "s": TIME}
-    if kind == DIRECTORY:
-        fields["A"] = ACL
+    if acl:
+        fields["A"] = acl
     return dump_format.encode(dump_format.VNODE, {**fields, "f": data}, number, uniquifier)
 
 
-def records(files: int) -> Iterator[bytes]:
-    """Directories have odd vnode numbers and precede the files, as in a real dump."""
+def records(files: int, group: int) -> Iterator[bytes]:
+    """Directories have odd vnode numbers and precede the files, as in a real dump. `group` gets all rights."""
+    acl = struct.pack(">7i", 28, 1, 1, 1, 0, group, ALL_RIGHTS)  # size, version, total, positive and negative entries
     count = -(-files // FILES_PER_DIRECTORY)
     directories = [(f"d{index:05}", 3 + 2 * index, 2 + index) for index in range(count)]
     entries = [(f"file_{index:06}.c", 2 + 2 * index, 2 + count + index) for index in range(files)]
     yield headers(files, count)
     yield vnode(ROOT, 1, DIRECTORY, 2 + count, 0o777, 0,
-                directory.encode([(".", ROOT, 1), ("..", ROOT, 1), *directories]))
+                directory.encode([(".", ROOT, 1), ("..", ROOT, 1), *directories]), acl)
     for index, (_, number, uniquifier) in enumerate(directories):
         children = entries[index * FILES_PER_DIRECTORY:(index + 1) * FILES_PER_DIRECTORY]
         yield vnode(number, uniquifier, DIRECTORY, 2, 0o755, ROOT,
-                    directory.encode([(".", number, uniquifier), ("..", ROOT, 1), *children]))
+                    directory.encode([(".", number, uniquifier), ("..", ROOT, 1), *children]), acl)
     # Each file starts at its own offset in the random bytes, so that a block of another file does not compare equal.
     sizes, data = random.Random(7), os.urandom(files + MAX_BYTES)
     for index, (_, number, uniquifier) in enumerate(entries):
@@ -53,8 +54,8 @@ def records(files: int) -> Iterator[bytes]:
     yield dump_format.encode(dump_format.END, {}, dump_format.END_MAGIC)
 
 
-def write_dump(path: os.PathLike[str], files: int) -> None:
+def write_dump(path: os.PathLike[str], files: int, group: int = ADMINISTRATORS) -> None:
     with open(path, "wb") as dump:
-        dump.writelines(records(files))
+        dump.writelines(records(files, group))
         dump.flush()
         os.fsync(dump.fileno())
