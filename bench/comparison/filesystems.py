@@ -55,6 +55,7 @@ class Filesystem:
     packages: tuple[str, ...] = ()  # the first one gives the version
     groups: tuple[str, ...] = tuple(GROUPS)
     setup = ""
+    storage_server = ""
     bed: testbed.Testbed
 
     def start(self, size: str) -> None:
@@ -69,6 +70,15 @@ class Filesystem:
 
     def unmount(self, node: str) -> None:
         self.bed.umount(node)
+
+    def stop(self) -> None:
+        """Ends the server that keeps an ext4 mount busy. The test bed ends everything else."""
+        if self.storage_server:
+            for node in "ab":
+                testbed.unmount(self.bed.mountpoint(node))
+            testbed.kill_recorded(record := self.bed.dir / "pids" / self.storage_server)
+            testbed.wait_gone(record, testbed.KILL_WAIT_S)
+            time.sleep(0.5)  # its other threads close their files after the main thread has ended
 
     def remount_command(self) -> str:
         return shlex.join([sys.executable, testbed.__file__, "remount", str(self.bed.dir), "a"])
@@ -135,6 +145,7 @@ class EtcFS(Filesystem):
 
 class Gluster(Filesystem):
     packages = ("glusterfs-server",)
+    storage_server = "brick"
     setup = "FUSE client, one brick on ext4, default options"
 
     def start(self, size: str) -> None:
@@ -154,7 +165,7 @@ class Gluster(Filesystem):
             output(*volume, "start", "bench")
         finally:  # the brick is a daemon that outlives glusterd
             for pid_file in (home / "vols" / "bench").glob("*.pid"):
-                testbed.record_pid(bed.dir / "pids" / "brick", int(pid_file.read_text()))
+                testbed.record_pid(bed.dir / "pids" / self.storage_server, int(pid_file.read_text()))
 
     def client(self, point: pathlib.Path) -> list[object]:
         return ["glusterfs", "--no-daemon", f"--volfile-server={ADDRESS}", "--volfile-id=bench",
@@ -163,7 +174,8 @@ class Gluster(Filesystem):
 
 class Moose(Filesystem):
     packages = ("moosefs-master", "moosefs-chunkserver", "moosefs-client")
-    setup = "FUSE client, one chunkserver on ext4, goal 1, default options (the servers do not sync before they reply)"
+    storage_server = "mfschunkserver"
+    setup = "FUSE client, one chunkserver on ext4, goal 1, default options (HDD_FSYNC_BEFORE_CLOSE = 0)"
 
     def server(self, name: str, settings: str) -> None:
         config = self.bed.dir / f"{name}.cfg"

@@ -72,6 +72,7 @@ class Measurement:
         for label, filesystem in list(self.running.items()):
             testbed.say(f"starting {label}")
             bed = filesystem.bed = beds.enter_context(testbed.Testbed.temporary(DEADLINE_S, fs="bench"))
+            beds.callback(filesystem.stop)
             (bed.dir / "etcd.json").write_text("[]")  # `testbed.py remount` reads it
             try:
                 filesystem.start(self.args.size)

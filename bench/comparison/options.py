@@ -37,8 +37,13 @@ def etcfs_column(text: str) -> tuple[str, EtcFS]:
     parser = argparse.ArgumentParser(prog=f"--etcfs {label}=", add_help=False, allow_abbrev=False)
     parser.add_argument("--bin", type=pathlib.Path, default=testbed.bin_dir())
     parser.add_argument("--overwrite", choices=("in-place", "redirect"))
+    parser.add_argument("--groups", default=",".join(GROUPS))
     own, options = parser.parse_known_args(shlex.split(arguments))
-    return label, EtcFS(own.bin.resolve(), own.overwrite, options)
+    column = EtcFS(own.bin.resolve(), own.overwrite, options)
+    column.groups = tuple(own.groups.split(","))
+    if not set(column.groups) <= set(GROUPS):
+        raise ValueError(f"--etcfs {label}: --groups takes only {', '.join(GROUPS)}")
+    return label, column
 
 
 def select(args: argparse.Namespace) -> dict[str, Filesystem]:
@@ -63,7 +68,7 @@ def parse(description: str | None) -> tuple[argparse.Namespace, dict[str, Filesy
     add = parser.add_argument
     add("--peers", help=f"columns; the first is the base of the ratios (default: {PEERS})")
     add("--etcfs", action="append", default=[], metavar="LABEL=ARGS",
-        help="another EtcFS column; ARGS are --bin DIR, --overwrite MODE and arguments for etcfs (repeatable)")
+        help="another EtcFS column (repeatable); ARGS: --bin DIR, --overwrite MODE, --groups LIST, options of etcfs")
     add("--only", help=f"groups ({', '.join(GROUPS)}), workloads or globs, comma-separated (default: all)")
     add("--skip", help="groups, workloads or globs to leave out")
     add("--two", action="store_true", help="short for --peers etcfs --only two,vis")
