@@ -167,6 +167,18 @@ def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: 
     return 0 if passed == len(results) else 1
 
 
+@contextlib.contextmanager
+def locked(output: Path) -> Iterator[Path]:
+    output = output.resolve()
+    output.mkdir(parents=True, exist_ok=True)
+    with open(output / "lock", "w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Failure(f"another run uses {output}; choose a different --output") from None
+        yield output
+
+
 def main() -> int:
     arguments = parse_arguments()
     scenarios = [dataclasses.replace(scenario, kernels=arguments.kernel or scenario.kernels) for scenario in SCENARIOS
@@ -176,13 +188,7 @@ def main() -> int:
             print(f"{scenario.name:22}{scenario.device:11}{', '.join(scenario.kernels)}")
         return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    output = arguments.output.resolve()
-    output.mkdir(parents=True, exist_ok=True)
-    with open(output / "lock", "w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Failure(f"another run uses {output}; choose a different --output") from None
+    with locked(arguments.output) as output:
         return run_suite(scenarios, arguments, output)
 
 

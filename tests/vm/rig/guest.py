@@ -33,7 +33,7 @@ class Guest:
     """
 
     def __init__(self, network: Network, directory: Path, name: str, number: int, kernel: str, root: Path,
-                 setup: str = "", disks: Sequence[str] = ()) -> None:
+                 setup: str = "", disks: Sequence[str] = (), memory_mib: int = 640) -> None:
         self.name, self.kernel = name, kernel
         self.uuid = f"e7cf5000-0000-4000-8000-{number:012x}"
         self.address, network_arguments = network.plug(number)
@@ -43,8 +43,8 @@ class Guest:
         self._qemu: subprocess.Popen[bytes] | None = None
         boot = images.boot_files(kernel)
         self._command = [
-            QEMU, "-accel", "tcg", "-cpu", "Nehalem", "-m", "640", "-nodefaults", "-display", "none", "-no-reboot",
-            "-uuid", self.uuid, "-kernel", f"{boot}/vmlinuz", "-initrd", f"{boot}/initrd",
+            QEMU, "-accel", "tcg", "-cpu", "Nehalem", "-m", str(memory_mib), "-nodefaults", "-display", "none",
+            "-no-reboot", "-uuid", self.uuid, "-kernel", f"{boot}/vmlinuz", "-initrd", f"{boot}/initrd",
             "-append", f"{KERNEL_LINE} systemd.hostname={name} ADDRESS={self.address}",
             "-qmp", f"tcp:127.0.0.1:{self._monitor_port},server=on,wait=off,nodelay=on",
             "-chardev", f"file,id=console,path={name}.console,append=on", "-serial", "chardev:console",

@@ -26,13 +26,14 @@ systemctl start iscsid
 """
 
 
-def make_target(network: Network, directory: Path, root: Path) -> Guest:
+def make_target(network: Network, directory: Path, root: Path, size: int = DISK_SIZE) -> Guest:
     """A target with empty disks for the guests named a to d."""
     disks = [ScsiDisk.FILE, NvmeDisk.FILE]
     for disk in disks:
         with open(directory / disk, "wb") as file:
-            file.truncate(DISK_SIZE)
-    setup = f"IQN={IQN} NQN={NQN} NAMESPACE_UUID={NAMESPACE_UUID} INITIATORS='a b c d'\n"
+            file.truncate(size)
+    setup = f"# The saved state depends on the disks' size, {size}.\n"
+    setup += f"IQN={IQN} NQN={NQN} NAMESPACE_UUID={NAMESPACE_UUID} INITIATORS='a b c d'\n"
     return Guest(network, directory, "target", TARGET_NUMBER, TARGET_KERNEL, root,
                  setup + (GUEST_FILES / "target").read_text(), disks)
 
