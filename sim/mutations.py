@@ -395,7 +395,7 @@ FULL_CHUNK_MUTATIONS = [
      "AConversion"),
     ("full chunks: scrub ignores the list", AUDIT, "  arena.listed = *list;\n", "", "TheScrubberFrees"),
     ("full chunks: scrub trusts a changed list", AUDIT,
-     "if (stable_in_list) stable.set();", "stable.set();", "Random"),
+     "if (stable_in_list) stable.set();", "stable.set();", "ChunksThatFill"),
 ]
 MUTATIONS += [mutation[:4] for mutation in FULL_CHUNK_MUTATIONS]
 DIRECTED |= {mutation[0]: f"scenario_test FullChunks.{mutation[4]}*" for mutation in FULL_CHUNK_MUTATIONS}

@@ -280,6 +280,24 @@ TEST(FullChunks, TheScrubberFreesLeakedChunks) {
   });
 }
 
+// A scan can miss a file, and then find its chunks in the list.
+TEST(FullChunks, ChunksThatFillDuringAScrubAreNoLeak) {
+  ClusterOptions options = kSmall;
+  options.device_bytes = 128 * kMiB;
+  scenario(options, [](Cluster& c) {
+    Mount& a = c.mount("a");
+    rt::Random random(1);
+    while (scrub_state(c).last.value_or(meta::ScrubPass{}).number < 60) {
+      start_scrub(c);
+      ASSERT_EQ(allocate(a, "f", 0, 112 * kMiB), 0);
+      rt::sleep_for(random.below(100) * 1ms);
+      ASSERT_EQ(a.unlink("f"), 0);
+      ASSERT_EQ(a.syncfs(), 0);
+      rt::sleep_for(random.below(100) * 1ms);
+    }
+  });
+}
+
 // Two nodes fill and free chunks and crash, beside the scrubber and an upgrade.
 void random_run(Cluster& c) {
   rt::Random random(c.options().seed);
