@@ -87,6 +87,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.incompatible_features = meta::kFeatureStamps;
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
   super_.created = runtime_.wall_now();
+  if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
   fence_agents_ = below(2) == 0;
   if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)
     reserved_disk_.emplace(options_.seed % 5 == 0 ? SimTarget::kScsi : SimTarget::kNvme);

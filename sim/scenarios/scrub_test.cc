@@ -56,6 +56,10 @@ struct Bed {
   void erase(const std::string& key) const { apply(meta::DeleteOp{key}); }
   meta::Inode inode(Ino ino) const { return *meta::decode_inode(get(keys.inode(ino)).value); }
   std::uint64_t block_of(Ino ino) const { return inode(ino).extents.at(0).device_block; }
+  std::string extent_key(std::size_t index) const {  // of the two x/ records of `big`
+    const std::string prefix = keys.extents_of(big);
+    return c.etcd().range({prefix, meta::prefix_end(prefix)}, {})->kvs.at(index).key;
+  }
   ArenaNo arena() const { return ArenaNo{static_cast<std::uint32_t>(block_of(f) / 4096)}; }
   void edit(Ino ino, const std::function<void(meta::Inode&)>& change) const {
     meta::Inode record = inode(ino);
@@ -148,9 +152,9 @@ std::vector<Damage> tree_damage() {
 
 std::vector<Damage> space_damage() {
   return {
-      {"record-corrupt", [](Bed& b) { b.put(b.keys.extents(b.big, 1), "\xff"); }},
-      {"map-leak", [](Bed& b) { b.erase(b.keys.extents(b.big, 0)); }},
-      {"map-leak", [](Bed& b) { b.erase(b.keys.extents(b.big, 1)); }},
+      {"record-corrupt", [](Bed& b) { b.put(b.extent_key(1), "\xff"); }},
+      {"map-leak", [](Bed& b) { b.erase(b.extent_key(0)); }},
+      {"map-leak", [](Bed& b) { b.erase(b.extent_key(1)); }},
       {"extents-without-inode", [](Bed& b) { b.erase(b.keys.inode(b.big)); }},
       {"extent-beyond-size", [](Bed& b) { b.edit(b.big, [](auto& i) { i.size = 1; }); }},
       {"extent-past-device",
@@ -395,7 +399,7 @@ TEST(Scrub, NamesTheFilesOnBadMedia) {
     EXPECT_EQ(b.scrub({.read_data = true}).read_bytes, (9 + 30 + 80) * kBlockBytes);
     a.device().make_unreadable(b.block_of(b.g) + 2);
     a.device().make_unreadable(
-        meta::decode_extents(b.get(b.keys.extents(b.big, 1)).value)->at(0).device_block);
+        meta::decode_extents(b.get(b.extent_key(1)).value)->at(0).device_block);
     b.c.errors().expect(kDamage);
     const ScrubPass pass = b.scrub({.read_data = true});
     ASSERT_EQ(pass.finding_count, 2U);

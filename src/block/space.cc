@@ -280,6 +280,7 @@ void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
 }
 
 void Space::set_features(std::uint64_t features) {
+  features_ = features;
   if (features & meta::kFeatureFullChunks) impl_->maps.start_listing();
 }
 

@@ -145,6 +145,7 @@ class Space {
   // sees it. What lies behind either of them is not allocated. Does not block.
   void resize(std::uint64_t fs_blocks, std::uint64_t device_blocks);
   void set_features(std::uint64_t features);  // of `super`, after an upgrade; does not block
+  std::uint64_t features() const { return features_; }
   // The device is smaller than the filesystem, or not the one it was: until it is right again
   // nothing is promised and nothing is written.
   void set_device_wrong(bool wrong);
@@ -209,6 +210,7 @@ class Space {
   struct Impl;
   friend class GuardedDevice;
   std::unique_ptr<Impl> impl_;
+  std::uint64_t features_ = 0;
 };
 
 // Device with the guard "only inside own arenas" right above it (I5): a write outside is an

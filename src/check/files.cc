@@ -13,11 +13,15 @@ class Files {
   Files(const Image& image, Findings& out) : image_(image), keys_(image.keys), out_(out) {}
 
   void check() {
+    if (image_.super && (image_.features_used & ~image_.super->incompatible_features &
+                         meta::kFeatureExtentRanges) != 0)
+      report(Code::kFeatureMissing, keys_.super(),
+             "range records need the feature 'extent-ranges'");
     for (const auto& [ino, inode] : image_.inodes)
       if (!inode.extents.empty() || inode.external_extents) check_file(ino, inode);
     for (const auto& [ino, chunks] : image_.external) {
       const auto inode = image_.inodes.find(ino);
-      const std::string key = keys_.extents(ino, chunks.begin()->first);
+      const std::string key = meta::extents_key(keys_, ino, chunks.begin()->first);
       if (!inode) {
         if (!image_.broken.contains(keys_.inode(ino)))
           report(Code::kExtentsWithoutInode, key, fmt::format("there is no inode {:016x}", ino.v));
@@ -61,15 +65,16 @@ class Files {
         check_chunk(ino, inode, chunk, extents, end, beyond);
   }
 
-  void check_chunk(Ino ino, const meta::Inode& inode, std::uint32_t chunk,
+  void check_chunk(Ino ino, const meta::Inode& inode, meta::RecordStart chunk,
                    const std::vector<meta::Extent>& extents, std::uint64_t& end, bool& beyond) {
-    const std::string key = keys_.extents(ino, chunk);
+    const std::string key = meta::extents_key(keys_, ino, chunk);
     if (extents.empty()) report(Code::kExtentsShape, key, "a chunk without extents");
     for (const meta::Extent& e : extents) {
-      if (meta::extent_chunk(e.file_block) != chunk)
-        report(Code::kExtentsShape, key,
-               fmt::format("the extent at file block {} belongs to chunk {:08x}", e.file_block,
-                           meta::extent_chunk(e.file_block)));
+      if (const auto home = meta::record_for(image_.external.at(ino), e.file_block); home != chunk)
+        report(
+            Code::kExtentsShape, key,
+            fmt::format("the extent at file block {} belongs to chunk {}", e.file_block,
+                        meta::extents_key(keys_, ino, home).substr(keys_.extents_of(ino).size())));
       check_extent(inode, key, e, end, beyond);
     }
   }

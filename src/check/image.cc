@@ -48,10 +48,11 @@ void note_borrowed(Image& image, const std::vector<meta::Extent>& extents) {
   image.features_used |= meta::kFeatureVolumes;
 }
 
-void add_chunk(Image& image, meta::Keys::ExtentsKey key, std::vector<meta::Extent> extents) {
-  if (image.volume_records.is_loading(key.ino.family())) return;
+void add_extents(Image& image, Ino ino, meta::RecordStart start, std::vector<meta::Extent> extents) {
+  if (start.is_range) image.features_used |= meta::kFeatureExtentRanges;
+  if (image.volume_records.is_loading(ino.family())) return;
   note_borrowed(image, extents);
-  image.external[key.ino][key.chunk] = std::move(extents);
+  image.external[ino][start] = std::move(extents);
 }
 
 void add_inode(Image& image, Ino ino, meta::Inode inode) {
@@ -81,7 +82,7 @@ bool add_tree(Image& image, const meta::KeyValue& kv) {
     });
   } else if (auto x = keys.parse_extents(kv.key)) {
     decoded(image, kv, meta::decode_extents(kv.value),
-            [&](std::vector<meta::Extent> v) { add_chunk(image, *x, std::move(v)); });
+            [&](std::vector<meta::Extent> v) { add_extents(image, x->ino, meta::record_start(kv.key), std::move(v)); });
   } else if (auto orphan = keys.parse_orphan(kv.key)) {
     image.orphans.insert(*orphan);
     if (!kv.value.empty())

@@ -17,6 +17,7 @@
 #include "check/inode_table.h"
 #include "check/volume_records.h"
 #include "meta/kv.h"
+#include "meta/schema/extent_records.h"
 #include "meta/schema/free_map.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
@@ -65,7 +66,7 @@ struct Image {
   bool has_borrowed_extents = false;
   StringPool names;
   std::map<Ino, std::vector<Entry>> entries;  // by directory; names ascending
-  std::map<Ino, std::map<std::uint32_t, std::vector<meta::Extent>>> external;
+  std::map<Ino, std::map<meta::RecordStart, std::vector<meta::Extent>>> external;
   std::set<Ino> orphans;
   std::vector<Holder> locks, wants;
   std::vector<std::pair<meta::Keys::HoldKey, Epoch>> holds;

@@ -153,7 +153,7 @@ class SnapshotCheck {
   }
 
   void check_borrowed(Ino ino, const std::vector<meta::Extent>& extents,
-                      std::optional<std::uint32_t> chunk) {
+                      std::optional<meta::RecordStart> chunk) {
     const VolumeId id = records_.owner_of(ino.family());
     const auto volume = records_.volumes.find(id);
     const SnapshotId origin =
@@ -171,7 +171,8 @@ class SnapshotCheck {
         (id != VolumeId{} && volume == records_.volumes.end()))
       return;
     report(
-        Code::kBorrowedUnpinned, chunk ? image_.keys.extents(ino, *chunk) : image_.keys.inode(ino),
+        Code::kBorrowedUnpinned,
+        chunk ? meta::extents_key(image_.keys, ino, *chunk) : image_.keys.inode(ino),
         origin == SnapshotId{}
             ? fmt::format("{} blocks are borrowed, but the file is in no clone", unpinned)
             : fmt::format("snapshot {:010x} does not pin {} borrowed blocks", origin.v, unpinned));

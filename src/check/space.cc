@@ -50,7 +50,9 @@ class SpaceCheck {
     if (r.key != 0) return other_keys_[r.key - 1];
     const auto inode = image_.inodes.find(r.ino);
     const bool inlined = inode && !inode->external_extents;
-    return inlined ? keys_.inode(r.ino) : keys_.extents(r.ino, meta::extent_chunk(r.file_block));
+    const auto records = image_.external.find(r.ino);
+    if (inlined || records == image_.external.end()) return keys_.inode(r.ino);
+    return meta::extents_key(keys_, r.ino, meta::record_for(records->second, r.file_block));
   }
 
   void gather() {

@@ -49,6 +49,7 @@ Result<meta::Inode> load(const Context& context, Ino ino) {
       inode.extents.insert(inode.extents.end(), chunk.begin(), chunk.end());
     }
     pages.advance(page);
+    pages.fit_limit(page);
   }
   return inode;
 }

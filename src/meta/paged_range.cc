@@ -99,6 +99,14 @@ void PagedRange::advance(const RangeReply& reply) {
   skip_to(cut ? reply.kvs.back().key + '\0' : request_.end);
 }
 
+void PagedRange::fit_limit(const RangeReply& reply) {
+  constexpr std::int64_t kPageBytes = 512 << 10, kMinKeys = 8, kMaxKeys = 256;
+  std::int64_t bytes = 0;
+  for (const KeyValue& kv : reply.kvs) bytes += std::ssize(kv.key) + std::ssize(kv.value);
+  if (bytes > 0)
+    request_.limit = std::clamp(kPageBytes * std::ssize(reply.kvs) / bytes, kMinKeys, kMaxKeys);
+}
+
 void PagedRange::skip_to(const std::string& key) {
   if (key <= request_.key) return;
   request_.key = key;

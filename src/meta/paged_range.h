@@ -43,6 +43,8 @@ class PagedRange {
   const RangeOp& request() const { return request_; }
   // Takes the reply to request(). Call it before moving keys out of the reply.
   void advance(const RangeReply& reply);
+  // For values whose sizes differ widely: adapts the page size to those in `reply`.
+  void fit_limit(const RangeReply& reply);
   // Leaves out the keys below `key`.
   void skip_to(const std::string& key);
 

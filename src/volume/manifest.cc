@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "block/little_endian.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::volume {
 namespace {
@@ -127,20 +128,25 @@ Result<void> Manifest::for_each_entry(const EntryVisitor& visit) {
   return scan_entries(manifest_keys().all("d"), visit, 0);
 }
 
-std::vector<std::pair<std::uint32_t, std::string>> split_extents(meta::Inode& inode) {
-  std::vector<std::pair<std::uint32_t, std::string>> chunks;
+std::vector<std::pair<meta::RecordStart, std::string>> split_extents(meta::Inode& inode,
+                                                                     std::uint64_t features) {
+  std::vector<std::pair<meta::RecordStart, std::string>> records;
   inode.external_extents = inode.extents.size() > meta::kInlineExtents;
-  if (!inode.external_extents) return chunks;
+  if (!inode.external_extents) return records;
   const std::vector<meta::Extent> all = std::exchange(inode.extents, {});
   for (auto first = all.begin(); first != all.end();) {
-    const std::uint32_t chunk = meta::extent_chunk(first->file_block);
-    const auto end = std::find_if(first, all.end(), [chunk](const meta::Extent& e) {
-      return meta::extent_chunk(e.file_block) != chunk;
-    });
-    chunks.emplace_back(chunk, meta::encode_extents({first, end}));
+    auto start = meta::RecordStart::of_chunk(first->file_block);
+    auto limit = all.end();
+    if (features & meta::kFeatureExtentRanges) {
+      start = {first == all.begin() ? 0 : std::prev(first)->file_end(), true};
+      limit = first + std::min<std::ptrdiff_t>(meta::kRecordExtents, all.end() - first);
+    }
+    const auto end = std::find_if(
+        first, limit, [start](const meta::Extent& e) { return !start.reaches(e.file_block); });
+    records.emplace_back(start, meta::encode_extents({first, end}));
     first = end;
   }
-  return chunks;
+  return records;
 }
 
 }  // namespace etcfs::volume

@@ -4,6 +4,7 @@
 
 #include <set>
 
+#include "meta/schema/extent_records.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/volumes.h"
 #include "volume/table.h"
@@ -73,8 +74,9 @@ class Manifest {
   std::vector<Family> families_;
 };
 
-// Moves the extents out of an inode that has too many, and returns the values of its x/ keys by
-// chunk.
-std::vector<std::pair<std::uint32_t, std::string>> split_extents(meta::Inode& inode);
+// Moves the extents out of an inode that has too many, and returns its x/ records in the form that
+// a filesystem with these features uses.
+std::vector<std::pair<meta::RecordStart, std::string>> split_extents(meta::Inode& inode,
+                                                                     std::uint64_t features = 0);
 
 }  // namespace etcfs::volume

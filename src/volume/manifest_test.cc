@@ -125,7 +125,7 @@ std::string sample_manifest() {
   EXPECT_TRUE(writer.add_inode(kLarge, large));
   EXPECT_TRUE(writer.add_inode(kHole, large));
   for (const auto& [chunk, value] : chunks)
-    EXPECT_TRUE(writer.add(keys.extents(kLarge, chunk), value));
+    EXPECT_TRUE(writer.add(meta::extents_key(keys, kLarge, chunk), value));
   EXPECT_TRUE(writer.finish());
   return bytes;
 }
@@ -188,7 +188,7 @@ TEST(Manifest, SplitsOnlyExtentsThatDoNotFitTheInode) {
   for (const auto& [chunk, value] : chunks) {
     const std::vector<meta::Extent> extents = *meta::decode_extents(value);
     for (const meta::Extent& extent : extents)
-      EXPECT_EQ(meta::extent_chunk(extent.file_block), chunk);
+      EXPECT_EQ(meta::RecordStart::of_chunk(extent.file_block), chunk);
   }
 }
 

@@ -130,9 +130,11 @@ class Records(Case):
             for block in range(100):
                 os.pwrite(fd, b"data", block * 8192)
         prefix = self.key(f"x/{path.stat().st_ino:016x}/")
-        for value, named in (("garbage", prefix + "00000000"), (None, prefix)):
+        first, *others = (f"{prefix}00000000/{block:016x}" for block in (0, 95, 191))
+        for value, named in (("garbage", first), (None, prefix)):
             self.bed.umount("a")
-            self.damage(prefix + "00000000", value)
+            for key in (first, *others):
+                self.damage(key, value)
             self.expect_error("a", f"{DAMAGED} key={named} path=/fragmented")
             self.mount("a")
             self.assert_fails(errno.EIO, path.read_bytes)

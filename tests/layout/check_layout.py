@@ -33,7 +33,8 @@ FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota",
 RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/",
                   "src/volume/", "src/ctl/backup/", "src/fs/volumes/volume_loader.cc")
 RECORD_WRITERS += ("src/ctl/dump/tree.cc",)  # writes a manifest
-RECORD_KEY = r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of)\("
+RECORD_KEY = (r"(?:(?:meta::)?extents_key|"
+              r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of))\(")
 RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
 MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"
 

@@ -163,20 +163,22 @@ void Draft::report(std::string_view code, std::string path, std::string message)
 
 void Draft::encode_file(Ino ino, std::optional<meta::Inode> inode) {
   const meta::Keys& keys = image_.keys;
-  std::map<std::uint32_t, std::vector<meta::Extent>> chunks, stored;
+  std::map<meta::RecordStart, std::vector<meta::Extent>> chunks, stored;
   if (const auto it = image_.external.find(ino); it != image_.external.end()) stored = it->second;
   if (inode && (inode->external_extents || inode->extents.size() > meta::kInlineExtents)) {
     for (const meta::Extent& e : std::exchange(inode->extents, {}))
-      chunks[meta::extent_chunk(e.file_block)].push_back(e);
+      chunks[meta::record_for(stored, e.file_block)].push_back(e);
     inode->external_extents = !chunks.empty();
   }
   // Descending: when an extent is split, its tail is stored before its head is shortened.
   for (auto it = chunks.rbegin(); it != chunks.rend(); ++it)
     if (stored[it->first] != it->second)
-      change(Stage::kFiles, keys.extents(ino, it->first), meta::encode_extents(it->second));
+      change(Stage::kFiles, meta::extents_key(keys, ino, it->first),
+             meta::encode_extents(it->second));
   change(Stage::kFiles, keys.inode(ino), inode ? Value(encode(*inode)) : std::nullopt);
   for (const auto& [chunk, extents] : stored)
-    if (!chunks.contains(chunk)) change(Stage::kLeftovers, keys.extents(ino, chunk), std::nullopt);
+    if (!chunks.contains(chunk))
+      change(Stage::kLeftovers, meta::extents_key(keys, ino, chunk), std::nullopt);
 }
 
 Plan Draft::finish() && {

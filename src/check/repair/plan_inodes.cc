@@ -76,7 +76,7 @@ class InodePass {
       draft_.change(Stage::kFiles, key, std::nullopt);
       report("data-lost", chunk->ino,
              fmt::format("remove the undecodable extents from byte {}; that part reads as zeros",
-                         (kBlockBytes << meta::kExtentChunkShift) * chunk->chunk));
+                         kBlockBytes * meta::record_start(key).block));
     }
   }
 
@@ -106,8 +106,10 @@ class InodePass {
     if (const auto it = image_.external.find(ino); it != image_.external.end())
       for (const auto& [chunk, extents] : it->second) {
         reencode = reencode || extents.empty();
-        for (const meta::Extent& e : extents)
-          place(ino, inode, e, inode.external_extents && meta::extent_chunk(e.file_block) == chunk);
+        for (const meta::Extent& e : extents) {
+          place(ino, inode, e, inode.external_extents && chunk.reaches(e.file_block));
+          reencode = reencode || meta::record_for(it->second, e.file_block) != chunk;
+        }
       }
     if (detached_.contains(ino))
       report("data-lost", ino, "detach extents that do not fit the file or the device");

@@ -91,6 +91,8 @@ Result<void> Job::sweep(meta::PagedRange pages, const Visitor& visit) {
     ETCFS_CHECK(pace());
     ETCFS_TRY(const meta::RangeReply page, read(pages.request()));
     pages.advance(page);
+    if (pages.request().key.starts_with(keys_.all("x")) && !pages.request().keys_only)
+      pages.fit_limit(page);
     if (!page.kvs.empty()) ETCFS_CHECK(visit(page.kvs));
   }
   return {};

@@ -2,6 +2,7 @@
 
 #include <fmt/format.h>
 
+#include "meta/schema/extent_records.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster::scrub {
@@ -11,19 +12,21 @@ using meta::ScrubStage;
 constexpr std::int64_t kCountPage = 10'000;
 constexpr std::size_t kExtentsPerYield = 1024;
 
-// Finds a chunk of a file that has no x/ record and that no earlier extent spans. It may be a hole,
-// or its record may have been lost.
+// Finds a part of a file that no x/ record accounts for. It may be a hole, or its record may have
+// been lost. A chunk record accounts for its chunk, and a range record for the blocks from its
+// start to its last extent.
 class GapFinder {
  public:
-  void add(const std::vector<meta::Extent>& record) {
+  void add(meta::RecordStart start, const std::vector<meta::Extent>& record) {
     if (record.empty()) return;
-    const std::uint64_t chunk = record.front().file_block >> meta::kExtentChunkShift;
-    found_ = found_ || known_ < chunk << meta::kExtentChunkShift;
-    known_ = std::max((chunk + 1) << meta::kExtentChunkShift, record.back().file_end());
+    found_ = found_ || (start.block < known_ ? last_end_ : known_) < start.block;
+    known_ = last_end_ = record.back().file_end();
+    if (!start.is_range) known_ = std::max(known_, start.block + (1U << meta::kExtentChunkShift));
   }
   bool found(std::uint64_t size) const { return found_ || known_ < blocks_of(size); }
 
  private:
+  std::uint64_t last_end_ = 0;
   std::uint64_t known_ = 0;  // file blocks that the records so far account for
   bool found_ = false;
 };
@@ -268,6 +271,7 @@ Result<void> Scan::check_large_file(Ino ino) {
       return {};
     }
     pages.advance(*page);
+    pages.fit_limit(*page);
     for (const meta::KeyValue& kv : page->kvs) {
       for (const check::Finding& finding :
            check_records(keys_, previous ? Records{record, *previous, kv} : Records{record, kv},
@@ -275,7 +279,7 @@ Result<void> Scan::check_large_file(Ino ino) {
                           Code::kExtentBeyondSize}))
         report_.add(finding);
       const std::vector<meta::Extent> extents = extents_in(keys_, kv);
-      gaps.add(extents);
+      gaps.add(meta::record_start(kv.key), extents);
       ETCFS_CHECK(add_extents(kv.key, inode->volume, extents));
       previous = kv;
     }

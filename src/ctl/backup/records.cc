@@ -132,8 +132,8 @@ class Converter {
   Result<void> put_inode(Ino ino, meta::Inode inode) {
     on_progress_("inodes", ++inodes_, static_cast<std::uint64_t>(header_.snapshot.usage.inodes));
     ETCFS_CHECK(count(inode));
-    for (auto& [chunk, value] : volume::split_extents(inode))
-      ETCFS_CHECK(put_(keys_.extents(ino, chunk), std::move(value)));
+    for (auto& [start, value] : volume::split_extents(inode, header_.super.incompatible_features))
+      ETCFS_CHECK(put_(meta::extents_key(keys_, ino, start), std::move(value)));
     return put_(keys_.inode(ino), meta::encode(inode));
   }
 

@@ -49,8 +49,8 @@ std::string make_manifest(std::uint32_t empty_files) {
     inodes[parent].nlink += ino.is_directory();
     records[keys.dirent(parent, name)] =
         meta::encode(meta::Dirent{ino, inode.mode >> 12, inodes[parent].next_cookie++});
-    for (const auto& [chunk, value] : volume::split_extents(inode))
-      records[keys.extents(ino, chunk)] = value;
+    for (const auto& [chunk, value] : volume::split_extents(inode, meta::kKnownFeatures))
+      records[meta::extents_key(keys, ino, chunk)] = value;
   };
   std::vector<meta::Extent> fragments;
   for (std::uint64_t i = 0; i < 70; ++i) fragments.push_back({300 * i, 1000 + 2 * i, 1});

@@ -265,8 +265,8 @@ Result<void> Tree::write(volume::ManifestWriter& manifest, WallTime now) const {
   for (const Node node : layout.order) {
     if (nodes_[node].runs <= meta::kInlineExtents) continue;
     meta::Inode inode{.extents = extents(node)};
-    for (const auto& [chunk, value] : volume::split_extents(inode))
-      ETCFS_CHECK(manifest.add(keys.extents(layout.ino[node], chunk), value));
+    for (const auto& [start, value] : volume::split_extents(inode))
+      ETCFS_CHECK(manifest.add(meta::extents_key(keys, layout.ino[node], start), value));
   }
   ETCFS_CHECK(manifest.finish());
   return {};

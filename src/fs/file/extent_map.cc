@@ -14,7 +14,8 @@ void advance_front(meta::Extent& e, std::uint64_t blocks) {
   e.blocks -= blocks;
 }
 
-// Appends to a vector, merging what touches both in the file and on the device.
+// Appends to a vector, and merges a change with its direct neighbours where they are contiguous.
+// Other contiguous extents stay apart, because they may lie in records that are not rewritten.
 class Appender {
  public:
   explicit Appender(Extents& out) : out_(out) {}
@@ -24,7 +25,7 @@ class Appender {
       if (last.file_end() == e.file_block && last.device_block + last.blocks == e.device_block &&
           last.flags == e.flags && last.birth == e.birth) {
         last.blocks += e.blocks;
-        last_touched_ = true;
+        last_touched_ = touched;
         return;
       }
     }
@@ -89,24 +90,21 @@ void apply_changes(Extents& extents, std::span<const MapChange> changes) {
     covered = c.end();
   };
   for (meta::Extent e : std::span(first, last)) {
-    bool touched = false;
     while (e.blocks > 0) {
       while (next < changes.size() && changes[next].file_block <= e.file_block)
         emit(changes[next++]);
       if (covered > e.file_block) {
         advance_front(e, std::min(e.blocks, covered - e.file_block));
-        touched = true;
         continue;
       }
       if (next < changes.size() && changes[next].file_block < e.file_end()) {
         meta::Extent head = e;
         head.blocks = changes[next].file_block - e.file_block;
-        append.push(head, true);
+        append.push(head, false);
         advance_front(e, head.blocks);
-        touched = true;
         continue;
       }
-      append.push(e, touched);
+      append.push(e, false);
       break;
     }
   }
@@ -148,16 +146,6 @@ bool valid_extents(const Extents& extents) {
     end = e.file_end();
   }
   return true;
-}
-
-void add_touched_chunks(const Extents& extents, std::uint64_t block, std::uint64_t blocks,
-                        std::set<std::uint32_t>& chunks) {
-  chunks.insert(meta::extent_chunk(block));
-  chunks.insert(meta::extent_chunk(block + blocks));
-  // From the extent that ends at or behind the first block to the one that begins at the end.
-  for (auto it = find_extent(extents, block > 0 ? block - 1 : 0);
-       it != extents.end() && it->file_block <= block + blocks; ++it)
-    chunks.insert(meta::extent_chunk(it->file_block));
 }
 
 std::span<const meta::Extent> extents_of_chunk(const Extents& extents, std::uint32_t chunk) {

@@ -6,7 +6,6 @@
 #pragma once
 
 #include <cstdint>
-#include <set>
 #include <span>
 #include <vector>
 
@@ -52,9 +51,6 @@ std::uint64_t written_end(const Extents& extents);
 std::uint64_t mapped_blocks(const Extents& extents, std::uint64_t end);
 // Sorted, not empty, not overlapping, within what a file can have?
 bool valid_extents(const Extents& extents);
-// The chunks whose records a change of [block, block + blocks) can alter, neighbours included.
-void add_touched_chunks(const Extents& extents, std::uint64_t block, std::uint64_t blocks,
-                        std::set<std::uint32_t>& chunks);
 // The extents that begin in the chunk.
 std::span<const meta::Extent> extents_of_chunk(const Extents& extents, std::uint32_t chunk);
 

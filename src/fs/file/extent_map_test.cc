@@ -4,6 +4,8 @@
 
 #include <random>
 
+#include "fs/file/extents/record_layout.h"
+
 namespace etcfs::fs {
 namespace {
 
@@ -47,6 +49,14 @@ TEST(ExtentMap, CutsWithinAnExtent) {
   EXPECT_TRUE(m.empty());
 }
 
+// A clone can have contiguous extents that are not merged, on both sides of a record boundary.
+TEST(ExtentMap, OnlyAChangeIsMergedWithItsNeighbours) {
+  const Extents before = {{0, 100, 4}, {4, 104, 4}, {8, 108, 4}, {12, 112, 4}};
+  const Extents expected = {{0, 500, 1}, {1, 101, 3},  {4, 104, 4},
+                            {8, 108, 4}, {12, 112, 3}, {15, 600, 1}};
+  EXPECT_EQ(applied(before, std::vector<MapChange>{{0, 1, 500}, {15, 1, 600}}), expected);
+}
+
 TEST(ExtentMap, TouchedChunksNameEveryChangedRecord) {
   for (unsigned seed = 1; seed <= 300; ++seed) {
     SCOPED_TRACE(seed);
@@ -62,12 +72,13 @@ TEST(ExtentMap, TouchedChunksNameEveryChangedRecord) {
         changes.push_back({b, n, place, random() % 4 == 0});
         b += n + (random() % 2 ? 0 : random() % 30'000);
       }
-      std::set<std::uint32_t> touched;
-      for (const MapChange& c : changes) add_touched_chunks(m, c.file_block, c.blocks, touched);
+      RecordStarts stored, touched;
+      for (const MapChange& c : changes)
+        touched.merge(RecordLayout(m, stored).touched_by(c.file_block, c.blocks));
       const Extents after = applied(m, changes);
       ASSERT_TRUE(valid_extents(after));
       for (std::uint32_t c = 0; c < 16; ++c) {
-        if (touched.contains(c)) continue;
+        if (touched.contains({std::uint64_t{c} << meta::kExtentChunkShift, false})) continue;
         const auto x = extents_of_chunk(m, c), y = extents_of_chunk(after, c);
         ASSERT_TRUE(std::equal(x.begin(), x.end(), y.begin(), y.end())) << "chunk " << c;
       }

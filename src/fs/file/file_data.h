@@ -18,6 +18,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <vector>
 
 #include "base/memory_file.h"
@@ -25,6 +26,7 @@
 #include "fs/cache/inode_state.h"
 #include "fs/file/extent_map.h"
 #include "fs/file/rw_lock.h"
+#include "meta/schema/extent_records.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -113,6 +115,7 @@ struct FileData {
   bool publishing = false;  // the published size and map are on their way to what a write set says
 
   Extents external;  // with rec.external_extents, once loaded
+  std::set<meta::RecordStart> records;  // the x/ records that hold them
   std::optional<std::uint64_t> external_mapped;
 
   RwLock lock;             // readers, writers and truncate

@@ -31,6 +31,8 @@ class StoreLimits {
   }
   // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.
   Result<void> require_feature(std::uint64_t feature);
+  // As of the mount or the last require_feature(), so it may miss an upgrade.
+  std::uint64_t known_features() const { return features_; }
 
  private:
   const Deps d_;

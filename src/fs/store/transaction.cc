@@ -55,14 +55,14 @@ void Transaction::erase_entry(FamilyState& directory, std::string_view name) {
   directory.erase(name);
 }
 
-void Transaction::put_extents(Ino file, std::uint32_t chunk,
+void Transaction::put_extents(Ino file, meta::RecordStart record,
                               std::span<const meta::Extent> extents) {
-  step_.put(store_.keys.extents(file, chunk),
+  step_.put(meta::extents_key(store_.keys, file, record),
             meta::encode_extents({extents.begin(), extents.end()}));
 }
 
-void Transaction::erase_extents(Ino file, std::uint32_t chunk) {
-  step_.erase(store_.keys.extents(file, chunk));
+void Transaction::erase_extents(Ino file, meta::RecordStart record) {
+  step_.erase(meta::extents_key(store_.keys, file, record));
 }
 
 void Transaction::erase_all_extents(Ino file) {

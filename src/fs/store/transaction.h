@@ -15,6 +15,7 @@
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
 #include "meta/commit_stream.h"
+#include "meta/schema/extent_records.h"
 #include "meta/schema/keys.h"
 
 namespace etcfs::fs {
@@ -63,10 +64,10 @@ class Transaction {
   void put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry);
   void erase_entry(FamilyState& directory, std::string_view name);
 
-  // One chunk of the extents that do not fit in the inode.
-  void put_extents(Ino file, std::uint32_t chunk, std::span<const meta::Extent> extents);
-  void erase_extents(Ino file, std::uint32_t chunk);
-  // Deletes any number of chunks. No change of them may be waiting in the commit stream.
+  // One record of the extents that do not fit in the inode.
+  void put_extents(Ino file, meta::RecordStart record, std::span<const meta::Extent> extents);
+  void erase_extents(Ino file, meta::RecordStart record);
+  // Deletes any number of records. No change of them may be waiting in the commit stream.
   void erase_all_extents(Ino file);
   // Declares the difference between the file's old and new extents, inline or not.
   void remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped);

@@ -169,8 +169,8 @@ class VolumeLoader::Load {
           fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
     const auto blocks = static_cast<std::int64_t>(mapped_blocks(inode.extents, UINT64_MAX));
     info_.usage = info_.usage + Amount{blocks, 1};
-    for (auto& [chunk, value] : volume::split_extents(inode))
-      ETCFS_CHECK(put(tree_keys_.extents(ino, chunk), std::move(value)));
+    for (auto& [start, value] : volume::split_extents(inode, d_.limits.known_features()))
+      ETCFS_CHECK(put(meta::extents_key(tree_keys_, ino, start), std::move(value)));
     return put(tree_keys_.inode(ino), meta::encode(inode));
   }
 

@@ -12,9 +12,11 @@ inline constexpr std::uint64_t kFeatureAcl = 1;
 inline constexpr std::uint64_t kFeatureInodeFlags = 2;
 inline constexpr std::uint64_t kFeatureStamps = 4;
 inline constexpr std::uint64_t kFeatureVolumes = 8;
+inline constexpr std::uint64_t kFeatureExtentRanges = 16;
 inline constexpr std::uint64_t kFeatureFullChunks = 32;
-inline constexpr std::uint64_t kKnownFeatures =
-    kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureFullChunks;
+inline constexpr std::uint64_t kKnownFeatures = kFeatureAcl | kFeatureInodeFlags | kFeatureStamps |
+                                                kFeatureVolumes | kFeatureExtentRanges |
+                                                kFeatureFullChunks;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -22,6 +24,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureInodeFlags) names.emplace_back("inode-flags");
   if (bits & kFeatureStamps) names.emplace_back("stamps");
   if (bits & kFeatureVolumes) names.emplace_back("volumes");
+  if (bits & kFeatureExtentRanges) names.emplace_back("extent-ranges");
   if (bits & kFeatureFullChunks) names.emplace_back("full-chunks");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;

@@ -3,8 +3,11 @@
 // parse is reported by check/ as unknown.
 #include "meta/schema/keys.h"
 
+#include <charconv>
+
 #include "base/assert.h"
 #include "meta/kv.h"
+#include "meta/schema/extent_records.h"
 #include "meta/schema/key_syntax.h"
 #include "meta/schema/stamps.h"
 
@@ -12,7 +15,7 @@ namespace etcfs::meta {
 namespace {
 
 constexpr std::size_t kFamilyDigits = 10, kIndexDigits = 6, kInoDigits = 16, kEpochDigits = 16,
-                      kSerialDigits = 16, kArenaDigits = 8, kChunkDigits = 8;
+                      kSerialDigits = 16, kArenaDigits = 8, kChunkDigits = 8, kBlockDigits = 16;
 
 using key_syntax::append_hex;
 using key_syntax::Cursor;
@@ -116,6 +119,19 @@ std::string Keys::extents(Ino ino, std::uint32_t chunk) const {
   std::string out = extents_of(ino);
   append_hex(out, chunk, kChunkDigits);
   return out;
+}
+
+std::string extents_key(const Keys& keys, Ino ino, RecordStart start) {
+  std::string out = keys.extents(ino, extent_chunk(start.block));
+  if (start.is_range) append_hex(out += '/', start.block, kBlockDigits);
+  return out;
+}
+RecordStart record_start(std::string_view key) {
+  const std::string_view digits = key.substr(key.rfind('/') + 1);
+  std::uint64_t number = 0;
+  (void)std::from_chars(digits.data(), digits.data() + digits.size(), number, 16);
+  if (digits.size() == kBlockDigits) return {number, true};
+  return {number << kExtentChunkShift, false};
 }
 
 std::string Keys::family_locks(Family family) const {
@@ -228,6 +244,10 @@ std::optional<Keys::ExtentsKey> Keys::parse_extents(std::string_view key) const 
   out.ino = Ino{c.hex(kInoDigits)};
   c.literal("/");
   out.chunk = static_cast<std::uint32_t>(c.hex(kChunkDigits));
+  if (!c.done()) {
+    c.literal("/");
+    c.require(extent_chunk(c.hex(kBlockDigits)) == out.chunk);
+  }
   return c.done() ? std::optional(out) : std::nullopt;
 }
 std::optional<Keys::HolderKey> Keys::parse_lock(std::string_view key) const {

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <mutex>
-#include <set>
 
 #include "fs/file/extents/extent_update.h"
 #include "meta/paged_range.h"
@@ -43,33 +42,42 @@ Reason ExtentStore::report_damage(const std::string& key, Ino ino) const {
   return Reason::kCorrupt;
 }
 
-Result<Extents> ExtentStore::read_chunks(Ino ino) const {
+Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
   const std::string prefix = records_.keys.extents_of(ino);
   meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 64});
-  Extents extents;
+  Stored file;
+  Extents& extents = file.extents;
   for (Revision at; !pages.done();) {
     ETCFS_TRY(const meta::RangeReply page, read(pages.request(), at));
     at = page.revision;
     for (const meta::KeyValue& stored : page.kvs) {
-      const Result<Extents> chunk = meta::decode_extents(stored.value);
-      if (!chunk || chunk->empty()) return report_damage(stored.key, ino);
-      extents.insert(extents.end(), chunk->begin(), chunk->end());
+      const Result<Extents> part = meta::decode_extents(stored.value);
+      if (!part || part->empty() || !records_.keys.parse_extents(stored.key))
+        return report_damage(stored.key, ino);
+      // An update finds the record of an extent by its key, and would duplicate a misplaced one.
+      const meta::RecordStart start = meta::record_start(stored.key);
+      if (!start.reaches(part->front().file_block) || !start.reaches(part->back().file_block) ||
+          (!extents.empty() && extents.back().file_block >= start.block))
+        return report_damage(stored.key, ino);
+      extents.insert(extents.end(), part->begin(), part->end());
+      file.records.insert(file.records.end(), start);
     }
     pages.advance(page);
+    pages.fit_limit(page);
   }
   if (!valid_extents(extents)) return report_damage(prefix, ino);
-  return extents;
+  return file;
 }
 
 Result<void> ExtentStore::load_external(const InodeRef& inode) {
   const DataUse data(inode);
   const std::lock_guard loading(data->load_turn);
   if (inode->extents_loaded) return {};
-  Result<Extents> extents = read_chunks(inode->ino);
-  while (!extents && extents.error() == Reason::kCompacted) extents = read_chunks(inode->ino);
-  if (!extents) return extents.error();
+  Result<Stored> file = read_records(inode->ino);
+  while (!file && file.error() == Reason::kCompacted) file = read_records(inode->ino);
+  if (!file) return file.error();
   const meta::Inode& rec = inode->rec;
-  if (extents->empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
+  if (file->extents.empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
     // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
     ETCFS_TRY(const meta::RangeReply stored, read({.key = records_.keys.super()}, {}));
     const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
@@ -77,8 +85,9 @@ Result<void> ExtentStore::load_external(const InodeRef& inode) {
       return report_damage(records_.keys.extents_of(inode->ino), inode->ino);
   }
   if (rec.external_extents) {
-    space_.note_unwritten(*extents);
-    data->external = std::move(*extents);
+    space_.note_unwritten(file->extents);
+    data->external = std::move(file->extents);
+    data->records = std::move(file->records);
     data->external_mapped.reset();
   }
   inode->extents_loaded = true;
@@ -89,6 +98,7 @@ void ExtentStore::unload(InodeState& inode) {
   if (inode.rec.external_extents) inode.extents_loaded = false;
   if (!inode.data) return;
   inode.data->external.clear();
+  inode.data->records.clear();
   inode.data->external_mapped.reset();
 }
 
@@ -136,15 +146,17 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
   std::size_t ops = 1, extents = 0;
   std::uint64_t prefix = 0;
   std::optional<std::uint64_t> previous_map;
-  std::optional<std::uint32_t> previous_chunk;
+  std::optional<meta::RecordStart> previous_record;
   for (const meta::Extent& e : published(inode)) {
     const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
     ops += meta::kKeysPerMapChunk * (last_map - first_map + (previous_map == first_map ? 0 : 1));
-    if (inode.rec.external_extents && previous_chunk != meta::extent_chunk(e.file_block)) ++ops;
+    if (inode.rec.external_extents) {
+      const meta::RecordStart record = meta::record_for(inode.data->records, e.file_block);
+      if (std::exchange(previous_record, record) != record) ++ops;
+    }
     if (ops > max_ops || ++extents > max_extents) return prefix;
     previous_map = last_map;
-    previous_chunk = meta::extent_chunk(e.file_block);
     prefix = e.file_end();
   }
   return std::nullopt;
@@ -154,19 +166,18 @@ void ExtentStore::shrink_for_erase(InodeState& inode) {
   const auto prefix = erasable_prefix(inode);
   if (!prefix) return;
   ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
+  update.keep_records();  // more of them might not fit erase()
   update.truncate(std::min(inode.rec.size, *prefix << kBlockShift));
   if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   std::vector<block::DeviceRange> owned, borrowed;
-  std::set<std::uint32_t> chunks;
-  for (const meta::Extent& e : published(inode)) {
+  for (const meta::Extent& e : published(inode))
     (e.borrowed() ? borrowed : owned).push_back({e.device_block, e.blocks});
-    if (inode.rec.external_extents) chunks.insert(meta::extent_chunk(e.file_block));
-  }
   txn.erase_inode(inode);
-  for (const std::uint32_t chunk : chunks) txn.erase_extents(inode.ino, chunk);
+  if (inode.data)
+    for (const meta::RecordStart record : inode.data->records) txn.erase_extents(inode.ino, record);
   update_free_map(txn, space_, inode, {}, owned, borrowed);
   clear(inode);
 }

@@ -71,7 +71,8 @@ class ExtentStore {
   }
   static void unload(InodeState& inode);
   void stop() { stopped_ = true; }  // loads stop waiting for etcd
-  // Whether new extents for these blocks would add a key to etcd.
+  // Whether new extents for these blocks would be the first of a chunk, and so may add a key to
+  // etcd.
   static bool needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   bool can_erase_at_once(const InodeState& inode) const { return !erasable_prefix(inode); }
 
@@ -87,7 +88,11 @@ class ExtentStore {
  private:
   static void clear(InodeState& inode);
   Result<void> load_external(const InodeRef& inode);
-  Result<Extents> read_chunks(Ino ino) const;
+  struct Stored {
+    Extents extents;
+    std::set<meta::RecordStart> records;
+  };
+  Result<Stored> read_records(Ino ino) const;
   Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at) const;
   Reason report_damage(const std::string& key, Ino ino) const;
   std::optional<std::uint64_t> erasable_prefix(const InodeState& inode) const;

@@ -6,6 +6,7 @@
 
 #include "base/assert.h"
 #include "block/space/geometry.h"
+#include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
 
 namespace etcfs::fs {
@@ -15,14 +16,20 @@ namespace {
 constexpr std::size_t kExtentBytes = 40;
 constexpr std::size_t kMapChunkBytes = 1280;
 constexpr std::size_t kKeyBytes = 128;
-// A chunk of x/ with more small extents than this is truncated in device order.
+// The tail of a file with more small extents than this is truncated in device order.
 constexpr std::size_t kManyFragments = 256;
+constexpr std::size_t kMaxTailExtents = std::size_t{1} << meta::kExtentChunkShift;
 
 std::uint64_t map_chunk(std::uint64_t device_block) {
   return device_block >> meta::kArenaChunkShift;
 }
 std::uint64_t blocks_to_chunk_end(std::uint64_t device_block) {
   return meta::kArenaChunkBlocks - device_block % meta::kArenaChunkBlocks;
+}
+std::uint64_t count_blocks(BlockRanges ranges) {
+  std::uint64_t blocks = 0;
+  for (const block::DeviceRange range : ranges) blocks += range.blocks;
+  return blocks;
 }
 
 }  // namespace
@@ -43,7 +50,8 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
       pace_(pace),
       max_changes_(max_changes),
       max_ops_(records.stream.limits().txn_ops - kStreamOps),
-      max_bytes_(records.stream.limits().txn_bytes / 10 * 9) {
+      max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
+      balances_((space.features() & meta::kFeatureExtentRanges) != 0) {
   start_batch();
 }
 
@@ -60,14 +68,19 @@ void ExtentUpdate::start_batch() {
     batch_.inode_bytes += name.size() + value.size() + 16;
 }
 
-std::size_t ExtentUpdate::chunk_bytes(std::uint32_t chunk) const {
-  return kKeyBytes + extents_of_chunk(extents(), chunk).size() * kExtentBytes;
+// An estimate of the keys after a split. commit() defers what does not fit to further transactions.
+std::size_t ExtentUpdate::record_keys(meta::RecordStart record) const {
+  return balances_ ? 1 + (layout().extents_of(record).size() + 1) / meta::kRecordExtents : 1;
+}
+
+std::size_t ExtentUpdate::record_bytes(meta::RecordStart record) const {
+  return kKeyBytes + layout().extents_of(record).size() * kExtentBytes;
 }
 
 // Whether the batch can take these as well. Each map chunk may add keys of its arena, and each
 // change up to two extents.
 bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
-                        const Chunks& chunks, std::size_t changes) const {
+                        const RecordStarts& records, std::size_t changes) const {
   if (batch_.unmapped.size() + batch_.changes.size() >= max_changes_) return !batch_.started;
   std::size_t maps = batch_.map_chunks.size();
   if (mapped && !batch_.map_chunks.contains(map_chunk(mapped->block))) ++maps;
@@ -76,16 +89,17 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
               bytes = batch_.inode_bytes + maps * kMapChunkBytes;
   const std::size_t added = 2 * (batch_.changes.size() + changes);
   if (inode_.rec.external_extents) {
-    ops += batch_.chunks.size();
-    bytes += batch_.chunk_bytes + added * kExtentBytes;
-    for (const std::uint32_t chunk : chunks) {
-      if (batch_.chunks.contains(chunk)) continue;
-      ++ops;
-      bytes += chunk_bytes(chunk);
+    ops += batch_.record_keys + (balances_ ? added / meta::kRecordExtents : 0);
+    bytes += batch_.record_bytes + added * kExtentBytes;
+    for (const meta::RecordStart record : records) {
+      if (batch_.records.contains(record)) continue;
+      ops += record_keys(record);
+      bytes += record_bytes(record);
     }
   } else {
     const std::size_t count = inode_.rec.extents.size() + added;
-    if (count > meta::kInlineExtents) ops += count;  // each may move to its own chunk
+    // Without range records, each may move to its own chunk.
+    if (count > meta::kInlineExtents) ops += balances_ ? 1 + count / meta::kRecordExtents : count;
     bytes += count * (kExtentBytes + kKeyBytes);
   }
   return ops <= max_ops_ && bytes <= max_bytes_;
@@ -97,11 +111,14 @@ void ExtentUpdate::add_range(std::vector<block::DeviceRange>& to, block::DeviceR
   block::append_range(to, range);
 }
 
-void ExtentUpdate::add_chunks(const Chunks& chunks) {
+void ExtentUpdate::add_records(const RecordStarts& records) {
   batch_.started = true;
   if (!inode_.rec.external_extents) return;
-  for (const std::uint32_t chunk : chunks)
-    if (batch_.chunks.insert(chunk).second) batch_.chunk_bytes += chunk_bytes(chunk);
+  for (const meta::RecordStart record : records) {
+    if (!batch_.records.insert(record).second) continue;
+    batch_.record_keys += record_keys(record);
+    batch_.record_bytes += record_bytes(record);
+  }
 }
 
 void ExtentUpdate::add_change(const MapChange& change) {
@@ -133,16 +150,16 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       if (maps) n = std::min(n, blocks_to_chunk_end(target));
       if (unmaps) n = std::min(n, blocks_to_chunk_end(old.device_block));
       const block::DeviceRange to{target, n}, from{old.device_block, n};
-      Chunks chunks;
-      if (inode_.rec.external_extents) add_touched_chunks(extents(), b, n, chunks);
-      if (batch_.started && !fits(maps ? &to : nullptr, unmaps ? &from : nullptr, chunks, 1)) {
+      RecordStarts records;
+      if (inode_.rec.external_extents) records = layout().touched_by(b, n);
+      if (batch_.started && !fits(maps ? &to : nullptr, unmaps ? &from : nullptr, records, 1)) {
         commit(std::max(inode_.rec.size, std::min(final_size, b << kBlockShift)), false);
         continue;  // the extents may have become external
       }
       if (maps) add_range(batch_.mapped, to);
       if (unmaps) add_range(batch_.unmapped, from);
       if (old.borrowed) batch_.returned.push_back(from);
-      add_chunks(chunks);
+      add_records(records);
       add_change({b, n, change.hole ? 0 : target, change.hole, change.unwritten});
       b += n;
     }
@@ -159,6 +176,7 @@ std::uint64_t ExtentUpdate::truncated_size(std::uint64_t new_size) const {
 
 void ExtentUpdate::truncate(std::uint64_t new_size) {
   const std::uint64_t end = blocks_of(new_size);
+  const bool balances = std::exchange(balances_, false);  // records that will go are not split
   while (!extents().empty() && extents().back().file_end() > end) {
     if (truncate_fragments(new_size)) continue;
     const meta::Extent last = extents().back();
@@ -166,52 +184,72 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
     const std::uint64_t in_map_chunk = (device_end - 1) % meta::kArenaChunkBlocks + 1;
     const std::uint64_t blocks = std::min({last.blocks, last.file_end() - end, in_map_chunk});
     const block::DeviceRange tail{device_end - blocks, blocks};
-    const Chunks chunks{meta::extent_chunk(last.file_block)};
-    if (!fits(nullptr, &tail, chunks, 0)) {
-      ETCFS_ASSERT(batch_.started);
+    const RecordStarts records{meta::record_for(inode_.data->records, last.file_block)};
+    if (batch_.started && !fits(nullptr, &tail, records, 0)) {
       commit(truncated_size(new_size), false);
       continue;
     }
     if (!last.borrowed()) batch_.map_chunks.insert(map_chunk(tail.block));
     (last.borrowed() ? batch_.returned : batch_.unmapped).push_back(tail);
-    add_chunks(chunks);
+    add_records(records);
     cut_extents(extents(), last.file_end() - blocks);
   }
   inode_.rec.size = std::min(inode_.rec.size, new_size);
+  balances_ = balances;
 }
 
-// Commits one transaction if the last chunk of x/ is very fragmented, and returns whether it did.
+// The tail is the last record that has extents, and the range records before it that lie beyond
+// `end`, up to a number of extents that fits one record.
+std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
+  const RecordStarts& records = inode_.data->records;
+  auto first = records.find(meta::record_for(records, extents().back().file_block));
+  std::size_t count = layout().extents_of(*first).size();
+  for (; first != records.begin() && first->is_range; --first) {
+    const meta::RecordStart previous = *std::prev(first);
+    count += layout().extents_of(previous).size();
+    if (!previous.is_range || previous.block < end || count > kMaxTailExtents) break;
+  }
+  return first->block;
+}
+
+// Commits one transaction if the tail of the file is very fragmented, and returns whether it did.
 //
-// In file order, a few such extents fill a transaction with map chunks. So one transaction marks
-// them unwritten, which is valid beyond the end of a file, and the next ones free them in device
+// In file order, a few such extents fill a transaction with map chunks. So they are merged into one
+// record and marked unwritten, which is valid beyond the end of a file, and then freed in device
 // order. The first extents are left for the transaction that also adds the data written after the
 // truncate, so that the file is never empty in between.
 bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   if (!inode_.rec.external_extents) return false;
-  const std::uint32_t chunk = meta::extent_chunk(extents().back().file_block);
-  if (unfragmented_chunk_ == chunk) return false;
-  const auto in_chunk = extents_of_chunk(extents(), chunk);
-  auto first = std::partition_point(in_chunk.begin(), in_chunk.end(), [&](const meta::Extent& e) {
-    return e.file_block < blocks_of(new_size);
+  if (extents().back().file_block < tail_.first_block)
+    tail_ = {start_of_tail(blocks_of(new_size)), true};
+  if (!tail_.fragmented) return false;
+  const auto last = extents().end();
+  auto first = std::partition_point(extents().begin(), last, [&](const meta::Extent& e) {
+    return e.file_block < std::max(tail_.first_block, blocks_of(new_size));
   });
   const std::size_t max_left = std::min(max_ops_ / meta::kKeysPerMapChunk - 4, max_changes_);
-  for (std::set<std::uint64_t> left; first != in_chunk.end() && left.size() < max_left; ++first)
+  for (std::set<std::uint64_t> left; first != last && left.size() < max_left; ++first)
     left.insert(map_chunk(first->device_block));
   std::vector<meta::Extent> fragments;
-  std::copy_if(first, in_chunk.end(), std::back_inserter(fragments),
+  std::copy_if(first, last, std::back_inserter(fragments),
                [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
   // A borrowed extent cannot be marked unwritten.
   if (fragments.size() <= std::min(kManyFragments, max_changes_) ||
-      std::any_of(first, in_chunk.end(), [](const meta::Extent& e) { return e.borrowed(); })) {
-    unfragmented_chunk_ = chunk;
+      std::any_of(first, last, [](const meta::Extent& e) { return e.borrowed(); })) {
+    tail_.fragmented = false;
     return false;
   }
   if (batch_.started) {
     commit(truncated_size(new_size), false);
     return true;
   }
+  const meta::RecordStart record = *inode_.data->records.rbegin();
+  if (record.block > tail_.first_block) {
+    merge_tail();
+    return true;
+  }
   const std::uint64_t from = first->file_block;
-  add_chunks({chunk});
+  add_records({record});
   if (written_end(extents()) > from) {
     mark_unwritten(from);
   } else {
@@ -221,7 +259,15 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   return true;
 }
 
-// Unlike apply_changes(), this merges no extents, which could change another chunk.
+void ExtentUpdate::merge_tail() {
+  Transaction merge(records_);
+  put_records(merge, layout().merge_tail(tail_.first_block, max_ops_ - 1));
+  merge.put_inode(inode_);
+  merge.commit();
+  pause();
+}
+
+// Unlike apply_changes(), this merges no extents, which could change another record.
 void ExtentUpdate::mark_unwritten(std::uint64_t from) {
   for (auto e = extents().rbegin(); e != extents().rend() && e->file_block >= from; ++e) {
     if (e->unwritten()) continue;
@@ -234,7 +280,7 @@ void ExtentUpdate::mark_unwritten(std::uint64_t from) {
 void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
   std::sort(fragments.begin(), fragments.end(),
             [](const auto& a, const auto& b) { return a.device_block < b.device_block; });
-  std::size_t bytes = batch_.inode_bytes + batch_.chunk_bytes;
+  std::size_t bytes = batch_.inode_bytes + batch_.record_bytes;
   for (const meta::Extent& e : fragments) {
     bytes += kFreedRangeBytes;
     const std::size_t maps = batch_.map_chunks.size() + 2;
@@ -258,56 +304,77 @@ bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
 
 void ExtentUpdate::commit(std::uint64_t size, bool last) {
   apply_changes(extents(), batch_.changes);
-  inode_.data->external_mapped.reset();
+  if (auto& count = inode_.data->external_mapped; count && inode_.rec.external_extents) {
+    *count += count_blocks(batch_.mapped);
+    *count -= count_blocks(batch_.unmapped) + count_blocks(batch_.returned);
+  } else {
+    count.reset();
+  }
   inode_.rec.size = size;
   ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
   Transaction txn(records_);
-  put_extents(txn, last);
+  RecordStarts unfinished = put_extents(txn, last);
   txn.put_inode(inode_);
   update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
   txn.commit();
   inode_.attrs_dirty = false;
-  if (!last && pace_ == Pace::kYield) {
-    rt::yield();
-    (void)records_.stream.wait_room();
+  // These transactions only move extents between records, so a crash may end them at any point.
+  // Like every change of a record they rewrite the inode, which the scrubber relies on.
+  while (!unfinished.empty()) {
+    Transaction split(records_);
+    RecordLayout records = layout();
+    RecordLayout::Writes writes = records.update({*unfinished.begin()});
+    unfinished.erase(unfinished.begin());
+    unfinished.merge(records.balance(writes, max_ops_ - 1));
+    put_records(split, writes);
+    split.put_inode(inode_);
+    split.commit();
   }
+  if (!last) pause();
   start_batch();
 }
 
-// Stores the changed chunks of x/, and moves the extents into or out of the inode as needed.
-void ExtentUpdate::put_extents(Transaction& txn, bool last) {
+void ExtentUpdate::pause() const {
+  if (pace_ != Pace::kYield) return;
+  rt::yield();
+  (void)records_.stream.wait_room();
+}
+
+void ExtentUpdate::put_records(Transaction& txn, const RecordLayout::Writes& writes) const {
+  for (const meta::RecordStart record : writes.erased) txn.erase_extents(inode_.ino, record);
+  for (const meta::RecordStart record : writes.put)
+    txn.put_extents(inode_.ino, record, layout().extents_of(record));
+}
+
+// Stores the changed records, and moves the extents into or out of the inode as needed. Returns the
+// records that are still to be split.
+RecordStarts ExtentUpdate::put_extents(Transaction& txn, bool last) {
   meta::Inode& rec = inode_.rec;
-  Extents& external = inode_.data->external;
-  const auto all_chunks = [&] {
-    Chunks chunks = batch_.chunks;
-    for (const meta::Extent& e : external) chunks.insert(meta::extent_chunk(e.file_block));
-    return chunks;
-  };
+  FileData& data = *inode_.data;
+  const std::size_t other_keys = 1 + meta::kKeysPerMapChunk * batch_.map_chunks.size();
   if (!rec.external_extents) {
-    if (rec.extents.size() <= meta::kInlineExtents) return;
-    external = std::exchange(rec.extents, {});
+    if (rec.extents.size() <= meta::kInlineExtents) return {};
+    data.external = std::exchange(rec.extents, {});
     rec.external_extents = true;
     inode_.extents_loaded = true;
-    batch_.chunks = all_chunks();
-  } else if (external.size() <= (last ? meta::kInlineExtents / 2 : 0)) {
-    const Chunks chunks = all_chunks();
-    if (external.empty() ||
-        1 + meta::kKeysPerMapChunk * batch_.map_chunks.size() + chunks.size() <= max_ops_) {
-      for (const std::uint32_t chunk : chunks) txn.erase_extents(inode_.ino, chunk);
-      rec.extents = std::exchange(external, {});
-      rec.external_extents = false;
-      return;
-    }
+    for (const meta::Extent& e : data.external)
+      batch_.records.insert(balances_ ? meta::RecordStart{0, true}
+                                      : meta::RecordStart::of_chunk(e.file_block));
+  } else if (data.external.empty() || (last && data.external.size() <= meta::kInlineExtents / 2 &&
+                                       other_keys + data.records.size() <= max_ops_)) {
+    put_records(txn, {.erased = std::exchange(data.records, {})});
+    rec.extents = std::exchange(data.external, {});
+    rec.external_extents = false;
+    return {};
   }
-  for (const std::uint32_t chunk : batch_.chunks) {
-    if (const auto in_chunk = extents_of_chunk(external, chunk); in_chunk.empty()) {
-      txn.erase_extents(inode_.ino, chunk);
-    } else {
-      txn.put_extents(inode_.ino, chunk, in_chunk);
-    }
-  }
+  RecordLayout records = layout();
+  RecordLayout::Writes writes = records.update(batch_.records);
+  RecordStarts unfinished;
+  if (balances_) unfinished = records.balance(writes, max_ops_ - std::min(max_ops_, other_keys));
+  put_records(txn, writes);
+  return unfinished;
 }
 
 }  // namespace etcfs::fs

@@ -6,12 +6,12 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
 #include <set>
 #include <span>
 #include <vector>
 
 #include "block/space.h"
+#include "fs/file/extents/record_layout.h"
 #include "fs/file/file_data.h"
 #include "fs/store/transaction.h"
 
@@ -35,6 +35,7 @@ class ExtentUpdate {
   ExtentUpdate(const RecordStore& records, block::Space& space, InodeState& inode, Pace pace,
                std::size_t max_changes);
 
+  void keep_records() { balances_ = false; }  // no record is split
   void truncate(std::uint64_t new_size);
   // `changes` are sorted and disjoint. A change to a block's present location only sets its flags.
   void apply(std::span<const MapChange> changes, std::uint64_t final_size);
@@ -42,30 +43,40 @@ class ExtentUpdate {
   bool finish(std::uint64_t final_size, bool force);
 
  private:
-  using Chunks = std::set<std::uint32_t>;  // of x/
-  struct Batch {                           // the next transaction
+  struct Batch {  // the next transaction
     bool started = false;
     std::vector<MapChange> changes;
     std::vector<block::DeviceRange> mapped, unmapped, returned;
     std::set<std::uint64_t> map_chunks;
-    Chunks chunks;
-    std::size_t inode_bytes = 0, chunk_bytes = 0;
+    RecordStarts records;
+    std::size_t inode_bytes = 0, record_keys = 0, record_bytes = 0;
+  };
+  // The last extents of the file, which a truncate treats together.
+  struct Tail {
+    std::uint64_t first_block = UINT64_MAX;  // a record starts here
+    bool fragmented = false;
   };
 
   Extents& extents() const;
+  RecordLayout layout() const { return {extents(), inode_.data->records}; }
   void start_batch();
   bool fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
-            const Chunks& chunks, std::size_t changes) const;
+            const RecordStarts& records, std::size_t changes) const;
   void add_range(std::vector<block::DeviceRange>& to, block::DeviceRange range);
-  void add_chunks(const Chunks& chunks);
+  void add_records(const RecordStarts& records);
   void add_change(const MapChange& change);
-  std::size_t chunk_bytes(std::uint32_t chunk) const;
+  std::size_t record_keys(meta::RecordStart record) const;
+  std::size_t record_bytes(meta::RecordStart record) const;
+  std::uint64_t start_of_tail(std::uint64_t end) const;
   std::uint64_t truncated_size(std::uint64_t new_size) const;
   bool truncate_fragments(std::uint64_t new_size);
   void mark_unwritten(std::uint64_t from);
   void unmap_in_device_order(std::vector<meta::Extent> fragments);
   void commit(std::uint64_t size, bool last);
-  void put_extents(Transaction& txn, bool last);
+  RecordStarts put_extents(Transaction& txn, bool last);
+  void put_records(Transaction& txn, const RecordLayout::Writes& writes) const;
+  void merge_tail();
+  void pause() const;
 
   const RecordStore records_;
   block::Space& space_;
@@ -73,7 +84,8 @@ class ExtentUpdate {
   const Pace pace_;
   const std::size_t max_changes_, max_ops_, max_bytes_;
   Batch batch_;
-  std::optional<std::uint32_t> unfragmented_chunk_;  // truncate_fragments() has finished with it
+  bool balances_;  // the filesystem has the feature `extent-ranges`
+  Tail tail_;
 };
 
 }  // namespace etcfs::fs
