@@ -342,6 +342,7 @@ std::string Daemon::start_session() {
   }
   if (!config_.handover_dir.empty() && mount_is_ours()) mount_record_.adopt(mounted_);
   const bool local_locks = handover_.choose_local_locks(config_.local_locks);
+  if (local_locks) ETCFS_LOG_INFO("localflocks: advisory locks do not exclude other nodes");
   input::MountSettings settings = fixed_settings(config_);
   settings["localflocks"] = local_locks ? "true" : "false";
   settings["cluster-id"] = std::to_string(handover_.cluster_id());

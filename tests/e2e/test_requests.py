@@ -61,6 +61,8 @@ class Requests(testbed.Case):
             self.assertEqual((FILES, locks, flushes), (cost["open"], cost["setlkw"], cost["flush"]), node)
 
     def test_local_locks_exclude_only_this_node(self):
+        self.assertIn("localflocks", self.bed.log("node-local").read_text())
+        self.assertNotIn("localflocks", self.bed.log("node-a").read_text())
         for kind in KINDS:
             (self.dir / kind).touch()
             holder, other = self.agent(), self.agent()
