@@ -114,6 +114,7 @@ def main():
         if "columns" not in (document := results.load(args.redraw)):
             sys.exit(f"bench: {args.redraw} is the result of one filesystem; --redraw needs results.json")
         publish(document, args.out)
+        print(f"tables and plots are in {args.out}")
         return 0
     if os.geteuid() != 0:
         sys.exit("bench: needs root (loop devices, mounts)")

@@ -47,7 +47,8 @@ def time_table(results: Results) -> str:
     rows = [[step, *(cell(name, step) for name in medians)] for step in STEPS + NATIVE_STEPS
             if any(step in times for times in medians.values())]
     rates = [results.worst_clone_rate(name) for name in medians]
-    rows.append(["worst-case clone rate, files/s", *(f"{rate:,.0f}" if rate else "" for rate in rates)])
+    if any(rates):
+        rows.append(["worst-case clone rate, files/s", *(f"{rate:,.0f}" if rate else "" for rate in rates)])
     rows.append(["verified files and directories",
                  *(f"{runs[0].verified:,}" if all(run.verified for run in runs) else "not verified"
                    for runs in results.runs.values())])

@@ -31,7 +31,9 @@ def scales(text: str) -> dict[str, float]:
 
 
 def etcfs_column(text: str) -> tuple[str, EtcFS]:
-    label, _, arguments = text.partition("=")
+    label, equals, arguments = text.partition("=")
+    if not equals:
+        raise ValueError(f"--etcfs: {text!r} is not LABEL=ARGS")
     if not re.fullmatch(r"[A-Za-z0-9][\w.+-]*", label) or label == "results":
         raise ValueError(f"--etcfs: {label!r} cannot be a label; use letters, digits and . _ + -")
     parser = argparse.ArgumentParser(prog=f"--etcfs {label}=", add_help=False, allow_abbrev=False)
@@ -73,21 +75,25 @@ def parse(description: str | None) -> tuple[argparse.Namespace, dict[str, Filesy
     add("--skip", help="groups, workloads or globs to leave out")
     add("--two", action="store_true", help="short for --peers etcfs --only two,vis")
     add("--scale", type=scales, default="1", help="factor for counts and sizes, also per group: 0.1,data=0.5")
-    add("--repeat", type=int, choices=range(1, 100), metavar="N", default=3, help="runs of each workload (default: 3)")
+    add("--repeat", type=int, metavar="N", default=3, help="runs of each workload (default: 3)")
     add("--minutes", type=positive, help="leave out second and later runs of a group that would end after this time")
     add("--max-seconds", type=positive, default=20, help="limit of each timed loop (default: 20)")
     add("--fio-seconds", type=positive, default=5, help="length of each fio job (default: 5)")
     add("--size", default="20G", help="size of each sparse image file (default: 20G)")
-    add("--out", type=pathlib.Path, default="bench-results", help="directory for results (default: bench-results)")
+    add("--out", type=pathlib.Path, help="directory for results (default: bench-results, or that of --redraw)")
     add("--redraw", type=pathlib.Path, metavar="JSON", help="only write tables and plots of this results.json")
     add("--overwrite", choices=("in-place", "redirect"), help="mkfs option of the column etcfs")
-    add("--mount-option", action="append", default=[], help="argument for etcfs in the built-in columns (repeatable)")
+    add("--mount-option", action="append", default=[],
+        help="argument for etcfs in the built-in columns, as in --mount-option=--power-saving (repeatable)")
     add("--floor", type=pathlib.Path, metavar="PATH", help="the program of the column memory")
     add("--fsbench", default=os.environ.get("FSBENCH") or str(FSBENCH), metavar="PATH",
         help="another fsbench (default: $FSBENCH, or bench/fsbench)")
     add("--list-packages", action="store_true", help="only print the Debian packages that the peers need")
     args = parser.parse_args()
+    args.out = args.out or (args.redraw.parent if args.redraw else pathlib.Path("bench-results"))
     try:
+        if args.repeat < 1:
+            raise ValueError("--repeat must be at least 1")
         if not os.path.exists(args.fsbench):
             raise ValueError(f"{args.fsbench}: no such file")
         if not re.fullmatch(r"\d+[KMG]?", args.size):
