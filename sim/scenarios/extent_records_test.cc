@@ -80,6 +80,12 @@ void run(Cluster& c) {
   EXPECT_TRUE(std::ranges::any_of(
       records, [](const meta::KeyValue& kv) { return meta::record_start(kv.key).is_range; }));
   c.require(nodes[0]->unlink("f"), "unlink");
+  const auto remains = [&] {
+    return !c.etcd().range({prefix, meta::prefix_end(prefix)}, {})->kvs.empty();
+  };
+  for (int i = 0; i < 600 && remains(); ++i)
+    rt::sleep_for(100ms);  // deletion runs in the background
+  EXPECT_FALSE(remains());
 }
 
 TEST(ExtentRecords, SurviveAnUpgradeHandoffsAndCrashes) {
