@@ -47,6 +47,7 @@ class Capacity(CtlCase):
 
     def test_space_costs_under_5000_bytes_per_gib_and_little_memory(self):
         self.format()
+        self.allocate("first", 32 * GIB)  # the daemon's buffers grow once
         before, memory = self.stored_bytes(), self.resident_mib()
         self.allocate("f", 256 * GIB)
         self.assertLess(self.stored_bytes() - before, 256 * 5000)
