@@ -1,5 +1,6 @@
 """The host's side of guest/agent.py."""
 
+import contextlib
 import inspect
 import pickle
 import socket
@@ -58,5 +59,7 @@ class Process:
         return value
 
     def close(self) -> None:
+        with contextlib.suppress(OSError):  # The connection may be gone.
+            self._socket.shutdown(socket.SHUT_RD)  # Wakes a thread in `result`, which holds the reader's lock.
         self._replies.close()
         self._socket.close()
