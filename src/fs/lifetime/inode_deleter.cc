@@ -37,8 +37,9 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
   Transaction txn(d_.store);
   if (inode->is_regular()) {
     if (auto r = d_.io.add_deletion(inode, txn); !r) {
-      ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
-                      log::field("reason", reason_name(r.error())));
+      if (r.error() != Reason::kShutdown)  // an unmount leaves the rest to the next reaper
+        ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
+                        log::field("reason", reason_name(r.error())));
       d_.cache.cancel_deletion(ino);
       return r;
     }
