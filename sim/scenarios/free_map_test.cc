@@ -2,6 +2,7 @@
 // ETCFS_FREE_MAP_SEEDS=COUNT sets the number of random runs.
 #include "meta/schema/free_map.h"
 
+#include <algorithm>
 #include <cstdlib>
 
 #include "block/compact_maps.h"

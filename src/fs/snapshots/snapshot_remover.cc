@@ -42,7 +42,7 @@ Result<void> SnapshotRemover::remove(SnapshotId id) const {
     const auto snapshot = d_.catalog.snapshot(id);
     if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
       return attempted ? Result<void>() : Reason::kNotFound;
-    ETCFS_CHECK(snapshot);
+    if (!snapshot) return snapshot.error();
     ETCFS_TRY(const auto stored, d_.writer.attempt(removal(id, *snapshot)));
     if (stored) return {};
   }

@@ -68,7 +68,7 @@ class VolumeLoader::Load {
     const auto origin = d_.catalog.snapshot(info_.record.origin);
     if (origin ? origin->record.removed : origin.error() == Reason::kNotFound)
       return task_.fail(Reason::kNotFound, "the snapshot does not exist");
-    ETCFS_CHECK(origin);
+    if (!origin) return origin.error();
     origin_ = origin->record;
     if (origin_.volume == VolumeId{})
       return task_.fail(Reason::kInvalid, "a snapshot of the whole filesystem cannot be cloned");
