@@ -1,5 +1,6 @@
 """Starts each filesystem of the comparison in a test bed of its own, with one replica on one loop device."""
 
+import contextlib
 import dataclasses
 import os
 import pathlib
@@ -8,7 +9,7 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import testbed  # type: ignore[import]
 from fsbench.workloads import GROUPS
@@ -60,6 +61,11 @@ class Filesystem:
 
     def start(self, size: str) -> None:
         """Starts the servers."""
+
+    @contextlib.contextmanager
+    def measuring(self) -> Iterator[None]:
+        """Surrounds each run of a group of workloads."""
+        yield
 
     def client(self, point: pathlib.Path) -> list[object]:
         """Returns a command that serves the mount point and stays in the foreground."""
@@ -113,6 +119,13 @@ class Memory(Filesystem):
 
     def client(self, point: pathlib.Path) -> list[object]:
         return [self.program, point]
+
+    @contextlib.contextmanager
+    def measuring(self) -> Iterator[None]:
+        """Keeps idle CPUs awake, as EtcFS does. Otherwise wake-ups make this filesystem the slower one."""
+        with open("/dev/cpu_dma_latency", "wb", buffering=0) as latency:
+            latency.write(bytes(4))
+            yield
 
     def remount_command(self) -> str:
         return "true"
