@@ -8,6 +8,7 @@ import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
+import cpu_state  # noqa: E402
 import testbed  # noqa: E402
 from comparison import filesystems, measurement, options, report  # noqa: E402
 from fsbench import results, runner, tables  # noqa: E402
@@ -72,7 +73,8 @@ def measure(args, chosen):
     filesystems.isolate()
     signal.signal(signal.SIGTERM, runner.interrupt)
     run = measurement.Measurement(args, chosen)
-    with contextlib.ExitStack() as beds:
+    with cpu_state.hold(args) as idle_cpus, contextlib.ExitStack() as beds:
+        run.document["machine"]["Idle CPUs"] = idle_cpus
         try:
             run.start(beds)
             run.repeat()

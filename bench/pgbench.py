@@ -25,6 +25,7 @@ from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests" / "e2e"))
+import cpu_state  # noqa: E402
 import testbed  # type: ignore[import]  # noqa: E402
 
 FILESYSTEMS = ("ext4", "redirect", "in-place")
@@ -50,6 +51,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--writes", type=positive, default=500, help="synced writes in each measurement (%(default)s)")
     parser.add_argument("--output", type=pathlib.Path, default=ROOT / "build" / "bench", metavar="DIR",
                         help="for pgbench.json and pgbench.md (build/bench)")
+    cpu_state.add_option(parser)
     return parser.parse_args()
 
 
@@ -159,12 +161,11 @@ def markdown(results: dict[str, Any]) -> str:
               results["synced_writes"])))
 
 
-def main() -> None:
-    args = arguments()
+def measure_all(args: argparse.Namespace, idle_cpus: str) -> None:
     args.output.mkdir(parents=True, exist_ok=True)
     version = testbed.run([postgres_programs() / "postgres", "--version"]).stdout.strip()
     results: dict[str, Any] = {"postgres": version, "scale": args.scale, "seconds": args.seconds,
-                               "pgbench": [], "synced_writes": []}
+                               "idle_cpus": idle_cpus, "pgbench": [], "synced_writes": []}
     testbed.isolate_mounts()
     for filesystem in args.filesystems:
         testbed.say(filesystem)
@@ -179,6 +180,12 @@ def main() -> None:
         (args.output / "pgbench.json").write_text(json.dumps(results, indent=2) + "\n")
         (args.output / "pgbench.md").write_text(markdown(results))
     print(markdown(results), end="")
+
+
+def main() -> None:
+    args = arguments()
+    with cpu_state.hold(args) as idle_cpus:
+        measure_all(args, idle_cpus)
 
 
 if __name__ == "__main__":

@@ -29,6 +29,7 @@ from collections.abc import Callable, Sequence
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path[:1] = [str(ROOT / "bench"), str(ROOT / "tests" / "e2e")]
+import cpu_state  # noqa: E402
 import testbed  # type: ignore[import]  # noqa: E402
 from afs import partitions, report, steps, workload  # noqa: E402
 
@@ -61,6 +62,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--size", default="12G", help="size of each sparse image (%(default)s)")
     parser.add_argument("--out", type=pathlib.Path, default=ROOT / "bench-results", metavar="DIR",
                         help="receives afs.json, afs.md and afs.svg (bench-results)")
+    cpu_state.add_option(parser)
     args = parser.parse_args()
     if not 0 < args.files <= workload.MAX_FILES:
         parser.error(f"--files must be from 1 to {workload.MAX_FILES}")
@@ -82,11 +84,12 @@ def arguments() -> argparse.Namespace:
     return args
 
 
-def describe_setup() -> dict[str, str]:
+def describe_setup(idle_cpus: str) -> dict[str, str]:
     models = re.findall(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return {"command": shlex.join(["./dev", "bench", "afs", *sys.argv[1:]]),
             "machine": f"{os.cpu_count()} CPUs ({(models or [os.uname().machine])[0]}), {memory / 2**30:.0f} GiB",
+            "idle CPUs": idle_cpus,
             "kernel": os.uname().release,
             "EtcFS": testbed.run([testbed.bin_dir() / "etcfs", "--version"]).stdout.strip(),
             "OpenAFS": testbed.run(["dpkg-query", "-W", "-f=${Version}", "openafs-fileserver"]).stdout,
@@ -116,11 +119,10 @@ def measure(name: str, args: argparse.Namespace, results: report.Results) -> Non
             testbed.show_logs(bed.dir)
 
 
-def main() -> int:
-    args = arguments()
+def measure_all(args: argparse.Namespace, idle_cpus: str) -> int:
     testbed.isolate_mounts()
     args.out.mkdir(parents=True, exist_ok=True)
-    results = report.Results(args.files, describe_setup())
+    results = report.Results(args.files, describe_setup(idle_cpus))
     for name in args.filesystems:
         if name in partitions.LOCAL and (reason := partitions.why_unavailable(name)):
             results.unavailable[name] = reason
@@ -134,6 +136,12 @@ def main() -> int:
     print(report.markdown(results))
     testbed.say(f"the results are in {args.out}")
     return 1 if not names or any(run.error for runs in results.runs.values() for run in runs) else 0
+
+
+def main() -> int:
+    args = arguments()
+    with cpu_state.hold(args) as idle_cpus:
+        return measure_all(args, idle_cpus)
 
 
 if __name__ == "__main__":

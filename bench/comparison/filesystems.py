@@ -1,6 +1,5 @@
 """Starts each filesystem of the comparison in a test bed of its own, with one replica on one loop device."""
 
-import contextlib
 import dataclasses
 import os
 import pathlib
@@ -9,7 +8,7 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import testbed  # type: ignore[import]
 from fsbench.workloads import GROUPS
@@ -61,11 +60,6 @@ class Filesystem:
 
     def start(self, size: str) -> None:
         """Starts the servers."""
-
-    @contextlib.contextmanager
-    def measuring(self) -> Iterator[None]:
-        """Surrounds each run of a group of workloads."""
-        yield
 
     def client(self, point: pathlib.Path) -> list[object]:
         """Returns a command that serves the mount point and stays in the foreground."""
@@ -119,13 +113,6 @@ class Memory(Filesystem):
 
     def client(self, point: pathlib.Path) -> list[object]:
         return [self.program, point]
-
-    @contextlib.contextmanager
-    def measuring(self) -> Iterator[None]:
-        """Keeps idle CPUs awake, as EtcFS does. Otherwise wake-ups make this filesystem the slower one."""
-        with open("/dev/cpu_dma_latency", "wb", buffering=0) as latency:
-            latency.write(bytes(4))
-            yield
 
     def remount_command(self) -> str:
         return "true"

@@ -114,8 +114,7 @@ class Measurement:
                 for label in labels[::-1] if (repetition + position) % 2 else labels:
                     testbed.say(f"run {repetition + 1} of {self.args.repeat}: {group} on {label}")
                     try:
-                        with self.running[label].measuring():
-                            self.run_group(label, group, names)
+                        self.run_group(label, group, names)
                     except FAILURES as error:
                         self.fail(label, group, error)
                     self.save()

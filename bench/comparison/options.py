@@ -6,6 +6,7 @@ import pathlib
 import re
 import shlex
 
+import cpu_state
 import testbed  # type: ignore[import]
 from comparison.filesystems import Ceph, EtcFS, Ext4, Filesystem, Gluster, Memory, Moose
 from fsbench.workloads import GROUPS, TWO_NODE_GROUPS, choose
@@ -89,6 +90,7 @@ def parse(description: str | None) -> tuple[argparse.Namespace, dict[str, Filesy
     add("--fsbench", default=os.environ.get("FSBENCH") or str(FSBENCH), metavar="PATH",
         help="another fsbench (default: $FSBENCH, or bench/fsbench)")
     add("--list-packages", action="store_true", help="only print the Debian packages that the peers need")
+    cpu_state.add_option(parser)
     args = parser.parse_args()
     args.out = args.out or (args.redraw.parent if args.redraw else pathlib.Path("bench-results"))
     try:
