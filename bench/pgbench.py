@@ -27,6 +27,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests" / "e2e"))
 import cpu_state  # noqa: E402
 import testbed  # type: ignore[import]  # noqa: E402
+from comparison.filesystems import mount_ext4  # noqa: E402
 
 FILESYSTEMS = ("ext4", "redirect", "in-place")
 BLOCK = 4096
@@ -63,12 +64,11 @@ def postgres_programs() -> pathlib.Path:
 
 
 def mount(bed: testbed.Testbed, filesystem: str, scale: int) -> pathlib.Path:
-    device = bed.make_device(f"{4 + scale // 20}G")
+    size = f"{4 + scale // 20}G"
     if filesystem == "ext4":
-        bed.mountpoint("a").mkdir()
-        testbed.run(["mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", device])
-        testbed.run(["mount", device, bed.mountpoint("a")])
+        mount_ext4(bed, size, "a")
     else:
+        bed.make_device(size)
         bed.start_etcd()
         bed.mkfs("--overwrite", filesystem)
         bed.mount("a")
