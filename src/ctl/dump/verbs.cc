@@ -315,7 +315,9 @@ class RestoreCommand {
       return failure_.set(in_quotes(name) + " is not a valid name for a volume");
     struct stat status {};
     if (::lstat(path_.c_str(), &status) == 0) return failure_.set(path_ + " exists already");
-    ETCFS_CHECK(call(client, {.operation = Operation::kListVolumes}, progress_, failure_));
+    // No volume has this number, so the request only tests for the feature and the privilege.
+    ETCFS_CHECK(call(client, {.operation = Operation::kListVolumes, .volume = kRootFamily},
+                     progress_, failure_));
     struct stat above {};
     for (std::string at = common_.operands[0];
          ::stat(at.c_str(), &above) == 0 && Ino(above.st_ino) != kRootIno && at.size() < PATH_MAX;
