@@ -50,7 +50,7 @@ def clang_tidy_batches(files: list[Path]) -> list[list[Path]]:
                 for name in re.findall(r'^#include "(.+)"', path.read_text(), re.MULTILINE)
                 for directory in (Path(), Path("src"), path.parent)}
     targets = {Path(entry["file"]): re.findall(r" -o (\S+?)\.dir/", entry["command"])[0]
-               for entry in json.loads(Path("build/compile_commands.json").read_text())}
+               for entry in json.loads(Path("build-lint/compile_commands.json").read_text())}
     groups = collections.defaultdict(list)
     for path in files:
         if path not in included:
@@ -64,7 +64,7 @@ def clang_tidy_passes(batch: list[Path], header_filter: str) -> bool:
     Private names of two files can collide there, so only a file that fails alone counts as a failure.
     """
     # -w: compiler warnings are checked by the build, with the project's compiler.
-    command = ["clang-tidy-16", "-p", "build", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}",
+    command = ["clang-tidy-16", "-p", "build-lint", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}",
                *(f"--extra-arg=-include{ROOT / path}" for path in batch[:-1]), str(batch[-1])]
     if len(batch) == 1:
         return passes(command)

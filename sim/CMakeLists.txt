@@ -4,9 +4,11 @@
 add_library(etcfs_simmodel STATIC op.cc model_fs.cc history.cc checks/error_log.cc checks/progress_check.cc
                                   checks/space_check.cc)
 target_link_libraries(etcfs_simmodel PUBLIC etcfs_fs)
+etcfs_unity(etcfs_simmodel 20)
 
 add_library(etcfs_sim_world STATIC client.cc simulate.cc workload.cc world.cc)
 target_link_libraries(etcfs_sim_world PUBLIC etcfs_sim_scenarios etcfs_sim_volumes)
+etcfs_unity(etcfs_sim_world 20)
 
 add_executable(etcfs_sim main.cc)
 target_link_libraries(etcfs_sim PRIVATE etcfs_sim_world CLI11::CLI11)

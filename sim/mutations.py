@@ -457,12 +457,19 @@ def build_commands(build_dir: pathlib.Path, program: str) -> list[str]:
 
 
 def build(build_dir: pathlib.Path, file: str, text: str, out: pathlib.Path) -> None:
-    """Compiles `text` as `file` and links the program `out`. The linker prefers the new object to the
-    archive member that defines the same symbols."""
+    """Compiles the translation unit of `file` with `text` in its place, and links the program `out`. The linker
+    prefers the new object to the archive member that defines the same symbols."""
     commands = build_commands(build_dir, out.name)
-    compiler = shlex.split(next(c for c in commands if f" -c {ROOT / file}" in c))
+    include = f'#include "{ROOT / file}"'
+    for compiler in (shlex.split(c) for c in commands if " -c " in c):
+        unit = pathlib.Path(compiler[compiler.index("-c") + 1])
+        members = include if unit == ROOT / file else unit.read_text()
+        if include in members:
+            break
+    else:
+        raise NotCaught(f"{out.name} does not contain {file}")
     source, made = out.with_suffix(".cc"), out.with_suffix(".o")
-    source.write_text(f'#line 1 "{file}"\n{text}')
+    source.write_text(members.replace(include, f'#line 1 "{file}"\n{text}'))
     for option, path in {"-c": source, "-o": made, "-MT": made, "-MF": out.with_suffix(".d")}.items():
         compiler[compiler.index(option) + 1] = str(path)
     must_run(["env", "CCACHE_DISABLE=1", *compiler, "-w", "-O0", "-g0"], build_dir)

@@ -2,6 +2,7 @@
 add_library(etcfs_history_check STATIC json.cc events.cc bytes.cc names.cc locks.cc epochs.cc objects.cc
                                        judge.cc cli.cc)
 target_link_libraries(etcfs_history_check PUBLIC etcfs_base CLI11::CLI11 PRIVATE nlohmann_json::nlohmann_json)
+etcfs_unity(etcfs_history_check 20)
 
 add_executable(etcfs_history_check_main main.cc)
 set_target_properties(etcfs_history_check_main PROPERTIES OUTPUT_NAME etcfs_history_check)

@@ -84,15 +84,15 @@ const T* find(const std::map<std::string, Value>& members, const std::string& na
   return it == members.end() ? nullptr : std::get_if<T>(&it->second);
 }
 
-constexpr std::size_t kMostShown = 12;
+constexpr std::size_t kMaxListedItems = 12;
 
 template <class T, class F>
 std::string list(const std::vector<T>& items, F&& show) {
   std::string s = "[";
   for (std::size_t i = 0; i < items.size(); i++) {
-    if (items.size() > kMostShown && i == kMostShown / 2) {
+    if (items.size() > kMaxListedItems && i == kMaxListedItems / 2) {
       s += " … ";
-      i = items.size() - kMostShown / 2;
+      i = items.size() - kMaxListedItems / 2;
     } else if (i > 0) {
       s += ' ';
     }

@@ -1,6 +1,7 @@
 # Workloads and scenarios for volumes, quotas, snapshots and clones.
 add_library(etcfs_sim_volumes STATIC bed.cc file_history.cc file_ops.cc host.cc monitor.cc workload.cc)
 target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios)
+etcfs_unity(etcfs_sim_volumes 20)
 
 add_executable(volume_scenario_test volumes_test.cc)
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)

@@ -12,7 +12,7 @@
 namespace etcfs::sim {
 namespace {
 
-using Kind = meta::VolumeKey::Kind;
+using KeyKind = meta::VolumeKey::Kind;
 
 }  // namespace
 
@@ -62,7 +62,7 @@ std::uint64_t Monitor::unmerged_blocks() const {
 meta::Amount Monitor::usage(VolumeId volume) const {
   meta::Amount sum;
   for (const meta::KeyValue& stored : list(keys_.quota_records(volume)))
-    if (keys_.parse(stored.key)->kind != Kind::kAllowance)
+    if (keys_.parse(stored.key)->kind != KeyKind::kAllowance)
       sum = sum + *meta::decode_amount(stored.value);
   return sum;
 }
@@ -88,11 +88,11 @@ void Monitor::observe(const meta::WatchEvent& event) {
     cluster_.check_image();
   if (!key) return;
   if (event.kv.key == keys_.intent()) intent_changed(event);
-  if (key->kind == Kind::kSnapshot && put && event.kv.version == 1)
+  if (key->kind == KeyKind::kSnapshot && put && event.kv.version == 1)
     snapshot_stored(key->snapshot, *meta::decode_snapshot(event.kv.value));
-  if (key->kind == Kind::kPins && !put) pin_deleted(key->snapshot);
-  if (put &&
-      (key->kind == Kind::kVolume || key->kind == Kind::kUsage || key->kind == Kind::kAllowance))
+  if (key->kind == KeyKind::kPins && !put) pin_deleted(key->snapshot);
+  if (put && (key->kind == KeyKind::kVolume || key->kind == KeyKind::kUsage ||
+              key->kind == KeyKind::kAllowance))
     check_quota(key->volume);
 }
 
@@ -158,7 +158,7 @@ void Monitor::check_quota(VolumeId volume) {
     const meta::VolumeKey key = *keys_.parse(stored.key);
     const std::pair holder{key.node, key.epoch};
     usages.try_emplace(holder);
-    (key.kind == Kind::kAllowance ? allowances : usages)[holder] =
+    (key.kind == KeyKind::kAllowance ? allowances : usages)[holder] =
         *meta::decode_amount(stored.value);
   }
   for (const auto part : {&meta::Amount::blocks, &meta::Amount::inodes}) {

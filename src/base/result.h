@@ -30,16 +30,15 @@ template <class T>
 class [[nodiscard]] Result {
  public:
   using value_type = T;
-  Result(T value)
-      : v_(std::in_place_index<0>, std::move(value)) {}     // NOLINT: implicit as in expected
-  Result(Err e) : v_(std::in_place_index<1>, e) {}          // NOLINT
-  Result(Reason r) : v_(std::in_place_index<1>, Err{r}) {}  // NOLINT
+  Result(T value) : v_(std::in_place, std::move(value)) {}  // NOLINT: implicit as in expected
+  Result(Err e) : reason_(e.reason) {}                      // NOLINT
+  Result(Reason r) : reason_(r) {}                          // NOLINT
 
-  bool has_value() const { return v_.index() == 0; }
+  bool has_value() const { return v_.has_value(); }
   explicit operator bool() const { return has_value(); }
-  T& value() & { return check(), std::get<0>(v_); }
-  const T& value() const& { return check(), std::get<0>(v_); }
-  T&& value() && { return check(), std::get<0>(std::move(v_)); }
+  T& value() & { return check(), *v_; }
+  const T& value() const& { return check(), *v_; }
+  T&& value() && { return check(), *std::move(v_); }
   T& operator*() & { return value(); }
   const T& operator*() const& { return value(); }
   T&& operator*() && { return std::move(*this).value(); }
@@ -47,13 +46,14 @@ class [[nodiscard]] Result {
   const T* operator->() const { return &value(); }
   Reason error() const {
     ETCFS_ASSERT(!has_value());
-    return std::get<1>(v_).reason;
+    return reason_;
   }
-  T value_or(T other) const& { return has_value() ? std::get<0>(v_) : std::move(other); }
+  T value_or(T other) const& { return has_value() ? *v_ : std::move(other); }
 
  private:
   void check() const { ETCFS_ASSERT(has_value()); }
-  std::variant<T, Err> v_;
+  std::optional<T> v_;  // a std::variant takes much longer to compile
+  Reason reason_{};
 };
 
 template <>

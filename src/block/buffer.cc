@@ -99,7 +99,7 @@ struct Area {
 };
 
 constinit std::atomic_flag g_lock = ATOMIC_FLAG_INIT;
-constinit Chunk g_own_chunks[kMostChunks], g_region_chunks[kMostChunks];
+constinit Chunk g_own_chunks[kMostChunks]{}, g_region_chunks[kMostChunks]{};
 constinit Area g_own{g_own_chunks}, g_region{g_region_chunks};
 
 class SpinLock {

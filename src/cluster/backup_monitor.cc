@@ -8,11 +8,12 @@
 namespace etcfs::cluster {
 namespace {
 
-constexpr Nanos kPause = 10s, kTimeout = 10s;
+constexpr Nanos kBackupPollInterval = 10s, kBackupReadTimeout = 10s;
 
 // The gauge keeps its value while etcd does not answer.
 void refresh(meta::Kv& kv, const std::string& prefix) {
-  const auto reply = kv.range({prefix, meta::prefix_end(prefix)}, {}, rt::now() + kTimeout);
+  const auto reply =
+      kv.range({prefix, meta::prefix_end(prefix)}, {}, rt::now() + kBackupReadTimeout);
   if (!reply) return;
   std::uint64_t newest = 0;
   for (const meta::KeyValue& stored : reply->kvs)
@@ -23,6 +24,6 @@ void refresh(meta::Kv& kv, const std::string& prefix) {
 }  // namespace
 
 BackupMonitor::BackupMonitor(meta::Kv& kv, const meta::Keys& keys)
-    : task_(kPause, [&kv, prefix = keys.all("backup")] { refresh(kv, prefix); }) {}
+    : task_(kBackupPollInterval, [&kv, prefix = keys.all("backup")] { refresh(kv, prefix); }) {}
 
 }  // namespace etcfs::cluster

@@ -15,7 +15,7 @@ namespace {
 
 using Operation = meta::ControlOperation;
 
-Code code_of(int error) {
+Code code_of_control_error(int error) {
   switch (error) {
     case EOPNOTSUPP:
       return Code::kUnimplemented;
@@ -103,7 +103,7 @@ Outcome<meta::ControlReply> Control::call(const meta::ControlRequest& request) {
   const std::string path = in_quotes(path_of(root_));
   if (const std::size_t at = reply.message.find(path); at != std::string::npos)
     reply.message.replace(at, path.size(), "the filesystem");
-  return Failure{code_of(reply.error), escape_controls(reply.message)};
+  return Failure{code_of_control_error(reply.error), escape_controls(reply.message)};
 }
 
 Outcome<meta::ControlReply> Control::query(const meta::ControlRequest& request) {

@@ -34,7 +34,7 @@ struct FreeProbe {
 };
 using Probe = std::unique_ptr<blkid_struct_probe, FreeProbe>;
 
-Reason fail(std::string& why, const std::string& path, std::string_view what) {
+Reason device_failure(std::string& why, const std::string& path, std::string_view what) {
   const int error = errno;
   why = fmt::format("{}: {}: {}", path, what, std::strerror(error));
   return error == ENOENT ? Reason::kNotFound : Reason::kIo;
@@ -42,7 +42,7 @@ Reason fail(std::string& why, const std::string& path, std::string_view what) {
 
 Result<struct stat> stat_device(const std::string& path, std::string& why) {
   struct stat st {};
-  if (::stat(path.c_str(), &st) != 0) return fail(why, path, "cannot open the device");
+  if (::stat(path.c_str(), &st) != 0) return device_failure(why, path, "cannot open the device");
   if (!S_ISBLK(st.st_mode) && !S_ISREG(st.st_mode)) {
     why = fmt::format(
         "{}: not a block device (a regular file is taken too, as an image for one node)", path);
@@ -69,7 +69,7 @@ void add_stacked(const std::filesystem::path& dir, std::set<std::string>& number
 Result<Probe> open_probe(int fd, const std::string& path, std::string& why) {
   Probe probe(::blkid_new_probe());
   if (!probe || ::blkid_probe_set_device(probe.get(), fd, 0, 0) != 0)
-    return fail(why, path, "cannot be probed");
+    return device_failure(why, path, "cannot be probed");
   ::blkid_probe_enable_superblocks(probe.get(), 1);
   ::blkid_probe_set_superblocks_flags(probe.get(), BLKID_SUBLKS_TYPE | BLKID_SUBLKS_USAGE |
                                                        BLKID_SUBLKS_MAGIC | BLKID_SUBLKS_BADCSUM);
@@ -85,8 +85,9 @@ Result<std::uint64_t> device_bytes(const std::string& path, std::string& why) {
   if (S_ISREG(st.st_mode)) return static_cast<std::uint64_t>(st.st_size);
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   std::uint64_t bytes = 0;
-  if (file.fd < 0) return fail(why, path, "cannot open the device");
-  if (::ioctl(file.fd, BLKGETSIZE64, &bytes) != 0) return fail(why, path, "cannot tell its size");
+  if (file.fd < 0) return device_failure(why, path, "cannot open the device");
+  if (::ioctl(file.fd, BLKGETSIZE64, &bytes) != 0)
+    return device_failure(why, path, "cannot tell its size");
   return bytes;
 }
 
@@ -123,12 +124,12 @@ Result<std::string> find_mount(const std::string& path, std::string& why) {
 Result<Signature> find_signature(const std::string& path, std::string& why) {
   ETCFS_CHECK(stat_device(path, why));
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  if (file.fd < 0) return fail(why, path, "cannot open the device");
+  if (file.fd < 0) return device_failure(why, path, "cannot open the device");
   ::ioctl(file.fd, BLKFLSBUF, 0);  // what other hosts have written since is not in our page cache
   Signature out;
   out.block0.assign(4096, '\0');
   const ssize_t n = ::pread(file.fd, out.block0.data(), out.block0.size(), 0);
-  if (n < 0) return fail(why, path, "cannot be read");
+  if (n < 0) return device_failure(why, path, "cannot be read");
   if (n < static_cast<ssize_t>(out.block0.size()))
     return out;  // smaller than a block: refused later
   if (out.block0.starts_with("EtcFS device")) {
@@ -145,7 +146,7 @@ Result<Signature> find_signature(const std::string& path, std::string& why) {
   }
   if (found != 0) {
     errno = EIO;
-    return fail(why, path, "cannot be probed for what is on it");
+    return device_failure(why, path, "cannot be probed for what is on it");
   }
   const char* value = nullptr;
   if (::blkid_probe_lookup_value(probe.get(), "TYPE", &value, nullptr) == 0)
@@ -159,11 +160,12 @@ Result<Signature> find_signature(const std::string& path, std::string& why) {
 
 Result<void> wipe_signatures(const std::string& path, std::string& why) {
   File file(::open(path.c_str(), O_RDWR | O_CLOEXEC));
-  if (file.fd < 0) return fail(why, path, "cannot be opened for writing");
+  if (file.fd < 0) return device_failure(why, path, "cannot be opened for writing");
   ETCFS_TRY(const Probe probe, open_probe(file.fd, path, why));
   for (int i = 0; i < 1000 && ::blkid_do_probe(probe.get()) == 0; ++i)
-    if (::blkid_do_wipe(probe.get(), 0) != 0) return fail(why, path, "a signature cannot be wiped");
-  if (::fsync(file.fd) != 0) return fail(why, path, "cannot be written");
+    if (::blkid_do_wipe(probe.get(), 0) != 0)
+      return device_failure(why, path, "a signature cannot be wiped");
+  if (::fsync(file.fd) != 0) return device_failure(why, path, "cannot be written");
   return {};
 }
 

@@ -13,7 +13,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr int kTries = 5;                      // of a transaction whose outcome stays unknown
+constexpr int kMkfsAttempts = 5;               // of a transaction whose outcome stays unknown
 constexpr std::size_t kEpochsAtOnce = 50;      // well below etcd's 128 operations
 constexpr std::int64_t kKeysPerPiece = 5'000;  // of a removal: one etcd transaction each
 
@@ -67,7 +67,7 @@ Result<void> remove_pages(meta::Kv& kv, const meta::Keys& keys, meta::PagedRange
       if (!outcome.reply.succeeded) return Reason::kBusy;  // somebody else makes one
       tries = 0;
       pages.advance(reply);
-    } else if (outcome.kind == meta::TxnOutcome::Kind::kRefused || ++tries == kTries) {
+    } else if (outcome.kind == meta::TxnOutcome::Kind::kRefused || ++tries == kMkfsAttempts) {
       return outcome.reason;
     }
   }
@@ -214,7 +214,7 @@ Result<void> create_filesystem(meta::Kv& kv, const meta::Keys& keys, const meta:
   look.key = keys.super();
   txn.failure.emplace_back(look);
   Reason why = Reason::kUnknown;
-  for (int i = 0; i < kTries; ++i) {
+  for (int i = 0; i < kMkfsAttempts; ++i) {
     const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + call_timeout);
     if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
     why = outcome.reason;

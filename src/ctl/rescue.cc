@@ -11,7 +11,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr Nanos kLook = 500ms, kPatience = 15s;
+constexpr Nanos kRescuePollInterval = 500ms, kPatience = 15s;
 constexpr int kSameLooks = 3;
 
 // Compaction goes on for a while after it was accepted: until the size in use stays.
@@ -19,7 +19,7 @@ Result<meta::Kv::Status> settled(const Context& context) {
   ETCFS_TRY(meta::Kv::Status last, context.kv.status(context.deadline()));
   const Time until = rt::now() + kPatience;
   for (int same = 0; same < kSameLooks && rt::now() < until;) {
-    rt::sleep_for(kLook);
+    rt::sleep_for(kRescuePollInterval);
     ETCFS_TRY(meta::Kv::Status now, context.kv.status(context.deadline()));
     same = now.db_used_bytes >= last.db_used_bytes ? same + 1 : 0;
     last = std::move(now);

@@ -13,7 +13,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr Nanos kLook = 1200ms;  // nodes beat twice a second
+constexpr Nanos kStatusPollInterval = 1200ms;  // nodes beat twice a second
 
 std::string_view overwrite_name(meta::Overwrite overwrite) {
   return overwrite == meta::Overwrite::kInPlace ? "in-place" : "redirect";
@@ -82,7 +82,7 @@ std::string status_json(const Context& context, const Overview& o,
 }  // namespace
 
 int status(const Context& context) {
-  auto overview = load_overview(context.kv, context.keys, kLook, context.deadline());
+  auto overview = load_overview(context.kv, context.keys, kStatusPollInterval, context.deadline());
   if (!overview && overview.error() == Reason::kNotFound) return context.fail_absent();
   if (!overview) return context.fail_etcd(overview.error());
   auto etcd = context.kv.status(context.deadline());

@@ -69,7 +69,7 @@ meta::TxnOutcome enable_features(const Context& context, const State& state) {
   return context.kv.txn(txn, context.deadline());
 }
 
-int report(const Context& context, bool changed) {
+int report_upgrade(const Context& context, bool changed) {
   const std::vector<std::string_view> names = meta::feature_names(meta::kKnownFeatures);
   if (!context.common.json) {
     context.out << fmt::format("filesystem '{}' {} the features {}\n", context.common.fs_name,
@@ -87,7 +87,7 @@ int report(const Context& context, bool changed) {
 int finish(const Context& context, bool changed) {
   const Result<void> compacted =
       block::compact_maps(context.kv, context.keys, context.deadline() - rt::now());
-  if (compacted) return report(context, changed);
+  if (compacted) return report_upgrade(context, changed);
   return context.fail(fmt::format(
       "the features are enabled, but the free map is not fully converted ({}): run upgrade again",
       reason_text(compacted.error())));

@@ -20,7 +20,7 @@ namespace {
 
 using log::field;
 
-struct Child {
+struct AgentProcess {
   pid_t pid = -1;
   int pidfd = -1;
   std::optional<int> status;
@@ -61,7 +61,7 @@ int spawn(const std::vector<std::string>& argv, const std::vector<std::string>& 
 Result<int> run_program(const std::vector<std::string>& argv,
                         const std::vector<std::string>& environment, Time deadline) {
   rt::Runtime& runtime = rt::Runtime::current();
-  auto child = std::make_shared<Child>();
+  auto child = std::make_shared<AgentProcess>();
   if (const int error = spawn(argv, environment, child->pid); error != 0) {
     ETCFS_LOG_WARN("a program does not start", field("path", argv[0]), field("errno", error));
     return error == ENOENT ? Reason::kNotFound : Reason::kAccess;
@@ -77,7 +77,7 @@ Result<int> run_program(const std::vector<std::string>& argv,
     child->ended.notify_all();
   });
   struct Killed {  // whatever ends our waiting
-    Child& c;
+    AgentProcess& c;
     ~Killed() {
       if (!c.status) ::kill(-c.pid, SIGKILL);
     }

@@ -19,7 +19,7 @@
 namespace etcfs::daemon {
 namespace {
 
-constexpr int kSystemError = 2, kUsage = 1, kUmountFailed = 32;  // as of umount(8)
+constexpr int kSystemError = 2, kUmountUsage = 1, kUmountFailed = 32;  // as of umount(8)
 constexpr int kQuietMs = 1000;
 
 struct Options {
@@ -69,7 +69,7 @@ int umount_helper(int argc, const char* const* argv) {
   const std::optional<Options> asked = parse(argc, argv);
   if (!asked) {
     std::fputs("usage: umount.fuse.etcfs DIR [-flnrv]\n", stderr);
-    return kUsage;
+    return kUmountUsage;
   }
   const std::string& point = asked->mountpoint;
   const std::string device = mounted_device(point);

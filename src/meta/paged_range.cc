@@ -12,7 +12,7 @@ namespace etcfs::meta {
 namespace {
 
 constexpr std::string_view kHex = "0123456789abcdef";
-constexpr std::size_t kFamilyDigits = 10;
+constexpr std::size_t kFamilyKeyDigits = 10;
 constexpr std::size_t kNumberBytes = 17;  // an inode number and one slash
 constexpr std::int64_t kPlainPages = 4;   // a window with no more than these is not narrowed
 constexpr double kFill = 0.9;             // of a page, so that most windows take one request
@@ -57,7 +57,7 @@ PagedRange PagedRange::of_families(const Keys& keys, std::string_view kind, Rang
   pages.kind_prefix_ = prefix;
   pages.hex_end_ = prefix.size() + kNumberBytes;
   pages.counter_ = counter;
-  pages.width_ = {prefix.size() + kFamilyDigits - 1, kGrowth};
+  pages.width_ = {prefix.size() + kFamilyKeyDigits - 1, kGrowth};
   if (!pages.done_) pages.plan();
   return pages;
 }
@@ -188,7 +188,7 @@ std::string PagedRange::add_width(std::string key) {
 // The unused rest of a block of family numbers is a long gap, and dense keys may follow it. A
 // request that has widened in the gap stops at the next block and starts narrow again.
 void PagedRange::stop_at_family_block() {
-  const std::string number = request_.key.substr(kind_prefix_.size(), kFamilyDigits);
+  const std::string number = request_.key.substr(kind_prefix_.size(), kFamilyKeyDigits);
   std::uint64_t family = 0;
   (void)std::from_chars(number.data(), number.data() + number.size(), family, 16);
   if (counter_.v == 0 || empty_replies_ == 0 || empty_blocks_ > kPatientBlocks) return;

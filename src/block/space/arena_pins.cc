@@ -7,7 +7,7 @@
 namespace etcfs::block {
 namespace {
 
-constexpr std::int64_t kPageKeys = 128;
+constexpr std::int64_t kPinsPerPage = 128;
 constexpr Nanos kReleaseTimeout = 10s, kPollInterval = 10ms;
 // A freeze may be waiting for a lock release, which in turn waits for the writer.
 constexpr Nanos kFreezePatience = 5s, kReadPatience = 60s;
@@ -39,7 +39,7 @@ Result<ArenaPins> read_once(const SpaceSession& session, DeviceRange span, Arena
   const meta::VolumeKeys keys(session.keys());
   ArenaPins pins;
   ETCFS_TRY(const meta::RangeReply intent, session.read({.key = keys.intent()}));
-  for (meta::PagedRange pages(prefix_range(keys.pins(n), kPageKeys)); !pages.done();) {
+  for (meta::PagedRange pages(prefix_range(keys.pins(n), kPinsPerPage)); !pages.done();) {
     ETCFS_TRY(const meta::RangeReply page, session.read(pages.request(), intent.revision));
     pages.advance(page);
     for (const meta::KeyValue& stored : page.kvs) {

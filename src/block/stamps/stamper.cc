@@ -13,7 +13,7 @@ constexpr Nanos kInterval = 1s;
 constexpr Nanos kRequestTimeout = 3s;
 constexpr Nanos kJoinTimeout = 5s;  // for a mounted node that neither stamps nor gets fenced
 constexpr Nanos kJoinPollInterval = 50ms;
-constexpr int kAttempts = 32;  // of a compare-and-swap
+constexpr int kStampAttempts = 32;  // of a compare-and-swap
 
 bool diverged(DeviceVerdict verdict) {
   return verdict == DeviceVerdict::kDeviceOlder || verdict == DeviceVerdict::kEtcdOlder;
@@ -62,7 +62,7 @@ void Stamper::stop(bool clean) {
   group_.wait();
   watch_.reset();
   if (!running || !clean || !(enabled_ || recheck_)) return;
-  for (int attempt = 0; attempt < kAttempts; ++attempt) {
+  for (int attempt = 0; attempt < kStampAttempts; ++attempt) {
     const Result<void> done = maintain(Trigger::kUnmount);
     if (done ? !enabled_ || needed_ <= confirmed_seen_ : done.error() != Reason::kConflict) return;
   }
@@ -219,7 +219,7 @@ Result<void> Stamper::stamp(const DeviceState& state, meta::StampRecord record) 
   std::string block = state.block;
   set_stamp(block, next);
   ETCFS_CHECK(write_first_block(d_.device, block, d_.lease_deadline()));
-  for (int attempt = 0; attempt < kAttempts && confirm(record, next, overwritten); ++attempt) {
+  for (int attempt = 0; attempt < kStampAttempts && confirm(record, next, overwritten); ++attempt) {
     const Result<void> stored = store(record, revision);
     if (stored) confirmed_seen_ = record.confirmed;
     if (stored || stored.error() != Reason::kConflict) return stored;

@@ -11,7 +11,7 @@
 namespace etcfs::cluster {
 namespace {
 
-constexpr Nanos kPause = 2s, kLongestPause = 60s, kTimeout = 10s;
+constexpr Nanos kDeadSpacePause = 2s, kLongestPause = 60s, kDeadSpaceTimeout = 10s;
 constexpr int kIdleFactor = 50;  // polling keeps etcd busy for 2 % of the time at most
 
 meta::RangeOp all_of(const meta::Keys& keys, std::string_view kind) {
@@ -58,12 +58,12 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
 }
 
 DeadSpaceMonitor::DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership)
-    : kv_(kv), keys_(keys), task_(kPause, [this] { refresh(); }) {
+    : kv_(kv), keys_(keys), task_(kDeadSpacePause, [this] { refresh(); }) {
   membership.on_epoch_raised([due = due_](const NodeName&, Epoch) { *due = true; });
 }
 
 Result<DeadSpaceByNode> DeadSpaceMonitor::load() {
-  const Time deadline = rt::now() + kTimeout;
+  const Time deadline = rt::now() + kDeadSpaceTimeout;
   ETCFS_TRY(const meta::RangeReply first, kv_.range({.key = keys_.super()}, {}, deadline));
   if (first.kvs.empty()) return Reason::kNotFound;
   ETCFS_TRY(const meta::Super super, meta::decode_super(first.kvs[0].value));

@@ -8,8 +8,8 @@
 
 namespace etcfs::cluster {
 namespace {
-constexpr int kAttempts = 5;
-constexpr Nanos kAttemptTimeout = 2s, kPause = 200ms;
+constexpr int kHostRecordAttempts = 5;
+constexpr Nanos kAttemptTimeout = 2s, kHostRecordPause = 200ms;
 constexpr auto kLockTtl = 15s;
 }  // namespace
 
@@ -34,8 +34,8 @@ Result<meta::TxnReply> HostRecords::commit(const meta::Txn& txn) {
   for (int attempt = 1;; attempt++) {
     meta::TxnOutcome outcome = kv_.txn(txn, rt::now() + kAttemptTimeout);
     if (outcome.done()) return std::move(outcome.reply);
-    if (attempt == kAttempts) return Reason::kUnavailable;
-    rt::sleep_for(kPause);
+    if (attempt == kHostRecordAttempts) return Reason::kUnavailable;
+    rt::sleep_for(kHostRecordPause);
   }
 }
 
@@ -125,7 +125,8 @@ Result<bool> HostRecords::is_aborting(const FenceTarget& target) {
 // Revoking the lease also frees a lock whose acquisition lost its reply.
 Result<void> HostRecords::exclusively(const std::function<Result<void>()>& task) {
   const std::string key = keys_.all("host") + "lock";
-  for (const Time end = rt::now() + 2 * kLockTtl; rt::now() < end; rt::sleep_for(kPause)) {
+  for (const Time end = rt::now() + 2 * kLockTtl; rt::now() < end;
+       rt::sleep_for(kHostRecordPause)) {
     const auto lease = kv_.lease_grant(kLockTtl, rt::now() + kAttemptTimeout);
     if (!lease) continue;
     const auto reply =

@@ -6,7 +6,8 @@
 namespace etcfs::cluster::scrub {
 namespace {
 
-constexpr std::size_t kMostChunks = 32'768;  // about 1 KiB each; further ones count as unstable
+constexpr std::size_t kMaxHistoryChunks =
+    32'768;  // about 1 KiB each; further ones count as unstable
 constexpr Nanos kWatchTimeout = 5s, kWatchLag = 100ms;
 
 }  // namespace
@@ -40,7 +41,7 @@ void MapHistory::observe(const meta::KeyValue& kv) {
     Chunk& chunk = found->second;
     if (!chunk.changed.all()) chunk.include(kv, kv.version == chunk.version + 1);
     chunk.version = kv.version;
-  } else if (chunks_.size() < kMostChunks) {
+  } else if (chunks_.size() < kMaxHistoryChunks) {
     Chunk& chunk = chunks_[kv.key];
     const auto key = job_.keys().parse_amap(kv.key);
     chunk.is_list = key && key->chunk == meta::kFullChunkList;

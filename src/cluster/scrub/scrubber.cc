@@ -12,7 +12,7 @@ namespace {
 using log::field;
 using std::chrono::milliseconds;
 using std::chrono::minutes;
-constexpr Nanos kTimeout = 10s, kTick = 1s;
+constexpr Nanos kScheduleTimeout = 10s, kTick = 1s;
 constexpr Nanos kWarmUp = minutes(10);    // a new mount starts no scheduled pass before that
 constexpr Nanos kAbandoned = minutes(2);  // without progress, a live node loses its claim
 constexpr Nanos kFailurePause = minutes(1);
@@ -85,11 +85,11 @@ Result<void> Scrubber::refresh() {
       stale_ = true;
       wake_.notify_all();
     };
-    ETCFS_TRY(watch_, deps_.kv.watch(key, {}, {}, changed, lost, rt::now() + kTimeout));
+    ETCFS_TRY(watch_, deps_.kv.watch(key, {}, {}, changed, lost, rt::now() + kScheduleTimeout));
     watching_ = true;
   }
   stale_ = false;
-  ETCFS_TRY(const meta::RangeReply reply, deps_.kv.range({key}, {}, rt::now() + kTimeout));
+  ETCFS_TRY(const meta::RangeReply reply, deps_.kv.range({key}, {}, rt::now() + kScheduleTimeout));
   const Revision before = std::exchange(state_, meta::scrub_state_of(reply)).revision;
   if (before != state_.revision) changed_at_ = rt::now();
   const meta::ScrubPass last = state_.last.value_or(meta::ScrubPass{});

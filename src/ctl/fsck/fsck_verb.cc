@@ -26,7 +26,7 @@ using repair::Mode;
 // The exit status is a sum of these, as in fsck(8).
 constexpr int kCorrected = 1, kUncorrected = 4, kError = 8, kBadUsage = 16, kCanceled = 32;
 
-struct Arguments {
+struct FsckArguments {
   bool repair = false, dry_run = false, progress = false;
   std::string device, undo;
   std::optional<std::string> volume;
@@ -63,7 +63,7 @@ std::string first_line(const char* path) {
 // Prints a report while it grows, so that an interrupted repair has shown its plan.
 class Printer {
  public:
-  Printer(const Context& context, const Arguments& arguments, const repair::Report& report)
+  Printer(const Context& context, const FsckArguments& arguments, const repair::Report& report)
       : c_(context),
         options_(arguments.options),
         volume_(arguments.volume),
@@ -147,9 +147,9 @@ class Printer {
   std::size_t actions_shown_ = 0;
 };
 
-class Command {
+class FsckCommand {
  public:
-  Command(const Context& context, Arguments& arguments)
+  FsckCommand(const Context& context, FsckArguments& arguments)
       : c_(context),
         arguments_(arguments),
         options_(arguments.options),
@@ -275,14 +275,14 @@ class Command {
   }
 
   const Context& c_;
-  const Arguments& arguments_;
+  const FsckArguments& arguments_;
   repair::Options& options_;
   const bool writes_;
   std::unique_ptr<block::UringDevice> device_;
   repair::Report report_;
 };
 
-int fsck(const Context& context, Arguments a) {
+int fsck(const Context& context, FsckArguments a) {
   repair::Options& options = a.options;
   const repair::Consent& consent = options.consent;
   if (a.device.empty()) a.device = context.common.setting("device");
@@ -313,7 +313,7 @@ int fsck(const Context& context, Arguments a) {
         fmt::format("etcfs-{}-{}-{}.undo", context.common.fs_name, time, ::getpid());
   }
   options.timeout = context.deadline() - rt::now();
-  return Command(context, a).run();
+  return FsckCommand(context, a).run();
 }
 
 Option fenced_option(std::set<NodeName>& nodes) {
@@ -332,7 +332,7 @@ Option fenced_option(std::set<NodeName>& nodes) {
 }  // namespace
 
 Verb fsck_verb() {
-  auto a = std::make_shared<Arguments>();
+  auto a = std::make_shared<FsckArguments>();
   repair::Consent& consent = a->options.consent;
   Verb verb{.name = "fsck",
             .help = "Check the filesystem, and repair it while no node has it mounted"};

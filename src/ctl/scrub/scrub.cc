@@ -16,14 +16,14 @@ namespace {
 
 using meta::ScrubPass;
 using meta::ScrubState;
-constexpr int kFindings = 1, kError = 3;
+constexpr int kFindings = 1, kScrubError = 3;
 constexpr const char* kExitHelp =
     "Exit status: 0 success, 1 the awaited pass has findings, 2 usage error, 3 failure.";
 constexpr std::uint64_t kUnset = UINT64_MAX;
 constexpr Nanos kPoll = 100ms;
 constexpr Nanos kAbandoned = std::chrono::minutes(3);  // live nodes take over before that
 
-struct Arguments {
+struct ScrubArguments {
   bool wait = false, read_data = false, restart = false;
   std::uint64_t key_rate = kUnset, data_rate = kUnset;
 };
@@ -93,9 +93,9 @@ void print_totals(const Context& context, const ScrubPass& pass) {
 }
 
 // Each verb returns its exit status, or etcd's error.
-class Command {
+class ScrubCommand {
  public:
-  Command(const Context& context, const Arguments& arguments)
+  ScrubCommand(const Context& context, const ScrubArguments& arguments)
       : c_(context), arguments_(arguments) {}
 
   Result<int> start() {
@@ -111,7 +111,7 @@ class Command {
       return c_.fail(
           "a scrub is already in progress; wait for it with 'scrub status --wait', or replace it "
           "with 'scrub start --restart'",
-          kError);
+          kScrubError);
     const std::uint64_t number = state_.passes;
     const auto unclaimed = [&] {
       return in_progress(number) && state_.current && state_.current->claims == 0;
@@ -158,7 +158,7 @@ class Command {
         "no node runs the scrub: it needs a mount of release 0.2 or later without noscrub. To "
         "check an unmounted filesystem, run " +
             c_.common.command("fsck"),
-        kError);
+        kScrubError);
   }
 
   Result<void> load() {
@@ -202,7 +202,7 @@ class Command {
       if (rt::now() > std::min(claim_by, progress_at + kAbandoned)) return no_node();
     }
     if (!state_.last || state_.last->number < number)
-      return c_.fail("the scrub was cancelled", kError);
+      return c_.fail("the scrub was cancelled", kScrubError);
     const int status = state_.last->finding_count == 0 ? 0 : kFindings;
     ETCFS_CHECK(print());
     return status;
@@ -238,22 +238,22 @@ class Command {
   }
 
   const Context& c_;
-  const Arguments& arguments_;
+  const ScrubArguments& arguments_;
   ScrubState state_;
 };
 
-Verb sub_verb(Verb verb, const std::shared_ptr<Arguments>& arguments,
-              Result<int> (Command::*run)()) {
+Verb sub_verb(Verb verb, const std::shared_ptr<ScrubArguments>& arguments,
+              Result<int> (ScrubCommand::*run)()) {
   verb.exit_help = kExitHelp;
-  verb.failed_status = kError;
+  verb.failed_status = kScrubError;
   verb.run = [arguments, run](const Context& context) {
     const auto known = context.kv.range({meta::scrub_key(context.keys)}, {}, context.deadline());
-    if (!known) return context.fail_etcd(known.error(), kError);
+    if (!known) return context.fail_etcd(known.error(), kScrubError);
     const auto super = context.kv.range({context.keys.super()}, {}, context.deadline());
-    if (super && super->kvs.empty() && known->kvs.empty()) return context.fail_absent(kError);
+    if (super && super->kvs.empty() && known->kvs.empty()) return context.fail_absent(kScrubError);
     const Result<int> status =
-        super ? (Command(context, *arguments).*run)() : Result<int>(super.error());
-    return status ? *status : context.fail_etcd(status.error(), kError);
+        super ? (ScrubCommand(context, *arguments).*run)() : Result<int>(super.error());
+    return status ? *status : context.fail_etcd(status.error(), kScrubError);
   };
   return verb;
 }
@@ -261,7 +261,7 @@ Verb sub_verb(Verb verb, const std::shared_ptr<Arguments>& arguments,
 }  // namespace
 
 Verb scrub_verb() {
-  const auto a = std::make_shared<Arguments>();
+  const auto a = std::make_shared<ScrubArguments>();
   const Option wait = flag_option("-w,--wait", a->wait, "Wait until the pass has completed");
   const Verb start{
       .name = "start",
@@ -281,8 +281,9 @@ Verb scrub_verb() {
   return {.name = "scrub",
           .help = "Check a mounted filesystem and reclaim leaked space",
           .exit_help = kExitHelp,
-          .sub_verbs = {sub_verb(start, a, &Command::start), sub_verb(status, a, &Command::status),
-                        sub_verb(cancel, a, &Command::cancel)}};
+          .sub_verbs = {sub_verb(start, a, &ScrubCommand::start),
+                        sub_verb(status, a, &ScrubCommand::status),
+                        sub_verb(cancel, a, &ScrubCommand::cancel)}};
 }
 
 }  // namespace etcfs::ctl

@@ -238,7 +238,7 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
   return 0;
 }
 
-Verb remove_verb() {
+Verb remove_snapshot_verb() {
   const auto options = std::make_shared<RemoveOptions>();
   return {
       .name = "remove",
@@ -271,7 +271,7 @@ Verb snapshot_verb() {
        .positionals = {{"VOLUME_PATH", "The volume; or the mount point, for all snapshots"},
                        {"NAME", "Show only snapshots of this name", /*optional=*/true}},
        .run_without_etcd = list});
-  verb.sub_verbs.push_back(remove_verb());
+  verb.sub_verbs.push_back(remove_snapshot_verb());
   return verb;
 }
 

@@ -8,7 +8,7 @@
 
 namespace etcfs::fs {
 namespace {
-constexpr Nanos kLook = std::chrono::milliseconds(500);
+constexpr Nanos kFollowInterval = std::chrono::milliseconds(500);
 constexpr Nanos kFollowed = std::chrono::seconds(5);  // since the last use
 constexpr Nanos kRecheck = std::chrono::seconds(2);   // of a wait: a watch may lose an event
 constexpr Nanos kQuiet = std::chrono::seconds(2);     // nobody else has changed the list
@@ -44,7 +44,7 @@ void Advisory::follow(File& file) {
     if (!waiting && rt::now() - file.last_used >= kFollowed) break;
     if (rt::now() - file.last_foreign >= kQuiet && !others_in(file.list)) come_home(file);
     if (stopping_ || file.mode != Mode::kShared) break;
-    file.attend.wait_until(rt::now() + kLook);
+    file.attend.wait_until(rt::now() + kFollowInterval);
   }
   file.watch.reset();
   file.followed = false;

@@ -6,13 +6,13 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kLifetime = 5s;
+constexpr Nanos kHintLifetime = 5s;
 constexpr unsigned kMaxUnchangedTurns = 2;
 constexpr std::uint32_t kForeignFiles = 16;
 
 // A change raises the steadiness by one if it follows the previous change without a pause and
 // within kMaxOperations. A pause or a rarer change lowers it: shared locks are faster then.
-constexpr Nanos kPause = 3ms;
+constexpr Nanos kHintPause = 3ms;
 constexpr unsigned kMaxOperations = 256;
 constexpr unsigned kSteady = 3, kMaxSteadiness = 12, kSteadinessPenalty = 2;
 
@@ -46,7 +46,7 @@ void ContentionHints::note_served(Family family, Time begin) {
   Usage* usage = find(family);
   if (!usage) return;
   usage->operations++;
-  if (begin > usage->served + kPause) {
+  if (begin > usage->served + kHintPause) {
     usage->paused = true;
     lower_steadiness(*usage);
   }
@@ -66,7 +66,7 @@ void ContentionHints::note_released(Family directory, std::uint32_t next_index) 
 
 void ContentionHints::expire() {
   std::erase_if(usage_,
-                [t = rt::now()](const auto& u) { return u.second.changed + kLifetime < t; });
+                [t = rt::now()](const auto& u) { return u.second.changed + kHintLifetime < t; });
 }
 
 const ContentionHints::Usage* ContentionHints::find_writer(Family directory) const {
@@ -100,7 +100,7 @@ void ContentionHints::complete(cluster::LockNeed& need, const LockModes& usable)
   constexpr LockMode kExclusive = LockMode::kExclusive;
   // While every operation waits for a handoff, it would take long to collect enough changes.
   Usage* usage = find(need.family);
-  if (usage && usage->doubt == 0 && rt::now() <= usage->served + kPause)
+  if (usage && usage->doubt == 0 && rt::now() <= usage->served + kHintPause)
     usage->steadiness = std::min(usage->steadiness + 1, kMaxSteadiness);
   if (moves_whole(need.family)) {
     // The files probably come with the directory, and its holder can grant a request without them.

@@ -12,7 +12,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxLogged = 1000;
-constexpr unsigned kMaxDepth = 2048;  // damaged parent fields can form a cycle
+constexpr unsigned kMaxPathDepth = 2048;  // damaged parent fields can form a cycle
 
 bool plausible(Ino ino, const meta::Inode& inode) {
   if (S_ISDIR(inode.mode) != ino.is_directory()) return false;
@@ -128,7 +128,7 @@ std::string Damage::path_of(Ino ino) {
     rt::yield();
     const std::optional<Link> cached = cached_link(ino);
     const Result<Link> link = cached ? Result<Link>(*cached) : stored_link(ino);
-    if (!link || depth == kMaxDepth) return fmt::format("<inode {}>{}", ino.v, path);
+    if (!link || depth == kMaxPathDepth) return fmt::format("<inode {}>{}", ino.v, path);
     path.insert(0, "/" + link->name);
     ino = link->directory;
   }

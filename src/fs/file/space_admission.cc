@@ -16,7 +16,7 @@ constexpr std::uint64_t kLargeBlocks = 64 * kMiB / kBlockBytes;
 // alone would turn an etcd outage into ENOSPC.
 constexpr unsigned kMinAttempts = 12;
 constexpr Nanos kMinWait = 15s;
-constexpr Nanos kPollInterval = 2ms;
+constexpr Nanos kSpacePollInterval = 2ms;
 constexpr Nanos kMaxBackoff = 200ms;
 
 bool no_space(const Result<void>& result) { return !result && result.error() == Reason::kNoSpace; }
@@ -51,7 +51,7 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
     if (attempt >= kMinAttempts && rt::now() >= until) return reserved;
     ETCFS_TRY(const bool ended, space_.end_snapshot(demand.growth));
     if (!ended) return reserved;
-    rt::sleep_for(kPollInterval);
+    rt::sleep_for(kSpacePollInterval);
   }
 }
 
@@ -100,7 +100,7 @@ Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_
     const Result<void> reserved = space_.reserve(blocks);
     if (!no_space(reserved)) return reserved;
     ETCFS_CHECK(fail_if_full(blocks));
-    rt::sleep_for(std::min<Nanos>(kMaxBackoff, kPollInterval * attempt * attempt));
+    rt::sleep_for(std::min<Nanos>(kMaxBackoff, kSpacePollInterval * attempt * attempt));
   }
   ETCFS_LOG_WARN(
       "a write fails with ENOSPC: the node that owns the free blocks did not release them",
@@ -109,7 +109,7 @@ Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_
 }
 
 void SpaceAdmission::wait_for_handover() {
-  while (space_.handing_over()) rt::sleep_for(kPollInterval);
+  while (space_.handing_over()) rt::sleep_for(kSpacePollInterval);
 }
 
 }  // namespace etcfs::fs

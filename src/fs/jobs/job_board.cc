@@ -7,7 +7,7 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kFirstPoll = 2ms, kLastPoll = 100ms;
+constexpr Nanos kFirstJobPoll = 2ms, kLastJobPoll = 100ms;
 constexpr Nanos kDamagePause = 10s;
 
 }  // namespace
@@ -106,7 +106,7 @@ Result<std::optional<NodeName>> JobBoard::find_silent(Revision revision) const {
 
 Result<void> JobBoard::await_acks(Revision revision,
                                   const std::function<Result<void>(const NodeName&)>& go_on) const {
-  for (Nanos pause = kFirstPoll;; pause = std::min(kLastPoll, pause + pause / 4)) {
+  for (Nanos pause = kFirstJobPoll;; pause = std::min(kLastJobPoll, pause + pause / 4)) {
     rt::sleep_for(pause);
     const Result<std::optional<NodeName>> silent = find_silent(revision);
     if (!silent && silent.error() == Reason::kCompacted) continue;

@@ -9,7 +9,7 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kReadTimeout = 30s;
+constexpr Nanos kOrphanReadTimeout = 30s;
 
 }  // namespace
 
@@ -47,7 +47,8 @@ void OrphanReaper::check_after_close(Ino ino, StepNo dropped) {
   const auto pending = std::make_shared<block::Space::PendingFree>(d_.space);
   d_.lifecycle.spawn([this, ino, dropped, pending] {
     if (!d_.stream.wait_committed(dropped)) return;
-    auto orphan = d_.kv.range({.key = d_.keys.orphan(ino)}, Revision{}, rt::now() + kReadTimeout);
+    auto orphan =
+        d_.kv.range({.key = d_.keys.orphan(ino)}, Revision{}, rt::now() + kOrphanReadTimeout);
     if (!orphan || orphan->kvs.empty()) return;  // after a failed read, the next scan finds it
     enqueue(ino);
   });
@@ -64,7 +65,7 @@ Result<void> OrphanReaper::scan() {
   meta::PagedRange pages(
       {.key = prefix, .end = meta::prefix_end(prefix), .limit = 1000, .keys_only = true});
   for (;;) {
-    ETCFS_TRY(auto reply, d_.kv.range(pages.request(), Revision{}, rt::now() + kReadTimeout));
+    ETCFS_TRY(auto reply, d_.kv.range(pages.request(), Revision{}, rt::now() + kOrphanReadTimeout));
     for (const auto& kv : reply.kvs)
       if (auto ino = d_.keys.parse_orphan(kv.key)) enqueue(*ino);
     pages.advance(reply);

@@ -2,14 +2,14 @@
 
 namespace etcfs::fs {
 namespace {
-constexpr std::size_t kMaxEntriesSearched = 10'000;
+constexpr std::size_t kMaxEntriesScanned = 10'000;
 }  // namespace
 
 std::vector<Family> SubdirectoryQueue::take(std::size_t limit,
                                             const std::function<bool(Family)>& wanted) {
   std::vector<Family> batch;
   std::size_t searched = 0;
-  const auto has_room = [&] { return batch.size() < limit && searched < kMaxEntriesSearched; };
+  const auto has_room = [&] { return batch.size() < limit && searched < kMaxEntriesScanned; };
   while (!stack_.empty() && has_room()) {
     Position& place = stack_.back();
     FamilyState* dir = cache_.find_family(place.directory);

@@ -8,9 +8,9 @@ namespace {
 
 constexpr Nanos kMaxStepInterval = 500ms;
 constexpr Nanos kListingLifetime = 10s;
-constexpr Nanos kRequestTimeout = 2s;  // the holder may be dead
+constexpr Nanos kWalkRequestTimeout = 2s;  // the holder may be dead
 constexpr std::size_t kFirstSteps = 2;
-constexpr std::size_t kRequestsPerStep = 4, kMaxAhead = 96, kBatchSize = 32;
+constexpr std::size_t kRequestsPerStep = 4, kMaxAhead = 96, kWalkBatchSize = 32;
 
 }  // namespace
 
@@ -66,7 +66,7 @@ void WalkRequester::request_more() {
   if (steps_ < kFirstSteps || d_.lifecycle.closed()) return;
   const std::size_t limit = std::min(steps_ * kRequestsPerStep, steps_ + kMaxAhead);
   // Small batches are worth their transactions only if the program is about to catch up.
-  if (limit < requests_ + kBatchSize && requests_ > steps_ + kBatchSize / 4) return;
+  if (limit < requests_ + kWalkBatchSize && requests_ > steps_ + kWalkBatchSize / 4) return;
   const auto is_missing = [this](Family f) {
     return !d_.locks.usable(f).covers(need_for(f, mode_).modes) && !d_.locks.awaited(f);
   };
@@ -93,7 +93,7 @@ cluster::LockNeed WalkRequester::need_for(Family family, LockMode mode) {
           .modes = mode == LockMode::kExclusive ? all : LockModes{mode, {}},
           .hint = all,
           .expected = all,
-          .deadline = rt::now() + kRequestTimeout};
+          .deadline = rt::now() + kWalkRequestTimeout};
 }
 
 }  // namespace etcfs::fs

@@ -10,7 +10,7 @@ namespace etcfs::fs {
 namespace {
 
 // A thread that awaits a reply sleeps at once, unless it was preempted.
-constexpr Nanos kFirstPause = 100us, kMaxPause = 250ms;
+constexpr Nanos kFirstLookupPause = 100us, kMaxPause = 250ms;
 
 // Another node's mkdir reaches etcd well within this time.
 constexpr Nanos kCommitDelay = 250ms;
@@ -142,7 +142,7 @@ Result<bool> LookupOps::still_there(Attempt& a, const FoundNames::Name& name, In
 }
 
 LookupOps::RenameStep LookupOps::rename_step(std::int32_t pid) {
-  for (Nanos pause = kFirstPause; pause < kMaxPause; pause += pause / 4) {
+  for (Nanos pause = kFirstLookupPause; pause < kMaxPause; pause += pause / 4) {
     if (const std::optional<RenameStep> step = d_.kernel.rename_step(pid)) return *step;
     rt::sleep_for(pause);
   }

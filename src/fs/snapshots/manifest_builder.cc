@@ -20,7 +20,7 @@ constexpr std::size_t kWriteBytes = kMiB;
 // Each range changes up to six keys of the free map, and a part is one step.
 constexpr std::size_t kRangesPerPart = 3;
 constexpr std::size_t kTokenBytes = 32;
-constexpr std::uint64_t kRecordsPerYield = 512;
+constexpr std::uint64_t kManifestRecordsPerYield = 512;
 
 // Appends bytes to the blocks that the snapshot's snapmap/ keys own.
 class BlockAppender {
@@ -160,7 +160,7 @@ class Builder {
 
   Result<void> scan(std::string_view kind, Result<void> (Builder::*add)(const KeyValue&)) {
     return catalog_.scan_tree(kind, families_, at_, [&](const KeyValue& stored) -> Result<void> {
-      if (++records_ % kRecordsPerYield == 0) {
+      if (++records_ % kManifestRecordsPerYield == 0) {
         ETCFS_CHECK(task_.report("reading records", records_, expected_records_));
         rt::yield_to_all();
       }

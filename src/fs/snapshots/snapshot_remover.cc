@@ -8,7 +8,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxArenasPerTxn = 64;
-constexpr Nanos kPollInterval = 50ms;
+constexpr Nanos kRemovalPollInterval = 50ms;
 constexpr std::size_t kPiecesPerStep = 5;  // each changes up to three keys of the free map
 
 // Removes as much from the end of the ranges as one step can free, and returns it.
@@ -145,7 +145,8 @@ Result<void> SnapshotRemover::unpin(const StoredJob& job) const {
     for (; n.v < super.arenas() && txn.success.size() < batch; ++n.v)
       txn.success.emplace_back(
           meta::DeleteOp{keys_.pin(n, job.number, 0), keys_.pin(n, job.number, UINT32_MAX)});
-    for (Result<void> done; !(done = d_.board.commit(job, txn)); rt::sleep_for(kPollInterval)) {
+    for (Result<void> done; !(done = d_.board.commit(job, txn));
+         rt::sleep_for(kRemovalPollInterval)) {
       ETCFS_TRY(const auto intent, d_.catalog.get(keys_.intent()));
       if (!intent || done.error() != Reason::kConflict) return done;
     }

@@ -9,6 +9,8 @@
 
 namespace etcfs::meta::key_syntax {
 
+inline constexpr std::size_t kFamilyDigits = 10, kEpochDigits = 16, kArenaDigits = 8;
+
 inline void append_hex(std::string& out, std::uint64_t value, std::size_t digits) {
   ETCFS_ASSERT(digits == 16 || value >> (4 * digits) == 0);
   for (std::size_t i = digits; i-- > 0;) out += "0123456789abcdef"[value >> (4 * i) & 15];

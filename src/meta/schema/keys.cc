@@ -14,11 +14,14 @@
 namespace etcfs::meta {
 namespace {
 
-constexpr std::size_t kFamilyDigits = 10, kIndexDigits = 6, kInoDigits = 16, kEpochDigits = 16,
-                      kSerialDigits = 16, kArenaDigits = 8, kChunkDigits = 8, kBlockDigits = 16;
+constexpr std::size_t kIndexDigits = 6, kInoDigits = 16, kSerialDigits = 16, kChunkDigits = 8,
+                      kBlockDigits = 16;
 
 using key_syntax::append_hex;
 using key_syntax::Cursor;
+using key_syntax::kArenaDigits;
+using key_syntax::kEpochDigits;
+using key_syntax::kFamilyDigits;
 using key_syntax::open;
 
 bool valid_name(std::string_view name) {

@@ -9,9 +9,12 @@ namespace etcfs::meta {
 namespace {
 
 using key_syntax::Cursor;
+using key_syntax::kArenaDigits;
+using key_syntax::kEpochDigits;
+using key_syntax::kFamilyDigits;
 using Kind = VolumeKey::Kind;
 
-constexpr std::size_t kFamilyDigits = 10, kEpochDigits = 16, kArenaDigits = 8, kPartDigits = 8;
+constexpr std::size_t kPartDigits = 8;
 // In the order of JobKind.
 constexpr std::array<std::string_view, 6> kJobNames{"create", "temporary", "release",
                                                     "settle", "load",      "reclaim"};
