@@ -2,22 +2,26 @@
 
 import base64
 import errno
+import fcntl
 import hashlib
 import http.client
 import json
 import os
 import re
 import stat
+import sys
 from pathlib import Path
 from typing import Any
 
 import testbed
+from workers import opened
 
 Manifest = dict[str, dict[str, Any]]
 
 FIELDS = ("ino", "mode", "nlink", "uid", "gid", "rdev", "size", "blocks", "atime_ns", "mtime_ns", "ctime_ns")
 READ_WHOLE_BELOW = 1 << 30
 DEAD_NODE = "dead"
+FS_IOC_GETFLAGS = 0x80086601
 # No background defragmentation, and a short grace period for the files that the dead node overwrote in place.
 MOUNT_ARGS = ("--mover-rate", "0", "--longest-request", "10")
 
@@ -34,11 +38,18 @@ def data_ranges(fd: int) -> list[list[int]]:
         ranges.append([start, os.lseek(fd, start, os.SEEK_HOLE)])
 
 
+def inode_flags(path: Path) -> int:
+    with opened(path, os.O_RDONLY) as fd:
+        return int.from_bytes(fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(8))[:4], sys.byteorder)
+
+
 def describe(path: Path) -> dict[str, Any]:
     status = path.lstat()
     entry = {field: getattr(status, f"st_{field}") for field in FIELDS}
     entry["xattrs"] = {name: os.getxattr(path, name, follow_symlinks=False).hex()
                        for name in os.listxattr(path, follow_symlinks=False)}
+    if (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)) and (flags := inode_flags(path)):
+        entry["flags"] = flags
     if stat.S_ISLNK(status.st_mode):
         entry["target"] = os.readlink(path)
     elif stat.S_ISDIR(status.st_mode):
@@ -65,6 +76,19 @@ def manifest_of(top: Path) -> Manifest:
     return manifest
 
 
+def dumped_part(manifest: Manifest) -> Manifest:
+    """What a dump keeps of a tree without sockets and preallocated blocks."""
+    return {path: {field: value for field, value in entry.items() if field not in ("ino", "ctime_ns")}
+            for path, entry in manifest.items()}
+
+
+def listing(top: Path, kind: str) -> dict[str, dict[str, Any]]:
+    """All volumes or snapshots by ID, with paths that do not depend on the mount point."""
+    reply = testbed.run([testbed.bin_dir() / "etcfsctl", kind, "list", top, "--json"]).stdout
+    return {str(row["id"]): {**row, "path": row["path"] and os.path.relpath(row["path"], top)}
+            for row in json.loads(reply)[kind + "s"]}
+
+
 def records(bed: testbed.Testbed) -> list[dict[str, str]]:
     """The filesystem's keys and values in base64, oldest first, without those that expire with a lease."""
     reply = testbed.run(["etcdctl", "--endpoints", bed.endpoints, "get", "--prefix", f"/etcfs/{bed.fs}/",
@@ -85,16 +109,22 @@ def anonymous(record: dict[str, str]) -> dict[str, str]:
     return {**record, "value": base64.b64encode(value).decode()}
 
 
-def save(bed: testbed.Testbed, manifest: Manifest, archive: Path) -> None:
+def save(bed: testbed.Testbed, manifest: Manifest, archive: Path, *more_files: str) -> None:
     (bed.dir / "keys.json").write_text(json.dumps([anonymous(record) for record in records(bed)], indent=1))
     (bed.dir / "manifest.json").write_text(json.dumps(manifest, indent=1, sort_keys=True))
-    testbed.run(["tar", "--sparse", "-cJf", archive, "-C", bed.dir, "manifest.json", "keys.json", "disk.img"])
+    testbed.run(["tar", "--sparse", "-cJf", archive, "-C", bed.dir, "manifest.json", "keys.json", "disk.img",
+                 *more_files])
+
+
+def unpack(bed: testbed.Testbed, archive: Path) -> None:
+    """Extracts the files into the bed's directory, and attaches its device."""
+    testbed.run(["tar", "-xJf", archive, "-C", bed.dir])
+    bed.device = testbed.attach_loop(bed.dir / "disk.img")
 
 
 def restore(bed: testbed.Testbed, archive: Path) -> Manifest:
     """Fills the bed's running etcd and attaches its device."""
-    testbed.run(["tar", "-xJf", archive, "-C", bed.dir])
-    bed.device = testbed.attach_loop(bed.dir / "disk.img")
+    unpack(bed, archive)
     puts = [{"request_put": record} for record in json.loads((bed.dir / "keys.json").read_text())]
     etcd = http.client.HTTPConnection("127.0.0.1", bed.ports[0][0], timeout=60)
     for start in range(0, len(puts), 100):

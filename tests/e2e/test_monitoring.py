@@ -18,7 +18,8 @@ import urllib.parse
 
 import testbed
 
-RELEASED_SERIES = testbed.REPO / "tests/e2e/stored/0.1.0-metrics.txt"  # a page of that release, without values
+# A page of each release, without values.
+RELEASED_SERIES = [testbed.REPO / f"tests/e2e/stored/{version}-metrics.txt" for version in ("0.1.0", "0.2.0")]
 DASHBOARD = testbed.REPO / "deploy/grafana/etcfs.json"
 RULES = testbed.REPO / "deploy/prometheus/etcfs.rules.yml"
 MANUAL = testbed.REPO / "docs/monitoring.md"
@@ -94,7 +95,8 @@ class Endpoints(MonitoringCase):
     def test_every_released_series_remains(self):
         page = get(self.port("a"), "/metrics")[1]
         current = {line if line.startswith("#") else line.rpartition(" ")[0] for line in page.splitlines()}
-        self.assertEqual(set(), set(RELEASED_SERIES.read_text().splitlines()) - current)
+        for released in RELEASED_SERIES:
+            self.assertEqual(set(), set(released.read_text().splitlines()) - current, released.name)
         subprocess.run([program("promtool"), "check", "metrics"], input=page, text=True, check=True)
 
     def test_alerts_use_existing_metrics_and_both_are_documented(self):

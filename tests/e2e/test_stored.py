@@ -1,30 +1,27 @@
 #!/usr/bin/env python3
-"""A filesystem stored by release 0.1.0 opens with every byte and attribute, and stays usable."""
+"""What a release has stored opens with every byte and attribute, and stays usable: filesystems, dumps and backups."""
 
+import errno
 import fcntl
+import itertools
+import json
 import os
 import pathlib
 import time
 
 import stored_filesystem
 import testbed
+from ctl_case import CtlCase
 from workers import opened
 
 ARCHIVES = pathlib.Path(__file__).with_name("stored")
+BLOCK = 4096
+MONDAY, TUESDAY = (f"volumes/home/.snapshots/{name}" for name in ("monday", "tuesday"))
 
 
-@testbed.etcfs_only
-class Redirect(testbed.Case):
-    nodes = ("a", "b")
-    mkfs_args = ("--overwrite", "redirect")
-
-    @classmethod
-    def set_up_nodes(cls, bed):
-        bed.start_etcd()
-        cls.manifest = stored_filesystem.restore(bed, ARCHIVES / f"0.1.0-{cls.mkfs_args[1]}.tar.xz")
-
-    def assert_tree(self, expected, top):
-        found = stored_filesystem.manifest_of(top)
+class StoredCase(CtlCase):
+    def assert_tree(self, expected, top, part=dict):
+        expected, found = part(expected), part(stored_filesystem.manifest_of(top))
         self.assertEqual(sorted(expected), sorted(found))
         for path, entry in expected.items():
             self.assertEqual(entry, found[path], repr(path))
@@ -32,10 +29,36 @@ class Redirect(testbed.Case):
     def check(self):
         self.bed.ctl("check", "--device", self.bed.device)
 
-    def modify(self):
+    def stored(self, name):
+        return json.loads((self.bed.dir / "volumes.json").read_text())[name]
+
+    def assert_listing(self, top, kind):
+        """A later release may add fields."""
+        expected, found = self.stored(kind + "s"), stored_filesystem.listing(top, kind)
+        self.assertEqual(sorted(expected), sorted(found))
+        for key, row in expected.items():
+            self.assertEqual(row, {field: found[key][field] for field in row})
+
+
+@testbed.etcfs_only
+class Redirect1(StoredCase):
+    nodes = ("a", "b")
+    mkfs_args = ("0.1.0", "redirect")  # each archive gets its own bed
+    record_kinds = {"x", "orphan", "lock", "hold", "plock", "beat"}
+
+    @classmethod
+    def set_up_nodes(cls, bed):
+        bed.start_etcd()
+        cls.manifest = stored_filesystem.restore(bed, ARCHIVES / f"{'-'.join(cls.mkfs_args)}.tar.xz")
+
+    def remove_everything(self):
+        testbed.run(["rm", "-r", *self.b.iterdir()])
+
+    def modify(self, *more_names):
         """Overwrites and extends files of every layout on node a, and reads them on node b."""
         for name in ("data/size-0", "data/size-4097", "data/holes", "data/fragmented", "data/unwritten",
-                     "data/beyond-end", "data/truncated", "names/link", "busy/locked", "busy/overwritten"):
+                     "data/beyond-end", "data/truncated", "names/link", "busy/locked", "busy/overwritten",
+                     *more_names):
             content = bytearray((self.a / name).read_bytes()) + bytes(9000) + b"end"
             content[1000:7000] = os.urandom(6000)
             with opened(self.a / name, os.O_WRONLY) as fd:
@@ -55,7 +78,7 @@ class Redirect(testbed.Case):
             self.manifest[path] = stored_filesystem.describe(self.b / path)
 
     def test_read_modify_and_delete(self):
-        self.assertLessEqual({"x", "orphan", "lock", "hold", "plock", "beat"}, stored_filesystem.record_kinds(self.bed))
+        self.assertLessEqual(self.record_kinds, stored_filesystem.record_kinds(self.bed))
         self.check()
         for node in self.nodes:
             self.assert_tree(self.manifest, self.bed.mount(node, *stored_filesystem.MOUNT_ARGS))
@@ -68,15 +91,112 @@ class Redirect(testbed.Case):
         self.check()
         self.assert_tree(self.manifest, self.bed.remount("b"))
 
-        testbed.run(["rm", "-r", *self.b.iterdir()])
+        self.remove_everything()
         deadline = time.monotonic() + 60
         while (space := os.statvfs(self.b)).f_bfree != space.f_blocks:
             self.assertLess(time.monotonic(), deadline, f"not all blocks were freed: {space}")
             time.sleep(0.1)
 
 
-class InPlace(Redirect):
-    mkfs_args = ("--overwrite", "in-place")
+class InPlace1(Redirect1):
+    mkfs_args = ("0.1.0", "in-place")
+
+
+class Redirect2(Redirect1):
+    mkfs_args = ("0.2.0", "redirect")
+    record_kinds = Redirect1.record_kinds | {"stamp", "volume", "vfam", "quota", "snapshot", "snapname", "snapmap",
+                                             "pin", "clone", "backup"}
+
+    def assert_snapshots(self, top):
+        self.assertEqual(2, len(trees := self.stored("trees")))
+        for path, tree in trees.items():
+            self.assert_tree(tree, top / path)
+
+    def count_until_refused(self, change):
+        for count in itertools.count():
+            try:
+                change(count)
+            except OSError as error:
+                self.assertEqual(errno.EDQUOT, error.errno)
+                return count
+
+    def assert_room(self, name):
+        """The volume accepts exactly what it had room for. Afterwards it is as before, but for its root's times."""
+        volume, = (row for row in self.stored("volumes").values() if row["name"] == name)
+        top = self.a / volume["path"]
+        with opened(top / ("last" if name == "home" else "file"), os.O_WRONLY | os.O_APPEND) as fd:
+            size = os.fstat(fd).st_size
+            blocks = self.count_until_refused(lambda _: os.write(fd, bytes(BLOCK)))
+            os.ftruncate(fd, size)
+        inodes = self.count_until_refused(lambda i: os.mkfifo(top / f"new{i}"))
+        self.assertEqual((volume["limit_bytes"] - volume["used_bytes"], volume["limit_inodes"] - volume["used_inodes"]),
+                         (blocks * BLOCK, inodes))
+        for i in range(inodes):
+            os.unlink(top / f"new{i}")
+
+    def modify(self):
+        self.assert_listing(self.a, "volume")
+        self.assert_listing(self.b, "snapshot")
+        self.assert_snapshots(self.a)
+        for name in ("home", "full"):
+            self.assert_room(name)
+        self.expect_change("volumes/home", "volumes/home/last", "volumes/full/file")
+        super().modify("volumes/home/fragmented", "volumes/clone/changed", "volumes/survivor/borrowed")
+        self.assert_snapshots(self.b)
+        self.ctl("restore", self.bed.dir / "backup.etcfs", "--check", "--device", self.bed.device)
+
+    def build_on_snapshots(self):
+        """Uses them as the origin of a clone, and as the base of an old and a new dump."""
+        trees, monday = self.stored("trees"), self.b / "volumes/home/.snapshots/monday"
+        self.ctl("volume", "clone", monday, "new-clone", "--parent", self.b)
+        self.assert_tree(trees[MONDAY], self.b / "new-clone", stored_filesystem.dumped_part)
+        self.ctl("volume", "dump", self.b / TUESDAY, "--since", "monday", "--file", self.bed.dir / "new.inc")
+        for name, sources in (("on-snapshot", ("--base", monday, "--file", self.bed.dir / "tuesday.inc")),
+                              ("on-dump", ("--file", self.bed.dir / "monday.tar", "--file", self.bed.dir / "new.inc"))):
+            self.ctl("volume", "restore", self.b, name, *sources)
+            self.assert_tree(trees[TUESDAY], self.b / name, stored_filesystem.dumped_part)
+
+    def remove_everything(self):
+        if self.mkfs_args[1] == "redirect":  # dumps do not depend on the mode
+            self.build_on_snapshots()
+        for volume in stored_filesystem.listing(self.b, "volume").values():
+            self.ctl("volume", "remove", self.b / volume["path"], "--yes", "--force")
+        backup, = (row for row in self.stored("snapshots").values() if row["name"].startswith("backup-"))
+        self.ctl("snapshot", "remove", self.b, backup["name"])
+        super().remove_everything()
+
+
+class InPlace2(Redirect2):
+    mkfs_args = ("0.2.0", "in-place")
+
+
+@testbed.etcfs_only
+class Files2(StoredCase):
+    """The backup file and the dumps, with the stored device and an empty etcd."""
+
+    @classmethod
+    def set_up_nodes(cls, bed):
+        bed.start_etcd()
+        stored_filesystem.unpack(bed, ARCHIVES / "0.2.0-redirect.tar.xz")
+
+    def test_restore(self):
+        self.bed.ctl("restore", self.bed.dir / "backup.etcfs", "--device", self.bed.device, "--ttl", "0.5", "--yes")
+        self.check()
+        expected = self.stored("backup")
+        for name in ("data/unwritten", "data/beyond-end"):  # a backup drops preallocated blocks
+            expected[name]["blocks"] = sum(-(-end // BLOCK) - start // BLOCK
+                                           for start, end in expected[name]["data"]) * BLOCK // 512
+        self.assert_tree(expected, self.bed.mount("a", *stored_filesystem.MOUNT_ARGS))
+        limits = [{row["name"]: (row["limit_bytes"], row["limit_inodes"]) for row in volumes.values()}
+                  for volumes in (self.stored("volumes"), stored_filesystem.listing(self.a, "volume"))]
+        self.assertEqual(*limits)
+
+        files = []
+        for name, snapshot in (("monday.tar", MONDAY), ("tuesday.inc", TUESDAY)):
+            files += ["--file", self.bed.dir / name]
+            volume = self.report("volume", "restore", self.a, name, *files)
+            self.assertEqual(limits[0]["home"], (volume["limit_bytes"], volume["limit_inodes"]))
+            self.assert_tree(self.stored("trees")[snapshot], self.a / name, stored_filesystem.dumped_part)
 
 
 if __name__ == "__main__":

@@ -53,9 +53,14 @@ def bin_dir():
 
 
 def release_bin_dir(node):
-    """In a mixed cluster, the programs of release 0.1.0 for the nodes b, d and f."""
+    """In a mixed cluster, the programs of a release for the nodes b, d and f."""
     directory = os.environ.get("ETCFS_RELEASE_BIN")
     return pathlib.Path(directory) if directory and node in ("b", "d", "f") else None
+
+
+def is_first_release(node):
+    directory = release_bin_dir(node)
+    return bool(directory) and "0.1.0" in run([directory / "etcfs", "--version"]).stdout
 
 
 def beds_root():
@@ -500,8 +505,12 @@ class Testbed:
         return json.loads(self.ctl("status", "--json").stdout)
 
     def mkfs(self, *args):
-        mixed = ("--no-features",) if release_bin_dir("b") else ()
-        return self.ctl("mkfs", "--device", self.device, *mixed, *args)
+        program = bin_dir() / "etcfsctl"
+        if is_first_release("b"):
+            args = ("--no-features", *args)
+        elif release_bin_dir("b"):  # it enables only the features that its nodes know
+            program = release_bin_dir("b") / "etcfsctl"
+        return run([program, "mkfs", "--etcd", self.endpoints, "--fs", self.fs, "--device", self.device, *args])
 
     # -- nodes --
 
@@ -555,7 +564,7 @@ class Testbed:
     def start_node(self, node, argv):
         record = self.dir / f"metrics-{node}"  # a file, because another process may remount the node
         record.unlink(missing_ok=True)
-        if release_bin_dir(node) or not (self.scraped and accepts_metrics_option(argv)):  # a scrape crashes 0.1.0
+        if is_first_release(node) or not (self.scraped and accepts_metrics_option(argv)):  # a scrape crashes 0.1.0
             self.spawn(f"node-{node}", argv)
             return
         host, port = self.address_of(node), free_port()

@@ -1,17 +1,20 @@
 #!/usr/bin/env python3
-"""Creates the archives that test_stored.py opens, one per overwrite mode.
+"""Creates the archives that test_stored.py opens, one per overwrite mode, and the list of the release's metrics.
 
     ETCFS_BIN=DIRECTORY tests/e2e/stored/generate.py VERSION
 
-DIRECTORY holds the programs of that release (0.1.0 is commit a4e4f35). An existing archive is never replaced.
+DIRECTORY holds the programs of that release; ./dev lists the commits. An existing archive is never replaced. From 0.2.0
+on, an archive also has volumes, snapshots, clones, two dumps, a backup file, and volumes.json, which describes them.
 """
 
 import contextlib
 import fcntl
+import json
 import os
 import stat
 import sys
 from pathlib import Path
+from typing import Any
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
@@ -95,7 +98,99 @@ def create_attributes(top: Path) -> None:
     os.setxattr(top / "symlink", "trusted.symlink", b"l", follow_symlinks=False)
 
 
-def generate(bed: testbed.Testbed, mode: str, archive: Path) -> None:
+def etcfsctl(*args: object) -> None:
+    testbed.run([testbed.bin_dir() / "etcfsctl", *args])
+
+
+def create_volume_files(top: Path) -> None:
+    (top / "directory/below").mkdir(parents=True)
+    for name, size in (("kept", 70_000), ("changed", 300_000), ("removed", 9000), ("directory/below/moved", 5000),
+                       (os.fsdecode(b"\xff\n=%"), 1), ("immutable", 10), ("append-only", 10)):
+        write(top / name, 0, size)
+    write(top / "sparse", 1 << 33, 5000)
+    for i in range(70):
+        write(top / "fragmented", 2 * i * BLOCK, BLOCK)
+    os.link(top / "kept", top / "directory/link")
+    os.symlink("../kept", top / "directory/symlink")
+    os.mkfifo(top / "fifo")
+    os.mknod(top / "char", stat.S_IFCHR | 0o600, os.makedev(1, 3))
+    os.chown(top / "changed", 1000, 1001)
+    os.setxattr(top / "kept", "user.large", bytes(range(256)) * 256)
+    testbed.run(["setfacl", "-m", "u:1234:rw", top / "changed"])
+    testbed.run(["setfacl", "-m", "d:g:4321:rx", top / "directory"])
+    testbed.run(["chattr", "+i", top / "immutable"])
+    testbed.run(["chattr", "+adA", top / "append-only"])
+
+
+def change_volume_files(top: Path) -> None:
+    """Makes each kind of record that an incremental dump has."""
+    write(top / "changed", 100_001, 10_000)
+    testbed.run(["fallocate", "--punch-hole", "-o", 50 * BLOCK, "-l", 5 * BLOCK, top / "changed"])
+    write(top / "added", 0, 6000)
+    os.unlink(top / "removed")
+    os.rename(top / "directory/below", top / "above")
+    os.link(top / "kept", top / "third-link")
+    os.chmod(top / "fragmented", 0o600)
+
+
+def create_volumes(bed: testbed.Testbed, top: Path) -> stored_filesystem.Manifest:
+    """Also writes the dumps and the backup file. Returns the tree that the backup has."""
+    top.mkdir()
+    home, snapshots = top / "home", top / "home/.snapshots"
+    etcfsctl("volume", "create", top, "home", "--size", "4M", "--inodes", 40)
+    create_volume_files(home)
+    etcfsctl("snapshot", "create", home, "monday")
+    change_volume_files(home)
+    etcfsctl("snapshot", "create", home, "tuesday")
+    etcfsctl("volume", "dump", snapshots / "monday", "--file", bed.dir / "monday.tar")
+    etcfsctl("volume", "dump", snapshots / "tuesday", "--since", "monday", "--file", bed.dir / "tuesday.inc")
+    etcfsctl("volume", "clone", snapshots / "monday", "clone", "--size", "none")
+    write(top / "clone/changed", 5000, 5000)
+
+    # This clone outlives its snapshot and that snapshot's volume.
+    etcfsctl("volume", "create", top, "gone")
+    write(top / "gone/borrowed", 0, 50_000)
+    etcfsctl("snapshot", "create", top / "gone", "origin")
+    etcfsctl("volume", "clone", top / "gone/.snapshots/origin", "survivor")
+    etcfsctl("volume", "remove", top / "gone", "--yes", "--force", "--wait")
+
+    # This volume is exactly at both limits, and has much metadata that they do not count.
+    etcfsctl("volume", "create", top, "full", "--size", 2 * BLOCK, "--inodes", 3)
+    write(top / "full/file", 0, 2 * BLOCK)
+    os.setxattr(top / "full/file", "user.large", bytes(60_000))
+    (top / "full/empty").touch()
+    for i in range(50):
+        os.link(top / "full/empty", top / f"full/{i:0200}")
+
+    etcfsctl("sync", top.parent)
+    backed_up = stored_filesystem.manifest_of(top.parent)
+    etcfsctl("backup", top.parent, bed.dir / "backup.etcfs")
+    write(home / "changed", 0, 20_000)
+    os.unlink(top.parent / "data/size-4095")  # only the backup has its block now
+    write(top.parent / "data/size-4095", 0, BLOCK - 1)
+    return backed_up
+
+
+def describe_volumes(top: Path) -> dict[str, Any]:
+    etcfsctl("sync", top)
+    volumes, snapshots = (stored_filesystem.listing(top, kind) for kind in ("volume", "snapshot"))
+    return {"volumes": volumes, "snapshots": snapshots,
+            "trees": {row["path"]: stored_filesystem.manifest_of(top / row["path"])
+                      for row in snapshots.values() if row["path"]}}
+
+
+def save_metrics(bed: testbed.Testbed, path: Path) -> None:
+    """Writes the types and series of a new node's page, without the values."""
+    bed.start_etcd()
+    bed.make_device(f"{DEVICE_MIB}M")
+    bed.mkfs()
+    bed.mount("a", "--metrics", port := testbed.free_port())
+    lines = [line if line.startswith("#") else line.rpartition(" ")[0]
+             for line in testbed.http_get(port, "/metrics").splitlines() if not line.startswith("# HELP")]
+    path.write_text("".join(f"{line}\n" for line in lines))
+
+
+def generate(bed: testbed.Testbed, mode: str, archive: Path, with_volumes: bool) -> None:
     bed.start_etcd()
     bed.make_device(f"{DEVICE_MIB}M")
     bed.mkfs("--overwrite", mode)
@@ -105,6 +200,7 @@ def generate(bed: testbed.Testbed, mode: str, archive: Path) -> None:
     for name, create in (("data", create_data), ("names", create_names), ("attributes", create_attributes)):
         (left / name).mkdir()
         create(left / name)
+    backed_up = create_volumes(bed, left / "volumes") if with_volumes else None
 
     # One node unmounts. The other dies with locks, arenas, an advisory lock and an open, unlinked file.
     (dead / "busy").mkdir()
@@ -116,25 +212,34 @@ def generate(bed: testbed.Testbed, mode: str, archive: Path) -> None:
     write(left / "busy/locked", 0, BLOCK)
     bed.umount("left")
     write(dead / "busy/overwritten", BLOCK, BLOCK)
+    more_files = []
+    if with_volumes:
+        write(dead / "volumes/home/last", 0, 9000)  # the node dies with a part of the quota
+        (bed.dir / "volumes.json").write_text(json.dumps({**describe_volumes(dead), "backup": backed_up}, indent=1,
+                                                         sort_keys=True))
+        more_files = ["volumes.json", "monday.tar", "tuesday.inc", "backup.etcfs"]
     manifest = stored_filesystem.manifest_of(dead)
     bed.kill(stored_filesystem.DEAD_NODE)
     for fd in (locked, orphan):
         with contextlib.suppress(OSError):
             os.close(fd)
     bed.ctl("check", "--device", bed.device)
-    stored_filesystem.save(bed, manifest, archive)
+    stored_filesystem.save(bed, manifest, archive, *more_files)
     print(f"{archive.name}: {len(manifest)} paths, records:", *sorted(stored_filesystem.record_kinds(bed)))
 
 
 def main() -> None:
     if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
         sys.exit(__doc__)
+    testbed.isolate_mounts()
     for mode in ("redirect", "in-place"):
         archive = HERE / f"{sys.argv[1]}-{mode}.tar.xz"
         if archive.exists():
             sys.exit(f"{archive} exists")
         with testbed.Testbed.temporary(deadline_s=300) as bed:
-            generate(bed, mode, archive)
+            generate(bed, mode, archive, with_volumes=sys.argv[1] != "0.1.0")
+    with testbed.Testbed.temporary(deadline_s=300) as bed:
+        save_metrics(bed, HERE / f"{sys.argv[1]}-metrics.txt")
 
 
 if __name__ == "__main__":

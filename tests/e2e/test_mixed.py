@@ -1,0 +1,135 @@
+#!/usr/bin/env python3
+"""A node of this build (a) and one of a release (b) in one cluster. `./dev suite mixed` runs this."""
+
+import errno
+import itertools
+import json
+import os
+import shutil
+import sys
+
+import stored_filesystem
+import testbed
+from ctl_case import CtlCase
+from stored_filesystem import dumped_part, manifest_of
+from workers import opened, together
+
+BLOCK, MIB = 4096, 1 << 20
+
+
+def fill(path):
+    with opened(path, os.O_WRONLY | os.O_CREAT) as fd:
+        try:
+            while True:
+                os.write(fd, b"x" * BLOCK)
+        except OSError as error:
+            if error.errno != errno.EDQUOT:
+                raise
+        os.fsync(fd)
+
+
+def populate(top):
+    (top / "directory").mkdir()
+    for name, size in (("large", MIB + 5), ("removed", 9000), ("directory/small", 10)):
+        (top / name).write_bytes(os.urandom(size))
+    os.link(top / "large", top / "directory/link")
+    os.symlink("large", top / "symlink")
+    os.setxattr(top / "large", "user.note", b"\0value")
+    testbed.run(["setfacl", "-m", "u:1234:r", top / "directory/small"])
+
+
+def change(top):
+    with opened(top / "large", os.O_WRONLY) as fd:
+        os.pwrite(fd, os.urandom(20_000), 100_000)
+    os.unlink(top / "removed")
+    os.rename(top / "directory", top / "moved")
+
+
+class Volumes(CtlCase):
+    """For releases from 0.2.0 on. Each etcfsctl also talks to the other version's daemon, as during an upgrade."""
+
+    nodes = ("a", "b")
+    device_size = "256M"
+
+    def command(self, version, *args):
+        """Runs the etcfsctl that belongs to the node `version`."""
+        program = (testbed.release_bin_dir(version) or testbed.bin_dir()) / "etcfsctl"
+        return testbed.run([program, *args]).stdout
+
+    def combinations(self):
+        """Yields two versions of etcfsctl, and two mounts."""
+        for programs, nodes in itertools.product(("ab", "ba"), repeat=2):
+            yield *programs, *map(self.bed.mountpoint, nodes)
+
+    def tearDown(self):
+        for snapshot in stored_filesystem.listing(self.a, "snapshot").values():
+            if not snapshot["removed"]:
+                self.command("b", "snapshot", "remove", self.a, "--id", snapshot["id"])
+        for node, volume in zip(itertools.cycle(self.nodes), stored_filesystem.listing(self.a, "volume").values()):
+            self.command("a", "volume", "remove", self.bed.mountpoint(node), volume["name"], "--yes")
+        self.eventually(0, lambda: self.report("df", self.a)["used_bytes"])
+
+    def test_both_nodes_share_one_quota(self):
+        for i, (one, other, here, there) in enumerate(self.combinations()):
+            self.command(one, "volume", "create", here, name := f"v{i}", "--size", "1M", "--inodes", "12")
+            for limit in (MIB, 2 * MIB):
+                together(*((top.name, fill, top / name / f"{top.name}{limit}") for top in (here, there)))
+                self.assertEqual(limit, sum(path.stat().st_size for path in (here / name).iterdir()))
+                self.command(other, "volume", "resize", there / name, "--size", 2 * MIB)
+            for k, top in zip(range(7), itertools.cycle((here, there))):
+                (top / name / str(k)).mkdir()
+            for top in (here, there):
+                with self.assertRaises(OSError) as refusal:
+                    (top / name / "more").mkdir()
+                self.assertEqual(errno.EDQUOT, refusal.exception.errno)
+                testbed.syncfs(top)
+            for version, top in ((one, there), (other, here)):
+                volume, = json.loads(self.command(version, "volume", "list", top, name, "--json"))["volumes"]
+                self.assertEqual((2 * MIB, 12), (volume["used_bytes"], volume["used_inodes"]))
+
+    def test_snapshots_clones_and_dumps(self):
+        for i, (one, other, here, there) in enumerate(self.combinations()):
+            self.command(one, "volume", "create", here, name := f"v{i}")
+            trees, files = {}, []
+            for day, modify, since in (("monday", populate, ()), ("tuesday", change, ("--since", "monday"))):
+                modify(there / name)
+                self.command(one, "snapshot", "create", here / name, day)
+                trees[day] = dumped_part(manifest_of(there / name))
+                files += ["--file", self.bed.dir / day]
+                self.command(one, "volume", "dump", here / name / ".snapshots" / day, *since, *files[-2:])
+            self.command(other, "volume", "clone", there / name / ".snapshots/monday", f"clone{i}")
+            self.command(other, "volume", "restore", there, f"restored{i}", *files)
+            (here / name / "large").write_bytes(bytes(MIB))
+            for top in (here, there):
+                for path, day in ((f"{name}/.snapshots/monday", "monday"), (f"{name}/.snapshots/tuesday", "tuesday"),
+                                  (f"clone{i}", "monday"), (f"restored{i}", "tuesday")):
+                    self.assertEqual(trees[day], dumped_part(manifest_of(top / path)), top / path)
+
+    def test_this_build_restores_the_backups_of_both(self):
+        self.command("b", "volume", "create", self.b, "v", "--size", "8M")
+        populate(self.b / "v")
+        testbed.syncfs(self.b)
+        expected, directory = manifest_of(self.a / "v"), self.bed.dir / "backups"
+        directory.mkdir()
+        for version, top in (("a", self.a), ("b", self.a), ("a", self.b), ("b", self.b)):
+            self.command(version, "backup", top, directory, "--keep", "3")
+        change(self.a / "v")
+        self.assertEqual(3, len(backups := sorted(directory.iterdir())))
+        for backup in backups:
+            self.ctl("restore", backup, "--check", "--device", self.bed.device)
+
+        with testbed.Testbed.temporary(self.deadline_s) as copy:
+            copy.start_etcd()
+            testbed.run(["cp", "--sparse=always", self.bed.dir / "disk.img", copy.dir])
+            copy.device = testbed.attach_loop(copy.dir / "disk.img")
+            copy.ctl("restore", backups[-1], "--device", copy.device, "--ttl", "0.5", "--yes")
+            for node in self.nodes:
+                self.assertEqual(expected, manifest_of(copy.mount(node) / "v"))
+            self.assertEqual([], testbed.finish(copy))
+        shutil.rmtree(directory)
+
+
+if __name__ == "__main__":
+    if not testbed.release_bin_dir("b"):
+        sys.exit("ETCFS_RELEASE_BIN must name the programs of a release; ./dev suite mixed sets it")
+    testbed.main(deadline_s=600)
