@@ -1,0 +1,115 @@
+"""The checks of the whole filesystem between two rounds and at the end, while no worker is active."""
+
+import collections
+import json
+import os
+import re
+import shutil
+import stat
+from pathlib import Path
+
+import content
+import editor
+from cluster import etcfsctl
+from content import differences, digest, read_tree
+from state import AREAS, NODES, STUCK_S, wait_until
+
+# A sample may exceed twice the first one by this much. A node keeps up to 100,000 cluster locks.
+SLACK = {"RSS in MiB": 200, "descriptors": 30, "keys": 2000, "lock keys": 300_000}
+KEYS_LEFT = 100  # of nodes, arenas and the scrubber, in an empty filesystem
+
+
+class Audit:
+    def __init__(self, state):
+        """The filesystem must be empty."""
+        self.state, self.bed = state, state.bed
+        self.samples = collections.defaultdict(list)
+        self.empty_bytes, self.empty_keys = self.used_bytes(), self.key_counts()[0]
+
+    def used_bytes(self):
+        return json.loads(self.bed.ctl("df", "--json").stdout)["used_bytes"]
+
+    def key_counts(self):
+        """The numbers of other keys and of lock keys."""
+        everything, locks = (self.bed.first_key(prefix).get("count", 0) for prefix in ("", "lock/"))
+        return everything - locks, locks
+
+    def after_round(self):
+        for node in NODES:
+            self.bed.wait_serving(node)
+        path = self.state.logs / "acknowledged"
+        path.touch()
+        acknowledged = [json.loads(line.partition(" ")[2]) for line in path.read_text().splitlines()]
+        for area in AREAS:
+            tree, *others = (read_tree(self.state.path(node, area, "work")) for node in NODES)
+            problems = [*editor.broken_rules(tree), *(differences(digest(tree), digest(other)) for other in others)]
+            for problem in filter(None, problems):
+                self.state.violation("tree", f"{area}: {problem}")
+            certain = collections.defaultdict(list)
+            for where, name, value, stamp in acknowledged:
+                if where == area and self.state.certain(stamp):
+                    certain[name].append(value)
+            self.check_log(area, tree["log"][1], certain["log"])
+            self.check_number(area, int(tree["number"][1]), certain["number"])
+        path.replace(path.with_suffix(".last"))
+        self.check_usage()
+        self.check_metadata()
+        self.sample()
+
+    def check_log(self, area, data, acknowledged):
+        found = [record[:2] for record in content.appended_records("log", data) if not isinstance(record, str)]
+        if lost := sorted(set(map(tuple, acknowledged)) - set(found)):
+            self.state.violation("log-file", f"{area}: lost (editor, version): {lost[:5]}")
+        if len(set(found)) < len(found) or sorted(found, key=lambda record: record[0]) != sorted(found):
+            self.state.violation("log-file", f"{area}: records are repeated or out of order")
+        os.truncate(self.state.path(NODES[0], area, "work/log"), 0)
+
+    def check_number(self, area, final, acknowledged):
+        twice = [value for value, count in collections.Counter(acknowledged).items() if count > 1]
+        if twice or final < max(acknowledged, default=0):
+            self.state.violation("counter", f"{area}: counted twice: {twice[:5]}; the file has {final}, "
+                                            f"and {max(acknowledged)} was acknowledged")
+
+    def check_usage(self):
+        inodes = {status.st_ino: status.st_blocks * 512 if stat.S_ISREG(status.st_mode) else 0
+                  for status, _ in read_tree(self.state.path(NODES[1], "vol")).values()}
+        counted = (sum(inodes.values()), len(inodes) + 1)
+
+        def listed():
+            reply = etcfsctl("volume", "list", self.state.path(NODES[0]), "vol", "--json").stdout
+            volume, = json.loads(reply)["volumes"]
+            return volume["used_bytes"], volume["used_inodes"]
+
+        if not wait_until(lambda: listed() == counted, 30):
+            self.state.violation("usage", f"the volume lists (bytes, inodes) {listed()}, and its files have {counted}")
+
+    def check_metadata(self):
+        for args in (("check", "--device", self.bed.device), ("scrub", "status")):
+            done = self.bed.inspect(*args, "--json")
+            if done.returncode or re.search(r'"finding_count": ?[1-9]', done.stdout):
+                self.state.violation(args[0], " ".join((done.stdout + done.stderr).split())[:2000])
+
+    def sample(self):
+        """Memory and descriptors are those of the largest supervisor or serving process."""
+        processes = [Path(f"/proc/{pid}") for node in NODES for pid in (self.bed.pid(node), self.bed.serving(node))]
+        memory = max(int(re.search(r"VmRSS:\s*(\d+)", (path / "status").read_text())[1]) >> 10 for path in processes)
+        descriptors = max(len(os.listdir(path / "fd")) for path in processes)
+        for name, value in zip(SLACK, (memory, descriptors, *self.key_counts())):
+            self.samples[name].append(value)
+
+    def at_end(self):
+        """Removes everything. All space and all keys must return."""
+        for name in ("plain", "ballast"):
+            shutil.rmtree(self.state.path(NODES[1], name))
+        etcfsctl("volume", "remove", self.state.path(NODES[2], "vol"), "--yes", "--force").check_returncode()
+        if not wait_until(lambda: self.used_bytes() == self.empty_bytes, STUCK_S):
+            self.state.violation("space", f"{self.used_bytes() - self.empty_bytes} bytes stay in use")
+        for node in NODES:
+            self.bed.umount(node)
+        self.check_metadata()
+        self.state.note("keys", self.bed.etcdctl("get", "--prefix", "/", "--keys-only").stdout)
+        if (keys := self.key_counts()[0]) > self.empty_keys + KEYS_LEFT:
+            self.state.violation("growth", f"{keys} keys stay, after {self.empty_keys} at the start")
+        for name, values in self.samples.items():
+            if values[-1] > 2 * values[0] + SLACK[name]:
+                self.state.violation("growth", f"{name}: {values}")

@@ -1,0 +1,111 @@
+"""A test bed with three etcd members, in which each node reaches each member through a link that can be cut."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import testbed
+from state import NODES, STUCK_S, wait_until
+
+MEMBERS = range(3)
+DEVICE_SIZE = "768M"
+QUOTA = "64M"
+TTL_S = 3  # the daemon's default
+
+testbed.MOUNT_WAIT_S = testbed.UMOUNT_WAIT_S = STUCK_S  # both may have to wait for the end of a fault of etcd
+
+
+def command(*argv):
+    return subprocess.run([str(word) for word in argv], stdin=subprocess.DEVNULL, capture_output=True, text=True,
+                          errors="replace", timeout=2 * STUCK_S)
+
+
+def etcfsctl(*args):
+    return command(testbed.bin_dir() / "etcfsctl", *args)
+
+
+class Cluster(testbed.Testbed):
+    def start(self, overwrite, options):
+        self.start_etcd(len(MEMBERS))
+        self.make_device(DEVICE_SIZE)
+        self.mkfs("--overwrite", overwrite)
+        self._link_ports = {}
+        for node in NODES:
+            for member in MEMBERS:
+                self._link_ports[node, member] = testbed.free_port()
+                self._start_link(node, member)
+            argv = self.mount_argv(node, "--foreground", *(("-o", options) if options else ()))
+            argv[argv.index("--etcd") + 1] = ",".join(f"127.0.0.1:{self._link_ports[node, i]}" for i in MEMBERS)
+            self.mount_by(node, argv)
+
+    def _start_link(self, node, member):
+        self.spawn(f"link-{node}-{member}", [sys.executable, testbed.REPO / "tests/e2e/forwarder.py",
+                                             self._link_ports[node, member], self.ports[member][0]])
+
+    def _pid_file(self, name):
+        return self.dir / "pids" / name
+
+    def _end(self, name):
+        testbed.kill_recorded(self._pid_file(name))
+        testbed.wait_gone(self._pid_file(name), STUCK_S)
+
+    @contextlib.contextmanager
+    def partitioned(self, node, members, deliver_late):
+        """Nothing passes, and nobody is told. Afterwards the held messages arrive, or the connections are reset."""
+        for member in members:
+            testbed.kill_recorded(self._pid_file(f"link-{node}-{member}"), signal.SIGSTOP)
+        yield
+        for member in members:
+            if deliver_late:
+                testbed.kill_recorded(self._pid_file(f"link-{node}-{member}"), signal.SIGCONT)
+            else:
+                self._end(f"link-{node}-{member}")
+                self._start_link(node, member)
+
+    def kill_member(self, member):
+        self._end(f"etcd-{member}")
+
+    def signal_serving(self, node, number):
+        """Returns the processes that got the signal. There are two during a reload."""
+        pids = testbed.children_of(self.pid(node))
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+        return pids
+
+    def clear_dead_mount(self, node):
+        """As the runbook says. The flags keep umount from looking at the mount and from running a helper."""
+        command("umount", "-icfl", self.mountpoint(node))
+        testbed.wait_gone(self._pid_file(f"node-{node}"), STUCK_S)
+
+    def try_unmount(self, node):
+        if command("umount", "-ic", self.mountpoint(node)).returncode != 0:
+            return False
+        if not testbed.wait_gone(self._pid_file(f"node-{node}"), STUCK_S):
+            raise testbed.BedError(f"node {node} still runs after its unmount")
+        return True
+
+    def wait_serving(self, node):
+        """Returns when the node has a valid epoch and has written everything. The first sync reports a loss."""
+        def serves():
+            path = self.mountpoint(node)
+            return command("touch", path / f"alive-{node}").returncode == 0 and etcfsctl("sync", path).returncode == 0
+
+        if not wait_until(serves, STUCK_S):
+            raise testbed.BedError(f"node {node} does not serve")
+
+    def inspect(self, *args):
+        """Runs a command of etcfsctl that talks to etcd directly."""
+        return etcfsctl(*args, "--etcd", self.endpoints, "--fs", self.fs)
+
+    def etcdctl(self, *args, member=None):
+        endpoints = self.endpoints if member is None else self.endpoints.split(",")[member]
+        return command("etcdctl", "--endpoints", endpoints, *args)
+
+    def first_key(self, prefix=""):
+        """etcd's reply, with the revision and the number of all such keys. It is empty without a quorum."""
+        return json.loads(self.etcdctl("get", "--prefix", f"/etcfs/{self.fs}/{prefix}", "--limit", "1", "-w",
+                                       "json").stdout or "{}")
