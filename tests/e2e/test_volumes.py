@@ -217,10 +217,6 @@ class Quotas(VolumeCase):
             os.ftruncate(fd, 8 * MIB)
             self.assertEqual("EDQUOT", outcome(os.write, fd, b"x"))
             self.assertEqual("EDQUOT", outcome(os.posix_fallocate, fd, 0, BLOCK))
-            self.expect_error("b", "data loss: writeback of mapped pages failed")
-            with mmap.mmap(fd, BLOCK) as mapping:
-                mapping[0] = 1
-                self.assertEqual("EDQUOT", outcome(mapping.flush))
         overwrite(on_c / "full", os.urandom(MIB))
         (on_c / "dir").mkdir()
         for volume in (on_a, on_b, on_c):
@@ -228,6 +224,26 @@ class Quotas(VolumeCase):
                 self.assertEqual("EDQUOT", outcome(call, volume / "more"))
         os.link(on_a / "full", on_a / "dir/link")
         self.assert_usage("v", MIB, 4)
+
+    def test_a_refused_store_concerns_only_its_file(self):
+        on_a, *_ = self.create("v", "--size", "1M")
+        with opened(on_a / "preallocated", os.O_RDWR | os.O_CREAT) as fd:
+            self.assertEqual("EDQUOT", outcome(os.posix_fallocate, fd, 0, 2 * MIB))
+            os.posix_fallocate(fd, 0, MIB)
+            with mmap.mmap(fd, MIB) as mapping:
+                mapping.write(b"x" * MIB)
+        self.assertEqual(b"x" * MIB, (self.b / "v/preallocated").read_bytes())
+        with opened(on_a / "sparse", os.O_RDWR | os.O_CREAT) as fd:
+            os.ftruncate(fd, BLOCK)
+            with mmap.mmap(fd, BLOCK) as mapping:
+                mapping[0] = 1
+                self.assertEqual(("EDQUOT", 0), (outcome(mapping.flush), mapping[0]))
+        overwrite(on_a / "sparse", b"")
+        run(["sync", "--file-system", self.a])
+        self.ctl("sync", self.a)
+        host, port = self.bed.metrics_addresses["a"]
+        metrics = dict(re.findall(r"^etcfs_(\w+)\S* (\S+)$", testbed.http_get(port, "/metrics", host), re.M))
+        self.assertEqual((1, 0), (float(metrics["refused_mappings_total"]), float(metrics["data_losses_total"])))
 
     def test_df_and_resize(self):
         on_a, on_b, _ = self.create("v", "--size", "8M", "--inodes", "100")

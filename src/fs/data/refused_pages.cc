@@ -1,6 +1,7 @@
 #include "fs/data/refused_pages.h"
 
 #include "base/log.h"
+#include "base/metrics.h"
 #include "fs/durability/loss_ledger.h"
 
 namespace etcfs::fs {
@@ -16,12 +17,23 @@ constexpr Nanos kInvalidationTimeout = 5s;
 Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offset,
                                        std::span<const std::byte> data, Reason cause) {
   if (d_.stream.fenced()) return cause;  // rejoining invalidates all pages
-  if (cause == Reason::kNoSpace || cause == Reason::kMetadataFull || cause == Reason::kQuota) {
+  // Any user can exceed the limit of a volume or a file, so that is no loss of the whole mount.
+  const bool beyond_limit = cause == Reason::kQuota || cause == Reason::kFileTooBig;
+  if (beyond_limit || cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
     d_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }
   // One line and one count up to the next report, by a descriptor or by syncfs.
-  if (d_.opens.unreported().contains(inode->ino) && (!d_.losses || d_.losses->has_unreported())) {
+  const bool noted = d_.opens.unreported().contains(inode->ino);
+  if (beyond_limit) {
+    if (!noted) {
+      ETCFS_LOG_WARN("writeback of mapped pages refused", log::field("ino", inode->ino.v),
+                     log::field("volume", inode->rec.volume.v),
+                     log::field("reason", reason_name(cause)));
+      metrics::add(metrics::Counter::kRefusedMappings);
+    }
+    d_.opens.note_write_error(inode->ino);
+  } else if (noted && (!d_.losses || d_.losses->has_unreported())) {
     d_.opens.note_write_error(inode->ino);
   } else {
     ETCFS_LOG_ERROR("data loss: writeback of mapped pages failed", log::field("ino", inode->ino.v),
