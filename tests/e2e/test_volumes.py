@@ -18,7 +18,7 @@ import testbed
 from ctl_case import CtlCase
 from linux_calls import as_user, checked, outcome
 from testbed import run
-from workers import Counters, Team, opened
+from workers import Counters, Team, new_seed, opened, scale
 
 BLOCK, MIB = 4096, 1 << 20
 OWNER, FRIEND, STRANGER = 1000, 1001, 1002
@@ -244,6 +244,23 @@ class Quotas(VolumeCase):
         host, port = self.bed.metrics_addresses["a"]
         metrics = dict(re.findall(r"^etcfs_(\w+)\S* (\S+)$", testbed.http_get(port, "/metrics", host), re.M))
         self.assertEqual((1, 0), (float(metrics["refused_mappings_total"]), float(metrics["data_losses_total"])))
+
+    def test_random_operations_fit_a_limit_that_is_exactly_enough(self):
+        size, seed = 16 * BLOCK, new_seed()
+        on_a, *_ = self.create("v", "--size", str(size))
+        overwrite(on_a / "file", os.urandom(size))
+        self.ctl("snapshot", "create", on_a, "s")
+        clones = [f"clone{number}" for number in range(3)]
+        for clone in clones:
+            self.ctl("volume", "clone", on_a / ".snapshots/s", clone)
+        with opened(self.a / clones[0] / "file", os.O_RDWR) as fd:
+            for offset, length in ((100, 100), (BLOCK + 1, 3 * BLOCK)):
+                checked(testbed.libc.fallocate(fd, ZERO_RANGE, ctypes.c_long(offset), ctypes.c_long(length)))
+        # One node keeps more data dirty, and two pass the quota back and forth.
+        for number, name in enumerate(["v", *clones]):
+            run([testbed.bin_dir() / "etcfs_fuzz", *(mount / name for mount in self.mounts[:1 + number // 2]),
+                 "--only-file", "file", "--seed", str(seed + number), "--seconds", "600",
+                 "--operations", str(int((100 if number // 2 else 500) * scale()))])
 
     def test_df_and_resize(self):
         on_a, on_b, _ = self.create("v", "--size", "8M", "--inodes", "100")

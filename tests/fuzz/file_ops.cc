@@ -78,6 +78,7 @@ void Fuzzer::write(File& f) {
     at = at / kPage * kPage;
     length = (length + kPage - 1) / kPage * kPage;
   }
+  length = clip(f, at, length);
   bool vector = one_in(4) && (d.flags & O_DIRECT) == 0;
   note(f, "{} {} of {}: {}+{}", vector ? "pwritev" : "pwrite", d.fd, d.mount, at, length);
   std::span<char> bytes = new_bytes(at, length);
@@ -93,7 +94,10 @@ void Fuzzer::append(File& f) {
   auto d = std::find_if(f.open.begin(), f.open.end(),
                         [](const Descriptor& o) { return o.flags & O_APPEND; });
   int fd = d == f.open.end() ? open_new(f, O_RDWR | O_APPEND).fd : d->fd;
-  uint64_t at = f.content.size(), length = some_length(f);
+  uint64_t at = f.content.size(), length = clip(f, at, some_length(f));
+  if (length == 0) {
+    return;
+  }
   note(f, "append {} to {}: {}+{}", fd, d == f.open.end() ? f.open.back().mount : d->mount, at,
        length);
   std::span<char> bytes = new_bytes(at, length);
@@ -122,7 +126,7 @@ void Fuzzer::allocate(File& f) {
                                    FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, FALLOC_FL_ZERO_RANGE,
                                    FALLOC_FL_ZERO_RANGE | FALLOC_FL_KEEP_SIZE};
   int mode = kModes[below(std::size(kModes))];
-  uint64_t at = some_offset(f), length = some_length(f);
+  uint64_t at = some_offset(f), length = clip(f, at, some_length(f));
   if (no_allocate_ >> mode & 1) {
     return;
   }

@@ -89,7 +89,7 @@ void Fuzzer::step() {
       std::_Exit(1);
     }
   } else if (slot == nullptr) {
-    create(slot);
+    options_.only_file.empty() ? create(slot) : adopt(slot);
   } else {
     kind = choice_(random_);
     (this->*kKindsOfOperations[kind].run)(*slot);
@@ -119,11 +119,23 @@ void Fuzzer::create(std::unique_ptr<File>& slot) {
   expect(f, f.open.back().fd >= 0, "open");
 }
 
+void Fuzzer::adopt(std::unique_ptr<File>& slot) {
+  slot = std::make_unique<File>();
+  File& f = *slot;
+  f.names = {options_.only_file};
+  const int fd = open_new(f, O_RDWR).fd;
+  const ssize_t size = pread(fd, aligned_, kLongest, 0);
+  expect(f, size > 0 && size < ssize_t{kLongest} && size % Content::kPage == 0,
+         "the file must have whole pages, and less than 4 MiB");
+  f.reach = f.bound = size;
+  f.content.write(0, {aligned_, f.bound});
+}
+
 std::string Fuzzer::new_name() {
   return fmt::format("d{}/p{}-{}", below(3), options_.process, ++names_);
 }
 
-uint64_t Fuzzer::some_offset(const File& f) {
+uint64_t Fuzzer::unbounded_offset(const File& f) {
   static constexpr uint64_t kEdges[] = {512, 4096, 4096, 4096, 128 << 10, 1 << 20};
   uint64_t size = f.content.size(), base = f.far != 0 && one_in(3) ? f.far : 0;
   switch (below(8)) {

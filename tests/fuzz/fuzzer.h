@@ -6,6 +6,7 @@
 #include <fmt/format.h>
 #include <sys/stat.h>
 
+#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <deque>
@@ -37,6 +38,7 @@ struct Options {
   int files = 24;
   bool drop_caches = false;          // of the whole machine, now and then
   std::vector<std::string> without;  // kinds of operations that are left out
+  std::string only_file;             // replaces the process's own files, and never grows
 };
 
 int64_t now_ns();
@@ -65,6 +67,7 @@ class Fuzzer {
     Content content;
     uint64_t reach;  // most offsets are below
     uint64_t far;    // some begin here
+    uint64_t bound = UINT64_MAX;  // no byte is at or beyond it; a multiple of the page size
     uint64_t ino = 0;
     int64_t modified_ns = 0;  // its mtime is not before
     std::vector<std::string> names;
@@ -105,6 +108,7 @@ class Fuzzer {
   void unlink(File& f);
 
   void create(std::unique_ptr<File>& slot);
+  void adopt(std::unique_ptr<File>& slot);
   Descriptor& descriptor(File& f, bool writes);  // opens one where none fits
   Descriptor& open_new(File& f, int flags);
   void unmap(File& f, size_t i);
@@ -119,7 +123,11 @@ class Fuzzer {
   uint64_t below(uint64_t n) { return n == 0 ? 0 : random_() % n; }
   bool one_in(uint64_t n) { return below(n) == 0; }
   int some_mount() { return static_cast<int>(below(options_.tops.size())); }
-  uint64_t some_offset(const File& f);
+  uint64_t some_offset(const File& f) { return unbounded_offset(f) % f.bound; }
+  static uint64_t clip(const File& f, uint64_t at, uint64_t length) {
+    return std::min(length, f.bound - at);
+  }
+  uint64_t unbounded_offset(const File& f);
   uint64_t some_length(const File& f);
   std::string path(int mount, const std::string& name) const {
     return options_.tops[mount] + "/" + name;

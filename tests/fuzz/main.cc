@@ -27,6 +27,7 @@ struct Arguments {
   int processes = 1, files = 24;
   bool drop_caches = false;
   std::vector<std::string> without;
+  std::string only_file;
   std::string remount;  // a command that leaves no cache; afterwards all files are looked at again
 };
 
@@ -46,7 +47,7 @@ struct Shared {
     regions.open(tops);
   }
   Progress& progress = shared.progress[process];
-  Fuzzer fuzzer({tops, a.seed, process, a.files, a.drop_caches, a.without}, progress,
+  Fuzzer fuzzer({tops, a.seed, process, a.files, a.drop_caches, a.without, a.only_file}, progress,
                 a.processes > 1 ? &regions : nullptr);
   int64_t end = now_ns() + static_cast<int64_t>(a.seconds * 1e9);
   while (now_ns() < end && (a.operations == 0 || progress.operations < a.operations)) {
@@ -109,18 +110,21 @@ void report(const Arguments& a, const Shared& shared) {
 }
 
 int run(const Arguments& a) {
+  const bool own_files = a.only_file.empty();
   fmt::print(stderr, "seed {}\n", a.seed);
   std::vector<std::string> tops;
   for (const std::string& mount : a.mounts) {
-    tops.push_back(fmt::format("{}/fuzz-{}-{}", mount, a.seed, getpid()));
-  }
-  for (const char* dir : {"", "/d0", "/d1", "/d2"}) {
-    std::filesystem::create_directory(tops[0] + dir);
+    tops.push_back(own_files ? fmt::format("{}/fuzz-{}-{}", mount, a.seed, getpid()) : mount);
   }
   void* memory =
       mmap(nullptr, sizeof(Shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
   Shared& shared = *new (memory) Shared;
-  Regions(shared.regions).create(tops[0]);
+  if (own_files) {
+    for (const char* dir : {"", "/d0", "/d1", "/d2"}) {
+      std::filesystem::create_directory(tops[0] + dir);
+    }
+    Regions(shared.regions).create(tops[0]);
+  }
   for (int i = 0; i < a.processes; ++i) {
     if (fork() == 0) {
       work(a, tops, i, shared);
@@ -135,7 +139,7 @@ int run(const Arguments& a) {
   }
   shared.remounted = true;
   good = good && watch(a, shared, running, [&] { return running == 0; });
-  if (good) {
+  if (good && own_files) {
     std::filesystem::remove_all(tops[0]);
   }
   return good ? 0 : 1;
@@ -157,6 +161,12 @@ int main(int argc, char** argv) {
   app.add_option("--without", a.without, "Kinds of operations to leave out")->delimiter(',');
   app.add_option("--remount", a.remount,
                  "Command that mounts all again; all is compared once more");
+  app.add_option("--only-file", a.only_file, "Work on this existing file, within its present size")
+      ->excludes("--processes", "--files");
   CLI11_PARSE(app, argc, argv);
+  if (!a.only_file.empty()) {
+    a.files = 1;
+    a.without.insert(a.without.end(), {"rename", "link", "unlink"});
+  }
   return etcfs::fuzz::run(a);
 }

@@ -47,7 +47,7 @@ struct Components {
   ReservationLedger ledger{node.space, nullptr};
   WriteBuffer buffer{ledger, work, {kMiB, [] { return WallTime{}; }}};
   BlockPlacer placer{policy, ledger};
-  WriteSetCommitter committer{extents, buffer, ledger, cache};
+  WriteSetCommitter committer{node.space, extents, buffer, ledger, cache};
   Writeback writeback{node.stream, node.space, extents, policy, ledger, buffer, io, cache, {}};
 };
 

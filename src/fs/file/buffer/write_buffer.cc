@@ -32,6 +32,19 @@ std::uint32_t holes(const InodeState& inode, std::uint64_t first, std::uint64_t 
   return static_cast<std::uint32_t>(blocks);
 }
 
+// Counts the blocks of a segment of `segments` that are neither in an older write set nor in a
+// committed extent.
+std::uint32_t fresh_blocks(const InodeState& inode, const SegmentMap& segments,
+                           const Segment& segment) {
+  const auto& sets = inode.data->sets;
+  const auto own = std::ranges::find(sets, &segments, [](auto& set) { return &set->segments; });
+  std::uint32_t fresh = 0;
+  for (std::uint64_t b = segment.first; b < segment.end(); ++b)
+    if (std::none_of(sets.begin(), own, [b](auto& set) { return find_segment(set->segments, b); }))
+      fresh += holes(inode, b, b + 1);
+  return fresh;
+}
+
 Segment& new_segment(FileData& data, std::uint64_t first, block::Buffer buffer, bool reserved) {
   Segment& segment = data.dirty[first];
   segment.first = first;
@@ -196,7 +209,8 @@ void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint
     Segment& segment = it->second;
     const auto dropped = static_cast<std::uint32_t>(segment.end() - std::max(first, segment.first));
     segment.blocks -= dropped;
-    if (segment.fresh > segment.blocks) set_fresh(inode, segment, segment.blocks);
+    if (segment.fresh > 0)
+      set_fresh(inode, segment, std::min(segment.fresh, fresh_blocks(inode, segments, segment)));
     if (segment.kept) journal_segment(segment);
     count_removed(dropped);
     if (dirty) {

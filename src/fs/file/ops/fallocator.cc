@@ -24,13 +24,15 @@ MapChange unwritten_extent(std::uint64_t file_block, block::DeviceRange range) {
 // Holds a volume's room for blocks that get their extents in several steps.
 class Fallocator::QuotaCharge {
  public:
-  QuotaCharge(const ReservationLedger& ledger, const InodeState& inode, std::uint64_t blocks)
-      : ledger_(ledger), inode_(inode), blocks_(blocks) {
-    ledger_.charge_quota(inode_, static_cast<std::int64_t>(blocks_));
-  }
+  QuotaCharge(const ReservationLedger& ledger, const InodeState& inode)
+      : ledger_(ledger), inode_(inode) {}
   ~QuotaCharge() { release(blocks_); }
   QuotaCharge(const QuotaCharge&) = delete;
 
+  void add(std::uint64_t blocks) {
+    blocks_ += blocks;
+    ledger_.charge_quota(inode_, static_cast<std::int64_t>(blocks));
+  }
   void release(std::uint64_t blocks) {
     blocks_ -= blocks;
     ledger_.charge_quota(inode_, -static_cast<std::int64_t>(blocks));
@@ -39,7 +41,7 @@ class Fallocator::QuotaCharge {
  private:
   const ReservationLedger& ledger_;
   const InodeState& inode_;
-  std::uint64_t blocks_;
+  std::uint64_t blocks_ = 0;
 };
 
 Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& request) {
@@ -84,6 +86,11 @@ std::uint64_t Fallocator::blocks_needed(const InodeState& inode, Mode mode, Bloc
   return blocks;
 }
 
+// The quota counts dirty and borrowed blocks already, so replacing them adds nothing.
+std::uint64_t Fallocator::growth(const InodeState& inode, Mode mode, Blocks touched) {
+  return mode == Mode::kPunch ? 0 : blocks_needed(inode, Mode::kReserve, touched);
+}
+
 Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks touched,
                                        Blocks whole) {
   SpaceReservation reservation(ledger_, *inode);
@@ -91,10 +98,13 @@ Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks 
     ETCFS_CHECK(reserve(inode, mode, touched, reservation));  // may wait for writeback
     const std::lock_guard no_writes(inode->data->write_turn);
     const std::lock_guard no_commits(inode->data->publish_turn);
-    const std::uint64_t needed = blocks_needed(*inode, mode, touched);
-    if (needed > reservation.blocks() || !ledger_.within_quota(*inode, needed)) continue;
-    QuotaCharge charge(ledger_, *inode, needed);
-    if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole));
+    const std::uint64_t added = growth(*inode, mode, touched);
+    if (blocks_needed(*inode, mode, touched) > reservation.blocks() ||
+        !ledger_.within_quota(*inode, added))
+      continue;
+    QuotaCharge charge(ledger_, *inode);
+    charge.add(added);
+    if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole, charge));
     return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation, charge);
   }
 }
@@ -102,12 +112,12 @@ Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks 
 Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touched,
                                  SpaceReservation& reservation) {
   while (true) {
-    const std::uint64_t needed = blocks_needed(*inode, mode, touched);
-    if (!ledger_.within_quota(*inode, needed)) {
+    if (const auto added = growth(*inode, mode, touched); !ledger_.within_quota(*inode, added)) {
       reservation.reset();
-      ETCFS_CHECK(ledger_.obtain_quota(*inode, needed));
+      ETCFS_CHECK(ledger_.obtain_quota(*inode, added));
       continue;
     }
+    const std::uint64_t needed = blocks_needed(*inode, mode, touched);
     if (needed <= reservation.blocks()) return {};
     if (writer_.metadata_full()) return Reason::kMetadataFull;
     const auto admitted = ledger_.admit(reservation, inode, {.blocks = needed, .growth = needed});
@@ -119,8 +129,10 @@ Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touche
   }
 }
 
-// kPunch turns the blocks into holes, and kZero marks them unwritten.
-Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks) {
+// kPunch turns the blocks into holes, and kZero marks them unwritten. `charge` keeps the room of the
+// blocks that kZero drops, until fill_holes() replaces them.
+Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks,
+                               QuotaCharge& charge) {
   bool marked = false;
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
     ETCFS_CHECK(stream_.wait_room());
@@ -141,6 +153,7 @@ Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks) 
       }
       b += run.blocks;
     }
+    charge.add(blocks_needed(*inode, mode, {first, b}) - growth(*inode, mode, {first, b}));
     // Nothing blocks between these two, so a restarted process finds both or neither.
     buffer_.punch(*inode, first, b);
     commit_batch(inode, changes);

@@ -61,6 +61,8 @@ void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay) 
 
 Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age) {
   FileData& data = *inode->data;
+  // Until finish(), the quota counts the committed blocks twice, and a truncate is incomplete.
+  const block::Space::PendingFree pending(space_);
   // Nothing blocks from here to the first transaction.
   const CommitBounds bounds = CommitBounds::of(*inode, set);
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);

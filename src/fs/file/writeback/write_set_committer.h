@@ -27,9 +27,9 @@ void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay);
 
 class WriteSetCommitter {
  public:
-  WriteSetCommitter(ExtentStore& extents, WriteBuffer& buffer, ReservationLedger& ledger,
-                    ReadCache& cache)
-      : extents_(extents), buffer_(buffer), ledger_(ledger), cache_(cache) {}
+  WriteSetCommitter(block::Space& space, ExtentStore& extents, WriteBuffer& buffer,
+                    ReservationLedger& ledger, ReadCache& cache)
+      : space_(space), extents_(extents), buffer_(buffer), ledger_(ledger), cache_(cache) {}
 
   // Both destroy the set, which is the file's oldest. The caller holds the file's publish_turn.
   // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
@@ -45,6 +45,7 @@ class WriteSetCommitter {
   Split split(InodeState& inode, const WriteSet& set, std::uint64_t end_block);
   void finish(const InodeRef& inode, WriteSet& set);
 
+  block::Space& space_;
   ExtentStore& extents_;
   WriteBuffer& buffer_;
   ReservationLedger& ledger_;

@@ -48,7 +48,7 @@ class Writeback {
         buffer_(buffer),
         io_(io),
         placer_(policy, ledger),
-        committer_(extents, buffer, ledger, cache),
+        committer_(space, extents, buffer, ledger, cache),
         options_(std::move(options)) {}
 
   // These functions block.
