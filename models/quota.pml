@@ -2,6 +2,7 @@
  *
  * Shows: the usage never exceeds the limit, a volume does not grow beyond a lowered limit once the resize has
  * returned, and a node gets EDQUOT only if the volume is full or the other node has been using it meanwhile.
+ * That also holds for a refusal without a recall, unless a call that frees is still waiting for its announcement.
  * Abstraction: two nodes and one resource, which changes by one unit at a time. Each run has one fault: a fence, a
  * process restart, or a lost reply whose transaction may apply later. RESIZE lowers the limit, and frees nothing.
  *
@@ -17,6 +18,9 @@
  * fails:  FREES CREDIT_BEFORE_STEP          a free makes room before its step is in the commit stream
  * fails:  FREES REFUSE_WITHOUT_RECALL       a node returns EDQUOT without a recall
  * fails:  FREES RECALL_BEFORE_COMMITS       ... or recalls before a node without a quota key has committed its frees
+ * fails:  FREES SILENT_FREE                 a call that frees returns without an announcement
+ * fails:  FREES SILENT_RAISE                a raise does not say that the node may have room to spare
+ * fails:  FREES ANNOUNCE_ONCE               a node does not announce again after a recall
  * fails:  RESIZE RAISE_IGNORES_RECORD       a raise does not compare the volume's record
  * fails:  RESIZE RESIZE_WITHOUT_RECALL      a resize returns without a recall
  */
@@ -30,10 +34,13 @@
 short limit = LIMIT, usage[2], allowance[2];
 bool has_key[2], ended[2];
 bool owes[2];                /* the allowance is older than `recall/` */
+bool loosened = true;        /* since node 0's last recall, or there was none */
 
 /* Each node's memory. */
 short ceiling[2];
 bool growth[2], freed[2];    /* accepted and not committed; the step of a free precedes that of the growth */
+bool tight[2] = true;        /* it announces its next free */
+bool freeing[2];             /* it has lowered its ceiling over a free that it has yet to announce */
 mtype = { kIdle, kRaising, kRaised, kLowering, kStoring };
 mtype state[2] = kIdle;
 short value[2];              /* of the put that it prepares or has sent */
@@ -51,6 +58,11 @@ byte resizing;
 short bound = LIMIT;         /* the oracle */
 
 #define need(n) (usage[n] + growth[n] - freed[n])
+#ifdef SILENT_FREE
+#define unannounced(n) false
+#else
+#define unannounced(n) (!ended[n] && tight[n] && (freeing[n] || need(n) < ceiling[n]))
+#endif
 #define replied(n) (ended[n] || !owes[n])
 #define charged(n) (ended[n] -> usage[n] : allowance[n])
 #define accepted(n) (ended[n] -> usage[n] : need(n))
@@ -84,6 +96,13 @@ inline abandon(n) {
   idle(n); faulted = true; contended = asking
 }
 inline recall() { owes[0] = has_key[0]; owes[1] = has_key[1] }
+inline announce(n) {
+#ifdef FREES
+  loosened = true; tight[n] = false; freeing[n] = false
+#else
+  skip
+#endif
+}
 inline use(n) { contended = contended || (asking && n == 1) }
 
 proctype Node(bit me) {
@@ -114,11 +133,26 @@ end:
 #ifdef TRUST_STORED_ALLOWANCE
   :: d_step { !ended[me] && state[me] == kIdle && !asking -> ceiling[me] = allowance[me] }
 #endif
-  :: d_step { !ended[me] && state[me] == kRaising && holds[me] -> store(me, value[me]); state[me] = kRaised; use(me) }
+  :: d_step { !ended[me] && state[me] == kRaising && holds[me] ->
+#ifdef SILENT_RAISE
+       tight[me] = false;
+#else
+       announce(me);
+#endif
+       store(me, value[me]); state[me] = kRaised; use(me) }
+#ifdef FREES
+  :: d_step { state[me] == kIdle && unannounced(me) && !owes[me] -> announce(me); has_key[me] = true }
+#endif
   :: d_step { state[me] == kRaised -> ceiling[me] = value[me]; idle(me) }
 
   /* A node lowers its allowance when it is idle or recalled. */
   :: d_step { !ended[me] && state[me] == kIdle && has_key[me] && (owes[me] || need(me) < ceiling[me]) ->
+#ifdef FREES
+       freeing[me] = unannounced(me);
+#ifndef ANNOUNCE_ONCE
+       tight[me] = tight[me] || owes[me];
+#endif
+#endif
 #ifndef STORE_BEFORE_LOWERING
        ceiling[me] = need(me);
 #endif
@@ -135,7 +169,11 @@ end:
 
   /* Faults. A restarted process first commits the old one's steps, and keeps the growth that it had accepted. */
   :: d_step { !faulted && state[me] != kIdle -> abandon(me) }
-  :: d_step { !faulted && !freed[me] -> abandon(me); ceiling[me] = need(me) }
+  :: d_step { !faulted && !freed[me] -> abandon(me); ceiling[me] = need(me);
+       if
+       :: has_key[me] -> announce(me)
+       :: else
+       fi }
   :: d_step { !faulted && (me == 1 || !asking) ->
        idle(me); faulted = true; ended[me] = true; growth[me] = false; freed[me] = false; ceiling[me] = 0 }
   od
@@ -146,7 +184,7 @@ init {
 end:
   do
   :: d_step { late ->
-       late = false; contended = asking; store(late_node, late_value); late_value = 0 }
+       loosened = loosened || late_raise; late = false; contended = asking; store(late_node, late_value); late_value = 0 }
 #ifdef FREES
   :: d_step { !asking && !ended[0] && need(0) >= ceiling[0] &&
 #ifndef RECALL_BEFORE_COMMITS
@@ -156,7 +194,10 @@ end:
 #ifndef REFUSE_WITHOUT_RECALL
        recall();
 #endif
-       asking = true }
+       asking = true; loosened = false }
+  :: d_step { !asking && !loosened && !ended[0] && state[0] == kIdle && need(0) >= ceiling[0] && need(0) >= room(0) &&
+              !unannounced(0) && !unannounced(1) ->
+       assert(need(0) + accepted(1) >= limit) }
   :: d_step { asking && replied(0) && replied(1) ->
        assert(need(0) < room(0) || contended || need(0) + accepted(1) >= limit);
        asking = false; contended = false }

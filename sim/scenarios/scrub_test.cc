@@ -454,13 +454,16 @@ struct VolumeBed {
 
   // One transaction finishes the load, together with `ops`. The volume is removed at once.
   void publish(VolumeId id, std::int64_t blocks, SnapshotId origin,
-               std::vector<meta::KvOp> ops = {}) const {
+               std::vector<meta::KvOp> ops = {}, std::int64_t metadata = 0) const {
     const auto put = [&ops](std::string key, std::string value) {
       ops.emplace_back(meta::PutOp{std::move(key), std::move(value)});
     };
-    put(keys.volume(id), encode(meta::Volume{.name = "v", .parent = kRootIno, .origin = origin}));
+    const auto kind = metadata == 0 ? meta::MetadataLimit::kUncounted : meta::MetadataLimit::kFixed;
+    put(keys.volume(id),
+        encode(meta::Volume{
+            .name = "v", .parent = kRootIno, .origin = origin, .metadata_limit = kind}));
     put(keys.family_block(id, id), meta::encode_number(1));
-    put(keys.folded_usage(id), encode(meta::Amount{blocks, 2}));
+    put(keys.folded_usage(id), encode(meta::Amount{blocks, 2, metadata}));
     put(keys.job(meta::JobKind::kReclaim, id), job());
     if (origin != SnapshotId{}) put(keys.clone(origin, id), "");
     ops.emplace_back(meta::DeleteOp{keys.job(meta::JobKind::kLoad, id)});
@@ -470,7 +473,7 @@ struct VolumeBed {
   VolumeId clone() const {
     const VolumeId id = load({{0, b.block_of(b.f), 3, meta::Extent::kBorrowed},
                               {3, retained(), 1, meta::Extent::kBorrowed}});
-    publish(id, 4, kSnapshot);
+    publish(id, 4, kSnapshot, {}, 2 * 192 + 100 + 2 * 32);
     return id;
   }
 
@@ -520,6 +523,10 @@ TEST(Scrub, FindsDamageOfVolumesAndFreesNothing) {
   const std::vector<std::pair<Codes, Harm>> cases{
       {{"volume-usage"},
        [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.folded_usage(id)); }},
+      {{"volume-usage"},
+       [](const VolumeBed& v, VolumeId id) {
+         v.b.put(v.keys.folded_usage(id), encode(meta::Amount{4, 2, 1}));
+       }},
       {{"clone-key"},
        [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.clone(v.kSnapshot, id)); }},
       {{"volume-root", "inode-without-entry"},

@@ -24,6 +24,7 @@ constexpr std::uint64_t kArenaBlocks = 16 * kMiB / kBlockBytes;  // as Cluster f
 void set_limit(meta::ControlRequest& request, meta::Amount limit) {
   request.max_blocks = limit.blocks;
   request.max_inodes = limit.inodes;
+  request.max_metadata = limit.metadata != 0 ? limit.metadata : meta::kAutomaticLimit;
 }
 
 // Preallocates the file `name`, except for the last `hole` of each `period` blocks.
@@ -236,11 +237,12 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
   FileHistory& history = volume.files[change.file];
   FileHistory::Change entry{change.first, change.first + change.sectors, 0, ++clock_};
   if (change.kind == Kind::kWrite) entry.tag = ++tags_;
-  if (change.kind == Kind::kPreallocate) entry.end = 0;
+  if (change.kind == Kind::kPreallocate || change.kind == Kind::kAnnotate) entry.end = 0;
   if (change.kind == Kind::kTruncate || change.kind == Kind::kUnlink) entry.end = UINT64_MAX;
   if (change.kind == Kind::kUnlink) entry.first = 0;
   const std::size_t index = history.begin(entry);
-  constexpr std::array kNames{"write", "truncate", "preallocate", "zero", "punch", "unlink"};
+  constexpr std::array kNames{"write", "truncate", "preallocate", "zero",
+                              "punch", "unlink",   "annotate"};
   const std::string what =
       fmt::format("{} {}/{} {}+{} tag {}{}", kNames[static_cast<std::size_t>(change.kind)],
                   volume.name, kFileNames[change.file], change.first, change.sectors, entry.tag,

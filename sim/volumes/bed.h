@@ -40,7 +40,9 @@ struct TestSnapshot {
 };
 
 struct FileChange {
-  enum class Kind { kWrite, kTruncate, kPreallocate, kZero, kPunch, kUnlink } kind = Kind::kWrite;
+  // kAnnotate sets an extended attribute, and makes, renames and deletes a further link.
+  enum class Kind { kWrite, kTruncate, kPreallocate, kZero, kPunch, kUnlink, kAnnotate };
+  Kind kind = Kind::kWrite;
   std::size_t file = 0;
   std::uint64_t first = 0, sectors = 0;  // a truncate keeps `first` sectors
   bool sync = false;

@@ -40,6 +40,17 @@ Result<void> change_open_file(fs::Filesystem& fs, const fs::Created& file, const
   return change.sync ? fs.fsync(ino, file.open.handle, false) : Result<void>();
 }
 
+// A fault may leave either name behind.
+Result<void> annotate(fs::Filesystem& fs, Ino directory, Ino ino, const FileChange& change) {
+  const std::string link = fmt::format("link{}", ino.v);
+  const std::string renamed = link + std::string(change.first, '-');
+  ETCFS_CHECK(fs.setxattr({}, ino, "user.note", std::string(8 * change.sectors, 'x'), {}));
+  if (const auto made = fs.link({}, ino, directory, link); !made && made.error() != Reason::kExists)
+    return made.error();
+  ETCFS_CHECK(fs.rename({}, directory, link, directory, renamed, fs::RenameMode::kReplace, false));
+  return fs.unlink({}, directory, renamed);
+}
+
 Result<void> read_file(fs::Filesystem& fs, Ino directory, std::size_t file,
                        const FileVisitor& visit) {
   ETCFS_TRY(const Ino ino, resolve(fs, directory, kFileNames[file]));
@@ -118,9 +129,12 @@ Result<void> apply_change(fs::Filesystem& fs, Ino directory, std::string_view pa
     path.remove_prefix(2);
   }
   ETCFS_TRY(const fs::Created file, fs.create({}, directory, path, 0644, O_RDWR));
-  const Result<void> changed = change.kind == Kind::kUnlink
-                                   ? fs.unlink({}, directory, path)
-                                   : change_open_file(fs, file, change, tag);
+  const auto apply = [&]() -> Result<void> {
+    if (change.kind == Kind::kUnlink) return fs.unlink({}, directory, path);
+    if (change.kind != Kind::kAnnotate) return change_open_file(fs, file, change, tag);
+    return annotate(fs, directory, file.entry.ino, change);
+  };
+  const Result<void> changed = apply();
   ETCFS_CHECK(fs.release(file.entry.ino, file.open.handle, 0));
   return changed;
 }

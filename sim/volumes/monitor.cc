@@ -161,6 +161,7 @@ void Monitor::check_quota(VolumeId volume) {
     (key.kind == KeyKind::kAllowance ? allowances : usages)[holder] =
         *meta::decode_amount(stored.value);
   }
+  // New extents may exceed the limit of metadata, so only directed tests check that one.
   for (const auto part : {&meta::Amount::blocks, &meta::Amount::inodes}) {
     highest.*part = std::max(highest.*part, limit.*part == 0 ? INT64_MAX : limit.*part);
     std::int64_t used = 0, promised = 0;

@@ -7,6 +7,7 @@
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 #include "sim/volumes/bed.h"
+#include "volume/metadata_count.h"
 
 namespace etcfs::sim {
 namespace {
@@ -734,6 +735,104 @@ TEST(QuotaRace, TheUsageOfAnEndedEpochStillCounts) {
     EXPECT_EQ(s.change(s.b, s.volume, {.sectors = 21 * kBlock}), EDQUOT);
     s.write(s.b, s.volume, 0, 20);
     expect_usage(s, 20);
+  });
+}
+
+// File 0 fills the volume, and files 1 and 3 are empty. A write of node a to file 3 is refused.
+constexpr FileChange kOneMoreBlock{.file = 3, .sectors = kBlock};
+void play_in_full_volume(const std::function<void(Scene&)>& script) {
+  play({.limit = {.blocks = 8, .inodes = 100}, .device_bytes = 32 * kMiB}, [&](Scene& s) {
+    for (const std::size_t file : {1, 3})
+      s.ok(s.change(s.a, s.volume, {.kind = Kind::kTruncate, .file = file}));
+    EXPECT_EQ(s.change(s.a, s.volume, kOneMoreBlock), EDQUOT);
+    script(s);
+  });
+}
+
+TEST(QuotaRace, RepeatedRefusalsCommitNothing) {
+  play_in_full_volume([](Scene& s) {
+    const auto round = [&s] {
+      EXPECT_EQ(s.change(s.a, s.volume, kOneMoreBlock), EDQUOT);
+      EXPECT_EQ(s.change(s.a, s.volume, {.kind = Kind::kPreallocate, .file = 3, .sectors = 1}),
+                EDQUOT);
+      EXPECT_EQ(s.change(s.b, s.volume, {.file = 1, .sectors = kBlock}), EDQUOT);
+      rt::sleep_for(1s);
+    };
+    round();
+    unsigned commits = 0, recalls = 0;
+    s.a.before_write = s.b.before_write = [&](const meta::Txn& txn) {
+      commits += changes(txn, s.all("quota")) || changes(txn, s.all("give"));
+      recalls += changes(txn, s.all("recall"));
+    };
+    round();
+    EXPECT_EQ(commits, 0U);
+    // Files that come and go free no blocks.
+    s.unlink(s.b, s.volume, 2);
+    round();
+    EXPECT_EQ(recalls, 0U);
+    s.a.before_write = s.b.before_write = {};
+  });
+}
+
+TEST(QuotaRace, RoomThatAppearsAfterARefusalIsUsableAtOnce) {
+  for (const Kind kind : {Kind::kUnlink, Kind::kTruncate, Kind::kPunch})
+    for (const std::size_t host : {0, 1})
+      play_in_full_volume([&](Scene& s) {
+        // The second round frees data that is still dirty, on a node that has been recalled.
+        for (int round = 0; round < 2; round++) {
+          s.ok(s.change(s.host(host), s.volume, {.kind = kind, .sectors = 8 * kBlock}));
+          s.ok(s.change(s.a, s.volume, kOneMoreBlock));
+          s.ok(s.change(s.a, s.volume, {.kind = Kind::kTruncate, .file = 3}));
+          s.write(s.host(host), s.volume, 0, 8, false);
+          for (int i = 0; i < 2; i++) EXPECT_EQ(s.change(s.a, s.volume, kOneMoreBlock), EDQUOT);
+        }
+      });
+}
+
+TEST(QuotaRace, AnotherNodeTakesASpareAllowanceAfterARefusal) {
+  play_in_full_volume([](Scene& s) {
+    s.ok(s.resize(s.b, s.volume, {.blocks = 49}));
+    rt::sleep_for(1s);
+    s.write(s.b, s.volume, 1, 1);
+    s.write(s.a, s.volume, 3, 40);
+  });
+}
+
+TEST(QuotaRace, ScatteredWritesStopAtTheMetadataLimit) {
+  constexpr std::int64_t kLimit = 1500;
+  for (const Kind kind : {Kind::kWrite, Kind::kPunch, Kind::kZero})
+    play({.limit = {.metadata = kLimit}, .device_bytes = 32 * kMiB}, [&](Scene& s) {
+      s.ok(s.change(s.b, s.volume, {.kind = Kind::kPreallocate, .sectors = 200 * kBlock}));
+      if (kind == Kind::kZero) s.write(s.b, s.volume, 0, 200);
+      int error = 0;
+      for (std::uint64_t block = 10; block < 200 && error == 0; block += 2)
+        error = s.change(s.b, s.volume, {kind, 0, block * kBlock, kBlock, true});
+      EXPECT_EQ(error, EDQUOT);
+      const std::int64_t used = s.monitor().usage(s.volume.id).metadata;
+      EXPECT_TRUE(used > kLimit - 64 && used <= kLimit) << used;
+    });
+}
+
+TEST(QuotaRace, AnUpgradeCountsTheMetadataWhileItChanges) {
+  play({.limit = {.blocks = 100}, .device_bytes = 32 * kMiB}, [](Scene& s) {
+    const VolumeId id = s.volume.id;
+    s.write(s.b, s.volume, 3, 2);
+    meta::Volume record = *meta::decode_volume(s.monitor().list(s.keys.volume(id)).at(0).value);
+    const std::int64_t limit = std::exchange(record.limit.metadata, 0);
+    record.metadata_limit = meta::MetadataLimit::kUncounted;
+    const meta::Txn as_before{
+        .success = {meta::PutOp{s.keys.volume(id), encode(record)},
+                    meta::PutOp{s.keys.folded_usage(id), encode(meta::Amount{.inodes = 1})}}};
+    ASSERT_TRUE(s.cluster().etcd().txn(as_before).done());
+    std::uint64_t reads = 0;
+    const volume::Catalog catalog(s.a.kv(), s.cluster().keys(), [&]() -> Result<void> {
+      s.ok(s.change(s.b, s.volume, {.kind = Kind::kAnnotate, .sectors = ++reads}));
+      rt::sleep_for(100ms);
+      return {};
+    });
+    ASSERT_TRUE(volume::count_metadata(s.a.kv(), catalog, id, 2 * kGiB, 5s));
+    EXPECT_EQ(catalog.volume(id)->record.limit.metadata, limit);
+    s.cluster().check_image();
   });
 }
 

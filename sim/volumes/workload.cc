@@ -194,11 +194,16 @@ class Workload {
   }
 
   static meta::Amount random_limit() {
-    return {static_cast<std::int64_t>(8 + below(60)), static_cast<std::int64_t>(4 + below(6))};
+    return {static_cast<std::int64_t>(8 + below(60)), static_cast<std::int64_t>(4 + below(6)),
+            static_cast<std::int64_t>(below(2) == 0 ? 0 : 1000 + below(3000))};
   }
 
   void change(Host& host, TestVolume& volume) {
-    const FileChange change = random_change();
+    FileChange change = random_change();
+    if (volume.id != VolumeId{} && below(8) == 0) {
+      change.kind = Kind::kAnnotate;
+      change.sync = false;
+    }
     if (volume.busy[change.file]) return;
     const int error = bed_.change(host, volume, change);
     judge("change", error, volume.doomed, {volume.id == VolumeId{} ? 0 : EDQUOT});

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cstring>
 
+#include "meta/schema/usage.h"
+
 namespace etcfs::check {
 
 std::string_view StringPool::copy(std::string_view bytes) {
@@ -16,13 +18,15 @@ std::string_view StringPool::copy(std::string_view bytes) {
 }
 
 void InodeTable::add(Ino ino, meta::Inode inode) {
+  Header head;
   if (!ino.is_directory()) {
+    head.omitted_usage = static_cast<std::uint32_t>(meta::xattr_usage(inode));
     inode.atime = inode.mtime = inode.ctime = inode.btime = {};
     inode.xattrs.clear();
   }
   std::string packed = encode(inode);
-  const auto length = static_cast<std::uint32_t>(packed.size());
-  packed.insert(0, reinterpret_cast<const char*>(&length), sizeof length);
+  head.length = static_cast<std::uint32_t>(packed.size());
+  packed.insert(0, reinterpret_cast<const char*>(&head), sizeof head);
   const std::size_t row = rows_up_to(ino);
   if (row > 0 && rows_[row - 1].ino == ino) return;
   rows_.insert(rows_.begin() + static_cast<std::ptrdiff_t>(row), {ino, pool_.copy(packed).data()});
@@ -44,10 +48,19 @@ void InodeTable::erase(Family first, Family end) {
               rows_.begin() + static_cast<std::ptrdiff_t>(rows_below(end)));
 }
 
+InodeTable::Header InodeTable::header(std::size_t row) const {
+  Header head;
+  std::memcpy(&head, rows_[row].packed, sizeof head);
+  return head;
+}
+
 meta::Inode InodeTable::unpack(std::size_t row) const {
-  std::uint32_t length = 0;
-  std::memcpy(&length, rows_[row].packed, sizeof length);
-  return meta::decode_inode({rows_[row].packed + sizeof length, length}).value();
+  return meta::decode_inode({rows_[row].packed + sizeof(Header), header(row).length}).value();
+}
+
+std::int64_t InodeTable::omitted_usage(Ino ino) const {
+  const auto row = row_of(ino);
+  return row ? header(*row).omitted_usage : 0;
 }
 
 std::optional<std::size_t> InodeTable::row_of(Ino ino) const {

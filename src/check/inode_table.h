@@ -1,4 +1,4 @@
-// The inodes of an image, packed so that millions fit in memory: about 55 bytes for a small file.
+// The inodes of an image, packed so that millions fit in memory: about 60 bytes for a small file.
 #pragma once
 
 #include <cstddef>
@@ -22,8 +22,8 @@ class StringPool {
   std::size_t free_ = 0;  // bytes at the start of the last slab
 };
 
-// Sorted by inode number. Only directories keep their times and extended attributes, which no
-// invariant depends on.
+// Sorted by inode number. Only directories keep their times and extended attributes, of which no
+// invariant needs more than the size.
 class InodeTable {
  public:
   class Iterator {
@@ -51,15 +51,21 @@ class InodeTable {
   bool contains(Ino ino) const { return row_of(ino).has_value(); }
   std::optional<meta::Inode> find(Ino ino) const;
   meta::Inode at(Ino ino) const;                          // the inode must exist
+  // The metadata usage of the extended attributes that the table has not kept.
+  std::int64_t omitted_usage(Ino ino) const;
   std::optional<std::uint32_t> last_index(Family) const;  // of the family's inodes
 
  private:
+  struct Header {
+    std::uint32_t length = 0, omitted_usage = 0;
+  };
   struct Row {
     Ino ino;
-    const char* packed;  // a 32-bit length and the encoded record
+    const char* packed;  // a Header and the encoded record
   };
   std::size_t rows_up_to(Ino ino) const;
   std::size_t rows_below(Family family) const;
+  Header header(std::size_t row) const;
   meta::Inode unpack(std::size_t row) const;
 
   std::vector<Row> rows_;

@@ -41,6 +41,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
   switch (key.kind) {
     case Kind::kVolume: {
       ETCFS_TRY(meta::Volume volume, meta::decode_volume(value));
+      if (volume.metadata_limit != meta::MetadataLimit::kUncounted)
+        image.features_used |= meta::kFeatureMetadataQuota;
       records.volumes[key.volume] = std::move(volume);
       break;
     }
@@ -51,6 +53,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       break;
     }
     case Kind::kAllowance:
+      ETCFS_CHECK(meta::decode_allowance(value));
+      [[fallthrough]];
     case Kind::kUsage:
     case Kind::kFoldedUsage: {
       ETCFS_TRY(const meta::Amount amount, meta::decode_amount(value));

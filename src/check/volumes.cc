@@ -3,6 +3,7 @@
 
 #include "check/check.h"
 #include "meta/schema/features.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::check {
 namespace {
@@ -30,7 +31,7 @@ class VolumeCheck {
         continue;
       }
       check_root(id, volume);
-      check_usage(id);
+      check_usage(id, volume);
     }
   }
 
@@ -101,14 +102,11 @@ class VolumeCheck {
   }
 
   void count(Ino ino, const meta::Inode& inode, meta::Amount& sum) const {
-    const auto add = [&sum](const std::vector<meta::Extent>& extents) {
-      for (const meta::Extent& e : extents)
-        sum.blocks = std::min(sum.blocks + static_cast<std::int64_t>(e.blocks), meta::kMaxLimit);
-    };
-    ++sum.inodes;
-    add(inode.extents);
+    meta::add_usage(sum, meta::inode_usage(inode) + meta::extent_usage(inode.extents));
+    sum.metadata += image_.inodes.omitted_usage(ino);
     if (const auto chunks = image_.external.find(ino); chunks != image_.external.end())
-      for (const auto& [chunk, extents] : chunks->second) add(extents);
+      for (const auto& [chunk, extents] : chunks->second)
+        meta::add_usage(sum, meta::extent_usage(extents));
   }
 
   void check_entries() {
@@ -116,6 +114,7 @@ class VolumeCheck {
       const VolumeId home = records_.owner_of(directory.family());
       for (const Entry& entry : list) {
         const Ino target = entry.dirent.ino;
+        if (home != VolumeId{}) counted_[home].metadata += meta::entry_usage(entry.name);
         if (records_.is_reclaimed_root(target))
           report(Code::kJobInvalid, keys_.job(JobKind::kReclaim, target.family()),
                  "the volume still has an entry");
@@ -162,19 +161,21 @@ class VolumeCheck {
   bool has_broken_records(VolumeId id) const {
     for (const std::string& key : image_.broken) {
       const auto chunk = image_.keys.parse_extents(key);
-      const auto ino = chunk ? chunk->ino : image_.keys.parse_inode(key);
+      const auto entry = image_.keys.parse_dirent(key);
+      const auto ino = chunk ? chunk->ino : entry ? entry->directory : image_.keys.parse_inode(key);
       if (ino && records_.owner_of(ino->family()) == id) return true;
     }
     return image_.has_broken(keys_.quota_records(id));
   }
 
-  void check_usage(VolumeId id) {
+  void check_usage(VolumeId id, const meta::Volume& volume) {
     meta::Amount stored;
     if (const auto list = records_.quotas.find(id); list != records_.quotas.end())
       for (const QuotaRecord& record : list->second)
         if (record.key.kind != Kind::kAllowance) stored = stored + record.amount;
     const meta::Amount counted = counted_[id];
-    if (stored != counted && !miscounted_.contains(id) && !has_broken_records(id))
+    if (!volume.usage_matches(stored, counted) && !miscounted_.contains(id) &&
+        !has_broken_records(id))
       out_.push_back(usage_finding(keys_, id, stored, counted));
   }
 
@@ -208,6 +209,10 @@ class VolumeCheck {
 
 Finding usage_finding(const meta::VolumeKeys& keys, VolumeId id, meta::Amount stored,
                       meta::Amount counted) {
+  if (stored.blocks == counted.blocks && stored.inodes == counted.inodes)
+    return {Code::kVolumeUsage, keys.volume(id),
+            fmt::format("the usage is {} bytes of metadata, the volume has {}", stored.metadata,
+                        counted.metadata)};
   return {Code::kVolumeUsage, keys.volume(id),
           fmt::format("the usage is {} blocks and {} inodes, the volume has {} and {}",
                       stored.blocks, stored.inodes, counted.blocks, counted.inodes)};
@@ -218,6 +223,10 @@ void check_volumes(const Image& image, Findings& out) {
   if (image.super && (image.super->incompatible_features & meta::kFeatureVolumes) == 0)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "there are volumes or snapshots, but the feature 'volumes' is off"});
+  else if (image.super && (image.features_used & ~image.super->incompatible_features &
+                           meta::kFeatureMetadataQuota) != 0)
+    out.push_back({Code::kFeatureMissing, image.keys.super(),
+                   "a volume's metadata is counted, but the feature 'metadata-quota' is off"});
   VolumeCheck(image, out).check();
 }
 

@@ -127,6 +127,13 @@ TEST_F(CheckVolumes, Usage) {
   EXPECT_EQ(problems.at(0).finding.message,
             "the usage is -4 blocks and 2 inodes, the volume has 4 and 3");
 }
+TEST_F(CheckVolumes, MetadataUsageMattersOnlyWhereItIsCounted) {
+  for (const Ino file : {volume_file, clone_file})
+    change(file, [](meta::Inode& inode) { inode.xattrs = {{"user.a", "bc"}}; });
+  expect({with("volume-usage", v.volume(kVolume))});
+  EXPECT_EQ(check_all(image()).at(0).message,
+            "the usage is 822 bytes of metadata, the volume has 823");
+}
 TEST_F(CheckVolumes, Allowance) {
   kvs.erase(v.allowance(kVolume, "a", Epoch{2}));
   expect({with("volume-allowance", v.usage(kVolume, "a", Epoch{2}))});

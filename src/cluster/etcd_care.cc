@@ -305,6 +305,8 @@ void EtcdCare::stop() {
   impl_->set_room(Impl::kRoom);
 }
 
+std::uint64_t EtcdCare::quota_bytes() const { return impl_->options.quota_bytes; }
+
 void EtcdCare::publish_metrics() const {
   metrics::set(metrics::Gauge::kEtcdUsedBytes, impl_->used);
   metrics::set(metrics::Gauge::kEtcdQuotaBytes, impl_->options.quota_bytes);

@@ -56,6 +56,7 @@ class EtcdCare {
   // The size of etcd's database at the last poll, and how much it may grow until full().
   std::uint64_t used_bytes() const;
   std::uint64_t available_bytes() const;
+  std::uint64_t quota_bytes() const;
 
   void publish_metrics() const;  // brings the gauges up to date; does not block
 

@@ -6,10 +6,13 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "block/compact_maps.h"
+#include "cluster/etcd_care.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "input/values.h"
 #include "meta/schema/features.h"
 #include "meta/schema/stamps.h"
+#include "volume/metadata_count.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -84,7 +87,38 @@ int report_upgrade(const Context& context, bool changed) {
   return 0;
 }
 
+// As a node does, this prefers the quota that etcd reports to the default.
+Result<std::uint64_t> etcd_quota_for_limits(const Context& context) {
+  const std::uint64_t standard = cluster::EtcdCareOptions().quota_bytes;
+  const std::uint64_t configured =
+      input::parse_size(context.common.setting("etcd-quota")).value_or(standard);
+  ETCFS_TRY(const meta::Kv::Status status, context.kv.status(context.deadline()));
+  return configured == standard && status.quota_bytes > 0
+             ? static_cast<std::uint64_t>(status.quota_bytes)
+             : configured;
+}
+
+Result<void> count_volumes(const Context& context) {
+  // A read that has failed is tried again only if etcd still answers.
+  const volume::Catalog catalog(context.kv, context.keys, [&context]() -> Result<void> {
+    ETCFS_CHECK(context.kv.range({.key = context.keys.super()}, {}, context.deadline()));
+    return {};
+  });
+  ETCFS_TRY(const auto volumes, catalog.volumes());
+  ETCFS_TRY(const std::uint64_t quota, etcd_quota_for_limits(context));
+  for (const auto& [id, record] : volumes)
+    if (record.metadata_limit == meta::MetadataLimit::kUncounted)
+      ETCFS_CHECK(
+          volume::count_metadata(context.kv, catalog, id, quota, context.deadline() - rt::now()));
+  return {};
+}
+
 int finish(const Context& context, bool changed) {
+  if (const Result<void> counted = count_volumes(context); !counted)
+    return context.fail(fmt::format(
+        "the features are enabled, but some volumes have no metadata limit yet ({}): run upgrade "
+        "again",
+        reason_text(counted.error())));
   const Result<void> compacted =
       block::compact_maps(context.kv, context.keys, context.deadline() - rt::now());
   if (compacted) return report_upgrade(context, changed);

@@ -71,7 +71,8 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   memory_ = MemoryFile::create(fd, std::max<std::size_t>(kLeastBufferBytes, 8 * dirty_bytes));
   if (!memory_) return std::string("no memory file: ") + std::strerror(errno);
   mount_features_ = meta::kKnownFeatures;
-  if (old_) mount_features_ &= old_->get(Word::kMountFeatures);
+  // The metadata quota needs nothing from the kernel, so a reload is enough for it.
+  if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | meta::kFeatureMetadataQuota;
   memory_->set(Word::kMountFeatures, mount_features_);
   block::Buffer::use_region(memory_->buffers());
   losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());

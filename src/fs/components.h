@@ -106,7 +106,8 @@ struct Components {
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
 
   // quota/
-  QuotaEscrow escrow{{d.kv, d.keys, d.guard, d.stream, d.space, lifecycle, reader, guarded, quota}};
+  QuotaEscrow escrow{
+      {d.kv, d.keys, d.guard, d.stream, d.space, lifecycle, reader, guarded, limits, quota}};
 
   // damage/
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
@@ -141,9 +142,9 @@ struct Components {
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
-  const Attempt::Deps attempts{d.stream, d.membership,   d.locks, io,
-                               removed,  hints,          cache,   damage,
-                               opens,    family_numbers, loader,  prefetcher};
+  const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
+                               hints,    cache,        damage,  opens, family_numbers,
+                               loader,   prefetcher,   escrow};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
   InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
@@ -159,7 +160,7 @@ struct Components {
                        opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
   FileOpener opener{{d.membership, d.kernel, retainer, cache, opens, open_refs, runner, reaper}};
-  InodeAllocator allocator{{d.keys, d.locks, store, limits, quota, escrow, cache, damage}};
+  InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};

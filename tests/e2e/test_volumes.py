@@ -255,12 +255,48 @@ class Quotas(VolumeCase):
             self.ctl("volume", "clone", on_a / ".snapshots/s", clone)
         with opened(self.a / clones[0] / "file", os.O_RDWR) as fd:
             for offset, length in ((100, 100), (BLOCK + 1, 3 * BLOCK)):
-                checked(testbed.libc.fallocate(fd, ZERO_RANGE, ctypes.c_long(offset), ctypes.c_long(length)))
+                checked("fallocate", fd, ZERO_RANGE, ctypes.c_long(offset), ctypes.c_long(length))
         # One node keeps more data dirty, and two pass the quota back and forth.
         for number, name in enumerate(["v", *clones]):
             run([testbed.bin_dir() / "etcfs_fuzz", *(mount / name for mount in self.mounts[:1 + number // 2]),
                  "--only-file", "file", "--seed", str(seed + number), "--seconds", "600",
                  "--operations", str(int((100 if number // 2 else 500) * scale()))])
+
+    def test_metadata_is_counted_and_limited(self):
+        on_a, on_b, _ = self.create("v", "--size", "1M", "--inodes", "10")
+
+        def metadata(name="v"):
+            for mount in self.mounts:
+                self.ctl("sync", mount)
+            volume, = self.report("volume", "list", self.b, name)["volumes"]
+            return volume["used_metadata_bytes"], volume["limit_metadata_bytes"], volume["automatic_metadata_limit"]
+
+        self.assertEqual((192, MIB + 10 * BLOCK + 256 * 32, True), metadata())
+        overwrite(on_a / "file", b"data")
+        os.setxattr(on_b / "file", "user.a", b"12345")
+        os.symlink("target", on_b / "symlink")
+        used = 192 + (192 + 96 + 4 + 32) + (8 + 6 + 5) + (192 + 96 + 7 + 6)
+        limit = used + 2 * (96 + 200)
+        self.ctl("volume", "resize", on_a, "--metadata", str(limit))
+        os.link(on_a / "file", on_a / ("a" * 200))
+        os.link(on_b / "file", on_b / ("b" * 200))
+        self.assertEqual((limit, limit, False), metadata())
+        self.assertRegex(self.ctl("volume", "list", self.a).stdout, r"METADATA.*\n.* 1\.4 KiB of 1\.4 KiB ")
+        for call, *args in ((os.link, on_a / "file", on_a / "x"), (os.rename, on_a / "file", on_a / "file2"),
+                            (os.setxattr, on_a / "file", "user.a", b"123456"), (os.mkdir, on_a / "x"),
+                            (os.symlink, "x", on_a / "x"), (overwrite, on_a / "file", b"x", 2 * BLOCK)):
+            self.assertEqual("EDQUOT", outcome(call, *args), call)
+        overwrite(on_a / "file", b"DATA")
+        os.rename(on_a / "file", on_a / "FILE")
+        os.removexattr(on_b / "FILE", "user.a")
+        os.setxattr(on_a / "FILE", "user.b", b"54321")
+        self.ctl("snapshot", "create", on_a, "s")
+        self.refused(f"needs {limit} bytes of metadata", "volume", "clone", on_a / ".snapshots/s", "c", "--metadata", "1K")
+        self.ctl("volume", "clone", on_a / ".snapshots/s", "clone")
+        self.assertEqual((limit, limit, False), metadata("clone"))
+        self.ctl("check", self.a)
+        self.ctl("volume", "resize", on_a, "--metadata", "auto", "--inodes", "20")
+        self.assertEqual((limit, MIB + 20 * BLOCK + 256 * 32, True), metadata())
 
     def test_df_and_resize(self):
         on_a, on_b, _ = self.create("v", "--size", "8M", "--inodes", "100")

@@ -117,6 +117,19 @@ Family Draft::new_family() {
   }
 }
 
+void Draft::for_each_entry(const std::function<void(Ino, std::string_view)>& visit) const {
+  std::map<std::pair<Ino, std::string>, bool> changed;  // whether the entry exists afterwards
+  for (const auto& [stage, list] : changes_)
+    for (const Change& c : list)
+      if (const auto key = image_.keys.parse_dirent(c.key))
+        changed[{key->directory, std::string(key->name)}] = c.value.has_value();
+  for (const auto& [directory, list] : image_.entries)
+    for (const check::Entry& entry : list)
+      if (!changed.contains({directory, std::string(entry.name)})) visit(directory, entry.name);
+  for (const auto& [entry, exists] : changed)
+    if (exists) visit(entry.first, entry.second);
+}
+
 void Draft::for_each_inode(const Visitor& visit) {
   std::vector<Ino> edited;
   for (const auto& [ino, record] : inodes_) edited.push_back(ino);

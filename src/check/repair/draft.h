@@ -40,6 +40,9 @@ class Draft {
   std::optional<meta::Inode> inode(Ino ino) const;
   void store(Ino ino, std::optional<meta::Inode> inode);  // nullopt erases
 
+  // Visits the stored entries that stay, and the new ones.
+  void for_each_entry(const std::function<void(Ino directory, std::string_view name)>& visit) const;
+
   std::uint32_t type_of(Ino ino) const;                 // as in Dirent; 0 if there is no inode
   meta::Inode private_inode(std::uint32_t type) const;  // only root has access
 

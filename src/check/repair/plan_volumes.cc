@@ -3,6 +3,8 @@
 #include <fmt/format.h>
 
 #include "check/repair/draft.h"
+#include "meta/schema/features.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::repair {
 namespace {
@@ -95,6 +97,8 @@ class FamilyPass {
       } else if (!records_.volumes.contains(id)) {
         records_.volumes[id] = {.name = fmt::format("#{}", Ino(id, 0).v),
                                 .created = root ? root->btime.sec : 0};
+        if (image_.super->incompatible_features & meta::kFeatureMetadataQuota)
+          records_.volumes[id].metadata_limit = meta::MetadataLimit::kAutomatic;
         report("limit-lost", id, "rebuild the volume's record, without its limits and label");
       }
     }
@@ -216,13 +220,13 @@ class FamilyPass {
 
 // No node is mounted, so no allowance is in use, and a key of an epoch that has not ended is wrong.
 bool has_usage(const check::Image& image, const std::vector<check::QuotaRecord>& list,
-               meta::Amount counted) {
+               const meta::Volume& volume, meta::Amount counted) {
   meta::Amount sum;
   for (const auto& [key, amount] : list) {
     if (key.kind != Kind::kAllowance) sum = sum + amount;
     if (!key.node.empty() && !has_ended(image, key.node, key.epoch)) return false;
   }
-  return sum == counted;
+  return volume.usage_matches(sum, counted);
 }
 
 }  // namespace
@@ -235,18 +239,22 @@ void plan_usage(Draft& draft) {
   check::VolumeRecords& records = draft.volume_records();
   if (records.volumes.empty()) return;
   std::map<VolumeId, meta::Amount> counted;
-  draft.for_each_inode([&counted](Ino, const meta::Inode& inode) {
+  draft.for_each_inode([&](Ino ino, const meta::Inode& inode) {
     meta::Amount& sum = counted[inode.volume];
-    ++sum.inodes;
-    for (const meta::Extent& e : inode.extents) sum.blocks += static_cast<std::int64_t>(e.blocks);
+    meta::add_usage(sum, meta::inode_usage(inode) + meta::extent_usage(inode.extents));
+    sum.metadata += draft.image().inodes.omitted_usage(ino);
+  });
+  draft.for_each_entry([&](Ino directory, std::string_view name) {
+    counted[records.owner_of(directory.family())].metadata += meta::entry_usage(name);
   });
   for (const auto& [id, volume] : records.volumes) {
     const meta::Amount usage = counted[id];
-    if (has_usage(draft.image(), records.quotas[id], usage)) continue;
+    if (has_usage(draft.image(), records.quotas[id], volume, usage)) continue;
     records.quotas[id] = {{{.kind = Kind::kFoldedUsage, .volume = id}, usage}};
     draft.report("rebuilt", draft.paths().of(Ino(id, 0)),
-                 fmt::format("set the volume's usage to {} blocks and {} inodes", usage.blocks,
-                             usage.inodes));
+                 fmt::format("set the volume's usage to {} blocks, {} inodes and {} bytes of "
+                             "metadata",
+                             usage.blocks, usage.inodes, usage.metadata));
   }
 }
 

@@ -77,9 +77,9 @@ class SuperPass {
     for (const auto step : {&SuperPass::fix_identity, &SuperPass::fix_stamp, &SuperPass::fix_size})
       if (why.empty() && device_) why = (this->*step)();
     if (!why.empty()) return input::Invalid{why};
-    const std::uint64_t missing =
-        image_.features_used & ~state_.super.incompatible_features &
-        (meta::kFeatureVolumes | meta::kFeatureExtentRanges | meta::kFeatureFullChunks);
+    const std::uint64_t missing = image_.features_used & ~state_.super.incompatible_features &
+                                  (meta::kFeatureVolumes | meta::kFeatureExtentRanges |
+                                   meta::kFeatureFullChunks | meta::kFeatureMetadataQuota);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));

@@ -113,7 +113,8 @@ TEST_F(RepairVolumes, RebuildsTheRecordsOfAVolumeFromItsInodes) {
   EXPECT_EQ(repair().actions.at(0).code, "limit-lost");
   EXPECT_EQ(volume(kVolume).name, "vol");
   EXPECT_EQ(image().volume_records.owner_of(sub.family()), kVolume);
-  EXPECT_EQ(*meta::decode_amount(kvs.at(v.folded_usage(kVolume))), (meta::Amount{4, 3}));
+  EXPECT_EQ(*meta::decode_amount(kvs.at(v.folded_usage(kVolume))),
+            (meta::Amount{4, 3, kVolumeMetadata}));
 }
 
 TEST_F(RepairVolumes, LostInodesStayInTheirVolume) {

@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include "meta/schema/extent_records.h"
+#include "meta/schema/usage.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster::scrub {
@@ -210,7 +211,7 @@ Result<void> Scan::check_inodes(const Records& page) {
     if (!ino) continue;
     const meta::Inode inode = meta::decode_inode(kv.value).value_or({});
     learn(LinkTable::inode_fact(*ino, inode, kv.mod_revision > base_));
-    volumes_.count(inode.volume, {.inodes = 1});
+    volumes_.count_inode(*ino, inode);
     ETCFS_CHECK(add_file(kv, inode));
     if (ino->is_directory()) last_directory_ = {kv};
   }
@@ -227,7 +228,7 @@ Result<void> Scan::add_file(const meta::KeyValue& kv, const meta::Inode& inode) 
 Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
                                const std::vector<meta::Extent>& extents) {
   if (extents.empty()) return {};
-  volumes_.count(volume, usage_of(extents));
+  volumes_.count(volume, meta::extent_usage(extents));
   const bool is_new = volumes_.is_new(owner_of(keys_, key).family());
   std::size_t added = 0;
   for (const meta::Extent& e : extents) {
@@ -294,6 +295,7 @@ Result<void> Scan::check_entries(const Records& page) {
   for (const meta::KeyValue& kv : page) {
     const auto key = keys_.parse_dirent(kv.key);
     const auto entry = meta::decode_dirent(kv.value);
+    if (key) volumes_.count_entry(key->directory, key->name);
     if (!key || !entry) {
       ETCFS_CHECK(report_.verify({{kv.key}}, {Code::kKeyUnknown, Code::kRecordCorrupt}));
       continue;

@@ -2,6 +2,7 @@
 
 #include "check/check.h"
 #include "cluster/scrub/blocks.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::cluster::scrub {
 namespace {
@@ -26,13 +27,6 @@ bool has_unchanged(const Records& records, const KeyValue& record) {
 }
 
 }  // namespace
-
-Amount usage_of(const std::vector<meta::Extent>& extents) {
-  Amount sum;
-  for (const meta::Extent& e : extents)
-    sum.blocks = std::min(sum.blocks + static_cast<std::int64_t>(e.blocks), meta::kMaxLimit);
-  return sum;
-}
 
 Result<void> VolumeAudit::sweep(
     std::string_view kind,
@@ -84,9 +78,17 @@ void VolumeAudit::check_skipped(const KeyValue& kv) {
 }
 
 void VolumeAudit::count(VolumeId id, Amount amount) {
-  if (id == VolumeId{}) return;
-  Amount& sum = counted_[id];
-  sum = {std::min(sum.blocks + amount.blocks, meta::kMaxLimit), sum.inodes + amount.inodes};
+  if (id != VolumeId{}) meta::add_usage(counted_[id], amount);
+}
+
+void VolumeAudit::count_inode(Ino ino, const meta::Inode& inode) {
+  if (owners_.rbegin()->second != inode.volume) owners_[ino.family()] = inode.volume;
+  count(inode.volume, meta::inode_usage(inode));
+}
+
+void VolumeAudit::count_entry(Ino directory, std::string_view name) {
+  const VolumeId id = std::prev(owners_.upper_bound(directory.family()))->second;
+  count(id, {.metadata = meta::entry_usage(name)});
 }
 
 Result<void> VolumeAudit::audit(Revision base, bool counted) {
@@ -124,8 +126,8 @@ Result<void> VolumeAudit::audit_volume(VolumeId id, const KeyValue& record,
     if (part != Amount{} && kv.mod_revision > *base) return {};
     stored = stored + part;
   }
-  if (stored == counted_[id]) return {};
-  const Result<void> recounted = recount(id);
+  if (volume->usage_matches(stored, counted_[id])) return {};
+  const Result<void> recounted = recount(id, *volume);
   return !recounted && recounted.error() == Reason::kCompacted ? Result<void>() : recounted;
 }
 
@@ -141,28 +143,27 @@ Result<void> VolumeAudit::read_at(meta::PagedRange pages, Revision at,
 }
 
 // Reads the whole volume at one revision.
-Result<void> VolumeAudit::recount(VolumeId id) {
+Result<void> VolumeAudit::recount(VolumeId id, const meta::Volume& volume) {
   const meta::Keys& keys = job_.keys();
   ETCFS_TRY(const meta::RangeReply head,
             job_.snapshot({under(keys_.quota_records(id)), under(keys_.family_blocks(id))}));
   Amount stored, counted;
   const auto add = [&](const KeyValue& kv) {
-    counted.blocks =
-        std::min(counted.blocks + usage_of(extents_in(keys, kv)).blocks, meta::kMaxLimit);
-    if (keys.parse_inode(kv.key)) ++counted.inodes;
+    meta::add_usage(counted, meta::record_usage(keys, kv));
   };
   for (const KeyValue& kv : head.kvs) {
     stored = stored + stored_usage(keys_, kv);
     const auto key = keys_.parse(kv.key);
     if (!key || key->kind != VolumeKey::Kind::kFamilies) continue;
     const Family end{key->number + meta::decode_number(kv.value).value_or(0)};
-    for (const std::string_view kind : {"i", "x"}) {
+    for (const std::string_view kind : {"d", "i", "x"}) {
       const meta::RangeOp from{.key = family_bound(keys, kind, Family{key->number}),
                                .limit = kind == "x" ? kExtentPage : 0};
       ETCFS_CHECK(read_at(job_.families(kind, end, from), head.revision, add));
     }
   }
-  if (stored != counted) report_.add(check::usage_finding(keys_, id, stored, counted), Ino(id, 0));
+  if (!volume.usage_matches(stored, counted))
+    report_.add(check::usage_finding(keys_, id, stored, counted), Ino(id, 0));
   return {};
 }
 

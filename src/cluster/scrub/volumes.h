@@ -24,8 +24,11 @@ class VolumeAudit {
   // Takes a record of such a family, in place of the scan.
   void check_skipped(const meta::KeyValue& kv);
 
-  // Adds what the scan has seen to the usage of a volume.
+  // These add what the scan has seen to the usage of a volume. It passes the inodes in ascending
+  // order, and then the entries.
   void count(VolumeId id, meta::Amount amount);
+  void count_inode(Ino ino, const meta::Inode& inode);  // without its extents
+  void count_entry(Ino directory, std::string_view name);
   // `counted`: this process has seen all inodes. Only then is the usage checked.
   Result<void> audit(Revision base, bool counted);
 
@@ -37,7 +40,7 @@ class VolumeAudit {
   Result<void> audit_volume(VolumeId id, const meta::KeyValue& record,
                             std::optional<Revision> base);
   Result<void> audit_snapshot(SnapshotId id, const meta::KeyValue& record);
-  Result<void> recount(VolumeId id);
+  Result<void> recount(VolumeId id, const meta::Volume& volume);
   Result<void> read_at(meta::PagedRange pages, Revision at,
                        const std::function<void(const meta::KeyValue&)>& visit);
 
@@ -46,9 +49,7 @@ class VolumeAudit {
   Report& report_;
   std::map<Family, Family> new_families_;  // the first and the end
   std::map<VolumeId, meta::Amount> counted_;
+  std::map<Family, VolumeId> owners_{{Family{}, VolumeId{}}};  // from that family to the next key
 };
-
-// The extents in an i/ or x/ record count towards the usage, whatever their flags.
-meta::Amount usage_of(const std::vector<meta::Extent>& extents);
 
 }  // namespace etcfs::cluster::scrub

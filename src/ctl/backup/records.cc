@@ -5,6 +5,7 @@
 #include "block/arena.h"
 #include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
+#include "meta/schema/usage.h"
 #include "volume/pins.h"
 
 namespace etcfs::ctl::backup {
@@ -117,7 +118,9 @@ class Converter {
     const std::string_view kind = rest.substr(0, rest.find('/'));
     if (kind == "i" || kind == "x" || kind == "super" || kind == "~families") return {};
     if (kind == "d") {
-      if (!source.parse_dirent(key) || !meta::decode_dirent(value)) return Reason::kCorrupt;
+      const auto entry = source.parse_dirent(key);
+      if (!entry || !meta::decode_dirent(value)) return Reason::kCorrupt;
+      entry_usage_[entry->directory] += meta::entry_usage(entry->name);
     } else if (const auto parsed = meta::VolumeKeys(source).parse(key);
                parsed && kind == "volume") {
       ETCFS_TRY(volumes_[parsed->volume].record, meta::decode_volume(value));
@@ -131,18 +134,20 @@ class Converter {
   // The manifest has dropped unwritten extents, so the rest may now fit into the inode.
   Result<void> put_inode(Ino ino, meta::Inode inode) {
     on_progress_("inodes", ++inodes_, static_cast<std::uint64_t>(header_.snapshot.usage.inodes));
-    ETCFS_CHECK(count(inode));
+    ETCFS_CHECK(count(ino, inode));
     for (auto& [start, value] : volume::split_extents(inode, header_.super.incompatible_features))
       ETCFS_CHECK(put_(meta::extents_key(keys_, ino, start), std::move(value)));
     return put_(keys_.inode(ino), meta::encode(inode));
   }
 
-  Result<void> count(const meta::Inode& inode) {
+  Result<void> count(Ino ino, const meta::Inode& inode) {
     Volume none;
     const auto found = volumes_.find(inode.volume);
     if (found == volumes_.end() && inode.volume != VolumeId{}) return Reason::kCorrupt;
     Volume& volume = found == volumes_.end() ? none : found->second;
-    ++volume.usage.inodes;
+    volume.usage = volume.usage + meta::inode_usage(inode);
+    volume.usage.metadata += std::ssize(inode.extents) * meta::kExtentUsage;
+    if (const auto entries = entry_usage_.extract(ino)) volume.usage.metadata += entries.mapped();
     for (const meta::Extent& extent : inode.extents) {
       const DeviceRange range{extent.device_block, extent.blocks};
       volume.usage.blocks += static_cast<std::int64_t>(extent.blocks);
@@ -260,6 +265,7 @@ class Converter {
   const meta::Keys& keys_;
   const meta::VolumeKeys volume_keys_;
   const RecordSink& put_;
+  std::map<Ino, std::int64_t> entry_usage_;  // of the directories whose inode is still to come
   const OnProgress& on_progress_;
   std::uint64_t inodes_ = 0;
   std::map<VolumeId, Volume> volumes_;

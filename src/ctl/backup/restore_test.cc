@@ -274,7 +274,7 @@ TEST(Restore, RebuildsSpaceVolumesAndItsOwnSnapshot) {
     ASSERT_TRUE(bed.restore()) << bed.why;
     bed.expect_restored();
     const volume::Catalog catalog(bed.connect(), kKeys, [] { return Result<void>(); });
-    EXPECT_EQ(*catalog.usage(kClone), (meta::Amount{23, 2}));
+    EXPECT_EQ(*catalog.usage(kClone), (meta::Amount{23, 2, 2 * 192 + 97 + 2 * 32}));
     EXPECT_EQ(catalog.volume(kClone)->record.origin, kOrigin);
     EXPECT_EQ(catalog.volume(kRewrittenClone)->record.origin, SnapshotId{});
     EXPECT_TRUE(catalog.snapshot(kOrigin)->record.removed);

@@ -304,6 +304,7 @@ class RestoreCommand {
         options_.limits.max_blocks.value_or(inherited(limit.blocks, usage.blocks));
     request_.max_inodes =
         options_.limits.max_inodes.value_or(inherited(limit.inodes, usage.inodes));
+    request_.max_metadata = options_.limits.max_metadata;
     ETCFS_TRY(const meta::ControlReply reply, call(client, request_, progress_, failure_));
     return reply.volumes.at(0);
   }

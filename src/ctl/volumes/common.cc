@@ -146,16 +146,29 @@ meta::ControlReply send(volume::Client& client, const meta::ControlRequest& requ
   return reply;
 }
 
-std::vector<Option> limit_options(Limits& limits, const std::string& default_text) {
+std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
+                                  const std::string& metadata_default) {
   const std::string end = ", or 'none' (default: " + default_text + ")";
+  const auto set_metadata = [&limits](const std::string& text) -> std::string {
+    if (lower_case(trimmed(text)) != "auto")
+      return limit_setter(limits.max_metadata, input::parse_size, 1,
+                          "an absolute size such as 100M, 'auto'")(text);
+    limits.max_metadata = meta::kAutomaticLimit;
+    return {};
+  };
   return {{"--size", "SIZE", "Limit of the file data, such as 10G or 1.5T" + end,
            limit_setter(limits.max_blocks, input::parse_size, kBlockBytes,
                         "an absolute size such as 10G")},
           {"--inodes", "N", "Limit of the number of files and directories" + end,
-           limit_setter(limits.max_inodes, input::parse_count, 1, "an absolute count")}};
+           limit_setter(limits.max_inodes, input::parse_count, 1, "an absolute count")},
+          {"--metadata", "SIZE",
+           "Limit of the names, attributes and extents in etcd, 'none', or 'auto' to follow the "
+           "other limits (default: " +
+               metadata_default + ")",
+           set_metadata}};
 }
 
-void warn_if_over_limit(std::ostream& err, const meta::VolumeInfo& volume) {
+void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume) {
   const meta::Amount usage = volume.usage, limit = volume.record.limit;
   if (!usage.within({.blocks = limit.blocks}))
     err << fmt::format(
@@ -167,10 +180,24 @@ void warn_if_over_limit(std::ostream& err, const meta::VolumeInfo& volume) {
         "etcfsctl: warning: the volume has {} inodes, which is above its limit of {}; new files "
         "are refused until enough are deleted\n",
         usage.inodes, limit.inodes);
+  if (limits.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
+    err << "etcfsctl: warning: the daemon is of an older release, and has ignored --metadata\n";
+  if (!usage.within({.metadata = limit.metadata}))
+    err << fmt::format(
+        "etcfsctl: warning: the volume has {} of metadata, which is above its limit of {}; new "
+        "names, attributes and data are refused until enough is deleted\n",
+        human_bytes(non_negative(usage.metadata)), human_bytes(non_negative(limit.metadata)));
 }
 
 std::string size_text(std::int64_t blocks) {
   return human_bytes(non_negative(blocks) * kBlockBytes);
+}
+
+std::string metadata_text(const meta::VolumeInfo& volume) {
+  if (volume.record.metadata_limit == meta::MetadataLimit::kUncounted) return "?";
+  const std::int64_t limit = volume.record.limit.metadata;
+  return human_bytes(non_negative(volume.usage.metadata)) +
+         (limit == 0 ? "" : " of " + human_bytes(non_negative(limit)));
 }
 
 void add_fields(Json& json, const meta::VolumeInfo& volume) {
@@ -178,6 +205,13 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   json.field("id", volume.id.v).field("name", record.name).field("parent_inode", record.parent.v);
   json.field("created", utc({.sec = record.created}));
   add_usage(json, volume.usage, record.limit);
+  record.metadata_limit == meta::MetadataLimit::kUncounted
+      ? json.null_field("used_metadata_bytes")
+      : json.field("used_metadata_bytes", non_negative(volume.usage.metadata));
+  record.limit.metadata == 0
+      ? json.null_field("limit_metadata_bytes")
+      : json.field("limit_metadata_bytes", non_negative(record.limit.metadata));
+  json.field("automatic_metadata_limit", record.metadata_limit == meta::MetadataLimit::kAutomatic);
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("label", record.label).field("removing", volume.removing);
 }

@@ -67,15 +67,18 @@ std::string error_text(const meta::ControlRequest& request, const meta::ControlR
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err);
 
-// The values of --size and --inodes, as in meta::ControlRequest.
+// The values of --size, --inodes and --metadata, as in meta::ControlRequest.
 struct Limits {
-  std::optional<std::uint64_t> max_blocks, max_inodes;
+  std::optional<std::uint64_t> max_blocks, max_inodes, max_metadata;
 };
-// `limits` must live as long as the verb. `default_text` appears in the help.
-std::vector<Option> limit_options(Limits& limits, const std::string& default_text);
-void warn_if_over_limit(std::ostream& err, const meta::VolumeInfo& volume);
+// `limits` must live as long as the verb. The defaults appear in the help.
+std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
+                                  const std::string& metadata_default = "auto");
+// Warns if the volume exceeds a limit, or has not got one of the requested `limits`.
+void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume);
 
 std::string size_text(std::int64_t blocks);
+std::string metadata_text(const meta::VolumeInfo& volume);  // the usage, and the limit if any
 
 // Add the fields of `volume list --json` and `snapshot list --json` to the open object.
 void add_fields(Json& json, const meta::VolumeInfo& volume);

@@ -46,8 +46,9 @@ class VolumeCommand {
   }
 
   int resize() {
-    if (!arguments_.limits.max_blocks && !arguments_.limits.max_inodes) {
-      fail(err_, "--size or --inodes is required (see etcfsctl volume resize --help)");
+    if (!arguments_.limits.max_blocks && !arguments_.limits.max_inodes &&
+        !arguments_.limits.max_metadata) {
+      fail(err_, "--size, --inodes or --metadata is required (see etcfsctl volume resize --help)");
       return kUsage;
     }
     const auto found = find();
@@ -150,12 +151,13 @@ class VolumeCommand {
   int change(const std::string& mountpoint, const char* action, meta::ControlRequest request) {
     request.max_blocks = arguments_.limits.max_blocks;
     request.max_inodes = arguments_.limits.max_inodes;
+    request.max_metadata = arguments_.limits.max_metadata;
     volume::Client client(mountpoint);
     const auto reply = send(client, request, err_);
     if (reply.error != 0) return kFailed;
     const meta::VolumeInfo& volume = reply.volumes.at(0);
     const std::string where = path_of(mountpoint, volume);
-    warn_if_over_limit(err_, volume);
+    warn_about_limits(err_, arguments_.limits, volume);
     if (common_.json) {
       Json json;
       out_ << describe(json.begin_object(), where, volume).end().text();
@@ -185,7 +187,7 @@ class VolumeCommand {
 
   static std::string table(const std::string& mountpoint,
                            const std::vector<meta::VolumeInfo>& volumes) {
-    Table table({"USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "CREATED", "PATH"});
+    Table table({"USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "METADATA", "CREATED", "PATH"});
     for (const meta::VolumeInfo& volume : volumes) {
       const meta::Volume& record = volume.record;
       std::string where = path_of(mountpoint, volume);
@@ -199,7 +201,7 @@ class VolumeCommand {
                  record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
                  std::to_string(volume.usage.inodes),
                  record.limit.inodes == 0 ? "-" : std::to_string(record.limit.inodes),
-                 utc({.sec = record.created}), where});
+                 metadata_text(volume), utc({.sec = record.created}), where});
     }
     return table.text();
   }
@@ -288,7 +290,7 @@ Verb resize_verb() {
   const auto arguments = std::make_shared<Arguments>();
   return with_method({.name = "resize",
                       .help = "Change or lift the limits of a volume",
-                      .options = limit_options(arguments->limits, "unchanged"),
+                      .options = limit_options(arguments->limits, "unchanged", "unchanged"),
                       .positionals = existing_volume_operands()},
                      arguments, &VolumeCommand::resize);
 }
@@ -307,7 +309,8 @@ Verb remove_verb() {
 
 Verb clone_verb() {
   const auto arguments = std::make_shared<Arguments>();
-  std::vector<Option> options = limit_options(arguments->limits, "as in the snapshot");
+  std::vector<Option> options =
+      limit_options(arguments->limits, "as in the snapshot", "as in the snapshot");
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
                                 "Create the clone here (default: beside the snapshot's volume)"));
   return with_method({.name = "clone",

@@ -100,10 +100,12 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
     if (*set.size > resized->size) d_.pages.invalidate_tail(*resized);
     resized->kernel_tail =
         resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);
+    const std::uint64_t frees = d_.runner.quota().frees();
     if (const auto r = d_.io.truncate(resized, *set.size); !r) return d_.lease.failure(r.error());
     // Nothing blocks between the new size and the other attributes, so the change is atomic.
     if (resized->gone) return Reason::kStale;
     change(*resized);
+    d_.runner.quota().await_announcements(frees);
     if (d_.sync_mount) {  // the new size is committed with the file's next writeback
       if (!d_.io.flush(resized)) return Reason::kIo;
       done = d_.stream.last_appended();

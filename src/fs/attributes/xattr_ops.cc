@@ -91,10 +91,14 @@ Result<void> XattrOps::check_room(const meta::Inode& rec, std::string_view name,
 
 Result<void> XattrOps::change_xattr(const Caller& caller, Ino ino, std::string_view name,
                                     const std::function<Result<void>(meta::Inode&)>& edit) {
-  ETCFS_TRY(const StepNo done, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_change_xattr(caller, inode->rec, name)) return Reason::kPermission;
-    ETCFS_CHECK(edit(inode->rec));
+    meta::Inode edited = inode->rec;
+    ETCFS_CHECK(edit(edited));
+    const Amount more = meta::inode_usage(edited) - meta::inode_usage(inode->rec);
+    if (!inode->gone) ETCFS_CHECK(a.require_quota(edited.volume, more));
+    inode->rec = std::move(edited);
     inode->rec.ctime = wall_now();
     return d_.writer.commit_attributes(caller, *inode);
   }));

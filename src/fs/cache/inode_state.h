@@ -12,6 +12,7 @@
 #include "base/memory_file.h"
 #include "base/units.h"
 #include "meta/schema/records.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::fs {
 
@@ -22,9 +23,10 @@ struct InodeSummary {
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
   std::uint64_t size = 0;
   VolumeId volume;
+  std::int64_t metadata = 0;  // without the extents
 
   static InodeSummary of(const meta::Inode& r) {
-    return {r.mode, r.uid, r.gid, r.nlink, r.size, r.volume};
+    return {r.mode, r.uid, r.gid, r.nlink, r.size, r.volume, meta::inode_metadata(r)};
   }
   friend bool operator==(const InodeSummary&, const InodeSummary&) = default;
 };

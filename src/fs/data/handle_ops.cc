@@ -22,11 +22,13 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
       return reply;
     }
     Pin pin(d_.cache, target);
+    const std::uint64_t frees = d_.runner.quota().frees();
     if (const auto r = d_.io.truncate(target, 0); !r) return d_.lease.failure(r.error());
     d_.writer.remove_privileges(caller, *target,
                                 permissions::write_clears_set_id(caller, target->rec));
     d_.io.keep(*target);
     d_.reply_cache.record(caller, ino);  // a replay must not truncate again
+    d_.runner.quota().await_announcements(frees);
     truncate = false;
   }
 }
@@ -37,6 +39,12 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
   d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
+  // The RELEASE that deletes such a file arrives only after close() has returned.
+  if (const InodeRef inode = d_.cache.find_file(ino); inode && inode->rec.nlink == 0) {
+    const std::uint64_t frees = d_.runner.quota().frees();
+    d_.runner.quota().ledger().expect_deletion(*inode);
+    d_.runner.quota().await_announcements(frees);
+  }
   ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
   return writer ? d_.refused.take_error(ino, handle)
                 : Result<void>{};  // readers get errors only from fsync

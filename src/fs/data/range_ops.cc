@@ -127,11 +127,13 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
   const Pin pin(d_.cache, target);
   if (!asked.keep_size && asked.offset + asked.length > target->size)
     d_.pages.invalidate_tail(*target);
+  const std::uint64_t frees = d_.runner.quota().frees();
   if (const auto r = d_.io.allocate(target, asked); !r) return d_.lease.failure(r.error());
   if (target->gone) return Reason::kStale;
   d_.writer.remove_privileges(caller, *target,
                               permissions::write_clears_set_id(caller, target->rec));
   d_.reply_cache.record(caller, ino);
+  d_.runner.quota().await_announcements(frees);
   return d_.lease.wait();
 }
 

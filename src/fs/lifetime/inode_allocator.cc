@@ -26,10 +26,9 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
   if (permissions::is_immutable(parent.rec)) return Reason::kPermission;
   ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, parent.rec, what.mode));
   const VolumeId volume = initial.volume = parent.rec.volume;
-  if (!d_.quota.fits(volume, {.inodes = 1})) {
-    a.need_task([this, volume] { return d_.escrow.obtain(volume, {.inodes = 1}); });
-    return Reason::kRetry;
-  }
+  initial.symlink = what.symlink;
+  ETCFS_CHECK(
+      a.require_quota(volume, meta::inode_usage(initial) + Amount{.metadata = what.entry_usage}));
   ETCFS_TRY(FamilyState* const home,
             is_dir ? new_family(a, volume, txn) : allocation_family(a, dir, txn));
 
@@ -39,7 +38,6 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
   rec.nlink = is_dir ? 2 : 1;
   rec.atime = rec.mtime = rec.ctime = rec.btime = wall_now();
   rec.rdev = what.rdev;
-  rec.symlink = what.symlink;
   if (is_dir) {
     rec.parent = parent.ino;
     rec.birth_family = home->family;

@@ -11,7 +11,6 @@
 #include "cluster/lock_service.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/damage/damage.h"
-#include "fs/quota/quota_escrow.h"
 #include "fs/request/attempt.h"
 #include "fs/store/store_limits.h"
 #include "fs/store/transaction.h"
@@ -23,6 +22,7 @@ struct NewInode {
   std::uint32_t mode = 0;
   std::uint64_t rdev = 0;
   std::string_view symlink;
+  std::int64_t entry_usage = 0;  // what the caller adds to the volume's metadata for its name
 };
 
 class InodeAllocator {
@@ -32,8 +32,6 @@ class InodeAllocator {
     cluster::LockService& locks;
     const RecordStore& store;
     const StoreLimits& limits;
-    QuotaLedger& quota;
-    QuotaEscrow& escrow;
     MetadataCache& cache;
     Damage& damage;
   };

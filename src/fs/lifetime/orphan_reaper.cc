@@ -26,6 +26,7 @@ void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
   const Ino ino = file.ino;
   if (!d_.opens.is_open(ino) && !d_.retainer.protect(ino) && d_.deleter.try_delete(inode, txn))
     return;
+  d_.attempts.escrow.ledger().expect_deletion(file);
   txn.put_orphan(ino);
   d_.writer.put(txn, file);
   if (!d_.opens.is_open(ino)) enqueue(ino);
@@ -34,6 +35,7 @@ void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
 void OrphanReaper::delete_orphan(const InodeRef& inode) {
   const Ino ino = inode->ino;
   const LockMode held = d_.cache.file_lock(ino);
+  d_.attempts.escrow.ledger().expect_deletion(*inode);
   Transaction txn(d_.store);
   if (held != LockMode::kExclusive || !d_.lease.valid() || !d_.deleter.try_delete(inode, txn))
     return enqueue(ino);

@@ -64,7 +64,9 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
   if (is_snapshots_name(*dir->dir, name)) return Reason::kExists;
   if (!name.empty()) ETCFS_CHECK(a.require_absent(*dir, name));
   Transaction txn(d_.store);
-  ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, caller, *dir, what, txn));
+  NewInode named = what;
+  if (!name.empty()) named.entry_usage = meta::entry_usage(name);
+  ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, caller, *dir, named, txn));
   const Ino ino = inode->ino;
   InodeState& directory = *dir->dir;
   if (name.empty()) {

@@ -39,6 +39,7 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
     const OpenInfo* open = d_.opens.info(ino);
     if (file.rec.nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
     if (file.rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
+    ETCFS_CHECK(a.require_quota(file.rec.volume, {.metadata = meta::entry_usage(new_name)}));
     ETCFS_CHECK(barrier.require(a, *inode));
     const WallTime when = wall_now();
     Transaction txn(d_.store);
@@ -63,7 +64,7 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
 
 Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_CHECK(check_name(name));
-  ETCFS_TRY(StepNo done, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     if (d_.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) {
@@ -89,7 +90,7 @@ Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view 
 
 Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_CHECK(check_name(name));
-  ETCFS_TRY(StepNo done, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     if (d_.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;

@@ -149,8 +149,13 @@ class Rename {
   Result<StepNo> replace() {
     Transaction txn(d_.store);
     InodeRef whiteout;
+    const std::int64_t new_entry = to_.entry ? 0 : meta::entry_usage(to_.name);
     if (from_.whiteout) {
-      ETCFS_TRY(whiteout, d_.allocator.create(a_, caller_, *from_.dir, {.mode = S_IFCHR}, txn));
+      const NewInode what{.mode = S_IFCHR, .entry_usage = new_entry};
+      ETCFS_TRY(whiteout, d_.allocator.create(a_, caller_, *from_.dir, what, txn));
+    } else {
+      ETCFS_CHECK(a_.require_quota(to_.dir->dir->rec.volume,
+                                   {.metadata = new_entry - meta::entry_usage(from_.name)}));
     }
     const DirEntry source = *from_.entry;
     const bool dir = source.type == kDir;
@@ -235,7 +240,7 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
     return renamed;
   };
   for (;;) {
-    const Result<StepNo> done = d_.runner.run(Access::kChange, body);
+    const Result<StepNo> done = d_.runner.run_freeing(body);
     if (done) {
       // The kernel updates the attributes of a stand-in instead.
       for (const Ino ino : stand_ins) d_.kernel.invalidate_attributes(ino);

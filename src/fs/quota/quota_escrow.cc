@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <mutex>
 
+#include "meta/schema/features.h"
 #include "rt/wait_account.h"
 #include "volume/catalog.h"
 
@@ -14,7 +15,7 @@ using Kind = meta::VolumeKey::Kind;
 constexpr std::int64_t kShare = 16;    // a raise takes this fraction of what is left
 constexpr Nanos kScarceTime = 200ms;   // after a recall, a raise takes only what it needs
 constexpr std::size_t kMaxFolded = 4;  // ended epochs per transaction
-constexpr Nanos kRepeatInterval = 2s;
+constexpr Nanos kRepeatInterval = 2s, kAnnouncementTimeout = 1s;
 constexpr Nanos kReadTimeout = 5s, kReadPause = 50ms, kFirstPoll = 1ms, kLastPoll = 50ms;
 
 meta::RangeOp prefix_range(const std::string& prefix) { return {prefix, meta::prefix_end(prefix)}; }
@@ -24,7 +25,7 @@ meta::RangeOp prefix_range(const std::string& prefix) { return {prefix, meta::pr
 // A volume's quota at one revision.
 struct QuotaEscrow::State {
   struct Share {
-    Amount usage, allowance;
+    Amount usage, allowance, loosened;
     Revision first_seen{INT64_MAX}, allowance_modified;
     bool ended = false;
   };
@@ -43,8 +44,21 @@ struct QuotaEscrow::State {
     Share& share = shares[{key.node, key.epoch}];
     share.first_seen = std::min(share.first_seen, stored.create_revision);
     (key.kind == Kind::kUsage ? share.usage : share.allowance) = amount;
-    if (key.kind == Kind::kAllowance) share.allowance_modified = stored.mod_revision;
+    if (key.kind == Kind::kUsage) return {};
+    ETCFS_TRY(const meta::Allowance allowance, meta::decode_allowance(stored.value));
+    share.loosened = allowance.loosened;
+    share.allowance_modified = stored.mod_revision;
     return {};
+  }
+
+  // What the limit leaves for one holder. New extents can take a usage beyond its allowance.
+  std::int64_t left_for(const std::pair<NodeName, Epoch>& one, meta::Resource part) const {
+    std::int64_t left = limit.*part - folded.*part;
+    for (const auto& [holder, share] : shares) {
+      if (holder == one) continue;
+      left -= share.ended ? share.usage.*part : std::max(share.usage.*part, share.allowance.*part);
+    }
+    return left;
   }
 };
 
@@ -52,7 +66,12 @@ QuotaEscrow::QuotaEscrow(const Deps& deps)
     : d_(deps),
       keys_(deps.keys),
       watch_(deps.kv, deps.reader, deps.lifecycle, deps.keys.all("recall"),
-             [this](const meta::WatchEvent& event) { on_recall(event); }) {}
+             [this](const meta::WatchEvent& event) { on_recall(event); }) {
+  d_.ledger.on_free([this](VolumeId volume) {
+    ++frees_;
+    if (freed_.insert(volume).second) d_.lifecycle.wake_workers();
+  });
+}
 
 // --- Reading
 
@@ -108,7 +127,8 @@ Result<void> QuotaEscrow::resume() {
     const auto key = keys_.parse(stored.key);
     if (!key || key->node != d_.guard.node() || key->epoch != d_.guard.epoch()) return {};
     QuotaAccount& account = *d_.ledger.account(key->volume);
-    if (key->kind == Kind::kUsage) account.usage = meta::decode_amount(stored.value).value_or({});
+    if (key->kind == Kind::kUsage)
+      account.usage = account.appended = meta::decode_amount(stored.value).value_or({});
     return {};
   };
   Result<void> scanned = Reason::kCompacted;
@@ -126,8 +146,10 @@ Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account
     Result<State> state = read(volume);
     if (!state) return d_.reader.may_wait();  // the volume is gone or damaged
     account.ceiling = state->shares[self()].allowance;
-    ETCFS_TRY(stored, d_.writer.attempt(store_allowance(volume, *state, account.ceiling)));
+    const meta::Txn txn = store_allowance(volume, *state, account.ceiling, kAllResources);
+    ETCFS_TRY(stored, d_.writer.attempt(txn));
   }
+  account.tight = {};
   return {};
 }
 
@@ -135,26 +157,49 @@ Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account
 
 Amount QuotaEscrow::raised_ceiling(const State& state, const QuotaAccount& account,
                                    Amount more) const {
-  Amount others = state.folded;
-  for (const auto& [holder, share] : state.shares)
-    if (holder != self()) others = others + (share.ended ? share.usage : share.allowance);
   const Amount wanted = account.charged() + more;
-  const bool scarce =
-      account.recalled_at != Time{} && rt::now() < account.recalled_at + kScarceTime;
+  const bool recalled = account.recalled_at != Time{};
+  const bool scarce = recalled && rt::now() < account.recalled_at + kScarceTime;
   Amount ceiling = account.ceiling;
-  for (const auto part : {&Amount::blocks, &Amount::inodes}) {
-    const std::int64_t left = state.limit.*part - others.*part - wanted.*part;
+  for (const meta::Resource part : meta::kResources) {
+    const std::int64_t left = state.left_for(self(), part) - wanted.*part;
+    const bool needed = account.lacks(part, more);
     if (state.limit.*part == 0)
       ceiling.*part = meta::kMaxLimit;
-    else if (left >= 0)
-      ceiling.*part = std::max(ceiling.*part, wanted.*part + (scarce ? 0 : left / kShare));
-    else if (more.*part > 0 && wanted.*part > ceiling.*part)
+    else if (left < 0 && needed)
       return account.ceiling;
+    else if (left >= 0 && (needed || !recalled))  // a spare part would cause the next recall
+      ceiling.*part = std::max(ceiling.*part, wanted.*part + (scarce ? 0 : left / kShare));
   }
   return ceiling;
 }
 
-meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amount ceiling) const {
+// A recall cannot help if no node has had room to spare since the last one. While a writeback
+// commits, it charges its blocks twice, and so may exceed the ceiling.
+QuotaEscrow::Room QuotaEscrow::room_for(const State& state, const QuotaAccount& account,
+                                        Amount more) const {
+  if (account.fits(more)) return Room::kEnough;
+  if (account.charged().blocks > account.ceiling.blocks) return Room::kWithOthers;
+  for (const meta::Resource part : meta::kResources) {
+    const auto loosened = [&](const auto& item) {
+      return !item.second.ended && item.second.loosened.*part >= account.drained.v;
+    };
+    if (account.drained != Revision{} && state.limit.*part != 0 && account.lacks(part, more) &&
+        account.charged().*part + more.*part > state.left_for(self(), part) &&
+        std::ranges::none_of(state.shares, loosened))
+      return Room::kNone;
+  }
+  return Room::kWithOthers;
+}
+
+// The compare of recall/ keeps `state.revision` from being older than any recall before this put.
+meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amount ceiling,
+                                       Amount loosened) const {
+  meta::Allowance allowance{ceiling};
+  if (const auto own = state.shares.find(self()); own != state.shares.end())
+    allowance.loosened = own->second.loosened;
+  for (const meta::Resource part : meta::kResources)
+    if (loosened.*part != 0) allowance.loosened.*part = state.revision.v;
   const std::string allowances = keys_.allowances(volume);
   meta::Txn txn{.compares = {unchanged(keys_.volume(volume), state.volume_modified),
                              unchanged(keys_.recall(volume), state.recall),
@@ -164,7 +209,7 @@ meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amou
                               .end = meta::prefix_end(allowances),
                               .number = state.revision.v + 1}},
                 .success = {meta::PutOp{keys_.allowance(volume, d_.guard.node(), d_.guard.epoch()),
-                                        meta::encode(ceiling)}}};
+                                        meta::encode(allowance)}}};
   Amount folded = state.folded;
   std::size_t count = 0;
   for (const auto& [holder, share] : state.shares) {
@@ -179,48 +224,92 @@ meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amou
   return txn;
 }
 
-Result<bool> QuotaEscrow::update(VolumeId volume, Amount more) {
+Result<void> QuotaEscrow::lower_ceiling(QuotaAccount& account, Revision recall) {
+  const Amount charged = account.charged();
+  account.freeing = account.unannounced();  // a caller may be waiting for that
+  account.tight = kAllResources;
+  account.ceiling = {std::min(account.ceiling.blocks, charged.blocks),
+                     std::min(account.ceiling.inodes, charged.inodes), charged.metadata};
+  // The usage in etcd must have fallen below the new ceiling before other nodes rely on it.
+  ETCFS_CHECK(d_.stream.sync());
+  account.answered = recall;
+  account.unstored = true;
+  return {};
+}
+
+Result<QuotaEscrow::Room> QuotaEscrow::update(VolumeId volume, Amount more) {
   const std::shared_ptr<QuotaAccount> account = d_.ledger.account(volume);
   const std::lock_guard one_at_a_time(account->updating);
   for (;;) {
-    if (more != Amount{} && account->fits(more)) return true;
+    if (more != Amount{} && account->fits(more)) return Room::kEnough;
     ETCFS_TRY(const State state, read(volume));
-    if (state.recall > account->answered) {
-      const Amount charged = account->charged();
-      account->ceiling = {std::min(account->ceiling.blocks, charged.blocks),
-                          std::min(account->ceiling.inodes, charged.inodes)};
-      // The usage in etcd must have fallen below the new ceiling before other nodes rely on it.
-      ETCFS_CHECK(d_.stream.sync());
-      account->answered = state.recall;
-      account->unstored = true;
-    }
+    if (state.recall > account->answered) ETCFS_CHECK(lower_ceiling(*account, state.recall));
     const Amount ceiling =
         more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);
-    if (ceiling == account->ceiling && !account->unstored) return account->fits(more);
-    ETCFS_TRY(const auto stored, d_.writer.attempt(store_allowance(volume, state, ceiling)));
+    const Amount loosened = account->unannounced() + (ceiling - account->ceiling);
+    if (loosened == Amount{} && !account->unstored) return room_for(state, *account, more);
+    ETCFS_TRY(const auto stored,
+              d_.writer.attempt(store_allowance(volume, state, ceiling, loosened)));
     // After an unknown outcome etcd may hold more than this node uses, until the next recall.
     if (!stored) continue;
     account->ceiling = ceiling;
     account->unstored = false;
-    if (more == Amount{}) return true;
+    for (const meta::Resource part : meta::kResources)
+      if (loosened.*part != 0) account->tight.*part = account->freeing.*part = 0;
+    if (more == Amount{}) return Room::kEnough;
   }
 }
 
 Result<void> QuotaEscrow::obtain(VolumeId volume, Amount more) {
   const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
+  Revision first_recall;
   for (unsigned recalls = 0;; ++recalls) {
-    ETCFS_TRY(const bool fits, update(volume, more));
-    if (fits) return {};
-    if (recalls == 2) return Reason::kQuota;
+    ETCFS_TRY(const Room room, update(volume, more));
+    if (room == Room::kEnough) return {};
+    if (room == Room::kNone) return Reason::kQuota;
+    if (recalls == 2) break;
     if (recalls == 1) ETCFS_CHECK(d_.space.commit_pending_frees());
-    ETCFS_CHECK(recall(volume));
+    ETCFS_TRY(const Revision recalled, run_recall(volume));
+    if (recalls == 0) first_recall = recalled;
   }
+  // Without the feature, there may be nodes that do not announce their frees.
+  if (d_.limits.require_feature(meta::kFeatureMetadataQuota))
+    d_.ledger.account(volume)->drained = first_recall;
+  return Reason::kQuota;
+}
+
+// --- Announcements
+
+void QuotaEscrow::announce(VolumeId volume) {
+  const auto due = [&] {
+    const auto found = d_.ledger.accounts().find(volume);
+    return found != d_.ledger.accounts().end() && found->second->unannounced() != Amount{};
+  };
+  while (due()) {
+    const Result<Room> stored = update(volume, {});
+    if (stored) continue;
+    if (stored.error() == Reason::kStale) d_.ledger.close(volume);
+    break;
+  }
+  freed_.erase(volume);
+  announced_.notify_all();
+}
+
+void QuotaEscrow::await_announcements(std::uint64_t mark) {
+  if (mark == frees_) return;
+  const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
+  announced_.wait_until(rt::now() + kAnnouncementTimeout, [this] { return freed_.empty(); });
 }
 
 // --- Recalls
 
-// The recall is repeated now and then, for a node whose watch has missed it.
 Result<void> QuotaEscrow::recall(VolumeId volume) {
+  ETCFS_CHECK(run_recall(volume));
+  return {};
+}
+
+// The recall is repeated now and then, for a node whose watch has missed it.
+Result<Revision> QuotaEscrow::run_recall(VolumeId volume) {
   const meta::Txn put{.compares = {exists(keys_.volume(volume))},
                       .success = {meta::PutOp{keys_.recall(volume)}}};
   std::optional<Revision> recalled;
@@ -236,7 +325,7 @@ Result<void> QuotaEscrow::recall(VolumeId volume) {
   for (Nanos pause = kFirstPoll;; pause = std::min(kLastPoll, pause + pause / 2)) {
     rt::sleep_for(pause);
     ETCFS_TRY(const State state, read(volume));
-    if (std::none_of(state.shares.begin(), state.shares.end(), due)) return {};
+    if (std::none_of(state.shares.begin(), state.shares.end(), due)) return *recalled;
     if (rt::now() < repeat_at) continue;
     ETCFS_CHECK(d_.writer.attempt(put));
     repeat_at = rt::now() + kRepeatInterval;
@@ -275,7 +364,9 @@ void QuotaEscrow::run() {
       const Result<void> answered = answer(volume);
       if (!answered && answered.error() == Reason::kStale) d_.ledger.close(volume);
     }
-    d_.lifecycle.wait_for_work([this] { return watch_.lost() || !recalled_.empty(); });
+    for (const VolumeId volume : std::set(freed_)) announce(volume);
+    d_.lifecycle.wait_for_work(
+        [this] { return watch_.lost() || !recalled_.empty() || !freed_.empty(); });
   }
 }
 

@@ -7,6 +7,7 @@
 #include "fs/quota/quota_ledger.h"
 #include "fs/store/guarded_writer.h"
 #include "fs/store/prefix_watch.h"
+#include "fs/store/store_limits.h"
 
 namespace etcfs::fs {
 
@@ -21,15 +22,20 @@ class QuotaEscrow {
     Lifecycle& lifecycle;
     const RecordReader& reader;
     const GuardedWriter& writer;
+    StoreLimits& limits;
     QuotaLedger& ledger;
   };
   explicit QuotaEscrow(const Deps& deps);
 
-  // All functions block.
+  QuotaLedger& ledger() { return d_.ledger; }
+  // Changes whenever this node frees something that other nodes have yet to learn of.
+  std::uint64_t frees() const { return frees_; }
+
+  // All other functions block.
 
   // For a process that continues an epoch: loads its accounts, before the first change.
   Result<void> resume();
-  // The background fiber, which answers recalls.
+  // The background fiber, which answers recalls and announces frees.
   void run();
 
   // Returns once the ledger has room for `more`, which lasts until the caller blocks. kQuota if the
@@ -37,6 +43,9 @@ class QuotaEscrow {
   Result<void> obtain(VolumeId volume, Amount more);
   // Makes all nodes return the allowance that they do not use.
   Result<void> recall(VolumeId volume);
+  // Waits until no node refuses a call for lack of what this node has freed since frees() returned
+  // `mark`. It gives up after a second, so that deleting does not depend on etcd.
+  void await_announcements(std::uint64_t mark);
 
   struct Usage {
     Amount used, limit;
@@ -46,23 +55,32 @@ class QuotaEscrow {
 
  private:
   struct State;
+  enum class Room { kEnough, kWithOthers, kNone };  // kWithOthers: a recall may help
 
   Result<State> read_once(VolumeId volume, Time deadline) const;
   Result<State> read(VolumeId volume) const;
-  // Answers a recall if one is due, and raises the ceiling if `more` needs that and the limit
-  // permits it. Returns whether `more` fits.
-  Result<bool> update(VolumeId volume, Amount more);
+  // Answers a recall and announces frees if that is due, and raises the ceiling if `more` needs
+  // that and the limit permits it.
+  Result<Room> update(VolumeId volume, Amount more);
+  Result<void> lower_ceiling(QuotaAccount& account, Revision recall);
+  Room room_for(const State& state, const QuotaAccount& account, Amount more) const;
   Result<void> adopt_allowance(VolumeId volume, QuotaAccount& account);
   Amount raised_ceiling(const State& state, const QuotaAccount& account, Amount more) const;
-  meta::Txn store_allowance(VolumeId volume, const State& state, Amount ceiling) const;
+  meta::Txn store_allowance(VolumeId volume, const State& state, Amount ceiling,
+                            Amount loosened) const;
+  Result<Revision> run_recall(VolumeId volume);
   void on_recall(const meta::WatchEvent& event);
   Result<void> answer(VolumeId volume);
+  void announce(VolumeId volume);
   std::pair<NodeName, Epoch> self() const { return {d_.guard.node(), d_.guard.epoch()}; }
 
   const Deps d_;
   const meta::VolumeKeys keys_;
   PrefixWatch watch_;
   std::set<VolumeId> recalled_;
+  std::set<VolumeId> freed_;  // they may have an unannounced free
+  std::uint64_t frees_ = 0;
+  rt::Condition announced_;
 };
 
 }  // namespace etcfs::fs

@@ -3,6 +3,8 @@
 // no account and no limit. No member blocks.
 #pragma once
 
+#include <algorithm>
+#include <functional>
 #include <map>
 #include <memory>
 
@@ -14,22 +16,38 @@ namespace etcfs::fs {
 
 using meta::Amount;
 
+inline constexpr Amount kAllResources{1, 1, 1};  // as a set: its members are those that are not 0
+
 struct QuotaAccount {
   Amount usage;              // as of the last appended step
+  Amount appended;           // the value that the steps have given to the usage key
   std::int64_t delayed = 0;  // accepted blocks that have no extent yet; an upper bound
-  Amount ceiling;            // never above the allowance in etcd
+  Amount ceiling;            // never above the allowance in etcd, or the usage of metadata
+
+  // Two sets of resources. Other nodes may rely on this one having none to spare of those that are
+  // `tight`. Of these, `freeing` has the ones that a truncate or deletion is about to free.
+  Amount tight = kAllResources, freeing;
 
   // QuotaEscrow's state.
   rt::Mutex updating;
   Revision answered;      // the last recall for which the ceiling was lowered
   bool unstored = false;  // the allowance must be stored again, as the reply to that recall
   Time recalled_at{};
+  Revision drained;  // the first recall of the last round that has ended in a refusal
 
-  Amount charged() const { return {usage.blocks + delayed, usage.inodes}; }
+  Amount charged() const { return usage + Amount{.blocks = delayed}; }
+  bool lacks(meta::Resource part, Amount more) const {
+    return more.*part > 0 && charged().*part + more.*part > ceiling.*part;
+  }
   bool fits(Amount more) const {
-    const Amount total = charged() + more;
-    return (more.blocks == 0 || total.blocks <= ceiling.blocks) &&
-           (more.inodes == 0 || total.inodes <= ceiling.inodes);
+    return std::ranges::none_of(meta::kResources, [&](auto part) { return lacks(part, more); });
+  }
+  // The set of resources of which this node has yet to tell the others that it has room.
+  Amount unannounced() const {
+    Amount due;
+    for (const meta::Resource part : meta::kResources)
+      due.*part = tight.*part != 0 && (freeing.*part != 0 || charged().*part < ceiling.*part);
+    return due;
   }
 };
 
@@ -48,21 +66,33 @@ class QuotaLedger final : public RecordObserver {
   bool fits(VolumeId volume, Amount more) {
     return volume == VolumeId{} || account(volume)->fits(more);
   }
-  void add_delayed(VolumeId volume, std::int64_t blocks) {
-    if (volume != VolumeId{} && blocks != 0) account(volume)->delayed += blocks;
+  void add_delayed(VolumeId volume, std::int64_t blocks);
+  // A truncate or deletion will free some of each resource in the set, in a later step.
+  void expect_free(VolumeId volume, Amount resources);
+  void expect_deletion(const InodeState& inode) {
+    const bool has_blocks =
+        inode.size > 0 || !inode.rec.extents.empty() || inode.rec.external_extents;
+    expect_free(inode.rec.volume, {has_blocks, 1, 1});
   }
+
+  // Receives each volume that may have an unannounced() free, possibly in the middle of a
+  // transaction. It must not block.
+  void on_free(std::function<void(VolumeId)> handler) { on_free_ = std::move(handler); }
 
   void inode_changed(Ino ino, const Change<InodeSummary>& change) override;
   void entry_changed(Ino directory, std::string_view name, const Change<Ino>& target) override;
   void blocks_changed(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) override;
+  void metadata_changed(VolumeId volume, std::int64_t bytes) override;
   void committing(meta::Step& step) override;
 
  private:
   void add(VolumeId volume, Amount change);
+  void report_free(VolumeId volume, const QuotaAccount& account) const;
 
   const meta::VolumeKeys keys_;
   const meta::Guard& guard_;
   RecordObserver* const next_;
+  std::function<void(VolumeId)> on_free_;
   Accounts accounts_;
   VolumeId changed_;  // by the open transaction, which stays within one volume
 };

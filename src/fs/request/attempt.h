@@ -20,6 +20,7 @@
 #include "fs/load/family_allocator.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
+#include "fs/quota/quota_escrow.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -39,6 +40,7 @@ class Attempt {
     FamilyAllocator& family_numbers;
     MetadataLoader& loader;
     DirectoryPrefetcher& prefetcher;
+    QuotaEscrow& escrow;
   };
   explicit Attempt(const Deps& deps) : d_(deps) {}
 
@@ -71,6 +73,13 @@ class Attempt {
 
   // Runs without any lock reserved, because it may wait for other nodes.
   void need_task(std::function<Result<void>()> task) { task_ = std::move(task); }
+
+  // kRetry unless the volume has room for `more`, which the body must then use at once.
+  Result<void> require_quota(VolumeId volume, Amount more) {
+    if (d_.escrow.ledger().fits(volume, more)) return {};
+    need_task([this, volume, more] { return d_.escrow.obtain(volume, more); });
+    return Reason::kRetry;
+  }
 
   Result<void> satisfy();   // fetches what is missing; blocks
   void served(Time begin);  // the body of an operation that arrived at `begin` has completed

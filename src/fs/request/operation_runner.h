@@ -57,6 +57,19 @@ class OperationRunner {
       if (const auto r = attempt.satisfy(); !r) return d_.lease.failure(r.error());
     }
   }
+  // For a change that may free quota, and whose reply has no timeouts. No node lacks that quota
+  // once this returns.
+  template <class Body>
+  auto run_freeing(Body&& body) {
+    std::uint64_t mark = 0;
+    auto result = run(Access::kChange, [&](Attempt& a) {
+      mark = quota().frees();
+      return body(a);
+    });
+    if (result) quota().await_announcements(mark);
+    return result;
+  }
+  QuotaEscrow& quota() const { return d_.attempts.escrow; }
   // The inode, whose lock is held until the caller blocks.
   Result<InodeRef> lock_inode(Access access, Ino ino, LockMode mode) {
     return run(access, [&](Attempt& a) { return a.inode(ino, mode); });

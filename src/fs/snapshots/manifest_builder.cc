@@ -118,6 +118,7 @@ class Builder {
       return task_.fail(Reason::kNotFound, "the volume has been removed");
     ETCFS_TRY(const auto volume, catalog_.volume(id, at_));
     snapshot_.limit = volume.record.limit;
+    snapshot_.metadata_limit = volume.record.metadata_limit;
     ETCFS_TRY(const meta::Amount usage, catalog_.usage(id, at_));
     expected_records_ = 2 * static_cast<std::uint64_t>(usage.inodes);
     return {};

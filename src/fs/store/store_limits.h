@@ -25,6 +25,9 @@ class StoreLimits {
   std::uint64_t available_bytes() const {
     return d_.etcd ? d_.etcd->available_bytes() : UINT64_MAX;
   }
+  std::uint64_t etcd_quota() const {
+    return d_.etcd ? d_.etcd->quota_bytes() : cluster::EtcdCareOptions().quota_bytes;
+  }
   // Blocks while a running compaction may still change full().
   void settle() const {
     if (d_.etcd) d_.etcd->settle();

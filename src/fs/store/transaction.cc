@@ -39,7 +39,11 @@ void Transaction::report_entry(FamilyState& directory, std::string_view name,
   if (const DirEntry* old = directory.find(name)) change.before = old->ino;
   if (entry) change.after = entry->ino;
   directory.entry_log.record(name, change.before.has_value(), entry);
-  if (store_.observer) store_.observer->entry_changed(Ino(directory.family, 0), name, change);
+  if (!store_.observer) return;
+  store_.observer->entry_changed(Ino(directory.family, 0), name, change);
+  const int added = change.after.has_value() - change.before.has_value();
+  if (directory.dir)
+    store_.observer->metadata_changed(directory.dir->rec.volume, added * meta::entry_usage(name));
 }
 
 void Transaction::put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry) {
@@ -73,6 +77,11 @@ void Transaction::erase_all_extents(Ino file) {
 
 void Transaction::remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) {
   if (store_.observer) store_.observer->blocks_changed(file, mapped, unmapped);
+}
+
+void Transaction::count_extents(const InodeState& file, std::int64_t change) {
+  if (store_.observer)
+    store_.observer->metadata_changed(file.rec.volume, change * meta::kExtentUsage);
 }
 
 StepNo Transaction::commit() {

@@ -36,6 +36,8 @@ class RecordObserver {
   virtual void inode_changed(Ino ino, const Change<InodeSummary>& change) = 0;
   virtual void entry_changed(Ino directory, std::string_view name, const Change<Ino>& target) = 0;
   virtual void blocks_changed(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) = 0;
+  // The change of a volume's metadata usage through entries and extents.
+  virtual void metadata_changed(VolumeId volume, std::int64_t bytes) = 0;
   // Ends a transaction. What the observer adds to `step` commits atomically with it.
   virtual void committing(meta::Step& step) = 0;
 };
@@ -71,6 +73,8 @@ class Transaction {
   void erase_all_extents(Ino file);
   // Declares the difference between the file's old and new extents, inline or not.
   void remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped);
+  // Declares by how much their number has changed.
+  void count_extents(const InodeState& file, std::int64_t change);
 
   // For records of other services that commit atomically with these, such as locks and free maps.
   meta::Step& step() { return step_; }

@@ -9,6 +9,8 @@
 #include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
 #include "meta/paged_range.h"
+#include "meta/schema/features.h"
+#include "meta/schema/usage.h"
 #include "volume/bulk_writer.h"
 #include "volume/stored_manifest.h"
 
@@ -29,6 +31,18 @@ Amount requested_limit(const meta::ControlRequest& request, Amount otherwise) {
   if (request.max_blocks) otherwise.blocks = static_cast<std::int64_t>(*request.max_blocks);
   if (request.max_inodes) otherwise.inodes = static_cast<std::int64_t>(*request.max_inodes);
   return otherwise;
+}
+
+void set_metadata_limit(meta::Volume& volume, const meta::ControlRequest& request,
+                        std::int64_t used, std::uint64_t etcd_quota) {
+  if (request.max_metadata == meta::kAutomaticLimit) {
+    volume.metadata_limit = meta::MetadataLimit::kAutomatic;
+  } else if (request.max_metadata) {
+    volume.metadata_limit = meta::MetadataLimit::kFixed;
+    volume.limit.metadata = static_cast<std::int64_t>(*request.max_metadata);
+  }
+  if (volume.metadata_limit == meta::MetadataLimit::kAutomatic)
+    volume.limit.metadata = meta::automatic_metadata_limit(volume.limit, used, etcd_quota);
 }
 
 // One request.
@@ -102,6 +116,11 @@ class VolumeLoader::Load {
   Result<void> check_limit(Amount usage) {
     const Amount limit = info_.record.limit;
     if (usage.within(limit)) return {};
+    if (!usage.within({.metadata = limit.metadata}))
+      return task_.fail(Reason::kQuota,
+                        fmt::format("the volume needs {} bytes of metadata, which exceeds its "
+                                    "limit of {} bytes",
+                                    usage.metadata, limit.metadata));
     return task_.fail(
         Reason::kQuota,
         usage.within({.blocks = limit.blocks})
@@ -110,6 +129,18 @@ class VolumeLoader::Load {
             : fmt::format(
                   "the volume needs a size of {} bytes, which exceeds its limit of {} bytes",
                   usage.blocks << kBlockShift, limit.blocks << kBlockShift));
+  }
+
+  // New extents may have taken the origin beyond the limit that a clone inherits.
+  Result<void> limit_metadata() {
+    meta::Volume& record = info_.record;
+    const std::int64_t inherited = std::exchange(record.limit.metadata, 0);
+    const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
+    if (!counted) return counted.error() == Reason::kNotSupported ? Result<void>() : counted;
+    record.metadata_limit = std::max(origin_.metadata_limit, meta::MetadataLimit::kAutomatic);
+    if (inherited != 0) record.limit.metadata = std::max(inherited, info_.usage.metadata);
+    set_metadata_limit(record, request_, info_.usage.metadata, d_.limits.etcd_quota());
+    return {};
   }
 
   Result<void> check_room(std::uint64_t inodes) {
@@ -167,8 +198,7 @@ class VolumeLoader::Load {
       return task_.fail(
           Reason::kFileTooBig,
           fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
-    const auto blocks = static_cast<std::int64_t>(mapped_blocks(inode.extents, UINT64_MAX));
-    info_.usage = info_.usage + Amount{blocks, 1};
+    info_.usage = info_.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);
     for (auto& [start, value] : volume::split_extents(inode, d_.limits.known_features()))
       ETCFS_CHECK(put(meta::extents_key(tree_keys_, ino, start), std::move(value)));
     return put(tree_keys_.inode(ino), meta::encode(inode));
@@ -199,6 +229,7 @@ class VolumeLoader::Load {
     meta::Dirent dirent = entry.dirent;
     ETCFS_TRY(dirent.ino, renumber(dirent.ino));
     ETCFS_TRY(const Ino directory, renumber(entry.directory));
+    info_.usage.metadata += meta::entry_usage(entry.name);
     ETCFS_CHECK(put(tree_keys_.dirent(directory, entry.name), meta::encode(dirent)));
     return true;
   }
@@ -231,6 +262,7 @@ class VolumeLoader::Load {
       ETCFS_CHECK(put_inode(Ino(info_.id, 0), empty_root()));
     }
     if (!has_root_) return Reason::kCorrupt;
+    ETCFS_CHECK(limit_metadata());
     ETCFS_CHECK(check_limit(info_.usage));
     return writer_->finish();
   }

@@ -19,7 +19,7 @@ class VolumeLoader {
     const meta::CommitStream& stream;
     block::Device& device;
     const RecordReader& reader;
-    const StoreLimits& limits;
+    StoreLimits& limits;
     const volume::Catalog& catalog;
     FamilyAllocator& family_numbers;
     JobBoard& board;
@@ -43,5 +43,8 @@ class VolumeLoader {
 
 // The limits of the request, or else these.
 meta::Amount requested_limit(const meta::ControlRequest& request, meta::Amount otherwise);
+// Sets the metadata limit of a volume whose other limits are final, and which uses so many bytes.
+void set_metadata_limit(meta::Volume& volume, const meta::ControlRequest& request,
+                        std::int64_t used, std::uint64_t etcd_quota);
 
 }  // namespace etcfs::fs

@@ -59,6 +59,16 @@ Result<void> VolumeService::check(const meta::ControlRequest& request, Task& tas
   for (const auto& limit : {request.max_blocks, request.max_inodes})
     if (limit.value_or(0) >= static_cast<std::uint64_t>(meta::kMaxLimit))
       return task.fail(Reason::kInvalid, "a limit must be below 4 EiB, or 2^50 inodes");
+  if (request.max_metadata) {
+    if (request.max_metadata != meta::kAutomaticLimit &&
+        *request.max_metadata >= static_cast<std::uint64_t>(meta::kMaxLimit))
+      return task.fail(Reason::kInvalid, "a metadata limit must be below 1 PiB");
+    const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
+    if (!counted && counted.error() == Reason::kNotSupported)
+      return task.fail(Reason::kNotSupported,
+                       "the filesystem lacks the feature 'metadata-quota'; run etcfsctl upgrade");
+    ETCFS_CHECK(counted);
+  }
   if (!creates_volume(op)) return {};
   // A lock on a family that does not exist yet would collide with the mkdir that creates it.
   ETCFS_CHECK(d_.stream.sync());
@@ -79,7 +89,7 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       return {};
     }
     case Op::kResizeVolume:
-      ETCFS_CHECK(resize(request));
+      ETCFS_CHECK(resize(request, task));
       [[fallthrough]];
     case Op::kListVolumes: {
       ETCFS_TRY(reply.volumes, read_newest([&] { return list_volumes(request.volume); }));
@@ -111,11 +121,16 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
   return task.fail(Reason::kNotSupported, "the daemon does not know this request; upgrade it");
 }
 
-Result<void> VolumeService::resize(const meta::ControlRequest& request) const {
+Result<void> VolumeService::resize(const meta::ControlRequest& request, Task& task) const {
   const std::string key = d_.catalog.keys().volume(request.volume);
   for (std::optional<Revision> stored; !stored;) {
     ETCFS_TRY(auto volume, d_.catalog.volume(request.volume));
+    if (request.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
+      return task.fail(Reason::kNotSupported,
+                       "the volume's metadata has not been counted yet; run etcfsctl upgrade");
+    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(request.volume));
     volume.record.limit = requested_limit(request, volume.record.limit);
+    set_metadata_limit(volume.record, request, usage.metadata, d_.limits.etcd_quota());
     ETCFS_TRY(stored,
               d_.writer.attempt({.compares = {unchanged(key, volume.modified)},
                                  .success = {meta::PutOp{key, meta::encode(volume.record)}}}));

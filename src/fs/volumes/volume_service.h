@@ -36,7 +36,7 @@ class VolumeService {
   Result<void> check(const meta::ControlRequest& request, Task& task) const;
   Result<void> dispatch(const meta::ControlRequest& request, Task& task, Temporaries& temporaries,
                         meta::ControlReply& reply) const;
-  Result<void> resize(const meta::ControlRequest& request) const;
+  Result<void> resize(const meta::ControlRequest& request, Task& task) const;
   Result<std::vector<meta::VolumeInfo>> list_volumes(VolumeId only) const;
 
   const Deps d_;

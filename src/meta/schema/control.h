@@ -39,6 +39,7 @@ struct ControlRequest {
   VolumeId volume;
   SnapshotId snapshot;
   std::optional<std::uint64_t> max_blocks, max_inodes;  // 0: no limit
+  std::optional<std::uint64_t> max_metadata;            // bytes, 0, or kAutomaticLimit
   std::optional<std::uint32_t> mode, uid, gid;          // of the volume's root
   bool temporary = false;
   bool keep_snapshots = false;  // otherwise a volume with snapshots is refused with ENOTEMPTY
@@ -46,6 +47,7 @@ struct ControlRequest {
   Ino data_file, manifest_file;
   std::string label;  // any bytes, at most kMaxLabelBytes
 };
+inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
 
 struct VolumeInfo {

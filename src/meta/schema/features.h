@@ -14,9 +14,10 @@ inline constexpr std::uint64_t kFeatureStamps = 4;
 inline constexpr std::uint64_t kFeatureVolumes = 8;
 inline constexpr std::uint64_t kFeatureExtentRanges = 16;
 inline constexpr std::uint64_t kFeatureFullChunks = 32;
+inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
 inline constexpr std::uint64_t kKnownFeatures = kFeatureAcl | kFeatureInodeFlags | kFeatureStamps |
                                                 kFeatureVolumes | kFeatureExtentRanges |
-                                                kFeatureFullChunks;
+                                                kFeatureFullChunks | kFeatureMetadataQuota;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -26,6 +27,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureVolumes) names.emplace_back("volumes");
   if (bits & kFeatureExtentRanges) names.emplace_back("extent-ranges");
   if (bits & kFeatureFullChunks) names.emplace_back("full-chunks");
+  if (bits & kFeatureMetadataQuota) names.emplace_back("metadata-quota");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -23,13 +23,19 @@ bool is_family(std::uint64_t number) { return number <= kFirstSnapshot.v; }
 void store(pb::Amount& out, Amount amount) {
   out.set_blocks(amount.blocks);
   out.set_inodes(amount.inodes);
+  out.set_metadata(amount.metadata);
 }
 
 // The bound keeps the sum of many amounts from overflowing.
 Result<Amount> load(const pb::Amount& in, std::int64_t least = -2 * kMaxLimit) {
-  for (const std::int64_t value : {in.blocks(), in.inodes()})
+  for (const std::int64_t value : {in.blocks(), in.inodes(), in.metadata()})
     if (value < least || value > 2 * kMaxLimit) return Reason::kCorrupt;
-  return Amount{in.blocks(), in.inodes()};
+  return Amount{in.blocks(), in.inodes(), in.metadata()};
+}
+
+Result<MetadataLimit> load_metadata_limit(std::uint32_t value) {
+  if (value > static_cast<std::uint32_t>(MetadataLimit::kFixed)) return Reason::kCorrupt;
+  return static_cast<MetadataLimit>(value);
 }
 
 void store(pb::Volume& out, const Volume& volume) {
@@ -39,13 +45,15 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_origin(volume.origin.v);
   out.set_created(volume.created);
   out.set_label(volume.label);
+  out.set_metadata_limit(static_cast<std::uint32_t>(volume.metadata_limit));
 }
 
 Result<Volume> load(const pb::Volume& in) {
   if (in.name().empty() || !is_family(in.origin())) return Reason::kCorrupt;
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
+  ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
   return Volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
-                in.created(), in.label()};
+                in.created(), in.label(),       kind};
 }
 
 void store(pb::Snapshot& out, const Snapshot& snapshot) {
@@ -59,6 +67,7 @@ void store(pb::Snapshot& out, const Snapshot& snapshot) {
   out.set_token_hash(snapshot.token_hash);
   out.set_removed(snapshot.removed);
   out.set_label(snapshot.label);
+  out.set_metadata_limit(static_cast<std::uint32_t>(snapshot.metadata_limit));
 }
 
 Result<Snapshot> load(const pb::Snapshot& in) {
@@ -66,9 +75,18 @@ Result<Snapshot> load(const pb::Snapshot& in) {
     return Reason::kCorrupt;
   ETCFS_TRY(const Amount usage, load(in.usage(), 0));
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
-  return Snapshot{
-      in.name(), VolumeId{in.volume()}, in.created(), in.families(), in.manifest_bytes(), usage,
-      limit,     in.token_hash(),       in.removed(), in.label()};
+  ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
+  return Snapshot{in.name(),
+                  VolumeId{in.volume()},
+                  in.created(),
+                  in.families(),
+                  in.manifest_bytes(),
+                  usage,
+                  limit,
+                  in.token_hash(),
+                  in.removed(),
+                  in.label(),
+                  kind};
 }
 
 template <class Message, class Record>
@@ -100,6 +118,22 @@ std::string encode(const Snapshot& snapshot) { return encode_as<pb::Snapshot>(sn
 Result<Amount> decode_amount(std::string_view bytes) { return decode_as<pb::Amount>(bytes); }
 Result<Volume> decode_volume(std::string_view bytes) { return decode_as<pb::Volume>(bytes); }
 Result<Snapshot> decode_snapshot(std::string_view bytes) { return decode_as<pb::Snapshot>(bytes); }
+
+std::string encode(const Allowance& allowance) {
+  pb::Allowance message;
+  message.set_blocks(allowance.ceiling.blocks);
+  message.set_inodes(allowance.ceiling.inodes);
+  message.set_metadata(allowance.ceiling.metadata);
+  store(*message.mutable_loosened(), allowance.loosened);
+  return message.SerializeAsString();
+}
+
+Result<Allowance> decode_allowance(std::string_view bytes) {
+  ETCFS_TRY(const Amount ceiling, decode_amount(bytes));
+  ETCFS_TRY(const pb::Allowance in, parse<pb::Allowance>(bytes));
+  ETCFS_TRY(const Amount loosened, load(in.loosened(), 0));
+  return Allowance{ceiling, loosened};
+}
 
 std::string encode(const Job& job) {
   pb::Job message;
@@ -187,6 +221,7 @@ std::string encode(const ControlRequest& request) {
   out.set_snapshot(request.snapshot.v);
   if (request.max_blocks) out.set_max_blocks(*request.max_blocks);
   if (request.max_inodes) out.set_max_inodes(*request.max_inodes);
+  if (request.max_metadata) out.set_max_metadata(*request.max_metadata);
   if (request.mode) out.set_mode(*request.mode);
   if (request.uid) out.set_uid(*request.uid);
   if (request.gid) out.set_gid(*request.gid);
@@ -215,6 +250,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
                          .label = in.label()};
   if (in.has_max_blocks()) request.max_blocks = in.max_blocks();
   if (in.has_max_inodes()) request.max_inodes = in.max_inodes();
+  if (in.has_max_metadata()) request.max_metadata = in.max_metadata();
   if (in.has_mode()) request.mode = in.mode();
   if (in.has_uid()) request.uid = in.uid();
   if (in.has_gid()) request.gid = in.gid();

@@ -2,6 +2,7 @@
 // Each decode function returns kCorrupt for bytes that are not such a record.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <span>
 #include <string>
@@ -24,15 +25,35 @@ inline constexpr SnapshotId kLastSnapshot{kFirstViewFamily.v + (std::uint64_t{1}
 // A usage, a change of usage, an allowance, or a limit. In a limit, 0 means none.
 struct Amount {
   std::int64_t blocks = 0, inodes = 0;
-  friend Amount operator+(Amount a, Amount b) { return {a.blocks + b.blocks, a.inodes + b.inodes}; }
-  friend Amount operator-(Amount a, Amount b) { return {a.blocks - b.blocks, a.inodes - b.inodes}; }
+  std::int64_t metadata = 0;  // bytes, as usage.h counts them
+  friend Amount operator+(Amount a, Amount b) {
+    return {a.blocks + b.blocks, a.inodes + b.inodes, a.metadata + b.metadata};
+  }
+  friend Amount operator-(Amount a, Amount b) {
+    return {a.blocks - b.blocks, a.inodes - b.inodes, a.metadata - b.metadata};
+  }
   friend bool operator==(Amount, Amount) = default;
   bool within(Amount limit) const {
     return (limit.blocks == 0 || blocks <= limit.blocks) &&
-           (limit.inodes == 0 || inodes <= limit.inodes);
+           (limit.inodes == 0 || inodes <= limit.inodes) &&
+           (limit.metadata == 0 || metadata <= limit.metadata);
   }
 };
 inline constexpr std::int64_t kMaxLimit = std::int64_t{1} << 50;
+using Resource = std::int64_t Amount::*;
+inline constexpr std::array<Resource, 3> kResources{&Amount::blocks, &Amount::inodes,
+                                                    &Amount::metadata};
+
+struct Allowance {
+  Amount ceiling;
+  Amount loosened;  // the revision at which the node last said that it may have room to spare
+};
+
+enum class MetadataLimit {
+  kUncounted,  // the volume is older than the feature `metadata-quota`, and has no such limit
+  kAutomatic,  // it follows the other two limits
+  kFixed,
+};
 
 struct Volume {
   std::string name;
@@ -41,6 +62,13 @@ struct Volume {
   SnapshotId origin;
   std::int64_t created = 0;
   std::string label;
+  MetadataLimit metadata_limit = MetadataLimit::kUncounted;
+
+  // Whether the usage keys, whose sum is `stored`, are right for what the records contain.
+  bool usage_matches(Amount stored, Amount counted) const {
+    if (metadata_limit == MetadataLimit::kUncounted) stored.metadata = counted.metadata;
+    return stored == counted;
+  }
 };
 
 struct Snapshot {
@@ -52,6 +80,7 @@ struct Snapshot {
   std::string token_hash;
   bool removed = false;
   std::string label;
+  MetadataLimit metadata_limit = MetadataLimit::kUncounted;
 };
 
 // Work that outlives the node that began it.
@@ -82,6 +111,7 @@ struct JobAck {
 inline constexpr std::uint64_t kPinPartBlocks = std::uint64_t{1} << 18;
 
 std::string encode(Amount amount);
+std::string encode(const Allowance& allowance);
 std::string encode(const Volume& volume);
 std::string encode(const Snapshot& snapshot);
 std::string encode(const Job& job);
@@ -91,6 +121,7 @@ std::string encode_number(std::uint64_t value);
 std::string encode_pins(std::span<const DeviceRange> ranges);
 
 Result<Amount> decode_amount(std::string_view bytes);
+Result<Allowance> decode_allowance(std::string_view bytes);
 Result<Volume> decode_volume(std::string_view bytes);
 Result<Snapshot> decode_snapshot(std::string_view bytes);
 Result<Job> decode_job(std::string_view bytes);

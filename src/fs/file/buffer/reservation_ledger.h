@@ -56,14 +56,24 @@ class ReservationLedger {
   ReservationLedger(block::Space& space, SpaceAdmission::Flush flush, Quota quota = {})
       : space_(space), admission_(space, std::move(flush)), quota_(std::move(quota)) {}
 
-  // Whether the file's volume has room for more blocks. The caller charges them before it blocks.
-  // The data of a previous process has been admitted already.
-  bool within_quota(const InodeState& inode, std::uint64_t blocks) const {
-    return !quota_.ledger || blocks == 0 || space_.restoring() ||
-           quota_.ledger->fits(inode.rec.volume, {.blocks = static_cast<std::int64_t>(blocks)});
+  // What a change needs that fills holes with so many blocks, and splits so many extents. Only the
+  // writeback knows the number of new extents, so they are not charged before it.
+  static Amount quota_for(std::uint64_t blocks, int splits) {
+    return {.blocks = static_cast<std::int64_t>(blocks),
+            .metadata = ((blocks > 0 ? 1 : 0) + splits) * meta::kExtentUsage};
   }
-  Result<void> obtain_quota(const InodeState& inode, std::uint64_t blocks) const {  // blocks
-    return quota_.obtain(inode.rec.volume, {.blocks = static_cast<std::int64_t>(blocks)});
+  // Whether the file's volume has room. The caller charges the blocks before it waits again. The
+  // data of a previous process has been admitted already.
+  bool within_quota(const InodeState& inode, Amount more) const {
+    return !quota_.ledger || more == Amount{} || space_.restoring() ||
+           quota_.ledger->fits(inode.rec.volume, more);
+  }
+  Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
+    return quota_.obtain(inode.rec.volume, more);
+  }
+  // The file's next writeback will free blocks and extents.
+  void expect_truncate(const InodeState& inode) const {
+    if (quota_.ledger) quota_.ledger->expect_free(inode.rec.volume, {.blocks = 1, .metadata = 1});
   }
   // Counts blocks that the file has accepted and that have no extent yet, or takes them back.
   void charge_quota(const InodeState& inode, std::int64_t blocks) const {

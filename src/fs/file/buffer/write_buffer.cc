@@ -233,8 +233,9 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
   data.forget_copies(end);
   if (!data.dirty.empty()) zero_beyond(data.dirty.rbegin()->second, new_size);
   const Extents& extents = published(inode);
-  if (inode.rec.size > new_size || data.cut != kNoCut || data.publishing ||
-      (!extents.empty() && extents.back().file_end() > end)) {
+  const bool frees = data.publishing || (!extents.empty() && extents.back().file_end() > end);
+  if (frees) ledger_.expect_truncate(inode);
+  if (inode.rec.size > new_size || data.cut != kNoCut || frees) {
     data.cut = std::min(data.cut, new_size);
     data.cut_round = data.rounds;  // even if `cut` is unchanged: the write sets have lost data
   }

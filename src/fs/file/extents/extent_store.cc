@@ -113,6 +113,15 @@ bool ExtentStore::needs_new_key(const InodeState& inode, std::uint64_t first, st
   }
 }
 
+int ExtentStore::splits(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  const Extents& extents = published(inode);
+  const auto is_inside = [&](std::uint64_t block) {
+    const auto extent = find_extent(extents, block);
+    return extent != extents.end() && extent->file_block < block && block < void_block(inode);
+  };
+  return extents.size() < kFreeExtents || first >= end ? 0 : is_inside(first) + is_inside(end);
+}
+
 void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
   data.publishing = true;  // a truncate that arrives meanwhile stays pending for the next commit
@@ -175,6 +184,7 @@ void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   std::vector<block::DeviceRange> owned, borrowed;
   for (const meta::Extent& e : published(inode))
     (e.borrowed() ? borrowed : owned).push_back({e.device_block, e.blocks});
+  txn.count_extents(inode, -std::ssize(published(inode)));
   txn.erase_inode(inode);
   if (inode.data)
     for (const meta::RecordStart record : inode.data->records) txn.erase_extents(inode.ino, record);

@@ -74,6 +74,9 @@ class ExtentStore {
   // Whether new extents for these blocks would be the first of a chunk, and so may add a key to
   // etcd.
   static bool needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end);
+  // How many extents a change of these blocks would split, as far as that needs metadata quota. A
+  // file with few extents needs none, so that it can be overwritten in a volume at that limit.
+  static int splits(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   bool can_erase_at_once(const InodeState& inode) const { return !erasable_prefix(inode); }
 
   // These functions need loaded extents and the file's publish_turn. They append transactions to
@@ -86,6 +89,8 @@ class ExtentStore {
   static void surrender(InodeState& inode, Transaction& txn);  // see FileIo
 
  private:
+  static constexpr std::size_t kFreeExtents = 16;
+
   static void clear(InodeState& inode);
   Result<void> load_external(const InodeRef& inode);
   struct Stored {

@@ -51,7 +51,8 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
       max_changes_(max_changes),
       max_ops_(records.stream.limits().txn_ops - kStreamOps),
       max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
-      balances_((space.features() & meta::kFeatureExtentRanges) != 0) {
+      balances_((space.features() & meta::kFeatureExtentRanges) != 0),
+      counted_extents_(std::ssize(extents())) {
   start_batch();
 }
 
@@ -313,6 +314,8 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   inode_.rec.size = size;
   ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
   Transaction txn(records_);
+  const std::int64_t count = std::ssize(extents());
+  txn.count_extents(inode_, count - std::exchange(counted_extents_, count));
   RecordStarts unfinished = put_extents(txn, last);
   txn.put_inode(inode_);
   update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);

@@ -91,30 +91,38 @@ std::uint64_t Fallocator::growth(const InodeState& inode, Mode mode, Blocks touc
   return mode == Mode::kPunch ? 0 : blocks_needed(inode, Mode::kReserve, touched);
 }
 
+// A punch adds an extent only if something is left on both sides of it.
+Amount Fallocator::quota_of(const InodeState& inode, Mode mode, Blocks touched, Blocks whole) {
+  const int splits =
+      mode == Mode::kReserve ? 0 : ExtentStore::splits(inode, whole.first, whole.end);
+  return ReservationLedger::quota_for(growth(inode, mode, touched),
+                                      mode == Mode::kPunch ? splits / 2 : splits);
+}
+
 Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks touched,
                                        Blocks whole) {
   SpaceReservation reservation(ledger_, *inode);
   while (true) {
-    ETCFS_CHECK(reserve(inode, mode, touched, reservation));  // may wait for writeback
+    ETCFS_CHECK(reserve(inode, mode, touched, whole, reservation));  // may wait for writeback
     const std::lock_guard no_writes(inode->data->write_turn);
     const std::lock_guard no_commits(inode->data->publish_turn);
-    const std::uint64_t added = growth(*inode, mode, touched);
     if (blocks_needed(*inode, mode, touched) > reservation.blocks() ||
-        !ledger_.within_quota(*inode, added))
+        !ledger_.within_quota(*inode, quota_of(*inode, mode, touched, whole)))
       continue;
     QuotaCharge charge(ledger_, *inode);
-    charge.add(added);
+    charge.add(growth(*inode, mode, touched));
     if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole, charge));
     return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation, charge);
   }
 }
 
-Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touched,
+Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole,
                                  SpaceReservation& reservation) {
   while (true) {
-    if (const auto added = growth(*inode, mode, touched); !ledger_.within_quota(*inode, added)) {
+    const Amount quota = quota_of(*inode, mode, touched, whole);
+    if (!ledger_.within_quota(*inode, quota)) {
       reservation.reset();
-      ETCFS_CHECK(ledger_.obtain_quota(*inode, added));
+      ETCFS_CHECK(ledger_.obtain_quota(*inode, quota));
       continue;
     }
     const std::uint64_t needed = blocks_needed(*inode, mode, touched);
@@ -129,8 +137,8 @@ Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touche
   }
 }
 
-// kPunch turns the blocks into holes, and kZero marks them unwritten. `charge` keeps the room of the
-// blocks that kZero drops, until fill_holes() replaces them.
+// kPunch turns the blocks into holes, and kZero marks them unwritten. `charge` keeps the room of
+// the blocks that kZero drops, until fill_holes() replaces them.
 Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks,
                                QuotaCharge& charge) {
   bool marked = false;

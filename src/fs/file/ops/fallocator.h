@@ -39,8 +39,9 @@ class Fallocator {
 
   static std::uint64_t blocks_needed(const InodeState& inode, Mode mode, Blocks touched);
   static std::uint64_t growth(const InodeState& inode, Mode mode, Blocks touched);
+  static Amount quota_of(const InodeState& inode, Mode mode, Blocks touched, Blocks whole);
   Result<void> change_blocks(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole);
-  Result<void> reserve(const InodeRef& inode, Mode mode, Blocks touched,
+  Result<void> reserve(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole,
                        SpaceReservation& reservation);
   Result<void> clear(const InodeRef& inode, Mode mode, Blocks blocks, QuotaCharge& charge);
   Result<void> fill_holes(const InodeRef& inode, Blocks blocks, SpaceReservation& reservation,

@@ -196,9 +196,9 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
-    if (!ledger_.within_quota(*inode, demand.growth)) {
+    if (const Amount quota = quota_of(*inode, plan, demand); !ledger_.within_quota(*inode, quota)) {
       plan.reservation.reset();
-      ETCFS_CHECK(ledger_.obtain_quota(*inode, demand.growth));
+      ETCFS_CHECK(ledger_.obtain_quota(*inode, quota));
       continue;
     }
     if (demand.blocks <= plan.reservation.blocks()) return {};
@@ -237,6 +237,17 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
     b += run.blocks;
   }
   return demand;
+}
+
+// A write in place, or to blocks that are dirty already, leaves the extents as they are.
+Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) {
+  if (inode.rec.volume == VolumeId{} || !plan.has_bytes()) return {};
+  const auto is_unwritten = [&inode](std::uint64_t block) {
+    return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
+  };
+  const bool remaps = demand.blocks > 0 || is_unwritten(plan.first) || is_unwritten(plan.end - 1);
+  return ReservationLedger::quota_for(
+      demand.growth, remaps ? ExtentStore::splits(inode, plan.first, plan.end) : 0);
 }
 
 // Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.

@@ -1,0 +1,37 @@
+// What each record adds to the usage of its volume (docs/format/volumes.md). The metadata sizes
+// approximate the room in etcd. They are part of the stored format, and do not depend on the
+// encoding, so that a change of times or of the record layout leaves the usage as it is.
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <string_view>
+
+#include "meta/kv.h"
+#include "meta/schema/keys.h"
+#include "meta/schema/volumes.h"
+
+namespace etcfs::meta {
+
+inline constexpr std::int64_t kExtentUsage = 32;
+
+inline std::int64_t entry_usage(std::string_view name) { return 96 + std::ssize(name); }
+std::int64_t xattr_usage(const Inode& inode);
+// Both omit the extents.
+inline std::int64_t inode_metadata(const Inode& inode) {
+  return 192 + std::ssize(inode.symlink) + xattr_usage(inode);
+}
+inline Amount inode_usage(const Inode& inode) {
+  return {.inodes = 1, .metadata = inode_metadata(inode)};
+}
+Amount extent_usage(std::span<const Extent> extents);
+// Of an i/, d/ or x/ record. A value that does not decode counts as an empty one.
+Amount record_usage(const Keys& keys, const KeyValue& stored);
+
+// A sum that damaged extents cannot make overflow.
+void add_usage(Amount& sum, Amount more);
+
+// The metadata limit that goes with the other two limits, and leaves room beyond `used` bytes.
+std::int64_t automatic_metadata_limit(Amount limit, std::int64_t used, std::uint64_t etcd_quota);
+
+}  // namespace etcfs::meta
