@@ -18,27 +18,46 @@ _try_scratch_mkfs_sized() {
   [ "$1" -le "$ETCFS_DEVICE_BYTES" ] || _notrun "needs a scratch device of $1 bytes"
   if findmnt -S "$SCRATCH_DEV" >/dev/null; then _scratch_unmount || return; fi
   image=$(<"/sys/block/${device##*/}/loop/backing_file")
-  truncate -s "$1" "$image" && losetup -c "$device" &&
-    "$ETCFS_BIN/etcfsctl" mkfs --force --fs scratch --device "$device" >/dev/null
+  truncate -s "$1" "$image" && losetup -c "$device" && _etcfs_quietly mkfs --force --fs scratch --device "$device"
 }
 
 _scratch_mkfs() { _try_scratch_mkfs_sized "$ETCFS_DEVICE_BYTES"; }
 
-_etcfs_check() {
+# Runs etcfsctl, and shows its output only if it fails. Anything else would count as a test's output.
+_etcfs_quietly() {
   local output
-  output=$("$ETCFS_BIN/etcfsctl" check --fs "$1" 2>&1) && return
-  echo "etcfsctl check --fs $1: $output"
+  output=$("$ETCFS_BIN/etcfsctl" "$@" 2>&1) && return
+  echo "etcfsctl $*: $output"
   return 1
 }
 
 _check_test_fs() {
   if mountpoint -q "$TEST_DIR"; then sync -f "$TEST_DIR"; fi
-  _etcfs_check test
+  _etcfs_quietly check --fs test
 }
 
 _check_scratch_fs() {
   if mountpoint -q "$SCRATCH_MNT"; then sync -f "$SCRATCH_MNT"; fi
-  _etcfs_check scratch
+  _etcfs_quietly check --fs scratch
+}
+
+# A power cut or shutdown kills the scratch node, which loses all that it has not sent to the device and to etcd.
+# With -f, the suite expects the filesystem to commit its log first.
+_scratch_shutdown() {
+  local supervisor pids pid
+  [[ " $* " != *" -f "* ]] || _etcfs_quietly sync "$SCRATCH_MNT"
+  read -r supervisor _ <"/run/etcfs/$(findmnt -rno MAJ:MIN "$SCRATCH_MNT")" || _fail "the scratch node does not run"
+  read -ra pids <<<"$supervisor $(<"/proc/$supervisor/task/$supervisor/children")"
+  kill -KILL "${pids[@]}" || _fail "cannot kill the scratch node"
+  for pid in "${pids[@]}"; do
+    while grep -qsE '^State:\s+[^Z]' "/proc/$pid"/task/*/status; do sleep 0.01; done
+  done
+}
+
+_require_scratch_shutdown() { true; }
+
+_require_dm_target() {
+  [ "$1" = flakey ] || _notrun "the mount source is not a block device"
 }
 
 # Runs after each test. It checks the new lines of the daemons' log instead of the machine's kernel log.

@@ -45,6 +45,7 @@ done
 overlay "$ETCFS_CHECKOUT" $top/suite
 cd $top/suite
 cat "$ETCFS_SUPPORT/hooks.sh" >>common/rc
+cp "$ETCFS_SUPPORT/power_cut.sh" common/dmflakey
 mv src/min_dio_alignment src/min_dio_alignment.real
 cp "$ETCFS_SUPPORT/helper.sh" src/min_dio_alignment
 : >local.config
