@@ -503,6 +503,10 @@ TEST_F(Check, EpochsThatANodeNeverHad) {
   EXPECT_EQ(found(k.arena(ArenaNo{2}), encode(meta::Arena{"a", Epoch{3}, 0})),
             List{with("epoch-unknown", k.arena(ArenaNo{2}))});
 }
+TEST_F(Check, ALockedFileInASnapshotHasNoInodeRecord) {
+  t.kvs[k.plock(Ino(meta::kFirstSnapshot, 1))] = encode(TestImage::advisory());
+  expect({});
+}
 TEST_F(Check, AdvisoryLocksThatExcludeEachOther) {
   auto locks = TestImage::advisory();
   t.kvs[k.plock(t.f)] = encode(meta::AdvisoryLocks{});

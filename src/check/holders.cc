@@ -86,7 +86,7 @@ class Holders {
       for (const meta::AdvisoryLock& lock : *list) {
         if (!seen.emplace(lock.node, lock.epoch).second) continue;
         check_epoch(keys_.plock(ino), lock.node, lock.epoch);
-        check_inode(keys_.plock(ino), ino, lock.node, lock.epoch);
+        if (!meta::in_snapshots(ino)) check_inode(keys_.plock(ino), ino, lock.node, lock.epoch);
       }
     }
     for (std::size_t i = 0; i < locks.held.size(); ++i)

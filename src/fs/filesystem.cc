@@ -250,7 +250,7 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
-  if (in_snapshots(ino)) return volumes_->view_ops.open(ino, open_flags);
+  if (in_snapshots(ino)) return volumes_->view_ops.open(caller, ino, open_flags);
   return impl_->handle_ops.open(caller, ino, open_flags);
 }
 
@@ -270,12 +270,10 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
 bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
 
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
-  if (in_snapshots(ino)) return {};
   return impl_->handle_ops.flush(ino, handle, lock_owner);
 }
 
 Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
-  if (in_snapshots(ino)) return {};
   return impl_->handle_ops.release(ino, handle, flock_owner);
 }
 
@@ -302,7 +300,7 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
 }
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
-  if (in_snapshots(ino)) return volumes_->view_ops.open(ino, O_RDONLY);
+  if (in_snapshots(ino)) return volumes_->view_ops.opendir(ino);
   return impl_->listing_ops.opendir(ino);
 }
 
@@ -356,15 +354,11 @@ Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_
 }
 
 Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
-  if (in_snapshots(ino)) return LockRequest{};
   return impl_->handle_ops.getlk(ino, request);
 }
 
 Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
-  // Shared locks never conflict where no exclusive lock is granted.
-  if (in_snapshots(ino))
-    return request.type == LockRequest::Type::kWrite ? Reason::kNoLocks : Result<void>();
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }
 

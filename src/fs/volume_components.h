@@ -38,7 +38,7 @@ struct VolumeComponents {
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
-  ViewOps view_ops{{catalog, c.device, c.lifecycle, c.runner, views}};
+  ViewOps view_ops{{catalog, c.device, c.lifecycle, c.opens, c.reply_cache, c.runner, views}};
   SnapshotFollower follower{
       {d.space, c.device, c.io, c.lifecycle, c.reader, c.syncer, board, views}};
   SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,

@@ -64,6 +64,10 @@ Result<void> RecordSweep::check_record(const meta::KeyValue& kv, Revision base) 
     held_.insert(hold->ino);
   }
   if (kv.mod_revision > base) return {};
+  if (user && meta::in_snapshots(*user)) {
+    if (kv.value == meta::encode(meta::AdvisoryLocks{})) plan_cleanup(kv);
+    return {};
+  }
   if (user)
     return report_.verify({{kv.key}, {keys.inode(*user)}, under(keys.all("epoch"))},
                           {Code::kHoldWithoutInode});
@@ -107,7 +111,8 @@ void RecordSweep::plan_cleanup(const meta::KeyValue& kv) {
   if (cleanups_.size() == kMostCleanups) return;
   auto txn = std::make_shared<meta::Txn>();
   txn->compares.push_back({.key = kv.key, .number = kv.mod_revision.v});
-  if (job_.keys().parse_plock(kv.key))  // only the holder of the file's lock may delete this key
+  // Only the holder of a live file's lock may delete its advisory lock key.
+  if (const auto file = job_.keys().parse_plock(kv.key); file && !meta::in_snapshots(*file))
     txn->success.emplace_back(meta::PutOp{kv.key, meta::encode(meta::AdvisoryLocks{})});
   else
     txn->success.emplace_back(meta::DeleteOp{kv.key});

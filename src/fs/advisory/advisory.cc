@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/advisory/lock_report.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::fs {
 namespace {
@@ -140,6 +141,7 @@ Result<void> Advisory::find_mode(File& file) {
     ETCFS_TRY(const bool found, read_key(file));
     if (found) return {};
   }
+  if (meta::in_snapshots(file.ino)) return create_empty_key(file);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
     if (file.mode != Mode::kUnknown) return {};
     LockMode mode = held(file);

@@ -7,6 +7,7 @@
 // - Giving X up with locks held puts the key, in the release step; to delete it takes X, a pin, and
 // a
 //   list with nobody else in it.
+// - A file in a snapshot has no family lock, so its list is always in the key.
 // Waiting holds nothing: no family lock, no pin. Locks and waits die with their epoch.
 #pragma once
 
@@ -157,6 +158,9 @@ class Advisory {
   bool others_in(const AdvisoryLocks& list) const;
   void come_home(File& file);
   void make_local(File& file);
+  // advisory_snapshot.cc
+  Result<void> create_empty_key(const File& file);
+  void delete_empty_key(File& file);
 
   const Deps d_;
   std::map<Ino, std::unique_ptr<File>> files_;

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/advisory/advisory_turn.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::fs {
 namespace {
@@ -86,6 +87,7 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
+  if (meta::in_snapshots(file.ino)) return delete_empty_key(file);
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
     (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
   const InodeRef inode = d_.cache.find_file(file.ino);

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "fs/lifecycle/lease_monitor.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::fs {
 namespace {
@@ -27,7 +28,8 @@ Result<void> FileOpener::close(Handle handle) {
   if (!open) return Reason::kInvalid;
   const Ino ino = open->ino;
   const int flags = open->flags;
-  if (!ino.is_directory() && !(flags & O_PATH) && d_.opens.info(ino)->handles == 1)
+  if (!ino.is_directory() && !meta::in_snapshots(ino) && !(flags & O_PATH) &&
+      d_.opens.info(ino)->handles == 1)
     d_.retainer.protect(ino);
   const OpenInfo rest = d_.opens.close(handle);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);

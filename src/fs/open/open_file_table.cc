@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/legacy.h"
+#include "meta/schema/volumes.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -79,7 +80,7 @@ std::vector<Ino> OpenFileTable::in_family(Family f) const {
 std::vector<Ino> OpenFileTable::files() const {
   std::vector<Ino> out;
   for (const auto& [ino, info] : inodes_)
-    if (!ino.is_directory()) out.push_back(ino);
+    if (!ino.is_directory() && !meta::in_snapshots(ino)) out.push_back(ino);
   return out;
 }
 

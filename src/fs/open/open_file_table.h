@@ -78,7 +78,7 @@ class OpenFileTable {
   bool open_by_user(Ino ino) const;
   bool has_writers(Ino ino) const;
   bool is_direct(Handle handle) const;
-  // The open inodes of a family, and all open inodes but directories. Both are sorted.
+  // The open inodes of a family, and all open files outside snapshots. Both are sorted.
   std::vector<Ino> in_family(Family f) const;
   std::vector<Ino> files() const;
 

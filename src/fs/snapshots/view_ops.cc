@@ -114,8 +114,15 @@ Result<std::string> ViewOps::listxattr(const Caller& caller, Ino ino) {
   return permissions::listed_xattrs(caller, *inode);
 }
 
-Result<OpenReply> ViewOps::open(Ino ino, int open_flags) {
+Result<OpenReply> ViewOps::open(const Caller& caller, Ino ino, int open_flags) {
   if ((open_flags & O_ACCMODE) != O_RDONLY || (open_flags & O_TRUNC)) return Reason::kReadOnly;
+  ETCFS_CHECK(record(ino));
+  const Handle handle = d_.opens.open(ino, open_flags, /*directory=*/false, /*direct=*/false);
+  d_.reply_cache.record(caller, ino, handle);
+  return OpenReply{.handle = handle, .keep_cache = true};
+}
+
+Result<OpenReply> ViewOps::opendir(Ino ino) {
   ETCFS_CHECK(record(ino));
   return OpenReply{.handle = kViewHandle, .keep_cache = true};
 }

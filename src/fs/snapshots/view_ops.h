@@ -1,13 +1,15 @@
 // ViewOps: the read-only operations on `.snapshots` directories and everything below them. They
-// take no locks and keep no handles. Filesystem documents the operations.
+// take no family locks. Filesystem documents the operations.
 #pragma once
 
+#include "fs/open/open_file_table.h"
 #include "fs/request/operation_runner.h"
+#include "fs/request/reply_cache.h"
 #include "fs/snapshots/snapshot_views.h"
 
 namespace etcfs::fs {
 
-inline bool in_snapshots(Ino ino) { return ino.family() >= meta::kFirstViewFamily; }
+using meta::in_snapshots;
 
 class ViewOps {
  public:
@@ -15,6 +17,8 @@ class ViewOps {
     const volume::Catalog& catalog;
     block::GuardedDevice& device;
     Lifecycle& lifecycle;
+    OpenFileTable& opens;
+    ReplyCache& reply_cache;
     OperationRunner& runner;
     SnapshotViews& views;
   };
@@ -30,7 +34,9 @@ class ViewOps {
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
   Result<std::string> getxattr(Ino ino, std::string_view name);
   Result<std::string> listxattr(const Caller& caller, Ino ino);
-  Result<OpenReply> open(Ino ino, int open_flags);
+  // HandleOps locks and closes a file. A directory's handle needs no release.
+  Result<OpenReply> open(const Caller& caller, Ino ino, int open_flags);
+  Result<OpenReply> opendir(Ino ino);
   Result<ReadReply> read(Ino ino, std::uint64_t offset, std::size_t size);
   Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what);
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill);

@@ -18,6 +18,7 @@ inline constexpr std::string_view kSnapshotsName = ".snapshots";
 
 // Families from here on belong to snapshots. The lowest ones number the `.snapshots` directories.
 inline constexpr Family kFirstViewFamily{std::uint64_t{1} << 38};
+inline bool in_snapshots(Ino ino) { return ino.family() >= kFirstViewFamily; }
 // Snapshot numbers descend from the first to the last.
 inline constexpr SnapshotId kFirstSnapshot{(std::uint64_t{1} << 39) - 1};
 inline constexpr SnapshotId kLastSnapshot{kFirstViewFamily.v + (std::uint64_t{1} << 14)};
