@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """ACLs, set-id bits, user namespaces and inode flags. Most expected values come from ext4, in the same run."""
 
+import ctypes
 import itertools
 import json
 import os
@@ -8,7 +9,7 @@ import stat
 import time
 
 import testbed
-from linux_calls import as_namespace_root, as_user, outcome
+from linux_calls import as_namespace_root, as_user, checked, outcome
 from testbed import run
 from workers import opened
 
@@ -27,6 +28,14 @@ def copy_into(path):
         return os.copy_file_range(fd, fd, 1, 0, 2)
 
 
+UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
+
+
+def set_times(atime, mtime):
+    times = (ctypes.c_long * 4)(0, atime, 0, mtime)
+    return lambda path: checked("utimensat", testbed.AT_FDCWD, os.fsencode(path), times, 0)
+
+
 CHANGES = {
     "write": through(os.O_WRONLY, lambda fd: os.write(fd, b"x")),
     "append": through(os.O_WRONLY | os.O_APPEND, lambda fd: os.write(fd, b"x")),
@@ -39,6 +48,8 @@ CHANGES = {
     "chown_nothing": lambda path: os.chown(path, -1, -1),
     "chmod": lambda path: os.chmod(path, 0o6755),
     "touch": os.utime,
+    "touch_atime": set_times(UTIME_NOW, UTIME_OMIT),
+    "touch_mtime": set_times(UTIME_OMIT, UTIME_NOW),
     "utime": lambda path: os.utime(path, (1, 1)),
     "setxattr": lambda path: os.setxattr(path, "user.x", b"1"),
 }

@@ -133,7 +133,10 @@ bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const Se
   if (is_empty(set))
     return open_for_writing || S_ISDIR(inode.mode) || without_set_id(caller, inode) == inode.mode ||
            acts_as_owner(caller, inode);
-  const bool chosen_times = (set.atime && !set.atime->now) || (set.mtime && !set.mtime->now);
+  // A writer may only set both times to now. A truncate sets the modification time alone.
+  const bool one_time = !set.size && set.atime.has_value() != set.mtime.has_value();
+  const bool chosen_times =
+      one_time || (set.atime && !set.atime->now) || (set.mtime && !set.mtime->now);
   const bool chown = set.uid || set.gid;
   if (is_protected(inode)) return !set.mode && !chown && !set.size && !chosen_times;
   // Kernels before 5.11 send a writer's clearing of set-id bits as a chmod.
