@@ -130,10 +130,15 @@ Result<void> Filesystem::stop() {
 Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
   if (in_snapshots(parent)) return volumes_->view_ops.lookup(parent, name);
   if (name == meta::kSnapshotsName) {
-    ETCFS_TRY(const std::optional<Entry> entry, volumes_->view_ops.enter(parent));
+    ETCFS_TRY(const std::optional<Entry> entry, lookup_snapshots(parent));
     if (entry) return *entry;
   }
   return impl_->lookup_ops.lookup(caller, parent, name);
+}
+
+Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {
+  if (in_snapshots(directory)) return std::optional<Entry>();
+  return volumes_->view_ops.enter(directory);
 }
 
 Result<Entry> Filesystem::lookup_handle(Ino ino) {

@@ -118,6 +118,8 @@ class Filesystem {
   Result<void> stop();
 
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name);
+  // The `.snapshots` entry, which readdir() omits. Empty unless this is the root of a volume.
+  Result<std::optional<Entry>> lookup_snapshots(Ino directory);
   // For file handles: the inode with this number, which may be any value, or the parent of a
   // directory. kStale if there is none.
   Result<Entry> lookup_handle(Ino ino);
