@@ -237,7 +237,8 @@ Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_vie
 Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
                                 Ino new_parent, std::string_view new_name, RenameMode mode,
                                 bool whiteout) {
-  if (in_snapshots(parent) || in_snapshots(new_parent)) return Reason::kReadOnly;
+  if (in_snapshots(parent) != in_snapshots(new_parent)) return Reason::kCrossVolume;
+  if (in_snapshots(parent)) return Reason::kReadOnly;
   return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
 }
 

@@ -2,10 +2,13 @@
 
 #include <sys/stat.h>
 
+#include <algorithm>
 #include <csignal>
 #include <fstream>
 #include <sstream>
 #include <string>
+
+#include "rt/rt.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -67,6 +70,32 @@ bool is_exiting(std::int32_t tid) {
   const std::string status = read_proc(tid, "status");
   return !status.empty() && status_field(status, "VmSize").str().empty() &&
          status_mask(status, "Kthread") == 0 && status_mask(status, "PPid") != 2;
+}
+
+std::optional<SystemCall> await_system_call(std::int32_t tid) {
+  const Time deadline = rt::now() + 1s;
+  std::string text = read_proc(tid, "syscall");
+  for (Nanos pause = 10us; text.starts_with("running") && rt::now() < deadline;) {
+    rt::sleep_for(pause);
+    pause = std::min<Nanos>(2 * pause, 1ms);
+    text = read_proc(tid, "syscall");
+  }
+  std::istringstream fields(text);
+  SystemCall call;
+  fields >> call.number >> std::hex;
+  for (std::uint64_t& argument : call.arguments) fields >> argument;
+  return fields ? std::optional(call) : std::nullopt;
+}
+
+// A line is "[<0>] name+0x1c/0x80". The compiler may have appended ".isra.0" or the like to a name.
+std::vector<std::string> read_kernel_stack(std::int32_t tid) {
+  std::istringstream lines(read_proc(tid, "stack"));
+  std::vector<std::string> functions;
+  for (std::string line; std::getline(lines, line);) {
+    const std::size_t name = line.find(' ') + 1;
+    functions.push_back(line.substr(name, line.find_first_of(".+", name) - name));
+  }
+  return functions;
 }
 
 std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid) {

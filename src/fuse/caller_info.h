@@ -2,8 +2,11 @@
 // has tid 0 in its requests, and nothing is known about it.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <optional>
+#include <string>
+#include <vector>
 
 #include "fs/permissions/credentials.h"
 
@@ -13,6 +16,16 @@ namespace etcfs::fuse {
 bool is_dying(std::int32_t tid);
 // True if the thread is past the point of no return in exit(2) or in its death by a signal.
 bool is_exiting(std::int32_t tid);
+
+struct SystemCall {
+  long number = 0;
+  std::array<std::uint64_t, 6> arguments{};
+};
+// The call in which the thread waits for its reply. Absent if the thread is not visible. Blocks the
+// fiber until the thread has gone to sleep.
+std::optional<SystemCall> await_system_call(std::int32_t tid);
+// The functions on a sleeping thread's kernel stack, innermost first. Empty if it is unreadable.
+std::vector<std::string> read_kernel_stack(std::int32_t tid);
 
 // Absent if the thread is not visible, or if it acts under another identity than its own, as
 // overlayfs and the kernel's NFS server do. `uid` is the one in the request.

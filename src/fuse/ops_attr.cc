@@ -6,6 +6,7 @@
 
 #include "fuse/kernel_size.h"
 #include "fuse/ops.h"
+#include "fuse/procfs/write_checks.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
 
@@ -15,7 +16,12 @@ namespace {
 void getattr(fuse_req_t r, fuse_ino_t ino, fuse_file_info*) {
   Request req(r);
   if (is_own_question(req.caller().pid)) return req.attr(req.fs().known_attributes(to_ino(ino)));
-  req.attr(req.fs().getattr(to_ino(ino)));
+  const bool through_handle = (req.arg<fuse_getattr_in>().getattr_flags & FUSE_GETATTR_FH) != 0;
+  const Result<fs::AttrReply> reply = req.fs().getattr(to_ino(ino));
+  if (reply && !through_handle && meta::in_snapshots(req.ino()) &&
+      is_write_check(req.caller(), reply->attr))
+    return req.error(EROFS);
+  req.attr(reply);
 }
 
 void setattr(fuse_req_t r, fuse_ino_t ino, struct stat*, int, fuse_file_info*) {

@@ -4,6 +4,7 @@
 
 #include "fuse/kernel_size.h"
 #include "fuse/ops.h"
+#include "fuse/procfs/write_checks.h"
 #include "fuse/request.h"
 
 namespace etcfs::fuse {
@@ -16,7 +17,11 @@ void lookup(fuse_req_t r, fuse_ino_t parent, const char* name) {
   if (asked == "." && is_own_question(req.caller().pid)) return req.error(ESTALE);
   if (asked == ".") return req.entry(req.fs().lookup_handle(to_ino(parent)), /*named=*/false);
   if (asked == "..") return req.entry(req.fs().lookup_parent(to_ino(parent)), /*named=*/false);
-  req.entry(req.fs().lookup(req.caller(), to_ino(parent), name));
+  const Result<fs::Entry> entry = req.fs().lookup(req.caller(), to_ino(parent), name);
+  const bool absent = entry ? entry->ino == Ino{} : entry.error() == Reason::kNotFound;
+  if (absent && meta::in_snapshots(req.ino()) && is_removal_lookup(req.caller().pid))
+    return req.error(EROFS);
+  req.entry(entry);
 }
 
 void forget_multi(fuse_req_t r, size_t count, fuse_forget_data* nodes) {

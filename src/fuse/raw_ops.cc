@@ -5,8 +5,7 @@
 #include <sys/syscall.h>
 
 #include <cerrno>
-#include <fstream>
-#include <string>
+#include <optional>
 
 #include "fuse/ops.h"
 #include "fuse/request.h"
@@ -17,16 +16,9 @@ namespace {
 // sync(2) and remounts send SYNCFS too but discard its result, so they must not consume the report
 // of a loss. A caller that cannot be seen counts as syncfs(2).
 bool discards_result(std::int32_t tid) {
-  constexpr int kMaxTries = 1000;
-  for (int i = 0; i < kMaxTries; i++) {
-    std::string call;
-    std::ifstream("/proc/" + std::to_string(tid) + "/syscall") >> call;
-    for (const long discarding : {SYS_sync, SYS_mount, SYS_fsconfig, SYS_umount2})
-      if (call == std::to_string(discarding)) return true;
-    if (call != "running") break;
-    rt::sleep_for(1ms);  // the caller has not gone to sleep yet
-  }
-  return false;
+  const std::optional<SystemCall> call = await_system_call(tid);
+  return call && (call->number == SYS_sync || call->number == SYS_mount ||
+                  call->number == SYS_fsconfig || call->number == SYS_umount2);
 }
 
 void sync_filesystem(fuse_req_t r) {

@@ -10,7 +10,7 @@
 namespace etcfs::fs {
 namespace {
 
-// What the kernel has of a snapshot never becomes wrong. Only the snapshots' names are not cached.
+// What the kernel has of a snapshot never becomes wrong, except for the snapshots' own names.
 constexpr Nanos kTimeout = 10s;
 constexpr Handle kViewHandle = UINT64_MAX;
 constexpr std::uint64_t kFirstOffset = 2;  // of a listing, after "." and ".."
@@ -28,9 +28,15 @@ Attr attr_of(Ino ino, const meta::Inode& rec) {
           blocks512, rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
 }
 
+// Without cached attributes, each permission check of the kernel sends a GETATTR. That is the only
+// request by which access(2) can learn that a file is read-only (fuse/procfs/write_checks.h).
+Nanos attr_timeout_of(const meta::Inode& rec) {
+  return S_ISREG(rec.mode) || S_ISDIR(rec.mode) ? Nanos{0} : kTimeout;
+}
+
 Result<Entry> entry_of(SnapshotView& view, Ino ino) {
   ETCFS_TRY(const auto inode, view.inode(ino));
-  return Entry{ino, attr_of(ino, *inode), kTimeout, kTimeout};
+  return Entry{ino, attr_of(ino, *inode), attr_timeout_of(*inode), kTimeout};
 }
 
 }  // namespace
@@ -56,21 +62,24 @@ Result<std::optional<Entry>> ViewOps::enter(Ino directory) {
 
 Result<std::shared_ptr<const meta::Inode>> ViewOps::record(Ino ino) {
   if (!is_index(ino)) return with_view(ino, [ino](SnapshotView& view) { return view.inode(ino); });
+  if (last_index_.ino == ino && rt::now() < last_index_.expiry) return last_index_.record;
   const auto volume = d_.catalog.volume(volume_of(ino));
   if (!volume) return volume.error() == Reason::kNotFound ? Reason::kStale : volume.error();
   const WallTime created{volume->record.created};
   // A link count of 1 tells find(1) that the number of subdirectories is unknown.
-  return std::make_shared<const meta::Inode>(meta::Inode{.mode = S_IFDIR | 0555,
-                                                         .nlink = 1,
-                                                         .atime = created,
-                                                         .mtime = created,
-                                                         .ctime = created,
-                                                         .btime = created});
+  const meta::Inode index{.mode = S_IFDIR | 0555,
+                          .nlink = 1,
+                          .atime = created,
+                          .mtime = created,
+                          .ctime = created,
+                          .btime = created};
+  last_index_ = {ino, std::make_shared<const meta::Inode>(index), rt::now() + kTimeout};
+  return last_index_.record;
 }
 
 Result<AttrReply> ViewOps::getattr(Ino ino) {
   ETCFS_TRY(const auto inode, record(ino));
-  return AttrReply{attr_of(ino, *inode), kTimeout};
+  return AttrReply{attr_of(ino, *inode), attr_timeout_of(*inode)};
 }
 
 Result<Entry> ViewOps::lookup_handle(Ino ino) {
@@ -87,7 +96,7 @@ Result<Entry> ViewOps::lookup(Ino parent, std::string_view name) {
   }
   return with_view(parent, [&](SnapshotView& view) -> Result<Entry> {
     ETCFS_TRY(const auto dirent, view.manifest().entry(view.stored(parent), name));
-    if (!dirent) return Entry{.entry_timeout = kTimeout};
+    if (!dirent) return Entry{};  // not cached, so that its removal can fail with EROFS
     ETCFS_TRY(const Ino ino, view.shown(dirent->ino));
     return entry_of(view, ino);
   });

@@ -47,7 +47,15 @@ class ViewOps {
   auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>()));
   Result<void> list_snapshots(VolumeId volume, std::uint64_t offset, const DirFiller& fill);
 
+  // Saves a read from etcd in each path walk through `.snapshots`.
+  struct CachedIndex {
+    Ino ino;
+    std::shared_ptr<const meta::Inode> record;
+    Time expiry{};
+  };
+
   const Deps d_;
+  CachedIndex last_index_;
 };
 
 }  // namespace etcfs::fs
