@@ -1,5 +1,7 @@
 #include "fs/snapshots/snapshot_views.h"
 
+#include <sys/stat.h>
+
 #include <algorithm>
 
 #include "volume/stored_manifest.h"
@@ -8,6 +10,17 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxIdleViews = 8, kMaxCachedInodes = 256;
+
+// The numbers of file versions: 60 bits of a hash above this base.
+constexpr std::uint64_t kVersionBase = Ino(meta::kFirstViewFamily, 0).v | std::uint64_t{1} << 60;
+
+// Backup programs store the result, so it must be the same in every release.
+constexpr std::uint64_t mix_version(std::uint64_t hash, std::uint64_t value) {
+  hash = (hash ^ value) + 0x9e3779b97f4a7c15;  // SplitMix64
+  hash = (hash ^ hash >> 30) * 0xbf58476d1ce4e5b9;
+  hash = (hash ^ hash >> 27) * 0x94d049bb133111eb;
+  return hash ^ hash >> 31;
+}
 
 }  // namespace
 
@@ -18,6 +31,22 @@ Result<Ino> SnapshotView::shown(Ino stored) const {
 
 Ino SnapshotView::stored(Ino shown) const {
   return {manifest_->families().at(id_.v - shown.family().v), shown.index()};
+}
+
+// All snapshots have the st_dev of the mount, and diff(1) does not compare files with equal
+// numbers. So the number covers the file's blocks, which cannot change while a snapshot has them.
+// Directories keep their own numbers for the same reason, and files with several links because
+// archivers would link them across snapshots.
+Ino SnapshotView::st_ino(Ino shown, const meta::Inode& inode) const {
+  if (!S_ISREG(inode.mode) || inode.nlink != 1) return shown;
+  std::uint64_t hash = 0;
+  const auto add = [&hash](auto... values) {
+    ((hash = mix_version(hash, static_cast<std::uint64_t>(values))), ...);
+  };
+  add(stored(shown).v, inode.size, inode.ctime.sec, inode.ctime.nsec);
+  for (const meta::Extent& extent : inode.extents)
+    add(extent.file_block, extent.device_block, extent.blocks);
+  return Ino{kVersionBase | hash >> 4};
 }
 
 Result<std::shared_ptr<const meta::Inode>> SnapshotView::inode(Ino shown) {

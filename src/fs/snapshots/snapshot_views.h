@@ -26,6 +26,8 @@ class SnapshotView {
   // Convert between the inode numbers in the manifest and those that the kernel sees.
   Result<Ino> shown(Ino stored) const;
   Ino stored(Ino shown) const;
+  // The number that stat(2) reports. An unchanged file has the same one in all snapshots.
+  Ino st_ino(Ino shown, const meta::Inode& inode) const;
 
   // With all its extents. kStale if there is none. May block.
   Result<std::shared_ptr<const meta::Inode>> inode(Ino shown);

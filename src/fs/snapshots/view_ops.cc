@@ -21,10 +21,10 @@ Ino index_of(VolumeId volume) { return Ino{kIndexBase + volume.v}; }
 bool is_index(Ino ino) { return ino.family() < meta::kLastSnapshot; }
 VolumeId volume_of(Ino index) { return VolumeId{index.v - kIndexBase}; }
 
-Attr attr_of(Ino ino, const meta::Inode& rec) {
+Attr attr_of(Ino st_ino, const meta::Inode& rec) {
   const std::uint64_t size = S_ISDIR(rec.mode) ? kBlockBytes : rec.size + rec.symlink.size();
   const std::uint64_t blocks512 = mapped_blocks(rec.extents, UINT64_MAX) * (kBlockBytes / 512);
-  return {ino,       rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
+  return {st_ino,    rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
           blocks512, rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
 }
 
@@ -36,7 +36,7 @@ Nanos attr_timeout_of(const meta::Inode& rec) {
 
 Result<Entry> entry_of(SnapshotView& view, Ino ino) {
   ETCFS_TRY(const auto inode, view.inode(ino));
-  return Entry{ino, attr_of(ino, *inode), attr_timeout_of(*inode), kTimeout};
+  return Entry{ino, attr_of(view.st_ino(ino, *inode), *inode), attr_timeout_of(*inode), kTimeout};
 }
 
 }  // namespace
@@ -78,6 +78,11 @@ Result<std::shared_ptr<const meta::Inode>> ViewOps::record(Ino ino) {
 }
 
 Result<AttrReply> ViewOps::getattr(Ino ino) {
+  if (!is_index(ino)) {
+    ETCFS_TRY(const Entry entry,
+              with_view(ino, [ino](SnapshotView& view) { return entry_of(view, ino); }));
+    return AttrReply{entry.attr, entry.attr_timeout};
+  }
   ETCFS_TRY(const auto inode, record(ino));
   return AttrReply{attr_of(ino, *inode), attr_timeout_of(*inode)};
 }
@@ -196,9 +201,10 @@ Result<void> ViewOps::readdir(Ino ino, std::uint64_t offset, bool plus, const Di
                    .type = static_cast<FileType>(stored.dirent.type),
                    .next_offset = kFirstOffset + stored.position + 1};
       ETCFS_TRY(item.ino, view.shown(stored.dirent.ino));
-      if (!plus) return fill(item);
+      if (!plus && item.type != FileType::kRegular) return fill(item);
       ETCFS_TRY(const Entry entry, entry_of(view, item.ino));
-      item.entry = &entry;
+      item.ino = entry.attr.ino;
+      if (plus) item.entry = &entry;
       return fill(item);
     };
     return view.manifest().list(view.stored(ino), add, offset - std::min(offset, kFirstOffset));
