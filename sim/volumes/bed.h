@@ -46,6 +46,7 @@ struct FileChange {
   std::size_t file = 0;
   std::uint64_t first = 0, sectors = 0;  // a truncate keeps `first` sectors
   bool sync = false;
+  bool mapped = false;  // a write arrives as the writeback of mapped pages
 };
 
 class VolumeBed {

@@ -12,10 +12,10 @@ namespace {
 using Kind = FileChange::Kind;
 
 Result<void> write_all(fs::Filesystem& fs, const fs::Created& file, std::uint64_t offset,
-                       std::string_view data) {
+                       std::string_view data, fs::WriteFlags flags = {}) {
   while (!data.empty()) {
     ETCFS_TRY(const std::size_t written, fs.write({}, file.entry.ino, file.open.handle, offset,
-                                                  std::as_bytes(std::span(data)), {}));
+                                                  std::as_bytes(std::span(data)), flags));
     data.remove_prefix(written);
     offset += written;
   }
@@ -27,7 +27,8 @@ Result<void> change_open_file(fs::Filesystem& fs, const fs::Created& file, const
   const Ino ino = file.entry.ino;
   const std::uint64_t offset = change.first * kSectorBytes;
   if (change.kind == Kind::kWrite) {
-    ETCFS_CHECK(write_all(fs, file, offset, FileHistory::bytes(tag, change.sectors)));
+    ETCFS_CHECK(write_all(fs, file, offset, FileHistory::bytes(tag, change.sectors),
+                          {.writeback = change.mapped}));
   } else if (change.kind == Kind::kTruncate) {
     ETCFS_CHECK(fs.setattr({}, ino, {.size = offset}));
   } else {

@@ -1,12 +1,16 @@
 // Directed scenarios for the races in models/snapshots.pml and models/quota.pml. VolumeBed and its
 // Monitor check the bytes, the quota and the space; each test only arranges one interleaving.
+#include <fcntl.h>
+
 #include <deque>
 
 #include "block/space/arena_pins.h"
+#include "daemon/node.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 #include "sim/volumes/bed.h"
+#include "sim/volumes/file_ops.h"
 #include "volume/metadata_count.h"
 
 namespace etcfs::sim {
@@ -186,6 +190,82 @@ TEST(SnapshotRace, ContainsTheDirtyDataOfAnotherNode) {
   });
 }
 
+// Both nodes have acknowledged. Node a, whose commits are slow, makes a change, and then b does.
+TEST(SnapshotRace, NoChangeIsInASnapshotWithoutTheEarlierOnes) {
+  const std::pair<FileChange, std::uint64_t> changes_and_sectors[] = {
+      {{.sectors = 9 * kBlock}, 9 * kBlock},
+      {{.kind = Kind::kTruncate, .first = kBlock}, kBlock},
+      {{.kind = Kind::kZero, .sectors = 10 * kBlock}, 10 * kBlock},
+      {{.kind = Kind::kUnlink}, 0}};
+  for (const auto& test : changes_and_sectors)
+    play({.device_bytes = 32 * kMiB}, [&](Scene& s) {
+      TestVolume& other = s.new_volume();
+      s.ok(s.create(s.b, other));
+      s.write(s.b, s.volume, 3, 1);
+      s.write(s.a, s.volume, 0, 8);
+      const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
+      TestSnapshot& snapshot = s.new_snapshot(s.volume);
+      const auto creation = s.begin([&] { return s.create(s.b, snapshot); });
+      before_r.await(s);
+      s.a.before_write = [](const meta::Txn&) { rt::sleep_for(300ms); };
+      s.ok(s.change(s.a, s.volume, test.first));
+      s.write(s.b, s.volume, 3, 2);
+      s.write(s.b, other, 0, 1, false);
+      EXPECT_EQ(s.b.node().fs().stats().dirty_bytes, kBlockBytes) << "the other volume";
+      before_r.open();
+      s.ok(s.join(creation));
+      s.ok(s.verify(s.b, snapshot));
+      EXPECT_EQ((*snapshot.contents)[0].size(), test.second * kSectorBytes);
+      EXPECT_EQ((*snapshot.contents)[3].size(), 2 * kBlockBytes);
+    });
+}
+
+TEST(SnapshotRace, AChangeDuringTheBacklogPrecedesTheSynchronousOnes) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 3, 1);
+    s.write(s.a, s.volume, 1, 1);
+    s.a.device().set_options({.turn = 90ms});
+    s.write(s.a, s.volume, 0, 8, false);
+    TestSnapshot& snapshot = s.new_snapshot(s.volume);
+    const auto creation = s.begin([&] { return s.create(s.b, snapshot); });
+    s.await("the intent", [&] { return s.has(s.keys.intent()); });
+    rt::sleep_for(20ms);
+    s.write(s.a, s.volume, 1, 2, false);
+    s.write(s.b, s.volume, 3, 2);
+    s.ok(s.join(creation));
+    s.ok(s.verify(s.b, snapshot));
+    EXPECT_EQ((*snapshot.contents)[1].size(), 2 * kBlockBytes);
+    EXPECT_EQ((*snapshot.contents)[3].size(), 2 * kBlockBytes);
+  });
+}
+
+TEST(SnapshotRace, AFileLockEndsWithItsNodeAndLeavesNoKey) {
+  play({}, [](Scene& s) {
+    const std::string path = s.volume.name + "/.snapshots/" + s.snapshot(s.a, s.volume).name + "/a";
+    const auto flock = [&](Host& host, fs::LockRequest::Type type, bool wait) {
+      return host.run("flock", [&](fs::Filesystem& fs) -> Result<void> {
+        ETCFS_TRY(const Ino ino, resolve(fs, kRootIno, path));
+        ETCFS_TRY(const fs::OpenReply open, fs.open({}, ino, O_RDONLY));
+        return fs.setlk({}, ino, open.handle,
+                        {.kind = fs::LockRequest::Kind::kFlock, .type = type, .owner = 1}, wait);
+      });
+    };
+    using enum fs::LockRequest::Type;
+    for (const SimFault fault : {SimFault::kLoseReply, SimFault::kLate}) {
+      s.a.before_write = [&s, fault, sent = false](const meta::Txn& txn) mutable {
+        if (changes(txn, s.all("plock")) && !std::exchange(sent, true)) s.a.kv().fail_txn(1, fault);
+      };
+      EXPECT_TRUE(flock(s.a, kWrite, false));
+      rt::sleep_for(20s);
+      EXPECT_EQ(flock(s.b, kRead, false).error(), Reason::kWouldBlock);
+      s.a.crash(10s);
+      EXPECT_TRUE(flock(s.b, kWrite, true));
+      EXPECT_TRUE(flock(s.b, kUnlock, false));
+      s.await("the lock key to go", [&] { return !s.has(s.all("plock")); });
+    }
+  });
+}
+
 TEST(SnapshotRace, WritesAndFreesAtEachStageOfTheCreation) {
   for (const bool reading : {false, true})
     for (const Kind kind : {Kind::kWrite, Kind::kZero, Kind::kUnlink})
@@ -280,7 +360,7 @@ TEST(SnapshotRace, ASuccessorWritesBackAfterItsNodeHasAcknowledged) {
     const Barrier before_r(s.b, Barrier::kBeforeWrite, s.keys.intent(), 1);
     const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
     before_r.await(s);
-    s.write(s.a, s.volume, 0, 8, false);
+    s.ok(s.change(s.a, s.volume, {.sectors = 8 * kBlock, .mapped = true}));
     s.a.write_delay = 500ms;
     s.a.restart_process();
     s.a.wait_until_up();

@@ -145,7 +145,8 @@ struct Components {
   const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
                                hints,    cache,        damage,  opens, family_numbers,
                                loader,   prefetcher,   escrow};
-  OperationRunner runner{{d.stream, lifecycle, lease, attempts, options.sync}};
+  SnapshotCut cut{{d.stream, io, cache}};
+  OperationRunner runner{{d.stream, lifecycle, lease, attempts, cut, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
   InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
 
@@ -192,12 +193,12 @@ struct Components {
   ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
                   runner, release_gate}};
   WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
-                    copies, replies, reply_cache, runner, writer, release_gate, refused,
+                    copies, replies, reply_cache, cut, runner, writer, release_gate, refused,
                     split_appends}};
   HandleOps handle_ops{{io, lease, cache, opens, replies, reply_cache, runner, advisory, writer,
                         opener, refused, split_appends}};
-  RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, runner, writer, syncer,
-                      attribute_ops, read_op, write_op, options.sync}};
+  RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, cut, runner, writer,
+                      syncer, attribute_ops, read_op, write_op, options.sync}};
 
   // namespace/
   CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,

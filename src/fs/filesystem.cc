@@ -101,6 +101,8 @@ const Effect* Filesystem::effect_of(std::uint64_t request) const {
 
 void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_replayed(request); }
 
+void Filesystem::commit_for_snapshot() { impl_->cut.commit_all(); }
+
 void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
 
 OpenReply Filesystem::open_reply(Handle handle) const {

@@ -148,6 +148,7 @@ bool answer_again(fs::Filesystem& fs, MemoryFile* memory, int fd, const fuse_in_
   fs.asked_again(request);
   ETCFS_LOG_INFO("a request had been done by a predecessor", log::field("opcode", header.opcode),
                  log::field("ino", effect.ino.v));
+  fs.commit_for_snapshot();
   answer_done(fs, {fd, memory}, header, effect);
   fs.answered(request);
   return true;

@@ -106,9 +106,12 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
     if (resized->gone) return Reason::kStale;
     change(*resized);
     d_.runner.quota().await_announcements(frees);
-    if (d_.sync_mount) {  // the new size is committed with the file's next writeback
+    // The new size is committed with the file's next writeback. A snapshot does not hasten that for
+    // an emptied file, which a crash before its next write must not leave empty.
+    if (d_.sync_mount || (*set.size > 0 && d_.runner.is_synchronous(ino))) {
       if (!d_.io.flush(resized)) return Reason::kIo;
       done = d_.stream.last_appended();
+      reply.attr_timeout = Nanos{0};
     }
     if (!d_.lease.valid()) {
       if (auto* request = RequestContext::current()) request->clear_timeouts();
@@ -116,8 +119,8 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
       reply.attr_timeout = Nanos{0};
     }
   }
-  ETCFS_CHECK(d_.runner.finish(done));
-  if (d_.sync_mount) reply.attr_timeout = Nanos{0};
+  if (d_.runner.is_synchronous(ino)) reply.attr_timeout = Nanos{0};
+  ETCFS_CHECK(d_.runner.finish(ino, done));
   return reply;
 }
 
@@ -140,7 +143,7 @@ Result<void> AttributeOps::set_flags(const Caller& caller, Ino ino, std::uint32_
     d_.kernel.invalidate_attributes(ino);
     return d_.writer.commit_attributes(caller, *inode);
   }));
-  return d_.runner.finish(done);
+  return d_.runner.finish(ino, done);
 }
 
 Result<std::string> AttributeOps::readlink(Ino ino) {

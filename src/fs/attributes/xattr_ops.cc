@@ -102,7 +102,7 @@ Result<void> XattrOps::change_xattr(const Caller& caller, Ino ino, std::string_v
     inode->rec.ctime = wall_now();
     return d_.writer.commit_attributes(caller, *inode);
   }));
-  return d_.runner.finish(done);
+  return d_.runner.finish(ino, done);
 }
 
 Result<void> XattrOps::set_acl(const Caller& caller, Ino ino, std::string_view name,

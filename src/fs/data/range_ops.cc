@@ -134,6 +134,7 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
                               permissions::write_clears_set_id(caller, target->rec));
   d_.reply_cache.record(caller, ino);
   d_.runner.quota().await_announcements(frees);
+  d_.cut.commit(target);
   return d_.lease.wait();
 }
 

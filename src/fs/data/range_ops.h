@@ -30,6 +30,7 @@ class RangeOps {
     PageInvalidator& pages;
     ReplyBuilder& replies;
     ReplyCache& reply_cache;
+    SnapshotCut& cut;
     OperationRunner& runner;
     InodeWriter& writer;
     Syncer& syncer;

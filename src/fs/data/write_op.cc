@@ -41,6 +41,7 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   d_.reply_cache.record(caller, ino, handle, data.size());
   if ((flags.sync || flags.dsync) && !w.direct) d_.io.begin_write_back(w.file);  // an FSYNC follows
   d_.writer.remove_privileges(caller, *w.file, flags.kill_suidgid);
+  if (!w.writeback) d_.cut.commit(w.file);
   ETCFS_CHECK(correct_kernel_cache(w, *at));
   if (w.append && !w.direct) d_.split_appends.appended(w.file, offset, data.size());
   return data.size();

@@ -44,6 +44,7 @@ class WriteOp {
     KernelCopies& copies;
     ReplyBuilder& replies;
     ReplyCache& reply_cache;
+    SnapshotCut& cut;
     OperationRunner& runner;
     InodeWriter& writer;
     ReleaseGate& release_gate;

@@ -97,7 +97,7 @@ Result<Entry> CreateOps::create_entry(const Caller& caller, Ino parent, std::str
   ETCFS_TRY(const NewEntry made, d_.runner.run(Access::kChange, [&](Attempt& a) {
     return try_create(a, caller, parent, name, what);
   }));
-  return d_.runner.finish(made.step, made.entry);
+  return d_.runner.finish(parent, made.step, made.entry);
 }
 
 Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std::string_view name,
@@ -113,7 +113,7 @@ Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std
         d_.replies.cache_created(created->entry, *created->inode, open.handle);
         return created;
       }));
-  const auto entry = d_.runner.finish(made.step, made.entry);
+  const auto entry = d_.runner.finish(parent, made.step, made.entry);
   if (entry) return Created{*entry, open};
   (void)d_.opener.close(open.handle);
   return entry.error();

@@ -59,7 +59,7 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
     o.entry = d_.replies.entry_of(*dir, *dir->find(new_name), *inode);
     return o;
   }));
-  return d_.runner.finish(out.step, out.entry);
+  return d_.runner.finish(new_parent, out.step, out.entry);
 }
 
 Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view name) {
@@ -85,7 +85,7 @@ Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view 
     d_.reply_cache.record(caller, parent);
     return txn.commit();
   }));
-  return d_.runner.finish(done);
+  return d_.runner.finish(parent, done);
 }
 
 Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view name) {
@@ -117,7 +117,7 @@ Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view n
     d_.reply_cache.record(caller, parent);
     return txn.commit();
   }));
-  return d_.runner.finish(done);
+  return d_.runner.finish(parent, done);
 }
 
 }  // namespace etcfs::fs

@@ -244,7 +244,7 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
     if (done) {
       // The kernel updates the attributes of a stand-in instead.
       for (const Ino ino : stand_ins) d_.kernel.invalidate_attributes(ino);
-      return d_.runner.finish(*done);
+      return d_.runner.finish(parent, *done);
     }
     if (done.error() != Reason::kWouldBlock) return done.error();
     if (stale)

@@ -11,6 +11,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/request/attempt.h"
+#include "fs/request/snapshot_cut.h"
 #include "meta/commit_stream.h"
 #include "rt/cancel.h"
 
@@ -29,6 +30,7 @@ class OperationRunner {
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     const Attempt::Deps& attempts;
+    const SnapshotCut& cut;
     bool sync_mount;
   };
   explicit OperationRunner(const Deps& deps) : d_(deps) {}
@@ -81,10 +83,12 @@ class OperationRunner {
     return file;
   }
 
-  // With -o sync, waits until the step has committed; step 0 is none. The lock may be released
+  // True if a change of this file or directory has to commit before its reply.
+  bool is_synchronous(Ino changed) const { return d_.sync_mount || d_.cut.covers(changed); }
+  // In that case, waits until the step has committed; step 0 is none. The lock may be released
   // during that wait, so the reply loses its timeouts.
-  Result<void> finish(StepNo step) const;
-  Result<Entry> finish(StepNo step, Entry entry) const;
+  Result<void> finish(Ino changed, StepNo step) const;
+  Result<Entry> finish(Ino changed, StepNo step, Entry entry) const;
   std::uint64_t operations() const { return operations_; }
 
  private:
@@ -92,16 +96,16 @@ class OperationRunner {
   std::uint64_t operations_ = 0;
 };
 
-inline Result<void> OperationRunner::finish(StepNo step) const {
-  if (!d_.sync_mount || step.v == 0) return {};
+inline Result<void> OperationRunner::finish(Ino changed, StepNo step) const {
+  if (!is_synchronous(changed) || step.v == 0) return {};
   if (auto* request = RequestContext::current()) request->clear_timeouts();
   // After fencing, it is unknown whether the step has committed.
-  return d_.stream.wait_committed(step) ? Result<void>{} : Reason::kIo;
+  return d_.stream.wait_committed(step) || !d_.sync_mount ? Result<void>{} : Reason::kIo;
 }
 
-inline Result<Entry> OperationRunner::finish(StepNo step, Entry entry) const {
-  ETCFS_CHECK(finish(step));
-  if (d_.sync_mount) entry.entry_timeout = entry.attr_timeout = Nanos{0};
+inline Result<Entry> OperationRunner::finish(Ino changed, StepNo step, Entry entry) const {
+  if (is_synchronous(changed)) entry.entry_timeout = entry.attr_timeout = Nanos{0};
+  ETCFS_CHECK(finish(changed, step));
   return entry;
 }
 

@@ -72,6 +72,7 @@ Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& reques
       rt::sleep_for(kPollInterval);
       continue;
     }
+    job.volume = request.volume;
     job.snapshot = meta::kFirstSnapshot;
     if (counter) {
       ETCFS_TRY(job.snapshot.v, meta::decode_number(counter->value));

@@ -12,7 +12,10 @@ constexpr Nanos kRetryPause = 50ms;
 // The coordinator does not wait for a node that joins late, nor for a restarted one that had
 // acknowledged.
 void SnapshotFollower::start() {
-  if (d_.board.intent()) d_.space.set_in_place(InPlace::kFrozen);
+  if (const StoredJob* intent = d_.board.intent()) {
+    d_.space.set_in_place(InPlace::kFrozen);
+    begin_cut(intent->created);
+  }
   d_.lifecycle.spawn([this] { run(); });
 }
 
@@ -27,10 +30,11 @@ Result<void> SnapshotFollower::follow() {
   freeze_ended_ = false;
 
   Revision intent, newest;  // `newest`: of the changes that need an acknowledgement
-  bool reload = false, ready = true;
+  bool reload = false, ready = true, cutting = false;
   for (const StoredJob& job : jobs) {
     const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
     if (job.kind == JobKind::kCreate) intent = job.created;
+    if (awaits_freeze && cut_for_ == intent) cutting = true;
     if (awaits_freeze && frozen_for_ != intent) ready = false;
     if (awaits_freeze || job.kind == JobKind::kRelease || job.kind == JobKind::kSettle)
       newest = std::max(newest, job.modified);
@@ -39,6 +43,7 @@ Result<void> SnapshotFollower::follow() {
       reload = reload || job.modified > reloaded_;
   }
 
+  if (!cutting) d_.cut.end();
   if (std::exchange(intent_, intent) != intent && intent != Revision{}) {
     if (d_.space.in_place() == InPlace::kAllowed) d_.space.set_in_place(InPlace::kEnding);
     d_.lifecycle.spawn([this, intent] { freeze(intent); });
@@ -54,9 +59,19 @@ Result<void> SnapshotFollower::follow() {
   return d_.board.acknowledge(seen_);
 }
 
+void SnapshotFollower::begin_cut(Revision intent) {
+  const StoredJob* job = d_.board.intent();
+  if (!job || job->created != intent || job->record.reading) return;
+  cut_for_ = intent;
+  d_.cut.begin(job->record.volume.value_or(VolumeId{}));
+}
+
 void SnapshotFollower::freeze(Revision intent) {
   const auto wanted = [&] { return intent_ == intent && d_.reader.may_wait(); };
   while (d_.space.restoring() && wanted()) rt::sleep_for(kRetryPause);
+  // The backlog goes first, so that synchronous writes do not queue behind it.
+  if (wanted()) (void)d_.io.sync_all();
+  begin_cut(intent);
   // Data that cannot be written now is missing from the snapshot, as it would be after a crash.
   if (wanted()) (void)d_.syncer.sync();
   if (!wanted()) return;

@@ -4,6 +4,7 @@
 
 #include "fs/data/syncer.h"
 #include "fs/jobs/job_board.h"
+#include "fs/request/snapshot_cut.h"
 #include "fs/snapshots/snapshot_views.h"
 
 namespace etcfs::fs {
@@ -16,6 +17,7 @@ class SnapshotFollower {
     FileIo& io;
     Lifecycle& lifecycle;
     const RecordReader& reader;
+    SnapshotCut& cut;
     Syncer& syncer;
     JobBoard& board;
     SnapshotViews& views;
@@ -28,12 +30,14 @@ class SnapshotFollower {
  private:
   void run();
   Result<void> follow();
+  // Does nothing unless this intent is current and its revision is still to be chosen.
+  void begin_cut(Revision intent);
   // Runs in a fiber of its own, because it may wait for a writer that waits for the abort.
   void freeze(Revision intent);
 
   const Deps d_;
   // Intents are identified by the revision that created them. 0: none.
-  Revision intent_, frozen_for_;
+  Revision intent_, frozen_for_, cut_for_;
   Revision seen_, reloaded_, acknowledged_;  // revisions of the board
   bool freeze_ended_ = false;
 };

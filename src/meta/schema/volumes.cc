@@ -143,6 +143,7 @@ std::string encode(const Job& job) {
   message.set_reading(job.reading);
   message.set_families(job.families);
   message.set_since(job.since.v);
+  if (job.volume) message.set_volume(job.volume->v);
   return message.SerializeAsString();
 }
 
@@ -150,8 +151,13 @@ Result<Job> decode_job(std::string_view bytes) {
   ETCFS_TRY(const pb::Job in, parse<pb::Job>(bytes));
   if (!valid_node_name(in.owner()) || !is_family(in.snapshot()) || !is_family(in.families()))
     return Reason::kCorrupt;
-  return Job{in.owner(),   Epoch{in.owner_epoch()}, SnapshotId{in.snapshot()},
-             in.reading(), in.families(),           Revision{in.since()}};
+  return Job{in.owner(),
+             Epoch{in.owner_epoch()},
+             SnapshotId{in.snapshot()},
+             in.reading(),
+             in.families(),
+             Revision{in.since()},
+             in.has_volume() ? std::optional(VolumeId{in.volume()}) : std::nullopt};
 }
 
 std::string encode(const JobAck& ack) {

@@ -4,6 +4,7 @@
 
 #include <array>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -101,6 +102,7 @@ struct Job {
   bool reading = false;
   std::uint64_t families = 0;
   Revision since;
+  std::optional<VolumeId> volume;
 };
 
 struct JobAck {

@@ -1,0 +1,49 @@
+// SnapshotCut: makes the changes of a volume synchronous while the revision of its snapshot is
+// being chosen. A change that returns before that revision is then in the snapshot, so the snapshot
+// has no later change without it, on whichever nodes they were made (docs/protocol/volumes.md).
+//
+// An operation asks after it has made its change. SnapshotFollower writes back the changes that
+// precede begin().
+#pragma once
+
+#include <optional>
+
+#include "fs/cache/metadata_cache.h"
+#include "fs/file/file_io.h"
+#include "meta/commit_stream.h"
+
+namespace etcfs::fs {
+
+class SnapshotCut {
+ public:
+  struct Deps {
+    meta::CommitStream& stream;
+    FileIo& io;
+    const MetadataCache& cache;
+  };
+  explicit SnapshotCut(const Deps& deps) : d_(deps) {}
+
+  void begin(VolumeId volume) { volume_ = volume; }  // volume 0: the whole filesystem
+  void end() { volume_.reset(); }
+
+  bool covers(Ino ino) const {
+    if (!volume_) return false;
+    const InodeRef inode = d_.cache.find_locked(ino);
+    return *volume_ == VolumeId{} || !inode || inode->rec.volume == *volume_;
+  }
+
+  // Both block. The caller has not asked for durability, so a failure is left to the next
+  // writeback to report.
+  void commit(const InodeRef& pinned_file) {
+    if (covers(pinned_file->ino) && d_.io.flush(pinned_file)) (void)d_.stream.sync();
+  }
+  void commit_all() {
+    if (volume_ && d_.io.sync_all()) (void)d_.stream.sync();
+  }
+
+ private:
+  const Deps d_;
+  std::optional<VolumeId> volume_;
+};
+
+}  // namespace etcfs::fs
