@@ -55,7 +55,8 @@ Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std
       d_.release_gate.hold_back(*target);
     if (!in_time()) continue;
     std::unique_ptr<cluster::LockService::Reservation> kept;  // guarantees progress
-    if (!direct && offset + size > target->size && !d_.sizes.is_current(ino)) {
+    // Any page may lead its reader beyond the old end, where a mapping would raise SIGBUS.
+    if (!direct && !d_.sizes.is_current(ino)) {
       kept = d_.locks.reserve({{ino.family()}});
       d_.sizes.refresh(target);
     }
