@@ -118,6 +118,22 @@ TEST_P(Allocate, WhatIsReservedCanBeWrittenWithEtcdAtItsCeiling) {
   });
 }
 
+TEST_P(Allocate, TheReplayAfterARestartIgnoresEtcdsCeiling) {
+  World w(69, GetParam());
+  on_node(w, [&](Node& n) {
+    auto f = n.create(kIno);
+    for (std::uint64_t b = 0; b < 400; b += 2) n.write(f, b * kBlockBytes, w.random_bytes(1));
+    ASSERT_TRUE(n.fsync(f));
+    n.metadata_full = true;
+    const Bytes data = w.random_bytes(kBlockBytes);
+    EXPECT_EQ(n.io.write(f, kGiB, data, false).error(), Reason::kMetadataFull);
+    n.space.continue_epoch(1);
+    EXPECT_TRUE(n.io.write(f, kGiB, data, false));
+    n.space.restored();
+    EXPECT_EQ(n.io.write(f, 2 * kGiB, data, false).error(), Reason::kMetadataFull);
+  });
+}
+
 // The arena of the reserved blocks is nobody's meanwhile, and has no free block that one would
 // claim it for.
 TEST_P(Allocate, AReservationOutlivesItsNode) {

@@ -46,7 +46,8 @@ class FileWriter {
   Result<void> zero_within_block(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
   Result<void> check_far_extents(const InodeRef& inode, std::uint64_t end);  // kFileTooBig
 
-  bool metadata_full() const { return metadata_full_ && metadata_full_(); }
+  // Never during the replay after a restart, whose data has been acknowledged.
+  bool metadata_full() const { return !space_.restoring() && metadata_full_ && metadata_full_(); }
 
  private:
   struct Plan;
