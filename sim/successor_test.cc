@@ -309,6 +309,26 @@ TEST(Successor, AnotherNodeWaitsASecondForItsFiles) {
   });
 }
 
+TEST(Successor, AnUnmountDeletesTheLockRecordsThatWereNeverAdopted) {
+  advisory::run([](Bed& bed) {
+    const std::string locks = bed.keys.all("lock");
+    const auto records = [&] {
+      return bed.etcd.range({locks, meta::prefix_end(locks)}, Revision{})->kvs.size();
+    };
+    Mount mount(bed);
+    Machine& a = mount.next();
+    bed.in(a, [&] {
+      EXPECT_TRUE(a.fs().mkdir({}, kRootIno, "d", 0755));
+      EXPECT_TRUE(a.fs().sync());
+    });
+    mount.memory().commit();
+    Machine& next = mount.next();
+    EXPECT_EQ(records(), 2u);
+    bed.in(next, [&] { EXPECT_TRUE(next.node->stop()); });
+    EXPECT_EQ(records(), 0u);
+  });
+}
+
 // The kernel counts a timeout from the answer; this process may have been stopped before it gave
 // that.
 TEST(LateAnswer, IsTakenBack) {

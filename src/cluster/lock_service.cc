@@ -241,7 +241,9 @@ void LockService::release_idle(std::span<const Family> families) {
 
 void LockService::release_all() {
   if (held_families() > 0) evictor_->evict_all();
-  if (!lifecycle_->fenced()) (void)stream_.sync();
+  if (lifecycle_->fenced() || !stream_.sync()) return;
+  // The table lacks the inherited records that this process has not needed.
+  if (lifecycle_->restarted()) sweeper_->sweep_own();
 }
 
 std::size_t LockService::held_families() const { return table_->held_count(); }

@@ -88,6 +88,23 @@ bool Sweeper::sweep() {
   return true;
 }
 
+// What a failure leaves becomes stale with the epoch, and the next sweep of any node deletes it.
+void Sweeper::sweep_own() {
+  for (meta::PagedRange scan = store_.begin_scan(); !scan.done() && !lifecycle_.ended();) {
+    const auto page = store_.read_page(scan);
+    if (!page) return;
+    std::vector<std::string> keys;
+    bool has_marks = false;
+    for (const auto& [key, id, record] : *page) {
+      if (!record || id.holder != store_.self()) continue;
+      has_marks = has_marks || !record->in_place.none();
+      keys.push_back(key);
+    }
+    const bool flushed = !has_marks || stale_.flush();
+    if (!flushed || !remove(keys)) return;
+  }
+}
+
 bool Sweeper::remove(std::span<const std::string> keys) {
   while (!keys.empty() && !lifecycle_.ended()) {
     const std::size_t count = std::min(keys.size(), batch_size_);

@@ -57,6 +57,8 @@ class Sweeper {
   void schedule();
   // One pass over all keys. Returns false if it has to be repeated. Blocks.
   bool sweep();
+  // Deletes all records of this epoch, which must have released its locks for good. Blocks.
+  void sweep_own();
 
  private:
   bool remove(std::span<const std::string> keys);
