@@ -18,6 +18,7 @@
 #include "base/assert.h"
 #include "base/log.h"
 #include "fuse/notifier.h"
+#include "fuse/procfs/lease_breaker.h"
 #include "fuse/thread_pool.h"
 #include "rt/post_fd.h"
 #include "rt/wait_account.h"
@@ -92,6 +93,7 @@ struct KernelCache::Impl {
   ThreadPool sizes{"kc-size", kMostSizeThreads};
   ThreadPool writers{"kc-write", kMostBackgroundThreads};
   OwnMount mount;
+  LeaseBreaker leases;
   std::set<std::shared_ptr<Batch>> waiting;  // for its end; the order has no effect
   bool nobody_waits = false;
   std::mutex post_mu;
@@ -291,6 +293,11 @@ bool KernelCache::write_back(const std::vector<Ino>& files, const std::function<
 void KernelCache::invalidate_attributes(Ino ino) {
   if (impl_->descriptor < 0) return;
   log_unless_gone("inval_attributes", ino, notify_inval_inode(impl_->descriptor, ino, -1, 0));
+}
+
+void KernelCache::break_leases(Ino file, bool writes) {
+  if (impl_->descriptor < 0 || !impl_->leases.add(file, writes)) return;
+  impl_->writers.submit([impl = impl_, mount = impl_->mount] { impl->leases.run(mount); });
 }
 
 bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {

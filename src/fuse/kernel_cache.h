@@ -51,6 +51,7 @@ class KernelCache final : public fs::KernelCache {
   void invalidate_all(std::vector<Ino> inodes) override;
   bool write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) override;
   void invalidate_attributes(Ino ino) override;
+  void break_leases(Ino file, bool writes) override;
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;

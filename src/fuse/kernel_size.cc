@@ -109,6 +109,10 @@ bool write_pages_back(const OwnMount& mount, Ino ino) {
   return ::close(fd) == 0 && written;  // older kernels wait for the WRITEs only in close
 }
 
+void open_and_close(const OwnMount& mount, Ino ino, int access_mode) {
+  if (const int fd = open_inode(mount, ino, access_mode | O_NONBLOCK); fd >= 0) ::close(fd);
+}
+
 bool is_own_question(std::int32_t tid) {
   return tid > 0 && std::any_of(asking.begin(), asking.end(),
                                 [tid](const auto& place) { return place == tid; });

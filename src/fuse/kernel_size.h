@@ -30,6 +30,10 @@ bool watch_size(const OwnMount& mount, Ino ino, std::uint64_t size,
 // thread.
 bool write_pages_back(const OwnMount& mount, Ino ino);
 
+// Opens the file in the same way without waiting, and closes it. That breaks the leases which
+// conflict with the access mode. Blocks the thread.
+void open_and_close(const OwnMount& mount, Ino ino, int access_mode);
+
 // This GETATTR is of a thread in ask_for_size(): it must be answered from memory. (A caller of
 // another PID namespace is 0.)
 bool is_own_question(std::int32_t tid);

@@ -35,6 +35,9 @@ class KernelCache {
     return false;
   }
   virtual void invalidate_attributes(Ino ino) = 0;
+  // Another node may now read this open file, or also write it. Breaks the conflicting leases
+  // (F_SETLEASE) of local programs in the background. Does not block.
+  virtual void break_leases(Ino /*file*/, bool /*writes*/) {}
   // Has the kernel ask for the attributes of a file that is open here until it knows its size,
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or
   // until the deadline; false: it may not know it.

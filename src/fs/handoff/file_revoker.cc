@@ -35,6 +35,10 @@ void FileRevoker::finish(FamilyState& fam, const FileModes& lost, const FileMode
   });
   flush_files(files);
   drop_unwritten(files);
+  for (const Ino ino : d_.opens.in_family(fam.family))
+    if (!ino.is_directory() && lost.at(ino.index()) != LockMode::kNone &&
+        d_.opens.open_by_user(ino))
+      d_.copies.break_leases(ino, /*writes=*/keep.at(ino.index()) == LockMode::kNone);
 }
 
 void FileRevoker::forget(FamilyState& fam, const FileModes& keep) {

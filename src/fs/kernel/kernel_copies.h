@@ -34,6 +34,8 @@ class KernelCopies {
   void note_pages(InodeState& inode);
   void note_acl(InodeState& inode);
   void invalidate_acl(InodeState& inode);
+  // See KernelCache::break_leases().
+  void break_leases(Ino file, bool writes) { d_.kernel.break_leases(file, writes); }
 
   // Inodes of which the kernel may have copies from a previous process.
   void note_inherited(Ino ino);

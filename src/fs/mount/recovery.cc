@@ -20,6 +20,7 @@ constexpr std::size_t kFilesAtOnce = 64;
 
 void Recovery::abandon() {
   d_.copies.abandon();
+  for (const Ino ino : d_.opens.files()) d_.copies.break_leases(ino, /*writes=*/true);
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
   for (const auto& [f, fam] : d_.cache.families())
