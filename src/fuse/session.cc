@@ -29,6 +29,17 @@ constexpr unsigned kProbeEvery = 32;          // served requests between looks f
 constexpr int kHintAfterHit = 8, kHintPerMiss = 8;
 constexpr std::size_t kLargeWrite = kMaxTransfer / 2;
 constexpr int kAfterLargeWrite = 8;  // requests
+// A slot that gets such a payload is touched in full, and then needs no staging.
+constexpr std::size_t kCostlyCopy = 32 * kKiB;
+constexpr unsigned kMostTouchedSlots = 8;
+
+// Maps each page for writing, and keeps its content.
+void touch_pages(std::span<std::byte> memory) {
+  constexpr std::size_t kSmallestPage = 4 * kKiB;
+  volatile std::byte* const bytes = memory.data();
+  for (std::size_t at = 0; at < memory.size(); at += kSmallestPage) bytes[at] = bytes[at];
+  bytes[memory.size() - 1] = bytes[memory.size() - 1];
+}
 
 void log_libfuse(fuse_log_level level, const char* format, va_list args) {
   char text[512];
@@ -92,6 +103,7 @@ Result<void> Session::Impl::make_session() {
 
 // An ending session leaves requests unanswered, DESTROY among them. They stay in the journal.
 void Session::Impl::release(const RequestBuffer& buffer) {
+  if (buffer.touched) touched_slots--;
   if (!gone && !stopping) journal->release(buffer.slot);
 }
 
@@ -137,32 +149,44 @@ bool Session::Impl::wait_for_work(Worker& self) {
   return !stopping && !gone;
 }
 
-// True if the next payload goes to buffer.written, which must then outlive this process.
-bool Session::Impl::expect_large_write(RequestBuffer& buffer) {
+// True if the next payload goes to `staging`, which must then outlive this process.
+//
+// The kernel fails a request with EIO if a SIGKILL is pending when it has to fault in a page of the
+// destination. So requests are read only into memory that has been touched.
+bool Session::Impl::stage_payload(RequestBuffer& buffer) {
   buffer.slot.set_payload_position(std::nullopt);
-  if (writes_expected == 0) return false;
-  writes_expected--;
-  if (!buffer.written) buffer.written = block::Buffer::allocate(kMaxTransfer);
-  if (!options.memory || !options.memory->has(buffer.written.data())) return false;
-  buffer.slot.set_payload_position(options.memory->position(buffer.written.data()));
+  const bool large_expected = writes_expected > 0;
+  if (large_expected) writes_expected--;
+  if (!options.memory || (buffer.touched && !large_expected)) return false;
+  if (!staging) {
+    block::Buffer fresh = block::Buffer::allocate(kMaxTransfer);
+    if (!options.memory->has(fresh.data())) return false;
+    touch_pages(fresh.span());
+    staging = std::move(fresh);
+  }
+  buffer.slot.set_payload_position(options.memory->position(staging.data()));
   return true;
 }
 
 // What a large WRITE brings goes where the file can keep it. Any other request is put together
 // again.
-ssize_t Session::Impl::read_expecting(RequestBuffer& buffer) {
-  const iovec parts[] = {{buffer.data(), kWriteHead},
-                         {buffer.written.data(), buffer.written.size()}};
+ssize_t Session::Impl::read_staged(RequestBuffer& buffer) {
+  const iovec parts[] = {{buffer.data(), kWriteHead}, {staging.data(), staging.size()}};
   const ssize_t n = ::readv(fd, parts, 2);
-  if (n <= static_cast<ssize_t>(kWriteHead)) return n;
-  const std::size_t rest = static_cast<std::size_t>(n) - kWriteHead;
-  if (reinterpret_cast<const fuse_in_header*>(buffer.data())->opcode == FUSE_WRITE &&
-      rest >= kLargeWrite) {
+  const std::size_t rest = std::max<ssize_t>(n, kWriteHead) - kWriteHead;
+  if (rest >= kLargeWrite &&
+      reinterpret_cast<const fuse_in_header*>(buffer.data())->opcode == FUSE_WRITE) {
+    std::swap(buffer.written, staging);
     written = &buffer.written;
-  } else {
-    std::memcpy(buffer.data() + kWriteHead, buffer.written.data(), rest);
-    buffer.slot.set_payload_position(std::nullopt);
+    return n;
   }
+  if (rest >= kCostlyCopy && !buffer.touched && touched_slots < kMostTouchedSlots) {
+    touch_pages({buffer.data(), kRequestBufferBytes});
+    buffer.touched = true;
+    touched_slots++;
+  }
+  std::memcpy(buffer.data() + kWriteHead, staging.data(), rest);
+  buffer.slot.set_payload_position(std::nullopt);
   return n;
 }
 
@@ -170,8 +194,8 @@ Session::Impl::Got Session::Impl::read_request(RequestBuffer& buffer, std::size_
   for (;;) {
     counters.reads++;
     written = nullptr;
-    const ssize_t n = expect_large_write(buffer) ? read_expecting(buffer)
-                                                 : ::read(fd, buffer.data(), kRequestBufferBytes);
+    const ssize_t n = stage_payload(buffer) ? read_staged(buffer)
+                                            : ::read(fd, buffer.data(), kRequestBufferBytes);
     if (n >= static_cast<ssize_t>(sizeof(fuse_in_header))) {
       bytes = static_cast<std::size_t>(n);
       return Got::kRequest;

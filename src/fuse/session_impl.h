@@ -26,7 +26,8 @@ struct RequestBuffer {
 
   RequestJournal::Slot slot;
   bool replayed = false;  // an earlier process has read the request
-  // Where the bytes of a large WRITE are, if it was expected: the file takes them over as they are.
+  bool touched = false;   // all pages of the slot are mapped
+  // Where the bytes of a large WRITE are, if it was staged: the file takes them over as they are.
   block::Buffer written;
 };
 
@@ -46,8 +47,8 @@ struct Session::Impl : Context {
   bool wait_for_work(Worker& self);
   enum class Got { kRequest, kNothing, kGone };
   Got read_request(RequestBuffer& buffer, std::size_t& bytes);
-  bool expect_large_write(RequestBuffer& buffer);
-  ssize_t read_expecting(RequestBuffer& buffer);
+  bool stage_payload(RequestBuffer& buffer);
+  ssize_t read_staged(RequestBuffer& buffer);
   void serve(RequestBuffer& buffer, std::size_t bytes);
   void handle(RequestBuffer& buffer, std::size_t bytes);
   bool answer_refusal(const fuse_in_header& header);
@@ -88,6 +89,8 @@ struct Session::Impl : Context {
   unsigned readers = 0;       // fibers that are about to read
   int more_hint = 0;          // > 0: a second read after a request has paid lately
   int writes_expected = 0;    // > 0: large WRITEs have come lately
+  block::Buffer staging;      // receives the next payload; all its pages are mapped
+  unsigned touched_slots = 0;
 
   KernelFeatures kernel;
   std::optional<fuse_init_in> init;       // while INIT is being answered
