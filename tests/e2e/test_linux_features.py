@@ -2,15 +2,17 @@
 """Birth time, overlayfs, running programs and the times of mapped files, across two nodes."""
 
 import fcntl
+import functools
 import mmap
 import os
 import shutil
+import signal
 import stat
 import subprocess
 import time
 
 import testbed
-from linux_calls import outcome
+from linux_calls import in_child, outcome
 from testbed import run
 from workers import opened, together
 
@@ -65,6 +67,33 @@ class LinuxFeatures(testbed.Case):
                     self.assertEqual("ETXTBSY", outcome(os.truncate, self.a / name, 0))
                     self.assertEqual(b"alive", program.communicate(b"alive")[0])
                 self.assertEqual(1, (self.a / name).write_bytes(b"x"))
+
+    def test_a_mapped_page_can_refer_to_what_another_node_has_appended(self):
+        """As an LMDB reader does: it maps more than the file's size, and never calls fstat."""
+        far = 8 << 20
+        (self.a / "tree").write_bytes(bytes(far))
+        with opened(self.b / "tree", os.O_RDONLY) as fd, mmap.mmap(fd, far, prot=mmap.PROT_READ) as tree:
+            os.truncate(self.a / "tree", far // 2)
+            self.assertEqual((far // 2, 0), (os.fstat(fd).st_size, tree[0]))
+            with opened(self.a / "tree", os.O_WRONLY) as writer:
+                os.pwrite(writer, b"\2", far - 1)
+                os.pwrite(writer, b"\1", 0)
+            self.assertEqual((1, 2), in_child(lambda: (tree[0], tree[far - 1])))
+
+    def test_another_node_breaks_a_lease(self):
+        def hold(path, lease, other_flags):
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])
+            with opened(self.a / path, os.O_RDWR if lease == fcntl.F_WRLCK else os.O_RDONLY) as fd:
+                fcntl.fcntl(fd, fcntl.F_SETLEASE, lease)
+                os.read(fd, 1)
+                with opened(self.b / path, other_flags):
+                    return signal.sigtimedwait([signal.SIGIO], 60) is not None, fcntl.fcntl(fd, fcntl.F_GETLEASE)
+        for lease, other_flags, left in ((fcntl.F_RDLCK, os.O_WRONLY, fcntl.F_UNLCK),
+                                         (fcntl.F_WRLCK, os.O_RDONLY, fcntl.F_RDLCK)):
+            os.mkdir(self.a / f"leased{lease}")
+            path = f"leased{lease}/file"
+            os.mknod(self.a / path)
+            self.assertEqual((True, left), in_child(functools.partial(hold, path, lease, other_flags)))
 
     def test_a_time_set_after_mapped_stores_stays(self):
         with opened(self.a / "mapped", os.O_CREAT | os.O_RDWR) as fd:
