@@ -7,6 +7,7 @@
 #include <charconv>
 #include <cmath>
 #include <numeric>
+#include <utility>
 
 namespace etcfs::meta {
 namespace {
@@ -17,8 +18,8 @@ constexpr std::size_t kNumberBytes = 17;  // an inode number and one slash
 constexpr std::int64_t kPlainPages = 4;   // a window with no more than these is not narrowed
 constexpr double kFill = 0.9;             // of a page, so that most windows take one request
 constexpr double kGrowth = 4;
-constexpr int kPatientReplies = 16;  // after so many empty ones the growth accelerates
-constexpr int kPatientBlocks = 64;   // limits what a damaged counter can cost
+constexpr int kPatientReplies = 16;          // after so many empty ones the growth accelerates
+constexpr std::uint64_t kPatientBlocks = 4;  // after more sparse ones, requests span blocks
 
 std::string_view all_bytes() {
   static const std::string bytes = [] {
@@ -82,7 +83,6 @@ void PagedRange::advance(const RangeReply& reply) {
   const bool cut = reply.more && !reply.kvs.empty();
   const std::int64_t taken = cut ? std::ssize(reply.kvs) : reply.count;
   const bool known = !windows_.empty() && windows_.back().end == request_.end;
-  if (reply.count > 0) empty_blocks_ = 0;
   for (Window& window : windows_) window.keys_left -= taken;
   if (!reply.kvs.empty()) {
     if (empty_replies_ > kPatientReplies && !last_key_.empty())
@@ -96,7 +96,26 @@ void PagedRange::advance(const RangeReply& reply) {
     windows_.back().keys_left = reply.count - taken;
     measure(reply.kvs);
   }
-  skip_to(cut ? reply.kvs.back().key + '\0' : request_.end);
+  const std::string next = cut ? reply.kvs.back().key + '\0' : request_.end;
+  if (!kind_prefix_.empty() && next < end_) count_sparse_blocks(next, taken);
+  skip_to(next);
+}
+
+std::uint64_t PagedRange::family_of(const std::string& key) const {
+  const std::string number = key.substr(kind_prefix_.size(), kFamilyKeyDigits);
+  std::uint64_t family = 0;
+  (void)std::from_chars(number.data(), number.data() + number.size(), family, 16);
+  return family;
+}
+
+// A block of families is sparse if it holds less than a page. Each small volume has such a block.
+void PagedRange::count_sparse_blocks(const std::string& next, std::int64_t keys) {
+  keys_in_block_ += static_cast<std::uint64_t>(keys);
+  const std::uint64_t from = family_of(request_.key) / kFamilyBlock;
+  const std::uint64_t to = family_of(next) / kFamilyBlock;
+  if (to <= from) return;
+  const bool sparse = std::cmp_less(std::exchange(keys_in_block_, 0) / (to - from), request_.limit);
+  sparse_blocks_ = sparse ? sparse_blocks_ + to - from : 0;
 }
 
 void PagedRange::fit_limit(const RangeReply& reply) {
@@ -186,23 +205,22 @@ std::string PagedRange::add_width(std::string key) {
 }
 
 // The unused rest of a block of family numbers is a long gap, and dense keys may follow it. A
-// request that has widened in the gap stops at the next block and starts narrow again.
+// request that has widened in the gap stops at the next block and starts narrow again. That takes
+// about seven requests per block, so it is given up in a run of sparse blocks.
 void PagedRange::stop_at_family_block() {
-  const std::string number = request_.key.substr(kind_prefix_.size(), kFamilyKeyDigits);
-  std::uint64_t family = 0;
-  (void)std::from_chars(number.data(), number.data() + number.size(), family, 16);
-  if (counter_.v == 0 || empty_replies_ == 0 || empty_blocks_ > kPatientBlocks) return;
+  if (counter_.v == 0 || empty_replies_ == 0) return;
+  const std::uint64_t family = family_of(request_.key);
   if (family >= counter_.v) {
     request_.end = end_;
     return;
   }
+  if (sparse_blocks_ >= kPatientBlocks) return;
   const std::string block =
       fmt::format("{}{:010x}", kind_prefix_, (family / kFamilyBlock + 1) * kFamilyBlock);
   if (block <= request_.key || block >= request_.end) return;
   request_.end = block;
   windows_.push_back({block, 0, {block.size() - 1, kGrowth}});
   empty_replies_ = 0;
-  ++empty_blocks_;
 }
 
 void PagedRange::plan() {

@@ -65,6 +65,8 @@ class PagedRange {
   void measure(const std::vector<KeyValue>& page);
   void rescale(std::int64_t keys_found);
   std::string add_width(std::string key);
+  std::uint64_t family_of(const std::string& key) const;
+  void count_sparse_blocks(const std::string& next, std::int64_t keys);
   void stop_at_family_block();
   void plan();
 
@@ -81,7 +83,8 @@ class PagedRange {
   std::string kind_prefix_;
   std::size_t hex_end_ = 0;
   Family counter_;
-  int empty_blocks_ = 0;
+  std::uint64_t keys_in_block_ = 0;
+  std::uint64_t sparse_blocks_ = 0;  // in a row
 };
 
 }  // namespace etcfs::meta

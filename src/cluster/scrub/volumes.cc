@@ -12,12 +12,18 @@ using meta::KeyValue;
 using meta::VolumeKey;
 using volume::FamilyRange;
 
+constexpr std::size_t kSharedReads = 5;  // of audit_volumes()
+
 // What a key adds to the stored usage of its volume.
 Amount stored_usage(const meta::VolumeKeys& keys, const KeyValue& kv) {
   const auto key = keys.parse(kv.key);
   const bool is_usage =
       key && (key->kind == VolumeKey::Kind::kUsage || key->kind == VolumeKey::Kind::kFoldedUsage);
   return is_usage ? meta::decode_amount(kv.value).value_or({}) : Amount{};
+}
+
+bool covers(const meta::RangeOp& op, const std::string& key) {
+  return op.end.empty() ? key == op.key : op.key <= key && key < op.end;
 }
 
 bool has_unchanged(const Records& records, const KeyValue& record) {
@@ -92,42 +98,74 @@ void VolumeAudit::count_entry(Ino directory, std::string_view name) {
 }
 
 Result<void> VolumeAudit::audit(Revision base, bool counted) {
-  ETCFS_CHECK(sweep("volume", [&](const VolumeKey& key, const KeyValue& kv) {
-    return audit_volume(key.volume, kv, counted ? std::optional(base) : std::nullopt);
+  const std::optional<Revision> counted_at = counted ? std::optional(base) : std::nullopt;
+  std::vector<Subject> batch;
+  std::size_t reads = 0;
+  ETCFS_CHECK(sweep("volume", [&](const VolumeKey& key, const KeyValue& kv) -> Result<void> {
+    auto volume = meta::decode_volume(kv.value);
+    if (!volume) return {};
+    reads += volume->origin == SnapshotId{} ? 1 : 2;
+    batch.push_back({key.volume, std::move(*volume), kv});
+    if (kSharedReads + reads + 2 <= kBatch) return {};
+    reads = 0;
+    return audit_volumes(std::exchange(batch, {}), counted_at);
   }));
+  if (!batch.empty()) ETCFS_CHECK(audit_volumes(batch, counted_at));
   return sweep("snapshot", [this](const VolumeKey& key, const KeyValue& kv) {
     return audit_snapshot(key.snapshot, kv);
   });
 }
 
-// A sum that differs is only a suspicion, because the inodes were read at different revisions.
-Result<void> VolumeAudit::audit_volume(VolumeId id, const KeyValue& record,
-                                       std::optional<Revision> base) {
-  const auto volume = meta::decode_volume(record.value);
-  if (!volume) return {};
-  ETCFS_TRY(const meta::RangeReply now,
-            job_.snapshot({{record.key},
-                           {job_.keys().dirent(volume->parent, volume->name)},
-                           {keys_.job(meta::JobKind::kReclaim, id)},
-                           {keys_.job(meta::JobKind::kLoad, id)},
-                           {keys_.clone(volume->origin, id)},
-                           under(keys_.quota_records(id)),
-                           under(job_.keys().all("epoch"))}));
+// One request reads the records of several volumes. Most kinds of them sort by volume.
+Result<void> VolumeAudit::audit_volumes(const std::vector<Subject>& batch,
+                                        std::optional<Revision> base) {
+  const auto shared = [this](VolumeId first, VolumeId last) -> std::vector<meta::RangeOp> {
+    using enum meta::JobKind;
+    return {{keys_.volume(first), keys_.volume(last) + '\0'},
+            {keys_.job(kReclaim, first), keys_.job(kReclaim, last) + '\0'},
+            {keys_.job(kLoad, first), keys_.job(kLoad, last) + '\0'},
+            {keys_.quota_records(first), meta::prefix_end(keys_.quota_records(last))},
+            under(job_.keys().all("epoch"))};
+  };
+  const auto add_own = [this](const Subject& subject, std::vector<meta::RangeOp>& ops) {
+    const meta::Volume& volume = subject.volume;
+    ops.push_back({job_.keys().dirent(volume.parent, volume.name)});
+    if (volume.origin != SnapshotId{}) ops.push_back({keys_.clone(volume.origin, subject.id)});
+  };
+  std::vector<meta::RangeOp> ops = shared(batch.front().id, batch.back().id);
+  for (const Subject& subject : batch) add_own(subject, ops);
+  ETCFS_TRY(const meta::RangeReply now, job_.snapshot(ops));
   ETCFS_CHECK(job_.pace());
-  if (!has_unchanged(now.kvs, record)) return {};
+  for (const Subject& subject : batch) {
+    ops = shared(subject.id, subject.id);
+    add_own(subject, ops);
+    Records own;
+    for (const KeyValue& kv : now.kvs)
+      if (std::ranges::any_of(ops, [&kv](const auto& op) { return covers(op, kv.key); }))
+        own.push_back(kv);
+    ETCFS_CHECK(audit_volume(subject, own, base));
+  }
+  return {};
+}
+
+// A sum that differs is only a suspicion, because the inodes were read at different revisions.
+Result<void> VolumeAudit::audit_volume(const Subject& subject, const Records& now,
+                                       std::optional<Revision> base) {
+  const VolumeId id = subject.id;
+  if (!has_unchanged(now, subject.record)) return {};
   for (const check::Finding& finding : check_records(
-           job_.keys(), now.kvs,
+           job_.keys(), now,
            {Code::kVolumeRoot, Code::kVolumeAllowance, Code::kJobInvalid, Code::kCloneKey}))
     report_.add(finding, Ino(id, 0));
   if (!base || is_new(id)) return {};
   Amount stored;
-  for (const KeyValue& kv : now.kvs) {
+  for (const KeyValue& kv : now) {
     const Amount part = stored_usage(keys_, kv);
     if (part != Amount{} && kv.mod_revision > *base) return {};
     stored = stored + part;
   }
-  if (volume->usage_matches(stored, counted_[id])) return {};
-  const Result<void> recounted = recount(id, *volume);
+  if (subject.volume.usage_matches(stored, counted_[id])) return {};
+  const Result<void> recounted = recount(id, subject.volume);
   return !recounted && recounted.error() == Reason::kCompacted ? Result<void>() : recounted;
 }
 

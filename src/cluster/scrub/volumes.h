@@ -37,7 +37,14 @@ class VolumeAudit {
   Result<void> sweep(
       std::string_view kind,
       const std::function<Result<void>(const meta::VolumeKey&, const meta::KeyValue&)>& visit);
-  Result<void> audit_volume(VolumeId id, const meta::KeyValue& record,
+  struct Subject {
+    VolumeId id;
+    meta::Volume volume;
+    meta::KeyValue record;
+  };
+  // The volumes ascend.
+  Result<void> audit_volumes(const std::vector<Subject>& batch, std::optional<Revision> base);
+  Result<void> audit_volume(const Subject& subject, const Records& now,
                             std::optional<Revision> base);
   Result<void> audit_snapshot(SnapshotId id, const meta::KeyValue& record);
   Result<void> recount(VolumeId id, const meta::Volume& volume);
