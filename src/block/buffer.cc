@@ -6,7 +6,7 @@
 // page where the kernel has some: a device request then has one piece of memory instead of
 // hundreds, and direct I/O and FUSE copy faster (docs/decisions/0007-data-path.md). Giving back a
 // part of a huge page would break it up for good, so only whole chunks go back to the kernel, by
-// trim(). Larger sizes come from aligned_alloc().
+// trim(). Larger sizes come from aligned_alloc(), and so do all when the chunks are used up.
 //
 // Where a region was given (the memory file, so that what is in buffers outlives the process), all
 // but scratch() comes from there; from our own area when it is full.
@@ -19,6 +19,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <cerrno>
 #include <cstdint>
 #include <cstdlib>
 #include <cstring>
@@ -27,6 +28,7 @@
 #include <vector>
 
 #include "base/assert.h"
+#include "base/resources.h"
 #include "block/device.h"
 #include "rt/rt.h"
 
@@ -111,11 +113,6 @@ class SpinLock {
   ~SpinLock() { g_lock.clear(std::memory_order_release); }
 };
 
-void* must(void* p) {
-  ETCFS_ASSERT(p != nullptr && p != MAP_FAILED);  // allocate() never fails: no memory is the end
-  return p;
-}
-
 std::uint32_t Area::take_chunk() {  // kNone: there is none left
   for (List* list : {&empty, &bare}) {
     if (list->count == 0) continue;
@@ -165,30 +162,37 @@ void Area::give_back(std::byte* p) {
   push(empty, n);
 }
 
-// More of our own area can be used. Its addresses are taken at the first call, and access rights,
-// for which the kernel may demand memory, as they are needed.
-void extend_own(std::uint32_t usable) {
-  static std::byte* const base = [] {
-    constexpr std::size_t kBytes = kMostChunks * kChunkBytes;
-    void* raw = must(::mmap(nullptr, kBytes + kChunkBytes, PROT_NONE,
-                            MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0));
-    const auto at = (reinterpret_cast<std::uintptr_t>(raw) + kChunkBytes - 1) & ~(kChunkBytes - 1);
-    // A kernel without huge pages refuses, no harm.
-    ::madvise(reinterpret_cast<void*>(at), kBytes, MADV_HUGEPAGE);
-    return reinterpret_cast<std::byte*>(at);
-  }();
-  const std::uint32_t wanted = usable + kUsableStep;
-  ETCFS_ASSERT(wanted <= kMostChunks);
-  const int done =
-      ::mprotect(base + usable * kChunkBytes, kUsableStep * kChunkBytes, PROT_READ | PROT_WRITE);
-  ETCFS_ASSERT(done == 0);  // no memory is the end
-  SpinLock lock;
-  g_own.base = base;
-  g_own.chunks = kMostChunks;
-  g_own.usable = std::max(g_own.usable, wanted);  // another thread may have done the same
+// Takes only a part of a limited address space. Empty if even that fails.
+std::span<std::byte> reserve_own() {
+  const std::size_t bytes =
+      std::min<std::size_t>(kMostChunks, address_space_limit() / 16 / kChunkBytes) * kChunkBytes;
+  if (bytes < kUsableStep * kChunkBytes) return {};
+  void* raw = ::mmap(nullptr, bytes + kChunkBytes, PROT_NONE,
+                     MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  if (raw == MAP_FAILED) return {};
+  const auto at = (reinterpret_cast<std::uintptr_t>(raw) + kChunkBytes - 1) & ~(kChunkBytes - 1);
+  // A kernel without huge pages refuses, no harm.
+  ::madvise(reinterpret_cast<void*>(at), bytes, MADV_HUGEPAGE);
+  return {reinterpret_cast<std::byte*>(at), bytes};
 }
 
-std::byte* take(std::size_t cls, bool outlives) {
+// Makes more of our own area usable, if possible. Its addresses are taken at the first call, and
+// access rights, for which the kernel may demand memory, as they are needed.
+bool extend_own(std::uint32_t usable) {
+  static const std::span<std::byte> reserved = reserve_own();
+  const std::uint32_t wanted = usable + kUsableStep;
+  if (wanted * kChunkBytes > reserved.size() ||
+      ::mprotect(reserved.data() + usable * kChunkBytes, kUsableStep * kChunkBytes,
+                 PROT_READ | PROT_WRITE) != 0)
+    return false;
+  SpinLock lock;
+  g_own.base = reserved.data();
+  g_own.chunks = static_cast<std::uint32_t>(reserved.size() / kChunkBytes);
+  g_own.usable = std::max(g_own.usable, wanted);  // another thread may have done the same
+  return true;
+}
+
+std::byte* take(std::size_t cls, bool outlives) {  // null: there is none left
   for (;;) {
     std::uint32_t usable;
     {
@@ -197,7 +201,7 @@ std::byte* take(std::size_t cls, bool outlives) {
       if (std::byte* p = g_own.take(cls)) return p;
       usable = g_own.usable;
     }
-    extend_own(usable);
+    if (!extend_own(usable)) return nullptr;
   }
 }
 
@@ -211,9 +215,12 @@ constexpr bool kPool = true;
 
 void Buffer::release(std::byte* p, std::size_t bytes) {
   if (p == nullptr) return;
-  if (!kPool || class_of(bytes) == kClasses) return std::free(p);
-  SpinLock lock;
-  (g_region.has(p) ? g_region : g_own).give_back(p);
+  if (kPool && class_of(bytes) < kClasses) {
+    SpinLock lock;
+    for (Area* area : {&g_region, &g_own})
+      if (area->has(p)) return area->give_back(p);
+  }
+  std::free(p);
 }
 
 void Buffer::use_region(std::span<std::byte> region) {
@@ -271,9 +278,9 @@ Buffer Buffer::make(std::size_t bytes, bool outlives) {
   Buffer b;
   b.size_ = (std::max<std::size_t>(bytes, 1) + kBlockBytes - 1) & ~(kBlockBytes - 1);
   const std::size_t cls = kPool ? class_of(b.size_) : kClasses;
-  b.data_ = cls < kClasses
-                ? take(cls, outlives)
-                : static_cast<std::byte*>(must(std::aligned_alloc(kBlockBytes, b.size_)));
+  if (cls < kClasses) b.data_ = take(cls, outlives);
+  if (!b.data_) b.data_ = static_cast<std::byte*>(std::aligned_alloc(kBlockBytes, b.size_));
+  if (!b.data_) out_of_resources("allocate memory", ENOMEM);
   return b;
 }
 

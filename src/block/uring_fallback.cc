@@ -14,6 +14,7 @@
 #include <system_error>
 
 #include "base/assert.h"
+#include "base/resources.h"
 
 namespace etcfs::block {
 namespace {
@@ -89,7 +90,7 @@ IoThreads::IoThreads(const rt::Runtime& clock, const DeviceFile& file, unsigned 
       file_(file),
       max_threads_(max_threads),
       ready_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {
-  ETCFS_ASSERT(ready_.get() >= 0);
+  if (ready_.get() < 0) out_of_resources("open enough files", errno);
 }
 
 IoThreads::~IoThreads() {

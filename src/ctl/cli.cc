@@ -7,6 +7,7 @@
 #include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/process/process.h"
 #include "ctl/sync.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
@@ -467,6 +468,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     return usage_error(app, no_sub_verb ? missing_sub_verb(*p.verb) : e.what(), err,
                        p.verb ? p.verb->usage_status : kUsage);
   }
+  set_failure_status(p.verb ? p.verb->failed_status : p.failed);
   if (p.verb) return run_verb(app, p, out, err);
   if (p.local) {
     const auto rate = input::parse_rate(p.rate);

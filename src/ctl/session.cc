@@ -10,6 +10,7 @@
 #include "base/text.h"
 #include "ctl/backup/restore.h"
 #include "ctl/mkfs_etcd.h"
+#include "ctl/process/process.h"
 #include "input/advice.h"
 #include "input/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
@@ -147,6 +148,7 @@ int run_session(const Common& common, std::ostream& out, std::ostream& err,
   Common checked = common;
   checked.endpoints = options->endpoints;
   int status = failed;
+  require_resources_for_etcd();
   rt::Runtime runtime({.stack_bytes = 1024 * 1024});
   rt::Group group(runtime, "etcfsctl");
   group.spawn([&] {

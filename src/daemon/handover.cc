@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "base/resources.h"
 #include "fuse/recovery/request_journal.h"
 #include "fuse/standby/probes.h"
 #include "meta/schema/features.h"
@@ -17,6 +18,12 @@ namespace {
 using Word = MemoryFile::Word;
 // Buffers of reads and of what is being written stand there, too. Only what is used takes memory.
 constexpr std::size_t kLeastBufferBytes = 8 * kGiB;
+constexpr std::uint64_t kBufferBytesPerDirtyByte = 8;
+constexpr std::uint64_t kLeastAddressSpace = 2 * kGiB;
+
+// A restarted process maps two memory files, which may take half of the address space. The tables
+// of each take about 256 MiB.
+std::uint64_t most_buffer_bytes() { return address_space_limit() / 4 - 256 * kMiB; }
 
 std::uint64_t ticks(Time t) {
   return static_cast<std::uint64_t>(std::max<Nanos>(t.time_since_epoch(), Nanos::zero()).count());
@@ -59,6 +66,20 @@ void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale) 
   file.commit();
 }
 
+std::string fit_to_address_space(std::uint64_t& dirty_bytes) {
+  if (address_space_limit() < kLeastAddressSpace)
+    return fmt::format("the address space is limited to {} MiB (ulimit -v, LimitAS=), but a node "
+                       "needs at least {} MiB",
+                       address_space_limit() / kMiB, kLeastAddressSpace / kMiB);
+  if (const std::uint64_t most = most_buffer_bytes() / kBufferBytesPerDirtyByte;
+      dirty_bytes > most) {
+    dirty_bytes = most;
+    ETCFS_LOG_WARN("dirty-bytes is lowered to fit the limit on the address space",
+                   log::field("dirty_bytes", most));
+  }
+  return {};
+}
+
 std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_bytes) {
   int fd = supervised.memory[0];
   for (int i : {0, 1}) {
@@ -68,7 +89,10 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
     old_fd_ = supervised.memory[i];
     fd = supervised.memory[1 - i];
   }
-  memory_ = MemoryFile::create(fd, std::max<std::size_t>(kLeastBufferBytes, 8 * dirty_bytes));
+  const std::uint64_t wanted = std::max(kLeastBufferBytes, kBufferBytesPerDirtyByte * dirty_bytes);
+  memory_ = MemoryFile::create(fd, std::min(wanted, most_buffer_bytes()));
+  if (!memory_ && errno == EFBIG)
+    return "the memory file exceeds the limit on the size of files (ulimit -f, LimitFSIZE=)";
   if (!memory_) return std::string("no memory file: ") + std::strerror(errno);
   mount_features_ = meta::kKnownFeatures;
   // The metadata quota needs nothing from the kernel, so a reload is enough for it.

@@ -8,10 +8,12 @@
 #include <string_view>
 
 #include "base/log.h"
+#include "base/resources.h"
 #include "base/text.h"
 #include "daemon/background.h"
 #include "daemon/config.h"
 #include "daemon/environment/dead_mount.h"
+#include "daemon/handover.h"
 #include "daemon/host.h"
 #include "daemon/mount.h"
 #include "daemon/options/remount.h"
@@ -117,6 +119,9 @@ int main(int argc, char** argv) {
   }
   etcfs::log::set_level(config.log_level);
   set_process_limits();
+  etcfs::economize_address_space();
+  if (const std::string why = fit_to_address_space(config.dirty_bytes); !why.empty())
+    startup.fail(why, kFailedToStart);
 
   // All threads inherit this mask; the runtime reads the signals from a descriptor. SIGUSR2 is the
   // supervisor's, and one that comes while it becomes another program must not end that.
@@ -124,7 +129,7 @@ int main(int argc, char** argv) {
   sigemptyset(&signals);
   for (int s : {SIGTERM, SIGINT, SIGHUP, SIGUSR2}) sigaddset(&signals, s);
   ::sigprocmask(SIG_BLOCK, &signals, nullptr);
-  ::signal(SIGPIPE, SIG_IGN);
+  for (int s : {SIGPIPE, SIGXFSZ}) ::signal(s, SIG_IGN);
 
   Supervision how;
   how.serve = [&](const Supervised& supervised) { return serve(config, startup, supervised); };

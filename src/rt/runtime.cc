@@ -10,6 +10,7 @@
 #include <thread>
 #include <utility>
 
+#include "base/resources.h"
 #include "rt/fiber_local.h"
 #include "rt/post_fd.h"
 #include "rt/runtime_impl.h"
@@ -73,7 +74,7 @@ Runtime::Impl::Impl(Runtime& r, Options o)
   if (options.simulated) return;
   epoll_fd = ::epoll_create1(EPOLL_CLOEXEC);
   event_fd = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-  ETCFS_ASSERT(epoll_fd >= 0 && event_fd >= 0);
+  if (epoll_fd < 0 || event_fd < 0) out_of_resources("open enough files", errno);
   epoll_event event{};
   event.events = EPOLLIN | EPOLLET;  // edge-triggered: each write wakes, and nobody need read it
   event.data.u64 = 0;

@@ -3,7 +3,9 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/assert.h"
+#include <cerrno>
+
+#include "base/resources.h"
 
 #ifdef ETCFS_ASAN
 #include <sanitizer/asan_interface.h>
@@ -31,10 +33,9 @@ Stack StackPool::take() {
   }
   void* p = ::mmap(nullptr, stack_bytes_ + page_bytes_, PROT_READ | PROT_WRITE,
                    MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE | MAP_STACK, -1, 0);
-  ETCFS_ASSERT(p != MAP_FAILED);
-  auto* base = static_cast<std::byte*>(p);
-  ETCFS_ASSERT(::mprotect(base, page_bytes_, PROT_NONE) == 0);
-  return {base + page_bytes_, stack_bytes_};
+  if (p == MAP_FAILED || ::mprotect(p, page_bytes_, PROT_NONE) != 0)
+    out_of_resources("map a stack", errno);
+  return {static_cast<std::byte*>(p) + page_bytes_, stack_bytes_};
 }
 
 void StackPool::give(Stack stack) {

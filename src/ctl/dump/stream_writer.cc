@@ -2,6 +2,7 @@
 #include <archive_entry.h>
 #include <sys/mman.h>
 
+#include "base/resources.h"
 #include "ctl/dump/attributes.h"
 #include "ctl/dump/checksum.h"
 #include "ctl/dump/stream.h"
@@ -10,13 +11,14 @@ namespace etcfs::ctl::dump {
 namespace {
 
 constexpr std::size_t kOutputBytes = kMiB, kNoteBytes = 128 * kKiB;
-constexpr std::size_t kZeroBytes = kGiB;
 
 // libarchive wants to be given the bytes of a hole, but does not read them.
-const void* zeros() {
+std::span<const char> zeros() {
+  static const std::size_t bytes = std::min(kGiB, address_space_limit() / 16);
   static const void* const mapping =
-      ::mmap(nullptr, kZeroBytes, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-  return mapping == MAP_FAILED ? nullptr : mapping;
+      ::mmap(nullptr, bytes, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  if (mapping == MAP_FAILED) out_of_resources("map memory", errno);
+  return {static_cast<const char*>(mapping), bytes};
 }
 
 }  // namespace
@@ -77,10 +79,8 @@ class StreamWriter::Impl {
 
   Result<void> add_data(std::uint64_t offset, std::string_view bytes) {
     ETCFS_ASSERT(offset >= position_ && bytes.size() <= missing_);
-    while (position_ < offset) {
-      if (!zeros()) return failure_.set("cannot map memory for the holes of a sparse file");
-      ETCFS_CHECK(write_data(zeros(), std::min<std::uint64_t>(offset - position_, kZeroBytes)));
-    }
+    while (position_ < offset)
+      ETCFS_CHECK(write_data(zeros().data(), std::min(offset - position_, zeros().size())));
     ETCFS_CHECK(write_data(bytes.data(), bytes.size()));
     missing_ -= bytes.size();
     return missing_ > 0 ? Result<void>() : check(archive_write_finish_entry(archive_.get()));
