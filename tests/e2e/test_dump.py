@@ -287,6 +287,52 @@ class Dump(testbed.Case):
         self.ctl("volume", "restore", self.a, "x", data=archive.getvalue(), fails_with="more than 4096 extents")
         self.assertEqual([], os.listdir(self.b))
 
+    def test_warnings_name_what_was_left_out(self):
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w:xz") as tar:
+            for name in ("one", "two"):
+                member = tarfile.TarInfo(name)
+                member.pax_headers = {"SCHILY.xattr.com.apple.provenance": "x", "SCHILY.xattr.user.kept": "y"}
+                tar.addfile(member)
+        result = json.loads(self.ctl("volume", "restore", self.a, "x", "--json", data=archive.getvalue()))
+        self.assertEqual(["'one' and 1 more: left out the extended attribute 'com.apple.provenance': "
+                          "EtcFS does not support its namespace"], result["warnings"])
+        self.assertEqual(["user.kept"], os.listxattr(self.b / "x/two"))
+
+    def test_resource_limits_end_no_command_with_a_signal(self):
+        source = self.create("source")
+        (source / "sparse").touch()
+        overwrite(source / "sparse", 1 << 40, b"data")
+        dump = ("volume", "dump", source, "--file", self.scratch / "dump")
+        status = ("status", "--etcd", self.bed.endpoints, "--fs", self.bed.fs)
+        ordinary_user = ("setpriv", "--reuid", str(3_000_000 + os.getpid()))  # root has no limit on processes
+        with open(testbed.bin_dir() / "etcfsctl", "rb") as program, open("/dev/full", "wb") as full:
+            for prefix, command, output, expected, cause in (
+                    (("prlimit", f"--as={512 * MIB}", "--memlock=0"), dump, None, 0, ""),
+                    (("prlimit", f"--as={512 * MIB}"), ("check", self.a), None, 0, ""),
+                    (("prlimit", f"--data={12 * MIB}"), ("check", self.a), None, 2, "(ulimit -d) is 12288"),
+                    (("prlimit", "--nofile=8"), ("fsck", self.a), None, 8, "(ulimit -n) is 8"),
+                    (("prlimit", "--fsize=100"), ("backup", self.a, self.scratch), None, 1, "File too large"),
+                    ((*ordinary_user, "prlimit", "--nproc=3"), status, None, 1, "(ulimit -u) is 3"),
+                    ((), status, full, 1, "cannot write to standard output: No space left on device"),
+                    (("sh", "-c", 'exec "$0" "$@" >&-'), status, None, 1, "cannot write to standard output")):
+                done = subprocess.run([*prefix, f"/proc/self/fd/{program.fileno()}", *command], text=True, timeout=60,
+                                      stdout=output or subprocess.DEVNULL, stderr=subprocess.PIPE,
+                                      pass_fds=[program.fileno()])
+                self.assertEqual((expected, 1 if cause else 0), (done.returncode, done.stderr.count("\n")), done)
+                self.assertIn(cause, done.stderr)
+
+        argv = self.bed.mount_argv("c", "--foreground")
+        self.bed.mountpoint("c").mkdir(exist_ok=True)
+        self.assertIn("limited to 1024 MiB", testbed.run(["prlimit", f"--as={1024 * MIB}", *argv], check=False).stdout)
+        limited = self.bed.mount_by("c", ["prlimit", f"--as={2048 * MIB}", *argv])
+        data = os.urandom(40 * MIB)
+        with open(limited / "source/large", "wb", buffering=0) as file:
+            file.write(data)
+            self.bed.kill_serving("c")  # the next process maps two memory files
+        self.assertTrue(data == (source / "large").read_bytes())
+        self.bed.umount("c")
+
     def test_a_failed_dump_is_not_complete(self):
         source = self.create("source")
         (source / "file").write_bytes(os.urandom(4 * MIB))
@@ -302,6 +348,8 @@ class Dump(testbed.Case):
         blank.write_bytes(bytes(MIB))
         self.ctl("volume", "dump", one, "--file", old, "--device", blank, fails_with=f"device {blank}")
         self.assertEqual((b"old", ["blank", "old"]), (old.read_bytes(), sorted(os.listdir(self.scratch))))
+
+        self.ctl("volume", "dump", one, "--file", self.bed.dir / "disk.img", fails_with="holds an EtcFS filesystem")
 
         unread = self.start("volume", "dump", one)
         unread.stdout.close()

@@ -17,7 +17,6 @@
 #include <charconv>
 #include <cstring>
 #include <map>
-#include <numeric>
 
 #include "base/text.h"
 #include "fs/permissions/permissions.h"
@@ -29,6 +28,7 @@ namespace {
 using input::Checked;
 using input::Invalid;
 using Xattrs = std::map<std::string, std::string, std::less<>>;
+using Notes = std::vector<std::string>;  // warnings about one member
 
 constexpr std::uint32_t kNanosPerSecond = 1'000'000'000;
 constexpr std::string_view kRaw = "SCHILY.xattr.", kBase64 = "LIBARCHIVE.xattr.";
@@ -110,40 +110,42 @@ std::optional<std::uint64_t> id_of_name(const std::string& name, bool group) {
   return found ? std::optional<std::uint64_t>(record.pw_uid) : std::nullopt;
 }
 
-// The form is [default:]TAG:NAME:PERMISSIONS[:ID].
-Checked<posix_acl_xattr_entry> parse_acl_entry(std::string_view text) {
-  const Invalid malformed{"the ACL entry " + in_quotes(text) + " is malformed"};
+// The form is [default:]TAG:NAME:PERMISSIONS[:ID]. Returns false if `text` has another.
+bool add_acl_entry(std::string_view text, std::vector<posix_acl_xattr_entry>& entries,
+                   Notes& notes) {
   std::vector<std::string_view> fields = split(text, ":");
   if (fields[0] == "default") fields.erase(fields.begin());
   if (fields.size() == 2) fields.emplace(fields.begin() + 1);
-  if (fields.size() < 3 || fields.size() > 4) return malformed;
+  if (fields.size() < 3 || fields.size() > 4) return false;
   const auto* tag = std::ranges::find_if(kAclTags, [&](const AclTag& candidate) {
     return candidate.word == fields[0] && candidate.named == !fields[1].empty();
   });
   if (tag == kAclTags.end() || fields[2].find_first_not_of("rwx-") != std::string_view::npos)
-    return malformed;
+    return false;
   const auto bit = [&](char letter, int value) {
     return fields[2].find(letter) == std::string_view::npos ? 0 : value;
   };
   const auto permissions = static_cast<std::uint16_t>(bit('r', 4) | bit('w', 2) | bit('x', 1));
-  if (!tag->named) return posix_acl_xattr_entry{htole16(tag->kernel), htole16(permissions), kNoId};
-  const auto id = id_of_name(std::string(fields[fields.size() == 4 ? 3 : 1]), tag->word == "group");
-  if (!id || *id >= kNoId)
-    return Invalid{fmt::format("the ACL names the {} {}, which this host does not know", tag->word,
-                               in_quotes(fields[1]))};
-  return posix_acl_xattr_entry{htole16(tag->kernel), htole16(permissions),
-                               htole32(static_cast<std::uint32_t>(*id))};
+  const auto id =
+      tag->named ? id_of_name(std::string(fields[fields.size() == 4 ? 3 : 1]), tag->word == "group")
+                 : std::optional<std::uint64_t>(kNoId);
+  // Without the whole ACL, the file's group would get the permissions of the mask.
+  if (tag->named && id.value_or(kNoId) >= kNoId)
+    notes.push_back(
+        fmt::format("left out the ACL entry of the {} {}, which this host does not know", tag->word,
+                    in_quotes(fields[1])));
+  else
+    entries.push_back(
+        {htole16(tag->kernel), htole16(permissions), htole32(static_cast<std::uint32_t>(*id))});
+  return true;
 }
 
-// Returns Linux's encoding.
-Checked<std::string> parse_acl(std::string_view text) {
+// Returns Linux's encoding, or an empty string if the text is malformed.
+std::string parse_acl(std::string_view text, Notes& notes) {
   std::vector<posix_acl_xattr_entry> entries;
   for (std::string_view line : split(text, ",\n")) {
     line = trimmed(line.substr(0, line.find('#')));
-    if (line.empty()) continue;
-    const auto entry = parse_acl_entry(line);
-    if (!entry) return Invalid{entry.error()};
-    entries.push_back(*entry);
+    if (!line.empty() && !add_acl_entry(line, entries, notes)) return {};
   }
   std::ranges::stable_sort(entries, {}, [](const auto& entry) { return le16toh(entry.e_tag); });
   const posix_acl_xattr_header header{htole32(POSIX_ACL_XATTR_VERSION)};
@@ -188,70 +190,85 @@ std::optional<std::string> decode_base64(std::string text) {
   return bytes;
 }
 
-Checked<Xattrs> collect_xattrs(const PaxRecords& records) {
+Xattrs collect_xattrs(const PaxRecords& records, Notes& notes) {
   // bsdtar writes each attribute in both forms.
   const bool base64 = std::ranges::any_of(
       records, [&](const auto& record) { return record.first.starts_with(kBase64); });
   Xattrs xattrs;
   for (const auto& [keyword, value] : records) {
     if (keyword.starts_with(kBase64)) {
-      const auto bytes = decode_base64(value);
-      if (!bytes) return Invalid{in_quotes(keyword) + " is malformed"};
-      xattrs[decode_name(keyword.substr(kBase64.size()), true)] = *bytes;
+      if (const auto bytes = decode_base64(value))
+        xattrs[decode_name(keyword.substr(kBase64.size()), true)] = *bytes;
+      else
+        notes.push_back("left out the malformed record " + in_quotes(keyword));
     } else if (keyword.starts_with(kRaw) && !base64) {
       xattrs[decode_name(keyword.substr(kRaw.size()), false)] = value;
     } else if (keyword == "RHT.security.selinux") {
       xattrs.try_emplace("security.selinux", value);
     } else if (keyword == "SCHILY.acl.ace") {
-      return Invalid{"EtcFS cannot store an NFSv4 ACL"};
+      notes.emplace_back("left out the NFSv4 ACL");
     }
   }
   for (const auto& [keyword, name] : {std::pair{"SCHILY.acl.access", fs::kAccessAcl},
                                       std::pair{"SCHILY.acl.default", fs::kDefaultAcl}}) {
     const std::string* text = find_record(records, keyword);
-    if (!text || text->empty() || xattrs.contains(name)) continue;
-    const auto acl = parse_acl(*text);
-    if (!acl) return Invalid{acl.error()};
-    xattrs.emplace(name, *acl);
+    if (text && !text->empty() && !xattrs.contains(name))
+      xattrs.emplace(name, parse_acl(*text, notes));
   }
   return xattrs;
 }
 
-// The following functions return what is wrong, or an empty string.
-
-std::string apply_acls(meta::Inode& inode) {
-  if (const std::string* bytes = meta::find_xattr(inode, fs::kDefaultAcl)) {
-    if (!S_ISDIR(inode.mode)) return "only a directory can have a default ACL";
-    if (!fs::Acl::decode(*bytes)) return "the default ACL is invalid";
-  }
-  const std::string* bytes = meta::find_xattr(inode, fs::kAccessAcl);
-  if (!bytes) return {};
-  const auto acl = fs::Acl::decode(*bytes);
-  if (!acl) return "the ACL is invalid";
-  inode.mode = (inode.mode & ~std::uint32_t{ACCESSPERMS}) | acl->mode();
-  if (!acl->extended()) return meta::erase_xattr(inode, fs::kAccessAcl), std::string();
-  return S_ISLNK(inode.mode) ? "a symbolic link cannot have an ACL" : "";
+// Why setxattr would refuse the attribute, or null.
+const char* xattr_obstacle(std::uint32_t mode, const std::string& name, const std::string& value) {
+  if (name.size() > XATTR_NAME_MAX || name.find('\0') != std::string::npos)
+    return "its name is invalid";
+  if (value.size() > XATTR_SIZE_MAX) return "it is larger than 64 KiB";
+  if (name == fs::kDefaultAcl && !S_ISDIR(mode)) return "only a directory can have a default ACL";
+  if (fs::is_acl_name(name) && S_ISLNK(mode)) return "a symbolic link cannot have an ACL";
+  if (fs::is_acl_name(name)) return fs::Acl::decode(value) ? nullptr : "the ACL is invalid";
+  if (name.starts_with("user."))
+    return S_ISREG(mode) || S_ISDIR(mode) ? nullptr : "only files and directories can have it";
+  if (name.starts_with("trusted.") || name.starts_with("security.")) return nullptr;
+  return "EtcFS does not support its namespace";
 }
 
-std::string check_xattrs(const meta::Inode& inode) {
+// The ACLs and security labels come first, because they sort before the others.
+void take_xattrs(const Xattrs& xattrs, meta::Inode& inode, Notes& notes) {
   // A new directory inherits a default ACL twice, whatever its size.
-  const bool inherited = meta::find_xattr(inode, fs::kDefaultAcl) != nullptr;
-  const bool takes_user = S_ISREG(inode.mode) || S_ISDIR(inode.mode);
+  const bool inherited = S_ISDIR(inode.mode) && xattrs.contains(fs::kDefaultAcl);
   std::size_t bytes = 0;
-  for (const auto& [name, value] : inode.xattrs) {
-    const bool known = (takes_user && name.starts_with("user.")) || name.starts_with("trusted.") ||
-                       name.starts_with("security.") || fs::is_acl_name(name);
-    if (!known || name.size() > XATTR_NAME_MAX || name.find('\0') != std::string::npos)
-      return "EtcFS cannot store the extended attribute " + in_quotes(name) + " here";
-    if (value.size() > XATTR_SIZE_MAX)
-      return "the extended attribute " + in_quotes(name) + " is larger than 64 KiB";
-    if (!inherited || name != fs::kAccessAcl) bytes += name.size() + value.size();
+  for (const auto& [name, value] : xattrs) {
+    const char* obstacle = xattr_obstacle(inode.mode, name, value);
+    const bool access_acl = name == fs::kAccessAcl;
+    if (!obstacle && access_acl) {
+      const auto acl = fs::Acl::decode(value);
+      inode.mode = (inode.mode & ~std::uint32_t{ACCESSPERMS}) | acl->mode();
+      if (!acl->extended()) continue;
+    }
+    const std::size_t total = bytes + (inherited && access_acl ? 0 : name.size() + value.size());
+    if (!obstacle && total > kMaxXattrBytes &&
+        total + (inode.xattrs.size() + 1) * kXattrOverhead > kMaxXattrRecordBytes)
+      obstacle = "the file has no room for more attributes";
+    if (obstacle) {
+      notes.push_back(
+          fmt::format("left out the extended attribute {}: {}", in_quotes(name), obstacle));
+    } else {
+      bytes = total;
+      inode.xattrs.emplace_back(name, value);
+    }
   }
-  if (bytes > kMaxXattrBytes && bytes + inode.xattrs.size() * kXattrOverhead > kMaxXattrRecordBytes)
-    return fmt::format("the extended attributes have {} bytes, more than EtcFS can store", bytes);
-  return {};
 }
 
+// An ID that Linux lacks becomes 0, as with tar. The file must not run as root for that.
+std::uint32_t take_id(la_int64_t id, std::uint32_t set_id_bit, meta::Inode& inode, Notes& notes) {
+  if (id >= 0 && id < kNoId) return static_cast<std::uint32_t>(id);
+  inode.mode &= ~set_id_bit;
+  notes.push_back(fmt::format("the {} {} is out of range and became 0",
+                              set_id_bit == S_ISUID ? "owner" : "group", id));
+  return 0;
+}
+
+// Returns what is wrong, or an empty string.
 std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Inode& inode) {
   if (S_ISREG(inode.mode) || S_ISDIR(inode.mode)) {
     unsigned long set = 0, clear = 0;
@@ -263,11 +280,10 @@ std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Ino
   if (S_ISLNK(inode.mode)) {
     const std::string* raw = find_record(records, "linkpath");
     const char* target = archive_entry_symlink(entry);
-    inode.symlink = raw ? *raw : std::string(target ? target : "");
+    inode.symlink = raw ? raw->substr(0, raw->find('\0')) : std::string(target ? target : "");
     inode.mode = S_IFLNK | ACCESSPERMS;
-    const bool valid = !inode.symlink.empty() && inode.symlink.size() < PATH_MAX &&
-                       inode.symlink.find('\0') == std::string::npos;
-    return valid ? "" : "the target of a symbolic link must have 1 to 4095 bytes, and no NUL";
+    const bool valid = !inode.symlink.empty() && inode.symlink.size() < PATH_MAX;
+    return valid ? "" : "the target of a symbolic link must have 1 to 4095 bytes";
   }
   if (S_ISCHR(inode.mode) || S_ISBLK(inode.mode)) {
     const auto number = [&records](std::string_view keyword, std::uint64_t otherwise) {
@@ -312,6 +328,13 @@ std::string pax_record(std::string_view keyword, std::string_view value) {
   return fmt::format("{} {}={}\n", rest + std::to_string(estimate).size(), keyword, value);
 }
 
+void set_checksum(std::string& block) {
+  block.replace(kChecksumField, 8, 8, ' ');
+  unsigned sum = 0;
+  for (const char byte : block) sum += static_cast<unsigned char>(byte);
+  block.replace(kChecksumField, 7, fmt::format("{:06o}", sum) + '\0');
+}
+
 std::string extended_header(char type, std::string_view records) {
   std::string block(kTarBlock, '\0');
   const auto put = [&block](std::size_t offset, std::string_view text) {
@@ -323,7 +346,7 @@ std::string extended_header(char type, std::string_view records) {
       fmt::format("0000644 0000000 0000000 {:011o} 00000000000 {:8}{}", records.size(), "", type));
   put(257, "ustar");
   put(263, "00");
-  put(kChecksumField, fmt::format("{:06o}", std::accumulate(block.begin(), block.end(), 0)) + '\0');
+  set_checksum(block);
   block += records;
   block.resize((block.size() + kTarBlock - 1) / kTarBlock * kTarBlock);
   return block;
@@ -385,7 +408,7 @@ std::string header_for_libarchive(const PaxRecords& records) {
                                "SUN.holesdata"};
   std::string body;
   // A final slash makes a directory, and the shortened path in the tar header may end with one.
-  if (const std::string* path = recorded_path(records))
+  if (const std::string* path = recorded_path(records); path && !path->empty())
     body += pax_record("path", path->ends_with('/') ? "x/" : "x");
   for (const auto& [keyword, value] : records) {
     if (keyword == "linkpath") body += pax_record(keyword, "x");
@@ -396,32 +419,23 @@ std::string header_for_libarchive(const PaxRecords& records) {
   return body.empty() ? body : extended_header('x', body);
 }
 
-Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump) {
-  const la_int64_t uid = archive_entry_uid(entry), gid = archive_entry_gid(entry);
-  if (uid < 0 || uid >= kNoId || gid < 0 || gid >= kNoId)
-    return Invalid{"the owner or the group is out of range"};
-  meta::Inode inode{.mode = archive_entry_mode(entry) & (S_IFMT | ALLPERMS),
-                    .uid = static_cast<std::uint32_t>(uid),
-                    .gid = static_cast<std::uint32_t>(gid)};
+Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump,
+                              std::vector<std::string>& warnings) {
+  meta::Inode inode{.mode = archive_entry_mode(entry) & (S_IFMT | ALLPERMS)};
+  inode.uid = take_id(archive_entry_uid(entry), S_ISUID, inode, warnings);
+  inode.gid = take_id(archive_entry_gid(entry), S_ISGID, inode, warnings);
   if (std::string why = take_type(entry, records, inode); !why.empty()) return Invalid{why};
 
-  const auto time = [&records](std::string_view keyword, WallTime otherwise) {
+  const auto time = [&](std::string_view keyword, WallTime otherwise) {
     const std::string* text = find_record(records, keyword);
-    return text ? parse_time(*text) : otherwise;
+    const auto parsed = text && !text->empty() ? parse_time(*text) : otherwise;
+    if (!parsed) warnings.push_back("left out the malformed record " + in_quotes(keyword));
+    return parsed.value_or(otherwise);
   };
-  const auto mtime = time("mtime", {.sec = archive_entry_mtime(entry)});
+  inode.mtime = time("mtime", {.sec = archive_entry_mtime(entry)});
   // libarchive omits an access time of 0.
-  const auto atime = time("atime", from_dump ? WallTime() : mtime.value_or(WallTime()));
-  if (!mtime || !atime) return Invalid{"a time is malformed"};
-  inode.mtime = *mtime;
-  inode.atime = *atime;
-
-  const auto xattrs = collect_xattrs(records);
-  if (!xattrs) return Invalid{xattrs.error()};
-  inode.xattrs.assign(xattrs->begin(), xattrs->end());
-  std::string why = apply_acls(inode);
-  if (why.empty()) why = check_xattrs(inode);
-  if (!why.empty()) return Invalid{why};
+  inode.atime = time("atime", from_dump ? WallTime() : inode.mtime);
+  take_xattrs(collect_xattrs(records, warnings), inode, warnings);
   return inode;
 }
 

@@ -24,6 +24,8 @@ bool parse_pax_records(std::string_view body, PaxRecords& records);
 std::string pax_record(std::string_view keyword, std::string_view value);
 // The blocks of a header with encoded records. `type` is 'x', or 'g' for a global one.
 std::string extended_header(char type, std::string_view records);
+// Stores the checksum in a header block.
+void set_checksum(std::string& block);
 // The last value of the keyword, or null.
 const std::string* find_record(const PaxRecords& records, std::string_view keyword);
 
@@ -41,9 +43,10 @@ std::string header_for_libarchive(const PaxRecords& records);
 // The member's path, or null if only its tar header has it.
 const std::string* recorded_path(const PaxRecords& records);
 
-// Refuses what EtcFS cannot store. `from_dump`: describe() made the member.
+// Leaves out the attributes that EtcFS cannot store, and says so in `warnings`. Fails if the file
+// itself cannot be stored. `from_dump`: describe() made the member.
 input::Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records,
-                                     bool from_dump);
+                                     bool from_dump, std::vector<std::string>& warnings);
 
 // A decimal number that is the whole of `text`.
 std::optional<std::uint64_t> parse_number(std::string_view text);

@@ -98,6 +98,7 @@ Listing difference(const Listing& a, const Listing& b) {
 struct Restored {
   std::string error;
   Listing listing;
+  std::vector<std::string> warnings;
 };
 
 struct RestoreSetup {
@@ -121,7 +122,8 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     for (std::uint64_t b = range.block; b < range.end(); ++b) unused.at(b) = 0;
     return {};
   };
-  Restorer restorer({append, punch}, {}, failure);
+  Warnings warnings;
+  Restorer restorer({append, punch}, {}, failure, warnings);
   if (setup.base && !restorer.load_base(*setup.base, {setup.base_id})) return {"bad base"};
   restorer.enforce(setup.limit);
   const auto source = [&stream](std::span<char> buffer) -> Result<std::size_t> {
@@ -129,7 +131,7 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     stream.remove_prefix(size);
     return size;
   };
-  if (!read_streams(source, restorer, failure)) {
+  if (!read_streams(source, restorer, failure, warnings)) {
     EXPECT_NE(failure.message(), "");
     return {failure.message()};
   }
@@ -142,7 +144,7 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     return {};
   }));
   EXPECT_EQ(unused, std::vector<int>(unused.size()));
-  return {"", list(*manifest, data, setup.base_data)};
+  return {"", list(*manifest, data, setup.base_data), warnings.lines()};
 }
 
 // A volume that changes at random, and never overwrites a block.
@@ -161,6 +163,13 @@ class Model {
       if (kind >= 7 && !entries_.empty()) move_or_remove(kind == 9 && pick(2) == 0);
       collect_garbage();
     }
+  }
+
+  void lose_an_entry() {
+    const auto has_one_name = [this](const auto& entry) {
+      return inodes_[entry.second].nlink == 1;
+    };
+    entries_.erase(std::ranges::find_if(entries_, has_one_name));
   }
 
   std::unique_ptr<volume::Manifest> snapshot() {
@@ -289,7 +298,7 @@ class Model {
 };
 
 std::string dump(Model& model, volume::Manifest& snapshot, int number,
-                 volume::Manifest* base = nullptr) {
+                 volume::Manifest* base = nullptr, std::string* error = nullptr) {
   const auto name = [](int n) { return SnapshotName{std::to_string(n), fmt::format("s{}", n)}; };
   std::string stream;
   Failure failure;
@@ -302,7 +311,8 @@ std::string dump(Model& model, volume::Manifest& snapshot, int number,
                           [](auto, auto) { return Result<void>(); }};
   const int status =
       in_runtime([&] { return write_dump(source, writer, failure) && writer.finish() ? 0 : 1; });
-  EXPECT_EQ(status, 0) << failure.message();
+  EXPECT_EQ(status, error ? 1 : 0) << failure.message();
+  if (error) *error = failure.message();
   return stream;
 }
 
@@ -360,6 +370,7 @@ TEST(Dump, RestoresChainsOfRandomChanges) {
       const std::string stream = dump(model, *snapshot, number, base.get());
       const Restored restored = restore(chain += stream);
       ASSERT_EQ(restored.error, "");
+      ASSERT_EQ(restored.warnings, std::vector<std::string>());
       ASSERT_EQ(difference(restored.listing, expected), Listing());
       const RestoreSetup clone{base.get(), std::to_string(number - 1), model.device.bytes};
       ASSERT_EQ(difference(restore(stream, clone).listing, expected), Listing());
@@ -368,6 +379,24 @@ TEST(Dump, RestoresChainsOfRandomChanges) {
     // The header, the root, the trailer, the root again and the end.
     EXPECT_LE(dump(model, *base, 5, base.get()).size(), 20 * kTarBlock);
   }
+}
+
+TEST(Dump, FailsForAVolumeThatHasLostAnEntry) {
+  Sample sample(1);
+  sample.model.lose_an_entry();
+  std::string error;
+  dump(sample.model, *sample.model.snapshot(), 3, nullptr, &error);
+  EXPECT_TRUE(error.starts_with("the volume is damaged")) << error;
+}
+
+TEST(Dump, IsRefusedIfAnyPartHasBecomeZeros) {
+  const std::string full = Sample(2).full;
+  for (std::size_t at = 0; at < full.size(); at += kTarBlock)
+    for (const std::size_t length : {2 * kTarBlock, full.size()}) {
+      const std::size_t count = std::min(length, full.size() - at);
+      const std::string damaged = std::string(full).replace(at, count, count, '\0');
+      ASSERT_EQ(restore(damaged).error.empty(), damaged == full) << at << ' ' << length;
+    }
 }
 
 TEST(Dump, RefusesStreamsInTheWrongOrder) {
@@ -389,8 +418,8 @@ TEST(Dump, RefusesEveryTruncation) {
     ASSERT_NE(restore(cut).error.find(size == 0 ? "empty" : "truncated"), std::string::npos)
         << size;
     // An end marker does not make it complete either, unless nothing else is missing.
-    if (!(size < sample.full.size() ? sample.full : chain)
-             .starts_with(archive(cut).substr(0, size + 256))) {
+    if (size > 0 && !(size < sample.full.size() ? sample.full : chain)
+                         .starts_with(archive(cut).substr(0, size + 256))) {
       ASSERT_NE(restore(archive(cut)).error, "") << size;
     }
   }
@@ -451,46 +480,106 @@ TEST(Restore, RefusesWhatLeavesTheVolumeOrCannotBeStored) {
   for (int i = 0; i < 65000; ++i) links += member(std::to_string(i), '1', "f");
   const std::vector<std::pair<std::string, std::string>> cases{
       {member("a/../../x", '0'), "contains '..'"},
-      {member("/etc/x", '0'), "is absolute"},
       {member("l", '2', "/etc") + member("l/x", '0'), "through the symbolic link 'l'"},
+      {member("l", '2', "..") + member("l/x", '0'), "through the symbolic link 'l'"},
+      {member("l", '2', "l") + member("l/x", '0'), "through the symbolic link 'l'"},
       {file + member("f/x", '0'), "through the file 'f'"},
       {member("h", '1', "gone"), "target 'gone' is missing"},
-      {member("h", '1', "../f"), "contains '..'"},
-      {file + member("h", '1', "/f"), "is absolute"},
       {member("d", '5') + member("h", '1', "d"), "is a directory"},
-      {member("./.snapshots/x", '0'), "reserves the name"},
       {member("d/x", '0') + member("d", '0'), "not empty"},
       {member(".", '0'), "root must be a directory"},
-      {member("f", 'M'), "type 'M' is not supported"},
+      {member("f", 'M'), "multi-volume"},
       {member("l", '2'), "1 to 4095 bytes"},
       {links, "more than 65000 hard links"},
       {with("path", std::string(256, 'n')), "longer than 255"},
-      {with("path", std::string("a\0b", 3)), "contains NUL"},
       {with("linkpath", std::string(4096, 't'), '2'), "1 to 4095 bytes"},
-      {with("uid", "4294967295"), "out of range"},
       {with("SCHILY.devmajor", "4096", '3'), "out of range"},
-      {with("mtime", "soon"), "time is malformed"},
-      {with("SCHILY.xattr.com.apple.x", ""), "cannot store the extended attribute"},
-      {with("SCHILY.xattr.user.x", "", '2'), "cannot store the extended attribute"},
-      {with("SCHILY.xattr.user." + std::string(251, 'n'), ""), "cannot store the extended"},
-      {with("SCHILY.xattr.user.x", std::string(65537, 'v')), "larger than 64 KiB"},
-      {member("f", '0', "", "",
-              {{"SCHILY.xattr.user.x", std::string(40000, 'v')},
-               {"SCHILY.xattr.user.y", std::string(40000, 'v')}}),
-       "more than EtcFS can store"},
-      {with("SCHILY.xattr.system.posix_acl_access", "x"), "ACL is invalid"},
-      {with("SCHILY.acl.access", "user::rw-,user:5:r--,group::r--,other::---"), "ACL is invalid"},
-      {with("SCHILY.acl.access", "user:no-such-user:r--"), "does not know"},
-      {with("SCHILY.acl.default", "user::rw-,group::r--,other::---"), "only a directory"},
       {member("f", '0', "", "data", {{"GNU.sparse.size", "9"}, {"GNU.sparse.map", "4,2,0,2"}}),
        "does not match its header"},
-      {archive(file) + std::string(kTarBlock, 'x'), "header is damaged"},
-      {"", "has no members"}};
+      {file + std::string(kTarBlock, 'x'), "header is damaged"},
+      {archive("") + file, "not a dump or a tar archive"}};
   for (const auto& [members, message] : cases) {
     const std::string error = restore(archive(members)).error;
     EXPECT_NE(error.find(message), std::string::npos) << message << " <> " << error;
   }
-  EXPECT_EQ(restore(file).error, "the stream is truncated: it ends after 512 bytes");
+  EXPECT_EQ(restore(file + file.substr(0, 200)).error,
+            "the stream is truncated: it ends after 712 bytes");
+}
+
+// Each case gives the tree of a plain archive, and the warning if there is one.
+TEST(Restore, AcceptsWhatGnuTarExtracts) {
+  const auto with = [](const std::string& keyword, const std::string& value, char type = '0') {
+    return archive(member("f", type, type == '2' ? "t" : "", "", {{keyword, value}}));
+  };
+  const auto global = [](const std::string& keyword, const std::string& value) {
+    return extended_header('g', pax_record(keyword, value));
+  };
+  const std::string file = member("f", '0'), link = member("f", '2', "t"), big(40000, 'v');
+  const std::string acl = "user::rw-,group::---,mask::r--,other::---";
+  const std::string dense = member("f", '0', "", "data");
+  std::string gnu_with_times = dense;  // in the place where star has them
+  gnu_with_times.replace(257, 8, "ustar  \0", 8).replace(476, 11, "12130404200");
+  set_header_checksum(gnu_with_times, 0);
+  struct Case {
+    std::string input, same_as, warning;
+  };
+  const std::vector<Case> cases{
+      {file, file, "no end marker"},
+      {file + std::string(kTarBlock, '\0'), file, "no end marker"},
+      {archive(file) + "garbage", file, "ends at byte 512; the last 7 bytes"},
+      {archive(""), "", "no members"},
+      {archive(member("label", 'V') + file), file, ""},
+      {archive(member("//f", '0') + member("h", '1', "/f")), file + member("h", '1', "f"),
+       "'//f': removed the leading '/'"},
+      {archive(file + member("h", '1', "a/../f")), file + member("h", '1', "f"), "removed '..'"},
+      {archive(file + member("h", '1', "f", "size").substr(0, kTarBlock)),
+       file + member("h", '1', "f"), ""},
+      {archive(member("a/b/f", '0') + member("l", '2', "./a/b/") + member("l/g", '0')),
+       member("a/b/f", '0') + member("l", '2', "./a/b/") + member("a/b/g", '0'), ""},
+      {archive(member(".snapshots/a", '0') + member("./.snapshots/b", '0')),
+       member(".snapshots-from-archive/a", '0') + member(".snapshots-from-archive/b", '0'),
+       "'.snapshots/a' and 1 more: a volume's root reserves"},
+      {archive(member("f", 'Q', "", "data")), dense, "unknown type 'Q'"},
+      {archive(member("", 'L', "", "e") + member("", 'L', "", "f") + member("g", '0')), file, ""},
+      {archive(global("mtime", "7") + file + global("comment", "") + member("g", '0')),
+       member("f", '0', "", "", {{"mtime", "7"}}) + member("g", '0'), ""},
+      {archive(member("f", '0', "", "data", {{"GNU.sparse.size", "4"}, {"GNU.sparse.map", "0,4"}})),
+       dense, ""},
+      {with("path", std::string("f\0b", 3)), file, "cut at a NUL"},
+      {with("mtime", "soon"), file, "malformed record 'mtime'"},
+      {archive(gnu_with_times), dense, ""},
+      {with("uid", "4294967295"), file, "the owner 4294967295 is out of range"},
+      {with("SCHILY.xattr.com.apple.x", ""), file,
+       "'f': left out the extended attribute 'com.apple.x': EtcFS does not support its namespace"},
+      {with("SCHILY.xattr.user.x", "", '2'), link, "only files and directories"},
+      {with("SCHILY.xattr.user." + std::string(251, 'n'), ""), file, "name is invalid"},
+      {with("SCHILY.xattr.user.x", std::string(65537, 'v')), file, "larger than 64 KiB"},
+      {archive(
+           member("f", '0', "", "", {{"SCHILY.xattr.user.x", big}, {"SCHILY.xattr.user.y", big}})),
+       with("SCHILY.xattr.user.x", big), "'user.y': the file has no room"},
+      {with("LIBARCHIVE.xattr.user.x", "*"), file, "malformed record"},
+      {with("SCHILY.xattr.system.posix_acl_access", "x"), file, "ACL is invalid"},
+      {with("SCHILY.acl.access", "user::rw-,user:5:r--,group::r--,other::---"), file, "is invalid"},
+      {with("SCHILY.acl.access", acl + ",user:no-such-user:r--"), with("SCHILY.acl.access", acl),
+       "user 'no-such-user', which this host does not know"},
+      {with("SCHILY.acl.default", acl), file, "only a directory"},
+      {with("SCHILY.acl.ace", "owner@:rw::allow"), file, "NFSv4 ACL"}};
+  for (const Case& c : cases) {
+    SCOPED_TRACE(fmt::format("case {}: {}", &c - cases.data(), c.warning));
+    const Restored restored = restore(c.input);
+    ASSERT_EQ(restored.error, "");
+    EXPECT_EQ(restored.listing, restore(archive(c.same_as)).listing);
+    ASSERT_EQ(restored.warnings.size(), c.warning.empty() ? 0U : 1U);
+    for (const std::string& line : restored.warnings)
+      EXPECT_NE(line.find(c.warning), std::string::npos) << line;
+  }
+}
+
+TEST(Restore, AnOwnerThatBecomesRootLosesTheSetUserIdBit) {
+  std::string program = member("f", '0', "", "", {{"uid", "4294967296"}});
+  program.replace(2 * kTarBlock + 100, 7, "0006755");
+  set_header_checksum(program, 2 * kTarBlock);
+  EXPECT_TRUE(restore(archive(program)).listing.at("/f").starts_with("102755 0:0 "));
 }
 
 TEST(Restore, LaterMembersReplaceEarlierOnes) {

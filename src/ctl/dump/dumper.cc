@@ -1,6 +1,7 @@
 #include "ctl/dump/dumper.h"
 
 #include <dirent.h>
+#include <fmt/format.h>
 #include <sys/stat.h>
 
 #include <algorithm>
@@ -258,6 +259,12 @@ class Dumper {
     if (base_) ETCFS_CHECK(hold_moved_inodes());
     ETCFS_CHECK(walk(snapshot_, &Dumper::dump_directory, &Dumper::dump_file));
     ETCFS_CHECK(output_.flush());
+    // A restore would refuse the stream, so it must not replace an earlier dump.
+    if (reached_ != header.usage.inodes)
+      return failure_.set(
+          fmt::format("the volume is damaged: it has {} inodes, but its entries lead to {}; run "
+                      "etcfsctl check",
+                      header.usage.inodes, reached_));
     totals_.data_bytes = output_.data_bytes;
     return totals_;
   }
@@ -394,6 +401,7 @@ class Dumper {
     ETCFS_TRY(const auto before, link_to_base(place, entry));
     ETCFS_TRY(meta::Inode inode, load(snapshot_, entry.dirent.ino));
     const std::string path = place.path();
+    ++reached_;
     if (!before || path.empty() || !same_attributes(*before, inode))
       ETCFS_CHECK(add_member({.path = path, .inode = std::move(inode)}));
     if (!before) return {};
@@ -421,6 +429,7 @@ class Dumper {
                       .mtime = inode.mtime};
       return add_member(std::move(member));
     }
+    ++reached_;
     if (inode.nlink > 1) linked_.emplace(ino, Linked{place, inode.nlink - 1});
     if (before) {
       Difference difference = compare_data(*before, inode);
@@ -444,6 +453,7 @@ class Dumper {
   DumpTotals totals_;
   std::vector<Moved> moved_;  // ascending
   std::uint64_t held_ = 0;
+  std::int64_t reached_ = 0;  // inodes
   std::unordered_map<Ino, Linked> linked_;
 };
 

@@ -5,9 +5,9 @@
 #include <poll.h>
 #include <sys/stat.h>
 
-#include <csignal>
 #include <system_error>
 
+#include "ctl/mkfs_device.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl::dump {
@@ -36,10 +36,16 @@ block::Fd duplicate(int fd) { return block::Fd(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
 
 std::string directory_of(const std::string& path) { return path.substr(0, path.rfind('/') + 1); }
 
+// An image file, or a device that this host has not mounted, has no other protection.
+bool holds_etcfs(const std::string& path) {
+  std::string ignored;
+  const Result<Signature> signature = find_signature(path, ignored);
+  return signature && signature->etcfs;
+}
+
 }  // namespace
 
 Result<File> File::open_input(const std::string& path, Failure& failure) {
-  (void)std::signal(SIGPIPE, SIG_IGN);  // gzip stops reading when it finds damage
   const bool standard = path.empty() || path == "-";
   const std::string name = standard ? "standard input" : path;
   block::Fd fd =
@@ -108,13 +114,12 @@ Output::~Output() {
 }
 
 Result<void> Output::open(const std::string& path) {
-  // Both signals would end the process without a message.
-  (void)std::signal(SIGPIPE, SIG_IGN);
-  (void)std::signal(SIGXFSZ, SIG_IGN);
   standard_ = path.empty() || path == "-";
   const std::string name = standard_ ? "standard output" : path;
   struct stat status {};
   block::Fd fd;
+  if (!standard_ && holds_etcfs(path))
+    return failure_.set(path + " holds an EtcFS filesystem, so it is not overwritten");
   if (standard_) {
     fd = duplicate(STDOUT_FILENO);
   } else if (::stat(path.c_str(), &status) == 0 && !S_ISREG(status.st_mode)) {
@@ -151,14 +156,15 @@ Result<void> Output::write(std::string_view bytes) {
 Result<void> Output::commit() {
   ETCFS_CHECK(file_->sync());
   if (path_.empty()) return {};
+  block::Fd directory(::open((directory_of(path_) + ".").c_str(), O_RDONLY | O_CLOEXEC));
+  if (directory.get() < 0) return system_failure(failure_, "open the directory of", path_);
   const std::string link = fmt::format("/proc/self/fd/{}", file_->fd());
   if (!named_)
     named_ = ::linkat(AT_FDCWD, link.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) == 0;
   if (!named_ || ::rename(temporary_.c_str(), path_.c_str()) != 0)
     return system_failure(failure_, "create", path_);
   named_ = false;
-  const std::string directory = directory_of(path_) + ".";
-  return File(block::Fd(::open(directory.c_str(), O_RDONLY | O_CLOEXEC)), path_, failure_).sync();
+  return File(std::move(directory), path_, failure_).sync();
 }
 
 }  // namespace etcfs::ctl::dump

@@ -15,13 +15,23 @@ namespace etcfs::ctl::dump {
 namespace {
 
 constexpr std::size_t kWriteBytes = 4 * kMiB;
+constexpr int kMaxSymlinks = 40;  // in one path, as in Linux
+constexpr std::string_view kRenamedSnapshots = ".snapshots-from-archive";
+
+// Removes the first name from `path` and returns it. It is empty for "." and between two slashes.
+std::string_view take_name(std::string_view& path) {
+  const std::string_view name = path.substr(0, path.find('/'));
+  path.remove_prefix(std::min(name.size() + 1, path.size()));
+  return name == "." ? std::string_view() : name;
+}
 
 }  // namespace
 
-Restorer::Restorer(DataFile data_file, WallTime now, Failure& failure)
+Restorer::Restorer(DataFile data_file, WallTime now, Failure& failure, Warnings& warnings)
     : data_file_(std::move(data_file)),
       implied_directory_{.mode = S_IFDIR | 0755, .atime = now, .mtime = now},
       failure_(failure),
+      warnings_(warnings),
       tree_(implied_directory_, failure),
       buffer_(block::Buffer::scratch(kWriteBytes)) {}
 
@@ -90,7 +100,7 @@ Result<void> Restorer::check_limit(meta::Amount usage) {
 // An archive of another program does not state its size. Its members may also replace each other,
 // so the estimate is only a reason to count.
 Result<void> Restorer::check_growth() {
-  if (!header_.snapshot.id.empty() || estimate_.within(limit_) ||
+  if (is_dump() || estimate_.within(limit_) ||
       (next_count_ != meta::Amount() && estimate_.within(next_count_)))
     return {};
   ETCFS_TRY(const Tree::Census census, tree_.census());
@@ -103,31 +113,52 @@ Reason Restorer::refuse(std::string_view path, std::string_view why) {
   return failure_.set(fmt::format("{}: {}", in_quotes(path), why));
 }
 
+// The directory that `node`, an entry of `directory`, leads to; kNone if there is none. As GNU tar,
+// this follows only symbolic links that are relative and have no "..".
+Result<Tree::Node> Restorer::follow(Node directory, Node node, int& links_left) const {
+  if (node == Tree::kNone || S_ISDIR(tree_.mode(node))) return node;
+  if (!S_ISLNK(tree_.mode(node)) || links_left-- <= 0) return Tree::kNone;
+  ETCFS_TRY(const std::string target, tree_.symlink(node));
+  if (target.starts_with('/')) return Tree::kNone;
+  for (std::string_view rest = target; !rest.empty() && directory != Tree::kNone;) {
+    const std::string_view name = take_name(rest);
+    if (name.empty()) continue;
+    ETCFS_TRY(directory, follow(directory, tree_.find(directory, name), links_left));
+  }
+  return directory;
+}
+
 Result<Restorer::Place> Restorer::resolve(std::string_view path, bool make_parents) {
-  if (path.starts_with('/')) return refuse(path, "the path is absolute");
   if (path.size() > kMaxPathBytes + 3) return refuse(path, "the path is longer than 256 KiB");
   if (path.find('\0') != std::string_view::npos) return refuse(path, "the path contains NUL");
+  if (path.starts_with('/') && make_parents)
+    warnings_.about_member(path, "removed the leading '/'");
   Place place{.node = Tree::kRoot};
+  int links_left = is_dump() ? 0 : kMaxSymlinks;
   for (std::string_view rest = path; !rest.empty();) {
-    const std::string_view name = rest.substr(0, rest.find('/'));
-    rest.remove_prefix(std::min(name.size() + 1, rest.size()));
-    if (name.empty() || name == ".") continue;
+    std::string_view name = take_name(rest);
+    if (name.empty()) continue;
     if (name == "..") return refuse(path, "the path contains '..'");
     if (name.size() > NAME_MAX) return refuse(path, "a name is longer than 255 bytes");
-    if (place.node == Tree::kRoot && name == meta::kSnapshotsName)
-      return refuse(path, "a volume's root reserves the name .snapshots");
     if (place.node == Tree::kNone) {
       if (!make_parents) return Place{.name = name};
       ETCFS_TRY(place.node, tree_.create(implied_directory_));
       ETCFS_CHECK(tree_.set_entry(place.directory, place.name, place.node));
       ++estimate_.inodes;
     }
-    const std::uint32_t mode = tree_.mode(place.node);
-    if (!S_ISDIR(mode))
-      return refuse(path,
-                    fmt::format("the path leads through the {} {}",
-                                S_ISLNK(mode) ? "symbolic link" : "file", in_quotes(place.name)));
-    place = {place.node, name, tree_.find(place.node, name)};
+    ETCFS_TRY(const Node directory, follow(place.directory, place.node, links_left));
+    if (directory == Tree::kNone)
+      return refuse(path, fmt::format("the path leads through the {} {}",
+                                      S_ISLNK(tree_.mode(place.node)) ? "symbolic link" : "file",
+                                      in_quotes(place.name)));
+    if (directory == Tree::kRoot && name == meta::kSnapshotsName) {
+      name = kRenamedSnapshots;
+      if (make_parents)
+        warnings_.about_member(
+            path,
+            fmt::format("a volume's root reserves the name .snapshots, so it became {}", name));
+    }
+    place = {directory, name, tree_.find(directory, name)};
   }
   return place;
 }
@@ -200,7 +231,13 @@ Result<void> Restorer::data(std::uint64_t offset, std::string_view bytes) {
 }
 
 Result<void> Restorer::add_hard_link() {
-  ETCFS_TRY(const Place target, resolve(member_.link_target, false));
+  // As GNU tar, this drops everything up to the last "..".
+  std::string_view path = member_.link_target;
+  for (std::string_view rest = path; !rest.empty();)
+    if (take_name(rest) == "..") path = rest;
+  if (path.size() != member_.link_target.size())
+    warnings_.about_member(member_.path, "removed '..' from the hard link's target");
+  ETCFS_TRY(const Place target, resolve(path, false));
   if (target.node == Tree::kNone || S_ISDIR(tree_.mode(target.node)))
     return refuse(member_.path,
                   fmt::format("the hard link's target {} is {}", in_quotes(member_.link_target),
@@ -257,7 +294,7 @@ Result<void> Restorer::end_stream() {
   ETCFS_CHECK(flush_data());
   ETCFS_TRY(Tree::Census census, tree_.census());
   usage_ = census.usage;
-  if (!header_.snapshot.id.empty() && usage_ != header_.usage)
+  if (is_dump() && usage_ != header_.usage)
     return failure_.set("the restored files do not add up to the totals in the dump's header");
   ETCFS_CHECK(check_limit(usage_));
   return punch_unused(std::move(census.data));

@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "ctl/dump/warnings.h"
 #include "meta/schema/volumes.h"
 
 namespace etcfs::ctl::dump {
@@ -110,7 +111,9 @@ class StreamVisitor {
 // Fills part of the buffer and returns how much; 0 at the end.
 using Source = std::function<Result<std::size_t>(std::span<char> buffer)>;
 
-// Reads one or more concatenated streams, which may be compressed. Accepts any bytes.
-Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure);
+// Reads one or more concatenated dumps, or a tar archive. They may be compressed. Accepts any
+// bytes.
+Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure,
+                          Warnings& warnings);
 
 }  // namespace etcfs::ctl::dump

@@ -3,21 +3,23 @@
 #include <sys/stat.h>
 
 #include <algorithm>
+#include <array>
 #include <charconv>
-#include <cstring>
 
 #include "base/text.h"
 #include "ctl/dump/attributes.h"
 #include "ctl/dump/checksum.h"
 #include "ctl/dump/stream.h"
+#include "ctl/dump/stream_input.h"
 
 namespace etcfs::ctl::dump {
 namespace {
 
 using Archive = std::unique_ptr<archive, decltype(&archive_read_free)>;
 
-constexpr std::size_t kReadBytes = 256 * kKiB;
 constexpr std::size_t kMaxExtensionBytes = kMiB;  // libarchive's limit
+constexpr std::size_t kMagicField = 257, kSparseFields = 386;
+constexpr std::size_t kTarRecordBytes = 20 * kTarBlock;  // tar pads an archive to this size
 
 std::uint64_t padded(std::uint64_t bytes) {
   return (bytes + kTarBlock - 1) / kTarBlock * kTarBlock;
@@ -57,57 +59,33 @@ std::string_view take_word(std::string_view& text) {
   return word;
 }
 
-// A source with a look-ahead.
-class Input {
- public:
-  explicit Input(Source source) : source_(std::move(source)) {}
-
-  // At least `least` bytes unless the input ends first. They stay in place until the next call.
-  Result<std::string_view> peek(std::size_t least) {
-    if (end_ - start_ < least && !ended_) {
-      buffer_.resize(std::max(buffer_.size(), least + kReadBytes));
-      std::memmove(buffer_.data(), buffer_.data() + start_, end_ - start_);
-      end_ -= std::exchange(start_, 0);
-    }
-    while (end_ - start_ < least && !ended_) {
-      ETCFS_TRY(const std::size_t got, source_(std::span(buffer_).subspan(end_)));
-      end_ += got;
-      ended_ = got == 0;
-    }
-    return std::string_view(buffer_.data() + start_, end_ - start_);
-  }
-
-  std::string_view take(std::size_t bytes) {
-    const std::string_view taken(buffer_.data() + start_, bytes);
-    start_ += bytes;
-    position_ += bytes;
-    return taken;
-  }
-
-  std::uint64_t position() const { return position_; }
-
- private:
-  const Source source_;
-  std::vector<char> buffer_;
-  std::size_t start_ = 0, end_ = 0;
-  std::uint64_t position_ = 0;
-  bool ended_ = false;
+// The headers that apply to the next member.
+struct Extensions {
+  PaxRecords long_names;  // GNU tar's, as `path` and `linkpath`
+  PaxRecords records;
 };
 
 // Reads one stream. libarchive gets only the blocks of members, and none before it needs them.
 class Parser {
  public:
-  Parser(Input& input, StreamVisitor& visitor, Failure& failure)
-      : input_(input), visitor_(visitor), failure_(failure) {}
+  Parser(Input& input, StreamVisitor& visitor, Failure& failure, Warnings& warnings)
+      : input_(input), visitor_(visitor), failure_(failure), warnings_(warnings) {}
 
   Result<void> run() {
     for (;;) {
+      ETCFS_TRY(const std::string_view next, input_.peek(kTarBlock));
+      if (all_zero(next.substr(0, kTarBlock))) return is_dump() ? end_dump() : end_archive();
       ETCFS_TRY(const std::string_view block, peek(kTarBlock));
-      if (all_zero(block)) return read_end();
       if (!is_header(block))
         return input_.position() == 0 ? failure_.set("this is not a dump or a tar archive")
                                       : malformed("a header is damaged");
-      ETCFS_CHECK(block[kTypeField] == 'g' ? read_global_header() : read_member());
+      const char type = block[kTypeField];
+      if (type == 'g')
+        ETCFS_CHECK(read_global_header());
+      else if (std::string_view("xXLKV").find(type) != std::string_view::npos)
+        ETCFS_CHECK(read_extension(type));
+      else
+        ETCFS_CHECK(read_member(type));
     }
   }
 
@@ -150,14 +128,36 @@ class Parser {
     return visitor_.begin_stream(header_);
   }
 
-  Result<void> read_end() {
+  Result<void> end_dump() {
     ETCFS_TRY(const std::string_view blocks, peek(2 * kTarBlock));
     if (!all_zero(blocks)) return malformed("a header consists of zeros");
-    if (is_dump() && state_ != State::kClosed)
+    if (state_ != State::kClosed)
       return failure_.set("the dump is truncated: it ends without its checksum");
-    // Otherwise a file whose first blocks were lost would pass as an empty archive.
-    if (state_ == State::kNew) return failure_.set("the archive has no members");
     consume(blocks.size());
+    return visitor_.end_stream();
+  }
+
+  // As for GNU tar, an archive ends at its first zero block, or with the input.
+  Result<void> end_archive() {
+    const std::uint64_t end = input_.position();
+    ETCFS_TRY(const bool more, input_.skip_zeros());
+    const std::uint64_t zeros = input_.position() - end;
+    if (state_ == State::kNew) {
+      // Otherwise a file whose blocks were lost would pass as an empty archive.
+      if (more || (zeros != 2 * kTarBlock && zeros != kTarRecordBytes))
+        return failure_.set("this is not a dump or a tar archive, or it is truncated or damaged");
+      warnings_.about_archive("the archive has no members");
+      ETCFS_CHECK(begin());
+    } else if (more && zeros < kTarBlock) {
+      return malformed("a header is damaged");
+    } else if (more) {
+      ETCFS_CHECK(input_.skip_to_end());
+      warnings_.about_archive(
+          fmt::format("the archive ends at byte {}; the last {} bytes of the input were ignored",
+                      end, input_.position() - end - zeros));
+    } else if (zeros < 2 * kTarBlock) {
+      warnings_.about_archive("the archive has no end marker, so it may be truncated");
+    }
     return visitor_.end_stream();
   }
 
@@ -168,13 +168,14 @@ class Parser {
     const std::string checksum = checksum_.text();
     consume(kTarBlock + padded(body.size()));
     std::vector<std::string_view> notes;
-    for (const auto& [keyword, value] : records) {
+    constexpr std::array kDefaults{"path", "linkpath", "size", "uid", "gid", "mtime", "atime"};
+    defaults_.clear();  // as GNU tar does
+    for (const auto& [keyword, value] : records)
       if (keyword == "comment" && value.starts_with(kNotePrefix))
         notes.push_back(std::string_view(value).substr(kNotePrefix.size()));
-      for (const char* unsupported : {"path", "linkpath", "size", "uid", "gid", "mtime"})
-        if (keyword == unsupported)
-          return failure_.set("a global header sets '" + keyword + "', which is not supported");
-    }
+    for (const char* keyword : kDefaults)
+      if (const std::string* value = find_record(records, keyword); value && !value->empty())
+        defaults_.emplace_back(keyword, *value);
     if (notes.empty()) return {};
     if (state_ == State::kNew) return take_header(notes);
     if (!is_dump() || state_ != State::kMembers) return malformed("a record is out of place");
@@ -224,31 +225,39 @@ class Parser {
     return malformed("the record " + in_quotes(word) + " is damaged");
   }
 
-  // Consumes the headers of the next member, and prepares those that libarchive is to read.
-  Result<PaxRecords> read_headers() {
-    using std::string_view_literals::operator""sv;
-    constexpr std::string_view kExtensions = "xXLKV", kFiles = "01234567DS\0"sv;
-    constexpr int kMostHeaders = 6;
-    PaxRecords records;
-    headers_.clear();
-    for (int i = 0; i < kMostHeaders; ++i) {
-      ETCFS_TRY(const std::string_view block, peek(kTarBlock));
-      if (i > 0 && !is_header(block)) return malformed("a header is damaged");
-      const char type = block[kTypeField];
-      if (kFiles.find(type) != std::string_view::npos) {
-        headers_.insert(0, header_for_libarchive(records)).append(consume(kTarBlock));
-        headers_unread_ = true;
-        return records;
-      }
-      if (kExtensions.find(type) == std::string_view::npos)
-        return malformed("the member type " + in_quotes({&type, 1}) + " is not supported");
-      ETCFS_TRY(const std::string_view body, peek_body());
-      if ((type == 'x' || type == 'X') && !parse_pax_records(body, records))
+  // A later header replaces an earlier one of its kind. A volume label is ignored.
+  Result<void> read_extension(char type) {
+    ETCFS_TRY(const std::string_view body, peek_body());
+    if (type == 'L' || type == 'K') {
+      const char* keyword = type == 'L' ? "path" : "linkpath";
+      std::erase_if(next_.long_names, [&](const auto& record) { return record.first == keyword; });
+      next_.long_names.emplace_back(keyword, body.substr(0, body.find('\0')));
+    } else if (type != 'V') {
+      next_.records.clear();
+      if (!parse_pax_records(body, next_.records))
         return malformed("an extended header is damaged");
-      const std::string_view whole = consume(kTarBlock + padded(body.size()));
-      if (type == 'L' || type == 'K') headers_ += whole;  // GNU tar's long names
     }
-    return malformed("a member has too many headers");
+    consume(kTarBlock + padded(body.size()));
+    return {};
+  }
+
+  // Consumes the member's header, and prepares those that libarchive is to read.
+  PaxRecords take_headers(char type) {
+    PaxRecords records = std::exchange(next_.long_names, {});
+    records.insert(records.end(), defaults_.begin(), defaults_.end());
+    std::ranges::move(next_.records, std::back_inserter(records));
+    next_.records.clear();
+    std::string block(consume(kTarBlock));
+    block[kTypeField] = type;
+    // Some programs store the file's size in a hard link, although no data follows.
+    if (type == '1') block.replace(kSizeField, 11, 11, '0')[kSizeField + 11] = '\0';
+    // libarchive would read the sparse fields of any GNU header, whatever they are used for.
+    if (type != 'S' && block.substr(kMagicField, 7) == "ustar  ")
+      block.replace(kSparseFields, kTarBlock, kTarBlock - kSparseFields, '\0');
+    set_checksum(block);
+    headers_ = header_for_libarchive(records) + block;
+    headers_unread_ = true;
+    return records;
   }
 
   static la_ssize_t on_input(archive* /*archive*/, void* self, const void** data) {
@@ -282,26 +291,37 @@ class Parser {
   }
 
   Result<std::string> path_of(const std::string* record, const char* otherwise) {
-    const std::string path = record ? *record : std::string(otherwise ? otherwise : "");
-    if (path.empty()) return malformed("a path is empty");
+    std::string path = record && !record->empty() ? *record : otherwise ? otherwise : "";
+    if (const std::size_t nul = path.find('\0'); nul != std::string::npos) {
+      path.resize(nul);
+      warnings_.about_member(path, "the path was cut at a NUL byte");
+    }
     if (!is_incremental()) return path;
     if (!path.starts_with(kChangesRoot)) return malformed(in_quotes(path) + " is out of place");
     return path.substr(kChangesRoot.size());
   }
 
-  Result<void> read_member() {
+  Result<void> read_member(char type) {
+    using std::string_view_literals::operator""sv;
+    if (type == 'M') return failure_.set("this is a later part of a multi-volume archive");
     ETCFS_CHECK(begin());
-    ETCFS_TRY(const PaxRecords records, read_headers());
+    const bool known = "01234567DS\0"sv.find(type) != std::string_view::npos;
+    const PaxRecords records = take_headers(known ? type : '0');
     ETCFS_TRY(archive_entry* const entry, next_entry());
     Member member;
     ETCFS_TRY(member.path, path_of(recorded_path(records), archive_entry_pathname(entry)));
+    if (!known)
+      warnings_.about_member(
+          member.path, "the unknown type " + in_quotes({&type, 1}) + " became a regular file");
     if (const char* target = archive_entry_hardlink(entry)) {
       ETCFS_TRY(member.link_target, path_of(find_record(records, "linkpath"), target));
       if (member.link_target.empty()) return malformed("a hard link has no target");
     } else {
-      const auto inode = inode_of(entry, records, is_dump());
+      std::vector<std::string> changes;
+      const auto inode = inode_of(entry, records, is_dump(), changes);
       if (!inode) return failure_.set(in_quotes(member.path) + ": " + inode.error());
       member.inode = *inode;
+      for (std::string& text : changes) warnings_.about_member(member.path, std::move(text));
     }
     if (state_ == State::kMembers) {
       ETCFS_CHECK(visitor_.begin_member(member));
@@ -315,10 +335,11 @@ class Parser {
   }
 
   Result<void> read_data(archive_entry* entry, const Member& member) {
-    const bool regular = S_ISREG(member.inode.mode);
-    std::uint64_t missing = archive_entry_sparse_reset(entry) > 0 ? 0 : member.inode.size;
+    // If one run covers the whole file, libarchive frees it here and leaves its cursor dangling.
+    const bool sparse = S_ISREG(member.inode.mode) && archive_entry_sparse_reset(entry) > 0;
+    std::uint64_t missing = sparse ? 0 : member.inode.size;
     la_int64_t offset = 0, length = 0;
-    while (regular && archive_entry_sparse_next(entry, &offset, &length) == ARCHIVE_OK)
+    while (sparse && archive_entry_sparse_next(entry, &offset, &length) == ARCHIVE_OK)
       missing += static_cast<std::uint64_t>(length);
     expected_ = padded(missing);
     const void* data = nullptr;
@@ -344,9 +365,12 @@ class Parser {
   Input& input_;
   StreamVisitor& visitor_;
   Failure& failure_;
+  Warnings& warnings_;
   State state_ = State::kNew;
   Header header_;
   Checksum checksum_;
+  PaxRecords defaults_;  // from the latest global header
+  Extensions next_;
   std::string headers_;
   bool headers_unread_ = false;
   std::uint64_t expected_ = 0;  // bytes that libarchive is certain to need next
@@ -354,61 +378,31 @@ class Parser {
   Archive archive_{nullptr, archive_read_free};
 };
 
-Result<void> read_plain(Input& input, StreamVisitor& visitor, Failure& failure) {
-  for (;;) {
-    ETCFS_CHECK(Parser(input, visitor, failure).run());
-    // tar fills its last record with zeros.
-    for (bool padding = true; padding;) {
-      ETCFS_TRY(const std::string_view rest, input.peek(1));
-      if (rest.empty()) return {};
-      const std::size_t zeros = std::min(rest.find_first_not_of('\0'), rest.size());
-      input.take(zeros);
-      padding = zeros == rest.size();
-    }
+Result<void> read_plain(Input& input, StreamVisitor& visitor, Failure& failure,
+                        Warnings& warnings) {
+  for (bool more = true; more;) {
+    ETCFS_CHECK(Parser(input, visitor, failure, warnings).run());
+    ETCFS_TRY(more, input.skip_zeros());  // a tape or dd may have padded the dump
   }
-}
-
-la_ssize_t on_compressed_input(archive* /*archive*/, void* self, const void** data) {
-  auto& input = *static_cast<Input*>(self);
-  const auto available = input.peek(1);
-  if (!available) return -1;
-  *data = input.take(available->size()).data();
-  return static_cast<la_ssize_t>(available->size());
+  return {};
 }
 
 }  // namespace
 
-Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure) {
+Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure,
+                          Warnings& warnings) {
   Input input(source);
   ETCFS_TRY(const std::string_view start, input.peek(kTarBlock));
   if (start.empty()) return failure.set("the stream is empty");
-  if (start.size() >= kTarBlock && is_header(start)) return read_plain(input, visitor, failure);
+  if (start.size() >= kTarBlock && is_header(start))
+    return read_plain(input, visitor, failure, warnings);
 
-  const Archive filter(archive_read_new(), archive_read_free);
-  ETCFS_ASSERT(filter != nullptr);
-  archive_read_support_format_raw(filter.get());
-  archive_read_support_filter_bzip2(filter.get());
-  archive_read_support_filter_xz(filter.get());
-  archive_read_support_filter_zstd(filter.get());
-  // libarchive's own gzip filter does not verify the CRC.
-  archive_read_support_filter_program_signature(filter.get(), "gzip -dc", "\x1f\x8b\x08", 3);
-  const auto damaged = [&] {
-    return failure.set("the compressed stream is truncated or damaged: " + error_of(filter.get()));
-  };
-  archive_entry* entry = nullptr;
-  if (archive_read_open(filter.get(), &input, nullptr, on_compressed_input, nullptr) !=
-          ARCHIVE_OK ||
-      archive_read_next_header(filter.get(), &entry) != ARCHIVE_OK)
-    return damaged();
-  Input plain([&](std::span<char> buffer) -> Result<std::size_t> {
-    const la_ssize_t got = archive_read_data(filter.get(), buffer.data(), buffer.size());
-    if (got < 0) return damaged();
-    return static_cast<std::size_t>(got);
-  });
+  ETCFS_TRY(Source plain_source, decompressed(input, failure));
+  Input plain(std::move(plain_source));
   ETCFS_TRY(const std::string_view first, plain.peek(kTarBlock));
   if (first.size() < kTarBlock)
     return failure.set("this is not a dump or a tar archive, or it is truncated");
-  return read_plain(plain, visitor, failure);
+  return read_plain(plain, visitor, failure, warnings);
 }
 
 }  // namespace etcfs::ctl::dump

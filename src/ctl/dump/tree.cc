@@ -123,6 +123,11 @@ Result<meta::Inode> Tree::expand(Node node) const {
   return inode;
 }
 
+Result<std::string> Tree::symlink(Node node) const {
+  ETCFS_TRY(meta::Inode inode, expand(node));
+  return std::move(inode.symlink);
+}
+
 bool Tree::has_entries(Node node) const { return S_ISDIR(mode(node)) && nodes_[node].amount > 0; }
 
 std::size_t Tree::slot_of(Node directory, std::string_view name) const {

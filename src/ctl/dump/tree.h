@@ -27,6 +27,7 @@ class Tree {
 
   std::uint32_t mode(Node node) const { return nodes_[node].mode; }
   std::vector<meta::Extent> extents(Node node) const;
+  Result<std::string> symlink(Node node) const;
   bool has_entries(Node node) const;
 
   Node find(Node directory, std::string_view name) const;

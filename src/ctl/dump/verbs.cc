@@ -146,8 +146,8 @@ class DumpCommand {
     if (snapshot_.record.volume == VolumeId{})
       return failure_.set(path_ + " is a snapshot of the whole filesystem, not of a volume");
     ETCFS_CHECK(find_base(directory.mountpoint));
-    ETCFS_CHECK(output_.open(options_.file));
     ETCFS_CHECK(reader_.open_device(options_.device));
+    ETCFS_CHECK(output_.open(options_.file));
     volume::Client client(directory.mountpoint);  // keeps the temporary snapshot
     if (live_) {
       const meta::ControlRequest request{
@@ -351,7 +351,7 @@ class RestoreCommand {
         progress_.show("reading (MiB)", done / kMiB, total / kMiB);
         return got;
       };
-      const Result<void> result = read_streams(read, restorer_, failure_);
+      const Result<void> result = read_streams(read, restorer_, failure_, warnings_);
       if (!result && inputs.size() > 1) failure_.locate(input.name());
       ETCFS_CHECK(result);
     }
@@ -370,13 +370,17 @@ class RestoreCommand {
 
   void report(const meta::VolumeInfo& volume) {
     const meta::Amount usage = restorer_.usage();
+    const std::vector<std::string> warnings = warnings_.lines();
+    for (const std::string& line : warnings) err_ << "etcfsctl: warning: " << line << '\n';
     if (common_.json) {
       Json json;
       add_fields(json.begin_object(), volume);
       const std::string path = path_of(mountpoint_, volume);
       path.empty() ? json.null_field("path") : json.field("path", path);
       json.field("streams", restorer_.streams()).field("members", restorer_.members());
-      out_ << json.end().text();
+      json.begin_array("warnings");
+      for (const std::string& line : warnings) json.item(line);
+      out_ << json.end().end().text();
     } else {
       out_ << fmt::format("restored volume {} (inodes: {}, size: {})\n", escape_controls(path_),
                           usage.inodes, size_text(usage.blocks));
@@ -391,13 +395,15 @@ class RestoreCommand {
   std::string mountpoint_;
   meta::ControlRequest request_{.operation = Operation::kRestoreVolume};
   Failure failure_;
+  Warnings warnings_;
   Progress progress_{err_};
   std::optional<SnapshotReader> reader_;
   std::optional<File> data_;
   Restorer restorer_{{.append = [this](std::string_view bytes) { return data_->write(bytes); },
                       .punch = [this](meta::DeviceRange blocks) { return data_->punch(blocks); }},
                      rt::Runtime::current().wall_now(),
-                     failure_};
+                     failure_,
+                     warnings_};
 };
 
 Option device_option(std::string& path) {
