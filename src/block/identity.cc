@@ -147,6 +147,13 @@ std::string repaired_identity(std::string_view block, const meta::Super& super) 
   return repaired.replace(kStampOffset, kStampBytes, block.substr(kStampOffset));
 }
 
+std::string erased_identity(std::string_view block, const meta::Super& super) {
+  constexpr std::size_t kErasedUuidAt = 3072;
+  std::string erased(kStampOffset, '\0');
+  erased.replace(kErasedUuidAt, super.uuid.size(), super.uuid);
+  return erased.append(block.substr(kStampOffset));
+}
+
 Result<void> verify_device(Device& device, const meta::Super& super) {
   if (device.size_bytes() / kBlockBytes < super.device_blocks) return Reason::kWrongDevice;
   ETCFS_TRY(const std::string block, read_first_block(device));

@@ -47,6 +47,10 @@ std::optional<meta::Super> described_super(std::string_view block);
 // super.identity_hash only if a token of release 0.1 is lost; the caller then stores the new hash.
 std::string repaired_identity(std::string_view block, const meta::Super& super);
 
+// What `etcfsctl destroy` leaves of `block`: no signature, but the uuid and the stamp, by which a
+// restore recognizes the device of its backup.
+std::string erased_identity(std::string_view block, const meta::Super& super);
+
 // kWrongDevice: no token, another one, or fewer blocks than `super` says. Blocks.
 Result<void> verify_device(Device& device, const meta::Super& super);
 

@@ -16,6 +16,10 @@ Result<std::uint64_t> device_bytes(const std::string& path, std::string& why);
 // Empty: nowhere. An error when it cannot be told.
 Result<std::string> find_mount(const std::string& path, std::string& why);
 
+// The other processes of this host that have the device open, for a message: " (etcfs, pid 71)".
+// Empty if none is visible.
+std::string users_of(const std::string& path);
+
 // What libblkid finds on the device ("ext4 filesystem", "gpt partition table"), or an EtcFS
 // identity; empty: nothing. An error when the device cannot be read.
 struct Signature {

@@ -7,6 +7,7 @@
 
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
+#include "meta/schema/repair_mark.h"
 #include "meta/schema/stamps.h"
 #include "rt/rt.h"
 
@@ -24,6 +25,11 @@ struct Span {
 std::vector<Span> spans(const meta::Keys& keys) {
   const std::string epochs = keys.all("epoch");
   return {{keys.prefix(), epochs}, {meta::prefix_end(epochs), meta::prefix_end(keys.prefix())}};
+}
+
+// A restore or a repair compares its key in each transaction, so it ends when that is deleted.
+std::vector<std::string> vital_keys(const meta::Keys& keys) {
+  return {keys.super(), meta::restore_key(keys), meta::repair_key(keys)};
 }
 
 Result<std::map<NodeName, Revision>> load_beats(meta::Kv& kv, const meta::Keys& keys, Time deadline,
@@ -46,7 +52,8 @@ Result<std::map<NodeName, Revision>> load_beats(meta::Kv& kv, const meta::Keys& 
 }
 
 // Removes [begin, end) by pieces; each piece may be repeated, so an unknown outcome is tried again.
-// An earlier try may still arrive when the next filesystem stands there: so only without a super.
+// An earlier try may still arrive when the next filesystem stands there, or is being restored or
+// repaired: so only without the keys that show this.
 Result<void> remove_pages(meta::Kv& kv, const meta::Keys& keys, meta::PagedRange& pages,
                           Nanos call_timeout) {
   int tries = 0;
@@ -58,9 +65,7 @@ Result<void> remove_pages(meta::Kv& kv, const meta::Keys& keys, meta::PagedRange
       continue;
     }
     meta::Txn txn;
-    meta::Compare removed;
-    removed.key = keys.super();
-    txn.compares.push_back(removed);
+    for (const std::string& key : vital_keys(keys)) txn.compares.push_back({.key = key});
     txn.success.emplace_back(meta::DeleteOp{pages.request().key, reply.kvs.back().key + '\0'});
     const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + call_timeout);
     if (outcome.done()) {
@@ -165,7 +170,7 @@ Result<void> raise_epochs(meta::Kv& kv, const meta::Keys& keys, Revision beats, 
     }
     if (last && and_super) {
       txn.compares.push_back(same_super);
-      txn.success.emplace_back(meta::DeleteOp{keys.super(), {}});
+      for (const std::string& key : vital_keys(keys)) txn.success.emplace_back(meta::DeleteOp{key});
     }
     const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + call_timeout);
     if (!outcome.done()) return outcome.reason;  // mkfs can be run again

@@ -8,8 +8,11 @@ import os
 import pathlib
 import re
 import shutil
+import signal
+import socket
 import stat
 import subprocess
+import sys
 import tempfile
 
 import stored_filesystem
@@ -236,20 +239,91 @@ class Commands(BackupCase):
         file = self.directory / "backup"
         previous = self.backup(to=file)["snapshot"]
         contents = file.read_bytes()
+        port = testbed.free_port()
+        link = self.bed.spawn("link", [sys.executable, pathlib.Path(__file__).with_name("forwarder.py"), port,
+                                       self.bed.ports[0][0]])
         with opened(self.directory, os.O_RDONLY) as fd:
-            fcntl.flock(fd, fcntl.LOCK_EX)  # stops it just before the end
-            with subprocess.Popen([testbed.bin_dir() / "etcfsctl", "backup", self.a, file, "--keep", "1"]) as process:
+            fcntl.flock(fd, fcntl.LOCK_EX)  # as another backup does
+            with subprocess.Popen([testbed.bin_dir() / "etcfsctl", "backup", self.a, file, "--etcd",
+                                   f"127.0.0.1:{port}", "--timeout", "60s"], stderr=subprocess.PIPE) as process:
                 try:
-                    self.eventually(True, lambda: re.search(rf"-> FLOCK.* {process.pid} ",
-                                                            pathlib.Path("/proc/locks").read_text()) is not None)
-                    self.assertEqual(2, len(self.snapshots()))
+                    self.assertIn(b"waiting for another backup", process.stderr.readline())
+                    self.assertEqual([previous], self.snapshots())
+                    link.send_signal(signal.SIGSTOP)  # the command's next read of etcd follows its snapshot
+                    fcntl.flock(fd, fcntl.LOCK_UN)
+                    self.eventually(2, lambda: len(self.snapshots()))
                 finally:
                     process.kill()
+                    link.kill()
         self.eventually([previous], self.snapshots)
         fill(self.directory / "filler")
         self.refused("No space left on device", "backup", self.a, file, "--keep", "1")
         self.eventually([previous], self.snapshots)
         self.assertEqual((["backup", "filler"], contents), (sorted(os.listdir(self.directory)), file.read_bytes()))
+
+    def test_a_backup_of_damage_replaces_no_other(self):
+        file, stray = self.directory / "backup", f"/etcfs/{self.bed.fs}/stray"
+        good = self.backup(to=file)
+        self.etcdctl("put", stray, "")
+        try:
+            damaged = self.report("backup", self.a, file, "--keep", "1", status=1)
+        finally:
+            self.etcdctl("del", stray)
+        self.assertIn("the metadata is damaged (1 findings, the first is key-unknown)", damaged["problem"])
+        self.assertEqual(([], 2), (damaged["removed_snapshots"], damaged["retained"]))
+        self.assertEqual(good["snapshot"], self.report("restore", "--check", file, self.a)["snapshot"])
+        self.assertTrue(self.report("restore", "--check", self.a, damaged["file"])["damaged"])
+        self.refused("pass --accept-damage", *self.restore_args(damaged["file"]), "--yes")
+        self.assertEqual([], self.backup("--keep", "2")["removed_snapshots"])  # the damaged one does not count
+        self.assertEqual([damaged["snapshot"], good["snapshot"]], self.backup("--keep", "2")["removed_snapshots"])
+
+    def fill_quickly(self, name):
+        with opened(self.a / name, os.O_WRONLY | os.O_CREAT) as fd:
+            os.posix_fallocate(fd, 0, max(shutil.disk_usage(self.a).free - MIB, BLOCK))
+        fill(self.a / name)
+
+    def test_keep_works_on_a_full_device(self):
+        (self.a / "full").mkdir()
+        self.addCleanup(shutil.rmtree, self.a / "full")
+        first = self.backup()
+        self.fill_quickly("full/filler")
+        self.refused("no room for the snapshot", "backup", self.a, self.directory)
+        self.assertEqual([first["snapshot"]], self.backup("--keep", "1")["removed_snapshots"])
+
+        (self.a / "full/filler").unlink()
+        for n in range(40):  # the manifest no longer fits into the overwrite reserve
+            (self.a / f"full/{n}").touch()
+            os.setxattr(self.a / f"full/{n}", "user.large", bytes(60_000))
+        self.eventually(True, lambda: shutil.disk_usage(self.a).free > 50 * MIB)
+        older, newer = self.backup(), self.backup("--keep", "2")
+        self.eventually(2, lambda: len(self.snapshots()))
+        self.fill_quickly("full/filler")
+        newest = self.backup("--keep", "1")
+        self.assertEqual([newer["snapshot"], older["snapshot"]], newest["removed_snapshots"])
+        self.eventually([newest["snapshot"]], self.snapshots)
+        self.fill_quickly("full/second")
+        self.refused("no room for the snapshot", "backup", self.a, self.directory, "--keep", "1")
+        self.ctl("restore", "--check", newest["file"], self.a)
+
+    def test_a_backup_outlives_destroy(self):
+        device = self.bed.make_device("64M", "gone.img")
+        config = self.config("gone", fs="gone", device=device, node="node-c")
+        self.ctl("mkfs", *config, "--device", device)
+        # With -f, the bed does not add the option `metrics`.
+        top = self.bed.mount_by("c", [testbed.bin_dir() / "etcfs", "-f", *config, self.bed.mountpoint("c")])
+        write(top / "file", b"data")
+        file = self.report("backup", top, self.directory)["file"]
+        self.bed.umount("c")
+        self.assertIn("Its backups can be restored until", self.ctl("destroy", *config, typed="gone\n").stdout)
+        with opened(device, os.O_RDONLY | os.O_EXCL):
+            self.refused(f", pid {os.getpid()})", "restore", *config, file, "--yes")
+        self.ctl("restore", *config, file, "--yes", "--ttl", "0.5s")
+        self.assertEqual(b"data", (self.bed.remount("c") / "file").read_bytes())
+        with socket.socket(socket.AF_UNIX) as monitor:
+            monitor.connect(f"/run/etcfs/{os.major(top.stat().st_dev)}:{os.minor(top.stat().st_dev)}.sock")
+            monitor.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+            self.assertRegex(monitor.makefile().read(), r"\netcfs_backup_last_completed_timestamp_seconds\S* [1-9]")
+        self.bed.umount("c")
 
     def test_bad_destinations(self):
         (self.directory / "link").symlink_to(self.a)

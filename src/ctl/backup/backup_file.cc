@@ -44,6 +44,7 @@ Result<std::string> encode(const Header& header, const std::string& manifest_has
       {"next-snapshot", meta::encode_number(header.next_snapshot.v)},
       {"snapshot", meta::encode(header.snapshot)},
       {"super", meta::encode(header.super)}};
+  if (header.damaged) records["damaged"] = "";
   const std::span blocks(header.blocks);
   for (std::size_t at = 0; at < blocks.size(); at += kRangesPerRecord) {
     const auto part = blocks.subspan(at, std::min(kRangesPerRecord, blocks.size() - at));
@@ -72,6 +73,8 @@ Result<void> take_record(Parsed& parsed, std::string_view key, std::string_view 
     header.blocks.insert(header.blocks.end(), ranges.begin(), ranges.end());
   } else if (key.starts_with(kEpochPrefix)) {
     ETCFS_TRY(header.epochs[NodeName(key.substr(kEpochPrefix.size()))], meta::decode_epoch(value));
+  } else if (key == "damaged") {
+    header.damaged = true;
   } else if (key == "era") {
     ETCFS_TRY(header.era, meta::decode_number(value));
   } else if (key == "fs") {
@@ -207,6 +210,12 @@ Result<bool> has_token(block::Device& device, const Header& header) {
 
 Result<InputFile> open_input(const std::string& path, std::string& why) {
   return as_input(block::Fd(::open(path.c_str(), O_RDONLY | O_NONBLOCK | O_CLOEXEC)), why);
+}
+
+Result<Header> header_of(const std::string& path) {
+  std::string ignored;
+  ETCFS_TRY(const InputFile file, open_input(path, ignored));
+  return read_header(file.source, file.size, ignored);
 }
 
 Result<InputFile> as_input(block::Fd fd, std::string& why) {

@@ -24,6 +24,7 @@ struct Header {
   Family next_family;
   SnapshotId next_snapshot;
   std::uint64_t era = 0;  // see block::era_of()
+  bool damaged = false;   // the filesystem failed its check when the backup was taken
 };
 
 struct Backup {
@@ -51,5 +52,6 @@ struct InputFile {
 };
 Result<InputFile> open_input(const std::string& path, std::string& why);  // of a regular file
 Result<InputFile> as_input(block::Fd fd, std::string& why);
+Result<Header> header_of(const std::string& path);
 
 }  // namespace etcfs::ctl::backup

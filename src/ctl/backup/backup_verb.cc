@@ -7,16 +7,18 @@
 #include <csignal>
 #include <cstring>
 #include <filesystem>
-#include <set>
 
+#include "base/resources.h"
 #include "base/text.h"
 #include "block/identity.h"
 #include "block/stamps/device_check.h"
 #include "block/uring_device.h"
+#include "ctl/backup/health.h"
 #include "ctl/backup/records.h"
+#include "ctl/backup/retention.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/verb.h"
-#include "ctl/volumes/common.h"
+#include "ctl/volumes/inventory.h"
 #include "input/mounts.h"
 #include "input/values.h"
 #include "volume/catalog.h"
@@ -28,14 +30,12 @@ namespace {
 using Operation = meta::ControlOperation;
 using Path = std::filesystem::path;
 
-constexpr std::string_view kLabel = "etcfsctl backup";  // of the snapshots that --keep may remove
-
 struct BackupOptions {
   std::string device;
   std::uint64_t keep = 0;  // 0: all
 };
 
-// A file that replaces `path` only in commit(). A false result leaves its cause in errno.
+// A file that gets its name only in commit(). A false result leaves its cause in errno.
 class NewFile {
  public:
   NewFile() = default;
@@ -44,10 +44,9 @@ class NewFile {
     if (named_) ::unlink(partial_.c_str());
   }
 
-  bool create(const Path& path, const std::string& unique) {
-    path_ = path;
-    partial_ = path.parent_path() / ('.' + unique + ".partial");
-    directory_ = block::Fd(::open(path.parent_path().c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  bool create(const Path& directory, const std::string& unique) {
+    partial_ = directory / ('.' + unique + ".partial");
+    directory_ = block::Fd(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     if (directory_.get() < 0) return false;
     fd_ = block::Fd(::openat(directory_.get(), ".", O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
     if (fd_.get() >= 0 || errno != EOPNOTSUPP) return fd_.get() >= 0;
@@ -67,14 +66,16 @@ class NewFile {
     return true;
   }
 
-  // Keeps other backups from committing here. Some network filesystems cannot lock a directory.
-  void lock_directory() const { (void)::flock(directory_.get(), LOCK_EX); }
+  // Keeps other backups out of the directory. Some network filesystems cannot lock one.
+  bool try_lock_directory() const {
+    return ::flock(directory_.get(), LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK;
+  }
 
-  bool commit() {
+  bool commit(const Path& path) {
     const std::string self = fmt::format("/proc/self/fd/{}", fd_.get());
     named_ = named_ ||
              ::linkat(AT_FDCWD, self.c_str(), AT_FDCWD, partial_.c_str(), AT_SYMLINK_FOLLOW) == 0;
-    if (!named_ || ::fsync(fd_.get()) != 0 || ::rename(partial_.c_str(), path_.c_str()) != 0)
+    if (!named_ || ::fsync(fd_.get()) != 0 || ::rename(partial_.c_str(), path.c_str()) != 0)
       return false;
     named_ = false;
     return true;
@@ -83,7 +84,7 @@ class NewFile {
   bool sync_directory() const { return ::fsync(directory_.get()) == 0 || errno == EINVAL; }
 
  private:
-  Path path_, partial_;
+  Path partial_;
   block::Fd directory_, fd_;
   bool named_ = false;  // partial_ exists
 };
@@ -102,12 +103,6 @@ class IgnoreInterrupts {
   std::array<std::pair<int, void (*)(int)>, 3> signals_{
       {{SIGINT, nullptr}, {SIGTERM, nullptr}, {SIGHUP, nullptr}}};
 };
-
-Result<backup::Header> header_of(const Path& path) {
-  std::string ignored;
-  ETCFS_TRY(const backup::InputFile file, backup::open_input(path, ignored));
-  return backup::read_header(file.source, file.size, ignored);
-}
 
 // For example backup-20261130T204716Z-5f3a09c1.
 std::string unique_name() {
@@ -133,11 +128,13 @@ class BackupCommand {
     if (const int status = open_device()) return status;
     if (const int status = create_file()) return status;
     if (const int status = take_snapshot()) return status;
+    examine();
     if (const int status = write_file()) return status;
     if (const int status = publish()) return status;
     const int status = remove_older();
     report();
-    return status;
+    if (health_.problem.empty()) return status;
+    return c_.fail("older backups were kept, because " + health_.problem);
   }
 
  private:
@@ -180,11 +177,13 @@ class BackupCommand {
            (settings["fs"] == c_.common.fs_name && settings["etcd"] == c_.common.setting("etcd"));
   }
 
+  std::string default_name() const { return fmt::format("{}-{}.etcfs", c_.common.fs_name, name_); }
+
   int create_file() {
     std::error_code error;
     path_ = c_.common.operands.at(1);
     if (std::filesystem::is_directory(path_, error) || !path_.has_filename())
-      path_ /= fmt::format("{}-{}.etcfs", c_.common.fs_name, name_);
+      path_ /= default_name();
     const Path resolved =
         std::filesystem::weakly_canonical(std::filesystem::absolute(path_, error), error);
     if (error) return c_.fail(path_.string() + ": " + error.message());
@@ -195,11 +194,21 @@ class BackupCommand {
     if (std::filesystem::exists(path_, error)) {
       const bool empty =
           std::filesystem::is_regular_file(path_, error) && std::filesystem::is_empty(path_, error);
-      const Result<backup::Header> old = header_of(path_);
+      const Result<backup::Header> old = backup::header_of(path_);
       if (!empty && !old && old.error() != Reason::kCorrupt)
         return c_.fail(path_.string() + " exists and is not a backup, so it is not replaced");
     }
-    return file_.create(path_, name_) ? 0 : fail_file();
+    const Path directory = path_.parent_path();
+    if (!file_.create(directory, name_))
+      return c_.fail(
+          fmt::format("cannot create a file in {}: {}", directory.string(), std::strerror(errno)));
+    if (file_.try_lock_directory()) return 0;
+    c_.err << escape_controls(fmt::format(
+                  "etcfsctl: waiting for another backup, or another program that has locked {}",
+                  directory.string()))
+           << std::endl;
+    while (!file_.try_lock_directory()) rt::sleep_for(100ms);
+    return 0;
   }
 
   // The epochs and counters are read after the snapshot, so that they cover all of its numbers.
@@ -226,33 +235,61 @@ class BackupCommand {
     return c_.fail(fmt::format("snapshot {} was removed before the backup was complete", name_));
   }
 
+  // On a full device, removes early what --keep would remove later, but never the newest backup.
+  bool make_room() {
+    if (!retention_.has_complete_backup() ||
+        !backup::examine(c_, nullptr, on_progress_).problem.empty())
+      return false;
+    progress_.clear();
+    if (retention_.remove_snapshots(std::max<std::uint64_t>(options_.keep - 1, 1)) != 0)
+      return false;
+    for (const auto& [id, snapshot] : retention_.removed_snapshots()) {
+      c_.err << "etcfsctl: the device is full; waiting for the space of the older backup "
+             << escape_controls(snapshot.name) << ", which was removed" << std::endl;
+      if (await_released(client_, c_.err, id) != 0) return false;
+    }
+    return !retention_.removed_snapshots().empty();
+  }
+
   int take_snapshot() {
-    const meta::ControlReply reply = send(client_,
-                                          {.operation = Operation::kCreateSnapshot,
-                                           .name = name_,
-                                           .temporary = true,
-                                           .label = std::string(kLabel)},
-                                          c_.err);
-    if (reply.error != 0) return kFailed;
+    if (const int status = options_.keep > 0 ? retention_.load() : 0) return status;
+    const meta::ControlRequest request{.operation = Operation::kCreateSnapshot,
+                                       .name = name_,
+                                       .temporary = true,
+                                       .use_reserve = retention_.has_complete_backup(),
+                                       .label = std::string(backup::kSnapshotLabel)};
+    meta::ControlReply reply = client_.call(request, on_progress_);
+    if (reply.message == reason_text(Reason::kNoSpace) && make_room())
+      reply = client_.call(request, on_progress_);
+    progress_.clear();
+    if (reply.error != 0) return c_.fail(error_text(request, reply));
     header_.id = reply.snapshots.at(0).id;
     const Result<void> done = read_header();
     if (done) return 0;
     return done.error() == Reason::kNotFound ? fail_removed() : c_.fail_etcd(done.error());
   }
 
+  // Damage that the snapshot has is still in etcd, because a repair needs all nodes unmounted.
+  void examine() {
+    auto manifest = volume::Manifest::open(volume::manifest_source(*device_, header_.blocks),
+                                           header_.snapshot.manifest_bytes);
+    const backup::Backup taken{header_, manifest ? std::move(*manifest) : nullptr};
+    health_ = backup::examine(c_, manifest ? &taken : nullptr, on_progress_);
+    header_.damaged = health_.damaged;
+  }
+
   // Reads the file as a restore will.
-  Result<void> verify_file(const backup::OnProgress& on_progress) {
+  Result<void> verify_file() {
     std::string ignored;
-    ETCFS_TRY(const auto file, backup::as_input(block::Fd(::dup(file_.descriptor())), ignored));
+    block::Fd copy(::dup(file_.descriptor()));
+    if (copy.get() < 0) out_of_resources("open enough files", errno);
+    ETCFS_TRY(const auto file, backup::as_input(std::move(copy), ignored));
     file_bytes_ = file.size;
     ETCFS_TRY(const backup::Backup written, backup::read_backup(file.source, file.size, ignored));
-    return backup::verify(written, on_progress);
+    return backup::verify(written, on_progress_);
   }
 
   int write_file() {
-    const backup::OnProgress on_progress = [this](auto phase, auto done, auto total) {
-      progress_.show(phase, done, total);
-    };
     int status = 0;
     const auto append = [&](std::string_view bytes) -> Result<void> {
       if (file_.append(bytes)) return {};
@@ -260,10 +297,10 @@ class BackupCommand {
       return Reason::kIo;
     };
     Result<void> done = backup::write_backup(
-        header_, volume::manifest_source(*device_, header_.blocks), append, on_progress);
+        header_, volume::manifest_source(*device_, header_.blocks), append, on_progress_);
     if (status != 0) return status;
     if (done && ::fsync(file_.descriptor()) != 0) return fail_file();
-    if (done) done = verify_file(on_progress);
+    if (done) done = verify_file();
     progress_.clear();
     const Result<bool> kept = backup::has_token(*device_, header_);
     if (kept && !*kept)
@@ -278,19 +315,21 @@ class BackupCommand {
   // The snapshot is kept before the file gets its name: the file that it replaces may be the only
   // valid backup.
   int publish() {
-    file_.lock_directory();
+    if (!health_.problem.empty() && backup::header_of(path_))
+      path_.replace_filename(default_name());
     const IgnoreInterrupts until_published;
     int status = 0;
     if (send(client_, {.operation = Operation::kKeepSnapshot, .snapshot = header_.id}, c_.err)
             .error)
       status = kFailed;
-    else if (!file_.commit())
+    else if (!file_.commit(path_))
       status = fail_file();
     if (status != 0) {
       client_.call({.operation = Operation::kRemoveSnapshot, .snapshot = header_.id});
       return status;
     }
-    return file_.sync_directory() ? record_completion() : fail_file();
+    if (!file_.sync_directory()) return fail_file();
+    return health_.problem.empty() ? record_completion() : 0;
   }
 
   int record_completion() {
@@ -307,65 +346,12 @@ class BackupCommand {
     }
   }
 
-  // Snapshot numbers descend with time. A snapshot without a backup/ key is left over from a
-  // killed backup. It is not counted, and goes once it is older than those that stay.
   int remove_older() {
-    const auto listed = send(client_, {.operation = Operation::kListSnapshots}, c_.err);
-    if (listed.error != 0) return kFailed;
-    std::map<SnapshotId, meta::Snapshot> backups;
-    for (const meta::SnapshotInfo& info : listed.snapshots) {
-      if (info.record.removed) continue;
-      existing_.insert(info.id);
-      if (info.record.volume == VolumeId{} && info.record.label == kLabel && !info.temporary)
-        backups[info.id] = info.record;
-    }
-    retained_ = backups.size();
+    if (const int status = retention_.load()) return status;
     // A backup that has been removed meanwhile replaces no other.
-    if (options_.keep == 0 || !backups.contains(header_.id)) return 0;
-
-    std::uint64_t complete = 0;
-    for (auto older = backups.find(header_.id); older != backups.end(); ++older) {
-      const auto& [id, snapshot] = *older;
-      if (complete < options_.keep) {
-        deadline_ = c_.deadline();
-        const auto key = catalog_.get(catalog_.keys().backup(id));
-        if (!key) return c_.fail_etcd(key.error());
-        complete += key->has_value();
-        continue;
-      }
-      const meta::ControlRequest request{.operation = Operation::kRemoveSnapshot, .snapshot = id};
-      const auto reply = client_.call(request);
-      if (reply.error != 0 && reply.error != ENOENT)
-        return c_.fail(fmt::format("cannot remove snapshot {}: {}", snapshot.name,
-                                   error_text(request, reply)));
-      existing_.erase(id);
-      --retained_;
-      removed_.push_back(snapshot);
-    }
-    return remove_files();
-  }
-
-  // The file of a restored backup has the uuid from before the restore.
-  bool is_obsolete(const backup::Header& other) const {
-    for (const meta::Snapshot& snapshot : removed_)
-      if (snapshot.token_hash == other.snapshot.token_hash) return true;
-    return other.super.uuid == header_.super.uuid && other.id > header_.id &&
-           !existing_.contains(other.id);
-  }
-
-  int remove_files() {
-    std::error_code error;
-    for (std::filesystem::directory_iterator entry(path_.parent_path(), error), end;
-         !error && entry != end; entry.increment(error)) {
-      if (!std::filesystem::is_regular_file(entry->symlink_status(error))) continue;
-      const Result<backup::Header> other = header_of(entry->path());
-      if (!other || !is_obsolete(*other)) continue;
-      if (::unlink(entry->path().c_str()) != 0 && errno != ENOENT)
-        return c_.fail(
-            fmt::format("cannot remove {}: {}", entry->path().string(), std::strerror(errno)));
-      removed_files_.insert(entry->path());
-    }
-    return error ? c_.fail(path_.parent_path().string() + ": " + error.message()) : 0;
+    if (options_.keep == 0 || !health_.problem.empty() || !retention_.has(header_.id)) return 0;
+    if (const int status = retention_.remove_snapshots(options_.keep, header_.id)) return status;
+    return retention_.remove_files(path_.parent_path(), header_);
   }
 
   void report() const {
@@ -377,23 +363,25 @@ class BackupCommand {
       json.begin_object().field("fs", header_.fs_name).field("uuid", uuid_text(header_.super.uuid));
       json.field("file", path_.string()).field("file_bytes", file_bytes_);
       json.field("snapshot", name_).field("created", created);
-      json.field("inodes", inodes).field("used_bytes", bytes).field("retained", retained_);
+      json.field("inodes", inodes).field("used_bytes", bytes).field("retained", retention_.count());
+      health_.problem.empty() ? json.null_field("problem") : json.field("problem", health_.problem);
       json.begin_array("removed_snapshots");
-      for (const meta::Snapshot& snapshot : removed_) json.item(snapshot.name);
+      for (const auto& [id, snapshot] : retention_.removed_snapshots()) json.item(snapshot.name);
       json.end().begin_array("removed_files");
-      for (const std::string& path : removed_files_) json.item(path);
+      for (const std::string& path : retention_.removed_files()) json.item(path);
       c_.out << json.end().end().text();
       return;
     }
     c_.out << fmt::format("wrote {} ({}): filesystem '{}' as of {}, {} inodes and {}\n",
                           escape_controls(path_.string()), human_bytes(file_bytes_),
                           header_.fs_name, created, inodes, human_bytes(bytes));
-    for (const meta::Snapshot& snapshot : removed_)
+    for (const auto& [id, snapshot] : retention_.removed_snapshots())
       c_.out << "removed snapshot " << escape_controls(snapshot.name) << '\n';
-    for (const std::string& path : removed_files_)
+    for (const std::string& path : retention_.removed_files())
       c_.out << "removed " << escape_controls(path) << '\n';
-    if (options_.keep == 0 && retained_ > 1)
-      c_.out << retained_ << " backups now hold space on the device; --keep N removes older ones\n";
+    if (options_.keep == 0 && retention_.count() > 1)
+      c_.out << retention_.count()
+             << " backups now hold space on the device; --keep N removes older ones\n";
   }
 
   const Context& c_;
@@ -404,16 +392,18 @@ class BackupCommand {
   Time deadline_;  // of the catalog's reads
   const volume::Catalog catalog_;
   Progress progress_;
+  const backup::OnProgress on_progress_ = [this](auto phase, auto done, auto total) {
+    progress_.show(phase, done, total);
+  };
+  backup::Retention retention_{c_, client_};
   std::string device_path_;
   std::unique_ptr<block::UringDevice> device_;
   Path path_;
   NewFile file_;
   backup::Header header_;
   Revision snapshot_revision_;
-  std::uint64_t file_bytes_ = 0, retained_ = 0;
-  std::set<SnapshotId> existing_;
-  std::vector<meta::Snapshot> removed_;
-  std::set<std::string> removed_files_;
+  backup::Health health_;
+  std::uint64_t file_bytes_ = 0;
 };
 
 int run_backup(const Context& context, const BackupOptions& options) {

@@ -193,6 +193,7 @@ class Converter {
     }
     ETCFS_CHECK(put_(volume_keys_.snapshot(id), meta::encode(snapshot)));
     ETCFS_CHECK(put_(volume_keys_.snapshot_name({}, snapshot.name), meta::encode_number(id.v)));
+    if (header_.damaged) return {};
     const auto created = static_cast<std::uint64_t>(std::max<std::int64_t>(snapshot.created, 0));
     return put_(volume_keys_.backup(id), meta::encode_number(created));
   }

@@ -10,6 +10,7 @@
 #include "ctl/output.h"
 #include "ctl/session.h"
 #include "meta/commit_stream.h"
+#include "meta/schema/repair_mark.h"
 #include "volume/bulk_writer.h"
 #include "volume/catalog.h"
 
@@ -17,6 +18,8 @@ namespace etcfs::ctl::backup {
 namespace {
 
 constexpr unsigned kMaxRestores = 1000;  // of one backup
+// An erased identity no longer counts the restores. This is more than it can have counted.
+constexpr unsigned kAssumedRestores = kMaxRestores / 2;
 // Each restore of a backup skips so many numbers, which the lost history may have used.
 // Reservation keys have 24 bits of the epoch, and must differ from those of the old nodes too.
 constexpr std::uint64_t kEpochGap = std::uint64_t{1} << 20;
@@ -25,8 +28,6 @@ constexpr std::uint64_t kFamilyGap = std::uint64_t{1} << 28, kSnapshotGap = std:
 constexpr Nanos kWriteWindow = 2s;
 constexpr Nanos kRetryPause = 100ms;
 constexpr std::size_t kUuidBytes = 16, kMostTxnOps = 64;
-
-std::string restore_key(const meta::Keys& keys) { return keys.prefix() + "restore"; }
 
 Err refuse(std::string& why, Reason reason, std::string text) {
   why = std::move(text);
@@ -86,11 +87,19 @@ Result<bool> unfinished_restore(meta::Kv& kv, const meta::Keys& keys, Time deadl
   return !reply.kvs.empty();
 }
 
-Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why) {
+Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why,
+                                  bool adopt) {
   Result<std::string> block = block::read_first_block(device);
   if (!block) return device_error(why, "read", block.error());
-  const std::optional<unsigned> restores = count_restores(*block, header);
-  if (!restores)
+  const bool zeros = block->find_first_not_of('\0') == std::string::npos;
+  const std::optional<unsigned> restores =
+      zeros ? kAssumedRestores : count_restores(*block, header);
+  if (zeros && !adopt && has_token(device, header).value_or(false))
+    return refuse(why, Reason::kWrongDevice,
+                  "the device has no EtcFS identity, but it has the backup's snapshot; if nothing "
+                  "has used it since this filesystem did, and no other backup was restored on it, "
+                  "pass --adopt-device");
+  if (!restores || (zeros && !adopt))
     return refuse(why, Reason::kWrongDevice,
                   block::classify_identity(*block, header.super) == block::Identity::kMissing
                       ? "this is the wrong device: it has no EtcFS identity"
@@ -114,7 +123,7 @@ Result<DeviceView> inspect_device(block::Device& device, const Header& header, s
   if (*restores == kMaxRestores)
     return refuse(why, Reason::kInvalid,
                   fmt::format("one backup can be restored only {} times", kMaxRestores));
-  return DeviceView{std::move(*block), *restores};
+  return DeviceView{std::move(*block), *restores, zeros};
 }
 
 // Empty if the key is absent.
@@ -221,7 +230,8 @@ Result<void> Restore::write_identity(const DeviceView& view, const std::string& 
     const Time not_after = rt::now() + kWriteWindow;
     ETCFS_TRY(const std::string stored, read(restore_key(keys_)));
     if (stored != claim_) return Reason::kConflict;
-    ETCFS_CHECK(inspect_device(device_, backup_.header, why));  // the token is still there
+    // The token is still there.
+    ETCFS_CHECK(inspect_device(device_, backup_.header, why, view.adopted));
     ETCFS_CHECK(require_idle(view, why));
     const Result<void> written = block::write_first_block(device_, block, not_after);
     if (written) return require_idle({block}, why);

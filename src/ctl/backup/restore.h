@@ -18,9 +18,12 @@ inline constexpr std::string_view kUnfinishedRestore =
 struct DeviceView {
   std::string block;      // block 0
   unsigned restores = 0;  // how often a restore of this backup has written the identity
+  bool adopted = false;   // block 0 has only zeros
 };
 // Only reads. kWrongDevice: another or too small a device. kNotFound: the snapshot was deleted.
-Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why);
+// With `adopt`, the token alone proves a device whose first block has only zeros.
+Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why,
+                                  bool adopt = false);
 
 class Restore {
  public:

@@ -5,11 +5,15 @@
 #include <sys/stat.h>
 
 #include <cstring>
+#include <sstream>
 
 #include "block/stamps/device_check.h"
 #include "check/check.h"
+#include "ctl/backup/health.h"
 #include "ctl/backup/records.h"
+#include "ctl/mkfs_etcd.h"
 #include "meta/schema/features.h"
+#include "meta/schema/scrub.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "tests/fixtures/tables.h"
@@ -27,7 +31,7 @@ constexpr SnapshotId kOrigin = meta::kFirstSnapshot, kId{kOrigin.v - 10};
 
 // A tree with a fragmented file, one across arenas, one that has lost all its external extents, a
 // clone that borrows blocks 50 to 69 and one that borrows nothing any more.
-std::string make_manifest(std::uint32_t empty_files) {
+std::string make_manifest(std::uint32_t empty_files, bool lose_an_inode = false) {
   const meta::Keys& keys = volume::manifest_keys();
   const meta::VolumeKeys volume_keys(keys);
   tables::Records records;
@@ -70,6 +74,7 @@ std::string make_manifest(std::uint32_t empty_files) {
   add({kClone, 0}, "f", {kClone, 1},
       {{0, 50, 20, meta::Extent::kBorrowed}, {20, kDeviceBlocks - 3, 3}});
 
+  if (lose_an_inode) inodes.erase({kRootFamily, 2});
   std::string bytes;
   volume::ManifestWriter writer(tables::sink_to(bytes));
   for (const auto& [ino, inode] : inodes) records[keys.inode(ino)] = meta::encode(inode);
@@ -214,7 +219,7 @@ class Bed {
     std::string cause;
     const Result<meta::Super> super = [&]() -> Result<meta::Super> {
       ETCFS_TRY(const Backup backup, read_backup(tables::source_of(file), file.size(), cause));
-      ETCFS_TRY(const DeviceView view, inspect_device(device, backup.header, cause));
+      ETCFS_TRY(const DeviceView view, inspect_device(device, backup.header, cause, adopt));
       Restore restore(kv, kKeys, device, backup, 10s);
       ETCFS_CHECK(restore.inspect_etcd(view, cause));
       return restore.run(view, on_progress, cause);
@@ -266,6 +271,7 @@ class Bed {
   sim::SimDevice device{disk, "restore", {.late_max = 1s}};
   Header header = make_header();
   std::string manifest = make_manifest(0);
+  bool adopt = false;
   std::string why;
 };
 
@@ -326,7 +332,12 @@ TEST(Restore, RefusalsChangeNothing) {
     ASSERT_TRUE(bed.etcd->txn({.success = {meta::PutOp{key, value}}}).done());
   };
   const std::map<std::string, std::function<void(Bed&)>> cases{
-      {"no EtcFS identity", [](Bed& bed) { bed.fill_block(0, '\0'); }},
+      {"pass --adopt-device", [](Bed& bed) { bed.fill_block(0, '\0'); }},
+      {"no EtcFS identity",
+       [](Bed& bed) {
+         bed.adopt = true;
+         bed.fill_block(0, 'x');
+       }},
       {"another EtcFS filesystem", [](Bed& bed) { (void)block::write_identity(bed.device); }},
       {"too small", [](Bed& bed) { ++bed.header.super.device_blocks; }},
       {"snapshot was deleted", [](Bed& bed) { bed.fill_block(kTokenBlock, '\0'); }},
@@ -371,6 +382,107 @@ TEST(Restore, KeepsHigherEpochsOfADestroyedFilesystem) {
     ASSERT_TRUE(bed.etcd->txn({.success = {meta::PutOp{kKeys.epoch("a"), high}}}).done());
     ASSERT_TRUE(bed.restore()) << bed.why;
     EXPECT_EQ(bed.value(kKeys.epoch("a")), high);
+  });
+}
+
+TEST(Restore, AnErasedIdentityAcceptsTheSameBackupsAsBefore) {
+  Bed::run(1, [](Bed& bed) {
+    Header other = bed.header;
+    other.snapshot.token_hash = block::sha256(std::string(kBlockBytes, 'o'));
+    other.blocks.front().block = 9500;
+    bed.fill_block(9500, 'o');
+    meta::Super super = bed.header.super;
+    for (unsigned restores = 0; restores < 3; ++restores) {
+      const std::string block = block::erased_identity(*block::read_first_block(bed.device), super);
+      ASSERT_TRUE(block::write_first_block(bed.device, block));
+      ASSERT_FALSE(block::verify_device(bed.device, super));
+      EXPECT_EQ(inspect_device(bed.device, bed.header, bed.why)->restores, restores);
+      EXPECT_EQ(inspect_device(bed.device, other, bed.why, true).has_value(), restores == 0);
+      bed.lose_etcd();
+      super = bed.restore().value();
+      bed.expect_restored();
+    }
+  });
+}
+
+TEST(Restore, AdoptsADeviceWhoseFirstBlockHasOnlyZeros) {
+  Bed::run(1, [](Bed& bed) {
+    const std::string first = bed.restore().value().uuid;
+    bed.lose_etcd();
+    bed.fill_block(0, '\0');
+    bed.adopt = true;
+    EXPECT_NE(bed.restore().value().uuid, first);
+    bed.expect_restored();
+  });
+}
+
+// The destroy stalls after it has deleted the first keys, while the restore could reach its end.
+TEST(Restore, FailsIfADestroyHasBegun) {
+  Bed::run(1, [](Bed& bed) {
+    bed.manifest = make_manifest(600);
+    sim::SimKv& slow = bed.connect();
+    slow.fail_txn(3, sim::SimFault::kLoseRequest);
+    rt::Group other(rt::Runtime::current(), "destroy");
+    const OnProgress start_destroy = [&](std::string_view phase, std::uint64_t done, auto) {
+      if (phase != "inodes" || done != 1) return;
+      rt::sleep_for(100ms);
+      other.spawn([&] { EXPECT_TRUE(remove_filesystem(slow, kKeys, bed.etcd->revision(), 5s)); });
+      rt::sleep_for(100ms);
+    };
+    EXPECT_FALSE(bed.restore(bed.connect(), start_destroy));
+    EXPECT_NE(bed.why.find("destroy has taken over"), std::string::npos) << bed.why;
+    other.wait();
+    ASSERT_TRUE(bed.restore()) << bed.why;
+    bed.expect_restored();
+  });
+}
+
+Health health_of(Bed& bed, const Backup* backup = nullptr, const OnProgress& progress = kSilent) {
+  std::ostringstream ignored;
+  const Common common{.fs_name = "t"};
+  return examine({bed.connect(), kKeys, common, ignored, ignored}, backup, progress);
+}
+
+TEST(BackupHealth, AnyLostKindOfRecordIsDamage) {
+  for (const std::string& prefix :
+       {kKeys.entries({kClone, 0}), kKeys.inode({kRootFamily, 2}), kKeys.all("x"),
+        kKeys.all("vfam"), kKeys.all("amap"), kKeys.all("pin")})
+    Bed::run(1, [&](Bed& bed) {
+      ASSERT_TRUE(bed.restore());
+      ASSERT_EQ(health_of(bed).problem, "");
+      ASSERT_TRUE(
+          bed.etcd->txn({.success = {meta::DeleteOp{prefix, meta::prefix_end(prefix)}}}).done());
+      EXPECT_TRUE(health_of(bed).damaged) << prefix;
+    });
+}
+
+TEST(BackupHealth, BlocksThatTheScrubberFreedAreEvidenceOfALoss) {
+  Bed::run(1, [](Bed& bed) {
+    ASSERT_TRUE(bed.restore());
+    meta::ScrubState state{.last = meta::ScrubPass{.number = 4, .reclaimed_bytes = kBlockBytes}};
+    ASSERT_TRUE(meta::store_scrub_state(bed.connect(), kKeys, state, {}, rt::now() + 5s));
+    const Health health = health_of(bed);
+    EXPECT_TRUE(health.problem.starts_with("scrub pass 4 has freed blocks")) << health.problem;
+    EXPECT_FALSE(health.damaged);
+  });
+}
+
+TEST(BackupHealth, TheBackupItselfIsCheckedIfEtcdKeepsCompacting) {
+  Bed::run(1, [](Bed& bed) {
+    ASSERT_TRUE(bed.restore());
+    const OnProgress compact = [&bed](std::string_view phase, std::uint64_t done, auto) {
+      if (phase != "checking" || done != 1) return;
+      ASSERT_TRUE(bed.etcd->txn({.success = {meta::PutOp{"/other", ""}}}).done());
+      ASSERT_TRUE(bed.etcd->compact(bed.etcd->revision()));
+    };
+    EXPECT_TRUE(health_of(bed, nullptr, compact).problem.starts_with("the metadata could not be"));
+    for (const bool damaged : {false, true}) {
+      const std::string file = make_file(bed.header, make_manifest(0, damaged));
+      const Backup backup = read_backup(tables::source_of(file), file.size(), bed.why).value();
+      const Health health = health_of(bed, &backup, compact);
+      EXPECT_EQ(health.damaged, damaged);
+      EXPECT_EQ(health.problem.empty(), !damaged) << health.problem;
+    }
   });
 }
 

@@ -10,6 +10,7 @@
 #include "ctl/backup/records.h"
 #include "ctl/backup/restore.h"
 #include "ctl/mkfs_device.h"
+#include "ctl/target.h"
 #include "ctl/verb.h"
 #include "ctl/volumes/common.h"
 #include "input/mounts.h"
@@ -17,10 +18,14 @@
 namespace etcfs::ctl {
 namespace {
 
+constexpr std::string_view kDamagedBackup =
+    "the filesystem was already damaged when this backup was taken. Prefer an older backup; to "
+    "restore this one, which ends all others, pass --accept-damage";
+
 struct RestoreOptions {
   std::string device;
   Nanos ttl{};
-  bool check = false, yes = false;
+  bool check = false, yes = false, adopt_device = false, accept_damage = false;
 };
 
 // Each node on this host locks a byte from 2^62 on, whatever its mount namespace is.
@@ -62,11 +67,13 @@ class RestoreCommand {
   int check() {
     if (const int status = open_device()) return status;
     if (const int status = verify_file()) return status;
+    if (header_.damaged) err_ << "etcfsctl: warning: " << kDamagedBackup << '\n';
     report(header_.super);
     return 0;
   }
 
   int restore(const Context& context) {
+    if (header_.damaged && !options_.accept_damage) return refuse(std::string(kDamagedBackup));
     if (const int status = refuse_mounted()) return status;
     if (const int status = open_device()) return status;
     const Time watched = rt::now() + common_.ttl;
@@ -126,9 +133,12 @@ class RestoreCommand {
       return refuse(fmt::format("the device cannot be opened: {}", reason_text(opened.error())));
     if (!opened || (writes && (used_by_local_node(**opened) ||
                                !(*opened)->try_lock_node("etcfsctl restore").value_or(false))))
-      return refuse("the device is in use by a mount, another restore or another program");
+      return refuse(fmt::format(
+          "the device is in use by a mount, another restore or another program{}. After umount "
+          "-f, a node keeps it for over a minute: wait until its processes have ended",
+          users_of(options_.device)));
     device_ = std::move(*opened);
-    auto view = backup::inspect_device(*device_, header_, why_);
+    auto view = backup::inspect_device(*device_, header_, why_, options_.adopt_device);
     if (!view) return refuse(why_);
     view_ = std::move(*view);
     return 0;
@@ -172,6 +182,7 @@ class RestoreCommand {
       json.field("file", file()).field("device", options_.device);
       json.field("snapshot", header_.snapshot.name).field("created", created());
       json.field("inodes", inodes).field("used_bytes", bytes).field("restored", !options_.check);
+      json.field("damaged", header_.damaged);
       out_ << json.end().text();
       return;
     }
@@ -200,7 +211,25 @@ class RestoreCommand {
   std::string why_;
 };
 
-int restore(Common common, RestoreOptions options, std::ostream& out, std::ostream& err) {
+// Leaves the file as the only operand. The mount point may come before it, as for `backup`.
+input::Checked<Common> apply_mountpoint(Common common) {
+  auto& operands = common.operands;
+  if (operands.size() == 1) return common;
+  if (!common.settings.empty())
+    return input::Invalid{"give either a mount point or --config, not both"};
+  if (std::error_code ignored; std::filesystem::is_directory(operands.front(), ignored))
+    std::swap(operands.front(), operands.back());
+  const std::string mountpoint = operands.back();
+  operands.pop_back();
+  const auto target = find_target(common, mountpoint, {});
+  if (!target) return input::Invalid{target.error()};
+  return target->common;
+}
+
+int restore(const Common& given, RestoreOptions options, std::ostream& out, std::ostream& err) {
+  const auto selected = apply_mountpoint(given);
+  if (!selected) return fail(err, selected.error()), kUsage;
+  Common common = *selected;
   if (options.device.empty()) options.device = common.setting("device");
   if (options.ttl != Nanos{}) common.ttl = options.ttl;
   if (options.device.empty() || (common.endpoints.empty() && !options.check)) {
@@ -229,7 +258,7 @@ Verb restore_verb() {
   return {.name = "restore",
           .help = "Recover a filesystem from a metadata backup after its etcd was lost",
           .options = {text_option("--device", "PATH", options->device,
-                                  "The shared device (default: that of --config)"),
+                                  "The shared device (default: that of the mount or --config)"),
                       duration_option("--ttl", options->ttl,
                                       "The nodes' TTL: watch the device this long for writes "
                                       "(default: 3s, or that of --config if longer)",
@@ -237,9 +266,16 @@ Verb restore_verb() {
                       flag_option("--check", options->check,
                                   "Only verify the file against the device; needs no etcd, and "
                                   "works while the filesystem is mounted"),
+                      flag_option("--adopt-device", options->adopt_device,
+                                  "Accept a device whose first block has only zeros"),
+                      flag_option("--accept-damage", options->accept_damage,
+                                  "Restore a backup of a filesystem that was already damaged"),
                       flag_option("--yes", options->yes,
                                   "Do not ask whether all nodes are stopped or fenced")},
-          .positionals = {{"FILE", "Written by etcfsctl backup; it supplies the default of --fs"}},
+          .positionals = {{"FILE", "Written by etcfsctl backup; it supplies the default of --fs"},
+                          {.name = "MOUNTPOINT",
+                           .help = "With --check: take the device from this mount",
+                           .optional = true}},
           .run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
             return restore(common, *options, out, err);
           }};

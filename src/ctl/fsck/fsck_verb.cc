@@ -251,7 +251,8 @@ class FsckCommand {
       return refuse(fmt::format("cannot open {}: {}", path, reason_text(opened.error())));
     // The kernel releases this lock only after the last write of an earlier repair has ended.
     if (!opened || (writes_ && !(*opened)->try_lock_node("etcfsctl fsck").value_or(false)))
-      return refuse(path + " is in use by a mount, another repair or another program");
+      return refuse(path + " is in use by a mount, another repair or another program" +
+                    users_of(path));
     device_ = std::move(*opened);
     std::error_code ignored;
     options_.owner = fmt::format(

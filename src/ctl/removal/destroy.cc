@@ -2,8 +2,6 @@
 // and a second run deletes the rest.
 #include <spdlog/fmt/fmt.h>
 
-#include <algorithm>
-
 #include "block/identity.h"
 #include "block/uring_device.h"
 #include "cluster/fencing/host_records.h"
@@ -50,11 +48,21 @@ Result<std::unique_ptr<block::UringDevice>> open_own_device(const std::string& p
 
 Result<void> erase_identity(const std::string& path, const meta::Super& super) {
   ETCFS_TRY(const auto device, open_own_device(path, super));
-  block::Buffer zeros = block::Buffer::allocate(kBlockBytes);
-  std::ranges::fill(zeros.span(), std::byte{});
-  const std::span<const std::byte> piece = zeros.span();
-  ETCFS_CHECK(device->write(0, {&piece, 1}));
-  return device->flush();
+  ETCFS_TRY(const std::string block, block::read_first_block(*device));
+  return block::write_first_block(*device, block::erased_identity(block, super));
+}
+
+Result<std::string> destroy_question(const Context& context) {
+  const std::string backups = context.keys.all("backup");
+  ETCFS_TRY(const auto reply,
+            context.kv.range({.key = backups, .end = meta::prefix_end(backups), .count_only = true},
+                             {}, context.deadline()));
+  const std::string what =
+      reply.count == 0 ? " for good."
+                       : ".\nIts backups can be restored until mkfs or another program writes to "
+                         "the device.";
+  return fmt::format("This deletes all files of '{}'{}\nType the name of the filesystem to go on: ",
+                     context.common.fs_name, what);
 }
 
 void report(const Context& context, bool erased) {
@@ -85,16 +93,15 @@ int destroy(const Context& context, const DestroyOptions& options) {
     if (const auto device = open_own_device(options.device, *super); !device)
       return context.fail(
           fmt::format("{}: {}; nothing was done", options.device, reason_text(device.error())));
-  if (!options.yes && !context.confirm(fmt::format("This deletes all files of '{}' for good.\n"
-                                                   "Type the name of the filesystem to go on: ",
-                                                   name),
-                                       name))
-    return context.fail("nothing was done");
+  const Result<std::string> question = destroy_question(context);
+  if (!question) return context.fail_etcd(question.error());
+  if (!options.yes && !context.confirm(*question, name)) return context.fail("nothing was done");
 
   const auto removed =
       remove_filesystem(context.kv, context.keys, heartbeats, context.deadline() - rt::now());
   if (!removed && removed.error() == Reason::kBusy)
-    return context.fail(fmt::format("filesystem '{}' was mounted or created meanwhile", name));
+    return context.fail(
+        fmt::format("filesystem '{}' was mounted, created, restored or repaired meanwhile", name));
   if (!removed) return context.fail_etcd(removed.error());
   const std::string device =
       options.device.empty() ? context.common.setting("device") : options.device;

@@ -25,7 +25,8 @@ constexpr std::uint64_t kManifestRecordsPerYield = 512;
 // Appends bytes to the blocks that the snapshot's snapmap/ keys own.
 class BlockAppender {
  public:
-  BlockAppender(const ManifestServices& services, SnapshotId id) : s_(services), id_(id) {}
+  BlockAppender(const ManifestServices& services, SnapshotId id, bool use_reserve)
+      : s_(services), id_(id), use_reserve_(use_reserve) {}
 
   Result<void> append(std::string_view bytes) {
     pending_ += bytes;
@@ -44,7 +45,8 @@ class BlockAppender {
     block::Buffer buffer = block::Buffer::scratch(bytes);
     std::memcpy(buffer.data(), pending_.data(), bytes);
     pending_.erase(0, bytes);
-    const std::uint64_t blocks = bytes >> kBlockShift, headroom = s_.space.overwrite_reserve();
+    const std::uint64_t blocks = bytes >> kBlockShift;
+    const std::uint64_t headroom = use_reserve_ ? 0 : s_.space.overwrite_reserve();
     ETCFS_CHECK(s_.space.reserve(blocks + headroom));
     s_.space.unreserve(headroom);
     const std::vector<DeviceRange> ranges = s_.space.allocate(blocks, next_block_);
@@ -77,6 +79,7 @@ class BlockAppender {
 
   const ManifestServices& s_;
   const SnapshotId id_;
+  const bool use_reserve_;
   std::string pending_;
   std::uint64_t parts_ = 0, next_block_ = 0;
 };
@@ -84,13 +87,13 @@ class BlockAppender {
 class Builder {
  public:
   Builder(const ManifestServices& services, SnapshotId id, Revision at, meta::Snapshot& snapshot,
-          Task& task)
+          bool use_reserve, Task& task)
       : catalog_(services.catalog),
         keys_(catalog_.tree_keys()),
         at_(at),
         snapshot_(snapshot),
         task_(task),
-        blocks_(services, id),
+        blocks_(services, id, use_reserve),
         manifest_([this](std::string_view bytes) { return blocks_.append(bytes); }) {}
 
   Result<block::BlockSet> build() {
@@ -241,8 +244,8 @@ class Builder {
 }  // namespace
 
 Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
-                                       meta::Snapshot& snapshot, Task& task) {
-  return Builder(services, id, at, snapshot, task).build();
+                                       meta::Snapshot& snapshot, bool use_reserve, Task& task) {
+  return Builder(services, id, at, snapshot, use_reserve, task).build();
 }
 
 }  // namespace etcfs::fs

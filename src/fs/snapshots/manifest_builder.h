@@ -18,6 +18,6 @@ struct ManifestServices {
 // Completes `snapshot`, of which the volume must be set, and returns the blocks to pin. The
 // snapmap/ keys have committed on success; after a failure the release job frees them. Blocks.
 Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
-                                       meta::Snapshot& snapshot, Task& task);
+                                       meta::Snapshot& snapshot, bool use_reserve, Task& task);
 
 }  // namespace etcfs::fs

@@ -39,7 +39,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
                            .temporary = request.temporary}};
   meta::SnapshotInfo& info = created.info;
   const Result<block::BlockSet> blocks =
-      build_manifest(d_.services, info.id, intent.modified, info.record, task);
+      build_manifest(d_.services, info.id, intent.modified, info.record, request.use_reserve, task);
   const Result<void> pinned = blocks ? put_pins(intent, *blocks) : blocks.error();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
     return aborted(task);

@@ -44,6 +44,7 @@ struct ControlRequest {
   bool temporary = false;
   bool keep_snapshots = false;  // otherwise a volume with snapshots is refused with ENOTEMPTY
   bool with_space = false;      // computes SnapshotInfo::exclusive_blocks, which reads all pins
+  bool use_reserve = false;     // a snapshot's manifest may take the overwrite reserve
   Ino data_file, manifest_file;
   std::string label;  // any bytes, at most kMaxLabelBytes
 };

@@ -1,4 +1,4 @@
-// How an offline repair keeps nodes out (docs/architecture/fsck.md).
+// How an offline repair (docs/architecture/fsck.md) and a restore keep nodes and each other out.
 #pragma once
 
 #include <cstdint>
@@ -14,5 +14,7 @@ inline constexpr std::uint64_t kRepairInProgress = std::uint64_t{1} << 62;
 
 // Names the process that is repairing, and guards its transactions.
 inline std::string repair_key(const Keys& keys) { return keys.prefix() + "repair"; }
+// The same for a restore (docs/format/backup.md).
+inline std::string restore_key(const Keys& keys) { return keys.prefix() + "restore"; }
 
 }  // namespace etcfs::meta

@@ -234,6 +234,7 @@ std::string encode(const ControlRequest& request) {
   out.set_temporary(request.temporary);
   out.set_keep_snapshots(request.keep_snapshots);
   out.set_with_space(request.with_space);
+  out.set_use_reserve(request.use_reserve);
   out.set_data_file(request.data_file.v);
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
@@ -251,6 +252,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
                          .temporary = in.temporary(),
                          .keep_snapshots = in.keep_snapshots(),
                          .with_space = in.with_space(),
+                         .use_reserve = in.use_reserve(),
                          .data_file = Ino{in.data_file()},
                          .manifest_file = Ino{in.manifest_file()},
                          .label = in.label()};
