@@ -117,7 +117,7 @@ std::optional<std::uint64_t> parse_count(std::string_view text) {
 
 std::optional<bool> parse_switch(std::string_view text) {
   const std::string word = normalized(text);
-  if (one_of(word, {"", "true", "t", "yes", "y", "on", "enable", "+"})) return true;
+  if (one_of(word, {"true", "t", "yes", "y", "on", "enable", "+"})) return true;
   if (one_of(word, {"false", "f", "no", "n", "off", "disable", "-"})) return false;
   char* end = nullptr;
   const auto number = std::strtoll(word.c_str(), &end, 10);

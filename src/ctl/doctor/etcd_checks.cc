@@ -74,8 +74,7 @@ Check check_rights(const Context& context) {
 }
 
 Check check_compaction(const Context& context) {
-  if (context.common.settings.contains("external-compaction") &&
-      input::parse_switch(context.common.setting("external-compaction")).value_or(false))
+  if (input::parse_switch(context.common.setting("external-compaction")).value_or(false))
     return {"etcd-compaction", kSkipped, "left to others by external-compaction"};
   const auto allowed = cluster::may_compact(context.kv, context.deadline());
   if (!allowed) return failed("etcd-compaction", allowed.error());

@@ -67,6 +67,24 @@ void keep_legacy_count(input::Settings& settings, std::vector<std::string>& warn
   value = std::to_string(negative ? SIZE_MAX : 0);
 }
 
+// A template with an unset variable writes such a value, which must not turn anything on. Version
+// 0.1.0 did so, and a unit that relies on that for `foreground` would no longer start.
+void ignore_empty_switches(input::Settings& settings, std::vector<std::string>& warnings) {
+  for (auto next = settings.begin(); next != settings.end();) {
+    const auto entry = next++;
+    auto& [name, setting] = *entry;
+    const OptionSpec* const spec = find_long_option(name);
+    if (!spec || !spec->is_switch() || !trimmed(input::join_list(setting.values)).empty()) continue;
+    const bool legacy = name == "foreground";
+    warnings.push_back(setting.origin + ": the value is empty; " +
+                       (legacy ? "it is read as true" : "the default is used"));
+    if (legacy)
+      setting.values = {"true"};
+    else
+      settings.erase(entry);
+  }
+}
+
 void set_long_options(const input::Settings& settings, Resolution& out) {
   for (const auto& [name, setting] : settings) {
     const OptionSpec* const spec = find_long_option(name);
@@ -112,6 +130,7 @@ Resolution resolve_settings(input::Settings settings, const std::string& source)
   if (out.error.empty() && new_mount && config.helper)
     out.error = expand_source(source, settings, config);
   keep_legacy_count(settings, out.warnings);
+  ignore_empty_switches(settings, out.warnings);
   if (out.error.empty()) set_long_options(settings, out);
   if (out.error.empty() && new_mount) out.error = complete(config);
   if (out.error.empty() && config.mountpoint.empty())

@@ -80,6 +80,15 @@ TEST(Options, ErrorsSayWhereTheValueCameFrom) {
   EXPECT_EQ(from_file("node = a b").error, "f:1: node: takes one value but has several: 'a,b'");
 }
 
+TEST(Options, AnEmptySwitchInAFileTurnsNothingOn) {
+  const Resolution resolved = from_file("discard = ''\nlocalflocks = ' '\nnoscrub = ''");
+  EXPECT_FALSE(resolved.config.discard || resolved.config.given.contains("localflocks") ||
+               resolved.config.given.contains("scrub"));
+  ASSERT_EQ(resolved.warnings.size(), 3U);
+  EXPECT_EQ(resolved.warnings[0], "f:1: discard: the value is empty; the default is used");
+  EXPECT_TRUE(from_file("foreground = ''").config.foreground);
+}
+
 TEST(Options, ANegativeCountInAFileStillMeansNoLimit) {
   const Resolution resolved = from_file("cached-inodes = -1");
   EXPECT_EQ(resolved.config.cached_inodes, SIZE_MAX);
