@@ -275,7 +275,7 @@ struct Node::Impl {
     fencing->start();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
-    if (config.metrics) backups.emplace(kv, keys);
+    backups.emplace(kv, keys);
     start_scrubber();
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
