@@ -145,7 +145,7 @@ struct Components {
   const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
                                hints,    cache,        damage,  opens, family_numbers,
                                loader,   prefetcher,   escrow};
-  SnapshotCut cut{{d.stream, io, cache}};
+  SnapshotCut cut{{d.stream, io, cache, opens}};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, cut, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
   InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};

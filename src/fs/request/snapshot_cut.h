@@ -10,6 +10,7 @@
 
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
+#include "fs/open/open_file_table.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -20,6 +21,7 @@ class SnapshotCut {
     meta::CommitStream& stream;
     FileIo& io;
     const MetadataCache& cache;
+    OpenFileTable& opens;
   };
   explicit SnapshotCut(const Deps& deps) : d_(deps) {}
 
@@ -33,9 +35,11 @@ class SnapshotCut {
   }
 
   // Both block. The caller has not asked for durability, so a failure is left to the next
-  // writeback to report.
+  // fsync or close to report.
   void commit(const InodeRef& pinned_file) {
-    if (covers(pinned_file->ino) && d_.io.flush(pinned_file)) (void)d_.stream.sync();
+    if (!covers(pinned_file->ino)) return;
+    if (!d_.io.flush(pinned_file)) return d_.opens.note_write_error(pinned_file->ino);
+    (void)d_.stream.sync();
   }
   void commit_all() {
     if (volume_ && d_.io.sync_all()) (void)d_.stream.sync();
