@@ -8,6 +8,7 @@
 #include <sstream>
 #include <string>
 
+#include "rt/cancel.h"
 #include "rt/rt.h"
 
 namespace etcfs::fuse {
@@ -72,13 +73,15 @@ bool is_exiting(std::int32_t tid) {
          status_mask(status, "Kthread") == 0 && status_mask(status, "PPid") != 2;
 }
 
+// Like /proc/TID/stat, this file blocks during an execve(2). A thread that awaits a reply is past
+// that or before it, but the number of an abandoned caller may have passed to another thread.
 std::optional<SystemCall> await_system_call(std::int32_t tid) {
   const Time deadline = rt::now() + 1s;
-  std::string text = read_proc(tid, "syscall");
-  for (Nanos pause = 10us; text.starts_with("running") && rt::now() < deadline;) {
-    rt::sleep_for(pause);
-    pause = std::min<Nanos>(2 * pause, 1ms);
+  std::string text;
+  for (Nanos pause = 10us; !rt::cancelled(); pause = std::min<Nanos>(2 * pause, 1ms)) {
     text = read_proc(tid, "syscall");
+    if (!text.starts_with("running") || rt::now() >= deadline) break;
+    rt::sleep_for(pause);
   }
   std::istringstream fields(text);
   SystemCall call;
