@@ -80,7 +80,8 @@ def listing(path):
 
 def record_lock(fd, command, kind):
     """Returns the type, start and length that the call leaves in its argument."""
-    kind, _, start, length, _ = struct.unpack("hhqqi4x", fcntl.fcntl(fd, command, struct.pack("hhqqi4x", kind, 0, 2, 3, 0)))
+    layout = struct.Struct("hhqqi4x")
+    kind, _, start, length, _ = layout.unpack(fcntl.fcntl(fd, command, layout.pack(kind, 0, 2, 3, 0)))
     return kind, start, length
 
 
@@ -215,8 +216,10 @@ OPEN_TARGETS = ("file", "dir")
 def outcomes(top, outside):
     """The outcome of each call, by its name and target. `outside` is a writable directory."""
     calls = {(name, target): (call, top / target) for name, call in CALLS.items() for target in TARGETS}
-    calls |= {(name, target): (call, top / target) for name, call in DESCRIPTOR_CALLS.items() for target in OPEN_TARGETS}
-    calls |= {("seek", f"{whence} {at}"): (with_fd(lambda fd, at=at, whence=whence: os.lseek(fd, at, whence)), top / "sparse")
+    calls |= {(name, target): (call, top / target)
+              for name, call in DESCRIPTOR_CALLS.items() for target in OPEN_TARGETS}
+    calls |= {("seek", f"{whence} {at}"): (with_fd(lambda fd, at=at, whence=whence: os.lseek(fd, at, whence)),
+                                           top / "sparse")
               for whence in (os.SEEK_END, os.SEEK_DATA, os.SEEK_HOLE) for at in (-1, 0, MIB, MIB + BLOCK, 2 * MIB)}
     calls |= {
         ("read", "sparse"): (DESCRIPTOR_CALLS["read"], top / "sparse"),
@@ -390,7 +393,8 @@ class SnapshotViews(CtlCase):
             team.join()
         for snapshot in snapshots:
             found = [int((snapshot / path.name).read_bytes()) for path in paths]
-            self.assertIn([count - found[-1] for count in found], ([0, 0, 0, 0], [1, 0, 0, 0], [1, 1, 0, 0], [1, 1, 1, 0]))
+            self.assertIn([count - found[-1] for count in found],
+                          ([0, 0, 0, 0], [1, 0, 0, 0], [1, 1, 0, 0], [1, 1, 1, 0]))
 
 
 if __name__ == "__main__":
