@@ -201,7 +201,7 @@ class Pair(Worker):
         commits = [Commit(message[1], term.number, message[2]) for message in messages if message[0] == "commit"]
         self.commits += commits
         self.progress.operations += len(commits)
-        errors = [OSError(*message[1:]) for message in messages if message[0] == "error"]
+        errors = list({message[1]: OSError(*message[1:]) for message in messages if message[0] == "error"}.values())
         if ["end"] not in messages:
             errors.append(Killed("the server was killed"))
         for error in errors:

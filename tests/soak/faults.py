@@ -102,10 +102,15 @@ class Faults:
             self.state.nodes[node].fault_until = now() + 1
 
     def partition(self, pick, node):
-        """A partition of about one to three TTLs."""
+        """A partition of about one to three TTLs. Sometimes the serving process dies in it, or it returns at once."""
         self._begin_loss(node)
-        with self.bed.partitioned(node, MEMBERS, deliver_late=pick.random() < 0.5):
-            time.sleep(pick.uniform(0.8, 3) * TTL_S)
+        for _ in range(pick.choice([1, 1, 1, 2])):
+            with self.bed.partitioned(node, MEMBERS, deliver_late=pick.random() < 0.5):
+                time.sleep(pick.uniform(0, 1.5) * TTL_S)
+                if pick.random() < 0.2:
+                    self.server(pick, node)
+                time.sleep(pick.uniform(0.8, 1.5) * TTL_S)
+            time.sleep(pick.uniform(0, 0.5))
         self._end_loss(node)
 
     def stop(self, pick, node):

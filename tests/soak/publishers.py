@@ -140,6 +140,8 @@ class Publisher(Worker):
 
         if not self.require(type(self).__name__.lower(), lambda: any(map(fits, history.allowed())), describe):
             del self.files[name]
+        elif self.node != self.home and self.undisturbed():
+            history.settle(fits)
 
     def remove_leftovers(self):
         for path in self.directory(self.node).iterdir():

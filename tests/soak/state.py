@@ -97,6 +97,10 @@ class History:
         self._entries.append([value, stamp])
         return self._entries[-1]
 
+    def settle(self, fits):
+        """Another node has read a value that fits, so nothing older may return."""
+        next(entry for entry in self._entries if fits(entry[0]))[1] = SYNCED
+
     def allowed(self):
         first = next(i for i in reversed(range(len(self._entries))) if self._state.certain(self._entries[i][1]))
         if self._entries[first][1] == SYNCED:
