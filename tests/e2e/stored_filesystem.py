@@ -76,10 +76,15 @@ def manifest_of(top: Path) -> Manifest:
     return manifest
 
 
+def renumbered(manifest: Manifest) -> Manifest:
+    """Replaces each inode number by the inode's first path, which still shows the hard links."""
+    first = {manifest[path]["ino"]: path for path in sorted(manifest, reverse=True)}
+    return {path: {**entry, "ino": first[entry["ino"]]} for path, entry in manifest.items()}
+
+
 def dumped_part(manifest: Manifest) -> Manifest:
     """What a dump keeps of a tree without sockets and preallocated blocks."""
-    return {path: {field: value for field, value in entry.items() if field not in ("ino", "ctime_ns")}
-            for path, entry in manifest.items()}
+    return {path: {**entry, "ctime_ns": None} for path, entry in renumbered(manifest).items()}
 
 
 def listing(top: Path, kind: str) -> dict[str, dict[str, Any]]:

@@ -110,7 +110,7 @@ class Redirect2(Redirect1):
     def assert_snapshots(self, top):
         self.assertEqual(2, len(trees := self.stored("trees")))
         for path, tree in trees.items():
-            self.assert_tree(tree, top / path)
+            self.assert_tree(tree, top / path, stored_filesystem.renumbered)  # st_ino in a snapshot is not stored
 
     def count_until_refused(self, change):
         for count in itertools.count():
