@@ -123,7 +123,7 @@ int VolumeBed::control(Host& host, const std::string& what, meta::ControlRequest
   const int error = run(host, what, [&](fs::Filesystem& fs) -> Status {
     ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
     const Status prepared = prepare ? prepare(fs) : Status();
-    if (prepared) reply = fs.control({}, session.handle, request);
+    if (prepared) reply = fs.control(session.handle, request);
     if (conclude) ETCFS_CHECK(conclude(fs));
     ETCFS_CHECK(fs.releasedir(kRootIno, session.handle));
     return reply.error != 0 && host.fenced() ? Reason::kUnknown : prepared;

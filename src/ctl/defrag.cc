@@ -16,6 +16,8 @@
 #include "input/mounts.h"
 #include "input/values.h"
 #include "rt/rt.h"
+#include "volume/client.h"
+#include "volume/control_ioctl.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -23,6 +25,23 @@ namespace {
 constexpr std::uint64_t kPart = 8 * kMiB;
 constexpr unsigned kTries = 5;
 constexpr Nanos kPause = std::chrono::milliseconds(100);
+
+std::string with_proof(const char* name, std::string_view proof) {
+  return proof.empty() ? name : name + (volume::kProofSeparator + std::string(proof));
+}
+
+// Returns 0 or an errno.
+int set_request(const std::string& path, const char* name, std::string_view value,
+                decltype(::setxattr) set = ::setxattr) {
+  return volume::with_authority(path, [&](std::string_view proof) {
+    const std::string full = with_proof(name, proof);
+    return set(path.c_str(), full.c_str(), value.data(), value.size(), 0) == 0 ? 0 : errno;
+  });
+}
+
+const char* request_error(int error) {
+  return error == EPERM ? volume::kNoAuthority : std::strerror(error);
+}
 
 class Defrag {
  public:
@@ -82,10 +101,7 @@ class Defrag {
     const std::string request =
         std::to_string(ino) + ' ' + std::to_string(at) + ' ' + std::to_string(bytes);
     for (unsigned tries = 1;; ++tries) {
-      const int error =
-          ::lsetxattr(path.c_str(), "system.etcfs.move", request.data(), request.size(), 0) == 0
-              ? 0
-              : errno;
+      const int error = set_request(path, "system.etcfs.move", request, ::lsetxattr);
       if (error == 0) {
         moved_ += bytes;
         rt::sleep_for(Nanos(static_cast<std::int64_t>(static_cast<double>(bytes) * 1e9 /
@@ -98,7 +114,7 @@ class Defrag {
 
   bool fail(const std::string& path, int error) {
     err_ << "etcfsctl: " << escape_controls(path) << ": "
-         << (error == EOPNOTSUPP ? "not on an EtcFS mount" : std::strerror(error)) << "\n";
+         << (error == EOPNOTSUPP ? "not on an EtcFS mount" : request_error(error)) << "\n";
     return false;
   }
 
@@ -118,17 +134,21 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
     err << "etcfsctl: " << escape_controls(path) << ": "
         << (error == EOPNOTSUPP ? "not an EtcFS mount"
             : error == EBUSY    ? "this node is emptying arenas already"
-                                : std::strerror(error))
+                                : request_error(error))
         << "\n";
     return kFailed;
   };
-  if (::setxattr(path, kName, request.data(), request.size(), 0) != 0) return fail(errno);
+  if (const int error = set_request(path, kName, request)) return fail(error);
   unsigned running = 1;
   unsigned long long arenas = 0, bytes = 0, left = 0;
   while (running != 0) {
     rt::sleep_for(kPause);
     char text[128] = {};
-    if (::getxattr(path, kName, text, sizeof text - 1) < 0) return fail(errno);
+    const int error = volume::with_authority(path, [&](std::string_view proof) {
+      const std::string name = with_proof(kName, proof);
+      return ::getxattr(path, name.c_str(), text, sizeof text - 1) < 0 ? errno : 0;
+    });
+    if (error != 0) return fail(error);
     if (std::sscanf(text, "%u %llu %llu %llu", &running, &arenas, &bytes, &left) != 4)
       return fail(EPROTO);
   }
@@ -159,10 +179,10 @@ int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& er
 }
 
 int trim(const std::string& mountpoint, std::ostream& err) {
-  if (::setxattr(mountpoint.c_str(), "system.etcfs.trim", "", 0, 0) == 0) return 0;
-  const int error = errno;
+  const int error = set_request(mountpoint, "system.etcfs.trim", "");
+  if (error == 0) return 0;
   err << "etcfsctl: " << escape_controls(mountpoint) << ": "
-      << (error == EOPNOTSUPP ? why_no_trim(mountpoint) : std::strerror(error)) << "\n";
+      << (error == EOPNOTSUPP ? why_no_trim(mountpoint) : request_error(error)) << "\n";
   return kFailed;
 }
 

@@ -59,7 +59,9 @@ MHD_Result answer(void* handler, MHD_Connection* connection, const char* url, co
   }
   if (std::strcmp(method, "GET") != 0 && std::strcmp(method, "HEAD") != 0)
     return reply(connection, {MHD_HTTP_METHOD_NOT_ALLOWED});
-  return reply(connection, (*static_cast<MetricsEndpoint::Handler*>(handler))(url));
+  const int socket =
+      MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+  return reply(connection, (*static_cast<MetricsEndpoint::Handler*>(handler))(url, socket));
 }
 
 }  // namespace

@@ -19,7 +19,7 @@ class MetricsEndpoint {
     std::string body;
     const char* content_type = "text/plain; charset=utf-8";
   };
-  using Handler = std::function<Page(std::string_view path)>;  // must not block
+  using Handler = std::function<Page(std::string_view path, int socket)>;  // must not block
 
   MetricsEndpoint(rt::Runtime& runtime, Handler handler);
   ~MetricsEndpoint();

@@ -351,7 +351,7 @@ Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
 
 Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
                                   std::string_view value, XattrMode mode) {
-  if (const auto reply = impl_->control.set(caller, name, value)) return *reply;
+  if (const auto reply = impl_->control.set(name, value)) return *reply;
   if (in_snapshots(ino)) return Reason::kReadOnly;
   return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
 }
@@ -370,23 +370,17 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }
 
-meta::ControlReply Filesystem::control(const Caller& caller, Handle session,
-                                       const meta::ControlRequest& request) {
-  if (caller.uid != 0) return {reason_errno(Reason::kPermission), "only root may do that"};
+meta::ControlReply Filesystem::control(Handle session, const meta::ControlRequest& request) {
   return volumes_->sessions.call(session, request);
 }
 
-Result<void> Filesystem::submit_control(const Caller& caller, Handle session,
-                                        std::string_view request) {
-  if (caller.uid != 0) return Reason::kPermission;
+Result<void> Filesystem::submit_control(Handle session, std::string_view request) {
   // The root was opened between two epochs, so no release would end the session.
   if (session == 0) return Reason::kNoAttribute;
   return volumes_->sessions.submit(session, request);
 }
 
-Result<void> Filesystem::poll_control(const Caller& caller, Handle session,
-                                      volume::PollArgument& out) {
-  if (caller.uid != 0) return Reason::kPermission;
+Result<void> Filesystem::poll_control(Handle session, volume::PollArgument& out) {
   return volumes_->sessions.poll(session, out);
 }
 

@@ -199,13 +199,12 @@ class Filesystem {
   Result<void> setlk(const Caller& caller, Ino ino, Handle handle, const LockRequest& request,
                      bool wait);
 
-  // Manages volumes and snapshots; only for root. `session` is a handle of the root directory,
-  // whose release ends its temporary snapshots. control() blocks until the request is done. The
-  // other two do the same in steps (volume/control_ioctl.h).
-  meta::ControlReply control(const Caller& caller, Handle session,
-                             const meta::ControlRequest& request);
-  Result<void> submit_control(const Caller& caller, Handle session, std::string_view request);
-  Result<void> poll_control(const Caller& caller, Handle session, volume::PollArgument& out);
+  // Manages volumes and snapshots (see fuse/authority.h). `session` is a handle of the root
+  // directory, whose release ends its temporary snapshots. control() blocks until the request is
+  // done. The other two do the same in steps (volume/control_ioctl.h).
+  meta::ControlReply control(Handle session, const meta::ControlRequest& request);
+  Result<void> submit_control(Handle session, std::string_view request);
+  Result<void> poll_control(Handle session, volume::PollArgument& out);
 
   // Blocks until everything acknowledged so far is on the device and in etcd.
   Result<void> sync();

@@ -1,9 +1,12 @@
 #include "fuse/caller_info.h"
 
+#include <linux/capability.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <csignal>
+#include <filesystem>
 #include <fstream>
 #include <sstream>
 #include <string>
@@ -116,6 +119,19 @@ std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t 
   if (!shares_user_namespace(tid, uids))
     credentials.user_namespace = {std::move(uids), read_id_map(tid, "gid_map")};
   return credentials;
+}
+
+bool has_sys_admin(std::int32_t tid, std::uint32_t uid) {
+  const auto link = [](const std::string& path) {
+    std::error_code unreadable;
+    return std::filesystem::read_symlink(path, unreadable);
+  };
+  // In the /proc of another pid namespace, `tid` is the number of a different thread.
+  if (link("/proc/self") != std::to_string(::getpid())) return false;
+  const std::optional<fs::Credentials> credentials = read_credentials(tid, uid);
+  // By its map alone, a user namespace that maps all ids would pass for this process's own.
+  return credentials && (credentials->capabilities >> CAP_SYS_ADMIN & 1) != 0 &&
+         link(proc_path(tid, "ns/user")) == link("/proc/self/ns/user");
 }
 
 }  // namespace etcfs::fuse

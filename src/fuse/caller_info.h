@@ -31,4 +31,8 @@ std::vector<std::string> read_kernel_stack(std::int32_t tid);
 // overlayfs and the kernel's NFS server do. `uid` is the one in the request.
 std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid);
 
+// Whether the thread has CAP_SYS_ADMIN in this process's user namespace. False if /proc does not
+// tell for certain.
+bool has_sys_admin(std::int32_t tid, std::uint32_t uid);
+
 }  // namespace etcfs::fuse

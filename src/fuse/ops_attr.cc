@@ -4,11 +4,13 @@
 #include <cerrno>
 #include <string>
 
+#include "fuse/authority.h"
 #include "fuse/kernel_size.h"
 #include "fuse/ops.h"
 #include "fuse/procfs/write_checks.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
+#include "volume/control_ioctl.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -44,7 +46,11 @@ void reply_value(Request& req, const Result<std::string>& value, std::size_t siz
 
 void getxattr(fuse_req_t r, fuse_ino_t ino, const char* name, size_t size) {
   Request req(r);
-  reply_value(req, req.fs().getxattr(to_ino(ino), name), size);
+  if (name == std::string_view(volume::kProofAttribute))
+    return reply_value(req, authority_proof(), size);
+  const auto admitted = admit_attribute(req.caller(), name);
+  if (!admitted) return req.error(EPERM);
+  reply_value(req, req.fs().getxattr(to_ino(ino), *admitted), size);
 }
 
 void listxattr(fuse_req_t r, fuse_ino_t ino, size_t size) {
@@ -69,7 +75,9 @@ void setxattr(fuse_req_t r, fuse_ino_t ino, const char* name, const char* value,
     default:
       return req.error(EINVAL);
   }
-  req.result(req.fs().setxattr(req.caller(), to_ino(ino), name, {value, size}, mode));
+  const auto admitted = admit_attribute(req.caller(), name);
+  if (!admitted) return req.error(EPERM);
+  req.result(req.fs().setxattr(req.caller(), to_ino(ino), *admitted, {value, size}, mode));
 }
 
 void removexattr(fuse_req_t r, fuse_ino_t ino, const char* name) {

@@ -7,6 +7,7 @@
 #include <cerrno>
 #include <cstring>
 
+#include "fuse/authority.h"
 #include "fuse/ops.h"
 #include "fuse/request.h"
 
@@ -60,19 +61,20 @@ void set_flags(Request& req, const Result<std::uint32_t>& flags) {
   req.payload(fuse_ioctl_out{});
 }
 
-// A container that has only a subdirectory mounted cannot reach the root.
+// A container that has only a subdirectory mounted cannot reach the root. A poll needs no
+// privilege, because it concerns only a request that was admitted on the same descriptor.
 void control(Request& req, unsigned command, fs::Handle session, const void* input,
              std::size_t size) {
   if (req.ino() != kRootIno) return req.error(ENOTTY);
   if (command == volume::kPollIoctl) {
     volume::PollArgument out;
-    const Result<void> polled = req.fs().poll_control(req.caller(), session, out);
+    const Result<void> polled = req.fs().poll_control(session, out);
     return polled ? reply_with(req, out) : req.error(polled.error());
   }
   const auto in = argument<volume::SubmitArgument>(input, size);
   if (in.length > in.bytes.size()) return req.error(EINVAL);
-  const Result<void> done =
-      req.fs().submit_control(req.caller(), session, {in.bytes.data(), in.length});
+  if (!may_control(req.caller(), {in.proof.data(), in.proof.size()})) return req.error(EPERM);
+  const Result<void> done = req.fs().submit_control(session, {in.bytes.data(), in.length});
   if (!done) return req.error(done.error());
   req.payload(fuse_ioctl_out{});
 }

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <sys/ioctl.h>
+#include <sys/xattr.h>
 
 #include <cerrno>
 #include <system_error>
@@ -11,6 +12,19 @@
 
 namespace etcfs::volume {
 
+// The proof changes when the daemon restarts.
+int with_authority(const std::string& path,
+                   const std::function<int(std::string_view proof)>& send) {
+  for (std::string proof;;) {
+    const int error = send(proof);
+    if (error != EPERM) return error;
+    std::string current(kProofBytes, '\0');
+    const ssize_t size = ::getxattr(path.c_str(), kProofAttribute, current.data(), current.size());
+    if (size != std::ssize(current) || current == proof) return EPERM;
+    proof = std::move(current);
+  }
+}
+
 meta::ControlReply Client::failure(int error) const {
   const std::string where = in_quotes(mountpoint_);
   switch (error) {
@@ -18,7 +32,7 @@ meta::ControlReply Client::failure(int error) const {
     case ENOSYS:
       return {EOPNOTSUPP, where + " is not the root of a mount of EtcFS 0.2 or later"};
     case EPERM:
-      return {error, "only root may manage volumes and snapshots"};
+      return {error, kNoAuthority};
     case ENODATA:
       return {ECONNRESET, "the daemon of " + where +
                               " restarted or was fenced, and the request may or may not be done"};
@@ -35,7 +49,12 @@ meta::ControlReply Client::call(const meta::ControlRequest& request,
   submit.length = static_cast<std::uint32_t>(encoded.copy(submit.bytes.data(), encoded.size()));
   if (root_.get() < 0)
     root_ = block::Fd(::open(mountpoint_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (root_.get() < 0 || ::ioctl(root_.get(), kSubmitIoctl, &submit) != 0) return failure(errno);
+  if (root_.get() < 0) return failure(errno);
+  const int error = with_authority(mountpoint_, [&](std::string_view proof) {
+    proof.copy(submit.proof.data(), submit.proof.size());
+    return ::ioctl(root_.get(), kSubmitIoctl, &submit) == 0 ? 0 : errno;
+  });
+  if (error != 0) return failure(error);
 
   std::string bytes;
   for (PollArgument poll; poll.state != PollArgument::kEndOfReply;) {

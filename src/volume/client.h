@@ -10,6 +10,13 @@
 
 namespace etcfs::volume {
 
+inline constexpr const char* kNoAuthority =
+    "only root may do that, and it needs the capability CAP_SYS_ADMIN";
+
+// Sends a control request to the mount of `path`. If the daemon refuses it with EPERM, sends it
+// again with the proof (volume/control_ioctl.h). `send` returns 0 or an errno, and so does this.
+int with_authority(const std::string& path, const std::function<int(std::string_view proof)>& send);
+
 class Client {
  public:
   using OnProgress =

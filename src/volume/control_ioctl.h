@@ -1,5 +1,5 @@
 // How a control request (meta/schema/control.h) reaches the daemon: as ioctls on the root directory
-// of a mount. Each open descriptor runs one request at a time. Only root may send them.
+// of a mount. Each open descriptor runs one request at a time. It needs CAP_SYS_ADMIN.
 #pragma once
 
 #include <linux/ioctl.h>
@@ -9,10 +9,18 @@
 
 namespace etcfs::volume {
 
+// The kernel lets only holders of CAP_SYS_ADMIN read this extended attribute. A request that
+// carries its value is accepted from a caller whose capabilities the daemon cannot see. A request
+// that is itself an extended attribute has the separator and the value at the end of its name.
+inline constexpr const char* kProofAttribute = "trusted.etcfs.proof";
+inline constexpr char kProofSeparator = '@';
+inline constexpr std::size_t kProofBytes = 32;
+
 // Starts a request.
 struct SubmitArgument {
   std::uint32_t length = 0;
-  std::array<char, 4092> bytes{};
+  std::array<char, 4092 - kProofBytes> bytes{};
+  std::array<char, kProofBytes> proof{};
 };
 
 // Waits a moment for the request, and returns its progress or the next part of its reply.

@@ -37,7 +37,7 @@ std::string explain(int error) {
     case EAGAIN:
       return "no reply within 2 s: the daemon is stopped or gets no CPU time";
     case EACCES:
-      return "permission denied: run etcfsctl top as root";
+      return "permission denied: run etcfsctl top as root, with CAP_SYS_ADMIN";
     case ENOENT:
     case ECONNREFUSED:
       return "no daemon is listening: it has died, is restarting or is of an older release";
@@ -58,6 +58,8 @@ input::Checked<std::string> fetch_status(const std::string& device) {
   const std::size_t headers_end = reply.find("\r\n\r\n");
   if (headers_end == std::string::npos)
     return input::Invalid{path + ": the daemon closed the connection"};
+  if (reply.compare(std::string_view("HTTP/1.x ").size(), 3, "403") == 0)
+    return input::Invalid{path + ": " + explain(EACCES)};
   return reply.substr(headers_end + 4);
 }
 

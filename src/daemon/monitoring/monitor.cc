@@ -1,11 +1,15 @@
 #include "daemon/monitoring/monitor.h"
 
+#include <linux/capability.h>
+#include <sys/socket.h>
+
 #include <nlohmann/json.hpp>
 
 #include "base/log.h"
 #include "base/metrics.h"
 #include "base/text.h"
 #include "daemon/node.h"
+#include "fuse/caller_info.h"
 #include "input/monitor_socket.h"
 
 namespace etcfs::daemon {
@@ -33,6 +37,16 @@ Json encode_all() {
   return all;
 }
 
+// For a peer outside this pid namespace, the mode of the socket decides.
+bool may_see_status(int socket) {
+  ucred peer{};
+  socklen_t size = sizeof peer;
+  if (::getsockopt(socket, SOL_SOCKET, SO_PEERCRED, &peer, &size) != 0) return false;
+  if (peer.pid == 0) return true;
+  const auto known = fuse::read_credentials(peer.pid, peer.uid);
+  return known && !known->user_namespace && (known->capabilities >> CAP_SYS_ADMIN & 1) != 0;
+}
+
 }  // namespace
 
 Monitor::Monitor(rt::Runtime& runtime, const Config& config, std::function<Subject()> subject)
@@ -42,11 +56,13 @@ Monitor::Monitor(rt::Runtime& runtime, const Config& config, std::function<Subje
       tracker_(
           config.slow_threshold, [this](Ino ino) { return path_of(ino); },
           [this] { return refresh(); }),
-      network_(runtime, [this](std::string_view path) { return page(path); }),
+      network_(runtime, [this](std::string_view path, int) { return page(path); }),
       // /status has file names, so it stays off the network.
-      local_(
-          runtime,
-          [this](std::string_view path) { return path == "/status" ? status_page() : page(path); }),
+      local_(runtime,
+             [this](std::string_view path, int socket) {
+               if (path != "/status") return page(path);
+               return may_see_status(socket) ? status_page() : MetricsEndpoint::Page{403};
+             }),
       stuck_check_(1s, [this] { tracker_.log_stuck_requests(); }) {}
 
 void Monitor::listen_locally(const std::string& device) {

@@ -200,8 +200,7 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
 
 // --- requests
 
-Result<void> Mover::join(const Caller& caller, std::string_view request) {
-  if (caller.uid != 0) return Reason::kPermission;
+Result<void> Mover::join(std::string_view request) {
   std::uint64_t number = 0, first = 0, bytes = 0;
   if (!parse(request, {&number, &first, &bytes}) || first > INT64_MAX ||
       bytes > kPartBlocks << kBlockShift)
@@ -218,8 +217,7 @@ Result<void> Mover::join(const Caller& caller, std::string_view request) {
   return *moved > 0 ? Result<void>() : Reason::kNoAttribute;
 }
 
-Result<void> Mover::evacuate(const Caller& caller, std::string_view request) {
-  if (caller.uid != 0) return Reason::kPermission;
+Result<void> Mover::evacuate(std::string_view request) {
   std::uint64_t percent = 0, rate = 0;
   if (!parse(request, {&percent, &rate}) || percent == 0 || percent > 100 || rate < kMiB)
     return Reason::kInvalid;

@@ -46,14 +46,14 @@ class Mover {
   explicit Mover(const Deps& deps) : d_(deps) {}
   void run();  // the fiber that works in the background, until the filesystem stops
 
-  // Requests of root, as values of extended attributes (names below). Of all: kInvalid,
-  // kPermission. "INO FIRST BYTES": joins that part of a file, 8 MiB at most. kNoAttribute: it is
+  // Requests of root, as values of extended attributes (names below). Of all: kInvalid.
+  // "INO FIRST BYTES": joins that part of a file, 8 MiB at most. kNoAttribute: it is
   // not scattered; kBusy: much is to be written now (not EAGAIN, which the
   // kernel takes for a filesystem without attributes); kNoSpace: there is none to spare. Blocks.
-  Result<void> join(const Caller& caller, std::string_view request);
+  Result<void> join(std::string_view request);
   // "PERCENT RATE" (1 MiB/s at least): begins to empty arenas of which at most so much is used, at
   // so many bytes a second. kBusy: that is under way already.
-  Result<void> evacuate(const Caller& caller, std::string_view request);
+  Result<void> evacuate(std::string_view request);
   // "RUNNING ARENAS BYTES LEFT": of the last one; arenas that are empty now, bytes that were moved,
   // files that were left alone for lack of space or after an error.
   std::string progress() const;

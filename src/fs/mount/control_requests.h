@@ -1,4 +1,5 @@
-// ControlRequests: the commands that etcfsctl sends to a mount as extended attributes.
+// ControlRequests: the commands that etcfsctl sends to a mount as extended attributes. The
+// FUSE layer has checked the caller's privilege (fuse/authority.h).
 #pragma once
 
 #include <cstdint>
@@ -37,20 +38,18 @@ class ControlRequests {
     ETCFS_CHECK(d_.syncer.syncfs());
     return std::string();
   }
-  std::optional<Result<void>> set(const Caller& caller, std::string_view name,
-                                  std::string_view value) {
-    if (name == kMoveRequest) return d_.mover.join(caller, value);
-    if (name == kEvacuateRequest) return d_.mover.evacuate(caller, value);
+  std::optional<Result<void>> set(std::string_view name, std::string_view value) {
+    if (name == kMoveRequest) return d_.mover.join(value);
+    if (name == kEvacuateRequest) return d_.mover.evacuate(value);
     if (name == kSyncRequest) return d_.syncer.syncfs();
-    if (name == kTrimRequest) return trim(caller);
+    if (name == kTrimRequest) return trim();
     return std::nullopt;
   }
 
  private:
   static constexpr std::string_view kTrimRequest = "system.etcfs.trim";
 
-  Result<void> trim(const Caller& caller) {
-    if (caller.uid != 0) return Reason::kPermission;
+  Result<void> trim() {
     ETCFS_TRY(const std::uint64_t blocks, d_.space.trim());
     ETCFS_LOG_INFO("free space discarded", log::field("blocks", blocks));
     return {};

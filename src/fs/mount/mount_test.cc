@@ -73,9 +73,8 @@ TEST(MountStatus, BuildsPathsAsFarAsTheyAreKnown) {
 TEST(ControlRequests, PassesOrdinaryAttributesOnAndReportsErrors) {
   with_fs([](Fs& fs) {
     EXPECT_FALSE(fs.control.get("user.a"));
-    EXPECT_FALSE(fs.control.set({}, "user.a", ""));
-    EXPECT_EQ(error_of(fs.control.set({.uid = 5}, "system.etcfs.trim", "").value()),
-              Reason::kPermission);
+    EXPECT_FALSE(fs.control.set("user.a", ""));
+    EXPECT_EQ(error_of(fs.control.set(kEvacuateRequest, "").value()), Reason::kInvalid);
     EXPECT_EQ(*fs.control.get(kSyncRequest).value(), "");
     fs.lifecycle.close();
     EXPECT_EQ(error_of(fs.control.get(kSyncRequest).value()), Reason::kShutdown);
