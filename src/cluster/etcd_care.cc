@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "cluster/deletion_budget.h"
 #include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 
@@ -83,6 +84,7 @@ struct EtcdCare::Impl {
   bool my_turn() const;
   void compact(const meta::Kv::Status& s);
   void lay_ballast();
+  void pace_deletions(const meta::Kv::Status& s);
 
   // set once
   meta::Kv& kv;
@@ -106,6 +108,8 @@ struct EtcdCare::Impl {
   Time compacted_at{};                            // when we last did it
   Revision compacted;
   std::optional<std::uint32_t> ballast;  // pieces that stand
+  DeletionBudget deletions;
+  bool reachable = false;  // at the last look
   rt::Condition changed;
   std::optional<rt::Group> group;
 };
@@ -114,13 +118,16 @@ void EtcdCare::Impl::run() {
   compacted_at = rt::now();
   bool rights_known = options.external_compaction;
   while (true) {
-    if (const auto status = look()) {
+    const auto status = look();
+    reachable = status.has_value();
+    if (status) {
       if (options.use_reported_quota && status->quota_bytes > 0)
         set_quota(std::max(kMiB, static_cast<std::uint64_t>(status->quota_bytes)));
       note_version(*status);
       note_alarm(*status);
       note_corruption(*status);
       note_size(*status);
+      pace_deletions(*status);
       if (!rights_known) {
         const Result<bool> allowed = may_compact(kv, rt::now() + kDeadline);
         rights_known = allowed.has_value();
@@ -240,7 +247,8 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   if (much_history)
     history =
         std::min(history, used < options.quota_bytes / 4 ? kShortHistory : 2 * kShortestHistory);
-  if (pressed) history = std::min(history, kShortestHistory);
+  const std::optional<Revision> awaited = deletions.awaited();
+  if (pressed || awaited) history = std::min(history, kShortestHistory);
   Revision target;
   for (const Sample& sample : samples)
     if (sample.at + history <= now) target = sample.revision;
@@ -248,9 +256,11 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
 
   const Nanos spacing = kLeastSpacing + std::chrono::seconds(used / kCompactedPerSecond);
   const Nanos since = now - compacted_at;
-  const bool due = since >= options.compact_every || (much_history && since >= spacing) ||
+  const bool due = since >= options.compact_every ||
+                   ((much_history || awaited) && since >= spacing) ||
                    (pressed && (since >= spacing || compacted_at < unsure_since));
-  if (!due || target <= compacted || !my_turn()) return;
+  if (!due || target <= compacted || !(awaited || my_turn())) return;
+  if (awaited && target <= *awaited && room != kUnsure) return;  // it would delay the next one
   if (!pressed) {  // a snapshot that is being created reads at the revision of its intent
     const auto intent = kv.range({.key = meta::VolumeKeys(keys).intent()}, {}, now + kDeadline);
     if (!intent) return;
@@ -266,6 +276,17 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   lowest = used;
   ETCFS_LOG_DEBUG("compacted etcd's history", field("revision", target.v),
                   field("newest", s.revision.v), field("used_bytes", used));
+}
+
+void EtcdCare::Impl::pace_deletions(const meta::Kv::Status& s) {
+  deletions.note({used, ceiling, options.quota_bytes, room == kFull, s.revision});
+  const std::optional<Revision> awaited = deletions.awaited();
+  if (!awaited) return;
+  const auto old =
+      kv.range({.key = keys.super(), .keys_only = true}, *awaited, rt::now() + kDeadline);
+  // The revision is in the future if etcd has been restored from a backup.
+  if (!old && (old.error() == Reason::kCompacted || s.revision < *awaited))
+    deletions.note_compacted();
 }
 
 // A piece at a time.
@@ -320,6 +341,15 @@ std::uint64_t EtcdCare::available_bytes() const {
   const Impl& c = *impl_;
   return full() || c.alarmed ? 0 : c.ceiling - std::min(c.ceiling, c.used);
 }
+
+// A user's call that cannot commit anyway is left to wait, or to fail, where all others do.
+bool EtcdCare::admit_deletion(std::uint64_t records, Deleter deleter) {
+  Impl& c = *impl_;
+  if (deleter == Deleter::kUser && (c.used < c.ceiling || c.alarmed || !c.reachable)) return true;
+  return c.deletions.spend(records);
+}
+
+bool EtcdCare::paces_deletion() const { return impl_->deletions.applies(); }
 
 void EtcdCare::settle() {
   rt::assert_in_fiber();

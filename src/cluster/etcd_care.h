@@ -6,6 +6,7 @@
 // - Room. etcd refuses every put once its database reaches its quota (alarm NOSPACE), and beats are
 //   puts. So at 80 % of the quota, where compaction does not help, nothing new is created here
 //   (ENOSPC), until the database is below 72 % again. Whatever needs no more records goes on.
+// - Deleting. It adds history too, so near that ceiling it proceeds in portions (DeletionBudget).
 // - Ballast. Once the database is large, some keys without a meaning stand in it. Should the alarm
 // come
 //   all the same, `etcfsctl rescue` frees them by deletes alone, which etcd then still takes: room
@@ -57,6 +58,11 @@ class EtcdCare {
   std::uint64_t used_bytes() const;
   std::uint64_t available_bytes() const;
   std::uint64_t quota_bytes() const;
+
+  // Whether so many files or records may be deleted now. Otherwise the caller asks again later.
+  enum class Deleter { kUser, kJob };
+  bool admit_deletion(std::uint64_t records, Deleter deleter);
+  bool paces_deletion() const;  // etcd is so full that jobs pause at times
 
   void publish_metrics() const;  // brings the gauges up to date; does not block
 

@@ -190,6 +190,36 @@ TEST(EtcdCare, FullAtTheCeilingUntilSomethingIsDeleted) {
   });
 }
 
+// Deletes keys of 900 bytes on node b, which is not the one that usually compacts. Returns the
+// largest size of the database, in percent of the quota.
+std::int64_t peak_while_deleting(unsigned percent, EtcdCare::Deleter deleter) {
+  constexpr EtcdCareOptions kTiny{.quota_bytes = kMiB};
+  Bed bed;
+  std::int64_t peak = 0;
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a", kTiny), b(bed.runtime, bed.server, "b", kTiny);
+    const auto key = [](unsigned n) { return std::to_string(10'000 + n) + std::string(895, 'k'); };
+    const auto size = [&] { return bed.server.status().db_bytes * 100 / std::int64_t{kMiB}; };
+    unsigned keys = 0;
+    while (keys % 5 != 0 || size() < percent) a.put(key(keys++), 0);
+    rt::sleep_for(5s);
+    for (const unsigned kept = keys / 2; keys > kept;) {
+      while (!b.care->admit_deletion(1, deleter)) rt::sleep_for(50ms);
+      b.erase(key(--keys));
+      if (keys % 5 == 0) peak = std::max(peak, size());
+    }
+  });
+  return peak;
+}
+
+TEST(EtcdCare, AJobThatDeletesStaysBelowTheCeiling) {
+  EXPECT_LT(peak_while_deleting(70, EtcdCare::Deleter::kJob), 80);
+}
+
+TEST(EtcdCare, AUserWhoDeletesInAFullDatabaseStaysBelowTheQuota) {
+  EXPECT_LT(peak_while_deleting(90, EtcdCare::Deleter::kUser), 98);
+}
+
 TEST(EtcdCare, BallastIsLaidOnceTheDatabaseIsLarge) {
   Bed bed;
   bed.run([&] {

@@ -157,8 +157,8 @@ struct Components {
   // lifetime/
   InodeDeleter deleter{
       {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
-  OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, retainer, lifecycle, lease, cache,
-                       opens, open_refs, attempts, writer, deleter}};
+  OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, limits, retainer, lifecycle, lease,
+                       cache, opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
   FileOpener opener{{d.membership, d.kernel, retainer, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};

@@ -94,6 +94,7 @@ void OrphanReaper::run() {
 }
 
 Result<void> OrphanReaper::reap(Ino ino) {
+  ETCFS_CHECK(d_.limits.pace_deletion());
   ETCFS_CHECK(d_.stream.wait_room());
   for (bool refreshed = false;;) {
     Attempt a(d_.attempts);

@@ -14,6 +14,7 @@
 #include "fs/open/open_references.h"
 #include "fs/request/attempt.h"
 #include "fs/request/inode_writer.h"
+#include "fs/store/store_limits.h"
 #include "fs/store/transaction.h"
 #include "meta/commit_stream.h"
 #include "meta/kv.h"
@@ -29,6 +30,7 @@ class OrphanReaper {
     meta::CommitStream& stream;
     block::Space& space;
     const RecordStore& store;
+    const StoreLimits& limits;
     InodeRetainer& retainer;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;

@@ -64,6 +64,7 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
 
 Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_CHECK(check_name(name));
+  ETCFS_CHECK(d_.limits.pace_deletion());
   ETCFS_TRY(StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     if (d_.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);
@@ -90,6 +91,7 @@ Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view 
 
 Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_CHECK(check_name(name));
+  ETCFS_CHECK(d_.limits.pace_deletion());
   ETCFS_TRY(StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     if (d_.removed.contains(parent)) return Reason::kNotFound;
     FamilyState* dir = a.names(parent.family(), LockMode::kExclusive);

@@ -32,12 +32,27 @@ class StoreLimits {
   void settle() const {
     if (d_.etcd) d_.etcd->settle();
   }
+  // A deletion adds to etcd's history. These block while that must be compacted first. Deletions
+  // that a user waits for pause only when etcd is full; those of a job pause before it is.
+  Result<void> pace_deletion() const { return pace(1, cluster::EtcdCare::Deleter::kUser); }
+  Result<void> pace_background_deletion(std::uint64_t records) const {
+    return pace(records, cluster::EtcdCare::Deleter::kJob);
+  }
+  bool paces_deletion() const { return d_.etcd && d_.etcd->paces_deletion(); }
   // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.
   Result<void> require_feature(std::uint64_t feature);
   // As of the mount or the last require_feature(), so it may miss an upgrade.
   std::uint64_t known_features() const { return features_; }
 
  private:
+  Result<void> pace(std::uint64_t records, cluster::EtcdCare::Deleter deleter) const {
+    while (d_.etcd && !d_.etcd->admit_deletion(records, deleter)) {
+      ETCFS_CHECK(d_.reader.may_wait());
+      rt::sleep_for(50ms);
+    }
+    return {};
+  }
+
   const Deps d_;
   std::uint64_t features_ = d_.features;
 };
