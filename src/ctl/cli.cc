@@ -8,6 +8,7 @@
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/process/process.h"
+#include "ctl/progress/waiting.h"
 #include "ctl/sync.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
@@ -359,6 +360,7 @@ void take_mountpoint_from_volume(const CLI::App& sub, Parsed& p) {
 
 // Completes the connection options. Returns what is wrong, or an empty string.
 std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
+  const Waiting waiting(p.mountpoint.empty() ? "" : reply_from_mount(p.mountpoint));
   if (!p.verb || p.verb->positionals.empty()) find_mountpoint(sub, p);
   take_mountpoint_from_volume(sub, p);
   const auto target = find_target(p.common, p.mountpoint, p.config_file);

@@ -13,6 +13,7 @@
 #include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/progress/waiting.h"
 #include "input/mounts.h"
 #include "input/values.h"
 #include "rt/rt.h"
@@ -33,6 +34,7 @@ std::string with_proof(const char* name, std::string_view proof) {
 // Returns 0 or an errno.
 int set_request(const std::string& path, const char* name, std::string_view value,
                 decltype(::setxattr) set = ::setxattr) {
+  const Waiting waiting(reply_from_mount(path));
   return volume::with_authority(path, [&](std::string_view proof) {
     const std::string full = with_proof(name, proof);
     return set(path.c_str(), full.c_str(), value.data(), value.size(), 0) == 0 ? 0 : errno;
@@ -139,6 +141,7 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
     return kFailed;
   };
   if (const int error = set_request(path, kName, request)) return fail(error);
+  const Waiting waiting("the node to empty its arenas");
   unsigned running = 1;
   unsigned long long arenas = 0, bytes = 0, left = 0;
   while (running != 0) {

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <map>
 
+#include "ctl/progress/waiting.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 #include "meta/schema/repair_mark.h"
@@ -107,6 +108,7 @@ Result<bool> name_taken(meta::Kv& kv, const meta::Keys& keys, Time deadline) {
 }
 
 Result<bool> listen(Nanos ttl, const std::function<Result<bool>()>& moved) {
+  const Waiting waiting("one TTL to pass without a heartbeat");
   for (Time seen = rt::now(), until = seen + ttl; rt::now() < until; seen = rt::now()) {
     rt::sleep_for(std::min<Nanos>(ttl / 8, until - rt::now()));
     ETCFS_TRY(const bool has, moved());

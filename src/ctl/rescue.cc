@@ -6,6 +6,7 @@
 
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/progress/waiting.h"
 #include "input/advice.h"
 
 namespace etcfs::ctl {
@@ -17,6 +18,7 @@ constexpr int kSameLooks = 3;
 // Compaction goes on for a while after it was accepted: until the size in use stays.
 Result<meta::Kv::Status> settled(const Context& context) {
   ETCFS_TRY(meta::Kv::Status last, context.kv.status(context.deadline()));
+  const Waiting waiting("etcd to finish the compaction");
   const Time until = rt::now() + kPatience;
   for (int same = 0; same < kSameLooks && rt::now() < until;) {
     rt::sleep_for(kRescuePollInterval);

@@ -7,7 +7,9 @@
 #include <cerrno>
 #include <cstring>
 
+#include "base/text.h"
 #include "check/finding.h"
+#include "ctl/progress/waiting.h"
 #include "ctl/session.h"
 #include "fs/durability/sync_request.h"
 
@@ -39,6 +41,8 @@ const char* describe(int error) {
 }  // namespace
 
 int sync_mount(const std::string& mountpoint, std::ostream& err) {
+  const Waiting waiting("the changes on " + in_quotes(mountpoint) +
+                        " to reach the device and etcd; 'etcfsctl top' shows why they have not");
   const int error = sync_path(mountpoint);
   if (error == 0) return 0;
   err << "etcfsctl: " << check::printable(mountpoint) << ": " << describe(error) << "\n";

@@ -8,6 +8,7 @@
 #include "ctl/backup/records.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
+#include "ctl/progress/waiting.h"
 #include "ctl/session.h"
 #include "meta/commit_stream.h"
 #include "meta/schema/repair_mark.h"
@@ -259,7 +260,10 @@ Result<meta::Super> Restore::run_steps(const DeviceView& view, const OnProgress&
   const Time earlier_write_ends = rt::now() + (earlier_claim_.empty() ? 0s : 2 * kWriteWindow);
   const unsigned ordinal = view.restores + 1;
   ETCFS_CHECK(load(ordinal, on_progress));
-  rt::sleep_until(earlier_write_ends);
+  {
+    const Waiting waiting("the last write of an interrupted restore to end");
+    rt::sleep_until(earlier_write_ends);
+  }
 
   const meta::Super super = derived_super(backup_.header, ordinal);
   const block::Restamp stamped =

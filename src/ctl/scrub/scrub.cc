@@ -8,6 +8,7 @@
 
 #include "check/finding.h"
 #include "ctl/output.h"
+#include "ctl/progress/waiting.h"
 #include "ctl/verb.h"
 #include "meta/schema/records.h"
 
@@ -113,6 +114,7 @@ class ScrubCommand {
           "with 'scrub start --restart'",
           kScrubError);
     const std::uint64_t number = state_.passes;
+    const Waiting waiting("a node to begin the scrub");
     const auto unclaimed = [&] {
       return in_progress(number) && state_.current && state_.current->claims == 0;
     };
@@ -191,6 +193,7 @@ class ScrubCommand {
   }
 
   Result<int> wait(std::uint64_t number) {
+    const Waiting waiting("the scrub to end; 'etcfsctl scrub status' shows its progress");
     Time progress_at = rt::now();
     for (Time claim_by = c_.deadline(); in_progress(number);) {
       rt::sleep_for(2 * kPoll);
