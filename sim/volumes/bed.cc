@@ -191,11 +191,13 @@ int VolumeBed::resize(Host& host, TestVolume& volume, meta::Amount limit) {
   return control(host, "resize " + volume.name, request, reply);
 }
 
-int VolumeBed::remove(Host& host, TestVolume& volume, bool keep_snapshots) {
+int VolumeBed::remove(Host& host, TestVolume& volume, Snapshots snapshots) {
   volume.doomed = true;
   for (FileHistory& file : volume.files) file.begin({.end = UINT64_MAX, .begun = ++clock_});
-  meta::ControlRequest request{
-      .operation = Operation::kRemoveVolume, .volume = volume.id, .keep_snapshots = keep_snapshots};
+  meta::ControlRequest request{.operation = Operation::kRemoveVolume,
+                               .volume = volume.id,
+                               .keep_snapshots = snapshots == Snapshots::kKeep,
+                               .remove_snapshots = snapshots == Snapshots::kRemove};
   meta::ControlReply reply;
   return control(host, "remove " + volume.name, request, reply);
 }
@@ -227,6 +229,12 @@ int VolumeBed::list_snapshots(Host& host) {
   meta::ControlRequest request{.operation = Operation::kListSnapshots, .with_space = true};
   meta::ControlReply reply;
   return control(host, "list snapshots", request, reply);
+}
+
+meta::ControlReply VolumeBed::query(Host& host, meta::ControlRequest request) {
+  meta::ControlReply reply;
+  cluster_.require(control(host, "query", request, reply), "a query");
+  return reply;
 }
 
 // --- Files

@@ -79,12 +79,14 @@ class VolumeBed {
   int clone(Host& host, TestVolume& volume, TestSnapshot& origin);  // which has been read
   int restore(Host& host, TestVolume& volume);
   int resize(Host& host, TestVolume& volume, meta::Amount limit);
-  int remove(Host& host, TestVolume& volume, bool keep_snapshots = true);
+  enum class Snapshots { kKeep, kRemove, kRefuse };
+  int remove(Host& host, TestVolume& volume, Snapshots snapshots = Snapshots::kKeep);
   // A temporary snapshot is doomed, because its session ends with the request.
   int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
   int remove(Host& host, TestSnapshot& snapshot);
 
   int list_snapshots(Host& host);
+  meta::ControlReply query(Host& host, meta::ControlRequest request);  // which must succeed
 
   int change(Host& host, TestVolume& volume, const FileChange& change);
   int verify(Host& host, TestVolume& volume);

@@ -2,15 +2,13 @@
 // Monitor check the bytes, the quota and the space; each test only arranges one interleaving.
 #include <fcntl.h>
 
-#include <deque>
-
 #include "block/space/arena_pins.h"
 #include "daemon/node.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
-#include "sim/volumes/bed.h"
 #include "sim/volumes/file_ops.h"
+#include "sim/volumes/scene.h"
 #include "volume/metadata_count.h"
 
 namespace etcfs::sim {
@@ -18,149 +16,6 @@ namespace {
 
 using Kind = FileChange::Kind;
 using meta::JobKind;
-
-constexpr std::uint64_t kBlock = kBlockBytes / kSectorBytes;  // in sectors
-
-// Stops the first fiber of a host that reads or writes keys with a prefix, until open().
-// It lets the first `skip` ones pass.
-class Barrier {
- public:
-  enum When { kBeforeWrite, kAfterRead };
-  Barrier(Host& host, When when, const std::string& prefix, unsigned skip = 0) : host_(host) {
-    state_->skip = skip;
-    if (when == kBeforeWrite)
-      host.before_write = [state = state_, prefix](const meta::Txn& txn) {
-        if (changes(txn, prefix)) state->stop();
-      };
-    else
-      host.after_read = [state = state_, prefix](const meta::RangeOp& op) {
-        if (op.key.starts_with(prefix)) state->stop();
-      };
-  }
-  void await(VolumeBed& bed) const {
-    bed.await(host_.name() + " to reach the barrier", [this] { return state_->reached; });
-  }
-  void open() const { state_->open = true; }
-
- private:
-  struct State {
-    bool reached = false, open = false;
-    unsigned skip = 0;
-    void stop() {
-      if (skip > 0) return void(skip--);
-      if (std::exchange(reached, true)) return;
-      while (!open) rt::sleep_for(1ms);
-    }
-  };
-  Host& host_;
-  const std::shared_ptr<State> state_ = std::make_shared<State>();
-};
-
-// Nodes a and b, and a volume whose file 0 has eight blocks, which a has written.
-class Scene : public VolumeBed {
- public:
-  Scene(Cluster& cluster, unsigned nodes, meta::Amount limit)
-      : VolumeBed(cluster, {.hosts = nodes}), keys(cluster.keys()) {
-    ok(create(a, volume, limit));
-    write(a, volume, 0, 8);
-  }
-  ~Scene() { background_.kill(); }
-  Scene(const Scene&) = delete;
-  Scene& operator=(const Scene&) = delete;
-
-  void ok(int error) { cluster().require(error, "an operation (" + last_message() + ")"); }
-  void write(Host& host, TestVolume& where, std::size_t file, std::uint64_t blocks,
-             bool sync = true) {
-    ok(change(host, where, {.file = file, .sectors = blocks * kBlock, .sync = sync}));
-  }
-  void unlink(Host& host, TestVolume& where, std::size_t file) {
-    ok(change(host, where, {.kind = Kind::kUnlink, .file = file}));
-  }
-  TestSnapshot& snapshot(Host& host, TestVolume& of) {
-    TestSnapshot& taken = new_snapshot(of);
-    ok(create(host, taken));
-    ok(verify(host, taken));
-    settle();
-    return taken;
-  }
-  // Runs `operation` in the background. join() returns its result.
-  std::size_t begin(std::function<int()> operation) {
-    std::optional<int>& result = results_.emplace_back();
-    background_.spawn([&result, operation = std::move(operation)] { result = operation(); });
-    return results_.size() - 1;
-  }
-  int join(std::size_t operation) {
-    await("an operation", [&] { return results_[operation].has_value(); });
-    return *results_[operation];
-  }
-  // Restarts the host's process once it has sent a write with this prefix, which arrives seconds
-  // later. Returns the result of `operation`.
-  int interrupt(Host& host, const std::string& prefix, std::function<int()> operation,
-                const std::function<void()>& after_restart = {}) {
-    bool sent = false;
-    host.before_write = [&](const meta::Txn& txn) {
-      if (changes(txn, prefix) && !std::exchange(sent, true))
-        host.kv().fail_txn(1, SimFault::kLate);
-    };
-    const std::size_t interrupted = begin(std::move(operation));
-    while (!sent) rt::sleep_for(100us);
-    host.restart_process();
-    host.before_write = {};
-    if (after_restart) after_restart();
-    rt::sleep_for(40s);
-    return join(interrupted);
-  }
-  bool has(const std::string& prefix) { return !monitor().list(prefix).empty(); }
-  void settle() {
-    await("all jobs to end", [this] { return !has(cluster().keys().all("job")); });
-  }
-  // Writes to all free blocks of a small device, a few at a time.
-  void reuse_free_blocks(Host& host) {
-    for (int round = 0; round < 12; round++) {
-      write(host, volumes().front(), 0, 32);
-      unlink(host, volumes().front(), 0);
-    }
-  }
-  // What a node does that runs out of space.
-  void abort_creation() {
-    const meta::KeyValue intent = monitor().list(keys.intent()).at(0);
-    const meta::Txn txn =
-        block::abort_intent(keys, *meta::decode_job(intent.value), intent.mod_revision);
-    ASSERT_TRUE(cluster().etcd().txn(txn).reply.succeeded);
-  }
-  std::uint64_t retained_blocks() {
-    std::uint64_t blocks = 0;
-    for (const meta::KeyValue& arena : monitor().list(all("arena")))
-      blocks += meta::decode_arena(arena.value)->retained_blocks;
-    return blocks;
-  }
-  std::string all(std::string_view kind) { return cluster().keys().all(kind); }
-
-  const meta::VolumeKeys keys;
-  Host &a = host(0), &b = host(1);
-  TestVolume& volume = new_volume();
-
- private:
-  std::deque<std::optional<int>> results_;
-  rt::Group background_{rt::Runtime::current(), "background"};
-};
-
-struct Setup {
-  unsigned nodes = 2;
-  meta::Amount limit;
-  std::uint64_t device_bytes = kMiB;  // one arena, which the nodes pass around
-};
-
-// Runs `script` in both overwrite modes.
-void play(const Setup& setup, const std::function<void(Scene&)>& script) {
-  for (std::uint64_t seed = 1; seed <= 2; seed++)
-    scenario({.seed = seed, .device_bytes = setup.device_bytes, .in_place = seed % 2 == 1},
-             [&](Cluster& cluster) {
-               Scene scene(cluster, setup.nodes, setup.limit);
-               script(scene);
-               scene.finish();
-             });
-}
 
 TEST(FileHistory, AcceptsOnlyWhatAWindowMayHaveSeen) {
   const auto life = std::make_shared<Life>();
@@ -923,10 +778,9 @@ TEST(VolumeRace, EtcdCompactsDuringAListing) {
     play({}, [&](Scene& s) {
       s.snapshot(s.a, s.volume);
       rt::sleep_for(1s);  // until b has read the last change of the jobs
-      const Barrier barrier(s.b, Barrier::kAfterRead, s.all("job"));
-      const auto request = s.begin([&] {
-        return snapshots ? s.list_snapshots(s.b) : s.resize(s.b, s.volume, {.blocks = 20});
-      });
+      const Barrier barrier(s.b, Barrier::kAfterRead, s.all(snapshots ? "job" : "volume"));
+      const auto request =
+          s.begin([&] { return snapshots ? s.list_snapshots(s.b) : s.query(s.b, {}).error; });
       barrier.await(s);
       rt::sleep_for(1s);
       SimKvServer& etcd = s.cluster().etcd();

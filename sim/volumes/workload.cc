@@ -190,7 +190,15 @@ class Workload {
     if (choice < 98)
       judge("resize", bed_.resize(host, volume, random_limit()), volume.doomed, {EDQUOT, EINVAL});
     else
-      judge("remove a volume", bed_.remove(host, volume), false, {});
+      remove_volume(host, volume);
+  }
+
+  void remove_volume(Host& host, TestVolume& volume) {
+    using Snapshots = VolumeBed::Snapshots;
+    const Snapshots snapshots = below(2) == 0 ? Snapshots::kKeep : Snapshots::kRemove;
+    for (TestSnapshot& snapshot : bed_.snapshots())
+      if (snapshot.volume == &volume && snapshots == Snapshots::kRemove) snapshot.doomed = true;
+    judge("remove a volume", bed_.remove(host, volume, snapshots), false, {});
   }
 
   static meta::Amount random_limit() {
@@ -224,11 +232,12 @@ class Workload {
 
   void use_snapshot(Host& host, TestSnapshot& snapshot, bool may_clone) {
     const std::uint64_t choice = below(10);
-    if (choice < 3) return judge("remove a snapshot", bed_.remove(host, snapshot), false, {});
+    if (choice < 3)
+      return judge("remove a snapshot", bed_.remove(host, snapshot), snapshot.volume->doomed, {});
     if (choice < 7 && may_clone && snapshot.contents) {
       // The snapshot may be larger than a limit that had been lowered.
       const int error = bed_.clone(host, bed_.new_volume(), snapshot);
-      return judge("clone", error, snapshot.doomed, {EDQUOT});
+      return judge("clone", error, snapshot.doomed || snapshot.volume->doomed, {EDQUOT});
     }
     const int error = bed_.verify(host, snapshot);
     judge("read a snapshot", error, snapshot.doomed || snapshot.volume->doomed, {});

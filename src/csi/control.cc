@@ -133,8 +133,8 @@ Outcome<std::optional<meta::VolumeInfo>> Control::volume_at(const Fd& directory)
   return std::optional(reply.volumes[0]);
 }
 
-Outcome<std::map<std::string, meta::VolumeInfo>> Control::top_level_volumes() {
-  CSI_TRY(const auto reply, query({.operation = Operation::kListVolumes}));
+Outcome<std::map<std::string, meta::VolumeInfo>> Control::top_level_volumes(VolumeId only) {
+  CSI_TRY(const auto reply, query({.operation = Operation::kListVolumes, .volume = only}));
   std::map<std::string, meta::VolumeInfo> volumes;
   for (const meta::VolumeInfo& volume : reply.volumes)
     if (volume.record.parent == kRootIno && !volume.removing) volumes[volume.record.name] = volume;
@@ -216,12 +216,16 @@ Outcome<meta::SnapshotInfo> Control::take_snapshot(meta::ControlRequest request)
 }
 
 // Omits the snapshots of the whole filesystem, which belong to backups.
-Outcome<std::vector<meta::SnapshotInfo>> Control::snapshots(const std::string& id) {
+Outcome<std::vector<meta::SnapshotInfo>> Control::snapshots(const std::string& id,
+                                                            const std::string& name) {
   SnapshotId number;
   std::from_chars(id.data(), id.data() + id.size(), number.v);
   if (!id.empty() && (number < meta::kLastSnapshot || number > meta::kFirstSnapshot))
     return std::vector<meta::SnapshotInfo>();
-  CSI_TRY(auto reply, query({.operation = Operation::kListSnapshots, .snapshot = number}));
+  CSI_TRY(auto reply, query({.operation = Operation::kListSnapshots,
+                             .name = name,
+                             .snapshot = number,
+                             .live_only = true}));
   std::erase_if(reply.snapshots, [&](const meta::SnapshotInfo& snapshot) {
     return snapshot.record.removed || snapshot.temporary || snapshot.record.volume == VolumeId() ||
            (!id.empty() && id_of(snapshot) != id);
@@ -230,7 +234,7 @@ Outcome<std::vector<meta::SnapshotInfo>> Control::snapshots(const std::string& i
 }
 
 Outcome<SnapshotRecord> Control::snapshot_named(const std::string& name) {
-  CSI_TRY(const auto all, snapshots(""));
+  CSI_TRY(const auto all, snapshots("", name));
   for (const meta::SnapshotInfo& snapshot : all)
     if (snapshot.record.name == name && parse_snapshot_label(snapshot.record.label))
       return record_of(snapshot);
@@ -261,7 +265,7 @@ Outcome<std::vector<SnapshotRecord>> Control::list_snapshots(const std::string& 
   std::ranges::transform(found, records.begin(), record_of);
   if (std::ranges::count(records, "", &SnapshotRecord::volume) == 0) return records;
   // A snapshot that the driver did not create does not record the id of its volume.
-  CSI_TRY(const auto volumes, top_level_volumes());
+  CSI_TRY(const auto volumes, top_level_volumes(id.empty() ? VolumeId() : found[0].record.volume));
   std::map<VolumeId, std::string> names;
   for (const auto& [name, volume] : volumes) names[volume.id] = name;
   for (std::size_t i = 0; i < found.size(); ++i) {

@@ -25,7 +25,7 @@ class Control {
   // The volume whose root is `directory`, if any. kNotFound if that volume has been removed.
   Outcome<std::optional<meta::VolumeInfo>> volume_at(const Fd& directory);
   // The volumes in the root directory, by name.
-  Outcome<std::map<std::string, meta::VolumeInfo>> top_level_volumes();
+  Outcome<std::map<std::string, meta::VolumeInfo>> top_level_volumes(VolumeId only = {});
 
   // These three create a volume in the root directory. kAlreadyExists if the name is taken.
   Status create_volume(const std::string& name, const NewVolume& wanted);
@@ -48,7 +48,8 @@ class Control {
   Outcome<meta::ControlReply> call(const meta::ControlRequest& request);
   Outcome<meta::ControlReply> query(const meta::ControlRequest& request);
   Outcome<meta::SnapshotInfo> take_snapshot(meta::ControlRequest request);
-  Outcome<std::vector<meta::SnapshotInfo>> snapshots(const std::string& id);
+  Outcome<std::vector<meta::SnapshotInfo>> snapshots(const std::string& id,
+                                                     const std::string& name = {});
   Status clone(const std::string& name, const NewVolume& wanted, const meta::SnapshotInfo& source);
 
   const Fd& root_;

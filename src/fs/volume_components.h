@@ -35,6 +35,7 @@ struct VolumeComponents {
   // jobs/
   const volume::Catalog catalog{d.kv, d.keys, [this] { return c.reader.may_wait(); }};
   JobBoard board{{d.kv, d.keys, d.guard, d.stream, c.lifecycle, c.reader, c.guarded, catalog}};
+  JobWaits waits{{d.super, c.limits, catalog, board}};
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
@@ -44,19 +45,19 @@ struct VolumeComponents {
   SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,
                            ManifestServices{catalog, d.stream, d.space, c.device}, board,
                            c.options.in_place_grace}};
-  SnapshotRemover snapshots{{d.stream, d.space, c.device, catalog, c.guarded, board}};
+  SnapshotRemover snapshots{{d.stream, d.space, c.device, c.limits, catalog, c.guarded, board}};
 
   // volumes/
   VolumeEntries entries{{d.stream, d.kernel, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, entries,
                        StagedFiles::Deps{c.io, c.cache, c.runner}}};
-  VolumeRemover remover{
-      {d.stream, c.store, catalog, c.runner, c.deleter, c.reaper, board, snapshots, entries}};
-  JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, board,
+  VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
+                         c.deleter, c.reaper, board, snapshots, entries}};
+  JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
                     snapshots, loader, remover, read_only}};
-  VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, creator,
-                         snapshots, loader, remover, read_only}};
+  VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, c.runner, waits,
+                         creator, snapshots, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeStatFs statfs{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
 };

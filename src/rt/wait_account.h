@@ -34,8 +34,9 @@ class WaitAccount {
 
   Time begin() const { return begin_; }
   WaitCause cause() const { return cause_; }
-  Times times(Time now) const;           // they add up to now - begin()
-  WaitCause switch_to(WaitCause cause);  // returns the previous cause
+  Time since() const { return switched_; }  // when that cause began
+  Times times(Time now) const;              // they add up to now - begin()
+  WaitCause switch_to(WaitCause cause);     // returns the previous cause
 
  private:
   Fiber* const fiber_;

@@ -25,14 +25,28 @@ Result<void> visit_pages(const Catalog& catalog, meta::PagedRange pages, Revisio
   return {};
 }
 
-// Passes each key under the prefix, parsed, together with its record.
+// Passes each key under the prefix, parsed, together with its record, which must be small.
 template <class Visit>
 Result<void> scan_parsed(const Catalog& catalog, const std::string& prefix, Revision at,
                          Visit visit) {
-  return catalog.scan(prefix, at, [&](const KeyValue& stored) -> Result<void> {
+  meta::PagedRange pages({prefix, meta::prefix_end(prefix), kPageKeys});
+  return visit_pages(catalog, std::move(pages), at, [&](const KeyValue& stored) -> Result<void> {
     const std::optional<VolumeKey> key = catalog.keys().parse(stored.key);
     return key ? visit(*key, stored) : Reason::kCorrupt;
   });
+}
+
+Result<std::map<VolumeId, meta::Amount>> sum_usage(const Catalog& catalog,
+                                                   const std::string& prefix, Revision at) {
+  std::map<VolumeId, meta::Amount> sums;
+  const auto add = [&sums](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
+    if (key.kind == VolumeKey::Kind::kAllowance) return {};
+    ETCFS_TRY(const meta::Amount part, meta::decode_amount(stored.value));
+    sums[key.volume] = sums[key.volume] + part;
+    return {};
+  };
+  ETCFS_CHECK(scan_parsed(catalog, prefix, at, add));
+  return sums;
 }
 
 template <class Record>
@@ -106,6 +120,35 @@ Result<Stored<meta::Snapshot>> Catalog::snapshot(SnapshotId id, Revision at) con
   return decoded(get(keys_.snapshot(id), at), meta::decode_snapshot);
 }
 
+Result<VolumeId> Catalog::volume_named(Ino parent, std::string_view name, Revision at) const {
+  ETCFS_TRY(const auto entry,
+            decoded(get(tree_keys_.dirent(parent, name), at), meta::decode_dirent));
+  const VolumeId id = entry.record.ino.family();
+  if (!entry.record.ino.is_directory()) return Reason::kNotFound;
+  ETCFS_CHECK(volume(id, at));
+  return id;
+}
+
+Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId volume, std::string_view name,
+                                                        Revision at) const {
+  std::vector<SnapshotId> ids;
+  const auto take = [&](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
+    if (!name.empty() && key.name != name) return {};
+    ETCFS_TRY(const std::uint64_t id, meta::decode_number(stored.value));
+    ids.push_back(SnapshotId{id});
+    return {};
+  };
+  const std::string prefix =
+      volume == VolumeId{} ? tree_keys_.all("snapname") : keys_.snapshot_name(volume, name);
+  ETCFS_CHECK(scan_parsed(*this, prefix, at, take));
+  return ids;
+}
+
+Result<bool> Catalog::is_being_reclaimed(VolumeId id, Revision at) const {
+  ETCFS_TRY(const auto job, get(keys_.job(meta::JobKind::kReclaim, id), at));
+  return job.has_value();
+}
+
 Result<SnapshotId> Catalog::snapshot_named(VolumeId volume, std::string_view name,
                                            Revision at) const {
   ETCFS_TRY(const auto id,
@@ -157,15 +200,12 @@ Result<std::map<NodeName, Epoch>> Catalog::epochs(Revision at) const {
 }
 
 Result<meta::Amount> Catalog::usage(VolumeId id, Revision at) const {
-  meta::Amount sum;
-  const auto add = [&sum](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
-    if (key.kind == VolumeKey::Kind::kAllowance) return {};
-    ETCFS_TRY(const meta::Amount part, meta::decode_amount(stored.value));
-    sum = sum + part;
-    return {};
-  };
-  ETCFS_CHECK(scan_parsed(*this, keys_.quota_records(id), at, add));
-  return sum;
+  ETCFS_TRY(auto sums, sum_usage(*this, keys_.quota_records(id), at));
+  return sums[id];
+}
+
+Result<std::map<VolumeId, meta::Amount>> Catalog::usage_of_all(Revision at) const {
+  return sum_usage(*this, tree_keys_.all("quota"), at);
 }
 
 Result<std::vector<FamilyRange>> Catalog::families(VolumeId id, Revision at) const {

@@ -56,14 +56,20 @@ class Catalog {
   // kNotFound if there is none.
   Result<Stored<meta::Volume>> volume(VolumeId id, Revision at = {}) const;
   Result<Stored<meta::Snapshot>> snapshot(SnapshotId id, Revision at = {}) const;
+  Result<VolumeId> volume_named(Ino parent, std::string_view name, Revision at = {}) const;
   Result<SnapshotId> snapshot_named(VolumeId volume, std::string_view name, Revision at = {}) const;
 
   Result<std::map<VolumeId, meta::Volume>> volumes(Revision at = {}) const;
   Result<std::map<SnapshotId, meta::Snapshot>> snapshots(Revision at = {}) const;
+  // The snapshots that are not removed. A `volume` other than 0 and a `name` restrict the result.
+  Result<std::vector<SnapshotId>> live_snapshots(VolumeId volume, std::string_view name = {},
+                                                 Revision at = {}) const;
+  Result<bool> is_being_reclaimed(VolumeId id, Revision at = {}) const;
   Result<std::vector<StoredJob>> jobs(Revision at = {}) const;
   Result<std::map<NodeName, Epoch>> epochs(Revision at = {}) const;
 
   Result<meta::Amount> usage(VolumeId id, Revision at = {}) const;
+  Result<std::map<VolumeId, meta::Amount>> usage_of_all(Revision at = {}) const;
   Result<std::vector<FamilyRange>> families(VolumeId id, Revision at = {}) const;  // ascending
   // The families of volumes that are being loaded. Their records are no part of the filesystem:
   // they may be incomplete, and their extents do not own blocks.

@@ -29,6 +29,7 @@ class Client {
   // Every failure is a reply with an errno and a message. After ECONNRESET the request may or may
   // not have been carried out.
   meta::ControlReply call(const meta::ControlRequest& request, const OnProgress& on_progress = {});
+  const std::string& mountpoint() const { return mountpoint_; }
 
  private:
   meta::ControlReply failure(int error) const;

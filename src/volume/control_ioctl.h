@@ -6,6 +6,7 @@
 
 #include <array>
 #include <cstdint>
+#include <string_view>
 
 namespace etcfs::volume {
 
@@ -31,6 +32,9 @@ struct PollArgument {
   std::uint64_t done = 0, total = 0;  // total 0: unknown
   std::array<char, 16000> bytes{};    // while running: the name of the phase
 };
+
+// Begins the name of a phase in which a request makes no progress of its own.
+inline constexpr std::string_view kWaitingFor = "waiting for ";
 
 inline constexpr unsigned kSubmitIoctl = _IOW(0xEC, 1, SubmitArgument);
 inline constexpr unsigned kPollIoctl = _IOR(0xEC, 2, PollArgument);

@@ -149,7 +149,8 @@ class Commands(VolumeCase):
         for name in ("..", "x/y", "n" * 256):
             self.refused("name", "volume", "create", self.a, name)
             self.refused("name", "snapshot", "create", volume, name)
-        for options in ((), ("--size", "+1G"), ("--size", "1X"), ("--size", "7E"), ("--inodes", "1.5")):
+        for options in ((), ("--size", "+1G"), ("--size", "1X"), ("--size", "7E"), ("--inodes", "1.5"),
+                        ("--size", "0.5"), ("--size", "0.5B"), ("--size", "500")):
             self.ctl("volume", "resize", self.a, "v", *options, status=2)
         self.ctl("snapshot", "remove", volume, status=2)
         self.assertEqual((1, 1), (len(self.volumes()), len(self.snapshots(self.a))))
@@ -180,6 +181,75 @@ class Commands(VolumeCase):
         self.create("v")
         self.assertEqual([], os.listdir(on_b))
         self.eventually((1, []), lambda: (len(self.volumes()), self.snapshots(self.a)))
+
+    def test_a_refused_removal_keeps_the_snapshots(self):
+        (self.a / "parent").mkdir()
+        self.ctl("volume", "create", self.a / "parent/v")
+        self.ctl("snapshot", "create", self.a / "parent/v", "s")
+        run(["chattr", "+i", self.a / "parent"])
+        self.refused("immutable", "volume", "remove", self.a / "parent/v", "--yes", "--force")
+        run(["chattr", "-i", self.a / "parent"])
+        self.assertEqual(["s"], os.listdir(self.b / "parent/v/.snapshots"))
+
+    def test_printed_paths_follow_renames_on_another_node(self):
+        for parent in ("current", "next"):
+            (self.a / parent / "deep").mkdir(parents=True)
+        self.ctl("volume", "create", self.a / "current/deep/data")
+        self.ctl("snapshot", "create", self.a / "current/deep/data", "s")
+        self.ctl("volume", "clone", self.a / "current/deep/data/.snapshots/s", self.a / "next/deep/data")
+        (self.b / "current").rename(self.b / "old")
+        (self.b / "next").rename(self.b / "current")
+        for mount in (self.a, self.c):  # c has never seen the directories
+            origin, clone = mount / "old/deep/data", mount / "current/deep/data"
+            volumes = self.report("volume", "list", mount)["volumes"]
+            self.assertEqual({False: str(origin), True: str(clone)}, {bool(v["origin"]): v["path"] for v in volumes})
+            self.assertEqual([f"{origin}/.snapshots/s"], [snapshot["path"] for snapshot in self.snapshots(mount)])
+            self.assertIn(f"{clone} (clone of {origin}/.snapshots/s)", self.ctl("volume", "list", mount).stdout)
+
+    def test_a_removed_volume_accepts_nothing_new(self):
+        _, on_b, _ = self.create("v")
+        (on_b / "file").write_bytes(b"data")
+        with opened(on_b, os.O_RDONLY) as top, opened(on_b / "file", os.O_RDWR) as fd:
+            os.ftruncate(fd, 2 * BLOCK)
+            self.ctl("volume", "remove", self.a / "v", "--yes")
+            self.assertIn(outcome(lambda: os.mkdir("new", dir_fd=top)), ("ESTALE", "ENOENT"))
+            self.assertEqual("ESTALE", outcome(os.pwrite, fd, b"x", MIB))
+            with mmap.mmap(fd, 2 * BLOCK) as mapping:
+                mapping[BLOCK] = 1
+                self.assertEqual("ESTALE", outcome(mapping.flush))
+            self.assertEqual(b"data", os.pread(fd, 4, 0))
+        self.eventually([], self.volumes)
+
+    def test_control_requests_need_cap_sys_admin(self):
+        on_a, *_ = self.create("v")
+        (on_a / "file").write_bytes(bytes(2 * BLOCK))
+        self.bed.mount_by("hidden", ["unshare", "--pid", "--kill-child",
+                                     *self.bed.mount_argv("hidden", "--foreground")])
+        self.addCleanup(self.bed.umount, "hidden")
+        for mount in (self.a, self.bed.mountpoint("hidden")):  # the second daemon cannot see its callers
+            requests = [("volume", "list", mount), ("snapshot", "create", mount / "v"), ("defrag", mount / "v"),
+                        ("evacuate", mount)]
+            for request in requests:
+                self.ctl(*request)
+            requests += [("volume", "remove", mount / "v", "--yes", "--force"), ("trim", mount)]
+            if mount == self.a:
+                requests.append(("top", mount))
+            for wrapper in (("setpriv", "--bounding-set=-sys_admin", "--inh-caps=-all"), ("unshare", "--map-root-user")):
+                for request in requests:
+                    done = run([*wrapper, testbed.bin_dir() / "etcfsctl", *request], check=False)
+                    self.assertEqual((1, True), (done.returncode, "CAP_SYS_ADMIN" in done.stdout), (wrapper, request))
+        self.assertEqual(2, len(self.snapshots(on_a)))
+
+    def test_a_wait_for_a_dead_node_names_it(self):
+        name = self.report("backup", self.c, self.bed.dir / "backup-of-c")["snapshot"]
+        self.bed.kill("c")
+        argv = [testbed.bin_dir() / "etcfsctl", "snapshot", "remove", self.a, name, "--wait"]
+        with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as removal:
+            notice = next(line for line in removal.stderr if "fenced" in line)
+            self.assertRegex(notice, "^etcfsctl: waiting for the failed node 'node-c' .*'etcfsctl fenced'")
+            self.assertIn("the failed node 'node-c'", self.ctl("snapshot", "list", self.b).stdout)
+            self.bed.remount("c")
+            self.assertEqual(0, removal.wait(40))
 
     def test_the_mount_point_selects_all_snapshots(self):
         on_a, *_ = self.create("v")

@@ -84,10 +84,12 @@ class RestoreCommand {
       return explain(context, vacant.error());
     if (const int status = verify_file()) return status;
     progress_.show("watching device", 0, 0);
+    std::optional<Waiting> waiting("one TTL to pass without a write to the device");
     do {
       rt::sleep_for(100ms);
       if (!restore.require_idle(view_, why_)) return refuse(why_);
     } while (rt::now() < watched);
+    waiting.reset();
     progress_.clear();
     if (!options_.yes && !context.confirm(question(), common_.fs_name))
       return fail(err_, "nothing was done");

@@ -108,8 +108,7 @@ Result<T> checked(const input::Checked<T>& value, Failure& failure) {
 
 Result<meta::ControlReply> call(volume::Client& client, const meta::ControlRequest& request,
                                 Progress& progress, Failure& failure) {
-  meta::ControlReply reply = client.call(
-      request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
+  meta::ControlReply reply = call_with_progress(client, request, progress);
   if (reply.error != 0) return failure.set(error_text(request, reply));
   return reply;
 }

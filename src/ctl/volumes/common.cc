@@ -11,6 +11,7 @@
 #include "ctl/session.h"
 #include "input/mounts.h"
 #include "input/values.h"
+#include "volume/control_ioctl.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -31,6 +32,10 @@ void add_usage(Json& json, meta::Amount usage, meta::Amount limit) {
   add_limit("limit_inodes", non_negative(limit.inodes));
 }
 
+void add_wait(Json& json, const std::string& what) {
+  what.empty() ? json.null_field("waiting_for") : json.field("waiting_for", what);
+}
+
 // Stores the value in units of `unit`, rounded up. A sign is refused, because other programs take
 // +1G as an increment.
 auto limit_setter(std::optional<std::uint64_t>& limit,
@@ -43,6 +48,11 @@ auto limit_setter(std::optional<std::uint64_t>& limit,
       return in_quotes(text) + " is not " + expected + ", or 'none'";
     if (*value / unit >= static_cast<std::uint64_t>(meta::kMaxLimit))
       return in_quotes(text) + " is too large";
+    // Such a number was hardly meant as bytes, and a fraction of a byte must not lift the limit.
+    const bool zero = word.find_first_of("123456789") == word.npos;
+    const bool bare = word.find_first_not_of("0123456789.") == word.npos;
+    if (!zero && (*value == 0 || (bare && *value < unit)))
+      return in_quotes(text) + " is less than one block of 4 KiB; give a unit, as in 500M";
     limit = (*value + unit - 1) / unit;
     return {};
   };
@@ -67,6 +77,7 @@ int fail(std::ostream& err, std::string_view message) {
 }
 
 input::Checked<MountedDirectory> resolve_directory(const std::string& path) {
+  const Waiting waiting(reply_from_mount(path));
   struct stat status {};
   if (::stat(path.c_str(), &status) != 0)
     return input::Invalid{path + ": " + std::generic_category().message(errno)};
@@ -88,6 +99,7 @@ input::Checked<MountedVolume> resolve_volume(const std::string& path) {
   const auto directory = resolve_directory(path);
   if (!directory) return input::Invalid{directory.error()};
   const VolumeId id = directory->ino.family();
+  const Waiting waiting(reply_from_mount(path));
   const auto reply = volume::Client(directory->mountpoint)
                          .call({.operation = Operation::kListVolumes, .volume = id});
   if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
@@ -100,6 +112,7 @@ input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path) {
   const auto directory = resolve_directory(path);
   if (!directory) return input::Invalid{directory.error()};
   const SnapshotId id = directory->ino.family();
+  const Waiting waiting(reply_from_mount(path));
   const auto reply = volume::Client(directory->mountpoint)
                          .call({.operation = Operation::kListSnapshots, .snapshot = id});
   if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
@@ -121,7 +134,14 @@ std::pair<std::string, std::string> split_name(const std::string& path) {
 Progress::Progress(std::ostream& err) : bar_(err), visible_(::isatty(STDERR_FILENO) == 1) {}
 
 void Progress::show(std::string_view phase, std::uint64_t done, std::uint64_t total) {
-  if (visible_) bar_.show(phase, done, total);
+  const bool waits = phase.starts_with(volume::kWaitingFor);
+  waiting_.describe(waits ? phase.substr(volume::kWaitingFor.size()) : "");
+  if (!waits && (phase != working_phase_ || done != done_)) {
+    working_phase_ = phase;
+    done_ = done;
+    waiting_.note_progress();
+  }
+  if (visible_ && !waits) bar_.show(phase, done, total);
 }
 
 std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply) {
@@ -136,11 +156,21 @@ std::string error_text(const meta::ControlRequest& request, const meta::ControlR
   return reply.message;
 }
 
+meta::ControlReply call_with_progress(volume::Client& client, const meta::ControlRequest& request,
+                                      Progress& progress) {
+  Waiting silence(reply_from_mount(client.mountpoint()));
+  return client.call(request, [&](auto phase, auto done, auto total) {
+    silence.note_progress();
+    silence.describe(
+        phase.starts_with(volume::kWaitingFor) ? "" : reply_from_mount(client.mountpoint()));
+    progress.show(phase, done, total);
+  });
+}
+
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err) {
   Progress progress(err);
-  meta::ControlReply reply = client.call(
-      request, [&](auto phase, auto done, auto total) { progress.show(phase, done, total); });
+  meta::ControlReply reply = call_with_progress(client, request, progress);
   progress.clear();
   if (reply.error != 0) fail(err, error_text(request, reply));
   return reply;
@@ -214,6 +244,7 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   json.field("automatic_metadata_limit", record.metadata_limit == meta::MetadataLimit::kAutomatic);
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("label", record.label).field("removing", volume.removing);
+  add_wait(json, volume.waiting_for);
 }
 
 void add_fields(Json& json, const meta::SnapshotInfo& snapshot) {
@@ -223,6 +254,7 @@ void add_fields(Json& json, const meta::SnapshotInfo& snapshot) {
   add_usage(json, record.usage, record.limit);
   json.field("clones", snapshot.clones).field("label", record.label);
   json.field("temporary", snapshot.temporary).field("removed", record.removed);
+  add_wait(json, snapshot.waiting_for);
 }
 
 }  // namespace etcfs::ctl

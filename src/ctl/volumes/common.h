@@ -11,6 +11,7 @@
 
 #include "ctl/fsck/progress_bar.h"
 #include "ctl/output.h"
+#include "ctl/progress/waiting.h"
 #include "ctl/verb.h"
 #include "input/checked.h"
 #include "volume/client.h"
@@ -44,7 +45,8 @@ input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path);
 // The directory and the last component of `path`. A symbolic link at its end is not followed.
 std::pair<std::string, std::string> split_name(const std::string& path);
 
-// A progress bar on `err` that is drawn only if standard error is a terminal.
+// A progress bar on `err` that is drawn only if standard error is a terminal. A phase that
+// begins with volume::kWaitingFor is reported in any case if it lasts.
 class Progress {
  public:
   explicit Progress(std::ostream& err);
@@ -58,11 +60,16 @@ class Progress {
  private:
   ProgressBar bar_;
   const bool visible_;
+  Waiting waiting_;
+  std::string working_phase_;
+  std::uint64_t done_ = 0;
 };
 
 // The message of a failed request, with the next step where the reply does not imply one.
 std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply);
 
+meta::ControlReply call_with_progress(volume::Client& client, const meta::ControlRequest& request,
+                                      Progress& progress);
 // Shows the request's progress. If the reply has an error, this has printed it through fail().
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err);

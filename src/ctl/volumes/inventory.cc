@@ -16,10 +16,12 @@ namespace {
 
 using Operation = meta::ControlOperation;
 
-constexpr Nanos kPollInterval = 50ms;
-constexpr Nanos kHintAfter = 5s;
+constexpr Nanos kFirstPollPause = 20ms, kLastPollPause = 500ms;
 
-// The kernel knows the path of any directory that it has opened by its file handle.
+Nanos longer(Nanos pause) { return std::min(kLastPollPause, pause + pause / 8); }
+
+// For a daemon of release 0.2, which sends no paths. The kernel knows one for any directory that it
+// has opened by its file handle, but may have missed a rename on another node.
 std::string directory_path(const std::string& mountpoint, Ino directory) {
   if (directory == kRootIno) return mountpoint;
   constexpr int kIno64Generation = 0x81;  // FUSE's handle: two halves of the inode number, and 0
@@ -42,6 +44,7 @@ std::string directory_path(const std::string& mountpoint, Ino directory) {
 // A listing changes nothing, so it is sent again if the daemon has restarted.
 std::optional<meta::ControlReply> query(volume::Client& client, std::ostream& err,
                                         const meta::ControlRequest& request) {
+  const Waiting waiting(reply_from_mount(client.mountpoint()));
   meta::ControlReply reply = client.call(request);
   if (reply.error == ECONNRESET) reply = client.call(request);
   const bool filtered = request.volume.v != 0 || request.snapshot.v != 0;
@@ -54,9 +57,18 @@ std::optional<meta::ControlReply> query(volume::Client& client, std::ostream& er
 
 std::string path_of(const std::string& mountpoint, const meta::VolumeInfo& volume) {
   if (volume.removing) return {};
-  const std::string parent = directory_path(mountpoint, volume.record.parent);
+  std::filesystem::path parent;
+  if (!volume.parent_path)
+    parent = directory_path(mountpoint, volume.record.parent);
+  else if (!volume.parent_path->empty())
+    parent = std::filesystem::path(mountpoint) / volume.parent_path->substr(1);
   if (parent.empty()) return {};
-  return std::filesystem::path(parent) / volume.record.name;
+  return parent / volume.record.name;
+}
+
+std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot) {
+  if (volume_path.empty() || snapshot.record.removed) return {};
+  return fmt::format("{}/{}/{}", volume_path, meta::kSnapshotsName, snapshot.record.name);
 }
 
 std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client, std::ostream& err,
@@ -68,45 +80,77 @@ std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client
   return std::move(reply->volumes);
 }
 
+std::optional<VolumesById> live_volumes(volume::Client& client, std::ostream& err,
+                                        std::set<VolumeId> ids) {
+  VolumesById found;
+  ids.erase(VolumeId{});
+  if (ids.empty()) return found;
+  const auto volumes = list_volumes(client, err, ids.size() == 1 ? *ids.begin() : VolumeId{});
+  if (!volumes) return std::nullopt;
+  for (const meta::VolumeInfo& volume : *volumes)
+    if (ids.contains(volume.id) && !volume.removing) found[volume.id] = volume;
+  return found;
+}
+
+std::optional<std::vector<meta::VolumeInfo>> find_volume(volume::Client& client, std::ostream& err,
+                                                         Ino parent, const std::string& name) {
+  auto reply =
+      query(client, err, {.operation = Operation::kListVolumes, .parent = parent, .name = name});
+  if (!reply) return std::nullopt;
+  std::erase_if(reply->volumes, [&](const meta::VolumeInfo& volume) {
+    return volume.record.parent != parent || volume.record.name != name || volume.removing;
+  });
+  return std::move(reply->volumes);
+}
+
 std::optional<std::vector<meta::SnapshotInfo>> list_snapshots(volume::Client& client,
                                                               std::ostream& err,
                                                               const SnapshotFilter& filter) {
   auto reply = query(client, err,
                      {.operation = Operation::kListSnapshots,
+                      .name = filter.name,
                       .volume = filter.volume,
                       .snapshot = filter.snapshot,
+                      .live_only = filter.live_only,
                       .with_space = filter.with_space});
   if (!reply) return std::nullopt;
+  std::erase_if(reply->snapshots, [&filter](const meta::SnapshotInfo& snapshot) {
+    return (filter.live_only && snapshot.record.removed) ||
+           (!filter.name.empty() && snapshot.record.name != filter.name);
+  });
   std::ranges::sort(reply->snapshots, std::greater(), &meta::SnapshotInfo::id);
   return std::move(reply->snapshots);
 }
 
 int await_reclaimed(volume::Client& client, std::ostream& err, VolumeId volume) {
   Progress progress(err);
-  std::int64_t total = 0, left = 0;
-  for (Time hint_at = Time::max();; rt::sleep_for(kPollInterval)) {
+  Waiting waiting;
+  std::int64_t total = 0;
+  meta::Amount left;
+  for (Nanos pause = kFirstPollPause;; rt::sleep_for(pause = longer(pause))) {
     const auto found = list_volumes(client, err, volume);
     if (!found) return kFailed;
     if (found->empty()) return 0;
-    const std::int64_t inodes = std::max<std::int64_t>(found->front().usage.inodes, 0);
-    if (std::exchange(left, inodes) != inodes) hint_at = rt::now() + kHintAfter;
-    if (rt::now() >= hint_at) {
-      progress.clear();
-      err << "etcfsctl: inodes left: " << left << "; a file stays while any node has it open\n";
-      hint_at = Time::max();
-    }
-    total = std::max(total, left);
-    progress.show("deleting inodes", static_cast<std::uint64_t>(total - left),
+    const meta::VolumeInfo& info = found->front();
+    if (std::exchange(left, info.usage) != info.usage) waiting.note_progress();
+    waiting.describe(info.waiting_for.empty() ? "the deletion of the volume's files"
+                                              : info.waiting_for);
+    const std::int64_t inodes = std::max<std::int64_t>(left.inodes, 0);
+    total = std::max(total, inodes);
+    progress.show("deleting inodes", static_cast<std::uint64_t>(total - inodes),
                   static_cast<std::uint64_t>(total));
   }
 }
 
 int await_released(volume::Client& client, std::ostream& err, SnapshotId snapshot) {
   Progress progress(err);
-  for (;; rt::sleep_for(kPollInterval)) {
+  Waiting waiting;
+  for (Nanos pause = kFirstPollPause;; rt::sleep_for(pause = longer(pause))) {
     const auto found = list_snapshots(client, err, {.snapshot = snapshot});
     if (!found) return kFailed;
     if (found->empty() || !found->front().record.removed || found->front().clones > 0) return 0;
+    const std::string& cause = found->front().waiting_for;
+    waiting.describe(cause.empty() ? "the release of the snapshot's blocks" : cause);
     progress.show("freeing blocks", 0, 0);
   }
 }

@@ -1,8 +1,10 @@
 // The volumes and snapshots of a mounted filesystem: their paths, and waiting for their removal.
 #pragma once
 
+#include <map>
 #include <optional>
 #include <ostream>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -10,16 +12,29 @@
 
 namespace etcfs::ctl {
 
-// The volume's path below `mountpoint`. Empty if it has none, or if the kernel does not tell it.
+// The volume's path below `mountpoint`. Empty if it has none, or if it is unknown.
 std::string path_of(const std::string& mountpoint, const meta::VolumeInfo& volume);
 
-// Both return the entries in the order of their creation, or nothing after printing an error.
+// Empty if the snapshot cannot be browsed.
+std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot);
+
+// These return the entries in the order of their creation, or nothing after printing an error.
 // `volume` and `snapshot` restrict the result unless they are 0.
 std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client, std::ostream& err,
                                                           VolumeId volume = {});
+// Those of these volumes that exist and are not removed.
+using VolumesById = std::map<VolumeId, meta::VolumeInfo>;
+std::optional<VolumesById> live_volumes(volume::Client& client, std::ostream& err,
+                                        std::set<VolumeId> ids);
+// The volume of that name, as a list with at most one entry.
+std::optional<std::vector<meta::VolumeInfo>> find_volume(volume::Client& client, std::ostream& err,
+                                                         Ino parent, const std::string& name);
+
 struct SnapshotFilter {
   VolumeId volume;
   SnapshotId snapshot;
+  std::string name;
+  bool live_only = false;
   bool with_space = false;
 };
 std::optional<std::vector<meta::SnapshotInfo>> list_snapshots(volume::Client& client,

@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <cerrno>
 #include <functional>
-#include <map>
 
 #include "base/text.h"
 #include "ctl/volumes/inventory.h"
@@ -24,7 +23,7 @@ struct Selection {
   std::string mountpoint;
   bool whole_filesystem = false;
   std::vector<meta::SnapshotInfo> snapshots;
-  std::map<VolumeId, meta::VolumeInfo> volumes;  // without removed ones
+  VolumesById volumes;  // those of the snapshots
 
   std::string volume_path(const meta::SnapshotInfo& snapshot) const {
     const auto found = volumes.find(snapshot.record.volume);
@@ -32,33 +31,26 @@ struct Selection {
   }
 };
 
-std::optional<Selection> select(const std::string& path, bool with_space, std::ostream& err) {
+std::optional<Selection> select(const std::string& path, SnapshotFilter filter, std::ostream& err) {
   const auto directory = resolve_directory(path);
   if (!directory) {
     fail(err, directory.error());
     return std::nullopt;
   }
   Selection selection{directory->mountpoint, directory->ino == kRootIno};
-  const VolumeId id = selection.whole_filesystem ? VolumeId() : directory->ino.family();
+  if (!selection.whole_filesystem) filter.volume = directory->ino.family();
   volume::Client client(selection.mountpoint);
-  const auto volumes = list_volumes(client, err, id);
-  if (!volumes) return std::nullopt;
-  for (const meta::VolumeInfo& volume : *volumes)
-    if (!volume.removing) selection.volumes[volume.id] = volume;
-  if (!selection.whole_filesystem && !selection.volumes.contains(id)) {
-    fail(err, path + ": neither the root directory of a volume nor the mount point");
-    return std::nullopt;
-  }
-  auto snapshots = list_snapshots(client, err, {.volume = id, .with_space = with_space});
+  auto snapshots = list_snapshots(client, err, filter);
   if (!snapshots) return std::nullopt;
   selection.snapshots = std::move(*snapshots);
-  return selection;
-}
-
-// Empty if the snapshot cannot be browsed.
-std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot) {
-  if (volume_path.empty() || snapshot.record.removed) return {};
-  return fmt::format("{}/{}/{}", volume_path, meta::kSnapshotsName, snapshot.record.name);
+  std::set<VolumeId> ids{filter.volume};
+  for (const meta::SnapshotInfo& snapshot : selection.snapshots) ids.insert(snapshot.record.volume);
+  auto volumes = live_volumes(client, err, std::move(ids));
+  if (!volumes) return std::nullopt;
+  selection.volumes = std::move(*volumes);
+  if (selection.whole_filesystem || selection.volumes.contains(filter.volume)) return selection;
+  fail(err, path + ": neither the root directory of a volume nor the mount point");
+  return std::nullopt;
 }
 
 Json& describe(Json& json, const std::string& path, const meta::SnapshotInfo& snapshot) {
@@ -82,13 +74,17 @@ int create(const Common& common, std::ostream& out, std::ostream& err) {
   meta::ControlReply reply;
   for (Progress progress(err);; rt::sleep_for(100ms)) {  // until the default name is a new one
     request.name = named ? common.operands[1] : name_from_clock();
-    reply = client.call(request, std::bind_front(&Progress::show, &progress));
+    reply = call_with_progress(client, request, progress);
     if (named || reply.error != EEXIST) break;
   }
   if (reply.error != 0)
     return fail(err, "cannot create the snapshot: " + error_text(request, reply));
   const meta::SnapshotInfo& snapshot = reply.snapshots.at(0);
-  const std::string path = snapshot_path(path_of(found->mountpoint, found->volume), snapshot);
+  // A directory may have been renamed meanwhile. The snapshot exists even if this request fails.
+  const auto now = client.call({.operation = Operation::kListVolumes, .volume = found->volume.id});
+  const std::string path =
+      now.volumes.empty() ? ""
+                          : snapshot_path(path_of(found->mountpoint, now.volumes[0]), snapshot);
   Json json;
   if (common.json)
     out << describe(json.begin_object(), path, snapshot).end().text();
@@ -115,11 +111,13 @@ std::string volume_text(const Selection& selection, const meta::SnapshotInfo& sn
 std::string table(const Selection& selection) {
   Table table({"NAME", "ID", "CREATED", "DATA", "EXCLUSIVE", "CLONES", "STATE", "VOLUME"});
   for (const meta::SnapshotInfo& snapshot : selection.snapshots)
-    table.row({snapshot.record.name, std::to_string(snapshot.id.v),
-               utc({.sec = snapshot.record.created}), size_text(snapshot.record.usage.blocks),
-               human_bytes(snapshot.exclusive_blocks * kBlockBytes),
-               std::to_string(snapshot.clones), state_text(snapshot),
-               volume_text(selection, snapshot)});
+    table.row(
+        {snapshot.record.name, std::to_string(snapshot.id.v), utc({.sec = snapshot.record.created}),
+         size_text(snapshot.record.usage.blocks),
+         human_bytes(snapshot.exclusive_blocks * kBlockBytes), std::to_string(snapshot.clones),
+         state_text(snapshot),
+         volume_text(selection, snapshot) +
+             (snapshot.waiting_for.empty() ? "" : " (waiting for " + snapshot.waiting_for + ')')});
   return table.text();
 }
 
@@ -128,13 +126,10 @@ int fail_absent(const Common& common, std::ostream& err) {
 }
 
 int list(const Common& common, std::ostream& out, std::ostream& err) {
-  auto selection = select(common.operands[0], /*with_space=*/true, err);
+  const std::string name = common.operands.size() > 1 ? common.operands[1] : "";
+  const auto selection = select(common.operands[0], {.name = name, .with_space = true}, err);
   if (!selection) return kFailed;
-  if (common.operands.size() > 1) {
-    std::erase_if(selection->snapshots,
-                  [&](const auto& snapshot) { return snapshot.record.name != common.operands[1]; });
-    if (selection->snapshots.empty()) return fail_absent(common, err);
-  }
+  if (!name.empty() && selection->snapshots.empty()) return fail_absent(common, err);
   if (!common.json) {
     out << table(*selection);
     return 0;
@@ -172,9 +167,6 @@ int fail_removed(const Selection& selection, std::ostream& err) {
 // Leaves only the snapshot to remove in `selection`. Returns an exit status.
 int narrow(Selection& selection, const Common& common, SnapshotId id, std::ostream& err) {
   auto& snapshots = selection.snapshots;
-  std::erase_if(snapshots, [&](const meta::SnapshotInfo& snapshot) {
-    return id.v != 0 ? snapshot.id != id : snapshot.record.name != common.operands[1];
-  });
   if (snapshots.empty() && id.v != 0)
     return fail(err, fmt::format("{} has no snapshot with the ID {}", common.operands[0], id.v));
   if (snapshots.empty()) return fail_absent(common, err);
@@ -210,7 +202,12 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
     fail(err, "pass either a snapshot's path, NAME or --id (see etcfsctl snapshot remove --help)");
     return kUsage;
   }
-  auto selection = select(common.operands[0], /*with_space=*/false, err);
+  SnapshotFilter filter{.snapshot = SnapshotId(options.id)};
+  if (options.id > meta::kFirstSnapshot.v) filter.snapshot = kRootFamily;  // no snapshot either
+  if (options.id == 0) filter = {.name = common.operands[1], .live_only = true};
+  auto selection = select(common.operands[0], filter, err);
+  if (selection && selection->snapshots.empty() && std::exchange(filter.live_only, false))
+    selection = select(common.operands[0], filter, err);  // to say whether it is removed already
   if (!selection) return kFailed;
   if (by_path && selection->whole_filesystem)
     return fail(err, common.operands[0] + ": not the root directory of a volume");

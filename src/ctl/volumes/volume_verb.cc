@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <iostream>
+#include <tuple>
 
 #include "base/text.h"
 #include "ctl/dump/verbs.h"
@@ -27,6 +28,14 @@ class VolumeCommand {
       : arguments_(arguments), common_(common), operands_(common.operands), out_(out), err_(err) {}
 
   int create() {
+    if (operands_.size() == 1) {
+      if (const auto existing = resolve_directory(path()); existing && existing->ino == kRootIno) {
+        fail(err_, "NAME is required (see etcfsctl volume create --help)");
+        return kUsage;
+      }
+      const auto [directory, last] = split_name(path());
+      operands_ = {directory, last};
+    }
     const auto parent = resolve_directory(path());
     if (!parent) return fail(err_, parent.error());
     return change(parent->mountpoint, "created",
@@ -34,9 +43,17 @@ class VolumeCommand {
   }
 
   int clone() {
+    std::string directory = arguments_.parent;
+    if (name().find('/') != std::string::npos) {
+      if (!directory.empty()) {
+        fail(err_, "pass either the clone's path or --parent (see etcfsctl volume clone --help)");
+        return kUsage;
+      }
+      std::tie(directory, operands_[1]) = split_name(name());
+    }
     const auto origin = resolve_snapshot(path());
     if (!origin) return fail(err_, origin.error());
-    const std::optional<Ino> parent = parent_of_clone(*origin);
+    const std::optional<Ino> parent = parent_of_clone(*origin, directory);
     if (!parent) return kFailed;
     return change(origin->mountpoint, "created",
                   {.operation = Operation::kCloneVolume,
@@ -68,8 +85,13 @@ class VolumeCommand {
       volumes = {found->volume};
     }
     if (!volumes) return kFailed;
-    out_ << (common_.json ? json_list(directory->mountpoint, *volumes)
-                          : table(directory->mountpoint, *volumes));
+    if (common_.json) {
+      out_ << json_list(directory->mountpoint, *volumes);
+      return 0;
+    }
+    const auto origins = describe_origins(directory->mountpoint, *volumes);
+    if (!origins) return kFailed;
+    out_ << table(directory->mountpoint, *volumes, *origins);
     return 0;
   }
 
@@ -77,25 +99,28 @@ class VolumeCommand {
     const auto found = find();
     if (!found) return kFailed;
     const meta::VolumeInfo& volume = found->volume;
-    const std::string where = path_of(found->mountpoint, volume);
     volume::Client client(found->mountpoint);
-    auto snapshots = list_snapshots(client, err_, {.volume = volume.id});
+    auto snapshots = list_snapshots(client, err_, {.volume = volume.id, .live_only = true});
     if (!snapshots) return kFailed;
-    std::erase_if(*snapshots, [](const auto& snapshot) { return snapshot.record.removed; });
     if (!snapshots->empty() && !arguments_.force)
       return fail(err_, fmt::format("volume {} has {}: remove them first, or pass --force",
                                     in_quotes(name()), snapshot_count(snapshots->size())));
     if (!arguments_.yes && !confirm_removal(snapshots->size()))
       return fail(err_, "nothing was done");
 
-    for (const meta::SnapshotInfo& snapshot : *snapshots) {
-      const meta::ControlRequest request{.operation = Operation::kRemoveSnapshot,
-                                         .snapshot = snapshot.id};
-      const auto reply = client.call(request);
-      if (reply.error != 0 && reply.error != ENOENT) return fail(err_, error_text(request, reply));
-    }
-    if (send(client, {.operation = Operation::kRemoveVolume, .volume = volume.id}, err_).error != 0)
+    const auto reply = send(client,
+                            {.operation = Operation::kRemoveVolume,
+                             .volume = volume.id,
+                             .keep_snapshots = arguments_.force,
+                             .remove_snapshots = arguments_.force},
+                            err_);
+    if (reply.error != 0) return kFailed;
+    if (!reply.volumes.empty())
+      snapshots = reply.snapshots;
+    else if (!remove_each(client, *snapshots))
       return kFailed;
+    const std::string where =
+        path_of(found->mountpoint, reply.volumes.empty() ? volume : reply.volumes[0]);
     forget_path(path() + '/' + name());
     if (arguments_.wait && !await_space(client, volume, *snapshots)) return kFailed;
     report_removal(where, volume, snapshots->size());
@@ -123,20 +148,30 @@ class VolumeCommand {
       return std::nullopt;
     }
     volume::Client client(parent->mountpoint);
-    const auto volumes = list_volumes(client, err_);
+    const auto volumes = find_volume(client, err_, parent->ino, name());
     if (!volumes) return std::nullopt;
-    for (const meta::VolumeInfo& volume : *volumes)
-      if (volume.record.parent == parent->ino && volume.record.name == name() && !volume.removing)
-        return MountedVolume{parent->mountpoint, volume};
+    if (!volumes->empty()) return MountedVolume{parent->mountpoint, volumes->front()};
     fail(err_, fmt::format("{} has no volume {}", path(), in_quotes(name())));
     return std::nullopt;
   }
 
-  std::optional<Ino> parent_of_clone(const MountedSnapshot& origin) {
-    if (!arguments_.parent.empty()) {
-      const auto parent = resolve_directory(arguments_.parent);
+  // A daemon of release 0.2 keeps the snapshots, and does not return the volume.
+  bool remove_each(volume::Client& client, const std::vector<meta::SnapshotInfo>& snapshots) {
+    return std::ranges::all_of(snapshots, [&](const meta::SnapshotInfo& snapshot) {
+      const meta::ControlRequest request{.operation = Operation::kRemoveSnapshot,
+                                         .snapshot = snapshot.id};
+      const auto reply = client.call(request);
+      if (reply.error == 0 || reply.error == ENOENT) return true;
+      fail(err_, error_text(request, reply));
+      return false;
+    });
+  }
+
+  std::optional<Ino> parent_of_clone(const MountedSnapshot& origin, const std::string& directory) {
+    if (!directory.empty()) {
+      const auto parent = resolve_directory(directory);
       if (parent && parent->mountpoint == origin.mountpoint) return parent->ino;
-      fail(err_, parent ? "--parent must be on the same mount as the snapshot" : parent.error());
+      fail(err_, parent ? "the clone must be on the same mount as the snapshot" : parent.error());
       return std::nullopt;
     }
     volume::Client client(origin.mountpoint);
@@ -185,18 +220,49 @@ class VolumeCommand {
     return json.end().end().text();
   }
 
+  // The path of each origin of these volumes, or else its name and ID.
+  std::optional<std::map<SnapshotId, std::string>> describe_origins(
+      const std::string& mountpoint, const std::vector<meta::VolumeInfo>& volumes) {
+    std::map<SnapshotId, std::string> texts;
+    for (const meta::VolumeInfo& volume : volumes)
+      if (const SnapshotId id = volume.record.origin; id.v != 0)
+        texts[id] = fmt::format("snapshot {}", id.v);
+    if (texts.empty()) return texts;
+    volume::Client client(mountpoint);
+    auto origins = list_snapshots(
+        client, err_, {.snapshot = texts.size() == 1 ? texts.begin()->first : SnapshotId{}});
+    if (!origins) return std::nullopt;
+    std::erase_if(*origins, [&texts](const auto& origin) { return !texts.contains(origin.id); });
+    std::set<VolumeId> ids;
+    for (const meta::SnapshotInfo& origin : *origins) ids.insert(origin.record.volume);
+    const auto homes = live_volumes(client, err_, std::move(ids));
+    if (!homes) return std::nullopt;
+    for (const meta::SnapshotInfo& origin : *origins) {
+      const auto home = homes->find(origin.record.volume);
+      const std::string path =
+          home == homes->end() ? "" : snapshot_path(path_of(mountpoint, home->second), origin);
+      texts[origin.id] = !path.empty() ? path
+                                       : fmt::format("{}snapshot {}, ID {}",
+                                                     origin.record.removed ? "the removed " : "",
+                                                     in_quotes(origin.record.name), origin.id.v);
+    }
+    return texts;
+  }
+
   static std::string table(const std::string& mountpoint,
-                           const std::vector<meta::VolumeInfo>& volumes) {
+                           const std::vector<meta::VolumeInfo>& volumes,
+                           const std::map<SnapshotId, std::string>& origins) {
     Table table({"USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "METADATA", "CREATED", "PATH"});
     for (const meta::VolumeInfo& volume : volumes) {
       const meta::Volume& record = volume.record;
       std::string where = path_of(mountpoint, volume);
       if (volume.removing)
-        where = record.name + " (being removed)";
+        where = record.name + " (being removed)" +
+                (volume.waiting_for.empty() ? "" : ", waiting for " + volume.waiting_for);
       else if (where.empty())
         where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
       else if (record.origin.v != 0)
-        where += fmt::format(" (clone of snapshot {})", record.origin.v);
+        where += fmt::format(" (clone of {})", origins.at(record.origin));
       table.row({size_text(volume.usage.blocks),
                  record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
                  std::to_string(volume.usage.inodes),
@@ -271,11 +337,13 @@ Verb with_method(Verb verb, std::shared_ptr<Arguments> arguments, int (VolumeCom
 
 Verb create_verb() {
   const auto arguments = std::make_shared<Arguments>();
-  return with_method({.name = "create",
-                      .help = "Create the empty volume MOUNTPOINT/NAME",
-                      .options = limit_options(arguments->limits, "none"),
-                      .positionals = {parent_operand(), {"NAME", "Name of the new volume"}}},
-                     arguments, &VolumeCommand::create);
+  return with_method(
+      {.name = "create",
+       .help = "Create an empty volume",
+       .options = limit_options(arguments->limits, "none"),
+       .positionals = {{"PATH", "The new volume; or, with NAME, a directory outside any volume"},
+                       {"NAME", "Name of the new volume", /*optional=*/true}}},
+      arguments, &VolumeCommand::create);
 }
 
 Verb list_verb() {
@@ -317,7 +385,7 @@ Verb clone_verb() {
                       .help = "Create a writable volume from a snapshot, without copying data",
                       .options = std::move(options),
                       .positionals = {{"SNAPSHOT_PATH", "VOLUME_PATH/.snapshots/SNAPSHOT"},
-                                      {"NAME", "Name of the new volume"}}},
+                                      {"NAME", "Name or path of the new volume"}}},
                      arguments, &VolumeCommand::clone);
 }
 

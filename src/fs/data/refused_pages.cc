@@ -18,7 +18,8 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
                                        std::span<const std::byte> data, Reason cause) {
   if (d_.stream.fenced()) return cause;  // rejoining invalidates all pages
   // Any user can exceed the limit of a volume or a file, so that is no loss of the whole mount.
-  const bool beyond_limit = cause == Reason::kQuota || cause == Reason::kFileTooBig;
+  const bool beyond_limit =
+      cause == Reason::kQuota || cause == Reason::kVolumeRemoved || cause == Reason::kFileTooBig;
   if (beyond_limit || cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
     d_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;

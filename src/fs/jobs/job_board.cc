@@ -76,6 +76,7 @@ JobBoard::Claim::~Claim() {
 }
 
 Result<void> JobBoard::acknowledge(Revision revision) {
+  acknowledged_ = revision;
   meta::Step step;
   step.put(d_.catalog.keys().ack(d_.guard.node()),
            meta::encode(meta::JobAck{d_.guard.epoch(), revision}));

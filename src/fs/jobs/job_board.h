@@ -67,19 +67,20 @@ class JobBoard {
 
   // Tells the other nodes that this one acts on the jobs of that revision. Blocks.
   Result<void> acknowledge(Revision revision);
+  Revision acknowledged() const { return acknowledged_; }  // by this process, committed or not
   // Waits until every current epoch with a heartbeat has done so. While one has not, `go_on` gets
   // its name, and may end the wait with an error.
   Result<void> await_acks(Revision revision,
                           const std::function<Result<void>(const NodeName&)>& go_on = {}) const;
-
- private:
+  // One of the nodes for which await_acks() would wait now. Blocks.
   Result<std::optional<NodeName>> find_silent(Revision revision) const;
 
+ private:
   const Deps d_;
   PrefixWatch watch_;
   bool stale_ = true;
   std::vector<StoredJob> jobs_;
-  Revision revision_;
+  Revision revision_, acknowledged_;
   std::multiset<std::pair<JobKind, Family>> claims_;
   std::uint64_t version_ = 0;
 };

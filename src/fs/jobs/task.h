@@ -4,6 +4,7 @@
 #include <string>
 
 #include "base/result.h"
+#include "volume/control_ioctl.h"
 
 namespace etcfs::fs {
 
@@ -20,6 +21,10 @@ class Task {
     progress_.done = done;
     progress_.total = total;
     return cancelled_ ? Reason::kInterrupted : Result<void>();
+  }
+  // The same for a phase in which the request depends on something else, which the client names.
+  Result<void> wait_for(std::string_view what) {
+    return report(std::string(volume::kWaitingFor).append(what));
   }
   const Progress& progress() const { return progress_; }
   void cancel() { cancelled_ = true; }

@@ -78,13 +78,15 @@ QuotaEscrow::QuotaEscrow(const Deps& deps)
 Result<QuotaEscrow::State> QuotaEscrow::read_once(VolumeId volume, Time deadline) const {
   const meta::TxnOutcome outcome = d_.kv.txn(
       {.success = {meta::RangeOp{keys_.volume(volume)}, meta::RangeOp{keys_.recall(volume)},
-                   prefix_range(keys_.quota_records(volume)), prefix_range(d_.keys.all("epoch"))}},
+                   prefix_range(keys_.quota_records(volume)), prefix_range(d_.keys.all("epoch")),
+                   meta::RangeOp{keys_.job(meta::JobKind::kReclaim, volume)}}},
       deadline);
   if (!outcome.done()) return Reason::kUnavailable;
   const auto records = [&outcome](std::size_t op) -> const std::vector<meta::KeyValue>& {
     return std::get<meta::RangeReply>(outcome.reply.ops.at(op).v).kvs;
   };
   if (records(0).empty()) return Reason::kStale;
+  if (!records(4).empty()) d_.ledger.mark_removed(volume);
   ETCFS_TRY(const meta::Volume record, meta::decode_volume(records(0)[0].value));
   State state{.revision = outcome.reply.revision,
               .volume_modified = records(0)[0].mod_revision,
@@ -265,6 +267,7 @@ Result<void> QuotaEscrow::obtain(VolumeId volume, Amount more) {
   Revision first_recall;
   for (unsigned recalls = 0;; ++recalls) {
     ETCFS_TRY(const Room room, update(volume, more));
+    if (d_.ledger.is_removed(volume)) return Reason::kVolumeRemoved;
     if (room == Room::kEnough) return {};
     if (room == Room::kNone) return Reason::kQuota;
     if (recalls == 2) break;

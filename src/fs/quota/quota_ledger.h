@@ -7,6 +7,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 
 #include "fs/store/transaction.h"
 #include "meta/guard.h"
@@ -61,10 +62,17 @@ class QuotaLedger final : public RecordObserver {
 
   const Accounts& accounts() const { return accounts_; }
   const std::shared_ptr<QuotaAccount>& account(VolumeId volume);  // created on demand
-  void close(VolumeId volume) { accounts_.erase(volume); }
+  void close(VolumeId volume) {
+    accounts_.erase(volume);
+    removed_.erase(volume);
+  }
+
+  // Nothing fits into a removed volume.
+  void mark_removed(VolumeId volume) { removed_.insert(volume); }
+  bool is_removed(VolumeId volume) const { return removed_.contains(volume); }
 
   bool fits(VolumeId volume, Amount more) {
-    return volume == VolumeId{} || account(volume)->fits(more);
+    return volume == VolumeId{} || (!is_removed(volume) && account(volume)->fits(more));
   }
   void add_delayed(VolumeId volume, std::int64_t blocks);
   // A truncate or deletion will free some of each resource in the set, in a later step.
@@ -94,6 +102,7 @@ class QuotaLedger final : public RecordObserver {
   RecordObserver* const next_;
   std::function<void(VolumeId)> on_free_;
   Accounts accounts_;
+  std::set<VolumeId> removed_;
   VolumeId changed_;  // by the open transaction, which stays within one volume
 };
 

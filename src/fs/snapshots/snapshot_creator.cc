@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "fs/jobs/job_waits.h"
 #include "volume/bulk_writer.h"
 #include "volume/pins.h"
 
@@ -23,14 +24,16 @@ Err aborted(Task& task) {
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
                                                          Task& task) {
-  ETCFS_CHECK(task.report("waiting"));
+  ETCFS_CHECK(task.wait_for("another snapshot that this node is creating"));
   const std::lock_guard one_at_a_time(creating_);
+  ETCFS_CHECK(task.report("starting"));
   std::optional<JobBoard::Claim> claim;
   ETCFS_TRY(StoredJob intent, put_intent(request, claim, task));
   ETCFS_CHECK(await_freeze(intent, task));
   ETCFS_CHECK(await_dead_writers(intent, task));
   ETCFS_TRY(intent, fix_revision(intent, task));
 
+  ETCFS_CHECK(task.report("reading records"));
   Created created{.info = {.id = intent.record.snapshot,
                            .record = {.name = request.name,
                                       .volume = request.volume,
@@ -67,11 +70,12 @@ Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& reques
     ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(request.volume, request.name)));
     if (taken)
       return task.fail(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
-    ETCFS_CHECK(task.report("waiting"));
     if (intent) {
+      ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
       rt::sleep_for(kPollInterval);
       continue;
     }
+    ETCFS_CHECK(task.report("starting"));
     job.volume = request.volume;
     job.snapshot = meta::kFirstSnapshot;
     if (counter) {
@@ -99,7 +103,7 @@ Result<StoredJob> SnapshotCreator::reread(const StoredJob& intent, Task& task) c
 Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) const {
   const Time deadline = rt::now() + kFreezeTimeout;
   return d_.board.await_acks(intent.created, [&](const NodeName& node) -> Result<void> {
-    ETCFS_CHECK(task.report("syncing nodes"));
+    ETCFS_CHECK(task.wait_for("node " + in_quotes(node) + " to write back its data"));
     ETCFS_CHECK(reread(intent, task));
     if (rt::now() < deadline) return {};
     return task.fail(Reason::kTimeout, "node '" + node + "' did not write back its data in time");
@@ -116,7 +120,7 @@ Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& 
     if (arena.owner.empty() || arena.owner_epoch >= epochs[arena.owner]) continue;
     while (rt::now() <
            d_.membership.writes_over_at(arena.owner, arena.owner_epoch, d_.in_place_grace)) {
-      ETCFS_CHECK(task.report("fencing a node"));
+      ETCFS_CHECK(task.wait_for(fencing_of(arena.owner)));
       ETCFS_CHECK(reread(intent, task));
       rt::sleep_for(kPollInterval);
     }

@@ -54,8 +54,7 @@ Result<void> SnapshotFollower::follow() {
     reloaded_ = seen_;
   }
   if (thaw) d_.space.set_in_place(InPlace::kAllowed);
-  if (!ready || newest <= acknowledged_) return {};
-  acknowledged_ = seen_;
+  if (!ready || newest <= d_.board.acknowledged()) return {};
   return d_.board.acknowledge(seen_);
 }
 

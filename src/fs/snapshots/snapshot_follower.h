@@ -38,7 +38,7 @@ class SnapshotFollower {
   const Deps d_;
   // Intents are identified by the revision that created them. 0: none.
   Revision intent_, frozen_for_, cut_for_;
-  Revision seen_, reloaded_, acknowledged_;  // revisions of the board
+  Revision seen_, reloaded_;  // revisions of the board
   bool freeze_ended_ = false;
 };
 

@@ -70,21 +70,54 @@ class ExclusiveSpace {
   std::vector<std::pair<SnapshotId, std::vector<DeviceRange>>> listed_;
 };
 
+// Without a filter that an index serves, all records are read.
+bool is_indexed(const meta::ControlRequest& request) {
+  return request.snapshot != SnapshotId{} ||
+         (request.live_only && (request.volume != VolumeId{} || !request.name.empty()));
+}
+
 Result<Snapshots> select(const volume::Catalog& catalog, const meta::ControlRequest& request,
                          Revision at) {
   std::map<SnapshotId, meta::Snapshot> records;
-  if (request.snapshot == SnapshotId{}) {
+  std::vector<SnapshotId> ids;
+  if (!is_indexed(request)) {
     ETCFS_TRY(records, catalog.snapshots(at));
-  } else if (auto one = catalog.snapshot(request.snapshot, at)) {
-    records[request.snapshot] = std::move(one->record);
-  } else if (one.error() != Reason::kNotFound) {
-    return one.error();
+  } else if (request.snapshot == SnapshotId{}) {
+    ETCFS_TRY(ids, catalog.live_snapshots(request.volume, request.name, at));
+  } else {
+    ids = {request.snapshot};
+  }
+  for (const SnapshotId id : ids) {
+    auto one = catalog.snapshot(id, at);
+    if (!one && one.error() != Reason::kNotFound) return one.error();
+    if (one) records[id] = std::move(one->record);
   }
   Snapshots selected;
   for (auto& [id, record] : records)
-    if (request.volume == VolumeId{} || request.volume == record.volume)
+    if ((request.volume == VolumeId{} || request.volume == record.volume) &&
+        (request.name.empty() || request.name == record.name) &&
+        !(request.live_only && record.removed))
       selected[id] = {.id = id, .record = std::move(record)};
   return selected;
+}
+
+Result<void> count_clones(const volume::Catalog& catalog, bool one_by_one, Revision at,
+                          Snapshots& snapshots) {
+  if (one_by_one) {
+    for (auto& [id, info] : snapshots) {
+      const std::string prefix = catalog.keys().clones(id);
+      ETCFS_TRY(
+          const meta::RangeReply clones,
+          catalog.read({.key = prefix, .end = meta::prefix_end(prefix), .count_only = true}, at));
+      info.clones = static_cast<std::uint64_t>(clones.count);
+    }
+    return {};
+  }
+  ETCFS_TRY(const auto clones, catalog.list(catalog.tree_keys().all("clone"), at));
+  for (const meta::KeyValue& clone : clones)
+    if (const auto key = catalog.keys().parse(clone.key); key && snapshots.contains(key->snapshot))
+      ++snapshots[key->snapshot].clones;
+  return {};
 }
 
 }  // namespace
@@ -94,14 +127,12 @@ Result<std::vector<meta::SnapshotInfo>> list_snapshots(const volume::Catalog& ca
                                                        const meta::ControlRequest& request) {
   ETCFS_TRY(const Revision at, catalog.revision());
   ETCFS_TRY(Snapshots snapshots, select(catalog, request, at));
+  if (snapshots.empty()) return std::vector<meta::SnapshotInfo>();
   ETCFS_TRY(const auto jobs, catalog.jobs(at));
   for (const volume::StoredJob& job : jobs)
     if (job.kind == meta::JobKind::kTemporary && snapshots.contains(job.number))
       snapshots[job.number].temporary = true;
-  ETCFS_TRY(const auto clones, catalog.list(catalog.tree_keys().all("clone"), at));
-  for (const meta::KeyValue& clone : clones)
-    if (const auto key = catalog.keys().parse(clone.key); key && snapshots.contains(key->snapshot))
-      ++snapshots[key->snapshot].clones;
+  ETCFS_CHECK(count_clones(catalog, is_indexed(request), at, snapshots));
   if (request.with_space) ETCFS_CHECK(ExclusiveSpace(catalog, arena_blocks, at, snapshots).count());
   std::vector<meta::SnapshotInfo> list;
   for (auto it = snapshots.rbegin(); it != snapshots.rend(); ++it) {

@@ -38,12 +38,12 @@ meta::Txn SnapshotRemover::removal(SnapshotId id, volume::Stored<meta::Snapshot>
 }
 
 Result<void> SnapshotRemover::remove(SnapshotId id) const {
-  for (bool attempted = false;; attempted = true) {
+  for (bool maybe_done = false;;) {
     const auto snapshot = d_.catalog.snapshot(id);
     if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
-      return attempted ? Result<void>() : Reason::kNotFound;
+      return maybe_done ? Result<void>() : Reason::kNotFound;
     if (!snapshot) return snapshot.error();
-    ETCFS_TRY(const auto stored, d_.writer.attempt(removal(id, *snapshot)));
+    ETCFS_TRY(const auto stored, d_.writer.attempt(removal(id, *snapshot), &maybe_done));
     if (stored) return {};
   }
 }
@@ -123,6 +123,7 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
     if (ranges.empty()) return Reason::kCorrupt;
     if (std::exchange(has_token, false)) ETCFS_CHECK(erase_token(ranges.front().block));
     while (!ranges.empty()) {
+      ETCFS_CHECK(d_.limits.pace_background_deletion(kPiecesPerStep));
       ETCFS_CHECK(d_.stream.wait_room());
       meta::Step step;
       d_.space.release(step, take_step(ranges));
@@ -145,6 +146,7 @@ Result<void> SnapshotRemover::unpin(const StoredJob& job) const {
     for (; n.v < super.arenas() && txn.success.size() < batch; ++n.v)
       txn.success.emplace_back(
           meta::DeleteOp{keys_.pin(n, job.number, 0), keys_.pin(n, job.number, UINT32_MAX)});
+    ETCFS_CHECK(d_.limits.pace_background_deletion(1));
     for (Result<void> done; !(done = d_.board.commit(job, txn));
          rt::sleep_for(kRemovalPollInterval)) {
       ETCFS_TRY(const auto intent, d_.catalog.get(keys_.intent()));

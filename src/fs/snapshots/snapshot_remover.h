@@ -4,6 +4,7 @@
 
 #include "block/space.h"
 #include "fs/jobs/job_board.h"
+#include "fs/store/store_limits.h"
 
 namespace etcfs::fs {
 
@@ -13,6 +14,7 @@ class SnapshotRemover {
     meta::CommitStream& stream;
     block::Space& space;
     block::GuardedDevice& device;
+    const StoreLimits& limits;
     const volume::Catalog& catalog;
     const GuardedWriter& writer;
     JobBoard& board;

@@ -32,13 +32,15 @@ class GuardedWriter {
 
   // Makes one attempt under this node's epoch, and returns the revision if it has succeeded.
   // Otherwise a compare has failed or the outcome is unknown. The transaction may then still
-  // arrive, so the caller reads the state again and compares it in the next attempt. Blocks.
-  Result<std::optional<Revision>> attempt(meta::Txn txn) const {
+  // arrive, so the caller reads the state again and compares it in the next attempt. An unknown
+  // outcome sets `*unknown`. Blocks.
+  Result<std::optional<Revision>> attempt(meta::Txn txn, bool* unknown = nullptr) const {
     ETCFS_CHECK(d_.reader.may_wait());
     txn.compares.push_back(d_.guard.compare());
     const meta::TxnOutcome outcome = d_.kv.txn(txn, rt::now() + kTimeout);
     if (outcome.done() && outcome.reply.succeeded) return std::optional(outcome.reply.revision);
     if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
+    if (unknown && !outcome.done()) *unknown = true;
     const Nanos most = outcome.done() ? kConflictPause : kFailurePause;
     rt::sleep_for(Nanos(rt::Runtime::current().random_below(most.count())));
     return std::optional<Revision>();

@@ -5,6 +5,27 @@ namespace {
 
 constexpr Nanos kPollTime = 100ms;
 
+// What has occupied a fiber throughout the last poll, if that is something that it does not
+// control.
+std::string_view lasting_wait(const rt::WaitAccount& account) {
+  if (rt::now() - account.since() < kPollTime) return {};
+  switch (account.cause()) {
+    case rt::WaitCause::kLock:
+      return "a lock that another node holds";
+    case rt::WaitCause::kCommit:
+    case rt::WaitCause::kEtcd:
+    case rt::WaitCause::kHeartbeat:
+      return "a reply from etcd";
+    case rt::WaitCause::kDevice:
+    case rt::WaitCause::kWriteback:
+      return "the shared device";
+    case rt::WaitCause::kSpace:
+      return "the other nodes to return free space";
+    default:
+      return {};
+  }
+}
+
 }  // namespace
 
 ControlSessions::SessionRef ControlSessions::open(Handle handle) {
@@ -28,7 +49,10 @@ Result<void> ControlSessions::submit(Handle handle, std::string_view request) {
   session->task = {};
   session->reply.reset();
   d_.lifecycle.spawn([this, session, request = std::move(*decoded)] {
+    rt::WaitAccount waits;
+    session->waits = &waits;
     session->reply = meta::encode(d_.service.serve(request, session->task, session->temporaries));
+    session->waits = nullptr;
     session->running = false;
     session->ended.notify_all();
   });
@@ -48,7 +72,8 @@ Result<void> ControlSessions::poll(Handle handle, volume::PollArgument& out) {
     out.state = volume::PollArgument::kRunning;
     out.done = progress.done;
     out.total = progress.total;
-    fill(progress.phase);
+    const std::string_view wait = session->waits ? lasting_wait(*session->waits) : "";
+    fill(wait.empty() ? progress.phase : std::string(volume::kWaitingFor).append(wait));
     return {};
   }
   if (!session->reply) return Reason::kNoAttribute;

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "fs/volumes/volume_service.h"
+#include "rt/wait_account.h"
 #include "volume/control_ioctl.h"
 
 namespace etcfs::fs {
@@ -30,7 +31,8 @@ class ControlSessions {
     Task task;
     VolumeService::Temporaries temporaries;
     bool running = false;
-    std::optional<std::string> reply;  // what has not been polled yet
+    const rt::WaitAccount* waits = nullptr;  // of the request's fiber, while that runs
+    std::optional<std::string> reply;        // what has not been polled yet
     rt::Condition ended;
   };
   using SessionRef = std::shared_ptr<Session>;

@@ -33,9 +33,11 @@ bool JobRunner::is_due(const StoredJob& job) {
 void JobRunner::run() {
   while (d_.reader.may_wait()) {
     const std::uint64_t version = d_.board.version();
-    for (const StoredJob& job : d_.board.jobs())
+    for (const StoredJob& job : d_.board.jobs()) {
+      if (job.kind == JobKind::kReclaim) d_.quota.mark_removed(job.number);
       if (!d_.space.restoring() && is_due(job) && running_.insert(id_of(job)).second)
         d_.lifecycle.spawn([this, id = id_of(job)] { work(id); });
+    }
     const auto changed = [&] { return d_.board.version() != version; };
     if (d_.board.jobs().empty())
       d_.lifecycle.wait_for_work(changed);
@@ -65,10 +67,16 @@ void JobRunner::work(JobId id) {
 }
 
 Result<void> JobRunner::abort(const StoredJob& intent) const {
+  const meta::Job& job = intent.record;
+  const bool abandoned =
+      d_.board.is_own(job) && !d_.board.is_claimed(JobKind::kCreate, job.snapshot);
+  const char* const cause = abandoned ? "its request has failed or was interrupted"
+                            : d_.membership.is_current(job.owner, job.owner_epoch)
+                                ? "it has taken more than ten minutes"
+                                : "its coordinator has failed";
   ETCFS_CHECK(d_.board.commit(
       intent, block::abort_intent(meta::VolumeKeys(d_.keys), intent.record, intent.modified)));
-  ETCFS_LOG_WARN("the creation of a snapshot is aborted",
-                 log::field("cause", "its coordinator has failed or is too slow"));
+  ETCFS_LOG_WARN("the creation of a snapshot is aborted", log::field("cause", cause));
   return {};
 }
 

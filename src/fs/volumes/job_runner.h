@@ -17,6 +17,7 @@ class JobRunner {
     const block::Space& space;
     Lifecycle& lifecycle;
     const RecordReader& reader;
+    QuotaLedger& quota;
     JobBoard& board;
     const SnapshotRemover& snapshots;
     const VolumeLoader& loader;

@@ -20,7 +20,7 @@ namespace {
 using meta::Amount;
 using meta::ControlOperation;
 
-constexpr std::int64_t kPurgePageKeys = 2000;
+constexpr std::int64_t kPurgePageKeys = 500;
 constexpr std::uint64_t kRecordsPerYield = 256;
 // The write that reaches kMaxFarExtents may add one extent per block.
 constexpr std::ptrdiff_t kFarSlack = kSegmentBlocks + 2;
@@ -146,7 +146,9 @@ class VolumeLoader::Load {
   Result<void> check_room(std::uint64_t inodes) {
     if (inodes <= d_.limits.available_bytes() / kEtcdBytesPerInode) return {};
     return task_.fail(Reason::kMetadataFull,
-                      fmt::format("etcd has no room for the records of {} more files", inodes));
+                      fmt::format("etcd has no room for the records of {} more files; delete "
+                                  "files, or raise etcd's quota",
+                                  inodes));
   }
 
   Result<void> reserve() {
@@ -297,8 +299,10 @@ class VolumeLoader::Load {
 };
 
 Result<meta::VolumeInfo> VolumeLoader::load(const meta::ControlRequest& request, Task& task) const {
+  ETCFS_CHECK(task.wait_for("etcd to compact its history"));
   d_.limits.settle();
   if (d_.limits.full()) return Reason::kMetadataFull;
+  ETCFS_CHECK(task.report("starting"));
   return Load(d_, request, task).run();
 }
 
@@ -313,6 +317,7 @@ Result<void> VolumeLoader::purge(const StoredJob& job) const {
       ETCFS_TRY(const meta::RangeReply page, d_.catalog.read(pages.request()));
       pages.advance(page);
       if (page.kvs.empty()) continue;
+      ETCFS_CHECK(d_.limits.pace_background_deletion(page.kvs.size()));
       ETCFS_CHECK(d_.board.commit(
           job, {.success = {meta::DeleteOp{page.kvs.front().key, page.kvs.back().key + '\0'}}}));
     }

@@ -2,6 +2,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "fs/jobs/job_waits.h"
 
 namespace etcfs::fs {
 namespace {
@@ -9,6 +10,7 @@ namespace {
 // Other operations wait for at most this many deletions in the commit stream.
 constexpr std::uint64_t kStepsPerCommit = 256, kStepsPerYield = 32;
 constexpr std::size_t kMaxDepth = 1'000'000;  // only a cycle of damaged entries is deeper
+constexpr Nanos kIntentPollInterval = 20ms;
 
 Result<FamilyState*> lock_whole(Attempt& a, Ino directory) {
   FamilyState* dir = a.names(directory.family(), LockMode::kExclusive);
@@ -19,20 +21,84 @@ Result<FamilyState*> lock_whole(Attempt& a, Ino directory) {
 
 }  // namespace
 
-Result<void> VolumeRemover::remove(VolumeId id, bool keep_snapshots, Task& task) const {
-  ETCFS_TRY(const auto volume, d_.catalog.volume(id));
-  const std::string names = keys_.snapshot_names(id);
-  ETCFS_TRY(const auto snapshots, d_.catalog.read({names, meta::prefix_end(names), 1}));
-  if (snapshots.count > 0 && !keep_snapshots)
-    return task.fail(Reason::kNotEmpty, "the volume has snapshots");
-  const auto put_job = [&](Attempt&, Transaction& txn) -> Result<void> {
-    txn.step().put(keys_.job(JobKind::kReclaim, id), meta::encode(d_.board.new_job()));
+Result<VolumeRemover::Snapshots> VolumeRemover::settled_snapshots(VolumeId id, Task& task) const {
+  for (;; rt::sleep_for(kIntentPollInterval)) {
+    ETCFS_TRY(const meta::RangeReply stored, d_.catalog.read({.key = keys_.intent()}));
+    if (!stored.kvs.empty()) {
+      ETCFS_TRY(const meta::Job intent, meta::decode_job(stored.kvs[0].value));
+      if (intent.volume.value_or(id) == id) {
+        ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent)));
+        continue;
+      }
+    }
+    auto ids = d_.catalog.live_snapshots(id, {}, stored.revision);
+    if (ids) return Snapshots{stored.revision, std::move(*ids)};
+    if (ids.error() != Reason::kCompacted) return ids.error();
+  }
+}
+
+// A step has no compare. But a snapshot that begins after the check needs this node's
+// acknowledgement. If the step precedes that in the commit stream, the snapshot finds the job.
+Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
+                                         const meta::Volume& volume, Task& task) const {
+  const VolumeId id = request.volume;
+  Revision checked;
+  const auto check = [&]() -> Result<void> {
+    ETCFS_TRY(auto ids, d_.catalog.live_snapshots(id));
+    if (ids.empty()) {
+      ETCFS_TRY(Snapshots settled, settled_snapshots(id, task));
+      checked = settled.at;
+      ids = std::move(settled.ids);
+    }
+    return ids.empty() ? task.report("removing")
+                       : task.fail(Reason::kNotEmpty, "the volume has snapshots");
+  };
+  const auto put_job = [&](Attempt& a, Transaction& txn) -> Result<void> {
+    const bool forced = request.keep_snapshots || request.remove_snapshots;
+    if (!forced && (checked == Revision{} || d_.board.acknowledged() > checked)) {
+      a.need_task(check);
+      return Reason::kRetry;
+    }
+    meta::Job job = d_.board.new_job();
+    job.with_snapshots = request.remove_snapshots;
+    txn.step().put(keys_.job(JobKind::kReclaim, id), meta::encode(job));
     return {};
   };
-  ETCFS_CHECK(d_.entries.remove(id, volume.record, put_job, task));
+  return d_.entries.remove(id, volume, put_job, task);
+}
+
+// The job is committed, so no further snapshot of the volume can succeed.
+Result<std::vector<meta::SnapshotInfo>> VolumeRemover::remove_snapshots(VolumeId id,
+                                                                        Task& task) const {
+  ETCFS_TRY(const Snapshots settled, settled_snapshots(id, task));
+  std::vector<meta::SnapshotInfo> removed;
+  for (const SnapshotId snapshot : settled.ids) {
+    ETCFS_CHECK(task.report("removing snapshots", removed.size(), settled.ids.size()));
+    const auto stored = d_.catalog.snapshot(snapshot);
+    const Result<void> done = stored ? d_.snapshots.remove(snapshot) : stored.error();
+    if (done) removed.push_back({.id = snapshot, .record = stored->record});
+    if (!done && done.error() != Reason::kNotFound) return done.error();
+  }
+  return removed;
+}
+
+Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& task,
+                                   meta::ControlReply& reply) const {
+  const VolumeId id = request.volume;
+  ETCFS_TRY(const auto volume, d_.catalog.volume(id));
+  const JobBoard::Claim claim(d_.board, JobKind::kReclaim, id);
+  ETCFS_CHECK(remove_entry(request, volume.record, task));
   ETCFS_LOG_INFO("volume removed", log::field("name", in_quotes(volume.record.name)),
                  log::field("volume", id.v));
-  return {};
+  reply.volumes.push_back({.id = id, .record = volume.record});
+  if (request.remove_snapshots) {
+    ETCFS_TRY(reply.snapshots, remove_snapshots(id, task));
+  }
+  // Each node that may add to the volume learns of the removal before it answers.
+  ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
+  const Result<void> recalled = d_.escrow.recall(id);
+  // The volume may be gone, or its quota records damaged. The nodes also watch the job.
+  return recalled ? recalled : d_.reader.may_wait();
 }
 
 // Inode flags and sticky bits do not protect the files of a removed volume.
@@ -73,6 +139,7 @@ Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) cons
 Result<void> VolumeRemover::delete_tree(VolumeId id) const {
   std::vector<Ino> path{Ino(id, 0)};
   for (std::uint64_t steps = 1; !path.empty(); ++steps) {
+    ETCFS_CHECK(d_.limits.pace_background_deletion(1));
     ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) { return delete_next(a, path); }));
     if (steps % kStepsPerYield == 0) rt::yield_to_all();
     if (steps % kStepsPerCommit == 0) ETCFS_CHECK(d_.stream.sync());
@@ -82,6 +149,7 @@ Result<void> VolumeRemover::delete_tree(VolumeId id) const {
 
 Result<void> VolumeRemover::reclaim(const StoredJob& job) const {
   const VolumeId id = job.number;
+  if (Task task; job.record.with_snapshots) ETCFS_CHECK(remove_snapshots(id, task));
   ETCFS_TRY(const auto root, d_.catalog.get(d_.catalog.tree_keys().inode(Ino(id, 0))));
   if (root) ETCFS_CHECK(delete_tree(id));
   ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));

@@ -3,8 +3,10 @@
 #pragma once
 
 #include "fs/lifetime/orphan_reaper.h"
+#include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_remover.h"
 #include "fs/volumes/volume_entries.h"
+#include "meta/schema/control.h"
 
 namespace etcfs::fs {
 
@@ -13,7 +15,10 @@ class VolumeRemover {
   struct Deps {
     meta::CommitStream& stream;
     const RecordStore& store;
+    const RecordReader& reader;
+    const StoreLimits& limits;
     const volume::Catalog& catalog;
+    QuotaEscrow& escrow;
     OperationRunner& runner;
     InodeDeleter& deleter;
     OrphanReaper& reaper;
@@ -23,11 +28,21 @@ class VolumeRemover {
   };
   explicit VolumeRemover(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
 
-  Result<void> remove(VolumeId id, bool keep_snapshots, Task& task) const;
+  Result<void> remove(const meta::ControlRequest& request, Task& task,
+                      meta::ControlReply& reply) const;
   // One attempt at a job that this node owns. kWouldBlock: some node still uses a file.
   Result<void> reclaim(const StoredJob& job) const;
 
  private:
+  // The volume's snapshots at a revision at which none was being created.
+  struct Snapshots {
+    Revision at;
+    std::vector<SnapshotId> ids;
+  };
+  Result<Snapshots> settled_snapshots(VolumeId id, Task& task) const;
+  Result<void> remove_entry(const meta::ControlRequest& request, const meta::Volume& volume,
+                            Task& task) const;
+  Result<std::vector<meta::SnapshotInfo>> remove_snapshots(VolumeId id, Task& task) const;
   // Deletes one inode at or below the last directory of `path`, or changes the path.
   Result<void> delete_next(Attempt& a, std::vector<Ino>& path) const;
   Result<void> delete_tree(VolumeId id) const;

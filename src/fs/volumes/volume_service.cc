@@ -2,8 +2,10 @@
 
 #include <cerrno>
 
+#include "base/log.h"
 #include "base/text.h"
 #include "fs/snapshots/snapshot_list.h"
+#include "fs/volumes/directory_paths.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::fs {
@@ -29,7 +31,10 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Tas
   meta::ControlReply reply;
   Result<void> done = check(request, task);
   if (done) done = dispatch(request, task, temporaries, reply);
-  if (done) return reply;
+  if (done) {
+    annotate(request, reply);
+    return reply;
+  }
   const Reason reason = done.error();
   if (reason == Reason::kFenced || reason == Reason::kShutdown)
     return {ECONNRESET, "the node was fenced or unmounted, and the request may or may not be done"};
@@ -88,24 +93,20 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       reply.volumes.push_back(std::move(info));
       return {};
     }
-    case Op::kResizeVolume:
-      ETCFS_CHECK(resize(request, task));
-      [[fallthrough]];
+    case Op::kResizeVolume: {
+      ETCFS_TRY(meta::VolumeInfo info, resize(request, task));
+      reply.volumes.push_back(std::move(info));
+      return {};
+    }
     case Op::kListVolumes: {
-      ETCFS_TRY(reply.volumes, read_newest([&] { return list_volumes(request.volume); }));
+      ETCFS_TRY(reply.volumes, read_newest([&] { return list_volumes(request); }));
       return {};
     }
     case Op::kRemoveVolume:
-      return d_.remover.remove(request.volume, request.keep_snapshots, task);
+      return d_.remover.remove(request, task, reply);
     case Op::kCreateSnapshot: {
-      // A backup needs few records, and is most useful when etcd is in trouble.
-      if (request.volume != VolumeId{}) {
-        ETCFS_CHECK(d_.catalog.volume(request.volume));
-        if (d_.limits.full()) return Reason::kMetadataFull;
-      }
-      ETCFS_TRY(SnapshotCreator::Created created, d_.creator.create(request, task));
-      if (created.temporary) temporaries.push_back(std::move(created.temporary));
-      reply.snapshots.push_back(std::move(created.info));
+      ETCFS_TRY(meta::SnapshotInfo info, create_snapshot(request, task, temporaries));
+      reply.snapshots.push_back(std::move(info));
       return {};
     }
     case Op::kKeepSnapshot:
@@ -121,43 +122,107 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
   return task.fail(Reason::kNotSupported, "the daemon does not know this request; upgrade it");
 }
 
-Result<void> VolumeService::resize(const meta::ControlRequest& request, Task& task) const {
-  const std::string key = d_.catalog.keys().volume(request.volume);
+Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlRequest& request,
+                                                          Task& task,
+                                                          Temporaries& temporaries) const {
+  // A backup needs few records, and is most useful when etcd is in trouble.
+  if (request.volume != VolumeId{}) {
+    ETCFS_CHECK(d_.catalog.volume(request.volume));
+    ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(request.volume));
+    if (removed) return Reason::kNotFound;
+    if (d_.limits.full()) return Reason::kMetadataFull;
+  }
+  Result<SnapshotCreator::Created> created = d_.creator.create(request, task);
+  if (!created) {
+    const Reason reason = created.error();
+    if (reason != Reason::kExists)
+      ETCFS_LOG_WARN("snapshot not created", log::field("name", in_quotes(request.name)),
+                     log::field("cause", task.message().empty() ? std::string(reason_text(reason))
+                                                                : task.message()));
+    return reason;
+  }
+  if (created->temporary) temporaries.push_back(std::move(created->temporary));
+  return std::move(created->info);
+}
+
+// The reply has the limits that this request has set, whatever other requests have done since.
+Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& request,
+                                               Task& task) const {
+  const VolumeId id = request.volume;
+  const meta::VolumeKeys& keys = d_.catalog.keys();
+  meta::VolumeInfo info{.id = id};
   for (std::optional<Revision> stored; !stored;) {
-    ETCFS_TRY(auto volume, d_.catalog.volume(request.volume));
+    ETCFS_TRY(const auto volume, d_.catalog.volume(id));
+    ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(id));
+    if (removed) return Reason::kNotFound;
     if (request.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
       return task.fail(Reason::kNotSupported,
                        "the volume's metadata has not been counted yet; run etcfsctl upgrade");
-    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(request.volume));
-    volume.record.limit = requested_limit(request, volume.record.limit);
-    set_metadata_limit(volume.record, request, usage.metadata, d_.limits.etcd_quota());
-    ETCFS_TRY(stored,
-              d_.writer.attempt({.compares = {unchanged(key, volume.modified)},
-                                 .success = {meta::PutOp{key, meta::encode(volume.record)}}}));
+    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
+    info.record = volume.record;
+    info.record.limit = requested_limit(request, volume.record.limit);
+    set_metadata_limit(info.record, request, usage.metadata, d_.limits.etcd_quota());
+    const meta::PutOp put{keys.volume(id), meta::encode(info.record)};
+    ETCFS_TRY(stored, d_.writer.attempt(
+                          {.compares = {unchanged(put.key, volume.modified)}, .success = {put}}));
   }
-  return d_.escrow.recall(request.volume);
+  ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
+  const Result<void> recalled = d_.escrow.recall(id);
+  if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
+  ETCFS_CHECK(d_.stream.sync());
+  ETCFS_TRY(info.usage, read_newest([&] { return d_.catalog.usage(id); }));
+  return info;
 }
 
-Result<std::vector<meta::VolumeInfo>> VolumeService::list_volumes(VolumeId only) const {
+Result<std::vector<meta::VolumeInfo>> VolumeService::all_volumes(Revision at) const {
+  ETCFS_TRY(auto records, d_.catalog.volumes(at));
+  ETCFS_TRY(auto usage, d_.catalog.usage_of_all(at));
+  ETCFS_TRY(const auto jobs, d_.catalog.jobs(at));
+  std::set<VolumeId> removed;
+  for (const StoredJob& job : jobs)
+    if (job.kind == JobKind::kReclaim) removed.insert(job.number);
+  std::vector<meta::VolumeInfo> list;
+  for (auto& [id, record] : records)
+    list.push_back({id, std::move(record), usage[id], removed.contains(id)});
+  return list;
+}
+
+Result<meta::VolumeInfo> VolumeService::one_volume(const meta::ControlRequest& request,
+                                                   Revision at) const {
+  meta::VolumeInfo info{.id = request.volume};
+  if (info.id == VolumeId{}) {
+    ETCFS_TRY(info.id, d_.catalog.volume_named(request.parent, request.name, at));
+  }
+  ETCFS_TRY(auto stored, d_.catalog.volume(info.id, at));
+  info.record = std::move(stored.record);
+  ETCFS_TRY(info.usage, d_.catalog.usage(info.id, at));
+  ETCFS_TRY(info.removing, d_.catalog.is_being_reclaimed(info.id, at));
+  return info;
+}
+
+Result<std::vector<meta::VolumeInfo>> VolumeService::list_volumes(
+    const meta::ControlRequest& request) const {
   ETCFS_CHECK(d_.stream.sync());
   ETCFS_TRY(const Revision at, d_.catalog.revision());
-  std::map<VolumeId, meta::Volume> records;
-  if (only == VolumeId{}) {
-    ETCFS_TRY(records, d_.catalog.volumes(at));
-  } else if (auto one = d_.catalog.volume(only, at)) {
-    records[only] = std::move(one->record);
-  } else if (one.error() != Reason::kNotFound) {
-    return one.error();
+  if (request.volume == VolumeId{} && request.name.empty()) return all_volumes(at);
+  Result<meta::VolumeInfo> one = one_volume(request, at);
+  if (one) return std::vector{std::move(*one)};
+  if (one.error() != Reason::kNotFound) return one.error();
+  return std::vector<meta::VolumeInfo>();
+}
+
+void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlReply& reply) const {
+  DirectoryPaths paths(d_.runner);
+  for (meta::VolumeInfo& volume : reply.volumes) {
+    if (volume.removing)
+      volume.waiting_for = d_.waits.of_volume(volume.id).value_or("");
+    else
+      volume.parent_path = paths.path_of(volume.record.parent).value_or("");
   }
-  ETCFS_TRY(const auto jobs, d_.catalog.jobs(at));
-  std::vector<meta::VolumeInfo> list;
-  for (auto& [id, record] : records) {
-    meta::VolumeInfo& info = list.emplace_back(meta::VolumeInfo{id, std::move(record)});
-    ETCFS_TRY(info.usage, d_.catalog.usage(id, at));
-    for (const StoredJob& job : jobs)
-      info.removing = info.removing || (job.kind == JobKind::kReclaim && job.number == id);
-  }
-  return list;
+  if (request.snapshot == SnapshotId{} && !request.with_space) return;
+  for (meta::SnapshotInfo& snapshot : reply.snapshots)
+    if (snapshot.record.removed && snapshot.clones == 0)
+      snapshot.waiting_for = d_.waits.of_snapshot(snapshot.id, snapshot.record).value_or("");
 }
 
 }  // namespace etcfs::fs

@@ -1,6 +1,7 @@
 // VolumeService: checks control requests (meta/schema/control.h), and passes each to its class.
 #pragma once
 
+#include "fs/jobs/job_waits.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/volumes/volume_loader.h"
@@ -17,6 +18,8 @@ class VolumeService {
     const GuardedWriter& writer;
     const volume::Catalog& catalog;
     QuotaEscrow& escrow;
+    OperationRunner& runner;
+    const JobWaits& waits;
     SnapshotCreator& creator;
     const SnapshotRemover& snapshots;
     const VolumeLoader& loader;
@@ -36,8 +39,14 @@ class VolumeService {
   Result<void> check(const meta::ControlRequest& request, Task& task) const;
   Result<void> dispatch(const meta::ControlRequest& request, Task& task, Temporaries& temporaries,
                         meta::ControlReply& reply) const;
-  Result<void> resize(const meta::ControlRequest& request, Task& task) const;
-  Result<std::vector<meta::VolumeInfo>> list_volumes(VolumeId only) const;
+  Result<meta::SnapshotInfo> create_snapshot(const meta::ControlRequest& request, Task& task,
+                                             Temporaries& temporaries) const;
+  Result<meta::VolumeInfo> resize(const meta::ControlRequest& request, Task& task) const;
+  Result<std::vector<meta::VolumeInfo>> all_volumes(Revision at) const;
+  Result<meta::VolumeInfo> one_volume(const meta::ControlRequest& request, Revision at) const;
+  Result<std::vector<meta::VolumeInfo>> list_volumes(const meta::ControlRequest& request) const;
+  // Adds the paths, and what delays each removal. Whatever cannot be found stays empty.
+  void annotate(const meta::ControlRequest& request, meta::ControlReply& reply) const;
 
   const Deps d_;
 };

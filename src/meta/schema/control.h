@@ -1,5 +1,6 @@
 // The requests that programs send to a mount to manage volumes and snapshots, and their replies.
-// volume/client.h sends them.
+// volume/client.h sends them. A daemon of release 0.2 ignores remove_snapshots, live_only and the
+// name in a listing, so clients filter the reply again.
 #pragma once
 
 #include <optional>
@@ -22,14 +23,17 @@ enum class ControlOperation : std::uint32_t {
   // open; they have no links and are outside any volume.
   kRestoreVolume = 3,
   kResizeVolume = 4,  // volume; optional limits -> the volume
-  kRemoveVolume = 5,  // volume, keep_snapshots. The space returns in the background.
-  kListVolumes = 6,   // optional volume -> that one, or all
+  // volume, keep_snapshots, remove_snapshots -> the volume and the removed snapshots, as they were.
+  // The space returns in the background.
+  kRemoveVolume = 5,
+  kListVolumes = 6,  // optional volume, or parent and name -> that one, or all
   // volume (0: the whole filesystem), name, label, temporary -> the snapshot. A temporary one is
   // removed when the client's connection ends.
   kCreateSnapshot = 7,
   kKeepSnapshot = 8,    // snapshot: it is no longer temporary
   kRemoveSnapshot = 9,  // snapshot. The space returns in the background.
-  kListSnapshots = 10,  // optional snapshot, optional volume, with_space -> the matching ones
+  // optional snapshot, volume and name; live_only, with_space -> the matching ones
+  kListSnapshots = 10,
 };
 
 struct ControlRequest {
@@ -42,9 +46,12 @@ struct ControlRequest {
   std::optional<std::uint64_t> max_metadata;            // bytes, 0, or kAutomaticLimit
   std::optional<std::uint32_t> mode, uid, gid;          // of the volume's root
   bool temporary = false;
-  bool keep_snapshots = false;  // otherwise a volume with snapshots is refused with ENOTEMPTY
-  bool with_space = false;      // computes SnapshotInfo::exclusive_blocks, which reads all pins
-  bool use_reserve = false;     // a snapshot's manifest may take the overwrite reserve
+  // Without either of these two, a volume with snapshots is refused with ENOTEMPTY.
+  bool keep_snapshots = false;
+  bool remove_snapshots = false;  // takes precedence
+  bool live_only = false;    // omits removed snapshots, and so need not read those of other volumes
+  bool with_space = false;   // computes SnapshotInfo::exclusive_blocks, which reads all pins
+  bool use_reserve = false;  // a snapshot's manifest may take the overwrite reserve
   Ino data_file, manifest_file;
   std::string label;  // any bytes, at most kMaxLabelBytes
 };
@@ -56,6 +63,9 @@ struct VolumeInfo {
   Volume record;
   Amount usage;
   bool removing = false;  // it has no name any more, and disappears once its space has returned
+  // Of record.parent, from the filesystem's root; empty if unknown. Absent from release 0.2.
+  std::optional<std::string> parent_path;
+  std::string waiting_for;  // what delays its removal, if that is known
 };
 
 struct SnapshotInfo {
@@ -64,6 +74,7 @@ struct SnapshotInfo {
   std::uint64_t exclusive_blocks = 0;  // that its removal would free
   std::uint64_t clones = 0;
   bool temporary = false;
+  std::string waiting_for;  // what delays its release; only with `snapshot` or with_space
 };
 
 struct ControlReply {

@@ -144,6 +144,7 @@ std::string encode(const Job& job) {
   message.set_families(job.families);
   message.set_since(job.since.v);
   if (job.volume) message.set_volume(job.volume->v);
+  message.set_with_snapshots(job.with_snapshots);
   return message.SerializeAsString();
 }
 
@@ -157,7 +158,8 @@ Result<Job> decode_job(std::string_view bytes) {
              in.reading(),
              in.families(),
              Revision{in.since()},
-             in.has_volume() ? std::optional(VolumeId{in.volume()}) : std::nullopt};
+             in.has_volume() ? std::optional(VolumeId{in.volume()}) : std::nullopt,
+             in.with_snapshots()};
 }
 
 std::string encode(const JobAck& ack) {
@@ -233,6 +235,8 @@ std::string encode(const ControlRequest& request) {
   if (request.gid) out.set_gid(*request.gid);
   out.set_temporary(request.temporary);
   out.set_keep_snapshots(request.keep_snapshots);
+  out.set_remove_snapshots(request.remove_snapshots);
+  out.set_live_only(request.live_only);
   out.set_with_space(request.with_space);
   out.set_use_reserve(request.use_reserve);
   out.set_data_file(request.data_file.v);
@@ -251,6 +255,8 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
                          .snapshot = SnapshotId{in.snapshot()},
                          .temporary = in.temporary(),
                          .keep_snapshots = in.keep_snapshots(),
+                         .remove_snapshots = in.remove_snapshots(),
+                         .live_only = in.live_only(),
                          .with_space = in.with_space(),
                          .use_reserve = in.use_reserve(),
                          .data_file = Ino{in.data_file()},
@@ -275,6 +281,8 @@ std::string encode(const ControlReply& reply) {
     store(*item.mutable_record(), info.record);
     store(*item.mutable_usage(), info.usage);
     item.set_removing(info.removing);
+    if (info.parent_path) item.set_parent_path(*info.parent_path);
+    item.set_waiting_for(info.waiting_for);
   }
   for (const SnapshotInfo& info : reply.snapshots) {
     pb::ControlReply::SnapshotInfo& item = *out.add_snapshots();
@@ -283,6 +291,7 @@ std::string encode(const ControlReply& reply) {
     item.set_exclusive_blocks(info.exclusive_blocks);
     item.set_clones(info.clones);
     item.set_temporary(info.temporary);
+    item.set_waiting_for(info.waiting_for);
   }
   return out.SerializeAsString();
 }
@@ -294,11 +303,13 @@ Result<ControlReply> decode_control_reply(std::string_view bytes) {
     ETCFS_TRY(Volume record, load(item.record()));
     ETCFS_TRY(const Amount usage, load(item.usage()));
     reply.volumes.push_back({VolumeId{item.id()}, std::move(record), usage, item.removing()});
+    if (item.has_parent_path()) reply.volumes.back().parent_path = item.parent_path();
+    reply.volumes.back().waiting_for = item.waiting_for();
   }
   for (const auto& item : in.snapshots()) {
     ETCFS_TRY(Snapshot record, load(item.record()));
     reply.snapshots.push_back({SnapshotId{item.id()}, std::move(record), item.exclusive_blocks(),
-                               item.clones(), item.temporary()});
+                               item.clones(), item.temporary(), item.waiting_for()});
   }
   return reply;
 }

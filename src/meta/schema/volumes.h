@@ -103,6 +103,7 @@ struct Job {
   std::uint64_t families = 0;
   Revision since;
   std::optional<VolumeId> volume;
+  bool with_snapshots = false;
 };
 
 struct JobAck {

@@ -1,0 +1,32 @@
+// DirectoryPaths: finds the paths of directories for one request. It reads under the ordinary
+// locks, so it sees every rename that has returned on any node.
+#pragma once
+
+#include <map>
+#include <string>
+
+#include "fs/request/operation_runner.h"
+
+namespace etcfs::fs {
+
+class DirectoryPaths {
+ public:
+  explicit DirectoryPaths(OperationRunner& runner) : runner_(runner) {}
+
+  // From the root of the filesystem, such as "/a/b". Blocks.
+  Result<std::string> path_of(Ino directory);
+
+ private:
+  struct Link {
+    Ino parent;
+    std::string name;
+  };
+
+  // Adds the directory to `links_`, together with its siblings.
+  Result<void> find_link(Attempt& a, Ino directory);
+
+  OperationRunner& runner_;
+  std::map<Ino, Link> links_;
+};
+
+}  // namespace etcfs::fs
