@@ -326,7 +326,7 @@ class SnapshotViews(CtlCase):
                 self.assertEqual(DATA, os.read(holder, MIB))
                 self.assertEqual("EAGAIN", outcome(flock(fcntl.LOCK_SH), waiter))
                 self.assertIsNone(with_fd(flock(fcntl.LOCK_EX))(on_b / "file"))
-                self.assertIn("flock", self.ctl("locks", self.b).stdout)
+                self.assertIn("flock", self.ctl("locks", on_b / ".snapshots/s/file").stdout)
                 self.ctl("check", self.b)
             fcntl.flock(waiter, fcntl.LOCK_EX)
             self.ctl("snapshot", "remove", on_a, "s", "--wait")

@@ -11,6 +11,7 @@
 #include <algorithm>
 #include <array>
 #include <csignal>
+#include <cstring>
 #include <sstream>
 #include <tuple>
 
@@ -20,6 +21,7 @@
 #include "ctl/verb.h"
 #include "fs/advisory/lock_report.h"
 #include "meta/schema/records.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -146,6 +148,21 @@ std::string path_argument(const Common& common) {
   return common.operands.empty() ? "" : common.operands[0];
 }
 
+// The lock key of a file in a snapshot has its FUSE node id, which stat() does not always report.
+// A file handle begins with the two halves of that id.
+std::uint64_t node_id_of(const std::string& path, std::uint64_t st_ino) {
+  if (!meta::in_snapshots(Ino(st_ino))) return st_ino;
+  std::array<std::uint32_t, 3> words{};
+  alignas(file_handle) std::array<char, sizeof(file_handle) + sizeof words> space{};
+  auto* handle = reinterpret_cast<file_handle*>(space.data());
+  handle->handle_bytes = sizeof words;
+  int mount_id = 0;
+  if (::name_to_handle_at(AT_FDCWD, path.c_str(), handle, &mount_id, AT_SYMLINK_FOLLOW) != 0)
+    return st_ino;
+  std::memcpy(words.data(), space.data() + sizeof(file_handle), sizeof words);
+  return std::uint64_t{words[0]} << 32 | words[1];
+}
+
 // stat() on the mount may wait for the very lock in question, so a child calls it, with a time
 // limit.
 std::optional<struct stat> stat_argument(const Common& common) {
@@ -158,7 +175,10 @@ std::optional<struct stat> stat_argument(const Common& common) {
   if (child == 0) {
     ::close(STDOUT_FILENO);  // whoever reads our output must not wait for this process
     ::close(STDERR_FILENO);
-    if (::stat(path.c_str(), &status) == 0) (void)!::write(ends[1], &status, sizeof status);
+    if (::stat(path.c_str(), &status) == 0) {
+      status.st_ino = node_id_of(path, status.st_ino);
+      (void)!::write(ends[1], &status, sizeof status);
+    }
     ::_exit(0);
   }
   ::close(ends[1]);
