@@ -99,6 +99,28 @@ TEST(PagedRange, NoRequestVisitsMuchOfManyFamilies) {
   }
 }
 
+// Each volume has a block of families, of which it uses the first.
+TEST(PagedRange, SmallVolumesShareRequests) {
+  const Keys keys("t");
+  for (const auto& [volumes, files, requests] :
+       {std::tuple{50U, 1U, 130}, {5000U, 1U, 200}, {500U, 100U, 450}}) {
+    std::vector<std::string> all = {keys.inode(kRootIno), keys.super()};
+    for (std::uint32_t volume = 1; volume <= volumes; ++volume) {
+      const Ino root(Family{2 + volume * kFamilyBlock}, 0);
+      all.push_back(keys.inode(root));
+      all.push_back(keys.dirent(kRootIno, fmt::format("v{}", volume)));
+      for (std::uint32_t file = 1; file <= files; ++file) {
+        all.push_back(keys.inode(Ino(root.family(), file)));
+        all.push_back(keys.dirent(root, fmt::format("f{}", file)));
+      }
+    }
+    const Family counter{2 + (volumes + 1) * kFamilyBlock};
+    const Cost cost = read_all(all, PagedRange::of_filesystem(keys, {.limit = 500}, counter));
+    EXPECT_LE(cost.requests, requests) << volumes;
+    EXPECT_LE(cost.visited, 3 * std::ssize(all)) << volumes;
+  }
+}
+
 TEST(PagedRange, MalformedKeysAndWrongCountersLoseNothing) {
   const Keys keys("t");
   const std::string bytes("\0\xff/0019afz", 10);
