@@ -258,9 +258,9 @@ class BackupCommand {
                                        .temporary = true,
                                        .use_reserve = retention_.has_complete_backup(),
                                        .label = std::string(backup::kSnapshotLabel)};
-    meta::ControlReply reply = client_.call(request, on_progress_);
+    meta::ControlReply reply = call_with_progress(client_, request, progress_);
     if (reply.message == reason_text(Reason::kNoSpace) && make_room())
-      reply = client_.call(request, on_progress_);
+      reply = call_with_progress(client_, request, progress_);
     progress_.clear();
     if (reply.error != 0) return c_.fail(error_text(request, reply));
     header_.id = reply.snapshots.at(0).id;

@@ -37,7 +37,9 @@ int Retention::remove_snapshots(std::uint64_t keep, SnapshotId newest) {
     const auto& [id, snapshot] = *older;
     const meta::ControlRequest request{.operation = meta::ControlOperation::kRemoveSnapshot,
                                        .snapshot = id};
-    const auto reply = client_.call(request);
+    Progress progress(c_.err);
+    const auto reply = call_with_progress(client_, request, progress);
+    progress.clear();
     if (reply.error != 0 && reply.error != ENOENT)
       return c_.fail(
           fmt::format("cannot remove snapshot {}: {}", snapshot.name, error_text(request, reply)));
