@@ -19,8 +19,12 @@ std::string_view StringPool::copy(std::string_view bytes) {
 
 void InodeTable::add(Ino ino, meta::Inode inode) {
   Header head;
+  for (const auto& [name, value] : inode.xattrs) {
+    const auto bytes = static_cast<std::uint32_t>(meta::xattr_usage(name, value));
+    head.xattrs.all += bytes;
+    if (name.starts_with("user.")) head.xattrs.user += bytes;
+  }
   if (!ino.is_directory()) {
-    head.omitted_usage = static_cast<std::uint32_t>(meta::xattr_usage(inode));
     inode.atime = inode.mtime = inode.ctime = inode.btime = {};
     inode.xattrs.clear();
   }
@@ -58,9 +62,9 @@ meta::Inode InodeTable::unpack(std::size_t row) const {
   return meta::decode_inode({rows_[row].packed + sizeof(Header), header(row).length}).value();
 }
 
-std::int64_t InodeTable::omitted_usage(Ino ino) const {
+InodeTable::XattrUsage InodeTable::xattr_usage(Ino ino) const {
   const auto row = row_of(ino);
-  return row ? header(*row).omitted_usage : 0;
+  return row ? header(*row).xattrs : XattrUsage{};
 }
 
 std::optional<std::size_t> InodeTable::row_of(Ino ino) const {

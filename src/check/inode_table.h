@@ -1,4 +1,4 @@
-// The inodes of an image, packed so that millions fit in memory: about 60 bytes for a small file.
+// The inodes of an image, packed so that millions fit in memory: about 65 bytes for a small file.
 #pragma once
 
 #include <cstddef>
@@ -51,13 +51,17 @@ class InodeTable {
   bool contains(Ino ino) const { return row_of(ino).has_value(); }
   std::optional<meta::Inode> find(Ino ino) const;
   meta::Inode at(Ino ino) const;                          // the inode must exist
-  // The metadata usage of the extended attributes that the table has not kept.
-  std::int64_t omitted_usage(Ino ino) const;
+  // The metadata usage of the inode's extended attributes, kept or not; 0 if there is no inode.
+  struct XattrUsage {
+    std::uint32_t all = 0, user = 0;  // the latter of those in the namespace `user`
+  };
+  XattrUsage xattr_usage(Ino ino) const;
   std::optional<std::uint32_t> last_index(Family) const;  // of the family's inodes
 
  private:
   struct Header {
-    std::uint32_t length = 0, omitted_usage = 0;
+    std::uint32_t length = 0;
+    XattrUsage xattrs;
   };
   struct Row {
     Ino ino;

@@ -103,7 +103,7 @@ class VolumeCheck {
 
   void count(Ino ino, const meta::Inode& inode, meta::Amount& sum) const {
     meta::add_usage(sum, meta::inode_usage(inode) + meta::extent_usage(inode.extents));
-    sum.metadata += image_.inodes.omitted_usage(ino);
+    sum.metadata += image_.inodes.xattr_usage(ino).all - meta::xattr_usage(inode);
     if (const auto chunks = image_.external.find(ino); chunks != image_.external.end())
       for (const auto& [chunk, extents] : chunks->second)
         meta::add_usage(sum, meta::extent_usage(extents));

@@ -111,7 +111,8 @@ TEST_F(CheckVolumes, ADirectoryAllocatesOutsideItsVolume) {
 TEST_F(CheckVolumes, EntryVolume) {
   put_entry(clone_root, "link", volume_file, 8, 17);
   change(volume_file, [](meta::Inode& inode) { inode.nlink = 2; });
-  expect({with("entry-volume", keys.dirent(clone_root, "link"))});
+  expect({with("entry-volume", keys.dirent(clone_root, "link")),
+          with("volume-usage", v.volume(kClone))});
 }
 TEST_F(CheckVolumes, VolumeRoot) {
   kvs.erase(keys.dirent(root, "vol"));
@@ -128,11 +129,11 @@ TEST_F(CheckVolumes, Usage) {
             "the usage is -4 blocks and 2 inodes, the volume has 4 and 3");
 }
 TEST_F(CheckVolumes, MetadataUsageMattersOnlyWhereItIsCounted) {
-  for (const Ino file : {volume_file, clone_file})
+  for (const Ino file : {volume_file, Ino(kReclaimed, 1)})
     change(file, [](meta::Inode& inode) { inode.xattrs = {{"user.a", "bc"}}; });
   expect({with("volume-usage", v.volume(kVolume))});
   EXPECT_EQ(check_all(image()).at(0).message,
-            "the usage is 822 bytes of metadata, the volume has 823");
+            "the usage is 822 bytes of metadata, the volume has 838");
 }
 TEST_F(CheckVolumes, Allowance) {
   kvs.erase(v.allowance(kVolume, "a", Epoch{2}));

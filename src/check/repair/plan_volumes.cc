@@ -242,7 +242,11 @@ void plan_usage(Draft& draft) {
   draft.for_each_inode([&](Ino ino, const meta::Inode& inode) {
     meta::Amount& sum = counted[inode.volume];
     meta::add_usage(sum, meta::inode_usage(inode) + meta::extent_usage(inode.extents));
-    sum.metadata += draft.image().inodes.omitted_usage(ino);
+    // The inode gets its stored attributes back, but only the user's if its mode changes.
+    const check::InodeTable& stored = draft.image().inodes;
+    const auto [all, user] = stored.xattr_usage(ino);
+    const bool keeps_all = all == user || stored.at(ino).mode == inode.mode;
+    sum.metadata += (keeps_all ? all : user) - meta::xattr_usage(inode);
   });
   draft.for_each_entry([&](Ino directory, std::string_view name) {
     counted[records.owner_of(directory.family())].metadata += meta::entry_usage(name);

@@ -117,6 +117,19 @@ TEST_F(RepairVolumes, RebuildsTheRecordsOfAVolumeFromItsInodes) {
             (meta::Amount{4, 3, kVolumeMetadata}));
 }
 
+TEST_F(RepairVolumes, CountsOnlyTheAttributesThatSurviveTheRepair) {
+  for (const bool bad_mode : {false, true}) {
+    Unmounted fs;
+    fs.change(volume_file, [bad_mode](meta::Inode& file) {
+      file.xattrs = {{"trusted.a", ""}, {"user.a", ""}};
+      if (bad_mode) file.mode = S_IFIFO | 0644;
+    });
+    fs.apply(fs.plan().changes);
+    EXPECT_EQ(meta::decode_amount(fs.kvs.at(v.folded_usage(kVolume)))->metadata,
+              kVolumeMetadata + (8 + 6) + (bad_mode ? 0 : 8 + 9));
+  }
+}
+
 TEST_F(RepairVolumes, LostInodesStayInTheirVolume) {
   kvs.erase(keys.dirent(root, "clone"));
   kvs.erase(keys.dirent(clone_root, "file"));
@@ -360,8 +373,10 @@ TEST(FsckVolumes, TheCheckOfOneVolumeFindsItsDamage) {
   const Unmounted good;
   const meta::Keys& keys = good.keys;
   const std::vector<std::tuple<std::string, Value, List>> cases{
-      {keys.dirent(good.clone_root, "file"), std::nullopt, {"inode-without-entry"}},
-      {keys.dirent(good.clone_root, "x"), encode(meta::Dirent{good.f, 8, 17}), {"entry-volume"}},
+      {keys.dirent(good.clone_root, "file"), std::nullopt, {"inode-without-entry", "volume-usage"}},
+      {keys.dirent(good.clone_root, "x"),
+       encode(meta::Dirent{good.f, 8, 17}),
+       {"entry-volume", "volume-usage"}},
       {keys.amap(ArenaNo{1}, 0),
        std::nullopt,
        {"map-missing", "map-missing", "map-missing", "map-missing"}},

@@ -6,7 +6,7 @@ namespace etcfs::meta {
 
 std::int64_t xattr_usage(const Inode& inode) {
   std::int64_t bytes = 0;
-  for (const auto& [name, value] : inode.xattrs) bytes += 8 + std::ssize(name) + std::ssize(value);
+  for (const auto& [name, value] : inode.xattrs) bytes += xattr_usage(name, value);
   return bytes;
 }
 

@@ -16,6 +16,9 @@ namespace etcfs::meta {
 inline constexpr std::int64_t kExtentUsage = 32;
 
 inline std::int64_t entry_usage(std::string_view name) { return 96 + std::ssize(name); }
+inline std::int64_t xattr_usage(std::string_view name, std::string_view value) {
+  return 8 + std::ssize(name) + std::ssize(value);
+}
 std::int64_t xattr_usage(const Inode& inode);
 // Both omit the extents.
 inline std::int64_t inode_metadata(const Inode& inode) {
