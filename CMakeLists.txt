@@ -143,6 +143,8 @@ etcfs_module(fuse UNITY 24 DEPS etcfs_fs PkgConfig::FUSE3)
 etcfs_module(daemon UNITY 14 DEPS etcfs_fuse CLI11::CLI11 PkgConfig::MICROHTTPD)
 etcfs_module(ctl UNITY 16 DEPS etcfs_cluster CLI11::CLI11 PkgConfig::BLKID PkgConfig::ARCHIVE)
 target_sources(etcfs_ctl PRIVATE src/fs/permissions/acl.cc)  # all that etcfsctl needs of src/fs
+# As an object of its own, it is linked only once into a program that has both libraries.
+set_source_files_properties(src/fs/permissions/acl.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 etcfs_module(csi UNITY 20 DEPS etcfs_volume etcfs_csi_proto CLI11::CLI11 OpenSSL::Crypto)
 target_compile_definitions(etcfs_csi PUBLIC ETCFS_VERSION="${PROJECT_VERSION}")
 foreach(module daemon ctl csi)
