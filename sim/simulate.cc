@@ -2,6 +2,7 @@
 
 #include "rt/random.h"
 #include "sim/scenarios/contention.h"
+#include "sim/scenarios/fences.h"
 #include "sim/scenarios/preallocation.h"
 #include "sim/volumes/workload.h"
 #include "sim/world.h"
@@ -19,12 +20,15 @@ SimReport simulate(const SimOptions& options) {
                              .device_bytes = (64 + random.below(192)) * kMiB,
                              .in_place = random.below(3) == 0,
                              .verbose = options.verbose};
-  const ScenarioReport report = Cluster::run(setup, [&](Cluster& cluster) {
+  const auto script = [&](Cluster& cluster) {
     if (options.workload == "contention")
       run_contention(cluster, random_contention_plan(nodes), 500us * (1 << random.below(8)));
     else
       run_preallocation(cluster, nodes);
-  });
+  };
+  const ScenarioReport report = options.workload == "fences"
+                                    ? run_fences(options.seed, options.verbose)
+                                    : Cluster::run(setup, script);
   return {.right = report.failure.empty(),
           .text = report.failure,
           .trace_hash = report.trace_hash,

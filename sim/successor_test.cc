@@ -276,20 +276,30 @@ TEST(Successor, TellsThoseWhoseLocksAreGone) {
       EXPECT_TRUE(a.fs().setlk({}, file, flock, flocked(3, Type::kRead), false));
       EXPECT_TRUE(a.fs().fsync(file, none, false));
     });
-    for (const fs::OpenDescriptor& o : a.fs().open_descriptors())
-      EXPECT_EQ(o.unlocked, o.handle == a.handle || o.handle == flock) << o.handle;
     const fs::Handle posix = a.handle;
-    Machine& next = mount.next(/*give_up=*/true);
+    mount.memory().commit();
+    Machine& kept = mount.next(/*give_up=*/true);
+    EXPECT_EQ(kept.node->losses().locks, 0u);
+    EXPECT_EQ(kept.fs().locked_handles().size(), 2u);
+
+    Machine& b = bed.boot("b");
+    mount.memory().commit();
+    kept.kv->set_partitioned(true);
+    bed.in(b, [&] {
+      EXPECT_TRUE(b.fs().setlk({}, file, b.handle, lock(9, Type::kWrite, 0, 9), true));
+    });
+    Machine& next = mount.next();
+    EXPECT_EQ(next.node->losses().locks, 2u);
     bed.in(next, [&] {
       const std::vector<std::byte> data(10);
       const auto write = [&](fs::Handle h) { return next.fs().write({}, file, h, 0, data, {}); };
       EXPECT_TRUE(write(none));
       EXPECT_TRUE(write(released));
-      EXPECT_EQ(write(posix).error(), Reason::kIo);
-      EXPECT_TRUE(write(posix));
-      EXPECT_EQ(next.fs().setlk({}, file, flock, flocked(3, Type::kRead), false).error(),
-                Reason::kIo);
-      EXPECT_TRUE(next.fs().setlk({}, file, flock, flocked(3, Type::kRead), false));
+      for (int tries = 0; tries < 2; tries++) {
+        EXPECT_EQ(write(posix).error(), Reason::kIo);
+        EXPECT_EQ(next.fs().setlk({}, file, flock, flocked(3, Type::kRead), false).error(),
+                  Reason::kIo);
+      }
     });
   });
 }

@@ -41,8 +41,6 @@ constexpr const char* kFsName = "sim";
 // A write that is under way when its node dies arrives within late_max of the device; with its
 // latency.
 constexpr Nanos kInPlaceGrace = std::chrono::milliseconds(8'400);
-constexpr const char* kFencedLossError =
-    "unsynced data was lost: this node was fenced during a lock release";
 constexpr const char* kQuotaError =
     "etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
     "Run etcfsctl rescue, defragment etcd's members and disarm the alarm";
@@ -482,7 +480,6 @@ void World::epoch_raised(const meta::WatchEvent& event) {
   if (!cut_ || cut_->over || event.kv.key != keys_.epoch(cut_->name)) return;
   cut_->over = true;
   count("fenced");
-  errors_.allow(kFencedLossError);
   // Who has stood still could not drop anything.
   for (const auto& client : cut_->clients)
     if (const Ino ino = client->readable_past_us(); ino != Ino{} && !cut_->woken)
@@ -525,7 +522,6 @@ void World::cut_off(Slot& slot) {
     return fail(slot.name + " does not learn that it was fenced");
   cut_ = nullptr;
   bury(slot);
-  errors_.forbid(kFencedLossError);
   check_image("after a fence");
   if (!drain()) return;
   if (!running().empty() && below(2) == 0 && !recheck()) return;

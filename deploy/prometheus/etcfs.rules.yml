@@ -25,6 +25,10 @@ groups:
         expr: increase(etcfs_lost_files_total[1h]) > 0
         annotations:
           summary: "{{ $labels.node }} lost unsynced changes to {{ $value }} files: see its log"
+      - alert: EtcfsLocksLost
+        expr: increase(etcfs_lost_locks_total[1h]) > 0
+        annotations:
+          summary: "{{ $labels.node }} lost advisory locks in a fence: its log names the stopped programs"
       - alert: EtcfsDeviceFails
         expr: increase(etcfs_device_errors_total[5m]) > 0
         annotations:

@@ -26,6 +26,7 @@ struct ClusterOptions {
   std::uint64_t device_bytes = 256 * kMiB;
   std::uint64_t arena_bytes = 16 * kMiB;
   bool in_place = false;  // overwrite mode
+  bool rejoin = false;    // a fenced node joins again, and repeats the interrupted calls
   Nanos operation_limit = std::chrono::seconds(20);
   bool verbose = false;
   std::function<void(daemon::NodeConfig&)> configure;  // applied to every node
@@ -37,6 +38,10 @@ struct ScenarioReport {
   std::uint64_t trace_hash = 0;
   Nanos duration{};
 };
+
+inline std::uint64_t random_below(std::uint64_t n) {
+  return rt::Runtime::current().random_below(n);
+}
 
 class Cluster {
  public:

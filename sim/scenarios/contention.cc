@@ -18,8 +18,6 @@ constexpr std::array kActivityNames{"read",        "direct-read",  "read-tail", 
                                     "fallocate",   "mapping",      "stat",      "namespace"};
 static_assert(kActivityNames.size() == static_cast<std::size_t>(Activity::kCount));
 
-std::uint64_t below(std::uint64_t n) { return rt::Runtime::current().random_below(n); }
-
 std::string_view contents(std::uint64_t offset, std::uint64_t size) {
   static const std::string all = [] {
     std::string bytes;
@@ -83,23 +81,24 @@ class Process {
     switch (activity_) {
       case Activity::kRead:
       case Activity::kDirectRead:
-        return verify(below(2) * kReadBytes);
+        return verify(random_below(2) * kReadBytes);
       case Activity::kReadTail:
         return verify(kStableBytes - kReadBytes / 2);
       case Activity::kSmallWrite:
         return rewrite(0, 8);
       case Activity::kLargeWrite:
-        return rewrite(below(kStableBytes), 64 * kKiB);
+        return rewrite(random_below(kStableBytes), 64 * kKiB);
       case Activity::kSyncedWrite:
-        cluster_.require(rewrite(below(kStableBytes), 100), "write");
+        cluster_.require(rewrite(random_below(kStableBytes), 100), "write");
         return mount_.fsync(file_);
       case Activity::kAppend:
         return mount_.write(file_, kStableBytes, "record", {.append = true});
       case Activity::kTruncate:
-        return mount_.truncate(file_, kStableBytes + below(kTailBytes));
+        return mount_.truncate(file_, kStableBytes + random_below(kTailBytes));
       case Activity::kFallocate:
-        return mount_.fallocate(file_, below(2) ? 0 : FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
-                                kStableBytes, 1 + below(kTailBytes));
+        return mount_.fallocate(file_,
+                                random_below(2) ? 0 : FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
+                                kStableBytes, 1 + random_below(kTailBytes));
       case Activity::kMapping:
         verify(0);
         return rewrite(0, kBlockBytes, {.writeback = true});
@@ -136,8 +135,9 @@ class Process {
 ContentionPlan random_contention_plan(unsigned nodes) {
   ContentionPlan plan(nodes);
   for (auto& activities : plan)
-    for (std::uint64_t n = 1 + below(3); n > 0; n--)
-      activities.push_back(static_cast<Activity>(below(static_cast<unsigned>(Activity::kCount))));
+    for (std::uint64_t n = 1 + random_below(3); n > 0; n--)
+      activities.push_back(
+          static_cast<Activity>(random_below(static_cast<unsigned>(Activity::kCount))));
   return plan;
 }
 
@@ -164,7 +164,7 @@ void run_contention(Cluster& cluster, const ContentionPlan& plan, Nanos device_l
         for (unsigned round = 1; unfinished > 0; round++) {
           process.run_round();
           if (round == kRounds) unfinished--;
-          rt::sleep_for(100us + Nanos(below(800'000)));  // the time between two system calls
+          rt::sleep_for(100us + Nanos(random_below(800'000)));  // the time between two system calls
         }
         process.close();
         running--;

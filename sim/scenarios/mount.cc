@@ -39,7 +39,9 @@ fs::Filesystem& Mount::fs() { return node_->fs(); }
 int Mount::call(const std::string& what, const std::function<Status()>& body) {
   operations_++;
   rt::Future<Status> done;
-  group_.spawn([&] { done.set(body()); });
+  const auto holder = holders_.find(rt::Runtime::current().self());
+  const fs::Handle lock = holder == holders_.end() || what == "close" ? 0 : holder->second;
+  group_.spawn([&] { done.set(serve(body, lock)); });
   const Nanos limit = cluster_.options().operation_limit;
   if (!done.wait_until(rt::now() + limit))
     cluster_.fail("no progress for " + std::to_string(limit / 1ms) + " ms: " + what + " on " +
@@ -55,16 +57,71 @@ void Mount::must(const std::string& what, const std::function<Status()>& body) {
 void Mount::use_disk(SimDisk& disk) { device_ = std::make_unique<SimDevice>(disk, name_); }
 
 int Mount::start() {
+  return call("start", [this] { return make_node(); });
+}
+
+Status Mount::make_node() {
   daemon::NodeConfig config;
   config.fs_name = "sim";
   config.name = name_;
   config.membership.features = meta::kKnownFeatures;
   config.host = {"boot", "machine-" + name_, 1, 1, true};
+  config.ended = ended_;
   if (cluster_.options().configure) cluster_.options().configure(config);
-  return call("start", [&] {
-    node_ = std::make_unique<daemon::Node>(*kv_, *device_, *kernel_, config);
-    return node_->start();
-  });
+  node_ = std::make_unique<daemon::Node>(*kv_, *device_, *kernel_, config);
+  if (cluster_.options().rejoin)
+    node_->on_fenced([this] {
+      if (!std::exchange(paused_, true)) group_.spawn([this] { rejoin(); });
+    });
+  return node_->start();
+}
+
+// As the FUSE session does.
+Status Mount::serve(const std::function<Status()>& body, fs::Handle lock) {
+  if (!cluster_.options().rejoin) return body();
+  for (;; rt::yield()) {
+    changed_.wait([this] { return !paused_; });
+    if (lost_locks_.contains(lock)) return Reason::kInterrupted;
+    serving_++;
+    const Status result = body();
+    serving_--;
+    changed_.notify_all();
+    if (result || result.error() != Reason::kFenced) return result;
+  }
+}
+
+// As the daemon does.
+void Mount::rejoin() {
+  changed_.wait([this] { return serving_ == 0; });
+  fs().abandon();
+  (void)node_->stop();
+  ended_ = node_->retire();
+  do {
+    node_.reset();
+    while (device_->requests_in_flight() > 0) rt::sleep_for(10ms);
+  } while (!make_node());
+  ended_.reset();
+  for (const fs::LockedHandle& lock : fs().lost_locks()) lost_locks_.insert(lock.handle);
+  fs().note_stopped({});
+  rejoins_++;
+  if (node_->fenced()) return rejoin();
+  paused_ = false;
+  changed_.notify_all();
+}
+
+void Mount::await_rejoin(std::size_t count) {
+  const Time deadline = rt::now() + cluster_.options().operation_limit;
+  if (!changed_.wait_until(deadline, [&] { return rejoins_ >= count && !paused_; }))
+    cluster_.fail(name_ + " does not join again");
+}
+
+const fs::RejoinLosses& Mount::losses() const { return node_->losses(); }
+
+void Mount::as_holder(const File& lock, const std::function<void()>& work) {
+  rt::Fiber* const process = rt::Runtime::current().self();
+  holders_[process] = lock.handle;
+  work();
+  holders_.erase(process);
 }
 
 int Mount::unmount() {
@@ -202,22 +259,48 @@ int Mount::rename(const std::string& from, const std::string& to, fs::RenameMode
 }
 
 File Mount::open(const std::string& path, int flags) {
-  if (flags & O_CREAT) cluster_.require(create(path, flags), "create " + path);
   File file;
-  must("open " + path, [&]() -> Status {
+  cluster_.require(try_open(path, flags, file), "open " + path + " on " + name_);
+  return file;
+}
+
+int Mount::try_open(const std::string& path, int flags, File& file) {
+  if (const int error = flags & O_CREAT ? create(path, flags) : 0) return error;
+  return call("open " + path, [&]() -> Status {
     ETCFS_TRY(const Ino ino, resolve(path));
     ETCFS_TRY(const fs::OpenReply opened, fs().open(caller_, ino, flags));
     file = {ino, opened.handle, opened.direct_io || (flags & O_DIRECT) != 0};
     return {};
   });
-  return file;
 }
 
-void Mount::close(const File& file) {
-  must("close", [&]() -> Status {
-    ETCFS_CHECK(fs().flush(file.ino, file.handle, 0));
-    return fs().release(file.ino, file.handle, 0);
+void Mount::close(const File& file) { cluster_.require(try_close(file), "close on " + name_); }
+
+int Mount::try_close(const File& file, std::uint64_t lock_owner) {
+  return call("close", [&]() -> Status {
+    const Status flushed = fs().flush(file.ino, file.handle, lock_owner);
+    if (!flushed && flushed.error() == Reason::kFenced) return flushed;
+    ETCFS_CHECK(fs().release(file.ino, file.handle, lock_owner));
+    return flushed;
   });
+}
+
+int Mount::lock(const File& file, const fs::LockRequest& request, bool wait) {
+  return call("lock", [&] { return fs().setlk(caller_, file.ino, file.handle, request, wait); });
+}
+
+int Mount::try_get(const std::string& path, std::string& data) {
+  File file;
+  if (const int error = try_open(path, O_RDONLY, file)) return error;
+  const int error = call("read " + path, [&]() -> Status {
+    ETCFS_TRY(const auto reply, fs().read(file.ino, file.handle, 0, kMiB, /*direct=*/true));
+    data.clear();
+    for (const auto piece : reply.pieces)
+      data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
+    return {};
+  });
+  (void)try_close(file);
+  return error;
 }
 
 fs::Attr Mount::fstat(const File& file) {
@@ -249,7 +332,9 @@ int Mount::write(const File& file, std::uint64_t offset, std::string_view data,
 }
 
 int Mount::truncate(const File& file, std::uint64_t size) {
-  return call("truncate", [&] { return status(fs().setattr(caller_, file.ino, {.size = size})); });
+  return call("truncate", [&] {
+    return status(fs().setattr(caller_, file.ino, {.size = size, .handle = file.handle}));
+  });
 }
 
 int Mount::fallocate(const File& file, int mode, std::uint64_t offset, std::uint64_t length) {

@@ -8,10 +8,13 @@
 #include <fcntl.h>
 
 #include <functional>
+#include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
+#include "fs/durability/losses.h"
 #include "fs/types.h"
 #include "rt/rt.h"
 
@@ -21,7 +24,8 @@ struct NodeConfig;
 }  // namespace etcfs::daemon
 namespace etcfs::fs {
 class Filesystem;
-}
+struct EndedEpoch;
+}  // namespace etcfs::fs
 
 namespace etcfs::sim {
 
@@ -81,6 +85,23 @@ class Mount {
   void put(const std::string& path, std::string_view data);  // creates or replaces the contents
   std::string get(const std::string& path);
 
+  int lock(const File& file, const fs::LockRequest& request, bool wait = false);
+  int try_open(const std::string& path, int flags, File& file);
+  int try_close(const File& file, std::uint64_t lock_owner = 0);
+  int try_get(const std::string& path, std::string& data);
+
+  // With ClusterOptions::rejoin.
+  std::size_t rejoins() const { return rejoins_; }
+  void await_rejoin(std::size_t count);
+  bool holds_lost_lock(const File& file) const { return lost_locks_.contains(file.handle); }
+  // Runs `work` as a process that the daemon kills if `lock` loses its lock: its calls then fail
+  // with EINTR, except for closes.
+  void as_holder(const File& lock, const std::function<void()>& work);
+  const fs::RejoinLosses& losses() const;  // of the last rejoin
+  void freeze(Nanos duration) { group_.freeze(rt::now() + duration); }
+
+  // Runs `body` in a fiber of the node, and ends the scenario if it exceeds the time limit.
+  int call(const std::string& what, const std::function<Result<void>()>& body);
   fs::Filesystem& fs();
   daemon::Node& node() { return *node_; }
   SimKv& kv() { return *kv_; }
@@ -89,8 +110,9 @@ class Mount {
   std::size_t operations() const { return operations_; }
 
  private:
-  // Runs `body` in a fiber of the node, and ends the scenario if it exceeds the time limit.
-  int call(const std::string& what, const std::function<Result<void>()>& body);
+  Result<void> make_node();
+  Result<void> serve(const std::function<Result<void>()>& body, fs::Handle lock);
+  void rejoin();
   void must(const std::string& what, const std::function<Result<void>()>& body);
   Result<Ino> resolve(std::string_view path);
   Result<Ino> parent_of(std::string_view path);
@@ -105,6 +127,13 @@ class Mount {
   fs::Caller caller_;
   Ino directory_ = kRootIno;
   std::size_t operations_ = 0;
+
+  std::shared_ptr<fs::EndedEpoch> ended_;
+  bool paused_ = false;
+  std::size_t serving_ = 0, rejoins_ = 0;
+  rt::Condition changed_;
+  std::set<fs::Handle> lost_locks_;
+  std::map<rt::Fiber*, fs::Handle> holders_;
 };
 
 }  // namespace etcfs::sim

@@ -8,8 +8,6 @@
 namespace etcfs::sim {
 namespace {
 
-std::uint64_t pick(std::uint64_t n) { return rt::Runtime::current().random_below(n); }
-
 class Preallocation {
  public:
   explicit Preallocation(Cluster& cluster)
@@ -19,8 +17,8 @@ class Preallocation {
 
   // Halves the size of the large files after each ENOSPC, until not even a small file fits.
   void fill(Mount& mount) {
-    for (std::uint64_t blocks = 1024 + pick(3072); blocks > 0;) {
-      if (!allocate(mount, 1 + pick(16), small_)) return;
+    for (std::uint64_t blocks = 1024 + random_below(3072); blocks > 0;) {
+      if (!allocate(mount, 1 + random_below(16), small_)) return;
       if (!allocate(mount, blocks, large_)) blocks /= 2;
     }
   }
@@ -28,7 +26,7 @@ class Preallocation {
   // A write to preallocated blocks must succeed on any node, however full the device is.
   void write_small_file(Mount& writer, Mount& reader) {
     const std::string& name =
-        std::next(small_.begin(), static_cast<std::ptrdiff_t>(pick(small_.size())))->first;
+        std::next(small_.begin(), static_cast<std::ptrdiff_t>(random_below(small_.size())))->first;
     const File file = writer.open(name, O_WRONLY);
     cluster_.require(writer.write(file, 0, name), "a write to preallocated blocks");
     cluster_.require(writer.fsync(file), "fsync");
@@ -51,7 +49,7 @@ class Preallocation {
     const std::string name = "file" + std::to_string(created_++);
     const File file = mount.open(name, O_CREAT | O_WRONLY);
     const int error =
-        mount.fallocate(file, pick(2) ? 0 : FALLOC_FL_KEEP_SIZE, 0, blocks * kBlockBytes);
+        mount.fallocate(file, random_below(2) ? 0 : FALLOC_FL_KEEP_SIZE, 0, blocks * kBlockBytes);
     mount.close(file);
     if (error == ENOSPC && free_blocks_ < blocks + enospc_allowance(device_blocks_)) {
       cluster_.require(mount.unlink(name), "unlink");
@@ -81,11 +79,11 @@ void run_preallocation(Cluster& cluster, unsigned nodes) {
   Preallocation workload(cluster);
   for (Mount* mount : mounts) {
     workload.fill(*mount);
-    workload.remove_large_files(*mounts[pick(nodes)]);
-    if (pick(2) == 0) rt::sleep_for(Nanos(pick(5'000'000'000)));
+    workload.remove_large_files(*mounts[random_below(nodes)]);
+    if (random_below(2) == 0) rt::sleep_for(Nanos(random_below(5'000'000'000)));
   }
   workload.fill(*mounts[0]);
-  for (Mount* mount : mounts) workload.write_small_file(*mount, *mounts[pick(nodes)]);
+  for (Mount* mount : mounts) workload.write_small_file(*mount, *mounts[random_below(nodes)]);
 }
 
 }  // namespace etcfs::sim

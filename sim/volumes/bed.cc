@@ -45,7 +45,6 @@ Status preallocate(fs::Filesystem& fs, std::string_view name, std::uint64_t bloc
 VolumeBed::VolumeBed(Cluster& cluster, const Options& options)
     : cluster_(cluster), monitor_(cluster, options.sample) {
   monitor_.on_epoch = [this](const std::string& node) { epoch_changed(node); };
-  cluster_.errors().allow("unsynced data was lost: this node was fenced during a lock release");
   if (options.fence_agent)
     agent_ = std::make_unique<SimFenceAgent>([this](const cluster::FenceTarget& target) {
       for (Host& host : hosts_)

@@ -35,6 +35,8 @@ constexpr Shape kShapes[MemoryFile::kTables] = {
     {5, 1 << 20},  // advisory locks
     {2, 1 << 20},  // … and who has locked through which descriptor
     {1, 1 << 20},  // files and directories of which something is lost, unheard
+    {2, MemoryFile::kMaxDiscarded},
+    {1, MemoryFile::kMaxBarredProcesses},
 };
 
 constexpr std::size_t table_word(std::size_t table) {
@@ -46,6 +48,7 @@ constexpr std::size_t table_word(std::size_t table) {
 constexpr std::size_t kHuge = 2u << 20;
 constexpr std::size_t kStepsAt =
     (table_word(MemoryFile::kTables) * sizeof(std::uint64_t) + kHuge - 1) / kHuge * kHuge;
+static_assert(kStepsAt == 112 * kHuge, "a live upgrade reads the file of the previous release");
 constexpr std::size_t kStepsBytes = 64u << 20;
 constexpr std::size_t kBuffersAt = kStepsAt + kStepsBytes;
 // Given for the size of buffers: they are anywhere in this process, which goes on itself

@@ -29,9 +29,12 @@ class MemoryFile {
     kPages,
     kLocks,
     kOwners,
-    kLost
+    kLost,
+    kDiscarded,
+    kBarredProcesses
   };
-  static constexpr std::size_t kTables = 8, kMostFields = 8;
+  static constexpr std::size_t kTables = 10, kMostFields = 8;
+  static constexpr std::size_t kMaxDiscarded = 120'000, kMaxBarredProcesses = 16'384;
   using Record = std::array<std::uint64_t, kMostFields>;  // [0] is never 0
 
   // Single words, by name.
@@ -60,6 +63,7 @@ class MemoryFile {
     kEtcdClusterId = 59,    // 0: not known
     kStaleNamesUntil = 60,  // boot time in ns; see fs::StaleNames
     kLocalLocks = 61,       // 1: the INIT reply of this mount left advisory locks to the kernel
+    kFailed = 62,           // 1: the mount fails all requests until it is unmounted
     kMountFeatures = 63,    // format features that the INIT reply of this mount supports
     kWords = 64,
   };
@@ -100,6 +104,7 @@ class MemoryFile {
   std::uint64_t position(const std::byte* at) const {
     return static_cast<std::uint64_t>(at - buffers_);
   }
+  const std::byte* at(std::uint64_t position) const { return buffers_ + position; }
 
  private:
   struct Change {

@@ -53,6 +53,8 @@ class Membership {
     Epoch epoch;
     StepNo seq;                      // value of seq/<node>
     std::vector<Epoch> proven_dead;  // older epochs of this name whose writes have provably ended
+    // The revision at which the epoch `after` of join() ended; 0 if a later one has ended too.
+    Revision previous_end;
   };
   // Takes the next epoch in one transaction. Waits for the TTL where a predecessor is neither
   // provably gone nor seen alive. kBusy: a process of this name is alive (its beat moved).

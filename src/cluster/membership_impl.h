@@ -25,7 +25,7 @@ struct Membership::Impl {
   struct Standing {
     Epoch epoch;  // 0: none yet
     std::optional<meta::Beat> beat;
-    Revision beat_revision;
+    Revision epoch_revision, beat_revision;
     bool fence_intent = false;
     Time asked{}, answered{};
   };

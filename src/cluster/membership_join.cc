@@ -27,7 +27,7 @@ constexpr Nanos kTwoBeats = 1200ms;  // nobody beats less often than every 500 m
 
 Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
   Epoch seen_epoch;
-  Revision seen_beat;
+  Revision seen_beat, previous_end;
   Time silent_since{}, last_asked{};
   Reason why = Reason::kTimeout;
   bool waiting_logged = false;
@@ -45,6 +45,7 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
                       field("epoch", s.epoch.v), field("had", after.v));
       return Reason::kCorrupt;
     }
+    if (s.epoch.v == after.v + 1) previous_end = s.epoch_revision;
     const bool held = s.beat && s.beat->epoch >= s.epoch;
     const bool moved = s.beat_revision != seen_beat;
     if (s.epoch != seen_epoch || moved || s.answered - last_asked > options.ttl / 2)
@@ -65,7 +66,10 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     const bool free = !held || gone || s.asked - silent_since >= silence;
     if (free && !s.fence_intent) {
       Joined joined;
-      if (take(s, joined, why) == Taken::kYes) return joined;
+      if (take(s, joined, why) == Taken::kYes) {
+        if (s.epoch != after) joined.previous_end = previous_end;
+        return joined;
+      }
       if (why == Reason::kCorrupt) return why;
       continue;  // look again: lost a race, or the outcome is unknown
     }
@@ -108,6 +112,7 @@ Result<Membership::Impl::Standing> Membership::Impl::look(Time limit) {
   if (!epochs || !beats || !fences) return Reason::kCorrupt;
   if (!epochs->kvs.empty()) {
     ETCFS_TRY(s.epoch, meta::decode_epoch(epochs->kvs[0].value));
+    s.epoch_revision = epochs->kvs[0].mod_revision;
   }
   if (!beats->kvs.empty()) {
     ETCFS_TRY(s.beat, meta::decode_beat(beats->kvs[0].value));
@@ -163,6 +168,7 @@ Membership::Impl::Taken Membership::Impl::take(const Standing& s, Joined& joined
   }
   if (!outcome.reply.succeeded) return Taken::kNo;
   joined.epoch = mine;
+  joined.previous_end = outcome.reply.revision;
   const auto* seq = std::get_if<meta::RangeReply>(&outcome.reply.ops.at(2).v);
   if (seq && !seq->kvs.empty()) {
     const Result<StepNo> number = meta::decode_sequence(seq->kvs[0].value);

@@ -11,6 +11,7 @@
 #include "check/finding.h"
 #include "ctl/progress/waiting.h"
 #include "ctl/session.h"
+#include "ctl/verb.h"
 #include "fs/durability/sync_request.h"
 
 namespace etcfs::ctl {
@@ -47,6 +48,19 @@ int sync_mount(const std::string& mountpoint, std::ostream& err) {
   if (error == 0) return 0;
   err << "etcfsctl: " << check::printable(mountpoint) << ": " << describe(error) << "\n";
   return kFailed;
+}
+
+Verb accept_loss_verb() {
+  return {.name = "accept-loss",
+          .help = "Let a mount here rename and link the files that have lost changes",
+          .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
+          .run_without_etcd = [](const Common& common, std::ostream&, std::ostream& err) {
+            const std::string& mountpoint = common.operands.at(0);
+            if (::setxattr(mountpoint.c_str(), fs::kAcceptLossRequest, "", 0, 0) == 0) return 0;
+            const int error = errno;
+            err << "etcfsctl: " << check::printable(mountpoint) << ": " << describe(error) << "\n";
+            return kFailed;
+          }};
 }
 
 }  // namespace etcfs::ctl

@@ -15,6 +15,7 @@
 #include "base/log.h"
 #include "base/units.h"
 #include "cluster/scrub/options.h"
+#include "fuse/holders/lost_locks.h"
 #include "fuse/session.h"
 
 namespace etcfs::daemon {
@@ -62,6 +63,9 @@ struct Config {
   std::string metrics;                   // where they are served; empty: nowhere
   bool power_saving = false;
   bool local_locks = false;  // the kernel keeps advisory locks, so other nodes do not see them
+  fuse::LostLocks lost_locks = fuse::LostLocks::kKill;
+  bool fail_on_loss = false;
+  bool rejoin = true;
   bool discard = false;
   bool scrub = true, scrub_data = false;
   Nanos scrub_interval = cluster::scrub::Options().interval;

@@ -39,7 +39,7 @@ Predecessor predecessor_of(MemoryFile& file) {
   before.txn_ops = file.get(Word::kTxnOps);
   const std::uint64_t uuid[] = {file.get(Word::kFilesystem), file.get(Word::kFilesystem + 1)};
   before.uuid.assign(reinterpret_cast<const char*>(uuid), sizeof uuid);
-  before.give_up = file.incomplete();
+  before.give_up = before.incomplete = file.incomplete();
   before.proven_until = Time(Nanos(file.get(Word::kProvenUntil)));
   if (const std::uint64_t mount = file.get(Word::kMount))
     before.mount = fmt::format("{}:{}", mount >> 32, mount & UINT32_MAX);
@@ -107,6 +107,7 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   const std::uint64_t restarts = old_->get(Word::kRestarts) + supervised.crashes;
   memory_->set(Word::kRestarts, restarts);
   metrics::set(metrics::Counter::kRestarts, restarts);
+  memory_->set(Word::kFailed, old_->get(Word::kFailed));
   note_cluster_id(old_->get(Word::kEtcdClusterId));
   number_ = old_->get(Word::kSealed) + 1;
   Predecessor before = predecessor_of(*old_);
@@ -142,6 +143,11 @@ bool Handover::choose_local_locks(bool wanted) {
                    log::field("in_effect", local));
   memory_->set(Word::kLocalLocks, local ? 1 : 0);
   return local;
+}
+
+void Handover::note_failed() {
+  memory_->set(Word::kFailed, 1);
+  memory_->commit();
 }
 
 void Handover::note_mount(const std::string& device) {

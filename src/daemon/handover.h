@@ -31,6 +31,7 @@ class Handover {
   std::string open(const Supervised& supervised, std::uint64_t dirty_bytes);
   MemoryFile* memory() const { return memory_.get(); }
   const std::shared_ptr<const Predecessor>& predecessor() const { return predecessor_; }
+  const MemoryFile* previous() const { return old_.get(); }  // until seal(); may be null
   fs::LossLedger* losses() const { return losses_.get(); }
   std::vector<std::byte> init_request() const { return init_; }  // the kernel's, of the mount
   // From here on another process can go on after this one.
@@ -39,6 +40,7 @@ class Handover {
   // It may be told less than is true.
   void note_mount(const std::string& device);
   void note_proof(Time until);
+  void note_failed();
   void note_summary(const fs::MountSummary& summary);
   std::optional<fs::MountSummary> previous_summary() const;  // before seal()
   // The format features that this mount supports. The kernel learns of ACL support once, at mount,

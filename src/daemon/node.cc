@@ -1,7 +1,6 @@
 #include "daemon/node.h"
 
 #include <algorithm>
-#include <set>
 
 #include "base/log.h"
 #include "base/metrics.h"
@@ -14,8 +13,9 @@
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/guarded_device.h"
 #include "cluster/scrub/scrubber.h"
-#include "daemon/lost_files.h"
+#include "daemon/loss_report.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/rejoin/ended_epoch.h"
 #include "fs/store/family_contents.h"
 #include "meta/guard.h"
 #include "rt/periodic.h"
@@ -26,13 +26,17 @@ namespace {
 
 constexpr Nanos kGaugeRefreshInterval = 2s;
 
-void record_lost_epoch(fs::LossLedger& losses, const std::set<Ino>& lost) {
-  losses.record_fence(lost.size());
-  if (lost.empty()) return;
-  ETCFS_LOG_ERROR(
-      "unsynced data was lost: this node was fenced or crashed repeatedly, and restarts with a new "
-      "epoch",
-      log::field("files", lost.size()), log::field("first_ino", lost.begin()->v));
+// The data of uncommitted steps was only in the memory of that process, so nothing is repeated.
+std::shared_ptr<fs::EndedEpoch> ended_epoch_of(const Predecessor& before) {
+  auto ended = std::make_shared<fs::EndedEpoch>();
+  ended->epoch = before.epoch;
+  ended->legacy = before.fs;
+  ended->locks_known = !before.incomplete;
+  ended->steps = before.steps;
+  for (fs::Effect& effect : ended->legacy.effects) effect = {.request = effect.request};
+  for (const fs::LegacyFile& file : before.fs.files)
+    ended->writes.push_back({.step = fs::UncommittedWrites::kNever, .file = {.ino = file.ino}});
+  return ended;
 }
 
 }  // namespace
@@ -67,11 +71,8 @@ struct Node::Impl {
   std::optional<cluster::scrub::Scrubber> scrubber;
   std::optional<rt::Periodic> gauge_refresh;
   std::optional<cluster::BackupMonitor> backups;
-  std::vector<fs::OpenDescriptor> inherited;
-  std::vector<fs::Effect> disowned;
-  std::vector<Ino> lost;
+  fs::RejoinLosses losses;
   std::function<void()> fenced_fn;
-  StepNo inherited_seq;          // what stood in etcd when we joined
   std::uint64_t generation = 0;  // processes that had this epoch before this one
   std::uint64_t device_blocks = 0;
   bool fenced = false;
@@ -123,8 +124,8 @@ struct Node::Impl {
     // What the predecessor has answered the kernel still goes by; nobody else may change it until
     // then.
     if (before) rt::sleep_for(config.membership.ttl);
-    return membership->join(rt::now() + config.start_timeout,
-                            before ? before->epoch : config.last_epoch);
+    const Epoch last = config.ended ? config.ended->epoch : Epoch{};
+    return membership->join(rt::now() + config.start_timeout, before ? before->epoch : last);
   }
 
   // The predecessor's steps that have not committed, once more: the same ones under the same
@@ -152,32 +153,34 @@ struct Node::Impl {
   }
 
   void inherit() {
-    const fs::Legacy& legacy = config.predecessor->fs;
-    if (generation != 0) return fs->inherit(legacy);
-    std::set<Ino> lost;
-    for (const fs::LegacyFile& f : legacy.files) lost.insert(f.ino);
-    for (const meta::KeptStep& kept : config.predecessor->steps)
-      if (kept.number > inherited_seq)
-        for (const meta::Mutation& m : kept.step.mutations)
-          if (const auto ino = keys.parse_inode(m.key)) lost.insert(*ino);
-    if (config.losses) record_lost_epoch(*config.losses, lost);
-    log_lost_files(*fs, {lost.begin(), lost.end()});
-    lost.insert(legacy.lost.begin(), legacy.lost.end());
-    std::set<std::pair<Ino, std::uint64_t>> locks;
-    for (const fs::LegacyLock& l : legacy.locks) locks.emplace(l.ino, l.lock.owner);
-    std::vector<fs::OpenDescriptor> open = legacy.open;
-    for (fs::OpenDescriptor& o : open) {
-      o.lost = o.lost || lost.contains(o.ino);
-      o.unlocked =
-          o.unlocked ||
-          std::any_of(legacy.lock_owners.begin(), legacy.lock_owners.end(), [&](auto& owner) {
-            return owner.handle == o.handle && locks.contains({o.ino, owner.owner});
-          });
-    }
-    fs->inherit(open);
-    fs->inherit_lost({lost.begin(), lost.end()});
-    fs->disown(legacy.effects);
-    for (Ino ino : legacy.pages) fs->note_pages(ino);  // until whoever has the session drops them
+    if (generation != 0) return fs->inherit(config.predecessor->fs);
+    if (config.ended) fs->inherit(*config.ended);
+    if (!config.predecessor) return;
+    // Until whoever has the session drops them.
+    for (Ino ino : config.predecessor->fs.pages) fs->note_pages(ino);
+  }
+
+  // Only the first join after the end of an epoch can tell how it ended.
+  void note_end(const cluster::Membership::Joined& joined) {
+    if (generation != 0) return;
+    if (config.predecessor) config.ended = ended_epoch_of(*config.predecessor);
+    if (config.ended && !config.ended->end) config.ended->end = {joined.previous_end, joined.seq};
+  }
+
+  Result<void> rejoin() {
+    if (!config.ended) return {};
+    ETCFS_TRY(losses, fs->rejoin(*config.ended));
+    if (config.predecessor && config.losses) config.losses->record_fence(0);
+    report_lost_files(*config.ended, losses.files, config.losses);
+    metrics::add(metrics::Counter::kLostLocks, losses.locks);
+    if (losses.locks > 0)
+      ETCFS_LOG_WARN("advisory locks are lost: another node may have had them",
+                     log::field("descriptors", losses.locks));
+    if (losses.repeated_files > 0)
+      ETCFS_LOG_INFO("repeated the changes that the fence had interrupted",
+                     log::field("files", losses.repeated_files));
+    config.ended.reset();
+    return {};
   }
 
   Result<void> start() {
@@ -201,7 +204,7 @@ struct Node::Impl {
                                                        config.membership);
     const std::string uuid = super.uuid;
     ETCFS_TRY(auto joined, join());
-    inherited_seq = joined.seq;
+    note_end(joined);
     guard = std::make_unique<meta::Guard>(keys, config.name, joined.epoch);
     membership->on_fenced([this] {
       if (stream) stream->fence_now();
@@ -263,16 +266,14 @@ struct Node::Impl {
                                                                .memory = config.memory,
                                                                .losses = config.losses},
                                           config.fs);
-    if (config.predecessor) inherit();
+    inherit();
     ETCFS_CHECK(locks->start());
-    fs->inherit(inherited);
-    fs->inherit_lost(lost);
-    fs->disown(disowned);
     ETCFS_CHECK(fs->start());
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
     space->restored();
     dead_space.emplace(kv, keys, *membership);
     fencing->start();
+    ETCFS_CHECK(rejoin());
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
     backups.emplace(kv, keys);
@@ -393,11 +394,12 @@ Result<void> Node::start() {
   if (!r && !impl_->config.predecessor) (void)impl_->stop();
   return r;
 }
-void Node::inherit(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
-                   std::vector<Ino> lost) {
-  impl_->inherited = std::move(open);
-  impl_->disowned = std::move(done);
-  impl_->lost = std::move(lost);
+const fs::RejoinLosses& Node::losses() const { return impl_->losses; }
+std::shared_ptr<fs::EndedEpoch> Node::retire() {
+  auto ended = std::make_shared<fs::EndedEpoch>();
+  ended->epoch = epoch();
+  impl_->fs->retire(*ended);
+  return ended;
 }
 Result<void> Node::stop() { return impl_->stop(); }
 void Node::on_fenced(std::function<void()> fn) { impl_->fenced_fn = std::move(fn); }

@@ -28,10 +28,11 @@ struct Predecessor {
   Epoch epoch;
   std::uint64_t generation = 0;  // of it: how many have gone on with the epoch
   std::size_t txn_ops = 0;
-  bool give_up = false;  // its epoch is not to be gone on with
-  Time proven_until{};   // what the kernel has of it is right until then
-  std::string mount;     // its device number, "major:minor"
-  std::string uuid;      // of the filesystem; empty: not known
+  bool give_up = false;     // its epoch is not to be gone on with
+  bool incomplete = false;  // the memory file had no room for something
+  Time proven_until{};      // what the kernel has of it is right until then
+  std::string mount;        // its device number, "major:minor"
+  std::string uuid;         // of the filesystem; empty: not known
   std::vector<meta::KeptStep> steps;
   fs::Legacy fs;
 };
@@ -41,7 +42,7 @@ struct NodeConfig {
   // Of the filesystem that this mount is of already, which may be larger by now than the device is
   // here; empty: of none yet.
   std::string uuid;
-  Epoch last_epoch;  // that this mount has had; 0: none yet
+  std::shared_ptr<fs::EndedEpoch> ended;  // that this mount has had; null: none yet
   NodeName name;
   cluster::HostIdentity host;
   cluster::MembershipOptions membership;
@@ -69,14 +70,14 @@ class Node {
   // Reads super, joins, starts everything top-down. Blocks. kNotFound: no such filesystem; kBusy: a
   // live process has this node name; kWrongDevice: another filesystem or device than it is to be.
   Result<void> start();
-  // Before start(): what the kernel has open of this mount since an earlier Node, what that had
-  // done and not answered, and of which files something is lost.
-  void inherit(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
-               std::vector<Ino> lost);
+  // After start(): what could not be kept of the epoch that had ended.
+  const fs::RejoinLosses& losses() const;
   // Flushes, releases locks, gives arenas back, leaves; in reverse order. Blocks. Also after
   // fencing (then nothing more reaches etcd). An error: some data could not be written back, and is
   // lost.
   Result<void> stop();
+  // After a fence and stop(): what the next Node of this mount needs. Does not block.
+  std::shared_ptr<fs::EndedEpoch> retire();
   void on_fenced(std::function<void()> fn);  // before start(); runs once, must not block
   bool fenced() const;
   Time proven_until()

@@ -11,7 +11,7 @@
 #include <utility>
 
 #include "base/log.h"
-#include "daemon/lost_files.h"
+#include "daemon/loss_report.h"
 #include "daemon/mount.h"
 #include "daemon/serve_impl.h"
 #include "daemon/version.h"
@@ -25,69 +25,6 @@ constexpr auto kStopPatience = 60s;
 constexpr auto kNextTry = 1s;  // by then the next successor has begun, at the latest
 
 }  // namespace
-
-// Every change that a program can see updates an inode, so lost records alone are no loss of data.
-void Daemon::record_fence() {
-  const std::vector<Ino> lost = node_->fs().lost_in_this_epoch();
-  const std::size_t files = lost.size();
-  handover_.losses()->record_fence(files);
-  if (files > 0) {
-    ETCFS_LOG_ERROR("this node was fenced: what it had answered last and nobody had synced is lost",
-                    log::field("node", config_.node), log::field("files", files),
-                    log::field("records", node_->stream().lost_keys().size()));
-    log_lost_files(node_->fs(), lost);
-  } else {
-    ETCFS_LOG_WARN("this node was fenced; nothing is lost", log::field("node", config_.node));
-  }
-}
-
-// The epoch is over: all that the node had goes, and a new one takes its place under the same
-// mount. What was acknowledged and had not reached etcd is lost; each descriptor that has lost
-// something hears so. False: there is no new one, because the mount ends, or its name is somebody
-// else's now.
-bool Daemon::rejoin() {
-  if (node_->stream().history_lost()) {
-    // Where blocks of files that etcd still knows have been used again, nobody can tell which.
-    no_way_on_ = kHistoryLost;
-    return false;
-  }
-  rejoining_ = true;
-  session_->pause();
-  node_->fs().abandon();
-  const std::vector<fs::OpenDescriptor> open = node_->fs().open_descriptors();
-  const std::vector<fs::Effect> done = node_->fs().unanswered();
-  const std::vector<Ino> lost = node_->fs().lost();
-  const std::vector<Kept> for_successor = fs::keep(handover_.memory(), open, done, lost);
-  record_fence();
-  last_epoch_ = node_->epoch();
-  const meta::Super super = node_->super();
-  kernel_.let_go(true);
-  session_->forget_filesystem();
-  (void)node_->stop();
-  const Time cached_until = node_->proven_until();
-  node_.reset();
-  kernel_.let_go(false);
-  while (device_->requests_in_flight() > 0) rt::sleep_for(kLockRetry);  // then their end is proven
-  wait_until_caches_expire(cached_until);
-  for (Nanos pause = kLockRetry; wait_for_device(super); pause = std::min<Nanos>(2 * pause, 1s)) {
-    fenced_ = false;
-    const std::string disagreed = agree_on_fencing();
-    const Result<void> started =
-        disagreed.empty() ? make_node(open, done, lost) : Result<void>(Reason::kUnavailable);
-    if (started) {
-      handover_.seal(*node_);
-      session_->resume(node_->fs());
-      rejoining_ = false;
-      ETCFS_LOG_INFO("joined again; the mount goes on", log::field("node", config_.node));
-      return true;
-    }
-    ETCFS_LOG_WARN("cannot join again yet", log::field("reason", reason_name(started.error())));
-    if (!no_way_on_.empty()) break;
-    rt::sleep_for(pause);
-  }
-  fenced_ = true;
-  return false;
-}
 
 // As fs::LeaseMonitor has it: from there on the kernel must have nothing more. With the epoch
 // also its proof goes on; another epoch's says nothing of what the kernel has.
@@ -141,8 +78,9 @@ void Daemon::end_in_time() {
         "etcd does not answer: this node ends without leaving the cluster; what is not in etcd is "
         "lost",
         log::field("node", config_.node));
+    discard_ended_epoch();
     if (started_ && node_ && !rejoining_)
-      log_lost_files(node_->fs(), node_->fs().lost_in_this_epoch());
+      log_lost_files(node_->fs(), node_->fs().uncommitted_inodes());
     mount_record_.add("etcd does not answer: what it does not have is lost");
     abort_our_mount();
     std::fflush(nullptr);
@@ -163,9 +101,10 @@ void Daemon::stop() {
     if (session_) session_->hold_unmount(true);
   }
   if (session_ && !fenced_) session_->refuse(Reason::kShutdown);
-  if (started_ && gone_ && !fenced_) synced_ = static_cast<bool>(node_->fs().sync());
+  if (started_ && node_ && gone_ && !fenced_) synced_ = static_cast<bool>(node_->fs().sync());
   if (node_ && !node_->stop()) data_lost_ = true;
-  if (started_ && node_ && fenced_) record_fence();
+  if (started_ && node_ && fenced_) retire_node();
+  discard_ended_epoch();
   if (session_) session_->stop();
   kernel_.detach();
 }
@@ -206,8 +145,9 @@ int Daemon::run() {
   startup_.ready();
   started_ = true;
   do {
-    changed_.wait([this] { return signalled_ || gone_ || fenced_; });
-  } while (!signalled_ && !gone_ && rejoin());
+    changed_.wait([this] { return signalled_ || gone_ || fenced_ || failed_; });
+  } while (!signalled_ && !gone_ && fenced_ && rejoin());
+  if (failed_ && !signalled_ && !gone_ && no_way_on_.empty()) stay_failed();
   if (fenced_ && !signalled_ && !gone_) {
     ETCFS_LOG_ERROR("this node serves no more", log::field("node", config_.node),
                     log::field("why", no_way_on_));

@@ -14,6 +14,7 @@
 #include "daemon/node.h"
 #include "daemon/run_record.h"
 #include "daemon/serve.h"
+#include "fuse/holders/lock_holders.h"
 #include "fuse/kernel_cache.h"
 #include "fuse/session.h"
 #include "fuse/standby/standby.h"
@@ -44,7 +45,7 @@ class Daemon {
  private:
   // Each returns the plain reason why not, or an empty string.
   std::string serve_metrics();
-  std::string open_memory() { return handover_.open(supervised_, config_.dirty_bytes); }
+  std::string open_memory();
   std::string open_device();
   std::string lock_node_name();
   std::string connect();
@@ -55,13 +56,18 @@ class Daemon {
   std::string start_node();
   std::string start_session();
   std::string start();
-  Result<void> make_node(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
-                         std::vector<Ino> lost);
+  Result<void> make_node();
   bool rejoin();
+  void retire_node();
+  void discard_ended_epoch();  // reports its changes as lost
+  void resume_session();
+  fs::StoppedHolders stop_holders(const std::vector<fs::LockedHandle>& locks);
+  void note_loss();
+  void fail_mount();
+  void stay_failed();  // until the mount ends
   void wait_until_caches_expire(Time deadline);
   std::string reopen_device(const meta::Super& super);
   bool wait_for_device(const meta::Super& super);  // false: the mount ends
-  void record_fence();
   [[noreturn]] void cannot_go_on(const std::string& why);
   void drop_pages_without_proof();  // a fiber, while a successor starts
   Time pages_until() const;
@@ -89,6 +95,9 @@ class Daemon {
   fuse::KernelCache kernel_;
   FenceChoice fence_;
   std::unique_ptr<Node> node_;
+  std::shared_ptr<fs::EndedEpoch> ended_;  // until a later epoch has taken it over
+  std::vector<Kept> ended_journal_;
+  fuse::LockHolders holders_{runtime_, config_.lost_locks};
   std::unique_ptr<fuse::Session> session_;
   std::unique_ptr<fuse::Standby> standby_;  // before session_, if the start is slow
   std::string mounted_;                     // "major:minor" of our mount
@@ -99,13 +108,12 @@ class Daemon {
   int signals_while_stopping_ = 0;
   Time last_signal_{};
   bool started_ = false, signalled_ = false, gone_ = false, fenced_ = false, stopping_ = false;
-  bool ending_ = false, rejoining_ = false;
+  bool ending_ = false, rejoining_ = false, failed_ = false;
   bool synced_ = false;  // after the unmount
   bool data_lost_ = false;
   bool pages_dropped_ = false;
-  std::string uuid_;      // of the filesystem
-  std::string run_name_;  // of the node on this host: with the filesystem's uuid
-  Epoch last_epoch_;
+  std::string uuid_;       // of the filesystem
+  std::string run_name_;   // of the node on this host: with the filesystem's uuid
   std::string no_way_on_;  // why no process can go on with this mount; empty: one can
 };
 

@@ -76,6 +76,14 @@ std::string Daemon::etcd_failed(Reason reason) const {
          " cannot be used: " + (etcd_cause_.empty() ? fallback : etcd_cause_);
 }
 
+std::string Daemon::open_memory() {
+  if (std::string why = handover_.open(supervised_, config_.dirty_bytes); !why.empty()) return why;
+  holders_.open(handover_.memory(), handover_.previous());
+  handover_.losses()->on_loss([this] { note_loss(); });
+  failed_ = handover_.previous() && handover_.previous()->get(MemoryFile::kFailed) != 0;
+  return {};
+}
+
 std::string Daemon::open_device() {
   auto device = open_when_present(config_.device, resumed_ ? Nanos{0} : config_.start_timeout);
   if (!device) {
@@ -196,7 +204,7 @@ NodeConfig Daemon::node_config() {
   NodeConfig node;
   node.fs_name = config_.fs_name;
   node.uuid = uuid_;
-  node.last_epoch = last_epoch_;
+  node.ended = ended_;
   node.name = config_.node;
   node.host = host_identity();
   node.host.device_dev = device_->node_dev();
@@ -222,6 +230,7 @@ NodeConfig Daemon::node_config() {
   node.fencing.time_limit = config_.fence_timeout;
   node.locks.in_place_grace = cluster::deadline_margin(config_.ttl) + config_.longest_request;
   node.fs.sync = config_.mount.sync;
+  node.fs.stop_lock_holders = config_.lost_locks != fuse::LostLocks::kReport;
   node.fs.dirty_bytes = config_.dirty_bytes;
   if (config_.scrub)
     node.scrub = cluster::scrub::Options{config_.scrub_interval, config_.scrub_rate,
@@ -266,14 +275,12 @@ std::string Daemon::agree_on_fencing() {
   return {};
 }
 
-Result<void> Daemon::make_node(std::vector<fs::OpenDescriptor> open, std::vector<fs::Effect> done,
-                               std::vector<Ino> lost) {
+Result<void> Daemon::make_node() {
   node_ = std::make_unique<Node>(*kv_, *device_, kernel_, node_config());
   node_->on_fenced([this] {
     fenced_ = true;
     changed_.notify_all();
   });
-  node_->inherit(std::move(open), std::move(done), std::move(lost));
   const Result<void> started = node_->start();
   const Reason why = started ? Reason::kUnknown : started.error();
   if (why == Reason::kBusy) no_way_on_ = "another process has this node's name";
@@ -291,7 +298,7 @@ Result<void> Daemon::make_node(std::vector<fs::OpenDescriptor> open, std::vector
 }
 
 std::string Daemon::start_node() {
-  const Result<void> started = make_node({}, {}, {});
+  const Result<void> started = make_node();
   if (started) {
     uuid_ = node_->super().uuid;
     if (node_->super().overwrite == meta::Overwrite::kInPlace) warn_about_io_timeouts(config_);
@@ -352,6 +359,7 @@ std::string Daemon::start_session() {
   handover_.note_mount(mounted_);
   handover_.note_summary(node_->fs().summary());
   kernel_.set_mount({config_.mountpoint, mounted_});
+  holders_.set_mount(mounted_);
   session_ = std::make_unique<fuse::Session>(
       runtime_, node_->fs(),
       fuse::SessionOptions{.readdirplus = config_.mount.readdirplus,
@@ -360,6 +368,7 @@ std::string Daemon::start_session() {
                            .request_journal = supervised_.request_journal,
                            .losses = handover_.losses(),
                            .tracker = &monitor_.tracker(),
+                           .holders = &holders_,
                            .fuseblk = config_.mount.fuseblk,
                            .local_locks = local_locks,
                            .die_one_in = die_one_in()});
@@ -374,6 +383,12 @@ std::string Daemon::start_session() {
     // Before the first request: what is done from now on stands in the new file only.
     handover_.seal(*node_, stale);
   }
+  const bool paused = failed_ || node_->losses().locks > 0 || !node_->fs().lost_locks().empty();
+  if (paused) {
+    session_->pause();
+    session_->forget_filesystem();
+  }
+  if (failed_) session_->fail();
   const Result<void> started = session_->start(mount.fd, [this] {
     gone_ = true;
     begin_to_end();
@@ -383,6 +398,7 @@ std::string Daemon::start_session() {
   if (!session_->wait_ready(runtime_.now() + kReadyTimeout))
     return "the kernel did not finish the mount";
   if (!resumed_) handover_.seal(*node_);
+  if (paused) resume_session();
   if (stale) {
     node_->fs().drop_noted_pages();
     handover_.seal(*node_);
@@ -403,7 +419,7 @@ std::string Daemon::start_session() {
 
 Monitor::Subject Daemon::monitored() const {
   using enum Monitor::Phase;
-  Monitor::Phase phase = fenced_ || rejoining_ ? kFenced : kServing;
+  Monitor::Phase phase = fenced_ || rejoining_ || failed_ ? kFenced : kServing;
   if (!started_) phase = kStarting;
   if (ending_) phase = kStopping;
   return {phase, node_.get(), session_ ? session_->under_way() : 0};

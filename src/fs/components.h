@@ -62,6 +62,7 @@
 #include "fs/namespace/rename_op.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/rejoin/rejoin.h"
 #include "fs/request/attempt.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/mount_point.h"
@@ -152,7 +153,7 @@ struct Components {
 
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
-                     cache, damage, runner, options.generation}};
+                     cache, damage, open_refs, runner, options.generation}};
 
   // lifetime/
   InodeDeleter deleter{
@@ -166,8 +167,7 @@ struct Components {
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};
   ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
-  FileRevoker file_revoker{
-      {d.stream, d.locks, d.losses, io, retainer, cache, opens, pages, sizes, copies}};
+  FileRevoker file_revoker{{d.stream, d.locks, io, retainer, cache, opens, pages, sizes, copies}};
   InheritedCopies inherited{{d.keys, d.kernel, retainer, lifecycle, reader, cache, opens, pages,
                              copies, options.name_timeout, options.generation,
                              options.copies_last}};
@@ -188,8 +188,8 @@ struct Components {
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover}};
   Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
-                 copies, release_gate, refused, split_appends, options.soft}};
-  const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer};
+                 copies, release_gate, refused, split_appends, advisory, options.soft}};
+  const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer, opens, runner};
   ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
                   runner, release_gate}};
   WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
@@ -212,9 +212,19 @@ struct Components {
   ListingOps listing_ops{{d.locks, removed, cache, damage, opens, replies, prefetcher, walks,
                           runner, mount_point, opener}};
 
+  // rejoin/
+  const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},
+                             {lifecycle, advisory},
+                             {store, cache, opens, runner, writer, deleter, reaper},
+                             d.stream,
+                             io,
+                             opens,
+                             reply_cache,
+                             options.stop_lock_holders};
+
   // mount/
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
-  ControlRequests control{{d.space, advisory, mover, syncer}};
+  ControlRequests control{{d.space, opens, advisory, mover, syncer}};
   Recovery recovery{{d.keys, d.stream, d.locks, io, retainer, lifecycle, cache, opens, open_refs,
                      copies, reply_cache, runner, advisory, refused}};
   MountStatus status{

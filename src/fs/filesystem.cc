@@ -14,14 +14,28 @@ Filesystem::Filesystem(Deps deps, FsOptions options)
       volumes_(std::make_unique<VolumeComponents>(*impl_)) {}
 Filesystem::~Filesystem() = default;
 
-void Filesystem::inherit(const std::vector<OpenDescriptor>& open) { impl_->recovery.inherit(open); }
+void Filesystem::inherit(const EndedEpoch& ended) { impl_->recovery.inherit_handles(ended.legacy); }
+
+Result<RejoinLosses> Filesystem::rejoin(const EndedEpoch& ended) {
+  Components& c = *impl_;
+  ETCFS_TRY(RejoinLosses losses, Rejoin(c.rejoins, ended).run());
+  c.lifecycle.spawn([&c] { c.recovery.lock_open_files(); });
+  return losses;
+}
+
+std::vector<LockedHandle> Filesystem::lost_locks() const { return impl_->opens.lost_locks(); }
+
+void Filesystem::note_stopped(const StoppedHolders& holders) { impl_->opens.note_stopped(holders); }
+
+void Filesystem::retire(EndedEpoch& ended) {
+  ended.places = impl_->status.places_of(uncommitted_inodes());
+  impl_->recovery.retire(ended);
+}
 
 void Filesystem::inherit(const Legacy& legacy) {
   impl_->stale_names.inherit(legacy.stale_names_until);
   impl_->recovery.inherit(legacy);
 }
-
-void Filesystem::disown(const std::vector<Effect>& effects) { impl_->reply_cache.disown(effects); }
 
 std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
 
@@ -33,14 +47,12 @@ std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
   return impl_->recovery.open_descriptors();
 }
 
-std::vector<Ino> Filesystem::lost() const { return impl_->recovery.lost(); }
-
-std::vector<Ino> Filesystem::lost_in_this_epoch() const {
-  return impl_->recovery.lost_in_this_epoch();
+std::vector<LockedHandle> Filesystem::locked_handles() const {
+  return impl_->recovery.locked_handles();
 }
 
-void Filesystem::inherit_lost(const std::vector<Ino>& inodes) {
-  impl_->recovery.inherit_lost(inodes);
+std::vector<Ino> Filesystem::uncommitted_inodes() const {
+  return impl_->recovery.uncommitted_inodes();
 }
 
 Result<void> Filesystem::start() {
@@ -66,7 +78,6 @@ Result<void> Filesystem::start() {
     c.advisory.on_epoch_raised();
     if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.reaper.scan(); });
   });
-  if (c.options.generation == 0) c.lifecycle.spawn([&c] { c.recovery.lock_open_files(); });
   return c.reaper.scan();
 }
 
@@ -110,6 +121,14 @@ OpenReply Filesystem::open_reply(Handle handle) const {
 }
 
 void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
+
+// In a new epoch, no lock release invalidates the noted pages.
+void Filesystem::note_replayed_write(Ino ino) {
+  note_pages(ino);
+  if (impl_->options.generation == 0) invalidate_kernel_copy(ino);
+}
+
+void Filesystem::close_unanswered(Handle handle) { (void)impl_->opener.close(handle); }
 
 void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
 

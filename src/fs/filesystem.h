@@ -21,6 +21,7 @@
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
 #include "fs/cache/kernel_cache.h"
+#include "fs/durability/losses.h"
 #include "fs/legacy.h"
 #include "fs/options.h"
 #include "fs/types.h"
@@ -38,6 +39,7 @@ class EtcdCare;
 namespace etcfs::fs {
 
 struct Components;
+struct EndedEpoch;
 struct VolumeComponents;
 class FamilyContentsLoader;
 class LossLedger;
@@ -65,20 +67,24 @@ class Filesystem {
   };
   Filesystem(Deps deps, FsOptions options);
   ~Filesystem();
-  // Before start(): descriptors of the kernel's that another Filesystem has served until now.
-  void inherit(const std::vector<OpenDescriptor>& open);
-  // Requests that were done in an epoch that is over, and not answered: they are not done again.
-  void disown(const std::vector<Effect>& effects);
+  // Before start(): what the kernel and the processes here have of an epoch that is over.
+  void inherit(const EndedEpoch& ended);
+  // After start(): takes its advisory locks back and repeats its uncommitted changes, as far as
+  // no other node has touched them. Blocks. After an error, another Filesystem may try again.
+  Result<RejoinLosses> rejoin(const EndedEpoch& ended);
+  // The descriptors whose processes must change nothing any more, and the result of stopping those.
+  std::vector<LockedHandle> lost_locks() const;
+  void note_stopped(const StoppedHolders& holders);
+  // After a fence and stop(), also of the commit stream: moves the uncommitted changes into
+  // `ended`.
+  void retire(EndedEpoch& ended);
   std::vector<Effect> unanswered() const;
   // Blocks until the kernel has no page any more that note_pages() has named.
   void drop_noted_pages();
   std::vector<OpenDescriptor> open_descriptors() const;
-  // Files and directories of which something was acknowledged that is lost with this epoch, and
-  // nobody has been told. Each open descriptor of theirs, or else the next one, hears so from its
-  // fsync.
-  std::vector<Ino> lost() const;
-  std::vector<Ino> lost_in_this_epoch() const;  // lost() without the unreported earlier losses
-  void inherit_lost(const std::vector<Ino>& inodes);  // before start()
+  std::vector<LockedHandle> locked_handles() const;
+  // Files and directories with acknowledged changes that would be lost if the mount ended now.
+  std::vector<Ino> uncommitted_inodes() const;
   // The same under the epoch that goes on: what the kernel and the processes here have of the
   // predecessor. Its data comes with restore().
   void inherit(const Legacy& legacy);
@@ -113,6 +119,8 @@ class Filesystem {
   void kernel_asks_again();
   OpenReply open_reply(Handle handle) const;  // of an open descriptor
   void note_pages(Ino ino);                   // the kernel may have some, of that answer
+  void note_replayed_write(Ino ino);          // the same, for a WRITE from the reply cache
+  void close_unanswered(Handle handle);       // whose open is answered with an error
   // For a change that the kernel believes to have failed. Runs in the background.
   void invalidate_kernel_copy(Ino ino);
   // Refuses new operations, waits for running ones, writes all data back; blocks. An error: some

@@ -32,7 +32,10 @@ MemoryFile::Record record_of(const OpenDescriptor& o) {
           static_cast<std::uint32_t>(o.flags) | std::uint64_t{o.directory} << kFlagsBits |
               std::uint64_t{o.direct} << (kFlagsBits + 1) |
               std::uint64_t{o.lost} << (kFlagsBits + 2) |
-              std::uint64_t{o.unlocked} << (kFlagsBits + 3)};
+              std::uint64_t{o.unlocked} << (kFlagsBits + 3) |
+              std::uint64_t{o.failed} << (kFlagsBits + 4) |
+              std::uint64_t{o.holders_pending} << (kFlagsBits + 5) |
+              std::uint64_t{o.stops_holders} << (kFlagsBits + 6)};
 }
 
 MemoryFile::Record record_of(const Effect& e) { return {e.request, e.ino.v, e.handle, e.value}; }
@@ -46,13 +49,20 @@ MemoryFile::Record record_of(const LegacyLock& l) {
 
 MemoryFile::Record record_of(const LockOwner& o) { return {o.handle, o.owner}; }
 
-std::vector<Kept> keep(MemoryFile* file, const std::vector<OpenDescriptor>& open,
-                       const std::vector<Effect>& effects, const std::vector<Ino>& lost) {
+std::vector<Kept> keep(MemoryFile* file, const Legacy& legacy) {
   std::vector<Kept> out;
-  for (Ino ino : lost) out.emplace_back().put(file, Table::kLost, {ino.v});
-  for (const OpenDescriptor& o : open) out.emplace_back().put(file, Table::kOpens, record_of(o));
-  for (const Effect& e : effects)
-    out.emplace_back().put(file, Table::kEffects, record_of(Effect{.request = e.request}));
+  const auto put = [&](Table table, const MemoryFile::Record& record) {
+    out.emplace_back().put(file, table, record);
+  };
+  for (Ino ino : legacy.lost) put(Table::kLost, {ino.v});
+  for (const OpenDescriptor& o : legacy.open) put(Table::kOpens, record_of(o));
+  for (const Effect& e : legacy.effects)
+    put(Table::kEffects, record_of(Effect{.request = e.request}));
+  for (const LegacyFile& f : legacy.files) put(Table::kFiles, record_of(f));
+  for (const LegacyLock& l : legacy.locks) put(Table::kLocks, record_of(l));
+  for (const LockOwner& o : legacy.lock_owners) put(Table::kOwners, record_of(o));
+  for (std::size_t i = 0; i < std::min(legacy.discarded.size(), MemoryFile::kMaxDiscarded / 2); ++i)
+    put(Table::kDiscarded, {legacy.discarded[i].ino.v, legacy.discarded[i].directory.v});
   return out;
 }
 
@@ -70,6 +80,9 @@ void merge_doubles(std::vector<OpenDescriptor>& open) {
     }
     open[n - 1].lost = open[n - 1].lost || o.lost;
     open[n - 1].unlocked = open[n - 1].unlocked || o.unlocked;
+    open[n - 1].failed = open[n - 1].failed || o.failed;
+    open[n - 1].stops_holders = open[n - 1].stops_holders || o.stops_holders;
+    open[n - 1].holders_pending = open[n - 1].holders_pending || o.holders_pending;
   }
   open.resize(n);
 }
@@ -77,7 +90,6 @@ void merge_doubles(std::vector<OpenDescriptor>& open) {
 
 Legacy legacy_of(const MemoryFile& file) {
   Legacy out;
-  out.buffers = file.buffers();
   out.stale_names_until = Time(Nanos(file.get(MemoryFile::kStaleNamesUntil)));
   std::unordered_map<Ino, std::size_t> place;
   file.each(Table::kFiles, [&](const MemoryFile::Record& r) {
@@ -91,9 +103,10 @@ Legacy legacy_of(const MemoryFile& file) {
   file.each(Table::kSegments, [&](const MemoryFile::Record& r) {
     const auto of = place.find(Ino{r[0]});
     if (of == place.end()) return;  // of a file that is being deleted
+    const std::uint64_t position = r[2] >> kBlocksBits << kBlockShift;
     out.files[of->second].segments.push_back(
-        {Ino{r[0]}, r[1], static_cast<std::uint32_t>(r[2] & ((1u << kBlocksBits) - 1)),
-         r[2] >> kBlocksBits << kBlockShift, r[3]});
+        {Ino{r[0]}, r[1], static_cast<std::uint32_t>(r[2] & ((1u << kBlocksBits) - 1)), position,
+         r[3], file.at(position)});
   });
   for (LegacyFile& f : out.files)
     std::sort(f.segments.begin(), f.segments.end(),
@@ -105,7 +118,10 @@ Legacy legacy_of(const MemoryFile& file) {
                         .directory = (r[2] >> kFlagsBits & 1) != 0,
                         .direct = (r[2] >> (kFlagsBits + 1) & 1) != 0,
                         .lost = (r[2] >> (kFlagsBits + 2) & 1) != 0,
-                        .unlocked = (r[2] >> (kFlagsBits + 3) & 1) != 0});
+                        .unlocked = (r[2] >> (kFlagsBits + 3) & 1) != 0,
+                        .failed = (r[2] >> (kFlagsBits + 4) & 1) != 0,
+                        .stops_holders = (r[2] >> (kFlagsBits + 6) & 1) != 0,
+                        .holders_pending = (r[2] >> (kFlagsBits + 5) & 1) != 0});
   });
   merge_doubles(out.open);
   file.each(Table::kPages, [&](const MemoryFile::Record& r) { out.pages.push_back(Ino{r[0]}); });
@@ -126,6 +142,9 @@ Legacy legacy_of(const MemoryFile& file) {
   std::stable_sort(out.locks.begin(), out.locks.end(),
                    [](const auto& a, const auto& b) { return a.ino < b.ino; });
   file.each(Table::kLost, [&](const MemoryFile::Record& r) { out.lost.push_back(Ino{r[0]}); });
+  file.each(Table::kDiscarded, [&](const MemoryFile::Record& r) {
+    out.discarded.push_back({Ino{r[0]}, Ino{r[1]}});
+  });
   file.each(Table::kOwners, [&](const MemoryFile::Record& r) {
     out.lock_owners.push_back({r[0], r[1]});
   });

@@ -4,11 +4,11 @@
 #pragma once
 
 #include <cstdint>
-#include <span>
 #include <vector>
 
 #include "base/ids.h"
 #include "base/memory_file.h"
+#include "fs/durability/discarded_files.h"
 #include "fs/types.h"
 
 namespace etcfs::fs {
@@ -19,6 +19,7 @@ struct LegacySegment {
   std::uint32_t blocks = 0;    // at most 256
   std::uint64_t position = 0;  // of the bytes, in MemoryFile::buffers()
   std::uint64_t order = 0;
+  const std::byte* data = nullptr;  // the bytes in this process
 };
 
 struct LegacyFile {  // with something that was not published
@@ -55,15 +56,14 @@ struct Legacy {
   std::vector<LegacyLock> locks;  // by file
   std::vector<LockOwner> lock_owners;
   std::vector<Ino> lost;  // something of them, and nobody has heard so
-  std::span<const std::byte> buffers;
+  std::vector<Discarded> discarded;
   Time stale_names_until{};
 };
 Legacy legacy_of(const MemoryFile& file);
 
 // Records for as long as there is no Filesystem that has its own of the same. Of the effects a
-// successor learns only that they are not to be had again.
-std::vector<Kept> keep(MemoryFile* file, const std::vector<OpenDescriptor>& open,
-                       const std::vector<Effect>& effects, const std::vector<Ino>& lost);
+// successor learns only that they are not to be had again, and of the files only their numbers.
+std::vector<Kept> keep(MemoryFile* file, const Legacy& legacy);
 
 MemoryFile::Record record_of(const LegacyFile& file);  // without its segments
 MemoryFile::Record record_of(const LegacySegment& segment);

@@ -19,8 +19,9 @@ struct MoverOptions {
 
 struct FsOptions {
   Nanos name_timeout = std::chrono::seconds(1);  // a lock release may wait this long
-  Nanos soft{0};      // how long operations wait for the lease; 0: without limit
-  bool sync = false;  // -o sync: every operation waits for its commit
+  Nanos soft{0};                  // how long operations wait for the lease; 0: without limit
+  bool sync = false;              // -o sync: every operation waits for its commit
+  bool stop_lock_holders = true;  // false: a lost advisory lock is only reported, once
   std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back
   Nanos dirty_age = std::chrono::seconds(1);
   std::int64_t load_page = 5000;        // keys of one range read of a listing

@@ -17,6 +17,8 @@
 
 namespace etcfs::fs {
 
+using Handle = std::uint64_t;  // of an open file or directory; never 0
+
 // Who asks. The rules that apply to a caller are in permissions/permissions.h.
 struct Caller {
   std::uint32_t uid = 0, gid = 0;
@@ -69,6 +71,7 @@ struct SetAttr {
   std::optional<When> atime, mtime;
   std::optional<WallTime> ctime;
   bool kill_suidgid = false;  // FATTR_KILL_SUIDGID (killpriv v2)
+  Handle handle = 0;          // of ftruncate(2); 0: none
 };
 
 enum class FileType : std::uint8_t {
@@ -83,7 +86,6 @@ enum class FileType : std::uint8_t {
 
 inline constexpr int kOpenForExec = 0x20;  // __FMODE_EXEC, in the open flags of execve(2)
 
-using Handle = std::uint64_t;  // of an open file or directory; never 0
 struct OpenReply {
   Handle handle = 0;
   bool keep_cache = false;  // pages (or the listing) the kernel has are still right
@@ -94,6 +96,17 @@ struct OpenReply {
 struct Created {
   Entry entry;
   OpenReply open;
+};
+
+// fallocate(2).
+struct Allocation {
+  enum class What {
+    kReserve,  // blocks for all that has none
+    kZero,     // the same, and all of it reads as zeros
+    kPunch     // its blocks are given back
+  } what = What::kReserve;
+  std::uint64_t offset = 0, length = 0;  // bytes
+  bool keep_size = false;                // else the file reaches to the end of it, at least
 };
 
 struct CopyRange {
@@ -110,7 +123,10 @@ struct OpenDescriptor {
   int flags = 0;
   bool directory = false, direct = false;
   bool lost = false;  // a write through it that was acknowledged is lost: it hears so once (EIO)
-  bool unlocked = false;  // so are advisory locks that were taken through it: the same
+  bool unlocked = false;         // so are advisory locks that were taken through it: the same
+  bool failed = false;           // it changes nothing any more
+  bool stops_holders = false;    // it lost a lock, so its processes change nothing any more
+  bool holders_pending = false;  // they have yet to be found
 };
 
 // Bytes to be answered: pieces stay valid until the next blocking call or the end of this object.

@@ -77,8 +77,13 @@ static void answer_done(fs::Filesystem& fs, const Kernel& to, const fuse_in_head
                         const fs::Effect& effect) {
   const void* arg = &header + 1;
   const auto fail = [&](Reason reason) { reply(to, header.unique, {}, errno_of(reason)); };
-  // In an epoch that is over: whether it stands is not known.
-  if (effect.ino == Ino{}) return fail(Reason::kFenced);
+  // It was lost with an epoch that is over.
+  if (effect.ino == Ino{}) {
+    const bool opens =
+        header.opcode == FUSE_CREATE || header.opcode == FUSE_TMPFILE || header.opcode == FUSE_OPEN;
+    if (opens && effect.handle != 0) fs.close_unanswered(effect.handle);
+    return fail(Reason::kFenced);
+  }
   switch (header.opcode) {
     case FUSE_MKNOD:
     case FUSE_MKDIR:
@@ -106,7 +111,7 @@ static void answer_done(fs::Filesystem& fs, const Kernel& to, const fuse_in_head
     case FUSE_WRITE: {
       const auto& in = *static_cast<const fuse_write_in*>(arg);
       const fs::WriteFlags flags = to_write_flags(in);
-      fs.note_pages(effect.ino);
+      fs.note_replayed_write(effect.ino);
       if ((flags.sync || flags.dsync) && !fs.fsync(effect.ino, in.fh, !flags.sync))
         return fail(Reason::kIo);
       fuse_write_out out{};

@@ -104,6 +104,18 @@ std::vector<std::string> read_kernel_stack(std::int32_t tid) {
   return functions;
 }
 
+std::int32_t process_of(std::int32_t tid) {
+  std::int32_t pid = 0;
+  status_field(read_proc(tid, "status"), "Tgid") >> pid;
+  return pid;
+}
+
+std::string command_name(std::int32_t pid) {
+  std::string name = read_proc(pid, "comm");
+  if (name.ends_with('\n')) name.pop_back();
+  return name;
+}
+
 std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid) {
   const std::string status = read_proc(tid, "status");
   std::uint32_t skipped = 0;

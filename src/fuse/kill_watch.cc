@@ -12,11 +12,6 @@ namespace {
 constexpr Nanos kCheckInterval = 500ms;
 constexpr std::size_t kMaxKilled = 256;
 
-template <class T>
-const T& argument(const fuse_in_header& header) {
-  return *reinterpret_cast<const T*>(&header + 1);
-}
-
 bool must_complete(const fuse_in_header& header) {
   return is_close(header) || header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
 }
@@ -49,6 +44,17 @@ Ino file_changed_by(const fuse_in_header& header) {
 
 KillWatch::KillWatch(Kernel kernel)
     : kernel_(std::move(kernel)), checker_(kCheckInterval, [this] { check_all(); }) {}
+
+// The kernel sends RELEASE only after the reply to FLUSH. A FLUSH may also come from the close of
+// a duplicate, so it counts only if the caller is visible and the search has not found it.
+bool KillWatch::is_closing(std::uint64_t handle) const {
+  return std::any_of(requests_.begin(), requests_.end(), [&](const Watched* request) {
+    const fuse_in_header& header = request->header_;
+    if (header.opcode == FUSE_RELEASE) return argument<fuse_release_in>(header).fh == handle;
+    return header.opcode == FUSE_FLUSH && header.pid != 0 &&
+           argument<fuse_flush_in>(header).fh == handle;
+  });
+}
 
 void KillWatch::check_all() {
   if (abandoned_ == 0) killed_.clear();

@@ -33,6 +33,8 @@ class KillWatch {
   };
   explicit KillWatch(Kernel kernel);
 
+  bool is_closing(std::uint64_t handle) const;  // such a request is waiting
+
   // Lives in the handler's fiber for as long as the request does.
   class Watched {
    public:

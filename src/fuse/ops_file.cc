@@ -77,8 +77,7 @@ void write(fuse_req_t r, fuse_ino_t ino, const char* data, size_t size, off_t of
   const bool o_direct = (req.arg<fuse_write_in>().flags & O_DIRECT) != 0;
   if ((flags.sync || flags.dsync) && (o_direct || req.fs().opened_direct(fi->fh)))
     if (auto synced = req.fs().fsync(to_ino(ino), fi->fh, !flags.sync); !synced)
-      // The epoch may have ended after the commit: what may have been done is not done again.
-      return req.error(synced.error() == Reason::kFenced ? Reason::kIo : synced.error());
+      return req.error(synced.error());  // after a fence, the reply cache has the write
   fuse_write_out out{};
   out.size = static_cast<std::uint32_t>(*done);
   req.payload(out);

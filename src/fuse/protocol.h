@@ -7,8 +7,10 @@
 #ifndef FUSE_USE_VERSION
 #define FUSE_USE_VERSION 314
 #endif
+#include <fcntl.h>
 #include <fuse3/fuse_lowlevel.h>
 #include <linux/fuse.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
 
 #include <cstdint>
@@ -48,6 +50,45 @@ constexpr bool takes_no_reply(const fuse_in_header& request) {
 constexpr bool is_close(const fuse_in_header& request) {
   return request.opcode == FUSE_FLUSH || request.opcode == FUSE_RELEASE ||
          request.opcode == FUSE_RELEASEDIR;
+}
+
+template <class T>
+const T& argument(const fuse_in_header& header) {
+  return *reinterpret_cast<const T*>(&header + 1);
+}
+
+// True if the request changes the filesystem, takes a lock, or confirms that changes are durable.
+inline bool is_change(const fuse_in_header& request) {
+  switch (request.opcode) {
+    case FUSE_OPEN:
+      return (argument<fuse_open_in>(request).flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY;
+    case FUSE_SETLK:
+    case FUSE_SETLKW:
+      return argument<fuse_lk_in>(request).lk.type != F_UNLCK;
+    case FUSE_IOCTL:
+      return (_IOC_DIR(argument<fuse_ioctl_in>(request).cmd) & _IOC_WRITE) != 0;
+    case FUSE_WRITE:
+    case FUSE_SETATTR:
+    case FUSE_FALLOCATE:
+    case FUSE_COPY_FILE_RANGE:
+    case FUSE_CREATE:
+    case FUSE_TMPFILE:
+    case FUSE_MKNOD:
+    case FUSE_MKDIR:
+    case FUSE_SYMLINK:
+    case FUSE_LINK:
+    case FUSE_UNLINK:
+    case FUSE_RMDIR:
+    case FUSE_RENAME:
+    case FUSE_RENAME2:
+    case FUSE_SETXATTR:
+    case FUSE_REMOVEXATTR:
+    case FUSE_FSYNC:
+    case FUSE_FSYNCDIR:
+      return true;
+    default:
+      return false;
+  }
 }
 
 // True if the calling thread has processed its earlier replies, and waits for this one. That does

@@ -279,7 +279,7 @@ void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
       reply_raw(header, 0);
     return end_connection("unmounted");
   }
-  if (answer_refusal(header)) return;
+  if (answer_search(header) || answer_refusal(header)) return;
   if (header.opcode != FUSE_INIT) {
     const TrackedRequest tracked(options.tracker, {buffer, bytes});
     handle(request, bytes);
@@ -336,7 +336,7 @@ Result<void> Session::start(int fd, std::function<void()> gone) {
   impl_->journal.emplace(impl_->options.request_journal, fd);
   if (!impl_->inherited_init.empty()) impl_->resume_mount();
   impl_->runtime.add_poll(fd, [impl = impl_.get()] { impl->wake_reader(); });
-  impl_->fs->kernel_asks_again();
+  if (impl_->fs) impl_->fs->kernel_asks_again();
   return {};
 }
 

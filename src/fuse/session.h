@@ -26,6 +26,7 @@ namespace etcfs::fuse {
 
 enum class ReaddirPlus { kAlways, kAuto, kNever };
 
+class LockHolders;
 class RequestTracker;
 
 struct SessionOptions {
@@ -39,6 +40,7 @@ struct SessionOptions {
   int request_journal = -1;      // the file of the RequestJournal
   fs::LossLedger* losses = nullptr;
   RequestTracker* tracker = nullptr;
+  LockHolders* holders = nullptr;
   bool fuseblk = false;      // the type of the mount
   bool local_locks = false;  // the kernel keeps advisory locks and sends no lock requests
   unsigned die_one_in = 0;   // of tests: so many answers are prepared, and one not given any more
@@ -79,8 +81,12 @@ class Session {
   // more.
   void pause();
   void forget_filesystem();  // it is about to end
-  // Another one takes its place, and gets what has been kept.
-  void resume(fs::Filesystem& fs);
+  // Another one takes its place, and gets what has been kept. With `fail_changes`, the kept
+  // requests that would change something fail instead.
+  void resume(fs::Filesystem& fs, bool fail_changes);
+  // Until the unmount, all requests fail but those that pause() answers.
+  void fail();
+  bool is_closing(fs::Handle handle) const;  // its FLUSH or RELEASE is waiting
   // While true: the kernel has pages of an epoch that is over. They are being dropped, for which
   // READ and WRITE are served; those of pages that were dirtied through a mapping are refused
   // (EIO). Everything else waits, so that nobody gets a lock, or word of anything new, and then

@@ -7,6 +7,7 @@
 #include <functional>
 #include <memory>
 #include <optional>
+#include <set>
 #include <span>
 #include <string_view>
 #include <vector>
@@ -52,6 +53,8 @@ struct Session::Impl : Context {
   void serve(RequestBuffer& buffer, std::size_t bytes);
   void handle(RequestBuffer& buffer, std::size_t bytes);
   bool answer_refusal(const fuse_in_header& header);
+  bool answer_search(const fuse_in_header& header);
+  bool answer_barred(const fuse_in_header& header);
   bool keep(const fuse_in_header& header);
   bool answer_dying(const fuse_in_header& header);
   fs::MountSummary current_summary() const { return paused ? summary : fs->summary(); }
@@ -75,9 +78,10 @@ struct Session::Impl : Context {
   bool hold_destroy = true;
   std::optional<fuse_in_header> destroy;  // not answered yet
   std::optional<Reason> refusal;
-  bool paused = false;
-  std::uint64_t tenure = 0;  // of how many Filesystems this is the next
-  std::size_t handling = 0;  // handlers that may use fs
+  bool paused = false, failed = false, fail_kept_changes = false;
+  std::set<std::uint32_t> searching;  // threads of DescriptorSearch
+  std::uint64_t tenure = 0;           // of how many Filesystems this is the next
+  std::size_t handling = 0;           // handlers that may use fs
   rt::Condition handled, resumed;
   fs::MountSummary summary;  // while paused
   bool stale_pages = false;

@@ -1,6 +1,7 @@
 // Requests where the Filesystem cannot be asked: it ends, it is not there yet, or its epoch is
 // over.
 #include <sys/uio.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
@@ -8,6 +9,7 @@
 
 #include "base/log.h"
 #include "fs/durability/loss_ledger.h"
+#include "fuse/holders/lock_holders.h"
 #include "fuse/notifier.h"
 #include "fuse/raw_ops.h"
 #include "fuse/reply.h"
@@ -34,7 +36,37 @@ bool Session::Impl::answer_refusal(const fuse_in_header& header) {
   const bool mapped = stale_pages && is_mapped_write(header);
   if (!refusal && !mapped) return false;
   if (header.opcode == FUSE_INIT || takes_no_reply(header)) return false;
-  reply_raw(header, errno_of(refusal.value_or(Reason::kIo)));
+  if (!failed || !answer_paused(header)) reply_raw(header, errno_of(refusal.value_or(Reason::kIo)));
+  return true;
+}
+
+// The FLUSH of a borrowed descriptor must not consume the error that its process has yet to get.
+bool Session::Impl::answer_search(const fuse_in_header& header) {
+  if (header.opcode == FUSE_IOCTL && argument<fuse_ioctl_in>(header).cmd == kHandleIoctl) {
+    searching.insert(header.pid);
+    const struct {
+      fuse_ioctl_out header;
+      fs::Handle handle;
+    } out{{}, argument<fuse_ioctl_in>(header).fh};
+    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
+    return true;
+  }
+  if (header.opcode != FUSE_FLUSH || !searching.contains(header.pid)) return false;
+  if (process_of(static_cast<std::int32_t>(header.pid)) != ::getpid()) {
+    searching.erase(header.pid);
+    return false;
+  }
+  reply_raw(header, 0);
+  return true;
+}
+
+// Blocks.
+bool Session::Impl::answer_barred(const fuse_in_header& header) {
+  if (!options.holders || !options.holders->active() || !is_change(header)) return false;
+  if (is_mapped_write(header) || !options.holders->bars(static_cast<int>(header.pid))) return false;
+  reply_raw(header, EIO);
+  if (fs && !paused && header.opcode == FUSE_WRITE)
+    fs->invalidate_kernel_copy(to_ino(header.nodeid));
   return true;
 }
 
@@ -99,7 +131,11 @@ bool Session::Impl::keep(const fuse_in_header& header) {
       reply_raw(header, errno_of(Reason::kTimeout));
       return false;
     }
-  return !answer_refusal(header) && !stopping && !gone;
+  if (answer_refusal(header) || stopping || gone) return false;
+  if (!fail_kept_changes || !is_change(header)) return true;
+  reply_raw(header, EIO);
+  if (fs && header.opcode == FUSE_WRITE) fs->invalidate_kernel_copy(to_ino(header.nodeid));
+  return false;
 }
 
 // All that a Filesystem answers. What it could not begin, because its epoch was over, the next one
@@ -120,6 +156,10 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     const bool served =
         header.opcode == FUSE_READ || header.opcode == FUSE_WRITE || is_probe(header);
     if (stale_pages && !plain && !served && (!keep(header) || answer_dying(header))) return;
+    if (answer_barred(header)) return;
+    if (paused && !plain) continue;
+    if (header.opcode == FUSE_RELEASE && options.holders)
+      options.holders->note_closed(argument<fuse_release_in>(header).fh);
     bool over = false;
     const std::uint64_t before = tenure;
     handling++;
@@ -147,7 +187,7 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
 
 void Session::pause() {
   Impl& s = *impl_;
-  s.summary = s.fs->summary();
+  s.summary = s.current_summary();
   s.paused = true;
   s.handled.wait([&s] { return s.handling == 0; });
 }
@@ -156,7 +196,15 @@ fs::MountSummary Session::summary() const { return impl_->current_summary(); }
 
 void Session::forget_filesystem() { impl_->fs = nullptr; }
 
-void Session::resume(fs::Filesystem& fs) {
+void Session::fail() {
+  impl_->failed = true;
+  refuse(Reason::kIo);
+}
+
+bool Session::is_closing(fs::Handle handle) const { return impl_->kill_watch.is_closing(handle); }
+
+void Session::resume(fs::Filesystem& fs, bool fail_changes) {
+  impl_->fail_kept_changes = fail_changes;
   impl_->fs = &fs;
   impl_->tenure++;
   impl_->paused = false;

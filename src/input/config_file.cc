@@ -51,7 +51,10 @@ constexpr auto kKeys = std::to_array<std::string_view>({"etcd",
                                                         "handover-wait",
                                                         "standby",
                                                         "ready-file",
-                                                        "localflocks"});
+                                                        "localflocks",
+                                                        "lost-locks",
+                                                        "on-loss",
+                                                        "rejoin"});
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 
 bool is_key(std::string_view key) {
@@ -63,7 +66,7 @@ void resolve_alias(ConfigEntry& entry) {
   if (entry.key.starts_with("--")) entry.key.erase(0, 2);
   if (entry.key == "o" || entry.key == "-o") entry.key = "options";
   if (entry.key == "f" || entry.key == "-f") entry.key = "foreground";
-  if (entry.key != "nodiscard" && entry.key != "noscrub") return;
+  if (entry.key != "nodiscard" && entry.key != "noscrub" && entry.key != "norejoin") return;
   entry.key.erase(0, 2);
   for (std::string& value : entry.values)
     if (const auto on = parse_switch(value)) value = *on ? "false" : "true";

@@ -40,6 +40,7 @@ struct CommitStream::Impl {
   struct Queued {
     Step step;
     std::size_t bytes;
+    Time appended = rt::now();
   };
 
   Impl(Kv& kv_in, const Keys& keys, const Guard& guard_in, Limits limits_in)
@@ -100,6 +101,7 @@ struct CommitStream::Impl {
   bool in_flight = false;  // `txn` has the keys and values of the batch
   bool full_logged = false, history_lost = false;
   std::vector<std::string> lost_keys;
+  std::deque<Queued> lost_steps;  // steps committed + 1 … appended, once fenced
   rt::Condition work_cond, hurry_cond, committed_cond, room_cond, ended_cond;
   Counters counters;
 };
@@ -170,7 +172,10 @@ void CommitStream::Impl::send() {
   in_flight = false;
   ++counters.transactions;
   metrics::observe(metrics::Histogram::kEtcdTransaction, rt::now() - begin);
-  if (is_fenced) return;  // by fence_now(): whatever became of it, nobody may be told any more
+  if (is_fenced) {  // by fence_now(): whatever became of it, nobody may be told any more
+    batch.move_back(txn.success);
+    return batch.clear();
+  }
   if (outcome.done() && outcome.reply.succeeded) {
     counters.mutations += batch.ops();
     counters.folded += batch.folded();
@@ -288,10 +293,15 @@ void CommitStream::Impl::fence(const char* why) {
                    field("epoch", guard.epoch().v), field("steps", queue.size()));
   is_fenced = true;
   gathering = false;
-  batch.clear();
-  if (in_flight) lose_in_flight();
-  for (const Queued& q : queue) lose(q.step);
-  queue.clear();
+  if (in_flight)
+    lose_in_flight();
+  else
+    batch.clear();
+  for (Queued& q : queue) {
+    lose(q.step);
+    q.step.on_commit = nullptr;
+  }
+  lost_steps.swap(queue);  // the batch in flight still points to them
   queued_bytes = 0;
   work_cond.notify_all();
   hurry_cond.notify_all();
@@ -379,6 +389,8 @@ StepNo CommitStream::append(Step step) {
   ++s.appended.v;
   if (s.is_fenced) {
     s.lose(step);
+    step.on_commit = nullptr;
+    s.lost_steps.push_back({std::move(step), 0});
     return s.appended;
   }
   ETCFS_ASSERT(s.group && !s.ended);
@@ -418,6 +430,14 @@ Result<void> CommitStream::wait_committed(StepNo step) {
 StepNo CommitStream::last_appended() const { return impl_->appended; }
 StepNo CommitStream::last_committed() const { return impl_->committed; }
 const std::vector<std::string>& CommitStream::lost_keys() const { return impl_->lost_keys; }
+std::vector<KeptStep> CommitStream::take_lost_steps() {
+  Impl& s = *impl_;
+  ETCFS_ASSERT(s.ended);
+  std::vector<KeptStep> out;
+  for (Impl::Queued& q : std::exchange(s.lost_steps, {}))
+    out.push_back({StepNo{s.committed.v + out.size() + 1}, std::move(q.step), q.appended});
+  return out;
+}
 bool CommitStream::fenced() const { return impl_->is_fenced; }
 bool CommitStream::history_lost() const { return impl_->history_lost; }
 void CommitStream::on_fenced(std::function<void()> fn) {

@@ -39,6 +39,12 @@ struct Step {
   void erase(std::string key) { mutations.push_back({std::move(key), std::nullopt}); }
 };
 
+struct KeptStep {
+  StepNo number;
+  Step step;        // without on_commit
+  Time appended{};  // only of take_lost_steps()
+};
+
 // Is told of every step, so that a successor of this process can go on with what has not committed.
 class StepKeeper {
  public:
@@ -85,7 +91,9 @@ class CommitStream {
   // Somebody else has learnt that the epoch is over: from here on as if the stream had.
   void fence_now();
   const std::vector<std::string>& lost_keys()
-      const;                                 // after fencing: what the lost steps were about
+      const;  // after fencing: what the lost steps were about
+  // After fencing and stop(): the steps that are not known to have committed, in order.
+  std::vector<KeptStep> take_lost_steps();
   void on_fenced(std::function<void()> fn);  // runs once, on the runtime thread, must not block
   const Counters& counters() const;
   const Limits& limits() const;

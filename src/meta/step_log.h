@@ -34,10 +34,6 @@ class StepLog final : public StepKeeper {
   std::vector<std::byte> encoded_;     // kept for its capacity
 };
 
-struct KeptStep {
-  StepNo number;
-  Step step;  // without on_commit
-};
 // What a predecessor had appended, in order. kCorrupt.
 Result<std::vector<KeptStep>> kept_steps(const MemoryFile& file);
 

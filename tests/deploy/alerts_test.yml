@@ -73,6 +73,16 @@ tests:
             exp_annotations: {summary: "a lost unsynced changes to 2 files: see its log"}
   - interval: 1m
     input_series:
+      - {series: 'etcfs_lost_locks_total{fs="f",node="a"}', values: 0x5 1x70}
+    alert_rule_test:
+      - {alertname: EtcfsLocksLost, eval_time: 5m, exp_alerts: []}
+      - alertname: EtcfsLocksLost
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {fs: f, node: a}
+            exp_annotations: {summary: "a lost advisory locks in a fence: its log names the stopped programs"}
+  - interval: 1m
+    input_series:
       - {series: 'etcfs_device_errors_total{fs="f",node="a"}', values: 0x5 1x10}
     alert_rule_test:
       - {alertname: EtcfsDeviceFails, eval_time: 5m, exp_alerts: []}

@@ -5,7 +5,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   find_package(Python3 REQUIRED COMPONENTS Interpreter)
   add_executable(e2e_interval_timer interval_timer.c)
   target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
-  set(wait barriers chaos crash successor heirs etcd_troubles cut_off etcd_full fencing join_leave)
+  set(wait barriers chaos crash successor heirs etcd_troubles cut_off rejoin etcd_full fencing join_leave)
   set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup requests)
   list(APPEND idle scrub monitoring operator volumes dump capacity extent_records)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag

@@ -8,12 +8,9 @@ from pathlib import Path
 # No test can declare these as expected. The signals are SIGILL, SIGBUS, SIGFPE and SIGSEGV.
 CRASH = re.compile(r"[Aa]ssertion|Sanitizer|runtime error:|terminate called|\bsignal=(4|7|8|11)\b")
 
-# The second message appears if another node's lock request arrives before the node learns that it was fenced.
-FENCED_WITH_LOSS = ("this node was fenced: what it had answered last and nobody had synced is lost",
-                    "unsynced data was lost: this node was fenced during a lock release")
+FENCED_WITH_LOSS = ("unsynced data was lost: this node was fenced or crashed repeatedly, "
+                    "and cannot repeat its last changes")
 FENCED_WITHOUT_LOSS = "this node was fenced; nothing is lost"
-RESTARTED_WITH_LOSS = ("unsynced data was lost: this node was fenced or crashed repeatedly, "
-                       "and restarts with a new epoch")
 MAPPED_PAGES_LOST = "data in mapped pages was lost: this node was fenced or is stopping"
 FORCED_SHUTDOWN = "ends in haste, without leaving the cluster: what is not in etcd is lost"
 

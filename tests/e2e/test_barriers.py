@@ -271,7 +271,7 @@ class Losses(Base):
 
     def test_every_loss_is_counted_and_reported(self):
         self.mount()
-        self.expect_error(self.node, node_logs.RESTARTED_WITH_LOSS)
+        self.expect_error(self.node, node_logs.FENCED_WITH_LOSS)
         for _ in range(2):
             self.crash()
             self.assertEqual(0, syncfs(self.d))

@@ -216,7 +216,7 @@ class Chaos(Base):
         epoch, log, pid = self.epoch("a"), self.log_size("a"), self.bed.pid("a")
         if MODE == "agent":
             (self.a / name / "unsynced").write_bytes(b"x")  # so that there is always something to lose
-            self.expect_error("a", node_logs.RESTARTED_WITH_LOSS)
+            self.expect_error("a", node_logs.FENCED_WITH_LOSS)
         since = time.monotonic()
         fault()
         content = self.take_over("b", name, writer, since)

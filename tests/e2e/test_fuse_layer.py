@@ -310,6 +310,7 @@ class Ends(testbed.Case):
         try:
             self.assertEqual(b"x", (self.b / "f").read_bytes())  # waits until it has been fenced
             (self.b / "f").write_bytes(b"y")
+            os.utime(self.b / "lost")
         finally:
             self.bed.signal("paused", signal.SIGCONT)
         deadline = time.monotonic() + 30
@@ -319,18 +320,17 @@ class Ends(testbed.Case):
         self.assertIsNotNone(mount_line(point))
         self.assertEqual(pid, self.bed.pid("paused"))
         self.assertEqual(b"y", os.pread(kept, 10, 0))
-        with self.assertRaises(OSError) as caught:
-            os.pwrite(locked, b"z", 0)
-        self.assertEqual(errno.EIO, caught.exception.errno)
-        fcntl.flock(locked, fcntl.LOCK_EX)
+        with open(self.b / "f") as other, self.assertRaises(BlockingIOError):
+            fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.close(locked)
         with self.assertRaises(OSError) as caught:
             os.fsync(lost)
         self.assertEqual(errno.EIO, caught.exception.errno)
         os.fsync(lost)
         self.assertEqual(b"old", os.pread(lost, 10, 0))
-        os.pwrite(lost, b"again", 3)
-        os.fsync(lost)
+        self.assertRaisesRegex(OSError, "Input/output", os.pwrite, lost, b"again", 3)
+        with open(point / "lost", "ab") as reopened:
+            reopened.write(b"again")
         self.assertEqual(b"oldagain", (self.b / "lost").read_bytes())
         os.unlink(self.b / "lost")  # B knows that it is open here
         self.assertEqual(b"oldagain", os.pread(lost, 10, 0))

@@ -393,7 +393,7 @@ class Supervised(testbed.Case):
         self.bed.umount("u")
 
     def test_one_that_cannot_help_dying_gives_its_epoch_up(self):
-        self.expect_error("a", node_logs.RESTARTED_WITH_LOSS)
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
         synced, lost = (os.open(self.top / n, os.O_RDWR | os.O_CREAT) for n in ("synced", "lost"))
         os.write(synced, b"here")
         os.fsync(synced)
@@ -407,8 +407,10 @@ class Supervised(testbed.Case):
         with self.assertRaises(OSError) as caught:
             os.fsync(lost)
         self.assertEqual(errno.EIO, caught.exception.errno)
-        os.pwrite(lost, b"works", 0)
-        os.fsync(lost)
+        self.assertRaisesRegex(OSError, "Input/output", os.pwrite, lost, b"fails", 0)
+        with open(self.top / "lost", "r+b", buffering=0) as reopened:
+            reopened.write(b"works")
+            os.fsync(reopened)
         self.assertEqual(b"works", os.pread(lost, 10, 0))
         os.close(synced)
         os.close(lost)

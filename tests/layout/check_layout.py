@@ -26,8 +26,8 @@ ORDER = ("base", "input", "rt", "meta", "block", "volume", "check", "cluster", "
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
-            "load", "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "mount", "jobs",
-            "snapshots", "volumes")
+            "load", "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "rejoin", "mount",
+            "jobs", "snapshots", "volumes")
 
 # mkfs, fsck and restore work on a filesystem that nobody has mounted, and a volume is loaded before it has a name.
 RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/",

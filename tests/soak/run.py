@@ -144,7 +144,7 @@ def parse_arguments():
     parser.add_argument("--faults", type=lambda text: list(filter(None, text.split(","))), default=faults.NAMES,
                         help=f"only these, separated by commas: {', '.join(faults.NAMES)}")
     parser.add_argument("--overwrite", choices=("redirect", "in-place"), default="redirect")
-    parser.add_argument("--options", default="", help="mount options, such as lost_locks=eio")
+    parser.add_argument("--options", default="", help="mount options, such as lost-locks=eio")
     parser.add_argument("--pause", type=float, default=0.15, metavar="SECONDS",
                         help="an editor's mean pause between operations (default: %(default)s)")
     parser.add_argument("--keep", action="store_true", help="keep the logs of a run without violations too")

@@ -128,7 +128,7 @@ class Cluster:
 
     def expect_loss(self, node: Guest) -> None:
         """The node has lost unsynced data, which its unmount must report."""
-        self.allow_log(r"was fenced.*lost|lost.*was fenced")
+        self.allow_log(r"was fenced.*lost|lost.*was fenced|advisory lock")
         self._with_loss.add(node)
 
     def unmount(self, node: Guest) -> None:

@@ -15,6 +15,8 @@ namespace {
 
 constexpr Nanos kDay = std::chrono::hours(24);
 constexpr std::array<std::string_view, 4> kLevels{"debug", "info", "warn", "error"};
+constexpr std::array<std::string_view, 3> kLostLockActions{"kill", "eio", "report"};
+constexpr std::array<std::string_view, 2> kLossActions{"continue", "fail"};
 
 std::string show_switch(bool on) { return on ? "true" : "false"; }
 std::string show_duration(Nanos duration) {
@@ -80,16 +82,18 @@ OptionValue count(std::size_t Config::*member) {
   return field("COUNT", member, input::parse_count, show, "a whole number of 0 or more");
 }
 
-OptionValue log_level() {
-  const auto parse = [](const std::string& value) -> std::optional<log::Level> {
+// The value is the position of the word.
+template <class T, std::size_t N>
+OptionValue choice(const char* type, T Config::*member,
+                   const std::array<std::string_view, N>& words) {
+  const auto parse = [&words](const std::string& value) -> std::optional<T> {
     const std::string word = lower_case(trimmed(value));
-    const auto* found =
-        std::find(kLevels.begin(), kLevels.end(), word == "warning" ? "warn" : word);
-    if (found == kLevels.end()) return std::nullopt;
-    return static_cast<log::Level>(found - kLevels.begin());
+    const auto* found = std::find(words.begin(), words.end(), word == "warning" ? "warn" : word);
+    if (found == words.end()) return std::nullopt;
+    return static_cast<T>(found - words.begin());
   };
-  const auto show = [](log::Level level) { return kLevels.at(static_cast<std::size_t>(level)); };
-  return field("LEVEL", &Config::log_level, parse, show, "one of debug, info, warn, error");
+  const auto show = [&words](T value) { return words.at(static_cast<std::size_t>(value)); };
+  return field(type, member, parse, show, fmt::format("one of {}", fmt::join(words, ", ")));
 }
 
 OptionValue endpoints() {
@@ -167,6 +171,14 @@ const std::vector<OptionSpec>& long_options() {
        "Let idle CPUs sleep even while requests follow each other closely (slower)"},
       {"localflocks", on_off(&Config::local_locks),
        "flock and fcntl locks exclude only processes of this host (faster)"},
+      {"lost-locks", choice("ACTION", &Config::lost_locks, kLostLockActions),
+       "For the holders of a lock that is lost in a fence: kill (the default), eio (their changes "
+       "fail) or report (one error on the lock's descriptor)"},
+      {"on-loss", choice("ACTION", &Config::fail_on_loss, kLossActions),
+       "After a loss of changes or locks: continue (the default), or fail all calls until the next "
+       "mount"},
+      {"rejoin", on_off(&Config::rejoin),
+       "Join again after a fence (the default); otherwise fail all calls until the next mount"},
       {"discard", on_off(&Config::discard), "Discard arenas on the device when they become free"},
       {"scrub", on_off(&Config::scrub), "Take part in scrubbing (the default)"},
       {"scrub-interval", duration(&Config::scrub_interval, 0s, 366 * kDay),
@@ -183,7 +195,7 @@ const std::vector<OptionSpec>& long_options() {
        "With handover-dir: serve the mount only while no other etcfs does"},
       {"ready-file", text("PATH", &Config::ready_file),
        "With handover-dir or keep-mount: empty file to create when this process is ready"},
-      {"log-level", log_level(), "debug, info, warn or error"},
+      {"log-level", choice("LEVEL", &Config::log_level, kLevels), "debug, info, warn or error"},
       {"log-file", text("PATH", &Config::log_file),
        "Log file (default: standard error in the foreground, else /var/log/etcfs-NODE.log)"},
   };

@@ -17,17 +17,6 @@ constexpr Nanos kCourtesy = std::chrono::milliseconds(200);
 constexpr Nanos kLately = std::chrono::milliseconds(200);
 constexpr std::size_t kMostIdle = 64;
 
-LockRequest request_of(const AdvisoryLock& lock, bool own_node) {
-  LockRequest out;
-  out.kind = lock.flock ? LockRequest::Kind::kFlock : LockRequest::Kind::kPosix;
-  out.type = lock.exclusive ? LockRequest::Type::kWrite : LockRequest::Type::kRead;
-  out.start = lock.start;
-  out.end = lock.end;
-  out.owner = lock.owner;
-  out.pid = own_node ? lock.pid : 0;  // there is no such process here
-  return out;
-}
-
 }  // namespace
 
 Advisory::Use::Use(Advisory& a, Ino ino) : a_(a) {
@@ -151,7 +140,15 @@ Result<void> Advisory::find_mode(File& file) {
     auto inode = a.inode(file.ino, mode);
     if (!inode) return inode.error();
     fam = d_.cache.find_family(f);
-    set_mode(file, fam->plocks.contains(file.ino) ? Mode::kShared : Mode::kLocal);
+    const bool local = !fam->plocks.contains(file.ino);
+    if (local) file.witness = erase_witnesses(file.ino);
+    // A fenced node must not find its witness after this one has granted a lock.
+    if (local && witnesses_erased_ > d_.stream.last_committed()) {
+      a.need_commit(witnesses_erased_);
+      return Reason::kRetry;
+    }
+    set_mode(file, local ? Mode::kLocal : Mode::kShared);
+    file.witness_era = file.era;
     file.list = {};
     file.revision = {};
     file.published = false;
@@ -164,13 +161,13 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
   AdvisoryLock lock = lock_of(request);
   if (wait) lock.serial = (d_.generation << 32) + ++serial_;
   Use file(*this, ino);
+  local_.begin_conversion(ino, lock);
   ETCFS_TRY(const Locked result,
             change(
                 *file, [&](AdvisoryLocks& list) { return request_lock(list, lock); },
                 Refusal::kIsAnError));
   switch (result) {
     case Locked::kYes:
-      keep(*file);
       return {};
     case Locked::kRefused:
       return Reason::kWouldBlock;
@@ -181,9 +178,18 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
     case Locked::kWaits:
       break;
   }
-  const Result<void> waited = this->wait(*file, lock, caller);
-  keep(*file);
-  return waited;
+  return this->wait(*file, lock, caller);
+}
+
+void Advisory::note_granted(Ino ino, const LockRequest& request) {
+  local_.add(ino, lock_of(request));
+  if (const File* file = find_file(ino)) store_witness_soon(*file);
+}
+
+Epoch Advisory::erase_witnesses(Ino ino) {
+  const OpenReferences::ErasedWitnesses erased = d_.open_refs.erase_witnesses(ino);
+  witnesses_erased_ = std::max(witnesses_erased_, erased.others);
+  return erased.own;
 }
 
 // The wait stands in the list. It ends when it does not: only whoever grants it takes it out, and
@@ -231,14 +237,22 @@ Result<void> Advisory::wait(File& file, const AdvisoryLock& lock, const Caller& 
 // What stands in the way is dead; or nothing does but older waits, and that for long enough.
 bool Advisory::may_go(const File& file, const AdvisoryLock& lock, Time since) const {
   const auto dead = [this](const AdvisoryLock& l) { return !current(l.node, l.epoch); };
-  if (std::any_of(file.list.held.begin(), file.list.held.end(), dead) ||
+  const auto dead_conflict = [&](const AdvisoryLock& l) { return dead(l) && conflict(l, lock); };
+  if (std::any_of(file.list.held.begin(), file.list.held.end(), dead_conflict) ||
       std::any_of(file.list.waiting.begin(), file.list.waiting.end(), dead))
     return true;
   return rt::now() - since >= kCourtesy && !find_conflict(file.list, lock);
 }
 
+// After a fence the process no longer counts as a holder, although its call has yet to be repeated.
 Result<void> Advisory::unlock(Ino ino, const LockRequest& request) {
   const AdvisoryLock lock = lock_of(request);
+  const Result<void> done = remove_from_list(ino, lock);
+  if (done || done.error() == Reason::kFenced) local_.remove(ino, lock);
+  return done;
+}
+
+Result<void> Advisory::remove_from_list(Ino ino, const AdvisoryLock& lock) {
   if (!find_file(ino)) return {};  // nothing of ours is locked there
   Use file(*this, ino);
   const auto has = [&](const AdvisoryLock& h) { return same_owner(h, lock); };
@@ -251,7 +265,6 @@ Result<void> Advisory::unlock(Ino ino, const LockRequest& request) {
         return Locked::kYes;
       },
       Refusal::kIsRetried);
-  keep(*file);
   if (!result) return result.error();
   if (*result == Locked::kNoRoom) return Reason::kNoLocks;
   return {};
@@ -271,7 +284,8 @@ Result<LockRequest> Advisory::find(Ino ino, const LockRequest& request) {
         const AdvisoryLock* held = find_conflict(list, lock);
         out = request;
         out.type = LockRequest::Type::kUnlock;
-        if (held) out = request_of(*held, ours(*held));
+        if (held) out = request_of(*held);
+        if (held && !ours(*held)) out.pid = 0;  // there is no such process here
         return held ? Locked::kRefused : Locked::kYes;
       },
       Refusal::kIsAnError);
@@ -328,15 +342,8 @@ std::string Advisory::report(std::uint64_t first) const {
   return text;
 }
 
-bool Advisory::held_by(Ino ino, std::uint64_t owner) const {
-  const auto it = files_.find(ino);
-  if (it == files_.end()) return false;
-  const auto& held = it->second->list.held;
-  return std::any_of(held.begin(), held.end(),
-                     [&](const AdvisoryLock& lock) { return lock.owner == owner && ours(lock); });
-}
-
 void Advisory::forget(Ino ino) {
+  local_.note_deleted(ino);
   File* file = find_file(ino);
   if (!file || file->mode != Mode::kLocal) return;
   set_mode(*file, Mode::kUnknown);

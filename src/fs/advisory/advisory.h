@@ -16,6 +16,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -23,12 +24,14 @@
 #include "base/memory_file.h"
 #include "cluster/lock_modes.h"
 #include "cluster/membership.h"
+#include "fs/advisory/local_locks.h"
 #include "fs/advisory/lock_list.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/damage/damage.h"
 #include "fs/legacy.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/open/open_references.h"
 #include "fs/request/operation_runner.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
@@ -52,6 +55,7 @@ class Advisory {
     const LeaseMonitor& lease;
     MetadataCache& cache;
     Damage& damage;
+    OpenReferences& open_refs;
     OperationRunner& runner;
     std::uint64_t generation;
   };
@@ -60,6 +64,7 @@ class Advisory {
   // All block, but on a file whose list is in memory they do not wait for anything but a lock.
   // kWouldBlock, kInterrupted, kNoLocks (too many), kStale; kFenced, kShutdown.
   Result<void> lock(const Caller& caller, Ino ino, const LockRequest& request, bool wait);
+  void note_granted(Ino ino, const LockRequest& request);  // the process gets the reply now
   Result<void> unlock(Ino ino, const LockRequest& request);
   Result<LockRequest> find(Ino ino, const LockRequest& request);  // type kUnlock: free
   // All that the owner has of a kind. Asks nobody unless there is something.
@@ -69,12 +74,34 @@ class Advisory {
   // step that follows without a break. Adds their keys. Does not block.
   void publish(Family family, const cluster::FileModes& have, const cluster::FileModes& keep,
                std::vector<meta::Mutation>& out);
-  bool held_here(Ino ino) const;                     // there are locks, in memory
-  bool held_by(Ino ino, std::uint64_t owner) const;  // by a process here, as far as is known
+  bool held_here(Ino ino) const;  // there are locks, in memory
+  const LocalLocks& local() const { return local_; }
   // The reply to kLocksRequest (lock_report.h), from entry `first` on. Does not block.
   std::string report(std::uint64_t first) const;
   // Of a predecessor of this process, by file; before anything else. Does not block.
   void inherit(const std::vector<LegacyLock>& locks);
+
+  // The locks of one file that an ended epoch of this node had.
+  struct Claim {
+    Epoch epoch;
+    Revision epoch_end;  // 0: not known
+    std::vector<LockRequest> held, released;
+  };
+  enum class Proof {  // that no other node has had them since
+    kNone,
+    kUnlessOthersHadTheFile,  // exclusively, which lets them lock in memory
+    kProven
+  };
+  struct Proofs {
+    Proof held = Proof::kNone, released = Proof::kNone;
+  };
+  // Takes them again unless their proof is kNone. Blocks.
+  Result<Proofs> reclaim(Ino ino, const Claim& claim);
+  // Stores the witnesses of new locks at once (see OpenReferences). Does not block.
+  void store_witnesses();
+  // Under X, before the file is locked in memory or deleted. Does not block.
+  Epoch erase_witnesses(Ino ino);
+
   void forget(Ino ino);    // the file is deleted
   void on_epoch_raised();  // whoever waits for a dead holder
   void stop();             // ends what runs in the background, and all locks
@@ -101,7 +128,9 @@ class Advisory {
     bool watch_lost = false;
     std::uint64_t watch_era = 0;
     std::unique_ptr<meta::Watch> watch;  // ends before what it writes to
-    std::vector<Kept> kept;  // what processes here have of it, for a successor of this one
+    Epoch witness;                       // of this node, found when the list came into memory
+    std::uint64_t witness_era = 0;
+    std::optional<Time> fenced_holder_since;  // the list has had an entry of an ended epoch
   };
   // Keeps a file's record from being dropped.
   class Use {
@@ -128,13 +157,15 @@ class Advisory {
   meta::LockMode held(const File& file) const;  // of its family, usable now
   void drop_unused(File& file);
   void note_local(File& file);
-  void keep(File& file);  // before an answer about its locks
+  void store_witness_soon(const File& file);
+  Proofs proofs_of(const File& file, const Claim& claim) const;
   Result<void> going() const;
 
   // Runs `edit` on the list, in one moment for the whole cluster; perhaps several times, of which
   // the last one counts. A refusal is only reported of a list that was current during the call.
   Result<Locked> change(File& file, const Edit& edit, Refusal refusal);
   Result<void> find_mode(File& file);
+  Result<void> remove_from_list(Ino ino, const AdvisoryLock& lock);
   Result<void> wait(File& file, const AdvisoryLock& lock, const Caller& caller);
   bool may_go(const File& file, const AdvisoryLock& lock, Time since) const;
 
@@ -156,6 +187,7 @@ class Advisory {
   void on_watch(File& file, const meta::WatchBatch& batch);
   bool waits_here(const File& file) const;
   bool others_in(const AdvisoryLocks& list) const;
+  bool awaits_fenced_holder(File& file);
   void come_home(File& file);
   void make_local(File& file);
   // advisory_snapshot.cc
@@ -165,6 +197,10 @@ class Advisory {
   const Deps d_;
   std::map<Ino, std::unique_ptr<File>> files_;
   std::deque<Ino> idle_;  // in memory, lately without locks
+  LocalLocks local_{d_.memory};
+  std::set<Ino> unwitnessed_;
+  bool witness_timer_ = false;
+  StepNo witnesses_erased_;
   std::uint64_t serial_ = 0;
   bool stopping_ = false;
 };

@@ -13,6 +13,7 @@ constexpr Nanos kFollowInterval = std::chrono::milliseconds(500);
 constexpr Nanos kFollowed = std::chrono::seconds(5);  // since the last use
 constexpr Nanos kRecheck = std::chrono::seconds(2);   // of a wait: a watch may lose an event
 constexpr Nanos kQuiet = std::chrono::seconds(2);     // nobody else has changed the list
+constexpr Nanos kRejoinWait = std::chrono::seconds(60);
 constexpr std::uint64_t kBusy = 50;  // so many changes of ours in that time are worth asking for X
 }  // namespace
 
@@ -32,6 +33,18 @@ bool Advisory::others_in(const AdvisoryLocks& list) const {
          std::any_of(list.held.begin(), list.held.end(), [this](const AdvisoryLock& h) {
            return !ours(h) && current(h.node, h.epoch);
          });
+}
+
+// An entry of an ended epoch is its node's proof that nobody has taken the lock since.
+bool Advisory::awaits_fenced_holder(File& file) {
+  const bool found = std::ranges::any_of(file.list.held, [this](const AdvisoryLock& lock) {
+    return lock.node != d_.guard.node() && !current(lock.node, lock.epoch);
+  });
+  if (!found)
+    file.fenced_holder_since.reset();
+  else if (!file.fenced_holder_since)
+    file.fenced_holder_since = rt::now();
+  return found && rt::now() - *file.fenced_holder_since < kRejoinWait;
 }
 
 void Advisory::follow(File& file) {
@@ -87,6 +100,7 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
+  if (awaits_fenced_holder(file)) return;
   if (meta::in_snapshots(file.ino)) return delete_empty_key(file);
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
     (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
@@ -134,6 +148,7 @@ void Advisory::make_local(File& file) {
     file.revision = {};
     d_.cache.family(file.ino.family()).plocks.erase(file.ino);
     note_local(file);
+    if (!file.list.empty()) store_witness_soon(file);
   }
 }
 

@@ -1,38 +1,29 @@
-// Advisory locks outlive this process: what processes here hold is in the memory file, wherever the
-// list is. The next process puts the lists that were in memory into their keys, as when X of the
-// file is given up; a key that stands already says more than we know.
+// Advisory locks outlive this process and this epoch.
+//
+// After a restart, the next process puts the lists that were in memory into their keys, as when X
+// of the file is given up; a key that stands already says more than we know. After a fence, the
+// next epoch needs proof that no other node has had the locks (docs/protocol/rejoin.md).
 #include <algorithm>
 
 #include "fs/advisory/advisory.h"
 
 namespace etcfs::fs {
+namespace {
 
-void Advisory::keep(File& file) {
-  if (!d_.memory) return;
-  std::size_t count = 0;
-  for (const AdvisoryLock& lock : file.list.held) {
-    if (!ours(lock)) continue;
-    if (count == file.kept.size()) file.kept.emplace_back();
-    LegacyLock legacy{.ino = file.ino};
-    legacy.lock.kind = lock.flock ? LockRequest::Kind::kFlock : LockRequest::Kind::kPosix;
-    legacy.lock.type = lock.exclusive ? LockRequest::Type::kWrite : LockRequest::Type::kRead;
-    legacy.lock.start = lock.start;
-    legacy.lock.end = lock.end;
-    legacy.lock.owner = lock.owner;
-    legacy.lock.pid = lock.pid;
-    file.kept[count++].put(d_.memory, MemoryFile::Table::kLocks, record_of(legacy));
-  }
-  file.kept.resize(count);
-}
+// Locks that are held for less time cost no commit.
+constexpr Nanos kWitnessDelay = 100ms;
+
+}  // namespace
 
 void Advisory::inherit(const std::vector<LegacyLock>& locks) {
   for (std::size_t i = 0; i < locks.size();) {
     const Ino ino = locks[i].ino;
     File& file = *(files_[ino] = std::make_unique<File>(ino));
-    for (; i < locks.size() && locks[i].ino == ino; ++i)
+    for (; i < locks.size() && locks[i].ino == ino; ++i) {
       file.list.held.push_back(lock_of(locks[i].lock));
+      local_.add(ino, file.list.held.back());
+    }
     std::sort(file.list.held.begin(), file.list.held.end());
-    keep(file);
     set_mode(file, Mode::kShared);
     file.published = true;
     file.own_value = meta::encode(file.list);
@@ -44,6 +35,67 @@ void Advisory::inherit(const std::vector<LegacyLock>& locks) {
     step.conditional.push_back(std::move(put));
     d_.stream.append(std::move(step));
   }
+}
+
+void Advisory::store_witness_soon(const File& file) {
+  if (file.mode != Mode::kLocal || stopping_ || !d_.open_refs.lacks_witness(file.ino)) return;
+  unwitnessed_.insert(file.ino);
+  if (std::exchange(witness_timer_, true)) return;
+  d_.lifecycle.spawn([this] {
+    if (d_.lifecycle.sleep_for(kWitnessDelay)) store_witnesses();
+    witness_timer_ = false;
+  });
+}
+
+void Advisory::store_witnesses() {
+  for (const Ino ino : std::exchange(unwitnessed_, {})) {
+    const File* file = find_file(ino);
+    if (file && file->mode == Mode::kLocal && held(*file) == LockMode::kExclusive)
+      d_.open_refs.store_witness(ino);
+  }
+}
+
+Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const {
+  if (file.mode == Mode::kLocal) {
+    const bool witnessed =
+        file.witness_era == file.era && file.witness != Epoch{} && file.witness == claim.epoch;
+    const Proof proof = witnessed ? Proof::kProven : Proof::kUnlessOthersHadTheFile;
+    return {proof, proof};
+  }
+  if (file.revision <= claim.epoch_end) return {Proof::kProven, Proof::kProven};
+  // A node that takes a conflicting lock removes the entry.
+  const auto still_listed = [&](const LockRequest& request) {
+    AdvisoryLock lock = lock_of(request);
+    lock.epoch = claim.epoch;
+    return holds(file.list, lock);
+  };
+  return {std::ranges::all_of(claim.held, still_listed) ? Proof::kProven : Proof::kNone,
+          Proof::kNone};
+}
+
+Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
+  const Use file(*this, ino);
+  Proofs proofs;
+  const auto edit = [&](AdvisoryLocks& list) {
+    if (owns(list)) return Locked::kYes;  // an attempt of unknown outcome was applied
+    proofs = proofs_of(*file, claim);
+    const auto conflicts = [&](const LockRequest& request) {
+      const AdvisoryLock* other = find_conflict(list, lock_of(request));
+      return other && !ours(*other);
+    };
+    if (std::ranges::any_of(claim.held, conflicts)) proofs.held = Proof::kNone;
+    if (std::ranges::any_of(claim.released, conflicts)) proofs.released = Proof::kNone;
+    if (proofs.held == Proof::kNone) return Locked::kRefused;
+    for (const LockRequest& request : claim.held) take(list, lock_of(request));
+    for (const LockRequest& request : claim.released)
+      if (proofs.released != Proof::kNone && !find_conflict(list, lock_of(request)))
+        take(list, lock_of(request));
+    return Locked::kYes;
+  };
+  ETCFS_TRY(const Locked result, change(*file, edit, Refusal::kIsRetried));
+  if (result == Locked::kYes)
+    for (const LockRequest& request : claim.held) note_granted(ino, request);
+  return proofs;
 }
 
 }  // namespace etcfs::fs

@@ -142,6 +142,15 @@ bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Ep
   return std::erase_if(list.held, dead) + std::erase_if(list.waiting, dead) > 0;
 }
 
+void keep_uncontested(AdvisoryLocks& list, const AdvisoryLocks& before,
+                      const std::function<bool(const AdvisoryLock&)>& ended) {
+  for (const AdvisoryLock& lock : before.held) {
+    if (list.held.size() + list.waiting.size() >= kMostAdvisoryLocks / 2) return;
+    if (ended(lock) && !find_conflict(list, lock))
+      list.held.insert(std::ranges::upper_bound(list.held, lock), lock);
+  }
+}
+
 Locked request_lock(AdvisoryLocks& list, const AdvisoryLock& lock) {
   // flock changes its mode by dropping the lock and asking again: others may come in between, and
   // what was held is gone even where the new one is refused.

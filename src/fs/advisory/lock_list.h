@@ -45,6 +45,10 @@ void stop_waiting(AdvisoryLocks& list, const AdvisoryLock& lock);
 void grant(AdvisoryLocks& list);
 // Removes what is of epochs that are over. True: there was something.
 bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Epoch)>& is_current);
+// Puts the `ended` locks of `before` back into `list` unless a held lock conflicts with them. They
+// exclude nobody, but prove to their node that it may take them again.
+void keep_uncontested(AdvisoryLocks& list, const AdvisoryLocks& before,
+                      const std::function<bool(const AdvisoryLock&)>& ended);
 
 // What came of a request.
 enum class Locked { kYes, kWaits, kRefused, kNoRoom };

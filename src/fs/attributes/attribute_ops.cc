@@ -77,6 +77,8 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
     reply = file.gone ? AttrReply{d_.replies.attr_of(file), Nanos{0}} : d_.replies.reply_of(file);
   };
   const bool open_for_writing = d_.opens.has_writers(ino);
+  if (set.size && (set.handle != 0 || *set.size != 0))
+    ETCFS_CHECK(d_.opens.check_change(ino, set.handle));
   if (set.size && !open_for_writing) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(ino);
@@ -105,11 +107,12 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
     // Nothing blocks between the new size and the other attributes, so the change is atomic.
     if (resized->gone) return Reason::kStale;
     change(*resized);
+    if (*set.size == 0) d_.opens.accept_loss(ino);
     d_.runner.quota().await_announcements(frees);
     // The new size is committed with the file's next writeback. A snapshot does not hasten that for
     // an emptied file, which a crash before its next write must not leave empty.
     if (d_.sync_mount || (*set.size > 0 && d_.runner.is_synchronous(ino))) {
-      if (!d_.io.flush(resized)) return Reason::kIo;
+      if (!d_.io.flush(resized)) return d_.lease.failure(Reason::kIo);
       done = d_.stream.last_appended();
       reply.attr_timeout = Nanos{0};
     }

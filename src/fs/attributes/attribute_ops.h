@@ -32,7 +32,7 @@ class AttributeOps {
     const LeaseMonitor& lease;
     StoreLimits& limits;
     MetadataCache& cache;
-    const OpenFileTable& opens;
+    OpenFileTable& opens;
     PageInvalidator& pages;
     SizeRefresher& sizes;
     StaleNames& stale_names;

@@ -96,6 +96,8 @@ struct FamilyState {
   std::vector<InodeRef> forgotten;  // deleted while pinned: no release before that has ended
   static constexpr StepNo kNotAppended{UINT64_MAX};
   std::map<std::pair<Ino, NodeName>, Epoch> holds;  // other nodes' open files, of current epochs
+  // The values of open references that witness an ended epoch's advisory locks.
+  std::map<std::pair<Ino, NodeName>, std::string> witnesses;
   std::set<Ino> plocks;  // files whose advisory locks stand in etcd: no other has appeared since
   // Indices below it stand under a committed birth bound, or under one that a lost step would take
   // away with the directory itself: only those are given, so that no number is ever given twice.
@@ -172,6 +174,7 @@ struct FamilyState {
     files.clear();
     deleted.clear();
     holds.clear();
+    witnesses.clear();
     plocks.clear();
     files_complete = false;
     single_file_loads = 0;
@@ -188,6 +191,7 @@ struct FamilyState {
     });
     std::erase_if(deleted, [&](const auto& d) { return goes(d.first); });
     std::erase_if(holds, [&](const auto& h) { return goes(h.first.first.index()); });
+    std::erase_if(witnesses, [&](const auto& w) { return goes(w.first.first.index()); });
     std::erase_if(plocks, [&](Ino ino) { return goes(ino.index()); });
   }
 };

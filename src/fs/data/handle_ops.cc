@@ -27,6 +27,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
     d_.writer.remove_privileges(caller, *target,
                                 permissions::write_clears_set_id(caller, target->rec));
     d_.io.keep(*target);
+    d_.opens.accept_loss(ino);
     d_.reply_cache.record(caller, ino);  // a replay must not truncate again
     d_.runner.quota().await_announcements(frees);
     truncate = false;
@@ -84,6 +85,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
     if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
     return renewed;
   }
+  if (locked) d_.advisory.note_granted(ino, request);
   return locked;
 }
 

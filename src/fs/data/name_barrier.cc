@@ -9,9 +9,12 @@ constexpr std::size_t kMaxEntriesSearched = 4096;
 }
 
 Result<void> NameBarrier::require(Attempt& attempt, const InodeRef& inode) {
+  ETCFS_CHECK(d_.opens.check_complete(inode->ino));
   if (inode->is_dir() && flushed_.insert(inode->ino).second) {
+    tree_ = inode->ino;
     tree_known_ = find_dirty_files(inode->ino);
-    if (!tree_known_ || !dirty_.empty()) return Reason::kWouldBlock;
+    if (!tree_known_ || !dirty_.empty() || !d_.opens.discarded().empty())
+      return Reason::kWouldBlock;
   }
   if (inode->is_regular() && d_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
     attempt.need_flush(inode);
@@ -41,7 +44,35 @@ bool NameBarrier::find_dirty_files(Ino directory) {
   return true;
 }
 
+// Entries of files that no longer exist are dropped here.
+Result<void> NameBarrier::check_tree_complete() {
+  std::map<Ino, bool> known{{kRootIno, false}, {tree_, true}};
+  for (const Discarded& file : d_.opens.discarded().all()) {
+    ETCFS_TRY(const bool inside, is_in_tree(file.directory, known));
+    if (!inside) continue;
+    const auto inode = d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kShared);
+    if (!inode && inode.error() != Reason::kStale) return inode.error();
+    if (inode && (*inode)->rec.nlink > 0) return d_.opens.check_complete(file.ino);
+    d_.opens.discarded().erase(file.ino);
+  }
+  return {};
+}
+
+Result<bool> NameBarrier::is_in_tree(Ino directory, std::map<Ino, bool>& known) {
+  std::vector<Ino> path;
+  while (known.emplace(directory, false).second) {
+    path.push_back(directory);
+    const auto inode = d_.runner.lock_inode(Access::kRead, directory, LockMode::kShared);
+    if (!inode && inode.error() != Reason::kStale && inode.error() != Reason::kCorrupt)
+      return inode.error();
+    if (inode) directory = (*inode)->rec.parent;
+  }
+  for (const Ino below : path) known[below] = known[directory];
+  return known[directory];
+}
+
 Result<void> NameBarrier::flush_tree() {
+  ETCFS_CHECK(check_tree_complete());
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   const auto held = [this](const InodeRef& file) {

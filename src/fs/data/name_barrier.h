@@ -6,6 +6,7 @@
 // concurrent writer cannot hold the operation up.
 #pragma once
 
+#include <map>
 #include <set>
 #include <vector>
 
@@ -14,7 +15,7 @@
 #include "fs/file/file_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
-#include "fs/request/attempt.h"
+#include "fs/request/operation_runner.h"
 
 namespace etcfs::fs {
 
@@ -26,20 +27,27 @@ class NameBarrier {
     const LeaseMonitor& lease;
     MetadataCache& cache;
     Syncer& syncer;
+    OpenFileTable& opens;
+    OperationRunner& runner;
   };
   explicit NameBarrier(const Deps& deps) : d_(deps) {}
 
-  // For the body of the operation; does not block. Returns kRetry if a file must be written back,
-  // which the attempt then does, and kWouldBlock if the caller must run flush_tree() and try again.
+  // For the body of the operation; does not block. kIo if the inode has lost changes. Returns
+  // kRetry if a file must be written back, which the attempt then does, and kWouldBlock if the
+  // caller must run flush_tree() and try again.
   Result<void> require(Attempt& attempt, const InodeRef& inode);
-  // Writes back the files below the directory that require() refused. Blocks. It runs outside the
+  // Writes back the files below the directory that require() refused. kIo if one of them has lost
+  // changes. Blocks. It runs outside the
   // attempt because it may wait for lock releases.
   Result<void> flush_tree();
 
  private:
   bool find_dirty_files(Ino directory);  // false: the tree is too large or not fully cached
+  Result<void> check_tree_complete();
+  Result<bool> is_in_tree(Ino directory, std::map<Ino, bool>& known);
 
   const Deps& d_;
+  Ino tree_;
   std::set<Ino> flushed_;
   std::vector<InodeRef> dirty_;
   bool tree_known_ = true;

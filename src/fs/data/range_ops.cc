@@ -66,11 +66,10 @@ Result<void> RangeOps::fallocate(const Caller& caller, Ino ino, Handle handle, i
   if (!what) return Reason::kNotSupported;
   if (length == 0) return Reason::kInvalid;
   d_.replies.note_handle_used(handle);
-  ETCFS_CHECK(d_.opens.take_lock_loss(handle));
+  ETCFS_CHECK(d_.opens.check_change(ino, handle));
   ETCFS_CHECK(
       change_range(caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));
-  if (is_synchronous(handle) && !d_.syncer.fsync(ino, handle, false)) return Reason::kIo;
-  return {};
+  return sync_if_synchronous(ino, handle);
 }
 
 // Copies in pieces through the ordinary read and write paths, so that it never holds one file while
@@ -78,7 +77,7 @@ Result<void> RangeOps::fallocate(const Caller& caller, Ino ino, Handle handle, i
 Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange& asked) {
   Caller unrecorded = caller;  // a replay repeats an unfinished copy
   unrecorded.request = 0;
-  ETCFS_CHECK(d_.opens.take_lock_loss(asked.to_handle));
+  ETCFS_CHECK(d_.opens.check_change(asked.to, asked.to_handle));
   const std::uint64_t length = std::min(asked.length, kMaxLength);
   std::uint64_t done = 0, copied = 0;
   const auto piece = [&]() -> Result<std::uint64_t> {
@@ -114,8 +113,7 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
     if (!n || *n == 0) break;
     done += *n;
   }
-  if (is_synchronous(asked.to_handle))
-    if (!d_.syncer.fsync(asked.to, asked.to_handle, false)) return Reason::kIo;
+  ETCFS_CHECK(sync_if_synchronous(asked.to, asked.to_handle));
   d_.reply_cache.record(caller, asked.to, asked.to_handle, done);
   return done;
 }
@@ -138,9 +136,11 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
   return d_.lease.wait();
 }
 
-bool RangeOps::is_synchronous(Handle handle) const {
+Result<void> RangeOps::sync_if_synchronous(Ino ino, Handle handle) {
   const OpenFile* file = d_.opens.file(handle);
-  return d_.sync_mount || (file && (file->flags & O_DSYNC));
+  if (!d_.sync_mount && !(file && (file->flags & O_DSYNC))) return {};
+  const Result<void> synced = d_.syncer.fsync(ino, handle, false);
+  return synced || synced.error() == Reason::kFenced ? synced : Reason::kIo;
 }
 
 }  // namespace etcfs::fs

@@ -49,7 +49,7 @@ class RangeOps {
  private:
   Result<void> change_range(const Caller& caller, Ino ino, const Allocation& asked);
   // The kernel sends no FSYNC after fallocate or copy_file_range.
-  bool is_synchronous(Handle handle) const;
+  Result<void> sync_if_synchronous(Ino ino, Handle handle);
 
   const Deps d_;
 };

@@ -19,6 +19,7 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.refused.take_error(ino, handle));
   d_.release_gate.wait_for_end(ino);
+  d_.advisory.store_witnesses();  // they share this commit
   if (d_.stream.fenced()) return Reason::kFenced;
   const InodeRef target = d_.cache.find_file(ino);
   // An uncached file is clean: its changes were appended before its lock was released.

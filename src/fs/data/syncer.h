@@ -1,6 +1,7 @@
 // Syncer: the durability barriers for a file, a directory and the whole mount. All of them block.
 #pragma once
 
+#include "fs/advisory/advisory.h"
 #include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/data/refused_pages.h"
@@ -35,6 +36,7 @@ class Syncer {
     ReleaseGate& release_gate;
     RefusedPages& refused;
     SplitAppends& split_appends;
+    Advisory& advisory;
     Nanos soft_timeout;
   };
   explicit Syncer(const Deps& deps) : d_(deps) {}

@@ -9,7 +9,11 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
                                    WriteFlags flags, block::Buffer* buffer) {
   if (data.empty()) return std::size_t{0};
   d_.replies.note_handle_used(handle);
-  if (!flags.writeback) ETCFS_CHECK(d_.opens.take_lock_loss(handle));
+  if (!flags.writeback) ETCFS_CHECK(check_descriptor(ino, handle, offset, data.size()));
+  if (flags.writeback && d_.opens.refuses_mapped_pages(ino)) {
+    d_.refused.invalidate(ino, offset, data.size());
+    return Reason::kIo;
+  }
   Write w{.ino = ino,
           .offset = offset,
           .data = data,
@@ -45,6 +49,13 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(correct_kernel_cache(w, *at));
   if (w.append && !w.direct) d_.split_appends.appended(w.file, offset, data.size());
   return data.size();
+}
+
+Result<void> WriteOp::check_descriptor(Ino ino, Handle handle, std::uint64_t offset,
+                                       std::size_t size) {
+  const Result<void> allowed = d_.opens.check_change(ino, handle);
+  if (!allowed && !d_.opens.is_direct(handle)) d_.refused.invalidate(ino, offset, size);
+  return allowed;
 }
 
 // While a buffered write waits, local readers must not see bytes that the file does not have yet.

@@ -71,6 +71,7 @@ class WriteOp {
     std::uint64_t expected_end() const { return expected + data.size(); }
   };
 
+  Result<void> check_descriptor(Ino ino, Handle handle, std::uint64_t offset, std::size_t size);
   void hide_pages(Write& w);
   Result<void> acquire(Write& w);
   Result<void> wait_for_earlier_reads(Write& w, PendingIo::Scope& pending);

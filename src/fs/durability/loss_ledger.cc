@@ -21,6 +21,7 @@ void LossLedger::record(std::uint64_t files) {
   if (files > 0) losses_++;
   files_ += files;
   store();
+  if (files > 0 && on_loss_) on_loss_();
 }
 
 void LossLedger::record_fence(std::uint64_t files) {

@@ -4,7 +4,9 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <set>
+#include <utility>
 
 #include "base/ids.h"
 #include "base/memory_file.h"
@@ -23,6 +25,8 @@ class LossLedger {
   // Counts and logs a refused writeback of mapped pages, once per file until the next report.
   void record_refused_pages(Ino ino);
 
+  void on_loss(std::function<void()> fn) { on_loss_ = std::move(fn); }  // must not block
+
   bool has_unreported() const { return reported_ != losses_; }
   // Returns has_unreported() and clears it. Until reply_sent(), a restarted process still finds
   // the loss unreported, because the kernel will resend the request.
@@ -36,6 +40,7 @@ class LossLedger {
   std::uint64_t fences_ = 0, losses_ = 0, files_ = 0;
   std::uint64_t reported_ = 0, delivered_ = 0;  // values of losses_
   std::set<Ino> refused_;
+  std::function<void()> on_loss_;
 };
 
 }  // namespace etcfs::fs

@@ -47,8 +47,10 @@ struct Components {
   ReservationLedger ledger{node.space, nullptr};
   WriteBuffer buffer{ledger, work, {kMiB, [] { return WallTime{}; }}};
   BlockPlacer placer{policy, ledger};
-  WriteSetCommitter committer{node.space, extents, buffer, ledger, cache};
-  Writeback writeback{node.stream, node.space, extents, policy, ledger, buffer, io, cache, {}};
+  UncommittedWrites uncommitted{node.stream, fibers, kGiB};
+  WriteSetCommitter committer{node.space, extents, buffer, ledger, cache, uncommitted};
+  Writeback writeback{node.stream, node.space, extents, policy,      ledger,
+                      buffer,      io,         cache,   uncommitted, {}};
 };
 
 void with_components(const std::function<void(Components&)>& body) {

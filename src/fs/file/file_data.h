@@ -87,6 +87,7 @@ struct WriteSet {
       UINT64_MAX;  // an older set failed: nothing from here on goes out before it
   std::uint64_t most_size = UINT64_MAX;  // an older set could not rewrite the block with the end
   bool truncates = false;                // a cut was pending when it was taken
+  Time changed_since = Time::max();      // see FileData
   SegmentMap segments;
 
   void fail_all() {
@@ -114,7 +115,7 @@ struct FileData {
   std::uint64_t rounds = 0;
   bool publishing = false;  // the published size and map are on their way to what a write set says
 
-  Extents external;  // with rec.external_extents, once loaded
+  Extents external;                     // with rec.external_extents, once loaded
   std::set<meta::RecordStart> records;  // the x/ records that hold them
   std::optional<std::uint64_t> external_mapped;
 
@@ -158,9 +159,10 @@ struct FileData {
   bool listed = false;  // in the list of files with something to flush
   std::list<InodeRef>::iterator place;
   Time since{};
-  Time times_since{};       // with attrs_dirty: of the first change that is not published
-  std::uint32_t users = 0;  // fibers that are using this object
-  Kept kept;                // size, cut and times, while something is not published
+  Time changed_since = Time::max();  // of the oldest change that no write set has taken
+  Time times_since{};                // with attrs_dirty: of the first change that is not published
+  std::uint32_t users = 0;           // fibers that are using this object
+  Kept kept;                         // size, cut and times, while something is not published
 
   std::uint64_t void_from() const { return std::min(cut, cutting); }  // bytes
   bool idle() const {

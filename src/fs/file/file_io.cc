@@ -49,9 +49,10 @@ struct FileIo::Impl {
       [this](const SpaceAdmission::Writers& writers) { return scheduler.flush_for_space(writers); },
       {d.quota, d.obtain_quota}};
   WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
-  Writeback writeback{d.stream, d.space, extents,
-                      policy,   ledger,  buffer,
-                      io,       cache,   {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
+  UncommittedWrites uncommitted{d.stream, fibers, d.dirty_bytes / 2};
+  Writeback writeback{
+      d.stream, d.space, extents, policy,      ledger,
+      buffer,   io,      cache,   uncommitted, {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
   WritebackScheduler scheduler{d.stream, buffer, io, writeback, work, d.dirty_age};
   FileWriter writer{d.space, extents,   policy,    ledger,         buffer,
                     reader,  writeback, scheduler, d.metadata_full};
@@ -113,7 +114,31 @@ Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->writer.truncate(inode, new_size);
 }
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
-  return impl_->fallocator.allocate(inode, asked);
+  ETCFS_CHECK(impl_->fallocator.allocate(inode, asked));
+  impl_->uncommitted.add(*inode, asked);
+  return {};
+}
+Result<void> FileIo::restore(const InodeRef& inode, const LegacyFile& file) {
+  if (file.cut <= inode->size) ETCFS_CHECK(truncate(inode, file.cut));
+  for (const LegacySegment& s : file.segments) {
+    const std::uint64_t at = s.first << kBlockShift;
+    if (at >= file.size) continue;
+    const std::uint64_t bytes =
+        std::min<std::uint64_t>(std::uint64_t{s.blocks} << kBlockShift, file.size - at);
+    if (bytes == 0) continue;
+    auto written = write(inode, at, {s.data, bytes}, false);
+    if (!written) return written.error();
+  }
+  // A truncate to the present size would free the blocks preallocated beyond it.
+  if (file.size != inode->size || file.cut != UINT64_MAX)
+    ETCFS_CHECK(truncate(inode, file.size));
+  else
+    touch(inode);  // changed times need a commit too
+  inode->rec.mtime = file.mtime;
+  inode->rec.ctime = file.ctime;
+  inode->rec.mode = file.mode;
+  keep(*inode);
+  return {};
 }
 void FileIo::touch(const InodeRef& inode) {
   const DataUse data(inode);
@@ -172,12 +197,23 @@ std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take
 // --- Eviction and deletion
 
 void FileIo::discard_unwritten(InodeState& inode) {
-  if (!impl_->d.stream.fenced()) log_lost_data(inode);  // fencing has its own report
+  if (impl_->d.stream.fenced())
+    impl_->uncommitted.add_dirty(inode);
+  else
+    log_lost_data(inode);
   if (inode.data) impl_->buffer.discard(inode);
   inode.size = inode.rec.size;
   inode.attrs_dirty = false;
   impl_->buffer.journal(inode);
 }
+
+std::vector<Ino> FileIo::uncommitted_files() {
+  std::vector<Ino> files;
+  for (const UncommittedWrite& write : impl_->uncommitted.all()) files.push_back(write.file.ino);
+  return files;
+}
+
+std::deque<UncommittedWrite> FileIo::take_uncommitted() { return impl_->uncommitted.take(); }
 
 void FileIo::drop(InodeState& inode) {
   ExtentStore::unload(inode);

@@ -11,6 +11,7 @@
 #pragma once
 
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <memory>
 #include <span>
@@ -30,16 +31,8 @@
 
 namespace etcfs::fs {
 
-// fallocate(2).
-struct Allocation {
-  enum class What {
-    kReserve,  // blocks for all that has none
-    kZero,     // the same, and all of it reads as zeros
-    kPunch     // its blocks are given back
-  } what = What::kReserve;
-  std::uint64_t offset = 0, length = 0;  // bytes
-  bool keep_size = false;                // else the file reaches to the end of it, at least
-};
+struct LegacyFile;
+struct UncommittedWrite;
 
 class FileIo {
  public:
@@ -111,6 +104,8 @@ class FileIo {
   // On return the steps have been appended, and the bytes at the edges are dirty. kNoSpace, and
   // kMetadataFull, before anything has changed. Sets mtime/ctime.
   Result<void> allocate(const InodeRef& inode, const Allocation& asked);
+  // Repeats the truncate, the writes, the size and the times of an earlier process or epoch.
+  Result<void> restore(const InodeRef& inode, const LegacyFile& file);
   // Everything of the file that is dirty, cut or attrs_dirty is on the device and in appended steps
   // on return; the caller waits for the stream. data_only: times alone need not be published.
   // Reports a write-back error of this file (to be handed out once per handle by the caller).
@@ -122,8 +117,12 @@ class FileIo {
   Result<void> flush_many(std::span<const InodeRef> inodes);
   Result<void> sync_all();  // flush() of every file that has something to flush
   // What could not be written, and no longer may be: the file is what is published. No write-back
-  // is under way. Does not block.
+  // is under way. After a fence, take_uncommitted() returns the data. Does not block.
   void discard_unwritten(InodeState& inode);
+  // After a fence, the files whose data may not have committed. Does not block.
+  std::vector<Ino> uncommitted_files();
+  // After a fence and stop(): that data, oldest first.
+  std::deque<UncommittedWrite> take_uncommitted();
   // Clean file: drops cached blocks. Asserts that nothing is dirty. Does not block.
   void drop(InodeState& inode);
   // The file is being deleted (no reader or writer can come any more): dirty data is discarded

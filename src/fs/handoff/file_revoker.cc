@@ -108,16 +108,14 @@ void FileRevoker::drop_unwritten(const Leaving& files) {
     for (const InodeRef& inode : *list) {
       if (!inode->is_regular() || !d_.io.is_dirty(*inode)) continue;
       d_.io.discard_unwritten(*inode);
+      if (d_.stream.fenced()) continue;  // the next epoch writes the data or reports its loss
       d_.opens.note_loss(inode->ino);
+      d_.opens.note_discarded({inode->ino, Ino(inode->ino.family(), 0)});
       lost.push_back(inode->ino);
     }
   if (lost.empty()) return;
-  if (d_.stream.fenced() && d_.losses)
-    ETCFS_LOG_ERROR("unsynced data was lost: this node was fenced during a lock release",
-                    log::field("files", lost.size()));
-  if (!d_.stream.fenced())
-    ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
-                    log::field("files", lost.size()), log::field("ino", lost.front().v));
+  ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
+                  log::field("files", lost.size()), log::field("ino", lost.front().v));
   std::sort(lost.begin(), lost.end());
   d_.pages.invalidate(lost);
 }

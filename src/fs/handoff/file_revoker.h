@@ -21,7 +21,6 @@ class FileRevoker {
   struct Deps {
     const meta::CommitStream& stream;
     cluster::LockService& locks;
-    LossLedger* losses;  // may be null
     FileIo& io;
     InodeRetainer& retainer;
     MetadataCache& cache;

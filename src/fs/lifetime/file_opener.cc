@@ -39,6 +39,7 @@ Result<void> FileOpener::close(Handle handle) {
     d_.reaper.check_after_close(ino, d_.open_refs.withdraw(ino));
     return {};
   }
+  if (rest.witnessed) d_.open_refs.withdraw(ino);
   if (const InodeRef file = d_.cache.find_file(ino); file && file->rec.nlink == 0)
     d_.reaper.delete_orphan(file);
   return {};

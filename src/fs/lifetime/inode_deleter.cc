@@ -11,6 +11,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
   const Ino ino = file.ino;
   FamilyState& fam = d_.cache.family(ino.family());
   if (d_.opens.is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
+  d_.advisory.erase_witnesses(ino);
   const StepNo before = d_.stream.last_appended();
   if (file.is_regular()) {
     if (d_.io.deletion_may_block(file)) return false;
@@ -32,6 +33,7 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
   FamilyState& fam = d_.cache.family(ino.family());
   Pin pin(d_.cache, inode);
   // From here on, not even a file handle can reach the inode.
+  d_.advisory.erase_witnesses(ino);
   d_.advisory.forget(ino);
   d_.cache.delete_file(*inode, FamilyState::kNotAppended);
   Transaction txn(d_.store);

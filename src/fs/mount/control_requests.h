@@ -22,6 +22,7 @@ class ControlRequests {
  public:
   struct Deps {
     block::Space& space;
+    OpenFileTable& opens;
     const Advisory& advisory;
     Mover& mover;
     Syncer& syncer;
@@ -42,6 +43,7 @@ class ControlRequests {
     if (name == kMoveRequest) return d_.mover.join(value);
     if (name == kEvacuateRequest) return d_.mover.evacuate(value);
     if (name == kSyncRequest) return d_.syncer.syncfs();
+    if (name == kAcceptLossRequest) return accept_loss();
     if (name == kTrimRequest) return trim();
     return std::nullopt;
   }
@@ -52,6 +54,14 @@ class ControlRequests {
   Result<void> trim() {
     ETCFS_TRY(const std::uint64_t blocks, d_.space.trim());
     ETCFS_LOG_INFO("free space discarded", log::field("blocks", blocks));
+    return {};
+  }
+
+  Result<void> accept_loss() {
+    const std::vector<Discarded> files = d_.opens.discarded().all();
+    for (const Discarded& file : files) d_.opens.accept_loss(file.ino);
+    ETCFS_LOG_INFO("an administrator has accepted the lost changes",
+                   log::field("files", files.size()));
     return {};
   }
 

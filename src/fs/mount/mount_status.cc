@@ -1,5 +1,7 @@
 #include "fs/mount/mount_status.h"
 
+#include <algorithm>
+
 #include "base/metrics.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
@@ -60,6 +62,32 @@ std::string MountStatus::cached_path(Ino ino) const {
     ino = reference->parent;
   }
   return path.empty() ? "/" : path;
+}
+
+std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& sorted) const {
+  constexpr std::size_t kMaxSearches = 1000;
+  std::map<Ino, EndedEpoch::Place> places;
+  if (sorted.empty()) return places;
+  std::size_t searches = 0;
+  const auto path_of = [&](Ino ino) {
+    return ++searches <= kMaxSearches ? cached_path(ino) : "<inode " + std::to_string(ino.v) + ">";
+  };
+  for (const auto& [family, state] : d_.cache.families()) {
+    const Ino directory(family, 0);
+    std::optional<std::string> prefix;
+    for (const auto& [name, entry] : state->entries) {
+      if (!std::ranges::binary_search(sorted, entry.ino)) continue;
+      if (!prefix) prefix = directory == kRootIno ? "" : path_of(directory);
+      places[entry.ino] = {directory, *prefix + '/' + name};
+    }
+  }
+  for (const Ino ino : sorted) {
+    if (places.contains(ino)) continue;
+    const auto* reference = d_.references.find(ino);
+    const bool named = reference && reference->parent != Ino{};
+    places[ino] = {named ? reference->parent : Ino(ino.family(), 0), path_of(ino)};
+  }
+  return places;
 }
 
 std::uint64_t MountStatus::estimated_inodes() const {

@@ -13,6 +13,7 @@
 #include "fs/kernel/reply_builder.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/mount/inode_counter.h"
+#include "fs/rejoin/ended_epoch.h"
 
 namespace etcfs::fs {
 
@@ -35,6 +36,7 @@ class MountStatus {
   MountSummary summary() const;
   void publish_metrics() const;
   std::string cached_path(Ino ino) const;
+  std::map<Ino, EndedEpoch::Place> places_of(const std::vector<Ino>& sorted) const;
 
  private:
   std::uint64_t estimated_inodes() const;

@@ -48,14 +48,13 @@ TEST(Recovery, RestoresJournaledDataAsDirty) {
                                    .size = 10,
                                    .cut = UINT64_MAX,
                                    .mode = S_IFREG | 0644,
-                                   .segments = {{.ino = ino, .blocks = 1}}}},
-                        .buffers = data};
+                                   .segments = {{.ino = ino, .blocks = 1, .data = data.data()}}}}};
     fs.recovery.inherit(legacy);
     ASSERT_TRUE(fs.recovery.restore(legacy));
-    EXPECT_EQ(fs.recovery.lost(), Inodes{ino});
-    EXPECT_TRUE(fs.recovery.open_descriptors().at(0).lost);
+    EXPECT_EQ(fs.recovery.uncommitted_inodes(), Inodes{ino});
+    EXPECT_EQ(fs.recovery.open_descriptors().at(0).handle, 5U);
     ASSERT_TRUE(fs.syncer.fsync(ino, 5, false));
-    EXPECT_EQ(fs.recovery.lost(), Inodes{});
+    EXPECT_EQ(fs.recovery.uncommitted_inodes(), Inodes{});
     EXPECT_EQ(fs.world.published(ino).read(0, 100), Bytes(10, std::byte{7}));
   });
 }

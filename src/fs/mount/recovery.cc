@@ -29,66 +29,88 @@ void Recovery::abandon() {
 }
 
 std::vector<OpenDescriptor> Recovery::open_descriptors() const {
-  const std::vector<Ino> lost = this->lost();
   std::vector<OpenDescriptor> out;
-  for (const auto& [handle, file] : d_.opens.handles()) {
-    const bool locked = std::any_of(file.lock_owners.begin(), file.lock_owners.end(),
-                                    [this, ino = file.ino](const auto& owner) {
-                                      return d_.advisory.held_by(ino, owner.first);
-                                    });
-    const bool failed =
-        d_.opens.has_write_error(file) || std::binary_search(lost.begin(), lost.end(), file.ino);
-    out.push_back({handle, file.ino, file.flags, file.directory, file.direct, failed,
-                   file.unlocked || locked});
-  }
-  std::sort(out.begin(), out.end(),
-            [](const auto& a, const auto& b) { return a.handle < b.handle; });
+  for (const auto& [handle, file] : d_.opens.handles()) out.push_back(d_.opens.describe(handle));
+  std::ranges::sort(out, {}, &OpenDescriptor::handle);
   return out;
 }
 
-std::vector<Ino> Recovery::lost() const {
-  const std::vector<Ino> recent = lost_in_this_epoch();
-  std::set<Ino> lost(recent.begin(), recent.end());
-  for (const auto& [ino, kept] : d_.opens.unreported()) lost.insert(ino);
-  return {lost.begin(), lost.end()};
+std::vector<LockedHandle> Recovery::locked_handles() const {
+  std::set<std::pair<Ino, std::uint64_t>> owners;
+  for (const LegacyLock& held : d_.advisory.local().held())
+    owners.emplace(held.ino, held.lock.owner);
+  std::vector<LockedHandle> out;
+  for (const auto& [handle, file] : d_.opens.handles()) {
+    const auto holds = [&, ino = file.ino](const auto& owner) {
+      return owners.contains({ino, owner.first});
+    };
+    if (file.holders_pending || std::ranges::any_of(file.lock_owners, holds))
+      out.push_back({handle, file.ino});
+  }
+  return out;
 }
 
-std::vector<Ino> Recovery::lost_in_this_epoch() const {
-  std::set<Ino> lost;
+std::vector<Ino> Recovery::uncommitted_inodes() const {
+  const std::vector<Ino> written = d_.io.uncommitted_files();
+  std::set<Ino> inodes(written.begin(), written.end());
   for (const std::string& key : d_.stream.lost_keys())
-    if (const auto ino = d_.keys.parse_inode(key)) lost.insert(*ino);
+    if (const auto ino = d_.keys.parse_inode(key)) inodes.insert(*ino);
+  for (const InodeRef& file : dirty_files()) inodes.insert(file->ino);
+  return {inodes.begin(), inodes.end()};
+}
+
+std::vector<InodeRef> Recovery::dirty_files() const {
+  std::vector<InodeRef> files;
   for (const auto& [f, fam] : d_.cache.families())
     for (const auto& [index, inode] : fam->files)
-      if (inode->is_regular() && d_.io.is_dirty(*inode)) lost.insert(inode->ino);
-  return {lost.begin(), lost.end()};
+      if (inode->is_regular() && d_.io.is_dirty(*inode)) files.push_back(inode);
+  std::ranges::sort(files, {}, [](const InodeRef& file) { return file->ino; });
+  return files;
 }
 
-void Recovery::inherit(const std::vector<OpenDescriptor>& open) {
-  for (const OpenDescriptor& o : open) {
+void Recovery::retire(EndedEpoch& ended) {
+  Legacy& legacy = ended.legacy;
+  legacy.open = open_descriptors();
+  legacy.effects = d_.reply_cache.unanswered();
+  legacy.locks = d_.advisory.local().held();
+  for (const OpenDescriptor& open : legacy.open)
+    for (const auto& [owner, kept] : d_.opens.file(open.handle)->lock_owners)
+      legacy.lock_owners.push_back({open.handle, owner});
+  for (const auto& [ino, kept] : d_.opens.unreported()) legacy.lost.push_back(ino);
+  legacy.discarded = d_.opens.discarded().all();
+  for (const Ino ino : uncommitted_inodes()) legacy.files.push_back({.ino = ino});
+
+  for (const InodeRef& file : dirty_files()) d_.io.discard_unwritten(*file);
+  ended.writes = d_.io.take_uncommitted();
+  ended.steps = d_.stream.take_lost_steps();
+  Time oldest = ended.steps.empty() ? Time::max() : ended.steps.front().appended;
+  for (const UncommittedWrite& write : ended.writes) oldest = std::min(oldest, write.since);
+  ended.released = d_.advisory.local().released(oldest);
+}
+
+void Recovery::inherit_handles(const Legacy& legacy) {
+  for (const OpenDescriptor& o : legacy.open) {
     d_.opens.adopt(o);
     if (o.flags & O_PATH) d_.retainer.adopt(o.ino, o.handle);
   }
+  for (const LockOwner& o : legacy.lock_owners) d_.opens.add_lock_owner(o.handle, o.owner);
+  for (Ino ino : legacy.lost) d_.opens.note_unreported(ino);
+  for (const Discarded& file : legacy.discarded) d_.opens.discarded().add(file);
 }
 
 void Recovery::inherit(const Legacy& legacy) {
   for (Ino ino : legacy.pages) d_.copies.note_inherited(ino);
   d_.reply_cache.inherit(legacy.effects);
-  inherit(legacy.open);
-  inherit_lost(legacy.lost);
+  inherit_handles(legacy);
   d_.open_refs.publish_all();
-  for (const LockOwner& o : legacy.lock_owners) d_.opens.add_lock_owner(o.handle, o.owner);
   d_.advisory.inherit(legacy.locks);
-}
-
-void Recovery::inherit_lost(const std::vector<Ino>& inodes) {
-  for (Ino ino : inodes) d_.opens.note_unreported(ino);
 }
 
 Result<void> Recovery::restore(const Legacy& legacy) {
   Result<void> result;
   fan_out(d_.lifecycle.fibers(), legacy.files.size(), kFilesAtOnce, [&](std::size_t i) {
     const LegacyFile& file = legacy.files[i];
-    const Result<void> done = restore_file(file, legacy.buffers);
+    const Result<void> done = restore_file(file);
     if (done || done.error() == Reason::kStale) return;  // kStale: deleted since
     if (done.error() == Reason::kFenced || done.error() == Reason::kShutdown) {
       result = done;
@@ -97,6 +119,7 @@ Result<void> Recovery::restore(const Legacy& legacy) {
     ETCFS_LOG_ERROR("data of a predecessor cannot be taken over", log::field("ino", file.ino.v),
                     log::field("reason", reason_name(done.error())));
     d_.opens.note_loss(file.ino);
+    d_.opens.note_discarded({file.ino, Ino(file.ino.family(), 0)});
     d_.refused.invalidate(file.ino, 0, file.size);
   });
   if (!result) return result;
@@ -116,31 +139,12 @@ void Recovery::lock_open_files() {
     });
 }
 
-Result<void> Recovery::restore_file(const LegacyFile& file, std::span<const std::byte> buffers) {
+Result<void> Recovery::restore_file(const LegacyFile& file) {
   ETCFS_TRY(const InodeRef inode,
             d_.runner.lock_inode(Access::kChange, file.ino, LockMode::kExclusive));
   if (!inode->is_regular()) return Reason::kCorrupt;
   Pin pin(d_.cache, inode);
-  if (file.cut <= inode->size) ETCFS_CHECK(d_.io.truncate(inode, file.cut));
-  for (const LegacySegment& s : file.segments) {
-    const std::uint64_t at = s.first << kBlockShift;
-    if (at >= file.size) continue;
-    const std::uint64_t bytes =
-        std::min<std::uint64_t>(std::uint64_t{s.blocks} << kBlockShift, file.size - at);
-    if (bytes == 0) continue;
-    auto written = d_.io.write(inode, at, buffers.subspan(s.position, bytes), false);
-    if (!written) return written.error();
-  }
-  // A truncate to the present size would free the blocks preallocated beyond it.
-  if (file.size != inode->size || file.cut != UINT64_MAX)
-    ETCFS_CHECK(d_.io.truncate(inode, file.size));
-  else
-    d_.io.touch(inode);  // changed times need a commit too
-  inode->rec.mtime = file.mtime;
-  inode->rec.ctime = file.ctime;
-  inode->rec.mode = file.mode;
-  d_.io.keep(*inode);
-  return {};
+  return d_.io.restore(inode, file);
 }
 
 }  // namespace etcfs::fs

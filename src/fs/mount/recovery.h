@@ -3,7 +3,6 @@
 // operations.
 #pragma once
 
-#include <span>
 #include <vector>
 
 #include "cluster/lock_service.h"
@@ -17,6 +16,7 @@
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/rejoin/ended_epoch.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
 #include "meta/commit_stream.h"
@@ -28,7 +28,7 @@ class Recovery {
  public:
   struct Deps {
     const meta::Keys& keys;
-    const meta::CommitStream& stream;
+    meta::CommitStream& stream;
     cluster::LockService& locks;
     FileIo& io;
     InodeRetainer& retainer;
@@ -47,21 +47,21 @@ class Recovery {
   // The side of the ending Filesystem.
   void abandon();
   std::vector<OpenDescriptor> open_descriptors() const;
-  std::vector<Ino> lost() const;
-  std::vector<Ino> lost_in_this_epoch() const;
+  std::vector<LockedHandle> locked_handles() const;
+  std::vector<Ino> uncommitted_inodes() const;
+  void retire(EndedEpoch& ended);
 
   // The side of the new one.
-  void inherit(const std::vector<OpenDescriptor>& open);
+  void inherit_handles(const Legacy& legacy);  // and the losses that are still to be reported
   void inherit(const Legacy& legacy);
-  void inherit_lost(const std::vector<Ino>& inodes);
   Result<void> restore(const Legacy& legacy);
   // In a new epoch, locks the inherited files. Other nodes read open references only with a grant,
   // so the references must be published by a release of this node. Blocks.
   void lock_open_files();
 
  private:
-  // Replays the truncate, the data, the size and the times.
-  Result<void> restore_file(const LegacyFile& file, std::span<const std::byte> buffers);
+  std::vector<InodeRef> dirty_files() const;
+  Result<void> restore_file(const LegacyFile& file);
 
   const Deps d_;
 };

@@ -115,7 +115,7 @@ Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std
       }));
   const auto entry = d_.runner.finish(parent, made.step, made.entry);
   if (entry) return Created{*entry, open};
-  (void)d_.opener.close(open.handle);
+  if (entry.error() != Reason::kFenced) (void)d_.opener.close(open.handle);
   return entry.error();
 }
 

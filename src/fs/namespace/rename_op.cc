@@ -31,22 +31,6 @@ Result<void> find(Attempt& a, Side& side) {
   return {};
 }
 
-// kLoop if `moved` is `to` or one of its ancestors. All of them are locked at once, so the depth is
-// limited. A path of PATH_MAX bytes has at most 2,048 names.
-Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
-  constexpr unsigned kDeepest = 20'000;
-  unsigned depth = 0;
-  for (Ino at = to;;) {
-    if (++depth > kDeepest) return Reason::kNameTooLong;
-    if (at == moved) return Reason::kLoop;
-    if (at == kRootIno) return {};
-    FamilyState* fam = a.names(at.family(), LockMode::kShared);
-    if (!fam) return Reason::kRetry;
-    if (!fam->dir) return Reason::kNotFound;
-    at = fam->dir->rec.parent;
-  }
-}
-
 class Rename {
  public:
   Rename(const RenameOp::Deps& deps, const Caller& caller, Attempt& a, Side from, Side to,
@@ -218,6 +202,20 @@ class Rename {
 };
 
 }  // namespace
+
+Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
+  constexpr unsigned kDeepest = 20'000;
+  unsigned depth = 0;
+  for (Ino at = to;;) {
+    if (++depth > kDeepest) return Reason::kNameTooLong;
+    if (at == moved) return Reason::kLoop;
+    if (at == kRootIno) return {};
+    FamilyState* fam = a.names(at.family(), LockMode::kShared);
+    if (!fam) return Reason::kRetry;
+    if (!fam->dir) return Reason::kNotFound;
+    at = fam->dir->rec.parent;
+  }
+}
 
 Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view name,
                               Ino new_parent, std::string_view new_name, RenameMode mode,

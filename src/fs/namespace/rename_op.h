@@ -23,6 +23,10 @@
 
 namespace etcfs::fs {
 
+// kLoop if `moved` is `to` or one of its ancestors. All of them are locked at once, so the depth is
+// limited. A path of PATH_MAX bytes has at most 2,048 names.
+Result<void> check_loop(Attempt& a, Ino moved, Ino to);
+
 class RenameOp {
  public:
   struct Deps {

@@ -28,6 +28,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
       handles_[handle] = {.ino = ino, .flags = flags, .directory = directory, .direct = direct};
   file.errors_seen = info.write_errors - unreported;
   journal(handle, file);
+  if (unreported != 0 && writes(flags) && discarded_.contains(ino)) fail(handle, file);
   return handle;
 }
 
@@ -40,6 +41,9 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
       .ino = o.ino, .flags = o.flags, .directory = o.directory, .direct = o.direct};
   file.errors_seen = o.lost ? 0 : 1;
   file.unlocked = o.unlocked;
+  file.stops_holders = o.stops_holders;
+  file.holders_pending = o.holders_pending;
+  if (o.failed) fail(o.handle, file);
   journal(o.handle, file);
   next_handle_ = std::max(next_handle_, o.handle + 1);
 }
@@ -49,6 +53,8 @@ OpenInfo OpenFileTable::close(Handle handle) {
   ETCFS_ASSERT(file);
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
+  if (file.mapped().failed && (file.mapped().flags & O_ACCMODE) == O_RDWR)
+    inode->second.failed_read_writers--;
   const OpenInfo rest = inode->second;
   if (rest.handles == 0) inodes_.erase(inode);
   return rest;
@@ -146,7 +152,8 @@ Result<void> OpenFileTable::take_write_error(Handle handle) {
 
 Result<void> OpenFileTable::take_lock_loss(Handle handle) {
   OpenFile* open = find(handles_, handle);
-  if (!open || !std::exchange(open->unlocked, false)) return {};
+  if (!open || !open->unlocked) return {};
+  open->unlocked = open->stops_holders;
   return report_error(handle);
 }
 
@@ -155,15 +162,93 @@ void OpenFileTable::reply_sent(RequestContext& request) {
     if (OpenFile* open = find(handles_, handle)) journal(handle, *open);
 }
 
+void OpenFileTable::note_discarded(Discarded file) {
+  discarded_.add(file);
+  if (!has_writers(file.ino)) return;
+  for (auto& [handle, open] : handles_)
+    if (open.ino == file.ino && writes(open.flags)) fail(handle, open);
+}
+
+void OpenFileTable::accept_loss(Ino ino) {
+  if (discarded_.erase(ino)) unreported_.erase(ino);
+}
+
+Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
+  ETCFS_CHECK(take_lock_loss(handle));
+  const OpenFile* open = file(handle);
+  if (open ? !open->failed : !discarded_.contains(ino) || !unreported_.contains(ino)) return {};
+  if (!rt::cancelled()) unreported_.erase(ino);
+  return Reason::kIo;
+}
+
+Result<void> OpenFileTable::check_complete(Ino ino) {
+  if (!discarded_.contains(ino)) return {};
+  unreported_.erase(ino);
+  ETCFS_LOG_WARN(
+      "refused to rename or link a file or directory that lost changes: rewrite or remove it, or "
+      "run etcfsctl accept-loss",
+      log::field("ino", ino.v));
+  return Reason::kIo;
+}
+
+bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
+  const OpenInfo* open = info(ino);
+  return open && open->failed_read_writers > 0;
+}
+
+void OpenFileTable::note_lock_loss(Handle handle, bool stop_holders) {
+  OpenFile& file = handles_.at(handle);
+  file.unlocked = true;
+  file.stops_holders = file.holders_pending = stop_holders;
+  if (stop_holders) fail(handle, file);
+  journal(handle, file);
+}
+
+std::vector<LockedHandle> OpenFileTable::lost_locks() const {
+  std::vector<LockedHandle> out;
+  for (const auto& [handle, file] : handles_)
+    if (file.unlocked && file.stops_holders)
+      out.push_back({handle, file.ino, file.holders_pending});
+  return out;
+}
+
+void OpenFileTable::note_stopped(const StoppedHolders& holders) {
+  for (const Ino ino : holders.abandoned) accept_loss(ino);
+  for (auto& [handle, file] : handles_) {
+    if (std::exchange(file.holders_pending, false)) journal(handle, file);
+    const bool mapped =
+        (file.flags & O_ACCMODE) == O_RDWR && std::ranges::count(holders.mapped, file.ino) > 0;
+    if (writes(file.flags) &&
+        (holders.unidentified || mapped || std::ranges::count(holders.handles, handle) > 0))
+      fail(handle, file);
+  }
+}
+
+void OpenFileTable::fail(Handle handle, OpenFile& file) {
+  if (std::exchange(file.failed, true)) return;
+  if ((file.flags & O_ACCMODE) == O_RDWR) inodes_.at(file.ino).failed_read_writers++;
+  journal(handle, file);
+}
+
+OpenDescriptor OpenFileTable::describe(Handle handle) const {
+  return descriptor_of(handle, handles_.at(handle));
+}
+
+OpenDescriptor OpenFileTable::descriptor_of(Handle handle, const OpenFile& file) const {
+  return {.handle = handle,
+          .ino = file.ino,
+          .flags = file.flags,
+          .directory = file.directory,
+          .direct = file.direct,
+          .lost = has_write_error(file),
+          .unlocked = file.unlocked,
+          .failed = file.failed,
+          .stops_holders = file.stops_holders,
+          .holders_pending = file.holders_pending};
+}
+
 void OpenFileTable::journal(Handle handle, OpenFile& file) {
-  file.kept.put(d_.memory, MemoryFile::Table::kOpens,
-                record_of(OpenDescriptor{.handle = handle,
-                                         .ino = file.ino,
-                                         .flags = file.flags,
-                                         .directory = file.directory,
-                                         .direct = file.direct,
-                                         .lost = has_write_error(file),
-                                         .unlocked = file.unlocked}));
+  file.kept.put(d_.memory, MemoryFile::Table::kOpens, record_of(descriptor_of(handle, file)));
 }
 
 void OpenInfo::count(int open_flags, int change) {

@@ -10,7 +10,9 @@
 #include <vector>
 
 #include "base/memory_file.h"
+#include "fs/durability/discarded_files.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/durability/losses.h"
 #include "fs/lifecycle/request_context.h"
 
 namespace etcfs::fs {
@@ -26,7 +28,9 @@ struct OpenFile {
   bool direct = false;  // reads and writes bypass the page cache
   bool unused = false;  // see OpenFileTable::mark_unused()
   std::uint64_t errors_seen = 0;
-  bool unlocked = false;   // its advisory locks ended with an epoch, which it has yet to report
+  bool unlocked = false;  // its advisory locks ended with an epoch, which it has yet to report
+  bool failed = false;    // it has lost data or a lock, and changes nothing any more
+  bool stops_holders = false, holders_pending = false;  // see OpenDescriptor
   LockOwners lock_owners;  // they have locked through it and have not closed it since
   Kept kept;
 };
@@ -45,10 +49,12 @@ struct OpenInfo {
 
   std::uint32_t handles = 0, writers = 0;
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
+  std::uint32_t failed_read_writers = 0;
   std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
   std::uint32_t executors = 0;     // opened by execve(2)
   bool linkable = false;           // created with O_TMPFILE and not linked since
   bool published = false;          // its open reference is in etcd or in the commit stream
+  bool witnessed = false;          // it is stored as the witness of advisory locks in memory
   Time since = rt::now();
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
@@ -78,13 +84,18 @@ class OpenFileTable {
   bool open_by_user(Ino ino) const;
   bool has_writers(Ino ino) const;
   bool is_direct(Handle handle) const;
+  OpenDescriptor describe(Handle handle) const;  // which must exist
   // The open inodes of a family, and all open files outside snapshots. Both are sorted.
   std::vector<Ino> in_family(Family f) const;
   std::vector<Ino> files() const;
 
   void note_written(Ino ino);
   void note_linked(Ino ino) { inodes_.at(ino).linkable = false; }
-  void note_published(Ino ino) { inodes_.at(ino).published = true; }
+  void note_published(Ino ino) {
+    inodes_.at(ino).published = true;
+    inodes_.at(ino).witnessed = false;
+  }
+  void note_witnessed(Ino ino) { inodes_.at(ino).witnessed = true; }
   // For SizeRefresher. Null if the file is not open.
   KernelSize* kernel_size(Ino ino);
   // A handle from CREATE is unused until a request proves that the kernel has processed the reply.
@@ -105,9 +116,28 @@ class OpenFileTable {
   bool has_write_error(const OpenFile& file) const {
     return inodes_.at(file.ino).write_errors != file.errors_seen;
   }
-  // Both return kIo once. A restarted process repeats the error unless reply_sent() followed.
+  // Both return kIo once. A restarted process repeats the error unless reply_sent() followed. A
+  // lock loss whose holders are stopped is reported every time.
   Result<void> take_write_error(Handle handle);
   Result<void> take_lock_loss(Handle handle);
+
+  // Acknowledged changes of the inode are gone. Its descriptors that write fail from now on, and so
+  // do new ones until a program has been told.
+  void note_discarded(Discarded file);
+  // The inode was rewritten, or nobody is left who believes it to be complete.
+  void accept_loss(Ino ino);
+  DiscardedFiles& discarded() { return discarded_; }
+  // For a change of a file's data. kIo if it would build on a loss.
+  Result<void> check_change(Ino ino, Handle handle);
+  // kIo if the file or directory must not get a new name.
+  Result<void> check_complete(Ino ino);
+  // A writeback of mapped pages does not say through which descriptor they were mapped.
+  bool refuses_mapped_pages(Ino ino) const;
+
+  void note_lock_loss(Handle handle, bool stop_holders);
+  std::vector<LockedHandle> lost_locks() const;  // whose holders are or will be stopped
+  void note_stopped(const StoppedHolders& holders);
+
   void reply_sent(RequestContext& request);
 
  private:
@@ -116,7 +146,9 @@ class OpenFileTable {
     const auto it = map.find(key);
     return it == map.end() ? nullptr : &it->second;
   }
+  OpenDescriptor descriptor_of(Handle handle, const OpenFile& file) const;
   void journal(Handle handle, OpenFile& file);
+  void fail(Handle handle, OpenFile& file);
 
   const Deps d_;
   std::map<Ino, OpenInfo> inodes_;
@@ -124,6 +156,7 @@ class OpenFileTable {
   // The kernel may still close a handle of a previous process, so each has its own numbers.
   Handle next_handle_ = (d_.generation << 40) + 1;
   std::map<Ino, Kept> unreported_;
+  DiscardedFiles discarded_{d_.memory};
 };
 
 }  // namespace etcfs::fs

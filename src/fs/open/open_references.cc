@@ -8,9 +8,8 @@ void OpenReferences::publish(Family f, const FileModes& lost, const FileModes& k
                              std::vector<meta::Mutation>& out) {
   for (const Ino ino : d_.opens.in_family(f)) {
     const OpenInfo& info = *d_.opens.info(ino);
-    if (ino.is_directory() || info.published) continue;
-    if (lost.at(ino.index()) == LockMode::kNone || keep.at(ino.index()) != LockMode::kNone)
-      continue;
+    if (ino.is_directory() || lost.at(ino.index()) == LockMode::kNone) continue;
+    if (!info.witnessed && (info.published || keep.at(ino.index()) != LockMode::kNone)) continue;
     d_.opens.note_published(ino);
     out.push_back(own_record(ino, info));
   }
@@ -34,10 +33,46 @@ StepNo OpenReferences::withdraw(Ino ino) {
   return d_.stream.append(std::move(step));
 }
 
+bool OpenReferences::lacks_witness(Ino ino) const {
+  const OpenInfo* info = d_.opens.info(ino);
+  return info && !info->witnessed;
+}
+
+void OpenReferences::store_witness(Ino ino) {
+  if (!lacks_witness(ino)) return;
+  d_.opens.note_witnessed(ino);
+  d_.stream.append({.mutations = {own_record(ino, *d_.opens.info(ino))}});
+}
+
+OpenReferences::ErasedWitnesses OpenReferences::erase_witnesses(Ino ino) {
+  ErasedWitnesses erased;
+  FamilyState* fam = d_.cache.find_family(ino.family());
+  if (!fam) return erased;
+  for (auto it = fam->witnesses.lower_bound({ino, NodeName()});
+       it != fam->witnesses.end() && it->first.first == ino; it = fam->witnesses.erase(it)) {
+    const std::string key = d_.keys.hold(ino, it->first.second);
+    if (it->first.second == d_.guard.node()) {
+      const OpenInfo* info = d_.opens.info(ino);
+      if (info && (info->published || info->witnessed)) continue;  // this epoch has replaced it
+      erased.own = meta::decode_hold(it->second).value_or(Epoch{});
+      withdraw(ino);
+      continue;
+    }
+    // That node may have joined again and stored a new reference.
+    const meta::Txn unless_replaced{
+        .compares = {{.target = meta::Compare::Target::kValue, .key = key, .value = it->second}},
+        .success = {meta::DeleteOp{key, {}}}};
+    erased.others =
+        d_.stream.append({.conditional = {std::make_shared<meta::Txn>(unless_replaced)}});
+  }
+  return erased;
+}
+
 void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
                           const std::vector<meta::KeyValue>& records) {
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
   std::erase_if(fam.holds, [&](const auto& hold) { return is_fresh(hold.first.first); });
+  std::erase_if(fam.witnesses, [&](const auto& witness) { return is_fresh(witness.first.first); });
   std::vector<std::pair<Ino, NodeName>> stale;
   for (const auto& kv : records) {
     auto key = d_.keys.parse_hold(kv.key);
@@ -46,6 +81,11 @@ void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
     if (!epoch) {  // it may belong to a live node, so it counts
       d_.damage.report(kv.key, "invalid open reference", key->ino);
       fam.holds.emplace(std::pair(key->ino, key->node), Epoch{UINT64_MAX});
+      continue;
+    }
+    // A release clears the flag, so its epoch has ended even if this node has not heard of that.
+    if (meta::decode_hold_locking(kv.value).value_or(false)) {
+      fam.witnesses.emplace(std::pair(key->ino, key->node), kv.value);
       continue;
     }
     if (key->node == d_.guard.node() ? *epoch == d_.guard.epoch()
@@ -106,7 +146,7 @@ Result<bool> OpenReferences::runs_elsewhere(Ino ino) const {
 
 meta::Mutation OpenReferences::own_record(Ino ino, const OpenInfo& info) const {
   return {d_.keys.hold(ino, d_.guard.node()),
-          meta::encode_hold(d_.guard.epoch(), info.executors > 0)};
+          meta::encode_hold(d_.guard.epoch(), info.executors > 0, info.witnessed)};
 }
 
 // References of ended epochs are deleted only under the exclusive lock. Nobody can replace them

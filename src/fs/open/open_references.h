@@ -41,6 +41,16 @@ class OpenReferences {
   // Deletes this node's reference after the last close.
   StepNo withdraw(Ino ino);
 
+  // A witness is a reference that says that this node keeps advisory locks of the file in memory.
+  // Whoever locks the file after this epoch has ended deletes it (docs/protocol/rejoin.md).
+  bool lacks_witness(Ino ino) const;
+  void store_witness(Ino ino);  // under the exclusive lock, whose release ends it
+  struct ErasedWitnesses {
+    Epoch own;      // of this node's witness; 0: there was none
+    StepNo others;  // that deletes those of other nodes; 0: there were none
+  };
+  ErasedWitnesses erase_witnesses(Ino ino);  // under the exclusive lock
+
   // Replaces the cached references of the `fresh` files with the records of a lock grant.
   void load(FamilyState& fam, const FileModes& fresh, const std::vector<meta::KeyValue>& records);
   // Forgets the references that other nodes have withdrawn. The exclusive lock rules out new ones.

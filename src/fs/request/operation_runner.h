@@ -99,8 +99,8 @@ class OperationRunner {
 inline Result<void> OperationRunner::finish(Ino changed, StepNo step) const {
   if (!is_synchronous(changed) || step.v == 0) return {};
   if (auto* request = RequestContext::current()) request->clear_timeouts();
-  // After fencing, it is unknown whether the step has committed.
-  return d_.stream.wait_committed(step) || !d_.sync_mount ? Result<void>{} : Reason::kIo;
+  // After fencing, the next epoch answers from the reply cache.
+  return d_.stream.wait_committed(step);
 }
 
 inline Result<Entry> OperationRunner::finish(Ino changed, StepNo step, Entry entry) const {

@@ -32,7 +32,7 @@ class ReplyCache {
 
   // Takes over the entries of the previous process.
   void inherit(const std::vector<Effect>& effects);
-  // The same for an ended epoch, whose results are unknown. The requests must not run again.
+  // The same for an ended epoch, whose results are lost. The requests must not run again.
   void disown(const std::vector<Effect>& effects);
   void note_replayed(std::uint64_t request);
   // Starts the timeout of inherited entries: a request that did get its reply is never replayed.
@@ -73,11 +73,11 @@ inline std::vector<Effect> ReplyCache::unanswered() const {
 
 inline void ReplyCache::inherit(const std::vector<Effect>& effects) {
   for (const Effect& e : effects) put(e);
-  inherited_ = effects;
+  inherited_.insert(inherited_.end(), effects.begin(), effects.end());
 }
 
 inline void ReplyCache::disown(const std::vector<Effect>& effects) {
-  for (const Effect& e : effects) put({.request = e.request});
+  for (const Effect& e : effects) put({.request = e.request, .handle = e.handle});
   inherited_.insert(inherited_.end(), effects.begin(), effects.end());
 }
 

@@ -429,23 +429,6 @@ Result<SpaceAnswer> decode_space_answer(std::string_view bytes) {
   return SpaceAnswer{Epoch{m.epoch()}, m.asker(), Revision{m.want()}};
 }
 
-std::string encode_hold(Epoch v, bool executing) {
-  pb::Hold m;
-  m.set_executing(executing);
-  m.set_epoch(v.v);
-  return serialize(m);
-}
-Result<Epoch> decode_hold(std::string_view bytes) {
-  pb::Hold m;
-  if (!parse(m, bytes)) return Reason::kCorrupt;
-  return Epoch{m.epoch()};
-}
-Result<bool> decode_hold_executing(std::string_view bytes) {
-  pb::Hold m;
-  if (!parse(m, bytes)) return Reason::kCorrupt;
-  return m.executing();
-}
-
 static void put_advisory(pb::AdvisoryLock& m, const AdvisoryLock& v) {
   m.set_node(v.node);
   m.set_epoch(v.epoch.v);

@@ -185,7 +185,7 @@ std::string encode_extents(const std::vector<Extent>& v);  // ExtentChunk
 std::string encode_amap(std::string_view bits);            // kArenaChunkBlocks / 8 bytes
 std::string encode_freed(const std::vector<DeviceRange>& v);
 std::string encode_family_counter(Family next);
-std::string encode_hold(Epoch v, bool executing = false);
+std::string encode_hold(Epoch v, bool executing = false, bool locking = false);
 std::string encode(const AdvisoryLocks& v);
 inline std::string encode_orphan() { return {}; }
 
@@ -207,6 +207,7 @@ Result<std::vector<DeviceRange>> decode_freed(std::string_view bytes);
 Result<Family> decode_family_counter(std::string_view bytes);
 Result<Epoch> decode_hold(std::string_view bytes);
 Result<bool> decode_hold_executing(std::string_view bytes);
+Result<bool> decode_hold_locking(std::string_view bytes);
 Result<AdvisoryLocks> decode_advisory(std::string_view bytes);
 
 }  // namespace etcfs::meta

@@ -86,6 +86,7 @@ void WriteBuffer::unlist(InodeState& inode) {
 void WriteBuffer::touch(const InodeRef& inode) {
   inode->rec.mtime = inode->rec.ctime = options_.wall_now();
   if (!std::exchange(inode->attrs_dirty, true)) inode->data->times_since = rt::now();
+  if (inode->data->changed_since == Time::max()) inode->data->changed_since = rt::now();
   list(inode);
   journal(*inode);
 }
@@ -286,6 +287,8 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   }
   data.dirty_blocks -= taken;
   unlist(*inode);
+  set->changed_since = data.changed_since;
+  if (data.dirty.empty()) data.changed_since = Time::max();
   if (!data.dirty.empty()) {  // the size must not cover the data that stays behind
     const std::uint64_t committed = std::min(inode->rec.size, data.void_from());
     set->size =
@@ -305,6 +308,7 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
            std::any_of(data.sets.begin() + 1, data.sets.end(),
                        [&](const auto& newer) { return find_segment(newer->segments, block); });
   };
+  data.changed_since = std::min(data.changed_since, data.sets.front()->changed_since);
   std::uint64_t total = 0;
   for (std::uint64_t b = first; b < end; ++b) {
     const std::uint64_t start = b;

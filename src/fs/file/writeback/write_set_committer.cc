@@ -39,7 +39,8 @@ CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
   const std::uint64_t old_size = truncates ? std::min(inode.rec.size, data.cut) : inode.rec.size;
   std::uint64_t end = set.limit_block, size = std::min(set.size, set.most_size);
   if (data.cut != kNoCut && !truncates) {
-    end = std::min(end, blocks_of(data.cut));
+    // The block with the cut may have later data, which must stay dirty as long as the cut does.
+    end = std::min(end, set.truncates ? data.cut >> kBlockShift : blocks_of(data.cut));
     size = std::min(size, data.cut);
   }
   if (failed) end = std::min(end, std::max(blocks_of(old_size), *failed));
@@ -68,6 +69,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);
   if (withheld) hold_back_later_sets(data, bounds);
   const bool incomplete = withheld || (data.cut != kNoCut && !bounds.truncates);
+  const std::uint64_t cut = bounds.truncates ? data.cut : kNoCut;
   extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
   if (bounds.failed) {
     const Nanos delay = kBaseRetryDelay * (1 << std::min(data.failures + 1, 7u));
@@ -78,7 +80,9 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   } else if (!set.segments.empty()) {
     data.failures = 0;
   }
-  finish(inode, set);
+  cache_.keep_edges(inode, set);
+  uncommitted_.add(*inode, set, cut, bounds.new_size, /*repeatable=*/!bounds.failed);
+  buffer_.end_write_set(inode, set);
   if (bounds.failed) return Reason::kIo;
   return incomplete ? Reason::kRetry : Result<void>();
 }
@@ -86,8 +90,10 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
 void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
   set.fail_all();
   split(*inode, set, 0);
+  inode->data->changed_since = std::min(inode->data->changed_since, set.changed_since);
   if (inode->data->cut != kNoCut) inode->data->cut_round = inode->data->rounds;
-  finish(inode, set);
+  cache_.keep_edges(inode, set);
+  buffer_.end_write_set(inode, set);
 }
 
 // Divides each piece into three parts: [offset, good) is returned for the commit, [good, live)
@@ -123,11 +129,6 @@ WriteSetCommitter::Split WriteSetCommitter::split(InodeState& inode, const Write
   if (!retried.empty()) ledger_.unallocate(inode, retried);
   ledger_.release(inode, superseded);
   return result;
-}
-
-void WriteSetCommitter::finish(const InodeRef& inode, WriteSet& set) {
-  cache_.keep_edges(inode, set);
-  buffer_.end_write_set(inode, set);
 }
 
 }  // namespace etcfs::fs

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "fs/file/buffer/uncommitted_writes.h"
 #include "fs/file/buffer/write_buffer.h"
 #include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
@@ -28,8 +29,15 @@ void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay);
 class WriteSetCommitter {
  public:
   WriteSetCommitter(block::Space& space, ExtentStore& extents, WriteBuffer& buffer,
-                    ReservationLedger& ledger, ReadCache& cache)
-      : space_(space), extents_(extents), buffer_(buffer), ledger_(ledger), cache_(cache) {}
+                    ReservationLedger& ledger, ReadCache& cache, UncommittedWrites& uncommitted)
+      : space_(space),
+        extents_(extents),
+        buffer_(buffer),
+        ledger_(ledger),
+        cache_(cache),
+        uncommitted_(uncommitted) {}
+
+  Result<void> wait_for_room() { return uncommitted_.wait_for_room(); }  // before commit(); blocks
 
   // Both destroy the set, which is the file's oldest. The caller holds the file's publish_turn.
   // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
@@ -43,13 +51,13 @@ class WriteSetCommitter {
   };
 
   Split split(InodeState& inode, const WriteSet& set, std::uint64_t end_block);
-  void finish(const InodeRef& inode, WriteSet& set);
 
   block::Space& space_;
   ExtentStore& extents_;
   WriteBuffer& buffer_;
   ReservationLedger& ledger_;
   ReadCache& cache_;
+  UncommittedWrites& uncommitted_;
 };
 
 }  // namespace etcfs::fs

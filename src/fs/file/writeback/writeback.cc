@@ -146,7 +146,8 @@ bool Writeback::mark_in_place(std::span<const Ino> files) const {
 
 void Writeback::commit(Job& job, bool data_only) {
   WriteSet& set = *std::exchange(job.set, nullptr);
-  job.result = stream_.wait_room();
+  job.result = committer_.wait_for_room();
+  if (job.result) job.result = stream_.wait_room();
   if (!job.result) return committer_.abort(job.inode, set);
   job.result =
       committer_.commit(job.inode, set, data_only ? options_.data_only_times_age : Nanos(0));

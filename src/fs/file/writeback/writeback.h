@@ -39,7 +39,7 @@ class Writeback {
 
   Writeback(meta::CommitStream& stream, block::Space& space, ExtentStore& extents,
             const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
-            BlockIo& io, ReadCache& cache, Options options)
+            BlockIo& io, ReadCache& cache, UncommittedWrites& uncommitted, Options options)
       : stream_(stream),
         space_(space),
         extents_(extents),
@@ -48,7 +48,7 @@ class Writeback {
         buffer_(buffer),
         io_(io),
         placer_(policy, ledger),
-        committer_(space, extents, buffer, ledger, cache),
+        committer_(space, extents, buffer, ledger, cache, uncommitted),
         options_(std::move(options)) {}
 
   // These functions block.

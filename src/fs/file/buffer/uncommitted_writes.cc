@@ -1,0 +1,94 @@
+#include "fs/file/buffer/uncommitted_writes.h"
+
+#include <utility>
+
+namespace etcfs::fs {
+namespace {
+
+// A commit that nobody waits for takes about 50 ms.
+constexpr Nanos kDropCommittedInterval = 60ms;
+
+}  // namespace
+
+Result<void> UncommittedWrites::wait_for_room() {
+  for (drop_committed(); bytes_ > limit_bytes_; drop_committed()) {
+    if (stream_.fenced()) return Reason::kFenced;
+    ETCFS_CHECK(stream_.wait_committed(writes_.front().step));
+  }
+  return {};
+}
+
+void UncommittedWrites::add(const InodeState& inode, WriteSet& set, std::uint64_t cut,
+                            std::uint64_t size, bool repeatable) {
+  // An overwrite in place may need no step. It is durable unless an earlier step is missing.
+  if (stream_.last_appended() == stream_.last_committed()) return;
+  push(stream_.last_appended(), inode, set.segments,
+       {.file = {.size = size, .cut = cut}, .since = set.changed_since, .repeatable = repeatable});
+  drop_committed_soon();
+}
+
+void UncommittedWrites::add(const InodeState& inode, const Allocation& allocation) {
+  if (stream_.last_appended() == stream_.last_committed()) return;
+  writes_.push_back({.step = stream_.last_appended(),
+                     .file = {.ino = inode.ino},
+                     .allocation = allocation,
+                     .since = rt::now(),
+                     .unnamed = inode.rec.nlink == 0});
+  drop_committed_soon();
+}
+
+void UncommittedWrites::add_dirty(InodeState& inode) {
+  ETCFS_ASSERT(stream_.fenced());
+  FileData none;
+  FileData& data = inode.data ? *inode.data : none;
+  push(kNever, inode, data.dirty,
+       {.file = {.size = inode.size, .cut = data.void_from()}, .since = data.changed_since});
+}
+
+void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,
+                             UncommittedWrite write) {
+  write.step = step;
+  write.unnamed = inode.rec.nlink == 0;
+  write.file.ino = inode.ino;
+  write.file.mtime = inode.rec.mtime;
+  write.file.ctime = inode.rec.ctime;
+  write.file.mode = inode.rec.mode;
+  for (auto& [first, segment] : segments) {
+    if (segment.blocks == 0) continue;
+    write.file.segments.push_back(
+        {.first = first, .blocks = segment.blocks, .data = segment.buffer.data()});
+    bytes_ += segment.buffer.size();
+    write.buffers.push_back(std::move(segment.buffer));
+  }
+  writes_.push_back(std::move(write));
+}
+
+const std::deque<UncommittedWrite>& UncommittedWrites::all() {
+  drop_committed();
+  return writes_;
+}
+
+std::deque<UncommittedWrite> UncommittedWrites::take() {
+  drop_committed();
+  bytes_ = 0;
+  return std::exchange(writes_, {});
+}
+
+void UncommittedWrites::drop_committed() {
+  while (!writes_.empty() && writes_.front().step <= stream_.last_committed()) {
+    for (const block::Buffer& buffer : writes_.front().buffers) bytes_ -= buffer.size();
+    writes_.pop_front();
+  }
+}
+
+// Waiting for the commit itself would make the commit stream send smaller batches.
+void UncommittedWrites::drop_committed_soon() {
+  if (std::exchange(timer_running_, true)) return;
+  fibers_.get().spawn([this] {
+    for (; !writes_.empty() && !stream_.fenced(); drop_committed())
+      rt::sleep_for(kDropCommittedInterval);
+    timer_running_ = false;
+  });
+}
+
+}  // namespace etcfs::fs

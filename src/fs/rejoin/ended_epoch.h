@@ -1,0 +1,41 @@
+// What passes from a fenced epoch to the next one of the same mount (docs/protocol/rejoin.md).
+#pragma once
+
+#include <deque>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "fs/advisory/local_locks.h"
+#include "fs/file/buffer/uncommitted_writes.h"
+#include "fs/legacy.h"
+#include "meta/commit_stream.h"
+
+namespace etcfs::fs {
+
+struct EndedEpoch {
+  struct End {
+    Revision revision;  // 0: not known
+    StepNo committed;   // the last step that reached etcd
+  };
+  struct Place {
+    Ino directory;
+    std::string path;  // for the log
+  };
+
+  Epoch epoch;
+  std::optional<End> end;  // set by the first join that follows
+  // Handles, locks and earlier losses. `files` lists the inodes that the changes concern.
+  Legacy legacy;
+  bool locks_known = true;  // false: the journal had no room for all of them
+
+  // The acknowledged changes that may not have committed.
+  std::vector<meta::KeptStep> steps;
+  std::deque<UncommittedWrite> writes;
+  std::map<Ino, Place> places;
+  // The locks under which they may have been made. Empty if the changes must not be repeated.
+  std::optional<std::vector<ReleasedLocks>> released;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,96 @@
+#include "fs/rejoin/inode_versions.h"
+
+#include <algorithm>
+
+#include "cluster/fencing/lock_history.h"
+#include "fs/file/fanout.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kInodesAtOnce = 64;
+constexpr Nanos kHistoryTimeout = 20s;
+
+// A grant changes only the bound of a directory's inode numbers.
+bool same_version(meta::Inode a, const meta::Inode& b) {
+  a.birth_bound = b.birth_bound;
+  return meta::encode(a) == meta::encode(b);
+}
+
+}  // namespace
+
+bool ends_rejoin(Reason reason) {
+  return reason == Reason::kFenced || reason == Reason::kShutdown || reason == Reason::kTimeout ||
+         reason == Reason::kUnavailable;
+}
+
+Result<void> for_each_inode(Lifecycle& lifecycle, std::span<const Ino> inodes,
+                            const std::function<Result<void>(Ino)>& body) {
+  Result<void> result;
+  fan_out(lifecycle.fibers(), inodes.size(), kInodesAtOnce, [&](std::size_t i) {
+    if (!result) return;
+    if (const Result<void> done = body(inodes[i]); !done) result = done;
+  });
+  return result;
+}
+
+Result<void> InodeVersions::load(Ino ino) {
+  if (epoch_end_ == Revision{}) return {};
+  const meta::RangeOp record{.key = d_.keys.inode(ino)};
+  Result<meta::RangeReply> reply = d_.reader.range(record);
+  if (reply && !reply->kvs.empty() && reply->kvs[0].mod_revision > epoch_end_)
+    reply = d_.kv.range(record, epoch_end_, rt::now() + kHistoryTimeout);
+  if (!reply) return ends_rejoin(reply.error()) ? reply.error() : Result<void>{};
+  if (reply->kvs.empty()) return {};
+  if (auto stored = meta::decode_inode(reply->kvs[0].value))
+    known_[ino].stored = std::move(*stored);
+  return {};
+}
+
+// The cache replaces an inode's object when the lock has been away.
+bool InodeVersions::unchanged(const InodeRef& inode) {
+  Known& known = known_[inode->ino];
+  if (known.locked == inode) return true;
+  if (!known.locked && !known.stored) return false;
+  if (!same_version(inode->rec, known.locked ? known.locked->rec : *known.stored)) return false;
+  known.locked = inode;
+  return true;
+}
+
+Result<bool> InodeVersions::data_unchanged(const InodeState& file) {
+  Known& known = known_[file.ino];
+  if (known.data_checked || !known.stored) return true;  // the latter: this node has created it
+  if (file.rec.external_extents) {
+    const std::string prefix = d_.keys.extents_of(file.ino);
+    ETCFS_TRY(const auto changed, d_.reader.range({.key = prefix,
+                                                   .end = meta::prefix_end(prefix),
+                                                   .keys_only = true,
+                                                   .since = Revision{epoch_end_.v + 1}}));
+    if (!changed.kvs.empty()) return false;
+  }
+  // An overwrite in place commits the times at the latest when the writer releases
+  // its lock. A writer that died has not done so.
+  if (d_.overwrite == meta::Overwrite::kInPlace) {
+    ETCFS_TRY(const bool ended, another_epoch_has_ended());
+    ETCFS_TRY(const bool locked, ended ? others_may_have_locked(file.ino) : false);
+    if (locked) return false;
+  }
+  return known.data_checked = true;
+}
+
+Result<bool> InodeVersions::others_may_have_locked(Ino ino) {
+  const auto others = cluster::file_locks_of_others(d_.kv, d_.keys, d_.guard.node(), ino.family(),
+                                                    epoch_end_, rt::now() + kHistoryTimeout);
+  ETCFS_CHECK(d_.reader.may_wait());
+  return !others || others->at(ino.index()) == meta::LockMode::kExclusive;
+}
+
+Result<bool> InodeVersions::another_epoch_has_ended() {
+  const std::string prefix = d_.keys.all("epoch");
+  ETCFS_TRY(const auto epochs, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
+  return std::ranges::any_of(epochs.kvs, [&](const meta::KeyValue& epoch) {
+    return epoch.mod_revision > epoch_end_ && epoch.key != d_.keys.epoch(d_.guard.node());
+  });
+}
+
+}  // namespace etcfs::fs

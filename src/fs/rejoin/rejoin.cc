@@ -1,0 +1,168 @@
+#include "fs/rejoin/rejoin.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+namespace {
+
+void log_first_conflict(Ino ino, Reason reason) {
+  ETCFS_LOG_INFO(
+      "a change from before the fence cannot be repeated", log::field("ino", ino.v),
+      log::field("cause", reason == Reason::kExists ? "changed by another node" : reason_name(reason)));
+}
+
+}  // namespace
+
+Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
+    : d_(deps),
+      ended_(ended),
+      versions_(deps.versions, ended.end.value_or(EndedEpoch::End{}).revision),
+      locks_(deps.locks, ended, versions_) {
+  const StepNo committed = ended.end.value_or(EndedEpoch::End{}).committed;
+  for (const meta::KeptStep& kept : ended.steps) {
+    if (kept.number <= committed) continue;
+    TreeChange change = TreeChange::of(d_.versions.keys, kept);
+    for (const TreeChange::InodeChange& inode : change.inodes)
+      if (inode.created) created_.insert(inode.ino);
+    if (!change.inodes.empty()) changes_.push_back(std::move(change));
+  }
+  for (const UncommittedWrite& write : ended.writes)
+    if (write.step > committed) writes_.push_back(&write);
+}
+
+Result<RejoinLosses> Rejoin::run() {
+  std::set<Ino> changed;
+  for (const TreeChange& change : changes_)
+    for (const TreeChange::InodeChange& inode : change.inodes) changed.insert(inode.ino);
+  for (const UncommittedWrite* write : writes_) changed.insert(write->file.ino);
+  std::vector<Ino> existing;
+  std::ranges::set_difference(changed, created_, std::back_inserter(existing));
+  if (ended_.released)
+    ETCFS_CHECK(for_each_inode(d_.locks.lifecycle, existing,
+                               [this](Ino ino) { return versions_.load(ino); }));
+
+  ETCFS_CHECK(locks_.reclaim_existing(created_));
+  if (ended_.released && locks_.all_proven()) ETCFS_CHECK(replay());
+  discard_rest();
+  // A file whose writeback fails stays dirty, and its descriptors report that.
+  if (const auto written = d_.io.sync_all(); !written && ends_rejoin(written.error()))
+    return written.error();
+  ETCFS_CHECK(d_.stream.sync());
+  const std::set<Ino> unlocked = locks_.finish();
+  if (d_.stream.fenced()) return Reason::kFenced;
+
+  for (const Ino ino : lost_) {
+    const auto place = ended_.places.find(ino);
+    const bool placed = place != ended_.places.end() && !ino.is_directory();
+    d_.opens.note_write_error(ino);
+    d_.opens.note_unreported(ino);
+    if (incomplete_.contains(ino))
+      d_.opens.note_discarded({ino, placed ? place->second.directory : Ino(ino.family(), 0)});
+  }
+  // A request that was executed but not answered gets its result only if that still stands.
+  for (const Effect& effect : ended_.legacy.effects) {
+    if (lost_.contains(effect.ino))
+      d_.reply_cache.disown({effect});
+    else
+      d_.reply_cache.inherit({effect});
+  }
+  return RejoinLosses{.files = {lost_.begin(), lost_.end()},
+                      .locks = report_lost_locks(unlocked),
+                      .repeated_files = changed.size() - lost_.size()};
+}
+
+// Changes of names stop at the first loss, as they would at a crash. Changes of one file have no
+// order across files, and go on unless they may have been made under a lock that is lost.
+Result<void> Rejoin::replay() {
+  const auto may_go_on = [this] {
+    return locks_.all_proven() && (lost_.empty() || !locks_.awaits_files());
+  };
+  for (; next_change_ < changes_.size() && may_go_on(); ++next_change_) {
+    const TreeChange& change = changes_[next_change_];
+    ETCFS_CHECK(replay_writes(change.step));
+    if (!may_go_on()) break;
+    const bool allowed = lost_.empty() || change.concerns_one_file();
+    const Result<void> done = allowed ? replay_change(change) : Reason::kExists;
+    if (!done && ends_rejoin(done.error())) return done;
+    if (!done && lost_.empty()) log_first_conflict(change.inodes.front().ino, done.error());
+    if (!done) discard(change);
+  }
+  if (may_go_on()) ETCFS_CHECK(replay_writes(StepNo{}));
+  // Not earlier, because a later step may link such a file.
+  for (const Ino ino : unnamed_) d_.steps.reaper.enqueue(ino);
+  return {};
+}
+
+Result<void> Rejoin::replay_change(const TreeChange& change) {
+  if (change.publishes()) ETCFS_CHECK(d_.io.sync_all());
+  ETCFS_CHECK(StepReplayer(d_.steps, versions_).replay(change));
+  for (const TreeChange::InodeChange& inode : change.inodes) {
+    if (!inode.created) continue;
+    ETCFS_CHECK(locks_.reclaim_created(inode.ino));
+    if (inode.record && inode.record->nlink == 0) unnamed_.push_back(inode.ino);
+  }
+  return {};
+}
+
+Result<void> Rejoin::replay_writes(StepNo before) {
+  const auto due = [&] { return before == StepNo{} || writes_[next_write_]->step < before; };
+  for (; next_write_ < writes_.size() && due(); ++next_write_) {
+    const UncommittedWrite& write = *writes_[next_write_];
+    if (incomplete_.contains(write.file.ino)) continue;
+    const Result<void> done = replay_write(write);
+    if (!done && ends_rejoin(done.error())) return done.error();
+    const bool unused = write.unnamed && !d_.opens.is_open(write.file.ino);
+    if (done || unused) continue;
+    if (lost_.empty()) log_first_conflict(write.file.ino, done.error());
+    note_lost(write.file.ino, true);
+  }
+  return {};
+}
+
+Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
+  if (!write.repeatable) return Reason::kIo;
+  ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
+  const Pin pin(d_.steps.cache, file);
+  if (!versions_.unchanged(file)) return Reason::kExists;
+  ETCFS_TRY(const bool unchanged, versions_.data_unchanged(*file));
+  if (!unchanged) return Reason::kExists;
+  if (!write.allocation) return d_.io.restore(file, write.file);
+  Allocation allocation = *write.allocation;
+  allocation.keep_size = true;  // the file's next write has the size
+  return d_.io.allocate(file, allocation);
+}
+
+void Rejoin::discard_rest() {
+  for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_))
+    note_lost(write->file.ino, true);
+  for (const TreeChange& change : std::span(changes_).subspan(next_change_)) discard(change);
+}
+
+// A file that has only lost a new name is still complete under its old one.
+void Rejoin::discard(const TreeChange& change) {
+  for (const TreeChange::InodeChange& inode : change.inodes)
+    note_lost(inode.ino, inode.ino.is_directory() || inode.created || change.entries.empty());
+}
+
+void Rejoin::note_lost(Ino ino, bool incomplete) {
+  lost_.insert(ino);
+  if (incomplete) incomplete_.insert(ino);
+}
+
+std::size_t Rejoin::report_lost_locks(const std::set<Ino>& files) {
+  std::set<std::pair<Ino, std::uint64_t>> owners;
+  for (const LegacyLock& held : ended_.legacy.locks)
+    if (files.contains(held.ino)) owners.emplace(held.ino, held.lock.owner);
+  std::set<Handle> handles;
+  for (const LockOwner& owner : ended_.legacy.lock_owners) {
+    const OpenFile* file = d_.opens.file(owner.handle);
+    if (file && (!ended_.locks_known || owners.contains({file->ino, owner.owner})))
+      handles.insert(owner.handle);
+  }
+  for (const Handle handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);
+  return handles.size();
+}
+
+}  // namespace etcfs::fs

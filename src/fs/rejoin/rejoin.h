@@ -1,0 +1,56 @@
+// Rejoin carries a mount from a fenced epoch into the next one: it takes the advisory locks back,
+// repeats the uncommitted changes, and makes sure that nothing builds on those it cannot repeat
+// (docs/protocol/rejoin.md). No request is served meanwhile.
+#pragma once
+
+#include <set>
+#include <vector>
+
+#include "fs/durability/losses.h"
+#include "fs/rejoin/ended_epoch.h"
+#include "fs/rejoin/lock_reclaimer.h"
+#include "fs/rejoin/step_replayer.h"
+#include "fs/request/reply_cache.h"
+
+namespace etcfs::fs {
+
+class Rejoin {
+ public:
+  struct Deps {
+    InodeVersions::Deps versions;
+    LockReclaimer::Deps locks;
+    StepReplayer::Deps steps;
+    meta::CommitStream& stream;
+    FileIo& io;
+    OpenFileTable& opens;
+    ReplyCache& reply_cache;
+    bool stop_lock_holders;
+  };
+  Rejoin(const Deps& deps, const EndedEpoch& ended);
+
+  // Blocks. After an error the node must join again, and may then use the same EndedEpoch.
+  Result<RejoinLosses> run();
+
+ private:
+  Result<void> replay();
+  Result<void> replay_change(const TreeChange& change);
+  Result<void> replay_writes(StepNo before);  // 0: all
+  Result<void> replay_write(const UncommittedWrite& write);
+  void discard_rest();
+  void discard(const TreeChange& change);
+  void note_lost(Ino ino, bool incomplete);
+  std::size_t report_lost_locks(const std::set<Ino>& files);
+
+  const Deps d_;
+  const EndedEpoch& ended_;
+  InodeVersions versions_;
+  LockReclaimer locks_;
+  std::vector<TreeChange> changes_;
+  std::vector<const UncommittedWrite*> writes_;
+  std::size_t next_change_ = 0, next_write_ = 0;
+  std::vector<Ino> unnamed_;  // created with O_TMPFILE
+  std::set<Ino> created_, lost_;
+  std::set<Ino> incomplete_;  // the part of lost_ whose content or attributes are affected
+};
+
+}  // namespace etcfs::fs

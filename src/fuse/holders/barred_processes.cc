@@ -1,0 +1,75 @@
+#include "fuse/holders/barred_processes.h"
+
+#include <poll.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <csignal>
+#include <filesystem>
+#include <string>
+
+namespace etcfs::fuse {
+
+BarredProcesses::~BarredProcesses() {
+  for (const auto& [pid, process] : processes_) ::close(process.pidfd);
+}
+
+void BarredProcesses::open(MemoryFile* memory, const MemoryFile* previous) {
+  memory_ = memory;
+  if (!previous) return;
+  previous->each(MemoryFile::Table::kBarredProcesses,
+                 [this](const MemoryFile::Record& r) { add(static_cast<int>(r[0])); });
+}
+
+bool BarredProcesses::add(int pid) {
+  if (contains(pid)) return false;
+  const int pidfd = static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
+  if (pidfd < 0 && errno == ESRCH) return false;
+  Process& process = processes_[pid];
+  process.pidfd = pidfd;
+  std::error_code error;
+  for (std::filesystem::directory_iterator thread("/proc/" + std::to_string(pid) + "/task", error),
+       end;
+       !error && thread != end; thread.increment(error))
+    process.threads.insert(std::stoi(thread->path().filename()));
+  if (processes_.size() < MemoryFile::kMaxBarredProcesses)
+    process.kept.put(memory_, MemoryFile::Table::kBarredProcesses,
+                     {static_cast<std::uint64_t>(pid)});
+  return true;
+}
+
+bool BarredProcesses::kill(int pid) {
+  const int pidfd = processes_.at(pid).pidfd;
+  const long sent = pidfd < 0 ? ::kill(pid, SIGKILL)
+                              : ::syscall(SYS_pidfd_send_signal, pidfd, SIGKILL, nullptr, 0);
+  // The first process of a pid namespace ignores a SIGKILL from inside.
+  return pid != 1 && (sent == 0 || errno == ESRCH);
+}
+
+bool BarredProcesses::had_thread(int tid) const {
+  return std::ranges::any_of(processes_,
+                             [tid](const auto& item) { return item.second.threads.contains(tid); });
+}
+
+void BarredProcesses::forget_exited() {
+  for (auto it = processes_.begin(); it != processes_.end();) {
+    auto& [pid, process] = *it;
+    if (process.exited) {
+      ::close(process.pidfd);
+      it = processes_.erase(it);
+      continue;
+    }
+    pollfd exit{process.pidfd, POLLIN, 0};
+    process.exited = process.pidfd < 0 ? ::kill(pid, 0) != 0 : ::poll(&exit, 1, 0) > 0;
+    // The number of a thread that has exited may be reused while its process lives.
+    if (!process.exited)
+      std::erase_if(process.threads, [pid = pid](int tid) {
+        return ::syscall(SYS_tgkill, pid, tid, 0) != 0 && errno == ESRCH;
+      });
+    ++it;
+  }
+}
+
+}  // namespace etcfs::fuse

@@ -1,0 +1,52 @@
+// LockHolders stops the processes that hold an advisory lock which this node has lost, and those
+// that share its descriptor (docs/protocol/rejoin.md).
+#pragma once
+
+#include <functional>
+#include <map>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "fs/durability/losses.h"
+#include "fuse/holders/barred_processes.h"
+#include "fuse/holders/descriptor_search.h"
+#include "fuse/holders/lost_locks.h"
+
+namespace etcfs::fuse {
+
+class LockHolders {
+ public:
+  LockHolders(rt::Runtime& runtime, LostLocks policy) : policy_(policy), search_(runtime) {}
+
+  void open(MemoryFile* memory, const MemoryFile* previous) { barred_.open(memory, previous); }
+  void set_mount(std::string device) { search_.set_mount(std::move(device)); }
+
+  // Call this while the session runs but serves nothing. `is_closing` says whether the kernel has
+  // begun to close a descriptor. Blocks.
+  fs::StoppedHolders stop(const std::vector<fs::LockedHandle>& locks,
+                          const std::function<bool(fs::Handle)>& is_closing);
+
+  // False if bars() is false for every thread.
+  bool active() const { return !barred_.empty() || !lost_.empty(); }
+  // Whether the thread must change nothing. Blocks to examine a process that it has not seen, which
+  // may have inherited the descriptor since.
+  bool bars(int tid);
+  void note_closed(fs::Handle handle) { lost_.erase(handle); }
+
+ private:
+  using Descriptors = std::vector<FoundDescriptor>;
+
+  Descriptors find_holders(std::set<int> pids);
+  void stop_process(const FoundDescriptor& holder, fs::StoppedHolders& stopped);
+  void forget_old_answers();
+
+  const LostLocks policy_;
+  DescriptorSearch search_;
+  BarredProcesses barred_;
+  std::map<fs::Handle, Ino> lost_;  // until they are closed
+  std::set<int> cleared_;           // threads that had none of them lately
+  Time next_cleanup_{};
+};
+
+}  // namespace etcfs::fuse
