@@ -65,10 +65,12 @@ int main(int argc, char** argv) {
   app.add_option("--runs", runs, "number of runs");
   app.add_option("--workload", options.workload,
                  "mixed (default): all operations, with faults; contention: progress on one busy "
-                 "file; preallocation: ENOSPC on a device filled by fallocate; volumes: quotas, "
+                 "file; fences: programs that outlive a fence; preallocation: ENOSPC on a device "
+                 "filled by fallocate; volumes: quotas, "
                  "snapshots and clones, with faults; volume-steps: one fault at each transaction "
                  "of a volume request (60 runs cover all requests and faults)")
-      ->check(CLI::IsMember({"mixed", "contention", "preallocation", "volumes", "volume-steps"}));
+      ->check(CLI::IsMember(
+          {"mixed", "contention", "fences", "preallocation", "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
   app.add_option("--max-states", options.max_states,

@@ -454,6 +454,40 @@ FULL_CHUNK_MUTATIONS = [
 MUTATIONS += [mutation[:4] for mutation in FULL_CHUNK_MUTATIONS]
 DIRECTED |= {mutation[0]: f"scenario_test FullChunks.{mutation[4]}*" for mutation in FULL_CHUNK_MUTATIONS}
 
+# Rejoining after a fence. The fifth field begins the name of the directed test in scenario_test.
+RECLAIM, REJOIN, VERSIONS = (f"src/fs/rejoin/{name}.cc" for name in ("lock_reclaimer", "rejoin", "inode_versions"))
+PROOFS, OPEN_FILES = "src/fs/advisory/advisory_inherited.cc", "src/fs/open/open_file_table.cc"
+REJOIN_MUTATIONS = [
+    ("rejoin: no witness is stored", PROOFS, "d_.open_refs.store_witness(ino);", ";", "AWitness"),
+    ("rejoin: a lock leaves the witness", "src/fs/open/open_references.cc",
+     ".success = {meta::DeleteOp{key, {}}}", ".success = {}", "ALockThatAnother"),
+    ("rejoin: the history is ignored", RECLAIM, "others ? Proof::kNone : Proof::kProven", "Proof::kProven",
+     "ALockThatAnother"),
+    ("rejoin: a compacted history is clean", VERSIONS, "return !others || others->at", "return others && others->at",
+     "AYoungLock"),
+    ("rejoin: a conflicting entry stays", "src/fs/advisory/lock_list.cc",
+     "ended(lock) && !find_conflict(list, lock)", "ended(lock)", "ALockInTheKey"),
+    ("rejoin: a compatible entry goes", "src/fs/advisory/lock_list.cc",
+     "ended(lock) && !find_conflict(list, lock)", "false", "ALockInTheKey"),
+    ("rejoin: released locks are ignored", RECLAIM, "file.proofs.released != Proof::kProven", "false", "AChangeUnder"),
+    ("rejoin: changes are repeated without their lock", RECLAIM,
+     "  all_proven_ = false;\n  lost_.insert(ino);", "  lost_.insert(ino);", "ALockThatAnother"),
+    ("rejoin: changes are repeated without their lock file", REJOIN,
+     "(lost_.empty() || !locks_.awaits_files())", "true", "ALockFile"),
+    ("rejoin: a changed inode is overwritten", VERSIONS, "return meta::encode(a) == meta::encode(b);", "return true;",
+     "OnlyTheChanged"),
+    ("rejoin: names go on after a conflict", REJOIN, "lost_.empty() || change.concerns_one_file()", "true", "NamesStop"),
+    ("rejoin: a dead writer in place is ignored", VERSIONS, "if (locked) return false;", "", "AnOverwrite"),
+    ("rejoin: an old descriptor writes on", OPEN_FILES,
+     "if (open.ino == file.ino && writes(open.flags)) fail(handle, open);", ";", "OnlyTheChanged"),
+    ("rejoin: a discarded file is renamed", "src/fs/data/name_barrier.cc",
+     "  ETCFS_CHECK(d_.opens.check_complete(inode->ino));\n", "", "OnlyTheChanged"),
+    ("rejoin: its directory is renamed", "src/fs/data/name_barrier.cc",
+     "  ETCFS_CHECK(check_tree_complete());\n", "", "OnlyTheChanged"),
+]
+MUTATIONS += [mutation[:4] for mutation in REJOIN_MUTATIONS]
+DIRECTED |= {mutation[0]: f"scenario_test Rejoin.{mutation[4]}*" for mutation in REJOIN_MUTATIONS}
+
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim
 

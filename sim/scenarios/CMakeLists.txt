@@ -1,5 +1,6 @@
 # Scripted scenarios and fault-free workloads on complete nodes.
-add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc preallocation.cc)
+add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc fences.cc preallocation.cc
+                                       private_tree.cc)
 target_link_libraries(etcfs_sim_scenarios PUBLIC etcfs_simmodel etcfs_simfakes etcfs_daemon)
 etcfs_unity(etcfs_sim_scenarios 20)
 target_compile_options(etcfs_sim_scenarios PRIVATE -O0)  # the run time is spent in the nodes

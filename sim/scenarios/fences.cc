@@ -1,0 +1,241 @@
+#include "sim/scenarios/fences.h"
+
+#include <algorithm>
+#include <deque>
+
+#include "daemon/node.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/private_tree.h"
+
+namespace etcfs::sim {
+namespace {
+
+constexpr std::size_t kPartBytes = 5000, kParts = 3, kRecordBytes = 16;
+
+void pause_up_to(Nanos limit) { rt::sleep_for(Nanos(random_below(limit.count()))); }
+
+// The programs of the shared workload. Each ignores the errors of its later calls.
+class Programs {
+ public:
+  explicit Programs(Cluster& cluster) : cluster_(cluster) {}
+
+  // Takes the lock file, and appends to another file for a while.
+  void serve_as_master(Mount& node, const std::string& service, fs::LockRequest::Kind kind) {
+    File lock;
+    if (node.try_open(service + ".lock", O_RDWR | O_CREAT, lock) != 0) return;
+    const std::uint64_t owner = ++serial_;
+    const fs::LockRequest request{
+        .kind = kind, .type = fs::LockRequest::Type::kWrite, .owner = owner};
+    if (node.lock(lock, request, /*wait=*/random_below(2) == 0) == 0) {
+      masters_[service] = owner;
+      node.as_holder(lock, [&] { append_records(node, service, owner); });
+    }
+    (void)node.try_close(lock, owner);
+  }
+
+  void replace_file(Mount& node, const std::string& directory, const std::string& own) {
+    const std::string temporary = directory + "/tmp-" + own;
+    if (!write_version(node, temporary)) return;
+    if (random_below(4) > 0) return (void)node.rename(temporary, directory + "/config");
+    const std::string name = directory + "/linked-" + std::to_string(++serial_);
+    (void)node.link(temporary, name);
+    check_complete(node, name);
+    (void)node.unlink(temporary);
+  }
+
+  void rewrite_file(Mount& node, const std::string& path) { write_version(node, path); }
+
+  void publish_directory(Mount& node, const std::string& directory) {
+    const std::string name = directory + "/tree-" + std::to_string(++serial_);
+    if (node.mkdir(name + ".new") != 0 || node.mkdir(name + ".new/sub") != 0) return;
+    for (const char* file : {"/one", "/sub/two"}) write_version(node, name + ".new" + file);
+    if (node.rename(name + ".new", name) == 0) trees_.push_back(name);
+  }
+
+  void check_complete(Mount& node, const std::string& path) {
+    std::string data;
+    if (node.try_get(path, data) != 0) return;
+    if (data.size() != kParts * kPartBytes || !is_one_version(data))
+      cluster_.fail(path + " was published incomplete");
+  }
+
+  void check_unmixed(Mount& node, const std::string& path) {
+    std::string data;
+    if (node.try_get(path, data) == 0 && !is_one_version(data)) cluster_.fail(path + " is mixed");
+  }
+
+  void verify(Mount& node) {
+    for (const std::string& tree : trees_) {
+      if (node.lookup(tree) != 0) continue;
+      for (const char* file : {"/one", "/sub/two"}) {
+        cluster_.require(node.lookup(tree + file), "lookup of published " + tree + file);
+        check_complete(node, tree + file);
+      }
+    }
+    for (const auto& [place, record] : synced_) {
+      const File journal = node.open(place.first + ".journal", O_RDONLY);
+      if (node.read(journal, place.second, kRecordBytes) != record)
+        cluster_.fail("a synced record of " + place.first + " was overwritten");
+      node.close(journal);
+    }
+  }
+
+ private:
+  static bool is_one_version(const std::string& data) {
+    return data.empty() || (data[0] != 0 && data.find_first_not_of(data[0]) == std::string::npos);
+  }
+
+  bool write_version(Mount& node, const std::string& path) {
+    File file;
+    if (node.try_open(path, O_WRONLY | O_CREAT | O_TRUNC, file) != 0) return false;
+    const std::string part(kPartBytes, static_cast<char>('a' + ++serial_ % 26));
+    for (std::size_t i = 0; i < kParts; i++) {
+      pause_up_to(900ms);
+      (void)node.write(file, i * kPartBytes, part);
+    }
+    (void)node.try_close(file);
+    pause_up_to(900ms);
+    return true;
+  }
+
+  void append_records(Mount& node, const std::string& service, std::uint64_t owner) {
+    File journal;
+    std::string old;
+    if (node.try_get(service + ".journal", old) != 0) return;
+    if (node.try_open(service + ".journal", O_RDWR, journal) != 0) return;
+    std::uint64_t at = old.size();
+    for (std::uint64_t n = 1 + random_below(25); n > 0; n--, at += kRecordBytes) {
+      const bool superseded = masters_[service] != owner;
+      const std::string record = fmt::format("{:016}", ++serial_);
+      const bool written = node.write(journal, at, record) == 0;
+      if (written && superseded) cluster_.fail("two masters write to " + service);
+      if (written && random_below(3) == 0 && node.fsync(journal) == 0)
+        synced_[{service, at}] = record;
+      pause_up_to(500ms);
+    }
+    (void)node.try_close(journal);
+  }
+
+  Cluster& cluster_;
+  std::uint64_t serial_ = 0;
+  std::map<std::string, std::uint64_t> masters_;
+  std::map<std::pair<std::string, std::uint64_t>, std::string> synced_;
+  std::vector<std::string> trees_;
+};
+
+class Fences {
+ public:
+  explicit Fences(Cluster& cluster) : cluster_(cluster), programs_(cluster) {
+    for (const char* name : {"a", "b", "c"})
+      if (nodes_.size() < 2 || random_below(2) == 0) nodes_.push_back(&cluster.mount(name));
+  }
+  ~Fences() { processes_.kill(); }
+
+  void run(bool shared) {
+    for (std::size_t i = 0; i < nodes_.size(); i++)
+      cluster_.require(nodes_[i]->mkdir(std::to_string(i)), "mkdir");
+    for (const char* service : {"0/x", "y"}) nodes_[0]->put(std::string(service) + ".journal", "");
+    for (std::size_t i = 0; i < nodes_.size(); i++) {
+      if (shared)
+        start_shared(*nodes_[i], std::to_string(i));
+      else
+        start_private(*nodes_[i], std::to_string(i));
+    }
+    for (int faults = 0; faults < 4; faults++) {
+      pause_up_to(4s);
+      cut_off(shared);
+    }
+    running_ = false;
+    processes_.wait();
+    rt::sleep_for(10s);
+    for (Mount* node : nodes_) {
+      node->await_rejoin(0);
+      if (!shared) cluster_.require(node->syncfs(), "syncfs");
+    }
+    for (PrivateTree& tree : trees_) tree.verify(*nodes_[random_below(nodes_.size())]);
+    programs_.verify(*nodes_.back());
+  }
+
+ private:
+  void repeat(Nanos pause, std::function<void()> body) {
+    processes_.spawn([this, pause, body = std::move(body)] {
+      for (; running_; pause_up_to(pause)) body();
+    });
+  }
+
+  void start_private(Mount& node, const std::string& own) {
+    // No other node may have had these files, not even as part of a wider lock.
+    cluster_.require(node.mkdir(own + "/top"), "mkdir");
+    const File lock = node.open(own + "/top.lock", O_RDWR | O_CREAT);
+    cluster_.require(node.lock(lock, {.type = fs::LockRequest::Type::kWrite, .owner = 1}), "lock");
+    cluster_.require(node.fsync(lock), "fsync");
+    PrivateTree& tree = trees_.emplace_back(cluster_, node, own + "/top");
+    repeat(100ms, [this, &node, &tree, lock] {
+      tree.step();
+      if (node.holds_lost_lock(lock)) cluster_.fail("lost a lock that nobody wanted");
+    });
+  }
+
+  void start_shared(Mount& node, const std::string& own) {
+    using Kind = fs::LockRequest::Kind;
+    if (random_below(2) == 0) {
+      repeat(3s, [this, &node] { programs_.serve_as_master(node, "0/x", Kind::kFlock); });
+      repeat(3s, [this, &node] { programs_.serve_as_master(node, "y", Kind::kPosix); });
+    }
+    const auto any_directory = [this] { return std::to_string(random_below(nodes_.size())); };
+    repeat(1s, [=, this, &node] { programs_.replace_file(node, any_directory(), own); });
+    repeat(1s, [=, this, &node] { programs_.rewrite_file(node, own + "/rewritten"); });
+    repeat(1s, [=, this, &node] { programs_.publish_directory(node, any_directory()); });
+    repeat(1s, [=, this, &node] {
+      programs_.check_complete(node, any_directory() + "/config");
+      programs_.check_unmixed(node, any_directory() + "/rewritten");
+    });
+  }
+
+  // With sharing, the next fault may also interrupt the rejoin.
+  void cut_off(bool shared) {
+    const std::size_t first = random_below(nodes_.size());
+    std::vector<Mount*> victims{nodes_[first]};
+    if (nodes_.size() > 2 && random_below(3) == 0) victims.push_back(nodes_[(first + 1) % 3]);
+    const Nanos duration = 2s + Nanos(random_below(8'000'000'000));
+    for (Mount* node : victims) {
+      const std::uint64_t way = random_below(4);
+      if (way == 0) node->freeze(duration);
+      if (way == 1) node->kv().set_options({.lose_reply = 10'000});
+      node->kv().set_partitioned(way > 1);
+    }
+    rt::sleep_for(duration);
+    for (Mount* node : victims) {
+      node->kv().set_partitioned(false);
+      node->kv().set_options({});
+    }
+    rt::sleep_for(shared ? Nanos(random_below(3'000'000'000)) : 15s);
+  }
+
+  Cluster& cluster_;
+  Programs programs_;
+  std::vector<Mount*> nodes_;
+  std::deque<PrivateTree> trees_;
+  rt::Group processes_{rt::Runtime::current(), "programs"};
+  bool running_ = true;
+};
+
+}  // namespace
+
+ScenarioReport run_fences(std::uint64_t seed, bool verbose) {
+  const bool shared = seed % 2 == 0;
+  const ClusterOptions options{
+      .seed = seed,
+      .in_place = !shared && seed % 3 == 0,  // a mixed file is a possible result of a crash there
+      .rejoin = true,
+      .operation_limit = 300s,
+      .verbose = verbose,
+      .configure = [seed](daemon::NodeConfig& config) {
+        config.locks.in_place_grace = 1s;
+        if (seed % 5 < 2) config.fs.dirty_age = 100ms;
+        if (seed % 7 == 0) config.fs.step_changes = 1;
+      }};
+  return Cluster::run(options, [shared](Cluster& cluster) { Fences(cluster).run(shared); });
+}
+
+}  // namespace etcfs::sim

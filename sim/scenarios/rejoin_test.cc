@@ -1,0 +1,203 @@
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/fixture.h"
+
+namespace etcfs::sim {
+namespace {
+
+using fs::LockRequest;
+constexpr LockRequest kExclusive{.type = LockRequest::Type::kWrite, .owner = 1};
+constexpr LockRequest kShared{.type = LockRequest::Type::kRead, .owner = 1};
+constexpr LockRequest kUnlock{.owner = 1};
+
+// Node A has synced the files "d/lock" and "d/data", and B has not used them.
+struct Pair {
+  explicit Pair(Cluster& c) : cluster(c), a(c.mount("a")), b(c.mount("b")) {
+    EXPECT_EQ(a.mkdir("d"), 0);
+    a.put("d/data", "old");
+    lock = a.open("d/lock", O_RDWR | O_CREAT);
+    data = a.open("d/data", O_RDWR);
+    EXPECT_EQ(a.syncfs(), 0);
+  }
+  void cut() { a.kv().set_partitioned(true); }
+  void heal() {
+    rt::sleep_for(5s);
+    a.kv().set_partitioned(false);
+    a.await_rejoin(1);
+  }
+  void lock_on_b(const LockRequest& request) {
+    const File file = b.open("d/lock", O_RDWR);
+    EXPECT_EQ(b.lock(file, request, /*wait=*/true), 0);
+    EXPECT_EQ(b.try_close(file, request.owner), 0);
+  }
+  bool b_is_locked_out() { return b.lock(b.open("d/lock", O_RDWR), kExclusive) == EWOULDBLOCK; }
+  void compact() { EXPECT_TRUE(b.kv().compact(cluster.etcd().revision(), rt::now() + 5s)); }
+
+  Cluster& cluster;
+  Mount& a;
+  Mount& b;
+  File lock, data;
+};
+
+void with_pair(const std::function<void(Pair&)>& script, bool in_place = false) {
+  scenario({.in_place = in_place, .rejoin = true, .operation_limit = 60s}, [&](Cluster& cluster) {
+    Pair pair(cluster);
+    script(pair);
+  });
+}
+
+TEST(Rejoin, AWitnessProvesTheLockAfterReadsAndACompaction) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+    rt::sleep_for(1s);
+    p.cut();
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    EXPECT_EQ(p.b.get("d/data"), "old");
+    p.b.close(p.b.open("d/lock", O_RDWR));
+    p.compact();
+    p.heal();
+    EXPECT_FALSE(p.a.holds_lost_lock(p.lock));
+    EXPECT_TRUE(p.b_is_locked_out());
+    EXPECT_EQ(p.b.get("d/data"), "new");
+    EXPECT_EQ(p.a.fsync(p.data), 0);
+  });
+}
+
+TEST(Rejoin, ALockThatAnotherNodeHadIsLostWithItsChanges) {
+  for (const Nanos age : {0s, 1s}) {  // without and with a witness
+    with_pair([age](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+      rt::sleep_for(age);
+      p.cut();
+      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+      p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_TRUE(p.a.holds_lost_lock(p.lock));
+      EXPECT_FALSE(p.b_is_locked_out());
+      EXPECT_EQ(p.b.get("d/data"), "old");
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), EIO);
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), EIO);
+    });
+  }
+}
+
+TEST(Rejoin, AYoungLockNeedsTheHistory) {
+  for (const bool compacted : {false, true}) {
+    with_pair([compacted](Pair& p) {
+      p.cut();
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+      rt::sleep_for(5s);
+      if (compacted) p.compact();
+      p.heal();
+      EXPECT_EQ(p.a.holds_lost_lock(p.lock), compacted);
+    });
+  }
+}
+
+TEST(Rejoin, ALockInTheKeySurvivesOnlyCompatibleLocks) {
+  for (const bool conflict : {false, true}) {
+    with_pair([conflict](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, kShared), 0);
+      p.lock_on_b(kShared);
+      p.cut();
+      rt::sleep_for(4s);
+      const File keeps_the_key = p.b.open("d/lock", O_RDWR);
+      EXPECT_EQ(p.b.lock(keeps_the_key, {.kind = LockRequest::Kind::kFlock,
+                                         .type = LockRequest::Type::kRead,
+                                         .owner = 2}),
+                0);
+      p.lock_on_b(conflict ? kExclusive : kShared);
+      p.a.kv().set_partitioned(false);
+      p.a.await_rejoin(1);
+      EXPECT_EQ(p.a.holds_lost_lock(p.lock), conflict);
+    });
+  }
+}
+
+TEST(Rejoin, AChangeUnderAReleasedLockNeedsThatLockToo) {
+  for (const bool conflict : {false, true}) {
+    with_pair([conflict](Pair& p) {
+      p.cut();
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+      EXPECT_EQ(p.a.lock(p.lock, kUnlock), 0);
+      if (conflict) p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_FALSE(p.a.holds_lost_lock(p.lock));
+      EXPECT_FALSE(p.b_is_locked_out());
+      EXPECT_EQ(p.b.get("d/data"), conflict ? "old" : "new");
+    });
+  }
+}
+
+TEST(Rejoin, ALockFileThatBothNodesCreatedIsLostWithItsChanges) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.mkdir("locks"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    const File lock = p.a.open("locks/new", O_RDWR | O_CREAT);
+    EXPECT_EQ(p.a.lock(lock, kExclusive), 0);
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    EXPECT_EQ(p.b.create("locks/new"), 0);
+    p.heal();
+    EXPECT_TRUE(p.a.holds_lost_lock(lock));
+    EXPECT_EQ(p.b.get("d/data"), "old");
+  });
+}
+
+TEST(Rejoin, OnlyTheChangedFileIsLostAndNothingBuildsOnIt) {
+  with_pair([](Pair& p) {
+    p.a.put("d/other", "old");
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.a.put("d/other", "new");
+    p.b.put("d/data", "by b");
+    p.heal();
+    EXPECT_EQ(p.a.losses().files, std::vector{p.data.ino});
+    EXPECT_EQ(p.a.write(p.data, 3, "more"), EIO);
+    EXPECT_EQ(p.a.truncate(p.data, 1), EIO);
+    EXPECT_EQ(p.a.rename("d/data", "d/other"), EIO);
+    EXPECT_EQ(p.a.link("d/data", "link"), EIO);
+    EXPECT_EQ(p.a.rename("d", "published"), EIO);
+    EXPECT_EQ(p.b.get("d/data"), "by b");
+    EXPECT_EQ(p.b.get("d/other"), "new");
+    p.a.put("d/data", "again");
+    EXPECT_EQ(p.a.rename("d", "published"), 0);
+  });
+}
+
+TEST(Rejoin, NamesStopAtTheFirstConflict) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.mkdir("e"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    for (const char* name : {"e/first", "d/second", "e/third"}) EXPECT_EQ(p.a.mkdir(name), 0);
+    EXPECT_EQ(p.b.mkdir("d/by b"), 0);
+    p.heal();
+    EXPECT_EQ(p.b.list("e"), NameList{"first"});
+    EXPECT_EQ(p.b.list("d"), (NameList{"by b", "data", "lock"}));
+  });
+}
+
+TEST(Rejoin, AnOverwriteInPlaceByANodeThatDiedIsKept) {
+  with_pair(
+      [](Pair& p) {
+        Mount& c = p.cluster.mount("c");
+        const File other = c.open("d/data", O_RDWR);
+        EXPECT_EQ(p.a.truncate(p.data, 3), 0);
+        EXPECT_EQ(p.a.syncfs(), 0);
+        p.cut();
+        EXPECT_EQ(p.a.truncate(p.data, 1), 0);
+        EXPECT_EQ(c.write(other, 0, "ccc"), 0);
+        EXPECT_EQ(c.call("fdatasync", [&] { return c.fs().fsync(other.ino, other.handle, true); }),
+                  0);
+        c.crash();
+        rt::sleep_for(40s);
+        p.heal();
+        EXPECT_EQ(p.b.get("d/data"), "ccc");
+      },
+      /*in_place=*/true);
+}
+
+}  // namespace
+}  // namespace etcfs::sim
