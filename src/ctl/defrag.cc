@@ -12,6 +12,7 @@
 
 #include "base/text.h"
 #include "ctl/commands.h"
+#include "ctl/mount_request.h"
 #include "ctl/output.h"
 #include "ctl/progress/waiting.h"
 #include "input/mounts.h"
@@ -26,24 +27,6 @@ namespace {
 constexpr std::uint64_t kPart = 8 * kMiB;
 constexpr unsigned kTries = 5;
 constexpr Nanos kPause = std::chrono::milliseconds(100);
-
-std::string with_proof(const char* name, std::string_view proof) {
-  return proof.empty() ? name : name + (volume::kProofSeparator + std::string(proof));
-}
-
-// Returns 0 or an errno.
-int set_request(const std::string& path, const char* name, std::string_view value,
-                decltype(::setxattr) set = ::setxattr) {
-  const Waiting waiting(reply_from_mount(path));
-  return volume::with_authority(path, [&](std::string_view proof) {
-    const std::string full = with_proof(name, proof);
-    return set(path.c_str(), full.c_str(), value.data(), value.size(), 0) == 0 ? 0 : errno;
-  });
-}
-
-const char* request_error(int error) {
-  return error == EPERM ? volume::kNoAuthority : std::strerror(error);
-}
 
 class Defrag {
  public:

@@ -9,6 +9,7 @@
 
 #include "base/text.h"
 #include "check/finding.h"
+#include "ctl/mount_request.h"
 #include "ctl/progress/waiting.h"
 #include "ctl/session.h"
 #include "ctl/verb.h"
@@ -56,9 +57,10 @@ Verb accept_loss_verb() {
           .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
           .run_without_etcd = [](const Common& common, std::ostream&, std::ostream& err) {
             const std::string& mountpoint = common.operands.at(0);
-            if (::setxattr(mountpoint.c_str(), fs::kAcceptLossRequest, "", 0, 0) == 0) return 0;
-            const int error = errno;
-            err << "etcfsctl: " << check::printable(mountpoint) << ": " << describe(error) << "\n";
+            const int error = set_request(mountpoint, fs::kAcceptLossRequest, "");
+            if (error == 0) return 0;
+            err << "etcfsctl: " << check::printable(mountpoint) << ": "
+                << (error == EPERM ? request_error(error) : describe(error)) << "\n";
             return kFailed;
           }};
 }
