@@ -2,10 +2,13 @@
 """A node of this build (a) and one of a release (b) in one cluster. `./dev suite mixed` runs this."""
 
 import errno
+import fcntl
 import itertools
 import json
 import os
 import shutil
+import signal
+import subprocess
 import sys
 
 import stored_filesystem
@@ -15,6 +18,13 @@ from stored_filesystem import dumped_part, manifest_of
 from workers import opened, together
 
 BLOCK, MIB = 4096, 1 << 20
+HOLDER = """
+import fcntl, sys
+with open(sys.argv[1]) as lock:
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    print(flush=True)
+    sys.stdin.read()
+"""
 
 
 def fill(path):
@@ -43,6 +53,34 @@ def change(top):
         os.pwrite(fd, os.urandom(20_000), 100_000)
     os.unlink(top / "removed")
     os.rename(top / "directory", top / "moved")
+
+
+class Fence(CtlCase):
+    nodes = ("a", "b")
+    device_size = "256M"
+
+    def test_a_lock_that_the_release_has_held_meanwhile_is_lost(self):
+        """Node b does not know that a fenced node takes locks back. It has even unlocked before node a returns."""
+        holders = []
+        for name in ("only-on-a", "seen-by-b"):
+            (self.a / name).touch()
+            holders.append(self.enterContext(subprocess.Popen([sys.executable, "-c", HOLDER, self.a / name],
+                                                              stdin=subprocess.PIPE, stdout=subprocess.PIPE)))
+            self.assertEqual(b"\n", holders[-1].stdout.readline())
+        with opened(self.b / "seen-by-b", os.O_RDWR) as fd:
+            self.assertRaises(BlockingIOError, fcntl.flock, fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        testbed.syncfs(self.a)
+
+        self.bed.signal("a", signal.SIGSTOP)
+        try:
+            for name in ("only-on-a", "seen-by-b"):
+                with opened(self.b / name, os.O_RDWR) as fd:
+                    fcntl.flock(fd, fcntl.LOCK_EX)
+                    fcntl.flock(fd, fcntl.LOCK_UN)
+        finally:
+            self.bed.signal("a", signal.SIGCONT)
+        self.expect_error("a", "killed a process whose advisory lock was lost")
+        self.assertEqual([-signal.SIGKILL] * 2, [holder.wait(60) for holder in holders])
 
 
 class Volumes(CtlCase):

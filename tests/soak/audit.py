@@ -12,7 +12,7 @@ import content
 import editor
 from cluster import etcfsctl
 from content import differences, digest, read_tree
-from state import AREAS, NODES, STUCK_S, wait_until
+from state import AREAS, NODES, STUCK_S, now, wait_until
 
 # A sample may exceed twice the first one by this much. A node keeps up to 100,000 cluster locks.
 SLACK = {"RSS in MiB": 200, "descriptors": 30, "keys": 2000, "lock keys": 300_000}
@@ -37,6 +37,8 @@ class Audit:
     def after_round(self):
         for node in NODES:
             self.bed.wait_serving(node)
+            self.state.nodes[node].loss_accepted = now()
+            etcfsctl("accept-loss", self.state.path(node)).check_returncode()
         path = self.state.logs / "acknowledged"
         path.touch()
         acknowledged = [json.loads(line.partition(" ")[2]) for line in path.read_text().splitlines()]

@@ -288,6 +288,15 @@ class Editor(Worker):
 
         self.acknowledge_shared("number", in_child(increment), sync)
 
+    def name_anew(self, function, source, target):
+        """A node refuses this for what has lost changes, until the end of the round accepts the loss."""
+        try:
+            function(source, target)
+        except OSError as error:
+            node = self.state.nodes[self.node]
+            if error.errno != errno.EIO or node.lossy_until < node.loss_accepted:
+                raise
+
     def shuffle(self):
         """Moves directories into each other, and makes and removes hard links and subdirectories."""
         pick, found = self.random, [self.path(f"p{i}") for i in range(PARENTS)]
@@ -297,9 +306,9 @@ class Editor(Worker):
         how = pick.choice(["move", "move", "link", "unlink", "mkdir", "rmtree"])
         self.log(f"{how} {target} {i}")
         if how == "move" and movable:
-            os.rename(source := pick.choice(movable), target / source.name)
+            self.name_anew(os.rename, source := pick.choice(movable), target / source.name)
         elif how == "link":
-            os.link(self.path(f"p1/shared{i}"), target / f"shared{i}-link")
+            self.name_anew(os.link, self.path(f"p1/shared{i}"), target / f"shared{i}-link")
         elif how == "unlink":
             os.unlink(target / f"shared{i}-link")
         elif how == "mkdir":

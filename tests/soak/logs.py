@@ -11,7 +11,8 @@ FENCE = re.compile(r"(?:fenced a silent node|this node was fenced|joined again).
 BROKEN = re.compile(r"has died.*signal=(?!9\b)|damaged")
 AFTER_FENCE = re.compile(r"was fenced|lost (its )?advisory lock|advisory lock was lost")
 REFUSED_STORE = re.compile(r"mapped pages failed.*reason=k(NoSpace|Quota)")
-COUNTED = {"fences": " fenced a silent node", "lost files": " lost changes"}
+COUNTED = {"fences": " fenced a silent node", "lost files": " lost changes ino=",
+           "killed lock holders": " killed a process", "refused names": " refused to rename or link"}
 FENCE_MARGIN_S = 4
 
 
