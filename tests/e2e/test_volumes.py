@@ -361,7 +361,8 @@ class Quotas(VolumeCase):
         os.removexattr(on_b / "FILE", "user.a")
         os.setxattr(on_a / "FILE", "user.b", b"54321")
         self.ctl("snapshot", "create", on_a, "s")
-        self.refused(f"needs {limit} bytes of metadata", "volume", "clone", on_a / ".snapshots/s", "c", "--metadata", "1K")
+        self.refused(f"needs {limit} bytes of metadata",
+                     "volume", "clone", on_a / ".snapshots/s", "c", "--metadata", "1K")
         self.ctl("volume", "clone", on_a / ".snapshots/s", "clone")
         self.assertEqual((limit, limit, False), metadata("clone"))
         self.ctl("check", self.a)
