@@ -61,7 +61,6 @@ class Daemon {
   void retire_node();
   void discard_ended_epoch();  // reports its changes as lost
   void resume_session();
-  fs::StoppedHolders stop_holders(const std::vector<fs::LockedHandle>& locks);
   void note_loss();
   void fail_mount();
   void stay_failed();  // until the mount ends

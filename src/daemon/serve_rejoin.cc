@@ -122,13 +122,10 @@ bool Daemon::rejoin() {
 void Daemon::resume_session() {
   if (node_->losses().locks > 0) note_loss();
   if (failed_) return;
-  const fs::StoppedHolders stopped = stop_holders(node_->fs().lost_locks());
+  const fs::StoppedHolders stopped = holders_.stop(
+      node_->fs().lost_locks(), [this](fs::Handle handle) { return session_->is_closing(handle); });
   node_->fs().note_stopped(stopped);
   session_->resume(node_->fs(), /*fail_changes=*/stopped.unidentified);
-}
-
-fs::StoppedHolders Daemon::stop_holders(const std::vector<fs::LockedHandle>& locks) {
-  return holders_.stop(locks, [this](fs::Handle handle) { return session_->is_closing(handle); });
 }
 
 void Daemon::note_loss() {
@@ -152,7 +149,9 @@ void Daemon::stay_failed() {
           : "this node was fenced, and fails all calls until it is mounted again (norejoin)",
       log::field("mountpoint", config_.mountpoint));
   session_->fail();
-  if (config_.lost_locks == fuse::LostLocks::kKill) stop_holders(node_->fs().locked_handles());
+  // A holder that is not found needs no alarm, because all its calls fail.
+  if (config_.lost_locks == fuse::LostLocks::kKill)
+    holders_.stop(node_->fs().locked_handles(), [](fs::Handle) { return true; });
   data_lost_ = true;
   kernel_.let_go(fenced_);
   (void)node_->stop();
