@@ -156,9 +156,10 @@ TEST(Successor, FindsWhatIsOpenWhileOneFilesystemTakesAnothersPlace) {
   const int fd = ::memfd_create("sim", MFD_CLOEXEC);
   const auto memory = MemoryFile::create(fd, kMiB);
   const Ino file{kRootFamily, 7};
-  const auto kept =
-      fs::keep(memory.get(), {{.handle = 3, .ino = file, .lost = true}, {.handle = 4, .ino = file}},
-               {{.request = 12, .ino = file, .value = 9}}, {Ino{kRootFamily, 8}});
+  const auto kept = fs::keep(
+      memory.get(), {.open = {{.handle = 3, .ino = file, .lost = true}, {.handle = 4, .ino = file}},
+                     .effects = {{.request = 12, .ino = file, .value = 9}},
+                     .lost = {Ino{kRootFamily, 8}}});
   Kept again;
   again.put(memory.get(), MemoryFile::Table::kOpens,
             fs::record_of(fs::OpenDescriptor{.handle = 3, .ino = file, .unlocked = true}));
