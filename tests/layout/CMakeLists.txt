@@ -4,7 +4,7 @@ add_test(NAME layout COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/ch
 set_tests_properties(layout PROPERTIES TIMEOUT 60)
 
 # Every header compiles on its own. Those with a source x.cc are its first include (check_layout.py);
-# for each of the others there is a source here that includes nothing else.
+# for each of the others there is a source here that includes nothing else. ./dev lint compiles them.
 file(GLOB_RECURSE headers CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/src/*.h ${CMAKE_SOURCE_DIR}/sim/*.h)
 set(sources)
 foreach(header ${headers})
@@ -21,7 +21,7 @@ foreach(header ${headers})
   list(APPEND sources ${source})
 endforeach()
 if(sources)
-  add_library(layout_headers OBJECT ${sources})
+  add_library(layout_headers OBJECT EXCLUDE_FROM_ALL ${sources})
   target_compile_options(layout_headers PRIVATE -O0 -g0)
   target_link_libraries(layout_headers PRIVATE etcfs_daemon etcfs_ctl etcfs_csi etcfs_simfakes)
 endif()
