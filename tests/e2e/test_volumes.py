@@ -234,7 +234,8 @@ class Commands(VolumeCase):
             requests += [("volume", "remove", mount / "v", "--yes", "--force"), ("trim", mount)]
             if mount == self.a:
                 requests.append(("top", mount))
-            for wrapper in (("setpriv", "--bounding-set=-sys_admin", "--inh-caps=-all"), ("unshare", "--map-root-user")):
+            for wrapper in (("setpriv", "--bounding-set=-sys_admin", "--inh-caps=-all"),
+                            ("unshare", "--map-root-user")):
                 for request in requests:
                     done = run([*wrapper, testbed.bin_dir() / "etcfsctl", *request], check=False)
                     self.assertEqual((1, True), (done.returncode, "CAP_SYS_ADMIN" in done.stdout), (wrapper, request))
