@@ -150,7 +150,7 @@ class Commands(VolumeCase):
             self.refused("name", "volume", "create", self.a, name)
             self.refused("name", "snapshot", "create", volume, name)
         for options in ((), ("--size", "+1G"), ("--size", "1X"), ("--size", "7E"), ("--inodes", "1.5"),
-                        ("--size", "0.5"), ("--size", "0.5B"), ("--size", "500")):
+                        ("--size", "0.5"), ("--size", "0.5B")):
             self.ctl("volume", "resize", self.a, "v", *options, status=2)
         self.ctl("snapshot", "remove", volume, status=2)
         self.assertEqual((1, 1), (len(self.volumes()), len(self.snapshots(self.a))))

@@ -48,11 +48,8 @@ auto limit_setter(std::optional<std::uint64_t>& limit,
       return in_quotes(text) + " is not " + expected + ", or 'none'";
     if (*value / unit >= static_cast<std::uint64_t>(meta::kMaxLimit))
       return in_quotes(text) + " is too large";
-    // Such a number was hardly meant as bytes, and a fraction of a byte must not lift the limit.
-    const bool zero = word.find_first_of("123456789") == word.npos;
-    const bool bare = word.find_first_not_of("0123456789.") == word.npos;
-    if (!zero && (*value == 0 || (bare && *value < unit)))
-      return in_quotes(text) + " is less than one block of 4 KiB; give a unit, as in 500M";
+    if (*value == 0 && word.find_first_of("123456789") != word.npos)  // 0 would lift the limit
+      return in_quotes(text) + " is less than one byte; give a unit, as in 0.5G";
     limit = (*value + unit - 1) / unit;
     return {};
   };
