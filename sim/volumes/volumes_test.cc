@@ -45,7 +45,8 @@ TEST(SnapshotRace, ContainsTheDirtyDataOfAnotherNode) {
   });
 }
 
-// Both nodes have acknowledged. Node a, whose commits are slow, makes a change, and then b does.
+// Both nodes have acknowledged. A change that returns before R must be in the snapshot, although
+// its node's commits are slow.
 TEST(SnapshotRace, NoChangeIsInASnapshotWithoutTheEarlierOnes) {
   const std::pair<FileChange, std::uint64_t> changes_and_sectors[] = {
       {{.sectors = 9 * kBlock}, 9 * kBlock},
@@ -62,11 +63,11 @@ TEST(SnapshotRace, NoChangeIsInASnapshotWithoutTheEarlierOnes) {
       TestSnapshot& snapshot = s.new_snapshot(s.volume);
       const auto creation = s.begin([&] { return s.create(s.b, snapshot); });
       before_r.await(s);
-      s.a.before_write = [](const meta::Txn&) { rt::sleep_for(300ms); };
-      s.ok(s.change(s.a, s.volume, test.first));
       s.write(s.b, s.volume, 3, 2);
       s.write(s.b, other, 0, 1, false);
       EXPECT_EQ(s.b.node().fs().stats().dirty_bytes, kBlockBytes) << "the other volume";
+      s.a.before_write = [](const meta::Txn&) { rt::sleep_for(300ms); };
+      s.ok(s.change(s.a, s.volume, test.first));
       before_r.open();
       s.ok(s.join(creation));
       s.ok(s.verify(s.b, snapshot));
