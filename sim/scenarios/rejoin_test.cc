@@ -1,3 +1,4 @@
+#include "fs/filesystem.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 
