@@ -12,9 +12,9 @@
 
 #include "base/text.h"
 #include "ctl/commands.h"
-#include "ctl/mount_request.h"
 #include "ctl/output.h"
 #include "ctl/progress/waiting.h"
+#include "ctl/requests/mount_request.h"
 #include "input/mounts.h"
 #include "input/values.h"
 #include "rt/rt.h"

@@ -9,8 +9,8 @@
 
 #include "base/text.h"
 #include "check/finding.h"
-#include "ctl/mount_request.h"
 #include "ctl/progress/waiting.h"
+#include "ctl/requests/mount_request.h"
 #include "ctl/session.h"
 #include "ctl/verb.h"
 #include "fs/durability/sync_request.h"

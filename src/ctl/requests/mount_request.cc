@@ -1,4 +1,4 @@
-#include "ctl/mount_request.h"
+#include "ctl/requests/mount_request.h"
 
 #include <cerrno>
 #include <cstring>
