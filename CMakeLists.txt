@@ -142,6 +142,8 @@ etcfs_module(fs UNITY 18 DEPS etcfs_cluster)
 etcfs_module(fuse UNITY 24 DEPS etcfs_fs PkgConfig::FUSE3)
 etcfs_module(daemon UNITY 14 DEPS etcfs_fuse CLI11::CLI11 PkgConfig::MICROHTTPD)
 etcfs_module(ctl UNITY 16 DEPS etcfs_cluster CLI11::CLI11 PkgConfig::BLKID PkgConfig::ARCHIVE)
+# GCC 12 reports inlined moves of std::variant and std::optional there.
+target_compile_options(etcfs_ctl PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>)
 target_sources(etcfs_ctl PRIVATE src/fs/permissions/acl.cc)  # all that etcfsctl needs of src/fs
 # As an object of its own, it is linked only once into a program that has both libraries.
 set_source_files_properties(src/fs/permissions/acl.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
@@ -149,6 +151,10 @@ etcfs_module(csi UNITY 20 DEPS etcfs_volume etcfs_csi_proto CLI11::CLI11 OpenSSL
 target_compile_definitions(etcfs_csi PUBLIC ETCFS_VERSION="${PROJECT_VERSION}")
 foreach(module daemon ctl csi)
   target_link_libraries(etcfs_${module} PRIVATE nlohmann_json::nlohmann_json)
+endforeach()
+# No request of a mount passes through these, so the default build optimizes them less.
+foreach(module input ctl csi)
+  target_compile_options(etcfs_${module} PRIVATE $<$<CONFIG:RelWithDebInfo>:-O1>)
 endforeach()
 
 # The fakes of the seams (sim/fakes) serve unit tests and the simulator alike.
