@@ -11,7 +11,8 @@ TEST(SnapshotRemover, FreesAManifestPartThatExceedsOneTransaction) {
     const volume::Catalog catalog(fs.kv, fs.keys, [] { return Result<void>(); });
     JobBoard board(
         {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog});
-    const SnapshotRemover remover({fs.stream, fs.space, fs.device, catalog, fs.guarded, board});
+    const SnapshotRemover remover(
+        {fs.stream, fs.space, fs.device, fs.limits, catalog, fs.guarded, board});
     const std::uint64_t free = fs.space.totals()->free_blocks;
     std::vector<meta::DeviceRange> blocks;
     for (int i = 0; i < 100; ++i) {
