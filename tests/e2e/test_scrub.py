@@ -18,8 +18,7 @@ class Scrub(testbed.Case):
         done = testbed.run([testbed.bin_dir() / "etcfsctl", "scrub", *args, "--etcd", self.bed.endpoints,
                             "--fs", self.bed.fs], check=False)
         self.assertEqual(status, done.returncode, done.stdout)
-        output = re.sub(r"(?m)^etcfsctl: waiting for .*\n", "", done.stdout)  # standard error is merged in
-        return json.loads(output) if "--json" in args else output
+        return json.loads(done.stdout) if "--json" in args else done.stdout
 
     def until(self, condition):
         deadline = time.monotonic() + 30

@@ -84,6 +84,7 @@ def run(argv, timeout=120, check=True, **kw):
     argv = [str(a) for a in argv]
     p = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                        stderr=subprocess.STDOUT, text=True, errors="replace", timeout=timeout, **kw)
+    p.stdout = re.sub(r"(?m)^etcfsctl: waiting for .*\n", "", p.stdout)  # any command may be slow
     if check and p.returncode != 0:
         raise BedError(f"{' '.join(argv)}: exit {p.returncode}\n{p.stdout[-3000:]}")
     return p
