@@ -53,6 +53,17 @@ bool BarredProcesses::had_thread(int tid) const {
                              [tid](const auto& item) { return item.second.threads.contains(tid); });
 }
 
+void BarredProcesses::forget_if_reused(int tid) {
+  const auto found = std::ranges::find_if(
+      processes_, [tid](const auto& item) { return item.second.threads.contains(tid); });
+  if (found == processes_.end() || found->second.pidfd < 0) return;
+  const bool reaped =
+      ::syscall(SYS_pidfd_send_signal, found->second.pidfd, 0, nullptr, 0) != 0 && errno == ESRCH;
+  if (!reaped || ::kill(tid, 0) != 0) return;
+  ::close(found->second.pidfd);
+  processes_.erase(found);
+}
+
 void BarredProcesses::forget_exited() {
   for (auto it = processes_.begin(); it != processes_.end();) {
     auto& [pid, process] = *it;

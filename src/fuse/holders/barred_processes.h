@@ -25,6 +25,8 @@ class BarredProcesses {
   bool contains(int pid) const { return processes_.contains(pid); }
   // Also true for a thread that has exited, whose asynchronous writes may still wait.
   bool had_thread(int tid) const;
+  // Forgets a reaped process if a new thread has the id of one of its threads.
+  void forget_if_reused(int tid);
   // Forgets the processes that had exited at an earlier call, so that their numbers can be reused.
   void forget_exited();
 

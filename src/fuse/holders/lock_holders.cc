@@ -86,11 +86,13 @@ void LockHolders::stop_process(const FoundDescriptor& holder, fs::StoppedHolders
 }
 
 bool LockHolders::bars(int tid) {
+  barred_.forget_if_reused(tid);
   if (barred_.had_thread(tid)) return true;
   forget_old_answers();
   if (tid == 0 || cleared_.contains(tid)) return false;
   const int pid = process_of(tid);
   if (pid == 0) return false;
+  barred_.forget_if_reused(pid);
   if (barred_.contains(pid)) return true;
   for (const FoundDescriptor& holder : lost_.empty() ? Descriptors() : find_holders({pid})) {
     if (holder.handle == 0) continue;
