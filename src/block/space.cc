@@ -157,9 +157,9 @@ void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
   impl_->releaser.set_discard(std::move(discard));
 }
 
-void Space::continue_epoch(std::uint64_t generation) {
+void Space::continue_epoch(std::uint64_t generation, bool rejoins) {
   impl_->frees.set_generation(generation);
-  impl_->restoring = generation != 0;
+  impl_->restoring = generation != 0 || rejoins;
 }
 
 Result<void> Space::start(std::span<const Epoch> proven_dead) {

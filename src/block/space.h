@@ -43,7 +43,8 @@ class Space {
   // `proven_dead`): epochs whose device writes are proven to have ended. Blocks.
   Result<void> start(std::span<const Epoch> proven_dead);
   // Before start(), where a predecessor of this process has gone on with the epoch so many times.
-  void continue_epoch(std::uint64_t generation);
+  // `rejoins`: the data of a fenced epoch is to be restored.
+  void continue_epoch(std::uint64_t generation, bool rejoins = false);
   // Its data is back in memory, with what is reserved for it. Until then no arena is given away.
   void restored();
   // Before start(). is_current: false only when that epoch of a node is certainly over. Null: none

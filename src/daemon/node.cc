@@ -238,7 +238,7 @@ struct Node::Impl {
     here.device_blocks = std::min(super.device_blocks, device_blocks);
     space = std::make_unique<block::Space>(kv, keys, *guard, *stream, here);
     space->resize(super.device_blocks, device_blocks);
-    space->continue_epoch(generation);
+    space->continue_epoch(generation, /*rejoins=*/static_cast<bool>(config.ended));
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });
@@ -270,10 +270,10 @@ struct Node::Impl {
     ETCFS_CHECK(locks->start());
     ETCFS_CHECK(fs->start());
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
-    space->restored();
     dead_space.emplace(kv, keys, *membership);
     fencing->start();
     ETCFS_CHECK(rejoin());
+    space->restored();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
     backups.emplace(kv, keys);
