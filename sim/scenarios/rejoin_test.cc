@@ -180,6 +180,80 @@ TEST(Rejoin, NamesStopAtTheFirstConflict) {
   });
 }
 
+TEST(Rejoin, AFileThatLostItsNewNameIsNotDestroyed) {
+  const std::function<int(Pair&)> calls[] = {[](Pair& p) { return p.a.unlink("d/data"); },
+                                             [](Pair& p) { return p.a.rename("d/lock", "d/data"); },
+                                             [](Pair& p) { return p.a.truncate(p.data, 0); },
+                                             [](Pair& p) {
+                                               File file;
+                                               return p.a.try_open("d/data", O_WRONLY | O_TRUNC,
+                                                                   file);
+                                             }};
+  for (const auto& destroy : calls) {
+    with_pair([&](Pair& p) {
+      p.cut();
+      EXPECT_EQ(p.a.rename("d/data", "d/data.1"), 0);
+      EXPECT_EQ(p.b.create("d/by b"), 0);
+      p.heal();
+      EXPECT_EQ(destroy(p), EIO);
+      EXPECT_EQ(p.a.get("d/data"), "old");
+      EXPECT_EQ(destroy(p), 0);
+    });
+  }
+}
+
+TEST(Rejoin, ATruncateAfterALostCopyIsNotRepeated) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.mkdir("archive"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    p.a.put("archive/data", "old");
+    EXPECT_EQ(p.a.truncate(p.data, 0), 0);
+    EXPECT_EQ(p.b.create("archive/by b"), 0);
+    p.heal();
+    EXPECT_EQ(p.b.get("d/data"), "old");
+  });
+}
+
+TEST(Rejoin, ARemovedLockFileIsNoProofIfAnotherNodeCreatedItAgain) {
+  for (const bool conflict : {false, true}) {
+    with_pair([conflict](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+      EXPECT_EQ(p.a.unlink("d/lock"), 0);
+      EXPECT_EQ(p.a.try_close(p.lock, kExclusive.owner), 0);
+      rt::sleep_for(300ms);  // the removal commits, the data stays buffered
+      p.cut();
+      rt::sleep_for(5s);
+      if (conflict) {
+        EXPECT_EQ(p.b.create("d/lock"), 0);
+        EXPECT_EQ(p.b.syncfs(), 0);
+      }
+      p.heal();
+      EXPECT_EQ(p.b.get("d/data"), conflict ? "old" : "new");
+    });
+  }
+}
+
+TEST(Rejoin, OnlyTheOwnerOfAContestedRangeLosesItsLock) {
+  with_pair([](Pair& p) {
+    const auto range = [](std::uint64_t start, std::uint64_t owner) {
+      return LockRequest{
+          .type = LockRequest::Type::kWrite, .start = start, .end = start + 9, .owner = owner};
+    };
+    const File second = p.a.open("d/lock", O_RDWR);
+    EXPECT_EQ(p.a.lock(p.lock, range(0, 1)), 0);
+    EXPECT_EQ(p.a.lock(second, range(100, 2)), 0);
+    p.lock_on_b(range(200, 3));
+    p.cut();
+    p.lock_on_b(range(0, 3));
+    p.heal();
+    EXPECT_TRUE(p.a.holds_lost_lock(p.lock));
+    EXPECT_FALSE(p.a.holds_lost_lock(second));
+    EXPECT_EQ(p.b.lock(p.b.open("d/lock", O_RDWR), range(100, 3)), EWOULDBLOCK);
+  });
+}
+
 TEST(Rejoin, AnOverwriteInPlaceByANodeThatDiedIsKept) {
   with_pair(
       [](Pair& p) {

@@ -62,7 +62,7 @@ std::vector<Kept> keep(MemoryFile* file, const Legacy& legacy) {
   for (const LegacyLock& l : legacy.locks) put(Table::kLocks, record_of(l));
   for (const LockOwner& o : legacy.lock_owners) put(Table::kOwners, record_of(o));
   for (std::size_t i = 0; i < std::min(legacy.discarded.size(), MemoryFile::kMaxDiscarded / 2); ++i)
-    put(Table::kDiscarded, {legacy.discarded[i].ino.v, legacy.discarded[i].directory.v});
+    put(Table::kDiscarded, legacy.discarded[i].record());
   return out;
 }
 
@@ -142,9 +142,8 @@ Legacy legacy_of(const MemoryFile& file) {
   std::stable_sort(out.locks.begin(), out.locks.end(),
                    [](const auto& a, const auto& b) { return a.ino < b.ino; });
   file.each(Table::kLost, [&](const MemoryFile::Record& r) { out.lost.push_back(Ino{r[0]}); });
-  file.each(Table::kDiscarded, [&](const MemoryFile::Record& r) {
-    out.discarded.push_back({Ino{r[0]}, Ino{r[1]}});
-  });
+  file.each(Table::kDiscarded,
+            [&](const MemoryFile::Record& r) { out.discarded.push_back(Discarded::of(r)); });
   file.each(Table::kOwners, [&](const MemoryFile::Record& r) {
     out.lock_owners.push_back({r[0], r[1]});
   });

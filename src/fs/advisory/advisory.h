@@ -94,6 +94,7 @@ class Advisory {
   };
   struct Proofs {
     Proof held = Proof::kNone, released = Proof::kNone;
+    std::set<std::uint64_t> lost_owners;  // `held` does not apply to their locks
   };
   // Takes them again unless their proof is kNone. Blocks.
   Result<Proofs> reclaim(Ino ino, const Claim& claim);

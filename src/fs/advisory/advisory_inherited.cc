@@ -64,13 +64,13 @@ Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const
   }
   if (file.revision <= claim.epoch_end) return {Proof::kProven, Proof::kProven};
   // A node that takes a conflicting lock removes the entry.
-  const auto still_listed = [&](const LockRequest& request) {
+  Proofs proofs{Proof::kProven, Proof::kNone};
+  for (const LockRequest& request : claim.held) {
     AdvisoryLock lock = lock_of(request);
     lock.epoch = claim.epoch;
-    return holds(file.list, lock);
-  };
-  return {std::ranges::all_of(claim.held, still_listed) ? Proof::kProven : Proof::kNone,
-          Proof::kNone};
+    if (!holds(file.list, lock)) proofs.lost_owners.insert(request.owner);
+  }
+  return proofs;
 }
 
 Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
@@ -83,18 +83,20 @@ Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
       const AdvisoryLock* other = find_conflict(list, lock_of(request));
       return other && !ours(*other);
     };
-    if (std::ranges::any_of(claim.held, conflicts)) proofs.held = Proof::kNone;
+    for (const LockRequest& request : claim.held)
+      if (conflicts(request)) proofs.lost_owners.insert(request.owner);
     if (std::ranges::any_of(claim.released, conflicts)) proofs.released = Proof::kNone;
-    if (proofs.held == Proof::kNone) return Locked::kRefused;
-    for (const LockRequest& request : claim.held) take(list, lock_of(request));
+    for (const LockRequest& request : claim.held)
+      if (!proofs.lost_owners.contains(request.owner)) take(list, lock_of(request));
     for (const LockRequest& request : claim.released)
       if (proofs.released != Proof::kNone && !find_conflict(list, lock_of(request)))
         take(list, lock_of(request));
-    return Locked::kYes;
+    return owns(list) ? Locked::kYes : Locked::kRefused;
   };
   ETCFS_TRY(const Locked result, change(*file, edit, Refusal::kIsRetried));
   if (result == Locked::kYes)
-    for (const LockRequest& request : claim.held) note_granted(ino, request);
+    for (const LockRequest& request : claim.held)
+      if (!proofs.lost_owners.contains(request.owner)) note_granted(ino, request);
   return proofs;
 }
 

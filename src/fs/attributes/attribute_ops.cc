@@ -79,6 +79,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   const bool open_for_writing = d_.opens.has_writers(ino);
   if (set.size && (set.handle != 0 || *set.size != 0))
     ETCFS_CHECK(d_.opens.check_change(ino, set.handle));
+  if (set.size) ETCFS_CHECK(d_.opens.check_placed(ino));
   if (set.size && !open_for_writing) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(ino);

@@ -10,6 +10,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
   d_.refused.wait(ino);
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
+  if (truncate) ETCFS_CHECK(d_.opens.check_placed(ino));
   for (;;) {
     const LockMode mode = writes(open_flags) || truncate ? LockMode::kExclusive : LockMode::kShared;
     ETCFS_TRY(const InodeRef target,

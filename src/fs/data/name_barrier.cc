@@ -48,6 +48,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
 Result<void> NameBarrier::check_tree_complete() {
   std::map<Ino, bool> known{{kRootIno, false}, {tree_, true}};
   for (const Discarded& file : d_.opens.discarded().all()) {
+    if ((file.marks & Discarded::kIncomplete) == 0) continue;
     ETCFS_TRY(const bool inside, is_in_tree(file.directory, known));
     if (!inside) continue;
     const auto inode = d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kShared);

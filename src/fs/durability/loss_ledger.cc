@@ -30,6 +30,7 @@ void LossLedger::record_fence(std::uint64_t files) {
 }
 
 void LossLedger::record_refused_pages(Ino ino) {
+  unmarked_.insert(ino);
   if (!refused_.insert(ino).second) return;
   ETCFS_LOG_ERROR("data in mapped pages was lost: this node was fenced or is stopping",
                   log::field("ino", ino.v));

@@ -24,6 +24,7 @@ class LossLedger {
   void record_fence(std::uint64_t files);
   // Counts and logs a refused writeback of mapped pages, once per file until the next report.
   void record_refused_pages(Ino ino);
+  std::set<Ino> take_files_with_refused_pages() { return std::exchange(unmarked_, {}); }
 
   void on_loss(std::function<void()> fn) { on_loss_ = std::move(fn); }  // must not block
 
@@ -39,7 +40,8 @@ class LossLedger {
   MemoryFile& file_;
   std::uint64_t fences_ = 0, losses_ = 0, files_ = 0;
   std::uint64_t reported_ = 0, delivered_ = 0;  // values of losses_
-  std::set<Ino> refused_;
+  std::set<Ino> refused_;                       // since the last report
+  std::set<Ino> unmarked_;                      // since the last rejoin
   std::function<void()> on_loss_;
 };
 

@@ -78,6 +78,7 @@ Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view 
     if (entry->type == static_cast<std::uint8_t>(FileType::kDirectory)) return Reason::kIsDirectory;
     ETCFS_TRY(InodeRef inode, a.named_or_substitute(*entry, parent, LockMode::kExclusive));
     if (!permissions::may_remove(caller, dir->dir->rec, inode->rec)) return Reason::kPermission;
+    ETCFS_CHECK(d_.opens.check_placed(inode->ino));
     const WallTime when = wall_now();
     Transaction txn(d_.store);
     txn.erase_entry(*dir, name);

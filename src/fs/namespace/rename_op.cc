@@ -100,6 +100,8 @@ class Rename {
         (to_.entry && !permissions::may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
       return Reason::kPermission;
     if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
+    if (mode_ != RenameMode::kExchange && to_.entry)
+      ETCFS_CHECK(d_.barriers.opens.check_placed(to_.inode->ino));
     if (from_.inode->gone) return {};
     return barrier_.require(a_, from_.inode);
   }

@@ -19,6 +19,7 @@ Reason report_error(Handle handle) {
 }  // namespace
 
 Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
+  if (!(flags & O_PATH)) accept_abandoned(ino);
   OpenInfo& info = inodes_[ino];
   info.count(flags, 1);
   const std::uint64_t unreported = unreported_.count(ino);
@@ -28,7 +29,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
       handles_[handle] = {.ino = ino, .flags = flags, .directory = directory, .direct = direct};
   file.errors_seen = info.write_errors - unreported;
   journal(handle, file);
-  if (unreported != 0 && writes(flags) && discarded_.contains(ino)) fail(handle, file);
+  if (unreported != 0 && writes(flags) && is_incomplete(ino)) fail(handle, file);
   return handle;
 }
 
@@ -164,7 +165,7 @@ void OpenFileTable::reply_sent(RequestContext& request) {
 
 void OpenFileTable::note_discarded(Discarded file) {
   discarded_.add(file);
-  if (!has_writers(file.ino)) return;
+  if (!is_incomplete(file.ino) || !has_writers(file.ino)) return;
   for (auto& [handle, open] : handles_)
     if (open.ino == file.ino && writes(open.flags)) fail(handle, open);
 }
@@ -176,19 +177,40 @@ void OpenFileTable::accept_loss(Ino ino) {
 Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
   ETCFS_CHECK(take_lock_loss(handle));
   const OpenFile* open = file(handle);
-  if (open ? !open->failed : !discarded_.contains(ino) || !unreported_.contains(ino)) return {};
+  if (open ? !open->failed : !is_incomplete(ino) || !unreported_.contains(ino)) return {};
   if (!rt::cancelled()) unreported_.erase(ino);
   return Reason::kIo;
 }
 
 Result<void> OpenFileTable::check_complete(Ino ino) {
-  if (!discarded_.contains(ino)) return {};
+  if (!is_incomplete(ino)) return {};
   unreported_.erase(ino);
+  accept_abandoned(ino);
   ETCFS_LOG_WARN(
       "refused to rename or link a file or directory that lost changes: rewrite or remove it, or "
       "run etcfsctl accept-loss",
       log::field("ino", ino.v));
   return Reason::kIo;
+}
+
+Result<void> OpenFileTable::check_placed(Ino ino) {
+  if (!discarded_.has(ino, Discarded::kMisplaced)) return {};
+  if (rt::cancelled()) return Reason::kIo;
+  discarded_.take(ino, Discarded::kMisplaced);
+  unreported_.erase(ino);
+  ETCFS_LOG_WARN("refused to overwrite or remove a file whose rename or link was lost",
+                 log::field("ino", ino.v));
+  return Reason::kIo;
+}
+
+void OpenFileTable::accept_abandoned(Ino ino) {
+  if (discarded_.take(ino, Discarded::kAbandoned)) discarded_.take(ino, Discarded::kIncomplete);
+}
+
+void OpenFileTable::discard_refused_pages() {
+  if (!d_.losses) return;
+  for (const Ino ino : d_.losses->take_files_with_refused_pages())
+    note_discarded({ino, Ino(ino.family(), 0)});
 }
 
 bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
@@ -213,7 +235,10 @@ std::vector<LockedHandle> OpenFileTable::lost_locks() const {
 }
 
 void OpenFileTable::note_stopped(const StoppedHolders& holders) {
-  for (const Ino ino : holders.abandoned) accept_loss(ino);
+  for (const Ino ino : holders.abandoned) {
+    if (is_incomplete(ino)) unreported_.erase(ino);
+    discarded_.abandon(ino);
+  }
   for (auto& [handle, file] : handles_) {
     if (std::exchange(file.holders_pending, false)) journal(handle, file);
     const bool mapped =

@@ -124,13 +124,17 @@ class OpenFileTable {
   // Acknowledged changes of the inode are gone. Its descriptors that write fail from now on, and so
   // do new ones until a program has been told.
   void note_discarded(Discarded file);
-  // The inode was rewritten, or nobody is left who believes it to be complete.
+  // The inode was rewritten, or an administrator has accepted its state.
   void accept_loss(Ino ino);
   DiscardedFiles& discarded() { return discarded_; }
   // For a change of a file's data. kIo if it would build on a loss.
   Result<void> check_change(Ino ino, Handle handle);
   // kIo if the file or directory must not get a new name.
   Result<void> check_complete(Ino ino);
+  // For a call that destroys data under a name. kIo once if the file has lost its new name.
+  Result<void> check_placed(Ino ino);
+  // Marks the files whose mapped pages were refused because of the fence.
+  void discard_refused_pages();
   // A writeback of mapped pages does not say through which descriptor they were mapped.
   bool refuses_mapped_pages(Ino ino) const;
 
@@ -149,6 +153,8 @@ class OpenFileTable {
   OpenDescriptor descriptor_of(Handle handle, const OpenFile& file) const;
   void journal(Handle handle, OpenFile& file);
   void fail(Handle handle, OpenFile& file);
+  bool is_incomplete(Ino ino) const { return discarded_.has(ino, Discarded::kIncomplete); }
+  void accept_abandoned(Ino ino);
 
   const Deps d_;
   std::map<Ino, OpenInfo> inodes_;

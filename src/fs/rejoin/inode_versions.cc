@@ -78,6 +78,19 @@ Result<bool> InodeVersions::data_unchanged(const InodeState& file) {
   return known.data_checked = true;
 }
 
+Result<bool> InodeVersions::record_unchanged(Ino ino) {
+  if (epoch_end_ == Revision{}) return false;
+  const meta::RangeOp record{.key = d_.keys.inode(ino)};
+  ETCFS_TRY(const meta::RangeReply now, d_.reader.range(record));
+  if (!now.kvs.empty() && now.kvs[0].mod_revision <= epoch_end_) return true;
+  const auto then = d_.kv.range(record, epoch_end_, rt::now() + kHistoryTimeout);
+  if (!then) return ends_rejoin(then.error()) ? Result<bool>(then.error()) : false;
+  if (now.kvs.empty() || then->kvs.empty()) return now.kvs.empty() && then->kvs.empty();
+  const auto before = meta::decode_inode(then->kvs[0].value);
+  const auto after = meta::decode_inode(now.kvs[0].value);
+  return before && after && same_version(*before, *after);
+}
+
 Result<bool> InodeVersions::others_may_have_locked(Ino ino) {
   const auto others = cluster::file_locks_of_others(d_.kv, d_.keys, d_.guard.node(), ino.family(),
                                                     epoch_end_, rt::now() + kHistoryTimeout);

@@ -43,6 +43,8 @@ class InodeVersions {
   // Covers what the record does not show: extents in other keys, and overwrites in place. The
   // caller pins the file. Blocks.
   Result<bool> data_unchanged(const InodeState& file);
+  // Whether the stored record is, or is missing, as at the end of the epoch. Blocks.
+  Result<bool> record_unchanged(Ino ino);
   // False only if no other node has had the file's exclusive lock. Blocks.
   Result<bool> others_may_have_locked(Ino ino);
 

@@ -65,10 +65,11 @@ Result<void> LockReclaimer::reclaim_created(Ino ino) {
 Result<void> LockReclaimer::reclaim(Ino ino, File& file) {
   const auto proofs = d_.advisory.reclaim(ino, file.claim);
   if (!proofs && ends_rejoin(proofs.error())) return proofs.error();
-  if (proofs)
-    file.proofs = *proofs;
-  else if (proofs.error() == Reason::kStale && file.deleted_here)
-    file.proofs.released = Proof::kProven;
+  if (proofs) file.proofs = *proofs;
+  if (proofs || proofs.error() != Reason::kStale || !file.deleted_here) return {};
+  // Another node may have created the lock file again.
+  ETCFS_TRY(const bool unchanged, versions_.record_unchanged(Ino(ino.family(), 0)));
+  if (unchanged) file.proofs.released = Proof::kProven;
   return {};
 }
 
@@ -85,16 +86,19 @@ void LockReclaimer::conclude(Ino ino, const File& file) {
       ETCFS_LOG_INFO("repeating no more changes: another node may have locked a file since",
                      log::field("ino", ino.v));
   }
-  if (file.claim.held.empty() || file.proofs.held == Proof::kProven) return;
-  all_proven_ = false;
-  lost_.insert(ino);
-  for (const LockRequest& lock : file.claim.held)
+  for (const LockRequest& lock : file.claim.held) {
+    if (file.proofs.held == Proof::kProven && !file.proofs.lost_owners.contains(lock.owner))
+      continue;
+    all_proven_ = false;
+    lost_.emplace(ino, lock.owner);
     d_.advisory.drop_owner(ino, lock.kind, lock.owner);
+  }
 }
 
-std::set<Ino> LockReclaimer::finish() {
+LockReclaimer::Owners LockReclaimer::finish() {
   for (const auto& [ino, file] : files_) {
-    if (awaited_.contains(ino) && !file.claim.held.empty()) lost_.insert(ino);
+    if (awaited_.contains(ino))
+      for (const LockRequest& lock : file.claim.held) lost_.emplace(ino, lock.owner);
     for (const LockRequest& lock : file.claim.released)
       d_.advisory.drop_owner(ino, lock.kind, lock.owner);
   }

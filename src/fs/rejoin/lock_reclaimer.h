@@ -5,6 +5,7 @@
 
 #include <map>
 #include <set>
+#include <utility>
 
 #include "fs/advisory/advisory.h"
 #include "fs/rejoin/ended_epoch.h"
@@ -18,6 +19,8 @@ class LockReclaimer {
     Lifecycle& lifecycle;
     Advisory& advisory;
   };
+  using Owners = std::set<std::pair<Ino, std::uint64_t>>;
+
   LockReclaimer(const Deps& deps, const EndedEpoch& ended, InodeVersions& versions);
 
   // Covers all files but those that an uncommitted step creates.
@@ -26,8 +29,8 @@ class LockReclaimer {
   // True if no lock has failed so far.
   bool all_proven() const { return all_proven_; }
   bool awaits_files() const { return !awaited_.empty(); }
-  // Unlocks the released locks again. Returns the files whose held locks are lost.
-  std::set<Ino> finish();
+  // Unlocks the released locks again. Returns the owners whose held locks are lost.
+  Owners finish();
 
  private:
   using Proof = Advisory::Proof;
@@ -44,7 +47,8 @@ class LockReclaimer {
   const Deps d_;
   InodeVersions& versions_;
   std::map<Ino, File> files_;
-  std::set<Ino> awaited_, lost_;
+  std::set<Ino> awaited_;
+  Owners lost_;
   bool all_proven_;
 };
 

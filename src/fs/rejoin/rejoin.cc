@@ -8,9 +8,14 @@ namespace etcfs::fs {
 namespace {
 
 void log_first_conflict(Ino ino, Reason reason) {
-  ETCFS_LOG_INFO(
-      "a change from before the fence cannot be repeated", log::field("ino", ino.v),
-      log::field("cause", reason == Reason::kExists ? "changed by another node" : reason_name(reason)));
+  ETCFS_LOG_INFO("a change from before the fence cannot be repeated", log::field("ino", ino.v),
+                 log::field("cause", reason == Reason::kExists ? "changed by another node"
+                                                               : reason_name(reason)));
+}
+
+bool only_destroys(const UncommittedWrite& write) {
+  if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
+  return write.file.cut != UINT64_MAX && write.file.segments.empty();
 }
 
 }  // namespace
@@ -50,17 +55,10 @@ Result<RejoinLosses> Rejoin::run() {
   if (const auto written = d_.io.sync_all(); !written && ends_rejoin(written.error()))
     return written.error();
   ETCFS_CHECK(d_.stream.sync());
-  const std::set<Ino> unlocked = locks_.finish();
+  const LockReclaimer::Owners unlocked = locks_.finish();
   if (d_.stream.fenced()) return Reason::kFenced;
 
-  for (const Ino ino : lost_) {
-    const auto place = ended_.places.find(ino);
-    const bool placed = place != ended_.places.end() && !ino.is_directory();
-    d_.opens.note_write_error(ino);
-    d_.opens.note_unreported(ino);
-    if (incomplete_.contains(ino))
-      d_.opens.note_discarded({ino, placed ? place->second.directory : Ino(ino.family(), 0)});
-  }
+  mark_lost_files();
   // A request that was executed but not answered gets its result only if that still stands.
   for (const Effect& effect : ended_.legacy.effects) {
     if (lost_.contains(effect.ino))
@@ -123,6 +121,8 @@ Result<void> Rejoin::replay_writes(StepNo before) {
 
 Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   if (!write.repeatable) return Reason::kIo;
+  // The program may have copied or moved that data with the change that is lost.
+  if (!lost_.empty() && only_destroys(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
   const Pin pin(d_.steps.cache, file);
   if (!versions_.unchanged(file)) return Reason::kExists;
@@ -140,10 +140,31 @@ void Rejoin::discard_rest() {
   for (const TreeChange& change : std::span(changes_).subspan(next_change_)) discard(change);
 }
 
-// A file that has only lost a new name is still complete under its old one.
+// A file that has only lost a new name is still complete under its old one. One that should have
+// been removed or replaced is not what a program expects under its name.
 void Rejoin::discard(const TreeChange& change) {
-  for (const TreeChange::InodeChange& inode : change.inodes)
-    note_lost(inode.ino, inode.ino.is_directory() || inode.created || change.entries.empty());
+  for (const TreeChange::InodeChange& inode : change.inodes) {
+    const auto names_it = [&](const TreeChange::EntryChange& entry) {
+      return entry.record && entry.record->ino == inode.ino;
+    };
+    const bool moved = !inode.ino.is_directory() && !created_.contains(inode.ino) &&
+                       std::ranges::any_of(change.entries, names_it);
+    if (moved) misplaced_.insert(inode.ino);
+    note_lost(inode.ino, !moved);
+  }
+}
+
+void Rejoin::mark_lost_files() {
+  for (const Ino ino : lost_) {
+    const auto place = ended_.places.find(ino);
+    const bool placed = place != ended_.places.end() && !ino.is_directory();
+    d_.opens.note_write_error(ino);
+    d_.opens.note_unreported(ino);
+    d_.opens.note_discarded({ino, placed ? place->second.directory : Ino(ino.family(), 0),
+                             (incomplete_.contains(ino) ? Discarded::kIncomplete : 0) |
+                                 (misplaced_.contains(ino) ? Discarded::kMisplaced : 0)});
+  }
+  d_.opens.discard_refused_pages();
 }
 
 void Rejoin::note_lost(Ino ino, bool incomplete) {
@@ -151,14 +172,11 @@ void Rejoin::note_lost(Ino ino, bool incomplete) {
   if (incomplete) incomplete_.insert(ino);
 }
 
-std::size_t Rejoin::report_lost_locks(const std::set<Ino>& files) {
-  std::set<std::pair<Ino, std::uint64_t>> owners;
-  for (const LegacyLock& held : ended_.legacy.locks)
-    if (files.contains(held.ino)) owners.emplace(held.ino, held.lock.owner);
+std::size_t Rejoin::report_lost_locks(const LockReclaimer::Owners& lost) {
   std::set<Handle> handles;
   for (const LockOwner& owner : ended_.legacy.lock_owners) {
     const OpenFile* file = d_.opens.file(owner.handle);
-    if (file && (!ended_.locks_known || owners.contains({file->ino, owner.owner})))
+    if (file && (!ended_.locks_known || lost.contains({file->ino, owner.owner})))
       handles.insert(owner.handle);
   }
   for (const Handle handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);

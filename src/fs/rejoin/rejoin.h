@@ -39,7 +39,8 @@ class Rejoin {
   void discard_rest();
   void discard(const TreeChange& change);
   void note_lost(Ino ino, bool incomplete);
-  std::size_t report_lost_locks(const std::set<Ino>& files);
+  void mark_lost_files();
+  std::size_t report_lost_locks(const LockReclaimer::Owners& lost);
 
   const Deps d_;
   const EndedEpoch& ended_;
@@ -51,6 +52,7 @@ class Rejoin {
   std::vector<Ino> unnamed_;  // created with O_TMPFILE
   std::set<Ino> created_, lost_;
   std::set<Ino> incomplete_;  // the part of lost_ whose content or attributes are affected
+  std::set<Ino> misplaced_;   // the part of lost_ that should have another name
 };
 
 }  // namespace etcfs::fs
