@@ -35,6 +35,14 @@ void omit_loading_volume(Image& image, VolumeId volume, Family end) {
     image.entry_count -= list->second.size();
 }
 
+Result<void> add_job(Image& image, const meta::VolumeKey& key, const std::string& value) {
+  ETCFS_TRY(const meta::Job job, meta::decode_job(value));
+  image.volume_records.jobs[{key.job, Family{key.number}}] = job;
+  if (key.job == JobKind::kLoad)
+    omit_loading_volume(image, VolumeId{key.number}, Family{key.number + job.families});
+  return {};
+}
+
 Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::string& value) {
   VolumeRecords& records = image.volume_records;
   const bool is_marker = key.kind == Kind::kRecall || key.kind == Kind::kClone;
@@ -92,13 +100,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       ETCFS_CHECK(meta::decode_number(value));
       records.backups.insert(key.snapshot);
       break;
-    case Kind::kJob: {
-      ETCFS_TRY(const meta::Job job, meta::decode_job(value));
-      records.jobs[{key.job, Family{key.number}}] = job;
-      if (key.job == JobKind::kLoad)
-        omit_loading_volume(image, VolumeId{key.number}, Family{key.number + job.families});
-      break;
-    }
+    case Kind::kJob:
+      return add_job(image, key, value);
     case Kind::kAck:
       ETCFS_CHECK(meta::decode_job_ack(value));
       break;

@@ -121,11 +121,9 @@ bool is_fence_agent(const std::string& agent) {
   return agent == "none" || agent == "pr" || (agent.starts_with("command:") && agent != "command:");
 }
 
-}  // namespace
-
-const std::vector<OptionSpec>& long_options() {
+std::vector<OptionSpec> membership_options() {
   constexpr const char* kName = "a name (1 to 63 letters, digits, '.', '_' or '-')";
-  static const std::vector<OptionSpec> options{
+  return {
       {"etcd", endpoints(), "etcd endpoints, host:port, separated by commas"},
       {"fs", text("NAME", &Config::fs_name, is_fs_name, kName),
        "Name of the filesystem, as given to etcfsctl mkfs"},
@@ -158,6 +156,11 @@ const std::vector<OptionSpec>& long_options() {
       {"longest-request", duration(&Config::longest_request),
        "Time limit for a device request: a node that waits longer lets itself be fenced. Without a "
        "fence agent, files that a dead node overwrote in place stay locked for this long"},
+  };
+}
+
+std::vector<OptionSpec> service_options() {
+  return {
       {"dirty-bytes", size(&Config::dirty_bytes), "Limit on written data kept in memory"},
       {"cached-inodes", count(&Config::cached_inodes), "Limit on inodes kept in memory"},
       {"mover-rate", rate(&Config::mover_rate),
@@ -199,6 +202,16 @@ const std::vector<OptionSpec>& long_options() {
       {"log-file", text("PATH", &Config::log_file),
        "Log file (default: standard error in the foreground, else /var/log/etcfs-NODE.log)"},
   };
+}
+
+}  // namespace
+
+const std::vector<OptionSpec>& long_options() {
+  static const std::vector<OptionSpec> options = [] {
+    std::vector<OptionSpec> all = membership_options();
+    for (OptionSpec& option : service_options()) all.push_back(std::move(option));
+    return all;
+  }();
   return options;
 }
 
