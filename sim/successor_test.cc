@@ -290,7 +290,7 @@ TEST(Successor, TellsThoseWhoseLocksAreGone) {
       EXPECT_TRUE(b.fs().setlk({}, file, b.handle, lock(9, Type::kWrite, 0, 9), true));
     });
     Machine& next = mount.next();
-    EXPECT_EQ(next.node->losses().locks, 2u);
+    EXPECT_EQ(next.node->losses().locks, 1u);  // b's open moved the list into its key
     bed.in(next, [&] {
       const std::vector<std::byte> data(10);
       const auto write = [&](fs::Handle h) { return next.fs().write({}, file, h, 0, data, {}); };
@@ -298,9 +298,14 @@ TEST(Successor, TellsThoseWhoseLocksAreGone) {
       EXPECT_TRUE(write(released));
       for (int tries = 0; tries < 2; tries++) {
         EXPECT_EQ(write(posix).error(), Reason::kIo);
-        EXPECT_EQ(next.fs().setlk({}, file, flock, flocked(3, Type::kRead), false).error(),
+        EXPECT_EQ(next.fs().setlk({}, file, posix, lock(1, Type::kRead, 20, 29), false).error(),
                   Reason::kIo);
       }
+      EXPECT_TRUE(write(flock));
+    });
+    bed.in(b, [&] {
+      EXPECT_EQ(b.fs().setlk({}, file, b.handle, flocked(9, Type::kWrite), false).error(),
+                Reason::kWouldBlock);
     });
   });
 }
