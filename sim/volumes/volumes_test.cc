@@ -220,7 +220,11 @@ TEST(SnapshotRace, ASuccessorWritesBackAfterItsNodeHasAcknowledged) {
     s.a.write_delay = 500ms;
     s.a.restart_process();
     s.a.wait_until_up();
-    s.await("the writeback", [&] { return s.a.device().last_write().second == 8; });
+    // The write is under way for as little as 20 us.
+    for (const Time end = rt::now() + 2s; s.a.device().last_write().second != 8;) {
+      ASSERT_LT(rt::now(), end);
+      rt::sleep_for(10us);
+    }
     before_r.open();
     s.ok(s.join(creation));
   });
