@@ -50,7 +50,7 @@ class InodeTable {
   std::optional<std::size_t> row_of(Ino ino) const;  // below size()
   bool contains(Ino ino) const { return row_of(ino).has_value(); }
   std::optional<meta::Inode> find(Ino ino) const;
-  meta::Inode at(Ino ino) const;                          // the inode must exist
+  meta::Inode at(Ino ino) const;  // the inode must exist
   // The metadata usage of the inode's extended attributes, kept or not; 0 if there is no inode.
   struct XattrUsage {
     std::uint32_t all = 0, user = 0;  // the latter of those in the namespace `user`

@@ -135,7 +135,8 @@ class NobodyWantedIt(Fenced):
         self.assertEqual(b"x" * 9000, (self.dir_b / "own/final").read_bytes())
         self.assertEqual(b"12", (self.dir_b / "own/log").read_bytes())
         standby = self.program(directory=self.dir_b)
-        for call, name in (("flock", "flock"), ("lockf", "posix"), ("flock", "own/young"), ("lockf", "own/sub/created")):
+        for call, name in (("flock", "flock"), ("lockf", "posix"), ("flock", "own/young"),
+                           ("lockf", "own/sub/created")):
             self.assertEqual("EAGAIN", standby(f"fcntl.{call}(os.open('{name}', RW), EX | fcntl.LOCK_NB)"), name)
         testbed.syncfs(self.dir_a)
         self.assertEqual([1, 0, 0], [self.metric(m) for m in ("fenced_total", "data_losses_total", "lost_locks_total")])

@@ -84,7 +84,7 @@ class ExtentUpdate {
   const Pace pace_;
   const std::size_t max_changes_, max_ops_, max_bytes_;
   Batch batch_;
-  bool balances_;  // the filesystem has the feature `extent-ranges`
+  bool balances_;                 // the filesystem has the feature `extent-ranges`
   std::int64_t counted_extents_;  // as of the last transaction
   Tail tail_;
 };
