@@ -58,9 +58,8 @@ class Mkfs {
                                  o_.device, *mounted));
     auto opened = block::UringDevice::open(o_.device, {.allow_file = true, .exclusive = true});
     if (!opened && opened.error() == Reason::kBusy)
-      return c_.fail(
-          fmt::format("{} is in use by another program or volume{}: free it first", o_.device,
-                      users_of(o_.device)));
+      return c_.fail(fmt::format("{} is in use by another program or volume{}: free it first",
+                                 o_.device, users_of(o_.device)));
     if (!opened)
       return c_.fail(fmt::format("{} cannot be opened for direct I/O in 4 KiB blocks: {}",
                                  o_.device, reason_text(opened.error())));

@@ -68,9 +68,10 @@ void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale) 
 
 std::string fit_to_address_space(std::uint64_t& dirty_bytes) {
   if (address_space_limit() < kLeastAddressSpace)
-    return fmt::format("the address space is limited to {} MiB (ulimit -v, LimitAS=), but a node "
-                       "needs at least {} MiB",
-                       address_space_limit() / kMiB, kLeastAddressSpace / kMiB);
+    return fmt::format(
+        "the address space is limited to {} MiB (ulimit -v, LimitAS=), but a node "
+        "needs at least {} MiB",
+        address_space_limit() / kMiB, kLeastAddressSpace / kMiB);
   if (const std::uint64_t most = most_buffer_bytes() / kBufferBytesPerDirtyByte;
       dirty_bytes > most) {
     dirty_bytes = most;
