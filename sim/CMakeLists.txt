@@ -29,6 +29,8 @@ foreach(workload contention fences preallocation)
   add_test(NAME sim_${workload} COMMAND etcfs_sim --workload ${workload} --new-seeds --runs 50)
   set_tests_properties(sim_${workload} PROPERTIES TIMEOUT 600)
 endforeach()
+# An fsync is under way at the fence, and must succeed after the rejoin.
+add_test(NAME sim_fsync_across_fence COMMAND etcfs_sim --workload fences --seed 4562474094591727821)
 # CI takes a sample. docs/testing.md has the commands for more.
 add_test(NAME sim_volumes COMMAND etcfs_sim --workload volumes --new-seeds --runs 25)
 add_test(NAME sim_volume_steps COMMAND etcfs_sim --workload volume-steps --new-seeds --runs 18)
