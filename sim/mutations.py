@@ -433,8 +433,15 @@ VOLUME_MUTATIONS = [
     ("volumes: a listing fails after a compaction", "src/fs/volumes/volume_service.cc",
      "result || result.error() != Reason::kCompacted", "true", "EtcdCompacts"),
 ]
-MUTATIONS += [mutation[:4] for mutation in VOLUME_MUTATIONS]
-DIRECTED |= {mutation[0]: f"volume_scenario_test *.{mutation[4]}*" for mutation in VOLUME_MUTATIONS}
+
+
+def add_directed(mutations: list[tuple[str, str, str, str, str]], suite: str) -> None:
+    """The last field of each mutation is how the name of its test in the suite begins."""
+    MUTATIONS.extend(mutation[:4] for mutation in mutations)
+    DIRECTED.update({mutation[0]: f"{suite}.{mutation[4]}*" for mutation in mutations})
+
+
+add_directed(VOLUME_MUTATIONS, "volume_scenario_test *")
 
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"
@@ -451,8 +458,7 @@ FULL_CHUNK_MUTATIONS = [
     ("full chunks: scrub trusts a changed list", AUDIT,
      "if (stable_in_list) stable.set();", "stable.set();", "ChunksThatFill"),
 ]
-MUTATIONS += [mutation[:4] for mutation in FULL_CHUNK_MUTATIONS]
-DIRECTED |= {mutation[0]: f"scenario_test FullChunks.{mutation[4]}*" for mutation in FULL_CHUNK_MUTATIONS}
+add_directed(FULL_CHUNK_MUTATIONS, "scenario_test FullChunks")
 
 # Rejoining after a fence. The fifth field begins the name of the directed test in scenario_test.
 RECLAIM, REJOIN, VERSIONS = (f"src/fs/rejoin/{name}.cc" for name in ("lock_reclaimer", "rejoin", "inode_versions"))
@@ -472,7 +478,8 @@ REJOIN_MUTATIONS = [
     ("rejoin: released locks are ignored", RECLAIM, "file.proofs.released != Proof::kProven", "false", "AChangeUnder"),
     ("rejoin: changes are repeated without their lock", RECLAIM,
      "all_proven_ = false;\n    lost_.emplace", "lost_.emplace", "ALockThatAnother"),
-    ("rejoin: a removed lock file is proof", RECLAIM, "if (unchanged) file", "if (unchanged || true) file", "ARemovedLock"),
+    ("rejoin: a removed lock file is proof", RECLAIM, "if (unchanged) file", "if (unchanged || true) file",
+     "ARemovedLock"),
     ("rejoin: a truncate follows a lost copy", REJOIN, "!lost_.empty() && only_destroys", "false && only_destroys",
      "ATruncateAfter"),
     ("rejoin: a lost rename protects nothing", REJOIN, "if (moved) misplaced_.insert(inode.ino);", "", "AFileThatLost"),
@@ -480,7 +487,8 @@ REJOIN_MUTATIONS = [
      "(lost_.empty() || !locks_.awaits_files())", "true", "ALockFile"),
     ("rejoin: a changed inode is overwritten", VERSIONS, "return meta::encode(a) == meta::encode(b);", "return true;",
      "OnlyTheChanged"),
-    ("rejoin: names go on after a conflict", REJOIN, "lost_.empty() || change.concerns_one_file()", "true", "NamesStop"),
+    ("rejoin: names go on after a conflict", REJOIN, "lost_.empty() || change.concerns_one_file()", "true",
+     "NamesStop"),
     ("rejoin: a dead writer in place is ignored", VERSIONS, "if (locked) return false;", "", "AnOverwrite"),
     ("rejoin: an old descriptor writes on", OPEN_FILES,
      "if (open.ino == file.ino && writes(open.flags)) fail(handle, open);", ";", "OnlyTheChanged"),
@@ -489,8 +497,7 @@ REJOIN_MUTATIONS = [
     ("rejoin: its directory is renamed", "src/fs/data/name_barrier.cc",
      "  ETCFS_CHECK(check_tree_complete());\n", "", "OnlyTheChanged"),
 ]
-MUTATIONS += [mutation[:4] for mutation in REJOIN_MUTATIONS]
-DIRECTED |= {mutation[0]: f"scenario_test Rejoin.{mutation[4]}*" for mutation in REJOIN_MUTATIONS}
+add_directed(REJOIN_MUTATIONS, "scenario_test Rejoin")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim
