@@ -75,11 +75,15 @@ if(BUILD_TESTING)
   target_link_libraries(etcfs_fail_on_skip PRIVATE etcfs_options GTest::gtest)
   add_custom_target(unit_tests)  # the test programs of src/ and sim/; their ctest label is "unit"
   set(test_dirs sim tests models bench)
+  include(cmake/test_groups.cmake)
+  find_program(GOLD ld.gold)  # links the test programs in a third of the time
 endif()
 
 # A program of GoogleTest tests. Their own code is not optimized: that is a third of the time to compile it.
 function(etcfs_tests program timeout)
   target_compile_options(${program} PRIVATE -O0)
+  target_link_options(${program} PRIVATE $<$<BOOL:${GOLD}>:-fuse-ld=gold>)
+  etcfs_compile_groups(${program})
   target_link_libraries(${program} PRIVATE GTest::gtest etcfs_fail_on_skip)
   file(RELATIVE_PATH dir ${CMAKE_SOURCE_DIR} ${CMAKE_CURRENT_SOURCE_DIR})
   set(label integration)

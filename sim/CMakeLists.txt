@@ -16,10 +16,12 @@ target_compile_options(etcfs_sim PRIVATE -O0)  # only parses options and prints
 
 add_executable(sim_model_test model_fs_test.cc history_test.cc kernel_cache_test.cc checks/checks_test.cc)
 target_link_libraries(sim_model_test PRIVATE etcfs_simmodel etcfs_simfakes GTest::gtest_main)
+etcfs_test_group(. model_fs history kernel_cache checks/checks)
 etcfs_tests(sim_model_test 120)
 
 add_executable(sim_test sim_test.cc advisory_test.cc advisory_soak_test.cc late_write_test.cc names_test.cc successor_test.cc)
 target_link_libraries(sim_test PRIVATE etcfs_sim_world GTest::gtest_main)
+etcfs_test_group(. advisory advisory_soak late_write names sim)
 etcfs_tests(sim_test 600)
 
 # New seeds each time. A violation or an inconclusive run fails the test and prints its replay command.

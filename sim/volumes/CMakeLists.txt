@@ -5,4 +5,5 @@ etcfs_unity(etcfs_sim_volumes 20)
 
 add_executable(volume_scenario_test commands_test.cc volumes_test.cc)
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)
+etcfs_test_group(. commands volumes)
 etcfs_tests(volume_scenario_test 300)

@@ -3,10 +3,9 @@
 add_library(etcfs_testetcd STATIC etcd_server.cc tcp_proxy.cc)
 target_link_libraries(etcfs_testetcd PUBLIC etcfs_options Threads::Threads)
 
-# Of the fakes only this one: the suite must not wait for the modules above meta.
-set(sim_kv ${CMAKE_SOURCE_DIR}/sim/fakes)
-add_library(etcfs_kvbed STATIC kv_bed.cc ${sim_kv}/sim_kv.cc ${sim_kv}/sim_kv_server.cc)
-target_link_libraries(etcfs_kvbed PUBLIC etcfs_meta etcfs_testetcd GTest::gtest)
+add_library(etcfs_kvbed STATIC kv_bed.cc)
+target_link_libraries(etcfs_kvbed PUBLIC etcfs_simfakes etcfs_testetcd GTest::gtest)
+target_compile_options(etcfs_kvbed PRIVATE -O0)
 
 add_executable(kv_contract kv_contract.cc kv_random.cc sim_kv_test.cc)
 target_link_libraries(kv_contract PRIVATE etcfs_kvbed GTest::gtest_main)
@@ -14,6 +13,7 @@ etcfs_tests(kv_contract 300)
 
 add_executable(etcd_kv_test etcd_kv_test.cc etcd_kv_cluster_test.cc etcd_faults_test.cc)
 target_link_libraries(etcd_kv_test PRIVATE etcfs_kvbed etcfs_cluster GTest::gtest_main)
+etcfs_test_group(. etcd_kv etcd_kv_cluster etcd_faults)
 etcfs_tests(etcd_kv_test 240)
 
 # The Device seam: the simulated device, a file and a loop device (needs root, else skipped).

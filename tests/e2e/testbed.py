@@ -372,6 +372,7 @@ class Testbed:
     children = []  # Popen objects of this process, to be reaped
     scraped = False  # whether each node gets --metrics and a scraper.py
     etcd_args = ()
+    etcd_environment = {}
 
     def __init__(self, directory, fs="test", deadline_s=None):
         self.dir = pathlib.Path(directory).resolve()
@@ -436,7 +437,7 @@ class Testbed:
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--initial-cluster", cluster, "--initial-cluster-token", self.dir.name,
-            "--logger", "zap", "--log-level", "warn", *self.etcd_args])
+            "--logger", "zap", "--log-level", "warn", *self.etcd_args], env={**os.environ, **self.etcd_environment})
 
     def wait_member(self, i, seconds=30):
         deadline = time.monotonic() + seconds
@@ -696,6 +697,7 @@ class Case(unittest.TestCase):
         if key not in Case.beds:
             bed = Case.beds[key] = cls.bed_class.temporary(Case.deadline_s)
             bed.scraped = True
+            bed.etcd_environment = {"GOMAXPROCS": "1", "GOGC": "400"}  # saves CPU time, which the tests compete for
             bed.etcd_args = cls.etcd_args
             try:
                 (cls.set_up_reference if REFERENCE else cls.set_up_nodes)(bed)
