@@ -65,7 +65,7 @@ int extents(const Context& context, const std::string& file, bool on_mount) {
   Result<Ino> ino = on_mount ? Reason::kNotFound : find_file(context, file);
   if (!ino && ino.error() == Reason::kNotFound)
     if (const auto local = inode_on_mount(context.common, file)) ino = *local;
-  if (ino && ino->family() >= meta::kFirstViewFamily)
+  if (ino && meta::in_snapshots(*ino))
     return context.fail(fmt::format("{} is in a snapshot, whose extents are not in etcd", file));
   const Result<meta::Inode> inode = ino ? load(context, *ino) : ino.error();
   if (!inode && inode.error() == Reason::kNotFound)

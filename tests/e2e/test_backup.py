@@ -3,6 +3,7 @@
 
 import errno
 import fcntl
+import hashlib
 import itertools
 import os
 import pathlib
@@ -11,6 +12,7 @@ import shutil
 import signal
 import socket
 import stat
+import struct
 import subprocess
 import sys
 import tempfile
@@ -243,14 +245,18 @@ class Commands(BackupCase):
         link = self.bed.spawn("link", [sys.executable, pathlib.Path(__file__).with_name("forwarder.py"), port,
                                        self.bed.ports[0][0]])
         with opened(self.directory, os.O_RDONLY) as fd:
-            fcntl.flock(fd, fcntl.LOCK_EX)  # as another backup does
+            def lock_name(name):  # as another backup does
+                fcntl.lockf(fd, fcntl.LOCK_SH, 1, struct.unpack_from("I", hashlib.sha256(name.encode()).digest())[0])
+
+            lock_name(self.bed.fs)
             with subprocess.Popen([testbed.bin_dir() / "etcfsctl", "backup", self.a, file, "--etcd",
                                    f"127.0.0.1:{port}", "--timeout", "60s"], stderr=subprocess.PIPE) as process:
                 try:
                     self.assertIn(b"waiting for another backup", process.stderr.readline())
                     self.assertEqual([previous], self.snapshots())
                     link.send_signal(signal.SIGSTOP)  # the command's next read of etcd follows its snapshot
-                    fcntl.flock(fd, fcntl.LOCK_UN)
+                    fcntl.lockf(fd, fcntl.LOCK_UN)
+                    lock_name("another filesystem")
                     self.eventually(2, lambda: len(self.snapshots()))
                 finally:
                     process.kill()
@@ -288,6 +294,7 @@ class Commands(BackupCase):
         first = self.backup()
         self.fill_quickly("full/filler")
         self.refused("no room for the snapshot", "backup", self.a, self.directory)
+        self.refused("no room for the snapshot", "backup", self.a, self.directory, "--keep", "2")
         self.assertEqual([first["snapshot"]], self.backup("--keep", "1")["removed_snapshots"])
 
         (self.a / "full/filler").unlink()
@@ -317,6 +324,12 @@ class Commands(BackupCase):
         self.assertIn("Its backups can be restored until", self.ctl("destroy", *config, typed="gone\n").stdout)
         with opened(device, os.O_RDONLY | os.O_EXCL):
             self.refused(f", pid {os.getpid()})", "restore", *config, file, "--yes")
+        with opened(device, os.O_RDWR | os.O_SYNC) as fd:
+            sector = os.pread(fd, 512, 0)
+            os.pwrite(fd, bytes(446) + struct.pack("<4xB3xII48x", 0x83, 2048, 4096) + b"\x55\xaa", 0)
+        self.refused("used for something else (dos partition table)", "restore", *config, file, "--yes")
+        with opened(device, os.O_RDWR | os.O_SYNC) as fd:
+            os.pwrite(fd, sector, 0)
         self.ctl("restore", *config, file, "--yes", "--ttl", "0.5s")
         self.assertEqual(b"data", (self.bed.remount("c") / "file").read_bytes())
         with socket.socket(socket.AF_UNIX) as monitor:

@@ -299,6 +299,18 @@ class Dump(testbed.Case):
                           "EtcFS does not support its namespace"], result["warnings"])
         self.assertEqual(["user.kept"], os.listxattr(self.b / "x/two"))
 
+    def test_a_stalled_stream_is_named(self):
+        source = self.create("source")
+        (source / "file").write_bytes(bytes(8 * MIB))
+        ctl = [testbed.bin_dir() / "etcfsctl", "volume"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with subprocess.Popen([*ctl, "dump", source], **pipes) as dump, \
+                subprocess.Popen([*ctl, "restore", self.a, "copy"], **pipes) as restore:
+            self.assertIn(b"etcfsctl: waiting for standard output to accept data\n", dump.stderr)
+            self.assertIn(b"etcfsctl: waiting for data from standard input\n", restore.stderr)
+            restore.communicate(dump.communicate()[0])
+        self.assertEqual((0, 0), (dump.returncode, restore.returncode))
+
     def test_resource_limits_end_no_command_with_a_signal(self):
         source = self.create("source")
         (source / "sparse").touch()

@@ -66,7 +66,21 @@ class NewFile {
     return true;
   }
 
-  // Keeps other backups out of the directory. Some network filesystems cannot lock one.
+  // Excludes others that pass the same `name`. A directory takes only shared byte-range locks, so
+  // each contender sets one and then looks for another's. Some network filesystems lock nothing.
+  bool try_lock_name(std::string_view name) const {
+    std::uint32_t byte = 0;
+    std::memcpy(&byte, block::sha256(name).data(), sizeof byte);
+    const auto call = [&](int command, short type) {
+      struct flock range = {.l_type = type, .l_whence = SEEK_SET, .l_start = byte, .l_len = 1};
+      return ::fcntl(directory_.get(), command, &range) == 0 ? range.l_type : F_UNLCK;
+    };
+    call(F_OFD_SETLK, F_RDLCK);
+    if (call(F_OFD_GETLK, F_WRLCK) == F_UNLCK) return true;
+    call(F_OFD_SETLK, F_UNLCK);
+    return false;
+  }
+
   bool try_lock_directory() const {
     return ::flock(directory_.get(), LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK;
   }
@@ -202,12 +216,9 @@ class BackupCommand {
     if (!file_.create(directory, name_))
       return c_.fail(
           fmt::format("cannot create a file in {}: {}", directory.string(), std::strerror(errno)));
-    if (file_.try_lock_directory()) return 0;
-    c_.err << escape_controls(fmt::format(
-                  "etcfsctl: waiting for another backup, or another program that has locked {}",
-                  directory.string()))
-           << std::endl;
-    while (!file_.try_lock_directory()) rt::sleep_for(100ms);
+    const Waiting waiting("another backup of this filesystem into " + directory.string());
+    while (!file_.try_lock_name(c_.common.fs_name))
+      rt::sleep_for(1ms * (50 + rt::Runtime::current().random_below(100)));
     return 0;
   }
 
@@ -235,11 +246,15 @@ class BackupCommand {
     return c_.fail(fmt::format("snapshot {} was removed before the backup was complete", name_));
   }
 
+  // Only then may the snapshot borrow from the overwrite reserve.
+  bool will_remove_a_backup() {
+    return options_.keep > 0 && retention_.load() == 0 &&
+           retention_.complete_count() >= options_.keep &&
+           backup::examine(c_, nullptr, on_progress_).problem.empty();
+  }
+
   // On a full device, removes early what --keep would remove later, but never the newest backup.
   bool make_room() {
-    if (!retention_.has_complete_backup() ||
-        !backup::examine(c_, nullptr, on_progress_).problem.empty())
-      return false;
     progress_.clear();
     if (retention_.remove_snapshots(std::max<std::uint64_t>(options_.keep - 1, 1)) != 0)
       return false;
@@ -252,15 +267,17 @@ class BackupCommand {
   }
 
   int take_snapshot() {
-    if (const int status = options_.keep > 0 ? retention_.load() : 0) return status;
-    const meta::ControlRequest request{.operation = Operation::kCreateSnapshot,
-                                       .name = name_,
-                                       .temporary = true,
-                                       .use_reserve = retention_.has_complete_backup(),
-                                       .label = std::string(backup::kSnapshotLabel)};
+    meta::ControlRequest request{.operation = Operation::kCreateSnapshot,
+                                 .name = name_,
+                                 .temporary = true,
+                                 .label = std::string(backup::kSnapshotLabel)};
     meta::ControlReply reply = call_with_progress(client_, request, progress_);
-    if (reply.message == reason_text(Reason::kNoSpace) && make_room())
+    if (is_device_full(reply) && will_remove_a_backup()) {
+      request.use_reserve = true;
       reply = call_with_progress(client_, request, progress_);
+      if (is_device_full(reply) && make_room())
+        reply = call_with_progress(client_, request, progress_);
+    }
     progress_.clear();
     if (reply.error != 0) return c_.fail(error_text(request, reply));
     header_.id = reply.snapshots.at(0).id;
@@ -312,9 +329,15 @@ class BackupCommand {
                                backup::damage_text(done ? kept.error() : done.error())));
   }
 
+  void lock_directory() const {
+    const Waiting waiting("the program that has locked " + path_.parent_path().string());
+    while (!file_.try_lock_directory()) rt::sleep_for(100ms);
+  }
+
   // The snapshot is kept before the file gets its name: the file that it replaces may be the only
   // valid backup.
   int publish() {
+    lock_directory();
     if (!health_.problem.empty() && backup::header_of(path_))
       path_.replace_filename(default_name());
     const IgnoreInterrupts until_published;

@@ -143,7 +143,14 @@ class RestoreCommand {
     auto view = backup::inspect_device(*device_, header_, why_, options_.adopt_device);
     if (!view) return refuse(why_);
     view_ = std::move(*view);
-    return 0;
+    // A partition table or another filesystem can leave the part of block 0 that identifies it.
+    const Result<Signature> signature = find_signature(options_.device, why_);
+    if (!signature) return refuse(why_);
+    if (signature->etcfs || signature->what.empty() || options_.adopt_device) return 0;
+    return refuse(fmt::format(
+        "the device has been used for something else ({}), which may have overwritten the files; "
+        "pass --adopt-device to restore on it anyway",
+        signature->what));
   }
 
   int look_at_reservations() {
@@ -268,8 +275,9 @@ Verb restore_verb() {
                       flag_option("--check", options->check,
                                   "Only verify the file against the device; needs no etcd, and "
                                   "works while the filesystem is mounted"),
-                      flag_option("--adopt-device", options->adopt_device,
-                                  "Accept a device whose first block has only zeros"),
+                      flag_option(
+                          "--adopt-device", options->adopt_device,
+                          "Accept a device whose first block has only zeros or another signature"),
                       flag_option("--accept-damage", options->accept_damage,
                                   "Restore a backup of a filesystem that was already damaged"),
                       flag_option("--yes", options->yes,

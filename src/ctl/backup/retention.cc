@@ -44,6 +44,7 @@ int Retention::remove_snapshots(std::uint64_t keep, SnapshotId newest) {
       return c_.fail(
           fmt::format("cannot remove snapshot {}: {}", snapshot.name, error_text(request, reply)));
     existing_.erase(id);
+    complete_.erase(id);
     removed_.insert(*older);
   }
   return 0;

@@ -20,7 +20,7 @@ class Retention {
   // Reads which backups exist. The other functions work on that state.
   int load();
   // A complete backup has a backup/ key. The others were killed, or showed damage.
-  bool has_complete_backup() const { return !complete_.empty(); }
+  std::uint64_t complete_count() const { return complete_.size(); }
   bool has(SnapshotId id) const { return backups_.contains(id); }
   std::uint64_t count() const { return backups_.size(); }
 

@@ -528,6 +528,8 @@ TEST(Restore, AcceptsWhatGnuTarExtracts) {
       {file + std::string(kTarBlock, '\0'), file, "no end marker"},
       {archive(file) + "garbage", file, "ends at byte 512; the last 7 bytes"},
       {archive(""), "", "no members"},
+      {archive(member("label", 'V')) + std::string(kTarBlock, '\0'), "", "no members"},
+      {archive(global("comment", "git")) + std::string(kTarBlock, '\0'), "", "no members"},
       {archive(member("label", 'V') + file), file, ""},
       {archive(member("//f", '0') + member("h", '1', "/f")), file + member("h", '1', "f"),
        "'//f': removed the leading '/'"},

@@ -8,6 +8,7 @@
 #include <system_error>
 
 #include "ctl/mkfs_device.h"
+#include "ctl/progress/waiting.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl::dump {
@@ -48,6 +49,7 @@ bool holds_etcfs(const std::string& path) {
 Result<File> File::open_input(const std::string& path, Failure& failure) {
   const bool standard = path.empty() || path == "-";
   const std::string name = standard ? "standard input" : path;
+  const Waiting waiting("a writer of " + name);  // of a FIFO
   block::Fd fd =
       standard ? duplicate(STDIN_FILENO) : block::Fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (fd.get() < 0) return system_failure(failure, "open", name);
@@ -67,6 +69,7 @@ Result<File> File::open_unlinked(const std::string& directory, int flags, Failur
 }
 
 Result<std::size_t> File::read(std::span<char> buffer) {
+  const Waiting waiting("data from " + name_);
   for (;;) {
     const ssize_t got = ::read(fd(), buffer.data(), buffer.size());
     if (got >= 0) return static_cast<std::size_t>(got);
@@ -75,7 +78,7 @@ Result<std::size_t> File::read(std::span<char> buffer) {
 }
 
 Result<void> File::write(std::string_view bytes) {
-  while (!bytes.empty()) {
+  for (Waiting waiting(name_ + " to accept data"); !bytes.empty(); waiting.note_progress()) {
     const ssize_t done = ::write(fd(), bytes.data(), bytes.size());
     if (done == 0) errno = ENOSPC;
     if (done > 0)
@@ -123,6 +126,7 @@ Result<void> Output::open(const std::string& path) {
   if (standard_) {
     fd = duplicate(STDOUT_FILENO);
   } else if (::stat(path.c_str(), &status) == 0 && !S_ISREG(status.st_mode)) {
+    const Waiting waiting("a reader of " + name);  // of a FIFO
     // O_EXCL refuses a block device that is in use, such as the filesystem's own.
     const int exclusive = S_ISBLK(status.st_mode) ? O_EXCL : 0;
     fd = block::Fd(::open(path.c_str(), O_WRONLY | O_CLOEXEC | O_NOCTTY | exclusive));

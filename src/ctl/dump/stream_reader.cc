@@ -144,7 +144,8 @@ class Parser {
     const std::uint64_t zeros = input_.position() - end;
     if (state_ == State::kNew) {
       // Otherwise a file whose blocks were lost would pass as an empty archive.
-      if (more || (zeros != 2 * kTarBlock && zeros != kTarRecordBytes))
+      if (more || zeros < 2 * kTarBlock ||
+          (end == 0 && zeros != 2 * kTarBlock && zeros != kTarRecordBytes))
         return failure_.set("this is not a dump or a tar archive, or it is truncated or damaged");
       warnings_.about_archive("the archive has no members");
       ETCFS_CHECK(begin());

@@ -134,7 +134,7 @@ class DumpCommand {
  private:
   Result<DumpTotals> dump() {
     ETCFS_TRY(const MountedDirectory directory, checked(resolve_directory(path_), failure_));
-    live_ = directory.ino.family() < meta::kFirstViewFamily;
+    live_ = !meta::in_snapshots(directory.ino);
     if (live_) {
       ETCFS_TRY(const MountedVolume found, checked(resolve_volume(path_), failure_));
       snapshot_.record.volume = found.volume.id;

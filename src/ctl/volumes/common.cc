@@ -141,11 +141,14 @@ void Progress::show(std::string_view phase, std::uint64_t done, std::uint64_t to
   if (visible_ && !waits) bar_.show(phase, done, total);
 }
 
+// ENOSPC also stands for a full etcd, which has its own message.
+bool is_device_full(const meta::ControlReply& reply) {
+  return reply.message == reason_text(Reason::kNoSpace);
+}
+
 std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply) {
   if (reply.error == ECONNRESET) return reply.message + "; " + next_step(request);
-  // ENOSPC also stands for a full etcd, which has its own message.
-  if (request.operation == Operation::kCreateSnapshot &&
-      reply.message == reason_text(Reason::kNoSpace))
+  if (request.operation == Operation::kCreateSnapshot && is_device_full(reply))
     return fmt::format(
         "the shared device has no room for the snapshot{}; older snapshots and backups may hold "
         "space (see etcfsctl snapshot list)",

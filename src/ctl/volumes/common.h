@@ -65,6 +65,7 @@ class Progress {
   std::uint64_t done_ = 0;
 };
 
+bool is_device_full(const meta::ControlReply& reply);
 // The message of a failed request, with the next step where the reply does not imply one.
 std::string error_text(const meta::ControlRequest& request, const meta::ControlReply& reply);
 

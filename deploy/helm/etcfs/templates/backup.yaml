@@ -66,7 +66,7 @@ spec:
     metadata:
       labels: {{- include "etcfs.selector" (list $ "backup") | nindent 8 }}
     spec:
-      backoffLimit: 3
+      backoffLimit: 0 # a backup that finds damage fails and is kept, so each retry would add one
       activeDeadlineSeconds: {{ .deadlineSeconds }}
       template: {{- include "etcfs.backupPod" (list $ "backup") | nindent 8 }}
 {{- end }}
