@@ -88,8 +88,10 @@ Outcome<std::optional<Ownership>> parse_attributes(const StringMap& attributes) 
   StringMap rest = attributes;
   if (rest["csi.storage.k8s.io/ephemeral"] == "true")
     return invalid("inline volumes are not supported; use a claim");
-  const auto create = input::parse_switch(rest.contains("create") ? rest["create"] : "false");
-  if (!create) return invalid("create must be true or false, not " + in_quotes(rest["create"]));
+  const std::string wanted = rest.contains("create") ? rest["create"] : "false";
+  // The attributes of a PersistentVolume cannot be changed, and an empty value is true in them.
+  const auto create = input::parse_switch(wanted.empty() ? "true" : wanted);
+  if (!create) return invalid("create must be true or false, not " + in_quotes(wanted));
   rest.erase("create");
   CSI_TRY(const Parameters parameters, parse_parameters(rest));
   if (parameters.inodes != 0) return invalid("inodes is a parameter of a StorageClass only");

@@ -665,7 +665,7 @@ class Node(CsiCase):
                            {"csi.storage.k8s.io/ephemeral": "true"}):
             with self.fails("INVALID_ARGUMENT"):
                 self.publish(volume, volume_context=attributes)
-        for attributes in ({"create": "true", "mode": "770", "gid": "5"}, {"create": "true"}, {}):
+        for attributes in ({"create": "true", "mode": "770", "gid": "5"}, {"create": "true"}, {"create": ""}, {}):
             target = self.publish(volume, volume_context=attributes)
             self.assertTrue(target.samefile(self.a / volume))
             self.assertEqual((0o770, 0, 5), ownership(target))
