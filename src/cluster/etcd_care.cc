@@ -342,10 +342,12 @@ std::uint64_t EtcdCare::available_bytes() const {
   return full() || c.alarmed ? 0 : c.ceiling - std::min(c.ceiling, c.used);
 }
 
-// A user's call that cannot commit anyway is left to wait, or to fail, where all others do.
+// A user's call that cannot commit anyway is left to wait, or to fail, where all others do. It
+// never waits for a compaction that this node cannot make.
 bool EtcdCare::admit_deletion(std::uint64_t records, Deleter deleter) {
   Impl& c = *impl_;
-  if (deleter == Deleter::kUser && (c.used < c.ceiling || c.alarmed || !c.reachable)) return true;
+  const bool can_compact = c.reachable && !c.options.external_compaction && !c.cannot_compact;
+  if (deleter == Deleter::kUser && (c.used < c.ceiling || c.alarmed || !can_compact)) return true;
   return c.deletions.spend(records);
 }
 

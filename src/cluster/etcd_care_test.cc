@@ -220,6 +220,19 @@ TEST(EtcdCare, AUserWhoDeletesInAFullDatabaseStaysBelowTheQuota) {
   EXPECT_LT(peak_while_deleting(90, EtcdCare::Deleter::kUser), 98);
 }
 
+TEST(EtcdCare, OnlyAJobWaitsForAnExternalCompaction) {
+  Bed bed;
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a", {.quota_bytes = kMiB, .external_compaction = true});
+    for (unsigned n = 0; n < 90; ++n) a.put(std::to_string(n), 10 * kKiB);
+    rt::sleep_for(5s);
+    for (unsigned n = 0; n < 1000; ++n)
+      ASSERT_TRUE(a.care->admit_deletion(1, EtcdCare::Deleter::kUser));
+    EXPECT_FALSE(a.care->admit_deletion(1000, EtcdCare::Deleter::kJob) &&
+                 a.care->admit_deletion(1, EtcdCare::Deleter::kJob));
+  });
+}
+
 TEST(EtcdCare, BallastIsLaidOnceTheDatabaseIsLarge) {
   Bed bed;
   bed.run([&] {
