@@ -4,6 +4,7 @@
 The seed is printed; ETCFS_SEED repeats one. ETCFS_ROUNDS: how often each load is interrupted.
 """
 
+import concurrent.futures
 import contextlib
 import errno
 import fcntl
@@ -123,6 +124,23 @@ class Successor(testbed.Case):
         self.assertEqual(want, hashlib.sha256(
             (self.b / self._testMethodName / "copy").read_bytes()).hexdigest(), "on the other node")
         source.unlink()
+
+    def test_large_writes_do_not_fail(self):
+        """The kernel fails a request if its reader is killed while the copy needs a page fault."""
+        stop = threading.Event()
+
+        def overwrite():
+            with open(self.top / "f", "wb", 0) as file:
+                while not stop.is_set():
+                    os.pwrite(file.fileno(), bytes(1 << 20), random.randrange(64) << 20)
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writer = pool.submit(overwrite)
+            try:
+                self.interrupt(lambda: not writer.done())
+            finally:
+                stop.set()
+        writer.result()
 
     def test_fio_verifies_what_it_wrote(self):
         fio = subprocess.Popen(["fio", "--name=v", f"--directory={self.top}", "--rw=randwrite", "--size=32M",
