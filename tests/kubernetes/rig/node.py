@@ -6,6 +6,7 @@ import os
 import resource
 import signal
 from pathlib import Path
+from typing import Iterator
 
 from . import api
 from .control_plane import KUBECONFIG, LOGS
@@ -59,6 +60,14 @@ class Node(Machine):
         """The link goes first, so that no peer sees a connection close."""
         run("ip", "link", "delete", self._link)
         self.kill()
+
+    @contextlib.contextmanager
+    def partitioned(self) -> Iterator[None]:
+        run("ip", "link", "set", self._link, "nomaster")
+        try:
+            yield
+        finally:
+            run("ip", "link", "set", self._link, "master", "nodes")
 
     def kill_container(self, container_id: str) -> None:
         """Sends SIGKILL to all its processes. They are stopped first, so that none reacts to the death of another."""

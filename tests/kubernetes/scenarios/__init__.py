@@ -30,5 +30,6 @@ SCENARIOS = {
     "back-off": Scenario(EXTERNAL, restarts.back_off),
     "etcd-outage": Scenario(EXTERNAL, outages.etcd_outage),
     "mount-lost": Scenario(EXTERNAL, restarts.mount_lost),
+    "partition": Scenario(EXTERNAL, outages.partition, ("killed a process whose advisory lock was lost",)),
     "node-lost": Scenario(EXTERNAL, outages.node_lost),
 }

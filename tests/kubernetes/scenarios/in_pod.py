@@ -19,6 +19,13 @@ def write(path, data):
         file.write(data)
 
 
+def is_running(pid):
+    try:
+        return read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[0] != b"Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 def append_records(path, name, lock, stop_file, limit):
     """Appends numbered lines. Without O_APPEND, only the lock keeps writers from overwriting each other."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT)

@@ -10,6 +10,7 @@ from rig.node import A, B
 from rig.pods import Pod
 from rig.support import expect, run, say, wait_for
 
+from . import in_pod
 from .workloads import Fio, OpenFile, pod_on_each_node
 
 
@@ -35,6 +36,27 @@ def node_lost(release: External) -> dict[str, float]:
     wait_for("the node's return", lambda: release.container("mount", B, "etcfs")["restartCount"] > restarts, 180)
     survivor.check(b)
     return {"takeover_seconds": seconds, "ttl_seconds": release.TTL}
+
+
+def partition(release: External) -> None:
+    """a node is fenced; the pod's process that has lost its lock is killed, and the other one keeps its lock"""
+    a, b = pod_on_each_node(release.claim())
+    active, bystander = OpenFile(b, "/data/contested"), OpenFile(b, "/data/uncontested")
+    for file in (active, bystander):
+        file.call(fcntl.flock, fcntl.LOCK_EX)
+        file.write()
+        file.call(os.fsync)
+    standby = OpenFile(a, "/data/contested", active.content)
+    with B.partitioned():
+        standby.call(fcntl.flock, fcntl.LOCK_EX)
+        standby.write()
+        standby.call(os.fsync)
+    bystander.write()
+    bystander.call(os.fsync)
+    wait_for("the end of the former holder", lambda: not b.call(in_pod.is_running, active.pid))
+    bystander.check_locked(a, fcntl.flock)
+    bystander.check(a)
+    standby.check(b)
 
 
 def drain(release: Release) -> None:

@@ -41,6 +41,7 @@ class OpenFile:
         self._path = path
         self._process = pod.process()
         self._fd = self._process(os.open, path, os.O_RDWR | os.O_CREAT)
+        self.pid: int = self._process(os.getpid)
         self.content = content
 
     def call(self, function: Callable[..., Any], *arguments: object) -> Any:
