@@ -429,7 +429,7 @@ VOLUME_MUTATIONS = [
     ("removal: no recall", "src/fs/volumes/volume_remover.cc",
      "recalled = d_.escrow.recall(id);", "recalled;", "ANodeThatLags"),
     ("removal: the deletion is not paced", "src/fs/volumes/volume_remover.cc",
-     "    ETCFS_CHECK(d_.limits.pace_background_deletion(1));\n", "", "DeletingAVolumeThat"),
+     "ETCFS_CHECK(d_.limits.pace_background_deletion(", "((void)(", "DeletingAVolumeThat"),
     ("volumes: a listing fails after a compaction", "src/fs/volumes/volume_service.cc",
      "result || result.error() != Reason::kCompacted", "true", "EtcdCompacts"),
 ]
@@ -490,6 +490,17 @@ REJOIN_MUTATIONS = [
     ("rejoin: names go on after a conflict", REJOIN, "lost_.empty() || change.concerns_one_file()", "true",
      "NamesStop"),
     ("rejoin: a dead writer in place is ignored", VERSIONS, "if (locked) return false;", "", "AnOverwrite"),
+    ("rejoin: a quota refuses repeated data", "src/block/space.cc", "generation != 0 || rejoins", "generation != 0",
+     "ALoweredQuota"),
+    ("rejoin: repeated data has no allowance", "src/fs/quota/quota_escrow.cc", "needed && rejoining()", "false",
+     "NamesAreRepeated"),
+    ("rejoin: a snapshot's flush reports a loss", "src/fs/request/snapshot_cut.cc", "!d_.stream.fenced()", "true",
+     "AWriteThatWaits"),
+    ("rejoin: a handoff's flush reports a loss", "src/fs/handoff/file_revoker.cc", " && !d_.stream.fenced()) d_.opens",
+     ") d_.opens", "AHandoffThat"),
+    ("rejoin: a killed holder's file is accepted", OPEN_FILES, "discarded_.abandon(ino);", "accept_loss(ino);",
+     "TheFileOfAKilled"),
+    ("rejoin: refused pages leave no mark", REJOIN, "d_.opens.discard_refused_pages();", "", "AFileWhoseMapped"),
     ("rejoin: an old descriptor writes on", OPEN_FILES,
      "if (open.ino == file.ino && writes(open.flags)) fail(handle, open);", ";", "OnlyTheChanged"),
     ("rejoin: a discarded file is renamed", "src/fs/data/name_barrier.cc",
@@ -498,6 +509,17 @@ REJOIN_MUTATIONS = [
      "  ETCFS_CHECK(check_tree_complete());\n", "", "OnlyTheChanged"),
 ]
 add_directed(REJOIN_MUTATIONS, "scenario_test Rejoin")
+
+# What a volume's users store in etcd. The fifth field is as above.
+TENANT_MUTATIONS = [
+    ("tenant: a rewritten inode counts as a tombstone", "src/fs/volumes/volume_remover.cc",
+     "if (stored.nlink == 0) return 0;", "return 0;", "DeletingTheLinks"),
+    ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc", "plan.mapped && ", "false && ",
+     "OnlyWrites"),
+    ("tenant: snapshots have no lock budget", "src/fs/volumes/lock_budget.cc", "(*view)->record().volume", "VolumeId{}",
+     "LocksInAVolume"),
+]
+add_directed(TENANT_MUTATIONS, "scenario_test Tenant")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

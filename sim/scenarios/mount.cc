@@ -350,6 +350,25 @@ int Mount::syncfs() {
   return call("syncfs", [&] { return fs().syncfs(); });
 }
 
+meta::ControlReply Mount::control(const meta::ControlRequest& request) {
+  meta::ControlReply reply;
+  must("control request", [&]() -> Status {
+    ETCFS_TRY(const fs::OpenReply session, fs().opendir(kRootIno));
+    reply = fs().control(session.handle, request);
+    return fs().releasedir(kRootIno, session.handle);
+  });
+  cluster_.require(reply.error, reply.message);
+  return reply;
+}
+
+VolumeId Mount::create_volume(const std::string& name, std::uint64_t max_metadata) {
+  const meta::ControlReply reply = control({.operation = meta::ControlOperation::kCreateVolume,
+                                            .parent = kRootIno,
+                                            .name = name,
+                                            .max_metadata = max_metadata});
+  return reply.volumes.at(0).id;
+}
+
 void Mount::put(const std::string& path, std::string_view data) {
   const File file = open(path, O_CREAT | O_WRONLY | O_TRUNC);
   for (std::size_t at = 0; at < data.size(); at += kMiB)

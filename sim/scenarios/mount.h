@@ -16,6 +16,7 @@
 
 #include "fs/durability/losses.h"
 #include "fs/types.h"
+#include "meta/schema/control.h"
 #include "rt/rt.h"
 
 namespace etcfs::daemon {
@@ -89,6 +90,9 @@ class Mount {
   int try_open(const std::string& path, int flags, File& file);
   int try_close(const File& file, std::uint64_t lock_owner = 0);
   int try_get(const std::string& path, std::string& data);
+
+  meta::ControlReply control(const meta::ControlRequest& request);
+  VolumeId create_volume(const std::string& name, std::uint64_t max_metadata = 0);  // in the root
 
   // With ClusterOptions::rejoin.
   std::size_t rejoins() const { return rejoins_; }

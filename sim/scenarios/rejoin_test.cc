@@ -1,4 +1,10 @@
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "daemon/node.h"
+#include "fs/durability/loss_ledger.h"
 #include "fs/filesystem.h"
+#include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 
@@ -24,6 +30,16 @@ struct Pair {
     rt::sleep_for(5s);
     a.kv().set_partitioned(false);
     a.await_rejoin(1);
+  }
+  // A writeback that begins now ends after the fence. The partition heals by itself.
+  void cut_with_slow_device() {
+    cut();
+    a.device().set_options({.turn = 7s});
+    b.spawn([this] {
+      rt::sleep_for(5s);
+      a.device().set_options({});
+      a.kv().set_partitioned(false);
+    });
   }
   void lock_on_b(const LockRequest& request) {
     const File file = b.open("d/lock", O_RDWR);
@@ -252,6 +268,120 @@ TEST(Rejoin, OnlyTheOwnerOfAContestedRangeLosesItsLock) {
     EXPECT_FALSE(p.a.holds_lost_lock(second));
     EXPECT_EQ(p.b.lock(p.b.open("d/lock", O_RDWR), range(100, 3)), EWOULDBLOCK);
   });
+}
+
+TEST(Rejoin, ALoweredQuotaDoesNotRefuseAcknowledgedData) {
+  with_pair([](Pair& p) {
+    const VolumeId volume = p.a.create_volume("v");
+    const std::string data(8 * kBlockBytes, 'n');
+    p.a.put("v/file", "old");
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    p.a.put("v/file", data);
+    p.b.control(
+        {.operation = meta::ControlOperation::kResizeVolume, .volume = volume, .max_blocks = 1});
+    p.heal();
+    EXPECT_EQ(p.b.get("v/file"), data);
+    EXPECT_EQ(p.a.write(p.a.open("v/file", O_RDWR), data.size(), data), EDQUOT);
+    p.cluster.check_image();
+  });
+}
+
+TEST(Rejoin, NamesAreRepeatedInAVolumeThatAnotherNodeHasFilled) {
+  with_pair([](Pair& p) {
+    const VolumeId volume = p.a.create_volume("v");
+    EXPECT_EQ(p.b.mkdir("v/b"), 0);
+    EXPECT_EQ(p.a.mkdir("v/a"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    for (const char* name : {"v/a/1", "v/a/2", "v/a/3"}) p.a.put(name, "by a");
+    p.b.control(
+        {.operation = meta::ControlOperation::kResizeVolume, .volume = volume, .max_inodes = 5});
+    EXPECT_EQ(p.b.create("v/b/1"), 0);
+    p.b.spawn([&] {  // recalls while A rejoins
+      while (p.a.rejoins() == 0) (void)p.b.create("v/b/" + std::to_string(random_below(1000)));
+    });
+    p.heal();
+    EXPECT_EQ(p.b.list("v/a"), (NameList{"1", "2", "3"}));
+    EXPECT_EQ(p.b.get("v/a/3"), "by a");
+    EXPECT_EQ(p.a.create("v/a/4"), EDQUOT);
+    p.cluster.check_image();
+  });
+}
+
+TEST(Rejoin, AWriteThatWaitsForASnapshotIsNoLoss) {
+  with_pair([](Pair& p) {
+    const VolumeId volume = p.a.create_volume("v");
+    const File file = p.a.open("v/file", O_RDWR | O_CREAT);
+    EXPECT_EQ(p.a.write(file, 0, "old"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cluster.mount("c").freeze(1s);  // the snapshot waits for it
+    p.b.spawn([&] {
+      p.b.control(
+          {.operation = meta::ControlOperation::kCreateSnapshot, .name = "s", .volume = volume});
+    });
+    rt::sleep_for(300ms);
+    p.cut_with_slow_device();
+    EXPECT_EQ(p.a.write(file, 0, "new"), 0);
+    p.a.await_rejoin(1);
+    EXPECT_EQ(p.a.fsync(file), 0);
+    EXPECT_EQ(p.b.get("v/file"), "new");
+  });
+}
+
+TEST(Rejoin, AHandoffThatTheFenceInterruptsIsNoLoss) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.a.device().set_options({.turn = 7s});
+    p.b.spawn([&] { p.b.stat("d/data"); });
+    rt::sleep_for(100ms);
+    p.cut_with_slow_device();
+    p.a.await_rejoin(1);
+    EXPECT_EQ(p.a.fsync(p.data), 0);
+    EXPECT_EQ(p.b.get("d/data"), "new");
+  });
+}
+
+TEST(Rejoin, TheFileOfAKilledHolderIsRefusedToItsParentButNotToItsSuccessor) {
+  for (const bool successor : {false, true}) {
+    with_pair([successor](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+      p.cut();
+      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+      p.lock_on_b(kExclusive);
+      p.heal();
+      p.a.fs().note_stopped({.abandoned = {p.data.ino}});
+      if (successor)
+        EXPECT_EQ(p.a.write(p.a.open("d/data", O_RDWR), 3, "!"), 0);
+      else
+        EXPECT_EQ(p.a.rename("d/data", "d/published"), EIO);
+      EXPECT_EQ(p.a.rename("d/data", "d/published"), 0);
+    });
+  }
+}
+
+TEST(Rejoin, AFileWhoseMappedPagesWereRefusedGetsNoNewName) {
+  const int fd = ::memfd_create("memory", MFD_CLOEXEC);
+  const auto memory = MemoryFile::create(fd, 1);
+  fs::LossLedger losses(*memory, nullptr);
+  const auto configure = [&](daemon::NodeConfig& config) {
+    if (config.name == "a") config.losses = &losses;
+  };
+  scenario({.rejoin = true, .operation_limit = 60s, .configure = configure}, [](Cluster& cluster) {
+    cluster.errors().expect("data in mapped pages was lost: this node was fenced or is stopping");
+    Pair p(cluster);
+    p.cut();
+    p.a.spawn([&] {
+      rt::sleep_for(4s);
+      EXPECT_EQ(p.a.fs().syncfs().error(), Reason::kFenced);
+      const std::string_view page = "new";
+      EXPECT_FALSE(p.a.fs().write({}, p.data.ino, p.data.handle, 0, std::as_bytes(std::span(page)),
+                                  {.writeback = true}));
+    });
+    p.heal();
+    EXPECT_EQ(p.a.rename("d/data", "d/published"), EIO);
+  });
+  ::close(fd);
 }
 
 TEST(Rejoin, AnOverwriteInPlaceByANodeThatDiedIsKept) {

@@ -350,7 +350,8 @@ Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) {
 
 Result<StatFs> Filesystem::statfs(Ino ino) {
   ETCFS_TRY(const StatFs whole, impl_->status.statfs());
-  return ino == kRootIno || in_snapshots(ino) ? whole : volumes_->statfs.narrow(whole, ino);
+  return ino == kRootIno || in_snapshots(ino) ? whole
+                                              : narrow_to_volume(whole, ino, volumes_->usage);
 }
 
 MountSummary Filesystem::summary() const { return impl_->status.summary(); }
@@ -386,6 +387,7 @@ Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
 
 Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
+  ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }
 

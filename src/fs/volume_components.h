@@ -7,6 +7,7 @@
 #include "fs/snapshots/view_ops.h"
 #include "fs/volumes/control_sessions.h"
 #include "fs/volumes/job_runner.h"
+#include "fs/volumes/lock_budget.h"
 #include "fs/volumes/volume_statfs.h"
 
 namespace etcfs::fs {
@@ -59,7 +60,8 @@ struct VolumeComponents {
   VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, c.runner, waits,
                          creator, snapshots, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
-  VolumeStatFs statfs{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
+  VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
+  LockBudget lock_budget{{c.advisory, views, usage}};
 };
 
 }  // namespace etcfs::fs

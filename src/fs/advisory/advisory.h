@@ -76,6 +76,10 @@ class Advisory {
                std::vector<meta::Mutation>& out);
   bool held_here(Ino ino) const;  // there are locks, in memory
   const LocalLocks& local() const { return local_; }
+  // How many more locks this node would hold after the request. Does not block.
+  std::int64_t added_locks(Ino ino, const LockRequest& request) const {
+    return local_.growth(ino, lock_of(request), request.type == LockRequest::Type::kUnlock);
+  }
   // The reply to kLocksRequest (lock_report.h), from entry `first` on. Does not block.
   std::string report(std::uint64_t first) const;
   // Of a predecessor of this process, by file; before anything else. Does not block.
@@ -152,6 +156,9 @@ class Advisory {
   AdvisoryLock lock_of(const LockRequest& request) const;
   bool ours(const AdvisoryLock& lock) const;
   bool current(const NodeName& node, Epoch epoch) const;
+  bool of_fenced_node(const AdvisoryLock& lock) const {  // another one
+    return lock.node != d_.guard.node() && !current(lock.node, lock.epoch);
+  }
   bool owns(const AdvisoryLocks& list) const;
   File* find_file(Ino ino);
   void set_mode(File& file, Mode mode);

@@ -37,9 +37,8 @@ bool Advisory::others_in(const AdvisoryLocks& list) const {
 
 // An entry of an ended epoch is its node's proof that nobody has taken the lock since.
 bool Advisory::awaits_fenced_holder(File& file) {
-  const bool found = std::ranges::any_of(file.list.held, [this](const AdvisoryLock& lock) {
-    return lock.node != d_.guard.node() && !current(lock.node, lock.epoch);
-  });
+  const bool found = std::ranges::any_of(
+      file.list.held, [this](const AdvisoryLock& lock) { return of_fenced_node(lock); });
   if (!found)
     file.fenced_holder_since.reset();
   else if (!file.fenced_holder_since)

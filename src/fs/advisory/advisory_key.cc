@@ -37,9 +37,7 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
         orphaned > 0)
       grant(next);
     const Locked result = edit(next);
-    keep_uncontested(next, file.list, [this](const AdvisoryLock& l) {
-      return l.node != d_.guard.node() && !current(l.node, l.epoch);
-    });
+    keep_uncontested(next, file.list, [this](const AdvisoryLock& l) { return of_fenced_node(l); });
     file.last_used = rt::now();
     if (next == file.list && file.revision != doubtful) {
       const bool refused = result == Locked::kRefused || result == Locked::kNoRoom;

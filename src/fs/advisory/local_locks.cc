@@ -74,9 +74,26 @@ std::optional<std::vector<ReleasedLocks>> LocalLocks::released(Time since) const
   return out;
 }
 
-void LocalLocks::journal(Ino ino, File& file) const {
-  if (!memory_) return;
+std::int64_t LocalLocks::count(Family family) const {
+  std::int64_t locks = 0;
+  for (auto it = files_.lower_bound(Ino(family, 0));
+       it != files_.end() && it->first.family() == family; ++it)
+    locks += std::ssize(it->second.list.held);
+  return locks;
+}
+
+std::int64_t LocalLocks::growth(Ino ino, const AdvisoryLock& lock, bool removes) const {
+  const auto found = files_.find(ino);
+  if (found == files_.end()) return removes ? 0 : 1;
+  AdvisoryLocks after = found->second.list;
+  removes ? drop(after, lock) : take(after, lock);
+  return std::ssize(after.held) - std::ssize(found->second.list.held);
+}
+
+void LocalLocks::journal(Ino ino, File& file) {
+  count_ += std::ssize(file.list.held) - std::ssize(file.kept);
   file.kept.resize(file.list.held.size());
+  if (!memory_) return;
   for (std::size_t i = 0; i < file.kept.size(); ++i)
     file.kept[i].put(memory_, MemoryFile::Table::kLocks,
                      record_of(LegacyLock{ino, request_of(file.list.held[i])}));

@@ -32,20 +32,25 @@ class LocalLocks {
   void note_deleted(Ino ino);
 
   std::vector<LegacyLock> held() const;  // by file
+  std::int64_t count() const { return count_; }
+  std::int64_t count(Family family) const;
+  // By how much add() or remove() would change the count.
+  std::int64_t growth(Ino ino, const AdvisoryLock& lock, bool removes) const;
   // The locks that were released at `since` or later. Empty if some of them are forgotten.
   std::optional<std::vector<ReleasedLocks>> released(Time since) const;
 
  private:
   struct File {
     AdvisoryLocks list;
-    std::vector<Kept> kept;
+    std::vector<Kept> kept;  // one for each lock
   };
 
-  void journal(Ino ino, File& file) const;
+  void journal(Ino ino, File& file);
   void note_released(Ino ino, const AdvisoryLock& lock);
 
   MemoryFile* const memory_;
   std::map<Ino, File> files_;
+  std::int64_t count_ = 0;
   std::unordered_map<Ino, ReleasedLocks> released_;
   std::optional<Time> forgotten_until_;
 };

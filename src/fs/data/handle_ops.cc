@@ -42,7 +42,9 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   d_.opens.remove_lock_owner(handle, lock_owner);
   d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
   // The RELEASE that deletes such a file arrives only after close() has returned.
-  if (const InodeRef inode = d_.cache.find_file(ino); inode && inode->rec.nlink == 0) {
+  const InodeRef inode = d_.cache.find_file(ino);
+  const OpenInfo* open = d_.opens.info(ino);
+  if (inode && inode->rec.nlink == 0 && open && open->user_handles == 1) {
     const std::uint64_t frees = d_.runner.quota().frees();
     d_.runner.quota().ledger().expect_deletion(*inode);
     d_.runner.quota().await_announcements(frees);

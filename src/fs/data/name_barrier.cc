@@ -13,7 +13,7 @@ Result<void> NameBarrier::require(Attempt& attempt, const InodeRef& inode) {
   if (inode->is_dir() && flushed_.insert(inode->ino).second) {
     tree_ = inode->ino;
     tree_known_ = find_dirty_files(inode->ino);
-    if (!tree_known_ || !dirty_.empty() || !d_.opens.discarded().empty())
+    if (!tree_known_ || !dirty_.empty() || d_.opens.discarded().any_incomplete())
       return Reason::kWouldBlock;
   }
   if (inode->is_regular() && d_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {

@@ -37,8 +37,7 @@ class NameBarrier {
   // caller must run flush_tree() and try again.
   Result<void> require(Attempt& attempt, const InodeRef& inode);
   // Writes back the files below the directory that require() refused. kIo if one of them has lost
-  // changes. Blocks. It runs outside the
-  // attempt because it may wait for lock releases.
+  // changes. Blocks. It runs outside the attempt because it may wait for lock releases.
   Result<void> flush_tree();
 
  private:

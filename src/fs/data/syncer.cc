@@ -1,7 +1,5 @@
 #include "fs/data/syncer.h"
 
-#include <fcntl.h>
-
 #include <set>
 #include <vector>
 
@@ -78,7 +76,7 @@ Result<void> Syncer::write_back_all() {
 void Syncer::collect_mapped_pages() {
   std::set<Ino> files;
   for (const auto& [handle, file] : d_.opens.handles()) {
-    if ((file.flags & O_ACCMODE) != O_RDWR) continue;
+    if (!may_map_writable(file.flags)) continue;
     if (d_.cache.find_file(file.ino) || d_.copies.is_inherited(file.ino)) files.insert(file.ino);
   }
   if (files.empty()) return;

@@ -37,7 +37,7 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   d_.opens.note_written(ino);
   if (!w.append && offset > w.file->size) d_.pages.invalidate_tail(*w.file);
   if (w.buffered()) d_.release_gate.hold_back(*w.file);
-  const auto at = d_.io.write(w.file, offset, data, w.append, buffer);
+  const auto at = d_.io.write(w.file, offset, data, w.append, buffer, w.writeback);
   if (!at) {
     const Result<std::size_t> reply = refuse(w, at.error());
     return w.writeback ? reply : d_.lease.failure(at.error());

@@ -2,6 +2,7 @@
 // programs must therefore not do with them. No member blocks.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <vector>
@@ -51,7 +52,10 @@ class DiscardedFiles {
     return true;
   }
   bool erase(Ino ino) { return !items_.empty() && items_.erase(ino) > 0; }
-  bool empty() const { return items_.empty(); }
+  bool any_incomplete() const {
+    return std::ranges::any_of(
+        items_, [](const auto& item) { return (item.second.marks & Discarded::kIncomplete) != 0; });
+  }
   bool has(Ino ino, std::uint64_t marks) const {
     const auto found = items_.find(ino);
     return found != items_.end() && (found->second.marks & marks) != 0;

@@ -103,8 +103,8 @@ std::uint64_t FileIo::blocks512(const InodeState& inode) const {
 
 Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
                                     std::span<const std::byte> data, bool append,
-                                    block::Buffer* buffer) {
-  return impl_->writer.write(inode, offset, data, append, buffer);
+                                    block::Buffer* buffer, bool mapped) {
+  return impl_->writer.write(inode, offset, data, append, buffer, mapped);
 }
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {

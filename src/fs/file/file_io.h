@@ -75,10 +75,10 @@ class FileIo {
   // Takes the bytes into memory; reserves space (kNoSpace), waits where too much is dirty. append:
   // at the logical end as it is when the data is taken. Sets mtime/ctime in rec, attrs_dirty.
   // Returns the offset at which the data was placed. `buffer`, if not null, has the data at its
-  // start and is taken over where that saves copying them.
+  // start and is taken over where that saves copying them. `mapped`: the kernel writes pages back.
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> data, bool append,
-                              block::Buffer* buffer = nullptr);
+                              block::Buffer* buffer = nullptr, bool mapped = false);
   // After write() has failed for lack of space: tries the parts of the data that fill no hole.
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> data);

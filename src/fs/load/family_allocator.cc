@@ -1,5 +1,6 @@
 #include "fs/load/family_allocator.h"
 
+#include <algorithm>
 #include <mutex>
 
 #include "fs/damage/vital_records.h"
@@ -20,7 +21,11 @@ Result<void> FamilyAllocator::refill(VolumeId volume) {
                                          meta::encode_number(range.end.v - range.first.v)});
     return {};
   };
-  ETCFS_TRY(const Reserved reserved, reserve(1, assign));
+  // Each reservation leaves a record with the volume. Doubling keeps them few, whatever number of
+  // directories its users create and remove.
+  const std::uint64_t count = volume == VolumeId{} ? 1 : std::max<std::uint64_t>(1, used_[volume]);
+  ETCFS_TRY(const Reserved reserved, reserve(count, assign));
+  used_[volume] += reserved.range.end.v - reserved.range.first.v;
   add(volume, reserved.range);
   return {};
 }

@@ -44,6 +44,7 @@ class FamilyAllocator {
  private:
   const Deps d_;
   std::map<VolumeId, volume::FamilyRange> unused_;
+  std::map<VolumeId, std::uint64_t> used_;  // how many numbers refill() has reserved
   rt::Mutex refilling_;
 };
 

@@ -54,7 +54,7 @@ OpenInfo OpenFileTable::close(Handle handle) {
   ETCFS_ASSERT(file);
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
-  if (file.mapped().failed && (file.mapped().flags & O_ACCMODE) == O_RDWR)
+  if (file.mapped().failed && may_map_writable(file.mapped().flags))
     inode->second.failed_read_writers--;
   const OpenInfo rest = inode->second;
   if (rest.handles == 0) inodes_.erase(inode);
@@ -242,7 +242,7 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
   for (auto& [handle, file] : handles_) {
     if (std::exchange(file.holders_pending, false)) journal(handle, file);
     const bool mapped =
-        (file.flags & O_ACCMODE) == O_RDWR && std::ranges::count(holders.mapped, file.ino) > 0;
+        may_map_writable(file.flags) && std::ranges::count(holders.mapped, file.ino) > 0;
     if (writes(file.flags) &&
         (holders.unidentified || mapped || std::ranges::count(holders.handles, handle) > 0))
       fail(handle, file);
@@ -251,7 +251,7 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
 
 void OpenFileTable::fail(Handle handle, OpenFile& file) {
   if (std::exchange(file.failed, true)) return;
-  if ((file.flags & O_ACCMODE) == O_RDWR) inodes_.at(file.ino).failed_read_writers++;
+  if (may_map_writable(file.flags)) inodes_.at(file.ino).failed_read_writers++;
   journal(handle, file);
 }
 
@@ -280,7 +280,7 @@ void OpenInfo::count(int open_flags, int change) {
   handles += change;
   if (!(open_flags & O_PATH)) user_handles += change;
   if (writes(open_flags)) writers += change;
-  if ((open_flags & O_ACCMODE) == O_RDWR) read_writers += change;
+  if (may_map_writable(open_flags)) read_writers += change;
   if (open_flags & kOpenForExec) executors += change;
   if (change > 0 && (open_flags & O_TMPFILE) == O_TMPFILE) linkable = true;
 }

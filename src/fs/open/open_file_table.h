@@ -18,6 +18,7 @@
 namespace etcfs::fs {
 
 inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
+inline bool may_map_writable(int open_flags) { return (open_flags & O_ACCMODE) == O_RDWR; }
 
 struct OpenFile {
   using LockOwners = std::map<std::uint64_t, Kept>;

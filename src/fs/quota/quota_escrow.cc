@@ -35,17 +35,19 @@ struct QuotaEscrow::State {
   std::map<std::pair<NodeName, Epoch>, Share> shares;
 
   Result<void> add(const meta::VolumeKey& key, const meta::KeyValue& stored) {
-    ETCFS_TRY(const Amount amount, meta::decode_amount(stored.value));
     if (key.kind == Kind::kFoldedUsage) {
-      folded = amount;
+      ETCFS_TRY(folded, meta::decode_amount(stored.value));
       folded_modified = stored.mod_revision;
       return {};
     }
     Share& share = shares[{key.node, key.epoch}];
     share.first_seen = std::min(share.first_seen, stored.create_revision);
-    (key.kind == Kind::kUsage ? share.usage : share.allowance) = amount;
-    if (key.kind == Kind::kUsage) return {};
+    if (key.kind == Kind::kUsage) {
+      ETCFS_TRY(share.usage, meta::decode_amount(stored.value));
+      return {};
+    }
     ETCFS_TRY(const meta::Allowance allowance, meta::decode_allowance(stored.value));
+    share.allowance = allowance.ceiling;
     share.loosened = allowance.loosened;
     share.allowance_modified = stored.mod_revision;
     return {};
@@ -124,6 +126,7 @@ Result<QuotaEscrow::Usage> QuotaEscrow::usage(VolumeId volume, Time deadline) co
 }
 
 Result<void> QuotaEscrow::resume() {
+  d_.ledger.mark_resumed();
   const volume::Catalog catalog(d_.kv, d_.keys, [this] { return d_.reader.may_wait(); });
   const auto take = [this](const meta::KeyValue& stored) -> Result<void> {
     const auto key = keys_.parse(stored.key);
@@ -168,6 +171,8 @@ Amount QuotaEscrow::raised_ceiling(const State& state, const QuotaAccount& accou
     const bool needed = account.lacks(part, more);
     if (state.limit.*part == 0)
       ceiling.*part = meta::kMaxLimit;
+    else if (left < 0 && needed && rejoining())
+      ceiling.*part = wanted.*part;
     else if (left < 0 && needed)
       return account.ceiling;
     else if (left >= 0 && (needed || !recalled))  // a spare part would cause the next recall
@@ -355,7 +360,7 @@ Result<void> QuotaEscrow::answer(VolumeId volume) {
 
 void QuotaEscrow::run() {
   // The previous process has accepted data that the ledger does not count yet.
-  while (d_.space.restoring())
+  while (d_.space.restoring() && d_.ledger.resumed())
     if (!d_.lifecycle.sleep_for(kReadPause)) return;
   while (d_.reader.may_wait()) {
     if (watch_.lost()) {

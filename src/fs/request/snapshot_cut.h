@@ -35,15 +35,9 @@ class SnapshotCut {
   }
 
   // Both block. The caller has not asked for durability, so a failure is left to the next
-  // fsync or close to report.
-  void commit(const InodeRef& pinned_file) {
-    if (!covers(pinned_file->ino)) return;
-    if (!d_.io.flush(pinned_file)) return d_.opens.note_write_error(pinned_file->ino);
-    (void)d_.stream.sync();
-  }
-  void commit_all() {
-    if (volume_ && d_.io.sync_all()) (void)d_.stream.sync();
-  }
+  // fsync or close to report. After a fence, the rejoin repeats the data or reports its loss.
+  void commit(const InodeRef& pinned_file);
+  void commit_all();
 
  private:
   const Deps d_;

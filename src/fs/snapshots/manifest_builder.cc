@@ -114,10 +114,9 @@ class Builder {
 
   Result<void> select_volume() {
     const VolumeId id = snapshot_.volume;
-    ETCFS_TRY(const auto removal,
-              catalog_.get(catalog_.keys().job(meta::JobKind::kReclaim, id), at_));
+    ETCFS_TRY(const bool removed, catalog_.is_being_reclaimed(id, at_));
     ETCFS_TRY(families_, catalog_.families(id, at_));
-    if (removal || families_.empty())
+    if (removed || families_.empty())
       return task_.fail(Reason::kNotFound, "the volume has been removed");
     ETCFS_TRY(const auto volume, catalog_.volume(id, at_));
     snapshot_.limit = volume.record.limit;

@@ -102,7 +102,7 @@ Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& ta
 }
 
 // Inode flags and sticky bits do not protect the files of a removed volume.
-Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) const {
+Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) const {
   ETCFS_TRY(FamilyState* const dir, lock_whole(a, path.back()));
   Transaction txn(d_.store);
   if (!dir->dir || dir->entries.empty()) {
@@ -111,7 +111,7 @@ Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) cons
       txn.commit();
     }
     path.pop_back();
-    return {};
+    return 0;
   }
   const auto [name, entry] = *dir->entries.begin();
   FamilyState* child = nullptr;
@@ -123,7 +123,8 @@ Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) cons
   const bool usable = !inode->gone && inode->rec.volume == dir->dir->rec.volume;
   if (usable && child && !child->entries.empty()) {
     path.push_back(entry.ino);
-    return path.size() <= kMaxDepth ? Result<void>() : Reason::kCorrupt;
+    if (path.size() > kMaxDepth) return Reason::kCorrupt;
+    return 0;
   }
   txn.erase_entry(*dir, name);
   if (usable && child) d_.deleter.delete_directory(*child, txn);
@@ -133,14 +134,18 @@ Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) cons
     txn.put_inode(*dir->dir);
   }
   txn.commit();
-  return {};
+  const meta::Inode& stored = child ? dir->dir->rec : inode->rec;
+  if (stored.nlink == 0) return 0;
+  return meta::inode_metadata(stored) + std::ssize(stored.extents) * meta::kExtentUsage;
 }
 
 Result<void> VolumeRemover::delete_tree(VolumeId id) const {
   std::vector<Ino> path{Ino(id, 0)};
+  std::int64_t stored = 0;
   for (std::uint64_t steps = 1; !path.empty(); ++steps) {
-    ETCFS_CHECK(d_.limits.pace_background_deletion(1));
-    ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) { return delete_next(a, path); }));
+    ETCFS_CHECK(d_.limits.pace_background_deletion(1 + static_cast<std::uint64_t>(stored) / kKiB));
+    ETCFS_TRY(stored,
+              d_.runner.run(Access::kChange, [&](Attempt& a) { return delete_next(a, path); }));
     if (steps % kStepsPerYield == 0) rt::yield_to_all();
     if (steps % kStepsPerCommit == 0) ETCFS_CHECK(d_.stream.sync());
   }

@@ -63,10 +63,12 @@ class ReservationLedger {
             .metadata = ((blocks > 0 ? 1 : 0) + splits) * meta::kExtentUsage};
   }
   // Whether the file's volume has room. The caller charges the blocks before it waits again. The
-  // data of a previous process has been admitted already.
+  // data of a previous process has been admitted already, and a removed volume accepts overwrites.
   bool within_quota(const InodeState& inode, Amount more) const {
-    return !quota_.ledger || more == Amount{} || space_.restoring() ||
-           quota_.ledger->fits(inode.rec.volume, more);
+    if (!quota_.ledger || more == Amount{}) return true;
+    return quota_.ledger->fits(inode.rec.volume, more) ||
+           (space_.restoring() && quota_.ledger->resumed()) ||
+           (more.blocks == 0 && quota_.ledger->is_removed(inode.rec.volume));
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
     return quota_.obtain(inode.rec.volume, more);

@@ -93,8 +93,13 @@ std::uint64_t Fallocator::growth(const InodeState& inode, Mode mode, Blocks touc
 
 // A punch adds an extent only if something is left on both sides of it.
 Amount Fallocator::quota_of(const InodeState& inode, Mode mode, Blocks touched, Blocks whole) {
-  const int splits =
-      mode == Mode::kReserve ? 0 : ExtentStore::splits(inode, whole.first, whole.end);
+  const auto reads_as_zeros = [&] {
+    const MapRun run = published_at(inode, whole.first, whole.end);
+    return run.kind == MapRun::Kind::kUnwritten && whole.first + run.blocks == whole.end;
+  };
+  const bool keeps_extents = mode == Mode::kReserve ||
+                             (mode == Mode::kZero && whole.first < whole.end && reads_as_zeros());
+  const int splits = keeps_extents ? 0 : ExtentStore::splits(inode, whole.first, whole.end);
   return ReservationLedger::quota_for(growth(inode, mode, touched),
                                       mode == Mode::kPunch ? splits / 2 : splits);
 }

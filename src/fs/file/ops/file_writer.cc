@@ -46,6 +46,7 @@ struct FileWriter::Plan {
   std::optional<std::uint64_t> old_tail;
   std::map<std::uint64_t, block::Buffer> read_blocks;
   SpaceReservation reservation;
+  bool mapped = false;  // the writeback of stores that a program has made already
 };
 
 // Only a dirty block is known to hold zeros beyond the end of the file.
@@ -91,7 +92,7 @@ void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) co
 
 Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t offset,
                                         std::span<const std::byte> bytes, bool append,
-                                        block::Buffer* buffer) {
+                                        block::Buffer* buffer, bool mapped) {
   if (bytes.empty()) return append ? inode->size : offset;
   ETCFS_CHECK(scheduler_.throttle(inode, bytes.size()));
   ETCFS_CHECK(extents_.load(inode));
@@ -101,6 +102,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   if (append) offset = inode->size;
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
   Plan plan(ledger_, *inode, offset, offset + bytes.size());
+  plan.mapped = mapped;
   ETCFS_CHECK(check_far_extents(inode, plan.to));
   ETCFS_CHECK(prepare(inode, plan));
 
@@ -122,7 +124,7 @@ void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
     const MapRun run = placed_at(*inode, block, blocks_of(end));
     const std::uint64_t next = std::min(end, (block + run.blocks) << kBlockShift);
     if (run.kind != MapRun::Kind::kHole &&
-        !write(inode, at, bytes.subspan(at - offset, next - at), false, nullptr))
+        !write(inode, at, bytes.subspan(at - offset, next - at), false, nullptr, /*mapped=*/true))
       return;
     at = next;
   }
@@ -239,9 +241,11 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
   return demand;
 }
 
-// A write in place, or to blocks that are dirty already, leaves the extents as they are.
+// A write in place, or to blocks that are dirty already, leaves the extents as they are. A store
+// through a mapping cannot be refused in time, so it may split extents beyond the metadata limit.
 Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) {
   if (inode.rec.volume == VolumeId{} || !plan.has_bytes()) return {};
+  if (plan.mapped && demand.growth == 0) return {};
   const auto is_unwritten = [&inode](std::uint64_t block) {
     return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
   };

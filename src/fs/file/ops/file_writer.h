@@ -36,7 +36,8 @@ class FileWriter {
         metadata_full_(std::move(metadata_full)) {}
 
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
-                              std::span<const std::byte> bytes, bool append, block::Buffer* buffer);
+                              std::span<const std::byte> bytes, bool append, block::Buffer* buffer,
+                              bool mapped = false);
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> bytes);
   Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);

@@ -1,0 +1,61 @@
+#include "fs/volumes/lock_budget.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace etcfs::fs {
+
+Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
+  if (d_.advisory.local().count() < kFreeLocks) {
+    credit_.clear();
+    volumes_.clear();
+    return {};
+  }
+  const std::int64_t more = d_.advisory.added_locks(ino, request);
+  if (more <= 0) return {};
+  const Time deadline = rt::now() + VolumeUsage::kTimeout;
+  const VolumeId volume = volume_of(ino, deadline);
+  if (credit_[volume] < more) {
+    const std::int64_t limit = d_.usage.of(volume, deadline).limit.metadata;
+    const std::int64_t held = count_locks(volume, ino.family());
+    const std::int64_t budget = std::max(kFreeLocks, limit / kLockBytes);
+    credit_[volume] = limit == 0 ? kFreeLocks : std::min(kFreeLocks, budget - held);
+  }
+  if (credit_[volume] >= more) {
+    credit_[volume] -= more;
+    return {};
+  }
+  if (rt::now() >= next_warning_) {
+    next_warning_ = rt::now() + 60s;
+    ETCFS_LOG_WARN(
+        "a volume has too many advisory locks on this node; raise its limit with etcfsctl volume "
+        "resize --metadata",
+        log::field("volume", volume.v));
+  }
+  return Reason::kNoLocks;
+}
+
+VolumeId LockBudget::volume_of(Ino ino, Time deadline) {
+  if (const auto known = volumes_.find(ino.family()); known != volumes_.end()) return known->second;
+  std::optional<VolumeId> volume;
+  if (!meta::in_snapshots(ino))
+    volume = d_.usage.volume_of(ino, deadline);
+  else if (const Result<ViewRef> view = d_.views.open(ino.family()))
+    volume = (*view)->record().volume;
+  if (volume) volumes_[ino.family()] = *volume;
+  return volume.value_or(VolumeId{});
+}
+
+// It also forgets the families that have no lock any more.
+std::int64_t LockBudget::count_locks(VolumeId volume, Family requested) {
+  std::int64_t held = 0;
+  std::erase_if(volumes_, [&](const auto& item) {
+    const std::int64_t locks = d_.advisory.local().count(item.first);
+    if (item.second == volume) held += locks;
+    return locks == 0 && item.first != requested;
+  });
+  return held;
+}
+
+}  // namespace etcfs::fs
