@@ -7,6 +7,7 @@
 #include <memory>
 #include <optional>
 
+#include "base/result.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -54,6 +55,17 @@ inline void fan_out(rt::Group& group, std::size_t n, std::size_t width,
     });
   state->work();
   state->ended.wait([&] { return state->running == 0; });
+}
+
+// The same, but no further call begins after one has failed. Returns the error.
+inline Result<void> try_fan_out(rt::Group& group, std::size_t n, std::size_t width,
+                                const std::function<Result<void>(std::size_t)>& call) {
+  Result<void> result;
+  fan_out(group, n, width, [&](std::size_t i) {
+    if (!result) return;
+    if (const Result<void> done = call(i); !done) result = done;
+  });
+  return result;
 }
 
 }  // namespace etcfs::fs

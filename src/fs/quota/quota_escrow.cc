@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <mutex>
 
+#include "fs/file/fanout.h"
 #include "meta/schema/features.h"
 #include "rt/wait_account.h"
 #include "volume/catalog.h"
@@ -15,6 +16,7 @@ using Kind = meta::VolumeKey::Kind;
 constexpr std::int64_t kShare = 16;    // a raise takes this fraction of what is left
 constexpr Nanos kScarceTime = 200ms;   // after a recall, a raise takes only what it needs
 constexpr std::size_t kMaxFolded = 4;  // ended epochs per transaction
+constexpr std::size_t kAdoptedAtOnce = 32;
 constexpr Nanos kRepeatInterval = 2s, kAnnouncementTimeout = 1s;
 constexpr Nanos kReadTimeout = 5s, kReadPause = 50ms, kFirstPoll = 1ms, kLastPoll = 50ms;
 
@@ -140,9 +142,11 @@ Result<void> QuotaEscrow::resume() {
   while (!scanned && scanned.error() == Reason::kCompacted)
     scanned = catalog.scan(d_.keys.all("quota"), {}, take);
   ETCFS_CHECK(scanned);
-  for (const auto& [volume, account] : QuotaLedger::Accounts(d_.ledger.accounts()))
-    ETCFS_CHECK(adopt_allowance(volume, *account));
-  return {};
+  const std::vector<QuotaLedger::Accounts::value_type> accounts(d_.ledger.accounts().begin(),
+                                                                d_.ledger.accounts().end());
+  return try_fan_out(d_.lifecycle.fibers(), accounts.size(), kAdoptedAtOnce, [&](std::size_t i) {
+    return adopt_allowance(accounts[i].first, *accounts[i].second);
+  });
 }
 
 // A lowering of the previous process may still arrive, so the allowance is stored again as it is.

@@ -26,12 +26,8 @@ bool ends_rejoin(Reason reason) {
 
 Result<void> for_each_inode(Lifecycle& lifecycle, std::span<const Ino> inodes,
                             const std::function<Result<void>(Ino)>& body) {
-  Result<void> result;
-  fan_out(lifecycle.fibers(), inodes.size(), kInodesAtOnce, [&](std::size_t i) {
-    if (!result) return;
-    if (const Result<void> done = body(inodes[i]); !done) result = done;
-  });
-  return result;
+  return try_fan_out(lifecycle.fibers(), inodes.size(), kInodesAtOnce,
+                     [&](std::size_t i) { return body(inodes[i]); });
 }
 
 Result<void> InodeVersions::load(Ino ino) {
