@@ -151,8 +151,10 @@ void MemoryFile::give_up(const char* what) {
   if (incomplete_) return;
   incomplete_ = true;
   set(kIncomplete, 1);
-  ETCFS_LOG_WARN("no room left for what a successor of this process would need; it would lose data",
-                 log::field("of", what));
+  ETCFS_LOG_WARN(
+      "the shared-memory journal is full: a restart of the serving process would lose unsynced "
+      "data",
+      log::field("of", what));
 }
 
 std::size_t MemoryFile::word_of(Table table, std::uint32_t slot) const {

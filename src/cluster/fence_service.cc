@@ -183,8 +183,9 @@ void FenceService::Impl::work(const NodeName& node, Intent intent) {
   if (!dead || over()) return;
   const FenceTarget target{node, intent.fence.epoch, dead->beat.host, dead->beat.machine_id,
                            dead->beat.boot_id};
-  ETCFS_LOG_INFO("fencing: the agent runs", field("node", node), field("epoch", target.epoch.v),
-                 field("host", target.host), field("try", intent.fence.failed + 1));
+  ETCFS_LOG_INFO("fencing: running the fence agent", field("node", node),
+                 field("epoch", target.epoch.v), field("host", target.host),
+                 field("try", intent.fence.failed + 1));
   const Result<void> done = agent->fence(target, rt::now() + options.time_limit);
   if (!done)
     ETCFS_LOG_WARN("fencing: the agent failed; it will be tried again", field("node", node),

@@ -68,9 +68,12 @@ void Membership::Impl::beat_once() {
   if (const bool well = options.healthy(); well != was_healthy) {
     was_healthy = well;
     if (well)
-      ETCFS_LOG_INFO("the device answers again", field("node", node));
+      ETCFS_LOG_INFO("the device responds again; heartbeats resume", field("node", node));
     else
-      ETCFS_LOG_WARN("the device does not answer: this node gives no beat", field("node", node));
+      ETCFS_LOG_WARN(
+          "the device does not respond, so this node sends no heartbeats; check the paths to the "
+          "device",
+          field("node", node));
   }
   if (!was_healthy || rt::now() < withhold_until) return;
   meta::Txn txn;
@@ -134,7 +137,7 @@ Result<void> Membership::Impl::renew_lease() {
   if (lease != 0) {
     const Result<void> kept = kv.lease_keepalive(lease, limit);
     if (kept || kept.error() != Reason::kNotFound) return kept;
-    ETCFS_LOG_WARN("lease expired", field("node", node));
+    ETCFS_LOG_WARN("etcd lease expired; requesting a new one", field("node", node));
     lease = 0;
   }
   ETCFS_TRY(const std::int64_t granted, kv.lease_grant(kLeaseTtl, limit));
@@ -210,7 +213,7 @@ std::int64_t Membership::lease() const { return impl_->lease; }
 
 void Membership::lease_gone(std::int64_t lease) {
   if (lease == 0 || lease != impl_->lease) return;
-  ETCFS_LOG_WARN("lease expired", field("node", impl_->node));
+  ETCFS_LOG_WARN("etcd lease expired; requesting a new one", field("node", impl_->node));
   impl_->lease = 0;
   impl_->lease_lost = true;
   impl_->wake.notify_all();

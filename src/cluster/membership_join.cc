@@ -41,8 +41,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     }
     const Standing& s = *got;
     if (s.epoch < after) {
-      ETCFS_LOG_ERROR("etcd has lost what it had committed", field("node", node),
-                      field("epoch", s.epoch.v), field("had", after.v));
+      ETCFS_LOG_ERROR("etcd has lost committed data; see docs/runbooks/backup-and-restore.md",
+                      field("node", node), field("epoch", s.epoch.v), field("had", after.v));
       return Reason::kCorrupt;
     }
     if (s.epoch.v == after.v + 1) previous_end = s.epoch_revision;
@@ -76,9 +76,10 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     why = s.fence_intent ? Reason::kWouldBlock : Reason::kTimeout;
     if (!waiting_logged)
       ETCFS_LOG_INFO(
-          s.fence_intent ? "waiting to join: the others are still fencing a predecessor of this "
-                           "name; if its machine is off, 'etcfsctl fenced' ends that"
-                         : "waiting to join: a predecessor of this name is not proven gone",
+          s.fence_intent
+              ? "waiting to join: the previous mount with this node name is still being fenced; if "
+                "its host is off, run 'etcfsctl fenced'"
+              : "waiting to join: the previous mount with this node name may still be running",
           field("node", node), field("epoch", s.epoch.v), field("fence_intent", s.fence_intent));
     waiting_logged = true;
     rt::sleep_for(options.ttl / 12);

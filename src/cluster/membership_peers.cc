@@ -105,7 +105,7 @@ void Membership::Impl::apply_beat(const meta::KeyValue& seen, bool deleted) {
   }
   const Result<meta::Beat> beat = meta::decode_beat(seen.value);
   if (!beat) {
-    ETCFS_LOG_WARN("unreadable beat", field("key", seen.key));
+    ETCFS_LOG_WARN("unreadable heartbeat record", field("key", seen.key));
     return;
   }
   peers[*name] = {beat->epoch, seen.mod_revision, rt::now(), beat->ttl};

@@ -43,7 +43,7 @@ Result<Membership::Joined> Membership::Impl::resume(Epoch mine, Time limit) {
   epochs[node] = mine;
   note_raised(node, mine);  // now at the latest
   note_ended(node, own_beat());
-  ETCFS_LOG_INFO("goes on with the epoch of its predecessor", field("node", node),
+  ETCFS_LOG_INFO("resumed the epoch of the previous serving process", field("node", node),
                  field("epoch", mine.v), field("seq", joined.seq.v));
   return joined;
 }

@@ -198,7 +198,9 @@ void ReservationAgent::leave() {
   } else {
     unregister_paths();
     if (const auto state = block::read_state(device_); !state || state->has(own_))
-      ETCFS_LOG_WARN("the device keeps our registration", field("key", key_text(own_)));
+      ETCFS_LOG_WARN(
+          "this node's reservation key may still be registered; check with etcfsctl reservations",
+          field("key", key_text(own_)));
   }
   own_ = 0;
 }

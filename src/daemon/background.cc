@@ -51,7 +51,7 @@ void forward_termination(pid_t child) {
   int status = 0;
   ::waitpid(child, &status, 0);
   write_all(STDERR_FILENO,
-            "etcfs: the daemon ended while it started; see " + escape_controls(log_file) + "\n");
+            "etcfs: the daemon exited during startup; see " + escape_controls(log_file) + "\n");
   ::_exit(kStartFailed);
 }
 

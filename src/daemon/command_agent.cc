@@ -63,7 +63,7 @@ Result<int> run_program(const std::vector<std::string>& argv,
   rt::Runtime& runtime = rt::Runtime::current();
   auto child = std::make_shared<AgentProcess>();
   if (const int error = spawn(argv, environment, child->pid); error != 0) {
-    ETCFS_LOG_WARN("a program does not start", field("path", argv[0]), field("errno", error));
+    ETCFS_LOG_WARN("cannot run the fence command", field("path", argv[0]), field("errno", error));
     return error == ENOENT ? Reason::kNotFound : Reason::kAccess;
   }
   child->pidfd = static_cast<int>(::syscall(SYS_pidfd_open, child->pid, 0));

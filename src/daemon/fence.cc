@@ -77,7 +77,7 @@ FenceChoice fence_agent(const Config& config, meta::Kv& kv, block::UringDevice& 
   out.said = config.fence_agent;
   const std::string command = config.fence_command();
   if (::access(command.c_str(), X_OK) != 0) {
-    out.why = "--fence-agent: " + command + " is no program that can be run";
+    out.why = "--fence-agent: " + command + " is not an executable file";
     return out;
   }
   auto agent = std::make_unique<CommandAgent>(

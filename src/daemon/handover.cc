@@ -47,7 +47,7 @@ Predecessor predecessor_of(MemoryFile& file) {
     before.steps = std::move(*steps);
   } else {
     before.give_up = true;
-    ETCFS_LOG_ERROR("the steps in the memory file do not decode");
+    ETCFS_LOG_ERROR("the shared-memory journal is damaged: uncommitted metadata changes are lost");
   }
   before.fs = fs::legacy_of(file);
   return before;
@@ -93,8 +93,10 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   const std::uint64_t wanted = std::max(kLeastBufferBytes, kBufferBytesPerDirtyByte * dirty_bytes);
   memory_ = MemoryFile::create(fd, std::min(wanted, most_buffer_bytes()));
   if (!memory_ && errno == EFBIG)
-    return "the memory file exceeds the limit on the size of files (ulimit -f, LimitFSIZE=)";
-  if (!memory_) return std::string("no memory file: ") + std::strerror(errno);
+    return "the shared-memory journal exceeds the limit on the size of files (ulimit -f, "
+           "LimitFSIZE=)";
+  if (!memory_)
+    return std::string("cannot create the shared-memory journal: ") + std::strerror(errno);
   mount_features_ = meta::kKnownFeatures;
   // The metadata quota needs nothing from the kernel, so a reload is enough for it.
   if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | meta::kFeatureMetadataQuota;
@@ -114,7 +116,7 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   Predecessor before = predecessor_of(*old_);
   before.give_up = before.give_up || supervised.give_up;
   ETCFS_LOG_INFO(
-      "goes on after another process", log::field("epoch", before.epoch.v),
+      "recovering the state of the previous serving process", log::field("epoch", before.epoch.v),
       log::field("steps", before.steps.size()), log::field("files", before.fs.files.size()),
       log::field("open", before.fs.open.size()), log::field("requests", before.fs.effects.size()),
       log::field("gives_up_epoch", before.give_up));

@@ -81,7 +81,7 @@ struct Node::Impl {
   void on_fenced() {
     if (fenced) return;
     fenced = true;
-    ETCFS_LOG_WARN("this node was fenced: nothing it still has reaches the cluster",
+    ETCFS_LOG_WARN("this node was fenced: etcd rejects further commits of this epoch",
                    log::field("node", config.name), log::field("epoch", guard->epoch().v));
     if (fenced_fn) fenced_fn();
   }
@@ -357,7 +357,7 @@ struct Node::Impl {
     if (membership) {
       if (started && !fenced) {
         if (auto r = membership->leave(); !r)
-          ETCFS_LOG_WARN("could not leave cleanly; the others wait for one TTL",
+          ETCFS_LOG_WARN("could not leave the cluster cleanly; other nodes wait for one TTL",
                          log::field("reason", reason_name(r.error())));
         else if (config.fence_agent)
           config.fence_agent->leave();

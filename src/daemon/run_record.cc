@@ -48,8 +48,9 @@ void RunRecord::make(const std::string& name) {
   if (fd_ >= 0 && ::write(fd_, line.data(), line.size()) == static_cast<ssize_t>(line.size()) &&
       ::rename(fresh.c_str(), path.c_str()) == 0)
     return;
-  ETCFS_LOG_WARN("other processes of this host cannot know of this node", log::field("file", path),
-                 log::field("error", std::strerror(errno)));
+  ETCFS_LOG_WARN(
+      "cannot write the run record, so other processes on this host cannot find this daemon",
+      log::field("file", path), log::field("error", std::strerror(errno)));
 }
 
 void RunRecord::find(const std::string& name) {

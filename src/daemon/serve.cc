@@ -41,7 +41,8 @@ void Daemon::drop_pages_without_proof() {
   const std::shared_ptr<const Predecessor> before = handover_.predecessor();
   while (!session_ && runtime_.now() < pages_until()) rt::sleep_until(pages_until());
   if (session_) return;  // who goes on sees to it
-  ETCFS_LOG_WARN("no proof of life from etcd yet: the kernel drops what it has of this mount");
+  ETCFS_LOG_WARN(
+      "the lease was not renewed in time after a restart: invalidating the kernel's caches");
   if (auto summary = handover_.previous_summary())
     standby_ = std::make_unique<fuse::Standby>(supervised_.fuse_fd, supervised_.request_journal,
                                                std::move(*summary), before->fs);
@@ -75,13 +76,12 @@ void Daemon::end_in_time() {
     if (synced_ && session_ && runtime_.now() > proven) session_->hold_unmount(false);
     if (runtime_.now() - std::max(begin, proven) < kStopPatience) continue;
     ETCFS_LOG_ERROR(
-        "etcd does not answer: this node ends without leaving the cluster; what is not in etcd is "
-        "lost",
+        "etcd does not answer: exiting without leaving the cluster; uncommitted changes are lost",
         log::field("node", config_.node));
     discard_ended_epoch();
     if (started_ && node_ && !rejoining_)
       log_lost_files(node_->fs(), node_->fs().uncommitted_inodes());
-    mount_record_.add("etcd does not answer: what it does not have is lost");
+    mount_record_.add("etcd does not answer: uncommitted changes are lost");
     abort_our_mount();
     std::fflush(nullptr);
     ::_exit(kLeftInHaste);
@@ -97,7 +97,7 @@ void Daemon::stop() {
   if (!mounted_.empty() && !gone_) {
     if (session_) session_->hold_unmount(false);  // this process is the one that waits
     if (!unmount(runtime_, config_.mountpoint, mounted_, /*force=*/fenced_))
-      ETCFS_LOG_WARN("the mount was busy: open files end with an error");
+      ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");
     if (session_) session_->hold_unmount(true);
   }
   if (session_ && !fenced_) session_->refuse(Reason::kShutdown);
@@ -118,14 +118,15 @@ void Daemon::cannot_go_on(const std::string& why) {
                         [this] { return pages_dropped_; });
   };
   if (!no_way_on_.empty() || supervised_.last_try) {
-    ETCFS_LOG_ERROR("this node ends; what is not in etcd is lost", log::field("why", why));
-    mount_record_.add(why + ": what was not in etcd is lost");
+    ETCFS_LOG_ERROR("cannot resume the mount: exiting; uncommitted changes are lost",
+                    log::field("why", why));
+    mount_record_.add(why + ": uncommitted changes are lost");
     if (handover_.predecessor()) await_dropped_pages();  // an aborted mount keeps its page cache
     abort_our_mount();
     std::fflush(nullptr);
     ::_exit(no_way_on_.empty() ? kLeftInHaste : kWasFenced);
   }
-  ETCFS_LOG_WARN("cannot go on yet", log::field("why", why));
+  ETCFS_LOG_WARN("cannot resume the mount yet; retrying", log::field("why", why));
   if (runtime_.now() + kNextTry >= pages_until()) await_dropped_pages();
   std::fflush(nullptr);
   ::_exit(kTryAgain);
@@ -136,7 +137,7 @@ int Daemon::run() {
   if (!why.empty() && resumed_) cannot_go_on(why);
   if (!why.empty()) {
     stop();
-    ETCFS_LOG_WARN("the node does not start", log::field("why", why));
+    ETCFS_LOG_WARN("the node failed to start", log::field("why", why));
     startup_.fail(why, config_.helper ? kMountFailed : kFailedToStart);
   }
   ETCFS_LOG_INFO("mounted", log::field("mountpoint", config_.mountpoint),
@@ -149,8 +150,8 @@ int Daemon::run() {
   } while (!signalled_ && !gone_ && fenced_ && rejoin());
   if (failed_ && !signalled_ && !gone_ && no_way_on_.empty()) stay_failed();
   if (fenced_ && !signalled_ && !gone_) {
-    ETCFS_LOG_ERROR("this node serves no more", log::field("node", config_.node),
-                    log::field("why", no_way_on_));
+    ETCFS_LOG_ERROR("this node cannot rejoin the cluster; unmounting",
+                    log::field("node", config_.node), log::field("why", no_way_on_));
   }
   stop();
   const auto& n = session_->counters();
@@ -165,7 +166,7 @@ int Daemon::run() {
   if (handover_.losses()->has_unreported())
     mount_record_.add("unsynced data was lost while it was mounted; see the node's log");
   if (!data_lost_) return kClean;
-  mount_record_.add("not all could be written back: it is lost");
+  mount_record_.add("write-back failed: unsynced data is lost");
   return kDataLost;
 }
 
@@ -178,16 +179,18 @@ void Daemon::on_signal(int signal) {
   const Time before = std::exchange(last_signal_, runtime_.now());
   if (before != Time{} && last_signal_ - before < kOneSignal) return;
   if ((stopping_ || signalled_) && ++signals_while_stopping_ + (signalled_ ? 1 : 0) >= 2) {
-    ETCFS_LOG_ERROR("ends in haste, without leaving the cluster: what is not in etcd is lost");
-    mount_record_.add("ended in haste: what was not in etcd is lost");
+    ETCFS_LOG_ERROR(
+        "forced shutdown by a second signal, without leaving the cluster: uncommitted changes are "
+        "lost");
+    mount_record_.add("forced shutdown: uncommitted changes are lost");
     ::_exit(kLeftInHaste);
   }
   if (stopping_) {  // after umount: systemd, for one, sends SIGTERM then
-    ETCFS_LOG_INFO("is leaving already; another signal ends it at once",
+    ETCFS_LOG_INFO("already shutting down; another signal forces an immediate exit",
                    log::field("signal", signal));
     return;
   }
-  ETCFS_LOG_INFO("ends by signal", log::field("signal", signal));
+  ETCFS_LOG_INFO("shutting down on a signal", log::field("signal", signal));
   // Nothing has been acknowledged yet, and whatever of the mount stands ends with the process.
   if (!started_ && !resumed_) startup_.fail("ended by a signal while starting", kFailedToStart);
   signalled_ = true;

@@ -24,7 +24,7 @@ namespace etcfs::daemon {
 
 constexpr auto kLockRetry = 5ms;
 constexpr const char* kHistoryLost =
-    "etcd has lost what it had committed; see runbooks/backup-and-restore.md";
+    "etcd has lost committed data; see docs/runbooks/backup-and-restore.md";
 
 class Daemon {
  public:

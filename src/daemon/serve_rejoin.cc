@@ -107,7 +107,8 @@ bool Daemon::rejoin() {
       resume_session();
       rejoining_ = false;
       if (!failed_)
-        ETCFS_LOG_INFO("joined again; the mount goes on", log::field("node", config_.node));
+        ETCFS_LOG_INFO("joined again; the mount is serving requests",
+                       log::field("node", config_.node));
       return true;
     }
     ETCFS_LOG_WARN("cannot join again yet", log::field("reason", reason_name(started.error())));

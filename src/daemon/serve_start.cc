@@ -124,7 +124,7 @@ std::string Daemon::lock_node_name() {
     if (runtime_.now() >= deadline) {
       return "node name '" + config_.node +
              "' is in use: another process on this host has device " + config_.device +
-             " open under it; end that one, or choose another --node";
+             " open under that name; stop it, or choose another --node";
     }
     rt::sleep_for(kLockRetry);
   }
@@ -177,7 +177,7 @@ std::string Daemon::load_super() {
   }
   if (!resumed_ && device_->size_bytes() >> kBlockShift < super.device_blocks)
     return "device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
-           "': has it grown, and this host must look at it anew, or is it another one?";
+           "': rescan the device if it has grown, or check the device path";
   const block::DeviceVerdict verdict = state->verdict();
   if (verdict == block::DeviceVerdict::kStampDamaged && resumed_) return {};  // keep the mount
   if (verdict != block::DeviceVerdict::kMatches)
@@ -313,9 +313,8 @@ std::string Daemon::start_node() {
       return "node name '" + config_.node + "' is in use by a live process; choose another --node";
     case Reason::kWouldBlock:
       return "node '" + config_.node +
-             "' is still being fenced by the others; try again, or, if its last machine is off or "
-             "has "
-             "booted since, end that with etcfsctl fenced " +
+             "' is still being fenced; try again, or, if its last host is off or has rebooted, "
+             "confirm the fence with etcfsctl fenced " +
              config_.node + input::connection_options(config_);
     case Reason::kNotSupported:
       return "filesystem '" + config_.fs_name + "' has features that this version does not know";
@@ -431,7 +430,7 @@ std::string Daemon::serve_metrics() {
   const std::string why = monitor_.listen(config_.metrics);
   if (why.empty()) return {};
   if (!resumed_) return "--metrics: " + why;
-  ETCFS_LOG_WARN("no metrics", log::field("why", why));
+  ETCFS_LOG_WARN("cannot serve metrics; continuing without them", log::field("why", why));
   return {};
 }
 
@@ -439,7 +438,7 @@ std::string Daemon::start() {
   using Step = std::string (Daemon::*)();
   if (std::string why = open_memory(); !why.empty()) return why;
   if (resumed_ && !handover_.predecessor())
-    return no_way_on_ = "what the last process has left cannot be read";
+    return no_way_on_ = "the recovery state of the previous serving process cannot be read";
   beside_.spawn([] {
     for (;; rt::sleep_for(1s)) block::Buffer::trim(kMostTrimmed);
   });

@@ -301,7 +301,7 @@ int supervise(Startup& startup, const Supervision& how) {
     supervised.crashes++;
     served_before = served;
     supervised.give_up = crashes.too_many(WTERMSIG(status), served);
-    ETCFS_LOG_WARN("the serving process has died; another one goes on",
+    ETCFS_LOG_WARN("the serving process has died; another one is starting",
                    log::field("signal", WTERMSIG(status)), log::field("pid", child.pid));
   }
 }

@@ -142,7 +142,7 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
                            directory_ + '\n' + node + '\n' + mountpoint;
   ::setenv(kGoOn, left.c_str(), 1);
   run();
-  ETCFS_LOG_ERROR("reload failed: the program cannot be started; the old one goes on",
+  ETCFS_LOG_ERROR("reload failed: the new program cannot be started; the old one keeps running",
                   log::field("path", path_), log::field("error", std::strerror(errno)));
   ::unsetenv(kGoOn);
 }

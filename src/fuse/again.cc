@@ -151,8 +151,8 @@ bool answer_again(fs::Filesystem& fs, MemoryFile* memory, int fd, const fuse_in_
   if (!found) return false;
   const fs::Effect effect = *found;
   fs.asked_again(request);
-  ETCFS_LOG_INFO("a request had been done by a predecessor", log::field("opcode", header.opcode),
-                 log::field("ino", effect.ino.v));
+  ETCFS_LOG_INFO("replying to a request that the previous serving process had completed",
+                 log::field("opcode", header.opcode), log::field("ino", effect.ino.v));
   fs.commit_for_snapshot();
   answer_done(fs, {fd, memory}, header, effect);
   fs.answered(request);

@@ -12,7 +12,7 @@ FENCED_WITH_LOSS = ("unsynced data was lost: this node was fenced or crashed rep
                     "and cannot repeat its last changes")
 FENCED_WITHOUT_LOSS = "this node was fenced; nothing is lost"
 MAPPED_PAGES_LOST = "data in mapped pages was lost: this node was fenced or is stopping"
-FORCED_SHUTDOWN = "ends in haste, without leaving the cluster: what is not in etcd is lost"
+FORCED_SHUTDOWN = "forced shutdown by a second signal, without leaving the cluster: uncommitted changes are lost"
 
 
 @dataclasses.dataclass(frozen=True)

@@ -213,7 +213,7 @@ class Commands(testbed.Case):
                 time.sleep(0.6)  # closer ones count as one
         finally:
             os.kill(etcd, signal.SIGCONT)
-        self.assertIn("is lost", p.stdout.read())
+        self.assertIn("changes are lost", p.stdout.read())
         self.assertEqual(2, p.returncode)
 
     def test_mount_by_fstab(self):

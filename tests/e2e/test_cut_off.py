@@ -269,7 +269,7 @@ class CutOffAlone(ThroughForwarder, testbed.Case):
                 (a / "read").read_bytes()
             self.assertEqual(errno.ETIMEDOUT, caught.exception.errno)
             self.go_on()
-            while "life proven again" not in self.bed.log("node-a").read_text():
+            while "heartbeats are acknowledged again" not in self.bed.log("node-a").read_text():
                 self.assertLess(time.monotonic(), deadline + 30)
                 time.sleep(0.05)
             self.assertEqual(b"not synced", os.pread(fd, 100, 0))

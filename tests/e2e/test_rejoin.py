@@ -90,7 +90,7 @@ class Fenced(ThroughForwarder, testbed.Case):
     def await_fence(self):
         self.await_log("b", "fenced a silent node", self.start_b)
 
-    def heal(self, until="joined again; the mount goes on"):
+    def heal(self, until="joined again; the mount is serving requests"):
         self.await_fence()
         self.go_on()
         self.await_log("a", until, self.start_a)

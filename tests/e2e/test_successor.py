@@ -217,7 +217,7 @@ class Successor(testbed.Case):
         program = subprocess.Popen([sys.executable, "-c", NAMES, str(point / "d"), str(SEED),
                                     str(stop)], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
                                    text=True)
-        again = "had been done by a predecessor"
+        again = "the previous serving process had completed"
         deadline = time.monotonic() + 60
         while self.bed.log("node-dying").read_text().count(again) < 3 * ROUNDS \
                 and program.poll() is None:

@@ -83,8 +83,7 @@ bool Sweeper::sweep() {
     if (!scan.done()) rt::sleep_for(kPagePause);
   }
   if (removed > 0)
-    ETCFS_LOG_INFO("removed what dead epochs had left under lock/ and want/",
-                   log::field("keys", removed));
+    ETCFS_LOG_INFO("removed stale lock records and lock requests", log::field("keys", removed));
   return true;
 }
 

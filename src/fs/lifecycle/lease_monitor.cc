@@ -38,7 +38,9 @@ void LeaseMonitor::run(const std::function<void()>& invalidate) {
       wakeup_.wait_until(begin);
       continue;
     }
-    ETCFS_LOG_WARN("no proof of life from etcd for long: this node is suspended");
+    ETCFS_LOG_WARN(
+        "no heartbeat was acknowledged in time: this node is suspended; check etcd, the network "
+        "and the device");
     suspended_ = invalidation_due_ = true;
     while (!d_.lifecycle.stopping() && !d_.stream.fenced() && rt::now() >= suspension_start()) {
       // The invalidation may wait for a request that waits for the end of the suspension.
@@ -47,7 +49,8 @@ void LeaseMonitor::run(const std::function<void()>& invalidate) {
     }
     if (d_.stream.fenced()) return;  // the suspension never ends
     suspended_ = false;
-    if (!d_.lifecycle.stopping()) ETCFS_LOG_INFO("life proven again: this node goes on");
+    if (!d_.lifecycle.stopping())
+      ETCFS_LOG_INFO("heartbeats are acknowledged again: this node resumes");
   }
 }
 

@@ -116,8 +116,8 @@ Result<void> Recovery::restore(const Legacy& legacy) {
       result = done;
       return;
     }
-    ETCFS_LOG_ERROR("data of a predecessor cannot be taken over", log::field("ino", file.ino.v),
-                    log::field("reason", reason_name(done.error())));
+    ETCFS_LOG_ERROR("data loss: cannot recover a file's unsynced data after a restart",
+                    log::field("ino", file.ino.v), log::field("reason", reason_name(done.error())));
     d_.opens.note_loss(file.ino);
     d_.opens.note_discarded({file.ino, Ino(file.ino.family(), 0)});
     d_.refused.invalidate(file.ino, 0, file.size);

@@ -83,7 +83,7 @@ Result<void> LockReclaimer::consult_history(Ino ino, File& file) {
 void LockReclaimer::conclude(Ino ino, const File& file) {
   if (!file.claim.released.empty() && file.proofs.released != Proof::kProven) {
     if (std::exchange(all_proven_, false))
-      ETCFS_LOG_INFO("repeating no more changes: another node may have locked a file since",
+      ETCFS_LOG_INFO("not repeating further changes: another node may have locked a file meanwhile",
                      log::field("ino", ino.v));
   }
   for (const LockRequest& lock : file.claim.held) {
