@@ -42,8 +42,8 @@ constexpr const char* kFsName = "sim";
 // latency.
 constexpr Nanos kInPlaceGrace = std::chrono::milliseconds(8'400);
 constexpr const char* kQuotaError =
-    "etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
-    "Run etcfsctl rescue, defragment etcd's members and disarm the alarm";
+    "etcd's database has reached its quota: operations that need a commit wait. Run etcfsctl "
+    "rescue, defragment etcd's members and disarm the alarm";
 
 }  // namespace
 

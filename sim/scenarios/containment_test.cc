@@ -236,7 +236,7 @@ TEST(Damage, ArenaWithALostMapIsNotReused) {
 
 TEST(Damage, ArenaIsQuarantinedWhenAFileContradictsItsMap) {
   with_damaged_map(std::string(511, '\0') + '\3', [](Cluster& c, Mount& b) {
-    c.errors().allow("blocks are freed that the map does not show as used");
+    c.errors().allow("freed blocks were not marked as used in the arena's map; run etcfsctl fsck");
     ASSERT_EQ(b.unlink("g"), 0);
     rt::sleep_for(3s);
     expect_one_arena_usable(b);
@@ -247,7 +247,7 @@ TEST(Damage, ArenaIsQuarantinedWhenAFileContradictsItsMap) {
 // `owner` has the arena whose map shows the files as free, and `peer` has the only other one.
 void with_wrong_map(const std::function<void(Cluster&, Mount& owner, Mount& peer)>& check) {
   with_damaged_map(std::string(511, '\0') + '\3', [&](Cluster& c, Mount& peer) {
-    c.errors().allow("blocks are freed that the map does not show as used");
+    c.errors().allow("freed blocks were not marked as used in the arena's map; run etcfsctl fsck");
     rt::sleep_for(1s);
     Mount& owner = c.mount("owner");
     rt::sleep_for(1s);

@@ -85,7 +85,7 @@ void Growth::Impl::learn(const meta::KeyValue& seen) {
   if (seen.mod_revision <= super_at) return;
   const Result<meta::Super> now = meta::decode_super(seen.value);
   if (!now || now->arena_blocks != super.arena_blocks || now->device_blocks < super.device_blocks) {
-    ETCFS_LOG_ERROR("the filesystem's record has changed in a way that it never should");
+    ETCFS_LOG_ERROR("ignoring an invalid change of the super record in etcd; run etcfsctl check");
     return;
   }
   const bool grown = now->device_blocks > super.device_blocks;
@@ -111,16 +111,17 @@ void Growth::Impl::look_at_device() {
   if (!right) {
     if (!device_wrong)
       ETCFS_LOG_ERROR(
-          "the device is smaller than the filesystem, or not its device any more: nothing is "
-          "written "
-          "to it until it is right again",
+          "the device has shrunk or was replaced: writes fail until its size and identity are "
+          "restored",
           field("device_blocks", blocks), field("blocks", super.device_blocks),
           field("reason", reason_name(right.error())));
     device_wrong = true;
     space.set_device_wrong(true);
     return;
   }
-  if (device_wrong) ETCFS_LOG_WARN("the device is right again", field("device_blocks", blocks));
+  if (device_wrong)
+    ETCFS_LOG_WARN("the device matches the filesystem again; writes resume",
+                   field("device_blocks", blocks));
   device_wrong = false;
   space.set_device_wrong(false);
   device_blocks = blocks;

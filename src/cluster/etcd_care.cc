@@ -146,7 +146,7 @@ Result<meta::Kv::Status> EtcdCare::Impl::look() {
   if (status || status.error() != Reason::kAccess) return status;
   if (!std::exchange(sizeless, true))
     ETCFS_LOG_WARN(
-        "etcd does not tell this user its state: nobody here sees its database fill up. Give the "
+        "etcd denies this user its status, so this node cannot monitor the database size. Give the "
         "user the role root, or monitor etcd yourself and start it with "
         "--auto-compaction-retention=5m");
   ETCFS_TRY(const meta::RangeReply reply,
@@ -170,12 +170,11 @@ void EtcdCare::Impl::note_alarm(const meta::Kv::Status& s) {
   ballast.reset();  // some of it may have been deleted
   if (now)
     ETCFS_LOG_ERROR(
-        "etcd's database has reached its quota: nothing can be committed, and what needs that "
-        "waits. "
-        "Run etcfsctl rescue, defragment etcd's members and disarm the alarm",
+        "etcd's database has reached its quota: operations that need a commit wait. Run etcfsctl "
+        "rescue, defragment etcd's members and disarm the alarm",
         field("db_bytes", s.db_bytes), field("used_bytes", s.db_used_bytes));
   else
-    ETCFS_LOG_INFO("etcd takes commits again");
+    ETCFS_LOG_INFO("etcd accepts commits again");
 }
 
 void EtcdCare::Impl::note_corruption(const meta::Kv::Status& s) {
@@ -216,7 +215,7 @@ void EtcdCare::Impl::note_size(const meta::Kv::Status& s) {
     if (lowest < before) unsure_since = now;  // compaction is getting on
     if (now - unsure_since < kSettle) return;
     ETCFS_LOG_WARN(
-        "etcd's database is nearly full: nothing new is created until some of it is deleted",
+        "etcd's database is nearly full: creating files fails; delete files, or raise etcd's quota",
         field("used_bytes", used), field("quota_bytes", options.quota_bytes));
     return set_room(kFull);
   }

@@ -138,7 +138,7 @@ Result<void> Filesystem::stop() {
   c.retainer.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
-    ETCFS_LOG_ERROR("write-back failed at the end",
+    ETCFS_LOG_ERROR("write-back failed during shutdown: unsynced data is lost",
                     log::field("reason", reason_name(written.error())));
   c.advisory.stop();
   c.lifecycle.stop();

@@ -76,8 +76,8 @@ int open_inode(const OwnMount& mount, Ino ino, int flags = O_PATH) {
   if (static std::atomic_flag said;
       fd < 0 && flags == O_PATH && error != ESTALE && !said.test_and_set())
     ETCFS_LOG_WARN(
-        "the kernel cannot be told the size of files that other nodes change: reads may end "
-        "wrongly",
+        "cannot refresh the kernel's cached file sizes: reads of a file that another node resizes "
+        "can end at the wrong offset",
         log::field("mountpoint", mount.path), log::field("error", std::strerror(error)));
   return fd;
 }

@@ -210,8 +210,8 @@ void CommitStream::Impl::refused(Reason reason) {
   if (too_many && batch.steps() > 1) {
     room.ops = std::max<std::size_t>(1, std::min(room.ops, batch.ops()) / 2);
     room.bytes = std::max<std::size_t>(1, std::min(room.bytes, batch.bytes()) / 2);
-    ETCFS_LOG_WARN("etcd refused a batch as too large; batches shrink", field("ops", batch.ops()),
-                   field("bytes", batch.bytes()));
+    ETCFS_LOG_WARN("etcd refused a batch as too large; retrying with smaller batches",
+                   field("ops", batch.ops()), field("bytes", batch.bytes()));
     return;
   }
   if (!std::exchange(full_logged, true)) {
@@ -262,7 +262,7 @@ void CommitStream::Impl::settle(const std::vector<OpReply>& ops, bool progress_e
   if (seq > sent) return fence("another process commits under this node's epoch");
   if (seq < committed || (progress_expected && seq == committed)) {
     history_lost = true;
-    return fence("etcd has lost what it had committed");
+    return fence("etcd has lost committed data");
   }
   commit_to(seq);
 }
@@ -286,11 +286,12 @@ void CommitStream::Impl::commit_to(StepNo step) {
 // `why` is null when another node has raised our epoch, which membership reports.
 void CommitStream::Impl::fence(const char* why) {
   if (why)
-    ETCFS_LOG_ERROR("commit stream stops for good", field("why", why), field("node", guard.node()),
-                    field("committed", committed.v));
+    ETCFS_LOG_ERROR("cannot commit to etcd in this epoch any more", field("why", why),
+                    field("node", guard.node()), field("committed", committed.v));
   else
-    ETCFS_LOG_WARN("fenced: steps are lost", field("node", guard.node()),
-                   field("epoch", guard.epoch().v), field("steps", queue.size()));
+    ETCFS_LOG_WARN("fenced: queued metadata changes were not committed",
+                   field("node", guard.node()), field("epoch", guard.epoch().v),
+                   field("steps", queue.size()));
   is_fenced = true;
   gathering = false;
   if (in_flight)

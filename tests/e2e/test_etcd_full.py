@@ -92,7 +92,7 @@ class Ceiling(Bed):
 
 
 class Alarm(Bed):
-    QUOTA_REACHED = ("etcd's database has reached its quota: nothing can be committed, and what needs that waits. "
+    QUOTA_REACHED = ("etcd's database has reached its quota: operations that need a commit wait. "
                      "Run etcfsctl rescue, defragment etcd's members and disarm the alarm")
 
     def put_foreign(self, megabytes):

@@ -11,8 +11,7 @@ import time
 import testbed
 
 LOOP_SET_STATUS64, LOOP_GET_STATUS64 = 0x4C04, 0x4C05
-DEVICE_GONE = ("the device is smaller than the filesystem, or not its device any more: "
-               "nothing is written to it until it is right again")
+DEVICE_GONE = "the device has shrunk or was replaced: writes fail until its size and identity are restored"
 
 
 def detach(loop):

@@ -263,8 +263,8 @@ Result<void> ArenaOwnership::check_released() {
 void ArenaOwnership::release(ArenaNo n) {
   const OwnedArena& arena = *allocator_.find(n);
   if (arena.writes != 0 || arena.unpublished != 0)
-    ETCFS_LOG_WARN("an arena is left with allocations that were never published",
-                   log::field("arena", n.v), log::field("writes", arena.writes),
+    ETCFS_LOG_WARN("releasing an arena with uncommitted allocations", log::field("arena", n.v),
+                   log::field("writes", arena.writes),
                    log::field("unpublished", arena.unpublished));
   const meta::Arena counts{{}, {}, arena.summary(), arena.map.retained_blocks()};
   const bool writing = arena.writes != 0;

@@ -171,7 +171,7 @@ Result<void> ArenaReleaser::discard(ArenaNo n) {
   const Result<void> done = discard_(*range);
   ++completed_discards_;
   if (done) return done;
-  ETCFS_LOG_WARN("the device did not discard", log::field("reason", reason_name(done.error())));
+  ETCFS_LOG_WARN("device discard failed", log::field("reason", reason_name(done.error())));
   if (done.error() == Reason::kNotSupported) discard_ = nullptr;
   return done;
 }

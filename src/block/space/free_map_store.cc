@@ -107,8 +107,9 @@ bool FreeMapStore::unpublish(meta::Step& step, DeviceRange part) {
   // Only the commit proves damage. A node that is fenced, and does not know it yet, may have read
   // extents that other nodes wrote later.
   session_.on_commit(step, [this, n, part] {
-    ETCFS_LOG_ERROR("blocks are freed that the map does not show as used", log::field("arena", n.v),
-                    log::field("block", part.block), log::field("blocks", part.blocks));
+    ETCFS_LOG_ERROR("freed blocks were not marked as used in the arena's map; run etcfsctl fsck",
+                    log::field("arena", n.v), log::field("block", part.block),
+                    log::field("blocks", part.blocks));
     directory_.report_damage(n, kUsedBlocksShownFree);
   });
   quarantine(step, n);

@@ -119,8 +119,8 @@ void FreedInbox::merge_key(Merge& merge, const OwnedArena& arena, const std::str
   std::vector<DeviceRange> rest;
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     if (n != arena.number || part.end() > arena.map.span().end()) {
-      ETCFS_LOG_ERROR("a record of freed blocks names another arena's", log::field("key", name),
-                      log::field("block", part.block));
+      ETCFS_LOG_ERROR("a record of freed blocks names blocks outside its arena; run etcfsctl fsck",
+                      log::field("key", name), log::field("block", part.block));
       return;
     }
     for (std::uint64_t block = part.block; block < part.end();) {

@@ -172,7 +172,7 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
     case Locked::kRefused:
       return Reason::kWouldBlock;
     case Locked::kNoRoom:
-      ETCFS_LOG_WARN("a file has too many advisory locks; no more are given",
+      ETCFS_LOG_WARN("a file has too many advisory locks; further requests fail with ENOLCK",
                      log::field("ino", ino.v), log::field("most", kMostAdvisoryLocks));
       return Reason::kNoLocks;
     case Locked::kWaits:

@@ -98,7 +98,7 @@ Result<void> Advisory::make_current(File& file, bool in_doubt) {
 // with something of ours in it; where we do not know what we have there, it is nothing.
 Result<void> Advisory::gone(File& file, bool in_doubt) {
   if (!in_doubt && owns(file.list)) {
-    ETCFS_LOG_ERROR("the key with this node's advisory locks is gone",
+    ETCFS_LOG_ERROR("the etcd record of this node's advisory locks on a file is missing",
                     log::field("ino", file.ino.v));
     return Reason::kCorrupt;
   }

@@ -114,7 +114,7 @@ void FileRevoker::drop_unwritten(const Leaving& files) {
       lost.push_back(inode->ino);
     }
   if (lost.empty()) return;
-  ETCFS_LOG_ERROR("what could not be written is lost: others have asked for the files",
+  ETCFS_LOG_ERROR("data loss: write-back failed before the files' lock was released",
                   log::field("files", lost.size()), log::field("ino", lost.front().v));
   std::sort(lost.begin(), lost.end());
   d_.pages.invalidate(lost);

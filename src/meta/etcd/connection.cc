@@ -74,7 +74,7 @@ void Connection::leave_endpoint(std::size_t index) {
   const bool had_answered = std::exchange(last_answer_, {}) != Time{};
   probed_.notify_all();
   if (had_answered)
-    ETCFS_LOG_INFO("etcd endpoint left for the next",
+    ETCFS_LOG_INFO("switched to the next etcd endpoint",
                    log::field("left", endpoints_[index]->address),
                    log::field("now", endpoints_[current_]->address));
   if (endpoint_changed_) endpoint_changed_();

@@ -110,7 +110,7 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
 bool BlockIo::flush(std::uint64_t failed_flushes_before) {
   const Result<void> flushed = device_.flush();
   if (!flushed)
-    ETCFS_LOG_WARN("the device did not flush; what was written is written again",
+    ETCFS_LOG_WARN("device flush failed; the affected writes will be repeated",
                    log::field("reason", reason_name(flushed.error())));
   return flushed && failed_flushes() == failed_flushes_before;
 }
