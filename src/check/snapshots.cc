@@ -46,7 +46,7 @@ class SnapshotCheck {
     if (id.v < records_.next_snapshot.v + std::max<std::uint64_t>(snapshot.families, 1) &&
         !broken(keys_.snapshot_counter()))
       report(Code::kSnapshotCounter, keys_.snapshot(id),
-             fmt::format("the snapshot has {} families, the counter stands at {:010x}",
+             fmt::format("the snapshot has {} families, the counter is at {:010x}",
                          snapshot.families, records_.next_snapshot.v));
   }
 

@@ -172,7 +172,7 @@ class Tree {
              fmt::format("{} entries name this directory", links.entries));
     else if (links.entries == 1 && inode.parent != links.directory)
       report(Code::kDirectoryParent, keys_.inode(ino),
-             fmt::format("parent is {:016x}, its entry stands in {:016x}", inode.parent.v,
+             fmt::format("parent is {:016x}, its entry is in {:016x}", inode.parent.v,
                          links.directory.v));
   }
 
@@ -218,7 +218,7 @@ class Tree {
     auto check_one = [&](Family family, std::string_view what, std::string key) {
       if (family >= counter)
         report(Code::kFamilyBeyondCounter, std::move(key),
-               fmt::format("{} {:010x}, the counter stands at {:010x}", what, family.v, counter.v));
+               fmt::format("{} {:010x}, the counter is at {:010x}", what, family.v, counter.v));
     };
     for (const auto& [ino, inode] : image_.inodes) {
       if (ino.family() != last && ino.family() >= counter)

@@ -49,7 +49,7 @@ class VolumeCheck {
   void check_ranges() {
     if (image_.family_counter > meta::kFirstViewFamily)
       report(Code::kRecordCorrupt, image_.keys.family_counter(),
-             "the counter stands among the families of snapshots");
+             "the counter is in the range of snapshot families");
     const FamilyBlock* last = nullptr;  // the one that reaches furthest
     for (const auto& [first, block] : records_.family_blocks) {
       const std::string key = keys_.family_block(block.volume, first);
@@ -72,7 +72,7 @@ class VolumeCheck {
   void check_reserved(const std::string& key, Family end) {
     if (image_.family_counter && end > *image_.family_counter)
       report(Code::kFamilyBeyondCounter, key,
-             fmt::format("families up to {:010x}, the counter stands at {:010x}", end.v,
+             fmt::format("families up to {:010x}, the counter is at {:010x}", end.v,
                          image_.family_counter->v));
   }
 

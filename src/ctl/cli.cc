@@ -101,7 +101,7 @@ void add_mkfs(CLI::App& app, Parsed& p) {
   sub->add_option(
          "--overwrite", p.overwrite,
          "Where overwritten data goes: 'redirect' to new blocks, which needs no assumption; or "
-         "'in-place', only where hosts are never paused with writes under way")
+         "'in-place', only where hosts are never paused with writes in flight")
       ->check(CLI::IsMember({"in-place", "redirect"}))
       ->capture_default_str();
   sub->add_flag(
@@ -164,9 +164,8 @@ void add_mountpoint(CLI::App& sub, std::string& mountpoint) {
 }
 
 void add_defrag(CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
-  CLI::App* sub = app.add_subcommand(
-      "defrag",
-      "Put files that lie in many pieces on the device together, through their mount here");
+  CLI::App* sub =
+      app.add_subcommand("defrag", "Defragment files, through their mount on this host");
   sub->add_option("path", p.defrag.paths, "Files, or directories with all that is below them")
       ->type_name("PATH")
       ->required();

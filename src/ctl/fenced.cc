@@ -64,7 +64,7 @@ int require_known_nodes(const Context& context) {
     if (!found) return context.fail_etcd(found.error());
     if (found->epoch.v != 0) continue;
     if (const int status = context.require_filesystem()) return status;
-    return context.fail(fmt::format("no node '{}' was ever here", node));
+    return context.fail(fmt::format("no node '{}' has ever joined this filesystem", node));
   }
   return 0;
 }
@@ -81,12 +81,12 @@ bool confirmed(const Context& context, const NodeName& node, const Standing& s, 
   const std::string host =
       s.beat && !s.beat->host.empty() ? escape_controls(s.beat->host) : "its last one";
   const std::string question = fmt::format(
-      "This frees the space of {}'{}' for others. It is right only if no machine on "
-      "which it ran, {} {}, can write to\n"
-      "the device any more: it is off, has booted since, or the device is detached "
-      "from it. Else data is lost.\n"
-      "Type the name of the node to go on: ",
-      earlier ? "the earlier lives of " : "", node, earlier ? "but for" : "including", host);
+      "This frees the space of {}'{}' for other nodes. This is safe only if no host on which it "
+      "ran, {} {}, can write to\n"
+      "the device any more: it is off, has rebooted, or is detached from the device. Otherwise "
+      "data is lost.\n"
+      "Type the name of the node to continue: ",
+      earlier ? "the earlier epochs of " : "", node, earlier ? "but for" : "including", host);
   return context.confirm(question, node);
 }
 
@@ -123,10 +123,9 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
   auto s = look(context, node);
   if (!s) return context.fail_etcd(s.error());
   if (!options.earlier && (s->epoch != first->epoch || s->beat_mod != first->beat_mod))
-    return context.fail(
-        fmt::format("node '{}' is alive: stop it first; --earlier frees what its earlier "
-                    "lives have left",
-                    node));
+    return context.fail(fmt::format(
+        "node '{}' is alive: stop it first; --earlier frees the space of its earlier epochs",
+        node));
   if (!options.yes && !confirmed(context, node, *s, options.earlier))
     return context.fail("nothing was done");
   // The life that the beat names may be fenced, and still write.
@@ -135,7 +134,9 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
   if (!options.earlier) {
     auto done = declare(context, node, *s);
     if (!done) return context.fail_etcd(done.error());
-    if (!*done) return context.fail(fmt::format("node '{}' has moved meanwhile: look again", node));
+    if (!*done)
+      return context.fail(fmt::format(
+          "node '{}' changed its state meanwhile: check etcfsctl nodes, and try again", node));
     last = s->epoch;
   }
   s = look(context, node);  // the node may have been preempted while the operator was asked
@@ -177,17 +178,18 @@ int fenced_all(const Context& context, FencedOptions options) {
 
 Verb fenced_verb() {
   auto options = std::make_shared<FencedOptions>();
-  return {.name = "fenced",
-          .help = "Say that a dead node can write to the device no more: it is off, or detached",
-          .options =
-              {flag_option("--yes", options->yes, "Do not ask"),
-               flag_option(
-                   "--earlier", options->earlier,
-                   "Only its earlier lives, on machines that have no access any more; it may live"),
-               duration_option("--ttl", options->ttl,
-                               "Seconds after which a silent node counts as dead (default: 3)")},
-          .operands = Operands::kNodes,
-          .run = [options](const Context& context) { return fenced_all(context, *options); }};
+  return {
+      .name = "fenced",
+      .help = "Confirm that a dead node cannot write to the device: it is off, or detached",
+      .options =
+          {flag_option("--yes", options->yes, "Do not ask"),
+           flag_option(
+               "--earlier", options->earlier,
+               "Only its earlier epochs, whose hosts have lost access; the node may be mounted"),
+           duration_option("--ttl", options->ttl,
+                           "Seconds after which a silent node counts as dead (default: 3)")},
+      .operands = Operands::kNodes,
+      .run = [options](const Context& context) { return fenced_all(context, *options); }};
 }
 
 }  // namespace etcfs::ctl

@@ -135,8 +135,8 @@ class Mkfs {
     }
     if (known) return 0;
     return c_.fail(
-        fmt::format("the filesystem on {} is not of this etcd, which cannot say whether it is "
-                    "mounted: is --etcd right? If that filesystem is given up, add --foreign",
+        fmt::format("the filesystem on {} is unknown to this etcd and may be mounted: check "
+                    "--etcd, or add --foreign if that filesystem is no longer used",
                     o_.device));
   }
 
@@ -157,7 +157,7 @@ class Mkfs {
     if (!life->may_write.empty())
       return c_.fail(
           fmt::format("node '{0}' of filesystem '{1}' has died, and may still write to the device: "
-                      "make sure that it cannot, then say so with etcfsctl fenced {0}{2}",
+                      "make sure that it cannot, then confirm it with etcfsctl fenced {0}{2}",
                       life->may_write.front(), name, input::connection_options(former)));
     beats = life->beats;
     return 0;
@@ -173,7 +173,7 @@ class Mkfs {
     if (removed) return 0;
     if (removed.error() != Reason::kBusy) return c_.fail_etcd(removed.error());
     return c_.fail(
-        fmt::format("a node of filesystem '{}' came to life: unmount it there first", name));
+        fmt::format("a node of filesystem '{}' became active: unmount it there first", name));
   }
 
   int write() {
@@ -201,7 +201,7 @@ class Mkfs {
       if (!life) return c_.fail_etcd(life.error());
       if (!life->may_write.empty())
         return c_.fail(
-            fmt::format("node '{}' of filesystem '{}' came to life meanwhile, and finds its device "
+            fmt::format("node '{}' of filesystem '{}' became active while its device was being "
                         "overwritten: unmount it, and run this again",
                         life->may_write.front(), name));
     }

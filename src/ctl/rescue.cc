@@ -82,7 +82,7 @@ int rescue(const Context& context) {
     return 0;
   }
   const std::string etcdctl = etcdctl_command(context.common);
-  context.out << "The nodes go on once etcd has given the rest back and the alarm is cleared:\n"
+  context.out << "The nodes resume once etcd is defragmented and the alarm is cleared:\n"
               << fmt::format("  {} defrag --cluster\n", etcdctl)
               << fmt::format("  {} alarm disarm\n", etcdctl)
               << "Then delete files, or give etcd a larger --quota-backend-bytes.\n";

@@ -288,12 +288,11 @@ TEST_F(Ctl, ForceDestroysADeadFilesystemButNotALiveOne) {
   EXPECT_EQ(get(keys().super()), super);
   EXPECT_EQ(block0(device), before);
   // It is dead now, but what it has sent may still arrive.
-  refused(
-      mkfs(device, {"--force", "--ttl", "1.5"}),
-      "node 'n' of filesystem '" + name +
-          "' has died, and may still write to the device: make sure that it cannot, then say so "
-          "with etcfsctl fenced n" +
-          options());
+  refused(mkfs(device, {"--force", "--ttl", "1.5"}),
+          "node 'n' of filesystem '" + name +
+              "' has died, and may still write to the device: make sure that it cannot, then "
+              "confirm it with etcfsctl fenced n" +
+              options());
   EXPECT_EQ(get(keys().super()), super);
   EXPECT_EQ(ctl("fenced", {"n", "--yes", "--ttl", "0.5"}).status, 0);
   EXPECT_EQ(mkfs(device, {"--force", "--ttl", "1.5"}).status, 0);
@@ -316,11 +315,10 @@ TEST_F(Ctl, ForceDestroysADeadFilesystemButNotALiveOne) {
   std::fstream(foreign, std::ios::in | std::ios::out | std::ios::binary).seekp(600).put('?');
   const std::string theirs = block0(foreign);
   name += "4";
-  refused(
-      mkfs(foreign, {"--force"}),
-      "the filesystem on " + foreign +
-          " is not of this etcd, which cannot say whether it is mounted: is --etcd right? If that "
-          "filesystem is given up, add --foreign");
+  refused(mkfs(foreign, {"--force"}),
+          "the filesystem on " + foreign +
+              " is unknown to this etcd and may be mounted: check --etcd, or add --foreign if that "
+              "filesystem is no longer used");
   EXPECT_EQ(block0(foreign), theirs);
   EXPECT_EQ(mkfs(foreign, {"--force", "--foreign"}).status, 0);
   name = first;
@@ -435,7 +433,7 @@ TEST_F(Ctl, FencedIsTheOperatorsWord) {
   {
     Beating beating(server->endpoint(), keys().beat("a"), "\\010\\003");
     refused(ctl("fenced", {"a", "--yes"}),
-            "node 'a' is alive: stop it first; --earlier frees what its earlier lives have left");
+            "node 'a' is alive: stop it first; --earlier frees the space of its earlier epochs");
     EXPECT_EQ(meta::decode_arena(get(keys().arena(ArenaNo{1})))->owner, "a");
     Outcome earlier = ctl("fenced", {"a", "--yes", "--earlier"});
     EXPECT_EQ(earlier.out, "node 'a': 1 arenas are free again\n") << earlier.err;

@@ -178,7 +178,7 @@ class RestoreCommand {
         "This returns all files to their state of {}. Later changes, all other\n"
         "snapshots and all other backups are lost. A node that still runs can corrupt the files:\n"
         "every host must have unmounted the filesystem, be off, or be detached from the device.\n"
-        "Type the name of the filesystem to go on: ",
+        "Type the name of the filesystem to continue: ",
         created());
   }
 

@@ -58,11 +58,12 @@ Result<std::string> destroy_question(const Context& context) {
             context.kv.range({.key = backups, .end = meta::prefix_end(backups), .count_only = true},
                              {}, context.deadline()));
   const std::string what =
-      reply.count == 0 ? " for good."
+      reply.count == 0 ? " permanently."
                        : ".\nIts backups can be restored until mkfs or another program writes to "
                          "the device.";
-  return fmt::format("This deletes all files of '{}'{}\nType the name of the filesystem to go on: ",
-                     context.common.fs_name, what);
+  return fmt::format(
+      "This deletes all files of '{}'{}\nType the name of the filesystem to continue: ",
+      context.common.fs_name, what);
 }
 
 void report(const Context& context, bool erased) {

@@ -110,7 +110,7 @@ int fence(const Context& context, bool yes) {
         !context.confirm(
             fmt::format(
                 "Node '{}' is alive. It loses its locks and may lose writes that are not synced.\n"
-                "Type the name of the node to go on: ",
+                "Type the name of the node to continue: ",
                 node),
             node))
       return context.fail("nothing was done");
