@@ -9,7 +9,7 @@
 #include <utility>
 
 #include "base/log.h"
-#include "fs/file/fanout.h"
+#include "fs/lifecycle/fanout.h"
 
 namespace etcfs::fs {
 namespace {

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <mutex>
 
-#include "fs/file/fanout.h"
+#include "fs/lifecycle/fanout.h"
 #include "meta/schema/features.h"
 #include "rt/wait_account.h"
 #include "volume/catalog.h"

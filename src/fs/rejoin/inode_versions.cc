@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "cluster/fencing/lock_history.h"
-#include "fs/file/fanout.h"
+#include "fs/lifecycle/fanout.h"
 
 namespace etcfs::fs {
 namespace {

@@ -7,9 +7,9 @@
 #include <optional>
 #include <vector>
 
-#include "fs/file/fanout.h"
 #include "fs/file/file_data.h"
 #include "fs/legacy.h"
+#include "fs/lifecycle/fanout.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "block/space.h"
-#include "fs/file/fanout.h"
+#include "fs/lifecycle/fanout.h"
 
 namespace etcfs::fs {
 
