@@ -14,7 +14,8 @@ def run(arguments):
 
 class CommandLine(unittest.TestCase):
     def test_one_violation_fails_and_replays_exactly(self):
-        first = run("--lying-agents --nodes 3 --steps 200 --no-kernel-caches --runs 2000")
+        # The search ends at the first violation, so a seed that has one keeps the test short.
+        first = run("--seed 163 --lying-agents --nodes 3 --steps 200 --no-kernel-caches --runs 2000")
         self.assertEqual(1, first.returncode)
         self.assertIn(" 1 wrong, 0 inconclusive", first.stdout)
         again = run(re.search(f"WRONG; replay with: {re.escape(PROGRAM)} (.*)", first.stdout).group(1))
