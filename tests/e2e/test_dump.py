@@ -238,6 +238,13 @@ class Dump(testbed.Case):
         self.ctl("volume", "dump", one, "--since", "two", fails_with="is newer than")
         self.ctl("volume", "dump", self.a / "chain", "--since", one, fails_with="another volume")
 
+    def test_a_restore_on_a_base_has_the_automatic_metadata_limit(self):
+        source = self.create("source", "--size", "10M", "--metadata", "5M")
+        one, two = self.snapshot(source, "one"), self.snapshot(source, "two")
+        self.ctl("volume", "restore", self.a, "x", "--base", one, data=self.ctl("volume", "dump", two, "--since", one))
+        restored = self.volumes()["x"]
+        self.assertTrue(restored["automatic_metadata_limit"] and restored["limit_metadata_bytes"], restored)
+
     def test_a_failed_restore_leaves_nothing(self):
         source = self.create("source")
         (source / "file").write_bytes(os.urandom(20 * MIB))
@@ -245,6 +252,8 @@ class Dump(testbed.Case):
         before = self.used_bytes()
         damaged = dump[:MIB] + bytes([dump[MIB] ^ 1]) + dump[MIB + 1:]
         for args, data, message in (((self.a, "x"), dump[:-1024], "truncated"),
+                                    ((self.a, "x"), dump[:1024] + b"etcfsctl volume dump failed here".ljust(512, b"!"),
+                                     "the command that wrote it has failed"),
                                     ((self.a, "x"), damaged, "checksum differs"),
                                     ((self.a, "x", "--size", "1M"), dump[:1024], "more than --size"),
                                     ((self.a, "source"), b"", "exists already"),

@@ -142,7 +142,8 @@ Result<void> Restore::inspect_etcd(const DeviceView& view, std::string& why) {
   ETCFS_TRY(const bool taken, name_taken(kv_, keys_, rt::now() + timeout_));
   if (taken && earlier_claim_.empty())
     return refuse(why, Reason::kExists,
-                  "etcd has a filesystem of this name, and a restore never replaces one");
+                  "etcd has a filesystem of this name, and a restore never replaces one; see "
+                  "etcfsctl destroy");
   const auto names = list_filesystems(kv_, rt::now() + timeout_);
   if (!names) return names.error() == Reason::kAccess ? Result<void>() : names.error();
   for (const std::string& name : *names) {

@@ -17,7 +17,9 @@ namespace {
 constexpr int kPipeBytes = 1 << 20;
 
 Reason system_failure(Failure& failure, std::string_view action, std::string_view name) {
-  const std::string cause = std::generic_category().message(errno);
+  const bool stale = errno == ESTALE;
+  std::string cause = std::generic_category().message(errno);
+  if (stale) cause += "; if the node was fenced, run the command again";
   return failure.set(fmt::format("cannot {} {}: {}", action, name, cause));
 }
 

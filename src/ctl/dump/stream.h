@@ -33,6 +33,8 @@ inline constexpr std::size_t kTarBlock = 512;
 inline constexpr std::size_t kMaxPathBytes = 256 * kKiB;
 // The value of each `comment` record that belongs to a dump begins with this.
 inline constexpr std::string_view kNotePrefix = "EtcFS ";
+// Begins the block with which a dump that has failed ends its stream.
+inline constexpr std::string_view kFailureMark = "etcfsctl volume dump failed here";
 // Where an incremental stream has its members, so that tar cannot overwrite a file with a part.
 inline constexpr std::string_view kChangesRoot = "etcfs-changes/";
 

@@ -76,6 +76,8 @@ class Parser {
       ETCFS_TRY(const std::string_view next, input_.peek(kTarBlock));
       if (all_zero(next.substr(0, kTarBlock))) return is_dump() ? end_dump() : end_archive();
       ETCFS_TRY(const std::string_view block, peek(kTarBlock));
+      if (!is_header(block) && block.starts_with(kFailureMark))
+        return failure_.set("the dump is incomplete, because the command that wrote it has failed");
       if (!is_header(block))
         return input_.position() == 0 ? failure_.set("this is not a dump or a tar archive")
                                       : malformed("a header is damaged");

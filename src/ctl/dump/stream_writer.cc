@@ -97,7 +97,7 @@ class StreamWriter::Impl {
   }
 
   void abandon() {
-    std::string block = "etcfsctl volume dump failed here";
+    std::string block(kFailureMark);
     block.resize(kTarBlock, '!');
     if (missing_ == 0) buffer_ += block;
     if (!root_path_.empty()) (void)flush();

@@ -198,10 +198,16 @@ class VolumeCommand {
       out_ << describe(json.begin_object(), where, volume).end().text();
     } else {
       const meta::Amount limit = volume.record.limit;
-      out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {})\n", action,
+      std::string metadata;
+      if (request.max_metadata)
+        metadata = limit.metadata == 0
+                       ? ", without a metadata limit"
+                       : ", with a metadata limit of " +
+                             human_bytes(static_cast<std::uint64_t>(limit.metadata));
+      out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {}){}\n", action,
                           escape_controls(where.empty() ? name() : where),
                           limit.blocks == 0 ? "none" : size_text(limit.blocks),
-                          limit.inodes == 0 ? "none" : std::to_string(limit.inodes));
+                          limit.inodes == 0 ? "none" : std::to_string(limit.inodes), metadata);
     }
     return 0;
   }

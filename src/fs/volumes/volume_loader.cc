@@ -119,16 +119,17 @@ class VolumeLoader::Load {
     if (!usage.within({.metadata = limit.metadata}))
       return task_.fail(Reason::kQuota,
                         fmt::format("the volume needs {} bytes of metadata, which exceeds its "
-                                    "limit of {} bytes",
+                                    "limit of {} bytes; pass --metadata",
                                     usage.metadata, limit.metadata));
     return task_.fail(
         Reason::kQuota,
         usage.within({.blocks = limit.blocks})
-            ? fmt::format("the volume needs {} inodes, which exceeds its limit of {} inodes",
-                          usage.inodes, limit.inodes)
-            : fmt::format(
-                  "the volume needs a size of {} bytes, which exceeds its limit of {} bytes",
-                  usage.blocks << kBlockShift, limit.blocks << kBlockShift));
+            ? fmt::format(
+                  "the volume needs {} inodes, which exceeds its limit of {} inodes; pass --inodes",
+                  usage.inodes, limit.inodes)
+            : fmt::format("the volume needs a size of {} bytes, which exceeds its limit of {} "
+                          "bytes; pass --size",
+                          usage.blocks << kBlockShift, limit.blocks << kBlockShift));
   }
 
   // New extents may have taken the origin beyond the limit that a clone inherits.
@@ -137,7 +138,9 @@ class VolumeLoader::Load {
     const std::int64_t inherited = std::exchange(record.limit.metadata, 0);
     const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
     if (!counted) return counted.error() == Reason::kNotSupported ? Result<void>() : counted;
-    record.metadata_limit = std::max(origin_.metadata_limit, meta::MetadataLimit::kAutomatic);
+    const bool fixed = request_.operation == ControlOperation::kCloneVolume &&
+                       origin_.metadata_limit == meta::MetadataLimit::kFixed;
+    record.metadata_limit = fixed ? meta::MetadataLimit::kFixed : meta::MetadataLimit::kAutomatic;
     if (inherited != 0) record.limit.metadata = std::max(inherited, info_.usage.metadata);
     set_metadata_limit(record, request_, info_.usage.metadata, d_.limits.etcd_quota());
     return {};
