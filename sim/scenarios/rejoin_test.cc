@@ -218,6 +218,19 @@ TEST(Rejoin, AFileThatLostItsNewNameIsNotDestroyed) {
   }
 }
 
+TEST(Rejoin, TheReportHasTheNamesThatALostRenameLeaves) {
+  with_pair([](Pair& p) {
+    const Ino directory = p.a.stat("d").ino;
+    p.cut();
+    EXPECT_EQ(p.a.rename("d/data", "d/lock"), 0);
+    EXPECT_EQ(p.b.create("d/by b"), 0);
+    p.heal();
+    const decltype(fs::RejoinLosses::kept_names) names{{p.data.ino, {directory, "data"}},
+                                                       {p.lock.ino, {directory, "lock"}}};
+    EXPECT_TRUE(p.a.losses().kept_names == names);
+  });
+}
+
 TEST(Rejoin, ATruncateAfterALostCopyIsNotRepeated) {
   with_pair([](Pair& p) {
     EXPECT_EQ(p.a.mkdir("archive"), 0);

@@ -53,7 +53,7 @@ int sync_mount(const std::string& mountpoint, std::ostream& err) {
 
 Verb accept_loss_verb() {
   return {.name = "accept-loss",
-          .help = "Let a mount here rename and link the files that have lost changes",
+          .help = "Let a mount here rename, link and write the files that have lost changes",
           .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
           .run_without_etcd = [](const Common& common, std::ostream&, std::ostream& err) {
             const std::string& mountpoint = common.operands.at(0);

@@ -23,8 +23,9 @@ void log_lost_files(const fs::Filesystem& filesystem, const std::vector<Ino>& lo
   log_paths(lost, [&](Ino ino) { return filesystem.cached_path(ino); });
 }
 
-void report_lost_files(const fs::EndedEpoch& ended, const std::vector<Ino>& lost,
+void report_lost_files(const fs::EndedEpoch& ended, const fs::RejoinLosses& outcome,
                        fs::LossLedger* losses) {
+  const std::vector<Ino>& lost = outcome.files;
   if (lost.empty()) return;
   if (losses) {
     losses->record(lost.size());
@@ -33,9 +34,15 @@ void report_lost_files(const fs::EndedEpoch& ended, const std::vector<Ino>& lost
         "last changes",
         log::field("files", lost.size()), log::field("first_ino", lost.front().v));
   }
-  log_paths(lost, [&](Ino ino) {
+  const auto last_path = [&](Ino ino) {
     const auto place = ended.places.find(ino);
     return place != ended.places.end() ? place->second.path : fmt::format("<inode {}>", ino.v);
+  };
+  log_paths(lost, [&](Ino ino) {
+    const auto kept = outcome.kept_names.find(ino);
+    if (kept == outcome.kept_names.end()) return last_path(ino);
+    const auto& [directory, name] = kept->second;
+    return (directory == kRootIno ? "" : last_path(directory)) + '/' + name;
   });
 }
 

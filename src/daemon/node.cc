@@ -171,7 +171,7 @@ struct Node::Impl {
     if (!config.ended) return {};
     ETCFS_TRY(losses, fs->rejoin(*config.ended));
     if (config.predecessor && config.losses) config.losses->record_fence(0);
-    report_lost_files(*config.ended, losses.files, config.losses);
+    report_lost_files(*config.ended, losses, config.losses);
     metrics::add(metrics::Counter::kLostLocks, losses.locks);
     if (losses.locks > 0)
       ETCFS_LOG_WARN("advisory locks are lost: another node may have had them",

@@ -67,7 +67,7 @@ void Daemon::discard_ended_epoch() {
   if (!ended_) return;
   std::vector<Ino> lost;
   for (const fs::LegacyFile& file : ended_->legacy.files) lost.push_back(file.ino);
-  report_lost_files(*ended_, lost, handover_.losses());
+  report_lost_files(*ended_, {.files = lost}, handover_.losses());
   ended_.reset();
   ended_journal_.clear();
 }
@@ -111,7 +111,8 @@ bool Daemon::rejoin() {
                        log::field("node", config_.node));
       return true;
     }
-    ETCFS_LOG_WARN("cannot join again yet", log::field("reason", reason_name(started.error())));
+    ETCFS_LOG_WARN("cannot join again yet", log::field("reason", reason_name(started.error())),
+                   log::field("why", reason_text(started.error())));
     if (!no_way_on_.empty()) break;
     rt::sleep_for(pause);
   }

@@ -418,8 +418,9 @@ std::string Daemon::start_session() {
 
 Monitor::Subject Daemon::monitored() const {
   using enum Monitor::Phase;
-  Monitor::Phase phase = fenced_ || rejoining_ || failed_ ? kFenced : kServing;
+  Monitor::Phase phase = fenced_ || rejoining_ ? kFenced : kServing;
   if (!started_) phase = kStarting;
+  if (failed_) phase = kFailed;
   if (ending_) phase = kStopping;
   return {phase, node_.get(), session_ ? session_->under_way() : 0};
 }

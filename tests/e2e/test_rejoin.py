@@ -267,6 +267,8 @@ class LostChanges(Fenced):
         self.bed.kill_serving("a")
         self.assert_fails(os.listdir, self.dir_a)
         self.assertGreater(os.statvfs(self.bed.mountpoint("a")).f_blocks, 0)
+        doctor = testbed.run([testbed.bin_dir() / "etcfsctl", "doctor", self.bed.mountpoint("a")], check=False)
+        self.assertRegex(doctor.stdout, "error +mount +it fails all calls")
         program.end()
         self.bed.remount("a")
         self.assertEqual(["lock.d"], os.listdir(self.dir_a))

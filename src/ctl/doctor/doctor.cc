@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <array>
+#include <nlohmann/json.hpp>
 #include <sstream>
 #include <system_error>
 
@@ -20,7 +21,10 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
+#include "ctl/target.h"
+#include "ctl/top/status_client.h"
 #include "ctl/verb.h"
+#include "input/mounts.h"
 #include "input/values.h"
 #include "meta/schema/features.h"
 
@@ -221,6 +225,20 @@ int report(const Checks& checks, bool as_json, std::ostream& out) {
   return healthy ? 0 : kFailed;
 }
 
+// Older daemons have no status page, and other users may not read it.
+Check check_mount(const std::string& path) {
+  const auto mount = input::mount_of_path(split_at_mount(path).first);
+  if (!mount) return {"mount", kSkipped, "cannot find the mount"};
+  const auto text = fetch_status(mount->device);
+  if (!text) return {"mount", kSkipped, text.error()};
+  const auto page = nlohmann::json::parse(*text, nullptr, /*allow_exceptions=*/false);
+  const std::string state = page.is_object() ? page.value("state", "unknown") : "unknown";
+  if (state == "failed")
+    return {"mount", kError, "it fails all calls, because of on-loss=fail or norejoin",
+            "Stop its programs, unmount it and mount it again."};
+  return verdict("mount", state == "ready", kWarning, state, "See the node's log.");
+}
+
 int examine(const Common& common, std::string device, std::ostream& out) {
   log::set_sink([](log::Level, const std::string&) {});
   Checks checks{check_kernel(),
@@ -230,6 +248,7 @@ int examine(const Common& common, std::string device, std::ostream& out) {
                                    "Without loop devices, umount and syncfs do not wait for EtcFS. "
                                    "Run 'modprobe loop' as root."),
                 check_io_uring()};
+  if (!common.mountpoint.empty()) checks.push_back(check_mount(common.mountpoint));
   if (device.empty()) device = common.setting("device");
   if (device.empty()) {
     checks.push_back({"device", kSkipped, "give a mount point, --config or --device"});

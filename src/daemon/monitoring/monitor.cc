@@ -81,6 +81,7 @@ std::string_view Monitor::refresh() {
   if (subject.node) subject.node->publish_metrics();
   if (subject.phase == Phase::kStarting) return "starting";
   if (subject.phase == Phase::kFenced) return "fenced";
+  if (subject.phase == Phase::kFailed) return "failed";
   if (subject.phase == Phase::kStopping) return "stopping";
   if (metrics::value(Gauge::kSuspended) != 0) return "suspended";
   metrics::set(Gauge::kLiveNodes, subject.node->membership().members().size());

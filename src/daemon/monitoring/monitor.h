@@ -16,7 +16,7 @@ class Node;
 
 class Monitor {
  public:
-  enum class Phase { kStarting, kServing, kFenced, kStopping };
+  enum class Phase { kStarting, kServing, kFenced, kFailed, kStopping };
   struct Subject {
     Phase phase = Phase::kStarting;
     Node* node = nullptr;  // fully started in kServing; otherwise it may be null

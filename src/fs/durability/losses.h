@@ -1,6 +1,9 @@
 // What a fence has cost a mount, and what has been done about the holders of its lost locks.
 #pragma once
 
+#include <map>
+#include <string>
+#include <utility>
 #include <vector>
 
 #include "fs/types.h"
@@ -11,6 +14,8 @@ struct RejoinLosses {
   std::vector<Ino> files;  // and directories
   std::size_t locks = 0;   // descriptors that lost their advisory locks
   std::size_t repeated_files = 0;
+  // Where inodes still are that should have lost that name: the directory and the name.
+  std::map<Ino, std::pair<Ino, std::string>> kept_names;
 };
 
 // A descriptor through which advisory locks were taken.

@@ -187,8 +187,8 @@ Result<void> OpenFileTable::check_complete(Ino ino) {
   unreported_.erase(ino);
   accept_abandoned(ino);
   ETCFS_LOG_WARN(
-      "refused to rename or link a file or directory that lost changes: rewrite or remove it, or "
-      "run etcfsctl accept-loss",
+      "refused to rename or link a file or directory that lost changes: rewrite it on this node, "
+      "remove it, or run etcfsctl accept-loss",
       log::field("ino", ino.v));
   return Reason::kIo;
 }
@@ -198,8 +198,9 @@ Result<void> OpenFileTable::check_placed(Ino ino) {
   if (rt::cancelled()) return Reason::kIo;
   discarded_.take(ino, Discarded::kMisplaced);
   unreported_.erase(ino);
-  ETCFS_LOG_WARN("refused to overwrite or remove a file whose rename or link was lost",
-                 log::field("ino", ino.v));
+  ETCFS_LOG_WARN(
+      "refused to overwrite or remove a file whose rename or link was lost: repeat that first",
+      log::field("ino", ino.v));
   return Reason::kIo;
 }
 

@@ -18,6 +18,24 @@ bool only_destroys(const UncommittedWrite& write) {
   return write.file.cut != UINT64_MAX && write.file.segments.empty();
 }
 
+// The name that the change takes from the inode by moving, replacing or removing it. Null if none.
+const TreeChange::EntryChange* entry_taken_from(const TreeChange& change,
+                                                const TreeChange::InodeChange& inode) {
+  const TreeChange::EntryChange *erased = nullptr, *of_another = nullptr;
+  bool named = false;
+  for (const TreeChange::EntryChange& entry : change.entries) {
+    if (!entry.record)
+      erased = &entry;
+    else if (entry.record->ino != inode.ino)
+      of_another = &entry;
+    else
+      named = true;
+  }
+  if (named) return erased ? erased : of_another;
+  if (inode.ino.is_directory() && inode.record) return nullptr;  // a parent
+  return of_another ? of_another : erased;
+}
+
 }  // namespace
 
 Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
@@ -68,7 +86,8 @@ Result<RejoinLosses> Rejoin::run() {
   }
   return RejoinLosses{.files = {lost_.begin(), lost_.end()},
                       .locks = report_lost_locks(unlocked),
-                      .repeated_files = changed.size() - lost_.size()};
+                      .repeated_files = changed.size() - lost_.size(),
+                      .kept_names = kept_names_};
 }
 
 // Changes of names stop at the first loss, as they would at a crash. Changes of one file have no
@@ -150,6 +169,8 @@ void Rejoin::discard(const TreeChange& change) {
     const bool moved = !inode.ino.is_directory() && !created_.contains(inode.ino) &&
                        std::ranges::any_of(change.entries, names_it);
     if (moved) misplaced_.insert(inode.ino);
+    if (const TreeChange::EntryChange* entry = entry_taken_from(change, inode))
+      kept_names_.try_emplace(inode.ino, entry->directory, entry->name);
     note_lost(inode.ino, !moved);
   }
 }

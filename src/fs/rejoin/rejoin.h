@@ -51,6 +51,7 @@ class Rejoin {
   std::size_t next_change_ = 0, next_write_ = 0;
   std::vector<Ino> unnamed_;  // created with O_TMPFILE
   std::set<Ino> created_, lost_;
+  decltype(RejoinLosses::kept_names) kept_names_;
   std::set<Ino> incomplete_;  // the part of lost_ whose content or attributes are affected
   std::set<Ino> misplaced_;   // the part of lost_ that should have another name
 };
