@@ -401,6 +401,8 @@ TEST(Rejoin, AnOverwriteInPlaceByANodeThatDiedIsKept) {
   with_pair(
       [](Pair& p) {
         Mount& c = p.cluster.mount("c");
+        c.put("d/data", "old");  // only the owner of the blocks' arena writes in place
+        EXPECT_EQ(c.syncfs(), 0);
         const File other = c.open("d/data", O_RDWR);
         EXPECT_EQ(p.a.truncate(p.data, 3), 0);
         EXPECT_EQ(p.a.syncfs(), 0);
