@@ -424,7 +424,7 @@ TEST_F(Ctl, StatesOfNodes) {
 
 TEST_F(Ctl, FencedIsTheOperatorsWord) {
   ASSERT_EQ(mkfs(image("disk", 64 * kMiB)).status, 0);
-  refused(ctl("fenced", {"a", "--yes"}), "no node 'a' was ever here");
+  refused(ctl("fenced", {"a", "--yes"}), "no node 'a' has ever joined this filesystem");
   put(keys().epoch("a"), meta::encode_epoch(Epoch{3}));
   put(keys().beat("a"), encode(meta::Beat{Epoch{3}, "b", "m", 1, 2}));
   put(keys().arena(ArenaNo{1}), encode(meta::Arena{"a", Epoch{3}}));
