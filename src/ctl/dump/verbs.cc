@@ -70,10 +70,8 @@ class SnapshotReader {
       const auto stored = catalog().snapshot(snapshot.id);
       if (!stored && stored.error() != Reason::kNotFound) return stored.error();
       if (!stored || stored->record.removed)
-        return failure_.set(
-            fmt::format("snapshot {} was removed while it was being read; a fence of this node "
-                        "removes the temporary snapshot of a dump",
-                        in_quotes(snapshot.record.name)));
+        return failure_.set(fmt::format("snapshot {} was removed while it was being read",
+                                        in_quotes(snapshot.record.name)));
     }
     return {};
   }
