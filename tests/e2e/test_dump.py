@@ -252,8 +252,6 @@ class Dump(testbed.Case):
         before = self.used_bytes()
         damaged = dump[:MIB] + bytes([dump[MIB] ^ 1]) + dump[MIB + 1:]
         for args, data, message in (((self.a, "x"), dump[:-1024], "truncated"),
-                                    ((self.a, "x"), dump[:1024] + b"etcfsctl volume dump failed here".ljust(512, b"!"),
-                                     "the command that wrote it has failed"),
                                     ((self.a, "x"), damaged, "checksum differs"),
                                     ((self.a, "x", "--size", "1M"), dump[:1024], "more than --size"),
                                     ((self.a, "source"), b"", "exists already"),
@@ -383,7 +381,7 @@ class Dump(testbed.Case):
         stream += stalled.stdout.read()
         self.assertEqual((b"etcfsctl: snapshot 'one' was removed while it was being read\n", 1),
                          (stalled.stderr.read(), stalled.wait()))
-        self.ctl("volume", "restore", self.a, "x", data=stream, fails_with="malformed")
+        self.ctl("volume", "restore", self.a, "x", data=stream, fails_with="the command that wrote it has failed")
         self.assertEqual(2, subprocess.run(["tar", "-t"], input=stream, capture_output=True).returncode)
 
 
