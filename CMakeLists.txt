@@ -76,7 +76,7 @@ if(BUILD_TESTING)
   add_custom_target(unit_tests)  # the test programs of src/ and sim/; their ctest label is "unit"
   set(test_dirs sim tests models bench)
   include(cmake/test_groups.cmake)
-  find_program(GOLD ld.gold)  # links the test programs in a third of the time
+  find_program(GOLD ld.gold)  # a faster linker, for the test programs
 endif()
 
 # A program of GoogleTest tests. Their own code is not optimized: that is a third of the time to compile it.

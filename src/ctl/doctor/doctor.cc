@@ -21,7 +21,6 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
-#include "ctl/target.h"
 #include "ctl/top/status_client.h"
 #include "ctl/verb.h"
 #include "input/mounts.h"
@@ -227,7 +226,7 @@ int report(const Checks& checks, bool as_json, std::ostream& out) {
 
 // Older daemons have no status page, and other users may not read it.
 Check check_mount(const std::string& path) {
-  const auto mount = input::mount_of_path(split_at_mount(path).first);
+  const auto mount = input::mount_of_path(path);
   if (!mount) return {"mount", kSkipped, "cannot find the mount"};
   const auto text = fetch_status(mount->device);
   if (!text) return {"mount", kSkipped, text.error()};

@@ -76,11 +76,7 @@ class Parser {
       ETCFS_TRY(const std::string_view next, input_.peek(kTarBlock));
       if (all_zero(next.substr(0, kTarBlock))) return is_dump() ? end_dump() : end_archive();
       ETCFS_TRY(const std::string_view block, peek(kTarBlock));
-      if (!is_header(block) && block.starts_with(kFailureMark))
-        return failure_.set("the dump is incomplete, because the command that wrote it has failed");
-      if (!is_header(block))
-        return input_.position() == 0 ? failure_.set("this is not a dump or a tar archive")
-                                      : malformed("a header is damaged");
+      if (!is_header(block)) return refuse_block(block);
       const char type = block[kTypeField];
       if (type == 'g')
         ETCFS_CHECK(read_global_header());
@@ -137,6 +133,14 @@ class Parser {
       return failure_.set("the dump is truncated: it ends without its checksum");
     consume(blocks.size());
     return visitor_.end_stream();
+  }
+
+  // For a block that is no header.
+  Result<void> refuse_block(std::string_view block) {
+    if (block.starts_with(kFailureMark))
+      return failure_.set("the dump is incomplete, because the command that wrote it has failed");
+    if (input_.position() == 0) return failure_.set("this is not a dump or a tar archive");
+    return malformed("a header is damaged");
   }
 
   // As for GNU tar, an archive ends at its first zero block, or with the input.

@@ -136,7 +136,7 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   txn.commit();
   const meta::Inode& stored = child ? dir->dir->rec : inode->rec;
   if (stored.nlink == 0) return 0;
-  return meta::inode_metadata(stored) + std::ssize(stored.extents) * meta::kExtentUsage;
+  return meta::inode_metadata(stored) + meta::extent_usage(stored.extents).metadata;
 }
 
 Result<void> VolumeRemover::delete_tree(VolumeId id) const {
