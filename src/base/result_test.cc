@@ -53,6 +53,39 @@ TEST(Result, TryLeavesWithTheFirstError) {
   EXPECT_EQ(check_half(1).error(), Reason::kInvalid);
 }
 
+TEST(Result, TryAndCheckPassTheMessageOn) {
+  const auto open = []() -> Result<int> { return Err(Reason::kBusy, "held by node a"); };
+  const auto read = [&]() -> Result<std::string> {
+    ETCFS_TRY(const int fd, open().context("/dev/sda"));
+    return std::to_string(fd);
+  };
+  const auto start = [&]() -> Result<void> {
+    ETCFS_CHECK(read());
+    return {};
+  };
+  EXPECT_EQ(start().error(), Reason::kBusy);
+  EXPECT_EQ(start().context("mount").message(), "mount: /dev/sda: held by node a");
+}
+
+TEST(Result, WithoutAMessageTheReasonExplainsTheFailure) {
+  EXPECT_FALSE(quarter(3).failure().has_message());
+  EXPECT_EQ(quarter(3).message(), "invalid argument");
+  EXPECT_EQ(check_half(1).context("size").message(), "size: invalid argument");
+  EXPECT_EQ(*half(4).context("size"), 2);
+  EXPECT_TRUE(check_half(4).context("size"));
+}
+
+TEST(Result, ACopyOwnsItsMessage) {
+  Result<void> original = invalid("first");
+  const Result<void> copy = original;
+  errno = ENOENT;
+  original = system_failure("/etc/x");
+  EXPECT_EQ(copy.message(), "first");
+  EXPECT_EQ(original.message(), "/etc/x: No such file or directory");
+  original = {};
+  EXPECT_TRUE(original);
+}
+
 TEST(ResultDeathTest, ReadingAnErrorAsAValueIsAnAssertion) {
   Result<int> error(Reason::kIo);
   EXPECT_DEATH((void)*error, "assertion failed");
