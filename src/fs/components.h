@@ -1,5 +1,5 @@
 // Components: constructs the classes of one Filesystem and connects them. No class receives it:
-// only filesystem.cc, volume_components.h and tests include this file.
+// only filesystem.cc, volume_components.h, live_tree.h and tests include this file.
 //
 // Each member depends on earlier ones only. The exceptions are the callbacks of the lock service,
 // of FileIo and of InodeRetainer, which this file connects, and those that Filesystem::start()

@@ -148,150 +148,131 @@ Result<void> Filesystem::stop() {
   return written;
 }
 
+Tree& Filesystem::tree_of(Ino ino) const {
+  if (meta::in_snapshots(ino)) return volumes_->snapshot_tree;
+  return volumes_->live_tree;
+}
+
+Result<Components*> Filesystem::for_change(Ino ino) const {
+  if (&tree_of(ino) != &volumes_->live_tree) return Reason::kReadOnly;
+  return impl_.get();
+}
+
 Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_view name) {
-  if (in_snapshots(parent)) return volumes_->view_ops.lookup(parent, name);
   if (name == meta::kSnapshotsName) {
     ETCFS_TRY(const std::optional<Entry> entry, lookup_snapshots(parent));
     if (entry) return *entry;
   }
-  return impl_->lookup_ops.lookup(caller, parent, name);
+  return tree_of(parent).lookup(caller, parent, name);
 }
 
 Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {
-  if (in_snapshots(directory)) return std::optional<Entry>();
-  return volumes_->view_ops.enter(directory);
+  return volumes_->snapshot_tree.enter(directory);
 }
 
-Result<Entry> Filesystem::lookup_handle(Ino ino) {
-  if (in_snapshots(ino)) return volumes_->view_ops.lookup_handle(ino);
-  return impl_->lookup_ops.lookup_handle(ino);
-}
+Result<Entry> Filesystem::lookup_handle(Ino ino) { return tree_of(ino).lookup_handle(ino); }
 
 Result<Entry> Filesystem::lookup_parent(Ino directory) {
-  if (in_snapshots(directory)) {
-    ETCFS_TRY(const Ino parent, volumes_->view_ops.parent_of(directory));
-    return lookup_handle(parent);
-  }
-  return impl_->lookup_ops.lookup_parent(directory);
+  return tree_of(directory).lookup_parent(directory);
 }
 
-void Filesystem::add_reference(Ino ino, Ino parent) {
-  if (in_snapshots(ino)) return;
-  impl_->references.add(ino, parent, rt::now());
-}
+void Filesystem::add_reference(Ino ino, Ino parent) { tree_of(ino).add_reference(ino, parent); }
 
 void Filesystem::forget(Ino ino, std::uint64_t lookups) {
   impl_->references.forget(ino, lookups);
   impl_->retainer.on_forget(ino);
 }
 
-Result<AttrReply> Filesystem::getattr(Ino ino) {
-  if (in_snapshots(ino)) return volumes_->view_ops.getattr(ino);
-  return impl_->attribute_ops.getattr(ino);
-}
+Result<AttrReply> Filesystem::getattr(Ino ino) { return tree_of(ino).getattr(ino); }
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
   return impl_->attribute_ops.known_attributes(ino);
 }
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->attribute_ops.setattr(caller, ino, set);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->attribute_ops.setattr(caller, ino, set);
 }
 
-Result<std::uint32_t> Filesystem::flags(Ino ino) {
-  if (in_snapshots(ino)) {
-    ETCFS_TRY(const auto record, volumes_->view_ops.record(ino));
-    return record->flags;
-  }
-  return impl_->attribute_ops.flags(ino);
-}
+Result<std::uint32_t> Filesystem::flags(Ino ino) { return tree_of(ino).flags(ino); }
 
 Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->attribute_ops.set_flags(caller, ino, flags);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->attribute_ops.set_flags(caller, ino, flags);
 }
 
-Result<std::string> Filesystem::readlink(Ino ino) {
-  if (in_snapshots(ino)) {
-    ETCFS_TRY(const auto record, volumes_->view_ops.record(ino));
-    return record->symlink;
-  }
-  return impl_->attribute_ops.readlink(ino);
-}
+Result<std::string> Filesystem::readlink(Ino ino) { return tree_of(ino).readlink(ino); }
 
 Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode, std::uint64_t rdev) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->create_ops.mknod(caller, parent, name, mode, rdev);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->create_ops.mknod(caller, parent, name, mode, rdev);
 }
 
 Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->create_ops.mkdir(caller, parent, name, mode);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->create_ops.mkdir(caller, parent, name, mode);
 }
 
 Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
                                   std::string_view target) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->create_ops.symlink(caller, parent, name, target);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->create_ops.symlink(caller, parent, name, target);
 }
 
 Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
                                std::string_view new_name) {
-  if (in_snapshots(new_parent)) return Reason::kReadOnly;
-  if (in_snapshots(ino)) return Reason::kCrossVolume;
-  return impl_->link_ops.link(caller, ino, new_parent, new_name);
+  ETCFS_TRY(const auto live, for_change(new_parent));
+  if (&tree_of(ino) != &tree_of(new_parent)) return Reason::kCrossVolume;
+  return live->link_ops.link(caller, ino, new_parent, new_name);
 }
 
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->link_ops.unlink(caller, parent, name);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->link_ops.unlink(caller, parent, name);
 }
 
 Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->link_ops.rmdir(caller, parent, name);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->link_ops.rmdir(caller, parent, name);
 }
 
 Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
                                 Ino new_parent, std::string_view new_name, RenameMode mode,
                                 bool whiteout) {
-  if (in_snapshots(parent) != in_snapshots(new_parent)) return Reason::kCrossVolume;
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
+  if (&tree_of(parent) != &tree_of(new_parent)) return Reason::kCrossVolume;
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
                                                std::string_view name, std::uint32_t mode,
                                                int open_flags) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->create_ops.create(caller, parent, name, mode, open_flags);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->create_ops.create(caller, parent, name, mode, open_flags);
 }
 
 Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
                                                 std::uint32_t mode, int open_flags) {
-  if (in_snapshots(parent)) return Reason::kReadOnly;
-  return impl_->create_ops.tmpfile(caller, parent, mode, open_flags);
+  ETCFS_TRY(const auto live, for_change(parent));
+  return live->create_ops.tmpfile(caller, parent, mode, open_flags);
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
-  if (in_snapshots(ino)) return volumes_->view_ops.open(caller, ino, open_flags);
-  return impl_->handle_ops.open(caller, ino, open_flags);
+  return tree_of(ino).open(caller, ino, open_flags);
 }
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                    bool direct) {
-  if (in_snapshots(ino)) return volumes_->view_ops.read(ino, offset, size);
-  return impl_->read_op.read(ino, handle, offset, size, direct);
+  return tree_of(ino).read(ino, handle, offset, size, direct);
 }
 
 Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
                                       std::uint64_t offset, std::span<const std::byte> data,
                                       WriteFlags flags, block::Buffer* buffer) {
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->write_op.write(caller, ino, handle, offset, data, flags, buffer);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->write_op.write(caller, ino, handle, offset, data, flags, buffer);
 }
 
 bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
@@ -305,54 +286,41 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
 }
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
-  if (in_snapshots(ino)) return {};
-  return impl_->syncer.fsync(ino, handle, data_only);
+  return tree_of(ino).fsync(ino, handle, data_only);
 }
 
 Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
-  if (in_snapshots(ino)) return volumes_->view_ops.lseek(ino, offset, what);
-  return impl_->range_ops.lseek(ino, offset, what);
+  return tree_of(ino).lseek(ino, offset, what);
 }
 
 Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
                                    std::uint64_t offset, std::uint64_t length) {
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->range_ops.fallocate(caller, ino, handle, mode, offset, length);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->range_ops.fallocate(caller, ino, handle, mode, offset, length);
 }
 
 Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
   // The kernel then copies through its page cache.
-  if (in_snapshots(asked.from)) return Reason::kCrossVolume;
-  return impl_->range_ops.copy_range(caller, asked);
+  if (&tree_of(asked.from) != &tree_of(asked.to)) return Reason::kCrossVolume;
+  ETCFS_TRY(const auto live, for_change(asked.to));
+  return live->range_ops.copy_range(caller, asked);
 }
 
-Result<OpenReply> Filesystem::opendir(Ino ino) {
-  if (in_snapshots(ino)) return volumes_->view_ops.opendir(ino);
-  return impl_->listing_ops.opendir(ino);
-}
+Result<OpenReply> Filesystem::opendir(Ino ino) { return tree_of(ino).opendir(ino); }
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {
-  if (in_snapshots(ino)) return volumes_->view_ops.readdir(ino, offset, plus, fill);
-  return impl_->listing_ops.readdir(ino, offset, plus, fill);
+  return tree_of(ino).readdir(ino, offset, plus, fill);
 }
 
 Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
-  if (in_snapshots(ino)) return {};
   volumes_->sessions.close(handle);
-  return impl_->opener.close(handle);
+  return tree_of(ino).releasedir(handle);
 }
 
-Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) {
-  if (in_snapshots(ino)) return {};
-  return impl_->syncer.fsyncdir(handle);
-}
+Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) { return tree_of(ino).fsyncdir(handle); }
 
-Result<StatFs> Filesystem::statfs(Ino ino) {
-  ETCFS_TRY(const StatFs whole, impl_->status.statfs());
-  return ino == kRootIno || in_snapshots(ino) ? whole
-                                              : narrow_to_volume(whole, ino, volumes_->usage);
-}
+Result<StatFs> Filesystem::statfs(Ino ino) { return tree_of(ino).statfs(ino); }
 
 MountSummary Filesystem::summary() const { return impl_->status.summary(); }
 
@@ -360,25 +328,23 @@ void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
 
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   if (auto reply = impl_->control.get(name)) return std::move(*reply);
-  if (in_snapshots(ino)) return volumes_->view_ops.getxattr(ino, name);
-  return impl_->xattr_ops.getxattr(ino, name);
+  return tree_of(ino).getxattr(ino, name);
 }
 
 Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
-  if (in_snapshots(ino)) return volumes_->view_ops.listxattr(caller, ino);
-  return impl_->xattr_ops.listxattr(caller, ino);
+  return tree_of(ino).listxattr(caller, ino);
 }
 
 Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_view name,
                                   std::string_view value, XattrMode mode) {
   if (const auto reply = impl_->control.set(name, value)) return *reply;
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->xattr_ops.setxattr(caller, ino, name, value, mode);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->xattr_ops.setxattr(caller, ino, name, value, mode);
 }
 
 Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
-  if (in_snapshots(ino)) return Reason::kReadOnly;
-  return impl_->xattr_ops.removexattr(caller, ino, name);
+  ETCFS_TRY(const auto live, for_change(ino));
+  return live->xattr_ops.removexattr(caller, ino, name);
 }
 
 Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {

@@ -44,6 +44,7 @@ struct VolumeComponents;
 class FamilyContentsLoader;
 class LossLedger;
 class RecordObserver;
+class Tree;
 
 class Filesystem {
  public:
@@ -231,6 +232,10 @@ class Filesystem {
   std::string cached_path(Ino ino) const;
 
  private:
+  // An operation on an inode reaches its class through one of these two.
+  Tree& tree_of(Ino ino) const;
+  Result<Components*> for_change(Ino ino) const;  // kReadOnly in a snapshot
+
   std::unique_ptr<Components> impl_;
   std::unique_ptr<VolumeComponents> volumes_;
 };

@@ -3,12 +3,12 @@
 #pragma once
 
 #include "fs/components.h"
+#include "fs/live_tree.h"
 #include "fs/snapshots/snapshot_follower.h"
-#include "fs/snapshots/view_ops.h"
+#include "fs/snapshots/snapshot_tree.h"
 #include "fs/volumes/control_sessions.h"
 #include "fs/volumes/job_runner.h"
 #include "fs/volumes/lock_budget.h"
-#include "fs/volumes/volume_statfs.h"
 
 namespace etcfs::fs {
 
@@ -40,7 +40,6 @@ struct VolumeComponents {
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
-  ViewOps view_ops{{catalog, c.device, c.lifecycle, c.opens, c.reply_cache, c.runner, views}};
   SnapshotFollower follower{
       {d.space, c.device, c.io, c.lifecycle, c.reader, c.cut, c.syncer, board, views}};
   SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,
@@ -62,6 +61,10 @@ struct VolumeComponents {
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage}};
+
+  LiveTree live_tree{c, usage};
+  SnapshotTree snapshot_tree{
+      {catalog, c.device, c.lifecycle, c.opens, c.reply_cache, c.runner, views, live_tree}};
 };
 
 }  // namespace etcfs::fs

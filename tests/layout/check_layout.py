@@ -13,6 +13,7 @@
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
   records    only Transaction writes or deletes the keys of inodes, entries and extents
+  trees      Filesystem reaches an operation only through tree_of() or for_change(), which know about snapshots
 
 Before that it shows on small examples that each rule can fail.
 """
@@ -37,6 +38,9 @@ RECORD_KEY = (r"(?:(?:meta::)?extents_key|"
               r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of))\(")
 RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
 MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"
+
+# The operations that are the same for live files and snapshots.
+BOTH_TREES = ("flush", "release", "getlk", "setlk", "known_attributes")
 
 # Headers of a library, and the folders whose own headers may include them. Sources (.cc) of other
 # folders may not either, but for the daemon's start-up, which hands over to them.
@@ -101,8 +105,8 @@ def check_lock_service(name: str, lines: list[str]) -> list[str]:
 
 
 def fs_order_violations(name: str, includes: list[str]) -> list[str]:
-    wiring = ("src/fs/filesystem.cc", "src/fs/volume_components.h")
-    forbidden = [] if name in wiring else ["fs/components.h", "fs/volume_components.h"]
+    wiring = ("src/fs/filesystem.cc", "src/fs/volume_components.h", "src/fs/live_tree.h")
+    forbidden = [] if name in wiring else ["fs/components.h", "fs/volume_components.h", "fs/live_tree.h"]
     if match := re.match(r"src/fs/(\w+)/", name):
         if match[1] not in FS_ORDER:
             return [f"{name}: fs order: folder {match[0]} has no place in the order"]
@@ -118,6 +122,13 @@ def record_violations(name: str, code: str) -> list[str]:
     keys = "|".join([RECORD_KEY] + [rf"(?:std::move\()?{variable}\b" for variable in variables])
     lines = {code.count("\n", 0, m.start()) + 1 for m in re.finditer(f"{MUTATION}(?:{keys})|{RECORD_VALUE}", code)}
     return [f"{name}:{line}: records: use fs::Transaction" for line in sorted(lines)]
+
+
+def tree_violations(name: str, code: str) -> list[str]:
+    if name != "src/fs/filesystem.cc":
+        return []
+    calls = re.findall(r"(?:impl_->|\bc\.)\w+_ops?\.(\w+)", code)
+    return [f"{name}: trees: {call}() bypasses tree_of() and for_change()" for call in calls if call not in BOTH_TREES]
 
 
 def check_file(root, path, out):
@@ -155,7 +166,7 @@ def check_file(root, path, out):
                 out.append(f"{name}:{number}: libraries: {target} in a header outside {', '.join(homes)}")
     if in_src and not test:
         out += check_lock_service(name, raw_lines)
-        out += fs_order_violations(name, includes) + record_violations(name, code)
+        out += fs_order_violations(name, includes) + record_violations(name, code) + tree_violations(name, code)
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -215,6 +226,7 @@ def self_test():
         "src/fs/g.cc": ("auto k = keys_.inode(i);\nstep.put(std::move(k), v);\n", "records"),
         "src/fs/h.cc": ("out.push_back({k, meta::encode(file->rec)});\n", "records"),
         "src/cluster/h.cc": ("meta::DeleteOp{job.keys().extents(i, 0)};\n", "records"),
+        "src/fs/filesystem.cc": ("return impl_->link_ops.unlink(caller, parent, name);\n", "trees"),
         "src/odd/a.cc": ("\n", "no place in the order"),
     }
     fine = {

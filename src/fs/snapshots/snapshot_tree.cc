@@ -1,4 +1,4 @@
-#include "fs/snapshots/view_ops.h"
+#include "fs/snapshots/snapshot_tree.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>
@@ -42,7 +42,7 @@ Result<Entry> entry_of(SnapshotView& view, Ino ino) {
 }  // namespace
 
 template <class Body>
-auto ViewOps::with_view(Ino ino, const Body& body)
+auto SnapshotTree::with_view(Ino ino, const Body& body)
     -> decltype(body(std::declval<SnapshotView&>())) {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
@@ -52,7 +52,8 @@ auto ViewOps::with_view(Ino ino, const Body& body)
   return result;
 }
 
-Result<std::optional<Entry>> ViewOps::enter(Ino directory) {
+Result<std::optional<Entry>> SnapshotTree::enter(Ino directory) {
+  if (meta::in_snapshots(directory)) return std::optional<Entry>();
   const auto inode = d_.runner.lock_inode(Access::kRead, directory, LockMode::kShared);
   if (!inode || !(*inode)->is_volume_root()) return std::optional<Entry>();
   ETCFS_TRY(Entry entry, lookup_handle(index_of(directory.family())));
@@ -60,7 +61,7 @@ Result<std::optional<Entry>> ViewOps::enter(Ino directory) {
   return std::optional(entry);
 }
 
-Result<std::shared_ptr<const meta::Inode>> ViewOps::record(Ino ino) {
+Result<std::shared_ptr<const meta::Inode>> SnapshotTree::record(Ino ino) {
   if (!is_index(ino)) return with_view(ino, [ino](SnapshotView& view) { return view.inode(ino); });
   if (last_index_.ino == ino && rt::now() < last_index_.expiry) return last_index_.record;
   const auto volume = d_.catalog.volume(volume_of(ino));
@@ -77,7 +78,7 @@ Result<std::shared_ptr<const meta::Inode>> ViewOps::record(Ino ino) {
   return last_index_.record;
 }
 
-Result<AttrReply> ViewOps::getattr(Ino ino) {
+Result<AttrReply> SnapshotTree::getattr(Ino ino) {
   if (!is_index(ino)) {
     ETCFS_TRY(const Entry entry,
               with_view(ino, [ino](SnapshotView& view) { return entry_of(view, ino); }));
@@ -87,12 +88,12 @@ Result<AttrReply> ViewOps::getattr(Ino ino) {
   return AttrReply{attr_of(ino, *inode), attr_timeout_of(*inode)};
 }
 
-Result<Entry> ViewOps::lookup_handle(Ino ino) {
+Result<Entry> SnapshotTree::lookup_handle(Ino ino) {
   ETCFS_TRY(const AttrReply reply, getattr(ino));
   return Entry{ino, reply.attr, reply.attr_timeout};
 }
 
-Result<Entry> ViewOps::lookup(Ino parent, std::string_view name) {
+Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view name) {
   if (name.size() > 255) return Reason::kNameTooLong;
   if (is_index(parent)) {
     ETCFS_TRY(const SnapshotId id, d_.catalog.snapshot_named(volume_of(parent), name));
@@ -107,7 +108,7 @@ Result<Entry> ViewOps::lookup(Ino parent, std::string_view name) {
   });
 }
 
-Result<Ino> ViewOps::parent_of(Ino directory) {
+Result<Ino> SnapshotTree::parent_of(Ino directory) {
   if (is_index(directory)) return Ino(volume_of(directory), 0);
   return with_view(directory, [directory](SnapshotView& view) -> Result<Ino> {
     if (directory == view.root()) return index_of(view.record().volume);
@@ -116,19 +117,34 @@ Result<Ino> ViewOps::parent_of(Ino directory) {
   });
 }
 
-Result<std::string> ViewOps::getxattr(Ino ino, std::string_view name) {
+Result<Entry> SnapshotTree::lookup_parent(Ino directory) {
+  ETCFS_TRY(const Ino parent, parent_of(directory));
+  return is_index(directory) ? d_.live.lookup_handle(parent) : lookup_handle(parent);
+}
+
+Result<std::uint32_t> SnapshotTree::flags(Ino ino) {
+  ETCFS_TRY(const auto inode, record(ino));
+  return inode->flags;
+}
+
+Result<std::string> SnapshotTree::readlink(Ino ino) {
+  ETCFS_TRY(const auto inode, record(ino));
+  return inode->symlink;
+}
+
+Result<std::string> SnapshotTree::getxattr(Ino ino, std::string_view name) {
   ETCFS_TRY(const auto inode, record(ino));
   const std::string* value = meta::find_xattr(*inode, name);
   if (!value) return Reason::kNoAttribute;
   return *value;
 }
 
-Result<std::string> ViewOps::listxattr(const Caller& caller, Ino ino) {
+Result<std::string> SnapshotTree::listxattr(const Caller& caller, Ino ino) {
   ETCFS_TRY(const auto inode, record(ino));
   return permissions::listed_xattrs(caller, *inode);
 }
 
-Result<OpenReply> ViewOps::open(const Caller& caller, Ino ino, int open_flags) {
+Result<OpenReply> SnapshotTree::open(const Caller& caller, Ino ino, int open_flags) {
   if ((open_flags & O_ACCMODE) != O_RDONLY || (open_flags & O_TRUNC)) return Reason::kReadOnly;
   ETCFS_CHECK(record(ino));
   const Handle handle = d_.opens.open(ino, open_flags, /*directory=*/false, /*direct=*/false);
@@ -136,12 +152,13 @@ Result<OpenReply> ViewOps::open(const Caller& caller, Ino ino, int open_flags) {
   return OpenReply{.handle = handle, .keep_cache = true};
 }
 
-Result<OpenReply> ViewOps::opendir(Ino ino) {
+Result<OpenReply> SnapshotTree::opendir(Ino ino) {
   ETCFS_CHECK(record(ino));
   return OpenReply{.handle = kViewHandle, .keep_cache = true};
 }
 
-Result<ReadReply> ViewOps::read(Ino ino, std::uint64_t offset, std::size_t size) {
+Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std::size_t size,
+                                     bool) {
   return with_view(ino, [&](SnapshotView& view) -> Result<ReadReply> {
     ETCFS_TRY(const auto inode, view.inode(ino));
     ReadReply reply;
@@ -165,7 +182,7 @@ Result<ReadReply> ViewOps::read(Ino ino, std::uint64_t offset, std::size_t size)
   });
 }
 
-Result<std::uint64_t> ViewOps::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
+Result<std::uint64_t> SnapshotTree::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
   ETCFS_TRY(const auto inode, record(ino));
   return seek_in(inode->size, offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
     return map_at(inode->extents, block, end);
@@ -173,7 +190,8 @@ Result<std::uint64_t> ViewOps::lseek(Ino ino, std::uint64_t offset, SeekWhat wha
 }
 
 // The offset behind a snapshot grows with its age, so a listing survives creations and removals.
-Result<void> ViewOps::list_snapshots(VolumeId volume, std::uint64_t offset, const DirFiller& fill) {
+Result<void> SnapshotTree::list_snapshots(VolumeId volume, std::uint64_t offset,
+                                          const DirFiller& fill) {
   ETCFS_TRY(const auto names, d_.catalog.list(d_.catalog.keys().snapshot_names(volume)));
   std::map<std::uint64_t, std::pair<std::string, SnapshotId>> by_offset;
   for (const meta::KeyValue& stored : names) {
@@ -188,7 +206,8 @@ Result<void> ViewOps::list_snapshots(VolumeId volume, std::uint64_t offset, cons
   return {};
 }
 
-Result<void> ViewOps::readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) {
+Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
+                                   const DirFiller& fill) {
   if (offset < 1 && !fill({".", ino, FileType::kDirectory, 1})) return {};
   if (offset < kFirstOffset) {
     ETCFS_TRY(const Ino parent, parent_of(ino));
