@@ -3,15 +3,13 @@
 
 import contextlib
 import os
-import pathlib
 import signal
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import cpu_state  # noqa: E402
-import testbed  # noqa: E402
-from comparison import filesystems, measurement, options, report  # noqa: E402
-from fsbench import results, runner, tables  # noqa: E402
+import cpu_state
+import testbed
+from comparison import filesystems, measurement, options, report
+from fsbench import results, runner, tables
 
 # At least this much of ext4's speed (1 = ext4's) is the aim.
 AIMS = {

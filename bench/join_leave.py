@@ -12,13 +12,11 @@ nothing happened.
 
 import argparse
 import os
-import pathlib
 import statistics
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import testbed  # noqa: E402
+import testbed
 
 CHUNK = 256 << 10
 FILE_CHUNKS = 256

@@ -23,11 +23,9 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT / "tests" / "e2e"))
-import cpu_state  # noqa: E402
-import testbed  # type: ignore[import]  # noqa: E402
-from comparison.filesystems import mount_ext4  # noqa: E402
+import cpu_state
+import testbed
+from comparison.filesystems import mount_ext4
 
 FILESYSTEMS = ("ext4", "redirect", "in-place")
 BLOCK = 4096
@@ -50,7 +48,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--clients", type=positive, nargs="+", default=[1, 8], help="one run for each (1 8)")
     parser.add_argument("--seconds", type=positive, default=12, help="of each pgbench run (%(default)s)")
     parser.add_argument("--writes", type=positive, default=500, help="synced writes in each measurement (%(default)s)")
-    parser.add_argument("--output", type=pathlib.Path, default=ROOT / "build" / "bench", metavar="DIR",
+    parser.add_argument("--output", type=pathlib.Path, default=testbed.REPO / "build" / "bench", metavar="DIR",
                         help="for pgbench.json and pgbench.md (build/bench)")
     cpu_state.add_option(parser)
     return parser.parse_args()

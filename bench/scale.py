@@ -28,9 +28,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import synthetic
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import testbed  # type: ignore[import]  # noqa: E402
+import testbed
 
 TASKS = ("operations", "walk", "volume")
 MEMORY_LIMIT_MIB, GROWTH_LIMIT = 512, 2

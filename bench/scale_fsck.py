@@ -19,10 +19,8 @@ import time
 from typing import Iterator, Optional
 
 import synthetic
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests" / "e2e"))
-import testbed  # type: ignore[import]  # noqa: E402
-from raw_records import Records, inode_key  # type: ignore[import]  # noqa: E402
+import testbed
+from testbed.raw_records import Records, inode_key
 
 
 class Heartbeats:

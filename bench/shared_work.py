@@ -22,11 +22,9 @@ import sys
 import time
 from collections.abc import Iterator
 
+import testbed
 from forwarding import forwarded
 from shared_workloads import HALF_BYTES, HOT_FILES, WORKLOADS, Workload, append, overwrite_half, put, tail
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import testbed  # type: ignore[import]  # noqa: E402
 
 GROUPS = ("busy", "paced", "file", "tree", "large")
 PAUSE_S = 0.005

@@ -7,17 +7,14 @@ import collections
 import dataclasses
 import itertools
 import os
-import pathlib
 import stat
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # read at import; no child process uses gRPC
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
 import grpc  # type: ignore[import]  # noqa: E402
-import testbed  # type: ignore[import]  # noqa: E402
-from raw_records import entry_key, inode_key, message, varint  # type: ignore[import]  # noqa: E402
+import testbed  # noqa: E402
+from testbed.raw_records import entry_key, inode_key, message, varint  # noqa: E402
 
 ROOT, TOP = 1 << 24, 2 << 24
 TOP_NAME = "tree"

@@ -9,17 +9,14 @@ leader: A is killed, and the etcd leader with it. Prints a table; 1 if a limit o
 """
 import argparse
 import os
-import pathlib
 import random
 import statistics
 import sys
 import threading
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests" / "e2e"))
-import chaos  # noqa: E402
-import netbed  # noqa: E402
-import testbed  # noqa: E402
+import testbed
+from testbed import chaos, netbed
 
 TTL_S = 3.0
 LIMITS = {"kill": (0.3, 1.0), "partition": (0.3, 1.0), "leader": (2.0, 2.0)}  # beyond the TTL: median, worst
@@ -62,10 +59,10 @@ def one_run(bed, fault, n):
         time.sleep(0.01)
     begin = time.monotonic()
     if fault == "partition":
-        chaos.cut(bed, "node-a", bed.members)
+        netbed.cut(bed, "node-a", bed.members)
     else:
         testbed.kill_recorded(bed.dir / "pids" / "node-a")
-    member = chaos.leader(bed) if fault == "leader" else None
+    member = bed.etcd_leader() if fault == "leader" else None
     if member is not None:
         testbed.kill_recorded(bed.dir / "pids" / f"etcd-{member}")
     os.pwrite(fd, b"taken over", 0)
@@ -75,7 +72,7 @@ def one_run(bed, fault, n):
     pause = own.end()
     writer.kill()
     if fault == "partition":
-        chaos.heal(bed, "node-a")
+        netbed.heal(bed, "node-a")
         testbed.kill_recorded(bed.dir / "pids" / "node-a")
     if member is not None:
         testbed.wait_gone(bed.dir / "pids" / f"etcd-{member}", 10)

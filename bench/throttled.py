@@ -10,10 +10,8 @@ import json
 import os
 import pathlib
 import subprocess
-import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests" / "e2e"))
-import testbed  # noqa: E402
+import testbed
 
 MB = 10**6
 LIMITS = (("250 MB/s", "bps", 250 * MB), ("1,000 MB/s", "bps", 1000 * MB), ("3,000 IOPS", "iops", 3000))

@@ -25,12 +25,10 @@ from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from typing import Any
 
+import testbed
+from comparison.filesystems import mount_ext4
+from comparison.options import FSBENCH
 from fsbench.results import speed
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "e2e"))
-import testbed  # type: ignore[import]  # noqa: E402
-from comparison.filesystems import mount_ext4  # noqa: E402
-from comparison.options import FSBENCH  # noqa: E402
 
 FILES, FILES_PER_DIRECTORY, MEAN_BYTES, MAX_BYTES = 193_141, 17, 10_473, 65_000
 TINY_MEAN_BYTES = 100
@@ -201,7 +199,7 @@ def measure_meta(cluster: Cluster, args: argparse.Namespace) -> Figures:
         for place in places.values():
             (place / "changing").write_bytes(os.urandom(MIB))
         cluster.report("snapshot", "create", places["inside"], f"s{number}")
-    remount = f"{sys.executable} {testbed.__file__} remount {bed.dir} a"
+    remount = bed.remount_command("a")
     runs: dict[str, list[Any]] = {label: [] for label in places}
     for run in range(args.repeat):
         for label in sorted(places, reverse=run % 2 == 1):

@@ -6,7 +6,7 @@ import re
 import shutil
 from typing import Protocol
 
-import testbed  # type: ignore[import]
+import testbed
 
 # The commands that create a filesystem and that check all its metadata without changing it.
 LOCAL = {

@@ -28,9 +28,9 @@ import sys
 from collections.abc import Callable, Sequence
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path[:1] = [str(ROOT / "bench"), str(ROOT / "tests" / "e2e")]
+sys.path[0] = str(ROOT / "bench")  # this script is part of the package afs
 import cpu_state  # noqa: E402
-import testbed  # type: ignore[import]  # noqa: E402
+import testbed  # noqa: E402
 from afs import partitions, report, steps, workload  # noqa: E402
 
 FILESYSTEMS = (*partitions.LOCAL, "etcfs", "etcfs-localflocks", "native")

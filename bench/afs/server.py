@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import IO
 
-import testbed  # type: ignore[import]
+import testbed
 
 CELL, PROGRAMS = "test.cell", "/usr/lib/openafs"
 ADDRESSES = {"afs1": "10.9.9.1", "afs2": "10.9.9.2", "afs3": "10.9.9.3"}

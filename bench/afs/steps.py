@@ -7,7 +7,7 @@ import pathlib
 import time
 from collections.abc import Callable, Collection, Iterator
 
-import testbed  # type: ignore[import]
+import testbed
 import volumes
 from afs import dump_format, server, workload
 from afs.partitions import WAIT_S, Partition

@@ -5,12 +5,11 @@ import os
 import pathlib
 import shlex
 import socket
-import sys
 import time
 import uuid
 from collections.abc import Callable
 
-import testbed  # type: ignore[import]
+import testbed
 from fsbench.workloads import GROUPS
 
 ADDRESS = "10.0.0.1"  # exists only in our network namespace; GlusterFS and MooseFS refuse loopback addresses
@@ -81,7 +80,7 @@ class Filesystem:
             time.sleep(0.5)  # its other threads close their files after the main thread has ended
 
     def remount_command(self) -> str:
-        return shlex.join([sys.executable, testbed.__file__, "remount", str(self.bed.dir), "a"])
+        return str(self.bed.remount_command("a"))
 
     def version(self) -> str:
         return output("dpkg-query", "-W", "-f=${Package} ${Version}", self.packages[0])

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 
-import testbed  # type: ignore[import]
+import testbed
 from comparison.filesystems import Filesystem, output
 from fsbench import VERSION, results
 from fsbench.results import Document

@@ -7,7 +7,7 @@ import re
 import shlex
 
 import cpu_state
-import testbed  # type: ignore[import]
+import testbed
 from comparison.filesystems import Ceph, EtcFS, Ext4, Filesystem, Gluster, Memory, Moose
 from fsbench.workloads import GROUPS, TWO_NODE_GROUPS, choose
 

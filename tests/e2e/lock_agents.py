@@ -12,7 +12,7 @@ import time
 import traceback
 
 from testbed import libc
-from workers import PR_SET_PDEATHSIG, where
+from testbed.workers import PR_SET_PDEATHSIG, where
 
 FLOCK = struct.Struct("hhqqi4x")
 KINDS = ("flock", "posix", "ofd")

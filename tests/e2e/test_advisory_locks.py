@@ -15,9 +15,9 @@ import tempfile
 import time
 
 import testbed
-import workers
 from lock_agents import INTERRUPTED, KINDS, S, X, Agent, lock, who_holds
-from workers import Counters, opened, rounds, together
+from testbed import workers
+from testbed.workers import Counters, opened, rounds, together
 
 TTL_S = 3
 LATER_S = 10

@@ -17,10 +17,10 @@ import subprocess
 import sys
 import tempfile
 
-import stored_filesystem
 import testbed
 from ctl_case import CtlCase
-from workers import Counters, Team, opened
+from testbed import stored_filesystem
+from testbed.workers import Counters, Team, opened
 
 BLOCK, MIB = 4096, 1 << 20
 

@@ -14,9 +14,8 @@ import subprocess
 import sys
 import time
 
-import node_logs
 import testbed
-from testbed import bin_dir, libc, run
+from testbed import bin_dir, libc, node_logs, run
 
 DATA = os.urandom(64 << 10)
 SYS_IO_SETUP, SYS_IO_SUBMIT, SYS_IO_GETEVENTS = {"x86_64": (206, 209, 208), "aarch64": (0, 2, 4)}[platform.machine()]

@@ -8,8 +8,8 @@ import shutil
 
 import testbed
 from ctl_case import CtlCase
-from raw_records import Records
-from workers import opened
+from testbed.raw_records import Records
+from testbed.workers import opened
 
 GIB = 1 << 30
 KEY_OVERHEAD = 200  # bytes in etcd's database

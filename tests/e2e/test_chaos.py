@@ -20,13 +20,10 @@ import sys
 import threading
 import time
 
-import chaos
 import histories
-import netbed
-import node_logs
 import testbed
-from linux_calls import outcome
-import workers
+from testbed import chaos, netbed, node_logs, workers
+from testbed.linux_calls import outcome
 
 TTL_S = float(os.environ.get("ETCFS_CHAOS_TTL") or 3)
 MODE = os.environ.get("ETCFS_CHAOS_MODE") or "redirect"
@@ -111,10 +108,10 @@ class Base(testbed.Case):
         self.assertIsNone(self.bed.pid(node))
 
     def cut(self, node, *ways):
-        chaos.cut(self.bed, f"node-{node}", self.bed.members, ways or ("input", "output"))
+        netbed.cut(self.bed, f"node-{node}", self.bed.members, ways or ("input", "output"))
 
     def heal(self, node):
-        return chaos.heal(self.bed, f"node-{node}")
+        return netbed.heal(self.bed, f"node-{node}")
 
     def log_size(self, node):
         return self.bed.log(f"node-{node}").stat().st_size
@@ -419,14 +416,14 @@ class Chaos(Base):
     def test_leader_cut_off(self):
         name, writer = self.begin()
         before = [self.epoch(n) for n in self.nodes]
-        old = chaos.leader(self.bed)
+        old = self.bed.etcd_leader()
         everybody = [a for host, a in self.bed.hosts.items() if host != f"etcd{old}"]
-        chaos.cut(self.bed, f"etcd{old}", everybody)
+        netbed.cut(self.bed, f"etcd{old}", everybody)
         try:
-            self.await_that("another leads", lambda: chaos.leader(self.bed) not in (None, old), 30)
+            self.await_that("another leads", lambda: self.bed.etcd_leader() not in (None, old), 30)
             writer.wait_synced()
         finally:
-            self.assertGreater(chaos.heal(self.bed, f"etcd{old}"), 0)
+            self.assertGreater(netbed.heal(self.bed, f"etcd{old}"), 0)
         self.nobody_is_fenced(name, writer, before)
 
     @repeated

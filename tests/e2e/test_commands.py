@@ -7,9 +7,8 @@ import signal
 import subprocess
 import time
 
-import node_logs
 import testbed
-from testbed import bin_dir, run
+from testbed import bin_dir, node_logs, run
 
 
 class Commands(testbed.Case):

@@ -10,9 +10,9 @@ import re
 import shutil
 import subprocess
 
-import stored_filesystem
 import testbed
-from workers import opened
+from testbed import stored_filesystem
+from testbed.workers import opened
 
 DAMAGED = "damaged record; unmount all nodes and run etcfsctl fsck --repair"
 QUARANTINED = "arena quarantined; unmount all nodes and run etcfsctl fsck --repair"

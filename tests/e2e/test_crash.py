@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import time
-import unittest.mock
 
 import testbed
 
@@ -242,8 +241,8 @@ class Crash(testbed.Case):
             self.addCleanup(hung.wait, 30)
         finally:
             start = time.monotonic()
-            with unittest.mock.patch.multiple(testbed, UMOUNT_WAIT_S=5, KILL_WAIT_S=3):
-                self.assertFalse(bed.close())
+            bed.umount_wait_s, bed.kill_wait_s = 5, 3
+            self.assertFalse(bed.close())
             self.assertLess(time.monotonic() - start, 60)
         self.assertFalse(bed.dir.exists())
 

@@ -12,9 +12,9 @@ import tempfile
 import time
 
 import testbed
-from csi_driver import PROGRAM, Client, Driver, forbid_mount_setattr, grpc, wait_for
-from linux_calls import outcome
 from testbed import mounts_under, run
+from testbed.csi_driver import PROGRAM, Client, Driver, forbid_mount_setattr, grpc, wait_for
+from testbed.linux_calls import outcome
 
 DRIVER = "csi.etcfs.io"
 KIB4, MIB = 4096, 1 << 20

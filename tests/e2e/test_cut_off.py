@@ -10,10 +10,9 @@ import subprocess
 import sys
 import time
 
-import node_logs
 import testbed
-import workers
-from workers import opened
+from testbed import node_logs, workers
+from testbed.workers import opened
 
 TTL_S = 3
 

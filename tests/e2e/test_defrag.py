@@ -10,7 +10,7 @@ import sys
 import time
 
 import testbed
-import workers
+from testbed import workers
 
 MB = 1 << 20
 BLOCK = 4096

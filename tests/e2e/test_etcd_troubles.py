@@ -10,8 +10,7 @@ import threading
 import time
 
 import testbed
-import workers
-from testbed import recorded_pid, run
+from testbed import recorded_pid, run, workers
 
 
 class Worker(threading.Thread):

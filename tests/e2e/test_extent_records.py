@@ -6,8 +6,8 @@ import random
 import time
 
 import testbed
-from raw_records import Records
-from workers import opened
+from testbed.raw_records import Records
+from testbed.workers import opened
 
 BLOCK = 4096
 BLOCKS = 4000

@@ -9,10 +9,10 @@ import signal
 import stat
 import subprocess
 
-import stored_filesystem
 import testbed
-from raw_records import Records, entry_key, inode_key, message
-from workers import opened
+from testbed import stored_filesystem
+from testbed.raw_records import Records, entry_key, inode_key, message
+from testbed.workers import opened
 
 GARBAGE = b"\xff\xff\xff"
 BLOCK = 4096

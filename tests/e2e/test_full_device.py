@@ -9,7 +9,7 @@ import signal
 import time
 
 import testbed
-from workers import rounds
+from testbed.workers import rounds
 
 BLOCK = 4096
 MIB = 1 << 20

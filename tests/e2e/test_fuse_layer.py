@@ -15,8 +15,8 @@ import sys
 import time
 import traceback
 
-import node_logs
 import testbed
+from testbed import node_logs
 
 libc = ctypes.CDLL(None, use_errno=True)
 NOBODY = 65534

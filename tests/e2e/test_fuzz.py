@@ -9,11 +9,10 @@ The seed is printed; ETCFS_E2E_SEED makes the same choices. ETCFS_E2E_SCALE: how
 import os
 import random
 import subprocess
-import sys
 import time
 
 import testbed
-import workers
+from testbed import workers
 
 SEED = workers.new_seed()
 SECONDS = 2 * workers.scale()
@@ -33,7 +32,7 @@ class Fuzz(testbed.Case):
     def test_in_turn(self):
         """What one node has done the others see at once, whatever was open or mapped there; and all of it is there when the
         nodes have been mounted again."""
-        remount = " && ".join(f"{sys.executable} {testbed.__file__} remount {self.bed.dir} {n}" for n in self.nodes)
+        remount = " && ".join(map(self.bed.remount_command, self.nodes))
         self.assertEqual(0, self.fuzz("--drop-caches", *([] if testbed.REFERENCE else ["--remount", remount])).wait())
 
     def test_at_once(self):

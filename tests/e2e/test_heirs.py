@@ -11,11 +11,10 @@ import sys
 import threading
 import time
 
-import node_logs
 import testbed
 import test_cut_off
-import workers
-from workers import opened
+from testbed import node_logs, workers
+from testbed.workers import opened
 
 WAIT_FOR_LOCK = """import fcntl, os, sys
 fd = os.open(sys.argv[1], os.O_RDWR)

@@ -7,8 +7,8 @@ import random
 import sys
 
 import histories
-import netbed
 import testbed
+from testbed import netbed
 
 SECONDS = int(os.environ.get("ETCFS_HISTORY_SECONDS") or 20)
 PROCESSES = 2  # on each node

@@ -11,9 +11,9 @@ import struct
 import time
 
 import testbed
-from linux_calls import checked, handle_of, open_by_handle, outcome
 from testbed import run
-from workers import Counters, opened, rounds, together
+from testbed.linux_calls import checked, handle_of, open_by_handle, outcome
+from testbed.workers import Counters, opened, rounds, together
 
 IN_DELETE_SELF = 0x400
 

@@ -12,9 +12,9 @@ import subprocess
 import time
 
 import testbed
-from linux_calls import in_child, outcome
 from testbed import run
-from workers import opened, together
+from testbed.linux_calls import in_child, outcome
+from testbed.workers import opened, together
 
 
 class LinuxFeatures(testbed.Case):

@@ -11,11 +11,11 @@ import signal
 import subprocess
 import sys
 
-import stored_filesystem
 import testbed
 from ctl_case import CtlCase
-from stored_filesystem import dumped_part, manifest_of
-from workers import opened, together
+from testbed import stored_filesystem
+from testbed.stored_filesystem import dumped_part, manifest_of
+from testbed.workers import opened, together
 
 BLOCK, MIB = 4096, 1 << 20
 HOLDER = """

@@ -9,9 +9,9 @@ import stat
 import time
 
 import testbed
-from linux_calls import as_namespace_root, as_user, checked, outcome
 from testbed import run
-from workers import opened
+from testbed.linux_calls import as_namespace_root, as_user, checked, outcome
+from testbed.workers import opened
 
 OWNER, STRANGER, GROUP = 1000, 1001, 2000
 

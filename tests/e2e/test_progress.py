@@ -9,9 +9,9 @@ import signal
 import time
 
 import testbed
-from linux_calls import outcome
 from testbed import run
-from workers import Counters, Team, opened, together
+from testbed.linux_calls import outcome
+from testbed.workers import Counters, Team, opened, together
 
 BLOCK, MIB = 4096, 1 << 20
 CONTENT = (b"y" * BLOCK + b"x" * BLOCK) * 2048

@@ -10,9 +10,9 @@ import signal
 import subprocess
 import sys
 
-import node_logs
 import testbed
 from test_cut_off import ThroughForwarder
+from testbed import node_logs
 
 KILLED = "killed a process whose advisory lock was lost"
 BARRED = "a process has lost its advisory lock, and its changes fail from now on"

@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import testbed
-from workers import opened
+from testbed.workers import opened
 
 NOBODY = 65534
 AS_NOBODY = f"""import os, sys

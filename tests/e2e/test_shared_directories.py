@@ -7,8 +7,8 @@ import subprocess
 import time
 
 import testbed
-import workers
-from workers import Counters, rounds, together
+from testbed import workers
+from testbed.workers import Counters, rounds, together
 
 WAIT_S = 60
 

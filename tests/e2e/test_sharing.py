@@ -18,8 +18,8 @@ import sys
 import time
 
 import testbed
-import workers
-from workers import Counters, opened, rounds, together
+from testbed import workers
+from testbed.workers import Counters, opened, rounds, together
 
 
 class Sharing(testbed.Case):

@@ -19,8 +19,8 @@ import sys
 import time
 
 import testbed
-import workers
-from workers import Counters, opened
+from testbed import workers
+from testbed.workers import Counters, opened
 
 SECONDS = float(os.environ.get("ETCFS_E2E_FIRE_SECONDS") or 20)
 LONGEST_S = 30

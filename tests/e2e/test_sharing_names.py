@@ -14,9 +14,8 @@ import subprocess
 import time
 
 import testbed
-import workers
-from testbed import RENAME_EXCHANGE, RENAME_NOREPLACE, libc, renameat2
-from workers import Counters, opened, rounds, together
+from testbed import RENAME_EXCHANGE, RENAME_NOREPLACE, libc, renameat2, workers
+from testbed.workers import Counters, opened, rounds, together
 
 WAIT_S = 60  # for the other worker of a pair
 

@@ -16,9 +16,9 @@ import subprocess
 
 import testbed
 from ctl_case import CtlCase
-from linux_calls import as_user, checked, handle_of, open_by_handle, outcome
 from testbed import AT_FDCWD, run
-from workers import Counters, Team, opened
+from testbed.linux_calls import as_user, checked, handle_of, open_by_handle, outcome
+from testbed.workers import Counters, Team, opened
 
 BLOCK, MIB = 4096, 1 << 20
 OWNER, STRANGER = 1000, 1001

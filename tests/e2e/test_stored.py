@@ -9,10 +9,10 @@ import os
 import pathlib
 import time
 
-import stored_filesystem
 import testbed
 from ctl_case import CtlCase
-from workers import opened
+from testbed import stored_filesystem
+from testbed.workers import opened
 
 ARCHIVES = pathlib.Path(__file__).with_name("stored")
 BLOCK = 4096

@@ -22,9 +22,8 @@ import threading
 import time
 import unittest.mock
 
-import node_logs
 import testbed
-import workers
+from testbed import node_logs, workers
 
 SEED = int(os.environ.get("ETCFS_SEED") or random.SystemRandom().randrange(2**32))
 ROUNDS = int(os.environ.get("ETCFS_ROUNDS") or 4)

@@ -12,9 +12,8 @@ import threading
 import unittest
 import unittest.mock
 
-import node_logs
-import scraper
 import testbed
+from testbed import node_logs, scraper
 
 PAGE = '# HELP etcfs_suspended Text.\n# TYPE etcfs_suspended gauge\netcfs_suspended{node="a"} 0\n'
 

@@ -13,8 +13,7 @@ import sys
 import threading
 
 import testbed
-import workers
-from testbed import RENAME_EXCHANGE, RENAME_NOREPLACE, renameat2
+from testbed import RENAME_EXCHANGE, RENAME_NOREPLACE, renameat2, workers
 
 
 class TwoNodes(testbed.Case):

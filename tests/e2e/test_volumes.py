@@ -13,12 +13,11 @@ import stat
 import struct
 import subprocess
 
-import stored_filesystem
 import testbed
 from ctl_case import CtlCase
-from linux_calls import as_user, checked, outcome
-from testbed import run
-from workers import Counters, Team, new_seed, opened, scale
+from testbed import run, stored_filesystem
+from testbed.linux_calls import as_user, checked, outcome
+from testbed.workers import Counters, Team, new_seed, opened, scale
 
 BLOCK, MIB = 4096, 1 << 20
 OWNER, FRIEND, STRANGER = 1000, 1001, 1002

@@ -8,17 +8,13 @@ and afs3 takes over on node b.
 import concurrent.futures
 import fcntl
 import os
-import pathlib
 import re
 import shutil
 import subprocess
-import sys
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path[:1] = [str(ROOT / "bench"), str(ROOT / "tests" / "e2e")]
-import testbed  # noqa: E402
-from afs import dump_format, server, workload  # noqa: E402
+import testbed
+from afs import dump_format, server, workload
 
 SYNCED_APPENDS, UNSYNCED_APPENDS = 10, 20
 SERVER_LOCK = ("flock", "--nonblock", "/vicepa/server.lock")

@@ -21,11 +21,10 @@ import sys
 import tempfile
 import unittest
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "e2e"))
-import roots  # noqa: E402
-import testbed  # noqa: E402
-from testbed import REPO, run  # noqa: E402
-from writer import Writer  # noqa: E402
+import roots
+import testbed
+from testbed import REPO, node_logs, run
+from writer import Writer
 
 DEADLINE_S = 3600
 options = argparse.Namespace()
@@ -91,7 +90,7 @@ class Case(unittest.TestCase):
     def unmount_and_check(self):
         self.unmount()
         self.sh("etcfsctl check --config /etc/etcfs/b.toml")
-        logs = testbed.node_logs.NodeLogs(self.bed.dir / "log")
+        logs = node_logs.NodeLogs(self.bed.dir / "log")
         for node in "ab":
             self.bed.log(f"node-{node}").write_text(self.sh(f"cat /var/log/etcfs-{node}.log*"))
         self.assertEqual(logs.problems(), [])

@@ -15,8 +15,6 @@ DEVICE_SIZE = "768M"
 QUOTA = "64M"
 TTL_S = 3  # the daemon's default
 
-testbed.MOUNT_WAIT_S = testbed.UMOUNT_WAIT_S = STUCK_S  # both may have to wait for the end of a fault of etcd
-
 
 def command(*argv):
     return subprocess.run([str(word) for word in argv], stdin=subprocess.DEVNULL, capture_output=True, text=True,
@@ -28,6 +26,8 @@ def etcfsctl(*args):
 
 
 class Cluster(testbed.Testbed):
+    mount_wait_s = umount_wait_s = STUCK_S  # both may have to wait for the end of a fault of etcd
+
     def start(self, overwrite, options):
         self.start_etcd(len(MEMBERS))
         self.make_device(DEVICE_SIZE)

@@ -9,7 +9,7 @@ import os
 import struct
 import zlib
 
-from workers import opened
+from testbed.workers import opened
 
 MIB = 1 << 20
 CELL = 1024  # the size of the records in a file that is changed in place

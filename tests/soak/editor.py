@@ -22,8 +22,8 @@ import time
 import content
 from content import CELL, get, put, record, write_all
 from state import AREAS, SYNCED, History
+from testbed.workers import opened
 from worker import Worker, in_child
-from workers import opened
 
 EDITORS = 5
 MOST_CELLS = 1500

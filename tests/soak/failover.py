@@ -22,8 +22,8 @@ import content
 from content import CELL
 from editor import store_mapped
 from state import NODES, Stamp, now
+from testbed.workers import opened
 from worker import MOST_REPORTS, Killed, Worker
-from workers import opened
 
 LOCKS = {
     "flock": lambda fd: fcntl.flock(fd, fcntl.LOCK_EX),

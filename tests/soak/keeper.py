@@ -11,8 +11,8 @@ import content
 import editor
 from cluster import etcfsctl
 from content import differences, digest, read_tree
+from testbed.workers import opened
 from worker import Worker
-from workers import opened
 
 MOST_KEPT = 5
 

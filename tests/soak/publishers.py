@@ -16,8 +16,8 @@ import content
 import testbed
 from content import CELL
 from state import NODES, SYNCED, History
+from testbed.workers import opened
 from worker import Worker
-from workers import opened
 
 CREATE = os.O_WRONLY | os.O_CREAT
 PIECES = 3

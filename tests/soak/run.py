@@ -15,18 +15,17 @@ import tempfile
 import traceback
 from pathlib import Path
 
-sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "e2e"))
-import cluster  # noqa: E402
-import editor  # noqa: E402
-import failover  # noqa: E402
-import faults  # noqa: E402
-import publishers  # noqa: E402
-import testbed  # noqa: E402
-import workers  # noqa: E402
-from audit import Audit  # noqa: E402
-from keeper import Keeper  # noqa: E402
-from logs import LogWatcher  # noqa: E402
-from state import AREAS, NODES, STUCK_S, State, now, wait_until  # noqa: E402
+import cluster
+import editor
+import failover
+import faults
+import publishers
+import testbed
+from audit import Audit
+from keeper import Keeper
+from logs import LogWatcher
+from state import AREAS, NODES, STUCK_S, State, now, wait_until
+from testbed import workers
 
 ROUND_S = 45
 

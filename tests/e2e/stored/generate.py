@@ -16,12 +16,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent))
-import stored_filesystem  # noqa: E402
-import testbed  # noqa: E402
-from workers import opened  # noqa: E402
+import testbed
+from testbed import stored_filesystem
+from testbed.workers import opened
 
+HERE = Path(__file__).resolve().parent
 BLOCK, MIB = 4096, 1 << 20
 DEVICE_MIB = 136  # the last arena is partial
 

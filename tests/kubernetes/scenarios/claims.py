@@ -3,13 +3,12 @@
 import errno
 import os
 import random
-import sys
 from typing import Any
 
 from releases import Release
 from rig.node import NODES, A, B
 from rig.pods import Pod, delete_applications
-from rig.support import TOP, expect
+from rig.support import expect
 
 from . import in_pod
 from .workloads import expect_content, expect_errno
@@ -19,8 +18,7 @@ MIB = 1 << 20
 
 class Controller:
     def __init__(self, release: Release) -> None:
-        sys.path.append(str(TOP / "tests/e2e"))
-        from csi_driver import Client  # run.py lists the scenarios before gRPC is installed
+        from testbed.csi_driver import Client  # run.py lists the scenarios before gRPC is installed
 
         pod, = release.pods("controller")
         node, = (node for node in NODES if node.name == pod["spec"]["nodeName"])

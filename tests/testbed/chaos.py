@@ -1,6 +1,5 @@
 #!/usr/bin/env python3
-"""What the chaos tests have in common: a writer whose every byte is known, the judge of what is left of it, and
-faults of the network.
+"""What the chaos tests have in common: a writer whose every byte is known, the judge of what is left of it.
 
 The writer overwrites random runs of cells in a few files, syncs now and then, and says in a journal outside
 of the filesystem what it begins, what was acknowledged and what an fsync has covered. The journal outlives
@@ -14,14 +13,10 @@ still has old data on its way.
 import errno
 import hashlib
 import itertools
-import json
 import os
 import random
-import re
 import sys
 import time
-
-from testbed import run
 
 CELL = 512
 CELLS = 256     # in each file
@@ -138,37 +133,6 @@ class Content:
                 os.fsync(fd)
             finally:
                 os.close(fd)
-
-
-# ---- the network ----------------------------------------------------------------------------------
-
-def cut(bed, host, others, ways=("input", "output")):
-    """Drops what the host gets from (input) or sends to (output) the addresses, like a cable that is out."""
-    rules = ["add table inet chaos"]
-    for way in ways:
-        rules += [f"add chain inet chaos {way} {{ type filter hook {way} priority 0; }}",
-                  f"add rule inet chaos {way} ip {'saddr' if way == 'input' else 'daddr'} "
-                  f"{{ {', '.join(others)} }} counter drop"]
-    run(bed.on_host(host, ["nft", "; ".join(rules)]))
-
-
-def heal(bed, host):
-    """Ends the cut; returns how many packets it has dropped, the proof that there was one."""
-    listed = run(bed.on_host(host, ["nft", "list", "ruleset"])).stdout
-    dropped = sum(int(n) for n in re.findall(r"counter packets (\d+)", listed))
-    run(bed.on_host(host, ["nft", "flush", "ruleset"]))
-    return dropped
-
-
-def leader(bed):
-    """The index of the etcd member that leads; None if none says so."""
-    out = run(["etcdctl", "--endpoints", bed.endpoints, "endpoint", "status", "-w", "json"], check=False).stdout
-    for line in out.splitlines():
-        for status in json.loads(line) if line.startswith("[") else ():
-            s = status["Status"]
-            if s.get("leader") == s["header"]["member_id"]:
-                return bed.endpoints.split(",").index(status["Endpoint"])
-    return None
 
 
 if __name__ == "__main__":

@@ -5,7 +5,8 @@ import http.client
 import json
 from typing import Any, Iterable, Optional, Union
 
-import testbed
+from .bed import Testbed
+from .commands import BedError
 
 
 def varint(number: int) -> bytes:
@@ -34,7 +35,7 @@ def entry_key(directory: int, name: str) -> str:
 class Records:
     """Keys are relative to the filesystem's prefix, with one character per byte."""
 
-    def __init__(self, bed: testbed.Testbed) -> None:
+    def __init__(self, bed: Testbed) -> None:
         self._port = bed.ports[0][0]
         self._prefix = f"/etcfs/{bed.fs}/"
 
@@ -46,7 +47,7 @@ class Records:
         finally:
             etcd.close()
         if "header" not in reply:
-            raise testbed.BedError(f"etcd rejects the {method}: {reply}")
+            raise BedError(f"etcd rejects the {method}: {reply}")
         return reply
 
     def _key(self, key: str) -> str:

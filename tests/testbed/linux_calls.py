@@ -6,9 +6,10 @@ import os
 import pickle
 import struct
 
-from testbed import AT_FDCWD, libc
-
-CLONE_NEWUSER = 0x10000000
+libc = ctypes.CDLL(None, use_errno=True)
+CLONE_NEWNS, CLONE_NEWUSER, MNT_DETACH = 0x20000, 0x10000000, 2
+AT_FDCWD, AT_SYMLINK_FOLLOW = -100, 0x400
+RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 MAX_HANDLE_SZ = 128
 
 
@@ -17,6 +18,31 @@ def checked(name, *args):
     if result < 0:
         raise OSError(ctypes.get_errno(), name)
     return result
+
+
+def renameat2(old, new, flags):
+    if libc.renameat2(AT_FDCWD, os.fsencode(old), AT_FDCWD, os.fsencode(new), flags) != 0:
+        e = ctypes.get_errno()
+        raise OSError(e, os.strerror(e), os.fspath(new))
+
+
+def syncfs(path):
+    """Use this instead of os.sync(), which also flushes and waits for the mounts of other tests."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        if libc.syncfs(fd) != 0:
+            e = ctypes.get_errno()
+            raise OSError(e, os.strerror(e), os.fspath(path))
+    finally:
+        os.close(fd)
+
+
+def link_open_file(fd, new):
+    """Gives an open file a name (os.link cannot follow the link in /proc)."""
+    old = f"/proc/self/fd/{fd}".encode()
+    if libc.linkat(AT_FDCWD, old, AT_FDCWD, os.fsencode(new), AT_SYMLINK_FOLLOW) != 0:
+        e = ctypes.get_errno()
+        raise OSError(e, os.strerror(e), os.fspath(new))
 
 
 def outcome(call, *args):

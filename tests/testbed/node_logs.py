@@ -2,8 +2,9 @@
 
 import dataclasses
 import re
-import time
 from pathlib import Path
+
+from .polling import poll
 
 # No test can declare these as expected. The signals are SIGILL, SIGBUS, SIGFPE and SIGSEGV.
 CRASH = re.compile(r"[Aa]ssertion|Sanitizer|runtime error:|terminate called|\bsignal=(4|7|8|11)\b")
@@ -74,11 +75,16 @@ class NodeLogs:
     def problems(self, timeout_s: float = 10) -> list[str]:
         """Waits for the expected lines, then reports missing and unexpected ones and clears the expectations."""
         expected, self._expected = self._expected, []
-        deadline = time.monotonic() + timeout_s
-        lines = self.new_lines()
-        while (missing := [e for e in expected if not any(map(e.matches, lines))]) and time.monotonic() < deadline:
-            time.sleep(0.05)
-            lines += self.new_lines()
+        lines: list[Line] = []
+
+        def missing() -> list[Expected]:
+            return [e for e in expected if not any(map(e.matches, lines))]
+
+        def read_on() -> bool:
+            lines.extend(self.new_lines())
+            return not missing()
+
+        poll(read_on, timeout_s, 0.05)
         unexpected = [line for line in lines if line.is_error() and not any(e.matches(line) for e in expected)]
-        return ([f"node-{e.node} did not log the error: {e.message}" for e in missing]
+        return ([f"node-{e.node} did not log the error: {e.message}" for e in missing()]
                 + [f"unexpected in the log of {line}" for line in unexpected[:20]])

@@ -14,16 +14,17 @@ os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # read at import; no child process
 import grpc  # noqa: E402
 from google.protobuf import descriptor_pb2, message_factory  # noqa: E402
 
-import testbed  # noqa: E402
+from .linux_calls import libc  # noqa: E402
+from .paths import REPO, bin_dir  # noqa: E402
 
-PROGRAM = testbed.bin_dir() / "etcfs-csi"
+PROGRAM = bin_dir() / "etcfs-csi"
 
 
 @functools.cache
 def methods():
     """Maps the name of each call to its path, request class and reply class."""
     files = descriptor_pb2.FileDescriptorSet.FromString(subprocess.check_output(
-        ["protoc", "-o/dev/stdout", "csi.proto", "csi_registration.proto"], cwd=testbed.REPO / "proto")).file
+        ["protoc", "-o/dev/stdout", "csi.proto", "csi_registration.proto"], cwd=REPO / "proto")).file
     types = message_factory.GetMessages(files)
     return {m.name: (f"/{file.package}.{service.name}/{m.name}", types[m.input_type[1:]], types[m.output_type[1:]])
             for file in files for service in file.service for m in service.method}
@@ -43,7 +44,7 @@ def forbid_mount_setattr():
         "HBBI" * 4, load, 0, 0, 0, jump_if_equal, 0, 1, mount_setattr, give, 0, 0, fail | errno.ENOSYS,
         give, 0, 0, allow))
     set_seccomp, mode_filter = 22, 2
-    assert testbed.libc.prctl(set_seccomp, mode_filter, struct.pack("HP", 4, ctypes.addressof(rules))) == 0
+    assert libc.prctl(set_seccomp, mode_filter, struct.pack("HP", 4, ctypes.addressof(rules))) == 0
 
 
 class Client:

@@ -17,7 +17,8 @@ import sys
 import time
 import traceback
 
-from testbed import libc, say
+from .commands import say
+from .linux_calls import libc
 
 PR_SET_PDEATHSIG = 1
 fork = multiprocessing.get_context("fork")

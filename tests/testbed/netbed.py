@@ -8,15 +8,13 @@ bed takes it down too.
 import itertools
 import os
 import random
-import time
+import re
 
-import testbed
-from testbed import BedError, recorded_pid, reap, run, tail
-
-CLIENT_PORT, PEER_PORT = 2379, 2380
+from .bed import Testbed
+from .commands import run
 
 
-class NetBed(testbed.Testbed):
+class NetBed(Testbed):
     """Testbed on a bridge of its own. Nodes and members get their namespaces when they are started."""
 
     numbers = itertools.count()  # of the beds of this process
@@ -39,7 +37,7 @@ class NetBed(testbed.Testbed):
     def namespace(self, host):
         return f"etcfs{self.tag}-{host}"
 
-    def add_host(self, host):
+    def address_of(self, host):
         """A namespace with an address; the same one if it is there. Returns the address."""
         if host in self.hosts:
             return self.hosts[host]
@@ -57,50 +55,23 @@ class NetBed(testbed.Testbed):
 
     def on_host(self, host, argv):
         """The command in the host's network, and in everybody's mounts (`ip netns exec` has its own)."""
-        self.add_host(host)
+        self.address_of(host)
         return ["nsenter", f"--net=/run/netns/{self.namespace(host)}", "--", *argv]
 
-    # -- etcd --
 
-    def start_etcd(self, members=1):
-        self.ports = [(CLIENT_PORT, PEER_PORT)] * members
-        self.members = [self.add_host(f"etcd{i}") for i in range(members)]
-        for i in range(members):
-            self.start_member(i)
-        for i in range(members):
-            self.wait_member(i)
+def cut(bed, host, others, ways=("input", "output")):
+    """Drops what the host gets from (input) or sends to (output) the addresses, like a cable that is out."""
+    rules = ["add table inet chaos"]
+    for way in ways:
+        rules += [f"add chain inet chaos {way} {{ type filter hook {way} priority 0; }}",
+                  f"add rule inet chaos {way} ip {'saddr' if way == 'input' else 'daddr'} "
+                  f"{{ {', '.join(others)} }} counter drop"]
+    run(bed.on_host(host, ["nft", "; ".join(rules)]))
 
-    def start_member(self, i):
-        client, peer = (f"http://{self.members[i]}:{port}" for port in self.ports[i])
-        cluster = ",".join(f"m{j}=http://{m}:{PEER_PORT}" for j, m in enumerate(self.members))
-        return self.spawn(f"etcd-{i}", self.on_host(f"etcd{i}", [
-            "etcd", "--name", f"m{i}", "--data-dir", self.dir / f"etcd-{i}",
-            "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-            "--initial-cluster", cluster, "--initial-cluster-token", self.dir.name,
-            "--logger", "zap", "--log-level", "warn", *self.etcd_args]))
 
-    def wait_member(self, i, seconds=30):
-        deadline = time.monotonic() + seconds
-        while True:
-            try:
-                if "true" in testbed.http_get(CLIENT_PORT, "/health", host=self.members[i]):
-                    return
-            except OSError:
-                pass
-            if recorded_pid(self.dir / "pids" / f"etcd-{i}") is None or time.monotonic() > deadline:
-                raise BedError(f"etcd member {i} does not start\n{tail(self.log(f'etcd-{i}'))}")
-            reap()
-            time.sleep(0.05)
-
-    @property
-    def endpoints(self):
-        return ",".join(f"{m}:{CLIENT_PORT}" for m in self.members)
-
-    # -- nodes --
-
-    def address_of(self, node):
-        return self.add_host(f"node-{node}")
-
-    def mount_argv(self, node, *args, **kw):
-        return [str(a) for a in self.on_host(f"node-{node}", super().mount_argv(node, *args, **kw))]
+def heal(bed, host):
+    """Ends the cut; returns how many packets it has dropped, the proof that there was one."""
+    listed = run(bed.on_host(host, ["nft", "list", "ruleset"])).stdout
+    dropped = sum(int(n) for n in re.findall(r"counter packets (\d+)", listed))
+    run(bed.on_host(host, ["nft", "flush", "ruleset"]))
+    return dropped

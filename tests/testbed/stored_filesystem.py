@@ -13,8 +13,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import testbed
-from workers import opened
+from .bed import Testbed
+from .commands import BedError, run
+from .mounts import attach_loop
+from .paths import bin_dir
+from .workers import opened
 
 Manifest = dict[str, dict[str, Any]]
 
@@ -62,7 +65,7 @@ def describe(path: Path) -> dict[str, Any]:
                 digest.update(os.pread(file.fileno(), end - start, start))
         entry["sha256"] = digest.hexdigest()
         if status.st_size:  # st_blocks of a fragmented file is an estimate until the node has loaded its extents
-            entry["blocks"] = int(testbed.run(["stat", "--cached=never", "--format=%b", path]).stdout)
+            entry["blocks"] = int(run(["stat", "--cached=never", "--format=%b", path]).stdout)
     return entry
 
 
@@ -89,19 +92,18 @@ def dumped_part(manifest: Manifest) -> Manifest:
 
 def listing(top: Path, kind: str) -> dict[str, dict[str, Any]]:
     """All volumes or snapshots by ID, with paths that do not depend on the mount point."""
-    reply = testbed.run([testbed.bin_dir() / "etcfsctl", kind, "list", top, "--json"]).stdout
+    reply = run([bin_dir() / "etcfsctl", kind, "list", top, "--json"]).stdout
     return {str(row["id"]): {**row, "path": row["path"] and os.path.relpath(row["path"], top)}
             for row in json.loads(reply)[kind + "s"]}
 
 
-def records(bed: testbed.Testbed) -> list[dict[str, str]]:
+def records(bed: Testbed) -> list[dict[str, str]]:
     """The filesystem's keys and values in base64, oldest first, without those that expire with a lease."""
-    reply = testbed.run(["etcdctl", "--endpoints", bed.endpoints, "get", "--prefix", f"/etcfs/{bed.fs}/",
-                         "--sort-by=MODIFY", "-w", "json"]).stdout
+    reply = bed.etcdctl("get", "--prefix", f"/etcfs/{bed.fs}/", "--sort-by=MODIFY", "-w", "json").stdout
     return [{"key": kv["key"], "value": kv.get("value", "")} for kv in json.loads(reply)["kvs"] if "lease" not in kv]
 
 
-def record_kinds(bed: testbed.Testbed) -> set[str]:
+def record_kinds(bed: Testbed) -> set[str]:
     return {base64.b64decode(record["key"]).split(b"/")[3].decode() for record in records(bed)}
 
 
@@ -114,20 +116,20 @@ def anonymous(record: dict[str, str]) -> dict[str, str]:
     return {**record, "value": base64.b64encode(value).decode()}
 
 
-def save(bed: testbed.Testbed, manifest: Manifest, archive: Path, *more_files: str) -> None:
+def save(bed: Testbed, manifest: Manifest, archive: Path, *more_files: str) -> None:
     (bed.dir / "keys.json").write_text(json.dumps([anonymous(record) for record in records(bed)], indent=1))
     (bed.dir / "manifest.json").write_text(json.dumps(manifest, indent=1, sort_keys=True))
-    testbed.run(["tar", "--sparse", "-cJf", archive, "-C", bed.dir, "manifest.json", "keys.json", "disk.img",
-                 *more_files])
+    run(["tar", "--sparse", "-cJf", archive, "-C", bed.dir, "manifest.json", "keys.json", "disk.img",
+         *more_files])
 
 
-def unpack(bed: testbed.Testbed, archive: Path) -> None:
+def unpack(bed: Testbed, archive: Path) -> None:
     """Extracts the files into the bed's directory, and attaches its device."""
-    testbed.run(["tar", "-xJf", archive, "-C", bed.dir])
-    bed.device = testbed.attach_loop(bed.dir / "disk.img")
+    run(["tar", "-xJf", archive, "-C", bed.dir])
+    bed.device = attach_loop(bed.dir / "disk.img")
 
 
-def restore(bed: testbed.Testbed, archive: Path) -> Manifest:
+def restore(bed: Testbed, archive: Path) -> Manifest:
     """Fills the bed's running etcd and attaches its device."""
     unpack(bed, archive)
     puts = [{"request_put": record} for record in json.loads((bed.dir / "keys.json").read_text())]
@@ -136,7 +138,7 @@ def restore(bed: testbed.Testbed, archive: Path) -> Manifest:
         etcd.request("POST", "/v3/kv/txn", json.dumps({"success": puts[start:start + 100]}))
         reply = json.load(etcd.getresponse())
         if not reply.get("succeeded"):
-            raise testbed.BedError(f"etcd rejects the keys of {archive}: {reply}")
+            raise BedError(f"etcd rejects the keys of {archive}: {reply}")
     etcd.close()
     manifest: Manifest = json.loads((bed.dir / "manifest.json").read_text())
     return manifest
