@@ -89,11 +89,10 @@ def postgres(bed: testbed.Testbed, data: pathlib.Path) -> Iterator[list[str]]:
     server = bed.spawn("postgres", [programs / "postgres", "-D", data, "-h", "", "-k", sockets], **as_user)
     address = ["-h", str(sockets), "-p", "5432", "-U", "bench"]
     try:
-        deadline = time.monotonic() + 60
-        while testbed.run([programs / "pg_isready", *address], check=False, env={}).returncode != 0:
-            if server.poll() is not None or time.monotonic() > deadline:
-                raise testbed.BedError(f"PostgreSQL does not start\n{testbed.tail(bed.log('postgres'))}")
-            time.sleep(0.1)
+        ready = testbed.poll(lambda: server.poll() is not None or testbed.run(
+            [programs / "pg_isready", *address], check=False, env={}).returncode == 0, 60, 0.1)
+        if not ready or server.poll() is not None:
+            raise testbed.BedError(f"PostgreSQL does not start\n{testbed.tail(bed.log('postgres'))}")
         yield [str(programs / "pgbench"), *address, "postgres"]
     finally:
         server.terminate()

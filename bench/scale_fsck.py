@@ -39,11 +39,8 @@ class Heartbeats:
 
     def longest_interval(self) -> float:
         """From the previous call to the next heartbeat."""
-        count, deadline = len(self._times), time.monotonic() + 60
-        while len(self._times) <= max(count, 1):
-            if time.monotonic() > deadline:
-                raise testbed.BedError("the node sends no heartbeats")
-            time.sleep(0.02)
+        count = max(len(self._times), 1)
+        testbed.wait_for("a heartbeat", lambda: len(self._times) > count, 60)
         times, self._times = self._times, self._times[-1:]
         return max(b - a for a, b in itertools.pairwise(times))
 

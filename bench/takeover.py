@@ -51,12 +51,10 @@ def one_run(bed, fault, n):
     journal = bed.dir / f"journal-{fault}{n}"
     writer = bed.spawn(f"writer-{fault}{n}", [sys.executable, chaos.__file__, top["a"], "a", n, journal])
     wanted = random.randrange(5, 40)
-    while chaos.synced_writes(journal) < wanted:
-        time.sleep(0.01)
+    testbed.wait_for("the writer", lambda: chaos.synced_writes(journal) >= wanted, 60, 0.01)
     fd = os.open(top["b"] / "f0", os.O_RDWR)  # B knows the file; A goes on with it
     wanted = chaos.synced_writes(journal) + 5
-    while chaos.synced_writes(journal) < wanted:
-        time.sleep(0.01)
+    testbed.wait_for("the writer", lambda: chaos.synced_writes(journal) >= wanted, 60, 0.01)
     begin = time.monotonic()
     if fault == "partition":
         netbed.cut(bed, "node-a", bed.members)

@@ -164,8 +164,7 @@ class Cluster:
             figures.update(timed([self.etcfsctl, *words], stdin))
             if words[1] == "remove":
                 begin = time.monotonic()
-                while self.removal_is_running():
-                    time.sleep(0.1)
+                testbed.wait_for("the removal", lambda: not self.removal_is_running(), 6 * 3600, 0.1)
                 figures["background_s"] = time.monotonic() - begin
         return figures
 

@@ -7,7 +7,6 @@ import pathlib
 import select
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from typing import IO
 
@@ -90,11 +89,10 @@ class Server:
 
     def wait_for(self, *words: Word) -> None:
         """Repeats such a command until it succeeds."""
-        deadline = time.monotonic() + START_WAIT_S
-        while (done := testbed.run(self.argv("timeout", "2", *words, "-localauth"), check=False)).returncode:
-            if time.monotonic() > deadline:
-                raise testbed.BedError(f"{self.name}: {' '.join(map(str, words))} keeps failing\n{done.stdout}")
-            time.sleep(0.2)
+        argv = self.argv("timeout", "2", *words, "-localauth")
+        testbed.wait_for(f"{self.name} to answer {' '.join(map(str, words))}",
+                         lambda: testbed.run(argv, check=False).returncode == 0, START_WAIT_S, 0.2,
+                         lambda: testbed.run(argv, check=False).stdout)
 
     def start_bosserver(self, *wrapper: str) -> None:
         """It restarts the servers that were created before."""

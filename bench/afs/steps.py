@@ -70,11 +70,8 @@ def boot(machine: server.Server, partition: pathlib.Path) -> None:
 
 def confirm_salvage(machine: server.Server) -> None:
     """The salvage server copies its worker's log a moment after the worker has ended."""
-    deadline = time.monotonic() + server.START_WAIT_S
-    while f"Salvaged {VOLUME} " not in (machine.logs / "SalsrvLog").read_text():
-        if time.monotonic() > deadline:
-            raise testbed.BedError("the salvage server's log does not report the volume as salvaged")
-        time.sleep(0.1)
+    testbed.wait_for("the salvage server to log the volume as salvaged",
+                     lambda: f"Salvaged {VOLUME} " in (machine.logs / "SalsrvLog").read_text(), server.START_WAIT_S)
 
 
 def openafs_steps(session: Session, machine: server.Server, dump: pathlib.Path) -> None:

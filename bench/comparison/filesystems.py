@@ -7,7 +7,6 @@ import shlex
 import socket
 import time
 import uuid
-from collections.abc import Callable
 
 import testbed
 from fsbench.workloads import GROUPS
@@ -31,14 +30,6 @@ def isolate() -> None:
     output("ip", "address", "add", f"{ADDRESS}/24", "dev", "bench")
     for link in ("lo", "bench"):
         output("ip", "link", "set", link, "up")
-
-
-def wait_until(what: str, ready: Callable[[], object]) -> None:
-    deadline = time.monotonic() + START_S
-    while not ready():
-        if time.monotonic() > deadline:
-            raise testbed.BedError(f"{what} is not ready after {START_S} s")
-        time.sleep(0.2)
 
 
 def mount_ext4(bed: testbed.Testbed, size: str, node: str = "ext4") -> tuple[str, pathlib.Path]:
@@ -157,7 +148,7 @@ class Gluster(Filesystem):
         (home / "glusterd.vol").write_text(f"volume management\n    type mgmt/glusterd\n{text}end-volume\n")
         bed.spawn("glusterd", ["glusterd", "--no-daemon", "-f", home / "glusterd.vol", "-l", bed.log("glusterd.log"),
                                "-p", home / "pid"])
-        wait_until("glusterd", (home / "socket").exists)
+        testbed.wait_for("glusterd", (home / "socket").exists, START_S, 0.2)
         volume = ["gluster", "--mode=script", f"--glusterd-sock={home / 'socket'}", "volume"]
         output(*volume, "create", "bench", f"{ADDRESS}:{brick}/data")
         try:
@@ -191,10 +182,10 @@ class Moose(Filesystem):
         (home / "exports").write_text("* / rw,alldirs,admin,maproot=0:0\n")
         (home / "disks").write_text(f"{disk}\n")
         self.server("mfsmaster", f"EXPORTS_FILENAME = {home / 'exports'}\n")
-        wait_until("mfsmaster", lambda: output("ss", "-Hltn", "sport", "=", ":9421"))
+        testbed.wait_for("mfsmaster", lambda: output("ss", "-Hltn", "sport", "=", ":9421"), START_S, 0.2)
         self.server("mfschunkserver", f"MASTER_HOST = {ADDRESS}\nHDD_CONF_FILENAME = {home / 'disks'}\n")
         self.mount("a")
-        wait_until("mfschunkserver", lambda: os.statvfs(self.bed.mountpoint("a")).f_bavail)
+        testbed.wait_for("mfschunkserver", lambda: os.statvfs(self.bed.mountpoint("a")).f_bavail, START_S, 0.2)
         output("mfssetgoal", "1", self.bed.mountpoint("a"))
 
     def client(self, point: pathlib.Path) -> list[object]:
@@ -246,7 +237,7 @@ bluestore block create = false
         for pool in ("names", "data"):
             self.ceph("osd", "pool", "create", pool, "32")
         self.ceph("fs", "new", "bench", "names", "data")
-        wait_until("Ceph's metadata server", lambda: "up:active" in self.ceph("mds", "stat"))
+        testbed.wait_for("Ceph's metadata server", lambda: "up:active" in self.ceph("mds", "stat"), START_S, 0.2)
 
     def client(self, point: pathlib.Path) -> list[object]:
         if self.in_kernel:  # noshare: each mount is a client of its own

@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import time
 
 import testbed
 
@@ -32,12 +31,3 @@ class CtlCase(testbed.Case):
         path = self.bed.dir / f"{name}.toml"
         path.write_text("".join(f"{key} = {json.dumps(str(value))}\n" for key, value in settings.items()))
         return "--config", path
-
-    def eventually(self, expected, read):
-        deadline = time.monotonic() + 40
-        while (found := read()) != expected and time.monotonic() < deadline:
-            time.sleep(0.1)
-        self.assertEqual(expected, found)
-
-    def await_log(self, node, text):
-        self.eventually(text, lambda: text if text in (log := self.bed.log(f"node-{node}").read_text()) else log)

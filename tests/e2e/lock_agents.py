@@ -8,10 +8,9 @@ import os
 import pathlib
 import signal
 import struct
-import time
 import traceback
 
-from testbed import libc
+from testbed import libc, wait_for
 from testbed.workers import PR_SET_PDEATHSIG, where
 
 FLOCK = struct.Struct("hhqqi4x")
@@ -136,14 +135,13 @@ class Agent:
 
     def await_blocked(self):
         """Returns when the process waits within flock or fcntl."""
-        deadline = time.monotonic() + ANSWER_S
-        while True:
-            call = pathlib.Path(f"/proc/{self.pid}/syscall").read_text().split()
-            if call[0] in BLOCKING_CALLS:
-                return
+        syscall = pathlib.Path(f"/proc/{self.pid}/syscall")
+
+        def is_blocked():
+            if syscall.read_text().split()[0] in BLOCKING_CALLS:
+                return True
             assert not self.pipe.poll(0), f"does not wait: {self.pipe.recv()}"
-            assert time.monotonic() < deadline, call
-            time.sleep(0.002)
+        wait_for("the call to block", is_blocked, ANSWER_S, 0.002, syscall.read_text)
 
     def end(self, sig=None):
         """Ends the process; returns when it is gone (and with it what it held on this node)."""

@@ -12,10 +12,9 @@ import signal
 import struct
 import subprocess
 import sys
-import time
 
 import testbed
-from testbed import bin_dir, libc, node_logs, run
+from testbed import bin_dir, libc, node_logs, run, wait_for
 
 DATA = os.urandom(64 << 10)
 SYS_IO_SETUP, SYS_IO_SUBMIT, SYS_IO_GETEVENTS = {"x86_64": (206, 209, 208), "aarch64": (0, 2, 4)}[platform.machine()]
@@ -62,12 +61,6 @@ class Base(testbed.Case):
         lines = testbed.http_get(self.port, "/metrics").splitlines()
         values = {line.partition("{")[0]: line.rpartition(" ")[2] for line in lines}
         return [float(values["etcfs_" + name]) for name in names]
-
-    def wait_for(self, condition):
-        deadline = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
 
     def log(self):
         return self.bed.log(f"node-{self.node}").read_text()
@@ -217,7 +210,7 @@ class Mounting(Base):
             (self.d / str(i)).write_bytes(b"x")
         self.bed.umount(self.node)
         self.assertNotIn("notification failed", self.log())
-        self.wait_for(lambda: sequence.read_text() != attached)
+        wait_for("the loop device to go", lambda: sequence.read_text() != attached)
 
     def test_the_mount_table_shows_the_source(self):
         for source in ("http://[::1]:2379/a b", "/no/such/device", "etcfs-mount", "../outside"):
@@ -235,19 +228,19 @@ class Mounting(Base):
         argv = self.bed.mount_argv("noloop", "--log-file", self.bed.log("node-noloop"))
         self.assertEqual("fuse.etcfs\n", run(["unshare", "-m", "sh", "-ec", script, point, *argv]).stdout)
         self.assertIn("cannot mount as fuseblk", self.log())
-        self.wait_for(lambda: " ended node=" in self.log())
+        wait_for("the node to end", lambda: " ended node=" in self.log())
 
     def test_killed_as_last_process_of_a_namespace(self):
         self.node, point = "alone", self.bed.mountpoint("alone")
         point.mkdir()
         node = self.bed.spawn("node-alone", ["unshare", "-m", *self.bed.mount_argv("alone", "--foreground")])
-        self.wait_for(lambda: " mounted " in self.log())
+        wait_for("the mount", lambda: " mounted " in self.log())
         device = os.stat(f"/proc/{node.pid}/root{point}").st_dev
         pids = [node.pid, self.bed.serving("alone")]
         node.kill()
         try:
-            self.wait_for(lambda: all(testbed.start_time(pid) is None for pid in pids))
-        except AssertionError:
+            wait_for("the processes to end", lambda: all(testbed.start_time(pid) is None for pid in pids))
+        except testbed.BedError:
             testbed.abort_connection(os.major(device) << 20 | os.minor(device))
             raise
 
@@ -256,7 +249,7 @@ class Losses(Base):
     def crash(self):
         pid = self.bed.serving(self.node)
         os.kill(pid, signal.SIGABRT)
-        self.wait_for(lambda: testbed.start_time(pid) is None)
+        wait_for("the crash", lambda: testbed.start_time(pid) is None)
 
     def lose_a_write(self):
         """The third and any later crash within a minute gives up the epoch."""
@@ -313,18 +306,18 @@ class Metrics(Base):
         other = self.bed.mount("other")
         self.assertIn("No space", run(["dd", "if=/dev/zero", f"of={other}/fill", "bs=1M"], check=False).stdout)
         self.assertEqual(0, syncfs(other))
-        self.wait_for(lambda: self.metrics("free_bytes")[0] < 16 << 20)  # the idle node notices
+        wait_for("a full device", lambda: self.metrics("free_bytes")[0] < 16 << 20)  # the idle node notices
         self.bed.signal(self.node, signal.SIGSTOP)
         try:
             os.rmdir(other / self.node)  # returns once the stopped node is fenced
         finally:
             self.bed.signal(self.node, signal.SIGCONT)
-        self.wait_for(lambda: self.metrics("fenced_total", "suspended") == [1, 0])
+        wait_for("the rejoin", lambda: self.metrics("fenced_total", "suspended") == [1, 0])
         self.assertEqual(0, syncfs(self.point))
         self.assertEqual(os.stat(other).st_nlink, os.stat(self.point).st_nlink)
         self.bed.umount("other")
         with self.etcd_stopped():
-            self.wait_for(lambda: self.metrics("suspended") == [1])
+            wait_for("the suspension", lambda: self.metrics("suspended") == [1])
             self.assertEqual([0, 0], self.metrics("restarts_total", "data_losses_total"))
             run(["umount", self.point], timeout=20)  # nothing is unsynced, so it needs no etcd
         self.bed.umount(self.node)

@@ -22,7 +22,7 @@ import time
 
 import histories
 import testbed
-from testbed import chaos, netbed, node_logs, workers
+from testbed import chaos, netbed, node_logs, wait_for, workers
 from testbed.linux_calls import outcome
 
 TTL_S = float(os.environ.get("ETCFS_CHAOS_TTL") or 3)
@@ -59,11 +59,10 @@ class Writer:
     def wait_synced(self, more=5, seconds=30):
         """Until it has synced so many times more: it is in the middle of its work."""
         wanted = chaos.synced_writes(self.journal) + more
-        deadline = time.monotonic() + seconds
-        while chaos.synced_writes(self.journal) < wanted:
-            if time.monotonic() > deadline or self.process.poll() is not None:
-                raise AssertionError(f"{self.name} does not write:\n{testbed.tail(self.journal, 3)}")
-            time.sleep(0.01)
+        testbed.poll(lambda: chaos.synced_writes(self.journal) >= wanted or self.process.poll() is not None,
+                     seconds, 0.01)
+        if chaos.synced_writes(self.journal) < wanted:
+            raise AssertionError(f"{self.name} does not write:\n{testbed.tail(self.journal, 3)}")
 
     def stop(self):
         """Its call in the daemon, if there is one, ends when the daemon answers or dies."""
@@ -127,12 +126,6 @@ class Base(testbed.Case):
         out = testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, "get", "-w", "json", key]).stdout
         return next(json.loads(line)["kvs"][0]["mod_revision"] for line in out.splitlines() if '"kvs"' in line)
 
-    def await_that(self, what, condition, seconds=GO_ON_S):
-        deadline = time.monotonic() + seconds
-        while not condition():
-            self.assertLess(time.monotonic(), deadline, f"not in time: {what}")
-            time.sleep(0.02)
-
     def expect_fence(self):
         """Whether node a has unsynced data when it is fenced depends on the timing."""
         self.expect_error("a", node_logs.FENCED_WITH_LOSS, or_warning=node_logs.FENCED_WITHOUT_LOSS)
@@ -151,16 +144,13 @@ class Base(testbed.Case):
 
     def back(self, node):
         """Until the node serves again, by itself or mounted anew."""
-        deadline = time.monotonic() + 30
-        while True:
+        def is_back():
             testbed.reap()
             if self.bed.pid(node) is None:
                 self.bed.kill_dead_mount(node)
                 self.bed.remount(node)
-            if self.serves(node):
-                return
-            self.assertLess(time.monotonic(), deadline, f"node {node} does not come back")
-            time.sleep(0.1)
+            return self.serves(node)
+        wait_for(f"node {node} to come back", is_back, interval=0.1)
 
 
 
@@ -194,7 +184,7 @@ class Chaos(Base):
         for node in nodes or self.nodes:
             content.settle(self.bed.mountpoint(node) / name)
         self.bed.ctl("check")
-        self.await_that("a scrub pass", lambda: any("scrub completed" in self.logged(n) for n in self.nodes))
+        wait_for("a scrub pass", lambda: any("scrub completed" in self.logged(n) for n in self.nodes), GO_ON_S)
 
     # -- scenarios: nodes --
 
@@ -222,8 +212,8 @@ class Chaos(Base):
         heal()
         if MODE != "agent":  # else another process has its place now
             self.expect_fence()
-            self.await_that("the node learns that it was fenced", lambda: "fenced" in self.logged("a", log))
-        self.await_that("it joins again", lambda: re.search(r" joined (again|node=)", self.logged("a", log)))
+            wait_for("the node to notice the fence", lambda: "fenced" in self.logged("a", log), GO_ON_S)
+        wait_for("the rejoin", lambda: re.search(r" joined (again|node=)", self.logged("a", log)), GO_ON_S)
         self.judge(name, content)
         self.assertEqual(pid, self.bed.pid("a"), "the mount has not outlived the fence")
         if MODE == "agent":
@@ -239,7 +229,7 @@ class Chaos(Base):
         def stop():
             self.signal("a", signal.SIGSTOP)
             stat = pathlib.Path(f"/proc/{self.bed.serving('a')}/stat")
-            self.await_that("it is stopped", lambda: ") T " in stat.read_text())
+            wait_for("the process to stop", lambda: ") T " in stat.read_text(), GO_ON_S)
         self.cut_off(stop, lambda: self.signal("a", signal.SIGCONT))
 
     @repeated
@@ -275,14 +265,13 @@ class Chaos(Base):
         since = time.monotonic()
         self.crash("a")
         if random.random() < 0.5:
-            self.await_that("the fence", lambda: self.epoch("a") > epoch)
+            wait_for("the fence", lambda: self.epoch("a") > epoch, GO_ON_S)
         else:
             time.sleep(TTL_S - random.uniform(0, 0.3))
         self.crash("b")
         died = time.monotonic()
         content = self.take_over("c", name, writer, max(since, died - TTL_S))
-        self.await_that("the fencer is fenced, too",
-                        lambda: re.search("fenced a silent node.*node-b", self.logged("c")))
+        wait_for("the fencer's fence", lambda: re.search("fenced a silent node.*node-b", self.logged("c")), GO_ON_S)
         self.back("a")
         self.back("b")
         self.judge(name, content)
@@ -384,7 +373,7 @@ class Chaos(Base):
         image, blocks = self.bed.dir / "disk.img", os.statvfs(self.b).f_blocks
         os.truncate(image, image.stat().st_size + (64 << 20))
         testbed.run(["losetup", "-c", self.bed.device])
-        self.await_that("the others see it", lambda: os.statvfs(self.b).f_blocks > blocks)
+        wait_for("the new size", lambda: os.statvfs(self.b).f_blocks > blocks, GO_ON_S)
         writer.wait_synced()
         since = time.monotonic()
         self.crash("a")
@@ -409,7 +398,7 @@ class Chaos(Base):
         name, writer = self.begin()
         before, first = [self.epoch(n) for n in self.nodes], self.bed.serving("a")
         self.bed.kill_serving("a")
-        self.await_that("the successor", lambda: self.bed.serving("a") != first)
+        wait_for("the successor", lambda: self.bed.serving("a") != first, GO_ON_S)
         self.nobody_is_fenced(name, writer, before)
 
     @repeated
@@ -420,7 +409,7 @@ class Chaos(Base):
         everybody = [a for host, a in self.bed.hosts.items() if host != f"etcd{old}"]
         netbed.cut(self.bed, f"etcd{old}", everybody)
         try:
-            self.await_that("another leads", lambda: self.bed.etcd_leader() not in (None, old), 30)
+            wait_for("another leader", lambda: self.bed.etcd_leader() not in (None, old))
             writer.wait_synced()
         finally:
             self.assertGreater(netbed.heal(self.bed, f"etcd{old}"), 0)
@@ -472,7 +461,7 @@ class ChaosHistory(Base):
 
         def stop():
             self.signal("a", signal.SIGSTOP)
-            self.await_that("the fence", lambda: self.epoch("a") > epoch)
+            wait_for("the fence", lambda: self.epoch("a") > epoch, GO_ON_S)
             time.sleep(random.uniform(0, 1))
             self.signal("a", signal.SIGCONT)
         self.history_over(stop, may_fail=("a",))

@@ -8,7 +8,7 @@ import subprocess
 import time
 
 import testbed
-from testbed import bin_dir, node_logs, run
+from testbed import bin_dir, node_logs, run, wait_for
 
 
 class Commands(testbed.Case):
@@ -79,10 +79,7 @@ class Commands(testbed.Case):
     def wait_left(self, node):
         """Until the node has left and its process has ended."""
         needle = str(self.bed.mountpoint(node))
-        deadline = time.monotonic() + 20
-        while any(needle in line for line in run(["ps", "-eo", "args"]).stdout.splitlines()):
-            self.assertLess(time.monotonic(), deadline, f"daemon of {node} still runs")
-            time.sleep(0.1)
+        wait_for(f"the daemon of {node} to end", lambda: needle not in run(["ps", "-eo", "args"]).stdout, 20, 0.1)
 
     def test_end_by_signal_is_a_clean_leave(self):
         self.bed.mount("t")
@@ -185,8 +182,7 @@ class Commands(testbed.Case):
             argv = self.bed.mount_argv("reborn", "--foreground")
             parent = subprocess.Popen(["sh", "-c", '"$@" & exec sleep 60', "sh", *argv], stdout=log, stderr=log)
             try:
-                while not testbed.mounts_under(point):
-                    time.sleep(0.01)
+                wait_for("the mount", lambda: testbed.mounts_under(point), interval=0.01)
                 self.assertEqual(0, self.umount(point).wait(20))
                 self.bed.remount("reborn")  # fails if the node name still counts as in use
             finally:
@@ -205,8 +201,7 @@ class Commands(testbed.Case):
         os.kill(etcd, signal.SIGSTOP)
         try:
             p = self.umount(point)
-            while testbed.mounts_under(point):
-                time.sleep(0.01)
+            wait_for("the unmount", lambda: not testbed.mounts_under(point), interval=0.01)
             while p.poll() is None:  # the node cannot leave, and ends in haste after two signals
                 self.bed.signal("haste", signal.SIGTERM)
                 time.sleep(0.6)  # closer ones count as one

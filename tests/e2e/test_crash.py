@@ -199,10 +199,8 @@ class Crash(testbed.Case):
             os.close(fd)
         self.wait_usable(lambda: os.listdir(self.b))
         self.bed.remount("a")
-        deadline = time.monotonic() + 20
-        while "orphan" in self.bed.ctl("check", "--json", check=False).stdout:
-            self.assertLess(time.monotonic(), deadline, "the orphan is not reaped")
-            time.sleep(0.5)
+        testbed.wait_for("the orphan to be reaped",
+                         lambda: "orphan" not in self.bed.ctl("check", "--json", check=False).stdout, 20, 0.5)
 
     def test_both_die(self):
         for node, top in (("a", self.a), ("b", self.b)):

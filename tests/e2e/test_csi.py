@@ -12,8 +12,8 @@ import tempfile
 import time
 
 import testbed
-from testbed import mounts_under, run
-from testbed.csi_driver import PROGRAM, Client, Driver, forbid_mount_setattr, grpc, wait_for
+from testbed import mounts_under, run, wait_for
+from testbed.csi_driver import PROGRAM, Client, Driver, forbid_mount_setattr, grpc
 from testbed.linux_calls import outcome
 
 DRIVER = "csi.etcfs.io"
@@ -107,7 +107,7 @@ class CsiCase(testbed.Case):
         self.bed.signal(node, signal.SIGSTOP)
         try:
             status = pathlib.Path(f"/proc/{self.bed.serving(node)}/stat")
-            wait_for(lambda: ") T " in status.read_text())
+            wait_for("the node to stop", lambda: ") T " in status.read_text())
             yield
         finally:
             self.bed.signal(node, signal.SIGCONT)
@@ -200,7 +200,7 @@ class Process(CsiCase):
             self.assertFalse(driver.ready.exists())
             kubelet.call("NotifyRegistrationStatus", plugin_registered=accepted)
             kubelet.channel.close()
-            wait_for(lambda: driver.ready.exists() == accepted)
+            wait_for("the ready file", lambda: driver.ready.exists() == accepted)
             return driver
 
         def serves(name):
@@ -213,9 +213,9 @@ class Process(CsiCase):
         self.assertEqual((0, False), (old.stop(), old.ready.exists()))
         self.assertTrue(serves("new"))
         register("killed").process.kill()
-        wait_for(lambda: serves("new"))
+        wait_for("the new driver", lambda: serves("new"))
         self.assertEqual(1, register("refused", accepted=False).process.wait(30))
-        wait_for(lambda: serves("new"))
+        wait_for("the new driver", lambda: serves("new"))
         self.assertEqual(0, new.stop())
         self.assertEqual([], os.listdir(registry) + os.listdir(socket.parent))
 
@@ -338,7 +338,8 @@ class Controller(AnyVolume, CsiCase):
 
         self.csi = self.driver(self.a, "--topology", "disk=one")
         here, there = {"segments": {"disk": "one"}}, {"segments": {"disk": "two"}}
-        wait_for(lambda: capacity(accessible_topology=here) == (s := os.statvfs(self.a)).f_bavail * s.f_frsize)
+        wait_for("the capacity",
+                 lambda: capacity(accessible_topology=here) == (s := os.statvfs(self.a)).f_bavail * s.f_frsize)
         self.assertEqual((0, 0), (capacity(accessible_topology=there), capacity(volume_capabilities=[BLOCK])))
         with self.fails("RESOURCE_EXHAUSTED"):
             self.create(accessibility_requirements={"requisite": [there]})
@@ -371,7 +372,7 @@ class PlainDirectories(AnyVolume, CsiCase):
         self.addCleanup((state / "staging/recent").rmdir)
         os.utime(state / "staging/abandoned", (0, 0))
         self.driver(self.b)
-        wait_for(lambda: not os.listdir(state / "trash"))
+        wait_for("an empty trash", lambda: not os.listdir(state / "trash"))
         self.assertEqual((["recent"], "kept"), (os.listdir(state / "staging"), (kept / "file").read_text()))
 
     def test_the_attribute(self):
@@ -439,7 +440,7 @@ class Limits(CsiCase):
         self.assertEqual("EDQUOT", outcome((target / "first").write_bytes, bytes(2 * MIB)))
         (target / "first").write_bytes(bytes(MIB))
         testbed.syncfs(other)
-        wait_for(lambda: usage() == [(2 * MIB, 2 * MIB), (3, 3)])
+        wait_for("the usage", lambda: usage() == [(2 * MIB, 2 * MIB), (3, 3)])
 
     def test_sizes_are_whole_blocks(self):
         for wanted, expected in ((size(1), KIB4), (size(0, 2 * KIB4 - 1), KIB4), (size(2**61), 2**61), (None, 0)):
@@ -493,7 +494,7 @@ class Snapshots(CsiCase):
         self.assertEqual((2 * MIB, self.name), (clone.capacity_bytes, clone.content_source.volume.volume_id))
         self.assertIn(clone, [entry.volume for entry in self.csi.call("ListVolumes").entries])
         self.assertEqual([], self.snapshots(source_volume_id=self.name))
-        wait_for(lambda: not os.listdir(self.a / self.name / ".snapshots"))
+        wait_for("the snapshot to go", lambda: not os.listdir(self.a / self.name / ".snapshots"))
         second = self.clone(from_volume(clone.volume_id), "second")
         (self.b / clone.volume_id / "file").write_text("changed")
         self.assertEqual(self.data, (self.a / self.name / "file").read_bytes())
@@ -598,7 +599,7 @@ class Snapshots(CsiCase):
             self.csi = patient
             self.snapshot(f"{self.name}-{name}")
             self.assertEqual(self.data, (self.b / self.clone(source, name).volume_id / "file").read_bytes())
-        wait_for(lambda: len(os.listdir(self.b / self.name / ".snapshots")) == 3)
+        wait_for("three snapshots", lambda: len(os.listdir(self.b / self.name / ".snapshots")) == 3)
         self.assertEqual(3, len(self.snapshots(source_volume_id=self.name)))
 
 
@@ -712,7 +713,7 @@ class Node(CsiCase):
                 (1, *(count * s.f_frsize for count in blocks)), (2, s.f_files, s.f_files - s.f_ffree, s.f_ffree)]
 
         target = self.publish(self.name)
-        wait_for(matches_statvfs)
+        wait_for("the usage", matches_statvfs)
         for volume, path in (("other", target), (self.name, target.parent), (self.name, "relative")):
             with self.fails("NOT_FOUND"):
                 self.stats(volume, path)
@@ -744,9 +745,9 @@ class Outages(CsiCase):
             self.assertTrue(self.csi.call("Probe").ready.value)
             self.unpublish(target)
             self.assertEqual({"UNAVAILABLE"}, {call.code().name for call in calls})
-            wait_for(lambda: self.csi.threads() < 100)
-        wait_for(lambda: not self.csi.start("CreateVolume", name=self.name,
-                                            volume_capabilities=[capability()]).exception())
+            wait_for("the threads to end", lambda: self.csi.threads() < 100)
+        wait_for("a free worker", lambda: not self.csi.start(
+            "CreateVolume", name=self.name, volume_capabilities=[capability()]).exception())
         self.assertFalse(late.exists())
 
     def test_last_bind_of_a_hung_mount(self):
@@ -756,7 +757,7 @@ class Outages(CsiCase):
         self.assertEqual(0, testbed.libc.umount2(bytes(mountpoint), testbed.MNT_DETACH))
         with self.stopped("d"):
             self.unpublish(target)
-        wait_for(lambda: not self.bed.pid("d"))
+        wait_for("the node to end", lambda: not self.bed.pid("d"))
 
     def test_lost_mount(self):
         mountpoint = self.bed.mount("c")
@@ -768,7 +769,7 @@ class Outages(CsiCase):
         run(["mount", "--mkdir", "--bind", "--make-slave", healed, container])
         self.create(name="durable")
         self.bed.signal("c", signal.SIGKILL)
-        wait_for(lambda: outcome(os.statvfs, ended) == "ENOTCONN")
+        wait_for("the dead mount", lambda: outcome(os.statvfs, ended) == "ENOTCONN")
         with self.fails("UNAVAILABLE", "connect"):
             self.publish(self.name)
         self.assert_abnormal(ended, "connect")  # ENOTCONN or ECONNABORTED
@@ -777,7 +778,7 @@ class Outages(CsiCase):
         self.bed.remount("c")
         self.assertIn("durable", self.listed())
         (self.b / self.name / "file").touch()
-        wait_for(lambda: outcome(os.listdir, healed) == ["file"])
+        wait_for("the healed mount", lambda: outcome(os.listdir, healed) == ["file"])
         self.assertEqual("EROFS", outcome((healed / "new").touch))
         self.assertEqual(["file"], os.listdir(container))
         self.assert_abnormal(other, "replaced")

@@ -24,10 +24,8 @@ class ThroughForwarder:
         port = testbed.free_port()
         program = pathlib.Path(__file__).with_name("forwarder.py")
         p = self.bed.spawn("forwarder", [sys.executable, program, port, self.bed.ports[0][0]])
-        deadline = time.monotonic() + 20
-        while subprocess.run(["etcdctl", "--endpoints", f"127.0.0.1:{port}", "endpoint", "health"],
-                             capture_output=True, check=False).returncode != 0:
-            self.assertLess(time.monotonic(), deadline)
+        testbed.wait_for("the forwarder", lambda: testbed.run(
+            ["etcdctl", "--endpoints", f"127.0.0.1:{port}", "endpoint", "health"], check=False).returncode == 0, 20)
         return p, port
 
     def mount_through(self, port, *options):
@@ -41,13 +39,6 @@ class ThroughForwarder:
 
     def go_on(self):
         os.kill(self.forwarder.pid, signal.SIGCONT)
-
-    def await_log(self, node, text, start):
-        """Waits for a text in a node's log, from an offset on."""
-        deadline = time.monotonic() + 30
-        while text not in self.bed.log(f"node-{node}").read_text()[start:]:
-            self.assertLess(time.monotonic(), deadline, f"{node} does not say: {text}")
-            time.sleep(0.05)
 
 
 @testbed.etcfs_only
@@ -108,7 +99,7 @@ class CutOff(ThroughForwarder, testbed.Case):
         before = log.read_text()
         for name in self.FILES:
             (self.b / "d" / name).write_bytes(name.encode())
-        self.await_log("b", "fenced a silent node", len(before))
+        self.bed.wait_for_log("b", "fenced a silent node", len(before))
         fenced = [line for line in log.read_text()[len(before):].splitlines()
                   if "fenced a silent node" in line]
         self.assertEqual(1, len(fenced), fenced)
@@ -141,7 +132,7 @@ class CutOff(ThroughForwarder, testbed.Case):
             self.cut_and_create()
         finally:
             self.go_on()
-        self.await_log("a", "this node was fenced", before)
+        self.bed.wait_for_log("a", "this node was fenced", before)
         self.assertEqual(self.old | self.FILES, self.first_listing(self.dir_a))
         self.same_again()
 
@@ -205,7 +196,7 @@ class CutOff(ThroughForwarder, testbed.Case):
                 team.join()
         finally:
             self.go_on()
-        self.await_log("a", "joined again", before)
+        self.bed.wait_for_log("a", "joined again", before)
         told(sync_later)  # opened when all was over
         sync_later()
         self.assertEqual(b"new", (self.dir_a / "d" / "tmp").read_bytes())
@@ -255,12 +246,12 @@ class CutOffAlone(ThroughForwarder, testbed.Case):
         with opened(a / "f", os.O_RDWR | os.O_CREAT) as fd:
             os.write(fd, b"not synced")
             self.cut()
-            deadline = time.monotonic() + 30
-            while "this node is suspended" not in self.bed.log("node-a").read_text():
-                self.assertLess(time.monotonic(), deadline)
+
+            def is_suspended():
                 os.statvfs(a)
                 os.stat(a)
-                time.sleep(0.05)
+                return "this node is suspended" in self.bed.log("node-a").read_text()
+            testbed.wait_for("the suspension", is_suspended, interval=0.05)
             for _ in range(20):
                 self.assertGreater(os.statvfs(a).f_blocks, 0)
                 self.assertTrue(stat.S_ISDIR(os.stat(a).st_mode))
@@ -268,9 +259,7 @@ class CutOffAlone(ThroughForwarder, testbed.Case):
                 (a / "read").read_bytes()
             self.assertEqual(errno.ETIMEDOUT, caught.exception.errno)
             self.go_on()
-            while "heartbeats are acknowledged again" not in self.bed.log("node-a").read_text():
-                self.assertLess(time.monotonic(), deadline + 30)
-                time.sleep(0.05)
+            self.bed.wait_for_log("a", "heartbeats are acknowledged again")
             self.assertEqual(b"not synced", os.pread(fd, 100, 0))
             os.fsync(fd)
         self.assertEqual(b"r" * 10000, (a / "read").read_bytes())

@@ -12,7 +12,6 @@ import stat
 import subprocess
 import tarfile
 import tempfile
-import time
 from pathlib import Path
 
 import testbed
@@ -134,12 +133,6 @@ class Dump(testbed.Case):
         self.ctl("snapshot", "create", volume, name)
         return volume / ".snapshots" / name
 
-    def until(self, condition):
-        deadline = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.05)
-
     def used_bytes(self):
         testbed.syncfs(self.a)
         st = os.statvfs(self.a)
@@ -173,7 +166,7 @@ class Dump(testbed.Case):
         self.assertEqual(str(self.b / "copy"), result["path"])
         self.assertEqual(70 * 8, (self.a / "copy/sparse").stat().st_blocks)
         self.assertEqual("id", testbed.run(["lsattr", self.a / "copy/dir/size-0"]).stdout.split()[0].replace("-", ""))
-        self.until(lambda: not os.listdir(source / ".snapshots"))
+        testbed.wait_for("the snapshot to go", lambda: not os.listdir(source / ".snapshots"))
 
         (self.a / "copy/dir/new").write_bytes(b"new")
         os.truncate(self.a / "copy/dir/size-1", 100)
@@ -264,12 +257,12 @@ class Dump(testbed.Case):
         killed.stdin.flush()
         killed.kill()
         killed.wait()
-        self.until(lambda: self.used_bytes() <= before)
+        testbed.wait_for("the space", lambda: self.used_bytes() <= before)
 
         with open(self.a / "filler", "wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, os.statvfs(self.a).f_bavail * 4096 - 5 * MIB)
         self.ctl("volume", "restore", self.a, "x", data=dump, fails_with="No space left on device")
-        self.until(lambda: os.statvfs(self.a).f_bavail * 4096 > 4 * MIB)
+        testbed.wait_for("the space", lambda: os.statvfs(self.a).f_bavail * 4096 > 4 * MIB)
         with open(self.a / "filler", "ab", buffering=0) as filler, self.assertRaisesRegex(OSError, "No space"):
             while True:
                 filler.write(bytes(4096))
@@ -277,7 +270,7 @@ class Dump(testbed.Case):
             self.ctl(*command, fails_with="the shared device has no room for the snapshot")
         self.assertTrue(dump == self.ctl("volume", "dump", source / ".snapshots/one"))
         os.unlink(self.a / "filler")
-        self.until(lambda: self.used_bytes() <= before)
+        testbed.wait_for("the space", lambda: self.used_bytes() <= before)
         self.assertEqual((["source"], ["source"]), (os.listdir(self.b), list(self.volumes())))
 
     def test_a_file_that_no_transaction_could_change_is_refused(self):

@@ -9,7 +9,7 @@ import sys
 import time
 
 import testbed
-from testbed import run
+from testbed import run, wait_for
 
 QUOTA_MB = 64
 # A process of its own: whoever has a file open and starts another process closes it there, which waits.
@@ -38,12 +38,6 @@ class Bed(testbed.Case):
     def used(self):
         return self.bed.status()["etcd"]["db_used_bytes"]
 
-    def until(self, what, true, seconds=40):
-        deadline = time.monotonic() + seconds
-        while not true():
-            self.assertLess(time.monotonic(), deadline, f"not in time: {what}")
-            time.sleep(0.1)
-
     def epochs(self):
         return self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/epoch/").stdout
 
@@ -55,7 +49,7 @@ class Ceiling(Bed):
         def has_room():  # the other test may have left the database full until the next compaction
             with contextlib.suppress(OSError):
                 return old.write_bytes(b"x" * 10_000)
-        self.until("there is room", has_room)
+        wait_for("room", has_room, 40, 0.1)
         made = []
         with self.assertRaises(OSError) as raised:
             for i in range(5000):
@@ -76,7 +70,7 @@ class Ceiling(Bed):
                 return e.errno == errno.ENOSPC
             (top / "more").unlink()
             return False
-        self.until("the other node refuses, too", lambda: refused(self.b))
+        wait_for("the other node to refuse", lambda: refused(self.b), 40, 0.1)
         with open(old, "r+b") as f:  # needs no more records
             f.write(b"new")
             f.flush()
@@ -85,10 +79,10 @@ class Ceiling(Bed):
         old.rename(self.a / "older")
         for path in made[:len(made) // 2]:
             path.unlink()
-        self.until("creating goes on", lambda: not refused(self.a) and not refused(self.b))
+        wait_for("creating to go on", lambda: not refused(self.a) and not refused(self.b), 40, 0.1)
         for path in made[len(made) // 2:]:
             path.unlink()
-        self.until("deleting brings the size down", lambda: self.used() < 0.3 * QUOTA_MB * MB)
+        wait_for("the size to fall", lambda: self.used() < 0.3 * QUOTA_MB * MB, 40, 0.1)
 
 
 class Alarm(Bed):
@@ -117,8 +111,8 @@ class Alarm(Bed):
         for node in self.nodes:
             self.expect_error(node, self.QUOTA_REACHED)
         self.put_foreign(QUOTA_MB // 2)
-        self.until("ballast is laid", lambda: self.etcdctl(
-            "get", "--prefix", f"/etcfs/{self.bed.fs}/ballast/", "--keys-only").stdout.strip())
+        wait_for("the ballast", lambda: self.etcdctl(
+            "get", "--prefix", f"/etcfs/{self.bed.fs}/ballast/", "--keys-only").stdout.strip(), 40, 0.1)
         before = self.epochs()
         data = os.urandom(50_000)
         writers = [subprocess.Popen([sys.executable, "-c", WRITER, top / f"f{top.name}", data.hex()],

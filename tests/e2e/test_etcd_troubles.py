@@ -78,13 +78,13 @@ class Troubles(testbed.Case):
 
     def work_on(self, turns=10, within_s=20):
         """Both workers get on."""
-        until = time.monotonic() + within_s
         targets = [w.ended + turns for w in self.workers]
-        while any(w.ended < t for w, t in zip(self.workers, targets)):
+
+        def have_got_on():
             for w in self.workers:
                 self.assertIsNone(w.error, f"{w.name_}: {w.error}")
-            self.assertLess(time.monotonic(), until, "no progress")
-            time.sleep(0.01)
+            return all(w.ended >= t for w, t in zip(self.workers, targets))
+        testbed.wait_for("progress", have_got_on, within_s)
 
     def tearDown(self):
         try:
@@ -156,11 +156,8 @@ class Troubles(testbed.Case):
             for lease in run([*first, "lease", "list"]).stdout.splitlines()[1:]:
                 run([*first, "lease", "revoke", lease], check=False)
             self.work_on()
-        until = time.monotonic() + 15
-        while "alive" not in run([*first, "get", "--prefix", f"/etcfs/{self.bed.fs}/live/",
-                                  "--keys-only"]).stdout.replace("/live/node-a", "alive"):
-            self.assertLess(time.monotonic(), until, "live/ does not come back")
-            time.sleep(0.1)
+        testbed.wait_for("live/ to come back", lambda: "/live/node-a" in run(
+            [*first, "get", "--prefix", f"/etcfs/{self.bed.fs}/live/", "--keys-only"]).stdout, 15, 0.1)
 
 
 class CompactedAway(testbed.Case):

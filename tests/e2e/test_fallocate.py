@@ -59,9 +59,7 @@ class Fallocate(testbed.Case):
 
     def wait_free(self, least, seconds=20):
         """Blocks come back when the step that frees them has committed and reads have ended."""
-        deadline = time.monotonic() + seconds
-        while free_bytes(self.a) < least and time.monotonic() < deadline:
-            time.sleep(0.05)
+        testbed.poll(lambda: free_bytes(self.a) >= least, seconds)
         self.assertGreaterEqual(free_bytes(self.a), least)
 
     def test_what_is_reserved_can_be_written_on_a_full_device(self):

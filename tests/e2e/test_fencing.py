@@ -39,12 +39,6 @@ class Fencing(testbed.Case):
         nodes = json.loads(self.bed.ctl("nodes", "--json").stdout)["nodes"]
         return next(n for n in nodes if n["name"] == f"node-{name}")
 
-    def wait_for(self, what, seconds, say):
-        deadline = time.monotonic() + seconds
-        while not what():
-            self.assertLess(time.monotonic(), deadline, say)
-            time.sleep(0.1)
-
     def fill_and_kill_a(self):
         """Node a has written most of the device and owns what is left; returns its synced file's bytes."""
         kept = os.urandom(8 * MIB)
@@ -71,7 +65,7 @@ class WithAnAgent(Fencing):
         took = time.monotonic() - start
         print(f"taken over after {took:.1f} s", file=sys.stderr)
         self.assertLess(took, TTL_S + SLACK_S)
-        self.wait_for(lambda: self.node("a")["quarantined_arenas"] == 0, 20, "its arenas are not free")
+        testbed.wait_for("free arenas", lambda: self.node("a")["quarantined_arenas"] == 0, 20, 0.1)
         self.assertEqual(["node-a 1 by node-b"] * 2, LOG.read_text().splitlines())  # the first try failed
         self.assertNotIn("fence", self.node("a"))
         write_synced(self.b / "big", bytes(400 * MIB))  # not without the space that a had

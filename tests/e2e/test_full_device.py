@@ -155,13 +155,9 @@ class MappedHoles(Base):
 
 class Statfs(Base):
     def await_inodes(self, expected):
-        deadline = time.monotonic() + 20
-        while True:
-            stat = os.statvfs(self.b)
-            if stat.f_files - stat.f_ffree == expected:
-                return stat
-            self.assertLess(time.monotonic(), deadline, stat)
-            time.sleep(0.1)
+        return testbed.wait_for(f"{expected} inodes",
+                                lambda: (stat := os.statvfs(self.b)).f_files - stat.f_ffree == expected and stat,
+                                20, 0.1, lambda: os.statvfs(self.b))
 
     def test_inodes_are_counted_and_bounded_by_the_quota_of_etcd(self):
         for i in range(100):

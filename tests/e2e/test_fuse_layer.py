@@ -59,10 +59,9 @@ class Waiter:
                                         stdout=subprocess.PIPE, text=True)
         assert self.process.stdout.readline() == "waiting\n"
         wchan = pathlib.Path(f"/proc/{self.process.pid}/wchan")
-        deadline = time.monotonic() + 10
-        while "fuse" not in wchan.read_text() and "request_wait" not in wchan.read_text():
-            assert time.monotonic() < deadline, wchan.read_text()
-            time.sleep(0.02)
+        testbed.wait_for("the process to block",
+                         lambda: "fuse" in wchan.read_text() or "request_wait" in wchan.read_text(), 10,
+                         details=wchan.read_text)
 
     def close(self):
         if self.process.poll() is None:
@@ -313,10 +312,7 @@ class Ends(testbed.Case):
             os.utime(self.b / "lost")
         finally:
             self.bed.signal("paused", signal.SIGCONT)
-        deadline = time.monotonic() + 30
-        while "joined again" not in log.read_text():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
+        testbed.wait_for("the rejoin", lambda: "joined again" in log.read_text())
         self.assertIsNotNone(mount_line(point))
         self.assertEqual(pid, self.bed.pid("paused"))
         self.assertEqual(b"y", os.pread(kept, 10, 0))

@@ -79,8 +79,8 @@ class Heirs(testbed.Case):
             since = self.bed.etcd_revision()
             with subprocess.Popen([sys.executable, "-c", WAIT_FOR_LOCK, a / "f"], stdout=subprocess.PIPE) as p:
                 p.stdout.readline()
-                while not any(k.startswith(key) for _, k in self.bed.etcd_events(since)):
-                    time.sleep(0.05)  # until A's wait stands there
+                testbed.wait_for("A's wait in etcd",
+                                 lambda: any(k.startswith(key) for _, k in self.bed.etcd_events(since)), 60, 0.05)
                 self.bed.kill_serving("a")
                 p.terminate()
             fcntl.lockf(mine, fcntl.LOCK_UN)
@@ -150,7 +150,7 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
         os.rename(self.a / "d" / "tmp", self.a / "d2" / "final")
         (self.b / "d" / "by b").touch()  # waits until A is fenced
         self.go_on()
-        self.await_log("a", "joined again", start)
+        self.bed.wait_for_log("a", "joined again", start)
         self.assertEqual(serving, self.bed.serving("a"))
         self.bed.kill_serving("a")
         self.assertTrue(told(lambda: sync(self.a / "d2")))
@@ -192,7 +192,7 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
         supervisor, start = self.bed.pid("a"), len(self.bed.log("node-a").read_text())
         self.expect_error("a", node_logs.FORCED_SHUTDOWN)
         self.bed.spawn("umount", ["umount", self.a])  # waits for the node
-        self.await_log("a", "FUSE connection ended", start)
+        self.bed.wait_for_log("a", "FUSE connection ended", start)
         self.bed.kill_serving("a")
         os.rename(self.bed.dir / "pids" / "node-a", self.bed.dir / "pids" / "left")
         try:

@@ -10,10 +10,9 @@ import signal
 import struct
 import subprocess
 import sys
-import time
 
 import testbed
-from testbed import mounts_under, run
+from testbed import mounts_under, run, wait_for
 
 OPTIONS = ("--ttl", "10", "--power-saving")
 RESTRICTED = (sys.executable, __file__, "--restricted")
@@ -58,12 +57,6 @@ class Hosts(testbed.Case):
     nodes = ()
     device_size = "256M"
 
-    def wait_until(self, condition):
-        deadline = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
-
     def argv(self, node, *args, **options):
         self.bed.mountpoint(node).mkdir(exist_ok=True)
         return self.bed.mount_argv(node, "--foreground", *OPTIONS, *args, **options)
@@ -72,13 +65,13 @@ class Hosts(testbed.Case):
         return self.bed.log(f"node-{node}").read_text()
 
     def wait_for_mounts(self, node, count):
-        self.wait_until(lambda: self.log(node).count(" mounted mountpoint=") == count)
+        wait_for("the mount", lambda: self.log(node).count(" mounted mountpoint=") == count)
 
     def kill(self, node):
         """Kills the node and leaves its mount."""
         serving = self.bed.serving(node)
         self.bed.signal(node, signal.SIGKILL)
-        self.wait_until(lambda: self.bed.pid(node) is None and testbed.start_time(serving) is None)
+        wait_for("the node to end", lambda: self.bed.pid(node) is None and testbed.start_time(serving) is None)
 
     def assert_refused(self, argv, message):
         result = run(argv, check=False)
@@ -126,12 +119,12 @@ class Hosts(testbed.Case):
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as freezer:
             self.assertEqual(b"frozen\n", freezer.stdout.readline())
             writer = self.bed.spawn("writer", ["dd", "if=/dev/urandom", f"of={point}/late", "count=512", "conv=fsync"])
-            self.wait_until(lambda: has_frozen_worker(self.bed.serving("threads")))
+            wait_for("a frozen worker", lambda: has_frozen_worker(self.bed.serving("threads")))
             self.kill("threads")
             self.assertEqual(1, writer.wait(30))  # the stuck worker does not keep the mount connected
             self.assertTrue(is_locked(probe))
             freezer.stdin.close()
-            self.wait_until(lambda: not is_locked(probe))
+            wait_for("the unlock", lambda: not is_locked(probe))
         self.bed.kill_dead_mount("threads")
         self.assertEqual(data, (self.bed.remount("threads") / "synced").read_bytes())
         self.bed.umount("threads")
@@ -164,7 +157,7 @@ class Hosts(testbed.Case):
         link = self.bed.dir / "late-device"
         self.assert_refused(self.argv("late", "--start-timeout", "1s", device=link), f"device {link}: no such")
         self.bed.start_node("late", self.argv("late", device=link))
-        self.wait_until(lambda: "waiting for the device" in self.log("late"))
+        wait_for("the log line", lambda: "waiting for the device" in self.log("late"))
         link.symlink_to(self.bed.device)
         self.wait_for_mounts("late", 1)
         write_synced(self.bed.mountpoint("late") / "late", b"works")

@@ -44,11 +44,8 @@ class InodeLifetime(testbed.Case):
         """Nothing stays retained once the test has let go of it."""
         for top in (self.a, self.b):
             testbed.syncfs(top)
-        argv = ["etcdctl", "--endpoints", self.bed.endpoints, "get", "--prefix", "--keys-only", ""]
-        deadline = time.monotonic() + 30
-        while left := [k for k in run(argv).stdout.split() if "/orphan/" in k or "/hold/" in k]:
-            self.assertLess(time.monotonic(), deadline, left)
-            time.sleep(0.1)
+        self.eventually([], lambda: [k for k in self.bed.etcdctl("get", "--prefix", "--keys-only", "").stdout.split()
+                                     if "/orphan/" in k or "/hold/" in k])
 
     def test_a_bind_mount_keeps_a_replaced_file(self):
         inside = self.bed.mountpoint("inside")

@@ -3,7 +3,6 @@
 
 import json
 import os
-import time
 
 import testbed
 from testbed import bin_dir, run
@@ -129,8 +128,7 @@ class SecureEtcd(InputCase):
             f"--listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster default={peer} "
             "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-cert-auth "
             "--bcrypt-cost 4").split(), cwd=cls.dir)
-        while cls.etcdctl("endpoint health", check=False).returncode != 0:
-            time.sleep(0.1)
+        testbed.wait_for("etcd", lambda: cls.etcdctl("endpoint health", check=False).returncode == 0, 60, 0.1)
         for command in ("user add root:secret", "user add app:first", "role add root", "user grant-role root root",
                         "user grant-role app root", "auth enable"):
             cls.etcdctl(command)

@@ -23,8 +23,7 @@ class JoinLeave(testbed.Case):
                 c = self.bed.mount("c")
                 guest = Worker(c, f"c{turn}")
                 guest.start()
-                while guest.ended < 60 and guest.error is None:
-                    time.sleep(0.01)
+                testbed.wait_for("the third node's work", lambda: guest.ended >= 60 or guest.error is not None, 120)
                 guest.finish()
                 self.assertIsNone(guest.error)
                 data = os.urandom(3_000_000)

@@ -13,7 +13,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 import urllib.parse
 
 import testbed
@@ -47,12 +46,6 @@ class MonitoringCase(testbed.Case):
 
     def port(self, node):
         return self.bed.metrics_addresses[node][1]
-
-    def eventually(self, expected, read):
-        deadline = time.monotonic() + 40
-        while (found := read()) != expected and time.monotonic() < deadline:
-            time.sleep(0.1)
-        self.assertEqual(expected, found)
 
     def await_state(self, node, state):
         self.eventually((200 if state == "ready" else 503, state + "\n"), lambda: get(self.port(node), "/readyz"))

@@ -11,22 +11,14 @@ import signal
 import socket
 import stat
 import threading
-import time
 
 import testbed
 from test_dead_mount import guard_of
+from testbed import wait_for
 
 ETCFS = testbed.bin_dir() / "etcfs"
 CLONE_FILES = 0x400
 SERIALS = itertools.count()
-
-
-def wait_until(condition, what):
-    deadline = time.monotonic() + 30
-    while not condition():
-        if time.monotonic() > deadline:
-            raise AssertionError(f"timed out: {what}")
-        time.sleep(0.01)
 
 
 class MountHandover(testbed.Case):
@@ -53,7 +45,7 @@ class MountHandover(testbed.Case):
         process.ready, process.log = self.bed.dir / name, self.bed.log(name)
         self.processes.append(process)
         if ready:
-            wait_until(lambda: process.ready.exists() or process.poll() is not None, f"{name} is ready")
+            wait_for(f"{name} to be ready", lambda: process.ready.exists() or process.poll() is not None)
             self.assertIsNone(process.poll(), process.log.read_text())
         return process
 
@@ -68,7 +60,7 @@ class MountHandover(testbed.Case):
         return self.start([ETCFS, "--keep-mount", self.directory], ready=True)
 
     def wait_for_log(self, process, text):
-        wait_until(lambda: text in process.log.read_text(), f"{process.log.name} says {text!r}")
+        wait_for(f"{process.log.name} to say {text!r}", lambda: text in process.log.read_text())
 
     def kill_container(self, process):
         os.kill(guard_of(process.pid), signal.SIGKILL)
@@ -102,7 +94,7 @@ class MountHandover(testbed.Case):
 
         with concurrent.futures.ThreadPoolExecutor() as pool:
             writer = pool.submit(write_privately)
-            wait_until(lambda: written or writer.done(), "the first write")
+            wait_for("the first write", lambda: written or writer.done())
             try:
                 yield
             finally:
@@ -212,7 +204,7 @@ class MountHandover(testbed.Case):
         self.wait_for_log(keeper, "the kept mount has ended")
         self.etcfs()
         self.assertEqual(b"unsynced", self.file.read_bytes())
-        wait_until(lambda: keeper.log.read_text().count("keeping a mount") == 2, "the new mount is kept")
+        wait_for("the new mount to be kept", lambda: keeper.log.read_text().count("keeping a mount") == 2)
 
     @contextlib.contextmanager
     def cached_file(self):
@@ -232,7 +224,7 @@ class MountHandover(testbed.Case):
             reading = read()
             rival = self.etcfs(ttl=1, ready=False)  # both must wait a TTL before they can serve
             self.etcfs(ttl=1)
-            wait_until(rival.ready.exists, "both have served")
+            wait_for("the rival to serve", rival.ready.exists)
             self.assertEqual(b"new", reading.result(30))
 
     def test_mount_without_any_holder_is_replaced(self):

@@ -4,7 +4,6 @@
 import errno
 import json
 import os
-import time
 
 import testbed
 from testbed import bin_dir, run
@@ -103,8 +102,7 @@ class MountHelper(testbed.Case):
         resumed = self.bed.mount("resumed", "-o", "ro")
         run([bin_dir() / "mount.etcfs", "none", resumed, "-o", "remount,rw"])
         self.fragment(resumed / "resumed")
-        while self.extents("/resumed/f") > 8:
-            time.sleep(1)
+        testbed.wait_for("the defragmentation", lambda: self.extents("/resumed/f") <= 8, 120, 1)
         self.assertEqual(before, self.extents("/paused/f"))
 
 

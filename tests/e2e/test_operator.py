@@ -48,7 +48,7 @@ class Operator(CtlCase):
         self.assertEqual(len(dead), re.search(r"0 owner (.*)", self.ctl("arenas", self.a).stdout)[1].count("!"))
         self.assertIn(f"etcfsctl fenced node-d1 node-d2 {self.a}\n", self.ctl("status", self.a).stdout)
         self.assertRegex(self.ctl("nodes", self.a).stdout, rf"node-d2 +fenced +2 +[1-9]\d* +{socket.gethostname()} ")
-        self.await_log("a", "run 'etcfsctl fenced' node=node-d2 bytes=")
+        self.bed.wait_for_log("a", "run 'etcfsctl fenced' node=node-d2 bytes=")
         (self.a / "d1").unlink()  # its blocks are stuck too
         self.eventually([2, stuck + MIB], self.dead_gauges)
 
@@ -67,7 +67,7 @@ class Operator(CtlCase):
     def test_a_live_node_is_suspended_before_it_is_fenced(self):
         self.refused("nothing was done", "fence", self.a, "node-b", typed="yes\n")
         self.ctl("fence", self.a, "node-b", typed="node-b\n")
-        self.await_log("b", "joined node=node-b epoch=3")
+        self.bed.wait_for_log("b", "joined node=node-b epoch=3")
         self.assertRegex(self.bed.log("node-b").read_text(), r"(?s)suspended.*this node was fenced")
 
     def test_advisory_locks(self):

@@ -239,10 +239,7 @@ class Attributes(PosixCase):
         self.assertGreaterEqual(v.f_bfree - os.statvfs(self.a).f_bfree, (64 << 20) // v.f_frsize)
         os.close(fd)
         os.unlink(f)
-        deadline = time.monotonic() + 20
-        while os.statvfs(self.a).f_bfree < v.f_bfree - 64:
-            self.assertLess(time.monotonic(), deadline, "space of an unlinked file does not come back")
-            time.sleep(0.1)
+        testbed.wait_for("the space of an unlinked file", lambda: os.statvfs(self.a).f_bfree >= v.f_bfree - 64, 20)
 
     def test_blocks_follow_allocation(self):
         f = self.file(data=b"x" * 10000)
@@ -1104,10 +1101,7 @@ class Full(PosixCase):
             self.assertEqual(digest, hashlib.sha256(kept.read_bytes()).hexdigest())
             os.close(fd)
             os.unlink(self.d / "filler")
-            deadline = time.monotonic() + 20
-            while os.statvfs(self.a).f_bfree * 4096 < 40 << 20:
-                self.assertLess(time.monotonic(), deadline, "no space after unlink")
-                time.sleep(0.1)
+            testbed.wait_for("space after unlink", lambda: os.statvfs(self.a).f_bfree * 4096 >= 40 << 20, 20)
 
 
 class Remount(PosixCase):

@@ -157,8 +157,7 @@ class EtcdAway(testbed.Case):
         def wait_in(n, name):
             fds = [os.open(self.b / name / "f", os.O_RDWR) for _ in range(50)]
             ready[n] = 1
-            while not go[0]:
-                time.sleep(0.01)
+            testbed.wait_for("the start", lambda: go[0], 120)
             calls[name](self.b / name, fds[0])
 
         for name in calls:
@@ -166,8 +165,7 @@ class EtcdAway(testbed.Case):
             (self.a / name / "f").touch()
         with Team() as team:
             workers = [team.go(name, wait_in, n, name) for n, name in enumerate(calls)]
-            while not all(ready[n] for n in range(len(calls))):
-                time.sleep(0.01)
+            testbed.wait_for("the workers", lambda: all(ready[n] for n in range(len(calls))), 120)
             for name in calls:
                 (self.a / name / "f").write_bytes(b"kept")
                 os.utime(self.a / name)

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import struct
-import time
 
 import testbed
 
@@ -25,12 +24,6 @@ def detach(loop):
 class Reattach(testbed.Case):
     mount_args = ("--fence-agent", "command:/bin/true")
 
-    def wait_for_log(self, node, text):
-        deadline = time.monotonic() + 60
-        while text not in self.bed.log(f"node-{node}").read_text():
-            self.assertLess(time.monotonic(), deadline, f"node {node} did not log: {text}")
-            time.sleep(0.1)
-
     @testbed.etcfs_only
     def test_a_fenced_node_opens_the_new_device(self):
         image, volume = self.bed.dir / "disk.img", self.bed.dir / "volume"
@@ -41,17 +34,17 @@ class Reattach(testbed.Case):
         self.expect_error("b", DEVICE_GONE)
         detach(volume)
         volume.unlink()
-        self.wait_for_log("b", DEVICE_GONE)
+        self.bed.wait_for_log("b", DEVICE_GONE)
         self.bed.signal("b", signal.SIGSTOP)
-        self.wait_for_log("a", "fencing: done")
+        self.bed.wait_for_log("a", "fencing: done")
         self.bed.signal("b", signal.SIGCONT)
-        self.wait_for_log("b", "cannot be opened")
+        self.bed.wait_for_log("b", "cannot be opened")
 
         volume.symlink_to(self.bed.make_device(name="other.img"))
-        self.wait_for_log("b", "not the device of this filesystem")
+        self.bed.wait_for_log("b", "not the device of this filesystem")
         volume.unlink()
         volume.symlink_to(testbed.attach_loop(image))
-        self.wait_for_log("b", "joined again")
+        self.bed.wait_for_log("b", "joined again")
         with open(b / "file", "ab", buffering=0) as file:
             file.write(b" after")
             os.fsync(file)

@@ -88,12 +88,12 @@ class Fenced(ThroughForwarder, testbed.Case):
         self.cut()
 
     def await_fence(self):
-        self.await_log("b", "fenced a silent node", self.start_b)
+        self.bed.wait_for_log("b", "fenced a silent node", self.start_b)
 
     def heal(self, until="joined again; the mount is serving requests"):
         self.await_fence()
         self.go_on()
-        self.await_log("a", until, self.start_a)
+        self.bed.wait_for_log("a", until, self.start_a)
 
     def on_b(self, line):
         self.assertEqual("ok", self.program(directory=self.dir_b)(line))

@@ -3,7 +3,6 @@
 
 import json
 import signal
-import time
 
 import testbed
 
@@ -20,13 +19,9 @@ class Reload(testbed.Case):
 
     def reload_until(self, text):
         """Returns what the node has logged meanwhile."""
-        log = self.bed.log("node-a")
-        before, deadline = len(log.read_text()), time.monotonic() + 30
+        before = len(self.bed.log("node-a").read_text())
         self.bed.signal("a", signal.SIGUSR2)
-        while text not in (said := log.read_text()[before:]):
-            self.assertLess(time.monotonic(), deadline, said)
-            time.sleep(0.02)
-        return said
+        return self.bed.wait_for_log("a", text, before)
 
     def test_only_working_settings_are_applied(self):
         other = str(self.bed.make_device("64M", "other.img"))

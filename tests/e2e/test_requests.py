@@ -95,10 +95,7 @@ class Requests(testbed.Case):
         point = self.bed.mount_by("c", [testbed.bin_dir() / "etcfs", "--foreground", "--config", config])
         config.write_text(text + "localflocks = true\n")
         self.bed.signal("c", signal.SIGUSR2)
-        deadline = time.monotonic() + 30
-        while "localflocks takes effect at the next mount" not in self.bed.log("node-c").read_text():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
+        self.bed.wait_for_log("c", "localflocks takes effect at the next mount")
         (point / "f").touch()
         self.check_close_of_a_reader_unlocks(point / "f")
 

@@ -21,11 +21,9 @@ class Scrub(testbed.Case):
         return json.loads(done.stdout) if "--json" in args else done.stdout
 
     def until(self, condition):
-        deadline = time.monotonic() + 30
-        while not condition(state := self.scrub("status", "--json")):
-            self.assertLess(time.monotonic(), deadline, state)
-            time.sleep(0.1)
-        return state
+        """Returns the first status that meets the condition."""
+        return testbed.wait_for("the scrubber", lambda: condition(state := self.scrub("status", "--json")) and state,
+                                interval=0.1, details=lambda: self.scrub("status"))
 
     def delete_key(self, key):
         done = testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, "del", f"/etcfs/{self.bed.fs}/{key}"])

@@ -542,9 +542,7 @@ class Budget(testbed.Case):
             for top in (self.a, self.b):
                 self.assertEqual(whole, self.walk(top / "tree"))
         most = before + 2 * self.budget * 5 // 4
-        deadline = time.monotonic() + 20
-        while kernel_inodes() > most and time.monotonic() < deadline:
-            time.sleep(0.1)  # the kernel forgets when it is told to; nothing says when it has
+        testbed.poll(lambda: kernel_inodes() <= most, 20, 0.1)  # nothing says when the kernel has forgotten
         print(f"{whole[1]} files, budget {self.budget}: {kernel_inodes() - before} inodes in the kernel, "
               + ", ".join(f"{resident_kib(self.bed.serving(n)) >> 10} MiB in {n}" for n in self.nodes),
               file=sys.stderr, flush=True)

@@ -49,10 +49,7 @@ class Space(testbed.Case):
         return stat.f_bavail * stat.f_frsize
 
     def wait_free(self, top, want):
-        deadline = time.monotonic() + 30  # df may be a second old
-        while self.free(top) != want and time.monotonic() < deadline:
-            time.sleep(0.05)
-        self.assertEqual(want, self.free(top))
+        self.eventually(want, lambda: self.free(top))  # df may be a second old
 
     def test_three_nodes_fill_the_device_and_empty_it(self):
         tops, size = (self.a, self.b, self.c), 256 * MB - BLOCK - RESERVE

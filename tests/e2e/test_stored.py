@@ -7,7 +7,6 @@ import itertools
 import json
 import os
 import pathlib
-import time
 
 import testbed
 from ctl_case import CtlCase
@@ -92,10 +91,7 @@ class Redirect1(StoredCase):
         self.assert_tree(self.manifest, self.bed.remount("b"))
 
         self.remove_everything()
-        deadline = time.monotonic() + 60
-        while (space := os.statvfs(self.b)).f_bfree != space.f_blocks:
-            self.assertLess(time.monotonic(), deadline, f"not all blocks were freed: {space}")
-            time.sleep(0.1)
+        self.eventually(0, lambda: (space := os.statvfs(self.b)).f_blocks - space.f_bfree, 60)
 
 
 class InPlace1(Redirect1):

@@ -23,7 +23,7 @@ import time
 import unittest.mock
 
 import testbed
-from testbed import node_logs, workers
+from testbed import node_logs, wait_for, workers
 
 SEED = int(os.environ.get("ETCFS_SEED") or random.SystemRandom().randrange(2**32))
 ROUNDS = int(os.environ.get("ETCFS_ROUNDS") or 4)
@@ -217,11 +217,8 @@ class Successor(testbed.Case):
                                     str(stop)], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
                                    text=True)
         again = "the previous serving process had completed"
-        deadline = time.monotonic() + 60
-        while self.bed.log("node-dying").read_text().count(again) < 3 * ROUNDS \
-                and program.poll() is None:
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.1)
+        wait_for("the repeated answers", lambda: self.bed.log("node-dying").read_text().count(again) >= 3 * ROUNDS
+                 or program.poll() is not None, 60, 0.1)
         stop.touch()
         out, err = program.communicate()
         stop.unlink()
@@ -318,12 +315,6 @@ class BlockedInvalidation(testbed.Case):
     device_size = "512M"
     mount_args = ("--ttl", "60")  # node c is stopped for a while and must not be fenced
 
-    def until(self, what, condition):
-        deadline = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), deadline, f"timed out waiting until {what}")
-            time.sleep(0.005)
-
     def invalidation_blocks(self):
         for stat in pathlib.Path(f"/proc/{self.bed.serving('a')}/task").glob("*/stat"):
             with contextlib.suppress(OSError):
@@ -352,9 +343,9 @@ class BlockedInvalidation(testbed.Case):
             self.bed.signal("c", signal.SIGSTOP)
             try:
                 rename = team.go("rename", os.rename, self.a / "source/moved", self.a / "target/moved")
-                self.until("the rename waits", lambda: "rename" in workers.where(rename.pid))
+                wait_for("the rename to block", lambda: "rename" in workers.where(rename.pid), interval=0.005)
                 team.go("create", create)
-                self.until("the invalidation blocks", self.invalidation_blocks)
+                wait_for("the invalidation to block", self.invalidation_blocks, interval=0.005)
                 self.bed.kill_serving("a")
             finally:
                 self.bed.signal("c", signal.SIGCONT)
@@ -387,20 +378,14 @@ class Supervised(testbed.Case):
         pid, first = self.bed.pid("u"), self.bed.serving("u")
         config.write_text("no-such-option = 1\n")  # since it was started
         os.kill(pid, signal.SIGUSR2)
-        log, deadline = self.bed.log("node-u"), time.monotonic() + 20
-        while "the running one stays" not in log.read_text():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.01)
+        self.bed.wait_for_log("u", "the running one stays", seconds=20)
         self.assertEqual(first, self.bed.serving("u"))
         self.assertEqual(b"before", os.pread(fd, 10, 0))
         config.write_text("")
         for _ in range(20):  # whoever upgrades by hand may be impatient
             os.kill(pid, signal.SIGUSR2)
             time.sleep(0.01)
-        deadline = time.monotonic() + 20
-        while self.bed.serving("u") == first:
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.01)
+        wait_for("the successor", lambda: self.bed.serving("u") != first, 20)
         self.assertEqual(b"before", os.pread(fd, 10, 0))
         os.write(fd, b", after")
         self.assertEqual(pid, self.bed.pid("u"))

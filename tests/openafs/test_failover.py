@@ -11,21 +11,12 @@ import os
 import re
 import shutil
 import subprocess
-import time
 
 import testbed
 from afs import dump_format, server, workload
 
 SYNCED_APPENDS, UNSYNCED_APPENDS = 10, 20
 SERVER_LOCK = ("flock", "--nonblock", "/vicepa/server.lock")
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        if time.monotonic() > deadline:
-            raise AssertionError("timed out")
-        time.sleep(0.01)
 
 
 def can_lock(lock, path):
@@ -114,7 +105,8 @@ class Failover(testbed.Case):
         with concurrent.futures.ThreadPoolExecutor() as pool, restore:
             try:
                 appender = pool.submit(keep_appending)
-                wait_until(lambda: appender.done() or len(self.acknowledged) >= SYNCED_APPENDS + UNSYNCED_APPENDS)
+                testbed.wait_for("the appends", lambda: appender.done()
+                                 or len(self.acknowledged) >= SYNCED_APPENDS + UNSYNCED_APPENDS, 60, 0.01)
                 restore.stdin.raw.write(self.dump.read_bytes()[:self.dump.stat().st_size // 2])
                 if appender.done():
                     self.fail(f"the appends ended early: {appender.exception()}")

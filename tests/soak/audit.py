@@ -12,7 +12,8 @@ import content
 import editor
 from cluster import etcfsctl
 from content import differences, digest, read_tree
-from state import AREAS, NODES, STUCK_S, now, wait_until
+from state import AREAS, NODES, STUCK_S, now
+from testbed import poll
 
 # A sample may exceed twice the first one by this much. A node keeps up to 100,000 cluster locks.
 SLACK = {"RSS in MiB": 200, "descriptors": 30, "keys": 2000, "lock keys": 300_000}
@@ -82,7 +83,7 @@ class Audit:
             volume, = json.loads(reply)["volumes"]
             return volume["used_bytes"], volume["used_inodes"]
 
-        if not wait_until(lambda: listed() == counted, 30):
+        if not poll(lambda: listed() == counted, 30, 0.1):
             self.state.violation("usage", f"the volume lists (bytes, inodes) {listed()}, and its files have {counted}")
 
     def check_metadata(self):
@@ -104,7 +105,7 @@ class Audit:
         for name in ("plain", "ballast"):
             shutil.rmtree(self.state.path(NODES[1], name))
         etcfsctl("volume", "remove", self.state.path(NODES[2], "vol"), "--yes", "--force").check_returncode()
-        if not wait_until(lambda: self.used_bytes() == self.empty_bytes, STUCK_S):
+        if not poll(lambda: self.used_bytes() == self.empty_bytes, STUCK_S, 0.1):
             self.state.violation("space", f"{self.used_bytes() - self.empty_bytes} bytes stay in use")
         for node in NODES:
             self.bed.umount(node)

@@ -8,7 +8,8 @@ import subprocess
 import sys
 
 import testbed
-from state import NODES, STUCK_S, wait_until
+from state import NODES, STUCK_S
+from testbed import poll
 
 MEMBERS = range(3)
 DEVICE_SIZE = "768M"
@@ -94,7 +95,7 @@ class Cluster(testbed.Testbed):
             path = self.mountpoint(node)
             return command("touch", path / f"alive-{node}").returncode == 0 and etcfsctl("sync", path).returncode == 0
 
-        if not wait_until(serves, STUCK_S):
+        if not poll(serves, STUCK_S, 0.1):
             raise testbed.BedError(f"node {node} does not serve")
 
     def inspect(self, *args):

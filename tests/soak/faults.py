@@ -10,7 +10,8 @@ import traceback
 
 import testbed
 from cluster import MEMBERS, QUOTA, TTL_S, command, etcfsctl
-from state import AREAS, FOREVER, NODES, STUCK_S, now, wait_until
+from state import AREAS, FOREVER, NODES, STUCK_S, now
+from testbed import poll
 
 # For each group: the longest pause in seconds, and the weight of each fault.
 GROUPS = (
@@ -72,8 +73,8 @@ class Faults:
 
     def remount(self, pick, node):
         self.state.nodes[node].unmounted = True
-        if (wait_until(lambda: not any(worker.progress.using[NODES.index(node)] for worker in self.workers), 30)
-                and wait_until(lambda: self.bed.try_unmount(node), 5)):
+        if (poll(lambda: not any(worker.progress.using[NODES.index(node)] for worker in self.workers), 30, 0.1)
+                and poll(lambda: self.bed.try_unmount(node), 5, 0.1)):
             time.sleep(pick.uniform(0, 2))
             self.bed.remount(node)
         else:
@@ -131,7 +132,7 @@ class Faults:
         time.sleep(pick.uniform(0.2, 5))
         for node in nodes:
             self.bed.clear_dead_mount(node)
-        wait_until(lambda: not any(map(testbed.start_time, serving)), STUCK_S)
+        poll(lambda: not any(map(testbed.start_time, serving)), STUCK_S, 0.1)
         for node in nodes:
             self.bed.remount(node)
             self.state.nodes[node].unmounted = False
@@ -191,7 +192,7 @@ class Faults:
             return (change(node).returncode == 0 and etcfsctl("sync", self.state.path(node)).returncode == 0
                     and self.state.certain((node, began)))
 
-        if not wait_until(lasts, 2 * STUCK_S):
+        if not poll(lasts, 2 * STUCK_S, 0.1):
             raise testbed.BedError("the fault cannot be undone")
 
     def move(self, pick, node):

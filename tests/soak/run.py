@@ -24,8 +24,8 @@ import testbed
 from audit import Audit
 from keeper import Keeper
 from logs import LogWatcher
-from state import AREAS, NODES, STUCK_S, State, now, wait_until
-from testbed import workers
+from state import AREAS, NODES, STUCK_S, State, now
+from testbed import poll, workers
 
 ROUND_S = 45
 
@@ -113,7 +113,7 @@ class Soak:
             return [worker for worker, pid in self.pids.items() if testbed.start_time(pid) is None
                     or (since := worker.progress.busy_since) and now() > max(healed, since) + STUCK_S]
 
-        wait_until(lambda: all(worker.progress.reviewed == number for worker in self.workers) or stuck(), 10 * STUCK_S)
+        poll(lambda: all(worker.progress.reviewed == number for worker in self.workers) or stuck(), 10 * STUCK_S, 0.1)
         if found := stuck():
             places = "".join(f"{worker.name}\n{workers.where(self.pids[worker])}\n" for worker in found)
             self.state.note("stuck", places + self.bed.inspect("locks", "--contended").stdout)

@@ -12,6 +12,8 @@ import multiprocessing
 import re
 import time
 
+from testbed import poll
+
 NODES = ("a", "b", "c")
 AREAS = ("plain", "vol")  # an ordinary directory and a volume, with the same work in each
 FOREVER = math.inf
@@ -24,16 +26,9 @@ Stamp = collections.namedtuple("Stamp", "node time")  # where and when an unsync
 SYNCED, UNSURE = "synced", "unsure"  # in place of a Stamp; UNSURE means that the change has not been acknowledged
 
 
-def wait_until(test, seconds):
-    deadline = now() + seconds
-    while not (result := test()) and now() < deadline:
-        time.sleep(0.1)
-    return result
-
-
 def holds_soon(test):
     """For a test that depends on fences, which the logs show only after a moment."""
-    return wait_until(test, LOG_DELAY_S)
+    return poll(test, LOG_DELAY_S, 0.1)
 
 
 class NodeState(ctypes.Structure):

@@ -7,7 +7,6 @@ import itertools
 import os
 import struct
 import subprocess
-import time
 
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # read at import; no child process uses gRPC
 
@@ -16,6 +15,7 @@ from google.protobuf import descriptor_pb2, message_factory  # noqa: E402
 
 from .linux_calls import libc  # noqa: E402
 from .paths import REPO, bin_dir  # noqa: E402
+from .polling import wait_for  # noqa: E402
 
 PROGRAM = bin_dir() / "etcfs-csi"
 
@@ -28,13 +28,6 @@ def methods():
     types = message_factory.GetMessages(files)
     return {m.name: (f"/{file.package}.{service.name}/{m.name}", types[m.input_type[1:]], types[m.output_type[1:]])
             for file in files for service in file.service for m in service.method}
-
-
-def wait_for(condition):
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true"
-        time.sleep(0.02)
 
 
 def forbid_mount_setattr():
@@ -74,7 +67,7 @@ class Driver(Client):
             "unshare", "--mount", "--propagation", "unchanged", PROGRAM, "--mountpoint", mountpoint,
             "--endpoint", f"unix://{self.socket}", "--ready-file", self.ready, "--log-level", "debug",
             "--timeout", timeout, *args], **spawn_options)
-        wait_for(lambda: self.socket.exists() or self.process.poll() is not None)
+        wait_for("the driver's socket", lambda: self.socket.exists() or self.process.poll() is not None)
         assert self.process.poll() is None, self.log.read_text()
         super().__init__(self.socket)
 

@@ -9,15 +9,14 @@ import time
 from pathlib import Path
 from typing import Callable, TypeVar
 
-TOP = Path(__file__).resolve().parents[3]
+import testbed
+
+Failure = testbed.BedError
+TOP = testbed.REPO
 GUEST_FILES = TOP / "tests/vm/guest"
 CACHE = Path(os.environ.get("ETCFS_VM_CACHE", TOP / ".cache/vm")).resolve()
 STARTED = time.monotonic()
 T = TypeVar("T")
-
-
-class Failure(Exception):
-    """A command or a check has failed."""
 
 
 def say(text: str) -> None:
@@ -39,13 +38,8 @@ def spawn(command: list[str], log: Path) -> subprocess.Popen[bytes]:
 
 
 def wait_for(what: str, probe: Callable[[], T | None], timeout: float = 60, interval: float = 0.2) -> T:
-    """Returns the first true result of `probe`."""
-    deadline = time.monotonic() + timeout
-    while not (result := probe()):
-        if time.monotonic() > deadline:
-            raise Failure(f"waited {timeout:.0f} s in vain for {what}")
-        time.sleep(interval)
-    return result
+    """Has longer defaults than the test bed, because guests and pods are slow to ask."""
+    return testbed.wait_for(what, probe, timeout, interval)
 
 
 def digest(path: Path) -> str:
