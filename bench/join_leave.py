@@ -99,8 +99,7 @@ def main():
                 windows.append((what, begin, time.monotonic()))
         time.sleep(0.5)
         for pid in ("create-a", "write-a", "create-b"):
-            testbed.kill_recorded(bed.dir / "pids" / pid)
-            testbed.wait_gone(bed.dir / "pids" / pid, 10)
+            bed.stop(pid)
         found_all = [(what, *judge(logs, begin, end)) for what, begin, end in windows]
         for what in ("quiet", "join", "leave"):
             found, dips = [], []

@@ -80,8 +80,7 @@ class Filesystem:
         begin = time.monotonic()
         synthetic.fill(bed, self.tree)
         seconds = time.monotonic() - begin
-        testbed.kill_recorded(bed.dir / "pids" / "etcd-0", signal.SIGTERM)
-        testbed.wait_gone(bed.dir / "pids" / "etcd-0", DEADLINE_S)
+        bed.stop_member(0, signal.SIGTERM, DEADLINE_S)
         return {"fill_s": seconds, "database_mib": (bed.dir / "etcd-0/member/snap/db").stat().st_blocks * 512 / MIB}
 
     def mount(self, node: str) -> pathlib.Path:

@@ -24,7 +24,7 @@ class CtlCase(testbed.Case):
         return {check["name"]: check["result"] for check in self.report("doctor", *args, status=status)["checks"]}
 
     def etcdctl(self, *args):
-        return testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, *args]).stdout
+        return self.bed.etcdctl(*args).stdout
 
     def config(self, name, **changes):
         settings = {"etcd": self.bed.endpoints, "fs": self.bed.fs, "device": self.bed.device, **changes}

@@ -98,9 +98,7 @@ class Drill(BackupCase):
     def lose_etcd(self):
         for node in self.nodes:
             self.bed.kill(node)
-        pid_file = self.bed.dir / "pids/etcd-0"
-        testbed.kill_recorded(pid_file)
-        self.assertTrue(testbed.wait_gone(pid_file, testbed.KILL_WAIT_S))
+        self.bed.stop_member(0)
         shutil.rmtree(self.bed.dir / "etcd-0")
         self.bed.start_etcd()
 
@@ -385,7 +383,7 @@ class Commands(BackupCase):
                 stop[0] = 1
                 team.join()
 
-            testbed.run(["etcdctl", "--endpoints", other.endpoints, "put", f"/etcfs/{other.fs}/restore", "another"])
+            other.etcdctl("put", f"/etcfs/{other.fs}/restore", "another")
             refused("unfinished restore of another backup")
             for command in (["status"], ["fsck", "--repair"]):
                 self.assertIn("run etcfsctl restore again", other.ctl(*command, check=False).stdout)

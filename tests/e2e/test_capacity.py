@@ -86,9 +86,7 @@ class Capacity(CtlCase):
         [snapshot] = self.report("snapshot", "list", self.top)["snapshots"]
         self.assertLess(snapshot["exclusive_bytes"], 1 << 20)  # the live file has the same blocks
         self.bed.umount("a")
-        pid_file = self.bed.dir / "pids/etcd-0"
-        testbed.kill_recorded(pid_file)
-        self.assertTrue(testbed.wait_gone(pid_file, testbed.KILL_WAIT_S))
+        self.bed.stop_member(0)
         shutil.rmtree(self.bed.dir / "etcd-0")
         self.bed.start_etcd()
         [backup] = directory.iterdir()

@@ -123,7 +123,7 @@ class Base(testbed.Case):
     def epoch(self, node):
         """As it stands in etcd."""
         key = f"/etcfs/{self.bed.fs}/epoch/node-{node}"
-        out = testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, "get", "-w", "json", key]).stdout
+        out = self.bed.etcdctl("get", "-w", "json", key).stdout
         return next(json.loads(line)["kvs"][0]["mod_revision"] for line in out.splitlines() if '"kvs"' in line)
 
     def expect_fence(self):
@@ -422,8 +422,7 @@ class Chaos(Base):
         before = [self.epoch(n) for n in self.nodes]
         gone = random.sample(range(3), 2)
         for i in gone:
-            testbed.kill_recorded(self.bed.dir / "pids" / f"etcd-{i}")
-            testbed.wait_gone(self.bed.dir / "pids" / f"etcd-{i}", 10)
+            self.bed.stop_member(i)
         time.sleep(TTL_S + 1)  # the fault
         at = chaos.synced_writes(writer.journal)
         time.sleep(0.5)

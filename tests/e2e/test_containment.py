@@ -49,7 +49,7 @@ class Case(testbed.Case):
         return self.key(f"i/{family:010x}/{index:06x}")
 
     def etcdctl(self, *args):
-        return testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, *args]).stdout
+        return self.bed.etcdctl(*args).stdout
 
     def damage(self, key, value):
         self.etcdctl(*(("del", key) if value is None else ("put", key, value)))
@@ -168,9 +168,8 @@ class StaleCopies(Case):
         self.etcdctl("snapshot", "save", self.bed.dir / "snapshot.db")
 
     def restore_etcd(self):
-        pid, data = self.bed.dir / "pids" / "etcd-0", self.bed.dir / "etcd-0"
-        testbed.kill_recorded(pid)
-        self.assertTrue(testbed.wait_gone(pid, 30))
+        self.bed.stop_member(0)
+        data = self.bed.dir / "etcd-0"
         shutil.rmtree(data)
         peer = f"http://127.0.0.1:{self.bed.ports[0][1]}"
         self.etcdctl("snapshot", "restore", self.bed.dir / "snapshot.db", "--data-dir", data, "--name", "m0",

@@ -46,19 +46,15 @@ class EtcdSetup(CtlCase):
 
     def test_a_member_without_quorum_is_not_called_unreachable(self):
         client, peer, absent = (f"http://127.0.0.1:{testbed.free_port()}" for _ in range(3))
-        self.bed.spawn("etcd-minority", [
-            "etcd", "--data-dir", self.bed.dir / "minority", "--listen-client-urls", client, "--advertise-client-urls",
-            client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster",
-            f"default={peer}", "--heartbeat-interval", "20", "--election-timeout", "200"])
+        self.bed.spawn("etcd-minority", testbed.etcd_command(
+            self.bed.dir / "minority", client, peer, "--heartbeat-interval", "20", "--election-timeout", "200"))
         df = ("df", "--etcd", client, "--fs", "none")
         self.refused("has no filesystem", *df)
         testbed.run(["etcdctl", "--endpoints", client, "member", "add", "absent", "--peer-urls", absent, "-w", "json"])
         self.eventually(True, lambda: "has no quorum" in self.ctl(*df, "--timeout", "0.7", status=1).stderr)
 
     def restart_etcd(self, swap_with):
-        record = self.bed.dir / "pids/etcd-0"
-        testbed.kill_recorded(record)
-        testbed.wait_gone(record, 10)
+        self.bed.stop_member(0)
         data = self.bed.dir / "etcd-0"
         aside = data.rename(self.bed.dir / "aside")
         swap_with.rename(data)

@@ -71,8 +71,7 @@ class Troubles(testbed.Case):
         self.work_on()
 
     def read_epochs(self):
-        out = run(["etcdctl", "--endpoints", self.bed.endpoints, "get", "--prefix",
-                   f"/etcfs/{self.bed.fs}/epoch/"]).stdout
+        out = self.bed.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/epoch/").stdout
         self.assertEqual(4, len(out.splitlines()), out)
         return out
 
@@ -124,16 +123,14 @@ class Troubles(testbed.Case):
 
     def test_the_leader_dies_and_comes_back(self):
         i = self.leader()
-        testbed.kill_recorded(self.bed.dir / "pids" / f"etcd-{i}")
-        testbed.wait_gone(self.bed.dir / "pids" / f"etcd-{i}", 10)
+        self.bed.stop_member(i)
         self.work_on()
         self.bed.start_member(i)
         self.bed.wait_member(i)
 
     def test_each_member_restarts_in_turn(self):
         for i in range(3):
-            testbed.kill_recorded(self.bed.dir / "pids" / f"etcd-{i}", signal.SIGTERM)
-            testbed.wait_gone(self.bed.dir / "pids" / f"etcd-{i}", 10)
+            self.bed.stop_member(i, signal.SIGTERM)
             self.bed.start_member(i)
             self.bed.wait_member(i)
             self.work_on()
@@ -147,7 +144,7 @@ class Troubles(testbed.Case):
         self.pause([0, 1], 10 * workers.scale())
 
     def test_all_members_are_defragmented(self):
-        run(["etcdctl", "--endpoints", self.bed.endpoints, "defrag"])
+        self.bed.etcdctl("defrag")
 
     def test_leases_are_revoked(self):
         """live/ and want/ come back; nothing else notices."""
@@ -172,8 +169,7 @@ class CompactedAway(testbed.Case):
         own.mkdir()
         self.bed.signal("b", signal.SIGSTOP)
         try:
-            testbed.kill_recorded(self.bed.dir / "pids" / "etcd-0", signal.SIGTERM)
-            testbed.wait_gone(self.bed.dir / "pids" / "etcd-0", 10)
+            self.bed.stop_member(0, signal.SIGTERM)
             self.bed.start_member(0)
             self.bed.wait_member(0)
             for i in range(50):
@@ -181,8 +177,7 @@ class CompactedAway(testbed.Case):
             fd = os.open(own, os.O_RDONLY)
             os.fsync(fd)
             os.close(fd)
-            run(["etcdctl", "--endpoints", self.bed.endpoints, "compact",
-                 str(self.bed.etcd_revision())])
+            self.bed.etcdctl("compact", str(self.bed.etcd_revision()))
         finally:
             self.bed.signal("b", signal.SIGCONT)
         for turn in range(20):  # wants and locks go by the watches

@@ -123,11 +123,9 @@ class SecureEtcd(InputCase):
         for name, text in dict(plain="secret\n", crlf="secret\r\n", bom="\ufeffsecret", empty="", wrong="no").items():
             (cls.dir / name).write_text(text)
         cls.etcd, peer = f"127.0.0.1:{testbed.free_port()}", f"http://127.0.0.1:{testbed.free_port()}"
-        cls.bed.spawn("etcd-tls", (
-            f"etcd --listen-client-urls https://{cls.etcd} --advertise-client-urls https://{cls.etcd} "
-            f"--listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster default={peer} "
-            "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-cert-auth "
-            "--bcrypt-cost 4").split(), cwd=cls.dir)
+        cls.bed.spawn("etcd-tls", testbed.etcd_command(
+            "data", f"https://{cls.etcd}", peer, "--cert-file=server.pem", "--key-file=server.key",
+            "--trusted-ca-file=ca.pem", "--client-cert-auth", "--bcrypt-cost=4"), cwd=cls.dir)
         testbed.wait_for("etcd", lambda: cls.etcdctl("endpoint health", check=False).returncode == 0, 60, 0.1)
         for command in ("user add root:secret", "user add app:first", "role add root", "user grant-role root root",
                         "user grant-role app root", "auth enable"):

@@ -34,8 +34,7 @@ class JoinLeave(testbed.Case):
                 for path, content in guest.made.items():
                     self.assertEqual(content, (self.b / path).read_bytes(), path)
                 slowest = max(slowest, time.monotonic() - begin)
-                left = testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, "get", "--prefix",
-                                    f"/etcfs/{self.bed.fs}/", "--keys-only"]).stdout.splitlines()
+                left = self.bed.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/", "--keys-only").stdout.splitlines()
                 kinds = {key.split("/")[3] for key in left if "/node-c" in key}
                 self.assertLessEqual(kinds, {"epoch", "seq", "freed"}, kinds)
                 status = {n["name"]: n for n in self.bed.status()["nodes"]}

@@ -26,7 +26,7 @@ class Scrub(testbed.Case):
                                 interval=0.1, details=lambda: self.scrub("status"))
 
     def delete_key(self, key):
-        done = testbed.run(["etcdctl", "--endpoints", self.bed.endpoints, "del", f"/etcfs/{self.bed.fs}/{key}"])
+        done = self.bed.etcdctl("del", f"/etcfs/{self.bed.fs}/{key}")
         self.assertEqual("1", done.stdout.strip())
 
     def mount_again(self, **options):

@@ -14,6 +14,7 @@ from rig.control_plane import LOGS, make_certificates
 from rig.machines import start_daemon
 from rig.node import NODES, A, B, Node
 from rig.support import expect, run, say, wait_for
+from testbed import etcd_command
 
 CHART = "/src/deploy/helm/etcfs"
 DISK = "/dev/shared"
@@ -155,10 +156,10 @@ class External(Release):
 
     def start_etcd(self) -> None:
         pki = f"/etc/pki/{self.name}"
-        command = f"""etcd --data-dir {self.DATA} --listen-client-urls {self.URL} --advertise-client-urls {self.URL}
-            --listen-peer-urls http://127.0.0.1:3380 --client-cert-auth --trusted-ca-file {pki}/ca.crt
-            --cert-file {pki}/tls.crt --key-file {pki}/tls.key"""
-        self.PID_FILE.write_text(str(start_daemon(command.split(), LOGS / "external-etcd.log").pid))
+        command = etcd_command(self.DATA, self.URL, "http://127.0.0.1:3380", "--client-cert-auth",
+                               f"--trusted-ca-file={pki}/ca.crt", f"--cert-file={pki}/tls.crt",
+                               f"--key-file={pki}/tls.key")
+        self.PID_FILE.write_text(str(start_daemon(command, LOGS / "external-etcd.log").pid))
 
     def stop_etcd(self) -> None:
         if self.PID_FILE.exists():

@@ -7,16 +7,15 @@ import json
 import os
 import pathlib
 import re
-import socket
 import ssl
 import subprocess
 import tempfile
 import threading
 import unittest
 
-REPO = pathlib.Path(__file__).resolve().parents[2]
+from testbed import REPO, bin_dir, etcd_command, free_port
+
 CHART = REPO / "deploy/helm/etcfs"
-BIN = pathlib.Path(os.environ.get("ETCFS_BIN") or REPO / "build/bin")
 DISK = {"device": {"hostPath": "/dev/disk"}}
 EVERYTHING = {"device": {"claim": {"size": "1Ti", "storageClassName": "io2"}}, "mkfs": {"enabled": True},
               "controller": {"snapshotter": {"enabled": True}}, "backup": {"enabled": True, "existingClaim": "nfs"},
@@ -45,11 +44,6 @@ def pods(objects):
 def expand(text):
     """Treats `$$` and `$(NODE_NAME)` as kubelet does."""
     return re.sub(r"\$\$|\$\(NODE_NAME\)", lambda found: "$" if found[0] == "$$" else "node1", text)
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 class ChartTest(unittest.TestCase):
@@ -117,7 +111,7 @@ class Templates(ChartTest):
         self.assertIn("0 chart(s) failed", self.helm("lint", "--strict", CHART, values=EVERYTHING))
 
     def test_default_image_has_the_version_of_the_programs(self):
-        version = run(BIN / "etcfsctl", "--version").split()[1]
+        version = run(bin_dir() / "etcfsctl", "--version").split()[1]
         self.assertEqual(pods(self.render({}))["mount"]["containers"][0]["image"], f"localhost/etcfs:{version}")
 
     def test_bad_values_are_named(self):
@@ -271,7 +265,7 @@ class Scripts(ChartTest):
         self.disk = self.dir / "disk $(x) 'y'"
         self.disk.touch()
         os.truncate(self.disk, 128 << 20)
-        self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "DEVICE": str(self.disk), "OVERWRITE": "redirect",
+        self.env = {"PATH": f"{bin_dir()}:{os.environ['PATH']}", "DEVICE": str(self.disk), "OVERWRITE": "redirect",
                     "ARENA_SIZE": "16Mi", "MOUNTPOINT": str(self.dir / "host/mnt")}
 
     def start(self, *command, **options):
@@ -281,9 +275,9 @@ class Scripts(ChartTest):
 
     def start_etcd(self):
         url = f"https://127.0.0.1:{free_port()}"
-        self.start("etcd", f"--listen-client-urls={url}", f"--advertise-client-urls={url}",
-                   "--listen-peer-urls=http://127.0.0.1:0", "--client-cert-auth", "--trusted-ca-file=ca.crt",
-                   "--cert-file=tls.crt", "--key-file=tls.key", cwd=self.server, stderr=subprocess.DEVNULL)
+        self.start(*etcd_command("data", url, f"http://127.0.0.1:{free_port()}", "--client-cert-auth",
+                                 "--trusted-ca-file=ca.crt", "--cert-file=tls.crt", "--key-file=tls.key"),
+                   cwd=self.server, stderr=subprocess.DEVNULL)
         return [f"--etcd={url}", f"--ca={self.client}/ca.crt", f"--cert={self.client}/tls.crt",
                 f"--key={self.client}/tls.key"]
 

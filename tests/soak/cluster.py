@@ -46,28 +46,18 @@ class Cluster(testbed.Testbed):
         self.spawn(f"link-{node}-{member}", [sys.executable, testbed.REPO / "tests/e2e/forwarder.py",
                                              self._link_ports[node, member], self.ports[member][0]])
 
-    def _pid_file(self, name):
-        return self.dir / "pids" / name
-
-    def _end(self, name):
-        testbed.kill_recorded(self._pid_file(name))
-        testbed.wait_gone(self._pid_file(name), STUCK_S)
-
     @contextlib.contextmanager
     def partitioned(self, node, members, deliver_late):
         """Nothing passes, and nobody is told. Afterwards the held messages arrive, or the connections are reset."""
         for member in members:
-            testbed.kill_recorded(self._pid_file(f"link-{node}-{member}"), signal.SIGSTOP)
+            testbed.kill_recorded(self.pid_file(f"link-{node}-{member}"), signal.SIGSTOP)
         yield
         for member in members:
             if deliver_late:
-                testbed.kill_recorded(self._pid_file(f"link-{node}-{member}"), signal.SIGCONT)
+                testbed.kill_recorded(self.pid_file(f"link-{node}-{member}"), signal.SIGCONT)
             else:
-                self._end(f"link-{node}-{member}")
+                self.stop(f"link-{node}-{member}", seconds=STUCK_S)
                 self._start_link(node, member)
-
-    def kill_member(self, member):
-        self._end(f"etcd-{member}")
 
     def signal_serving(self, node, number):
         """Returns the processes that got the signal. There are two during a reload."""
@@ -80,12 +70,12 @@ class Cluster(testbed.Testbed):
     def clear_dead_mount(self, node):
         """As the runbook says. The flags keep umount from looking at the mount and from running a helper."""
         command("umount", "-icfl", self.mountpoint(node))
-        testbed.wait_gone(self._pid_file(f"node-{node}"), STUCK_S)
+        testbed.wait_gone(self.pid_file(f"node-{node}"), STUCK_S)
 
     def try_unmount(self, node):
         if command("umount", "-ic", self.mountpoint(node)).returncode != 0:
             return False
-        if not testbed.wait_gone(self._pid_file(f"node-{node}"), STUCK_S):
+        if not testbed.wait_gone(self.pid_file(f"node-{node}"), STUCK_S):
             raise testbed.BedError(f"node {node} still runs after its unmount")
         return True
 

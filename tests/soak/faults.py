@@ -145,7 +145,7 @@ class Faults:
 
     def _restart_members(self, pick, members):
         for member in members:
-            self.bed.kill_member(member)
+            self.bed.stop_member(member, seconds=STUCK_S)
         time.sleep(pick.uniform(0.1, 6))
         for member in members:
             self.bed.start_member(member)

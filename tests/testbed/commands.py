@@ -23,7 +23,7 @@ def tail(path, lines=40):
     return "\n".join(text[-lines:])
 
 
-def run(argv, timeout=120, check=True, **kw):
+def run(argv, timeout=120, check=True, **kw) -> subprocess.CompletedProcess[str]:
     """Runs a command and captures all its output as text. Raises BedError with that output if it fails."""
     argv = [str(a) for a in argv]
     p = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,

@@ -14,6 +14,7 @@ from rig import storage
 from rig.guest import Guest
 from rig.host import Failure, spawn, wait_for
 from rig.network import HOST, Network
+from testbed import etcd_command
 
 FS = "data"
 MOUNT = "/mnt/data"
@@ -77,8 +78,7 @@ class Cluster:
         self.a = Guest(network, directory, "a", NUMBERS["a"], kernels[0], settings.node_root, NODE_SETUP)
         self.b = Guest(network, directory, "b", NUMBERS["b"], kernels[1], settings.node_root, NODE_SETUP)
         self.nodes = (self.a, self.b)
-        self._etcd = spawn(["etcd", "--data-dir", "etcd", "--listen-client-urls", f"http://{ETCD}",
-                            "--advertise-client-urls", f"http://{ETCD}"], directory / "etcd.log")
+        self._etcd = spawn(etcd_command("etcd", f"http://{ETCD}", "http://127.0.0.1:2380"), directory / "etcd.log")
 
     def start(self) -> None:
         for guest in (self.target, *self.nodes):

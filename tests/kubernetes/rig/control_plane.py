@@ -5,6 +5,8 @@ import os
 import subprocess
 from pathlib import Path
 
+from testbed import etcd_command
+
 from . import api
 from .machines import start_daemon
 from .support import Failure, run, wait_for
@@ -66,7 +68,7 @@ def start() -> None:
     write_kubeconfig()
     Path("/etc/tokens").write_text(f"{api.TOKEN},admin,admin,system:masters\n")
     Path("/etc/Corefile").write_text(COREFILE)
-    launch("etcd --data-dir /var/lib/etcd")
+    start_daemon(etcd_command("/var/lib/etcd", "http://127.0.0.1:2379", "http://127.0.0.1:2380"), LOGS / "etcd.log")
     server = launch(f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address {api.ADDRESS}
         --secure-port 443 --service-cluster-ip-range {api.ADDRESS}/24 --allow-privileged --authorization-mode RBAC
         --token-auth-file /etc/tokens --tls-cert-file {pki}/tls.crt --tls-private-key-file {pki}/tls.key
