@@ -9,6 +9,7 @@
 #include <filesystem>
 #include <functional>
 
+#include "block/uring_files.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
@@ -66,22 +67,32 @@ TEST_F(UringDeviceTest, AFileIsFlushed) {
   });
 }
 
-// In company requests are handed to the kernel together, a turn of the loop later.
+// In company requests are handed to the kernel together, a turn of the loop later. The company is a
+// read from a pipe, because a request to the file may complete before its submission returns.
 TEST_F(UringDeviceTest, AWriteWhoseTimePassesInTheQueueIsNotBegun) {
   run([&] {
     auto device = open();
-    Buffer large = Buffer::allocate(4 << 20), small = Buffer::allocate(4096);
-    std::memset(large.data(), 1, large.size());
+    Buffer other = Buffer::allocate(4096), small = Buffer::allocate(4096);
     std::memset(small.data(), 2, small.size());
-    const std::span<const std::byte> company = large.span(), piece = small.span();
+    const std::span<const std::byte> piece = small.span();
+    int ends[2];
+    ASSERT_EQ(::pipe(ends), 0);
+    const Fd reader(ends[0]), writer(ends[1]), file(::dup(device->descriptor()));
     const Time limit = rt::now() + 100ms;
     Result<void> result;
     rt::Group group(rt::Runtime::current(), "writes");
-    group.spawn([&] { EXPECT_TRUE(device->write(0, {&company, 1})); });
-    group.spawn([&] { result = device->write(5 << 20, {&piece, 1}, {.not_after = limit}); });
+    group.spawn([&] {
+      ::dup2(reader.get(), device->descriptor());
+      EXPECT_TRUE(device->read(0, other.span()));
+    });
+    group.spawn([&] {
+      ::dup2(file.get(), device->descriptor());
+      result = device->write(5 << 20, {&piece, 1}, {.not_after = limit});
+    });
     group.spawn([&] {
       while (rt::now() < limit) {
       }
+      EXPECT_EQ(::write(writer.get(), piece.data(), piece.size()), 4096);
     });
     group.wait();
     ASSERT_FALSE(result);
