@@ -16,13 +16,12 @@
 
 #include "base/assert.h"
 #include "base/log.h"
+#include "base/node_handle.h"
 #include "fuse/protocol.h"
 
 namespace etcfs::fuse {
 namespace {
 
-// FILEID_INO64_GEN: the node id in two halves, and the generation.
-constexpr int kNodeHandle = 0x81;
 constexpr std::chrono::microseconds kLook{50}, kLongestPause{5000};
 
 std::array<std::atomic<std::int32_t>, 64> asking;  // threads, 0: free
@@ -61,15 +60,7 @@ int open_inode(const OwnMount& mount, Ino ino, int flags = O_PATH) {
   const auto here = look_at(AT_FDCWD, AT_STATX_DONT_SYNC);
   if (here && std::to_string(here->stx_dev_major) + ":" + std::to_string(here->stx_dev_minor) ==
                   mount.device) {
-    const std::uint64_t node = to_node(ino);
-    const std::uint32_t words[] = {static_cast<std::uint32_t>(node >> 32),
-                                   static_cast<std::uint32_t>(node), 0};
-    alignas(file_handle) char space[sizeof(file_handle) + sizeof words];
-    auto* handle = reinterpret_cast<file_handle*>(space);
-    handle->handle_bytes = sizeof words;
-    handle->handle_type = kNodeHandle;
-    std::memcpy(handle->f_handle, words, sizeof words);
-    fd = ::open_by_handle_at(AT_FDCWD, handle, flags | O_CLOEXEC);
+    fd = ::open_by_handle_at(AT_FDCWD, NodeHandle(to_node(ino)).get(), flags | O_CLOEXEC);
   }
   const int error = errno;
   ETCFS_ASSERT(::chdir("/") == 0);

@@ -15,6 +15,7 @@
 #include <sstream>
 #include <tuple>
 
+#include "base/node_handle.h"
 #include "cluster/lock_modes.h"
 #include "ctl/inspect/paths.h"
 #include "ctl/output.h"
@@ -149,18 +150,13 @@ std::string path_argument(const Common& common) {
 }
 
 // The lock key of a file in a snapshot has its FUSE node id, which stat() does not always report.
-// A file handle begins with the two halves of that id.
 std::uint64_t node_id_of(const std::string& path, std::uint64_t st_ino) {
   if (!meta::in_snapshots(Ino(st_ino))) return st_ino;
-  std::array<std::uint32_t, 3> words{};
-  alignas(file_handle) std::array<char, sizeof(file_handle) + sizeof words> space{};
-  auto* handle = reinterpret_cast<file_handle*>(space.data());
-  handle->handle_bytes = sizeof words;
+  NodeHandle handle;
   int mount_id = 0;
-  if (::name_to_handle_at(AT_FDCWD, path.c_str(), handle, &mount_id, AT_SYMLINK_FOLLOW) != 0)
+  if (::name_to_handle_at(AT_FDCWD, path.c_str(), handle.get(), &mount_id, AT_SYMLINK_FOLLOW) != 0)
     return st_ino;
-  std::memcpy(words.data(), space.data() + sizeof(file_handle), sizeof words);
-  return std::uint64_t{words[0]} << 32 | words[1];
+  return handle.node();
 }
 
 // stat() on the mount may wait for the very lock in question, so a child calls it, with a time

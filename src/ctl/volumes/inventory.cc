@@ -9,6 +9,7 @@
 #include <filesystem>
 #include <utility>
 
+#include "base/node_handle.h"
 #include "ctl/session.h"
 
 namespace etcfs::ctl {
@@ -24,18 +25,9 @@ Nanos longer(Nanos pause) { return std::min(kLastPollPause, pause + pause / 8); 
 // has opened by its file handle, but may have missed a rename on another node.
 std::string directory_path(const std::string& mountpoint, Ino directory) {
   if (directory == kRootIno) return mountpoint;
-  constexpr int kIno64Generation = 0x81;  // FUSE's handle: two halves of the inode number, and 0
-  struct Handle {
-    unsigned bytes;
-    int type;
-    std::array<std::uint32_t, 3> words;
-  } handle{
-      sizeof handle.words,
-      kIno64Generation,
-      {static_cast<std::uint32_t>(directory.v >> 32), static_cast<std::uint32_t>(directory.v)}};
   const block::Fd root(::open(mountpoint.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   const block::Fd opened(
-      ::open_by_handle_at(root.get(), reinterpret_cast<file_handle*>(&handle), O_PATH | O_CLOEXEC));
+      ::open_by_handle_at(root.get(), NodeHandle(directory.v).get(), O_PATH | O_CLOEXEC));
   if (opened.get() < 0) return {};
   std::error_code ignored;
   return std::filesystem::read_symlink("/proc/self/fd/" + std::to_string(opened.get()), ignored);
