@@ -69,4 +69,10 @@ std::string lower_case(std::string_view text) {
   return out;
 }
 
+std::string_view take_until(std::string_view& text, char separator) {
+  const std::string_view first = text.substr(0, text.find(separator));
+  text.remove_prefix(std::min(first.size() + 1, text.size()));
+  return first;
+}
+
 }  // namespace etcfs

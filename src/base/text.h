@@ -20,4 +20,7 @@ std::string in_quotes(std::string_view text);
 std::string_view trimmed(std::string_view text);  // without white space at either end
 std::string lower_case(std::string_view text);    // of ASCII letters
 
+// Removes the text up to the first separator, and the separator, and returns that text.
+std::string_view take_until(std::string_view& text, char separator);
+
 }  // namespace etcfs

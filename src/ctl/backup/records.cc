@@ -145,14 +145,12 @@ class Converter {
     const auto found = volumes_.find(inode.volume);
     if (found == volumes_.end() && inode.volume != VolumeId{}) return Reason::kCorrupt;
     Volume& volume = found == volumes_.end() ? none : found->second;
-    volume.usage = volume.usage + meta::inode_usage(inode);
-    volume.usage.metadata += std::ssize(inode.extents) * meta::kExtentUsage;
+    volume.usage = volume.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);
+    if (volume.usage.blocks >= meta::kMaxLimit) return Reason::kCorrupt;
     if (const auto entries = entry_usage_.extract(ino)) volume.usage.metadata += entries.mapped();
     for (const meta::Extent& extent : inode.extents) {
       const DeviceRange range{extent.device_block, extent.blocks};
-      volume.usage.blocks += static_cast<std::int64_t>(extent.blocks);
-      if (range.block < block::kIdentityBlocks || range.end() > header_.super.device_blocks ||
-          volume.usage.blocks > meta::kMaxLimit)
+      if (range.block < block::kIdentityBlocks || range.end() > header_.super.device_blocks)
         return Reason::kCorrupt;
       volume.borrows |= extent.borrowed();
       if (volume.borrows && volume.record.origin <= header_.id) return Reason::kCorrupt;

@@ -20,8 +20,7 @@ constexpr std::string_view kRenamedSnapshots = ".snapshots-from-archive";
 
 // Removes the first name from `path` and returns it. It is empty for "." and between two slashes.
 std::string_view take_name(std::string_view& path) {
-  const std::string_view name = path.substr(0, path.find('/'));
-  path.remove_prefix(std::min(name.size() + 1, path.size()));
+  const std::string_view name = take_until(path, '/');
   return name == "." ? std::string_view() : name;
 }
 

@@ -52,13 +52,6 @@ bool is_header(std::string_view block) {
   return stored && (std::cmp_equal(*stored, sum) || std::cmp_equal(*stored, signed_sum));
 }
 
-// Removes the first word from `text` and returns it.
-std::string_view take_word(std::string_view& text) {
-  const std::string_view word = text.substr(0, text.find(' '));
-  text.remove_prefix(std::min(word.size() + 1, text.size()));
-  return word;
-}
-
 // The headers that apply to the next member.
 struct Extensions {
   PaxRecords long_names;  // GNU tar's, as `path` and `linkpath`
@@ -187,7 +180,7 @@ class Parser {
     if (state_ == State::kNew) return take_header(notes);
     if (!is_dump() || state_ != State::kMembers) return malformed("a record is out of place");
     for (std::string_view note : notes) {
-      const std::string_view word = take_word(note);
+      const std::string_view word = take_until(note, ' ');
       if (word == "end" && notes.size() == 1) {
         if (note != checksum) return failure_.set("the dump is damaged: its checksum differs");
         state_ = State::kChecked;
@@ -203,7 +196,7 @@ class Parser {
     if (notes[0] != "dump 1")
       return failure_.set("this program cannot read the format " + in_quotes(notes[0]));
     for (std::string_view note : std::span(notes).subspan(1)) {
-      const std::string_view word = take_word(note), first = take_word(note);
+      const std::string_view word = take_until(note, ' '), first = take_until(note, ' ');
       if (word == "snapshot" || word == "base") {
         (word == "base" ? header_.base : header_.snapshot) = {std::string(first),
                                                               std::string(note)};
@@ -224,7 +217,7 @@ class Parser {
     if (word == "update") return visitor_.change({.kind = Change::kUpdate});
     if (word == "hold") return visitor_.change({Change::kHold, std::string(rest)});
     if (word == "remove") return visitor_.change({Change::kRemove, std::string(rest)});
-    const auto number = parse_number(take_word(rest)), blocks = parse_number(rest);
+    const auto number = parse_number(take_until(rest, ' ')), blocks = parse_number(rest);
     if (word == "link" && number)
       return visitor_.change({Change::kLink, std::string(rest), *number});
     if (word == "keep" && number && blocks)

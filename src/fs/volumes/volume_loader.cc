@@ -95,7 +95,7 @@ class VolumeLoader::Load {
       ETCFS_CHECK(read_origin());
       info_.record.limit = requested_limit(request_, origin_.limit);
       families_ = origin_.families;
-      ETCFS_CHECK(check_limit(origin_.usage));
+      ETCFS_CHECK(check_limit(origin_.usage));  // the metadata is counted during the copy
       return check_room(static_cast<std::uint64_t>(origin_.usage.inodes));
     }
     staged_.emplace(d_.staging, request_.data_file, request_.manifest_file, task_);
