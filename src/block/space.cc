@@ -54,6 +54,7 @@ struct Space::Impl {
 
   InPlace in_place = InPlace::kAllowed;
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
+  bool continues_epoch = false;
   std::optional<rt::Group> group;
   std::unique_ptr<meta::Watch> watch;
   bool watch_lost = false;
@@ -160,6 +161,7 @@ void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
 void Space::continue_epoch(std::uint64_t generation, bool rejoins) {
   impl_->frees.set_generation(generation);
   impl_->restoring = generation != 0 || rejoins;
+  impl_->continues_epoch = generation != 0;
 }
 
 Result<void> Space::start(std::span<const Epoch> proven_dead) {
@@ -331,6 +333,7 @@ DeviceRange Space::emptied_part(DeviceRange range) const {
 void Space::set_in_place(InPlace state) { impl_->in_place = state; }
 Space::InPlace Space::in_place() const { return impl_->in_place; }
 bool Space::restoring() const { return impl_->restoring; }
+bool Space::resuming() const { return impl_->restoring && impl_->continues_epoch; }
 
 bool Space::snapshot_protects(DeviceRange& range, bool buffered) const {
   const Impl& s = *impl_;

@@ -175,6 +175,7 @@ class Space {
   // earlier.
   bool snapshot_protects(DeviceRange& range, bool buffered) const;
   bool restoring() const;  // until restored()
+  bool resuming() const;   // restoring the data of this epoch's previous process
 
   // These functions block.
   void withhold_frees();  // until reload_pins() finds that the snapshot has its revision

@@ -128,7 +128,6 @@ Result<QuotaEscrow::Usage> QuotaEscrow::usage(VolumeId volume, Time deadline) co
 }
 
 Result<void> QuotaEscrow::resume() {
-  d_.ledger.mark_resumed();
   const volume::Catalog catalog(d_.kv, d_.keys, [this] { return d_.reader.may_wait(); });
   const auto take = [this](const meta::KeyValue& stored) -> Result<void> {
     const auto key = keys_.parse(stored.key);
@@ -364,7 +363,7 @@ Result<void> QuotaEscrow::answer(VolumeId volume) {
 
 void QuotaEscrow::run() {
   // The previous process has accepted data that the ledger does not count yet.
-  while (d_.space.restoring() && d_.ledger.resumed())
+  while (d_.space.resuming())
     if (!d_.lifecycle.sleep_for(kReadPause)) return;
   while (d_.reader.may_wait()) {
     if (watch_.lost()) {

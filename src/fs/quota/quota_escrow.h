@@ -73,7 +73,7 @@ class QuotaEscrow {
   Result<void> answer(VolumeId volume);
   void announce(VolumeId volume);
   // The changes of a fenced epoch are being repeated. They were acknowledged, so no limit applies.
-  bool rejoining() const { return d_.space.restoring() && !d_.ledger.resumed(); }
+  bool rejoining() const { return d_.space.restoring() && !d_.space.resuming(); }
   std::pair<NodeName, Epoch> self() const { return {d_.guard.node(), d_.guard.epoch()}; }
 
   const Deps d_;

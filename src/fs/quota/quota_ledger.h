@@ -67,10 +67,6 @@ class QuotaLedger final : public RecordObserver {
     removed_.erase(volume);
   }
 
-  // This process continues the epoch of another, and has taken over its allowances.
-  void mark_resumed() { resumed_ = true; }
-  bool resumed() const { return resumed_; }
-
   // Nothing fits into a removed volume.
   void mark_removed(VolumeId volume) { removed_.insert(volume); }
   bool is_removed(VolumeId volume) const { return removed_.contains(volume); }
@@ -107,7 +103,6 @@ class QuotaLedger final : public RecordObserver {
   std::function<void(VolumeId)> on_free_;
   Accounts accounts_;
   std::set<VolumeId> removed_;
-  bool resumed_ = false;
   VolumeId changed_;  // by the open transaction, which stays within one volume
 };
 

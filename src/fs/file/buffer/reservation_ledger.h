@@ -66,8 +66,7 @@ class ReservationLedger {
   // data of a previous process has been admitted already, and a removed volume accepts overwrites.
   bool within_quota(const InodeState& inode, Amount more) const {
     if (!quota_.ledger || more == Amount{}) return true;
-    return quota_.ledger->fits(inode.rec.volume, more) ||
-           (space_.restoring() && quota_.ledger->resumed()) ||
+    return quota_.ledger->fits(inode.rec.volume, more) || space_.resuming() ||
            (more.blocks == 0 && quota_.ledger->is_removed(inode.rec.volume));
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
