@@ -114,7 +114,7 @@ struct Components {
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
 
   // open/
-  OpenFileTable opens{{d.memory, d.losses, options.generation}};
+  OpenFileTable opens{{d.memory, d.losses, options.generation, &d.stream}};
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
 
   // kernel/

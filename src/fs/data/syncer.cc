@@ -24,9 +24,8 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
   if (target && target->is_regular()) {
     Pin pin(d_.cache, target);
     if (auto r = d_.io.flush(target, data_only); !r) {
-      // The rejoin either repeats the data or reports its loss.
+      d_.opens.note_failed_writeback(ino);
       if (d_.stream.fenced()) return Reason::kFenced;
-      d_.opens.note_write_error(ino);
       ETCFS_CHECK(d_.lease.wait());
       (void)d_.opens.take_write_error(handle);
       return r;

@@ -97,7 +97,7 @@ void FileRevoker::flush_files(const Leaving& files) {
   // One device flush covers all files. The calls for single files then collect their errors.
   (void)d_.io.flush_many(dirty);
   for (auto& inode : dirty)
-    if (!d_.io.flush(inode) && !d_.stream.fenced()) d_.opens.note_write_error(inode->ino);
+    if (!d_.io.flush(inode)) d_.opens.note_failed_writeback(inode->ino);
 }
 
 // Data that the last writeback could not store is reported as lost. Writing it without the lock

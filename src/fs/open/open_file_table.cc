@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/legacy.h"
+#include "meta/commit_stream.h"
 #include "meta/schema/volumes.h"
 #include "rt/cancel.h"
 
@@ -129,6 +130,10 @@ void OpenFileTable::note_write_error(Ino ino) {
   open->write_errors++;
   for (auto& [handle, file] : handles_)
     if (file.ino == ino) journal(handle, file);
+}
+
+void OpenFileTable::note_failed_writeback(Ino ino) {
+  if (!d_.stream || !d_.stream->fenced()) note_write_error(ino);
 }
 
 void OpenFileTable::note_loss(Ino ino) {

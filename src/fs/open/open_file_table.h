@@ -15,6 +15,10 @@
 #include "fs/durability/losses.h"
 #include "fs/lifecycle/request_context.h"
 
+namespace etcfs::meta {
+class CommitStream;
+}
+
 namespace etcfs::fs {
 
 inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
@@ -68,6 +72,7 @@ class OpenFileTable {
     MemoryFile* memory;  // may be null
     LossLedger* losses;  // may be null
     std::uint64_t generation;
+    const meta::CommitStream* stream = nullptr;
   };
   explicit OpenFileTable(const Deps& deps) : d_(deps) {}
 
@@ -109,6 +114,8 @@ class OpenFileTable {
 
   // Each handle that is open now reports the failure once.
   void note_write_error(Ino ino);
+  // A write error, unless the node is fenced: the rejoin then repeats the data or reports its loss.
+  void note_failed_writeback(Ino ino);
   // The same for lost data. If no user has the file open, later handles report it.
   void note_loss(Ino ino);
   // Handles that are opened from now on report an error, until one of them has.

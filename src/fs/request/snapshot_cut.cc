@@ -6,8 +6,8 @@ void SnapshotCut::commit(const InodeRef& pinned_file) {
   if (!covers(pinned_file->ino)) return;
   if (d_.io.flush(pinned_file))
     (void)d_.stream.sync();
-  else if (!d_.stream.fenced())
-    d_.opens.note_write_error(pinned_file->ino);
+  else
+    d_.opens.note_failed_writeback(pinned_file->ino);
 }
 
 void SnapshotCut::commit_all() {

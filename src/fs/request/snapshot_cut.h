@@ -35,7 +35,7 @@ class SnapshotCut {
   }
 
   // Both block. The caller has not asked for durability, so a failure is left to the next
-  // fsync or close to report. After a fence, the rejoin repeats the data or reports its loss.
+  // fsync or close to report.
   void commit(const InodeRef& pinned_file);
   void commit_all();
 
