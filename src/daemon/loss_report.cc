@@ -34,15 +34,11 @@ void report_lost_files(const fs::EndedEpoch& ended, const fs::RejoinLosses& outc
         "last changes",
         log::field("files", lost.size()), log::field("first_ino", lost.front().v));
   }
-  const auto last_path = [&](Ino ino) {
-    const auto place = ended.places.find(ino);
-    return place != ended.places.end() ? place->second.path : fmt::format("<inode {}>", ino.v);
-  };
   log_paths(lost, [&](Ino ino) {
     const auto kept = outcome.kept_names.find(ino);
-    if (kept == outcome.kept_names.end()) return last_path(ino);
+    if (kept == outcome.kept_names.end()) return ended.path_of(ino);
     const auto& [directory, name] = kept->second;
-    return (directory == kRootIno ? "" : last_path(directory)) + '/' + name;
+    return (directory == kRootIno ? "" : ended.path_of(directory)) + '/' + name;
   });
 }
 

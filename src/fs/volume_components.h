@@ -60,7 +60,7 @@ struct VolumeComponents {
                          creator, snapshots, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
-  LockBudget lock_budget{{c.advisory, views, usage}};
+  LockBudget lock_budget{{c.advisory, views, usage, c.status}};
 
   LiveTree live_tree{c, usage};
   SnapshotTree snapshot_tree{

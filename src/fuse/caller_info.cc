@@ -116,6 +116,12 @@ std::string command_name(std::int32_t pid) {
   return name;
 }
 
+std::string descriptor_path(std::int32_t pid, int descriptor) {
+  std::error_code ignored;
+  return std::filesystem::read_symlink(
+      "/proc/" + std::to_string(pid) + "/fd/" + std::to_string(descriptor), ignored);
+}
+
 std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid) {
   const std::string status = read_proc(tid, "status");
   std::uint32_t skipped = 0;

@@ -95,6 +95,9 @@ class Fenced(ThroughForwarder, testbed.Case):
         self.go_on()
         self.bed.wait_for_log("a", until, self.start_a)
 
+    def assert_logged(self, pattern):
+        self.assertRegex(self.bed.log("node-a").read_text()[self.start_a:], pattern)
+
     def on_b(self, line):
         self.assertEqual("ok", self.program(directory=self.dir_b)(line))
 
@@ -170,6 +173,7 @@ class LostLock(Fenced):
         self.assertEqual("ok", bystander.answer())
         self.assertEqual("ok", keeper("put('kept', b'1')"))
         self.assertEqual(b"standby", (self.dir_a / "journal").read_bytes())
+        self.assert_logged(f"{KILLED} pid={posix.process.pid} .* path={self.dir_a}/posix\n")
         self.assertEqual([5, 5], [self.metric("lost_locks_total"), self.metric("lock_holders_stopped_total kill")])
 
     def test_with_eio_the_holder_changes_nothing(self):
@@ -204,6 +208,7 @@ class LostLock(Fenced):
         self.on_b(self.TAKE_OVER)
         self.heal()
         self.assertEqual(["ok", "EIO", "ok"], [holder(f"os.fsync({fd})") for fd in ("journal", "lock", "lock")])
+        self.assert_logged(f"lost an advisory lock pid={holder.process.pid} ino=\\d+ path=/d/lock\n")
 
     def test_without_a_holder_all_writers_fail(self):
         """The lock's descriptor is in transit on a socket, where /proc does not show it."""
@@ -252,6 +257,7 @@ class LostChanges(Fenced):
             "os.write(fd, b'n')", "os.write(fd, b'n')", "os.ftruncate(fd, 9)", "os.posix_fallocate(fd, 0, 9)",
             "put('log', b'2', os.O_APPEND)"]
         self.assertEqual(["EIO"] * len(refused), [program(call) for call in refused])
+        self.assert_logged("refused to rename or link .* path=/d/tree/sub/file\n")
         self.bed.kill_serving("a")
         self.assertEqual(["EIO"] * 2, [program(call) for call in ("os.link('tmp', 'link')", "os.write(fd, b'n')")])
         self.assertEqual([b"old"] * 4 + [b"config", b"new"],

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <map>
+#include <string>
 #include <vector>
 
 #include "base/ids.h"
@@ -41,6 +42,15 @@ class DiscardedFiles {
     item.directory = file.directory;
     set_marks(file.ino, (item.marks & ~Discarded::kAbandoned) | file.marks);
   }
+  // For the log. A restarted process does not know the paths.
+  void set_path(Ino ino, std::string path) {
+    if (const auto found = items_.find(ino); found != items_.end())
+      found->second.path = std::move(path);
+  }
+  std::string path(Ino ino) const {
+    const auto found = items_.find(ino);
+    return found != items_.end() ? found->second.path : std::string();
+  }
   void abandon(Ino ino) {
     if (has(ino, Discarded::kIncomplete))
       set_marks(ino, items_.at(ino).marks | Discarded::kAbandoned);
@@ -71,6 +81,7 @@ class DiscardedFiles {
   struct Item {
     Ino directory;
     std::uint64_t marks = 0;
+    std::string path;
     Kept kept;
   };
 

@@ -189,23 +189,23 @@ Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
 
 Result<void> OpenFileTable::check_complete(Ino ino) {
   if (!is_incomplete(ino)) return {};
-  unreported_.erase(ino);
-  accept_abandoned(ino);
   ETCFS_LOG_WARN(
       "refused to rename or link a file or directory that lost changes: rewrite it on this node, "
       "remove it, or run etcfsctl accept-loss",
-      log::field("ino", ino.v));
+      log::field("ino", ino.v), log::field("path", discarded_.path(ino)));
+  unreported_.erase(ino);
+  accept_abandoned(ino);
   return Reason::kIo;
 }
 
 Result<void> OpenFileTable::check_placed(Ino ino) {
   if (!discarded_.has(ino, Discarded::kMisplaced)) return {};
   if (rt::cancelled()) return Reason::kIo;
-  discarded_.take(ino, Discarded::kMisplaced);
-  unreported_.erase(ino);
   ETCFS_LOG_WARN(
       "refused to overwrite or remove a file whose rename or link was lost: repeat that first",
-      log::field("ino", ino.v));
+      log::field("ino", ino.v), log::field("path", discarded_.path(ino)));
+  discarded_.take(ino, Discarded::kMisplaced);
+  unreported_.erase(ino);
   return Reason::kIo;
 }
 

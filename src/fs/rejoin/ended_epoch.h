@@ -36,6 +36,11 @@ struct EndedEpoch {
   std::map<Ino, Place> places;
   // The locks under which they may have been made. Empty if the changes must not be repeated.
   std::optional<std::vector<ReleasedLocks>> released;
+
+  std::string path_of(Ino ino) const {
+    const auto place = places.find(ino);
+    return place != places.end() ? place->second.path : "<inode " + std::to_string(ino.v) + ">";
+  }
 };
 
 }  // namespace etcfs::fs

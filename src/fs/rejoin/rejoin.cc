@@ -13,6 +13,15 @@ void log_first_conflict(Ino ino, Reason reason) {
                                                                : reason_name(reason)));
 }
 
+void log_lost_locks(const EndedEpoch& ended, LockReclaimer::Owners lost) {
+  constexpr std::size_t kMaxLines = 1000;
+  std::size_t lines = 0;
+  for (const LegacyLock& held : ended.legacy.locks)
+    if (lost.erase({held.ino, held.lock.owner}) > 0 && ++lines <= kMaxLines)
+      ETCFS_LOG_WARN("lost an advisory lock", log::field("pid", held.lock.pid),
+                     log::field("ino", held.ino.v), log::field("path", ended.path_of(held.ino)));
+}
+
 bool only_destroys(const UncommittedWrite& write) {
   if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
   return write.file.cut != UINT64_MAX && write.file.segments.empty();
@@ -184,6 +193,7 @@ void Rejoin::mark_lost_files() {
     d_.opens.note_discarded({ino, placed ? place->second.directory : Ino(ino.family(), 0),
                              (incomplete_.contains(ino) ? Discarded::kIncomplete : 0) |
                                  (misplaced_.contains(ino) ? Discarded::kMisplaced : 0)});
+    d_.opens.discarded().set_path(ino, ended_.path_of(ino));
   }
   d_.opens.discard_refused_pages();
 }
@@ -201,6 +211,7 @@ std::size_t Rejoin::report_lost_locks(const LockReclaimer::Owners& lost) {
       handles.insert(owner.handle);
   }
   for (const Handle handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);
+  log_lost_locks(ended_, lost);
   return handles.size();
 }
 

@@ -31,7 +31,7 @@ Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
     ETCFS_LOG_WARN(
         "a volume has too many advisory locks on this node; raise its limit with etcfsctl volume "
         "resize --metadata",
-        log::field("volume", volume.v));
+        log::field("volume", volume.v), log::field("path", d_.status.cached_path(ino)));
   }
   return Reason::kNoLocks;
 }

@@ -8,6 +8,7 @@
 #include <map>
 
 #include "fs/advisory/advisory.h"
+#include "fs/mount/mount_status.h"
 #include "fs/snapshots/snapshot_views.h"
 #include "fs/volumes/volume_usage.h"
 
@@ -23,6 +24,7 @@ class LockBudget {
     const Advisory& advisory;
     SnapshotViews& views;
     VolumeUsage& usage;
+    const MountStatus& status;
   };
   explicit LockBudget(const Deps& deps) : d_(deps) {}
 

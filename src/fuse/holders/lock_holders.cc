@@ -68,13 +68,14 @@ LockHolders::Descriptors LockHolders::find_holders(std::set<int> pids) {
 
 void LockHolders::stop_process(const FoundDescriptor& holder, fs::StoppedHolders& stopped) {
   const std::string command = command_name(holder.pid);
+  const std::string path = descriptor_path(holder.pid, holder.number);
   Descriptors writers = search_.list({holder.pid});
   std::erase_if(writers, [](const FoundDescriptor& d) { return !d.writes; });
   const bool killed = policy_ == LostLocks::kKill && barred_.kill(holder.pid);
   ETCFS_LOG_ERROR(killed ? "killed a process whose advisory lock was lost"
                          : "a process has lost its advisory lock, and its changes fail from now on",
                   log::field("pid", holder.pid), log::field("command", command),
-                  log::field("ino", holder.ino.v));
+                  log::field("ino", holder.ino.v), log::field("path", path));
   metrics::add(killed ? metrics::Counter::kHoldersKilled : metrics::Counter::kHoldersBarred);
   if (killed) {
     for (const FoundDescriptor& writer : writers) stopped.abandoned.push_back(writer.ino);
