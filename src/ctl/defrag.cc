@@ -129,13 +129,9 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
   unsigned long long arenas = 0, bytes = 0, left = 0;
   while (running != 0) {
     rt::sleep_for(kPause);
-    char text[128] = {};
-    const int error = volume::with_authority(path, [&](std::string_view proof) {
-      const std::string name = with_proof(kName, proof);
-      return ::getxattr(path, name.c_str(), text, sizeof text - 1) < 0 ? errno : 0;
-    });
-    if (error != 0) return fail(error);
-    if (std::sscanf(text, "%u %llu %llu %llu", &running, &arenas, &bytes, &left) != 4)
+    std::string text;
+    if (const int error = get_request(path, kName, text)) return fail(error);
+    if (std::sscanf(text.c_str(), "%u %llu %llu %llu", &running, &arenas, &bytes, &left) != 4)
       return fail(EPROTO);
   }
   out << arenas << " arenas emptied, " << human_bytes(bytes) << " moved";

@@ -9,11 +9,13 @@
 
 #include "base/text.h"
 #include "check/finding.h"
+#include "ctl/output.h"
 #include "ctl/progress/waiting.h"
 #include "ctl/requests/mount_request.h"
 #include "ctl/session.h"
 #include "ctl/verb.h"
 #include "fs/durability/sync_request.h"
+#include "input/values.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -40,6 +42,23 @@ const char* describe(int error) {
   return std::strerror(error);
 }
 
+int accept_loss(const Common& common, std::ostream& out, std::ostream& err) {
+  const std::string& mountpoint = common.operands.at(0);
+  std::string reply;
+  if (const int error = get_request(mountpoint, fs::kAcceptLossRequest, reply)) {
+    err << "etcfsctl: " << check::printable(mountpoint) << ": "
+        << (error == EPERM ? request_error(error) : describe(error == ENODATA ? EOPNOTSUPP : error))
+        << "\n";
+    return kFailed;
+  }
+  const std::uint64_t count = input::parse_count(reply).value_or(0);
+  if (common.json)
+    out << Json().begin_object().field("accepted", count).end().text();
+  else
+    out << "files and directories whose lost changes were accepted: " << count << '\n';
+  return 0;
+}
+
 }  // namespace
 
 int sync_mount(const std::string& mountpoint, std::ostream& err) {
@@ -55,14 +74,7 @@ Verb accept_loss_verb() {
   return {.name = "accept-loss",
           .help = "Let a mount here rename, link and write the files that have lost changes",
           .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
-          .run_without_etcd = [](const Common& common, std::ostream&, std::ostream& err) {
-            const std::string& mountpoint = common.operands.at(0);
-            const int error = set_request(mountpoint, fs::kAcceptLossRequest, "");
-            if (error == 0) return 0;
-            err << "etcfsctl: " << check::printable(mountpoint) << ": "
-                << (error == EPERM ? request_error(error) : describe(error)) << "\n";
-            return kFailed;
-          }};
+          .run_without_etcd = accept_loss};
 }
 
 }  // namespace etcfs::ctl

@@ -3,6 +3,7 @@
 
 import errno
 import fcntl
+import json
 import os
 import select
 import shutil
@@ -264,7 +265,9 @@ class LostChanges(Fenced):
                          [(self.dir_b / n).read_bytes() for n in (*names, "config", "untouched")])
         self.assertEqual("ok", program("os.rename('clean', 'moved'); put('log', b'3', os.O_APPEND); "
                                        "put('tmp', b'again'); os.rename('tmp', 'config')"))
-        testbed.run([testbed.bin_dir() / "etcfsctl", "accept-loss", self.bed.mountpoint("a")])
+        accept = [testbed.bin_dir() / "etcfsctl", "accept-loss", self.bed.mountpoint("a")]
+        self.assertEqual({"accepted": 3}, json.loads(testbed.run([*accept, "--json"]).stdout))
+        self.assertEqual("files and directories whose lost changes were accepted: 0\n", testbed.run(accept).stdout)
         self.assertEqual("ok", program("os.rename('tree', 'published')"))
         self.assert_fails(testbed.syncfs, self.dir_a)
 

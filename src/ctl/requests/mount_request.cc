@@ -1,5 +1,6 @@
 #include "ctl/requests/mount_request.h"
 
+#include <array>
 #include <cerrno>
 #include <cstring>
 
@@ -8,9 +9,24 @@
 #include "volume/control_ioctl.h"
 
 namespace etcfs::ctl {
+namespace {
 
+// The attribute's name with the proof of the caller's privilege, if there is one.
 std::string with_proof(const char* name, std::string_view proof) {
   return proof.empty() ? name : name + (volume::kProofSeparator + std::string(proof));
+}
+
+}  // namespace
+
+int get_request(const std::string& path, const char* name, std::string& reply) {
+  const Waiting waiting(reply_from_mount(path));
+  return volume::with_authority(path, [&](std::string_view proof) {
+    std::array<char, 128> text{};
+    const std::string full = with_proof(name, proof);
+    if (::getxattr(path.c_str(), full.c_str(), text.data(), text.size() - 1) < 0) return errno;
+    reply = text.data();
+    return 0;
+  });
 }
 
 int set_request(const std::string& path, const char* name, std::string_view value,

@@ -8,10 +8,8 @@
 
 namespace etcfs::ctl {
 
-// The attribute's name with the proof of the caller's privilege, if there is one.
-std::string with_proof(const char* name, std::string_view proof);
-
-// Returns 0 or an errno.
+// Both return 0 or an errno.
+int get_request(const std::string& path, const char* name, std::string& reply);
 int set_request(const std::string& path, const char* name, std::string_view value,
                 decltype(::setxattr) set = ::setxattr);
 

@@ -32,6 +32,7 @@ class ControlRequests {
   // Both return nothing if the name is that of an ordinary attribute. They may block.
   std::optional<Result<std::string>> get(std::string_view name) {
     if (name == kEvacuateRequest) return d_.mover.progress();
+    if (name == kAcceptLossRequest) return accept_loss();
     if (name.starts_with(kLocksRequest))
       if (const auto first = input::parse_count(name.substr(kLocksRequest.size())))
         return d_.advisory.report(*first);
@@ -43,7 +44,6 @@ class ControlRequests {
     if (name == kMoveRequest) return d_.mover.join(value);
     if (name == kEvacuateRequest) return d_.mover.evacuate(value);
     if (name == kSyncRequest) return d_.syncer.syncfs();
-    if (name == kAcceptLossRequest) return accept_loss();
     if (name == kTrimRequest) return trim();
     return std::nullopt;
   }
@@ -57,12 +57,12 @@ class ControlRequests {
     return {};
   }
 
-  Result<void> accept_loss() {
+  std::string accept_loss() {
     const std::vector<Discarded> files = d_.opens.discarded().all();
     for (const Discarded& file : files) d_.opens.accept_loss(file.ino);
     ETCFS_LOG_INFO("an administrator has accepted the lost changes",
                    log::field("files", files.size()));
-    return {};
+    return std::to_string(files.size());
   }
 
   const Deps d_;
