@@ -2,8 +2,12 @@
 
 #include "ctl/commands.h"
 #include "ctl/process/process.h"
+#include "ctl/top/mount_state.h"
 
 int main(int argc, char** argv) {
   etcfs::ctl::prepare_process();
-  return etcfs::ctl::finish_process(etcfs::ctl::run(argc, argv, std::cout, std::cerr));
+  const int status = etcfs::ctl::run(argc, argv, std::cout, std::cerr);
+  if (status == etcfs::ctl::kFailed)
+    etcfs::ctl::explain_failed_mount({argv + 1, argv + argc}, std::cerr);
+  return etcfs::ctl::finish_process(status);
 }

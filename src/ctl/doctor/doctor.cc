@@ -7,7 +7,6 @@
 
 #include <algorithm>
 #include <array>
-#include <nlohmann/json.hpp>
 #include <sstream>
 #include <system_error>
 
@@ -21,7 +20,7 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
-#include "ctl/top/status_client.h"
+#include "ctl/top/mount_state.h"
 #include "ctl/verb.h"
 #include "input/mounts.h"
 #include "input/values.h"
@@ -228,14 +227,10 @@ int report(const Checks& checks, bool as_json, std::ostream& out) {
 Check check_mount(const std::string& path) {
   const auto mount = input::mount_of_path(path);
   if (!mount) return {"mount", kSkipped, "cannot find the mount"};
-  const auto text = fetch_status(mount->device);
-  if (!text) return {"mount", kSkipped, text.error()};
-  const auto page = nlohmann::json::parse(*text, nullptr, /*allow_exceptions=*/false);
-  const std::string state = page.is_object() ? page.value("state", "unknown") : "unknown";
-  if (state == "failed")
-    return {"mount", kError, "it fails all calls, because of on-loss=fail or norejoin",
-            "Stop its programs, unmount it and mount it again."};
-  return verdict("mount", state == "ready", kWarning, state, "See the node's log.");
+  const auto state = mount_state(mount->device);
+  if (!state) return {"mount", kSkipped, state.error()};
+  if (*state == "failed") return {"mount", kError, kFailedMountCause, kFailedMountRemedy};
+  return verdict("mount", *state == "ready", kWarning, *state, "See the node's log.");
 }
 
 int examine(const Common& common, std::string device, std::ostream& out) {

@@ -1,0 +1,37 @@
+#include "ctl/top/mount_state.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "base/text.h"
+#include "ctl/top/status_client.h"
+#include "input/mounts.h"
+
+namespace etcfs::ctl {
+
+input::Checked<std::string> mount_state(const std::string& device) {
+  const auto text = fetch_status(device);
+  if (!text) return input::Invalid{text.error()};
+  const auto page = nlohmann::json::parse(*text, nullptr, /*allow_exceptions=*/false);
+  return page.is_object() ? page.value("state", "unknown") : "unknown";
+}
+
+void explain_failed_mount(std::span<char* const> arguments, std::ostream& err) {
+  const auto mounts = input::mount_table();
+  if (!mounts) return;
+  for (const input::Mount& mount : *mounts) {
+    const auto lies_on_it = [&mount](const char* argument) {
+      std::error_code ignored;
+      const std::string path = std::filesystem::absolute(argument, ignored).lexically_normal();
+      return (path + '/').starts_with(mount.mountpoint + '/');
+    };
+    if (std::ranges::none_of(arguments, lies_on_it)) continue;
+    const auto state = mount_state(mount.device);
+    if (state && *state == "failed")
+      err << "etcfsctl: the mount " << in_quotes(mount.mountpoint)
+          << " has failed: " << kFailedMountCause << ". " << kFailedMountRemedy << '\n';
+  }
+}
+
+}  // namespace etcfs::ctl
