@@ -377,6 +377,14 @@ class Dump(testbed.Case):
         self.ctl("volume", "restore", self.a, "x", data=stream, fails_with="the command that wrote it has failed")
         self.assertEqual(2, subprocess.run(["tar", "-t"], input=stream, capture_output=True).returncode)
 
+        stalled = self.start("volume", "dump", source)
+        stalled.stdout.read(1)
+        self.bed.kill_serving("a")
+        testbed.wait_for(lambda: b"dump-" not in self.ctl("snapshot", "list", source))
+        stalled.stdout.read()
+        self.assertIn(b"the temporary snapshot has ended", stalled.stderr.read())
+        self.assertEqual(1, stalled.wait())
+
 
 if __name__ == "__main__":
     testbed.main()

@@ -23,6 +23,7 @@ using Operation = meta::ControlOperation;
 struct OpenSnapshot {
   SnapshotId id;
   meta::Snapshot record;
+  bool temporary = false;
   SnapshotName name;
   std::unique_ptr<volume::Manifest> manifest;
 };
@@ -52,7 +53,8 @@ class SnapshotReader {
   }
 
   Result<const OpenSnapshot*> open(const meta::SnapshotInfo& info) {
-    OpenSnapshot& snapshot = snapshots_.emplace_back(OpenSnapshot{info.id, info.record});
+    OpenSnapshot& snapshot =
+        snapshots_.emplace_back(OpenSnapshot{info.id, info.record, info.temporary});
     ETCFS_CHECK(check_not_removed());
     // A filesystem that was restored from a backup may use a snapshot's number again.
     snapshot.name = {fmt::format("{}/{:010x}/{}", uuid_, info.id.v, info.record.created),
@@ -69,9 +71,13 @@ class SnapshotReader {
     for (const OpenSnapshot& snapshot : snapshots_) {
       const auto stored = catalog().snapshot(snapshot.id);
       if (!stored && stored.error() != Reason::kNotFound) return stored.error();
-      if (!stored || stored->record.removed)
-        return failure_.set(fmt::format("snapshot {} was removed while it was being read",
-                                        in_quotes(snapshot.record.name)));
+      if (stored && !stored->record.removed) continue;
+      return failure_.set(snapshot.temporary
+                              ? "the temporary snapshot has ended, as it does when its node is "
+                                "fenced, restarted or "
+                                "unmounted; run the command again"
+                              : fmt::format("snapshot {} was removed while it was being read",
+                                            in_quotes(snapshot.record.name)));
     }
     return {};
   }
