@@ -366,6 +366,7 @@ class Quotas(VolumeCase):
         self.ctl("volume", "clone", on_a / ".snapshots/s", "clone")
         self.assertEqual((limit, limit, False), metadata("clone"))
         self.ctl("check", self.a)
+        self.assertIn("above etcd's quota", self.ctl("volume", "resize", on_a, "--metadata", "1T").stderr)
         self.ctl("volume", "resize", on_a, "--metadata", "auto", "--inodes", "20")
         self.assertEqual((limit, MIB + 20 * BLOCK + 256 * 32, True), metadata())
 

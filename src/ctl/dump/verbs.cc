@@ -311,6 +311,8 @@ class RestoreCommand {
         options_.limits.max_inodes.value_or(inherited(limit.inodes, usage.inodes));
     request_.max_metadata = options_.limits.max_metadata;
     ETCFS_TRY(const meta::ControlReply reply, call(client, request_, progress_, failure_));
+    progress_.clear();
+    print_warning(err_, reply);
     return reply.volumes.at(0);
   }
 

@@ -167,12 +167,18 @@ meta::ControlReply call_with_progress(volume::Client& client, const meta::Contro
   });
 }
 
+void print_warning(std::ostream& err, const meta::ControlReply& reply) {
+  if (reply.error == 0 && !reply.message.empty())
+    err << "etcfsctl: warning: " << escape_controls(reply.message) << '\n';
+}
+
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err) {
   Progress progress(err);
   meta::ControlReply reply = call_with_progress(client, request, progress);
   progress.clear();
   if (reply.error != 0) fail(err, error_text(request, reply));
+  print_warning(err, reply);
   return reply;
 }
 

@@ -92,4 +92,7 @@ std::string metadata_text(const meta::VolumeInfo& volume);  // the usage, and th
 void add_fields(Json& json, const meta::VolumeInfo& volume);
 void add_fields(Json& json, const meta::SnapshotInfo& snapshot);
 
+// Prints the warning that a successful reply may have.
+void print_warning(std::ostream& err, const meta::ControlReply& reply);
+
 }  // namespace etcfs::ctl

@@ -212,6 +212,11 @@ Result<std::vector<meta::VolumeInfo>> VolumeService::list_volumes(
 }
 
 void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlReply& reply) const {
+  const std::uint64_t quota = d_.limits.etcd_quota(), limit = request.max_metadata.value_or(0);
+  if (limit != meta::kAutomaticLimit && limit > quota)
+    reply.message = fmt::format(
+        "the metadata limit is above etcd's quota of {} MiB, so this volume can fill etcd",
+        quota / kMiB);
   DirectoryPaths paths(d_.runner);
   for (meta::VolumeInfo& volume : reply.volumes) {
     if (volume.removing)

@@ -79,7 +79,7 @@ struct SnapshotInfo {
 
 struct ControlReply {
   int error = 0;        // an errno
-  std::string message;  // with an error: its cause, for the user
+  std::string message;  // for the user: the cause of the error, or else a warning
   std::vector<VolumeInfo> volumes;
   std::vector<SnapshotInfo> snapshots;
 };
