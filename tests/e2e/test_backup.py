@@ -265,6 +265,18 @@ class Commands(BackupCase):
         self.eventually([previous], self.snapshots)
         self.assertEqual((["backup", "filler"], contents), (sorted(os.listdir(self.directory)), file.read_bytes()))
 
+    def test_a_backup_is_not_published_while_the_directory_is_locked(self):
+        with opened(self.directory, os.O_RDONLY) as fd:
+            fcntl.flock(fd, fcntl.LOCK_SH)
+            with subprocess.Popen([testbed.bin_dir() / "etcfsctl", "backup", self.a, self.directory / "backup"],
+                                  stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+                try:
+                    self.assertIn(b"waiting for the program that has locked", process.stderr.readline())
+                    self.assertEqual([], os.listdir(self.directory))
+                finally:
+                    fcntl.flock(fd, fcntl.LOCK_UN)
+        self.assertEqual((0, ["backup"]), (process.returncode, os.listdir(self.directory)))
+
     def test_a_backup_of_damage_replaces_no_other(self):
         file, stray = self.directory / "backup", f"/etcfs/{self.bed.fs}/stray"
         good = self.backup(to=file)
