@@ -152,7 +152,7 @@ std::string users_of(const std::string& path) {
   return users.empty() ? users : users + ')';
 }
 
-Result<Signature> find_signature(const std::string& path, std::string& why) {
+Result<Signature> find_signature(const std::string& path, std::string& why, bool over_etcfs) {
   ETCFS_CHECK(stat_device(path, why));
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (file.fd < 0) return device_failure(why, path, "cannot open the device");
@@ -166,11 +166,15 @@ Result<Signature> find_signature(const std::string& path, std::string& why) {
   if (out.block0.starts_with("EtcFS device")) {
     out.etcfs = true;
     out.what = "EtcFS filesystem";
-    return out;
+    if (!over_etcfs) return out;
   }
   ETCFS_TRY(const Probe probe, open_probe(file.fd, path, why));
+  // File data can look like any filesystem's superblock.
+  if (out.etcfs)
+    ::blkid_probe_filter_superblocks_usage(probe.get(), BLKID_FLTR_ONLYIN, BLKID_USAGE_RAID);
   const int found = ::blkid_do_safeprobe(probe.get());
   if (found == 1) return out;
+  out.etcfs = false;
   if (found == -2) {
     out.what = "several signatures at once";
     return out;

@@ -21,13 +21,15 @@ Result<std::string> find_mount(const std::string& path, std::string& why);
 std::string users_of(const std::string& path);
 
 // What libblkid finds on the device ("ext4 filesystem", "gpt partition table"), or an EtcFS
-// identity; empty: nothing. An error when the device cannot be read.
+// identity; empty: nothing. An error when the device cannot be read. `over_etcfs` also looks for a
+// partition table or RAID superblock beside an EtcFS identity, which those leave in place.
 struct Signature {
   std::string what;
   bool etcfs = false;
   std::string block0;  // the first 4096 bytes
 };
-Result<Signature> find_signature(const std::string& path, std::string& why);
+Result<Signature> find_signature(const std::string& path, std::string& why,
+                                 bool over_etcfs = false);
 
 // Removes every signature that libblkid finds.
 Result<void> wipe_signatures(const std::string& path, std::string& why);

@@ -331,15 +331,20 @@ class Commands(BackupCase):
         write(top / "file", b"data")
         file = self.report("backup", top, self.directory)["file"]
         self.bed.umount("c")
+
+        def assert_refused_when_partitioned(*options):
+            with opened(device, os.O_RDWR | os.O_SYNC) as fd:
+                sector = os.pread(fd, 512, 0)  # sfdisk keeps the boot code
+                os.pwrite(fd, struct.pack("<4xB3xII48x", 0x83, 2048, 4096) + b"\x55\xaa", 446)
+            self.refused("used for something else (dos partition table)", "restore", *config, file, *options)
+            with opened(device, os.O_RDWR | os.O_SYNC) as fd:
+                os.pwrite(fd, sector, 0)
+
+        assert_refused_when_partitioned("--check")
         self.assertIn("Its backups can be restored until", self.ctl("destroy", *config, typed="gone\n").stdout)
         with opened(device, os.O_RDONLY | os.O_EXCL):
             self.refused(f", pid {os.getpid()})", "restore", *config, file, "--yes")
-        with opened(device, os.O_RDWR | os.O_SYNC) as fd:
-            sector = os.pread(fd, 512, 0)
-            os.pwrite(fd, bytes(446) + struct.pack("<4xB3xII48x", 0x83, 2048, 4096) + b"\x55\xaa", 0)
-        self.refused("used for something else (dos partition table)", "restore", *config, file, "--yes")
-        with opened(device, os.O_RDWR | os.O_SYNC) as fd:
-            os.pwrite(fd, sector, 0)
+        assert_refused_when_partitioned("--yes")
         self.ctl("restore", *config, file, "--yes", "--ttl", "0.5s")
         self.assertEqual(b"data", (self.bed.remount("c") / "file").read_bytes())
         with socket.socket(socket.AF_UNIX) as monitor:

@@ -143,10 +143,11 @@ class RestoreCommand {
     auto view = backup::inspect_device(*device_, header_, why_, options_.adopt_device);
     if (!view) return refuse(why_);
     view_ = std::move(*view);
+    if (options_.adopt_device) return 0;
     // A partition table or another filesystem can leave the part of block 0 that identifies it.
-    const Result<Signature> signature = find_signature(options_.device, why_);
+    const Result<Signature> signature = find_signature(options_.device, why_, /*over_etcfs=*/true);
     if (!signature) return refuse(why_);
-    if (signature->etcfs || signature->what.empty() || options_.adopt_device) return 0;
+    if (signature->etcfs || signature->what.empty()) return 0;
     return refuse(fmt::format(
         "the device has been used for something else ({}), which may have overwritten the files; "
         "pass --adopt-device to restore on it anyway",
