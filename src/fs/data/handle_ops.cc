@@ -41,10 +41,10 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
   d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
-  // The RELEASE that deletes such a file arrives only after close() has returned.
+  // The RELEASE that deletes such a file arrives only after close() has returned. This may be the
+  // last close even if the file has other handles, whose RELEASE can be outstanding too.
   const InodeRef inode = d_.cache.find_file(ino);
-  const OpenInfo* open = d_.opens.info(ino);
-  if (inode && inode->rec.nlink == 0 && open && open->user_handles == 1) {
+  if (inode && inode->rec.nlink == 0) {
     const std::uint64_t frees = d_.runner.quota().frees();
     d_.runner.quota().ledger().expect_deletion(*inode);
     d_.runner.quota().await_announcements(frees);
