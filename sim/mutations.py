@@ -515,6 +515,8 @@ TENANT_MUTATIONS = [
      "if (stored.nlink == 0) return 0;", "return 0;", "DeletingTheLinks"),
     ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc", "plan.mapped && ", "false && ",
      "OnlyWrites"),
+    ("tenant: mapped stores have no bound", "src/fs/file/ops/file_writer.cc",
+     "ledger_.admits_mapped_overwrite(inode)", "true", "MappedOverwrites"),
     ("tenant: snapshots have no lock budget", "src/fs/volumes/lock_budget.cc", "(*view)->record().volume", "VolumeId{}",
      "LocksInAVolume"),
 ]

@@ -113,6 +113,28 @@ TEST(Tenant, OnlyWritesThatCanBeRefusedInTimeStopAtTheMetadataLimit) {
   });
 }
 
+TEST(Tenant, MappedOverwritesStopAtTwiceTheMetadataLimit) {
+  static constexpr std::int64_t kLimit = 16 * kKiB, kBound = 2 * kLimit + fs::kMappedCredit;
+  static constexpr std::int64_t kPerStore = 2 * meta::kExtentUsage, kStores = kBound / kPerStore;
+  static constexpr std::int64_t kPerSync = 100;
+  scenario({}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    a.create_volume("tenant", kLimit);
+    const File file = a.open("tenant/file", O_RDWR | O_CREAT);
+    ASSERT_EQ(a.fallocate(file, 0, 0, 2 * (kStores + 2 * kPerSync) * kBlockBytes), 0);
+    std::uint64_t block = 0;
+    const auto store_and_sync = [&] {
+      for (std::int64_t n = 0; n < kPerSync; ++n, block += 2)
+        EXPECT_EQ(a.write(file, block * kBlockBytes, "mapped", {.writeback = true}), 0);
+      return a.fsync(file);
+    };
+    for (std::int64_t stored = 0; stored < kStores; stored += kPerSync)
+      ASSERT_EQ(store_and_sync(), 0) << stored;
+    EXPECT_EQ(store_and_sync(), EDQUOT);
+    a.close(file);
+  });
+}
+
 TEST(Tenant, RemovedDirectoriesLeaveFewRecords) {
   scenario({}, [](Cluster& cluster) {
     Mount& a = cluster.mount("a");

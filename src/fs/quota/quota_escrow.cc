@@ -64,6 +64,14 @@ struct QuotaEscrow::State {
     }
     return left;
   }
+
+  std::int64_t mapped_ceiling(const std::pair<NodeName, Epoch>& one, std::int64_t own) const {
+    if (limit.metadata == 0) return own + kMappedCredit;
+    std::int64_t ceiling = 2 * limit.metadata + kMappedCredit - folded.metadata;
+    for (const auto& [holder, share] : shares)
+      if (holder != one) ceiling -= share.usage.metadata;
+    return std::min(ceiling, own + kMappedCredit);
+  }
 };
 
 QuotaEscrow::QuotaEscrow(const Deps& deps)
@@ -154,6 +162,7 @@ Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account
     Result<State> state = read(volume);
     if (!state) return d_.reader.may_wait();  // the volume is gone or damaged
     account.ceiling = state->shares[self()].allowance;
+    account.mapped_ceiling = state->mapped_ceiling(self(), account.usage.metadata);
     const meta::Txn txn = store_allowance(volume, *state, account.ceiling, kAllResources);
     ETCFS_TRY(stored, d_.writer.attempt(txn));
   }
@@ -253,6 +262,7 @@ Result<QuotaEscrow::Room> QuotaEscrow::update(VolumeId volume, Amount more) {
   for (;;) {
     if (more != Amount{} && account->fits(more)) return Room::kEnough;
     ETCFS_TRY(const State state, read(volume));
+    account->mapped_ceiling = state.mapped_ceiling(self(), account->usage.metadata);
     if (state.recall > account->answered) ETCFS_CHECK(lower_ceiling(*account, state.recall));
     const Amount ceiling =
         more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);

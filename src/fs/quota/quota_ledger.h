@@ -19,11 +19,15 @@ using meta::Amount;
 
 inline constexpr Amount kAllResources{1, 1, 1};  // as a set: its members are those that are not 0
 
+// The metadata that stores through mappings may add before a node reads the volume's usage again.
+inline constexpr std::int64_t kMappedCredit = 256 * kKiB;
+
 struct QuotaAccount {
   Amount usage;              // as of the last appended step
   Amount appended;           // the value that the steps have given to the usage key
   std::int64_t delayed = 0;  // accepted blocks that have no extent yet; an upper bound
   Amount ceiling;            // never above the allowance in etcd, or the usage of metadata
+  std::int64_t mapped_ceiling = kMappedCredit;  // of the metadata, for mapped overwrites
 
   // Two sets of resources. Other nodes may rely on this one having none to spare of those that are
   // `tight`. Of these, `freeing` has the ones that a truncate or deletion is about to free.
@@ -73,6 +77,12 @@ class QuotaLedger final : public RecordObserver {
 
   bool fits(VolumeId volume, Amount more) {
     return volume == VolumeId{} || (!is_removed(volume) && account(volume)->fits(more));
+  }
+  // A store through a mapping cannot be refused in time, so it may split extents until the volume
+  // has twice its metadata limit.
+  bool admits_mapped_overwrite(VolumeId volume) {
+    const QuotaAccount& of_volume = *account(volume);
+    return of_volume.usage.metadata < of_volume.mapped_ceiling;
   }
   void add_delayed(VolumeId volume, std::int64_t blocks);
   // A truncate or deletion will free some of each resource in the set, in a later step.

@@ -69,6 +69,9 @@ class ReservationLedger {
     return quota_.ledger->fits(inode.rec.volume, more) || space_.resuming() ||
            (more.blocks == 0 && quota_.ledger->is_removed(inode.rec.volume));
   }
+  bool admits_mapped_overwrite(const InodeState& inode) const {
+    return !quota_.ledger || quota_.ledger->admits_mapped_overwrite(inode.rec.volume);
+  }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
     return quota_.obtain(inode.rec.volume, more);
   }

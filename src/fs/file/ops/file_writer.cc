@@ -200,8 +200,12 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
     const SpaceDemand demand = demand_of(*inode, plan);
     if (const Amount quota = quota_of(*inode, plan, demand); !ledger_.within_quota(*inode, quota)) {
       plan.reservation.reset();
-      ETCFS_CHECK(ledger_.obtain_quota(*inode, quota));
-      continue;
+      const Result<void> obtained = ledger_.obtain_quota(*inode, quota);
+      // The attempt may have renewed the credit for mapped overwrites.
+      if (obtained ||
+          (obtained.error() == Reason::kQuota && quota_of(*inode, plan, demand) == Amount{}))
+        continue;
+      return obtained;
     }
     if (demand.blocks <= plan.reservation.blocks()) return {};
     if (plan.has_bytes() && metadata_full() &&
@@ -241,11 +245,10 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
   return demand;
 }
 
-// A write in place, or to blocks that are dirty already, leaves the extents as they are. A store
-// through a mapping cannot be refused in time, so it may split extents beyond the metadata limit.
-Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) {
+// A write in place, or to blocks that are dirty already, leaves the extents as they are.
+Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const {
   if (inode.rec.volume == VolumeId{} || !plan.has_bytes()) return {};
-  if (plan.mapped && demand.growth == 0) return {};
+  if (plan.mapped && demand.growth == 0 && ledger_.admits_mapped_overwrite(inode)) return {};
   const auto is_unwritten = [&inode](std::uint64_t block) {
     return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
   };

@@ -57,7 +57,7 @@ class FileWriter {
   std::uint64_t blocks_to_reserve(const InodeState& inode, std::uint64_t first,
                                   std::uint64_t end) const;
   SpaceDemand demand_of(const InodeState& inode, const Plan& plan) const;
-  static Amount quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand);
+  Amount quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const;
   Result<void> reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand);
   void rewrite_old_tail(InodeState& inode, Plan& plan);
   bool adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer);
