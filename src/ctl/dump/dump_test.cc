@@ -489,6 +489,8 @@ TEST(Restore, RefusesWhatLeavesTheVolumeOrCannotBeStored) {
       {member("d/x", '0') + member("d", '0'), "not empty"},
       {member(".", '0'), "root must be a directory"},
       {member("f", 'M'), "multi-volume"},
+      {with("path", "g").substr(0, 2 * kTarBlock), "truncated or damaged"},
+      {member("", 'L', "", "g"), "truncated or damaged"},
       {member("l", '2'), "1 to 4095 bytes"},
       {links, "more than 65000 hard links"},
       {with("path", std::string(256, 'n')), "longer than 255"},

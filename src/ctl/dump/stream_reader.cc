@@ -143,7 +143,8 @@ class Parser {
     const std::uint64_t zeros = input_.position() - end;
     if (state_ == State::kNew) {
       // Otherwise a file whose blocks were lost would pass as an empty archive.
-      if (more || zeros < 2 * kTarBlock ||
+      const bool announces_member = !next_.records.empty() || !next_.long_names.empty();
+      if (more || announces_member || zeros < 2 * kTarBlock ||
           (end == 0 && zeros != 2 * kTarBlock && zeros != kTarRecordBytes))
         return failure_.set("this is not a dump or a tar archive, or it is truncated or damaged");
       warnings_.about_archive("the archive has no members");
