@@ -59,6 +59,27 @@ TEST(Tenant, LocksInAVolumeAndItsSnapshotsStopAtTheirBudget) {
   });
 }
 
+TEST(Tenant, LocksThatARejoinTakesBackCountAgainstTheBudget) {
+  scenario({.rejoin = true, .operation_limit = 60s}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    cluster.mount("b");
+    a.create_volume("tenant", LockBudget::kFreeLocks * LockBudget::kLockBytes);
+    ASSERT_EQ(a.mkdir("tenant/d"), 0);
+    std::vector<File> files(100);
+    for (std::size_t n = 0; n < files.size(); ++n)
+      files[n] = a.open(fmt::format("tenant/{}", n), O_RDWR | O_CREAT);
+    const File elsewhere = a.open("tenant/d/file", O_RDWR | O_CREAT);
+    ASSERT_EQ(lock_until_refused(a, files), LockBudget::kFreeLocks);
+    ASSERT_EQ(a.syncfs(), 0);
+    a.kv().set_partitioned(true);
+    rt::sleep_for(5s);
+    a.kv().set_partitioned(false);
+    a.await_rejoin(1);
+    ASSERT_EQ(a.losses().locks, 0U);
+    EXPECT_EQ(a.lock(elsewhere, bytes(0, 0)), ENOLCK);
+  });
+}
+
 // Each deleted link stores its file's record again.
 TEST(Tenant, DeletingTheLinksOfLargeInodesDoesNotFillEtcd) {
   constexpr std::int64_t kQuota = 4 * kMiB;

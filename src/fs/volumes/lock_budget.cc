@@ -1,16 +1,22 @@
 #include "fs/volumes/lock_budget.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "base/log.h"
 
 namespace etcfs::fs {
 
 Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
+  const bool first = !std::exchange(used_, true);
   if (d_.advisory.local().count() < kFreeLocks) {
     credit_.clear();
     volumes_.clear();
     return {};
+  }
+  if (first) {  // the locks of the previous process or epoch count too
+    const Time deadline = rt::now() + VolumeUsage::kTimeout;
+    for (const LegacyLock& held : d_.advisory.local().held()) volume_of(held.ino, deadline);
   }
   const std::int64_t more = d_.advisory.added_locks(ino, request);
   if (more <= 0) return {};

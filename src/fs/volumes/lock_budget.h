@@ -38,6 +38,7 @@ class LockBudget {
   const Deps d_;
   std::map<Family, VolumeId> volumes_;       // of the families that have passed admit()
   std::map<VolumeId, std::int64_t> credit_;  // locks that may be added before the next count
+  bool used_ = false;
   Time next_warning_{};
 };
 
