@@ -380,7 +380,7 @@ class Dump(testbed.Case):
         stalled = self.start("volume", "dump", source)
         stalled.stdout.read(1)
         self.bed.kill_serving("a")
-        testbed.wait_for(lambda: b"dump-" not in self.ctl("snapshot", "list", source))
+        testbed.wait_for("the end of the snapshot", lambda: b"dump-" not in self.ctl("snapshot", "list", source))
         stalled.stdout.read()
         self.assertIn(b"the temporary snapshot has ended", stalled.stderr.read())
         self.assertEqual(1, stalled.wait())

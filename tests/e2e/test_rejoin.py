@@ -258,7 +258,7 @@ class LostChanges(Fenced):
             "os.write(fd, b'n')", "os.write(fd, b'n')", "os.ftruncate(fd, 9)", "os.posix_fallocate(fd, 0, 9)",
             "put('log', b'2', os.O_APPEND)"]
         self.assertEqual(["EIO"] * len(refused), [program(call) for call in refused])
-        self.assert_logged("refused to rename or link .* path=/d/tree/sub/file\n")
+        self.assert_logged("refused to rename or link .* path=/d/tmp\n")
         self.bed.kill_serving("a")
         self.assertEqual(["EIO"] * 2, [program(call) for call in ("os.link('tmp', 'link')", "os.write(fd, b'n')")])
         self.assertEqual([b"old"] * 4 + [b"config", b"new"],
@@ -280,7 +280,7 @@ class LostChanges(Fenced):
         self.assertRegex(doctor.stdout, "error +mount +it fails all calls")
         for command in (["sync"], ["volume", "list"], ["trim"]):
             refused = testbed.run([testbed.bin_dir() / "etcfsctl", *command, self.bed.mountpoint("a")], check=False)
-            self.assertIn("has failed: it fails all calls", refused.stderr)
+            self.assertIn("has failed: it fails all calls", refused.stdout)
         program.end()
         self.bed.remount("a")
         self.assertEqual(["lock.d"], os.listdir(self.dir_a))
