@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "block/identity.h"
+#include "meta/recovering_watch.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
@@ -29,7 +30,7 @@ struct Growth::Impl {
 
   void run();             // the fiber
   void look_at_device();  // blocks
-  void follow();          // blocks
+  Result<void> read_super();  // blocks
   void learn(const meta::KeyValue& seen);
   void raise();  // blocks
   void tell() { space.resize(super.device_blocks, device_blocks); }
@@ -46,39 +47,27 @@ struct Growth::Impl {
   std::uint64_t
       device_blocks;  // of our device, when it was last known to be right: at first, at the mount
   bool device_wrong = false;
-  std::unique_ptr<meta::Watch> watch;
-  bool watch_lost = false;
+  meta::RecoveringWatch watch{kv, keys.super(), {}, [this](const meta::WatchBatch& batch) {
+                                for (const meta::WatchEvent& event : batch.events)
+                                  if (event.type == meta::WatchEvent::Type::kPut) learn(event.kv);
+                              }};
   std::optional<rt::Group> group;
 };
 
 void Growth::Impl::run() {
   while (true) {
-    if (!watch || watch_lost) follow();
+    (void)watch.ensure(rt::now() + kDeadline, [this] { return read_super(); });
     look_at_device();
     if (device_blocks > super.device_blocks && !device_wrong && super_at.v != 0) raise();
     rt::sleep_for(kPoll);
   }
 }
 
-// Watches `super`, and reads it: what comes between is seen by both.
-void Growth::Impl::follow() {
-  watch.reset();
-  watch_lost = false;
-  auto started = kv.watch(
-      keys.super(), {}, Revision{},
-      [this](const meta::WatchBatch& batch) {
-        for (const meta::WatchEvent& event : batch.events)
-          if (event.type == meta::WatchEvent::Type::kPut) learn(event.kv);
-      },
-      [this] { watch_lost = true; }, rt::now() + kDeadline);
-  if (!started) return;
-  watch = std::move(*started);
-  const auto reply = kv.range({keys.super(), {}}, {}, rt::now() + kDeadline);
-  if (reply && !reply->kvs.empty()) {
-    learn(reply->kvs[0]);
-  } else {
-    watch_lost = true;
-  }
+Result<void> Growth::Impl::read_super() {
+  ETCFS_TRY(const meta::RangeReply reply, kv.range({keys.super(), {}}, {}, rt::now() + kDeadline));
+  if (reply.kvs.empty()) return Reason::kNotFound;
+  learn(reply.kvs[0]);
+  return {};
 }
 
 void Growth::Impl::learn(const meta::KeyValue& seen) {
@@ -164,7 +153,7 @@ void Growth::start() {
 
 void Growth::stop() {
   if (impl_->group) impl_->group->kill();  // it holds nothing that would have to end well
-  impl_->watch.reset();
+  impl_->watch.stop();
 }
 
 }  // namespace etcfs::block

@@ -12,6 +12,7 @@
 #include "block/space/evacuation.h"
 #include "block/space/pin_keeper.h"
 #include "block/space/space_requester.h"
+#include "meta/recovering_watch.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::block {
@@ -26,7 +27,6 @@ struct Space::Impl {
   }
 
   void background();
-  Result<void> start_watch();
   Result<void> recover_watch();
   void dispatch(const meta::WatchBatch& batch);
   void merge_freed();
@@ -56,8 +56,10 @@ struct Space::Impl {
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
   bool continues_epoch = false;
   std::optional<rt::Group> group;
-  std::unique_ptr<meta::Watch> watch;
-  bool watch_lost = false;
+  // One watch covers freed/, gave/ and give/, so their events arrive in commit order.
+  meta::RecoveringWatch watch{
+      session.kv(), session.keys().space_news(), session.keys().space_news_end(),
+      [this](const meta::WatchBatch& batch) { dispatch(batch); }, [this] { wakeup.signal(); }};
 };
 
 void Space::Impl::background() {
@@ -66,7 +68,7 @@ void Space::Impl::background() {
   while (true) {
     wakeup.wait_until(next_tick);
     if (!session.usable()) return;
-    if (watch_lost && !recover_watch()) {
+    if (watch.stale() && !recover_watch()) {
       rt::sleep_for(kWatchRetry);
       wakeup.signal();
       continue;
@@ -92,32 +94,14 @@ void Space::Impl::background() {
   }
 }
 
-// One watch covers freed/, gave/ and give/, so their events arrive in commit order.
-Result<void> Space::Impl::start_watch() {
-  watch_lost = false;
-  auto started = session.kv().watch(
-      session.keys().space_news(), session.keys().space_news_end(), Revision{},
-      [this](const meta::WatchBatch& batch) { dispatch(batch); },
-      [this] {
-        watch_lost = true;
-        wakeup.signal();
-      },
-      SpaceSession::deadline());
-  if (!started) {
-    watch_lost = true;
-    return started.error();
-  }
-  watch = std::move(*started);
-  return queue.load();
-}
-
 Result<void> Space::Impl::recover_watch() {
   const auto locked = ownership.lock();
-  watch.reset();
-  ETCFS_CHECK(start_watch());
-  ETCFS_CHECK(inbox.reload_all());
-  ETCFS_LOG_INFO("watch of freed blocks restarted");
-  return {};
+  return watch.ensure(SpaceSession::deadline(), [this]() -> Result<void> {
+    ETCFS_CHECK(queue.load());
+    ETCFS_CHECK(inbox.reload_all());
+    ETCFS_LOG_INFO("watch of freed blocks restarted");
+    return {};
+  });
 }
 
 void Space::Impl::dispatch(const meta::WatchBatch& batch) {
@@ -167,7 +151,7 @@ void Space::continue_epoch(std::uint64_t generation, bool rejoins) {
 Result<void> Space::start(std::span<const Epoch> proven_dead) {
   Impl& s = *impl_;
   s.directory.set_ended_epochs(proven_dead);
-  ETCFS_CHECK(s.start_watch());
+  ETCFS_CHECK(s.watch.ensure(SpaceSession::deadline(), [&s] { return s.queue.load(); }));
   const auto locked = s.ownership.lock();
   ETCFS_CHECK(s.ownership.recover());
   ETCFS_CHECK(s.frees.adopt_held_keys());

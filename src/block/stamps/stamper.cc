@@ -37,6 +37,7 @@ bool confirm(meta::StampRecord& record, const meta::Stamp& stamp,
 Stamper::Stamper(Deps deps)
     : d_(std::move(deps)),
       key_(meta::stamp_key(d_.keys)),
+      watch_(d_.kv, key_, {}, [this](const meta::WatchBatch& batch) { record_changed(batch); }),
       group_(rt::Runtime::current(), "stamps") {}
 
 Stamper::~Stamper() { group_.kill(); }
@@ -60,7 +61,7 @@ void Stamper::stop(bool clean) {
   const bool running = !std::exchange(stopping_, true);
   wake_.notify_all();
   group_.wait();
-  watch_.reset();
+  watch_.stop();
   if (!running || !clean || !(enabled_ || recheck_)) return;
   for (int attempt = 0; attempt < kStampAttempts; ++attempt) {
     const Result<void> done = maintain(Trigger::kUnmount);
@@ -116,28 +117,26 @@ Result<void> Stamper::try_join(const DeviceState& state, bool wait_for_others) {
 }
 
 void Stamper::watch_record() {
-  const auto changed = [this](const meta::WatchBatch& batch) {
-    if (batch.events.empty()) return;
-    const auto record = meta::decode_stamps(batch.events.back().kv.value);
-    requested_ = record && record->requested > record->newest().generation;
-    recheck_ = true;
-    wake_.notify_all();
-  };
-  auto watch = d_.kv.watch(
-      key_, {}, Revision{}, changed, [this] { watch_lost_ = true; }, rt::now() + kRequestTimeout);
-  watch_lost_ = !watch;
-  if (watch) watch_ = std::move(*watch);
+  (void)watch_.ensure(rt::now() + kRequestTimeout);
   recheck_ = true;
 }
 
+void Stamper::record_changed(const meta::WatchBatch& batch) {
+  if (batch.events.empty()) return;
+  const auto record = meta::decode_stamps(batch.events.back().kv.value);
+  requested_ = record && record->requested > record->newest().generation;
+  recheck_ = true;
+  wake_.notify_all();
+}
+
 void Stamper::run() {
-  Time next = watch_lost_ ? rt::now() : rt::now() + kInterval;
+  Time next = watch_.stale() ? rt::now() : rt::now() + kInterval;
   for (;;) {
     wake_.wait_until(next, [this] { return stopping_ || requested_; });
     if (stopping_) return;
     const bool timer = rt::now() >= next;
     if (timer) next = rt::now() + kInterval;
-    if (watch_lost_) watch_record();
+    if (watch_.stale()) watch_record();
     requested_ = false;
     const bool written = enabled_ && d_.device_changes() != changes_seen_;
     if (!std::exchange(recheck_, false) && !written) continue;

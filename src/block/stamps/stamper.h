@@ -13,6 +13,7 @@
 
 #include "block/stamps/device_check.h"
 #include "meta/guard.h"
+#include "meta/recovering_watch.h"
 #include "rt/rt.h"
 
 namespace etcfs::block {
@@ -56,6 +57,7 @@ class Stamper {
   Result<void> try_join(const DeviceState& state, bool wait_for_others);
   void run();
   void watch_record();
+  void record_changed(const meta::WatchBatch& batch);
   Result<void> maintain(Trigger trigger);
   bool is_due(const meta::StampRecord& record, Trigger trigger) const;
   meta::StampRecord current_record(const DeviceState& state) const;
@@ -72,13 +74,12 @@ class Stamper {
   bool requested_ = false;  // a joining node waits for a stamp
   bool damage_logged_ = false;
   bool stopping_ = false;
-  bool watch_lost_ = true;
   std::uint64_t awaited_ = 0;  // the generation that this node requested when it joined
   std::uint64_t needed_ = 0;   // the first generation that covers changes_seen_
   std::uint64_t changes_seen_ = 0;
   std::uint64_t confirmed_seen_ = 0;
   rt::Condition wake_;
-  std::unique_ptr<meta::Watch> watch_;
+  meta::RecoveringWatch watch_;
   rt::Group group_;
 };
 
