@@ -51,8 +51,8 @@ void Membership::Impl::stop() {
   stopping = true;
   wake.notify_all();
   if (group) group->wait();
-  beat_watch.reset();
-  epoch_watch.reset();
+  beat_watch.stop();
+  epoch_watch.stop();
 }
 
 void Membership::Impl::beat_loop() {

@@ -4,6 +4,7 @@
 
 #include "cluster/margin.h"
 #include "cluster/membership.h"
+#include "meta/recovering_watch.h"
 
 namespace etcfs::cluster {
 
@@ -70,6 +71,9 @@ struct Membership::Impl {
   void observe_loop();  // fibers
   void fence_loop();
   Result<void> load_peers();  // blocks; also starts the watches
+  meta::RecoveringWatch watch(std::string_view kind, void (Impl::*apply)(const meta::WatchEvent&));
+  void epoch_changed(const meta::WatchEvent& event);
+  void beat_changed(const meta::WatchEvent& event);
   void apply_beat(const meta::KeyValue& kv, bool deleted);
   void note_fence_request(const meta::KeyValue& put);
   void apply_epoch(const meta::KeyValue& kv);
@@ -100,10 +104,10 @@ struct Membership::Impl {
   std::map<NodeName, Peer> peers;  // whose beat stands, without us
   std::map<NodeName, Epoch> epochs;
   std::map<NodeName, Past> pasts;
-  bool loaded = false, watch_lost = false;
-  Revision peers_revision;
-  std::unique_ptr<meta::Watch> beat_watch, epoch_watch;
-  rt::Condition wake;  // stopping, fenced, loaded, watch_lost
+  bool loaded = false;
+  meta::RecoveringWatch epoch_watch = watch("epoch", &Impl::epoch_changed);
+  meta::RecoveringWatch beat_watch = watch("beat", &Impl::beat_changed);
+  rt::Condition wake;  // stopping, fenced, loaded, a stale watch
   std::optional<rt::Group> group;
 };
 

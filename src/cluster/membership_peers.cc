@@ -19,16 +19,15 @@ using meta::Compare;
 
 void Membership::Impl::observe_loop() {
   while (!stopping && !fenced) {
-    beat_watch.reset();
-    epoch_watch.reset();
-    watch_lost = false;
+    beat_watch.stop();
+    epoch_watch.stop();
     if (!load_peers()) {
       if (!pause(200ms)) return;
       continue;
     }
     loaded = true;
     wake.notify_all();
-    wake.wait([&] { return stopping || fenced || watch_lost; });
+    wake.wait([&] { return stopping || fenced || epoch_watch.stale() || beat_watch.stale(); });
   }
 }
 
@@ -55,29 +54,27 @@ Result<void> Membership::Impl::load_peers() {
     if (now_there != peers.end() && was != before.end() && was->second.beat == seen.mod_revision)
       now_there->second.seen = was->second.seen;
   }
-  const Revision next{outcome.reply.revision.v + 1};
-  const auto lost = [this] {
-    watch_lost = true;
-    wake.notify_all();
+  ETCFS_CHECK(epoch_watch.resume_after(outcome.reply.revision, limit));
+  return beat_watch.resume_after(outcome.reply.revision, limit);
+}
+
+meta::RecoveringWatch Membership::Impl::watch(std::string_view kind,
+                                              void (Impl::*apply)(const meta::WatchEvent&)) {
+  const auto on_batch = [this, apply](const meta::WatchBatch& batch) {
+    for (const meta::WatchEvent& event : batch.events) (this->*apply)(event);
   };
-  ETCFS_TRY(epoch_watch, kv.watch(
-                             raises, meta::prefix_end(raises), next,
-                             [this](const meta::WatchBatch& batch) {
-                               for (const auto& e : batch.events)
-                                 if (e.type == meta::WatchEvent::Type::kPut) {
-                                   note_fence_request(e.kv);
-                                   apply_epoch(e.kv);
-                                 }
-                             },
-                             lost, limit));
-  ETCFS_TRY(beat_watch, kv.watch(
-                            beats, meta::prefix_end(beats), next,
-                            [this](const meta::WatchBatch& batch) {
-                              for (const auto& e : batch.events)
-                                apply_beat(e.kv, e.type == meta::WatchEvent::Type::kDelete);
-                            },
-                            lost, limit));
-  return {};
+  const std::string prefix = keys.all(kind);
+  return {kv, prefix, meta::prefix_end(prefix), on_batch, [this] { wake.notify_all(); }};
+}
+
+void Membership::Impl::epoch_changed(const meta::WatchEvent& event) {
+  if (event.type != meta::WatchEvent::Type::kPut) return;
+  note_fence_request(event.kv);
+  apply_epoch(event.kv);
+}
+
+void Membership::Impl::beat_changed(const meta::WatchEvent& event) {
+  apply_beat(event.kv, event.type == meta::WatchEvent::Type::kDelete);
 }
 
 void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "meta/recovering_watch.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -27,7 +28,6 @@ Result<FileModes> file_locks_of_others(meta::Kv& kv, const meta::Keys& keys, con
   if (newest <= since) return Reason::kRetry;
 
   Revision seen;
-  bool compacted = false;
   rt::Condition progress;
   const auto on_batch = [&](const meta::WatchBatch& batch) {
     for (const meta::WatchEvent& event : batch.events) {
@@ -36,15 +36,12 @@ Result<FileModes> file_locks_of_others(meta::Kv& kv, const meta::Keys& keys, con
     }
     progress.notify_all();
   };
-  const auto on_lost = [&] {
-    compacted = true;
-    progress.notify_all();
-  };
-  ETCFS_TRY(const auto watch,
-            kv.watch(records.key, records.end, Revision{since.v + 1}, on_batch, on_lost, deadline));
-  progress.wait_until(deadline, [&] { return seen >= newest || compacted; });
+  meta::RecoveringWatch watch(kv, records.key, records.end, on_batch,
+                              [&] { progress.notify_all(); });
+  ETCFS_CHECK(watch.resume_after(since, deadline));
+  progress.wait_until(deadline, [&] { return seen >= newest || watch.stale(); });
   if (seen >= newest) return others;
-  return compacted ? Reason::kCompacted : Reason::kTimeout;
+  return watch.stale() ? Reason::kCompacted : Reason::kTimeout;
 }
 
 }  // namespace etcfs::cluster

@@ -234,26 +234,24 @@ Result<LockStore::AllRequests> LockStore::read_all_requests(Time deadline) {
   return all;
 }
 
-Result<LockStore::WatchHandle> LockStore::watch_requests(
-    Revision after, std::function<void(const RequestChange&)> on_change,
-    std::function<void()> on_lost, Time deadline) {
-  auto decode = [this, after, on_change = std::move(on_change)](const meta::WatchBatch& batch) {
+LockStore::Watch LockStore::request_watch(std::function<void(const RequestChange&)> on_change,
+                                          Watch::OnStale on_stale) {
+  auto decode = [this, on_change = std::move(on_change)](const meta::WatchBatch& batch) {
     for (const auto& [type, kv] : batch.events) {
       const auto key = keys_.parse_want(kv.key);
-      if (!key || kv.mod_revision <= after) continue;
+      if (!key) continue;
       RequestChange change{key->family, id_of(*key).holder, std::nullopt, kv.mod_revision};
       if (type == meta::WatchEvent::Type::kPut) change.request = decode_request(kv);
       on_change(change);
     }
   };
   const meta::RangeOp range = prefix_range(keys_.all("want"));
-  return kv_.watch(range.key, range.end, Revision{after.v + 1}, std::move(decode),
-                   std::move(on_lost), deadline);
+  return {kv_, range.key, range.end, std::move(decode), std::move(on_stale)};
 }
 
-Result<LockStore::WatchHandle> LockStore::watch_records(
+Result<std::unique_ptr<LockStore::Watch>> LockStore::watch_records(
     Family family, std::function<void(std::vector<RecordChange>, Revision)> on_batch,
-    std::function<void()> on_lost) {
+    Watch::OnStale on_stale) {
   auto decode = [this, on_batch = std::move(on_batch)](const meta::WatchBatch& batch) {
     std::vector<RecordChange> changes;
     for (const auto& [type, kv] : batch.events) {
@@ -266,8 +264,10 @@ Result<LockStore::WatchHandle> LockStore::watch_records(
     on_batch(std::move(changes), batch.revision);
   };
   const meta::RangeOp range = prefix_range(keys_.family_locks(family));
-  return kv_.watch(range.key, range.end, {}, std::move(decode), std::move(on_lost),
-                   rt::now() + kCallTimeout);
+  auto watch =
+      std::make_unique<Watch>(kv_, range.key, range.end, std::move(decode), std::move(on_stale));
+  ETCFS_CHECK(watch->ensure(rt::now() + kCallTimeout));
+  return watch;
 }
 
 void LockStore::stage_record(meta::Step& step, Family family, const LockModes& modes,

@@ -14,6 +14,7 @@
 #include "cluster/locks/handoff_policy.h"
 #include "cluster/membership.h"
 #include "meta/paged_range.h"
+#include "meta/recovering_watch.h"
 #include "meta/txn_batcher.h"
 
 namespace etcfs::cluster::locks {
@@ -49,7 +50,7 @@ class LockStore {
     std::map<Family, Requests> families;
     Revision at;
   };
-  using WatchHandle = std::unique_ptr<meta::Watch>;
+  using Watch = meta::RecoveringWatch;
 
   // `on_fenced` is called when a reply shows that this node's epoch has ended.
   LockStore(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, Membership& membership,
@@ -90,13 +91,12 @@ class LockStore {
   Result<std::vector<StoredRecord>> read_page(meta::PagedRange& scan);
   Result<AllRequests> read_all_requests(Time deadline);
 
-  Result<WatchHandle> watch_requests(Revision after,
-                                     std::function<void(const RequestChange&)> on_change,
-                                     std::function<void()> on_lost, Time deadline);
+  // The caller starts it after the revision of read_all_requests().
+  Watch request_watch(std::function<void(const RequestChange&)> on_change, Watch::OnStale on_stale);
   // Starts at the current revision. Each batch says up to which revision it is complete.
-  Result<WatchHandle> watch_records(
+  Result<std::unique_ptr<Watch>> watch_records(
       Family family, std::function<void(std::vector<RecordChange>, Revision)> on_batch,
-      std::function<void()> on_lost);
+      Watch::OnStale on_stale);
 
   // Additions to a step of the commit stream. Empty modes or marks delete their key.
 

@@ -7,27 +7,28 @@ namespace {
 constexpr Nanos kLoadTimeout = 5s, kReloadInterval = 200ms;
 }  // namespace
 
+RequestMirror::RequestMirror(LockStore& store, Lifecycle& lifecycle, const Holders& holders,
+                             Listener listener)
+    : store_(store),
+      lifecycle_(lifecycle),
+      holders_(holders),
+      listener_(std::move(listener)),
+      watch_(store.request_watch([this](const RequestChange& change) { apply(change); },
+                                 [this] { lifecycle_.changed().notify_all(); })) {}
+
 Result<void> RequestMirror::load() {
   const Time deadline = rt::now() + kLoadTimeout;
   ETCFS_TRY(LockStore::AllRequests stored, store_.read_all_requests(deadline));
   families_ = std::move(stored.families);
   listener_.reloaded(stored.at);
-  const auto on_change = [this](const RequestChange& change) { apply(change); };
-  const auto on_lost = [this] {
-    watch_lost_ = true;
-    lifecycle_.changed().notify_all();
-  };
-  ETCFS_TRY(watch_, store_.watch_requests(stored.at, on_change, on_lost, deadline));
-  return {};
+  return watch_.resume_after(stored.at, deadline);
 }
 
 void RequestMirror::run() {
   while (true) {
-    lifecycle_.changed().wait([this] { return lifecycle_.ended() || watch_lost_; });
+    lifecycle_.changed().wait([this] { return lifecycle_.ended() || watch_.stale(); });
     if (lifecycle_.ended()) return;
-    close();
     if (load()) {
-      watch_lost_ = false;
       listener_.watch_restored();
     } else if (!lifecycle_.sleep_for(kReloadInterval)) {
       return;
@@ -95,11 +96,7 @@ Result<void> FamilyMirror::watch(LockStore& store, Family family, rt::Condition&
     follow(batch);
     if (!batch.changes.empty()) changed.notify_all();
   };
-  const auto on_lost = [this, &changed] {
-    watch_lost_ = true;
-    changed.notify_all();
-  };
-  ETCFS_TRY(watch_, store.watch_records(family, on_batch, on_lost));
+  ETCFS_TRY(watch_, store.watch_records(family, on_batch, [&changed] { changed.notify_all(); }));
   state_ = WatchState::kBuffering;
   return {};
 }
@@ -107,7 +104,6 @@ Result<void> FamilyMirror::watch(LockStore& store, Family family, rt::Condition&
 void FamilyMirror::close_watch() {
   watch_.reset();
   state_ = WatchState::kClosed;
-  watch_lost_ = false;
   buffered_.clear();
 }
 

@@ -22,14 +22,13 @@ class RequestMirror {
     std::function<void()> watch_restored;
   };
 
-  RequestMirror(LockStore& store, Lifecycle& lifecycle, const Holders& holders, Listener listener)
-      : store_(store), lifecycle_(lifecycle), holders_(holders), listener_(std::move(listener)) {}
+  RequestMirror(LockStore& store, Lifecycle& lifecycle, const Holders& holders, Listener listener);
 
   // Reads the requests and starts the watch. Blocks.
   Result<void> load();
   // The body of a fiber that loads again whenever the watch is lost.
   void run();
-  void close() { watch_.reset(); }
+  void close() { watch_.stop(); }
 
   const std::map<Family, Requests>& all() const { return families_; }
   const Requests& of(Family family) const;
@@ -44,8 +43,7 @@ class RequestMirror {
   const Holders& holders_;
   const Listener listener_;
   std::map<Family, Requests> families_;
-  LockStore::WatchHandle watch_;
-  bool watch_lost_ = false;
+  LockStore::Watch watch_;
 };
 
 // The view of one family, merged from reads and watch events that arrive in any order.
@@ -65,7 +63,7 @@ class FamilyMirror {
   Result<void> watch(LockStore& store, Family family, rt::Condition& changed);
   void close_watch();
   bool watching() const { return state_ != WatchState::kClosed; }
-  bool watch_lost() const { return watch_lost_; }
+  bool watch_lost() const { return watch_ && watch_->stale(); }  // its events remain valid
 
  private:
   enum class WatchState { kClosed, kBuffering, kFollowing };
@@ -78,9 +76,8 @@ class FamilyMirror {
   FamilyView view_;
   Revision read_at_, records_at_, requests_at_;
   WatchState state_ = WatchState::kClosed;
-  bool watch_lost_ = false;  // what it has delivered remains valid
   std::vector<Batch> buffered_;
-  LockStore::WatchHandle watch_;
+  std::unique_ptr<LockStore::Watch> watch_;
 };
 
 }  // namespace etcfs::cluster::locks

@@ -29,9 +29,8 @@ void MapHistory::start() {
   const auto on_batch = [this](const meta::WatchBatch& batch) {
     for (const meta::WatchEvent& event : batch.events) observe(event.kv);
   };
-  auto watch = job_.kv().watch(
-      maps.key, maps.end, {}, on_batch, [] {}, rt::now() + kWatchTimeout);
-  if (watch) watch_ = std::move(*watch);
+  // The watch is never started again: without its events, written chunks count as unstable.
+  (void)watch_.emplace(job_.kv(), maps.key, maps.end, on_batch).ensure(rt::now() + kWatchTimeout);
   job_.set_urgent_work([this] { return catch_up(); });
 }
 

@@ -4,10 +4,11 @@
 // is not trusted to be complete: a gap in a key's versions makes all of its bits unstable.
 #pragma once
 
-#include <memory>
+#include <optional>
 
 #include "cluster/scrub/block_set.h"
 #include "cluster/scrub/job.h"
+#include "meta/recovering_watch.h"
 
 namespace etcfs::cluster::scrub {
 
@@ -39,7 +40,7 @@ class MapHistory {
   Job& job_;
   std::map<std::string, Chunk> chunks_;
   std::vector<std::string> fresh_;
-  std::unique_ptr<meta::Watch> watch_;
+  std::optional<meta::RecoveringWatch> watch_;
 };
 
 }  // namespace etcfs::cluster::scrub

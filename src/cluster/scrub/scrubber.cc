@@ -20,7 +20,13 @@ constexpr Nanos kRefresh = minutes(5);  // in case the watch loses an event
 
 }  // namespace
 
-Scrubber::Scrubber(Deps deps, Options options) : deps_(std::move(deps)), options_(options) {
+Scrubber::Scrubber(Deps deps, Options options)
+    : deps_(std::move(deps)),
+      options_(options),
+      watch_(
+          deps_.kv, meta::scrub_key(deps_.keys), {},
+          [this](const meta::WatchBatch& batch) { record_changed(!batch.events.empty()); },
+          [this] { record_changed(true); }) {
   group_.spawn([this] { run(); });
   group_.spawn([this] { quarantine_loop(); });
 }
@@ -33,7 +39,7 @@ void Scrubber::stop() {
   if (group_.killed()) return;
   busy_.close();
   group_.kill();
-  watch_.reset();
+  watch_.stop();
   metrics::set(metrics::Gauge::kScrubRunning, 0);
 }
 
@@ -73,21 +79,14 @@ void Scrubber::quarantine_loop() {
   }
 }
 
+void Scrubber::record_changed(bool changed) {
+  stale_ = stale_ || changed;
+  wake_.notify_all();
+}
+
 Result<void> Scrubber::refresh() {
   const std::string key = meta::scrub_key(deps_.keys);
-  if (!watching_) {
-    const auto changed = [this](const meta::WatchBatch& batch) {
-      stale_ = stale_ || !batch.events.empty();
-      wake_.notify_all();
-    };
-    const auto lost = [this] {
-      watching_ = false;
-      stale_ = true;
-      wake_.notify_all();
-    };
-    ETCFS_TRY(watch_, deps_.kv.watch(key, {}, {}, changed, lost, rt::now() + kScheduleTimeout));
-    watching_ = true;
-  }
+  ETCFS_CHECK(watch_.ensure(rt::now() + kScheduleTimeout));
   stale_ = false;
   ETCFS_TRY(const meta::RangeReply reply, deps_.kv.range({key}, {}, rt::now() + kScheduleTimeout));
   const Revision before = std::exchange(state_, meta::scrub_state_of(reply)).revision;

@@ -8,6 +8,7 @@
 #include "block/space.h"
 #include "cluster/membership.h"
 #include "cluster/scrub/options.h"
+#include "meta/recovering_watch.h"
 #include "meta/schema/scrub.h"
 
 namespace etcfs::cluster::scrub {
@@ -37,6 +38,7 @@ class Scrubber {
  private:
   void run();
   Result<void> refresh();
+  void record_changed(bool changed);
   Time next_turn() const;
   void take_turn();
   void quarantine_loop();
@@ -47,11 +49,11 @@ class Scrubber {
   const Time started_ = rt::now();
   Time changed_at_ = started_;  // when this node saw the state change
   Time retry_at_{};
-  bool stale_ = true, watching_ = false;
+  bool stale_ = true;
   std::set<ArenaNo> unsafe_;  // arenas that are still to be quarantined
   rt::Condition wake_;
   rt::Gate busy_;
-  std::unique_ptr<meta::Watch> watch_;
+  meta::RecoveringWatch watch_;
   rt::Group group_{rt::Runtime::current(), "scrubber"};
 };
 
