@@ -130,10 +130,7 @@ class Advisory {
     Time last_used{}, last_foreign{}, last_read{};
     std::uint64_t uses = 0;  // since last_foreign
     bool followed = false;
-    bool watch_lost = false;
-    std::uint64_t watch_era = 0;
-    std::unique_ptr<meta::Watch> watch;  // ends before what it writes to
-    Epoch witness;                       // of this node, found when the list came into memory
+    Epoch witness;  // of this node, found when the list came into memory
     std::uint64_t witness_era = 0;
     std::optional<Time> fenced_holder_since;  // the list has had an entry of an ended epoch
   };
@@ -191,7 +188,6 @@ class Advisory {
   // advisory_follow.cc
   void follow_in_background(File& file);
   void follow(File& file);
-  void open_watch(File& file);
   void on_watch(File& file, const meta::WatchBatch& batch);
   bool waits_here(const File& file) const;
   bool others_in(const AdvisoryLocks& list) const;

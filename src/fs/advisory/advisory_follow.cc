@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/advisory/advisory_turn.h"
+#include "meta/recovering_watch.h"
 #include "meta/schema/volumes.h"
 
 namespace etcfs::fs {
@@ -13,6 +14,7 @@ constexpr Nanos kFollowInterval = std::chrono::milliseconds(500);
 constexpr Nanos kFollowed = std::chrono::seconds(5);  // since the last use
 constexpr Nanos kRecheck = std::chrono::seconds(2);   // of a wait: a watch may lose an event
 constexpr Nanos kQuiet = std::chrono::seconds(2);     // nobody else has changed the list
+constexpr Nanos kWatchTimeout = 10s, kWatchRetry = 100ms;
 constexpr Nanos kRejoinWait = std::chrono::seconds(60);
 constexpr std::uint64_t kBusy = 50;  // so many changes of ours in that time are worth asking for X
 }  // namespace
@@ -47,8 +49,20 @@ bool Advisory::awaits_fenced_holder(File& file) {
 }
 
 void Advisory::follow(File& file) {
+  std::uint64_t watched_era = file.era;
+  const auto on_batch = [&](const meta::WatchBatch& batch) {
+    if (file.era == watched_era) on_watch(file, batch);
+  };
+  const auto read = [&]() -> Result<void> {
+    const Turn turn(file);
+    if (file.mode == Mode::kShared) (void)make_current(file);
+    return {};
+  };
+  meta::RecoveringWatch watch(d_.kv, d_.keys.plock(file.ino), {}, on_batch,
+                              [&file] { file.attend.notify_all(); });
   while (!stopping_ && going() && file.mode == Mode::kShared) {
-    if (!file.watch || file.watch_lost || file.watch_era != file.era) open_watch(file);
+    if (std::exchange(watched_era, file.era) != file.era) watch.stop();
+    if (!watch.ensure(rt::now() + kWatchTimeout, read)) rt::sleep_for(kWatchRetry);
     const bool waiting = waits_here(file);
     if (waiting && (file.revision.v == 0 || rt::now() - file.last_read >= kRecheck)) {
       const Turn turn(file);
@@ -59,33 +73,13 @@ void Advisory::follow(File& file) {
     if (stopping_ || file.mode != Mode::kShared) break;
     file.attend.wait_until(rt::now() + kFollowInterval);
   }
-  file.watch.reset();
   file.followed = false;
   if (file.mode == Mode::kShared && file.users == 1 && !owns(file.list))
     set_mode(file, Mode::kUnknown);
 }
 
-// From now on; what came before is read. (A watch that begins in the past is slow to start.)
-void Advisory::open_watch(File& file) {
-  file.watch.reset();
-  file.watch_lost = false;
-  file.watch_era = file.era;
-  auto watch = d_.kv.watch(
-      d_.keys.plock(file.ino), {}, Revision{},
-      [this, &file](const meta::WatchBatch& batch) { on_watch(file, batch); },
-      [&file] {
-        file.watch_lost = true;
-        file.attend.notify_all();
-      },
-      rt::now() + std::chrono::seconds(10));
-  if (!watch) return rt::sleep_for(std::chrono::milliseconds(100));
-  file.watch = std::move(*watch);
-  const Turn turn(file);
-  if (file.mode == Mode::kShared) (void)make_current(file);
-}
-
 void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
-  if (file.mode != Mode::kShared || file.era != file.watch_era) return;
+  if (file.mode != Mode::kShared) return;
   for (const meta::WatchEvent& event : batch.events) {
     if (event.type == meta::WatchEvent::Type::kPut) {
       (void)adopt(file, event.kv);

@@ -14,12 +14,18 @@ constexpr Nanos kDamagePause = 10s;
 
 JobBoard::JobBoard(const Deps& deps)
     : d_(deps),
-      watch_(deps.kv, deps.reader, deps.lifecycle, deps.keys.all("job"),
-             [this](const meta::WatchEvent&) { stale_ = true; }) {}
+      watch_(
+          deps.kv, deps.keys.all("job"), meta::prefix_end(deps.keys.all("job")),
+          [this](const meta::WatchBatch& batch) {
+            if (batch.events.empty()) return;
+            stale_ = true;
+            d_.lifecycle.wake_workers();
+          },
+          [this] { d_.lifecycle.wake_workers(); }) {}
 
 Result<void> JobBoard::load() {
   for (;;) {
-    if (watch_.lost()) ETCFS_CHECK(watch_.restart());
+    ETCFS_CHECK(watch_.ensure_patiently([this] { return d_.reader.may_wait(); }));
     stale_ = false;
     ETCFS_TRY(const Revision at, d_.catalog.revision());
     Result<std::vector<StoredJob>> jobs = d_.catalog.jobs(at);
@@ -37,7 +43,7 @@ Result<void> JobBoard::load() {
 
 void JobBoard::run() {
   for (;;) {
-    d_.lifecycle.wait_for_work([this] { return stale_ || watch_.lost(); });
+    d_.lifecycle.wait_for_work([this] { return stale_ || watch_.stale(); });
     if (!d_.reader.may_wait()) return;
     if (load()) continue;
     stale_ = true;

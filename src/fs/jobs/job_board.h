@@ -5,7 +5,8 @@
 #include <set>
 
 #include "fs/store/guarded_writer.h"
-#include "fs/store/prefix_watch.h"
+#include "fs/store/record_reader.h"
+#include "meta/recovering_watch.h"
 #include "volume/catalog.h"
 
 namespace etcfs::fs {
@@ -77,7 +78,7 @@ class JobBoard {
 
  private:
   const Deps d_;
-  PrefixWatch watch_;
+  meta::RecoveringWatch watch_;
   bool stale_ = true;
   std::vector<StoredJob> jobs_;
   Revision revision_, acknowledged_;

@@ -77,8 +77,13 @@ struct QuotaEscrow::State {
 QuotaEscrow::QuotaEscrow(const Deps& deps)
     : d_(deps),
       keys_(deps.keys),
-      watch_(deps.kv, deps.reader, deps.lifecycle, deps.keys.all("recall"),
-             [this](const meta::WatchEvent& event) { on_recall(event); }) {
+      watch_(
+          deps.kv, deps.keys.all("recall"), meta::prefix_end(deps.keys.all("recall")),
+          [this](const meta::WatchBatch& batch) {
+            for (const meta::WatchEvent& event : batch.events) on_recall(event);
+            if (!batch.events.empty()) d_.lifecycle.wake_workers();
+          },
+          [this] { d_.lifecycle.wake_workers(); }) {
   d_.ledger.on_free([this](VolumeId volume) {
     ++frees_;
     if (freed_.insert(volume).second) d_.lifecycle.wake_workers();
@@ -376,8 +381,8 @@ void QuotaEscrow::run() {
   while (d_.space.resuming())
     if (!d_.lifecycle.sleep_for(kReadPause)) return;
   while (d_.reader.may_wait()) {
-    if (watch_.lost()) {
-      if (!watch_.restart()) return;
+    if (watch_.stale()) {
+      if (!watch_.ensure_patiently([this] { return d_.reader.may_wait(); })) return;
       for (const auto& [volume, account] : d_.ledger.accounts()) recalled_.insert(volume);
     }
     while (!recalled_.empty()) {
@@ -387,7 +392,7 @@ void QuotaEscrow::run() {
     }
     for (const VolumeId volume : std::set(freed_)) announce(volume);
     d_.lifecycle.wait_for_work(
-        [this] { return watch_.lost() || !recalled_.empty() || !freed_.empty(); });
+        [this] { return watch_.stale() || !recalled_.empty() || !freed_.empty(); });
   }
 }
 

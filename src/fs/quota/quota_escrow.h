@@ -6,8 +6,9 @@
 #include "block/space.h"
 #include "fs/quota/quota_ledger.h"
 #include "fs/store/guarded_writer.h"
-#include "fs/store/prefix_watch.h"
+#include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
+#include "meta/recovering_watch.h"
 
 namespace etcfs::fs {
 
@@ -78,7 +79,7 @@ class QuotaEscrow {
 
   const Deps d_;
   const meta::VolumeKeys keys_;
-  PrefixWatch watch_;
+  meta::RecoveringWatch watch_;
   std::set<VolumeId> recalled_;
   std::set<VolumeId> freed_;  // they may have an unannounced free
   std::uint64_t frees_ = 0;
