@@ -3,7 +3,7 @@
 
   order      a file includes only from its own folder and those before it
   libraries  grpc, fuse, uring and generated protobuf headers stand in no header outside their folder
-  banned     words that would let time, chance or threads past the seams
+  banned     words that would let time, chance or threads past the seams, and direct watches of etcd
   size       files of the product within 500 lines, tests and the simulator within 1,000
   pragma     every header has #pragma once
   own header x.cc includes x.h before anything else, so that x.h is known to stand alone
@@ -65,6 +65,8 @@ BANNED = (
     ("sleep", re.compile(r"\bstd::this_thread\b|(?<![\w:.>])(u|nano)?sleep\("), SEAMS),
     ("rand", re.compile(r"(?<![\w:.>])s?rand\(|\bstd::(random_device|mt19937)|\bgetrandom\("),
      SEAMS + ("src/ctl/",)),
+    ("Kv::watch; use meta::RecoveringWatch",
+     re.compile(r"\b(kv_?|kv\(\))(\.|->)watch\(|\bmeta::Watch\b"), ("src/meta/",)),
     ("getenv", re.compile(r"\bgetenv\("), ("src/daemon/", "src/ctl/")),
 )
 # What the lock service may not use: its description and pattern, the files concerned, and the exceptions.
@@ -208,6 +210,7 @@ def self_test():
         "src/cluster/e.cc": ("usleep(5);\n", "banned"),
         "src/cluster/f.cc": ("int r = rand();\n", "banned"),
         "src/cluster/g.cc": ('auto* e = getenv("X");\n', "banned"),
+        "src/block/a.cc": ("auto watch = session.kv().watch(key);\n", "RecoveringWatch"),
         "src/cluster/locks/lock_store.cc": ("auto key = keys_.inode(ino);\n", "a filesystem key"),
         "src/cluster/locks/a.cc": ("auto inode = meta::decode_inode(value);\n", "a filesystem record"),
         "src/cluster/locks/b.cc": ("const meta::Keys& names;\n", "etcd outside the store"),
