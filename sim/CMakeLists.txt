@@ -6,6 +6,9 @@ add_library(etcfs_simmodel STATIC op.cc model_fs.cc history.cc checks/error_log.
 target_link_libraries(etcfs_simmodel PUBLIC etcfs_fs)
 etcfs_unity(etcfs_simmodel 20)
 
+add_library(etcfs_sim_host STATIC host/sim_host.cc)
+target_link_libraries(etcfs_sim_host PUBLIC etcfs_simfakes etcfs_daemon)
+
 add_library(etcfs_sim_world STATIC client.cc simulate.cc workload.cc world.cc)
 target_link_libraries(etcfs_sim_world PUBLIC etcfs_sim_scenarios etcfs_sim_volumes)
 etcfs_unity(etcfs_sim_world 20)

@@ -1,7 +1,7 @@
 # Scripted scenarios and fault-free workloads on complete nodes.
 add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc fences.cc preallocation.cc
                                        private_tree.cc)
-target_link_libraries(etcfs_sim_scenarios PUBLIC etcfs_simmodel etcfs_simfakes etcfs_daemon)
+target_link_libraries(etcfs_sim_scenarios PUBLIC etcfs_simmodel etcfs_sim_host)
 etcfs_unity(etcfs_sim_scenarios 20)
 target_compile_options(etcfs_sim_scenarios PRIVATE -O0)  # the run time is spent in the nodes
 

@@ -93,7 +93,7 @@ TEST(RemovalRace, AnotherNodeRemovesTheSnapshotsAfterACrash) {
     const auto removal =
         s.begin([&] { return s.remove(s.b, s.volume, Scene::Snapshots::kRemove); });
     barrier.await(s);
-    s.b.crash(10s);
+    s.b.crash_for(10s);
     EXPECT_EQ(s.join(removal), kInterrupted);
     s.settle();
     EXPECT_FALSE(s.has(s.all("snapshot")));

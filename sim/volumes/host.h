@@ -1,24 +1,14 @@
-// Host: a machine of a Cluster that keeps a node running, as the daemon and a service manager do.
+// Host: a SimHost of a Cluster that keeps its node running, as the daemon and a service manager do.
 // It starts a new node after a crash or a fence, and a successor after a process restart.
 #pragma once
 
 #include <functional>
-#include <memory>
-#include <optional>
 #include <string>
-#include <vector>
 
-#include "meta/kv.h"
-#include "rt/rt.h"
+#include "sim/host/sim_host.h"
 
-namespace etcfs {
-class MemoryFile;
-}
 namespace etcfs::cluster {
 class FenceAgent;
-}
-namespace etcfs::daemon {
-class Node;
 }
 namespace etcfs::fs {
 class Filesystem;
@@ -27,13 +17,8 @@ class Filesystem;
 namespace etcfs::sim {
 
 class Cluster;
-class SimDevice;
-class SimKv;
 
-// True if the transaction puts or deletes a key that begins with `prefix`.
-bool changes(const meta::Txn& txn, std::string_view prefix);
-
-class Host {
+class Host : public SimHost {
  public:
   static constexpr Nanos kHang = std::chrono::seconds(120);
 
@@ -44,6 +29,7 @@ class Host {
   Host& operator=(const Host&) = delete;
 
   void start();  // does not block
+  bool up() const { return up_; }
   void wait_until_up();
   void unmount();  // the host stays down
 
@@ -52,47 +38,24 @@ class Host {
   Result<void> run(const std::string& what,
                    const std::function<Result<void>(fs::Filesystem&)>& body);
 
-  // Faults. They have no effect on a host that is down. Call them outside the node's fibers.
-  void crash(Nanos downtime);
+  // These have no effect on a host that is not up.
+  void crash_for(Nanos downtime);
   void restart_process();
-  void pause(Nanos duration);
-  void partition(Nanos duration);          // blocks
-  void lose_messages(unsigned per_10000);  // of each kind: lost request, lost reply, late request
-  void cut_off_device(Epoch last);         // what a fence agent does
+  // Of each kind: lost request, lost reply, late request. It lasts across restarts.
+  void lose_messages(unsigned per_10000);
 
-  // These run in the node's fiber, and may block. Heartbeats and reads are no `write`.
-  std::function<void(const meta::Txn&)> before_write, after_write;
-  std::function<void(const meta::RangeOp&)> after_read;
   Nanos write_delay{};  // of the device, for the processes that start from now on
 
-  const std::string& name() const { return name_; }
-  bool up() const { return up_; }
-  bool fenced() const;  // in etcd; the node may not know it yet
-  Epoch epoch() const { return epoch_; }
-  unsigned processes() const { return processes_; }  // how many have ended
-  daemon::Node& node();
-  SimKv& kv();
-  SimDevice& device() { return *devices_.back().second; }
-
  private:
-  struct Process;
   void supervise();
   void boot();
-  void end_process();
-  bool device_idle() const;
+  void release_inherited_files();
 
   Cluster& cluster_;
-  const std::string name_;
   cluster::FenceAgent* const agent_;
-  // Of all processes, whose requests may outlive them.
-  std::vector<std::pair<Epoch, std::unique_ptr<SimDevice>>> devices_;
-  std::unique_ptr<MemoryFile> memory_;
-  int memory_fd_ = -1;
-  std::unique_ptr<Process> process_;
-  Epoch epoch_;
-  bool wanted_ = false, up_ = false, succeeds_ = false;
+  bool wanted_ = false, up_ = false, knows_fence_ = false;
   Time down_until_{};
-  unsigned processes_ = 0, message_loss_ = 0;
+  unsigned message_loss_ = 0;
   rt::Condition changed_;
   rt::Group supervisor_;
 };

@@ -114,7 +114,7 @@ TEST(SnapshotRace, AFileLockEndsWithItsNodeAndLeavesNoKey) {
       EXPECT_TRUE(flock(s.a, kWrite, false));
       rt::sleep_for(20s);
       EXPECT_EQ(flock(s.b, kRead, false).error(), Reason::kWouldBlock);
-      s.a.crash(10s);
+      s.a.crash_for(10s);
       EXPECT_TRUE(flock(s.b, kWrite, true));
       EXPECT_TRUE(flock(s.b, kUnlock, false));
       s.await("the lock key to go", [&] { return !s.has(s.all("plock")); });
@@ -351,7 +351,7 @@ TEST(SnapshotRace, AnotherNodeFinishesTheJobsOfADeadOne) {
       const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("pin"));
       s.begin([&] { return removal ? s.remove(s.a, snapshot) : s.create(s.a, snapshot); });
       barrier.await(s);
-      s.a.crash(15s);
+      s.a.crash_for(15s);
       s.settle();
       EXPECT_FALSE(s.a.up());
     });
@@ -623,7 +623,7 @@ TEST(QuotaRace, ANodeIsRecalledWhileItsFreesAreUncommitted) {
     barrier.await(s);
     const auto resize = s.begin([&] { return s.resize(s.b, s.volume, {.blocks = 9}); });
     rt::sleep_for(500ms);
-    s.a.crash(10s);
+    s.a.crash_for(10s);
     s.ok(s.join(resize));
     expect_usage(s, 8);
   });
@@ -671,7 +671,7 @@ TEST(QuotaRace, ARaiseThatWasComputedBeforeAResize) {
 
 TEST(QuotaRace, TheUsageOfAnEndedEpochStillCounts) {
   play({.limit = {.blocks = 20}, .device_bytes = 32 * kMiB}, [](Scene& s) {
-    s.a.crash(10s);
+    s.a.crash_for(10s);
     EXPECT_EQ(s.change(s.b, s.volume, {.sectors = 21 * kBlock}), EDQUOT);
     s.write(s.b, s.volume, 0, 20);
     expect_usage(s, 20);

@@ -84,14 +84,15 @@ class Trap {
     switch (fault_) {
       case Fault::kCrashBefore:
       case Fault::kCrashAfter:
-        return host_.crash(duration);
+        return host_.crash_for(duration);
       case Fault::kPeerCrash:
-        return peer_.crash(duration);
+        return peer_.crash_for(duration);
       case Fault::kPause:
-        host_.pause(duration);
+        if (host_.up()) host_.pause(duration);
         return rt::sleep_for(duration);
       case Fault::kPartition:
-        return host_.partition(duration);
+        if (host_.up()) host_.partition(duration);
+        return;
       case Fault::kCompaction:
         (void)etcd.compact(etcd.revision());
         return;
