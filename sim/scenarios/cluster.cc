@@ -1,15 +1,13 @@
 #include "sim/scenarios/cluster.h"
 
-#include <sys/stat.h>
-
 #include <cstring>
 
 #include "base/log.h"
-#include "block/identity.h"
 #include "check/check.h"
 #include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
+#include "sim/host/mkfs.h"
 
 namespace etcfs::sim {
 namespace {
@@ -32,7 +30,7 @@ void log_lock_change(const meta::Keys& keys, const meta::WatchEvent& event) {
 Cluster::Cluster(rt::Runtime& runtime, ClusterOptions options)
     : options_(std::move(options)),
       errors_(runtime, options_.verbose),
-      keys_(std::make_unique<meta::Keys>("sim")),
+      keys_(std::make_unique<meta::Keys>(kFsName)),
       etcd_(std::make_unique<SimKvServer>(runtime)),
       disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)) {
   if (options_.verbose)
@@ -69,26 +67,10 @@ ScenarioReport Cluster::run(const ClusterOptions& options,
 }
 
 void Cluster::format() {
-  meta::Super super;
-  super.uuid = std::string(16, 'u');
-  super.arena_blocks = options_.arena_bytes / kBlockBytes;
-  super.device_blocks = options_.device_bytes / kBlockBytes;
-  super.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
+  meta::Super super = blank_super(options_.device_bytes, options_.arena_bytes);
   super.overwrite = options_.in_place ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
   super.incompatible_features = meta::kKnownFeatures;
-  meta::Inode root;
-  root.mode = S_IFDIR | 0755;
-  root.nlink = 2;
-  root.parent = kRootIno;
-  root.birth_family = kRootFamily;
-  root.birth_bound = 1;
-  root.next_cookie = meta::kFirstCookie;
-  meta::Txn txn;
-  txn.success.emplace_back(meta::PutOp{keys_->super(), meta::encode(super), 0});
-  txn.success.emplace_back(meta::PutOp{keys_->family_counter(),
-                                       meta::encode_family_counter(Family{kRootFamily.v + 1}), 0});
-  txn.success.emplace_back(meta::PutOp{keys_->inode(kRootIno), meta::encode(root), 0});
-  if (!etcd_->txn(txn).done()) fail("cannot format the filesystem");
+  if (!etcd_->txn(mkfs_txn(super)).done()) fail("cannot format the filesystem");
 }
 
 SimDisk& Cluster::add_disk() {

@@ -3,10 +3,7 @@
 #include <algorithm>
 
 #include "daemon/node.h"
-#include "meta/schema/features.h"
-#include "sim/fakes/sim_device.h"
-#include "sim/fakes/sim_kernel_cache.h"
-#include "sim/fakes/sim_kv.h"
+#include "sim/host/sim_host.h"
 #include "sim/scenarios/cluster.h"
 
 namespace etcfs::sim {
@@ -26,22 +23,29 @@ std::string_view last_name(std::string_view path) { return path.substr(path.rfin
 Mount::Mount(Cluster& cluster, std::string name)
     : cluster_(cluster),
       name_(std::move(name)),
-      group_(rt::Runtime::current(), name_),
-      kv_(std::make_unique<SimKv>(cluster.etcd(), group_)),
-      device_(std::make_unique<SimDevice>(cluster.disk(), name_)),
-      kernel_(std::make_unique<SimKernelCache>(rt::Runtime::current(),
-                                               SimKernelOptions{.latency_max = 200us})) {}
+      host_(std::make_unique<SimHost>(cluster.etcd(), cluster.disk(), name_)) {
+  if (cluster.options().rejoin)
+    host_->on_fenced = [this] {
+      if (!std::exchange(paused_, true)) spawn([this] { rejoin(); });
+    };
+  host_->begin_process({.configure = cluster.options().configure});
+}
 
 Mount::~Mount() { crash(); }
 
-fs::Filesystem& Mount::fs() { return node_->fs(); }
+bool Mount::running() const { return host_->has_node(); }
+daemon::Node& Mount::node() { return host_->node(); }
+fs::Filesystem& Mount::fs() { return node().fs(); }
+SimKv& Mount::kv() { return host_->kv(); }
+SimDevice& Mount::device() { return host_->device(); }
+SimKernelCache& Mount::kernel() { return host_->kernel(); }
 
 int Mount::call(const std::string& what, const std::function<Status()>& body) {
   operations_++;
   rt::Future<Status> done;
   const auto holder = holders_.find(rt::Runtime::current().self());
   const fs::Handle lock = holder == holders_.end() || what == "close" ? 0 : holder->second;
-  group_.spawn([&] { done.set(serve(body, lock)); });
+  spawn([&] { done.set(serve(body, lock)); });
   const Nanos limit = cluster_.options().operation_limit;
   if (!done.wait_until(rt::now() + limit))
     cluster_.fail("no progress for " + std::to_string(limit / 1ms) + " ms: " + what + " on " +
@@ -54,26 +58,14 @@ void Mount::must(const std::string& what, const std::function<Status()>& body) {
   cluster_.require(call(what, body), what + " on " + name_);
 }
 
-void Mount::use_disk(SimDisk& disk) { device_ = std::make_unique<SimDevice>(disk, name_); }
+void Mount::use_disk(SimDisk& disk) { host_->use_disk(disk); }
 
 int Mount::start() {
-  return call("start", [this] { return make_node(); });
-}
-
-Status Mount::make_node() {
-  daemon::NodeConfig config;
-  config.fs_name = "sim";
-  config.name = name_;
-  config.membership.features = meta::kKnownFeatures;
-  config.host = {"boot", "machine-" + name_, 1, 1, true};
-  config.ended = ended_;
-  if (cluster_.options().configure) cluster_.options().configure(config);
-  node_ = std::make_unique<daemon::Node>(*kv_, *device_, *kernel_, config);
-  if (cluster_.options().rejoin)
-    node_->on_fenced([this] {
-      if (!std::exchange(paused_, true)) group_.spawn([this] { rejoin(); });
-    });
-  return node_->start();
+  return call("start", [this]() -> Status {
+    ETCFS_CHECK(host_->start_node());
+    host_->publish();
+    return {};
+  });
 }
 
 // As the FUSE session does.
@@ -93,18 +85,11 @@ Status Mount::serve(const std::function<Status()>& body, fs::Handle lock) {
 // As the daemon does.
 void Mount::rejoin() {
   changed_.wait([this] { return serving_ == 0; });
-  fs().abandon();
-  (void)node_->stop();
-  ended_ = node_->retire();
-  do {
-    node_.reset();
-    while (device_->requests_in_flight() > 0) rt::sleep_for(10ms);
-  } while (!make_node());
-  ended_.reset();
+  host_->rejoin();
   for (const fs::LockedHandle& lock : fs().lost_locks()) lost_locks_.insert(lock.handle);
   fs().note_stopped({});
   rejoins_++;
-  if (node_->fenced()) return rejoin();
+  if (node().fenced()) return rejoin();
   paused_ = false;
   changed_.notify_all();
 }
@@ -115,7 +100,7 @@ void Mount::await_rejoin(std::size_t count) {
     cluster_.fail(name_ + " does not join again");
 }
 
-const fs::RejoinLosses& Mount::losses() const { return node_->losses(); }
+const fs::RejoinLosses& Mount::losses() const { return host_->node().losses(); }
 
 void Mount::as_holder(const File& lock, const std::function<void()>& work) {
   rt::Fiber* const process = rt::Runtime::current().self();
@@ -125,17 +110,16 @@ void Mount::as_holder(const File& lock, const std::function<void()>& work) {
 }
 
 int Mount::unmount() {
-  const int error = call("unmount", [&] { return node_->stop(); });
+  const int error = call("unmount", [&] { return node().stop(); });
   crash();
   return error;
 }
 
-void Mount::crash() {
-  group_.kill();
-  node_.reset();
-}
+void Mount::crash() { host_->crash(); }
 
-void Mount::spawn(std::function<void()> process) { group_.spawn(std::move(process)); }
+void Mount::freeze(Nanos duration) { host_->pause(duration); }
+
+void Mount::spawn(std::function<void()> process) { host_->spawn(std::move(process)); }
 
 void Mount::set_user(std::uint32_t uid, std::uint32_t gid) {
   caller_.uid = uid;

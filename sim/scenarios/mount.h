@@ -25,7 +25,6 @@ struct NodeConfig;
 }  // namespace etcfs::daemon
 namespace etcfs::fs {
 class Filesystem;
-struct EndedEpoch;
 }  // namespace etcfs::fs
 
 namespace etcfs::sim {
@@ -33,6 +32,7 @@ namespace etcfs::sim {
 class Cluster;
 class SimDevice;
 class SimDisk;
+class SimHost;
 class SimKernelCache;
 class SimKv;
 
@@ -53,7 +53,7 @@ class Mount {
   int start();
   int unmount();
   void crash();
-  bool running() const { return node_ != nullptr; }
+  bool running() const;
   void spawn(std::function<void()> process);  // the process dies with the node
   void set_user(std::uint32_t uid, std::uint32_t gid);
   void chdir(const std::string& path);  // later paths are relative to this directory
@@ -102,19 +102,18 @@ class Mount {
   // with EINTR, except for closes.
   void as_holder(const File& lock, const std::function<void()>& work);
   const fs::RejoinLosses& losses() const;  // of the last rejoin
-  void freeze(Nanos duration) { group_.freeze(rt::now() + duration); }
+  void freeze(Nanos duration);
 
   // Runs `body` in a fiber of the node, and ends the scenario if it exceeds the time limit.
   int call(const std::string& what, const std::function<Result<void>()>& body);
   fs::Filesystem& fs();
-  daemon::Node& node() { return *node_; }
-  SimKv& kv() { return *kv_; }
-  SimDevice& device() { return *device_; }
-  SimKernelCache& kernel() { return *kernel_; }
+  daemon::Node& node();
+  SimKv& kv();
+  SimDevice& device();
+  SimKernelCache& kernel();
   std::size_t operations() const { return operations_; }
 
  private:
-  Result<void> make_node();
   Result<void> serve(const std::function<Result<void>()>& body, fs::Handle lock);
   void rejoin();
   void must(const std::string& what, const std::function<Result<void>()>& body);
@@ -123,16 +122,11 @@ class Mount {
 
   Cluster& cluster_;
   const std::string name_;
-  rt::Group group_;
-  std::unique_ptr<SimKv> kv_;
-  std::unique_ptr<SimDevice> device_;
-  std::unique_ptr<SimKernelCache> kernel_;
-  std::unique_ptr<daemon::Node> node_;
+  const std::unique_ptr<SimHost> host_;
   fs::Caller caller_;
   Ino directory_ = kRootIno;
   std::size_t operations_ = 0;
 
-  std::shared_ptr<fs::EndedEpoch> ended_;
   bool paused_ = false;
   std::size_t serving_ = 0, rejoins_ = 0;
   rt::Condition changed_;
