@@ -4,7 +4,6 @@
 
 #include <fcntl.h>
 #include <gtest/gtest.h>
-#include <sys/stat.h>
 
 #include <functional>
 #include <memory>
@@ -13,26 +12,20 @@
 #include <vector>
 
 #include "base/log.h"
-#include "block/identity.h"
 #include "daemon/node.h"
-#include "sim/fakes/sim_device.h"
-#include "sim/fakes/sim_kernel_cache.h"
-#include "sim/fakes/sim_kv.h"
+#include "sim/host/mkfs.h"
+#include "sim/host/sim_host.h"
 
 namespace etcfs::sim::advisory {
 
 using Kind = fs::LockRequest::Kind;
 using Type = fs::LockRequest::Type;
 
-struct Machine {
-  std::unique_ptr<rt::Group> group;
-  std::unique_ptr<SimKv> kv;
-  std::unique_ptr<SimDevice> device;
-  std::unique_ptr<SimKernelCache> kernel;
-  std::unique_ptr<daemon::Node> node;
+struct Machine : SimHost {
+  using SimHost::SimHost;
   fs::Handle handle = 0;  // of the file
 
-  fs::Filesystem& fs() { return node->fs(); }
+  fs::Filesystem& fs() { return node().fs(); }
   Result<void> set(const fs::LockRequest& request, bool wait = false,
                    std::function<bool()> interrupted = {}) {
     fs::Caller caller;
@@ -64,64 +57,33 @@ struct Call {  // in a fiber of its own
 class Bed {
  public:
   explicit Bed(rt::Runtime& runtime_in)
-      : runtime(runtime_in), keys("sim"), etcd(runtime), disk(runtime, 256 * kMiB, {}) {
-    meta::Super super;
-    super.uuid = std::string(16, 'u');
-    super.arena_blocks = 4096;
-    super.device_blocks = 256 * kMiB / kBlockBytes;
-    super.identity_hash =
-        block::sha256(std::string(kBlockBytes, '\0'));  // nobody has written there
-    meta::Inode root;
-    root.mode = S_IFDIR | 0755;
-    root.nlink = 2;
-    root.parent = kRootIno;
-    root.birth_family = kRootFamily;
-    root.birth_bound = 1;
-    root.next_cookie = meta::kFirstCookie;
-    meta::Txn txn;
-    txn.success.push_back(meta::PutOp{keys.super(), meta::encode(super), 0});
-    txn.success.push_back(meta::PutOp{keys.family_counter(),
-                                      meta::encode_family_counter(Family{kRootFamily.v + 1}), 0});
-    txn.success.push_back(meta::PutOp{keys.inode(kRootIno), meta::encode(root), 0});
-    EXPECT_TRUE(etcd.txn(txn).done());
+      : runtime(runtime_in), keys(kFsName), etcd(runtime), disk(runtime, 256 * kMiB, {}) {
+    EXPECT_TRUE(etcd.txn(mkfs_txn(blank_super(256 * kMiB, 16 * kMiB))).done());
   }
   ~Bed() {
-    for (auto& m : machines) kill(*m);
+    for (auto& m : machines) m->crash();
   }
 
   Machine& boot(const std::string& name, SimKvOptions faults = {},
                 const std::function<void(daemon::NodeConfig&)>& adjust = {}) {
-    daemon::NodeConfig config;
-    config.fs_name = "sim";
-    config.name = name;
-    config.host = {"boot", "machine-" + name, 1, 1, true};
-    if (adjust) adjust(config);
-    Machine& m = *machines.emplace_back(std::make_unique<Machine>());
-    m.group = std::make_unique<rt::Group>(runtime, name);
-    m.kv = std::make_unique<SimKv>(etcd, *m.group, SimKvOptions{});
-    m.device = std::make_unique<SimDevice>(disk, name, SimDeviceOptions{});
-    m.kernel = std::make_unique<SimKernelCache>(runtime, SimKernelOptions{});
+    Machine& m = *machines.emplace_back(std::make_unique<Machine>(etcd, disk, name));
+    m.begin_process({.kernel = {}, .configure = adjust});
     in(m, [&] {
-      m.node = std::make_unique<daemon::Node>(*m.kv, *m.device, *m.kernel, config);
-      const auto started = m.node->start();
+      const auto started = m.start_node();
       ASSERT_TRUE(started) << reason_name(started.error());
       auto made = m.fs().create({}, kRootIno, "f", 0644, O_RDWR);
       EXPECT_TRUE(made);
       m.file = made->entry.ino;
       m.handle = made->open.handle;
     });
-    m.kv->set_options(faults);
+    m.set_message_faults(faults);
     return m;
-  }
-  void kill(Machine& m) {
-    m.group->kill();
-    m.node.reset();
   }
   // In a fiber of the machine; blocks until it is over.
   void in(Machine& m, std::function<void()> body) {
     bool done = false;
     rt::Condition changed;
-    m.group->spawn([&] {
+    m.spawn([&] {
       body();
       done = true;
       changed.notify_all();
@@ -130,7 +92,7 @@ class Bed {
   }
   Call& start(Machine& m, const fs::LockRequest& request, bool wait = true) {
     Call& call = *calls.emplace_back(std::make_unique<Call>());
-    m.group->spawn([&call, &m, request, wait] {
+    m.spawn([&call, &m, request, wait] {
       call.result = m.set(request, wait, [&call] { return call.interrupted; });
     });
     return call;

@@ -35,7 +35,7 @@ void soak(std::uint64_t seed) {
     for (Machine* m : machines)
       for (std::uint64_t owner = 1; owner <= 2; owner++) {
         running++;
-        m->group->spawn([&, m, owner] {
+        m->spawn([&, m, owner] {
           auto& rt = bed.runtime;
           const std::string who = std::to_string(m->file.v) + "/" + std::to_string(owner) + "@" +
                                   std::to_string(reinterpret_cast<std::uintptr_t>(m) & 0xfffff);
@@ -73,7 +73,7 @@ void soak(std::uint64_t seed) {
     rt::sleep_for(std::chrono::seconds(5));
     const auto left = bed.key(machines[0]->file);
     EXPECT_TRUE(!left || left->empty());
-    for (Machine* m : machines) m->kv->set_options({});
+    for (Machine* m : machines) m->kv().set_options({});
     for (Machine* m : machines) {
       EXPECT_TRUE(m->set(lock(1)));
       EXPECT_TRUE(m->set(unlock(1)));

@@ -8,7 +8,7 @@ namespace {
 TEST(Advisory, AFileOfOneNodeCostsNothing) {
   run([](Bed& bed) {
     Machine& a = bed.boot("a");
-    const auto before = a.kv->txns_sent();
+    const auto before = a.kv().txns_sent();
     const Time begin = rt::now();
     for (int i = 0; i < 1000; i++) {
       ASSERT_TRUE(a.set(lock(1)));
@@ -16,7 +16,7 @@ TEST(Advisory, AFileOfOneNodeCostsNothing) {
       ASSERT_TRUE(a.set(unlock(1)));
     }
     EXPECT_EQ(rt::now(), begin);
-    EXPECT_EQ(a.kv->txns_sent(), before);
+    EXPECT_EQ(a.kv().txns_sent(), before);
   });
 }
 
@@ -151,7 +151,7 @@ TEST(Advisory, InterruptedJustWhenItIsGranted) {
       ASSERT_TRUE(a.set(lock(1)));
       Call& waiting = bed.start(b, lock(2));
       rt::sleep_for(std::chrono::milliseconds(500) + Nanos(bed.runtime.random_below(60'000'000)));
-      if (seed % 3 == 0) b.kv->fail_txn(1 + seed % 2, SimFault::kLoseReply);
+      if (seed % 3 == 0) b.kv().fail_txn(1 + seed % 2, SimFault::kLoseReply);
       waiting.interrupted = seed % 2;
       rt::sleep_for(Nanos(bed.runtime.random_below(55'000'000)));
       Call& unlocking = bed.start(a, unlock(1));
@@ -182,7 +182,7 @@ TEST(Advisory, ADeadHoldersLockIsFreeAfterATtl) {
     rt::sleep_for(std::chrono::seconds(1));
     ASSERT_FALSE(waiting.result);
     const Time died = rt::now();
-    bed.kill(a);
+    a.crash();
     while (!waiting.result) rt::sleep_for(std::chrono::milliseconds(10));
     EXPECT_TRUE(waiting.ok());
     EXPECT_LT(rt::now() - died, std::chrono::seconds(5));
@@ -195,7 +195,7 @@ TEST(Advisory, ADeadNodesLocksInMemoryAreFreeAfterATtl) {
   run([](Bed& bed) {
     Machine &a = bed.boot("a"), &b = bed.boot("b");
     ASSERT_TRUE(a.set(lock(1)));
-    bed.kill(a);
+    a.crash();
     Call& waiting = bed.start(b, lock(2));
     rt::sleep_for(std::chrono::seconds(5));
     EXPECT_TRUE(waiting.ok());
@@ -212,7 +212,7 @@ TEST(Advisory, ADeadWaiterDelaysAndNoMore) {
     rt::sleep_for(std::chrono::milliseconds(500));
     Call& waiting = bed.start(c, lock(3));
     rt::sleep_for(std::chrono::milliseconds(500));
-    bed.kill(b);
+    b.crash();
     ASSERT_TRUE(a.set(unlock(1)));
     rt::sleep_for(std::chrono::seconds(1));
     EXPECT_FALSE(waiting.result);
@@ -228,7 +228,7 @@ TEST(Advisory, ALeavingNodeLeavesNoLocks) {
     Call& waiting = bed.start(b, lock(2));
     rt::sleep_for(std::chrono::milliseconds(300));
     ASSERT_FALSE(waiting.result);
-    bed.in(a, [&] { EXPECT_TRUE(a.node->stop()); });
+    bed.in(a, [&] { EXPECT_TRUE(a.node().stop()); });
     rt::sleep_for(std::chrono::milliseconds(200));
     EXPECT_TRUE(waiting.ok());
   });
@@ -243,22 +243,22 @@ TEST(Advisory, LostRepliesAndLateRequests) {
         expect_refused(b.set(lock(2)));
         ASSERT_TRUE(a.set(unlock(1)));
         // In turn the taking, the change of it, the freeing; perhaps a beat is hit instead.
-        b.kv->fail_txn(1, fault);
+        b.kv().fail_txn(1, fault);
         ASSERT_TRUE(b.set(lock(2)));
         expect_refused(a.set(lock(1, Type::kRead)));
-        b.kv->fail_txn(1, fault);
+        b.kv().fail_txn(1, fault);
         ASSERT_TRUE(b.set(lock(2, Type::kRead)));
         ASSERT_TRUE(a.set(lock(1, Type::kRead)));
-        b.kv->fail_txn(1, fault);
+        b.kv().fail_txn(1, fault);
         ASSERT_TRUE(b.set(unlock(2)));
         ASSERT_TRUE(a.set(lock(1)));
         // Waiting, and giving that up.
-        b.kv->fail_txn(1, fault);
+        b.kv().fail_txn(1, fault);
         Call& waiting = bed.start(b, lock(2));
         rt::sleep_for(std::chrono::seconds(20));
         ASSERT_EQ(bed.key(a.file)->waiting.size(), 1u);
-        b.kv->fail_txn(1, fault);
-        b.kv->fail_txn(2, fault);
+        b.kv().fail_txn(1, fault);
+        b.kv().fail_txn(2, fault);
         waiting.interrupted = true;
         rt::sleep_for(std::chrono::seconds(40));
         EXPECT_TRUE(waiting.failed(Reason::kInterrupted));
@@ -329,9 +329,9 @@ TEST(Advisory, ClosingDropsWhatTheProcessHas) {
     ASSERT_TRUE(a.set(lock(9, Type::kRead, 0, 5)));
     ASSERT_TRUE(a.set(flocked(1, Type::kRead)));
     expect_refused(b.set(lock(2)));
-    const auto before = a.kv->txns_sent();
+    const auto before = a.kv().txns_sent();
     ASSERT_TRUE(a.fs().flush(a.file, a.handle, 4));  // of one who has nothing
-    EXPECT_EQ(a.kv->txns_sent(), before);
+    EXPECT_EQ(a.kv().txns_sent(), before);
     ASSERT_TRUE(a.fs().flush(a.file, a.handle, 1));
     EXPECT_EQ(bed.key(a.file)->held.size(), 2u);
     ASSERT_TRUE(a.fs().release(a.file, a.handle, 1));

@@ -47,7 +47,7 @@ Seen take_over(std::uint64_t seed, Guard guard) {
     txn.success.push_back(meta::PutOp{bed.keys.super(), meta::encode(in_place), 0});
     ASSERT_TRUE(bed.etcd.txn(txn).done());
     Machine* dead = nullptr;
-    SimFenceAgent agent([&](const cluster::FenceTarget&) { dead->device->cut_off(); });
+    SimFenceAgent agent([&](const cluster::FenceTarget&) { dead->device().cut_off(); });
     const auto adjust = [&](daemon::NodeConfig& config) {
       config.locks.in_place_grace = guard == Guard::kNone    ? Nanos{}
                                     : guard == Guard::kGrace ? kGrace
@@ -60,11 +60,11 @@ Seen take_over(std::uint64_t seed, Guard guard) {
     Machine& b = bed.boot("b", {}, adjust);
     dead = &a;
     bed.in(a, [&] { write(a, 'o'); });
-    a.device->set_options({.late_writes = 10'000, .late_max = kLate});
-    a.group->spawn([&] { write(a, 'n'); });
-    while (a.device->requests_in_flight() == 0) rt::sleep_for(20us);
+    a.device().set_options({.late_writes = 10'000, .late_max = kLate});
+    a.spawn([&] { write(a, 'n'); });
+    while (a.device().requests_in_flight() == 0) rt::sleep_for(20us);
     const Time died = rt::now();
-    bed.kill(a);
+    a.crash();
     std::vector<SimDisk::Block> first;
     bed.in(b, [&] {
       EXPECT_TRUE(b.fs().read(b.file, b.handle, 0, kBytes, false));
@@ -73,7 +73,7 @@ Seen take_over(std::uint64_t seed, Guard guard) {
     seen.took = rt::now() - died;
     rt::sleep_for(2 * kLate);
     seen.changed = first != content(bed, b.file);
-    bed.kill(b);
+    b.crash();
   });
   return seen;
 }

@@ -64,7 +64,7 @@ TEST(Names, ADirectoryOfAnotherNodesHasItsOwner) {
     Machine &a = bed.boot("a"), &b = bed.boot("b");
     bed.in(b, [&] {
       ASSERT_TRUE(b.fs().mkdir(kUser, kRootIno, "d", 0750));
-      ASSERT_TRUE(b.node->stream().sync());
+      ASSERT_TRUE(b.node().stream().sync());
     });
     bed.in(a, [&] {
       const auto found = a.fs().lookup(kUser, kRootIno, "d");
@@ -114,7 +114,7 @@ TEST(Names, ADirectoryThatAnotherNodeKeepsChangingIsListed) {
     });
     bool done = false;
     unsigned more = 0;
-    b.group->spawn([&] {
+    b.spawn([&] {
       while (!done) {
         ASSERT_TRUE(b.fs().symlink({}, directory, "more" + std::to_string(more++), "x"));
         rt::sleep_for(2ms);
@@ -132,17 +132,10 @@ TEST(Names, ADirectoryThatAnotherNodeKeepsChangingIsListed) {
 // A node that was fenced finds another filesystem under the name.
 TEST(Names, ANodeGoesOnWithItsOwnFilesystemOnly) {
   advisory::run([](Bed& bed) {
-    daemon::NodeConfig config;
-    config.fs_name = "sim";
-    config.name = "a";
-    config.uuid = std::string(16, 'v');
-    rt::Group group(bed.runtime, "a");
-    SimKv kv(bed.etcd, group);
-    SimDevice device(bed.disk, "a");
-    SimKernelCache kernel(bed.runtime, {});
-    daemon::Node node(kv, device, kernel, config);
-    EXPECT_EQ(node.start().error(), Reason::kWrongDevice);
-    group.kill();
+    Machine a(bed.etcd, bed.disk, "a");
+    a.begin_process(
+        {.configure = [](daemon::NodeConfig& config) { config.uuid = std::string(16, 'v'); }});
+    bed.in(a, [&] { EXPECT_EQ(a.start_node().error(), Reason::kWrongDevice); });
   });
 }
 

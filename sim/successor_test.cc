@@ -25,7 +25,7 @@ class Mount {
  public:
   explicit Mount(Bed& bed) : bed_(bed) {}
   ~Mount() {
-    if (now_) bed_.kill(*now_);
+    if (now_) now_->crash();
     for (auto& left : left_) left.reset();
     for (int fd : fds_) ::close(fd);
   }
@@ -33,7 +33,7 @@ class Mount {
   Machine& next(bool give_up = false, bool seals = true) {
     daemon::Predecessor before;
     if (now_) {
-      bed_.kill(*now_);
+      now_->crash();
       if (!sealed_) {  // the one before that has left all there is
         ::close(fds_.back());
         fds_.pop_back();
@@ -55,7 +55,7 @@ class Mount {
     return *now_;
   }
   MemoryFile& memory() { return *left_.back(); }
-  void seal(bool stale = false) { daemon::seal(memory(), *now_->node, left_.size(), stale); }
+  void seal(bool stale = false) { daemon::seal(memory(), now_->node(), left_.size(), stale); }
   fs::Legacy left() {
     memory().commit();
     return fs::legacy_of(memory());
@@ -92,7 +92,7 @@ TEST(Successor, TellsOfAnErrorThatHasNotBeenHeard) {
       fs::RequestContext request;
       unheard = a.fs().open({}, file, O_RDWR)->handle;
       write(a, heard, 'x');
-      a.device->fail_writes(3);
+      a.device().fail_writes(3);
       EXPECT_EQ(a.fs().fsync(file, heard, false).error(), Reason::kIo);
       EXPECT_TRUE(mount.lost(unheard));
       EXPECT_TRUE(mount.lost(heard));  // the answer has not been given yet
@@ -100,7 +100,7 @@ TEST(Successor, TellsOfAnErrorThatHasNotBeenHeard) {
     });
     EXPECT_FALSE(mount.lost(heard));
     Machine& next = mount.next();
-    EXPECT_EQ(next.node->generation(), 1u);
+    EXPECT_EQ(next.node().generation(), 1u);
     bed.in(next, [&] {
       EXPECT_TRUE(next.fs().fsync(file, heard, false));
       EXPECT_EQ(next.fs().fsync(file, unheard, false).error(), Reason::kIo);
@@ -118,9 +118,9 @@ TEST(Successor, OneThatDiesBeforeItHasTakenOverCounts) {
     const fs::Handle handle = first.handle;
     bed.in(first, [&] { write(first, handle, 'x'); });
     mount.memory().commit();  // as with the answer
-    EXPECT_EQ(mount.next(false, /*seals=*/false).node->generation(), 1u);
+    EXPECT_EQ(mount.next(false, /*seals=*/false).node().generation(), 1u);
     Machine& third = mount.next();
-    EXPECT_EQ(third.node->generation(), 2u);
+    EXPECT_EQ(third.node().generation(), 2u);
     bed.in(third, [&] {
       const auto read = third.fs().read(file, handle, 0, 5000, false);
       ASSERT_TRUE(read);
@@ -188,21 +188,21 @@ TEST(Successor, DropsThePagesThatAnotherOneHadGivenUp) {
       EXPECT_TRUE(first.fs().fsync(file, first.handle, false));
     });
     EXPECT_EQ(mount.left().pages, std::vector<Ino>{file});
-    const Epoch epoch = first.node->epoch();
+    const Epoch epoch = first.node().epoch();
 
     Machine& second = mount.next(/*give_up=*/true);
-    EXPECT_EQ(second.node->epoch().v, epoch.v + 1);
+    EXPECT_EQ(second.node().epoch().v, epoch.v + 1);
     mount.seal(/*stale=*/true);  // and dies before it has dropped them
     Machine& third = mount.next();
-    EXPECT_EQ(third.node->epoch().v, epoch.v + 2);
+    EXPECT_EQ(third.node().epoch().v, epoch.v + 2);
     EXPECT_EQ(mount.left().pages, std::vector<Ino>{file});
-    third.kernel->clear_calls();
+    third.kernel().clear_calls();
     bed.in(third, [&] { third.fs().drop_noted_pages(); });
-    ASSERT_EQ(third.kernel->calls().size(), 1u);
-    EXPECT_EQ(third.kernel->calls()[0].ino, file);
+    ASSERT_EQ(third.kernel().calls().size(), 1u);
+    EXPECT_EQ(third.kernel().calls()[0].ino, file);
     EXPECT_TRUE(mount.left().pages.empty());
     mount.seal();
-    EXPECT_EQ(mount.next().node->epoch().v, epoch.v + 2);
+    EXPECT_EQ(mount.next().node().epoch().v, epoch.v + 2);
   });
 }
 
@@ -280,17 +280,17 @@ TEST(Successor, TellsThoseWhoseLocksAreGone) {
     const fs::Handle posix = a.handle;
     mount.memory().commit();
     Machine& kept = mount.next(/*give_up=*/true);
-    EXPECT_EQ(kept.node->losses().locks, 0u);
+    EXPECT_EQ(kept.node().losses().locks, 0u);
     EXPECT_EQ(kept.fs().locked_handles().size(), 2u);
 
     Machine& b = bed.boot("b");
     mount.memory().commit();
-    kept.kv->set_partitioned(true);
+    kept.kv().set_partitioned(true);
     bed.in(b, [&] {
       EXPECT_TRUE(b.fs().setlk({}, file, b.handle, lock(9, Type::kWrite, 0, 9), true));
     });
     Machine& next = mount.next();
-    EXPECT_EQ(next.node->losses().locks, 1u);  // b's open moved the list into its key
+    EXPECT_EQ(next.node().losses().locks, 1u);  // b's open moved the list into its key
     bed.in(next, [&] {
       const std::vector<std::byte> data(10);
       const auto write = [&](fs::Handle h) { return next.fs().write({}, file, h, 0, data, {}); };
@@ -318,7 +318,7 @@ TEST(Successor, AnotherNodeWaitsASecondForItsFiles) {
     bed.in(a, [&] { write(a, a.handle, 'x'); });
     mount.memory().commit();
     Machine& next = mount.next();
-    EXPECT_EQ(next.node->generation(), 1u);
+    EXPECT_EQ(next.node().generation(), 1u);
     const Time begin = rt::now();
     bed.in(b, [&] { write(b, b.handle, 'y'); });
     EXPECT_LT(rt::now() - begin, 1500ms);
@@ -340,7 +340,7 @@ TEST(Successor, AnUnmountDeletesTheLockRecordsThatWereNeverAdopted) {
     mount.memory().commit();
     Machine& next = mount.next();
     EXPECT_EQ(records(), 2u);
-    bed.in(next, [&] { EXPECT_TRUE(next.node->stop()); });
+    bed.in(next, [&] { EXPECT_TRUE(next.node().stop()); });
     EXPECT_EQ(records(), 0u);
   });
 }
@@ -352,7 +352,7 @@ TEST(LateAnswer, IsTakenBack) {
     Machine& a = bed.boot("a");
     using Call = SimKernelCache::Call::Type;
     for (const Nanos stopped : {Nanos{0}, Nanos{300ms}}) {
-      a.kernel->clear_calls();
+      a.kernel().clear_calls();
       bed.in(a, [&] {
         fs::RequestContext request;
         EXPECT_TRUE(a.fs().lookup({}, kRootIno, "f")->entry_timeout > Nanos{0});
@@ -361,7 +361,7 @@ TEST(LateAnswer, IsTakenBack) {
       });
       rt::sleep_for(100ms);
       bool name = false, attributes = false;
-      for (const auto& call : a.kernel->calls()) {
+      for (const auto& call : a.kernel().calls()) {
         name = name || (call.type == Call::kExpireNames && call.ino == kRootIno &&
                         call.names == std::vector<std::string>{"f"});
         attributes = attributes || (call.type == Call::kInvalidateAttributes && call.ino == a.file);
