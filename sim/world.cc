@@ -1,9 +1,6 @@
 #include "sim/world.h"
 
 #include <spdlog/fmt/fmt.h>
-#include <sys/mman.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <array>
@@ -15,8 +12,8 @@
 #include "check/check.h"
 #include "check/image.h"
 #include "cluster/reservation_agent.h"
-#include "daemon/handover.h"
 #include "meta/schema/features.h"
+#include "sim/host/mkfs.h"
 
 namespace etcfs::sim {
 namespace {
@@ -37,7 +34,6 @@ constexpr std::uint64_t kArenaBlocks = 4096;  // 16 MiB
 constexpr bool closely(std::uint64_t seed) { return seed % 16 == 6; }
 // Longer than everything that may rightly take long: TTL, late replies, a dead node's locks.
 constexpr Nanos kStuckAfter = std::chrono::seconds(120);
-constexpr const char* kFsName = "sim";
 // A write that is under way when its node dies arrives within late_max of the device; with its
 // latency.
 constexpr Nanos kInPlaceGrace = std::chrono::milliseconds(8'400);
@@ -57,9 +53,14 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
       disk_(runtime, device_bytes(options.seed), {.volatile_cache = random_.below(4) != 0}) {
   const unsigned nodes = options_.nodes > 0 ? options_.nodes : 1 + static_cast<unsigned>(below(3));
   for (unsigned n = 0; n < nodes; n++) {
-    auto slot = std::make_unique<Slot>();
+    auto slot = std::make_unique<Slot>(etcd_, disk_, "node" + std::to_string(n));
     slot->number = n;
-    slot->name = "node" + std::to_string(n);
+    slot->on_fenced = [this, &slot = *slot] {
+      changed_.notify_all();
+      if (slot.over) return;
+      slot.failed = true;
+      fail(fmt::format("{} was fenced although it was alive and connected", slot.name()));
+    };
     // Apart by less than the margin of the deadline allows for.
     slot->ttl = cluster::MembershipOptions{}.ttl * (96 + below(9)) / 100;
     slots_.push_back(std::move(slot));
@@ -78,9 +79,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
         std::exchange(checked_, event.kv.mod_revision) != event.kv.mod_revision)
       check_image("after a commit");
   });
-  super_.uuid = std::string(16, 'u');
-  super_.arena_blocks = kArenaBlocks;
-  super_.device_blocks = disk_.size_bytes() / kBlockBytes;
+  super_ = blank_super(disk_.size_bytes(), kArenaBlocks * kBlockBytes);
   super_.overwrite = below(3) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
   super_.incompatible_features = meta::kFeatureStamps;
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
@@ -107,27 +106,17 @@ void World::fail(std::string text) {
 
 // What mkfs leaves.
 void World::format() {
-  meta::Inode root;
-  root.mode = S_IFDIR | 0755;
-  root.nlink = 2;
+  meta::Inode root = empty_root();
   root.atime = root.mtime = root.ctime = root.btime = runtime_.wall_now();
-  root.parent = kRootIno;
-  root.birth_family = kRootFamily;
   // In some runs its numbers are used up: its files are born in a second family.
-  root.birth_bound = options_.seed % 8 == 3 ? kMaxIndex + 1 : 1;
-  root.next_cookie = meta::kFirstCookie;
+  if (options_.seed % 8 == 3) root.birth_bound = kMaxIndex + 1;
   SimDevice device(disk_, "mkfs");
   const auto identity = block::write_identity(device, &super_);
   ETCFS_ASSERT(identity);
   super_.identity_hash = *identity;
-  meta::Txn txn;
-  auto put = [&](std::string key, std::string value) {
-    txn.success.emplace_back(meta::PutOp{std::move(key), std::move(value), 0});
-  };
-  put(keys_.super(), meta::encode(super_));
-  put(keys_.family_counter(), meta::encode_family_counter(Family{kRootFamily.v + 1}));
-  put(meta::stamp_key(keys_), meta::encode(meta::StampRecord::of({})));
-  put(keys_.inode(kRootIno), meta::encode(root));
+  meta::Txn txn = mkfs_txn(super_, root);
+  txn.success.emplace_back(
+      meta::PutOp{meta::stamp_key(keys_), meta::encode(meta::StampRecord::of({}))});
   ETCFS_ASSERT(etcd_.txn(txn).done());
 }
 
@@ -140,43 +129,28 @@ std::vector<World::Slot*> World::running() {
 
 void World::use_reservations(Slot& slot, bool succeeds) {
   // The daemon waits for the node's lock, which the requests of its last process hold.
-  const auto busy = [&](const auto& device) {
-    return device->node().starts_with(slot.name + '/') && device->unfinished() > 0;
-  };
-  while (std::ranges::any_of(dead_devices_, busy)) rt::sleep_for(10ms);
-  slot.reservations = std::make_unique<SimReservations>(*reserved_disk_, slot.name);
+  while (slot.has_orphaned_io()) rt::sleep_for(10ms);
+  slot.reservations = std::make_unique<SimReservations>(*reserved_disk_, slot.name());
   slot.agent =
-      std::make_unique<cluster::ReservationAgent>(*slot.reservations, *slot.kv, kFsName, 1s);
-  slot.device->set_write_filter([this, &slot] { return reserved_disk_->may_write(slot.name); });
+      std::make_unique<cluster::ReservationAgent>(*slot.reservations, slot.kv(), kFsName, 1s);
+  slot.device().set_write_filter([this, &slot] { return reserved_disk_->may_write(slot.name()); });
   if (succeeds)
     slot.reservations->before_next(block::ReservationAction::kRegister,
                                    [this] { fail("a successor registered again"); });
 }
 
-bool World::boot(Slot& slot, bool succeeds) {
-  ETCFS_ASSERT(!slot.group);
-  daemon::NodeConfig config;
-  const std::unique_ptr<MemoryFile> last = std::move(slot.memory);  // keeps the bytes in being
-  const int last_fd = std::exchange(slot.memory_fd, ::memfd_create("sim", MFD_CLOEXEC));
-  slot.memory = MemoryFile::create(slot.memory_fd, SIZE_MAX / 2);
-  std::unique_ptr<MemoryFile> left;
-  if (succeeds) {
-    left = MemoryFile::open(last_fd);
-    config.predecessor = std::make_shared<const daemon::Predecessor>(daemon::predecessor_of(*left));
-  }
-  if (last_fd >= 0) ::close(last_fd);
-  config.memory = slot.memory.get();
-  config.fs_name = kFsName;
-  config.name = slot.name;
-  config.host = {
-      .boot_id = "boot",
-      .machine_id = "machine-" + slot.name,
-      .device_dev = 1,
-      .device_ino = 1,
-      .device_lock_taken = std::all_of(dead_devices_.begin(), dead_devices_.end(),
-                                       [](const auto& d) { return d->unfinished() == 0; })};
+void World::use_agent(Slot& slot, bool succeeds) {
+  if (reserved_disk_) return use_reservations(slot, succeeds);
+  const auto cut = [this](const cluster::FenceTarget& target) {
+    for (auto& other : slots_)
+      if (other->name() == target.node) other->cut_off_device(target.epoch);
+  };
+  slot.agent = std::make_unique<SimFenceAgent>(
+      cut, SimFenceOptions{.latency_max = 1s, .failures = 2'000, .lies = options_.lying_agents});
+}
+
+void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
   config.txn_ops_most = closely(options_.seed) ? 24 : 512;
-  config.membership.features = meta::kKnownFeatures;
   config.membership.ttl = slot.ttl;
   config.locks.in_place_grace = kInPlaceGrace;
   // In half the runs a directory of four names is a large one, known in part.
@@ -197,69 +171,52 @@ bool World::boot(Slot& slot, bool succeeds) {
                                          .checkpoint_interval = 100ms};
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
-  slot.lives++;
+  if (!fence_agents_) return;
+  config.fence_agent = slot.agent.get();
+  config.fencing = {.time_limit = 3s, .first_pause = 200ms, .last_pause = 2s};
+  config.membership.fence_agent = "simulated";
+}
+
+bool World::boot(Slot& slot, bool succeeds) {
+  const bool disk_idle =
+      std::ranges::none_of(slots_, [](const auto& other) { return other->has_orphaned_io(); });
+  const std::string life = fmt::format("{}/{}", slot.name(), slot.exits() + 1);
   slot.failed = false;
-  slot.group = std::make_unique<rt::Group>(runtime_, slot.name);
+  slot.begin_process({.device = device_options_,
+                      .kernel = {.latency_max = 200us, .blocked_names = below(3) == 0 ? 500u : 0u},
+                      .journal = true,
+                      .sender = life,
+                      .configure = [this, &slot, disk_idle](daemon::NodeConfig& config) {
+                        config.host.device_lock_taken = disk_idle;
+                        configure(slot, config);
+                      }});
   // A successor that is late finds its epoch over, rightly; the judge counts on it to be in time.
-  slot.kv = std::make_unique<SimKv>(etcd_, *slot.group, succeeds ? SimKvOptions{} : kv_options_);
-  const std::string life = fmt::format("{}/{}", slot.name, slot.lives);
-  slot.device = std::make_unique<SimDevice>(disk_, life, device_options_);
-  SimKernelOptions kernel{.latency_max = 200us, .blocked_names = below(3) == 0 ? 500u : 0u};
-  if (!succeeds) {
-    slot.kernel = std::make_unique<SimKernelCache>(runtime_, kernel);
-    slot.kernel->on_question([&slot](Ino ino) { return slot.node->fs().known_attributes(ino); });
-  }
-  if (fence_agents_) {
-    const auto cut = [this](const cluster::FenceTarget& target) {
-      const auto cut_one = [&](SimDevice& device) {
-        const auto sender = lives_.find(device.node());
-        if (sender != lives_.end() && sender->second.first == target.node &&
-            sender->second.second <= target.epoch)
-          device.cut_off();
-      };
-      for (auto& device : dead_devices_) cut_one(*device);
-      for (auto& other : slots_)
-        if (other->device) cut_one(*other->device);
-    };
-    slot.agent = std::make_unique<SimFenceAgent>(
-        cut, SimFenceOptions{.latency_max = 1s, .failures = 2'000, .lies = options_.lying_agents});
-    if (reserved_disk_) use_reservations(slot, succeeds);
-    config.fence_agent = slot.agent.get();
-    config.fencing = {.time_limit = 3s, .first_pause = 200ms, .last_pause = 2s};
-    config.membership.fence_agent = "simulated";
-  }
+  if (!succeeds) slot.set_message_faults(kv_options_);
+  slot.kernel().on_question([&slot](Ino ino) { return slot.node().fs().known_attributes(ino); });
+  if (fence_agents_) use_agent(slot, succeeds);
   std::optional<Result<void>> started;
-  slot.group->spawn([&, config] {
-    // Made in a fiber of the node, so that the groups of its services die with it.
+  slot.spawn([&] {
     // A beat of the last life that arrives late looks like a living namesake: try again, as a
     // service manager does.
     Result<void> result = Reason::kBusy;
-    for (int tries = 0; tries < 5 && !result && result.error() == Reason::kBusy; tries++) {
-      slot.node = std::make_unique<daemon::Node>(*slot.kv, *slot.device, *slot.kernel, config);
-      slot.node->on_fenced([this, &slot] {
-        changed_.notify_all();
-        if (slot.over) return;
-        slot.failed = true;
-        fail(fmt::format("{} was fenced although it was alive and connected", slot.name));
-      });
-      result = slot.node->start();
-    }
+    for (int tries = 0; tries < 5 && !result && result.error() == Reason::kBusy; tries++)
+      result = slot.start_node();
     started = result;
     changed_.notify_all();
   });
   if (!changed_.wait_until(rt::now() + kStuckAfter, [&] { return started.has_value(); })) {
-    fail(slot.name + " does not come up");
+    fail(slot.name() + " does not come up");
     return false;
   }
   if (!*started) {
-    fail(fmt::format("{} does not start: {}", slot.name, reason_name(started->error())));
+    fail(fmt::format("{} does not start: {}", slot.name(), reason_name(started->error())));
     return false;
   }
-  slot.kv->set_options(kv_options_);
+  slot.set_message_faults(kv_options_);
+  slot.publish();
   slot.up = true;
-  lives_[life] = {slot.name, slot.node->membership().epoch()};
-  daemon::seal(*slot.memory, *slot.node, slot.lives);
-  if (succeeds && slot.node->generation() == 0) fail(slot.name + " gave up an epoch that stood");
+  lives_[life] = {slot.name(), slot.epoch()};
+  if (succeeds && slot.node().generation() == 0) fail(slot.name() + " gave up an epoch that stood");
   start_clients(slot);
   return true;
 }
@@ -268,22 +225,22 @@ void World::start_clients(Slot& slot) {
   const std::uint64_t clients = slot.clients.empty() ? 1 + below(3) : 0;
   for (std::uint64_t i = 0; i < clients; i++)
     slot.clients.push_back(std::make_unique<Client>(
-        Client::Deps{slot.number, slot.node.get(), *slot.kernel, history_, options_.kernel_caches,
+        Client::Deps{slot.number, &slot.node(), slot.kernel(), history_, options_.kernel_caches,
                      [&slot] { return slot.over; },
                      [this, &slot](const Op& op, const Outcome& outcome) {
-                       fail(fmt::format("{} answered after it was fenced: {}", slot.name,
+                       fail(fmt::format("{} answered after it was fenced: {}", slot.name(),
                                         to_string(op, outcome)));
                      },
                      [&slot] {
-                       if (slot.woken && rt::now() < slot.node->membership().deadline())
+                       if (slot.woken && rt::now() < slot.node().membership().deadline())
                          slot.woken = false;
                        return slot.woken;
                      },
                      [&slot] { return slot.device_failed; }, preallocation_bytes(options_.seed)},
         random_.next()));
   for (auto& client : slot.clients) {
-    client->attach(*slot.node, *slot.memory);
-    slot.group->spawn([this, &slot, client = client.get()] { client_loop(slot, *client); });
+    client->attach(slot.node(), slot.memory());
+    slot.spawn([this, &slot, client = client.get()] { client_loop(slot, *client); });
   }
 }
 
@@ -310,17 +267,10 @@ void World::client_loop(Slot& slot, Client& client) {
 }
 
 void World::bury(Slot& slot) {
-  if (slot.group) slot.group->kill();
+  slot.crash();
   space_.drop_node(slot.number);
   slot.clients.clear();
-  slot.node.reset();
   slot.agent.reset();
-  slot.kernel.reset();
-  slot.memory.reset();
-  if (slot.memory_fd >= 0) ::close(std::exchange(slot.memory_fd, -1));
-  if (slot.device) dead_devices_.push_back(std::move(slot.device));
-  slot.kv.reset();
-  slot.group.reset();
   slot.up = slot.over = slot.woken = slot.device_failed = false;
 }
 
@@ -331,17 +281,12 @@ void World::replace(Slot& slot) {
   if (!drain()) return;
   for (std::uint64_t n = below(50); n > 0; n--) rt::yield();
   if (below(2) == 0) rt::sleep_for(Nanos(below(60'000'000)));
-  const History::Crash crash{slot.number, slot.node->stream().last_committed()};
-  slot.group->kill();
-  slot.node.reset();
+  const History::Crash crash{slot.number, slot.node().stream().last_committed()};
+  slot.end_process();
   const Time limit = rt::now() + 500ms;
-  while (slot.device->unfinished() > 0 && rt::now() < limit) rt::sleep_for(1ms);
-  const bool ended = slot.device->unfinished() == 0;
-  dead_devices_.push_back(std::move(slot.device));
-  slot.kv.reset();
-  slot.group.reset();
+  while (slot.has_orphaned_io() && rt::now() < limit) rt::sleep_for(1ms);
   slot.up = false;
-  if (!ended) {  // nobody may go on: the death of the node
+  if (slot.has_orphaned_io()) {  // nobody may go on: the death of the node
     bury(slot);
     history_.crashed({crash});
     count("crash");
@@ -354,14 +299,15 @@ void World::replace(Slot& slot) {
 
 void World::crash(std::vector<Slot*> victims, bool power_cut) {
   std::vector<History::Crash> crashes;
+  for (Slot* slot : victims)
+    crashes.push_back({slot->number, slot->node().stream().last_committed()});
+  if (power_cut) {
+    SimHost::cut_power(disk_, {victims.begin(), victims.end()});
+    count("power cut");
+  }
   for (Slot* slot : victims) {
-    crashes.push_back({slot->number, slot->node->stream().last_committed()});
     bury(*slot);
     count("crash");
-  }
-  if (power_cut) {
-    disk_.power_cut();
-    count("power cut");
   }
   history_.crashed(std::move(crashes));
   check_image("after a crash");
@@ -383,7 +329,7 @@ void World::kill_somewhere(const std::vector<Slot*>& victims) {
     const bool in_place = super_.overwrite == meta::Overwrite::kInPlace;
     const auto ready = [&] {
       return in_place ? overwriting(*victims.front())
-                      : victims.front()->device->requests_in_flight() > 0;
+                      : victims.front()->device().requests_in_flight() > 0;
     };
     for (int n = 0; n < 20'000 && !ready(); n++) rt::sleep_for(100us);
   }
@@ -392,7 +338,7 @@ void World::kill_somewhere(const std::vector<Slot*>& victims) {
 }
 
 bool World::overwriting(const Slot& slot) {
-  const auto [block, blocks] = slot.device->last_write();
+  const auto [block, blocks] = slot.device().last_write();
   if (blocks == 0) return false;
   const std::string prefix = keys_.all("i");
   const auto inodes = etcd_.range({prefix, meta::prefix_end(prefix)}, {});
@@ -416,12 +362,12 @@ bool World::drain() {
 
 bool World::in_node(Slot& slot, std::function<bool()> body) {
   auto result = std::make_shared<std::optional<bool>>();
-  slot.group->spawn([this, result, body = std::move(body)] {
+  slot.spawn([this, result, body = std::move(body)] {
     *result = body();
     changed_.notify_all();
   });
   if (!changed_.wait_until(rt::now() + kStuckAfter, [&] { return result->has_value(); })) {
-    std::string text = slot.name + " does not answer:";
+    std::string text = slot.name() + " does not answer:";
     for (const Record& r : history_.records())
       if (!r.outcome && r.op.number + 20 > history_.records().size())
         text += "\n  " + to_string(r.op);
@@ -462,7 +408,7 @@ void World::restart_cleanly(Slot& slot) {
   if (!drain()) return;
   if (!sync(slot)) return fail("cannot sync");
   if (!in_node(slot, [&slot] {
-        (void)slot.node->stop();
+        (void)slot.node().stop();
         return true;
       }))
     return;
@@ -477,14 +423,15 @@ void World::restart_cleanly(Slot& slot) {
 // Whoever fences the node that is cut off does so with this very commit. From here on the others
 // may see what it loses, and nothing that it answers counts.
 void World::epoch_raised(const meta::WatchEvent& event) {
-  if (!cut_ || cut_->over || event.kv.key != keys_.epoch(cut_->name)) return;
+  if (!cut_ || cut_->over || event.kv.key != keys_.epoch(cut_->name())) return;
   cut_->over = true;
   count("fenced");
   // Who has stood still could not drop anything.
   for (const auto& client : cut_->clients)
     if (const Ino ino = client->readable_past_us(); ino != Ino{} && !cut_->woken)
-      fail(fmt::format("{} is fenced, and its kernel still has pages of {:x}", cut_->name, ino.v));
-  history_.crashed({{cut_->number, cut_->node->stream().last_committed()}});
+      fail(
+          fmt::format("{} is fenced, and its kernel still has pages of {:x}", cut_->name(), ino.v));
+  history_.crashed({{cut_->number, cut_->node().stream().last_committed()}});
 }
 
 void World::cut_off(Slot& slot) {
@@ -496,21 +443,17 @@ void World::cut_off(Slot& slot) {
   cut_ = &slot;
   most_under_way_ += 3;  // its operations wait, and are not to keep the others from theirs
   changed_.notify_all();
-  SimKvOptions one_way = kv_options_;
-  if (way == 0) one_way.lose_reply = 10'000;
-  if (way == 1) one_way.lose_request = 10'000;
-  if (way < 2) one_way.late = 0;
-  slot.kv->set_options(one_way);
-  slot.kv->set_partitioned(way == 2);
+  constexpr std::array kPartitions{Partition::kReplies, Partition::kRequests, Partition::kBoth,
+                                   Partition::kNone};
+  slot.set_partition(kPartitions[way]);
   const Nanos lasts(below(12'000'000'000));
   if (way == 3) {  // in the middle of whatever it does, and goes on with that
     for (std::uint64_t n = below(200); n > 0; n--) rt::yield();
     slot.woken = true;
-    slot.group->freeze(rt::now() + lasts);
+    slot.pause(lasts);
   }
   rt::sleep_for(lasts);
-  slot.kv->set_partitioned(false);
-  slot.kv->set_options(kv_options_);
+  slot.set_partition(Partition::kNone);
   // Until it has been heard again it may yet be fenced.
   if (!slot.over) rt::sleep_for(1s + Nanos(below(3'000'000'000)));
   most_under_way_ -= 3;
@@ -518,8 +461,8 @@ void World::cut_off(Slot& slot) {
     cut_ = nullptr;
     return;
   }
-  if (!changed_.wait_until(rt::now() + kStuckAfter, [&] { return slot.node->fenced(); }))
-    return fail(slot.name + " does not learn that it was fenced");
+  if (!changed_.wait_until(rt::now() + kStuckAfter, [&] { return slot.node().fenced(); }))
+    return fail(slot.name() + " does not learn that it was fenced");
   cut_ = nullptr;
   bury(slot);
   check_image("after a fence");
@@ -556,16 +499,13 @@ void World::trouble_etcd() {
 void World::trouble_device(Slot& slot) {
   count("device errors");
   slot.device_failed = true;
-  const auto fail_next = [&](unsigned reads, unsigned writes, unsigned flushes) {
-    slot.device->fail_reads(reads);
-    slot.device->fail_writes(writes);
-    slot.device->fail_flushes(flushes);
-  };
   const unsigned kind = static_cast<unsigned>(below(3)),
                  times = 1 + static_cast<unsigned>(below(5));
-  fail_next(kind == 0 ? times : 0, kind == 1 ? times : 0, kind == 2 ? 1 : 0);
+  slot.fail_device({.reads = kind == 0 ? times : 0,
+                    .writes = kind == 1 ? times : 0,
+                    .flushes = kind == 2 ? 1U : 0U});
   rt::sleep_for(Nanos(below(3'000'000'000)));
-  fail_next(0, 0, 0);
+  slot.fail_device({});
 }
 
 void World::disturb() {
@@ -598,9 +538,7 @@ void World::disturb() {
     case 2: {  // shorter than a TTL
       count("short partition");
       Slot& slot = *up[below(up.size())];
-      slot.kv->set_partitioned(true);
-      rt::sleep_for(Nanos(below(800'000'000)));
-      slot.kv->set_partitioned(false);
+      slot.partition(Nanos(below(800'000'000)));
       break;
     }
     case 3:
@@ -674,12 +612,12 @@ std::uint64_t World::available_blocks() {
       meta::decode_super(etcd_.range({keys_.super(), {}}, {})->kvs.at(0).value)->device_blocks;
   std::uint64_t taken = enospc_allowance(total);
   std::set<std::pair<NodeName, Epoch>> reachable;
-  for (const Slot* slot : running()) {
-    if (!slot->node) continue;
-    total = std::min(total, slot->device->size_bytes() / kBlockBytes);
-    const block::Space& space = slot->node->space();
+  for (Slot* slot : running()) {
+    if (!slot->has_node()) continue;
+    total = std::min(total, slot->device().size_bytes() / kBlockBytes);
+    const block::Space& space = slot->node().space();
     taken += space.reserved_blocks() + space.allocated_unpublished_blocks();
-    if (slot != cut_) reachable.emplace(slot->name, slot->node->epoch());
+    if (slot != cut_) reachable.emplace(slot->name(), slot->node().epoch());
   }
   const std::string prefix = keys_.all("arena");
   const auto arenas = etcd_.range({prefix, meta::prefix_end(prefix)}, {});
@@ -698,7 +636,7 @@ void World::check_write(const std::string& life, std::uint64_t block, std::uint6
   if (sender == lives_.end() || (block == 0 && blocks == 1)) return;  // any node writes stamps
   const auto& [node, epoch] = sender->second;
   const bool alive = std::any_of(slots_.begin(), slots_.end(), [&](const auto& slot) {
-    return slot->device && slot->device->node() == life;
+    return slot->running() && slot->device().node() == life;
   });
   if (!alive) check_late_write(life, block, blocks);
   // Where nothing is overwritten, what is written is nobody's (I8). (Too dear for each run.)
@@ -756,7 +694,7 @@ void World::check_no_waits() {
   for (const auto& [ino, locks] : image.plocks)
     for (const meta::AdvisoryLock& wait : locks.waiting)
       for (const Slot* slot : running())
-        if (slot->name == wait.node && image.epochs[wait.node] == wait.epoch)
+        if (slot->name() == wait.node && image.epochs[wait.node] == wait.epoch)
           fail(fmt::format("a wait of {} for ino {:x} was left behind", wait.node, ino.v));
 }
 
@@ -784,7 +722,7 @@ void World::run(SimReport& report) {
   if (!report.right || !drain() || !recheck()) return;
   for (auto& slot : slots_) {
     if (!in_node(*slot, [&slot] {
-          (void)slot->node->stop();
+          (void)slot->node().stop();
           return true;
         }))
       return;

@@ -27,12 +27,10 @@
 #include "sim/checks/progress_check.h"
 #include "sim/checks/space_check.h"
 #include "sim/client.h"
-#include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_fence_agent.h"
-#include "sim/fakes/sim_kernel_cache.h"
-#include "sim/fakes/sim_kv.h"
 #include "sim/fakes/sim_reservations.h"
 #include "sim/history.h"
+#include "sim/host/sim_host.h"
 #include "sim/simulate.h"
 
 namespace etcfs::sim {
@@ -48,32 +46,24 @@ class World {
   void finish(SimReport& report);  // not in a fiber: ends all nodes and judges the history
 
  private:
-  struct Slot {
+  struct Slot : SimHost {
+    using SimHost::SimHost;
     unsigned number = 0;
-    NodeName name;
-    // Of one incarnation, in the order of making.
-    std::unique_ptr<rt::Group> group;
-    std::unique_ptr<SimKv> kv;
-    std::unique_ptr<SimDevice> device;
-    std::unique_ptr<SimKernelCache> kernel;
-    std::unique_ptr<SimReservations> reservations;
+    std::unique_ptr<SimReservations> reservations;  // these two are of one process
     std::unique_ptr<cluster::FenceAgent> agent;
-    std::unique_ptr<daemon::Node> node;
     std::vector<std::unique_ptr<Client>> clients;
-    // What a successor of the process finds (docs/protocol/successor.md).
-    int memory_fd = -1;
-    std::unique_ptr<MemoryFile> memory;
     bool up = false, failed = false;
     bool over = false;           // its epoch was raised by another node
     bool woken = false;          // it stood still, and has not proven since that it lives
     bool device_failed = false;  // in this life
-    unsigned lives = 0;
     Nanos ttl{};  // as its own clock measures it
   };
   void format();
   // Blocks until it serves; false: it does not. succeeds: under the same mount, with what the last
   // process has left.
   bool boot(Slot& slot, bool succeeds = false);
+  void configure(const Slot& slot, daemon::NodeConfig& config) const;
+  void use_agent(Slot& slot, bool succeeds);
   void use_reservations(Slot& slot, bool succeeds);
   void replace(Slot& slot);
   void start_clients(Slot& slot);
@@ -117,7 +107,6 @@ class World {
   ProgressCheck progress_;
   SpaceCheck space_{[this] { return available_blocks(); }};
   std::vector<std::unique_ptr<Slot>> slots_;
-  std::vector<std::unique_ptr<SimDevice>> dead_devices_;  // whose requests may still be carried out
   std::map<std::string, std::pair<NodeName, Epoch>> lives_;  // by the name that their devices have
   SimKvOptions kv_options_;
   SimDeviceOptions device_options_;
