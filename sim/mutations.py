@@ -41,7 +41,7 @@ MUTATIONS = [
      "    invalidate_pages(files);\n"
      "    flush_files(files);\n"
      "    d_.copies.wait_until_idle();\n"
-     "    if (clean(leaving(fam, keep))) return;",
+     "    if (clean(leaving(fam, release))) return;",
      "    flush_files(files);\n"
      "    return;"),
     ("release before flush", "src/cluster/locks/release.cc",
@@ -192,7 +192,7 @@ MUTATIONS = [
      "if (arena.map.free_blocks() == 0 ||",
      "if (arena.map.unwritten_blocks() > 0 || arena.map.free_blocks() == 0 ||"),
     ("a release restarts reads", "src/fs/handoff/lock_revoker.cc",
-     "  if (files_lost) d_.release_gate.drain_reads(*fam);\n",
+     "  if (files_lost) d_.release_gate.drain_reads(*fam, release);\n",
      ""),
     # Bugs of the checker, which cause false verdicts.
     ("checker: no exact search", "sim/history.cc", "search(true)", "search(false)"),

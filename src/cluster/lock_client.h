@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "base/ids.h"
@@ -87,6 +88,26 @@ struct GrantAnnotation {
   std::vector<meta::Mutation> mutations;  // at most one; it commits even if the grant does not
 };
 
+// A release in progress. It begins open: operations still run under `held`, while the client
+// invalidates what they have cached. From LockService::close() on, only `keep` is usable.
+struct LockRelease {
+  LockRelease(LockModes from, LockModes to)
+      : held(std::move(from)),
+        keep(std::move(to)),
+        lowered(FileModes::combine(held.files, keep.files, [](LockMode had, LockMode kept) {
+          return kept < had ? LockMode::kExclusive : LockMode::kNone;
+        })) {}
+
+  bool loses_names() const {
+    return held.names != LockMode::kNone && keep.names == LockMode::kNone;
+  }
+  bool lowers(Ino file) const { return lowered.at(file.index()) != LockMode::kNone; }
+
+  const LockModes held, keep;
+  const FileModes lowered;  // the files that are released or downgraded
+  bool closed = false;
+};
+
 // The owner of the cached state that the locks protect. Only methods that say so may block.
 class LockClient {
  public:
@@ -104,11 +125,11 @@ class LockClient {
     return most;
   }
 
-  // Invalidates kernel caches and writes dirty data back until only `keep` is needed. Operations
-  // still run under the old modes until this calls LockService::close(), which it must do
-  // atomically with its last check. Returns mutations that must commit no later than the release.
-  // The release proceeds even after a device error. Blocks.
-  virtual std::vector<meta::Mutation> prepare_release(Family family, const LockModes& keep) = 0;
+  // Invalidates kernel caches and writes dirty data back until only `release.keep` is needed. It
+  // must call LockService::close() atomically with its last check. Returns mutations that must
+  // commit no later than the release. The release proceeds even after a device error. Blocks.
+  virtual std::vector<meta::Mutation> prepare_release(Family family,
+                                                      const LockRelease& release) = 0;
 
   // Called after prepare_release() if this node passes its exclusive directory lock on in `mode`.
   // `waiters` nodes have requested the family.
@@ -119,8 +140,8 @@ class LockClient {
 
   virtual Pace pace(Family /*family*/) const { return Pace::kOccasional; }
 
-  // The release is in the commit stream. The client must forget what `keep` does not cover.
-  virtual void on_released(Family family, const LockModes& keep) = 0;
+  // The release is in the commit stream. The client must forget what it does not keep.
+  virtual void on_released(Family family, const LockRelease& release) = 0;
 
   // Flushes the device before this node takes over files that a dead node was overwriting in
   // place. Those writes may still be in the device's volatile cache, and a reader that syncs them

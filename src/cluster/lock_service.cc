@@ -231,9 +231,12 @@ Result<void> LockService::mark_in_place(std::span<const Ino> files) {
   return writer_->mark_in_place(files);
 }
 
-void LockService::close(Family family, const LockModes& keep) {
-  if (FamilyLock* lock = table_->find(family)) lock->close(keep);
+const LockRelease* LockService::release_of(Family family) const {
+  const FamilyLock* lock = table_->find(family);
+  return lock ? lock->release() : nullptr;
 }
+
+void LockService::close(Family family) { table_->find(family)->close(); }
 
 void LockService::release_idle(std::span<const Family> families) {
   for (Family family : families) evictor_->evict(family);

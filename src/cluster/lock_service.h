@@ -101,8 +101,10 @@ class LockService {
   // unless they are already marked. After an error they must not be overwritten.
   Result<void> mark_in_place(std::span<const Ino> files);
 
-  // For LockClient::prepare_release(): from now on only `keep` is usable.
-  void close(Family family, const LockModes& keep);
+  // Null unless the family is being released. A release that a fence interrupts never ends.
+  const LockRelease* release_of(Family family) const;
+  // For LockClient::prepare_release(): from now on only what the release keeps is usable.
+  void close(Family family);
   // Releases those of `families` that are idle, in the background.
   void release_idle(std::span<const Family> families);
   // Releases every lock. Blocks until that has committed.

@@ -110,12 +110,10 @@ TEST(ReleaseGate, WaitsForAdmittedReadsAndThenAdmitsNoMore) {
       rt::sleep_until(end);
     });
     rt::sleep_for(1ms);
-    ReleaseGate::begin(root, {});
-    fs.release_gate.drain_reads(root);
+    EXPECT_TRUE(fs.release_gate.admits_read(root, ino, kShared));
+    fs.release_gate.drain_reads(root, {{kExclusive, kExclusive}, {}});
     EXPECT_EQ(rt::now(), end);
-    EXPECT_FALSE(ReleaseGate::admits_read(root, ino, kShared));
-    fs.release_gate.end(root);
-    EXPECT_TRUE(ReleaseGate::admits_read(root, ino, kShared));
+    fs.during_release([&] { EXPECT_FALSE(fs.release_gate.admits_read(root, ino, kShared)); });
   });
 }
 
@@ -126,9 +124,9 @@ TEST(FileRevoker, RepeatsThePassAfterANewReply) {
     fs.kernel.on_call([&](const Fs::Call&) {
       if (!std::exchange(replied, true)) fs.copies.note_pages(*file);
     });
-    fs.file_revoker.invalidate(fs.root(), kShared);
+    fs.file_revoker.invalidate(fs.root(), {{kNone, kExclusive}, {kNone, kShared}});
     EXPECT_FALSE(replied);  // a downgrade keeps the pages of readers
-    fs.file_revoker.invalidate(fs.root(), kNone);
+    fs.file_revoker.invalidate(fs.root(), {{kNone, kExclusive}, {}});
     EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{file->ino, file->ino}));
   });
 }

@@ -58,7 +58,7 @@ void FamilyLock::notify() {
 }
 
 void FamilyLock::satisfy_waiters() {
-  if (pinned()) waiters().satisfy(usable_);
+  if (pinned()) waiters().satisfy(usable());
 }
 
 LockTable::Pin::Pin(LockTable& table, Family family) : table_(table), lock_(table.row(family)) {
@@ -106,11 +106,13 @@ void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
   set_held(lock, acquired.modes);
 }
 
-void LockTable::release(FamilyLock& lock, const LockModes& keep) {
+std::unique_ptr<LockRelease> LockTable::release(FamilyLock& lock) {
   ETCFS_ASSERT(lock.record_state_.is(RecordState::kReleasing) && lock.has_uncommitted_steps());
-  ETCFS_ASSERT(lock.held_.covers(keep));
+  std::unique_ptr<LockRelease> done = std::move(lock.release_);
+  ETCFS_ASSERT(done && done->closed);
   lock.uncontended_at_ = {};
-  set_held(lock, keep);
+  set_held(lock, done->keep);
+  return done;
 }
 
 FamilyLock& LockTable::adopt(Family family) {
@@ -160,7 +162,8 @@ FamilyLock& LockTable::row(Family family) {
 
 void LockTable::set_held(FamilyLock& lock, const LockModes& modes) {
   const bool was_held = !lock.held_.none();
-  lock.held_ = lock.usable_ = modes;
+  lock.held_ = modes;
+  lock.release_.reset();
   if (!was_held && !modes.none()) {
     touch(lock);
   } else if (was_held && modes.none()) {

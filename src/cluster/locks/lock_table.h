@@ -70,8 +70,16 @@ class FamilyLock {
   Family family() const { return family_; }
   const LockModes& held() const { return held_; }
   // What operations may use: held() without the part that a release has closed.
-  const LockModes& usable() const { return usable_; }
-  void close(const LockModes& keep) { usable_ = intersect(usable_, keep); }
+  const LockModes& usable() const { return release_ && release_->closed ? release_->keep : held_; }
+  const LockRelease* release() const { return release_.get(); }  // null if there is none
+  void begin_release(const LockModes& keep) {
+    ETCFS_ASSERT(record_state_.is(RecordState::kReleasing) && held_.covers(keep));
+    release_ = std::make_unique<LockRelease>(held_, keep);
+  }
+  void close() {
+    ETCFS_ASSERT(release_ && !release_->closed);
+    release_->closed = true;
+  }
   // A revision at which no peer held or requested the family; 0 if none is known.
   Revision uncontended_at() const { return uncontended_at_; }
 
@@ -115,7 +123,8 @@ class FamilyLock {
   bool vacant() const { return held_.none() && !pinned() && !has_uncommitted_steps(); }
 
   const Family family_;
-  LockModes held_, usable_;
+  LockModes held_;
+  std::unique_ptr<LockRelease> release_;
   Turn turn_;
   Time lru_touched_{};
   StateMachine<RecordState> record_state_;
@@ -179,7 +188,7 @@ class LockTable {
 
   // The four ways in which the held modes change.
   void acquire(FamilyLock& lock, const Acquired& acquired);
-  void release(FamilyLock& lock, const LockModes& keep);
+  std::unique_ptr<LockRelease> release(FamilyLock& lock);  // which must have been closed
   FamilyLock& adopt(Family family);
   void abandon(FamilyLock& lock);
 

@@ -27,11 +27,13 @@ TEST_F(LockTableTest, DirectTransactionsWaitUntilEveryReleaseHasCommitted) {
   }
   for (const LockModes& keep : {kReadDirectory, LockModes{}}) {
     const FamilyLock::Change change(*lock, kReleasing);
-    lock->close(keep);
+    lock->begin_release(keep);
+    EXPECT_EQ(lock->usable(), lock->held());
+    lock->close();
     EXPECT_EQ(lock->usable(), keep);
     EXPECT_NE(lock->held(), keep);
     table_.step_appended(*lock);
-    table_.release(*lock, keep);
+    table_.release(*lock);
     EXPECT_EQ(lock->held(), keep);
   }
   table_.step_committed(kFamily);
@@ -40,6 +42,15 @@ TEST_F(LockTableTest, DirectTransactionsWaitUntilEveryReleaseHasCommitted) {
   table_.step_committed(kFamily);
   for (RecordState state : {kAcquiring, kWithdrawing, kRepairing})
     EXPECT_TRUE(lock->can_begin(state));
+}
+
+TEST_F(LockTableDeathTest, AReleaseThatWasNotClosedAborts) {
+  const LockTable::Pin lock(table_, kFamily);
+  table_.adopt(kFamily);
+  const FamilyLock::Change change(*lock, kReleasing);
+  lock->begin_release({});
+  table_.step_appended(*lock);
+  EXPECT_DEATH(table_.release(*lock), "closed");
 }
 
 TEST_F(LockTableDeathTest, ForbiddenTransitionsAbort) {

@@ -18,7 +18,8 @@ std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep)
   const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.held().none(); };
   (void)d_.stream.wait_room();
   if (obsolete()) return std::nullopt;
-  std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), keep);
+  lock.begin_release(keep);
+  std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), *lock.release());
   if (obsolete()) return std::nullopt;
 
   const rt::NoBlockScope atomic;
@@ -26,10 +27,10 @@ std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep)
   add_grants(step, lock, keep);
   d_.writer.replace(step, lock, keep);
   add_request(step, lock, keep);
-  d_.table.release(lock, keep);
+  const std::unique_ptr<LockRelease> done = d_.table.release(lock);
   ++d_.counters.releases;
   const StepNo number = d_.stream.append(std::move(step));
-  d_.client.on_released(lock.family(), keep);
+  d_.client.on_released(lock.family(), *done);
   return number;
 }
 

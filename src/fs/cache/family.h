@@ -22,7 +22,7 @@
 
 #include "base/ids.h"
 #include "base/units.h"
-#include "cluster/lock_modes.h"
+#include "cluster/lock_client.h"
 #include "fs/cache/entry_log.h"
 #include "fs/cache/inode_state.h"
 #include "fs/cache/listing_cache.h"
@@ -33,6 +33,7 @@ namespace etcfs::fs {
 using cluster::FileModes;
 using cluster::LockMode;
 using cluster::LockModes;
+using cluster::LockRelease;
 
 inline constexpr std::size_t kLeastSweep = 4096;
 // For entries that lapse without an event: looks through `map` when it has `at` of them, and next
@@ -105,9 +106,6 @@ struct FamilyState {
   std::uint32_t birth_next = 0;  // next index to be given by the directory whose birth family it is
 
   // release
-  bool closing = false;       // zero timeouts
-  cluster::LockModes keep;    // while closing: what stays
-  cluster::FileModes closed;  // non-none: no operation starts there any more under what was held
   Time admits_reads_until{};  // while closing: a READ that starts before then is waited for
   unsigned passes = 0;        // passes over the kernel's pages of the present release
   unsigned pins = 0;          // operations under way across a blocking call

@@ -29,6 +29,7 @@ class MetadataCache {
   std::size_t inode_count() const { return inode_count_; }
   // The mode in which an operation may use this file now.
   LockMode file_lock(Ino ino) const { return d_.locks.usable(ino.family()).files.at(ino.index()); }
+  bool is_releasing(Family f) const { return d_.locks.release_of(f) != nullptr; }
   // The file or directory, if it is cached under a usable lock.
   InodeRef find_locked(Ino ino) const;
   // The root's last known state, which outlives its lock.

@@ -49,7 +49,7 @@ Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std
     // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
     // nothing, and its pin keeps the lock.
     const auto in_time = [&] { return direct || meta::covers(d_.cache.file_lock(ino), mode); };
-    if (!direct && ReleaseGate::admits_read(fam, ino, mode))
+    if (!direct && d_.release_gate.admits_read(fam, ino, mode))
       registered.admit(mode);
     else
       d_.release_gate.hold_back(*target);

@@ -104,8 +104,7 @@ Result<void> WriteOp::wait_for_earlier_reads(Write& w, PendingIo::Scope& pending
 
 void WriteOp::flush_page_cache(const Write& w) {
   // A release clears kernel_pages before the pages are gone.
-  const FamilyState* fam = d_.cache.find_family(w.ino.family());
-  if (!w.file->kernel_pages && fam && !fam->closing) return;
+  if (!w.file->kernel_pages && !d_.cache.is_releasing(w.ino.family())) return;
   d_.pages.invalidate_touched(w.ino, w.expected, w.data.size());
   d_.pending.wait([&] {
     return d_.stream.fenced() ||

@@ -30,14 +30,16 @@ class FamilyLockClient final : public cluster::LockClient {
                         const LockModes& asked, bool spread) override {
     return d_.policy.choose_keep(f, held, most, asked, spread);
   }
-  std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep) override {
-    return d_.revoker.prepare_release(f, keep);
+  std::vector<meta::Mutation> prepare_release(Family f, const LockRelease& release) override {
+    return d_.revoker.prepare_release(f, release);
   }
   cluster::GrantAnnotation annotate_grant(Family f, LockMode mode, std::size_t waiters) override {
     return d_.revoker.annotate_grant(f, mode, waiters);
   }
   cluster::Pace pace(Family f) const override { return d_.policy.pace(f); }
-  void on_released(Family f, const LockModes& keep) override { d_.revoker.on_released(f, keep); }
+  void on_released(Family f, const LockRelease& release) override {
+    d_.revoker.on_released(f, release);
+  }
   Result<void> settle_late_writes() override { return d_.device.flush(); }
 
  private:

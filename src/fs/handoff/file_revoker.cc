@@ -8,18 +8,18 @@
 
 namespace etcfs::fs {
 
-void FileRevoker::invalidate(FamilyState& fam, const FileModes& keep) {
+void FileRevoker::invalidate(FamilyState& fam, const LockRelease& release) {
   for (fam.passes = 0;; fam.passes++) {
-    const Leaving files = leaving(fam, keep);
+    const Leaving files = leaving(fam, release);
     invalidate_pages(files);
     flush_files(files);
     d_.copies.wait_until_idle();
-    if (clean(leaving(fam, keep))) return;  // includes files created or opened meanwhile
+    if (clean(leaving(fam, release))) return;  // includes files created or opened meanwhile
   }
 }
 
-void FileRevoker::finish(FamilyState& fam, const FileModes& lost, const FileModes& keep) {
-  const Leaving files = leaving(fam, keep);
+void FileRevoker::finish(FamilyState& fam, const LockRelease& release) {
+  const Leaving files = leaving(fam, release);
   std::vector<Ino> unlocked;
   for (const InodeRef& file : files.released) {
     d_.copies.invalidate_acl(*file);
@@ -29,16 +29,14 @@ void FileRevoker::finish(FamilyState& fam, const FileModes& lost, const FileMode
   fam.unpinned.wait([&] {
     std::erase_if(fam.forgotten, [](const InodeRef& i) { return i->pins == 0; });
     return !files.pinned() &&
-           std::none_of(fam.forgotten.begin(), fam.forgotten.end(), [&](const InodeRef& i) {
-             return lost.at(i->ino.index()) != LockMode::kNone;
-           });
+           std::none_of(fam.forgotten.begin(), fam.forgotten.end(),
+                        [&](const InodeRef& i) { return release.lowers(i->ino); });
   });
   flush_files(files);
   drop_unwritten(files);
   for (const Ino ino : d_.opens.in_family(fam.family))
-    if (!ino.is_directory() && lost.at(ino.index()) != LockMode::kNone &&
-        d_.opens.open_by_user(ino))
-      d_.copies.break_leases(ino, /*writes=*/keep.at(ino.index()) == LockMode::kNone);
+    if (!ino.is_directory() && release.lowers(ino) && d_.opens.open_by_user(ino))
+      d_.copies.break_leases(ino, /*writes=*/release.keep.files.at(ino.index()) == LockMode::kNone);
 }
 
 void FileRevoker::forget(FamilyState& fam, const FileModes& keep) {
@@ -51,13 +49,13 @@ void FileRevoker::forget(FamilyState& fam, const FileModes& keep) {
   d_.cache.drop_files(fam, keep);
 }
 
-FileRevoker::Leaving FileRevoker::leaving(const FamilyState& fam, const FileModes& keep) const {
+FileRevoker::Leaving FileRevoker::leaving(const FamilyState& fam,
+                                          const LockRelease& release) const {
   Leaving out;
   const FileModes& have = d_.locks.usable(fam.family).files;
   for (const auto& [index, inode] : fam.files) {
-    const LockMode stays = keep.at(index), had = fam.closed.at(index) != LockMode::kNone
-                                                     ? LockMode::kExclusive
-                                                     : have.at(index);
+    const LockMode stays = release.keep.files.at(index);
+    const LockMode had = release.closed ? release.held.files.at(index) : have.at(index);
     if (stays == LockMode::kNone)
       out.released.push_back(inode);
     else if (stays < had)

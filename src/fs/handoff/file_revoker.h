@@ -33,9 +33,9 @@ class FileRevoker {
 
   // Invalidates and writes back until no reply has cached anything new. Blocks, but not after that
   // final check, so the caller can close the gate atomically with it.
-  void invalidate(FamilyState& fam, const FileModes& keep);
+  void invalidate(FamilyState& fam, const LockRelease& release);
   // After the gate has closed: waits for running operations and writes their data back.
-  void finish(FamilyState& fam, const FileModes& lost, const FileModes& keep);
+  void finish(FamilyState& fam, const LockRelease& release);
   // Removes the released files from the cache. Does not block.
   void forget(FamilyState& fam, const FileModes& keep);
 
@@ -45,7 +45,7 @@ class FileRevoker {
     bool pinned() const;
   };
 
-  Leaving leaving(const FamilyState& fam, const FileModes& keep) const;
+  Leaving leaving(const FamilyState& fam, const LockRelease& release) const;
   bool clean(const Leaving& files) const;
   void invalidate_pages(const Leaving& files);
   void flush_files(const Leaving& files);

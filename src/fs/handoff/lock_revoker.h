@@ -51,14 +51,13 @@ class LockRevoker {
   explicit LockRevoker(const Deps& deps) : d_(deps) {}
 
   // See cluster::LockClient.
-  std::vector<meta::Mutation> prepare_release(Family f, const LockModes& keep);
+  std::vector<meta::Mutation> prepare_release(Family f, const LockRelease& release);
   cluster::GrantAnnotation annotate_grant(Family f, LockMode mode, std::size_t waiters);
-  void on_released(Family f, const LockModes& keep);
+  void on_released(Family f, const LockRelease& release);
 
  private:
   // What the next holder must find in etcd.
-  std::vector<meta::Mutation> release_records(FamilyState& fam, const LockModes& have,
-                                              const LockModes& keep, const FileModes& lost);
+  std::vector<meta::Mutation> release_records(FamilyState& fam, const LockRelease& release);
 
   const Deps d_;
 };

@@ -23,43 +23,32 @@ class ReleaseGate {
   };
   explicit ReleaseGate(const Deps& deps) : d_(deps) {}
 
-  // From here on, replies for the family have no cache timeouts.
-  static void begin(FamilyState& fam, const LockModes& keep) {
-    fam.closing = true;
-    fam.keep = keep;
-    fam.passes = 0;
-  }
   // Lets the READs that started before this release finish. If they restarted instead, a READ that
   // takes longer than another node needs to request the lock would never complete. A reader that
   // keeps the device busy gets a turn, because the invalidation discards its readahead.
-  void drain_reads(FamilyState& fam);
-  // From here on, no operation starts under the `lost` locks.
-  void close(FamilyState& fam, const FileModes& lost, const LockModes& keep) {
-    fam.closed = lost;
-    d_.locks.close(fam.family, keep);
+  void drain_reads(FamilyState& fam, const LockRelease& release);
+  // From here on, no operation starts under the locks that the release ends.
+  void close(Family family) {
+    d_.locks.close(family);
     wake();
   }
-  void end(FamilyState& fam) {
-    fam.closing = false;
-    fam.closed = {};
-    wake();
-  }
-  void wake() { changed_.notify_all(); }  // also after fencing
+  void wake() { changed_.notify_all(); }  // at the end of a release, and after fencing
 
   // Whether a release would wait for a READ that starts now.
-  static bool admits_read(const FamilyState& fam, Ino ino, LockMode mode) {
-    return !fam.closing || rt::now() < fam.admits_reads_until ||
-           meta::covers(fam.keep.files.at(ino.index()), mode);
+  bool admits_read(const FamilyState& fam, Ino ino, LockMode mode) const {
+    const LockRelease* release = d_.locks.release_of(fam.family);
+    return !release || rt::now() < fam.admits_reads_until ||
+           meta::covers(release->keep.files.at(ino.index()), mode);
   }
   // A reply sent now would require another invalidation pass. The first passes only delay requests,
   // because a pass may be blocked on their pages. After that, requests wait for the close, so that
   // steady local I/O cannot starve the other node. The caller's pin keeps the family alive.
   void hold_back(const InodeState& inode);
-  // Blocks while the file is between close() and end(), during which the release writes it back.
+  // Blocks while the file is closed for a release, which writes it back.
   void wait_for_end(Ino ino) {
     changed_.wait([&] {
-      const FamilyState* fam = d_.cache.find_family(ino.family());
-      return !fam || fam->closed.at(ino.index()) == LockMode::kNone || d_.stream.fenced();
+      const LockRelease* release = d_.locks.release_of(ino.family());
+      return !release || !release->closed || !release->lowers(ino) || d_.stream.fenced();
     });
   }
 
@@ -74,11 +63,11 @@ class ReleaseGate {
   rt::Condition changed_;
 };
 
-inline void ReleaseGate::drain_reads(FamilyState& fam) {
+inline void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release) {
   const auto in_flight = [&](const auto& file) {
     const auto& [ino, reads] = file;
     if (ino.family() != fam.family) return false;
-    const LockMode kept = fam.keep.files.at(ino.index());
+    const LockMode kept = release.keep.files.at(ino.index());
     return std::any_of(reads.begin(), reads.end(),
                        [kept](const PendingRequest& r) { return r.admitted > kept; });
   };
@@ -97,15 +86,17 @@ inline void ReleaseGate::drain_reads(FamilyState& fam) {
 }
 
 inline void ReleaseGate::hold_back(const InodeState& inode) {
-  const FamilyState* fam = d_.cache.find_family(inode.ino.family());
-  if (!fam || !fam->closing) return;
-  const std::uint32_t index = inode.ino.index();
-  if (meta::covers(fam->keep.files.at(index), d_.locks.usable(inode.ino.family()).files.at(index)))
+  const Family family = inode.ino.family();
+  const LockRelease* release = d_.locks.release_of(family);
+  if (!release ||
+      meta::covers(release->keep.files.at(inode.ino.index()), d_.cache.file_lock(inode.ino)))
     return;
+  const FamilyState* fam = d_.cache.find_family(family);
   const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   rt::sleep_for(std::chrono::milliseconds(1 + std::min(fam->passes, kOpenPasses)));
   changed_.wait([&] {
-    return !fam->closing || fam->passes < kOpenPasses || !fam->closed.none() || d_.stream.fenced();
+    const LockRelease* current = d_.locks.release_of(family);
+    return !current || fam->passes < kOpenPasses || current->closed || d_.stream.fenced();
   });
 }
 

@@ -125,9 +125,10 @@ TEST(ReplyBuilder, TimeoutsEndBeforeTheLeaseAndAtARelease) {
     fs.stale_names.add(root.family, rt::now() + 1s);
     EXPECT_EQ(fs.replies.reply_of(*root.dir).attr_timeout, 0s);
     fs.stale_names.remove(root.family);
-    ReleaseGate::begin(root, {});
-    EXPECT_EQ(fs.replies.getattr_reply(*root.dir).attr_timeout, 0s);
-    EXPECT_EQ(fs.replies.negative(root, "y").entry_timeout, 0s);
+    fs.during_release([&] {
+      EXPECT_EQ(fs.replies.getattr_reply(*root.dir).attr_timeout, 0s);
+      EXPECT_EQ(fs.replies.negative(root, "y").entry_timeout, 0s);
+    });
   });
 }
 

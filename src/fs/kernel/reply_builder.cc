@@ -126,7 +126,7 @@ Nanos ReplyBuilder::attr_timeout(const FamilyState& fam) const {
 }
 
 Nanos ReplyBuilder::revocable_timeout(const FamilyState& fam) const {
-  if (fam.closing || d_.stale_names.contains(fam.family)) return Nanos{0};
+  if (d_.cache.is_releasing(fam.family) || d_.stale_names.contains(fam.family)) return Nanos{0};
   return std::clamp(d_.membership.deadline() - rt::now() - kReplySlack, Nanos{0}, kMaxAttrTimeout);
 }
 

@@ -50,10 +50,9 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
   return inode;
 }
 
-void InodeAllocator::return_unused(FamilyState& dir, Transaction& txn) {
+void InodeAllocator::return_unused(FamilyState& dir, const FileModes& kept, Transaction& txn) {
   if (!dir.allocates_here() || dir.dir->rec.birth_bound <= dir.birth_next) return;
   // The next holder starts behind the indices that this node keeps (ReleasePolicy).
-  const FileModes& kept = dir.keep.files;
   if (kept.at(kMaxIndex) == LockMode::kNone && kept.at(dir.birth_next) != LockMode::kNone)
     for (const meta::FileRange& range : kept.ranges())
       if (range.first <= dir.birth_next) dir.birth_next = std::max(dir.birth_next, range.last + 1);

@@ -42,7 +42,7 @@ class InodeAllocator {
   Result<InodeRef> create(Attempt& a, const Caller& caller, FamilyState& dir, const NewInode& what,
                           Transaction& txn);
   // Lowers the limit to the next index when the directory's exclusive lock is released.
-  static void return_unused(FamilyState& dir, Transaction& txn);
+  static void return_unused(FamilyState& dir, const FileModes& kept, Transaction& txn);
   // Raises the limit again for the node that gets the directory, which can then create files
   // without waiting for a commit. Returns its first index, or 0. No other node uses those indices.
   static std::uint32_t reserve_for_next_holder(FamilyState& dir, Transaction& txn);

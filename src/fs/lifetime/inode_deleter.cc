@@ -63,7 +63,8 @@ void InodeDeleter::delete_directory(FamilyState& fam, Transaction& txn) {
   const LockModes all{LockMode::kExclusive, LockMode::kExclusive};
   const bool open = !d_.opens.in_family(fam.family).empty();
   if (fam.files_complete && fam.files.empty() && rec.birth_family == fam.family && !open &&
-      fam.pins == 0 && fam.holds.empty() && !fam.closing && d_.locks.usable(fam.family) == all) {
+      fam.pins == 0 && fam.holds.empty() && !d_.cache.is_releasing(fam.family) &&
+      d_.locks.usable(fam.family) == all) {
     const Family f = fam.family;
     d_.prefetcher.note_dropped(fam);
     d_.locks.abandon(txn.step(), f);

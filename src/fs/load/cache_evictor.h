@@ -48,7 +48,8 @@ inline void CacheEvictor::run() {
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time cutoff = rt::now() - kMinIdle;
     for (auto& [f, fam] : d_.cache.families())
-      if (fam->pins == 0 && !fam->closing && fam->last_used < cutoff && !d_.loader.is_loading(f))
+      if (fam->pins == 0 && !d_.cache.is_releasing(fam->family) && fam->last_used < cutoff &&
+          !d_.loader.is_loading(f))
         idle.emplace_back(fam->last_used, fam.get());
     std::sort(idle.begin(), idle.end());
     std::size_t excess = d_.cache.inode_count() - d_.max_inodes * 9 / 10;

@@ -40,8 +40,6 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
   const bool upgraded = before.names == LockMode::kShared && now.names == LockMode::kExclusive;
   fam.handed_over = fam.handed_over || upgraded || data.requested;
   FamilyContents contents = FamilyContents::from(std::move(data));
-  fam.closing = false;
-  fam.closed = {};
   fam.last_used = rt::now();
   decode_inodes(fam, before, now, contents);
   if (before.names == LockMode::kNone && now.names != LockMode::kNone)

@@ -44,7 +44,7 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
     if (!dir->dir) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
     d_.walks.note_opened(*dir);
     OpenReply reply = d_.opener.open(ino, 0, true);
-    reply.cache_readdir = !dir->closing && d_.opens.info(ino)->handles == 1;
+    reply.cache_readdir = !d_.cache.is_releasing(dir->family) && d_.opens.info(ino)->handles == 1;
     reply.keep_cache =
         reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
                                                  [dir] { return layout_of(*dir); });
