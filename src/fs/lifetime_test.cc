@@ -16,7 +16,7 @@ TEST(InodeAllocator, ReservesAheadAndReturnsUnusedNumbers) {
 
 TEST(InodeAllocator, ContinuesInANewFamily) {
   with_fs([](Fs& fs) {
-    fs.root().birth_next = kMaxIndex;
+    fs.root().numbers.resume_at(kMaxIndex);
     EXPECT_EQ(fs.file("a")->ino, Ino(kRootFamily, kMaxIndex));
     const Family next{kRootFamily.v + 1};
     EXPECT_EQ(fs.file("b")->ino, Ino(next, 1));

@@ -20,13 +20,14 @@ TEST(MetadataLoader, TheCacheWinsOverEtcd) {
     for (const char* name : {"a", "b", "c", "d", "e", "f"}) fs.file(name);
     fs.release(kRootFamily);
     FamilyState& root = fs.root();
-    EXPECT_FALSE(root.entries_complete);
-    root.erase("a");  // as by an uncommitted unlink
+    EXPECT_FALSE(root.names.complete());
+    Transaction uncommitted(fs.store);
+    uncommitted.erase_entry(root, "a");
     ASSERT_TRUE(fs.loader.load_complete(kRootFamily));
-    EXPECT_TRUE(root.entries_complete);
-    EXPECT_FALSE(root.find("a"));
-    EXPECT_EQ(root.entries.size(), 5U);
-    EXPECT_EQ(root.files.size(), 6U);
+    EXPECT_TRUE(root.names.complete());
+    EXPECT_FALSE(root.names.find("a"));
+    EXPECT_EQ(root.names.entries().size(), 5U);
+    EXPECT_EQ(root.files.all().size(), 6U);
   });
 }
 

@@ -135,17 +135,17 @@ TEST(MetadataCache, CountsInodesAndKeepsTombstones) {
       inode->ino = Ino(fam.family, i);
       cache.insert(fam, inode);
     }
-    const InodeRef file = fam.files.at(1);
+    const InodeRef file = fam.files.find(1);
     EXPECT_FALSE(cache.find_locked(file->ino));
     EXPECT_FALSE(cache.try_pin(*file));
     cache.delete_file(*file, StepNo{9});
     EXPECT_TRUE(file->gone);
-    EXPECT_EQ(fam.deleted.at(1), StepNo{9});
+    EXPECT_TRUE(fam.files.knows(1) && !fam.files.find(1));
     EXPECT_EQ(cache.inode_count(), 3U);
     cache.drop_files(fam, FileModes::one(2, kShared));
     cache.drop_names(fam);
     EXPECT_EQ(cache.inode_count(), 1U);
-    EXPECT_TRUE(fam.deleted.empty());
+    EXPECT_FALSE(fam.files.knows(1));
   });
 }
 
@@ -169,14 +169,14 @@ TEST(Transaction, ChangesCachedAndStoredEntriesTogether) {
   with_fs([](Fs& fs) {
     const Ino a = fs.file("a")->ino, b = fs.file("b")->ino;
     Transaction txn(fs.store);
-    txn.put_entry(fs.root(), "a", *fs.root().find("b"));
+    txn.put_entry(fs.root(), "a", *fs.root().names.find("b"));
     EXPECT_EQ(fs.usage.last_entry.before, a);
     EXPECT_EQ(fs.usage.last_entry.after, b);
     txn.erase_entry(fs.root(), "b");
     txn.commit();
-    EXPECT_EQ(fs.root().find("a")->ino, b);
+    EXPECT_EQ(fs.root().names.find("a")->ino, b);
     EXPECT_EQ(meta::decode_dirent(fs.stored(fs.keys.dirent(kRootIno, "a")).value())->ino, b);
-    EXPECT_FALSE(fs.root().find("b"));
+    EXPECT_FALSE(fs.root().names.find("b"));
     EXPECT_FALSE(fs.stored(fs.keys.dirent(kRootIno, "b")));
   });
 }
@@ -290,9 +290,9 @@ TEST(OpenReferences, DeletesOnlyThoseOfEndedEpochs) {
     fs.world.put(fs.keys.hold(live, "b"), meta::encode_hold(Epoch{2}, true));
     fs.world.put(fs.keys.hold(dead, "b"), meta::encode_hold(Epoch{1}));
     rt::sleep_for(1s);
-    EXPECT_TRUE(fs.root().held_elsewhere(live));
+    EXPECT_TRUE(fs.root().peers.is_open(live));
     EXPECT_TRUE(*fs.open_refs.runs_elsewhere(live));
-    EXPECT_FALSE(fs.root().held_elsewhere(dead));
+    EXPECT_FALSE(fs.root().peers.is_open(dead));
     EXPECT_FALSE(fs.stored(fs.keys.hold(dead, "b")));
   });
 }

@@ -135,12 +135,12 @@ Result<void> Advisory::find_mode(File& file) {
     if (file.mode != Mode::kUnknown) return {};
     LockMode mode = held(file);
     const FamilyState* fam = d_.cache.find_family(f);
-    const bool shared = mode != LockMode::kNone && fam && fam->plocks.contains(file.ino);
+    const bool shared = mode != LockMode::kNone && fam && fam->peers.has_lock_list(file.ino);
     if (!shared) mode = LockMode::kExclusive;
     auto inode = a.inode(file.ino, mode);
     if (!inode) return inode.error();
     fam = d_.cache.find_family(f);
-    const bool local = !fam->plocks.contains(file.ino);
+    const bool local = !fam->peers.has_lock_list(file.ino);
     if (local) file.witness = erase_witnesses(file.ino);
     // A fenced node must not find its witness after this one has granted a lock.
     if (local && witnesses_erased_ > d_.stream.last_committed()) {
@@ -315,7 +315,7 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     file.last_foreign = file.last_used = rt::now();
     file.uses = 0;
     out.push_back({d_.keys.plock(file.ino), file.own_value});
-    if (kept == LockMode::kShared) d_.cache.family(family).plocks.insert(file.ino);
+    if (kept == LockMode::kShared) d_.cache.family(family).peers.add_lock_list(file.ino);
     file.changed.notify_all();
     if (!file.list.waiting.empty()) follow_in_background(file);
   }

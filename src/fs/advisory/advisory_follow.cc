@@ -139,7 +139,7 @@ void Advisory::make_local(File& file) {
     drop_dead(file.list, [this](const NodeName& n, Epoch e) { return current(n, e); });
     set_mode(file, Mode::kLocal);
     file.revision = {};
-    d_.cache.family(file.ino.family()).plocks.erase(file.ino);
+    d_.cache.family(file.ino.family()).peers.erase_lock_list(file.ino);
     note_local(file);
     if (!file.list.empty()) store_witness_soon(file);
   }

@@ -1,30 +1,20 @@
-// FamilyState: what this node knows of one family: the directory with its entries (covered by the
-// lock's names part) and the inodes born in it (files part). Exists only while some part is held.
-//
-// Incomplete parts: entries and inodes may be known singly. A name or index that this node has
-// removed stays in absent/deleted, because etcd may still show it: what memory knows always wins
-// over what is read later. A complete files part can become incomplete again, with a grant of more
-// ranges: so an index leaves deleted only when its deletion has committed, too, and every read that
-// is under way then is thrown away when the part becomes incomplete (files_generation).
+// FamilyState: what this node knows of one family. It exists only while some part of the family's
+// lock is held. Each part keeps its state private, and none of their members blocks unless it says
+// so.
 #pragma once
 
 #include <algorithm>
 #include <cstdint>
 #include <map>
-#include <memory>
 #include <set>
 #include <string>
-#include <string_view>
 #include <unordered_map>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
-#include "base/ids.h"
-#include "base/units.h"
 #include "cluster/lock_client.h"
-#include "fs/cache/entry_log.h"
-#include "fs/cache/inode_state.h"
+#include "fs/cache/directory.h"
+#include "fs/cache/file_table.h"
 #include "fs/cache/listing_cache.h"
 #include "rt/rt.h"
 
@@ -35,162 +25,136 @@ using cluster::LockMode;
 using cluster::LockModes;
 using cluster::LockRelease;
 
-inline constexpr std::size_t kLeastSweep = 4096;
-// For entries that lapse without an event: looks through `map` when it has `at` of them, and next
-// when there are twice as many as stayed.
-template <class Map, class Lapsed>
-void sweep(Map& map, std::size_t& at, Lapsed lapsed) {
-  if (map.size() < at) return;
-  std::erase_if(map, lapsed);
-  at = std::max(kLeastSweep, 2 * map.size());
-}
+// What etcd says of other nodes' use of the locked files. Under the lock, nothing can be added.
+class PeerRecords {
+ public:
+  using Holder = std::pair<Ino, NodeName>;
 
-// Unique in the process; compared for equality only.
-inline std::uint64_t next_generation() {
-  static std::uint64_t last = 0;
-  return ++last;
-}
+  // Open references of current epochs.
+  void add_open(Holder holder, Epoch epoch) { opens_.emplace(std::move(holder), epoch); }
+  bool has_opens() const { return !opens_.empty(); }
+  bool is_open(Ino file) const {
+    const auto it = opens_.lower_bound({file, NodeName()});
+    return it != opens_.end() && it->first.first == file;
+  }
+  template <class Ended>
+  void erase_opens(Ended ended) {
+    std::erase_if(opens_, [&](const auto& open) { return ended(open.first, open.second); });
+  }
 
-struct StringHash {
-  using is_transparent = void;
-  std::size_t operator()(std::string_view s) const { return std::hash<std::string_view>{}(s); }
+  // The values of open references that witness an ended epoch's advisory locks.
+  void add_witness(Holder holder, std::string value) {
+    witnesses_.emplace(std::move(holder), std::move(value));
+  }
+  std::vector<std::pair<NodeName, std::string>> take_witnesses(Ino file);
+
+  // The files whose advisory locks are stored in etcd.
+  void add_lock_list(Ino file) { lock_lists_.insert(file); }
+  bool has_lock_list(Ino file) const { return lock_lists_.contains(file); }
+  bool erase_lock_list(Ino file) { return lock_lists_.erase(file) > 0; }
+
+  template <class Which>
+  void forget(Which which) {
+    std::erase_if(opens_, [&](const auto& open) { return which(open.first.first); });
+    std::erase_if(witnesses_, [&](const auto& witness) { return which(witness.first.first); });
+    std::erase_if(lock_lists_, which);
+  }
+
+ private:
+  std::map<Holder, Epoch> opens_;
+  std::map<Holder, std::string> witnesses_;
+  std::set<Ino> lock_lists_;
 };
 
-struct DirEntry {
-  Ino ino;
-  std::uint64_t cookie = 0;
-  std::uint8_t type = 0;  // DT_*
-  Time kernel_until{};    // the kernel may answer this name from its cache until then
+// The unused indices of the family, for the directory whose files are created in it. An index is
+// given out only below a limit that has committed, or that a lost step would take away together
+// with the directory. No number is therefore given twice.
+class FileNumbers {
+ public:
+  bool known() const { return next_ != 0; }
+  std::uint32_t next() const { return next_; }
+  bool available() const { return next_ < limit_; }
+  std::uint32_t take() { return next_++; }
+
+  void resume_at(std::uint32_t stored_limit) { next_ = limit_ = stored_limit; }
+  void raise_limit(std::uint32_t committed) { limit_ = std::max(limit_, committed); }
+  // The previous holder has left the indices from `first` to the limit to this node.
+  void use_reserved(std::uint32_t first);
+  void forget() { resume_at(0); }
+
+ private:
+  std::uint32_t next_ = 0, limit_ = 0;
+};
+
+// The operations that use the family's inodes across blocking calls. See Pin.
+class FamilyPins {
+ public:
+  bool any() const { return count_ > 0; }
+  // Blocks until `done`, which is evaluated whenever a pin ends.
+  template <class Done>
+  void wait(Done done) {
+    dropped_.wait(done);
+  }
+
+ private:
+  friend class MetadataCache;
+  unsigned count_ = 0;
+  rt::Condition dropped_;
+};
+
+// How the family was used lately. Eviction and prefetching depend on it; correctness does not.
+class AccessHistory {
+ public:
+  void note_used() { last_used_ = rt::now(); }
+  Time last_used() const { return last_used_; }
+  void note_listed() { listed_at_ = rt::now(); }  // a part of the directory
+  Time listed_at() const { return listed_at_; }
+  // A small file is read from the device. True if that continues a traversal of the directory.
+  bool note_small_read() {
+    return rt::now() <= std::max(listed_at_, std::exchange(small_read_at_, rt::now())) + 1s;
+  }
+
+  // Each of these returns true once per event.
+  bool mark_prefetched() { return !std::exchange(prefetched_, true); }
+  bool take_prefetched() { return std::exchange(prefetched_, false); }
+  void note_handed_over() { handed_over_ = true; }  // the lock came from another node
+  bool take_handed_over() { return std::exchange(handed_over_, false); }
+  bool begin_walk(const Directory& names) {
+    return std::exchange(walked_, names.generation()) != names.generation();
+  }
+
+ private:
+  Time last_used_{}, listed_at_{}, small_read_at_{};
+  std::uint64_t walked_ = 0;  // the generation of the directory
+  bool prefetched_ = false, handed_over_ = false;
 };
 
 struct FamilyState {
   explicit FamilyState(Family f) : family(f) {}
-  using Entries = std::unordered_map<std::string, DirEntry, StringHash, std::equal_to<>>;
+
+  const InodeRef& dir() const { return names.inode(); }
+  // The directory's new files get their numbers from this family.
+  bool allocates_here() const { return dir() && dir()->rec.birth_family == family; }
 
   const Family family;
+  Directory names;
+  FileTable files;
+  PeerRecords peers;
+  FileNumbers numbers;
+  FamilyPins pins;
+  AccessHistory history;
 
-  // names part
-  bool names_loaded = false;  // dir and some or all entries stand here
-  InodeRef dir;               // null with names_loaded: there is no such directory
-  Entries entries;
-  bool entries_complete = false;
-  Revision read_at;  // of the store, in this tenure
-  EntryLog entry_log;
-  std::unordered_set<std::string, StringHash, std::equal_to<>> absent;  // while incomplete
-  unsigned single_loads = 0;
-  bool listed = false;                                  // order is kept from the first listing on
-  std::map<std::uint64_t, Entries::value_type*> order;  // by cookie
-  std::unordered_map<std::string, Time, StringHash, std::equal_to<>> negatives;  // told the kernel
-  std::size_t negatives_sweep = kLeastSweep;  // so many: those that have run out are removed
-  Time names_given{}, names_until{};          // when a name was last handed out; none holds beyond
-  Time attrs_given{};  // when attributes were last answered that the kernel may keep
-  // CREATEs that were answered with such, when, and have not used their handle since.
+  // What the kernel may cache.
+  std::unordered_map<std::string, Time, StringHash, std::equal_to<>> negatives;
+  std::size_t negatives_sweep = kLeastSweep;
+  Time names_given{}, names_until{}, attrs_given{}, admits_reads_until{}, read_replied{};
   std::unordered_map<std::uint64_t, Time> untaken;
   rt::Condition all_taken;
-
-  // files part: of the ranges that are held
-  bool files_complete = false;  // all inodes there are in them stand here
-  std::unordered_map<std::uint32_t, InodeRef> files;
-  unsigned single_file_loads = 0;
-  std::unordered_map<std::uint32_t, StepNo> deleted;  // with the step, kNotAppended: to come
-  std::size_t deleted_sweep = kLeastSweep;            // so many: those that may go are removed
-  std::vector<InodeRef> forgotten;  // deleted while pinned: no release before that has ended
-  static constexpr StepNo kNotAppended{UINT64_MAX};
-  std::map<std::pair<Ino, NodeName>, Epoch> holds;  // other nodes' open files, of current epochs
-  // The values of open references that witness an ended epoch's advisory locks.
-  std::map<std::pair<Ino, NodeName>, std::string> witnesses;
-  std::set<Ino> plocks;  // files whose advisory locks stand in etcd: no other has appeared since
-  // Indices below it stand under a committed birth bound, or under one that a lost step would take
-  // away with the directory itself: only those are given, so that no number is ever given twice.
-  std::uint32_t birth_safe = 0;
-  std::uint32_t birth_next = 0;  // next index to be given by the directory whose birth family it is
-
-  // release
-  Time admits_reads_until{};  // while closing: a READ that starts before then is waited for
-  unsigned passes = 0;        // passes over the kernel's pages of the present release
-  unsigned pins = 0;          // operations under way across a blocking call
-  rt::Condition unpinned;
-  // Changed whenever something of the part is dropped or newly held: a load that began before is
-  // void. Never the same twice, also not in the next life of the family.
-  std::uint64_t names_generation = next_generation(), files_generation = next_generation();
-  Time last_used{};
-  bool ahead = false;        // got by walking ahead and not used yet
-  bool handed_over = false;  // its lock came from another node, and no tree walk has noted that
-  ListingCache listing;      // of this tenure
-  Time listed_at{};          // when a part of it was last answered
-  Time read_replied{};       // when a READ last filled pages of the kernel
-  Time small_read_at{};      // when a small file was last read from the device
-  bool walked = false;       // its subdirectories were queued for the walk
-
-  // The directory's new files get their numbers from this family.
-  bool allocates_here() const { return dir && dir->rec.birth_family == family; }
-  bool held_elsewhere(Ino ino) const {  // another node has it open
-    auto it = holds.lower_bound({ino, NodeName()});
-    return it != holds.end() && it->first.first == ino;
-  }
+  unsigned passes = 0;
+  ListingCache listing;
   void handed_out(Time when, Time until) {
     names_given = std::max(names_given, when);
     names_until = std::max(names_until, until);
-  }
-  DirEntry* find(std::string_view name) {
-    auto it = entries.find(name);
-    return it == entries.end() ? nullptr : &it->second;
-  }
-  void insert(std::string_view name, DirEntry entry) {
-    auto [it, fresh] = entries.try_emplace(std::string(name), entry);
-    if (!fresh) {
-      if (listed) order.erase(it->second.cookie);
-      it->second = entry;
-    }
-    if (listed) order[entry.cookie] = &*it;
-    if (!entries_complete) absent.erase(std::string(name));
-  }
-  void erase(std::string_view name) {
-    auto it = entries.find(name);
-    if (it == entries.end()) return;
-    if (listed) order.erase(it->second.cookie);
-    entries.erase(it);
-    if (!entries_complete) absent.emplace(name);
-  }
-  void keep_order();
-  void drop_names() {
-    names_generation = next_generation();
-    names_loaded = entries_complete = listed = walked = false;
-    listing.clear();
-    order.clear();
-    entries.clear();
-    entry_log = {};
-    absent.clear();
-    negatives.clear();
-    single_loads = 0;
-    if (dir) dir->gone = true;
-    dir.reset();
-  }
-  void drop_files() {
-    files_generation = next_generation();
-    for (auto& [index, inode] : files) inode->gone = true;
-    files.clear();
-    deleted.clear();
-    holds.clear();
-    witnesses.clear();
-    plocks.clear();
-    files_complete = false;
-    single_file_loads = 0;
-  }
-  // Those that `keep` does not cover.
-  void drop_files(const cluster::FileModes& keep) {
-    files_generation = next_generation();
-    const auto goes = [&](std::uint32_t index) {
-      return keep.at(index) == cluster::LockMode::kNone;
-    };
-    std::erase_if(files, [&](auto& f) {
-      if (goes(f.first)) f.second->gone = true;
-      return goes(f.first);
-    });
-    std::erase_if(deleted, [&](const auto& d) { return goes(d.first); });
-    std::erase_if(holds, [&](const auto& h) { return goes(h.first.first.index()); });
-    std::erase_if(witnesses, [&](const auto& w) { return goes(w.first.first.index()); });
-    std::erase_if(plocks, [&](Ino ino) { return goes(ino.index()); });
   }
 };
 

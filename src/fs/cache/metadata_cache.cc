@@ -1,29 +1,6 @@
 #include "fs/cache/metadata_cache.h"
 
-#include <cstdint>
-#include <map>
-#include <string_view>
-
 namespace etcfs::fs {
-namespace {
-
-constexpr std::uint64_t kAfterDotDot = 3;  // the lowest cookie that a listing returns
-
-void add_pin(FamilyState& fam, InodeState& inode, Pin::For what) {
-  fam.pins++;
-  inode.pins++;
-  if (what == Pin::For::kChange) inode.writer_pins++;
-}
-
-void drop_pin(FamilyState& fam, InodeState& inode, Pin::For what) {
-  ETCFS_ASSERT(fam.pins > 0 && inode.pins > 0);
-  inode.pins--;
-  fam.pins--;
-  if (what == Pin::For::kChange) inode.writer_pins--;
-  fam.unpinned.notify_all();
-}
-
-}  // namespace
 
 FamilyState& MetadataCache::family(Family f) {
   auto& slot = families_[f];
@@ -38,80 +15,74 @@ FamilyState* MetadataCache::find_family(Family f) const {
 
 InodeRef MetadataCache::find_file(Ino ino) const {
   const FamilyState* fam = find_family(ino.family());
-  if (!fam) return nullptr;
-  const auto it = fam->files.find(ino.index());
-  return it == fam->files.end() ? nullptr : it->second;
+  return fam ? fam->files.find(ino.index()) : nullptr;
 }
 
 InodeRef MetadataCache::find_locked(Ino ino) const {
   if (!ino.is_directory()) return file_lock(ino) != LockMode::kNone ? find_file(ino) : nullptr;
   const FamilyState* fam = find_family(ino.family());
-  return fam && d_.locks.usable(ino.family()).names != LockMode::kNone ? fam->dir : nullptr;
+  return fam && d_.locks.usable(ino.family()).names != LockMode::kNone ? fam->dir() : nullptr;
 }
 
 void MetadataCache::insert(FamilyState& fam, const InodeRef& inode) {
   inode_count_++;
   if (inode->ino.is_directory())
-    fam.dir = inode;
+    fam.names.inode_ = inode;
   else
-    fam.files.emplace(inode->ino.index(), inode);
+    fam.files.insert(inode);
   if (inode->ino == kRootIno) root_ = inode;
 }
 
+void MetadataCache::set_all_files_loaded(FamilyState& fam) {
+  fam.files.complete_ = true;
+  fam.files.sweep_tombstones(d_.stream.last_committed());
+}
+
 void MetadataCache::delete_file(InodeState& inode, StepNo by) {
-  FamilyState& fam = family(inode.ino.family());
-  inode.gone = true;
-  inode_count_--;
-  fam.deleted.insert_or_assign(inode.ino.index(), by);
-  if (const auto it = fam.files.find(inode.ino.index()); it != fam.files.end()) {
-    if (inode.pins > 0) fam.forgotten.push_back(it->second);
-    fam.files.erase(it);
-  }
-  // A load in flight may still return a deleted inode, so the sweep must invalidate that load.
-  if (!fam.files_complete && fam.deleted.size() >= fam.deleted_sweep)
-    fam.files_generation = next_generation();
-  sweep_deleted(fam);
+  FileTable& files = family(inode.ino.family()).files;
+  evict(inode);
+  files.erase(inode, by);
+  files.sweep_tombstones(d_.stream.last_committed());
 }
 
 void MetadataCache::deleted_by(Ino ino, StepNo step) {
   FamilyState* fam = find_family(ino.family());
   if (!fam) return;
-  if (const auto found = fam->deleted.find(ino.index()); found != fam->deleted.end())
+  auto& tombstones = fam->files.tombstones_;
+  if (const auto found = tombstones.find(ino.index()); found != tombstones.end())
     found->second = step;
 }
 
 void MetadataCache::cancel_deletion(Ino ino) {
   FamilyState* fam = find_family(ino.family());
   if (!fam) return;
-  fam->deleted.erase(ino.index());
-  fam->files_complete = false;  // the next use reloads the inode
-}
-
-void MetadataCache::sweep_deleted(FamilyState& fam) {
-  sweep(fam.deleted, fam.deleted_sweep,
-        [committed = d_.stream.last_committed()](const auto& deleted) {
-          return deleted.second <= committed;
-        });
+  fam->files.tombstones_.erase(ino.index());
+  fam->files.complete_ = false;  // the next use reloads the inode
 }
 
 void MetadataCache::delete_directory(FamilyState& fam) {
-  fam.dir->gone = true;
-  fam.dir.reset();
-  inode_count_--;
+  evict(*fam.dir());
+  fam.names.inode_.reset();
 }
 
 void MetadataCache::drop_names(FamilyState& fam) {
-  if (fam.dir) inode_count_--;
-  fam.drop_names();
+  if (fam.dir()) evict(*fam.dir());
+  fam.names.clear();
+  fam.listing.clear();
+  fam.negatives.clear();
 }
 
 void MetadataCache::drop_files(FamilyState& fam, const FileModes& keep) {
-  const std::size_t before = fam.files.size();
-  if (keep.none())
-    fam.drop_files();
-  else
-    fam.drop_files(keep);
-  inode_count_ -= before - fam.files.size();
+  const auto goes = [&](Ino ino) { return keep.at(ino.index()) == LockMode::kNone; };
+  for (const auto& [index, file] : fam.files.all())
+    if (goes(file->ino)) evict(*file);
+  fam.files.keep_only(keep);
+  fam.peers.forget(goes);
+}
+
+void MetadataCache::evict(InodeState& inode) {
+  inode.gone = true;
+  inode_count_--;
 }
 
 bool MetadataCache::try_pin(InodeState& inode) {
@@ -119,14 +90,14 @@ bool MetadataCache::try_pin(InodeState& inode) {
   FamilyState* fam = find_family(inode.ino.family());
   if (!fam) return false;
   if (file_lock(inode.ino) != LockMode::kExclusive) return false;
-  add_pin(*fam, inode, Pin::For::kChange);
+  add_pin(*fam, inode, /*writer=*/true);
   return true;
 }
 
 void MetadataCache::unpin(InodeState& inode) {
   FamilyState* fam = find_family(inode.ino.family());
   ETCFS_ASSERT(fam);
-  drop_pin(*fam, inode, Pin::For::kChange);
+  drop_pin(*fam, inode, /*writer=*/true);
 }
 
 InodeRef MetadataCache::pinned_for_change(Ino ino) const {
@@ -134,32 +105,25 @@ InodeRef MetadataCache::pinned_for_change(Ino ino) const {
   return file && file->writer_pins > 0 ? file : nullptr;
 }
 
+void MetadataCache::add_pin(FamilyState& fam, InodeState& inode, bool writer) {
+  fam.pins.count_++;
+  inode.pins++;
+  inode.writer_pins += writer;
+}
+
+void MetadataCache::drop_pin(FamilyState& fam, InodeState& inode, bool writer) {
+  ETCFS_ASSERT(fam.pins.any() && inode.pins > 0);
+  fam.pins.count_--;
+  inode.pins--;
+  inode.writer_pins -= writer;
+  fam.pins.dropped_.notify_all();
+}
+
 Pin::Pin(MetadataCache& cache, InodeRef inode, For what)
     : inode_(std::move(inode)), family_(cache.family(inode_->ino.family())), what_(what) {
-  add_pin(family_, *inode_, what_);
+  MetadataCache::add_pin(family_, *inode_, what_ == For::kChange);
 }
 
-Pin::~Pin() { drop_pin(family_, *inode_, what_); }
-
-// A damaged entry has no cookie, or one that is taken or out of range. It is listed at an unused
-// one.
-void FamilyState::keep_order() {
-  const bool all_placed = order.size() == entries.size() && !order.contains(0);
-  if (std::exchange(listed, true) && all_placed) return;
-  order.clear();
-  const std::uint64_t end = dir ? dir->rec.next_cookie : UINT64_MAX;
-  std::map<std::string_view, Entries::value_type*> unplaced;
-  for (auto& entry : entries) {
-    const std::uint64_t cookie = entry.second.cookie;
-    if (cookie < kAfterDotDot || cookie >= end || !order.emplace(cookie, &entry).second)
-      unplaced.emplace(entry.first, &entry);
-  }
-  std::uint64_t cookie = kAfterDotDot;
-  for (const auto& [name, entry] : unplaced) {
-    while (!order.emplace(cookie, entry).second) ++cookie;
-    entry->second.cookie = cookie;
-    if (cookie >= end) dir->rec.next_cookie = cookie + 1;  // the limit itself was damaged
-  }
-}
+Pin::~Pin() { MetadataCache::drop_pin(family_, *inode_, what_ == For::kChange); }
 
 }  // namespace etcfs::fs

@@ -37,13 +37,13 @@ class MetadataCache {
   void set_root(InodeRef root) { root_ = std::move(root); }
 
   void insert(FamilyState& fam, const InodeRef& inode);
+  // After a load of all locked files. No load in flight may depend on a committed tombstone.
+  void set_all_files_loaded(FamilyState& fam);
   // Replaces a file that step `by` deletes with a tombstone, because etcd may still return it.
-  // After FamilyState::kNotAppended, the caller calls deleted_by() or cancel_deletion().
+  // After FileTable::kNotAppended, the caller calls deleted_by() or cancel_deletion().
   void delete_file(InodeState& inode, StepNo by);
   void deleted_by(Ino ino, StepNo step);
   void cancel_deletion(Ino ino);
-  // Removes committed tombstones if there are many. No load in flight may depend on them.
-  void sweep_deleted(FamilyState& fam);
   void delete_directory(FamilyState& fam);
 
   // After a lock release.
@@ -58,6 +58,11 @@ class MetadataCache {
   InodeRef pinned_for_change(Ino ino) const;
 
  private:
+  friend class Pin;
+  static void add_pin(FamilyState& fam, InodeState& inode, bool writer);
+  static void drop_pin(FamilyState& fam, InodeState& inode, bool writer);
+  void evict(InodeState& inode);
+
   const Deps d_;
   Families families_;
   std::size_t inode_count_ = 0;

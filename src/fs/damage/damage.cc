@@ -86,13 +86,13 @@ InodeRef Damage::substitute(const DirEntry& entry, Ino parent) {
 
 std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
   const auto search = [ino](const FamilyState& family) -> std::optional<Link> {
-    for (const auto& [name, entry] : family.entries)
+    for (const auto& [name, entry] : family.names.entries())
       if (entry.ino == ino) return Link{Ino(family.family, 0), name};
     return std::nullopt;
   };
   const FamilyState* own = d_.cache.find_family(ino.family());
-  if (own != nullptr && own->dir && ino.is_directory()) {
-    const FamilyState* parent = d_.cache.find_family(own->dir->rec.parent.family());
+  if (own != nullptr && own->dir() && ino.is_directory()) {
+    const FamilyState* parent = d_.cache.find_family(own->dir()->rec.parent.family());
     return parent != nullptr ? search(*parent) : std::nullopt;
   }
   if (auto link = own != nullptr ? search(*own) : std::nullopt) return link;

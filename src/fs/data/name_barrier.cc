@@ -29,10 +29,10 @@ bool NameBarrier::find_dirty_files(Ino directory) {
   for (std::vector<Ino> todo{directory}; !todo.empty();) {
     const FamilyState* family = d_.cache.find_family(todo.back().family());
     todo.pop_back();
-    if (!family || !family->entries_complete) return false;
-    searched += family->entries.size();
+    if (!family || !family->names.complete()) return false;
+    searched += family->names.entries().size();
     if (searched > kMaxEntriesSearched) return false;
-    for (const auto& [name, entry] : family->entries) {
+    for (const auto& [name, entry] : family->names.entries()) {
       if (entry.ino.is_directory()) {
         todo.push_back(entry.ino);
       } else if (InodeRef file = d_.cache.find_file(entry.ino);

@@ -74,19 +74,15 @@ Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std
 // A program that traverses a directory reads small files mostly in the order of their creation,
 // which is also their order on the device. The next ones are therefore read with this one.
 bool ReadOp::read_ahead(const InodeRef& inode) {
-  constexpr Nanos kTraversalGap = 1s;
   const std::size_t limit = d_.io.worth_reading_with(*inode);
   FamilyState* fam = limit > 0 ? d_.cache.find_family(inode->ino.family()) : nullptr;
-  if (!fam) return false;
-  const bool isolated = rt::now() > std::max(fam->listed_at, fam->small_read_at) + kTraversalGap;
-  fam->small_read_at = rt::now();
-  if (isolated) return false;
+  if (!fam || !fam->history.note_small_read()) return false;
   std::vector<InodeRef> next;
   const FileModes& held = d_.locks.usable(fam->family).files;
   const std::uint32_t index = inode->ino.index();
   for (std::uint32_t i = index + 1; next.size() + 1 < limit && i < index + 2 * limit; ++i) {
-    const auto file = fam->files.find(i);
-    if (file != fam->files.end() && held.at(i) != LockMode::kNone) next.push_back(file->second);
+    InodeRef file = fam->files.find(i);
+    if (file && held.at(i) != LockMode::kNone) next.push_back(std::move(file));
   }
   d_.io.read_together(inode, next);
   return true;

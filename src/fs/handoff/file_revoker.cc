@@ -26,12 +26,7 @@ void FileRevoker::finish(FamilyState& fam, const LockRelease& release) {
     unlocked.push_back(file->ino);
   }
   d_.retainer.protect_unlocked(std::move(unlocked));
-  fam.unpinned.wait([&] {
-    std::erase_if(fam.forgotten, [](const InodeRef& i) { return i->pins == 0; });
-    return !files.pinned() &&
-           std::none_of(fam.forgotten.begin(), fam.forgotten.end(),
-                        [&](const InodeRef& i) { return release.lowers(i->ino); });
-  });
+  fam.pins.wait([&] { return !fam.files.has_pinned_deletion(release) && !files.pinned(); });
   flush_files(files);
   drop_unwritten(files);
   for (const Ino ino : d_.opens.in_family(fam.family))
@@ -40,7 +35,7 @@ void FileRevoker::finish(FamilyState& fam, const LockRelease& release) {
 }
 
 void FileRevoker::forget(FamilyState& fam, const FileModes& keep) {
-  for (auto& [index, inode] : fam.files)
+  for (auto& [index, inode] : fam.files.all())
     if (keep.at(index) == LockMode::kNone) {
       ETCFS_ASSERT(inode->pins == 0);
       d_.sizes.note_unlocked(*inode);
@@ -53,7 +48,7 @@ FileRevoker::Leaving FileRevoker::leaving(const FamilyState& fam,
                                           const LockRelease& release) const {
   Leaving out;
   const FileModes& have = d_.locks.usable(fam.family).files;
-  for (const auto& [index, inode] : fam.files) {
+  for (const auto& [index, inode] : fam.files.all()) {
     const LockMode stays = release.keep.files.at(index);
     const LockMode had = release.closed ? release.held.files.at(index) : have.at(index);
     if (stays == LockMode::kNone)

@@ -24,21 +24,22 @@ std::vector<meta::Mutation> LockRevoker::prepare_release(Family f, const LockRel
   // Nothing may block between the last invalidation pass and the close.
   d_.release_gate.close(f);
   // A handle that was already open may have cached a new listing meanwhile.
-  if (names_lost && fam->listed_at >= invalidated_at) d_.kernel.invalidate(Ino(f, 0), 0, 0);
+  if (names_lost && fam->history.listed_at() >= invalidated_at)
+    d_.kernel.invalidate(Ino(f, 0), 0, 0);
   // The kernel discards an ACL whose reply is overtaken by this invalidation.
-  if (names_lost && fam->dir) d_.copies.invalidate_acl(*fam->dir);
+  if (names_lost && fam->dir()) d_.copies.invalidate_acl(*fam->dir());
   if (files_lost) d_.file_revoker.finish(*fam, release);
   return release_records(*fam, release);
 }
 
 cluster::GrantAnnotation LockRevoker::annotate_grant(Family f, LockMode mode, std::size_t waiters) {
   FamilyState* fam = d_.cache.find_family(f);
-  if (!fam || !fam->dir || !d_.lease.valid()) return {};
+  if (!fam || !fam->dir() || !d_.lease.valid()) return {};
   meta::GrantNote note;
   Transaction txn(d_.store);
   if (mode == LockMode::kExclusive)
     note.first_reserved = InodeAllocator::reserve_for_next_holder(*fam, txn);
-  if (d_.retained.is_large(*fam)) note.history = fam->entry_log.finish_turn(waiters + 1);
+  if (d_.retained.is_large(*fam)) note.history = fam->names.finish_turn(waiters + 1);
   return {meta::encode(note), txn.take_mutations()};
 }
 
@@ -47,9 +48,9 @@ void LockRevoker::on_released(Family f, const LockRelease& release) {
   if (!fam) return;
   const LockModes& keep = release.keep;
   if (keep.names == LockMode::kNone) {
-    if (fam->dir) {
-      d_.hints.note_released(f, fam->allocates_here() ? fam->birth_next : kMaxIndex);
-      d_.removed.note_unlocked(fam->dir->ino, fam->dir->rec);
+    if (fam->dir()) {
+      d_.hints.note_released(f, fam->allocates_here() ? fam->numbers.next() : kMaxIndex);
+      d_.removed.note_unlocked(fam->dir()->ino, fam->dir()->rec);
       d_.allocator.note_released(*fam);
     }
     d_.retained.retain(*fam);

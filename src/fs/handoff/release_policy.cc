@@ -36,8 +36,8 @@ void weaken(FileModes& keep, LockMode limit, const FileModes& exempt) {
 }
 
 FileModes unused_indices(const FamilyState& fam) {
-  if (!fam.allocates_here() || fam.birth_next > kMaxIndex) return {};
-  return FileModes::range(fam.birth_next, kMaxIndex, LockMode::kExclusive);
+  if (!fam.allocates_here() || fam.numbers.next() > kMaxIndex) return {};
+  return FileModes::range(fam.numbers.next(), kMaxIndex, LockMode::kExclusive);
 }
 
 void release_range(FileModes& keep, std::uint32_t first, std::uint32_t last) {
@@ -57,7 +57,7 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
   // A node that will create files also needs the unused indices.
   if (asked.names == LockMode::kExclusive && fam->allocates_here()) {
     const bool creating = held.names == LockMode::kExclusive && d_.hints.is_steady(f);
-    release_range(keep.files, fam->birth_next + (creating ? kLateCreates : 0), kMaxIndex);
+    release_range(keep.files, fam->numbers.next() + (creating ? kLateCreates : 0), kMaxIndex);
   }
   if (asked.names == LockMode::kShared && asked.files.none()) share_with_reader(*fam, keep.files);
   if (keep.names == LockMode::kNone && (spread ? d_.hints.is_steady(f) : d_.hints.moves_whole(f)))
@@ -74,7 +74,7 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
 cluster::Pace ReleasePolicy::pace(Family f) const {
   if (!d_.hints.is_steady(f)) return cluster::Pace::kOccasional;
   const FamilyState* fam = d_.cache.find_family(f);
-  return fam && fam->pins > 0 ? cluster::Pace::kInRequest : cluster::Pace::kSteady;
+  return fam && fam->pins.any() ? cluster::Pace::kInRequest : cluster::Pace::kSteady;
 }
 
 void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& keep) const {
@@ -93,7 +93,7 @@ void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& ke
 void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) const {
   std::vector<std::uint32_t> written;
   std::size_t dirty = 0;
-  for (const auto& [index, inode] : fam.files) {
+  for (const auto& [index, inode] : fam.files.all()) {
     if (has_writer(*inode))
       written.push_back(index);
     else if (inode->is_regular() && d_.io.is_dirty(*inode))
@@ -111,15 +111,15 @@ void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, boo
   std::vector<std::uint32_t> in_use;
   std::uint32_t last = 0;
   const bool exclusive = asked == LockMode::kExclusive;
-  for (const auto& [index, inode] : fam.files) {
+  for (const auto& [index, inode] : fam.files.all()) {
     last = std::max(last, index);
     if (spread && !exclusive ? has_writer(*inode) : busy(*inode)) in_use.push_back(index);
   }
   std::sort(in_use.begin(), in_use.end());
   weaken(keep.files, exclusive && spread ? LockMode::kNone : LockMode::kShared,
          merge(ranges_over(in_use), unused_indices(fam)));
-  if (exclusive && fam.files_complete && keep.names != LockMode::kExclusive)
-    release_range(keep.files, std::max(last + 1, fam.birth_next), kMaxIndex);
+  if (exclusive && fam.files.complete() && keep.names != LockMode::kExclusive)
+    release_range(keep.files, std::max(last + 1, fam.numbers.next()), kMaxIndex);
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {

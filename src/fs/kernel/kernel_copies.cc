@@ -44,8 +44,8 @@ void KernelCopies::invalidate_all() {
     const std::vector<Ino> previous = inherited();
     std::vector<Ino> files = previous, listings;
     for (auto& [f, fam] : d_.cache.families()) {
-      if (fam->dir) invalidate_acl(*fam->dir);
-      for (auto& [index, inode] : fam->files) {
+      if (fam->dir()) invalidate_acl(*fam->dir());
+      for (auto& [index, inode] : fam->files.all()) {
         invalidate_acl(*inode);
         if (!inode->kernel_pages) continue;
         inode->kernel_pages = inode->kernel_attrs = false;

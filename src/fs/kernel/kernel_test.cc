@@ -118,15 +118,15 @@ TEST(KernelCopies, InvalidatesPagesAndAclsAfterFencing) {
 TEST(ReplyBuilder, TimeoutsEndBeforeTheLeaseAndAtARelease) {
   with_fs([](Fs& fs) {
     FamilyState& root = fs.root();
-    EXPECT_EQ(rt::now() + fs.replies.reply_of(*root.dir).attr_timeout,
+    EXPECT_EQ(rt::now() + fs.replies.reply_of(*root.dir()).attr_timeout,
               fs.membership.deadline() - kReplySlack);
-    EXPECT_TRUE(root.dir->kernel_attrs);
+    EXPECT_TRUE(root.dir()->kernel_attrs);
     EXPECT_EQ(fs.replies.negative(root, "x").entry_timeout, 1s);
     fs.stale_names.add(root.family, rt::now() + 1s);
-    EXPECT_EQ(fs.replies.reply_of(*root.dir).attr_timeout, 0s);
+    EXPECT_EQ(fs.replies.reply_of(*root.dir()).attr_timeout, 0s);
     fs.stale_names.remove(root.family);
     fs.during_release([&] {
-      EXPECT_EQ(fs.replies.getattr_reply(*root.dir).attr_timeout, 0s);
+      EXPECT_EQ(fs.replies.getattr_reply(*root.dir()).attr_timeout, 0s);
       EXPECT_EQ(fs.replies.negative(root, "y").entry_timeout, 0s);
     });
   });

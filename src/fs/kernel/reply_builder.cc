@@ -61,7 +61,7 @@ AttrReply ReplyBuilder::getattr_reply(InodeState& inode) {
   return reply_of(inode, revocable_timeout(*d_.cache.find_family(inode.ino.family())));
 }
 
-Entry ReplyBuilder::entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode) {
+Entry ReplyBuilder::entry_of(FamilyState& parent, const DirEntry& entry, const InodeRef& inode) {
   Entry e;
   e.ino = entry.ino;
   if (inode) {

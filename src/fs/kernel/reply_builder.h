@@ -41,7 +41,7 @@ class ReplyBuilder {
   // even though other nodes use the family.
   AttrReply getattr_reply(InodeState& inode);
   // Without an inode, the reply has only the number and the type.
-  Entry entry_of(FamilyState& parent, DirEntry& entry, const InodeRef& inode);
+  Entry entry_of(FamilyState& parent, const DirEntry& entry, const InodeRef& inode);
   Entry negative(FamilyState& parent, std::string_view name);
   // Lets the kernel cache the attributes of a new file, even under contention. A lock release then
   // waits for note_handle_used(), which proves that the kernel has processed the reply.

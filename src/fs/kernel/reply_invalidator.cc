@@ -32,7 +32,7 @@ void ReplyInvalidator::expire_names(FamilyState& fam) {
   };
   std::vector<std::string> names;
   std::vector<Held> held;
-  for (auto& [name, entry] : fam.entries) {
+  for (auto& [name, entry] : fam.names.entries()) {
     if (entry.kernel_until > start) {
       names.push_back(name);
       held.push_back({name, entry.ino, entry.kernel_until});
@@ -52,7 +52,7 @@ void ReplyInvalidator::expire_names(FamilyState& fam) {
   fam.negatives.clear();
   for (const Held& h : held) {
     // A rename may have moved the entry and its timeout meanwhile.
-    if (DirEntry* entry = fam.find(h.name); entry && entry->kernel_until == h.until)
+    if (const DirEntry* entry = fam.names.find(h.name); entry && entry->kernel_until == h.until)
       entry->kernel_until = {};
     // The holder of the kernel's directory lock may have resolved the name.
     if (!expired) d_.found_names.left({directory, h.name}, h.ino, std::max(last, rt::now()));
@@ -93,7 +93,7 @@ bool ReplyInvalidator::expire_or_defer(Family directory, std::vector<std::string
 void ReplyInvalidator::invalidate_directory(FamilyState& fam) {
   expire_names(fam);
   d_.kernel.invalidate(Ino(fam.family, 0), 0, 0);
-  if (fam.dir) fam.dir->kernel_attrs = false;
+  if (fam.dir()) fam.dir()->kernel_attrs = false;
 }
 
 void ReplyInvalidator::wait_for_creates(FamilyState& fam) {
@@ -118,7 +118,7 @@ void ReplyInvalidator::revoke_late_reply(Time since, std::span<const Ino> inodes
   for (const auto& [f, fam] : d_.cache.families()) {
     if (fam->names_given < since) continue;
     std::vector<std::string> names;
-    for (auto& [name, entry] : fam->entries)
+    for (auto& [name, entry] : fam->names.entries())
       if (entry.kernel_until > since) {
         entry.kernel_until += by;
         names.push_back(name);

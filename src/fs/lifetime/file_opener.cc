@@ -50,7 +50,7 @@ Result<void> FileOpener::refuse_running_program(Ino ino) {
   ETCFS_TRY(const bool possible, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<bool> {
     ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
     return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
-           d_.cache.family(ino.family()).held_elsewhere(ino);
+           d_.cache.family(ino.family()).peers.is_open(ino);
   }));
   if (!possible) return {};
   for (unsigned check = 0; check < kChecks; ++check) {
@@ -69,7 +69,7 @@ bool FileOpener::writes_direct(Ino ino, int flags) const {
   // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
   if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d_.kernel.maps_direct();
   const FamilyState* fam = d_.cache.find_family(ino.family());
-  return fam && fam->held_elsewhere(ino) && d_.kernel.maps_direct();
+  return fam && fam->peers.is_open(ino) && d_.kernel.maps_direct();
 }
 
 }  // namespace etcfs::fs

@@ -10,7 +10,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
   FamilyState& fam = d_.cache.family(ino.family());
-  if (d_.opens.is_open(ino) || fam.held_elsewhere(ino) || file.pins > 0) return false;
+  if (d_.opens.is_open(ino) || fam.peers.is_open(ino) || file.pins > 0) return false;
   d_.advisory.erase_witnesses(ino);
   const StepNo before = d_.stream.last_appended();
   if (file.is_regular()) {
@@ -22,7 +22,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
     // An open FIFO or device node outlives its retention on a kernel that cannot evict.
     if (!S_ISLNK(file.rec.mode)) d_.removed.add(ino, file.rec);
   }
-  if (fam.plocks.erase(ino) > 0) txn.step().erase(d_.keys.plock(ino));
+  if (fam.peers.erase_lock_list(ino)) txn.step().erase(d_.keys.plock(ino));
   d_.advisory.forget(ino);
   d_.cache.delete_file(file, StepNo{before.v + 1});
   return true;
@@ -35,7 +35,7 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
   // From here on, not even a file handle can reach the inode.
   d_.advisory.erase_witnesses(ino);
   d_.advisory.forget(ino);
-  d_.cache.delete_file(*inode, FamilyState::kNotAppended);
+  d_.cache.delete_file(*inode, FileTable::kNotAppended);
   Transaction txn(d_.store);
   if (inode->is_regular()) {
     if (auto r = d_.io.add_deletion(inode, txn); !r) {
@@ -49,21 +49,21 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
     txn.erase_inode(*inode);
   }
   txn.erase_orphan(ino);
-  if (fam.plocks.erase(ino)) txn.step().erase(d_.keys.plock(ino));
+  if (fam.peers.erase_lock_list(ino)) txn.step().erase(d_.keys.plock(ino));
   d_.cache.deleted_by(ino, txn.commit());
   return {};
 }
 
 void InodeDeleter::delete_directory(FamilyState& fam, Transaction& txn) {
-  InodeRef dir = fam.dir;
+  InodeRef dir = fam.dir();
   txn.erase_inode(*dir);
   const meta::Inode rec = dir->rec;
   d_.removed.add(dir->ino, rec);
   d_.cache.delete_directory(fam);
   const LockModes all{LockMode::kExclusive, LockMode::kExclusive};
   const bool open = !d_.opens.in_family(fam.family).empty();
-  if (fam.files_complete && fam.files.empty() && rec.birth_family == fam.family && !open &&
-      fam.pins == 0 && fam.holds.empty() && !d_.cache.is_releasing(fam.family) &&
+  if (fam.files.complete() && fam.files.all().empty() && rec.birth_family == fam.family && !open &&
+      !fam.pins.any() && !fam.peers.has_opens() && !d_.cache.is_releasing(fam.family) &&
       d_.locks.usable(fam.family) == all) {
     const Family f = fam.family;
     d_.prefetcher.note_dropped(fam);

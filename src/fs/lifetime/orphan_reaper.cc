@@ -118,7 +118,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
     InodeRef ref = *inode;
     FamilyState& fam = d_.cache.family(ino.family());
     if (ref->rec.nlink > 0 || d_.opens.is_open(ino) || d_.retainer.protect(ino)) return {};
-    if (fam.held_elsewhere(ino)) {
+    if (fam.peers.is_open(ino)) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.
       if (refreshed) return {};

@@ -48,9 +48,9 @@ inline void CacheEvictor::run() {
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time cutoff = rt::now() - kMinIdle;
     for (auto& [f, fam] : d_.cache.families())
-      if (fam->pins == 0 && !d_.cache.is_releasing(fam->family) && fam->last_used < cutoff &&
-          !d_.loader.is_loading(f))
-        idle.emplace_back(fam->last_used, fam.get());
+      if (!fam->pins.any() && !d_.cache.is_releasing(fam->family) &&
+          fam->history.last_used() < cutoff && !d_.loader.is_loading(f))
+        idle.emplace_back(fam->history.last_used(), fam.get());
     std::sort(idle.begin(), idle.end());
     std::size_t excess = d_.cache.inode_count() - d_.max_inodes * 9 / 10;
     std::vector<Family> victims;
@@ -58,9 +58,9 @@ inline void CacheEvictor::run() {
     for (auto& [when, fam] : idle) {
       if (excess == 0) break;
       victims.push_back(fam->family);
-      for (const auto& [index, inode] : fam->files) inodes.push_back(inode->ino);
-      if (fam->dir) inodes.push_back(fam->dir->ino);
-      excess -= std::min(excess, fam->files.size() + 1);
+      for (const auto& [index, inode] : fam->files.all()) inodes.push_back(inode->ino);
+      if (fam->dir()) inodes.push_back(fam->dir()->ino);
+      excess -= std::min(excess, fam->files.all().size() + 1);
     }
     d_.locks.release_idle(victims);
     rt::sleep_for(100ms);

@@ -12,21 +12,21 @@ constexpr std::size_t kMaxUnused = 600;
 }  // namespace
 
 bool DirectoryPrefetcher::prefetch_children(FamilyState& fam) {
-  if (fam.walked || !SubdirectoryQueue::has_subdirectories(fam)) return false;
-  fam.walked = true;
+  if (!SubdirectoryQueue::has_subdirectories(fam) || !fam.history.begin_walk(fam.names))
+    return false;
   queue_.add(fam.family);
   d_.lifecycle.wake_workers();
   return unused_ < kMaxUnused;
 }
 
 void DirectoryPrefetcher::note_used(FamilyState& fam) {
-  if (!fam.ahead) return;
-  note_dropped(fam);
-  d_.lifecycle.wake_workers();
+  if (note_dropped(fam)) d_.lifecycle.wake_workers();
 }
 
-void DirectoryPrefetcher::note_dropped(FamilyState& fam) {
-  if (std::exchange(fam.ahead, false) && unused_ > 0) unused_--;
+bool DirectoryPrefetcher::note_dropped(FamilyState& fam) {
+  const bool prefetched = fam.history.take_prefetched();
+  if (prefetched && unused_ > 0) unused_--;
+  return prefetched;
 }
 
 void DirectoryPrefetcher::run() {
@@ -41,8 +41,8 @@ void DirectoryPrefetcher::run() {
     } else {
       if (!acquire_free(batch, reading_mode())) return;
       for (auto f = batch.rbegin(); f != batch.rend(); ++f)  // the first one ends up on top
-        if (FamilyState* fam = d_.cache.find_family(*f); fam && fam->names_loaded && !fam->ahead) {
-          fam->ahead = true;
+        if (FamilyState* fam = d_.cache.find_family(*f);
+            fam && fam->names.loaded() && fam->history.mark_prefetched()) {
           unused_++;
           prefetch_children(*fam);
         }

@@ -31,7 +31,7 @@ class DirectoryPrefetcher {
   void wait_for_batch(Nanos timeout) { batch_done_.wait_until(rt::now() + timeout); }
   // A prefetched family counts against a limit until it is used or dropped.
   void note_used(FamilyState& fam);
-  void note_dropped(FamilyState& fam);
+  bool note_dropped(FamilyState& fam);  // true if it was prefetched
   // A background fiber. Several may run.
   void run();
 

@@ -34,13 +34,30 @@ class MetadataLoader::BulkLoad {
   const Family family_;
 };
 
+template <class Part>
+Result<bool> MetadataLoader::scan(Family f, Part FamilyState::*part, const std::string& prefix,
+                                  const RecordSink& take) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam) return false;
+  const std::uint64_t generation = (fam->*part).generation();
+  meta::PagedRange range({prefix, meta::prefix_end(prefix), d_.load_page});
+  for (;;) {
+    ETCFS_TRY(auto reply, d_.reader.range(range.request()));
+    range.advance(reply);
+    fam = d_.cache.find_family(f);
+    if (!fam || (fam->*part).generation() != generation) return false;
+    for (auto& kv : reply.kvs) take(*fam, kv);
+    if (range.done()) return true;
+  }
+}
+
 void MetadataLoader::on_granted(Family f, const LockModes& before, const LockModes& now,
                                 cluster::GrantData data) {
   FamilyState& fam = d_.cache.family(f);
   const bool upgraded = before.names == LockMode::kShared && now.names == LockMode::kExclusive;
-  fam.handed_over = fam.handed_over || upgraded || data.requested;
+  if (upgraded || data.requested) fam.history.note_handed_over();
   FamilyContents contents = FamilyContents::from(std::move(data));
-  fam.last_used = rt::now();
+  fam.history.note_used();
   decode_inodes(fam, before, now, contents);
   if (before.names == LockMode::kNone && now.names != LockMode::kNone)
     take_directory(fam, contents);
@@ -52,29 +69,30 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
                    : LockMode::kNone;
       });
   if (fresh.none()) return;
-  fam.files_generation = next_generation();
-  const bool had_all = before.files.none() || fam.files_complete;
-  fam.files_complete = had_all && !contents.inodes_more;
+  const bool had_all = before.files.none() || fam.files.complete();
+  fam.files.extend(had_all && !contents.inodes_more);
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
-  std::erase_if(fam.plocks, is_fresh);
+  fam.peers.forget(is_fresh);
   for (const auto& kv : contents.plocks)
-    if (auto ino = d_.keys.parse_plock(kv.key); ino && is_fresh(*ino)) fam.plocks.insert(*ino);
+    if (auto ino = d_.keys.parse_plock(kv.key); ino && is_fresh(*ino))
+      fam.peers.add_lock_list(*ino);
   d_.open_refs.load(fam, fresh, contents.holds);
 }
 
 Result<void> MetadataLoader::load_entry(Ino directory, const std::string& name) {
   FamilyState* fam = d_.cache.find_family(directory.family());
-  if (!fam || !fam->names_loaded) return {};
-  if (++fam->single_loads > d_.max_single_loads ||
+  if (!fam || !fam->names.loaded()) return {};
+  if (fam->names.count_single_load() > d_.max_single_loads ||
       d_.retained.is_worth_comparing(directory.family()))
     return load_names(directory.family());
-  const auto generation = fam->names_generation;
+  const auto generation = fam->names.generation();
   ETCFS_TRY(auto reply, d_.reader.range({.key = d_.keys.dirent(directory, name)}));
   fam = d_.cache.find_family(directory.family());
-  if (!fam || fam->names_generation != generation || fam->find(name) || fam->entries_complete)
+  if (!fam || fam->names.generation() != generation || fam->names.find(name) ||
+      fam->names.complete())
     return {};
   if (!reply.kvs.empty()) take_entry(*fam, reply.kvs[0]);
-  if (!fam->find(name)) fam->absent.insert(name);
+  fam->names.learn_absent(name);
   return {};
 }
 
@@ -82,9 +100,9 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   // Without the lock, another node could create or delete the inode during the read.
   FamilyState* fam = d_.cache.find_family(ino.family());
   if (!fam || d_.cache.file_lock(ino) == LockMode::kNone) return {};
-  const auto generation = fam->files_generation;
+  const auto generation = fam->files.generation();
   meta::RangeOp op{.key = d_.keys.inode(ino)};
-  if (++fam->single_file_loads > d_.max_single_loads) {
+  if (fam->files.count_single_load() > d_.max_single_loads) {
     const std::uint32_t first = ino.index() - ino.index() % kNeighbours,
                         last = first + kNeighbours - 1;
     op = {.key = d_.keys.inode(Ino(ino.family(), std::max(first, 1u))),
@@ -92,14 +110,14 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   }
   ETCFS_TRY(auto reply, d_.reader.range(op));
   fam = d_.cache.find_family(ino.family());
-  if (!fam || fam->files_generation != generation) return {};
+  if (!fam || fam->files.generation() != generation) return {};
   const std::string key = d_.keys.inode(ino);
   bool there = false;
   for (const auto& kv : reply.kvs) {
     take_inode(*fam, kv);
     if (kv.key == key) there = !d_.damage.affects(ino);
   }
-  if (!there && !fam->files.contains(ino.index())) fam->deleted.try_emplace(ino.index(), StepNo{});
+  if (!there) fam->files.learn_absent(ino.index());
   return {};
 }
 
@@ -108,34 +126,28 @@ Result<void> MetadataLoader::load_complete(Family f) {
   const BulkLoad exclusive(*this, f);
   FamilyState* fam = d_.cache.find_family(f);
   // An interrupted load of the names is repeated first: the directory grows while inodes are read.
-  if (!fam || !fam->entries_complete) return {};
-  if (d_.locks.usable(f).files.none() || fam->files_complete) return {};
-  ETCFS_TRY(bool valid, scan(f, &FamilyState::files_generation, d_.keys.family_inodes(f),
+  if (!fam || !fam->names.complete()) return {};
+  if (d_.locks.usable(f).files.none() || fam->files.complete()) return {};
+  ETCFS_TRY(bool valid, scan(f, &FamilyState::files, d_.keys.family_inodes(f),
                              [&](FamilyState& fam, const meta::KeyValue& kv) {
                                auto ino = d_.keys.parse_inode(kv.key);
                                if (ino && ino->is_directory()) return;
                                take_inode(fam, kv);
                              }));
-  if (!valid) return {};
-  fam = d_.cache.find_family(f);
-  fam->files_complete = true;
-  d_.cache.sweep_deleted(*fam);
+  if (valid) d_.cache.set_all_files_loaded(d_.cache.family(f));
   return {};
 }
 
 void MetadataLoader::take_directory(FamilyState& fam, FamilyContents& contents) {
   const Ino directory(fam.family, 0);
-  fam.names_loaded = true;
-  fam.read_at = contents.at;
-  fam.names_generation = next_generation();
+  fam.names.begin_tenure(contents.at, std::move(contents.note.history));
   d_.hints.note_granted(fam.family);
-  d_.removed.note_locked(directory, fam.dir || d_.damage.affects(directory));
+  d_.removed.note_locked(directory, fam.dir() || d_.damage.affects(directory));
   const std::uint32_t reserved = contents.note.first_reserved;
-  if (reserved != 0 && fam.allocates_here()) fam.birth_next = std::min(reserved, fam.birth_safe);
-  fam.entry_log = EntryLog(std::move(contents.note.history));
+  if (reserved != 0 && fam.allocates_here()) fam.numbers.use_reserved(reserved);
   if (d_.retained.restore(fam)) return;
   for (const auto& kv : contents.entries) take_entry(fam, kv);
-  fam.entries_complete = !contents.entries_more;
+  if (!contents.entries_more) fam.names.set_complete();
 }
 
 void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
@@ -149,7 +161,7 @@ void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   inode->rec = std::move(rec);
   inode->kernel_tail = d_.copies.is_inherited(ino);
   if (ino.is_directory() && inode->rec.birth_family == fam.family)
-    fam.birth_next = fam.birth_safe = inode->rec.birth_bound;
+    fam.numbers.resume_at(inode->rec.birth_bound);
   d_.cache.insert(fam, inode);
 }
 
@@ -158,9 +170,8 @@ void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
   if (!key) return d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
   const Ino ino = *key;
   if (ino.is_directory()) {
-    if (fam.dir) return;
-  } else if (fam.files_complete || fam.files.contains(ino.index()) ||
-             fam.deleted.contains(ino.index()) ||
+    if (fam.dir()) return;
+  } else if (fam.files.knows(ino.index()) ||
              d_.locks.usable(fam.family).files.at(ino.index()) == LockMode::kNone) {
     return;
   }
@@ -168,11 +179,11 @@ void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
 }
 
 void MetadataLoader::take_entry(FamilyState& fam, const meta::KeyValue& kv) {
-  if (fam.entries_complete) return;  // a complete directory has no tombstones
+  if (fam.names.complete()) return;
   auto key = d_.keys.parse_dirent(kv.key);
   if (!key) return d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
-  if (!fam.find(key->name) && !fam.absent.contains(key->name))
-    fam.insert(key->name, d_.damage.decode_entry(key->directory, key->name, kv.value));
+  if (!fam.names.knows(key->name))
+    fam.names.learn(key->name, d_.damage.decode_entry(key->directory, key->name, kv.value));
 }
 
 void MetadataLoader::decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,
@@ -192,39 +203,20 @@ void MetadataLoader::decode_inodes(FamilyState& fam, const LockModes& before, co
   }
 }
 
-Result<bool> MetadataLoader::scan(Family f, std::uint64_t FamilyState::*part,
-                                  const std::string& prefix, const RecordSink& take) {
-  FamilyState* fam = d_.cache.find_family(f);
-  if (!fam) return false;
-  const std::uint64_t generation = fam->*part;
-  meta::PagedRange range({prefix, meta::prefix_end(prefix), d_.load_page});
-  for (;;) {
-    ETCFS_TRY(auto reply, d_.reader.range(range.request()));
-    range.advance(reply);
-    fam = d_.cache.find_family(f);
-    if (!fam || fam->*part != generation) return false;
-    for (auto& kv : reply.kvs) take(*fam, kv);
-    if (range.done()) return true;
-  }
-}
-
 // The pages need not share a revision: under the lock only this node changes entries, and the cache
 // has those changes.
 Result<void> MetadataLoader::load_names(Family f) {
   const BulkLoad exclusive(*this, f);
   const auto missing = [&] {
     FamilyState* fam = d_.cache.find_family(f);
-    return fam && fam->names_loaded && !fam->entries_complete;
+    return fam && fam->names.loaded() && !fam->names.complete();
   };
   if (missing()) ETCFS_CHECK(restore_entries(f));
   if (!missing()) return {};  // or released meanwhile
   ETCFS_TRY(bool valid,
-            scan(f, &FamilyState::names_generation, d_.keys.entries(Ino(f, 0)),
+            scan(f, &FamilyState::names, d_.keys.entries(Ino(f, 0)),
                  [&](FamilyState& fam, const meta::KeyValue& kv) { take_entry(fam, kv); }));
-  if (!valid) return {};
-  FamilyState* fam = d_.cache.find_family(f);
-  fam->entries_complete = true;
-  fam->absent.clear();
+  if (valid) d_.cache.family(f).names.set_complete();
   return {};
 }
 
@@ -232,15 +224,15 @@ Result<void> MetadataLoader::load_names(Family f) {
 // none was deleted, and the directory is complete.
 Result<void> MetadataLoader::restore_entries(Family f) {
   if (!d_.retained.is_worth_comparing(f)) return {};
-  const RetainedDirectories::Directory known = *d_.retained.take(f);
-  const std::uint64_t generation = d_.cache.find_family(f)->names_generation;
+  const Directory::Saved known = *d_.retained.take(f);
+  const std::uint64_t generation = d_.cache.find_family(f)->names.generation();
   const std::string prefix = d_.keys.entries(Ino(f, 0));
   ETCFS_TRY(auto reply, d_.reader.range({.key = prefix,
                                          .end = meta::prefix_end(prefix),
                                          .limit = kMaxChangedEntries,
                                          .since = Revision{known.read_at.v + 1}}));
   FamilyState* fam = d_.cache.find_family(f);
-  if (!fam || fam->names_generation != generation || reply.more) return {};
+  if (!fam || fam->names.generation() != generation || reply.more) return {};
   std::size_t fresh = 0;
   for (const auto& kv : reply.kvs) {
     auto key = d_.keys.parse_dirent(kv.key);
@@ -249,10 +241,8 @@ Result<void> MetadataLoader::restore_entries(Family f) {
   }
   if (static_cast<std::size_t>(reply.count) != known.entries.size() + fresh) return {};
   for (const auto& kv : reply.kvs) take_entry(*fam, kv);
-  for (const auto& [name, entry] : known.entries)
-    if (!fam->find(name) && !fam->absent.contains(name)) fam->insert(name, entry);
-  fam->entries_complete = true;
-  fam->absent.clear();
+  for (const auto& [name, entry] : known.entries) fam->names.learn(name, entry);
+  fam->names.set_complete();
   return {};
 }
 

@@ -62,8 +62,9 @@ class MetadataLoader {
   void decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,
                      const FamilyContents& contents);
   void take_directory(FamilyState& fam, FamilyContents& contents);
-  // Passes each record under the prefix to `take`. False if the generation `part` changed first.
-  Result<bool> scan(Family f, std::uint64_t FamilyState::*part, const std::string& prefix,
+  // Passes each record under the prefix to `take`. False if that part's generation changed first.
+  template <class Part>
+  Result<bool> scan(Family f, Part FamilyState::*part, const std::string& prefix,
                     const RecordSink& take);
   Result<void> load_names(Family f);
   Result<void> restore_entries(Family f);

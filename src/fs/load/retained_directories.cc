@@ -1,7 +1,5 @@
 #include "fs/load/retained_directories.h"
 
-#include <cstdint>
-#include <span>
 #include <utility>
 
 namespace etcfs::fs {
@@ -15,57 +13,36 @@ constexpr Nanos kLifetime = 60s;
 }  // namespace
 
 void RetainedDirectories::retain(FamilyState& fam) {
-  if (!fam.names_loaded) return;
+  if (!fam.names.loaded()) return;
   take(fam.family);
   if (!is_large(fam)) return;
-  const std::optional<EntryLog::Position> position = fam.entry_log.position();
-  if (!position && fam.entries.size() > kMaxCompared) {
-    fam.order.clear();
-    fam.entries = {};
-    fam.entries_complete = false;
-  }
+  Directory::Saved saved = fam.names.save(kMaxCompared);
   while (entries_ > kMaxEntries) take(directories_.begin()->first);
-  entries_ += fam.entries.size();
-  directories_[fam.family] = {std::move(fam.entries), fam.entries_complete, fam.read_at, position,
-                              rt::now()};
+  entries_ += saved.entries.size();
+  directories_[fam.family] = {std::move(saved), rt::now()};
   d_.grants.set_large(fam.family, true);
 }
 
 bool RetainedDirectories::restore(FamilyState& fam) {
   const auto found = directories_.find(fam.family);
-  if (found == directories_.end() || !found->second.position) return false;
-  const auto [chain, turn] = *found->second.position;
-  const meta::EntryHistory& history = fam.entry_log.history();
-  if (chain != history.chain) return false;
-  if (turn < history.first_turn || turn > history.end_turn()) return false;
-
-  Directory known = *take(fam.family);
-  fam.entries = std::move(known.entries);
-  fam.entries_complete = known.complete;
-  for (const auto& changes : std::span(history.turns).subspan(turn - history.first_turn)) {
-    for (const auto& [name, entry] : changes) {
-      if (entry)
-        fam.insert(name, {entry->ino, entry->cookie, static_cast<std::uint8_t>(entry->type)});
-      else
-        fam.erase(name);
-    }
-  }
+  if (found == directories_.end() || !fam.names.can_restore(found->second.saved)) return false;
+  fam.names.restore(*take(fam.family));
   return true;
 }
 
 bool RetainedDirectories::is_worth_comparing(Family f) const {
   const auto found = directories_.find(f);
   if (found == directories_.end()) return false;
-  const Directory& known = found->second;
+  const Directory::Saved& known = found->second.saved;
   return known.complete && known.read_at != Revision{} && known.entries.size() <= kMaxCompared;
 }
 
-std::optional<RetainedDirectories::Directory> RetainedDirectories::take(Family f) {
+std::optional<Directory::Saved> RetainedDirectories::take(Family f) {
   auto node = directories_.extract(f);
   if (node.empty()) return std::nullopt;
-  entries_ -= node.mapped().entries.size();
+  entries_ -= node.mapped().saved.entries.size();
   d_.grants.set_large(f, false);
-  return std::move(node.mapped());
+  return std::move(node.mapped().saved);
 }
 
 void RetainedDirectories::expire() {

@@ -17,17 +17,10 @@ class RetainedDirectories {
     FamilyContentsLoader& grants;
     std::size_t min_entries;
   };
-  struct Directory {
-    FamilyState::Entries entries;
-    bool complete = false;
-    Revision read_at;  // if complete, any entry that is not listed was stored after this revision
-    std::optional<EntryLog::Position> position;
-    Time released_at{};
-  };
   explicit RetainedDirectories(const Deps& deps) : d_(deps) {}
 
   bool is_large(const FamilyState& fam) const {
-    return fam.dir && (!fam.entries_complete || fam.entries.size() >= d_.min_entries);
+    return fam.dir() && (!fam.names.complete() || fam.names.entries().size() >= d_.min_entries);
   }
   // At a release. Takes the entries of a large directory.
   void retain(FamilyState& fam);
@@ -35,12 +28,17 @@ class RetainedDirectories {
   bool restore(FamilyState& fam);
   // For a directory that restore() could not serve: true if reading its changes from etcd is cheap.
   bool is_worth_comparing(Family f) const;
-  std::optional<Directory> take(Family f);
+  std::optional<Directory::Saved> take(Family f);
   void expire();
 
  private:
+  struct Retained {
+    Directory::Saved saved;
+    Time released_at{};
+  };
+
   const Deps d_;
-  std::map<Family, Directory> directories_;
+  std::map<Family, Retained> directories_;
   std::size_t entries_ = 0;
 };
 

@@ -13,18 +13,18 @@ std::vector<Family> SubdirectoryQueue::take(std::size_t limit,
   while (!stack_.empty() && has_room()) {
     Position& place = stack_.back();
     FamilyState* dir = cache_.find_family(place.directory);
-    if (!dir || !dir->names_loaded) {
+    if (!dir || !dir->names.loaded()) {
       stack_.pop_back();
       continue;
     }
-    dir->keep_order();
-    auto it = dir->order.upper_bound(place.cookie);
-    for (; it != dir->order.end() && has_room(); ++it, ++searched) {
+    const Directory::Order& order = dir->names.in_order();
+    auto it = order.upper_bound(place.cookie);
+    for (; it != order.end() && has_room(); ++it, ++searched) {
       place.cookie = it->first;
       const Ino ino = it->second->second.ino;
       if (ino.is_directory() && wanted(ino.family())) batch.push_back(ino.family());
     }
-    if (it == dir->order.end()) stack_.pop_back();
+    if (it == order.end()) stack_.pop_back();
   }
   return batch;
 }

@@ -15,7 +15,7 @@ constexpr std::size_t kRequestsPerStep = 4, kMaxAhead = 96, kWalkBatchSize = 32;
 }  // namespace
 
 void WalkRequester::note_opened(FamilyState& dir) {
-  if (!std::exchange(dir.handed_over, false)) return;
+  if (!dir.history.take_handed_over()) return;
   const bool removing = mode_ == LockMode::kExclusive;
   if (rt::now() > (removing ? last_removal_ : last_step_) + kMaxStepInterval)
     restart(LockMode::kShared);
@@ -25,7 +25,7 @@ void WalkRequester::note_opened(FamilyState& dir) {
 void WalkRequester::note_removing(FamilyState& dir) {
   const bool repeated = rt::now() <= last_removal_ + kMaxStepInterval;
   const bool removing = mode_ == LockMode::kExclusive && repeated;
-  const bool handed_over = std::exchange(dir.handed_over, false);
+  const bool handed_over = dir.history.take_handed_over();
   if (removing || handed_over) last_removal_ = rt::now();
   if (!handed_over || !repeated) return;
   if (!removing) {
@@ -46,10 +46,10 @@ void WalkRequester::restart(LockMode mode) {
 void WalkRequester::step(const FamilyState& dir) {
   last_step_ = rt::now();
   ++steps_;
-  const Ino parent = dir.dir->rec.parent;
+  const Ino parent = dir.dir()->rec.parent;
   if (const FamilyState* above = d_.cache.find_family(parent.family())) {
-    const bool listed =
-        above->listed_at != Time{} && rt::now() < above->listed_at + kListingLifetime;
+    const Time listed_at = above->history.listed_at();
+    const bool listed = listed_at != Time{} && rt::now() < listed_at + kListingLifetime;
     if (d_.opens.is_open(parent) || (listed && mode_ == LockMode::kShared))
       enqueue_children(*above);
   }

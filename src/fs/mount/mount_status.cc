@@ -11,7 +11,7 @@ namespace {
 
 // Directories have no index by inode number, so `budget` limits the entries that are examined.
 const std::string* cached_name(const FamilyState& directory, Ino ino, int& budget) {
-  for (const auto& [name, entry] : directory.entries) {
+  for (const auto& [name, entry] : directory.names.entries()) {
     if (--budget < 0) break;
     if (entry.ino == ino) return &name;
   }
@@ -75,7 +75,7 @@ std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& 
   for (const auto& [family, state] : d_.cache.families()) {
     const Ino directory(family, 0);
     std::optional<std::string> prefix;
-    for (const auto& [name, entry] : state->entries) {
+    for (const auto& [name, entry] : state->names.entries()) {
       if (!std::ranges::binary_search(sorted, entry.ino)) continue;
       if (!prefix) prefix = directory == kRootIno ? "" : path_of(directory);
       places[entry.ino] = {directory, *prefix + '/' + name};

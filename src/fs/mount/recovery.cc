@@ -24,7 +24,7 @@ void Recovery::abandon() {
   // The next epoch starts without locks, and inherits only handles.
   std::vector<Ino> files;
   for (const auto& [f, fam] : d_.cache.families())
-    for (const auto& [index, inode] : fam->files) files.push_back(inode->ino);
+    for (const auto& [index, inode] : fam->files.all()) files.push_back(inode->ino);
   d_.retainer.protect_unlocked(std::move(files));
 }
 
@@ -62,7 +62,7 @@ std::vector<Ino> Recovery::uncommitted_inodes() const {
 std::vector<InodeRef> Recovery::dirty_files() const {
   std::vector<InodeRef> files;
   for (const auto& [f, fam] : d_.cache.families())
-    for (const auto& [index, inode] : fam->files)
+    for (const auto& [index, inode] : fam->files.all())
       if (inode->is_regular() && d_.io.is_dirty(*inode)) files.push_back(inode);
   std::ranges::sort(files, {}, [](const InodeRef& file) { return file->ino; });
   return files;

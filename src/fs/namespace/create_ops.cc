@@ -60,15 +60,15 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
     a.hint(parent.family(), {LockMode::kExclusive, LockMode::kExclusive});
     return Reason::kRetry;
   }
-  if (!dir->dir) return Reason::kNotFound;
-  if (is_snapshots_name(*dir->dir, name)) return Reason::kExists;
+  if (!dir->dir()) return Reason::kNotFound;
+  if (is_snapshots_name(*dir->dir(), name)) return Reason::kExists;
   if (!name.empty()) ETCFS_CHECK(a.require_absent(*dir, name));
   Transaction txn(d_.store);
   NewInode named = what;
   if (!name.empty()) named.entry_usage = meta::entry_usage(name);
   ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, caller, *dir, named, txn));
   const Ino ino = inode->ino;
-  InodeState& directory = *dir->dir;
+  InodeState& directory = *dir->dir();
   if (name.empty()) {
     inode->rec.nlink = 0;
     txn.put_orphan(ino);
@@ -87,7 +87,7 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
   d_.reply_cache.record(caller, ino);
   created.inode = inode;
   created.entry = name.empty() ? Entry{ino, d_.replies.attr_of(*inode)}
-                               : d_.replies.entry_of(*dir, *dir->find(name), inode);
+                               : d_.replies.entry_of(*dir, *dir->names.find(name), inode);
   return created;
 }
 
@@ -137,8 +137,8 @@ Result<Created> CreateOps::open_existing(const Caller& caller, Ino parent, std::
     auto made = d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<Created> {
       FamilyState* dir = a.names(parent.family(), LockMode::kShared);
       if (!dir) return Reason::kRetry;
-      if (!dir->dir) return Reason::kNotFound;
-      if (is_snapshots_name(*dir->dir, name)) return Reason::kIsDirectory;
+      if (!dir->dir()) return Reason::kNotFound;
+      if (is_snapshots_name(*dir->dir(), name)) return Reason::kIsDirectory;
       auto entry = a.existing(*dir, name);
       if (!entry) return entry.error();
       if ((*entry)->ino.is_directory()) return Reason::kIsDirectory;
@@ -150,7 +150,7 @@ Result<Created> CreateOps::open_existing(const Caller& caller, Ino parent, std::
       }
       ETCFS_TRY(InodeRef inode, a.named_inode(**entry, mode));
       if (!permissions::flags_allow_open(inode->rec, open_flags)) return Reason::kPermission;
-      if (!permissions::certainly_may_open(caller, dir->dir->rec, inode->rec, open_flags))
+      if (!permissions::certainly_may_open(caller, dir->dir()->rec, inode->rec, open_flags))
         return Reason::kStale;
       if ((open_flags & O_TRUNC) && !opened) {
         to_truncate = (*entry)->ino;

@@ -11,10 +11,10 @@
 namespace etcfs::fs {
 namespace {
 
-ListingCache::Layout layout_of(const FamilyState& dir) {
+ListingCache::Layout layout_of(FamilyState& dir) {
   ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
   for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
-  for (const auto& [cookie, entry] : dir.order) layout.add(entry->first.size());
+  for (const auto& [cookie, entry] : dir.names.in_order()) layout.add(entry->first.size());
   return layout;
 }
 
@@ -24,8 +24,9 @@ ListingCache::Layout layout_of(const FamilyState& dir) {
 bool worth_listing_again(const FamilyState& dir) {
   constexpr std::size_t kMaxEntries = 1000;  // limits the cost for a program that wants only names
   constexpr Nanos kMaxAge = 500ms;
-  return dir.entries.size() <= kMaxEntries &&
-         (dir.read_replied > dir.listed_at || rt::now() > dir.listed_at + kMaxAge);
+  return dir.names.entries().size() <= kMaxEntries &&
+         (dir.read_replied > dir.history.listed_at() ||
+          rt::now() > dir.history.listed_at() + kMaxAge);
 }
 
 }  // namespace
@@ -41,13 +42,13 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
       return Reason::kRetry;
     }
     if (!ino.is_directory()) return Reason::kNotDirectory;
-    if (!dir->dir) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
+    if (!dir->dir()) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
     d_.walks.note_opened(*dir);
     OpenReply reply = d_.opener.open(ino, 0, true);
     reply.cache_readdir = !d_.cache.is_releasing(dir->family) && d_.opens.info(ino)->handles == 1;
-    reply.keep_cache =
-        reply.cache_readdir && dir->listing.open({dir->dir->rec.next_cookie, dir->entries.size()},
-                                                 [dir] { return layout_of(*dir); });
+    reply.keep_cache = reply.cache_readdir &&
+                       dir->listing.open({dir->dir()->rec.next_cookie, dir->names.entries().size()},
+                                         [dir] { return layout_of(*dir); });
     if (worth_listing_again(*dir) && !d_.locks.contended(ino.family())) reply.keep_cache = false;
     return reply;
   });
@@ -65,9 +66,9 @@ Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const
         if (!tried_files) a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
         return Reason::kRetry;
       }
-      if (!dir->dir && d_.damage.affects(ino)) return Reason::kCorrupt;
-      if (!dir->dir) return {};  // removed elsewhere, so it was empty
-      if (!ListingPosition::decode(offset).plausible(dir->dir->rec.next_cookie))
+      if (!dir->dir() && d_.damage.affects(ino)) return Reason::kCorrupt;
+      if (!dir->dir()) return {};  // removed elsewhere, so it was empty
+      if (!ListingPosition::decode(offset).plausible(dir->dir()->rec.next_cookie))
         return Reason::kInvalid;
       if (!a.complete(*dir)) return Reason::kRetry;
       if (plus && !tried_files && d_.locks.usable(ino.family()).files.none()) {
@@ -79,7 +80,7 @@ Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const
         return {};
       }
       fill_from(*dir, offset, plus, fill);
-      dir->listed_at = rt::now();
+      dir->history.note_listed();
       return {};
     }));
     if (!want.empty()) {
@@ -96,10 +97,10 @@ Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const
 
 void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
                            const DirFiller& fill) {
-  dir.keep_order();
-  const Ino self = dir.dir->ino;
-  const ListingPosition from =
-      offset == 0 ? ListingPosition{0, dir.dir->rec.next_cookie} : ListingPosition::decode(offset);
+  const Directory::Order& order = dir.names.in_order();
+  const Ino self = dir.dir()->ino;
+  const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec.next_cookie}
+                                           : ListingPosition::decode(offset);
   const auto after = [&](std::uint64_t cookie) {
     return ListingPosition{cookie, from.end}.encode();
   };
@@ -107,12 +108,11 @@ void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
       !fill({.name = ".", .ino = self, .type = FileType::kDirectory, .next_offset = after(1)}))
     return;
   if (from.cookie < 2 && !fill({.name = "..",
-                                .ino = dir.dir->rec.parent,
+                                .ino = dir.dir()->rec.parent,
                                 .type = FileType::kDirectory,
                                 .next_offset = after(2)}))
     return;
-  for (auto it = dir.order.upper_bound(from.cookie); it != dir.order.end() && it->first < from.end;
-       ++it) {
+  for (auto it = order.upper_bound(from.cookie); it != order.end() && it->first < from.end; ++it) {
     auto& [name, entry] = *it->second;
     DirItem item{.name = name,
                  .ino = entry.ino,

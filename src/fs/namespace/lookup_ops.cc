@@ -56,7 +56,7 @@ Result<Entry> LookupOps::resolve(Attempt& a, Lookup& l) {
     a.hint(parent.family(), {LockMode::kShared, LockMode::kShared});
     return Reason::kRetry;
   }
-  if (!dir->dir) return d_.damage.affects(parent) ? Reason::kCorrupt : Reason::kNotFound;
+  if (!dir->dir()) return d_.damage.affects(parent) ? Reason::kCorrupt : Reason::kNotFound;
   const auto entry = a.existing(*dir, l.asked.name);
   if (!entry && entry.error() == Reason::kNotFound) return d_.replies.negative(*dir, l.asked.name);
   if (!entry) return entry.error();
@@ -79,12 +79,12 @@ Result<Entry> LookupOps::resolve(Attempt& a, Lookup& l) {
 // A lookup does not wait for a subdirectory that another node holds. It replies without an
 // attribute timeout, and the kernel sends GETATTR after it has unlocked the parent. The kernel does
 // use that reply's owner, so the record is read without the lock; a sticky parent needs the lock.
-Result<Entry> LookupOps::describe(Attempt& a, Lookup& l, FamilyState& dir, DirEntry& entry) {
+Result<Entry> LookupOps::describe(Attempt& a, Lookup& l, FamilyState& dir, const DirEntry& entry) {
   const Ino parent = l.asked.directory;
   const bool moved = entry.ino.is_directory() && d_.references.cached_elsewhere(entry.ino, parent);
   if (moved && !l.step) return l.defer(Lookup::Need::kRenameStep);
   InodeRef inode;
-  if (entry.ino.is_directory() && !l.suspect && !(dir.dir->rec.mode & S_ISVTX) &&
+  if (entry.ino.is_directory() && !l.suspect && !(dir.dir()->rec.mode & S_ISVTX) &&
       d_.locks.usable(entry.ino.family()).names == LockMode::kNone) {
     if (!l.tried_lock) return l.defer(Lookup::Need::kFreeLock);
     if (!l.unlocked || l.unlocked->first != entry.ino)
@@ -135,7 +135,7 @@ Result<bool> LookupOps::still_there(Attempt& a, const FoundNames::Name& name, In
   if (d_.removed.contains(name.directory)) return false;
   FamilyState* dir = a.names(name.directory.family(), LockMode::kShared);
   if (!dir) return Reason::kRetry;
-  if (!dir->dir) return false;
+  if (!dir->dir()) return false;
   const auto entry = a.existing(*dir, name.name);
   if (!entry && entry.error() != Reason::kNotFound) return entry.error();
   return entry && (*entry)->ino == file;

@@ -72,7 +72,7 @@ class LookupOps {
   };
 
   Result<Entry> resolve(Attempt& a, Lookup& l);
-  Result<Entry> describe(Attempt& a, Lookup& l, FamilyState& dir, DirEntry& entry);
+  Result<Entry> describe(Attempt& a, Lookup& l, FamilyState& dir, const DirEntry& entry);
   Result<void> satisfy(Lookup& l);
   Result<bool> still_there(Attempt& a, const FoundNames::Name& name, Ino file);
   // Blocks until the calling thread sleeps in the kernel, for at most about a second.

@@ -19,7 +19,7 @@ struct Side {
   Ino parent;
   std::string_view name;
   FamilyState* dir = nullptr;
-  DirEntry* entry = nullptr;
+  const DirEntry* entry = nullptr;
   InodeRef inode;
   bool whiteout = false;  // of the source: a character device 0:0 takes its place, for overlayfs
 };
@@ -46,11 +46,11 @@ class Rename {
       for (const Side* side : {&from_, &to_}) a_.foresee_change(side->parent.family(), side->name);
       return Reason::kRetry;
     }
-    if (!from_.dir->dir || !to_.dir->dir) return Reason::kNotFound;
-    if (from_.dir->dir->rec.volume != to_.dir->dir->rec.volume) return Reason::kCrossVolume;
-    ETCFS_CHECK(a_.require_quota(to_.dir->dir->rec.volume, {}));  // it may have been removed
+    if (!from_.dir->dir() || !to_.dir->dir()) return Reason::kNotFound;
+    if (from_.dir->dir()->rec.volume != to_.dir->dir()->rec.volume) return Reason::kCrossVolume;
+    ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec.volume, {}));  // it may have been removed
     for (const Side* side : {&from_, &to_})
-      if (is_snapshots_name(*side->dir->dir, side->name)) return Reason::kBusy;
+      if (is_snapshots_name(*side->dir->dir(), side->name)) return Reason::kBusy;
     auto found = find(a_, from_);
     auto target = find(a_, to_);
     for (auto* r : {&found, &target})
@@ -90,14 +90,14 @@ class Rename {
       if (to_dir) {
         FamilyState* victim = a_.names(to_.entry->ino.family(), LockMode::kExclusive);
         if (!victim) return Reason::kRetry;
-        if (!victim->entries.empty()) return Reason::kNotEmpty;
+        if (!victim->names.entries().empty()) return Reason::kNotEmpty;
         if (!a_.complete(*victim)) return Reason::kRetry;
       }
     }
     if (cross()) ETCFS_CHECK(check_parents(dir));
-    if (permissions::is_immutable(to_.dir->dir->rec)) return Reason::kPermission;
-    if (!permissions::may_remove(caller_, from_.dir->dir->rec, from_.inode->rec) ||
-        (to_.entry && !permissions::may_remove(caller_, to_.dir->dir->rec, to_.inode->rec)))
+    if (permissions::is_immutable(to_.dir->dir()->rec)) return Reason::kPermission;
+    if (!permissions::may_remove(caller_, from_.dir->dir()->rec, from_.inode->rec) ||
+        (to_.entry && !permissions::may_remove(caller_, to_.dir->dir()->rec, to_.inode->rec)))
       return Reason::kPermission;
     if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
     if (mode_ != RenameMode::kExchange && to_.entry)
@@ -129,8 +129,8 @@ class Rename {
   }
 
   void finish_dirs(Transaction& txn) {
-    d_.writer.put_modified(txn, *from_.dir->dir, when_);
-    if (cross()) d_.writer.put_modified(txn, *to_.dir->dir, when_);
+    d_.writer.put_modified(txn, *from_.dir->dir(), when_);
+    if (cross()) d_.writer.put_modified(txn, *to_.dir->dir(), when_);
   }
 
   Result<StepNo> replace() {
@@ -141,7 +141,7 @@ class Rename {
       const NewInode what{.mode = S_IFCHR, .entry_usage = new_entry};
       ETCFS_TRY(whiteout, d_.allocator.create(a_, caller_, *from_.dir, what, txn));
     } else {
-      ETCFS_CHECK(a_.require_quota(to_.dir->dir->rec.volume,
+      ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec.volume,
                                    {.metadata = new_entry - meta::entry_usage(from_.name)}));
     }
     const DirEntry source = *from_.entry;
@@ -152,12 +152,12 @@ class Rename {
       cookie = to_.entry->cookie;
       if (to_.entry->type == kDir) {
         d_.deleter.delete_directory(*d_.cache.find_family(to_.entry->ino.family()), txn);
-        to_.dir->dir->rec.nlink--;
+        to_.dir->dir()->rec.nlink--;
       } else {
         d_.reaper.drop_link(to_.inode, when_, txn);
       }
     } else {
-      cookie = to_.dir->dir->rec.next_cookie++;
+      cookie = to_.dir->dir()->rec.next_cookie++;
     }
     if (whiteout) {
       const DirEntry entry{.ino = whiteout->ino,
@@ -169,8 +169,8 @@ class Rename {
     }
     put_entry(txn, to_, source, cookie);
     if (dir && cross()) {
-      from_.dir->dir->rec.nlink--;
-      to_.dir->dir->rec.nlink++;
+      from_.dir->dir()->rec.nlink--;
+      to_.dir->dir()->rec.nlink++;
     }
     moved(txn, *from_.inode, to_.parent);
     finish_dirs(txn);
@@ -184,8 +184,8 @@ class Rename {
     put_entry(txn, to_, one, two.cookie);
     if (cross() && (one.type == kDir) != (two.type == kDir)) {
       const int shift = one.type == kDir ? 1 : -1;
-      from_.dir->dir->rec.nlink -= shift;
-      to_.dir->dir->rec.nlink += shift;
+      from_.dir->dir()->rec.nlink -= shift;
+      to_.dir->dir()->rec.nlink += shift;
     }
     moved(txn, *from_.inode, to_.parent);
     moved(txn, *to_.inode, from_.parent);
@@ -214,8 +214,8 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
     if (at == kRootIno) return {};
     FamilyState* fam = a.names(at.family(), LockMode::kShared);
     if (!fam) return Reason::kRetry;
-    if (!fam->dir) return Reason::kNotFound;
-    at = fam->dir->rec.parent;
+    if (!fam->dir()) return Reason::kNotFound;
+    at = fam->dir()->rec.parent;
   }
 }
 

@@ -48,19 +48,18 @@ OpenReferences::ErasedWitnesses OpenReferences::erase_witnesses(Ino ino) {
   ErasedWitnesses erased;
   FamilyState* fam = d_.cache.find_family(ino.family());
   if (!fam) return erased;
-  for (auto it = fam->witnesses.lower_bound({ino, NodeName()});
-       it != fam->witnesses.end() && it->first.first == ino; it = fam->witnesses.erase(it)) {
-    const std::string key = d_.keys.hold(ino, it->first.second);
-    if (it->first.second == d_.guard.node()) {
+  for (const auto& [node, value] : fam->peers.take_witnesses(ino)) {
+    const std::string key = d_.keys.hold(ino, node);
+    if (node == d_.guard.node()) {
       const OpenInfo* info = d_.opens.info(ino);
       if (info && (info->published || info->witnessed)) continue;  // this epoch has replaced it
-      erased.own = meta::decode_hold(it->second).value_or(Epoch{});
+      erased.own = meta::decode_hold(value).value_or(Epoch{});
       withdraw(ino);
       continue;
     }
     // That node may have joined again and stored a new reference.
     const meta::Txn unless_replaced{
-        .compares = {{.target = meta::Compare::Target::kValue, .key = key, .value = it->second}},
+        .compares = {{.target = meta::Compare::Target::kValue, .key = key, .value = value}},
         .success = {meta::DeleteOp{key, {}}}};
     erased.others =
         d_.stream.append({.conditional = {std::make_shared<meta::Txn>(unless_replaced)}});
@@ -71,8 +70,6 @@ OpenReferences::ErasedWitnesses OpenReferences::erase_witnesses(Ino ino) {
 void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
                           const std::vector<meta::KeyValue>& records) {
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
-  std::erase_if(fam.holds, [&](const auto& hold) { return is_fresh(hold.first.first); });
-  std::erase_if(fam.witnesses, [&](const auto& witness) { return is_fresh(witness.first.first); });
   std::vector<std::pair<Ino, NodeName>> stale;
   for (const auto& kv : records) {
     auto key = d_.keys.parse_hold(kv.key);
@@ -80,17 +77,17 @@ void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
     if (!key || !is_fresh(key->ino)) continue;
     if (!epoch) {  // it may belong to a live node, so it counts
       d_.damage.report(kv.key, "invalid open reference", key->ino);
-      fam.holds.emplace(std::pair(key->ino, key->node), Epoch{UINT64_MAX});
+      fam.peers.add_open({key->ino, key->node}, Epoch{UINT64_MAX});
       continue;
     }
     // A release clears the flag, so its epoch has ended even if this node has not heard of that.
     if (meta::decode_hold_locking(kv.value).value_or(false)) {
-      fam.witnesses.emplace(std::pair(key->ino, key->node), kv.value);
+      fam.peers.add_witness({key->ino, key->node}, kv.value);
       continue;
     }
     if (key->node == d_.guard.node() ? *epoch == d_.guard.epoch()
                                      : d_.membership.is_current(key->node, *epoch)) {
-      if (key->node != d_.guard.node()) fam.holds.emplace(std::pair(key->ino, key->node), *epoch);
+      if (key->node != d_.guard.node()) fam.peers.add_open({key->ino, key->node}, *epoch);
     } else {
       stale.emplace_back(key->ino, key->node);
     }
@@ -103,14 +100,14 @@ Result<void> OpenReferences::refresh(Ino ino) {
   const std::string prefix = d_.keys.holds(ino);
   const FamilyState* before = d_.cache.find_family(ino.family());
   if (!before) return {};
-  const auto generation = before->files_generation;
+  const auto generation = before->files.generation();
   ETCFS_TRY(auto reply, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
   FamilyState* fam = d_.cache.find_family(ino.family());
-  if (!fam || fam->files_generation != generation) return {};
-  std::erase_if(fam->holds, [&](const auto& hold) {
-    if (hold.first.first != ino) return false;
+  if (!fam || fam->files.generation() != generation) return {};
+  fam->peers.erase_opens([&](const PeerRecords::Holder& holder, Epoch) {
+    if (holder.first != ino) return false;
     for (const auto& kv : reply.kvs)
-      if (auto key = d_.keys.parse_hold(kv.key); key && key->node == hold.first.second) {
+      if (auto key = d_.keys.parse_hold(kv.key); key && key->node == holder.second) {
         auto epoch = meta::decode_hold(kv.value);
         return epoch && !d_.membership.is_current(key->node, *epoch);
       }
@@ -122,9 +119,9 @@ Result<void> OpenReferences::refresh(Ino ino) {
 void OpenReferences::drop_dead_nodes() {
   for (auto& [f, fam] : d_.cache.families()) {
     std::vector<std::pair<Ino, NodeName>> stale;
-    std::erase_if(fam->holds, [&](const auto& h) {
-      if (d_.membership.is_current(h.first.second, h.second)) return false;
-      stale.push_back(h.first);
+    fam->peers.erase_opens([&](const PeerRecords::Holder& holder, Epoch epoch) {
+      if (d_.membership.is_current(holder.second, epoch)) return false;
+      stale.push_back(holder);
       return true;
     });
     erase_stale(std::move(stale));

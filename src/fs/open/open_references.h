@@ -51,7 +51,7 @@ class OpenReferences {
   };
   ErasedWitnesses erase_witnesses(Ino ino);  // under the exclusive lock
 
-  // Replaces the cached references of the `fresh` files with the records of a lock grant.
+  // Caches the references of the `fresh` files from the records of a lock grant.
   void load(FamilyState& fam, const FileModes& fresh, const std::vector<meta::KeyValue>& records);
   // Forgets the references that other nodes have withdrawn. The exclusive lock rules out new ones.
   Result<void> refresh(Ino ino);

@@ -132,11 +132,11 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
   }
   for (const TreeChange::EntryChange& entry : change.entries) {
     FamilyState* directory = a.names(entry.directory.family(), LockMode::kExclusive);
-    DirEntry* found = nullptr;
-    if (!directory || a.entry(*directory, entry.name, &found) == Attempt::Found::kMissing)
-      return Reason::kRetry;
+    if (!directory) return Reason::kRetry;
+    const auto found = a.existing(*directory, entry.name);
+    if (!found && found.error() == Reason::kRetry) return Reason::kRetry;
     growth.metadata +=
-        (entry.record.has_value() - (found != nullptr)) * meta::entry_usage(entry.name);
+        (entry.record.has_value() - found.has_value()) * meta::entry_usage(entry.name);
   }
   return a.require_quota(volume, growth);
 }
@@ -146,10 +146,7 @@ void StepReplayer::create(const TreeChange::InodeChange& change, Transaction& tx
   inode->ino = change.ino;
   inode->rec = *change.record;
   FamilyState& family = d_.cache.family(change.ino.family());
-  if (inode->is_dir())
-    family.birth_next = family.birth_safe = inode->rec.birth_bound;
-  else
-    family.deleted.erase(change.ino.index());  // the load that did not find it
+  if (inode->is_dir()) family.numbers.resume_at(inode->rec.birth_bound);
   d_.cache.insert(family, inode);
   versions_.note_created(inode);
   d_.writer.put(txn, *inode);

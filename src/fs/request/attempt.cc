@@ -23,7 +23,7 @@ void Attempt::hint(Family family, const LockModes& modes) {
 
 FamilyState* Attempt::names(Family family, LockMode mode) {
   FamilyState* state = d_.cache.find_family(family);
-  if (state && state->names_loaded && meta::covers(d_.locks.usable(family).names, mode))
+  if (state && state->names.loaded() && meta::covers(d_.locks.usable(family).names, mode))
     return use(family, state);
   need(family, d_.hints.widen(family, mode));
   return nullptr;
@@ -32,7 +32,7 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
 void Attempt::foresee_change(Family directory, std::string_view name) {
   FamilyState* state = d_.cache.find_family(directory);
   if (!state || d_.locks.usable(directory).names == LockMode::kNone) return;
-  const DirEntry* there = state->find(name);
+  const DirEntry* there = state->names.find(name);
   if (there && !there->ino.is_directory() && !Damage::is_placeholder(there->ino))
     (void)file(there->ino.family(), there->ino.index(), LockMode::kExclusive);
 }
@@ -52,27 +52,14 @@ FamilyState* Attempt::use(Family family, FamilyState* state) {
   return state;
 }
 
-Attempt::Found Attempt::entry(FamilyState& family, std::string_view name, DirEntry** out) {
-  if ((*out = family.find(name))) return Found::kYes;
-  if (family.entries_complete || family.absent.contains(name)) return Found::kNo;
+Result<const DirEntry*> Attempt::existing(const FamilyState& family, std::string_view name) {
+  if (const DirEntry* found = family.names.find(name)) return found;
+  if (family.names.knows(name)) return Reason::kNotFound;
   entry_ = {Ino(family.family, 0), std::string(name)};
-  return Found::kMissing;
+  return Reason::kRetry;
 }
 
-Result<DirEntry*> Attempt::existing(FamilyState& family, std::string_view name) {
-  DirEntry* found = nullptr;
-  switch (entry(family, name, &found)) {
-    case Found::kMissing:
-      return Reason::kRetry;
-    case Found::kNo:
-      return Reason::kNotFound;
-    case Found::kYes:
-      break;
-  }
-  return found;
-}
-
-Result<void> Attempt::require_absent(FamilyState& family, std::string_view name) {
+Result<void> Attempt::require_absent(const FamilyState& family, std::string_view name) {
   const auto found = existing(family, name);
   if (found) return Reason::kExists;
   return found.error() == Reason::kNotFound ? Result<void>{} : found.error();
@@ -98,8 +85,8 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   if (ino.is_directory()) {
     FamilyState* fam = names(ino.family(), mode);
     if (!fam) return Reason::kRetry;
-    if (!fam->dir) return absent();
-    return fam->dir;
+    if (!fam->dir()) return absent();
+    return fam->dir();
   }
   FamilyState* fam = file(ino.family(), ino.index(), mode);
   if (!fam) {
@@ -109,15 +96,14 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }
-  auto it = fam->files.find(ino.index());
-  if (it != fam->files.end()) {
+  if (InodeRef found = fam->files.find(ino.index())) {
     // Its last close would delete a file that still has a name.
-    if (it->second->rec.nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
-    it->second->used = rt::now();
-    d_.hints.note_used(*it->second);
-    return it->second;
+    if (found->rec.nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
+    found->used = rt::now();
+    d_.hints.note_used(*found);
+    return found;
   }
-  if (fam->files_complete || fam->deleted.contains(ino.index())) return absent();
+  if (fam->files.knows(ino.index())) return absent();
   inode_ = ino;
   return Reason::kRetry;
 }
@@ -128,7 +114,7 @@ Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
 }
 
 bool Attempt::complete(FamilyState& family) {
-  if (family.entries_complete) return true;
+  if (family.names.complete()) return true;
   complete_ = family.family;
   return false;
 }
@@ -194,7 +180,7 @@ void Attempt::served(Time begin) {
     d_.hints.note_served(f, begin);
     FamilyState* fam = d_.cache.find_family(f);
     if (!fam) continue;
-    fam->last_used = rt::now();
+    fam->history.note_used();
     d_.prefetcher.note_used(*fam);
   }
 }

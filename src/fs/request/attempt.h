@@ -49,11 +49,9 @@ class Attempt {
   // The family, with this inode index locked. The inode need not be loaded.
   FamilyState* file(Family family, std::uint32_t index, LockMode mode);
 
-  enum class Found { kYes, kNo, kMissing };
   // These need a family that names() has returned.
-  Found entry(FamilyState& family, std::string_view name, DirEntry** out);
-  Result<DirEntry*> existing(FamilyState& family, std::string_view name);   // kNotFound
-  Result<void> require_absent(FamilyState& family, std::string_view name);  // kExists
+  Result<const DirEntry*> existing(const FamilyState& family, std::string_view name);  // kNotFound
+  Result<void> require_absent(const FamilyState& family, std::string_view name);       // kExists
   // The inode that an entry names. kCorrupt if it is missing.
   Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
   // The same, with Damage::substitute() in place of that error.

@@ -34,29 +34,29 @@ void Transaction::erase_orphan(Ino ino) { step_.erase(store_.keys.orphan(ino)); 
 
 void Transaction::report_entry(FamilyState& directory, std::string_view name,
                                const std::optional<meta::Dirent>& entry) const {
-  if (!store_.observer && !directory.entry_log.active()) return;
+  if (!store_.observer && !directory.names.log_.active()) return;
   Change<Ino> change;
-  if (const DirEntry* old = directory.find(name)) change.before = old->ino;
+  if (const DirEntry* old = directory.names.find(name)) change.before = old->ino;
   if (entry) change.after = entry->ino;
-  directory.entry_log.record(name, change.before.has_value(), entry);
+  directory.names.log_.record(name, change.before.has_value(), entry);
   if (!store_.observer) return;
   store_.observer->entry_changed(Ino(directory.family, 0), name, change);
   const int added = change.after.has_value() - change.before.has_value();
-  if (directory.dir)
-    store_.observer->metadata_changed(directory.dir->rec.volume, added * meta::entry_usage(name));
+  if (directory.dir())
+    store_.observer->metadata_changed(directory.dir()->rec.volume, added * meta::entry_usage(name));
 }
 
 void Transaction::put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry) {
   const meta::Dirent record{entry.ino, entry.type, entry.cookie};
   report_entry(directory, name, record);
   step_.put(store_.keys.dirent(Ino(directory.family, 0), name), meta::encode(record));
-  directory.insert(name, entry);
+  directory.names.put(name, entry);
 }
 
 void Transaction::erase_entry(FamilyState& directory, std::string_view name) {
   report_entry(directory, name, std::nullopt);
   step_.erase(store_.keys.dirent(Ino(directory.family, 0), name));
-  directory.erase(name);
+  directory.names.erase(name);
 }
 
 void Transaction::put_extents(Ino file, meta::RecordStart record,

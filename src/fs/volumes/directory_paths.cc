@@ -10,7 +10,7 @@ Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory) {
   const Ino parent = inode->rec.parent;
   FamilyState* above = a.names(parent.family(), LockMode::kShared);
   if (!above) return Reason::kRetry;
-  for (const auto& [name, entry] : above->entries)
+  for (const auto& [name, entry] : above->names.entries())
     if (entry.ino.is_directory()) links_.insert_or_assign(entry.ino, Link{parent, name});
   if (links_.contains(directory)) return {};
   return a.complete(*above) ? Reason::kCorrupt : Reason::kRetry;

@@ -9,10 +9,10 @@ Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& 
                                                 Task& task) {
   FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
   if (!dir) return Reason::kRetry;
-  if (!dir->dir) return task.fail(Reason::kNotFound, "the parent directory does not exist");
-  if (dir->dir->rec.volume != VolumeId{})
+  if (!dir->dir()) return task.fail(Reason::kNotFound, "the parent directory does not exist");
+  if (dir->dir()->rec.volume != VolumeId{})
     return task.fail(Reason::kInvalid, "a volume cannot be created inside another volume");
-  if (permissions::is_immutable(dir->dir->rec))
+  if (permissions::is_immutable(dir->dir()->rec))
     return task.fail(Reason::kPermission, "the parent directory is immutable");
   const Result<void> absent = a.require_absent(*dir, volume.name);
   if (!absent && absent.error() == Reason::kExists)
@@ -33,11 +33,11 @@ Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const E
     ETCFS_TRY(FamilyState* const dir, free_parent(a, volume, task));
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
-    meta::Inode& parent = dir->dir->rec;
+    meta::Inode& parent = dir->dir()->rec;
     const auto type = static_cast<std::uint8_t>(FileType::kDirectory);
     txn.put_entry(*dir, volume.name, {Ino(id, 0), parent.next_cookie++, type});
     parent.nlink++;
-    d_.writer.put_modified(txn, *dir->dir, wall_now());
+    d_.writer.put_modified(txn, *dir->dir(), wall_now());
     txn.commit();
     return dir->names_until;
   };
@@ -50,18 +50,18 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume, cons
   const auto body = [&](Attempt& a) -> Result<Time> {
     FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
-    if (!dir->dir) return Reason::kNotFound;
+    if (!dir->dir()) return Reason::kNotFound;
     ETCFS_TRY(const DirEntry* const entry, a.existing(*dir, volume.name));
     if (entry->ino != Ino(id, 0)) return Reason::kNotFound;
-    if (permissions::is_protected(dir->dir->rec))
+    if (permissions::is_protected(dir->dir()->rec))
       return task.fail(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
     // A lock release expires these names too.
     dir->negatives.insert_or_assign(volume.name, dir->names_until);
     txn.erase_entry(*dir, volume.name);
-    dir->dir->rec.nlink--;
-    d_.writer.put_modified(txn, *dir->dir, wall_now());
+    dir->dir()->rec.nlink--;
+    d_.writer.put_modified(txn, *dir->dir(), wall_now());
     txn.commit();
     return dir->names_until;
   };

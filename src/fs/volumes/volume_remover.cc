@@ -105,23 +105,23 @@ Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& ta
 Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) const {
   ETCFS_TRY(FamilyState* const dir, lock_whole(a, path.back()));
   Transaction txn(d_.store);
-  if (!dir->dir || dir->entries.empty()) {
-    if (dir->dir && path.size() == 1) {
+  if (!dir->dir() || dir->names.entries().empty()) {
+    if (dir->dir() && path.size() == 1) {
       d_.deleter.delete_directory(*dir, txn);
       txn.commit();
     }
     path.pop_back();
     return 0;
   }
-  const auto [name, entry] = *dir->entries.begin();
+  const auto [name, entry] = *dir->names.entries().begin();
   FamilyState* child = nullptr;
   if (entry.type == static_cast<std::uint8_t>(FileType::kDirectory)) {
     ETCFS_TRY(child, lock_whole(a, entry.ino));
   }
   ETCFS_TRY(const InodeRef inode, a.named_or_substitute(entry, path.back(), LockMode::kExclusive));
   // A damaged entry loses only its name, and fsck deals with the rest.
-  const bool usable = !inode->gone && inode->rec.volume == dir->dir->rec.volume;
-  if (usable && child && !child->entries.empty()) {
+  const bool usable = !inode->gone && inode->rec.volume == dir->dir()->rec.volume;
+  if (usable && child && !child->names.entries().empty()) {
     path.push_back(entry.ino);
     if (path.size() > kMaxDepth) return Reason::kCorrupt;
     return 0;
@@ -130,11 +130,11 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   if (usable && child) d_.deleter.delete_directory(*child, txn);
   if (usable && !child) d_.reaper.drop_link(inode, wall_now(), txn);
   if (child) {
-    dir->dir->rec.nlink--;
-    txn.put_inode(*dir->dir);
+    dir->dir()->rec.nlink--;
+    txn.put_inode(*dir->dir());
   }
   txn.commit();
-  const meta::Inode& stored = child ? dir->dir->rec : inode->rec;
+  const meta::Inode& stored = child ? dir->dir()->rec : inode->rec;
   if (stored.nlink == 0) return 0;
   return meta::inode_metadata(stored) + meta::extent_usage(stored.extents).metadata;
 }

@@ -1,0 +1,46 @@
+#include "fs/cache/file_table.h"
+
+#include <algorithm>
+
+namespace etcfs::fs {
+
+bool FileTable::has_pinned_deletion(const cluster::LockRelease& release) {
+  std::erase_if(pinned_deletions_, [](const InodeRef& file) { return file->pins == 0; });
+  return std::ranges::any_of(pinned_deletions_,
+                             [&](const InodeRef& file) { return release.lowers(file->ino); });
+}
+
+void FileTable::insert(const InodeRef& file) {
+  tombstones_.erase(file->ino.index());  // of a load that did not find it
+  inodes_.emplace(file->ino.index(), file);
+}
+
+void FileTable::erase(const InodeState& file, StepNo by) {
+  const std::uint32_t index = file.ino.index();
+  tombstones_.insert_or_assign(index, by);
+  if (const auto it = inodes_.find(index); it != inodes_.end()) {
+    if (file.pins > 0) pinned_deletions_.push_back(it->second);
+    inodes_.erase(it);
+  }
+  // A load in flight may still return a deleted inode, so the next sweep must invalidate that load.
+  if (!complete_ && tombstones_.size() >= tombstone_sweep_) generation_ = next_generation();
+}
+
+void FileTable::sweep_tombstones(StepNo committed) {
+  sweep(tombstones_, tombstone_sweep_,
+        [committed](const auto& tombstone) { return tombstone.second <= committed; });
+}
+
+void FileTable::keep_only(const cluster::FileModes& keep) {
+  generation_ = next_generation();
+  const auto goes = [&](const auto& item) {
+    return keep.at(item.first) == cluster::LockMode::kNone;
+  };
+  std::erase_if(inodes_, goes);
+  std::erase_if(tombstones_, goes);
+  if (!keep.none()) return;
+  complete_ = false;
+  single_loads_ = 0;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,65 @@
+// FileTable: the cached files of one family, within the ranges that this node has locked.
+//
+// etcd can still show a file that this node has deleted, so its index keeps a tombstone. A complete
+// table needs none, but the grant of another range makes it incomplete again. A tombstone therefore
+// stays until its deletion has committed. No member blocks.
+#pragma once
+
+#include <cstdint>
+#include <unordered_map>
+#include <vector>
+
+#include "cluster/lock_client.h"
+#include "fs/cache/inode_state.h"
+#include "fs/cache/maps.h"
+
+namespace etcfs::fs {
+
+class FileTable {
+ public:
+  using Inodes = std::unordered_map<std::uint32_t, InodeRef>;  // by index
+  static constexpr StepNo kNotAppended{UINT64_MAX};
+
+  const Inodes& all() const { return inodes_; }
+  bool complete() const { return complete_; }
+  std::uint64_t generation() const { return generation_; }
+  InodeRef find(std::uint32_t index) const {
+    const auto it = inodes_.find(index);
+    return it == inodes_.end() ? nullptr : it->second;
+  }
+  // False if only etcd can tell whether the file exists.
+  bool knows(std::uint32_t index) const {
+    return complete_ || inodes_.contains(index) || tombstones_.contains(index);
+  }
+  // Whether an operation still pins a deleted file whose lock the release lowers.
+  bool has_pinned_deletion(const cluster::LockRelease& release);
+
+  // A grant has added ranges. `complete`: all files of the locked ranges are cached now.
+  void extend(bool complete) {
+    generation_ = next_generation();
+    complete_ = complete;
+  }
+  void learn_absent(std::uint32_t index) {
+    if (!inodes_.contains(index)) tombstones_.try_emplace(index, StepNo{});
+  }
+  unsigned count_single_load() { return ++single_loads_; }
+
+ private:
+  friend class MetadataCache;  // counts the inodes, and knows which steps have committed
+
+  void insert(const InodeRef& file);
+  void erase(const InodeState& file, StepNo by);
+  // Removes the tombstones up to this step if there are many.
+  void sweep_tombstones(StepNo committed);
+  void keep_only(const cluster::FileModes& keep);
+
+  bool complete_ = false;
+  unsigned single_loads_ = 0;
+  std::uint64_t generation_ = next_generation();
+  Inodes inodes_;
+  std::unordered_map<std::uint32_t, StepNo> tombstones_;  // with the deleting step
+  std::size_t tombstone_sweep_ = kLeastSweep;
+  std::vector<InodeRef> pinned_deletions_;
+};
+
+}  // namespace etcfs::fs
