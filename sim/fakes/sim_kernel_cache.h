@@ -22,7 +22,7 @@
 #include <utility>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/types.h"
 #include "rt/rt.h"
 #include "sim/fakes/sim_inode_table.h"

@@ -101,6 +101,7 @@ struct LockRelease {
   bool loses_names() const {
     return held.names != LockMode::kNone && keep.names == LockMode::kNone;
   }
+  bool drops_files() const { return !lowered.none() || keep.files.none(); }
   bool lowers(Ino file) const { return lowered.at(file.index()) != LockMode::kNone; }
 
   const LockModes held, keep;

@@ -2,8 +2,8 @@
 // only filesystem.cc, volume_components.h, live_tree.h and tests include this file.
 //
 // Each member depends on earlier ones only. The exceptions are the callbacks of the lock service,
-// of FileIo and of InodeRetainer, which this file connects, and those that Filesystem::start()
-// registers.
+// of FileIo, RemovedInodes and InodeRetainer, which this file connects, and those that
+// Filesystem::start() registers.
 #pragma once
 
 #include <memory>
@@ -21,24 +21,14 @@
 #include "fs/data/name_barrier.h"
 #include "fs/data/range_ops.h"
 #include "fs/data/read_op.h"
-#include "fs/data/refused_pages.h"
-#include "fs/data/split_appends.h"
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
 #include "fs/filesystem.h"
 #include "fs/handoff/family_lock_client.h"
 #include "fs/handoff/file_revoker.h"
-#include "fs/handoff/inherited_copies.h"
 #include "fs/handoff/lock_revoker.h"
-#include "fs/handoff/release_gate.h"
 #include "fs/handoff/release_policy.h"
-#include "fs/kernel/kernel_copies.h"
-#include "fs/kernel/page_invalidator.h"
-#include "fs/kernel/pending_io.h"
-#include "fs/kernel/reply_builder.h"
-#include "fs/kernel/reply_invalidator.h"
-#include "fs/kernel/size_refresher.h"
-#include "fs/kernel/stale_names.h"
+#include "fs/kernel/parts.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifetime/file_opener.h"
@@ -95,8 +85,7 @@ struct Components {
   LeaseMonitor lease{{d.stream, d.membership, lifecycle, options.soft}};
 
   // cache/
-  KernelReferences references;
-  RemovedInodes removed{{d.kernel, references}};
+  RemovedInodes removed{[this](Ino ino) { return coherence.may_use(ino); }};
   ContentionHints hints;
   MetadataCache cache{{d.stream, d.locks}};
 
@@ -118,28 +107,20 @@ struct Components {
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
 
   // kernel/
-  FoundNames found_names;
-  StaleNames stale_names{d.memory};
-  UnconfirmedReplies unconfirmed;
-  InodeRetainer retainer{d.kernel, references, retainer_files()};
-  PendingIo pending;
-  PageInvalidator pages{{d.kernel, lifecycle, lease, cache, pending}};
-  SizeRefresher sizes{{d.kernel, cache, opens}};
-  KernelCopies copies{{d.kernel, d.memory, lifecycle, lease, cache, pending, pages, sizes}};
-  ReplyBuilder replies{{d.membership, d.locks, d.kernel, stale_names, unconfirmed, hints, io, cache,
-                        opens, options.name_timeout}};
-  ReplyInvalidator invalidator{
-      {d.locks, d.kernel, found_names, stale_names, unconfirmed, lifecycle, cache}};
+  KernelParts kernel_parts{{d.keys, d.stream, d.membership, d.locks, d.kernel, d.memory, d.losses,
+                            io, lifecycle, lease, hints, cache, reader, opens, options},
+                           retainer_files()};
+  KernelCoherence coherence{kernel_parts};
 
   // load/
   FamilyAllocator family_numbers{{d.keys, reader, guarded, damage}};
   RetainedDirectories retained{{d.grants, options.least_known_names}};
-  MetadataLoader loader{{d.keys, d.locks, d.space, reader, removed, hints, cache, damage, open_refs,
-                         copies, retained, options.load_page, options.single_loads}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
+  MetadataLoader loader{{coherence, d.keys, d.locks, d.space, reader, removed, hints, cache, damage,
+                         open_refs, retained, prefetcher, options.load_page, options.single_loads}};
   WalkRequester walks{{d.locks, lifecycle, cache, opens}};
   CacheEvictor evictor{
-      {d.locks, d.kernel, lifecycle, hints, cache, retained, loader, options.cached_inodes}};
+      {coherence, d.locks, lifecycle, hints, cache, retained, loader, options.cached_inodes}};
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
@@ -148,8 +129,8 @@ struct Components {
                                loader,   prefetcher,   escrow};
   SnapshotCut cut{{d.stream, io, cache, opens}};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, cut, options.sync}};
-  MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, pending, attempts}};
-  InodeWriter writer{{d.locks, d.kernel, store, io, hints, reply_cache}};
+  MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
+  InodeWriter writer{{coherence, d.locks, store, io, hints, reply_cache}};
 
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
@@ -158,59 +139,48 @@ struct Components {
   // lifetime/
   InodeDeleter deleter{
       {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
-  OrphanReaper reaper{{d.kv, d.keys, d.stream, d.space, store, limits, retainer, lifecycle, lease,
+  OrphanReaper reaper{{coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease,
                        cache, opens, open_refs, attempts, writer, deleter}};
-  OrphanAnnouncer announcer{{d.kv, d.keys, d.kernel, lifecycle, pending, runner}};
-  FileOpener opener{{d.membership, d.kernel, retainer, cache, opens, open_refs, runner, reaper}};
+  OrphanAnnouncer announcer{{coherence, d.kv, d.keys, lifecycle, runner}};
+  FileOpener opener{{coherence, d.membership, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};
-  ReleaseGate release_gate{{d.stream, d.locks, cache, pending}};
-  FileRevoker file_revoker{{d.stream, d.locks, io, retainer, cache, opens, pages, sizes, copies}};
-  InheritedCopies inherited{{d.keys, d.kernel, retainer, lifecycle, reader, cache, opens, pages,
-                             copies, options.name_timeout, options.generation,
-                             options.copies_last}};
-  LockRevoker revoker{{d.locks, d.kernel, store, lease, removed, hints, cache, open_refs, copies,
-                       invalidator, retained, prefetcher, advisory, release_gate, file_revoker,
-                       inherited, allocator}};
+  FileRevoker file_revoker{{d.stream, io, opens}};
+  LockRevoker revoker{
+      {coherence, d.locks, store, lease, cache, open_refs, loader, advisory, file_revoker}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
 
   // attributes/
-  AttributeOps attribute_ops{{d.stream, d.locks, d.kernel, io, lease, limits, cache, opens, pages,
-                              sizes, stale_names, replies, runner, mount_point, writer, opener,
-                              options.sync}};
-  XattrOps xattr_ops{{d.kernel, limits, cache, copies, runner, mount_point, writer}};
+  AttributeOps attribute_ops{{coherence, d.stream, io, lease, limits, cache, opens, runner,
+                              mount_point, writer, opener, options.sync}};
+  XattrOps xattr_ops{{coherence, limits, cache, runner, mount_point, writer}};
 
   // data/
-  RefusedPages refused{{d.stream, d.losses, io, lifecycle, opens, pages}};
-  SplitAppends split_appends{{lifecycle, cache}};
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover}};
-  Syncer syncer{{d.stream, d.kernel, d.losses, io, retainer, lifecycle, lease, cache, opens, pages,
-                 copies, release_gate, refused, split_appends, advisory, options.soft}};
+  Syncer syncer{
+      {coherence, d.stream, d.losses, io, lifecycle, lease, cache, opens, advisory, options.soft}};
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer, opens, runner};
-  ReadOp read_op{{d.stream, d.locks, io, lease, cache, opens, pending, sizes, copies, replies,
-                  runner, release_gate}};
-  WriteOp write_op{{d.stream, d.kernel, d.losses, io, lease, cache, opens, pending, pages, sizes,
-                    copies, replies, reply_cache, cut, runner, writer, release_gate, refused,
-                    split_appends}};
-  HandleOps handle_ops{{io, lease, cache, opens, replies, reply_cache, runner, advisory, writer,
-                        opener, refused, split_appends}};
-  RangeOps range_ops{{io, lease, cache, opens, pages, replies, reply_cache, cut, runner, writer,
-                      syncer, attribute_ops, read_op, write_op, options.sync}};
+  ReadOp read_op{{coherence, d.locks, io, lease, cache, runner}};
+  WriteOp write_op{{coherence, io, lease, cache, reply_cache, cut, runner, writer}};
+  HandleOps handle_ops{
+      {coherence, io, lease, cache, opens, reply_cache, runner, advisory, writer, opener}};
+  RangeOps range_ops{{coherence, io, lease, cache, opens, reply_cache, cut, runner, writer, syncer,
+                      attribute_ops, read_op, write_op, options.sync}};
 
   // namespace/
-  CreateOps create_ops{{store, limits, removed, replies, reply_cache, runner, writer, opener,
+  CreateOps create_ops{{coherence, store, limits, removed, reply_cache, runner, writer, opener,
                         allocator, handle_ops}};
-  LinkOps link_ops{{store, limits, removed, opens, replies, walks, reply_cache, runner, writer,
+  LinkOps link_ops{{coherence, store, limits, removed, opens, walks, reply_cache, runner, writer,
                     deleter, reaper, barriers}};
-  RenameOp rename_op{{store, d.kernel, references, found_names, stale_names, removed, cache,
-                      reply_cache, runner, writer, deleter, reaper, allocator, barriers}};
-  LookupOps lookup_ops{{d.keys, d.membership, d.locks, d.kernel, references, found_names, reader,
-                        removed, hints, cache, damage, replies, prefetcher, runner}};
-  ListingOps listing_ops{{d.locks, removed, cache, damage, opens, replies, prefetcher, walks,
-                          runner, mount_point, opener}};
+  RenameOp rename_op{{coherence, store, removed, cache, reply_cache, runner, writer, deleter,
+                      reaper, allocator, barriers}};
+  LookupOps lookup_ops{{coherence, d.keys, d.membership, d.locks, reader, removed, hints, cache,
+                        damage, prefetcher, runner}};
+  ListingOps listing_ops{
+      {coherence, d.locks, removed, cache, damage, prefetcher, walks, runner, mount_point, opener}};
 
   // rejoin/
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},
@@ -225,10 +195,9 @@ struct Components {
   // mount/
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
   ControlRequests control{{d.space, opens, advisory, mover, syncer}};
-  Recovery recovery{{d.keys, d.stream, d.locks, io, retainer, lifecycle, cache, opens, open_refs,
-                     copies, reply_cache, runner, advisory, refused}};
-  MountStatus status{
-      {d.space, d.etcd, io, references, retainer, inode_counter, lease, cache, replies}};
+  Recovery recovery{{coherence, d.keys, d.stream, d.locks, io, lifecycle, cache, opens, open_refs,
+                     reply_cache, runner, advisory}};
+  MountStatus status{{coherence, d.space, d.etcd, io, inode_counter, lease, cache}};
 
  private:
   FileIo::Deps file_io_deps() {

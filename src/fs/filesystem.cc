@@ -35,16 +35,11 @@ void Filesystem::retire(EndedEpoch& ended) {
   ended.places = impl_->status.places_of({named.begin(), named.end()});
 }
 
-void Filesystem::inherit(const Legacy& legacy) {
-  impl_->stale_names.inherit(legacy.stale_names_until);
-  impl_->recovery.inherit(legacy);
-}
+void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
 
 std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
 
-void Filesystem::drop_noted_pages() {
-  impl_->inherited.invalidate_pages(impl_->copies.inherited());
-}
+void Filesystem::drop_noted_pages() { impl_->coherence.invalidate_inherited_pages(); }
 
 std::vector<OpenDescriptor> Filesystem::open_descriptors() const {
   return impl_->recovery.open_descriptors();
@@ -62,14 +57,13 @@ Result<void> Filesystem::start() {
   Components& c = *impl_;
   c.io.start();
   c.lifecycle.spawn([&c] { c.reaper.run(); });
-  c.lifecycle.spawn([&c] { c.retainer.run(); });
+  c.lifecycle.spawn([&c] { c.coherence.run_retainer(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.prefetcher.run(); });
   c.lifecycle.spawn([&c] { c.evictor.run(); });
-  c.lifecycle.spawn([&c] { c.lease.run([&c] { c.copies.invalidate_all(); }); });
+  c.lifecycle.spawn([&c] { c.coherence.run_suspensions(); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
   c.d.stream.on_fenced([&c] {
-    c.release_gate.wake();
-    c.pending.notify();
+    c.coherence.on_fenced();
     c.lease.wake();
   });
   ETCFS_CHECK(c.family_numbers.refill());
@@ -84,21 +78,13 @@ Result<void> Filesystem::start() {
   return c.reaper.scan();
 }
 
-void Filesystem::abandon() { impl_->recovery.abandon(); }
+void Filesystem::abandon() { impl_->coherence.abandon(); }
 
-void Filesystem::keep_locked(const Parked& request) {
-  Components& c = *impl_;
-  c.pending.add(
-      request.write ? PendingIo::kWrite : PendingIo::kRead, request.ino,
-      {.begin = request.offset, .end = request.offset + request.size, .direct = request.direct});
-}
+void Filesystem::keep_locked(const Parked& request) { impl_->coherence.keep_locked(request); }
 
 Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
 
-void Filesystem::asked_by(std::int32_t thread) {
-  impl_->unconfirmed.confirm(thread);
-  if (RequestContext* context = RequestContext::current()) context->set_thread(thread);
-}
+void Filesystem::asked_by(std::int32_t thread) { impl_->coherence.asked_by(thread); }
 
 void Filesystem::answered(std::uint64_t request) {
   Components& c = *impl_;
@@ -106,7 +92,7 @@ void Filesystem::answered(std::uint64_t request) {
   RequestContext* context = RequestContext::current();
   if (!context) return;
   c.opens.reply_sent(*context);
-  c.invalidator.reply_sent(*context);
+  c.coherence.reply_sent(*context);
 }
 
 const Effect* Filesystem::effect_of(std::uint64_t request) const {
@@ -123,7 +109,7 @@ OpenReply Filesystem::open_reply(Handle handle) const {
   return {.handle = handle, .direct_io = impl_->opens.is_direct(handle)};
 }
 
-void Filesystem::note_pages(Ino ino) { impl_->copies.note_inherited(ino); }
+void Filesystem::note_pages(Ino ino) { impl_->coherence.inherit_pages(ino); }
 
 // In a new epoch, no lock release invalidates the noted pages.
 void Filesystem::note_replayed_write(Ino ino) {
@@ -133,12 +119,12 @@ void Filesystem::note_replayed_write(Ino ino) {
 
 void Filesystem::close_unanswered(Handle handle) { (void)impl_->opener.close(handle); }
 
-void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->copies.invalidate_in_background(ino); }
+void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->coherence.changed_despite_error(ino); }
 
 Result<void> Filesystem::stop() {
   Components& c = *impl_;
   c.lifecycle.close();
-  c.retainer.stop();
+  c.coherence.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
     ETCFS_LOG_ERROR("write-back failed during shutdown: unsynced data is lost",
@@ -181,10 +167,7 @@ Result<Entry> Filesystem::lookup_parent(Ino directory) {
 
 void Filesystem::add_reference(Ino ino, Ino parent) { tree_of(ino).add_reference(ino, parent); }
 
-void Filesystem::forget(Ino ino, std::uint64_t lookups) {
-  impl_->references.forget(ino, lookups);
-  impl_->retainer.on_forget(ino);
-}
+void Filesystem::forget(Ino ino, std::uint64_t lookups) { impl_->coherence.forget(ino, lookups); }
 
 Result<AttrReply> Filesystem::getattr(Ino ino) { return tree_of(ino).getattr(ino); }
 

@@ -20,8 +20,8 @@
 #include "block/space.h"
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/durability/losses.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/legacy.h"
 #include "fs/options.h"
 #include "fs/types.h"
@@ -93,11 +93,7 @@ class Filesystem {
   // This node's epoch is over. Blocks until the kernel has nothing of it any more, but in the pages
   // of requests that are not answered yet: those that are kept back outside must be named first.
   void abandon();
-  struct Parked {
-    Ino ino;
-    std::uint64_t offset = 0, size = 0;
-    bool write = false, direct = false;
-  };
+  using Parked = ParkedRequest;
   void keep_locked(const Parked& request);
   // After start(): what a predecessor of this process had not published, under the locks that still
   // stand. Blocks. An error is only that the epoch is over, or shutdown: what cannot be taken is

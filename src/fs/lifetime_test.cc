@@ -100,55 +100,6 @@ TEST(ReleasePolicy, KeepsWhatIsInUse) {
   });
 }
 
-TEST(ReleaseGate, WaitsForAdmittedReadsAndThenAdmitsNoMore) {
-  with_fs([](Fs& fs) {
-    const Ino ino = fs.file("f")->ino;
-    FamilyState& root = fs.root();
-    const Time end = rt::now() + 1s;
-    fs.lifecycle.spawn([&] {
-      const PendingIo::Scope read(fs.pending, PendingIo::kRead, ino, {.admitted = kShared});
-      rt::sleep_until(end);
-    });
-    rt::sleep_for(1ms);
-    EXPECT_TRUE(fs.release_gate.admits_read(root, ino, kShared));
-    fs.release_gate.drain_reads(root, {{kExclusive, kExclusive}, {}});
-    EXPECT_EQ(rt::now(), end);
-    fs.during_release([&] { EXPECT_FALSE(fs.release_gate.admits_read(root, ino, kShared)); });
-  });
-}
-
-TEST(FileRevoker, RepeatsThePassAfterANewReply) {
-  with_fs([](Fs& fs) {
-    const InodeRef file = fs.file("f");
-    bool replied = false;
-    fs.kernel.on_call([&](const Fs::Call&) {
-      if (!std::exchange(replied, true)) fs.copies.note_pages(*file);
-    });
-    fs.file_revoker.invalidate(fs.root(), {{kNone, kExclusive}, {kNone, kShared}});
-    EXPECT_FALSE(replied);  // a downgrade keeps the pages of readers
-    fs.file_revoker.invalidate(fs.root(), {{kNone, kExclusive}, {}});
-    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{file->ino, file->ino}));
-  });
-}
-
-TEST(InheritedCopies, WaitsForEntriesAndInvalidatesTheRest) {
-  const FsOptions options{.generation = 1, .copies_last = 3s};
-  with_fs(
-      [](Fs& fs) {
-        const Time begin = rt::now();
-        const Ino own(kRootFamily, 1), other(Family{7}, 1);
-        fs.copies.note_inherited(own);
-        fs.copies.note_inherited(other);
-        fs.inherited.invalidate_family(kRootFamily, true);
-        EXPECT_GT(rt::now(), begin + 1s);
-        EXPECT_LT(rt::now(), begin + 2s);
-        EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidateAttributes), Inodes{kRootIno});
-        EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{own});
-        EXPECT_EQ(fs.copies.inherited(), Inodes{other});
-      },
-      options);
-}
-
 TEST(LockRevoker, StoresWhatTheNextHolderNeeds) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.file("f")->ino;

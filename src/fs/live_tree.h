@@ -16,7 +16,7 @@ class LiveTree final : public Tree {
   }
   Result<Entry> lookup_handle(Ino ino) override { return c_.lookup_ops.lookup_handle(ino); }
   Result<Entry> lookup_parent(Ino ino) override { return c_.lookup_ops.lookup_parent(ino); }
-  void add_reference(Ino ino, Ino parent) override { c_.references.add(ino, parent, rt::now()); }
+  void add_reference(Ino ino, Ino parent) override { c_.coherence.add_reference(ino, parent); }
 
   Result<AttrReply> getattr(Ino ino) override { return c_.attribute_ops.getattr(ino); }
   Result<std::uint32_t> flags(Ino ino) override { return c_.attribute_ops.flags(ino); }

@@ -153,7 +153,7 @@ TEST(ReadOp, WaitsForAnEarlierOverlappingWrite) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.file("f")->ino;
     fs.lifecycle.spawn([&] {
-      const PendingIo::Scope write(fs.pending, PendingIo::kWrite, ino, {.end = 5});
+      const PendingIo::Scope write(fs.kernel_parts.pending, PendingIo::kWrite, ino, {.end = 5});
       rt::sleep_for(1s);
       fs.write(ino, 0, 5);
     });

@@ -110,9 +110,9 @@ TEST(ContentionHints, WidensRequestsOnlyWhileTheNodeMakesChanges) {
 
 TEST(RemovedInodes, KeepsARemovedDirectoryWhileTheKernelUsesIt) {
   with_fs([](Fs& fs) {
-    RemovedInodes removed({fs.kernel, fs.references});
+    RemovedInodes removed([&](Ino ino) { return fs.coherence.may_use(ino); });
     const Ino used(Family{7}, 0), alive(Family{8}, 0);
-    fs.references.add(used, kRootIno, rt::now());
+    fs.coherence.add_reference(used, kRootIno);
     for (const Ino ino : {used, alive}) {
       removed.note_unlocked(ino, {.uid = 5, .nlink = 2});
       removed.note_locked(ino, ino == alive);

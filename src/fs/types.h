@@ -148,6 +148,21 @@ struct WriteFlags {
   bool kill_suidgid = false;  // FUSE_WRITE_KILL_SUIDGID
 };
 
+struct WriteRequest {
+  std::uint64_t offset = 0;
+  std::span<const std::byte> data;
+  bool append = false;  // at the end of the file, wherever that is by then
+  bool mapped = false;  // the writeback of a mapping's pages
+  bool clears_set_id = false;
+};
+
+// A READ or WRITE that is held back for the next epoch. The kernel keeps its pages locked.
+struct ParkedRequest {
+  Ino ino;
+  std::uint64_t offset = 0, size = 0;
+  bool write = false, direct = false;
+};
+
 struct DirItem {
   std::string_view name;
   Ino ino;
@@ -174,6 +189,18 @@ struct MountSummary {
 enum class XattrMode { kAny, kCreate, kReplace };
 enum class RenameMode { kReplace, kNoReplace, kExchange };
 enum class SeekWhat { kData, kHole };
+
+// A name in a directory.
+struct Place {
+  Ino parent;
+  std::string_view name;
+};
+
+struct RenameRequest {
+  Place from, to;
+  RenameMode mode = RenameMode::kReplace;
+  bool whiteout = false;  // a character device 0:0 takes the source's place, for overlayfs
+};
 
 // An advisory lock request (fcntl, OFD and flock; flock covers everything).
 struct LockRequest {

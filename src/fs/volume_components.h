@@ -48,7 +48,7 @@ struct VolumeComponents {
   SnapshotRemover snapshots{{d.stream, d.space, c.device, c.limits, catalog, c.guarded, board}};
 
   // volumes/
-  VolumeEntries entries{{d.stream, d.kernel, c.store, c.runner, c.writer}};
+  VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, entries,
                        StagedFiles::Deps{c.io, c.cache, c.runner}}};

@@ -17,7 +17,7 @@
 #include <string>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fuse/kernel_size.h"
 #include "rt/rt.h"
 

@@ -12,6 +12,7 @@
   fixtures   src has no test fixtures, and only its _test.cc files include test code
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
+  kernel     the rest of src/fs reaches the kernel's caches only through kernel/coherence.h
   records    only Transaction writes or deletes the keys of inodes, entries and extents
   trees      Filesystem reaches an operation only through tree_of() or for_change(), which know about snapshots
 
@@ -29,6 +30,9 @@ LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may us
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
             "load", "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "rejoin", "mount",
             "jobs", "snapshots", "volumes")
+
+KERNEL_HEADERS = ("fs/kernel/coherence.h", "fs/kernel/kernel_cache.h")  # the interface, and the seam below it
+KERNEL_WIRING = ("src/fs/components.h", "src/fs/filesystem.h")
 
 # mkfs, fsck and restore work on a filesystem that nobody has mounted, and a volume is loaded before it has a name.
 RECORD_WRITERS = ("src/fs/store/transaction.cc", "src/ctl/mkfs_etcd.cc", "src/check/repair/", "src/meta/schema/",
@@ -116,6 +120,15 @@ def fs_order_violations(name: str, includes: list[str]) -> list[str]:
     return [f"{name}: fs order: may not include {target}" for target in includes if target.startswith(tuple(forbidden))]
 
 
+def kernel_violations(name: str, includes: list[str], code: str) -> list[str]:
+    if name.startswith("src/fs/kernel/") or name in KERNEL_WIRING:
+        return []
+    found = [target for target in includes if target.startswith("fs/kernel/") and target not in KERNEL_HEADERS]
+    if name.startswith("src/fs/"):
+        found += re.findall(r"\b(?:KernelCache|KernelParts|PendingIo|FoundNames)\b", code)
+    return [f"{name}: kernel: use KernelCoherence instead of {what}" for what in found]
+
+
 def record_violations(name: str, code: str) -> list[str]:
     """Finds encoded records, and mutations whose key is built in place or held in a variable."""
     if name.startswith(RECORD_WRITERS):
@@ -169,6 +182,7 @@ def check_file(root, path, out):
     if in_src and not test:
         out += check_lock_service(name, raw_lines)
         out += fs_order_violations(name, includes) + record_violations(name, code) + tree_violations(name, code)
+        out += kernel_violations(name, includes, code)
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -224,6 +238,8 @@ def self_test():
         "src/fs/cache/a.cc": ('#include "fs/load/a.h"\n', "fs order"),
         "src/fs/data/a.cc": ('#include "fs/filesystem.h"\n', "fs order"),
         "src/fuse/a.cc": ('#include "fs/components.h"\n', "fs order"),
+        "src/fs/data/b.cc": ('#include "fs/kernel/pending_io.h"\n', "kernel"),
+        "src/fs/data/c.cc": ("KernelCache& kernel;\n", "kernel"),
         "src/fs/odd/a.cc": ("\n", "fs order"),
         "src/fs/f.cc": ("step.erase(\n  d_.keys.dirent(d, n));\n", "records"),
         "src/fs/g.cc": ("auto k = keys_.inode(i);\nstep.put(std::move(k), v);\n", "records"),

@@ -2,6 +2,7 @@
 
 #include <sys/stat.h>
 
+#include "fs/file/attributes.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/features.h"
 
@@ -18,53 +19,30 @@ void apply(const Caller& caller, meta::Inode& rec, const SetAttr& set, WallTime 
 }  // namespace
 
 Result<AttrReply> AttributeOps::getattr(Ino ino) {
-  const auto has_stale_names = [&] {
-    return ino.is_directory() && d_.stale_names.contains(ino.family());
-  };
-  while (ino == kRootIno && d_.mount_point.unreachable()) {
-    if (!has_stale_names()) return known_attributes(ino);
-    d_.stale_names.wait(ino.family());
-  }
-  const auto try_reply = [&](InodeRef* stale_size) {
-    return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
-      if (has_stale_names()) return Reason::kWouldBlock;
+  while (ino == kRootIno && d_.mount_point.unreachable())
+    if (!d_.kernel.wait_for_stale_names(ino)) return known_attributes(ino);
+  for (KernelCoherence::Getattr request(d_.kernel, ino);; request.wait()) {
+    auto reply = d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
+      ETCFS_CHECK(request.admit());
       auto inode = a.inode_or_removed(ino, LockMode::kShared);
-      if (inode && (*inode)->gone) return AttrReply{d_.replies.attr_of(**inode), Nanos{0}};
-      if (!inode && inode.error() == Reason::kCorrupt && ino.is_directory()) {
-        // rm(1) calls rmdir only for what it can stat.
-        const DirEntry entry{ino, 0, static_cast<std::uint8_t>(FileType::kDirectory)};
-        return AttrReply{d_.replies.attr_of(*Damage::substitute(entry, ino)), Nanos{0}};
-      }
-      if (!inode) {
-        // Most tree walks need the rest of an untouched family next.
-        if (inode.error() == Reason::kRetry && d_.locks.usable(ino.family()).none())
-          a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
-        return inode.error();
-      }
-      if (stale_size && !d_.sizes.is_current(ino)) {
-        *stale_size = *inode;
-        return AttrReply{};
-      }
-      return d_.replies.getattr_reply(**inode);
+      if (inode) return request.reply(*inode);
+      // rm(1) calls rmdir only for what it can stat.
+      if (inode.error() == Reason::kCorrupt && ino.is_directory())
+        return request.reply(
+            Damage::substitute({ino, 0, static_cast<std::uint8_t>(FileType::kDirectory)}, ino));
+      // Most tree walks need the rest of an untouched family next.
+      if (inode.error() == Reason::kRetry && a.usable(ino.family()).none())
+        a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
+      return inode.error();
     });
-  };
-  for (;;) {
-    InodeRef stale_size;
-    Result<AttrReply> reply = try_reply(&stale_size);
-    if (!reply && reply.error() == Reason::kWouldBlock) {
-      d_.stale_names.wait(ino.family());
-      continue;
-    }
-    if (!stale_size) return reply;
-    const auto kept = d_.locks.reserve({{ino.family()}});  // until the reply
-    if (!d_.sizes.refresh(stale_size)) return try_reply(nullptr);
+    if (reply || reply.error() != Reason::kWouldBlock) return reply;
   }
 }
 
 Result<AttrReply> AttributeOps::known_attributes(Ino ino) const {
   const InodeRef file = ino == kRootIno ? d_.cache.root() : d_.cache.find_file(ino);
   if (!file) return Reason::kStale;
-  return AttrReply{d_.replies.attr_of(*file), Nanos{0}};
+  return AttrReply{attributes_of(*file, d_.io), Nanos{0}};
 }
 
 Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
@@ -74,7 +52,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   const auto change = [&](InodeState& file) {
     apply(caller, file.rec, set, wall_now());
     done = d_.writer.commit_attributes(caller, file);
-    reply = file.gone ? AttrReply{d_.replies.attr_of(file), Nanos{0}} : d_.replies.reply_of(file);
+    reply = d_.kernel.reply_attributes(file);
   };
   const bool open_for_writing = d_.opens.has_writers(ino);
   if (set.size && (set.handle != 0 || *set.size != 0))
@@ -82,7 +60,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   if (set.size) ETCFS_CHECK(d_.opens.check_placed(ino));
   if (set.size && !open_for_writing) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
   // During a truncate the kernel writes no mapped page back.
-  if (set.mtime && !set.mtime->now && !set.size) write_back_mappings(ino);
+  if (set.mtime && !set.mtime->now && !set.size) d_.kernel.write_back_mappings(ino);
   ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
     auto inode = a.inode_or_removed(ino, LockMode::kExclusive);
     if (!inode) return inode.error();
@@ -100,9 +78,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   }));
   if (resized) {
     const Pin pin(d_.cache, resized);
-    if (*set.size > resized->size) d_.pages.invalidate_tail(*resized);
-    resized->kernel_tail =
-        resized->kernel_tail || (*set.size < resized->size && resized->kernel_pages);
+    d_.kernel.before_truncate(*resized, *set.size);
     const std::uint64_t frees = d_.runner.quota().frees();
     if (const auto r = d_.io.truncate(resized, *set.size); !r) return d_.lease.failure(r.error());
     // Nothing blocks between the new size and the other attributes, so the change is atomic.
@@ -138,13 +114,13 @@ Result<std::uint32_t> AttributeOps::flags(Ino ino) {
 Result<void> AttributeOps::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
   if (flags & ~permissions::kSupportedFlags) return Reason::kNotSupported;
   if (flags != 0) ETCFS_CHECK(d_.limits.require_feature(meta::kFeatureInodeFlags));
-  write_back_mappings(ino);
+  d_.kernel.write_back_mappings(ino);
   ETCFS_TRY(const StepNo done, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
     if (!permissions::may_set_flags(caller, inode->rec, flags)) return Reason::kPermission;
     inode->rec.flags = flags;
     inode->rec.ctime = wall_now();
-    d_.kernel.invalidate_attributes(ino);
+    d_.kernel.attributes_changed(ino);
     return d_.writer.commit_attributes(caller, *inode);
   }));
   return d_.runner.finish(ino, done);
@@ -157,13 +133,6 @@ Result<std::string> AttributeOps::readlink(Ino ino) {
     if (!S_ISLNK((*inode)->rec.mode)) return Reason::kInvalid;
     return (*inode)->rec.symlink;
   });
-}
-
-void AttributeOps::write_back_mappings(Ino ino) {
-  const OpenInfo* info = d_.opens.info(ino);
-  if (!info || info->read_writers == 0) return;
-  const InodeRef file = d_.cache.find_file(ino);
-  if (file && (file->kernel_pages || d_.pages.busy())) d_.pages.launder({ino});
 }
 
 }  // namespace etcfs::fs

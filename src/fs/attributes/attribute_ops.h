@@ -5,12 +5,9 @@
 #include <string>
 
 #include "cluster/lock_service.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/page_invalidator.h"
-#include "fs/kernel/reply_builder.h"
-#include "fs/kernel/size_refresher.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/open/open_file_table.h"
@@ -25,18 +22,13 @@ namespace etcfs::fs {
 class AttributeOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const meta::CommitStream& stream;
-    cluster::LockService& locks;
-    KernelCache& kernel;
     FileIo& io;
     const LeaseMonitor& lease;
     StoreLimits& limits;
     MetadataCache& cache;
     OpenFileTable& opens;
-    PageInvalidator& pages;
-    SizeRefresher& sizes;
-    StaleNames& stale_names;
-    ReplyBuilder& replies;
     OperationRunner& runner;
     MountPoint& mount_point;
     InodeWriter& writer;
@@ -53,10 +45,6 @@ class AttributeOps {
   Result<std::string> readlink(Ino ino);
 
  private:
-  // Makes the kernel send what shared mappings have stored, so that those WRITEs precede the
-  // caller's change. Without the exclusive lock the kernel has no dirty page. Blocks.
-  void write_back_mappings(Ino ino);
-
   const Deps d_;
 };
 

@@ -38,9 +38,7 @@ Result<std::string> XattrOps::getxattr(Ino ino, std::string_view name) {
     return value_of(d_.cache.root()->rec, name);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
-    if (is_acl_name(name) && !inode->gone) {
-      d_.copies.note_acl(*inode);
-    }
+    if (is_acl_name(name)) d_.kernel.note_acl_read(*inode);
     return value_of(inode->rec, name);
   });
 }
@@ -117,7 +115,7 @@ Result<void> XattrOps::set_acl(const Caller& caller, Ino ino, std::string_view n
       meta::put_xattr(rec, name, value);
     else
       permissions::set_access_acl(caller, rec, acl);
-    d_.kernel.invalidate_attributes(ino);  // a mount made without ACL support keeps the old mode
+    d_.kernel.attributes_changed(ino);  // a mount made without ACL support keeps the old mode
     return {};
   });
 }

@@ -5,9 +5,8 @@
 #include <string>
 #include <string_view>
 
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/kernel/kernel_copies.h"
+#include "fs/kernel/coherence.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
@@ -18,10 +17,9 @@ namespace etcfs::fs {
 class XattrOps {
  public:
   struct Deps {
-    KernelCache& kernel;
+    KernelCoherence& kernel;
     StoreLimits& limits;
     MetadataCache& cache;
-    KernelCopies& copies;
     OperationRunner& runner;
     MountPoint& mount_point;
     InodeWriter& writer;

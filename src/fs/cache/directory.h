@@ -23,7 +23,7 @@ struct DirEntry {
   Ino ino;
   std::uint64_t cookie = 0;
   std::uint8_t type = 0;  // DT_*
-  mutable Time kernel_until{};
+  NameMark kernel{};
 };
 
 class Directory {

@@ -8,14 +8,13 @@
 #include <map>
 #include <set>
 #include <string>
-#include <unordered_map>
 #include <utility>
 #include <vector>
 
 #include "cluster/lock_client.h"
 #include "fs/cache/directory.h"
 #include "fs/cache/file_table.h"
-#include "fs/cache/listing_cache.h"
+#include "fs/cache/kernel_marks.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -143,19 +142,7 @@ struct FamilyState {
   FileNumbers numbers;
   FamilyPins pins;
   AccessHistory history;
-
-  // What the kernel may cache.
-  std::unordered_map<std::string, Time, StringHash, std::equal_to<>> negatives;
-  std::size_t negatives_sweep = kLeastSweep;
-  Time names_given{}, names_until{}, attrs_given{}, admits_reads_until{}, read_replied{};
-  std::unordered_map<std::uint64_t, Time> untaken;
-  rt::Condition all_taken;
-  unsigned passes = 0;
-  ListingCache listing;
-  void handed_out(Time when, Time until) {
-    names_given = std::max(names_given, when);
-    names_until = std::max(names_until, until);
-  }
+  FamilyMarks kernel;
 };
 
 }  // namespace etcfs::fs

@@ -9,8 +9,8 @@
 #include <optional>
 
 #include "base/ids.h"
-#include "base/memory_file.h"
 #include "base/units.h"
+#include "fs/cache/kernel_marks.h"
 #include "meta/schema/records.h"
 #include "meta/schema/usage.h"
 
@@ -43,11 +43,7 @@ struct InodeState {
   bool extents_loaded = true;  // false: rec.external_extents and x/ not read yet
   bool gone = false;           // deleted, or no longer covered by our lock: operations start again
   bool loaded = false;         // read from etcd, not created by this node
-  bool kernel_pages = false;   // a READ or WRITE was answered: the kernel may have pages
-  bool kernel_tail = false;    // the page of the end may be among them, with bytes behind the end
-  bool kernel_attrs = false;   // attributes were handed out with a timeout
-  bool kernel_acl = false;     // the kernel has read an ACL, which it caches without a timeout
-  Kept kept_pages;             // says so to a successor of this process
+  InodeMarks kernel;
   std::uint32_t pins = 0;      // operations under way which use this object across a blocking call
   std::uint32_t writer_pins = 0;  // those of them that change something
   Time used{};                    // when an operation last had it in hand

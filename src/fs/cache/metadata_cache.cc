@@ -68,8 +68,6 @@ void MetadataCache::delete_directory(FamilyState& fam) {
 void MetadataCache::drop_names(FamilyState& fam) {
   if (fam.dir()) evict(*fam.dir());
   fam.names.clear();
-  fam.listing.clear();
-  fam.negatives.clear();
 }
 
 void MetadataCache::drop_files(FamilyState& fam, const FileModes& keep) {

@@ -2,24 +2,19 @@
 // working directory or an open FIFO. They are kept until the kernel forgets the inode.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <memory>
 #include <unordered_map>
 #include <utility>
 
 #include "fs/cache/family.h"
-#include "fs/cache/kernel_cache.h"
-#include "fs/cache/kernel_references.h"
 
 namespace etcfs::fs {
 
 class RemovedInodes {
  public:
-  struct Deps {
-    KernelCache& kernel;
-    const KernelReferences& references;
-  };
-  explicit RemovedInodes(const Deps& deps) : d_(deps) {}
+  explicit RemovedInodes(std::function<bool(Ino)> in_use) : in_use_(std::move(in_use)) {}
 
   void add(Ino ino, meta::Inode rec);
   bool contains(Ino ino) const { return removed_.contains(ino); }
@@ -37,12 +32,10 @@ class RemovedInodes {
  private:
   template <class Map>
   void sweep_unreferenced(Map& map, std::size_t& at) {
-    sweep(map, at, [this](const auto& entry) {
-      return !d_.references.find(entry.first) && !d_.kernel.has_inode(entry.first);
-    });
+    sweep(map, at, [this](const auto& entry) { return !in_use_(entry.first); });
   }
 
-  const Deps d_;
+  const std::function<bool(Ino)> in_use_;  // by the kernel
   std::unordered_map<Ino, InodeRef> removed_;
   std::map<Ino, meta::Inode> unlocked_;
   std::size_t removed_sweep_ = kLeastSweep, unlocked_sweep_ = kLeastSweep;

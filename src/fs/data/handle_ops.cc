@@ -7,7 +7,7 @@
 namespace etcfs::fs {
 
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
-  d_.refused.wait(ino);
+  d_.kernel.wait_for_refused_pages(ino);
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
   if (truncate) ETCFS_CHECK(d_.opens.check_placed(ino));
@@ -36,7 +36,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
 }
 
 Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
-  d_.replies.note_handle_used(handle);
+  d_.kernel.note_handle_used(ino, handle);
   const OpenFile* file = d_.opens.file(handle);
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
@@ -50,7 +50,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
     d_.runner.quota().await_announcements(frees);
   }
   ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
-  return writer ? d_.refused.take_error(ino, handle)
+  return writer ? d_.kernel.take_write_error(ino, handle)
                 : Result<void>{};  // readers get errors only from fsync
 }
 
@@ -58,9 +58,9 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   // A replayed RELEASE may carry a number that now belongs to another file.
   if (const OpenFile* file = d_.opens.file(handle); file && file->ino != ino)
     return Reason::kInvalid;
-  d_.replies.note_handle_used(handle);
+  d_.kernel.note_handle_used(ino, handle);
   if (const OpenInfo* info = d_.opens.info(ino); info && info->user_handles == 1)
-    d_.split_appends.end(ino);
+    d_.kernel.note_no_write_in_progress(ino);
   if (flock_owner) d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
   // Processes drop what they have locked as they close; what is left are OFD locks, which the
   // kernel does not mention again, and a flock that was granted after its caller was killed.

@@ -5,10 +5,8 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/data/refused_pages.h"
-#include "fs/data/split_appends.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/open/open_file_table.h"
@@ -21,18 +19,16 @@ namespace etcfs::fs {
 class HandleOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     FileIo& io;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
-    ReplyBuilder& replies;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     Advisory& advisory;
     InodeWriter& writer;
     FileOpener& opener;
-    RefusedPages& refused;
-    SplitAppends& split_appends;
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}
 

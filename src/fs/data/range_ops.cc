@@ -55,7 +55,7 @@ Result<std::uint64_t> RangeOps::lseek(Ino ino, std::uint64_t offset, SeekWhat wh
     if (!end && end.error() != Reason::kNoSuchOffset) return end;
     const std::uint64_t behind = end ? *end : target->size;
     if (behind <= std::max(hole, written_back)) return at;
-    d_.pages.invalidate_touched(ino, hole, behind - hole);
+    d_.kernel.write_back_mappings(ino, hole, behind - hole);
     written_back = behind;
   }
 }
@@ -65,7 +65,7 @@ Result<void> RangeOps::fallocate(const Caller& caller, Ino ino, Handle handle, i
   const auto what = what_of(mode);
   if (!what) return Reason::kNotSupported;
   if (length == 0) return Reason::kInvalid;
-  d_.replies.note_handle_used(handle);
+  d_.kernel.note_handle_used(ino, handle);
   ETCFS_CHECK(d_.opens.check_change(ino, handle));
   ETCFS_CHECK(
       change_range(caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));
@@ -123,8 +123,7 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
   if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
   const Pin pin(d_.cache, target);
-  if (!asked.keep_size && asked.offset + asked.length > target->size)
-    d_.pages.invalidate_tail(*target);
+  if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);
   const std::uint64_t frees = d_.runner.quota().frees();
   if (const auto r = d_.io.allocate(target, asked); !r) return d_.lease.failure(r.error());
   if (target->gone) return Reason::kStale;

@@ -10,8 +10,7 @@
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/page_invalidator.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/open/open_file_table.h"
 #include "fs/request/inode_writer.h"
@@ -23,12 +22,11 @@ namespace etcfs::fs {
 class RangeOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     FileIo& io;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
-    PageInvalidator& pages;
-    ReplyBuilder& replies;
     ReplyCache& reply_cache;
     SnapshotCut& cut;
     OperationRunner& runner;

@@ -6,11 +6,7 @@
 #include "cluster/lock_service.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
-#include "fs/handoff/release_gate.h"
-#include "fs/kernel/kernel_copies.h"
-#include "fs/kernel/pending_io.h"
-#include "fs/kernel/reply_builder.h"
-#include "fs/kernel/size_refresher.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/open/open_file_table.h"
 #include "fs/request/operation_runner.h"
@@ -21,18 +17,12 @@ namespace etcfs::fs {
 class ReadOp {
  public:
   struct Deps {
-    const meta::CommitStream& stream;
+    KernelCoherence& kernel;
     cluster::LockService& locks;
     FileIo& io;
     const LeaseMonitor& lease;
     MetadataCache& cache;
-    const OpenFileTable& opens;
-    PendingIo& pending;
-    SizeRefresher& sizes;
-    KernelCopies& copies;
-    ReplyBuilder& replies;
     OperationRunner& runner;
-    ReleaseGate& release_gate;
   };
   explicit ReadOp(const Deps& deps) : d_(deps) {}
 

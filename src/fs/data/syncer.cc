@@ -1,22 +1,13 @@
 #include "fs/data/syncer.h"
 
-#include <set>
-#include <vector>
-
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
-namespace {
-
-constexpr Nanos kKernelWritebackTimeout = 10s;
-
-}  // namespace
 
 Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
-  d_.split_appends.end(ino);
+  d_.kernel.note_no_write_in_progress(ino);
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
-  ETCFS_CHECK(d_.refused.take_error(ino, handle));
-  d_.release_gate.wait_for_end(ino);
+  ETCFS_CHECK(d_.kernel.prepare_fsync(ino, handle));
   d_.advisory.store_witnesses();  // they share this commit
   if (d_.stream.fenced()) return Reason::kFenced;
   const InodeRef target = d_.cache.find_file(ino);
@@ -47,8 +38,8 @@ Result<void> Syncer::fsyncdir(Handle handle) {
 Result<void> Syncer::sync() {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
-  d_.retainer.await_forget();
-  collect_mapped_pages();
+  d_.kernel.await_forget();
+  d_.kernel.write_back_mappings();
   const Result<void> written = write_back_all();
   ETCFS_CHECK(d_.stream.sync());  // one file's error must not keep the others from being durable
   return written ? written : d_.lease.failure(written.error());
@@ -70,22 +61,6 @@ Result<void> Syncer::write_back_all() {
     if (d_.soft_timeout > Nanos{0} || d_.lifecycle.closed()) return written;
     ETCFS_CHECK(d_.lease.wait());
   }
-}
-
-void Syncer::collect_mapped_pages() {
-  std::set<Ino> files;
-  for (const auto& [handle, file] : d_.opens.handles()) {
-    if (!may_map_writable(file.flags)) continue;
-    if (d_.cache.find_file(file.ino) || d_.copies.is_inherited(file.ino)) files.insert(file.ino);
-  }
-  if (files.empty()) return;
-  const std::vector<Ino> sorted(files.begin(), files.end());
-  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
-  // state.
-  const auto give_up = [this, deadline = rt::now() + kKernelWritebackTimeout] {
-    return !d_.lease.serving() || rt::now() >= deadline;
-  };
-  if (give_up() || !d_.kernel.write_back(sorted, give_up)) d_.pages.launder(sorted);
 }
 
 }  // namespace etcfs::fs

@@ -2,16 +2,10 @@
 #pragma once
 
 #include "fs/advisory/advisory.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/data/refused_pages.h"
-#include "fs/data/split_appends.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/file/file_io.h"
-#include "fs/handoff/release_gate.h"
-#include "fs/kernel/inode_retainer.h"
-#include "fs/kernel/kernel_copies.h"
-#include "fs/kernel/page_invalidator.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/open/open_file_table.h"
@@ -22,20 +16,14 @@ namespace etcfs::fs {
 class Syncer {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     meta::CommitStream& stream;
-    KernelCache& kernel;
     LossLedger* losses;  // may be null
     FileIo& io;
-    InodeRetainer& retainer;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
-    PageInvalidator& pages;
-    const KernelCopies& copies;
-    ReleaseGate& release_gate;
-    RefusedPages& refused;
-    SplitAppends& split_appends;
     Advisory& advisory;
     Nanos soft_timeout;
   };
@@ -49,11 +37,6 @@ class Syncer {
   Result<void> write_back_all();
 
  private:
-  // Recent kernels start the writeback of a FUSE mount's mapped pages before SYNCFS but do not wait
-  // for it. Only a file that is open for both reading and writing can have a
-  // writable shared mapping.
-  void collect_mapped_pages();
-
   const Deps d_;
 };
 

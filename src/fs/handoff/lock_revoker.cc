@@ -8,27 +8,7 @@ std::vector<meta::Mutation> LockRevoker::prepare_release(Family f, const LockRel
     d_.locks.close(f);
     return {};
   }
-  fam->passes = 0;
-  const bool names_lost = release.loses_names(), files_lost = !release.lowered.none();
-  d_.inherited.invalidate_family(f, files_lost);
-  d_.invalidator.wait_for_attributes(*fam);
-  const Time invalidated_at = rt::now();
-  if (names_lost) d_.invalidator.invalidate_directory(*fam);
-  if (files_lost) d_.invalidator.wait_for_creates(*fam);
-  if (files_lost) d_.release_gate.drain_reads(*fam, release);
-  do {
-    // A rename may have moved cached entries into this directory.
-    while (names_lost && fam->names_until > rt::now()) d_.invalidator.expire_names(*fam);
-    if (files_lost) d_.file_revoker.invalidate(*fam, release);
-  } while (names_lost && fam->names_until > rt::now());
-  // Nothing may block between the last invalidation pass and the close.
-  d_.release_gate.close(f);
-  // A handle that was already open may have cached a new listing meanwhile.
-  if (names_lost && fam->history.listed_at() >= invalidated_at)
-    d_.kernel.invalidate(Ino(f, 0), 0, 0);
-  // The kernel discards an ACL whose reply is overtaken by this invalidation.
-  if (names_lost && fam->dir()) d_.copies.invalidate_acl(*fam->dir());
-  if (files_lost) d_.file_revoker.finish(*fam, release);
+  d_.kernel.revoke(*fam, release, d_.file_revoker);
   return release_records(*fam, release);
 }
 
@@ -39,27 +19,16 @@ cluster::GrantAnnotation LockRevoker::annotate_grant(Family f, LockMode mode, st
   Transaction txn(d_.store);
   if (mode == LockMode::kExclusive)
     note.first_reserved = InodeAllocator::reserve_for_next_holder(*fam, txn);
-  if (d_.retained.is_large(*fam)) note.history = fam->names.finish_turn(waiters + 1);
+  if (d_.loader.is_large(*fam)) note.history = fam->names.finish_turn(waiters + 1);
   return {meta::encode(note), txn.take_mutations()};
 }
 
 void LockRevoker::on_released(Family f, const LockRelease& release) {
   FamilyState* fam = d_.cache.find_family(f);
   if (!fam) return;
-  const LockModes& keep = release.keep;
-  if (keep.names == LockMode::kNone) {
-    if (fam->dir()) {
-      d_.hints.note_released(f, fam->allocates_here() ? fam->numbers.next() : kMaxIndex);
-      d_.removed.note_unlocked(fam->dir()->ino, fam->dir()->rec);
-      d_.allocator.note_released(*fam);
-    }
-    d_.retained.retain(*fam);
-    d_.cache.drop_names(*fam);
-  }
-  if (!release.lowered.none() || keep.files.none()) d_.file_revoker.forget(*fam, keep.files);
-  d_.release_gate.wake();
-  d_.prefetcher.note_dropped(*fam);
-  if (keep.none()) d_.cache.drop_family(f);
+  if (release.drops_files()) d_.file_revoker.forget(*fam, release.keep.files);
+  d_.kernel.note_released(*fam, release);
+  d_.loader.unload(*fam, release);
 }
 
 std::vector<meta::Mutation> LockRevoker::release_records(FamilyState& fam,

@@ -11,8 +11,8 @@
 #include <memory>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
-#include "fs/cache/kernel_references.h"
+#include "fs/kernel/kernel_cache.h"
+#include "fs/kernel/kernel_references.h"
 #include "fs/types.h"
 #include "rt/rt.h"
 

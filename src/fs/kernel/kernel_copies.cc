@@ -1,23 +1,55 @@
 #include "fs/kernel/kernel_copies.h"
 
+#include <unistd.h>
+
 #include <algorithm>
+#include <string_view>
 #include <utility>
 
 namespace etcfs::fs {
 
 void KernelCopies::note_pages(InodeState& inode) {
-  inode.kernel_pages = true;
+  inode.kernel.pages_ = true;
   if (d_.lease.suspended()) d_.lease.invalidate_again();
   journal(inode);
 }
 
+void KernelCopies::note_read(InodeState& file, std::uint64_t end, bool direct) {
+  note_pages(file);
+  if (!direct && end > file.size - file.size % kBlockBytes) file.kernel.tail_ = true;
+}
+
+bool KernelCopies::take_copies(InodeState& file) {
+  const bool had = has_copies(file);
+  file.kernel.pages_ = file.kernel.attributes_ = false;
+  return had;
+}
+
+void KernelCopies::before_growth(InodeState& file, std::uint64_t size) {
+  if (size > file.size && std::exchange(file.kernel.tail_, false)) d_.pages.invalidate_tail(file);
+}
+
+void KernelCopies::before_truncate(InodeState& file, std::uint64_t size) {
+  before_growth(file, size);
+  if (size < file.size && has_pages(file)) file.kernel.tail_ = true;
+}
+
+bool KernelCopies::reuses_listing(FamilyState& dir) {
+  return dir.kernel.listing.open({dir.dir()->rec.next_cookie, dir.names.entries().size()}, [&dir] {
+    ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
+    for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
+    for (const auto& [cookie, entry] : dir.names.in_order()) layout.add(entry->first.size());
+    return layout;
+  });
+}
+
 void KernelCopies::note_acl(InodeState& inode) {
-  inode.kernel_acl = true;
+  inode.kernel.acl_ = true;
   journal(inode);
 }
 
 void KernelCopies::invalidate_acl(InodeState& inode) {
-  if (std::exchange(inode.kernel_acl, false)) d_.kernel.invalidate_attributes(inode.ino);
+  if (std::exchange(inode.kernel.acl_, false)) d_.kernel.invalidate_attributes(inode.ino);
 }
 
 void KernelCopies::note_inherited(Ino ino) {
@@ -47,11 +79,9 @@ void KernelCopies::invalidate_all() {
       if (fam->dir()) invalidate_acl(*fam->dir());
       for (auto& [index, inode] : fam->files.all()) {
         invalidate_acl(*inode);
-        if (!inode->kernel_pages) continue;
-        inode->kernel_pages = inode->kernel_attrs = false;
-        files.push_back(inode->ino);
+        if (has_pages(*inode) && take_copies(*inode)) files.push_back(inode->ino);
       }
-      if (fam->listing.clear()) listings.push_back(Ino(f, 0));
+      if (take_listing(*fam)) listings.push_back(Ino(f, 0));
     }
     if (files.empty() && listings.empty()) return;
     std::sort(files.begin(), files.end());
@@ -81,7 +111,8 @@ void KernelCopies::invalidate_in_background(Ino ino) {
 }
 
 void KernelCopies::journal(InodeState& inode) {
-  if (!inode.kept_pages) inode.kept_pages.put(d_.memory, MemoryFile::Table::kPages, {inode.ino.v});
+  if (!inode.kernel.journaled_)
+    inode.kernel.journaled_.put(d_.memory, MemoryFile::Table::kPages, {inode.ino.v});
 }
 
 }  // namespace etcfs::fs

@@ -1,13 +1,14 @@
-// KernelCopies: tracks what the kernel caches without a timeout: pages, ACLs and listings. It
-// journals them for a restarted process, and invalidates all of them when the node is suspended.
+// KernelCopies: tracks of which inodes the kernel may have attributes, pages, ACLs or listings. The
+// last three have no timeout, so it journals them for a restarted process, and invalidates all of
+// them when the node is suspended.
 #pragma once
 
 #include <map>
 #include <vector>
 
 #include "base/memory_file.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/page_invalidator.h"
 #include "fs/kernel/pending_io.h"
 #include "fs/kernel/size_refresher.h"
@@ -30,15 +31,31 @@ class KernelCopies {
   };
   explicit KernelCopies(const Deps& deps) : d_(deps) {}
 
-  // The reply in preparation lets the kernel cache pages or an ACL of the inode.
+  // The reply in preparation lets the kernel cache something of the inode.
+  static void note_attributes(InodeState& inode) { inode.kernel.attributes_ = true; }
   void note_pages(InodeState& inode);
+  void note_read(InodeState& file, std::uint64_t end, bool direct);
   void note_acl(InodeState& inode);
+  static bool has_pages(const InodeState& file) { return file.kernel.pages_; }
+  static bool has_copies(const InodeState& file) {
+    return file.kernel.pages_ || file.kernel.attributes_;
+  }
+  // Returns has_copies(), and the caller invalidates them. A later reply marks the file again.
+  static bool take_copies(InodeState& file);
   void invalidate_acl(InodeState& inode);
-  // See KernelCache::break_leases().
-  void break_leases(Ino file, bool writes) { d_.kernel.break_leases(file, writes); }
+  // What a mapping has stored beyond the end must not become visible when the file grows to `size`.
+  // May block.
+  void before_growth(InodeState& file, std::uint64_t size);
+  void before_truncate(InodeState& file, std::uint64_t size);
+
+  // For the only handle of a directory: whether the kernel may keep the listing that it has.
+  static bool reuses_listing(FamilyState& dir);
+  static void note_listed(FamilyState& dir) { dir.kernel.listing.note_listed(); }
+  static bool take_listing(FamilyState& dir) { return dir.kernel.listing.clear(); }
 
   // Inodes of which the kernel may have copies from a previous process.
   void note_inherited(Ino ino);
+  void note_loaded(InodeState& inode) const { inode.kernel.tail_ = is_inherited(inode.ino); }
   void forget_inherited(Ino ino) { inherited_.erase(ino); }
   bool is_inherited(Ino ino) const { return inherited_.contains(ino); }
   // Both are sorted.
@@ -47,7 +64,7 @@ class KernelCopies {
 
   // Blocks until the kernel has no copies, or the suspension has ended.
   void invalidate_all();
-  // invalidate_all() clears the kernel_* flags first, so they are reliable only after this wait.
+  // invalidate_all() clears the marks first, so they are reliable only after this wait.
   void wait_until_idle();
   // After fencing: invalidate_all(), and a wait for the invalidations of other fibers.
   void abandon();

@@ -78,11 +78,11 @@ TEST(PageInvalidator, SkipsThePagesOfBufferedReads) {
     using Ranges = std::set<std::pair<std::uint64_t, std::uint64_t>>;
     Ranges ranges;
     fs.kernel.on_call([&](const Fs::Call& call) { ranges.emplace(call.offset, call.length); });
-    fs.pending.add(PendingIo::kRead, kFile, {.begin = 4096, .end = 8192});
-    fs.pending.add(PendingIo::kRead, kFile, {.end = 4096, .direct = true});
-    fs.pages.invalidate({kFile});
+    fs.kernel_parts.pending.add(PendingIo::kRead, kFile, {.begin = 4096, .end = 8192});
+    fs.kernel_parts.pending.add(PendingIo::kRead, kFile, {.end = 4096, .direct = true});
+    fs.kernel_parts.pages.invalidate({kFile});
     EXPECT_EQ(std::exchange(ranges, {}), (Ranges{{0, 4096}, {8192, 0}}));
-    fs.pages.invalidate_covered(kFile, 1, 16000);
+    fs.kernel_parts.pages.invalidate_covered(kFile, 1, 16000);
     EXPECT_EQ(ranges, (Ranges{{8192, 4096}}));
   });
 }
@@ -92,10 +92,10 @@ TEST(SizeRefresher, AsksTheKernelOnlyAfterAResize) {
     const InodeRef file = fs.file("f");
     fs.opens.open(file->ino, O_RDONLY, false, false);
     for (const std::size_t growth : {0U, 1U}) {
-      fs.sizes.note_unlocked(*file);
-      EXPECT_FALSE(fs.sizes.is_current(file->ino));
+      fs.kernel_parts.sizes.note_unlocked(*file);
+      EXPECT_FALSE(fs.kernel_parts.sizes.is_current(file->ino));
       file->size += growth;
-      EXPECT_TRUE(fs.sizes.refresh(file));
+      EXPECT_TRUE(fs.kernel_parts.sizes.refresh(file));
       EXPECT_EQ(fs.notified(Fs::Call::Type::kTeachSize).size(), growth);
     }
   });
@@ -104,42 +104,42 @@ TEST(SizeRefresher, AsksTheKernelOnlyAfterAResize) {
 TEST(KernelCopies, InvalidatesPagesAndAclsAfterFencing) {
   with_fs([](Fs& fs) {
     const InodeRef mapped = fs.file("a"), with_acl = fs.file("b");
-    fs.copies.note_pages(*mapped);
-    fs.copies.note_acl(*with_acl);
-    fs.copies.note_inherited(kFile);
+    fs.kernel_parts.copies.note_pages(*mapped);
+    fs.kernel_parts.copies.note_acl(*with_acl);
+    fs.kernel_parts.copies.note_inherited(kFile);
     fs.stream.fence_now();
-    fs.copies.abandon();
+    fs.kernel_parts.copies.abandon();
     EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{mapped->ino, kFile}));
     EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidateAttributes), Inodes{with_acl->ino});
-    EXPECT_EQ(fs.copies.inherited(), Inodes{});
+    EXPECT_EQ(fs.kernel_parts.copies.inherited(), Inodes{});
   });
 }
 
 TEST(ReplyBuilder, TimeoutsEndBeforeTheLeaseAndAtARelease) {
   with_fs([](Fs& fs) {
     FamilyState& root = fs.root();
-    EXPECT_EQ(rt::now() + fs.replies.reply_of(*root.dir()).attr_timeout,
+    EXPECT_EQ(rt::now() + fs.kernel_parts.replies.reply_of(*root.dir()).attr_timeout,
               fs.membership.deadline() - kReplySlack);
-    EXPECT_TRUE(root.dir()->kernel_attrs);
-    EXPECT_EQ(fs.replies.negative(root, "x").entry_timeout, 1s);
-    fs.stale_names.add(root.family, rt::now() + 1s);
-    EXPECT_EQ(fs.replies.reply_of(*root.dir()).attr_timeout, 0s);
-    fs.stale_names.remove(root.family);
+    EXPECT_TRUE(KernelCopies::has_copies(*root.dir()));
+    EXPECT_EQ(fs.kernel_parts.replies.negative(root, "x").entry_timeout, 1s);
+    fs.kernel_parts.stale_names.add(root.family, rt::now() + 1s);
+    EXPECT_EQ(fs.kernel_parts.replies.reply_of(*root.dir()).attr_timeout, 0s);
+    fs.kernel_parts.stale_names.remove(root.family);
     fs.during_release([&] {
-      EXPECT_EQ(fs.replies.getattr_reply(*root.dir()).attr_timeout, 0s);
-      EXPECT_EQ(fs.replies.negative(root, "y").entry_timeout, 0s);
+      EXPECT_EQ(fs.kernel_parts.replies.getattr_reply(*root.dir()).attr_timeout, 0s);
+      EXPECT_EQ(fs.kernel_parts.replies.negative(root, "y").entry_timeout, 0s);
     });
   });
 }
 
-TEST(ReplyInvalidator, ExpiresOnlyEntriesThatMayBeCached) {
+TEST(CachedReplies, ExpiresOnlyEntriesThatMayBeCached) {
   with_fs([](Fs& fs) {
     fs.file("old");
     rt::sleep_for(2s);
     fs.file("new");
-    fs.replies.negative(fs.root(), "missing");
+    fs.kernel_parts.replies.negative(fs.root(), "missing");
     const Time replied = rt::now();
-    fs.invalidator.expire_names(fs.root());
+    fs.kernel_parts.cached.expire_names(fs.root());
     EXPECT_EQ(rt::now(), replied + 50ms);
     EXPECT_EQ(fs.kernel.calls().at(0).names, (std::vector<std::string>{"new", "missing"}));
   });
@@ -180,17 +180,67 @@ TEST(StaleNames, RestartedProcessWaitsInEveryDirectory) {
   });
 }
 
-TEST(ReplyInvalidator, RevokesOnlyALateReply) {
+TEST(CachedReplies, RevokesOnlyALateReply) {
   with_fs([](Fs& fs) {
     for (const Nanos stall : {kReplySlack, kReplySlack + 1ms}) {
       RequestContext request;
       request.note_cached_attributes(kFile);
       rt::sleep_for(stall);
-      fs.invalidator.reply_sent(request);
+      fs.kernel_parts.cached.reply_sent(request);
       fs.lifecycle.join();
       EXPECT_EQ(fs.kernel.calls().size(), stall > kReplySlack ? 2U : 0U);
     }
   });
+}
+
+TEST(ReleaseGate, WaitsForAdmittedReadsAndThenAdmitsNoMore) {
+  with_fs([](Fs& fs) {
+    const Ino ino = fs.file("f")->ino;
+    const auto admits = [&, &root = fs.root()] {
+      return fs.kernel_parts.gate.admits_read(root, ino, kShared);
+    };
+    EXPECT_TRUE(admits());
+    fs.lifecycle.spawn([&] {
+      const PendingIo::Scope read(fs.kernel_parts.pending, PendingIo::kRead, ino,
+                                  {.admitted = kShared});
+      rt::sleep_for(1s);
+      EXPECT_EQ(fs.cache.file_lock(ino), kExclusive);
+      EXPECT_FALSE(admits());
+    });
+    fs.release(kRootFamily);
+    fs.lifecycle.join();
+  });
+}
+
+TEST(ReleaseGate, RepeatsThePassAfterANewReply) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    bool replied = false;
+    fs.kernel.on_call([&](const Fs::Call& call) {
+      if (call.ino == file->ino && !std::exchange(replied, true))
+        fs.kernel_parts.copies.note_pages(*file);
+    });
+    fs.release(kRootFamily);
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{kRootIno, file->ino, file->ino}));
+  });
+}
+
+TEST(InheritedCopies, WaitsForEntriesAndInvalidatesTheRest) {
+  const FsOptions options{.generation = 1, .copies_last = 3s};
+  with_fs(
+      [](Fs& fs) {
+        const Time begin = rt::now();
+        const Ino own(kRootFamily, 1), other(Family{7}, 1);
+        fs.kernel_parts.copies.note_inherited(own);
+        fs.kernel_parts.copies.note_inherited(other);
+        fs.kernel_parts.inherited.invalidate_family(kRootFamily, true);
+        EXPECT_GT(rt::now(), begin + 1s);
+        EXPECT_LT(rt::now(), begin + 2s);
+        EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidateAttributes), Inodes{kRootIno});
+        EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{own});
+        EXPECT_EQ(fs.kernel_parts.copies.inherited(), Inodes{other});
+      },
+      options);
 }
 
 }  // namespace

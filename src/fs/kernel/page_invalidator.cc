@@ -21,7 +21,7 @@ void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
   const InvalidationScope in_progress(d_.pending, running_);
   for (;;) {
     const LockedPages locked = locked_pages(inodes);
-    TaskSet tasks(d_.lifecycle, d_.pending), perhaps(d_.lifecycle, d_.pending);
+    TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
     start_files(inodes, locked, tasks);
     for (const auto& [ino, ranges] : locked) start_possibly_locked(ino, ranges, perhaps);
     perhaps.wait_for(kUnlockedTimeout);
@@ -31,7 +31,7 @@ void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
 
 // One pass is enough. Only without a lease can it be stuck behind a READ, and must go around it.
 void PageInvalidator::launder(const std::vector<Ino>& inodes) {
-  TaskSet pass(d_.lifecycle, d_.pending);
+  TaskSet pass = d_.pending.tasks(d_.lifecycle);
   start_files(inodes, {}, pass);
   if (!wait_unless(pass, [this] { return !d_.lease.serving(); })) invalidate(inodes);
 }
@@ -44,9 +44,9 @@ void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::siz
   invalidate_range(ino, page_of(offset), page_of(offset + size + kBlockBytes - 1));
 }
 
-void PageInvalidator::invalidate_tail(InodeState& inode) {
-  if (!std::exchange(inode.kernel_tail, false) || inode.size % kBlockBytes == 0) return;
-  TaskSet tasks(d_.lifecycle, d_.pending);
+void PageInvalidator::invalidate_tail(const InodeState& inode) {
+  if (inode.size % kBlockBytes == 0) return;
+  TaskSet tasks = d_.pending.tasks(d_.lifecycle);
   tasks.start([this, ino = inode.ino, page = page_of(inode.size)] {
     d_.kernel.invalidate(ino, page, kBlockBytes);
   });
@@ -135,7 +135,7 @@ void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64
   };
   for (;;) {
     const std::vector<LockedRange> around = locked();
-    TaskSet tasks(d_.lifecycle, d_.pending), perhaps(d_.lifecycle, d_.pending);
+    TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
     const std::uint64_t at = start_gaps(ino, first, around, tasks);
     if (at < last) tasks.start([this, ino, at, last] { d_.kernel.invalidate(ino, at, last - at); });
     start_possibly_locked(ino, around, perhaps);

@@ -13,8 +13,8 @@
 #include <map>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/pending_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -39,9 +39,8 @@ class PageInvalidator {
   // The pages that a byte range covers completely. A WRITE makes those readable before its reply.
   void invalidate_covered(Ino ino, std::uint64_t offset, std::size_t size);
   void invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size);
-  // Before a file grows, so that what a mapping stored beyond its end does not become visible.
-  void invalidate_tail(InodeState& inode);
-  bool busy() const { return running_ > 0; }  // invalidate() is in progress
+  void invalidate_tail(const InodeState& inode);  // the page in which the file ends
+  bool busy() const { return running_ > 0; }      // invalidate() is in progress
 
  private:
   struct LockedRange {

@@ -5,13 +5,12 @@
 #include <algorithm>
 #include <array>
 #include <cstdint>
-#include <memory>
 #include <unordered_map>
 #include <utility>
 #include <vector>
 
 #include "fs/cache/family.h"
-#include "fs/lifecycle/lifecycle.h"
+#include "fs/lifecycle/task_set.h"
 
 namespace etcfs::fs {
 
@@ -54,6 +53,9 @@ class PendingIo {
   void wait(Done done) {
     changed_.wait(done);
   }
+  TaskSet tasks(Lifecycle& lifecycle) {
+    return TaskSet(lifecycle, &changed_);
+  }  // notify at their end
   void notify() { changed_.notify_all(); }
 
  private:
@@ -117,38 +119,6 @@ class InvalidationScope {
  private:
   PendingIo& io_;
   std::size_t& count_;
-};
-
-// Background tasks that may block on pending requests, and may therefore outlive this object.
-class TaskSet {
- public:
-  TaskSet(Lifecycle& lifecycle, PendingIo& io) : lifecycle_(lifecycle), io_(io) {}
-
-  template <class Body>
-  void start(Body body) {
-    state_->running++;
-    lifecycle_.spawn([&io = io_, state = state_, body = std::move(body)] {
-      body();
-      if (--state->running > 0) return;
-      state->ended.notify_all();
-      io.notify();
-    });
-  }
-  bool done() const { return state_->running == 0; }
-  // Blocks until done() or the timeout, and returns done().
-  bool wait_for(Nanos timeout) {
-    return state_->ended.wait_until(rt::now() + timeout, [this] { return done(); });
-  }
-
- private:
-  struct State {
-    std::size_t running = 0;
-    rt::Condition ended;
-  };
-
-  Lifecycle& lifecycle_;
-  PendingIo& io_;
-  const std::shared_ptr<State> state_ = std::make_shared<State>();
 };
 
 }  // namespace etcfs::fs

@@ -2,8 +2,9 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <string>
 
+#include "fs/file/attributes.h"
+#include "fs/kernel/kernel_copies.h"
 #include "fs/lifecycle/request_context.h"
 
 namespace etcfs::fs {
@@ -16,48 +17,25 @@ constexpr Nanos kSharedNegativeTimeout = 100ms;
 
 }  // namespace
 
-Attr ReplyBuilder::attr_of(const InodeState& inode) const {
-  const meta::Inode& rec = inode.rec;
-  Attr a;
-  a.ino = inode.ino;
-  a.mode = rec.mode;
-  a.uid = rec.uid;
-  a.gid = rec.gid;
-  a.nlink = rec.nlink;
-  a.rdev = rec.rdev;
-  a.atime = rec.atime;
-  a.mtime = rec.mtime;
-  a.ctime = rec.ctime;
-  a.btime = rec.btime;
-  if (inode.is_regular()) {
-    a.size = inode.size;
-    a.blocks512 = d_.io.blocks512(inode);
-  } else {
-    a.size = inode.is_dir() ? kBlockBytes : rec.symlink.size();
-  }
-  return a;
+void ReplyBuilder::note_cached(InodeState& inode) {
+  KernelCopies::note_attributes(inode);
+  if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
 }
 
 AttrReply ReplyBuilder::reply_of(InodeState& inode, Nanos timeout) {
-  if (timeout.count()) {
-    inode.kernel_attrs = true;
-    if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
-  }
-  return {attr_of(inode), timeout};
+  if (timeout.count()) note_cached(inode);
+  return {attributes_of(inode, d_.io), timeout};
 }
 
 AttrReply ReplyBuilder::reply_of(InodeState& inode) {
-  FamilyState* fam = d_.cache.find_family(inode.ino.family());
+  FamilyState* fam = inode.gone ? nullptr : d_.cache.find_family(inode.ino.family());
   const AttrReply r = reply_of(inode, fam ? attr_timeout(*fam) : Nanos{0});
-  if (r.attr_timeout.count()) {
-    d_.unconfirmed.add();
-    fam->attrs_given = rt::now();
-  }
+  if (r.attr_timeout.count()) d_.cached.note_attributes(*fam);
   return r;
 }
 
 AttrReply ReplyBuilder::getattr_reply(InodeState& inode) {
-  if (!d_.kernel.orders_attributes()) return reply_of(inode);
+  if (inode.gone || !d_.kernel.orders_attributes()) return reply_of(inode);
   return reply_of(inode, revocable_timeout(*d_.cache.find_family(inode.ino.family())));
 }
 
@@ -74,12 +52,7 @@ Entry ReplyBuilder::entry_of(FamilyState& parent, const DirEntry& entry, const I
     e.attr.nlink = 1;
   }
   e.entry_timeout = name_timeout(parent);
-  if (e.entry_timeout.count()) {
-    if (auto* request = RequestContext::current()) request->note_timeout();
-    d_.unconfirmed.add();
-    entry.kernel_until = rt::now() + e.entry_timeout + kReplySlack;
-    parent.handed_out(rt::now(), entry.kernel_until);
-  }
+  if (e.entry_timeout.count()) d_.cached.note_name(parent, entry, e.entry_timeout);
   return e;
 }
 
@@ -88,15 +61,7 @@ Entry ReplyBuilder::negative(FamilyState& parent, std::string_view name) {
   e.entry_timeout = name_timeout(parent);
   if (d_.locks.usable(parent.family).names != LockMode::kExclusive)
     e.entry_timeout = std::min(e.entry_timeout, kSharedNegativeTimeout);
-  if (e.entry_timeout.count()) {
-    if (auto* request = RequestContext::current()) request->note_timeout();
-    d_.unconfirmed.add();
-    const Time until = rt::now() + e.entry_timeout + kReplySlack;
-    sweep(parent.negatives, parent.negatives_sweep,
-          [t = rt::now()](const auto& n) { return n.second <= t; });
-    parent.negatives.insert_or_assign(std::string(name), until);
-    parent.handed_out(rt::now(), until);
-  }
+  if (e.entry_timeout.count()) d_.cached.note_absent(parent, name, e.entry_timeout);
   return e;
 }
 
@@ -105,16 +70,8 @@ void ReplyBuilder::cache_created(Entry& entry, InodeState& inode, Handle handle)
   if (entry.attr_timeout.count()) return;
   entry.attr_timeout = revocable_timeout(fam);
   if (entry.attr_timeout == Nanos{0}) return;
-  inode.kernel_attrs = true;
-  if (auto* request = RequestContext::current()) request->note_cached_attributes(inode.ino);
-  fam.untaken.emplace(handle, rt::now());
-  d_.opens.mark_unused(handle);
-}
-
-void ReplyBuilder::note_handle_used(Handle handle) {
-  if (!d_.opens.take_unused(handle)) return;
-  FamilyState* fam = d_.cache.find_family(d_.opens.file(handle)->ino.family());
-  if (fam && fam->untaken.erase(handle) && fam->untaken.empty()) fam->all_taken.notify_all();
+  note_cached(inode);
+  CachedReplies::note_created(fam, handle);
 }
 
 Nanos ReplyBuilder::attr_timeout(const FamilyState& fam) const {

@@ -1,5 +1,5 @@
-// ReplyBuilder: builds the attributes and entries of replies, chooses their cache timeouts, and
-// records what the kernel may cache, so that ReplyInvalidator can revoke it. No member blocks.
+// ReplyBuilder: builds the attributes and entries of replies, and chooses their cache timeouts. No
+// member blocks.
 #pragma once
 
 #include <string_view>
@@ -7,17 +7,13 @@
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
 #include "fs/cache/contention_hints.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
+#include "fs/kernel/cached_replies.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/stale_names.h"
-#include "fs/kernel/unconfirmed_replies.h"
-#include "fs/open/open_file_table.h"
 
 namespace etcfs::fs {
-
-// The kernel starts a timeout when it processes the reply. Timeouts leave this much room for that.
-inline constexpr Nanos kReplySlack = 100ms;
 
 class ReplyBuilder {
  public:
@@ -26,16 +22,15 @@ class ReplyBuilder {
     cluster::LockService& locks;
     const KernelCache& kernel;
     const StaleNames& stale_names;
-    UnconfirmedReplies& unconfirmed;
+    CachedReplies& cached;
     const ContentionHints& hints;
     FileIo& io;
     MetadataCache& cache;
-    OpenFileTable& opens;
     Nanos max_name_timeout;
   };
   explicit ReplyBuilder(const Deps& deps) : d_(deps) {}
 
-  Attr attr_of(const InodeState& inode) const;
+  // An inode that is gone gets no timeout.
   AttrReply reply_of(InodeState& inode);
   // If the kernel discards a GETATTR reply that an invalidation overtakes, the reply can be cached
   // even though other nodes use the family.
@@ -44,11 +39,11 @@ class ReplyBuilder {
   Entry entry_of(FamilyState& parent, const DirEntry& entry, const InodeRef& inode);
   Entry negative(FamilyState& parent, std::string_view name);
   // Lets the kernel cache the attributes of a new file, even under contention. A lock release then
-  // waits for note_handle_used(), which proves that the kernel has processed the reply.
+  // waits for a request through the handle.
   void cache_created(Entry& entry, InodeState& inode, Handle handle);
-  void note_handle_used(Handle handle);
 
  private:
+  static void note_cached(InodeState& inode);
   AttrReply reply_of(InodeState& inode, Nanos timeout);
   Nanos attr_timeout(const FamilyState& fam) const;
   // For a reply that no invalidation can overtake unnoticed.

@@ -3,8 +3,8 @@
 // that the file never had.
 #pragma once
 
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/open/open_file_table.h"
 
 namespace etcfs::fs {
@@ -23,12 +23,12 @@ class SizeRefresher {
   // lock. May block. Returns false if the kernel's size may still be wrong.
   bool refresh(const InodeRef& inode);
   void note_unknown(Ino ino) {
-    if (KernelSize* info = d_.opens.kernel_size(ino)) info->size = KernelSize::kUnknown;
+    if (KernelSize* info = d_.opens.kernel_size(ino)) info->set_unknown();
   }
   // The file's lock is released, so other nodes can resize it from now on.
   void note_unlocked(const InodeState& file) {
     if (KernelSize* info = d_.opens.kernel_size(file.ino))
-      info->size = is_current(file.ino) ? file.size : KernelSize::kUnknown;
+      info->size_ = is_current(file.ino) ? file.size : KernelSize::kUnknown;
   }
 
  private:

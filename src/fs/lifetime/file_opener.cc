@@ -16,7 +16,7 @@ constexpr Nanos kCheckInterval = 40ms;
 }  // namespace
 
 OpenReply FileOpener::open(Ino ino, int flags, bool directory) {
-  const bool direct = !directory && writes_direct(ino, flags);
+  const bool direct = !directory && d_.kernel.must_bypass_cache(ino, flags);
   const Handle handle = d_.opens.open(ino, flags, directory, direct);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, *d_.opens.info(ino));
   // The kernel's cache is valid under the lock, and is invalidated at its release.
@@ -30,7 +30,7 @@ Result<void> FileOpener::close(Handle handle) {
   const int flags = open->flags;
   if (!ino.is_directory() && !meta::in_snapshots(ino) && !(flags & O_PATH) &&
       d_.opens.info(ino)->handles == 1)
-    d_.retainer.protect(ino);
+    d_.kernel.retain(ino);
   const OpenInfo rest = d_.opens.close(handle);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);
   if (rest.handles > 0 || ino.is_directory()) return {};
@@ -59,17 +59,6 @@ Result<void> FileOpener::refuse_running_program(Ino ino) {
     if (!running) return {};
   }
   return Reason::kTextBusy;
-}
-
-// Two kinds of writers bypass the page cache. An append must arrive as one request, but the kernel
-// splits a cached write at a missing page. And if another node has the file open, local readers
-// could see cached bytes before the WRITE has its lock, while that node still reads the old ones.
-bool FileOpener::writes_direct(Ino ino, int flags) const {
-  if (!writes(flags)) return false;
-  // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
-  if (flags & O_APPEND) return (flags & O_ACCMODE) == O_WRONLY || d_.kernel.maps_direct();
-  const FamilyState* fam = d_.cache.find_family(ino.family());
-  return fam && fam->peers.is_open(ino) && d_.kernel.maps_direct();
 }
 
 }  // namespace etcfs::fs

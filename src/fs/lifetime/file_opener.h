@@ -2,9 +2,8 @@
 #pragma once
 
 #include "cluster/membership.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
@@ -15,9 +14,8 @@ namespace etcfs::fs {
 class FileOpener {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const cluster::Membership& membership;
-    KernelCache& kernel;
-    InodeRetainer& retainer;
     MetadataCache& cache;
     OpenFileTable& opens;
     OpenReferences& open_refs;
@@ -33,8 +31,6 @@ class FileOpener {
   Result<void> refuse_running_program(Ino ino);
 
  private:
-  bool writes_direct(Ino ino, int flags) const;
-
   const Deps d_;
 };
 

@@ -70,11 +70,6 @@ std::uint32_t InodeAllocator::reserve_for_next_holder(FamilyState& dir, Transact
   return dir.numbers.next();
 }
 
-void InodeAllocator::note_released(const FamilyState& dir) {
-  FamilyState* home = d_.cache.find_family(dir.dir()->rec.birth_family);
-  if (home && home != &dir) home->numbers.forget();
-}
-
 Result<FamilyState*> InodeAllocator::new_family(Attempt& a, VolumeId volume, Transaction& txn) {
   const std::optional<Family> number = a.new_family(volume);
   if (!number) return Reason::kRetry;

@@ -46,8 +46,6 @@ class InodeAllocator {
   // Raises the limit again for the node that gets the directory, which can then create files
   // without waiting for a commit. Returns its first index, or 0. No other node uses those indices.
   static std::uint32_t reserve_for_next_holder(FamilyState& dir, Transaction& txn);
-  // The directory's next holder may allocate in a separate allocation family too.
-  void note_released(const FamilyState& dir);
 
  private:
   // An empty family, whose lock is created by `txn`.

@@ -6,9 +6,9 @@
 #include <algorithm>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
-#include "fs/kernel/pending_io.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/lifecycle/task_set.h"
 #include "fs/request/operation_runner.h"
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
@@ -18,11 +18,10 @@ namespace etcfs::fs {
 class OrphanAnnouncer {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     meta::Kv& kv;
     const meta::Keys& keys;
-    KernelCache& kernel;
     Lifecycle& lifecycle;
-    PendingIo& pending;
     OperationRunner& runner;
   };
   explicit OrphanAnnouncer(const Deps& deps) : d_(deps) {}
@@ -36,7 +35,7 @@ class OrphanAnnouncer {
   void announce(const std::vector<Ino>& files);
 
   const Deps d_;
-  TaskSet task_{d_.lifecycle, d_.pending};
+  TaskSet task_{d_.lifecycle};
 };
 
 inline void OrphanAnnouncer::announce(const std::vector<Ino>& files) {
@@ -50,7 +49,7 @@ inline void OrphanAnnouncer::announce(const std::vector<Ino>& files) {
     const auto ino = d_.keys.parse_orphan(orphan.key);
     if (!ino || !std::binary_search(files.begin(), files.end(), *ino)) continue;
     const auto file = d_.runner.lock_inode(Access::kRead, *ino, LockMode::kShared);
-    if (file) d_.kernel.teach_size(*ino, (*file)->size, rt::now() + kTimeout);
+    if (file) d_.kernel.announce_orphan(**file, rt::now() + kTimeout);
   }
 }
 

@@ -24,8 +24,7 @@ void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
     return;
   }
   const Ino ino = file.ino;
-  if (!d_.opens.is_open(ino) && !d_.retainer.protect(ino) && d_.deleter.try_delete(inode, txn))
-    return;
+  if (!d_.opens.is_open(ino) && !d_.kernel.retain(ino) && d_.deleter.try_delete(inode, txn)) return;
   d_.attempts.escrow.ledger().expect_deletion(file);
   txn.put_orphan(ino);
   d_.writer.put(txn, file);
@@ -117,7 +116,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
     }
     InodeRef ref = *inode;
     FamilyState& fam = d_.cache.family(ino.family());
-    if (ref->rec.nlink > 0 || d_.opens.is_open(ino) || d_.retainer.protect(ino)) return {};
+    if (ref->rec.nlink > 0 || d_.opens.is_open(ino) || d_.kernel.retain(ino)) return {};
     if (fam.peers.is_open(ino)) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.

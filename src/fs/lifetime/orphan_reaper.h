@@ -6,7 +6,7 @@
 
 #include "block/space.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/lifetime/inode_deleter.h"
@@ -25,13 +25,13 @@ namespace etcfs::fs {
 class OrphanReaper {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     meta::Kv& kv;
     const meta::Keys& keys;
     meta::CommitStream& stream;
     block::Space& space;
     const RecordStore& store;
     const StoreLimits& limits;
-    InodeRetainer& retainer;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;

@@ -8,8 +8,8 @@
 
 #include "cluster/lock_service.h"
 #include "fs/cache/contention_hints.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/load/metadata_loader.h"
 
@@ -18,8 +18,8 @@ namespace etcfs::fs {
 class CacheEvictor {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     cluster::LockService& locks;
-    KernelCache& kernel;
     Lifecycle& lifecycle;
     ContentionHints& hints;
     MetadataCache& cache;

@@ -79,6 +79,24 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
   d_.open_refs.load(fam, fresh, contents.holds);
 }
 
+void MetadataLoader::unload(FamilyState& fam, const LockRelease& release) {
+  const Family f = fam.family;
+  if (release.keep.names == LockMode::kNone) {
+    if (const InodeRef& dir = fam.dir()) {
+      d_.hints.note_released(f, fam.allocates_here() ? fam.numbers.next() : kMaxIndex);
+      d_.removed.note_unlocked(dir->ino, dir->rec);
+      // The directory's next holder may allocate in a separate allocation family too.
+      FamilyState* home = d_.cache.find_family(dir->rec.birth_family);
+      if (home && home != &fam) home->numbers.forget();
+    }
+    d_.retained.retain(fam);
+    d_.cache.drop_names(fam);
+  }
+  if (release.drops_files()) d_.cache.drop_files(fam, release.keep.files);
+  d_.prefetcher.note_dropped(fam);
+  if (release.keep.none()) d_.cache.drop_family(f);
+}
+
 Result<void> MetadataLoader::load_entry(Ino directory, const std::string& name) {
   FamilyState* fam = d_.cache.find_family(directory.family());
   if (!fam || !fam->names.loaded()) return {};
@@ -159,7 +177,7 @@ void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   inode->extents_loaded = !rec.external_extents;
   d_.space.note_unwritten(rec.extents);
   inode->rec = std::move(rec);
-  inode->kernel_tail = d_.copies.is_inherited(ino);
+  d_.kernel.note_loaded(*inode);
   if (ino.is_directory() && inode->rec.birth_family == fam.family)
     fam.numbers.resume_at(inode->rec.birth_bound);
   d_.cache.insert(fam, inode);

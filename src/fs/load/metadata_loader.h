@@ -1,4 +1,5 @@
-// MetadataLoader: fills the MetadataCache from lock grants and from etcd.
+// MetadataLoader: fills the MetadataCache from lock grants and from etcd, and empties it at
+// releases.
 //
 // A result is discarded if the family's generation changed during the read, because the lock may
 // have been released. Cached state, including known deletions, always wins: etcd can lag behind
@@ -16,7 +17,8 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
-#include "fs/kernel/kernel_copies.h"
+#include "fs/kernel/coherence.h"
+#include "fs/load/directory_prefetcher.h"
 #include "fs/load/retained_directories.h"
 #include "fs/open/open_references.h"
 #include "fs/store/family_contents.h"
@@ -28,6 +30,7 @@ namespace etcfs::fs {
 class MetadataLoader {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const meta::Keys& keys;
     cluster::LockService& locks;
     block::Space& space;
@@ -37,14 +40,17 @@ class MetadataLoader {
     MetadataCache& cache;
     Damage& damage;
     OpenReferences& open_refs;
-    const KernelCopies& copies;
     RetainedDirectories& retained;
+    DirectoryPrefetcher& prefetcher;
     std::int64_t load_page;
     unsigned max_single_loads;
   };
   explicit MetadataLoader(const Deps& deps) : d_(deps) {}
 
   void on_granted(Family f, const LockModes& before, const LockModes& now, cluster::GrantData data);
+  // Forgets what the release has ended, and destroys `fam` if that is all.
+  void unload(FamilyState& fam, const LockRelease& release);
+  bool is_large(const FamilyState& fam) const { return d_.retained.is_large(fam); }
   // These block. Success does not guarantee that anything was cached, so the caller checks again.
   Result<void> load_entry(Ino directory, const std::string& name);
   Result<void> load_inode(Ino ino);

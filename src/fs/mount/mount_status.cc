@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/metrics.h"
+#include "fs/file/attributes.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
 
@@ -22,7 +23,7 @@ const std::string* cached_name(const FamilyState& directory, Ino ino, int& budge
 
 Result<StatFs> MountStatus::statfs() {
   rt::assert_in_fiber();
-  d_.retainer.await_forget();
+  d_.kernel.await_forget();
   const bool connected = d_.lease.serving();
   if (connected) d_.inode_counter.refresh(estimated_inodes());
   ETCFS_TRY(auto totals, connected ? d_.space.totals() : d_.space.cached_totals());
@@ -33,7 +34,7 @@ Result<StatFs> MountStatus::statfs() {
 MountSummary MountStatus::summary() const {
   const auto totals = d_.space.cached_totals();
   const std::string* acl = meta::find_xattr(d_.cache.root()->rec, kAccessAcl);
-  return {totals ? usage_of(*totals) : StatFs{}, d_.replies.attr_of(*d_.cache.root()),
+  return {totals ? usage_of(*totals) : StatFs{}, attributes_of(*d_.cache.root(), d_.io),
           acl ? *acl : ""};
 }
 
@@ -53,13 +54,12 @@ std::string MountStatus::cached_path(Ino ino) const {
   int budget = 10'000;
   std::string path;
   while (ino != kRootIno) {
-    const auto* reference = d_.references.find(ino);
-    const FamilyState* parent =
-        reference ? d_.cache.find_family(reference->parent.family()) : nullptr;
+    const std::optional<Ino> above = d_.kernel.known_parent(ino);
+    const FamilyState* parent = above ? d_.cache.find_family(above->family()) : nullptr;
     const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
     if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
     path.insert(0, '/' + *name);
-    ino = reference->parent;
+    ino = *above;
   }
   return path.empty() ? "/" : path;
 }
@@ -83,9 +83,8 @@ std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& 
   }
   for (const Ino ino : sorted) {
     if (places.contains(ino)) continue;
-    const auto* reference = d_.references.find(ino);
-    const bool named = reference && reference->parent != Ino{};
-    places[ino] = {named ? reference->parent : Ino(ino.family(), 0), path_of(ino)};
+    const Ino parent = d_.kernel.known_parent(ino).value_or(Ino{});
+    places[ino] = {parent != Ino{} ? parent : Ino(ino.family(), 0), path_of(ino)};
   }
   return places;
 }

@@ -6,11 +6,9 @@
 
 #include "block/space.h"
 #include "cluster/etcd_care.h"
-#include "fs/cache/kernel_references.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/inode_retainer.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/mount/inode_counter.h"
 #include "fs/rejoin/ended_epoch.h"
@@ -20,15 +18,13 @@ namespace etcfs::fs {
 class MountStatus {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     block::Space& space;
     cluster::EtcdCare* etcd;  // may be null
     FileIo& io;
-    const KernelReferences& references;
-    InodeRetainer& retainer;
     InodeCounter& inode_counter;
     const LeaseMonitor& lease;
     MetadataCache& cache;
-    const ReplyBuilder& replies;
   };
   explicit MountStatus(const Deps& deps) : d_(deps) {}
 

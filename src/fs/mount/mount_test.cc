@@ -62,9 +62,9 @@ TEST(Recovery, RestoresJournaledDataAsDirty) {
 TEST(MountStatus, BuildsPathsAsFarAsTheyAreKnown) {
   with_fs([](Fs& fs) {
     const Ino a = fs.directory("a"), b = fs.directory("b", a);
-    fs.references.add(b, a, rt::now());
+    fs.coherence.add_reference(b, a);
     EXPECT_EQ(fs.status.cached_path(b), "<inode " + std::to_string(a.v) + ">/b");
-    fs.references.add(a, kRootIno, rt::now());
+    fs.coherence.add_reference(a, kRootIno);
     EXPECT_EQ(fs.status.cached_path(b), "/a/b");
   });
 }

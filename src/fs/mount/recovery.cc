@@ -18,16 +18,6 @@ constexpr std::size_t kFilesAtOnce = 64;
 
 }  // namespace
 
-void Recovery::abandon() {
-  d_.copies.abandon();
-  for (const Ino ino : d_.opens.files()) d_.copies.break_leases(ino, /*writes=*/true);
-  // The next epoch starts without locks, and inherits only handles.
-  std::vector<Ino> files;
-  for (const auto& [f, fam] : d_.cache.families())
-    for (const auto& [index, inode] : fam->files.all()) files.push_back(inode->ino);
-  d_.retainer.protect_unlocked(std::move(files));
-}
-
 std::vector<OpenDescriptor> Recovery::open_descriptors() const {
   std::vector<OpenDescriptor> out;
   for (const auto& [handle, file] : d_.opens.handles()) out.push_back(d_.opens.describe(handle));
@@ -91,7 +81,7 @@ void Recovery::retire(EndedEpoch& ended) {
 void Recovery::inherit_handles(const Legacy& legacy) {
   for (const OpenDescriptor& o : legacy.open) {
     d_.opens.adopt(o);
-    if (o.flags & O_PATH) d_.retainer.adopt(o.ino, o.handle);
+    if (o.flags & O_PATH) d_.kernel.inherit_retained(o.ino, o.handle);
   }
   for (const LockOwner& o : legacy.lock_owners) d_.opens.add_lock_owner(o.handle, o.owner);
   for (Ino ino : legacy.lost) d_.opens.note_unreported(ino);
@@ -99,7 +89,7 @@ void Recovery::inherit_handles(const Legacy& legacy) {
 }
 
 void Recovery::inherit(const Legacy& legacy) {
-  for (Ino ino : legacy.pages) d_.copies.note_inherited(ino);
+  d_.kernel.inherit(legacy);
   d_.reply_cache.inherit(legacy.effects);
   inherit_handles(legacy);
   d_.open_refs.publish_all();
@@ -120,7 +110,7 @@ Result<void> Recovery::restore(const Legacy& legacy) {
                     log::field("ino", file.ino.v), log::field("reason", reason_name(done.error())));
     d_.opens.note_loss(file.ino);
     d_.opens.note_discarded({file.ino, Ino(file.ino.family(), 0)});
-    d_.refused.invalidate(file.ino, 0, file.size);
+    d_.kernel.data_lost(file.ino, file.size);
   });
   if (!result) return result;
   d_.locks.restored();

@@ -8,10 +8,8 @@
 #include "cluster/lock_service.h"
 #include "fs/advisory/advisory.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/data/refused_pages.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/inode_retainer.h"
-#include "fs/kernel/kernel_copies.h"
+#include "fs/kernel/coherence.h"
 #include "fs/legacy.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/open/open_file_table.h"
@@ -27,25 +25,22 @@ namespace etcfs::fs {
 class Recovery {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const meta::Keys& keys;
     meta::CommitStream& stream;
     cluster::LockService& locks;
     FileIo& io;
-    InodeRetainer& retainer;
     Lifecycle& lifecycle;
     MetadataCache& cache;
     OpenFileTable& opens;
     OpenReferences& open_refs;
-    KernelCopies& copies;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     Advisory& advisory;
-    RefusedPages& refused;
   };
   explicit Recovery(const Deps& deps) : d_(deps) {}
 
   // The side of the ending Filesystem.
-  void abandon();
   std::vector<OpenDescriptor> open_descriptors() const;
   std::vector<LockedHandle> locked_handles() const;
   std::vector<Ino> uncommitted_inodes() const;

@@ -74,7 +74,7 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
     txn.put_orphan(ino);
   } else {
     const auto type = static_cast<std::uint8_t>((what.mode & S_IFMT) >> 12);
-    const DirEntry entry{ino, directory.rec.next_cookie++, type, Time{}};
+    const DirEntry entry{ino, directory.rec.next_cookie++, type};
     txn.put_entry(*dir, name, entry);
   }
   d_.writer.put(txn, *inode);
@@ -86,23 +86,26 @@ Result<CreateOps::NewEntry> CreateOps::try_create(Attempt& a, const Caller& call
   created.step = txn.commit();
   d_.reply_cache.record(caller, ino);
   created.inode = inode;
-  created.entry = name.empty() ? Entry{ino, d_.replies.attr_of(*inode)}
-                               : d_.replies.entry_of(*dir, *dir->names.find(name), inode);
+  created.dir = dir;
   return created;
 }
 
 Result<Entry> CreateOps::create_entry(const Caller& caller, Ino parent, std::string_view name,
                                       const NewInode& what) {
   d_.limits.settle();
-  ETCFS_TRY(const NewEntry made, d_.runner.run(Access::kChange, [&](Attempt& a) {
-    return try_create(a, caller, parent, name, what);
+  Entry entry;
+  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+    ETCFS_TRY(const NewEntry made, try_create(a, caller, parent, name, what));
+    entry = d_.kernel.reply_entry(*made.dir, *made.dir->names.find(name), made.inode);
+    return made.step;
   }));
-  return d_.runner.finish(parent, made.step, made.entry);
+  return d_.runner.finish(parent, step, entry);
 }
 
 Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std::string_view name,
                                            std::uint32_t mode, int open_flags) {
   OpenReply open;
+  Entry reply;
   d_.limits.settle();
   ETCFS_TRY(
       const NewEntry made, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<NewEntry> {
@@ -110,10 +113,11 @@ Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std
         if (!created) return created;
         open = d_.opener.open(created->inode->ino, open_flags, false);
         d_.reply_cache.record(caller, created->inode->ino, open.handle);
-        d_.replies.cache_created(created->entry, *created->inode, open.handle);
+        reply = d_.kernel.reply_created(*created->dir, created->dir->names.find(name),
+                                        created->inode, open.handle);
         return created;
       }));
-  const auto entry = d_.runner.finish(parent, made.step, made.entry);
+  const auto entry = d_.runner.finish(parent, made.step, reply);
   if (entry) return Created{*entry, open};
   if (entry.error() != Reason::kFenced) (void)d_.opener.close(open.handle);
   return entry.error();
@@ -158,7 +162,7 @@ Result<Created> CreateOps::open_existing(const Caller& caller, Ino parent, std::
       }
       if (!opened) opened = {inode->ino, d_.opener.open(inode->ino, open_flags, false)};
       d_.reply_cache.record(caller, inode->ino, opened->second.handle);
-      Created out{d_.replies.entry_of(*dir, **entry, inode), opened->second};
+      Created out{d_.kernel.reply_entry(*dir, **entry, inode), opened->second};
       out.entry.entry_timeout = Nanos{0};
       opened.reset();
       return out;

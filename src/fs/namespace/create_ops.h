@@ -7,7 +7,7 @@
 
 #include "fs/cache/removed_inodes.h"
 #include "fs/data/handle_ops.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/request/inode_writer.h"
@@ -21,10 +21,10 @@ namespace etcfs::fs {
 class CreateOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const RecordStore& store;
     const StoreLimits& limits;
     const RemovedInodes& removed;
-    ReplyBuilder& replies;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     InodeWriter& writer;
@@ -45,7 +45,7 @@ class CreateOps {
 
  private:
   struct NewEntry {
-    Entry entry;
+    FamilyState* dir = nullptr;
     InodeRef inode;
     StepNo step;
   };

@@ -49,14 +49,14 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
     }
     file.rec.ctime = when;
     const auto type = static_cast<std::uint8_t>((file.rec.mode & 0170000) >> 12);
-    DirEntry entry{ino, dir->dir()->rec.next_cookie++, type, Time{}};
+    DirEntry entry{ino, dir->dir()->rec.next_cookie++, type};
     d_.writer.put(txn, file);
     txn.put_entry(*dir, new_name, entry);
     d_.writer.put_modified(txn, *dir->dir(), when);
     Out o;
     o.step = txn.commit();
     d_.reply_cache.record(caller, ino);
-    o.entry = d_.replies.entry_of(*dir, *dir->names.find(new_name), *inode);
+    o.entry = d_.kernel.reply_entry(*dir, *dir->names.find(new_name), *inode);
     return o;
   }));
   return d_.runner.finish(new_parent, out.step, out.entry);

@@ -5,7 +5,7 @@
 
 #include "fs/cache/removed_inodes.h"
 #include "fs/data/name_barrier.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/load/walk_requester.h"
@@ -21,11 +21,11 @@ namespace etcfs::fs {
 class LinkOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const RecordStore& store;
     const StoreLimits& limits;
     const RemovedInodes& removed;
     OpenFileTable& opens;
-    ReplyBuilder& replies;
     WalkRequester& walks;
     ReplyCache& reply_cache;
     OperationRunner& runner;

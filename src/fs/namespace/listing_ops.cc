@@ -1,35 +1,11 @@
 #include "fs/namespace/listing_ops.h"
 
-#include <unistd.h>
-
-#include <string_view>
 #include <vector>
 
 #include "fs/namespace/listing_position.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
-namespace {
-
-ListingCache::Layout layout_of(FamilyState& dir) {
-  ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
-  for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
-  for (const auto& [cookie, entry] : dir.names.in_order()) layout.add(entry->first.size());
-  return layout;
-}
-
-// A listing from the kernel's cache renews no names or attributes, so a program that then visits
-// the entries sends a LOOKUP or GETATTR for each. One READDIRPLUS renews about 25 entries for the
-// price of two such requests. Names expire within a second, and a READ invalidates a file's atime.
-bool worth_listing_again(const FamilyState& dir) {
-  constexpr std::size_t kMaxEntries = 1000;  // limits the cost for a program that wants only names
-  constexpr Nanos kMaxAge = 500ms;
-  return dir.names.entries().size() <= kMaxEntries &&
-         (dir.read_replied > dir.history.listed_at() ||
-          rt::now() > dir.history.listed_at() + kMaxAge);
-}
-
-}  // namespace
 
 Result<OpenReply> ListingOps::opendir(Ino ino) {
   if (ino == kRootIno && d_.mount_point.unreachable())
@@ -44,13 +20,7 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
     if (!ino.is_directory()) return Reason::kNotDirectory;
     if (!dir->dir()) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
     d_.walks.note_opened(*dir);
-    OpenReply reply = d_.opener.open(ino, 0, true);
-    reply.cache_readdir = !d_.cache.is_releasing(dir->family) && d_.opens.info(ino)->handles == 1;
-    reply.keep_cache = reply.cache_readdir &&
-                       dir->listing.open({dir->dir()->rec.next_cookie, dir->names.entries().size()},
-                                         [dir] { return layout_of(*dir); });
-    if (worth_listing_again(*dir) && !d_.locks.contended(ino.family())) reply.keep_cache = false;
-    return reply;
+    return d_.kernel.reply_opendir(*dir, d_.opener.open(ino, 0, true).handle);
   });
 }
 
@@ -122,13 +92,13 @@ void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
     if (plus) {
       const InodeRef inode = d_.cache.find_locked(entry.ino);
       if (inode && inode->rec.nlink > 0) {
-        full = d_.replies.entry_of(dir, entry, inode);
+        full = d_.kernel.reply_entry(dir, entry, inode);
         item.entry = &full;
       }
     }
     if (!fill(item)) return;
   }
-  dir.listing.note_listed();
+  d_.kernel.note_listed_to_end(dir);
 }
 
 }  // namespace etcfs::fs

@@ -8,7 +8,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
-#include "fs/kernel/reply_builder.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/walk_requester.h"
@@ -21,12 +21,11 @@ namespace etcfs::fs {
 class ListingOps {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     cluster::LockService& locks;
     const RemovedInodes& removed;
     MetadataCache& cache;
     const Damage& damage;
-    const OpenFileTable& opens;
-    ReplyBuilder& replies;
     DirectoryPrefetcher& prefetcher;
     WalkRequester& walks;
     OperationRunner& runner;

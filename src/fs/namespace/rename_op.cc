@@ -33,9 +33,16 @@ Result<void> find(Attempt& a, Side& side) {
 
 class Rename {
  public:
-  Rename(const RenameOp::Deps& deps, const Caller& caller, Attempt& a, Side from, Side to,
-         RenameMode mode, NameBarrier& barrier)
-      : d_(deps), caller_(caller), a_(a), from_(from), to_(to), mode_(mode), barrier_(barrier) {}
+  Rename(const RenameOp::Deps& deps, KernelCoherence::Rename& kernel, const Caller& caller,
+         Attempt& a, Side from, Side to, RenameMode mode, NameBarrier& barrier)
+      : d_(deps),
+        kernel_(kernel),
+        caller_(caller),
+        a_(a),
+        from_(from),
+        to_(to),
+        mode_(mode),
+        barrier_(barrier) {}
 
   Result<StepNo> run() {
     if (d_.removed.contains(from_.parent) || d_.removed.contains(to_.parent))
@@ -115,16 +122,15 @@ class Rename {
     return {};
   }
 
-  // The kernel moves its own entry with what is left of its timeout.
-  void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie) {
-    txn.put_entry(*side.dir, side.name, {source.ino, cookie, source.type, source.kernel_until});
-    side.dir->handed_out(rt::now(), source.kernel_until);
+  void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie,
+                 Ino old_parent) {
+    txn.put_entry(*side.dir, side.name, {source.ino, cookie, source.type});
+    kernel_.note_moved(*side.dir, side.name, source, old_parent);
   }
 
   void moved(Transaction& txn, InodeState& inode, Ino parent) {
     inode.rec.ctime = when_;
-    if (inode.is_dir())
-      d_.references.note_renamed(inode.ino, std::exchange(inode.rec.parent, parent), parent);
+    if (inode.is_dir()) inode.rec.parent = parent;
     if (!inode.gone) d_.writer.put(txn, inode);
   }
 
@@ -162,12 +168,12 @@ class Rename {
     if (whiteout) {
       const DirEntry entry{.ino = whiteout->ino,
                            .type = static_cast<std::uint8_t>(FileType::kChar)};
-      put_entry(txn, from_, entry, source.cookie);
+      put_entry(txn, from_, entry, source.cookie, {});
       d_.writer.put(txn, *whiteout);
     } else {
       txn.erase_entry(*from_.dir, from_.name);
     }
-    put_entry(txn, to_, source, cookie);
+    put_entry(txn, to_, source, cookie, from_.inode->rec.parent);
     if (dir && cross()) {
       from_.dir->dir()->rec.nlink--;
       to_.dir->dir()->rec.nlink++;
@@ -180,8 +186,8 @@ class Rename {
   StepNo exchange() {
     Transaction txn(d_.store);
     const DirEntry one = *from_.entry, two = *to_.entry;
-    put_entry(txn, from_, two, one.cookie);
-    put_entry(txn, to_, one, two.cookie);
+    put_entry(txn, from_, two, one.cookie, to_.inode->rec.parent);
+    put_entry(txn, to_, one, two.cookie, from_.inode->rec.parent);
     if (cross() && (one.type == kDir) != (two.type == kDir)) {
       const int shift = one.type == kDir ? 1 : -1;
       from_.dir->dir()->rec.nlink -= shift;
@@ -194,6 +200,7 @@ class Rename {
   }
 
   const RenameOp::Deps& d_;
+  KernelCoherence::Rename& kernel_;
   const Caller& caller_;
   Attempt& a_;
   Side from_, to_;
@@ -224,34 +231,26 @@ Result<void> RenameOp::rename(const Caller& caller, Ino parent, std::string_view
                               bool whiteout) {
   ETCFS_CHECK(check_name(name));
   ETCFS_CHECK(check_name(new_name));
-  const std::vector<Ino> stand_ins = d_.found_names.ended(caller.pid);
+  const RenameRequest asked{{parent, name}, {new_parent, new_name}, mode, whiteout};
+  KernelCoherence::Rename request(d_.kernel, caller.pid, asked);
   NameBarrier barrier(d_.barriers);
-  std::optional<Family> stale;
   const auto body = [&](Attempt& a) -> Result<StepNo> {
-    for (const Family directory : {parent.family(), new_parent.family()})
-      if (d_.stale_names.contains(directory)) stale = directory;
-    if (stale && parent == new_parent && d_.stale_names.note_moved_to(*stale, name) &&
-        d_.stale_names.note_moved_to(*stale, new_name))
-      stale.reset();
-    if (stale) return Reason::kWouldBlock;
-    auto renamed = Rename(d_, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
-                          {.parent = new_parent, .name = new_name}, mode, barrier)
-                       .run();
+    ETCFS_CHECK(request.admit());
+    auto renamed =
+        Rename(d_, request, caller, a, {.parent = parent, .name = name, .whiteout = whiteout},
+               {.parent = new_parent, .name = new_name}, mode, barrier)
+            .run();
     if (renamed) d_.reply_cache.record(caller, new_parent);  // nothing has blocked since the step
     return renamed;
   };
   for (;;) {
     const Result<StepNo> done = d_.runner.run_freeing(body);
     if (done) {
-      // The kernel updates the attributes of a stand-in instead.
-      for (const Ino ino : stand_ins) d_.kernel.invalidate_attributes(ino);
+      request.finish();
       return d_.runner.finish(parent, *done);
     }
     if (done.error() != Reason::kWouldBlock) return done.error();
-    if (stale)
-      d_.stale_names.wait(*std::exchange(stale, std::nullopt));
-    else
-      ETCFS_CHECK(barrier.flush_tree());
+    if (!request.wait()) ETCFS_CHECK(barrier.flush_tree());
   }
 }
 

@@ -7,12 +7,10 @@
 
 #include <string_view>
 
-#include "fs/cache/kernel_references.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/data/name_barrier.h"
-#include "fs/kernel/found_names.h"
-#include "fs/kernel/stale_names.h"
+#include "fs/kernel/coherence.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_reaper.h"
@@ -30,11 +28,8 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to);
 class RenameOp {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     const RecordStore& store;
-    KernelCache& kernel;
-    KernelReferences& references;
-    FoundNames& found_names;
-    StaleNames& stale_names;
     const RemovedInodes& removed;
     MetadataCache& cache;
     ReplyCache& reply_cache;

@@ -38,7 +38,7 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
   OpenInfo& info = inodes_[o.ino];
   info.count(o.flags, 1);
   info.write_errors = 1;  // handles without a loss have seen it
-  if (!o.directory) info.kernel_size.size = KernelSize::kUnknown;
+  if (!o.directory) info.kernel_size.set_unknown();
   OpenFile& file = handles_[o.handle] = {
       .ino = o.ino, .flags = o.flags, .directory = o.directory, .direct = o.direct};
   file.errors_seen = o.lost ? 0 : 1;
@@ -99,11 +99,6 @@ void OpenFileTable::note_written(Ino ino) {
 KernelSize* OpenFileTable::kernel_size(Ino ino) {
   OpenInfo* open = find(inodes_, ino);
   return open ? &open->kernel_size : nullptr;
-}
-
-bool OpenFileTable::take_unused(Handle handle) {
-  OpenFile* open = find(handles_, handle);
-  return open && std::exchange(open->unused, false);
 }
 
 void OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {

@@ -31,7 +31,6 @@ struct OpenFile {
   int flags = 0;
   bool directory = false;
   bool direct = false;  // reads and writes bypass the page cache
-  bool unused = false;  // see OpenFileTable::mark_unused()
   std::uint64_t errors_seen = 0;
   bool unlocked = false;  // its advisory locks ended with an epoch, which it has yet to report
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
@@ -41,11 +40,16 @@ struct OpenFile {
 };
 
 // The size that the kernel believes an open file to have.
-struct KernelSize {
+class KernelSize {
+ public:
+  void set_unknown() { size_ = kUnknown; }
+
+ private:
+  friend class SizeRefresher;
   static constexpr std::uint64_t kCurrent = UINT64_MAX, kUnknown = UINT64_MAX - 1;
-  std::uint64_t size = kCurrent;  // otherwise the size at the last lock release
-  bool refreshing = false;
-  Time retry_at{};  // after a failed refresh
+  std::uint64_t size_ = kCurrent;  // otherwise the size at the last lock release
+  bool refreshing_ = false;
+  Time retry_at_{};  // after a failed refresh
 };
 
 // The state of an inode that is open on this node.
@@ -104,9 +108,6 @@ class OpenFileTable {
   void note_witnessed(Ino ino) { inodes_.at(ino).witnessed = true; }
   // For SizeRefresher. Null if the file is not open.
   KernelSize* kernel_size(Ino ino);
-  // A handle from CREATE is unused until a request proves that the kernel has processed the reply.
-  void mark_unused(Handle handle) { handles_.at(handle).unused = true; }
-  bool take_unused(Handle handle);
 
   void add_lock_owner(Handle handle, std::uint64_t owner);
   void remove_lock_owner(Handle handle, std::uint64_t owner);

@@ -44,6 +44,7 @@ class Attempt {
   };
   explicit Attempt(const Deps& deps) : d_(deps) {}
 
+  const LockModes& usable(Family family) const { return d_.locks.usable(family); }
   // The family, with its directory loaded and locked in at least this mode.
   FamilyState* names(Family family, LockMode mode);
   // The family, with this inode index locked. The inode need not be loaded.
@@ -58,7 +59,13 @@ class Attempt {
   Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
   // The locked inode. kStale if it does not exist.
   Result<InodeRef> inode(Ino ino, LockMode mode);
-  // The same, or the last state of a removed directory, with InodeState::gone set.
+  // The same, but kInvalid unless it is a regular file.
+  Result<InodeRef> regular_file(Ino ino, LockMode mode) {
+    Result<InodeRef> file = inode(ino, mode);
+    if (file && !(*file)->is_regular()) return Reason::kInvalid;
+    return file;
+  }
+  // The locked inode, or the last state of a removed directory, with InodeState::gone set.
   Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
   bool complete(FamilyState& family);                 // entries and, where held, inodes
   std::optional<Family> new_family(VolumeId volume);  // an unused family number

@@ -5,8 +5,8 @@
 
 #include "cluster/lock_service.h"
 #include "fs/cache/contention_hints.h"
-#include "fs/cache/kernel_cache.h"
 #include "fs/file/file_io.h"
+#include "fs/kernel/coherence.h"
 #include "fs/permissions/permissions.h"
 #include "fs/request/reply_cache.h"
 #include "fs/store/transaction.h"
@@ -16,8 +16,8 @@ namespace etcfs::fs {
 class InodeWriter {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     cluster::LockService& locks;
-    KernelCache& kernel;
     const RecordStore& store;
     FileIo& io;
     ContentionHints& hints;
@@ -62,7 +62,7 @@ inline void InodeWriter::remove_privileges(const Caller& caller, InodeState& ino
   Transaction txn(d_.store);
   put(txn, inode);
   txn.commit();
-  d_.kernel.invalidate_attributes(inode.ino);
+  d_.kernel.attributes_changed(inode.ino);
 }
 
 }  // namespace etcfs::fs

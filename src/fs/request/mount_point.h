@@ -7,9 +7,9 @@
 #include <utility>
 
 #include "fs/cache/metadata_cache.h"
-#include "fs/kernel/pending_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/lifecycle/task_set.h"
 #include "fs/request/attempt.h"
 #include "fs/store/record_reader.h"
 #include "meta/schema/keys.h"
@@ -25,7 +25,6 @@ class MountPoint {
     const LeaseMonitor& lease;
     const RecordReader& reader;
     MetadataCache& cache;
-    PendingIo& pending;
     const Attempt::Deps& attempts;
   };
   explicit MountPoint(const Deps& deps) : d_(deps) {}
@@ -59,7 +58,7 @@ inline bool MountPoint::unreachable() {
     if (!d_.lease.serving()) return true;
     if (d_.lifecycle.closed() || Attempt(d_.attempts).names(kRootFamily, LockMode::kShared))
       return false;
-    if (!request) request.emplace(d_.lifecycle, d_.pending);
+    if (!request) request.emplace(d_.lifecycle);
     if (request->done())
       request->start([this] {
         const GatePass pass = d_.lifecycle.enter();

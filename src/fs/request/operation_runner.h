@@ -78,9 +78,8 @@ class OperationRunner {
   }
   // The same for a change of a file's data. kInvalid unless it is a regular file.
   Result<InodeRef> regular_for_change(Ino ino) {
-    ETCFS_TRY(InodeRef file, lock_inode(Access::kChange, ino, LockMode::kExclusive));
-    if (!file->is_regular()) return Reason::kInvalid;
-    return file;
+    return run(Access::kChange,
+               [&](Attempt& a) { return a.regular_file(ino, LockMode::kExclusive); });
   }
 
   // True if a change of this file or directory has to commit before its reply.

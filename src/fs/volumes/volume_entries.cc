@@ -39,7 +39,7 @@ Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const E
     parent.nlink++;
     d_.writer.put_modified(txn, *dir->dir(), wall_now());
     txn.commit();
-    return dir->names_until;
+    return d_.kernel.entry_changed(*dir, volume.name);
   };
   ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kChange, body));
   return finish(volume, cached_until);
@@ -57,24 +57,18 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume, cons
       return task.fail(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
-    // A lock release expires these names too.
-    dir->negatives.insert_or_assign(volume.name, dir->names_until);
     txn.erase_entry(*dir, volume.name);
     dir->dir()->rec.nlink--;
     d_.writer.put_modified(txn, *dir->dir(), wall_now());
     txn.commit();
-    return dir->names_until;
+    return d_.kernel.entry_changed(*dir, volume.name);
   };
   ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kChange, body));
   return finish(volume, cached_until);
 }
 
 Result<void> VolumeEntries::finish(const meta::Volume& volume, Time cached_until) const {
-  d_.kernel.invalidate(volume.parent, 0, 0);
-  if (rt::now() < cached_until &&
-      !(d_.kernel.can_expire_names() &&
-        d_.kernel.expire_names(volume.parent, {volume.name}, cached_until)))
-    rt::sleep_until(cached_until);
+  d_.kernel.expire_name(volume.parent, volume.name, cached_until);
   return d_.stream.sync();
 }
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "fs/jobs/task.h"
+#include "fs/kernel/coherence.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
 #include "meta/schema/volumes.h"
@@ -12,8 +13,8 @@ namespace etcfs::fs {
 class VolumeEntries {
  public:
   struct Deps {
+    KernelCoherence& kernel;
     meta::CommitStream& stream;
-    KernelCache& kernel;
     const RecordStore& store;
     OperationRunner& runner;
     InodeWriter& writer;

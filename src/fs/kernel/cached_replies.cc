@@ -1,4 +1,4 @@
-#include "fs/kernel/reply_invalidator.h"
+#include "fs/kernel/cached_replies.h"
 
 #include <algorithm>
 #include <memory>
@@ -6,8 +6,6 @@
 #include <string>
 #include <utility>
 #include <vector>
-
-#include "fs/kernel/reply_builder.h"
 
 namespace etcfs::fs {
 namespace {
@@ -19,11 +17,57 @@ constexpr Nanos kExpiryPatience = 5ms, kExpiryPatiencePerName = 20us;
 
 }  // namespace
 
+void CachedReplies::note_attributes(FamilyState& fam) {
+  d_.unconfirmed.add();
+  fam.kernel.replies.attributes_given_ = rt::now();
+}
+
+Time CachedReplies::note_timeout(ReplyMarks& marks, Nanos timeout) {
+  if (auto* request = RequestContext::current()) request->note_timeout();
+  d_.unconfirmed.add();
+  marks.names_given_ = rt::now();
+  const Time until = marks.names_given_ + timeout + kReplySlack;
+  marks.names_until_ = std::max(marks.names_until_, until);
+  return until;
+}
+
+void CachedReplies::note_name(FamilyState& dir, const DirEntry& entry, Nanos timeout) {
+  entry.kernel.until_ = note_timeout(dir.kernel.replies, timeout);
+}
+
+void CachedReplies::note_absent(FamilyState& dir, std::string_view name, Nanos timeout) {
+  ReplyMarks& marks = dir.kernel.replies;
+  sweep(marks.negatives_, marks.negatives_sweep_,
+        [now = rt::now()](const auto& negative) { return negative.second <= now; });
+  marks.negatives_.insert_or_assign(std::string(name), note_timeout(marks, timeout));
+}
+
+void CachedReplies::note_created(FamilyState& fam, Handle handle) {
+  fam.kernel.replies.creates_.emplace(handle, rt::now());
+}
+
+void CachedReplies::confirm_created(FamilyState& fam, Handle handle) {
+  ReplyMarks& marks = fam.kernel.replies;
+  if (marks.creates_.erase(handle) && marks.creates_.empty()) marks.creates_confirmed_.notify_all();
+}
+
+void CachedReplies::note_moved(FamilyState& dir, std::string_view name, const DirEntry& source) {
+  ReplyMarks& marks = dir.kernel.replies;
+  dir.names.find(name)->kernel.until_ = source.kernel.until_;
+  marks.names_given_ = rt::now();
+  marks.names_until_ = std::max(marks.names_until_, source.kernel.until_);
+}
+
+void CachedReplies::note_removed(FamilyState& dir, std::string_view name) {
+  dir.kernel.replies.negatives_.insert_or_assign(std::string(name), names_until(dir));
+}
+
 // A thread in a rename may have resolved an entry just before it expired, so FoundNames learns of
 // such entries.
-void ReplyInvalidator::expire_names(FamilyState& fam) {
+void CachedReplies::expire_names(FamilyState& fam) {
+  ReplyMarks& marks = fam.kernel.replies;
   const Time start = rt::now();
-  if (fam.names_until + kRecentlyResolved <= start) return;
+  if (marks.names_until_ + kRecentlyResolved <= start) return;
   const Ino directory(fam.family, 0);
   struct Held {
     std::string name;
@@ -33,27 +77,27 @@ void ReplyInvalidator::expire_names(FamilyState& fam) {
   std::vector<std::string> names;
   std::vector<Held> held;
   for (auto& [name, entry] : fam.names.entries()) {
-    if (entry.kernel_until > start) {
+    if (entry.kernel.until_ > start) {
       names.push_back(name);
-      held.push_back({name, entry.ino, entry.kernel_until});
-    } else if (entry.kernel_until + kRecentlyResolved > start) {
+      held.push_back({name, entry.ino, entry.kernel.until_});
+    } else if (entry.kernel.until_ + kRecentlyResolved > start) {
       d_.found_names.left({directory, name}, entry.ino, start);
-      entry.kernel_until = {};
+      entry.kernel.until_ = {};
     }
   }
-  for (const auto& [name, until] : fam.negatives)
+  for (const auto& [name, until] : marks.negatives_)
     if (until > start) names.push_back(name);
-  const Time last = std::exchange(fam.names_until, Time{});
+  const Time last = std::exchange(marks.names_until_, Time{});
   if (last <= start) return;
   if (names.empty()) names.emplace_back("\1etcfs-barrier");
   // The reply to a recent LOOKUP could overtake the expiry.
-  d_.unconfirmed.wait(fam.names_given);
+  d_.unconfirmed.wait(marks.names_given_);
   const bool expired = expire_or_defer(fam.family, std::move(names), last + kExpiryMargin);
-  fam.negatives.clear();
+  marks.negatives_.clear();
   for (const Held& h : held) {
     // A rename may have moved the entry and its timeout meanwhile.
-    if (const DirEntry* entry = fam.names.find(h.name); entry && entry->kernel_until == h.until)
-      entry->kernel_until = {};
+    if (const DirEntry* entry = fam.names.find(h.name); entry && entry->kernel.until_ == h.until)
+      entry->kernel.until_ = {};
     // The holder of the kernel's directory lock may have resolved the name.
     if (!expired) d_.found_names.left({directory, h.name}, h.ino, std::max(last, rt::now()));
   }
@@ -61,8 +105,8 @@ void ReplyInvalidator::expire_names(FamilyState& fam) {
 
 // An expiry needs the kernel's lock on the directory. A request that holds that lock may wait for
 // the node that waits for this release. Then the release goes ahead, and the expiry follows it.
-bool ReplyInvalidator::expire_or_defer(Family directory, std::vector<std::string> names,
-                                       Time timeout) {
+bool CachedReplies::expire_or_defer(Family directory, std::vector<std::string> names,
+                                    Time timeout) {
   struct Expiry {
     rt::Future<bool> expired;
     bool deferred = false;
@@ -90,47 +134,43 @@ bool ReplyInvalidator::expire_or_defer(Family directory, std::vector<std::string
   return expiry->expired.get();
 }
 
-void ReplyInvalidator::invalidate_directory(FamilyState& fam) {
-  expire_names(fam);
-  d_.kernel.invalidate(Ino(fam.family, 0), 0, 0);
-  if (fam.dir()) fam.dir()->kernel_attrs = false;
-}
-
-void ReplyInvalidator::wait_for_creates(FamilyState& fam) {
-  std::erase_if(fam.untaken,
+void CachedReplies::wait_for_creates(FamilyState& fam) {
+  ReplyMarks& marks = fam.kernel.replies;
+  std::erase_if(marks.creates_,
                 [t = rt::now()](const auto& u) { return u.second + kReplyDelay <= t; });
   Time last{};
-  for (const auto& [handle, when] : fam.untaken) last = std::max(last, when);
-  fam.all_taken.wait_until(last + kReplyDelay, [&] { return fam.untaken.empty(); });
-  fam.untaken.clear();
+  for (const auto& [handle, when] : marks.creates_) last = std::max(last, when);
+  marks.creates_confirmed_.wait_until(last + kReplyDelay, [&] { return marks.creates_.empty(); });
+  marks.creates_.clear();
 }
 
-void ReplyInvalidator::reply_sent(RequestContext& request) {
+void CachedReplies::reply_sent(RequestContext& request) {
   const std::optional<Time> since = request.first_timeout();
   if (since && rt::now() - *since > kReplySlack)
     revoke_late_reply(*since, request.cached_attributes());
   request.clear_timeouts();
 }
 
-void ReplyInvalidator::revoke_late_reply(Time since, std::span<const Ino> inodes) {
+void CachedReplies::revoke_late_reply(Time since, std::span<const Ino> inodes) {
   if (d_.lifecycle.stopping()) return;
   const Nanos by = rt::now() - since;
   for (const auto& [f, fam] : d_.cache.families()) {
-    if (fam->names_given < since) continue;
+    ReplyMarks& marks = fam->kernel.replies;
+    if (marks.names_given_ < since) continue;
     std::vector<std::string> names;
     for (auto& [name, entry] : fam->names.entries())
-      if (entry.kernel_until > since) {
-        entry.kernel_until += by;
+      if (entry.kernel.until_ > since) {
+        entry.kernel.until_ += by;
         names.push_back(name);
       }
-    for (auto& [name, until] : fam->negatives)
+    for (auto& [name, until] : marks.negatives_)
       if (until > since) {
         until += by;
         names.push_back(name);
       }
-    fam->names_until += by;
+    marks.names_until_ += by;
     d_.lifecycle.spawn(
-        [this, directory = Ino(f, 0), names = std::move(names), until = fam->names_until] {
+        [this, directory = Ino(f, 0), names = std::move(names), until = marks.names_until_] {
           d_.kernel.expire_names(directory, names, until);
         });
   }

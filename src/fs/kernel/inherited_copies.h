@@ -8,12 +8,12 @@
 #include <utility>
 #include <vector>
 
-#include "fs/cache/kernel_cache.h"
 #include "fs/cache/metadata_cache.h"
+#include "fs/kernel/cached_replies.h"
 #include "fs/kernel/inode_retainer.h"
+#include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/kernel_copies.h"
 #include "fs/kernel/page_invalidator.h"
-#include "fs/kernel/reply_builder.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/open/open_file_table.h"
 #include "fs/store/record_reader.h"

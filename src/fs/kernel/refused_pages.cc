@@ -1,4 +1,4 @@
-#include "fs/data/refused_pages.h"
+#include "fs/kernel/refused_pages.h"
 
 #include "base/log.h"
 #include "base/metrics.h"

@@ -1,0 +1,267 @@
+#include "fs/kernel/coherence.h"
+
+#include <set>
+#include <string>
+#include <utility>
+
+#include "fs/file/attributes.h"
+#include "fs/kernel/parts.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kKernelWritebackTimeout = 10s;
+
+// A listing from the kernel's cache renews no names or attributes, so a program that then visits
+// the entries sends a LOOKUP or GETATTR for each. One READDIRPLUS renews about 25 entries for the
+// price of two such requests. Names expire within a second, and a READ invalidates a file's atime.
+bool worth_listing_again(const FamilyState& dir) {
+  constexpr std::size_t kMaxEntries = 1000;  // limits the cost for a program that wants only names
+  constexpr Nanos kMaxAge = 500ms;
+  const Time listed_at = dir.history.listed_at();
+  return dir.names.entries().size() <= kMaxEntries &&
+         (ReleaseGate::last_read(dir) > listed_at || rt::now() > listed_at + kMaxAge);
+}
+
+}  // namespace
+
+// --- Replies
+
+AttrReply KernelCoherence::reply_attributes(InodeState& inode) {
+  return k_.replies.reply_of(inode);
+}
+
+Entry KernelCoherence::reply_entry(FamilyState& dir, const DirEntry& entry, const InodeRef& inode) {
+  return k_.replies.entry_of(dir, entry, inode);
+}
+
+Entry KernelCoherence::reply_absent(FamilyState& dir, std::string_view name) {
+  return k_.replies.negative(dir, name);
+}
+
+Entry KernelCoherence::reply_created(FamilyState& dir, const DirEntry* entry, const InodeRef& file,
+                                     Handle handle) {
+  Entry reply =
+      entry ? reply_entry(dir, *entry, file) : Entry{file->ino, attributes_of(*file, k_.d.io)};
+  k_.replies.cache_created(reply, *file, handle);
+  return reply;
+}
+
+OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
+  const bool cache =
+      !k_.d.cache.is_releasing(dir.family) && k_.d.opens.info(dir.dir()->ino)->handles == 1;
+  const bool keep = cache && KernelCopies::reuses_listing(dir) &&
+                    (!worth_listing_again(dir) || k_.d.locks.contended(dir.family));
+  return {.handle = handle, .keep_cache = keep, .cache_readdir = cache};
+}
+
+void KernelCoherence::note_listed_to_end(FamilyState& dir) { KernelCopies::note_listed(dir); }
+
+void KernelCoherence::note_acl_read(InodeState& inode) {
+  if (!inode.gone) k_.copies.note_acl(inode);
+}
+
+void KernelCoherence::asked_by(std::int32_t thread) {
+  k_.unconfirmed.confirm(thread);
+  if (RequestContext* context = RequestContext::current()) context->set_thread(thread);
+}
+
+void KernelCoherence::reply_sent(RequestContext& request) { k_.cached.reply_sent(request); }
+
+bool KernelCoherence::wait_for_stale_names(Ino directory) {
+  if (!k_.stale_names.contains(directory.family())) return false;
+  k_.stale_names.wait(directory.family());
+  return true;
+}
+
+// --- Unexpected changes
+
+void KernelCoherence::attributes_changed(Ino ino) { k_.d.kernel.invalidate_attributes(ino); }
+
+void KernelCoherence::changed_despite_error(Ino ino) { k_.copies.invalidate_in_background(ino); }
+
+void KernelCoherence::data_lost(Ino file, std::uint64_t size) {
+  k_.refused.invalidate(file, 0, size);
+}
+
+Time KernelCoherence::entry_changed(FamilyState& dir, std::string_view name) {
+  if (!dir.names.find(name)) CachedReplies::note_removed(dir, name);
+  return CachedReplies::names_until(dir);
+}
+
+void KernelCoherence::expire_name(Ino directory, std::string_view name, Time cached_until) {
+  KernelCache& kernel = k_.d.kernel;
+  kernel.invalidate(directory, 0, 0);
+  if (rt::now() >= cached_until) return;
+  if (!kernel.can_expire_names() ||
+      !kernel.expire_names(directory, {std::string(name)}, cached_until))
+    rt::sleep_until(cached_until);
+}
+
+// --- Open files
+
+// Two kinds of writers bypass the page cache. An append must arrive as one request, but the kernel
+// splits a cached write at a missing page. And if another node has the file open, local readers
+// could see cached bytes before the WRITE has its lock, while that node still reads the old ones.
+bool KernelCoherence::must_bypass_cache(Ino file, int open_flags) const {
+  if (!writes(open_flags)) return false;
+  // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
+  if (open_flags & O_APPEND)
+    return (open_flags & O_ACCMODE) == O_WRONLY || k_.d.kernel.maps_direct();
+  const FamilyState* fam = k_.d.cache.find_family(file.family());
+  return fam && fam->peers.is_open(file) && k_.d.kernel.maps_direct();
+}
+
+void KernelCoherence::note_handle_used(Ino file, Handle handle) {
+  if (FamilyState* fam = k_.d.cache.find_family(file.family()))
+    CachedReplies::confirm_created(*fam, handle);
+}
+
+void KernelCoherence::note_no_write_in_progress(Ino file) { k_.split_appends.end(file); }
+
+void KernelCoherence::wait_for_refused_pages(Ino file) { k_.refused.wait(file); }
+
+Result<void> KernelCoherence::take_write_error(Ino file, Handle handle) {
+  return k_.refused.take_error(file, handle);
+}
+
+Result<void> KernelCoherence::prepare_fsync(Ino file, Handle handle) {
+  ETCFS_CHECK(take_write_error(file, handle));
+  k_.gate.wait_for_end(file);
+  return {};
+}
+
+void KernelCoherence::before_truncate(InodeState& file, std::uint64_t size) {
+  k_.copies.before_truncate(file, size);
+}
+
+void KernelCoherence::before_growth(InodeState& file, std::uint64_t size) {
+  k_.copies.before_growth(file, size);
+}
+
+// Recent kernels start the writeback of a FUSE mount's mapped pages before SYNCFS but do not wait
+// for it.
+void KernelCoherence::write_back_mappings() {
+  std::set<Ino> files;
+  for (const auto& [handle, file] : k_.d.opens.handles()) {
+    if (!may_map_writable(file.flags)) continue;
+    if (k_.d.cache.find_file(file.ino) || k_.copies.is_inherited(file.ino)) files.insert(file.ino);
+  }
+  if (files.empty()) return;
+  const std::vector<Ino> sorted(files.begin(), files.end());
+  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
+  // state.
+  const auto give_up = [this, deadline = rt::now() + kKernelWritebackTimeout] {
+    return !k_.d.lease.serving() || rt::now() >= deadline;
+  };
+  if (give_up() || !k_.d.kernel.write_back(sorted, give_up)) k_.pages.launder(sorted);
+}
+
+// Without the exclusive lock the kernel has no dirty page.
+void KernelCoherence::write_back_mappings(Ino file) {
+  const OpenInfo* info = k_.d.opens.info(file);
+  if (!info || info->read_writers == 0) return;
+  const InodeRef inode = k_.d.cache.find_file(file);
+  if (inode && (KernelCopies::has_pages(*inode) || k_.pages.busy())) k_.pages.launder({file});
+}
+
+void KernelCoherence::write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length) {
+  k_.pages.invalidate_touched(file, offset, length);
+}
+
+// --- References
+
+void KernelCoherence::add_reference(Ino ino, Ino parent) {
+  k_.references.add(ino, parent, rt::now());
+}
+
+void KernelCoherence::forget(Ino ino, std::uint64_t lookups) {
+  k_.references.forget(ino, lookups);
+  k_.retainer.on_forget(ino);
+}
+
+std::optional<Ino> KernelCoherence::known_parent(Ino ino) const {
+  const KernelReferences::Reference* reference = k_.references.find(ino);
+  return reference ? std::optional(reference->parent) : std::nullopt;
+}
+
+bool KernelCoherence::may_use(Ino ino) {
+  return k_.references.find(ino) || k_.d.kernel.has_inode(ino);
+}
+
+bool KernelCoherence::retain(Ino file) { return k_.retainer.protect(file); }
+
+void KernelCoherence::await_forget() { k_.retainer.await_forget(); }
+
+void KernelCoherence::prune(std::vector<Ino> idle) { k_.d.kernel.prune(std::move(idle)); }
+
+void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
+  k_.d.kernel.teach_size(file.ino, file.size, deadline);
+}
+
+// --- Locks
+
+void KernelCoherence::note_loaded(InodeState& inode) { k_.copies.note_loaded(inode); }
+
+void KernelCoherence::revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty) {
+  ReleaseGate::begin(fam);
+  k_.inherited.invalidate_family(fam.family, !release.lowered.none());
+  k_.gate.revoke(fam, release, dirty);
+}
+
+void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release) {
+  if (release.keep.names == LockMode::kNone) {
+    KernelCopies::take_listing(fam);
+    CachedReplies::forget_names(fam);
+  }
+  if (release.drops_files())
+    for (const auto& [index, file] : fam.files.all())
+      if (release.keep.files.at(index) == LockMode::kNone) k_.sizes.note_unlocked(*file);
+  k_.gate.wake();
+}
+
+// --- The mount
+
+void KernelCoherence::run_retainer() { k_.retainer.run(); }
+
+void KernelCoherence::run_suspensions() {
+  k_.d.lease.run([this] { k_.copies.invalidate_all(); });
+}
+
+void KernelCoherence::stop() { k_.retainer.stop(); }
+
+void KernelCoherence::on_fenced() {
+  k_.gate.wake();
+  k_.pending.notify();
+}
+
+void KernelCoherence::abandon() {
+  k_.copies.abandon();
+  for (const Ino ino : k_.d.opens.files()) k_.d.kernel.break_leases(ino, /*writes=*/true);
+  // The next epoch starts without locks, and inherits only handles.
+  std::vector<Ino> files;
+  for (const auto& [f, fam] : k_.d.cache.families())
+    for (const auto& [index, inode] : fam->files.all()) files.push_back(inode->ino);
+  k_.retainer.protect_unlocked(std::move(files));
+}
+
+void KernelCoherence::keep_locked(const ParkedRequest& request) {
+  k_.pending.add(
+      request.write ? PendingIo::kWrite : PendingIo::kRead, request.ino,
+      {.begin = request.offset, .end = request.offset + request.size, .direct = request.direct});
+}
+
+void KernelCoherence::inherit(const Legacy& legacy) {
+  k_.stale_names.inherit(legacy.stale_names_until);
+  for (const Ino ino : legacy.pages) inherit_pages(ino);
+}
+
+void KernelCoherence::inherit_retained(Ino file, Handle handle) { k_.retainer.adopt(file, handle); }
+
+void KernelCoherence::inherit_pages(Ino file) { k_.copies.note_inherited(file); }
+
+void KernelCoherence::invalidate_inherited_pages() {
+  k_.inherited.invalidate_pages(k_.copies.inherited());
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,274 @@
+// KernelCoherence: the only interface to what the local kernel caches (I6,
+// docs/architecture/kernel-caches.md). It builds the replies that may be cached, remembers them,
+// and revokes them when a lock or the lease ends.
+//
+// Callers report events, in no particular order. A request that interacts with the caches over
+// several steps has an object of its own, declared below. Members block only if they say so.
+#pragma once
+
+#include <memory>
+#include <optional>
+#include <span>
+#include <string_view>
+#include <vector>
+
+#include "cluster/lock_service.h"
+#include "fs/cache/metadata_cache.h"
+#include "fs/kernel/found_names.h"
+#include "fs/kernel/kernel_cache.h"
+#include "fs/kernel/pending_io.h"
+#include "fs/legacy.h"
+#include "fs/lifecycle/request_context.h"
+#include "fs/types.h"
+
+namespace etcfs::fs {
+
+struct KernelParts;
+
+// The cached files whose lock a release lowers.
+struct LeavingFiles {
+  std::vector<InodeRef> released, downgraded;
+};
+
+// The part of a lock release that stores file data. Both members block.
+class DirtyFiles {
+ public:
+  virtual ~DirtyFiles() = default;
+  // After each invalidation pass, which may have made the kernel send mapped pages.
+  virtual void write_back(const LeavingFiles& files) = 0;
+  // After the close. Returns the files whose data could not be stored, in ascending order.
+  virtual std::vector<Ino> finish(FamilyState& fam, const LockRelease& release,
+                                  const LeavingFiles& files) = 0;
+};
+
+class KernelCoherence {
+ public:
+  class Getattr;
+  class Lookup;
+  class Rename;
+  class Read;
+  class Write;
+
+  explicit KernelCoherence(KernelParts& parts) : k_(parts) {}
+
+  // Replies. The caller holds the locks, and does not block before the reply is sent.
+  AttrReply reply_attributes(InodeState& inode);
+  Entry reply_entry(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
+  Entry reply_absent(FamilyState& dir, std::string_view name);
+  // A new file that is open. `entry` is null if it has no name.
+  Entry reply_created(FamilyState& dir, const DirEntry* entry, const InodeRef& file, Handle handle);
+  OpenReply reply_opendir(FamilyState& dir, Handle handle);
+  void note_listed_to_end(FamilyState& dir);
+  void note_acl_read(InodeState& inode);
+  // Precedes the request of a thread, and follows its reply.
+  void asked_by(std::int32_t thread);
+  void reply_sent(RequestContext& request);
+  // Blocks while the directory's attributes must not be answered. False if it did not have to.
+  bool wait_for_stale_names(Ino directory);
+
+  // Changes that the kernel does not expect.
+  void attributes_changed(Ino ino);
+  void changed_despite_error(Ino ino);
+  void data_lost(Ino file, std::uint64_t size);
+  // An entry that no request has added or removed. Returns the argument for expire_name(), which
+  // blocks until the kernel knows of the change.
+  Time entry_changed(FamilyState& dir, std::string_view name);
+  void expire_name(Ino directory, std::string_view name, Time cached_until);
+
+  // Open files.
+  bool must_bypass_cache(Ino file, int open_flags) const;
+  void note_handle_used(Ino file, Handle handle);
+  void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
+  // These block until the pages of refused writes are gone. take_write_error() then reports the
+  // handle's error, and prepare_fsync() also waits for a release that is writing the file back.
+  void wait_for_refused_pages(Ino file);
+  Result<void> take_write_error(Ino file, Handle handle);
+  Result<void> prepare_fsync(Ino file, Handle handle);
+  // The caller pins the file. Both may block.
+  void before_truncate(InodeState& file, std::uint64_t size);
+  void before_growth(InodeState& file, std::uint64_t size);
+  // These block until the kernel has sent what shared mappings have stored. Only the range may be
+  // asked for under a pin.
+  void write_back_mappings();
+  void write_back_mappings(Ino file);
+  void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
+
+  // The kernel's references to inodes (docs/protocol/inode-lifetime.md).
+  void add_reference(Ino ino, Ino parent);
+  void forget(Ino ino, std::uint64_t lookups);
+  std::optional<Ino> known_parent(Ino ino) const;  // Ino{} if the kernel has no name for it
+  bool may_use(Ino ino);
+  // Keeps a file alive that has no link or lock, if the kernel may still use it. True if it does.
+  bool retain(Ino file);
+  void await_forget();  // of the last retained file; blocks briefly
+  void prune(std::vector<Ino> idle);
+  void announce_orphan(const InodeState& file, Time deadline);  // blocks
+
+  // Locks. revoke() invalidates what the release ends, closes the lock and has `dirty` store the
+  // data; it blocks. note_released() precedes the removal from the metadata cache.
+  void note_loaded(InodeState& inode);
+  void revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
+  void note_released(FamilyState& fam, const LockRelease& release);
+
+  // The life of the mount. Both run_ members are background fibers.
+  void run_retainer();
+  void run_suspensions();
+  void stop();
+  void on_fenced();
+  // After a fence, blocks until the kernel has nothing but the pages of unanswered requests.
+  void abandon();
+  void keep_locked(const ParkedRequest& request);
+
+  // What the kernel has from a previous process or epoch.
+  void inherit(const Legacy& legacy);
+  void inherit_retained(Ino file, Handle handle);
+  void inherit_pages(Ino file);
+  void invalidate_inherited_pages();  // blocks
+
+ private:
+  KernelParts& k_;
+};
+
+// The next three serve a request whose body runs in attempts. If a member returns kWouldBlock, the
+// attempt ends with that error, and wait() precedes the next one. wait() blocks, unless it returns
+// false: then the error had another cause.
+
+class KernelCoherence::Getattr {
+ public:
+  Getattr(KernelCoherence& kernel, Ino ino) : k_(kernel.k_), ino_(ino) {}
+  Result<void> admit() const;  // before the body
+  Result<AttrReply> reply(const InodeRef& inode);
+  void wait();
+
+ private:
+  KernelParts& k_;
+  const Ino ino_;
+  InodeRef resized_;                                         // the kernel must learn its size first
+  std::unique_ptr<cluster::LockService::Reservation> kept_;  // after that has failed
+};
+
+// See FoundNames for the race with a rename that this guards against.
+class KernelCoherence::Lookup {
+ public:
+  using Name = FoundNames::Name;
+
+  Lookup(KernelCoherence& kernel, std::int32_t thread, Ino parent, std::string_view name);
+  // The other names under which a thread in a rename may have found `target`.
+  Result<std::vector<Name>> other_names(Ino target);
+  // One of them no longer leads there. kStale makes the kernel resolve the paths again.
+  Result<void> note_name_gone();
+  Entry reply(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
+  // For a directory that another node holds: the reply has only its type, mode and owner.
+  Entry reply_unlocked(FamilyState& dir, const DirEntry& entry, const meta::Inode& record);
+  bool wait();
+
+ private:
+  using RenameStep = KernelCache::RenameStep;
+  Entry finish(Entry reply);
+
+  KernelParts& k_;
+  const std::int32_t thread_;
+  const Name asked_;
+  const Time begin_ = rt::now();
+  std::optional<RenameStep> step_;
+  bool needs_step_ = false;
+  bool moved_ = false;        // the kernel caches the target directory under another parent
+  bool found_twice_ = false;  // the thread may have the target under a name that is gone
+};
+
+class KernelCoherence::Rename {
+ public:
+  Rename(KernelCoherence& kernel, std::int32_t thread, const RenameRequest& request);
+  Result<void> admit();  // before the body
+  // In the same attempt, for each entry that the body has stored: `source` is the entry that it
+  // replaces elsewhere, and `old_parent` the former parent of a directory.
+  void note_moved(FamilyState& dir, std::string_view name, const DirEntry& source, Ino old_parent);
+  void finish();  // after success
+  bool wait();
+
+ private:
+  KernelParts& k_;
+  const RenameRequest& request_;
+  const std::vector<Ino> stand_ins_;
+  std::optional<Family> stale_;
+};
+
+// Orders a READ with overlapping requests and with lock releases. Whenever a member returns false,
+// the caller starts again with wait_for_turn().
+class KernelCoherence::Read {
+ public:
+  // Pins the file while its data is read. May block.
+  class Pass {
+   public:
+    Pass(Read& read, const InodeRef& file);
+    bool admitted() const { return admitted_; }
+    bool complete();  // true: the data may be sent
+
+   private:
+    bool has_lock() const;
+
+    Read& read_;
+    InodeState& file_;
+    const Pin pin_;
+    FamilyState& family_;
+    std::unique_ptr<cluster::LockService::Reservation> kept_;  // guarantees progress
+    bool admitted_ = false;
+  };
+
+  Read(KernelCoherence& kernel, Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+       bool direct);
+  void wait_for_turn();  // blocks
+  LockMode choose_lock();
+  bool has_turn(const InodeState& file);
+
+ private:
+  bool follows_write() const;
+  bool follows_last_read() const;
+
+  KernelParts& k_;
+  const Ino ino_;
+  const std::uint64_t offset_, end_;
+  const bool direct_;
+  std::optional<PendingIo::Scope> pending_;
+  LockMode mode_ = LockMode::kNone;
+  std::uint64_t file_size_ = UINT64_MAX;
+};
+
+// Keeps the page cache consistent with a WRITE. A buffered write is in that cache before it
+// arrives. A direct write bypasses it. A writeback carries the dirty pages of a mapping.
+class KernelCoherence::Write {
+ public:
+  Write(KernelCoherence& kernel, Ino ino, Handle handle, const WriteRequest& request);
+  bool direct() const { return direct_; }
+
+  Result<void> begin();  // may block
+  // While the file is being locked. A request that an existing pin waits for uses that pin.
+  InodeRef pinned_file() const;
+  bool may_wait_for_lock() const { return !buffered() || hidden_; }
+  // `file` is null if the caller could not wait. False: this has blocked, so the caller locks
+  // again.
+  bool is_ready(const InodeRef& file);
+
+  // Under the caller's pin. All may block.
+  void prepare(InodeState& file);
+  Result<void> complete(const InodeRef& file, std::uint64_t stored_at);
+  // Returns the reply to a write that cannot be stored.
+  Result<std::size_t> refuse(const InodeRef& file, Reason cause);
+
+ private:
+  bool buffered() const { return !w_.mapped && !direct_; }
+  std::uint64_t expected_end() const { return expected_ + w_.data.size(); }
+  void hide_pages();
+  void flush_page_cache(const InodeState& file);
+
+  KernelParts& k_;
+  const Ino ino_;
+  const Handle handle_;
+  const WriteRequest& w_;
+  const bool direct_;
+  std::optional<PendingIo::Scope> pending_;
+  std::uint64_t expected_ = w_.offset;  // where a direct write will probably land
+  bool hidden_ = false, requeued_ = false;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,188 @@
+// The kernel's side of READ and WRITE.
+#include <utility>
+
+#include "fs/kernel/coherence.h"
+#include "fs/kernel/parts.h"
+
+namespace etcfs::fs {
+
+KernelCoherence::Read::Read(KernelCoherence& kernel, Ino ino, Handle handle, std::uint64_t offset,
+                            std::size_t size, bool direct)
+    : k_(kernel.k_), ino_(ino), offset_(offset), end_(offset + size), direct_(direct) {
+  kernel.note_handle_used(ino, handle);
+  pending_.emplace(k_.pending, PendingIo::kRead, ino,
+                   PendingRequest{.begin = offset_, .end = end_, .direct = direct});
+}
+
+bool KernelCoherence::Read::follows_write() const {
+  return k_.pending.overlaps(PendingIo::kWrite, ino_, offset_, end_,
+                             [this](const PendingRequest& w) { return pending_->follows(w); });
+}
+
+// The kernel takes the file size from the first short reply, and ignores that of READs sent
+// earlier. A READ beyond the end therefore waits for earlier ones that reach the end.
+bool KernelCoherence::Read::follows_last_read() const {
+  return !direct_ && offset_ > file_size_ &&
+         k_.pending.overlaps(
+             PendingIo::kRead, ino_, file_size_, file_size_ + 1,
+             [this](const PendingRequest& r) { return !r.direct && pending_->follows(r); });
+}
+
+void KernelCoherence::Read::wait_for_turn() {
+  pending_->admit(LockMode::kNone);
+  k_.pending.wait(
+      [this] { return (!follows_write() && !follows_last_read()) || k_.d.stream.fenced(); });
+}
+
+// Pages that a mapping may write are cached only under the exclusive lock.
+LockMode KernelCoherence::Read::choose_lock() {
+  return mode_ = k_.d.opens.has_writers(ino_) ? LockMode::kExclusive : LockMode::kShared;
+}
+
+bool KernelCoherence::Read::has_turn(const InodeState& file) {
+  file_size_ = file.size;
+  return !follows_last_read();
+}
+
+KernelCoherence::Read::Pass::Pass(Read& read, const InodeRef& file)
+    : read_(read),
+      file_(*file),
+      pin_(read.k_.d.cache, file, Pin::For::kRead),
+      family_(read.k_.d.cache.family(file->ino.family())) {
+  KernelParts& k = read.k_;
+  if (!read.direct_ && k.gate.admits_read(family_, file->ino, read.mode_))
+    read.pending_->admit(read.mode_);
+  else
+    k.gate.hold_back(file->ino);
+  admitted_ = has_lock();
+  // Any page may lead its reader beyond the old end, where a mapping would raise SIGBUS.
+  if (admitted_ && !read.direct_ && !k.sizes.is_current(file->ino)) {
+    kept_ = k.d.locks.reserve({{family_.family}});
+    k.sizes.refresh(file);
+  }
+}
+
+// After the close, a reply would be cached behind the invalidation pass. A direct READ caches
+// nothing, and its pin keeps the lock.
+bool KernelCoherence::Read::Pass::has_lock() const {
+  return read_.direct_ || meta::covers(read_.k_.d.cache.file_lock(file_.ino), read_.mode_);
+}
+
+bool KernelCoherence::Read::Pass::complete() {
+  KernelParts& k = read_.k_;
+  if (!has_lock() || file_.gone || read_.follows_write() || !k.d.lease.valid()) return false;
+  if (!read_.direct_) ReleaseGate::note_read(family_);
+  k.copies.note_read(file_, read_.end_, read_.direct_);
+  return true;
+}
+
+KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
+                              const WriteRequest& request)
+    : k_(kernel.k_),
+      ino_(ino),
+      handle_(handle),
+      w_(request),
+      direct_(!request.mapped && k_.d.opens.is_direct(handle)) {
+  kernel.note_handle_used(ino, handle);
+}
+
+Result<void> KernelCoherence::Write::begin() {
+  Result<void> allowed;
+  if (!w_.mapped)
+    allowed = k_.d.opens.check_change(ino_, handle_);
+  else if (k_.d.opens.refuses_mapped_pages(ino_))
+    allowed = Reason::kIo;
+  if (!allowed && !direct_) k_.refused.invalidate(ino_, w_.offset, w_.data.size());
+  ETCFS_CHECK(allowed);
+  pending_.emplace(
+      k_.pending, PendingIo::kWrite, ino_,
+      PendingRequest{
+          .begin = w_.offset, .end = expected_end(), .direct = direct_, .writeback = w_.mapped});
+  if (w_.mapped && k_.d.stream.fenced()) {  // other nodes may have written there since
+    if (k_.d.losses) k_.d.losses->record_refused_pages(ino_);
+    return Reason::kIo;
+  }
+  if (buffered() && k_.d.lease.suspended()) hide_pages();
+  return {};
+}
+
+// While a buffered write waits, local readers must not see bytes that the file does not have yet.
+void KernelCoherence::Write::hide_pages() {
+  hidden_ = true;
+  k_.pages.invalidate_covered(ino_, w_.offset, w_.data.size());
+}
+
+// A writeback and the second part of a split append must not wait for a lock release, because the
+// release waits for a pin that waits for them.
+InodeRef KernelCoherence::Write::pinned_file() const {
+  const bool second_part =
+      w_.append && !direct_ && w_.offset % kBlockBytes == 0 && k_.split_appends.expects_more(ino_);
+  return w_.mapped || second_part ? k_.d.cache.pinned_for_change(ino_) : nullptr;
+}
+
+// The kernel invalidates the range before a direct write, but a READ can bring a page back. A
+// mapping could dirty that page, and its writeback would undo this write. Earlier READs therefore
+// finish first, later ones wait, and flush_page_cache() invalidates the range again.
+bool KernelCoherence::Write::is_ready(const InodeRef& file) {
+  if (!file) hide_pages();
+  if (!file || !direct_) return file != nullptr;
+  if (!std::exchange(requeued_, true)) pending_->requeue();
+  if (w_.append) expected_ = file->size;
+  pending_->set_range(expected_, expected_end());
+  const auto follows_read = [this] {
+    return k_.pending.overlaps(PendingIo::kRead, ino_, expected_, expected_end(),
+                               [this](const PendingRequest& r) { return pending_->follows(r); });
+  };
+  if (!follows_read()) return true;
+  k_.pending.wait([&] { return !follows_read() || k_.d.stream.fenced(); });
+  return false;
+}
+
+void KernelCoherence::Write::prepare(InodeState& file) {
+  if (direct_) flush_page_cache(file);
+  k_.d.opens.note_written(ino_);
+  if (!w_.append) k_.copies.before_growth(file, w_.offset);
+  if (buffered()) k_.gate.hold_back(ino_);
+}
+
+void KernelCoherence::Write::flush_page_cache(const InodeState& file) {
+  // A release clears the mark before the pages are gone.
+  if (!KernelCopies::has_pages(file) && !k_.d.cache.is_releasing(ino_.family())) return;
+  k_.pages.invalidate_touched(ino_, expected_, w_.data.size());
+  k_.pending.wait([this] {
+    return k_.d.stream.fenced() ||
+           !k_.pending.overlaps(PendingIo::kWrite, ino_, expected_, expected_end(),
+                                [](const PendingRequest& r) { return r.writeback; });
+  });
+}
+
+// For an append, the kernel may have assumed another offset; then its pages and its file size are
+// wrong.
+Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_t stored_at) {
+  const std::size_t size = w_.data.size();
+  const bool moved = stored_at != w_.offset;
+  if (direct_ && stored_at != expected_) k_.pages.invalidate_touched(ino_, stored_at, size);
+  if (buffered() && (moved || hidden_ || k_.d.cache.file_lock(ino_) != LockMode::kExclusive))
+    k_.pages.invalidate_covered(ino_, w_.offset, size);
+  if (!direct_) k_.copies.note_pages(*file);
+  if (moved && k_.d.opens.is_open(ino_)) {
+    k_.d.kernel.invalidate_attributes(ino_);
+    k_.sizes.note_unknown(ino_);
+    if (direct_ && stored_at > w_.offset) k_.sizes.refresh(file);
+  }
+  if (!w_.mapped && !k_.d.lease.valid()) {
+    k_.d.lease.invalidate_again();  // local readers could see the pages during the wait
+    ETCFS_CHECK(k_.d.lease.wait());
+    k_.copies.note_pages(*file);  // that invalidation has cleared the mark
+  }
+  if (w_.append && !direct_) k_.split_appends.appended(file, w_.offset, size);
+  return {};
+}
+
+Result<std::size_t> KernelCoherence::Write::refuse(const InodeRef& file, Reason cause) {
+  if (w_.mapped) return k_.refused.lose(file, w_.offset, w_.data, cause);
+  if (!direct_) k_.refused.invalidate(ino_, w_.offset, w_.data.size());
+  return cause;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,123 @@
+// The kernel's side of GETATTR, LOOKUP and RENAME.
+#include <string>
+#include <utility>
+
+#include "fs/kernel/coherence.h"
+#include "fs/kernel/parts.h"
+
+namespace etcfs::fs {
+
+Result<void> KernelCoherence::Getattr::admit() const {
+  if (ino_.is_directory() && k_.stale_names.contains(ino_.family())) return Reason::kWouldBlock;
+  return {};
+}
+
+Result<AttrReply> KernelCoherence::Getattr::reply(const InodeRef& inode) {
+  if (inode->gone || kept_ || k_.sizes.is_current(ino_)) return k_.replies.getattr_reply(*inode);
+  resized_ = inode;
+  return Reason::kWouldBlock;
+}
+
+void KernelCoherence::Getattr::wait() {
+  if (!resized_) return k_.stale_names.wait(ino_.family());
+  kept_ = k_.d.locks.reserve({{ino_.family()}});
+  if (k_.sizes.refresh(std::exchange(resized_, nullptr))) kept_.reset();
+}
+
+KernelCoherence::Lookup::Lookup(KernelCoherence& kernel, std::int32_t thread, Ino parent,
+                                std::string_view name)
+    : k_(kernel.k_), thread_(thread), asked_{parent, std::string(name)} {
+  k_.found_names.asks(thread_, asked_, begin_);
+}
+
+Result<std::vector<FoundNames::Name>> KernelCoherence::Lookup::other_names(Ino target) {
+  std::vector<Name> others = k_.found_names.others(thread_, asked_, target, begin_);
+  moved_ = target.is_directory() && k_.references.cached_elsewhere(target, asked_.directory);
+  needs_step_ = !step_ && (moved_ || !others.empty());
+  if (needs_step_) return Reason::kWouldBlock;
+  if (step_ == RenameStep::kNone || step_ == RenameStep::kPath) others.clear();
+  return others;
+}
+
+Result<void> KernelCoherence::Lookup::note_name_gone() {
+  // A failed revalidation only makes the kernel look the name up.
+  if (step_ == RenameStep::kRevalidation) return Reason::kStale;
+  found_twice_ = k_.found_names.is_second_walk(thread_, begin_);
+  if (found_twice_) return {};
+  k_.found_names.walks_again(thread_, rt::now());
+  return Reason::kStale;
+}
+
+Entry KernelCoherence::Lookup::reply(FamilyState& dir, const DirEntry& entry,
+                                     const InodeRef& inode) {
+  // The substitute of a damaged inode: the kernel sends UNLINK and RENAME only after a LOOKUP.
+  if (inode->gone) return {entry.ino, k_.replies.reply_of(*inode).attr};
+  return finish(k_.replies.entry_of(dir, entry, inode));
+}
+
+Entry KernelCoherence::Lookup::reply_unlocked(FamilyState& dir, const DirEntry& entry,
+                                              const meta::Inode& record) {
+  Entry reply = k_.replies.entry_of(dir, entry, nullptr);
+  reply.attr.mode = record.mode;
+  reply.attr.uid = record.uid;
+  reply.attr.gid = record.gid;
+  return finish(reply);
+}
+
+Entry KernelCoherence::Lookup::finish(Entry reply) {
+  reply.stand_in = found_twice_ || (moved_ && step_ == RenameStep::kLookup);
+  if (reply.stand_in) {
+    reply.entry_timeout = reply.attr_timeout = Nanos{0};
+    k_.found_names.stood_in(thread_, reply.ino, rt::now());
+  }
+  k_.found_names.told(thread_, asked_, reply.ino, reply.entry_timeout.count() > 0, rt::now());
+  return reply;
+}
+
+// Waits about a second at most until the thread sleeps in the kernel. A thread that awaits a reply
+// sleeps at once, unless it was preempted.
+bool KernelCoherence::Lookup::wait() {
+  constexpr Nanos kFirstPause = 100us, kMaxPause = 250ms;
+  if (!std::exchange(needs_step_, false)) return false;
+  for (Nanos pause = kFirstPause; pause < kMaxPause; pause += pause / 4) {
+    step_ = k_.d.kernel.rename_step(thread_);
+    if (step_) break;
+    rt::sleep_for(pause);
+  }
+  if (!step_) step_ = RenameStep::kPath;  // not known: nothing is concluded from it
+  if (step_ == RenameStep::kNone) k_.found_names.ended(thread_);
+  return true;
+}
+
+KernelCoherence::Rename::Rename(KernelCoherence& kernel, std::int32_t thread,
+                                const RenameRequest& request)
+    : k_(kernel.k_), request_(request), stand_ins_(k_.found_names.ended(thread)) {}
+
+Result<void> KernelCoherence::Rename::admit() {
+  const Place &from = request_.from, &to = request_.to;
+  for (const Family directory : {from.parent.family(), to.parent.family()})
+    if (k_.stale_names.contains(directory)) stale_ = directory;
+  if (stale_ && from.parent == to.parent && k_.stale_names.note_moved_to(*stale_, from.name) &&
+      k_.stale_names.note_moved_to(*stale_, to.name))
+    stale_.reset();
+  return stale_ ? Reason::kWouldBlock : Result<void>{};
+}
+
+void KernelCoherence::Rename::note_moved(FamilyState& dir, std::string_view name,
+                                         const DirEntry& source, Ino old_parent) {
+  CachedReplies::note_moved(dir, name, source);
+  if (source.ino.is_directory()) k_.references.note_renamed(source.ino, old_parent, dir.dir()->ino);
+}
+
+// The kernel has updated the attributes of a stand-in instead.
+void KernelCoherence::Rename::finish() {
+  for (const Ino ino : stand_ins_) k_.d.kernel.invalidate_attributes(ino);
+}
+
+bool KernelCoherence::Rename::wait() {
+  if (!stale_) return false;
+  k_.stale_names.wait(*std::exchange(stale_, std::nullopt));
+  return true;
+}
+
+}  // namespace etcfs::fs
