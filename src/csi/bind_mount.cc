@@ -99,7 +99,7 @@ Outcome<MountPoint> inspect_mount_point(const std::string& path) {
   CSI_TRY(const int id, mount_id(directory));
   if (id == parent_id) return MountPoint{std::move(directory), std::nullopt};
   const auto table = input::mount_table();
-  if (!table) return Failure{Code::kInternal, table.error()};
+  if (!table) return Failure{Code::kInternal, table.message()};
   for (const input::Mount& mount : *table)
     if (mount.id == id) return MountPoint{std::move(directory), mount};
   return Failure{Code::kAborted, "another process is unmounting " + in_quotes(path)};
@@ -107,7 +107,7 @@ Outcome<MountPoint> inspect_mount_point(const std::string& path) {
 
 Outcome<std::vector<input::Mount>> etcfs_mounts() {
   const auto table = input::mount_table();
-  if (!table) return Failure{Code::kInternal, table.error()};
+  if (!table) return Failure{Code::kInternal, table.message()};
   auto mounts = *table;
   std::erase_if(mounts, [](const input::Mount& mount) { return !mount.is_etcfs(); });
   return mounts;

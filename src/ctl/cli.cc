@@ -357,13 +357,13 @@ void take_mountpoint_from_volume(const CLI::App& sub, Parsed& p) {
   if (p.common.endpoints.empty() || input::mount_of_path(path)) p.mountpoint = path;
 }
 
-// Completes the connection options. Returns what is wrong, or an empty string.
-std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
+// Completes the connection options.
+Result<void> apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
   const Waiting waiting(p.mountpoint.empty() ? "" : reply_from_mount(p.mountpoint));
   if (!p.verb || p.verb->positionals.empty()) find_mountpoint(sub, p);
   take_mountpoint_from_volume(sub, p);
   const auto target = find_target(p.common, p.mountpoint, p.config_file);
-  if (!target) return target.error();
+  if (!target) return target.failure();
   for (const std::string& warning : target->warnings)
     err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
   p.common = target->common;
@@ -374,8 +374,9 @@ std::string apply_target(const CLI::App& sub, Parsed& p, std::ostream& err) {
     p.ttl_s = std::max(p.ttl_s, std::chrono::duration<double>(*target->ttl).count());
   if (p.verb && p.verb->run_local) return {};
   const std::string hint = p.config_file.empty() ? "" : ": " + p.config_file + " does not set it";
-  if (p.common.endpoints.empty()) return "--etcd is required" + hint;
-  return p.common.fs_name.empty() ? "--fs is required" + hint : "";
+  if (p.common.endpoints.empty()) return invalid("--etcd is required" + hint);
+  if (p.common.fs_name.empty()) return invalid("--fs is required" + hint);
+  return {};
 }
 
 const CLI::App& chosen_command(const CLI::App& app) {
@@ -417,13 +418,15 @@ int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& er
   if (verb.run_without_etcd)
     return in_runtime([&] { return verb.run_without_etcd(p.common, out, err); });
   const std::string path = take_path(p);
-  std::string why = apply_target(chosen_command(app), p, err);
+  const auto refuse = [&](const std::string& why) {
+    return usage_error(app, why, err, verb.usage_status);
+  };
+  if (const auto applied = apply_target(chosen_command(app), p, err); !applied)
+    return refuse(applied.message());
   auto& operands = p.common.operands;
-  if (why.empty() && verb.operands == Operands::kNodes && operands.empty())
-    why = "node is required";
-  if (why.empty() && verb.operands == Operands::kNode && operands.size() != 1)
-    why = "exactly one node is required";
-  if (!why.empty()) return usage_error(app, why, err, verb.usage_status);
+  if (verb.operands == Operands::kNodes && operands.empty()) return refuse("node is required");
+  if (verb.operands == Operands::kNode && operands.size() != 1)
+    return refuse("exactly one node is required");
   if (verb.operands == Operands::kPath) operands = {path};
   if (verb.run_local) return verb.run_local(p.common, out, err);
   return run_session(p.common, out, err, verb.run, verb.failed_status);
@@ -481,8 +484,8 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
     p.defrag.rate_bytes = p.evacuate.rate_bytes = *rate;
     return p.local();
   }
-  if (const auto why = apply_target(*app.get_subcommands().at(0), p, err); !why.empty())
-    return usage_error(app, why, err);
+  if (const auto applied = apply_target(*app.get_subcommands().at(0), p, err); !applied)
+    return usage_error(app, applied.message(), err);
   if (!p.arena_size.empty()) {
     p.mkfs.arena_bytes = input::parse_size(p.arena_size);
     if (!p.mkfs.arena_bytes) {

@@ -99,7 +99,7 @@ Result<std::string> find_mount(const std::string& path, std::string& why) {
   numbers.insert(number_of(st.st_rdev));
   const auto mounts = input::mount_table();
   if (!mounts) {
-    why = "cannot tell what is mounted: " + mounts.error();
+    why = "cannot tell what is mounted: " + mounts.message();
     return Reason::kIo;
   }
   for (const input::Mount& mount : *mounts) {

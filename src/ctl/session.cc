@@ -54,7 +54,7 @@ Result<meta::EtcdOptions> etcd_options(const Common& common, std::string& why) {
   meta::EtcdOptions options;
   const auto endpoints = input::parse_endpoints(join(common.endpoints, ","));
   if (!endpoints) {
-    why = endpoints.error();
+    why = endpoints.message();
     return Reason::kInvalid;
   }
   options.endpoints = *endpoints;

@@ -28,23 +28,21 @@ void expand_mount_options(input::Settings& settings) {
   }
 }
 
-// Sets what the command line has left open. Returns what is wrong with the value, if anything.
-std::string fill(Target& target, const std::string& name, const std::string& value) {
+// Sets what the command line has left open.
+Result<void> fill(Target& target, const std::string& name, const std::string& value) {
   Common& common = target.common;
   common.settings[name] = value;
   if (name == "etcd" && common.endpoints.empty()) {
-    const auto endpoints = input::parse_endpoints(value);
-    if (!endpoints) return endpoints.error();
-    common.endpoints = *endpoints;
+    ETCFS_TRY(common.endpoints, input::parse_endpoints(value));
   }
   if (name == "fs" && common.fs_name.empty()) {
-    if (!meta::valid_fs_name(value)) return in_quotes(value) + " is not a filesystem name";
+    if (!meta::valid_fs_name(value)) return invalid(in_quotes(value) + " is not a filesystem name");
     common.fs_name = value;
   }
   if (name == "ttl") {
     target.ttl = input::parse_duration(value);
     if (!target.ttl || *target.ttl < 500ms || *target.ttl > 600s)
-      return in_quotes(value) + " is not a duration between 0.5s and 600s";
+      return invalid(in_quotes(value) + " is not a duration between 0.5s and 600s");
     common.ttl = std::max(common.ttl, *target.ttl);
   }
   if (name == "password-file" && common.user.find(':') != std::string::npos) return {};
@@ -61,43 +59,42 @@ bool share_an_endpoint(const std::vector<std::string>& some,
                        const std::vector<std::string>& others) {
   for (const std::string& one : some)
     for (const std::string& other : others)
-      if (input::parse_endpoint(one)->authority() == input::parse_endpoint(other)->authority())
+      if (const auto a = input::parse_endpoint(one), b = input::parse_endpoint(other);
+          a && b && a->authority() == b->authority())
         return true;
   return false;
 }
 
 }  // namespace
 
-input::Checked<Target> find_target(const Common& given, const std::string& path,
-                                   const std::string& config_file) {
+Result<Target> find_target(const Common& given, const std::string& path,
+                           const std::string& config_file) {
   Target target{given};
   target.common.mountpoint = path;
   target.common.given_options =
       input::connection_options(given) + input::option_text("--config", config_file);
   input::Settings settings;
   if (!path.empty() && !config_file.empty())
-    return input::Invalid{"give either a mount point or --config, not both"};
+    return invalid("give either a mount point or --config, not both");
   if (!path.empty()) {
     const auto recorded = input::read_mount_settings(path);
     std::error_code ignored;
     if (!recorded && !input::mount_of_path(path) && std::filesystem::is_regular_file(path, ignored))
-      return input::Invalid{recorded.error() + "; a configuration file needs --config"};
-    if (!recorded) return input::Invalid{recorded.error()};
+      return invalid(recorded.message() + "; a configuration file needs --config");
+    if (!recorded) return recorded.failure();
     for (const auto& [name, value] : *recorded) settings[name] = {{value}, path};
     const std::string mounted = input::join_list(settings["fs"].values);
     if (!given.fs_name.empty() && given.fs_name != mounted)
-      return input::Invalid{path + " is on filesystem " + in_quotes(mounted) + ", but --fs names " +
-                            in_quotes(given.fs_name)};
+      return invalid(path + " is on filesystem " + in_quotes(mounted) + ", but --fs names " +
+                     in_quotes(given.fs_name));
   } else if (!config_file.empty()) {
-    const auto file = input::read_config_file(config_file);
-    if (!file) return input::Invalid{file.error()};
-    settings = file->settings;
-    target.warnings = file->warnings;
+    ETCFS_TRY(const auto file, input::read_config_file(config_file));
+    settings = file.settings;
+    target.warnings = file.warnings;
     expand_mount_options(settings);
   }
   for (const auto& [name, setting] : settings)
-    if (const auto why = fill(target, name, input::join_list(setting.values)); !why.empty())
-      return input::Invalid{setting.origin + ": " + why};
+    ETCFS_CHECK(fill(target, name, input::join_list(setting.values)).context(setting.origin));
   const char* const environment = std::getenv("ETCFS_ETCD");
   if (target.common.endpoints.empty() && environment != nullptr)
     target.common.endpoints = input::split_list(environment);

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "base/ids.h"
+#include "base/result.h"
 #include "ctl/session.h"
-#include "input/checked.h"
 
 namespace etcfs::ctl {
 
@@ -19,8 +19,8 @@ struct Target {
 };
 
 // `path` is any path on a mount. It and `config_file` may be empty.
-input::Checked<Target> find_target(const Common& given, const std::string& path,
-                                   const std::string& config_file);
+Result<Target> find_target(const Common& given, const std::string& path,
+                           const std::string& config_file);
 
 // Splits a path into the mount point and the rest, without a lookup on the mount, which could wait
 // for a lock. The mount point is empty if the path leads to none.

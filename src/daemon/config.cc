@@ -119,17 +119,17 @@ Parsed parse_etcfs(int argc, const char* const* argv) {
     return parse_keeper(kept_directory, settings, !config_file.empty());
   const auto file =
       config_file.empty() ? input::ConfigFile() : input::read_config_file(config_file);
-  if (!file) return refuse("etcfs", file.error(), kUsage);
+  if (!file) return refuse("etcfs", file.message(), kUsage);
   const std::span args(argv, static_cast<std::size_t>(argc));
   recover_mountpoint(args, settings, false);
   if (!file->settings.contains("mountpoint")) recover_mountpoint(args, settings, true);
   settings.insert(file->settings.begin(), file->settings.end());  // the command line wins
   const Resolution resolved = resolve_settings(settings, source);
   Parsed parsed{resolved.config};
-  if (!resolved.error.empty())
-    parsed = refuse("etcfs", resolved.error + "; see etcfs --help",
+  if (!resolved.valid)
+    parsed = refuse("etcfs", resolved.valid.message() + "; see etcfs --help",
                     resolved.bad_address ? int{kFailedToStart} : kUsage);
-  if (!resolved.error.empty() && config_file.empty() && settings.contains("mountpoint")) {
+  if (!resolved.valid && config_file.empty() && settings.contains("mountpoint")) {
     const std::string word = source.empty() ? settings["mountpoint"].values[0] : source;
     if (std::error_code ignored; std::filesystem::is_regular_file(word, ignored))
       parsed.text =
@@ -171,8 +171,9 @@ Parsed parse_helper(int argc, const char* const* argv) {
                   kHelperUsage);
   settings["mountpoint"] = {{places[1]}};
   const Resolution resolved = resolve_settings(settings, places[0]);
-  if (!resolved.error.empty())
-    return refuse(kName, resolved.error, resolved.bad_address ? int{kMountFailed} : kHelperUsage);
+  if (!resolved.valid)
+    return refuse(kName, resolved.valid.message(),
+                  resolved.bad_address ? int{kMountFailed} : kHelperUsage);
   if (fake) return {std::nullopt, {}, 0};
   return {resolved.config};
 }

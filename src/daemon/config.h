@@ -13,6 +13,7 @@
 
 #include "base/ids.h"
 #include "base/log.h"
+#include "base/result.h"
 #include "base/units.h"
 #include "cluster/scrub/options.h"
 #include "fuse/holders/lost_locks.h"
@@ -94,10 +95,10 @@ struct Parsed {
 Parsed parse_command_line(int argc, const char* const* argv);
 
 // Applies a comma-separated -o list. What is no mount option, NAME or NAME=VALUE, goes to
-// `long_option`. Both return the plain reason why not, or an empty string.
-using LongOption = std::function<std::string(const std::string& option)>;
-std::string apply_mount_options(std::string_view list, Config& config,
-                                const LongOption& long_option);
+// `long_option`.
+using LongOption = std::function<Result<void>(const std::string& option)>;
+Result<void> apply_mount_options(std::string_view list, Config& config,
+                                 const LongOption& long_option);
 
 // "E[,E…]/NAME", the source in fstab: nullopt when it has no such form.
 struct MountSource {

@@ -160,15 +160,15 @@ TEST(MountSource, IsEndpointsSlashName) {
 
 TEST(MountOptions, LaterOnesWin) {
   Config c;
-  const LongOption none = [](const std::string& option) { return option; };
-  EXPECT_EQ(apply_mount_options("ro,rw", c, none), "");
+  const LongOption none = [](const std::string& option) { return invalid(option); };
+  EXPECT_TRUE(apply_mount_options("ro,rw", c, none));
   EXPECT_EQ(c.mount.flags, 0ul);
-  EXPECT_EQ(apply_mount_options("noatime,relatime", c, none), "");
+  EXPECT_TRUE(apply_mount_options("noatime,relatime", c, none));
   EXPECT_EQ(c.mount.flags, static_cast<unsigned long>(MS_RELATIME));
-  EXPECT_EQ(apply_mount_options("noexec,what=x", c, none), "what=x");
-  EXPECT_EQ(apply_mount_options("soft,hard,timeout=60", c, none), "");
+  EXPECT_EQ(apply_mount_options("noexec,what=x", c, none).message(), "what=x");
+  EXPECT_TRUE(apply_mount_options("soft,hard,timeout=60", c, none));
   EXPECT_EQ(c.soft(), Nanos::zero());
-  EXPECT_EQ(apply_mount_options("timeout=60,soft", c, none), "");
+  EXPECT_TRUE(apply_mount_options("timeout=60,soft", c, none));
   EXPECT_EQ(c.soft(), 60s);
 }
 

@@ -20,14 +20,13 @@ namespace {
 constexpr unsigned kConnections = 16, kIdleS = 30;
 
 // Prefers IPv4 where a name has addresses of both kinds, as localhost does.
-input::Checked<sockaddr_storage> resolve(std::string_view where) {
-  const auto parsed = input::parse_listen_address(where);
-  if (!parsed) return input::Invalid{parsed.error()};
+Result<sockaddr_storage> resolve(std::string_view where) {
+  ETCFS_TRY(const auto parsed, input::parse_listen_address(where));
   const addrinfo hints{.ai_socktype = SOCK_STREAM};
   addrinfo* found = nullptr;
-  const std::string port = std::to_string(parsed->port);
-  if (const int error = ::getaddrinfo(parsed->host.c_str(), port.c_str(), &hints, &found))
-    return input::Invalid{"cannot resolve '" + parsed->host + "': " + ::gai_strerror(error)};
+  const std::string port = std::to_string(parsed.port);
+  if (const int error = ::getaddrinfo(parsed.host.c_str(), port.c_str(), &hints, &found))
+    return invalid("cannot resolve '" + parsed.host + "': " + ::gai_strerror(error));
   sockaddr_storage out{};
   for (const addrinfo* a = found; a && out.ss_family != AF_INET; a = a->ai_next)
     std::memcpy(&out, a->ai_addr, a->ai_addrlen);
@@ -77,7 +76,7 @@ MetricsEndpoint::~MetricsEndpoint() {
 
 std::string MetricsEndpoint::listen(const std::string& where) {
   const auto address = resolve(where);
-  if (!address) return address.error();
+  if (!address) return address.message();
   const unsigned flags = MHD_USE_EPOLL | (address->ss_family == AF_INET6 ? MHD_USE_IPv6 : 0);
   http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &handler_, MHD_OPTION_SOCK_ADDR,
                            &*address, MHD_OPTION_CONNECTION_LIMIT, kConnections,

@@ -76,21 +76,21 @@ std::string setting_name(std::string_view name) {
 }
 
 // Those that have a value and are no long option of the same name.
-std::string apply_value(std::string_view name, const std::string& value, Config& c, bool& known) {
+Result<void> apply_value(std::string_view name, const std::string& value, Config& c, bool& known) {
   known = true;
-  if (name == "username") return c.user = value, std::string{};  // mount(8) has "user" for itself
-  if (name == "fsname") return c.source = value, std::string{};
+  if (name == "username") return c.user = value, Result<void>();  // mount(8) has "user" for itself
+  if (name == "fsname") return c.source = value, Result<void>();
   if (name == "timeout") {  // of soft
     const auto timeout = input::parse_duration(value);
     if (!timeout || *timeout < 1s || *timeout > 86400s)
-      return "mount option timeout: " + in_quotes(value) +
-             " is not a duration between 1s and 86400s";
-    return c.soft_timeout = *timeout, std::string{};
+      return invalid("mount option timeout: " + in_quotes(value) +
+                     " is not a duration between 1s and 86400s");
+    return c.soft_timeout = *timeout, Result<void>();
   }
   if (name == "context" || name == "fscontext" || name == "defcontext" || name == "rootcontext") {
     if (value.empty() || std::count(value.begin(), value.end(), '"') % 2 != 0)
-      return "mount option " + std::string(name) + ": " + in_quotes(value) +
-             " is not an SELinux label";
+      return invalid("mount option " + std::string(name) + ": " + in_quotes(value) +
+                     " is not an SELinux label");
     c.mount.selinux.push_back(std::string(name) + '=' + value);
     return {};
   }
@@ -103,22 +103,22 @@ std::string apply_value(std::string_view name, const std::string& value, Config&
     else if (mode == "never")
       c.mount.readdirplus = fuse::ReaddirPlus::kNever;
     else
-      return "readdirplus is always, auto or never";
+      return invalid("readdirplus is always, auto or never");
     return {};
   }
   known = false;
   return {};
 }
 
-std::string apply_one(std::string_view option, Config& c, const LongOption& long_option) {
+Result<void> apply_one(std::string_view option, Config& c, const LongOption& long_option) {
   const std::size_t equals = option.find('=');
   const bool has_value = equals != std::string_view::npos;
   const std::string_view name = option.substr(0, equals);
   if (is_ignored(option)) return {};
-  if (option == "remount") return c.mount.remount = true, std::string{};
+  if (option == "remount") return c.mount.remount = true, Result<void>();
   if (option == "noacl" || option == "nouser_xattr")
-    return "mount option " + in_quotes(option) +
-           " is not supported: the feature cannot be turned off";
+    return invalid("mount option " + in_quotes(option) +
+                   " is not supported: the feature cannot be turned off");
   c.given.insert(setting_name(name));
   if (!has_value) {
     if (name == "sync") {
@@ -126,9 +126,9 @@ std::string apply_one(std::string_view option, Config& c, const LongOption& long
       c.mount.flags |= MS_SYNCHRONOUS;  // the kernel follows each write with an FSYNC
       return {};
     }
-    if (name == "hard" || name == "soft") return c.is_soft = name == "soft", std::string{};
+    if (name == "hard" || name == "soft") return c.is_soft = name == "soft", Result<void>();
     if (name == "fuseblk" || name == "nofuseblk")
-      return c.mount.fuseblk = name == "fuseblk", std::string{};
+      return c.mount.fuseblk = name == "fuseblk", Result<void>();
     if (name == "dirsync") c.mount.sync = true;
     for (const Flag& flag : kFlags) {
       if (flag.name != name) continue;
@@ -137,18 +137,18 @@ std::string apply_one(std::string_view option, Config& c, const LongOption& long
     }
   } else {
     bool known = false;
-    std::string why = apply_value(name, std::string(option.substr(equals + 1)), c, known);
-    if (known) return why;
+    Result<void> applied = apply_value(name, std::string(option.substr(equals + 1)), c, known);
+    if (known) return applied;
   }
   return long_option(std::string(option));
 }
 
 }  // namespace
 
-std::string apply_mount_options(std::string_view list, Config& config,
-                                const LongOption& long_option) {
+Result<void> apply_mount_options(std::string_view list, Config& config,
+                                 const LongOption& long_option) {
   for (const std::string& option : input::split_list(list))
-    if (std::string why = apply_one(option, config, long_option); !why.empty()) return why;
+    ETCFS_CHECK(apply_one(option, config, long_option));
   return {};
 }
 

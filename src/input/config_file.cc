@@ -72,31 +72,33 @@ void resolve_alias(ConfigEntry& entry) {
     if (const auto on = parse_switch(value)) value = *on ? "false" : "true";
 }
 
-std::string entry_error(const ConfigEntry& entry) {
+Result<void> check_entry(const ConfigEntry& entry) {
   const std::string key = in_quotes(entry.key);
   if (entry.is_table)
-    return (is_key(entry.key) ? key + " is a table" : "unknown key " + key) +
-           ": the file takes no tables, write every key at the top level";
+    return invalid((is_key(entry.key) ? key + " is a table" : "unknown key " + key) +
+                   ": the file takes no tables, write every key at the top level");
   if (!is_key(entry.key)) {
     std::string similar = lower_case(entry.key);
     std::replace(similar.begin(), similar.end(), '_', '-');
-    return "unknown key " + key + (is_key(similar) ? " (did you mean '" + similar + "'?)" : "");
+    return invalid("unknown key " + key +
+                   (is_key(similar) ? " (did you mean '" + similar + "'?)" : ""));
   }
   for (const std::string& value : entry.values) {
-    if (value.size() > kMaxValueBytes) return "the value of " + key + " is too long";
-    if (value.find('\0') != std::string::npos) return "the value of " + key + " has a NUL byte";
+    if (value.size() > kMaxValueBytes) return invalid("the value of " + key + " is too long");
+    if (value.find('\0') != std::string::npos)
+      return invalid("the value of " + key + " has a NUL byte");
   }
   return {};
 }
 
-Checked<ConfigFile> collect(std::vector<ConfigEntry> entries, const std::string& path) {
+Result<ConfigFile> collect(std::vector<ConfigEntry> entries, const std::string& path) {
   ConfigFile file;
   for (ConfigEntry& entry : entries) {
     resolve_alias(entry);
-    const std::string place = path + ':' + std::to_string(entry.line) + ": ";
-    if (const std::string error = entry_error(entry); !error.empty()) return Invalid{place + error};
+    const std::string place = path + ':' + std::to_string(entry.line);
+    ETCFS_CHECK(check_entry(entry).context(place));
     if (entry.values.empty()) continue;
-    const Setting setting{entry.values, place + entry.key, true};
+    const Setting setting{entry.values, place + ": " + entry.key, true};
     if (!file.settings.emplace(entry.key, setting).second && file.warnings.size() < kMaxWarnings)
       file.warnings.push_back(setting.origin + ": duplicate key; the first value is used");
   }
@@ -139,7 +141,7 @@ void skip_bad_endpoints(Setting& etcd, std::vector<std::string>& warnings) {
       usable.push_back(item);
     } else {
       if (item.find_first_of("/@ =") != std::string::npos && !item.starts_with("http")) return;
-      error = parsed.error();
+      error = parsed.message();
     }
   }
   if (usable.empty() || error.empty()) return;
@@ -149,17 +151,17 @@ void skip_bad_endpoints(Setting& etcd, std::vector<std::string>& warnings) {
 
 }  // namespace
 
-Checked<ConfigFile> parse_config_file(std::string_view text, const std::string& path) {
+Result<ConfigFile> parse_config_file(std::string_view text, const std::string& path) {
   const auto toml = parse_toml(text);
   const auto collected = collect(toml ? *toml : parse_legacy_config(text), path);
   if (!collected)
-    return Invalid{(toml ? "" : path + ':' + toml.error() + "; ") + collected.error()};
+    return invalid((toml ? "" : path + ':' + toml.message() + "; ") + collected.message());
   ConfigFile file = *collected;
   if (toml) {
     keep_literal_paths(file, text);
   } else {
-    file.warnings.insert(file.warnings.begin(),
-                         path + ':' + toml.error() + "; the file is read in the legacy INI syntax");
+    file.warnings.insert(file.warnings.begin(), path + ':' + toml.message() +
+                                                    "; the file is read in the legacy INI syntax");
   }
   for (auto& [key, setting] : file.settings) {
     if (key == "etcd" || key == "options") unwrap_list(setting);
@@ -168,10 +170,8 @@ Checked<ConfigFile> parse_config_file(std::string_view text, const std::string& 
   return file;
 }
 
-Checked<ConfigFile> read_config_file(const std::string& path) {
-  const auto text = read_small_file(path);
-  if (!text) return Invalid{text.error()};
-  std::string lines = *text;
+Result<ConfigFile> read_config_file(const std::string& path) {
+  ETCFS_TRY(std::string lines, read_small_file(path));
   if (lines.find('\n') == std::string::npos) std::replace(lines.begin(), lines.end(), '\r', '\n');
   return parse_config_file(lines, path);
 }

@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::input {
 
@@ -25,7 +25,7 @@ struct ConfigFile {
 
 // Messages begin with "FILE:LINE: ". A file that is not valid TOML is read in the legacy syntax,
 // with a warning.
-Checked<ConfigFile> read_config_file(const std::string& path);
-Checked<ConfigFile> parse_config_file(std::string_view text, const std::string& path);
+Result<ConfigFile> read_config_file(const std::string& path);
+Result<ConfigFile> parse_config_file(std::string_view text, const std::string& path);
 
 }  // namespace etcfs::input

@@ -14,8 +14,8 @@ namespace {
 using Strings = std::vector<std::string>;
 
 // "key=values;" for each setting and "!" for each warning, or the error.
-std::string summary(const Checked<ConfigFile>& file) {
-  if (!file) return file.error();
+std::string summary(const Result<ConfigFile>& file) {
+  if (!file) return file.message();
   std::string out;
   for (const auto& [key, setting] : file->settings)
     out += key + '=' + join_list(setting.values) + ';';
@@ -73,10 +73,10 @@ class SmallFile : public ::testing::Test {
 TEST_F(SmallFile, IsLimitedToOneMebibyte) {
   const std::string too_large = ": the file is too large (the limit is 1 MiB)";
   EXPECT_EQ(summary(read_config_file(with(std::string(kMiB, '#')))), "");
-  EXPECT_EQ(read_config_file(with(std::string(kMiB + 1, '#'))).error(), path() + too_large);
-  EXPECT_EQ(read_config_file("/dev/zero").error(), "/dev/zero" + too_large);
-  EXPECT_EQ(read_passwords("/dev/zero").error(), "/dev/zero" + too_large);
-  EXPECT_EQ(read_config_file("/").error(), "/: Is a directory");
+  EXPECT_EQ(read_config_file(with(std::string(kMiB + 1, '#'))).message(), path() + too_large);
+  EXPECT_EQ(read_config_file("/dev/zero").message(), "/dev/zero" + too_large);
+  EXPECT_EQ(read_passwords("/dev/zero").message(), "/dev/zero" + too_large);
+  EXPECT_EQ(read_config_file("/").message(), "/: Is a directory");
 }
 
 TEST_F(SmallFile, MayComeFromWindows) {
@@ -85,9 +85,9 @@ TEST_F(SmallFile, MayComeFromWindows) {
   EXPECT_EQ(*read_passwords(with("secret\nmore")), Strings{"secret"});
   EXPECT_EQ(*read_passwords(with("\ufeffsecret \r\n")),
             (Strings{"secret ", "\ufeffsecret \r", "secret"}));
-  EXPECT_EQ(read_passwords(with("\r\n")).error(),
+  EXPECT_EQ(read_passwords(with("\r\n")).message(),
             path() + ": the first line is empty; it must hold the password");
-  EXPECT_EQ(read_passwords(with("\xff\xfes")).error(),
+  EXPECT_EQ(read_passwords(with("\xff\xfes")).message(),
             path() + ": the file is encoded as UTF-16 or UTF-32; save it as UTF-8");
 }
 

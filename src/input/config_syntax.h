@@ -6,7 +6,7 @@
 #include <string_view>
 #include <vector>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::input {
 
@@ -21,7 +21,7 @@ struct ConfigEntry {
 // Both return entries in the order of the file, and treat a table [default] as the top level.
 
 // An error has the form "LINE: cause".
-Checked<std::vector<ConfigEntry>> parse_toml(std::string_view text);
+Result<std::vector<ConfigEntry>> parse_toml(std::string_view text);
 
 // The INI-like syntax that version 0.1.0 read: optional quotes, no escapes, comments with ';',
 // switches without a value. It must not change, because existing files depend on its details.

@@ -76,15 +76,15 @@ std::size_t first_excessive_line(const Lines& lines) {
 
 }  // namespace
 
-Checked<std::vector<ConfigEntry>> parse_toml(std::string_view text) {
+Result<std::vector<ConfigEntry>> parse_toml(std::string_view text) {
   const Lines lines = split_lines(text);
   if (const std::size_t line = first_excessive_line(lines))
-    return Invalid{std::to_string(line) + ": too many values or dotted keys"};
+    return invalid(std::to_string(line) + ": too many values or dotted keys");
   try {
     return entries_of(toml::parse(text), lines);
   } catch (const toml::parse_error& error) {
-    return Invalid{std::to_string(error.source().begin.line) +
-                   ": not valid TOML: " + escape_controls(error.description())};
+    return invalid(std::to_string(error.source().begin.line) +
+                   ": not valid TOML: " + escape_controls(error.description()));
   }
 }
 

@@ -45,18 +45,18 @@ std::optional<Parts> split_address(std::string_view text, std::string_view defau
   return parts;
 }
 
-Checked<Endpoint> with_valid_port(const Parts& parts, std::string_view text) {
+Result<Endpoint> with_valid_port(const Parts& parts, std::string_view text) {
   std::uint16_t port = 0;
   const auto read = std::from_chars(parts.port.data(), parts.port.data() + parts.port.size(), port);
   if (read.ec != std::errc() || port == 0)
-    return Invalid{"the port of " + in_quotes(text) + " is not between 1 and 65535"};
+    return invalid("the port of " + in_quotes(text) + " is not between 1 and 65535");
   return Endpoint{std::string(parts.host), port, parts.tls};
 }
 
-Checked<Endpoint> parse_in_list(std::string_view text, std::string_view list) {
+Result<Endpoint> parse_in_list(std::string_view text, std::string_view list) {
   if (const auto parts = split_address(text, "2379")) return with_valid_port(*parts, text);
-  return Invalid{escape_controls(list.substr(0, kMaxHostBytes)) +
-                 " is not a list of etcd endpoints: --etcd takes HOST:PORT[,HOST:PORT...]"};
+  return invalid(escape_controls(list.substr(0, kMaxHostBytes)) +
+                 " is not a list of etcd endpoints: --etcd takes HOST:PORT[,HOST:PORT...]");
 }
 
 }  // namespace
@@ -66,31 +66,31 @@ std::string Endpoint::authority() const {
   return (ipv6 ? '[' + host + ']' : host) + ':' + std::to_string(port);
 }
 
-Checked<Endpoint> parse_endpoint(std::string_view text) { return parse_in_list(text, text); }
+Result<Endpoint> parse_endpoint(std::string_view text) { return parse_in_list(text, text); }
 
-Checked<std::vector<std::string>> parse_endpoints(std::string_view list) {
+Result<std::vector<std::string>> parse_endpoints(std::string_view list) {
   std::string separated(list);
   std::replace_if(
       separated.begin(), separated.end(), [](unsigned char c) { return std::isspace(c) != 0; },
       ',');
   std::vector<std::string> items = split_list(separated);
-  if (items.empty()) return Invalid{"the list of etcd endpoints is empty"};
+  if (items.empty()) return invalid("the list of etcd endpoints is empty");
   for (const std::string& item : items) {
-    if (const auto one = parse_in_list(item, list); !one) return Invalid{one.error()};
+    ETCFS_CHECK(parse_in_list(item, list));
     if (is_number(item))
-      return Invalid{"etcd endpoint " + in_quotes(item) + " has no host: write HOST:PORT"};
+      return invalid("etcd endpoint " + in_quotes(item) + " has no host: write HOST:PORT");
   }
   return items;
 }
 
-Checked<Endpoint> parse_listen_address(std::string_view text) {
+Result<Endpoint> parse_listen_address(std::string_view text) {
   std::string address(trimmed(text));
   if (is_number(address)) address = "127.0.0.1:" + address;
   if (address.starts_with(':') || address.starts_with("*:"))
     address = "0.0.0.0" + address.substr(address.find(':'));
   const auto parts = split_address(address, "");
   if (!parts || parts->tls)
-    return Invalid{in_quotes(text) + " is not PORT, :PORT, HOST:PORT or [ADDRESS]:PORT"};
+    return invalid(in_quotes(text) + " is not PORT, :PORT, HOST:PORT or [ADDRESS]:PORT");
   return with_valid_port(*parts, text);
 }
 

@@ -6,7 +6,7 @@
 #include <string_view>
 #include <vector>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::input {
 
@@ -19,12 +19,12 @@ struct Endpoint {
 };
 
 // [http[s]://]HOST[:PORT][/]; the default port is etcd's.
-Checked<Endpoint> parse_endpoint(std::string_view text);
+Result<Endpoint> parse_endpoint(std::string_view text);
 
 // Splits a list of endpoints at commas and white space, and checks each.
-Checked<std::vector<std::string>> parse_endpoints(std::string_view list);
+Result<std::vector<std::string>> parse_endpoints(std::string_view list);
 
 // PORT (on loopback), :PORT (on all IPv4 addresses) or HOST:PORT.
-Checked<Endpoint> parse_listen_address(std::string_view text);
+Result<Endpoint> parse_listen_address(std::string_view text);
 
 }  // namespace etcfs::input

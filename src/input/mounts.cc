@@ -58,13 +58,12 @@ Mount to_mount(libmnt_fs* entry) {
 }  // namespace
 
 // The table has no path cache, so libmount does not touch the mount points, which might hang.
-Checked<std::vector<Mount>> mount_table() {
+Result<std::vector<Mount>> mount_table() {
   const std::unique_ptr<libmnt_table, void (*)(libmnt_table*)> table(
       ::mnt_new_table_from_file("/proc/self/mountinfo"), ::mnt_unref_table);
   const std::unique_ptr<libmnt_iter, void (*)(libmnt_iter*)> position(
       ::mnt_new_iter(MNT_ITER_FORWARD), ::mnt_free_iter);
-  if (!table || !position)
-    return Invalid{"/proc/self/mountinfo: " + std::generic_category().message(errno)};
+  if (!table || !position) return system_failure("/proc/self/mountinfo");
   std::vector<Mount> mounts;
   for (libmnt_fs* entry = nullptr; ::mnt_table_next_fs(table.get(), position.get(), &entry) == 0;)
     mounts.push_back(to_mount(entry));
@@ -79,15 +78,13 @@ std::optional<Mount> mount_of_device(const std::string& device) {
   return std::nullopt;
 }
 
-Checked<Mount> mount_of_path(const std::string& path) {
+Result<Mount> mount_of_path(const std::string& path) {
   struct statx status {};
-  if (::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, 0, &status) != 0) {
-    const int error = errno;
-    return Invalid{path + ": " + std::generic_category().message(error)};
-  }
+  if (::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, 0, &status) != 0)
+    return system_failure(path);
   const auto mount = mount_of_device(std::to_string(status.stx_dev_major) + ':' +
                                      std::to_string(status.stx_dev_minor));
-  if (!mount) return Invalid{path + ": not on an EtcFS mount"};
+  if (!mount) return invalid(path + ": not on an EtcFS mount");
   return *mount;
 }
 
@@ -106,20 +103,19 @@ std::optional<MountSettings> recorded_settings(const std::string& device) {
   return device.empty() ? std::nullopt : read_record(device);
 }
 
-Checked<MountSettings> read_mount_settings(const std::string& path) {
-  const auto mount = mount_of_path(path);
-  if (!mount) return Invalid{mount.error()};
+Result<MountSettings> read_mount_settings(const std::string& path) {
+  ETCFS_TRY(const auto mount, mount_of_path(path));
   // A new mount appears before its record and replies to its first request after it, so statfs()
   // waits for the record. It fails at once if the daemon is dead, whose record is still right.
-  const std::string owner = owner_of(mount->device);
+  const std::string owner = owner_of(mount.device);
   const bool owner_runs =
       std::ifstream("/proc/" + owner.substr(0, owner.find(' ')) + "/status").good();
   struct statfs ignored {};
-  if (!owner_runs || !read_record(mount->device)) (void)::statfs(path.c_str(), &ignored);
-  if (const auto settings = read_record(mount->device)) return *settings;
-  return Invalid{path +
+  if (!owner_runs || !read_record(mount.device)) (void)::statfs(path.c_str(), &ignored);
+  if (const auto settings = read_record(mount.device)) return *settings;
+  return invalid(path +
                  ": the daemon of this mount has not recorded its settings in /run/etcfs; if it is "
-                 "of release 0.1, upgrade it or pass --etcd and --fs"};
+                 "of release 0.1, upgrade it or pass --etcd and --fs");
 }
 
 }  // namespace etcfs::input

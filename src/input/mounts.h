@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::input {
 
@@ -27,19 +27,19 @@ struct Mount {
 };
 
 // The mounts of all types in this namespace. Of several on one mount point, the topmost is last.
-Checked<std::vector<Mount>> mount_table();
+Result<std::vector<Mount>> mount_table();
 
 // Reads the mount table and sends no request to the mount.
 std::optional<Mount> mount_of_device(const std::string& device);
 // The mount that holds `path`. A mount point is found even if its daemon is dead.
-Checked<Mount> mount_of_path(const std::string& path);
+Result<Mount> mount_of_path(const std::string& path);
 
 using MountSettings = std::map<std::string, std::string>;  // by option name
 
 // The daemon's process record, /run/etcfs/MAJOR:MINOR, must exist already.
 bool record_mount_settings(const std::string& device, const MountSettings& settings);
 // The settings of the mount that holds `path`.
-Checked<MountSettings> read_mount_settings(const std::string& path);
+Result<MountSettings> read_mount_settings(const std::string& path);
 // Like read_mount_settings(), but sends no request to the mount, and so cannot block.
 std::optional<MountSettings> recorded_settings(const std::string& device);
 

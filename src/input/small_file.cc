@@ -1,11 +1,9 @@
 #include "input/small_file.h"
 
 #include <algorithm>
-#include <cerrno>
 #include <cstdio>
 #include <memory>
 #include <string_view>
-#include <system_error>
 
 #include "base/text.h"
 
@@ -13,23 +11,19 @@ namespace etcfs::input {
 namespace {
 
 // Reads up to the byte `last` (EOF: to the end), which is left out.
-Checked<std::string> read_until(const std::string& path, int last) {
-  const auto failed = [&] {
-    const int error = errno;
-    return Invalid{path + ": " + std::generic_category().message(error)};
-  };
+Result<std::string> read_until(const std::string& path, int last) {
   const std::unique_ptr<std::FILE, int (*)(std::FILE*)> file(std::fopen(path.c_str(), "re"),
                                                              &std::fclose);
-  if (!file) return failed();
+  if (!file) return system_failure(path);
   std::string text;
   for (int c = std::getc(file.get()); c != EOF && c != last; c = std::getc(file.get())) {
     if (text.size() == kMaxSmallFileBytes)
-      return Invalid{path + ": the file is too large (the limit is 1 MiB)"};
+      return invalid(path + ": the file is too large (the limit is 1 MiB)");
     text += static_cast<char>(c);
   }
-  if (std::ferror(file.get()) != 0) return failed();
+  if (std::ferror(file.get()) != 0) return system_failure(path);
   if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff"))
-    return Invalid{path + ": the file is encoded as UTF-16 or UTF-32; save it as UTF-8"};
+    return invalid(path + ": the file is encoded as UTF-16 or UTF-32; save it as UTF-8");
   return text;
 }
 
@@ -40,20 +34,18 @@ std::string_view without_bom(std::string_view text) {
 
 }  // namespace
 
-Checked<std::string> read_small_file(const std::string& path) {
-  auto text = read_until(path, EOF);
-  if (!text) return text;
-  return std::string(without_bom(*text));
+Result<std::string> read_small_file(const std::string& path) {
+  ETCFS_TRY(const std::string text, read_until(path, EOF));
+  return std::string(without_bom(text));
 }
 
-Checked<std::vector<std::string>> read_passwords(const std::string& path) {
-  const auto line = read_until(path, '\n');
-  if (!line) return Invalid{line.error()};
-  std::string_view clean = without_bom(*line);
+Result<std::vector<std::string>> read_passwords(const std::string& path) {
+  ETCFS_TRY(const auto line, read_until(path, '\n'));
+  std::string_view clean = without_bom(line);
   while (clean.ends_with('\r')) clean.remove_suffix(1);
-  if (clean.empty()) return Invalid{path + ": the first line is empty; it must hold the password"};
+  if (clean.empty()) return invalid(path + ": the first line is empty; it must hold the password");
   std::vector<std::string> passwords;
-  for (const std::string_view form : {clean, std::string_view(*line), trimmed(clean)})
+  for (const std::string_view form : {clean, std::string_view(line), trimmed(clean)})
     if (!form.empty() && std::find(passwords.begin(), passwords.end(), form) == passwords.end())
       passwords.emplace_back(form);
   return passwords;

@@ -6,19 +6,19 @@
 #include <string>
 #include <vector>
 
+#include "base/result.h"
 #include "base/units.h"
-#include "input/checked.h"
 
 namespace etcfs::input {
 
 inline constexpr std::size_t kMaxSmallFileBytes = kMiB;
 
 // The contents without a UTF-8 byte order mark.
-Checked<std::string> read_small_file(const std::string& path);
+Result<std::string> read_small_file(const std::string& path);
 
 // What the first line of a password file can mean, the most likely first: the line without a byte
 // order mark and carriage return, the line exactly as stored, and the line without outer spaces.
 // Most files give one password.
-Checked<std::vector<std::string>> read_passwords(const std::string& path);
+Result<std::vector<std::string>> read_passwords(const std::string& path);
 
 }  // namespace etcfs::input

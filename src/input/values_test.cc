@@ -52,7 +52,7 @@ TEST(Values, Endpoints) {
   EXPECT_EQ(*parse_endpoints("a:1, b:1 c,\r"), (Strings{"a:1", "b:1", "c"}));
   EXPECT_EQ(parse_endpoint("HTTPS://[::1]/")->authority(), "[::1]:2379");
   EXPECT_TRUE(parse_endpoint("HTTPS://[::1]/")->tls);
-  EXPECT_EQ(parse_endpoints("a:1,b:99999").error(),
+  EXPECT_EQ(parse_endpoints("a:1,b:99999").message(),
             "the port of 'b:99999' is not between 1 and 65535");
   for (const char* text :
        {"", ",", "a:0", "a:", ":1", "a 2379", "a:1;b:1", "ftp://a", "[::1", "a/b"})

@@ -168,7 +168,7 @@ class Fsck {
     report_.found = report_.remaining;
     if (options_.mode == Mode::kCheck || report_.found.empty()) return {};
     const auto super = plan_super(*now_.image, now_.stamps, now_.device, options_.consent);
-    if (!super) return refuse(super.error());
+    if (!super) return refuse(super.message());
     now_.image->super = super->super;
     ETCFS_TRY(Plan plan, plan_round(options_.fenced));
     if (options_.mode == Mode::kRepair) {

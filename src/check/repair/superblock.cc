@@ -72,11 +72,13 @@ class SuperPass {
     }
   }
 
-  input::Checked<SuperPlan> run() {
-    std::string why = rebuild_ ? rebuild_super() : keep_super();
-    for (const auto step : {&SuperPass::fix_identity, &SuperPass::fix_stamp, &SuperPass::fix_size})
-      if (why.empty() && device_) why = (this->*step)();
-    if (!why.empty()) return input::Invalid{why};
+  Result<SuperPlan> run() {
+    ETCFS_CHECK(rebuild_ ? rebuild_super() : keep_super());
+    if (device_) {
+      ETCFS_CHECK(fix_identity());
+      ETCFS_CHECK(fix_stamp());
+      ETCFS_CHECK(fix_size());
+    }
     const std::uint64_t missing = image_.features_used & ~state_.super.incompatible_features &
                                   (meta::kFeatureVolumes | meta::kFeatureExtentRanges |
                                    meta::kFeatureFullChunks | meta::kFeatureMetadataQuota);
@@ -91,17 +93,18 @@ class SuperPass {
  private:
   void report(std::string message) { plan_.actions.push_back({"rebuilt", {}, std::move(message)}); }
 
-  std::string keep_super() {
+  Result<void> keep_super() {
     meta::Super& super = state_.super = *image_.super;
     super.incompatible_features &= ~meta::kRepairInProgress;
     if (super.format_version == 1 && (super.incompatible_features & ~meta::kKnownFeatures) == 0)
       return {};
-    return "super has an unknown version or feature: use a newer etcfsctl; if no newer release has "
-           "used this filesystem, add --rebuild-super";
+    return invalid(
+        "super has an unknown version or feature: use a newer etcfsctl; if no newer release has "
+        "used this filesystem, add --rebuild-super");
   }
 
-  std::string rebuild_super() {
-    if (!device_) return "super can be rebuilt only from the device: add --device";
+  Result<void> rebuild_super() {
+    if (!device_) return invalid("super can be rebuilt only from the device: add --device");
     meta::Super& super = state_.super;
     if (const auto described = block::described_super(state_.block)) {
       super = *described;
@@ -126,21 +129,24 @@ class SuperPass {
     if (consent_.rebuild_super ||
         (stamped && state_.record && state_.verdict() == DeviceVerdict::kMatches))
       return {};
-    return "super is lost, and no stamp proves that this is the filesystem's device; if it is, add "
-           "--rebuild-super";
+    return invalid(
+        "super is lost, and no stamp proves that this is the filesystem's device; if it is, add "
+        "--rebuild-super");
   }
 
-  std::string fix_identity() {
+  Result<void> fix_identity() {
     meta::Super& super = state_.super;
     const block::Identity identity = block::classify_identity(state_.block, super);
     if (identity == block::Identity::kMatches) return {};
     if (identity == block::Identity::kForeign)
-      return "the device has the identity of another EtcFS filesystem; if it is certainly the "
-             "right "
-             "device, add --rebuild-super";
+      return invalid(
+          "the device has the identity of another EtcFS filesystem; if it is certainly the "
+          "right "
+          "device, add --rebuild-super");
     if (identity == block::Identity::kMissing && !consent_.adopt_device)
-      return "the device has no EtcFS identity; if it is certainly the right device, add "
-             "--adopt-device";
+      return invalid(
+          "the device has no EtcFS identity; if it is certainly the right device, add "
+          "--adopt-device");
     if (auto described = block::described_super(state_.block);
         described && identity == block::Identity::kSuperDiffers) {
       described->device_blocks = super.device_blocks;
@@ -157,16 +163,16 @@ class SuperPass {
     return {};
   }
 
-  std::string fix_stamp() {
+  Result<void> fix_stamp() {
     const DeviceVerdict verdict = state_.verdict();
     if (verdict == DeviceVerdict::kMatches) return {};
     if (verdict != DeviceVerdict::kStampDamaged) {
       if (!consent_.accept_restored)
-        return fmt::format(
-            "{}; to use them together, add --accept-restored, which lists the files "
-            "that may hold other bytes",
-            verdict == DeviceVerdict::kEtcdOlder ? "etcd is older than the device"
-                                                 : "the device is older than etcd");
+        return invalid(
+            fmt::format("{}; to use them together, add --accept-restored, which lists the files "
+                        "that may hold other bytes",
+                        verdict == DeviceVerdict::kEtcdOlder ? "etcd is older than the device"
+                                                             : "the device is older than etcd"));
       plan_.accepted = verdict;
     }
     restamp(/*new_era=*/verdict != DeviceVerdict::kStampDamaged);
@@ -183,7 +189,7 @@ class SuperPass {
       report("invalidate all earlier metadata backups; make a new one after the repair");
   }
 
-  std::string fix_size() {
+  Result<void> fix_size() {
     meta::Super& super = state_.super;
     if (rebuild_ || super.device_blocks > device_->blocks) {
       BlockSet expected;  // a single wild extent says nothing about the size
@@ -191,7 +197,8 @@ class SuperPass {
       expected.add({0, super.device_blocks});
       for (const auto& range : referenced_blocks(image_).inside({device_->blocks, kMaxFileBlocks}))
         if (expected.count(range) > 0)
-          return "files have blocks beyond the end of the device: rescan or enlarge the device";
+          return invalid(
+              "files have blocks beyond the end of the device: rescan or enlarge the device");
     }
     if (std::exchange(super.device_blocks, device_->blocks) != device_->blocks)
       report(fmt::format("set the size in super to the device's {} blocks", device_->blocks));
@@ -208,9 +215,8 @@ class SuperPass {
 
 }  // namespace
 
-input::Checked<SuperPlan> plan_super(const check::Image& image, const Value& stamps,
-                                     const std::optional<DeviceView>& device,
-                                     const Consent& consent) {
+Result<SuperPlan> plan_super(const check::Image& image, const Value& stamps,
+                             const std::optional<DeviceView>& device, const Consent& consent) {
   return SuperPass(image, stamps, device, consent).run();
 }
 

@@ -1,9 +1,9 @@
 // Plans the repair of what ties etcd to the device: `super`, the identity block and the stamps.
 #pragma once
 
+#include "base/result.h"
 #include "block/stamps/device_check.h"
 #include "check/repair/plan.h"
-#include "input/checked.h"
 
 namespace etcfs::repair {
 
@@ -29,8 +29,7 @@ struct SuperPlan {
 
 // `stamps` is the value of the key `stamp`. The error says why no repair is possible, and what the
 // operator can do.
-input::Checked<SuperPlan> plan_super(const check::Image& image, const Value& stamps,
-                                     const std::optional<DeviceView>& device,
-                                     const Consent& consent);
+Result<SuperPlan> plan_super(const check::Image& image, const Value& stamps,
+                             const std::optional<DeviceView>& device, const Consent& consent);
 
 }  // namespace etcfs::repair

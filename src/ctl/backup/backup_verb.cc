@@ -431,7 +431,7 @@ class BackupCommand {
 
 int run_backup(const Context& context, const BackupOptions& options) {
   const auto mount = resolve_directory(context.common.operands.front());
-  if (!mount) return context.fail(mount.error());
+  if (!mount) return context.fail(mount.message());
   return BackupCommand(context, options, mount->mountpoint).run();
 }
 

@@ -222,23 +222,21 @@ class RestoreCommand {
 };
 
 // Leaves the file as the only operand. The mount point may come before it, as for `backup`.
-input::Checked<Common> apply_mountpoint(Common common) {
+Result<Common> apply_mountpoint(Common common) {
   auto& operands = common.operands;
   if (operands.size() == 1) return common;
-  if (!common.settings.empty())
-    return input::Invalid{"give either a mount point or --config, not both"};
+  if (!common.settings.empty()) return invalid("give either a mount point or --config, not both");
   if (std::error_code ignored; std::filesystem::is_directory(operands.front(), ignored))
     std::swap(operands.front(), operands.back());
   const std::string mountpoint = operands.back();
   operands.pop_back();
-  const auto target = find_target(common, mountpoint, {});
-  if (!target) return input::Invalid{target.error()};
-  return target->common;
+  ETCFS_TRY(const auto target, find_target(common, mountpoint, {}));
+  return target.common;
 }
 
 int restore(const Common& given, RestoreOptions options, std::ostream& out, std::ostream& err) {
   const auto selected = apply_mountpoint(given);
-  if (!selected) return fail(err, selected.error()), kUsage;
+  if (!selected) return fail(err, selected.message()), kUsage;
   Common common = *selected;
   if (options.device.empty()) options.device = common.setting("device");
   if (options.ttl != Nanos{}) common.ttl = options.ttl;

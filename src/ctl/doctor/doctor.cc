@@ -228,7 +228,7 @@ Check check_mount(const std::string& path) {
   const auto mount = input::mount_of_path(path);
   if (!mount) return {"mount", kSkipped, "cannot find the mount"};
   const auto state = mount_state(mount->device);
-  if (!state) return {"mount", kSkipped, state.error()};
+  if (!state) return {"mount", kSkipped, state.message()};
   if (*state == "failed") return {"mount", kError, kFailedMountCause, kFailedMountRemedy};
   return verdict("mount", *state == "ready", kWarning, *state, "See the node's log.");
 }

@@ -25,8 +25,6 @@
 namespace etcfs::ctl::dump {
 namespace {
 
-using input::Checked;
-using input::Invalid;
 using Xattrs = std::map<std::string, std::string, std::less<>>;
 using Notes = std::vector<std::string>;  // warnings about one member
 
@@ -269,21 +267,22 @@ std::uint32_t take_id(la_int64_t id, std::uint32_t set_id_bit, meta::Inode& inod
 }
 
 // Returns what is wrong, or an empty string.
-std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Inode& inode) {
+Result<void> take_type(archive_entry* entry, const PaxRecords& records, meta::Inode& inode) {
   if (S_ISREG(inode.mode) || S_ISDIR(inode.mode)) {
     unsigned long set = 0, clear = 0;
     archive_entry_fflags(entry, &set, &clear);
     inode.flags = static_cast<std::uint32_t>(set) & fs::permissions::kSupportedFlags;
     if (S_ISREG(inode.mode)) inode.size = static_cast<std::uint64_t>(archive_entry_size(entry));
-    return inode.size > kMaxFileBytes ? "the size is negative" : "";
+    if (inode.size > kMaxFileBytes) return invalid("the size is negative");
+    return {};
   }
   if (S_ISLNK(inode.mode)) {
     const std::string* raw = find_record(records, "linkpath");
     const char* target = archive_entry_symlink(entry);
     inode.symlink = raw ? raw->substr(0, raw->find('\0')) : std::string(target ? target : "");
     inode.mode = S_IFLNK | ACCESSPERMS;
-    const bool valid = !inode.symlink.empty() && inode.symlink.size() < PATH_MAX;
-    return valid ? "" : "the target of a symbolic link must have 1 to 4095 bytes";
+    if (!inode.symlink.empty() && inode.symlink.size() < PATH_MAX) return {};
+    return invalid("the target of a symbolic link must have 1 to 4095 bytes");
   }
   if (S_ISCHR(inode.mode) || S_ISBLK(inode.mode)) {
     const auto number = [&records](std::string_view keyword, std::uint64_t otherwise) {
@@ -293,9 +292,11 @@ std::string take_type(archive_entry* entry, const PaxRecords& records, meta::Ino
     const std::uint64_t high = number("SCHILY.devmajor", archive_entry_rdevmajor(entry));
     const std::uint64_t low = number("SCHILY.devminor", archive_entry_rdevminor(entry));
     inode.rdev = makedev(static_cast<unsigned>(high), static_cast<unsigned>(low));
-    return high <= kMaxMajor && low <= kMaxMinor ? "" : "the device number is out of range";
+    if (high <= kMaxMajor && low <= kMaxMinor) return {};
+    return invalid("the device number is out of range");
   }
-  return S_ISFIFO(inode.mode) ? "" : "the file type is unknown";
+  if (S_ISFIFO(inode.mode)) return {};
+  return invalid("the file type is unknown");
 }
 
 }  // namespace
@@ -419,12 +420,12 @@ std::string header_for_libarchive(const PaxRecords& records) {
   return body.empty() ? body : extended_header('x', body);
 }
 
-Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump,
-                              std::vector<std::string>& warnings) {
+Result<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump,
+                             std::vector<std::string>& warnings) {
   meta::Inode inode{.mode = archive_entry_mode(entry) & (S_IFMT | ALLPERMS)};
   inode.uid = take_id(archive_entry_uid(entry), S_ISUID, inode, warnings);
   inode.gid = take_id(archive_entry_gid(entry), S_ISGID, inode, warnings);
-  if (std::string why = take_type(entry, records, inode); !why.empty()) return Invalid{why};
+  ETCFS_CHECK(take_type(entry, records, inode));
 
   const auto time = [&](std::string_view keyword, WallTime otherwise) {
     const std::string* text = find_record(records, keyword);

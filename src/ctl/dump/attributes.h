@@ -7,8 +7,8 @@
 #include <utility>
 #include <vector>
 
+#include "base/result.h"
 #include "ctl/dump/stream.h"
-#include "input/checked.h"
 
 struct archive_entry;
 
@@ -45,8 +45,8 @@ const std::string* recorded_path(const PaxRecords& records);
 
 // Leaves out the attributes that EtcFS cannot store, and says so in `warnings`. Fails if the file
 // itself cannot be stored. `from_dump`: describe() made the member.
-input::Checked<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records,
-                                     bool from_dump, std::vector<std::string>& warnings);
+Result<meta::Inode> inode_of(archive_entry* entry, const PaxRecords& records, bool from_dump,
+                             std::vector<std::string>& warnings);
 
 // A decimal number that is the whole of `text`.
 std::optional<std::uint64_t> parse_number(std::string_view text);

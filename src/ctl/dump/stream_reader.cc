@@ -320,7 +320,7 @@ class Parser {
     } else {
       std::vector<std::string> changes;
       const auto inode = inode_of(entry, records, is_dump(), changes);
-      if (!inode) return failure_.set(in_quotes(member.path) + ": " + inode.error());
+      if (!inode) return failure_.set(in_quotes(member.path) + ": " + inode.message());
       member.inode = *inode;
       for (std::string& text : changes) warnings_.about_member(member.path, std::move(text));
     }

@@ -108,8 +108,8 @@ class SnapshotReader {
 };
 
 template <class T>
-Result<T> checked(const input::Checked<T>& value, Failure& failure) {
-  return value ? Result<T>(*value) : failure.set(value.error());
+Result<T> checked(const Result<T>& value, Failure& failure) {
+  return value ? Result<T>(*value) : failure.set(value.message());
 }
 
 Result<meta::ControlReply> call(volume::Client& client, const meta::ControlRequest& request,
@@ -178,7 +178,7 @@ class DumpCommand {
     const auto found = resolve_snapshot(is_name ? siblings + since : since);
     if (!found)
       return failure_.set(is_name ? "--since: the volume has no snapshot " + in_quotes(since)
-                                  : "--since: " + found.error());
+                                  : "--since: " + found.message());
     if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
       return failure_.set("--since: " + since + " belongs to another volume or mount");
     if (found->snapshot.id < snapshot_.id)

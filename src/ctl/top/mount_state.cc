@@ -10,10 +10,9 @@
 
 namespace etcfs::ctl {
 
-input::Checked<std::string> mount_state(const std::string& device) {
-  const auto text = fetch_status(device);
-  if (!text) return input::Invalid{text.error()};
-  const auto page = nlohmann::json::parse(*text, nullptr, /*allow_exceptions=*/false);
+Result<std::string> mount_state(const std::string& device) {
+  ETCFS_TRY(const std::string text, fetch_status(device));
+  const auto page = nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false);
   return page.is_object() ? page.value("state", "unknown") : "unknown";
 }
 

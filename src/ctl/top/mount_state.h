@@ -5,7 +5,7 @@
 #include <span>
 #include <string>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::ctl {
 
@@ -15,7 +15,7 @@ inline constexpr const char* kFailedMountRemedy =
     "Stop its programs, unmount it and mount it again.";
 
 // Such as "ready" or "failed". `device` is the mount's MAJOR:MINOR.
-input::Checked<std::string> mount_state(const std::string& device);
+Result<std::string> mount_state(const std::string& device);
 
 // For a command that has failed: says so if one of its arguments lies on a failed mount. It sends
 // no request to any mount, because that could wait.

@@ -48,18 +48,17 @@ std::string explain(int error) {
 
 }  // namespace
 
-input::Checked<std::string> fetch_status(const std::string& device) {
+Result<std::string> fetch_status(const std::string& device) {
   const std::string path = input::monitor_socket_path(device);
   std::string reply;
   const int fd = ::socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
   const int error = fd < 0 ? errno : get_page(fd, path, reply);
   if (fd >= 0) ::close(fd);
-  if (error != 0) return input::Invalid{path + ": " + explain(error)};
+  if (error != 0) return invalid(path + ": " + explain(error));
   const std::size_t headers_end = reply.find("\r\n\r\n");
-  if (headers_end == std::string::npos)
-    return input::Invalid{path + ": the daemon closed the connection"};
+  if (headers_end == std::string::npos) return invalid(path + ": the daemon closed the connection");
   if (reply.compare(std::string_view("HTTP/1.x ").size(), 3, "403") == 0)
-    return input::Invalid{path + ": " + explain(EACCES)};
+    return invalid(path + ": " + explain(EACCES));
   return reply.substr(headers_end + 4);
 }
 

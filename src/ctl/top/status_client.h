@@ -3,12 +3,12 @@
 
 #include <string>
 
-#include "input/checked.h"
+#include "base/result.h"
 
 namespace etcfs::ctl {
 
 // Returns the page as JSON text. `device` is the mount's MAJOR:MINOR. Gives up if the daemon is
 // silent for two seconds.
-input::Checked<std::string> fetch_status(const std::string& device);
+Result<std::string> fetch_status(const std::string& device);
 
 }  // namespace etcfs::ctl

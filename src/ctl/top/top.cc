@@ -105,7 +105,7 @@ Value next_report(const Common& common, const input::Mount& mount, Value& page) 
                {"state", "unreachable"}};
   const auto text = fetch_status(mount.device);
   if (!text) {
-    report["error"] = text.error();
+    report["error"] = text.message();
     return report;
   }
   try {
@@ -220,7 +220,7 @@ int top(const Common& common, const TopOptions& options, std::ostream& out, std:
   if (path.empty())
     return fail("top needs a mount point on this host, or a --config file that names one", kUsage);
   const auto mount = input::mount_of_path(path);
-  if (!mount) return fail(mount.error());
+  if (!mount) return fail(mount.message());
   const bool terminal = !common.json && &out == &std::cout && ::isatty(STDOUT_FILENO) == 1;
   const std::uint64_t default_count = terminal ? 0 : 1;
   const std::uint64_t count = options.count == TopOptions::kUnset ? default_count : options.count;

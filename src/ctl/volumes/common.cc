@@ -73,50 +73,45 @@ int fail(std::ostream& err, std::string_view message) {
   return kFailed;
 }
 
-input::Checked<MountedDirectory> resolve_directory(const std::string& path) {
+Result<MountedDirectory> resolve_directory(const std::string& path) {
   const Waiting waiting(reply_from_mount(path));
   struct stat status {};
-  if (::stat(path.c_str(), &status) != 0)
-    return input::Invalid{path + ": " + std::generic_category().message(errno)};
-  const auto holder = input::mount_of_path(path);
-  if (!holder) return input::Invalid{holder.error()};
-  if (!S_ISDIR(status.st_mode)) return input::Invalid{path + ": not a directory"};
-  const auto mounts = input::mount_table();
-  if (!mounts) return input::Invalid{mounts.error()};
-  for (const input::Mount& mount : *mounts) {
+  if (::stat(path.c_str(), &status) != 0) return system_failure(path);
+  ETCFS_TRY(const auto holder, input::mount_of_path(path));
+  if (!S_ISDIR(status.st_mode)) return invalid(path + ": not a directory");
+  ETCFS_TRY(const auto mounts, input::mount_table());
+  for (const input::Mount& mount : mounts) {
     struct stat root {};  // another mount may cover the mount point
-    if (mount.device == holder->device && ::stat(mount.mountpoint.c_str(), &root) == 0 &&
+    if (mount.device == holder.device && ::stat(mount.mountpoint.c_str(), &root) == 0 &&
         root.st_dev == status.st_dev && Ino(root.st_ino) == kRootIno)
       return MountedDirectory{mount.mountpoint, Ino(status.st_ino)};
   }
-  return input::Invalid{path + ": this command needs a mount of the filesystem's root directory"};
+  return invalid(path + ": this command needs a mount of the filesystem's root directory");
 }
 
-input::Checked<MountedVolume> resolve_volume(const std::string& path) {
-  const auto directory = resolve_directory(path);
-  if (!directory) return input::Invalid{directory.error()};
-  const VolumeId id = directory->ino.family();
+Result<MountedVolume> resolve_volume(const std::string& path) {
+  ETCFS_TRY(const auto directory, resolve_directory(path));
+  const VolumeId id = directory.ino.family();
   const Waiting waiting(reply_from_mount(path));
-  const auto reply = volume::Client(directory->mountpoint)
+  const auto reply = volume::Client(directory.mountpoint)
                          .call({.operation = Operation::kListVolumes, .volume = id});
-  if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
+  if (reply.error != 0 && reply.error != ENOENT) return invalid(reply.message);
   for (const meta::VolumeInfo& volume : reply.volumes)
-    if (volume.id == id && !volume.removing) return MountedVolume{directory->mountpoint, volume};
-  return input::Invalid{path + ": not the root directory of a volume"};
+    if (volume.id == id && !volume.removing) return MountedVolume{directory.mountpoint, volume};
+  return invalid(path + ": not the root directory of a volume");
 }
 
-input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path) {
-  const auto directory = resolve_directory(path);
-  if (!directory) return input::Invalid{directory.error()};
-  const SnapshotId id = directory->ino.family();
+Result<MountedSnapshot> resolve_snapshot(const std::string& path) {
+  ETCFS_TRY(const auto directory, resolve_directory(path));
+  const SnapshotId id = directory.ino.family();
   const Waiting waiting(reply_from_mount(path));
-  const auto reply = volume::Client(directory->mountpoint)
+  const auto reply = volume::Client(directory.mountpoint)
                          .call({.operation = Operation::kListSnapshots, .snapshot = id});
-  if (reply.error != 0 && reply.error != ENOENT) return input::Invalid{reply.message};
+  if (reply.error != 0 && reply.error != ENOENT) return invalid(reply.message);
   for (const meta::SnapshotInfo& snapshot : reply.snapshots)
     if (snapshot.id == id && !snapshot.record.removed)
-      return MountedSnapshot{directory->mountpoint, snapshot};
-  return input::Invalid{path + ": not a snapshot; its path is VOLUME_PATH/.snapshots/NAME"};
+      return MountedSnapshot{directory.mountpoint, snapshot};
+  return invalid(path + ": not a snapshot; its path is VOLUME_PATH/.snapshots/NAME");
 }
 
 std::pair<std::string, std::string> split_name(const std::string& path) {

@@ -9,11 +9,11 @@
 #include <utility>
 #include <vector>
 
+#include "base/result.h"
 #include "ctl/fsck/progress_bar.h"
 #include "ctl/output.h"
 #include "ctl/progress/waiting.h"
 #include "ctl/verb.h"
-#include "input/checked.h"
 #include "volume/client.h"
 
 namespace etcfs::ctl {
@@ -36,11 +36,11 @@ struct MountedSnapshot {
   meta::SnapshotInfo snapshot;
 };
 
-input::Checked<MountedDirectory> resolve_directory(const std::string& path);
+Result<MountedDirectory> resolve_directory(const std::string& path);
 // `path` must be the root directory of a volume.
-input::Checked<MountedVolume> resolve_volume(const std::string& path);
+Result<MountedVolume> resolve_volume(const std::string& path);
 // `path` must lead to VOLUME_PATH/.snapshots/NAME.
-input::Checked<MountedSnapshot> resolve_snapshot(const std::string& path);
+Result<MountedSnapshot> resolve_snapshot(const std::string& path);
 
 // The directory and the last component of `path`. A symbolic link at its end is not followed.
 std::pair<std::string, std::string> split_name(const std::string& path);

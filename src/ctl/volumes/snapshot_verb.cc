@@ -34,7 +34,7 @@ struct Selection {
 std::optional<Selection> select(const std::string& path, SnapshotFilter filter, std::ostream& err) {
   const auto directory = resolve_directory(path);
   if (!directory) {
-    fail(err, directory.error());
+    fail(err, directory.message());
     return std::nullopt;
   }
   Selection selection{directory->mountpoint, directory->ino == kRootIno};
@@ -67,7 +67,7 @@ std::string name_from_clock() {
 
 int create(const Common& common, std::ostream& out, std::ostream& err) {
   const auto found = resolve_volume(common.operands[0]);
-  if (!found) return fail(err, found.error());
+  if (!found) return fail(err, found.message());
   volume::Client client(found->mountpoint);
   const bool named = common.operands.size() > 1;
   meta::ControlRequest request{.operation = Operation::kCreateSnapshot, .volume = found->volume.id};

@@ -37,7 +37,7 @@ class VolumeCommand {
       operands_ = {directory, last};
     }
     const auto parent = resolve_directory(path());
-    if (!parent) return fail(err_, parent.error());
+    if (!parent) return fail(err_, parent.message());
     return change(parent->mountpoint, "created",
                   {.operation = Operation::kCreateVolume, .parent = parent->ino, .name = name()});
   }
@@ -52,7 +52,7 @@ class VolumeCommand {
       std::tie(directory, operands_[1]) = split_name(name());
     }
     const auto origin = resolve_snapshot(path());
-    if (!origin) return fail(err_, origin.error());
+    if (!origin) return fail(err_, origin.message());
     const std::optional<Ino> parent = parent_of_clone(*origin, directory);
     if (!parent) return kFailed;
     return change(origin->mountpoint, "created",
@@ -76,7 +76,7 @@ class VolumeCommand {
 
   int list() {
     const auto directory = resolve_directory(path());
-    if (!directory) return fail(err_, directory.error());
+    if (!directory) return fail(err_, directory.message());
     std::optional<std::vector<meta::VolumeInfo>> volumes;
     if (common_.operands.size() == 1) {
       volume::Client client(directory->mountpoint);
@@ -136,7 +136,7 @@ class VolumeCommand {
   std::optional<MountedVolume> find() {
     if (operands_.size() == 1) {
       if (const auto volume = resolve_volume(path()); !volume) {
-        fail(err_, volume.error());
+        fail(err_, volume.message());
         return std::nullopt;
       }
       const auto [directory, last] = split_name(path());
@@ -144,7 +144,7 @@ class VolumeCommand {
     }
     const auto parent = resolve_directory(path());
     if (!parent) {
-      fail(err_, parent.error());
+      fail(err_, parent.message());
       return std::nullopt;
     }
     volume::Client client(parent->mountpoint);
@@ -171,7 +171,7 @@ class VolumeCommand {
     if (!directory.empty()) {
       const auto parent = resolve_directory(directory);
       if (parent && parent->mountpoint == origin.mountpoint) return parent->ino;
-      fail(err_, parent ? "the clone must be on the same mount as the snapshot" : parent.error());
+      fail(err_, parent ? "the clone must be on the same mount as the snapshot" : parent.message());
       return std::nullopt;
     }
     volume::Client client(origin.mountpoint);

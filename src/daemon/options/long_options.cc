@@ -31,9 +31,9 @@ std::string show_size(std::uint64_t bytes) {
 template <class T, class Parse, class Show>
 OptionValue field(const char* type, T Config::*member, Parse parse, Show show,
                   const std::string& expected) {
-  const auto set = [=](Config& config, const std::string& text) -> std::string {
+  const auto set = [=](Config& config, const std::string& text) -> Result<void> {
     const auto value = parse(text);
-    if (!value) return in_quotes(text) + " is not " + expected;
+    if (!value) return invalid(in_quotes(text) + " is not " + expected);
     config.*member = *value;
     return {};
   };
@@ -97,20 +97,19 @@ OptionValue choice(const char* type, T Config::*member,
 }
 
 OptionValue endpoints() {
-  const auto set = [](Config& config, const std::string& list) {
-    const auto parsed = input::parse_endpoints(list);
-    if (parsed) config.endpoints = *parsed;
-    return parsed.error();
+  const auto set = [](Config& config, const std::string& list) -> Result<void> {
+    ETCFS_TRY(config.endpoints, input::parse_endpoints(list));
+    return {};
   };
   return {"E[,E...]", set, [](const Config& config) { return input::join_list(config.endpoints); }};
 }
 
 OptionValue metrics_address() {
-  const auto set = [](Config& config, const std::string& value) -> std::string {
+  const auto set = [](Config& config, const std::string& value) -> Result<void> {
     if (value.empty()) return {};
-    const auto parsed = input::parse_listen_address(value);
-    if (parsed) config.metrics = parsed->authority();
-    return parsed.error();
+    ETCFS_TRY(const input::Endpoint address, input::parse_listen_address(value));
+    config.metrics = address.authority();
+    return {};
   };
   return {"[HOST:]PORT", set, [](const Config& config) { return config.metrics; }};
 }

@@ -14,8 +14,7 @@ namespace etcfs::daemon {
 
 struct OptionValue {
   std::string type;  // for --help; empty for a switch
-  // Returns why the text is not a valid value, or an empty string.
-  std::function<std::string(Config&, const std::string&)> set;
+  std::function<Result<void>(Config&, const std::string&)> set;
   std::function<std::string(const Config&)> get;  // equal values give equal text
 };
 

@@ -69,7 +69,7 @@ std::string remount(const Config& config, std::vector<std::string>& warnings) {
   const auto mount = input::mount_of_device(mounted_device(point));
   if (!mount) return "no EtcFS filesystem is mounted there";
   if (const auto current = input::read_mount_settings(point); !current) {
-    warnings.push_back(current.error() + "; only the kernel's mount flags are applied");
+    warnings.push_back(current.message() + "; only the kernel's mount flags are applied");
   } else if (std::string why = refuse_changes(config, *current); !why.empty()) {
     return why;
   }

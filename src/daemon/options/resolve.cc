@@ -12,20 +12,20 @@ namespace etcfs::daemon {
 namespace {
 
 // Stores NAME or NAME=VALUE from the -o list `list` as the long option of that name.
-std::string add_long_option(const std::string& option, const input::Setting& list,
-                            input::Settings& settings) {
+Result<void> add_long_option(const std::string& option, const input::Setting& list,
+                             input::Settings& settings) {
   const std::size_t equals = option.find('=');
   const bool has_value = equals != std::string::npos;
   const bool negated = option == "nodiscard" || option == "noscrub" || option == "norejoin";
   const std::string name = negated ? option.substr(2) : option.substr(0, equals);
   const std::string subject = "mount option " + in_quotes(option);
   const OptionSpec* const spec = find_long_option(name);
-  if (name == "user") return "unknown " + subject + " (the etcd user is username=NAME)";
+  if (name == "user") return invalid("unknown " + subject + " (the etcd user is username=NAME)");
   if (spec == nullptr || name == "etcd" || name == "fs" || name == "mountpoint" ||
       name == "foreground")
-    return "unknown " + subject;
+    return invalid("unknown " + subject);
   if (spec->is_switch() == has_value)
-    return subject + (has_value ? " takes no value" : " needs a value");
+    return invalid(subject + (has_value ? " takes no value" : " needs a value"));
   const std::string on = negated ? "false" : "true";
   settings[name] = {{has_value ? option.substr(equals + 1) : on},
                     (list.from_file ? list.origin + ": " : "mount option ") + name,
@@ -33,22 +33,23 @@ std::string add_long_option(const std::string& option, const input::Setting& lis
   return {};
 }
 
-std::string expand_mount_options(input::Settings& settings, Config& config) {
+Result<void> expand_mount_options(input::Settings& settings, Config& config) {
   const input::Setting list = settings["options"];
-  const std::string error = apply_mount_options(
+  const Result<void> applied = apply_mount_options(
       input::join_list(list.values), config,
       [&](const std::string& option) { return add_long_option(option, list, settings); });
   if (!config.user.empty()) settings.erase("user");  // username= overrides it
-  return !error.empty() && list.from_file ? list.origin + ": " + error : error;
+  return list.from_file ? applied.context(list.origin) : applied;
 }
 
-std::string expand_source(const std::string& text, input::Settings& settings, Config& config) {
+Result<void> expand_source(const std::string& text, input::Settings& settings, Config& config) {
   if (text.starts_with('/'))
-    return "the source is host:port[,host:port...]/NAME, not the path " + in_quotes(text) +
-           "; name the device with -o device=PATH";
+    return invalid("the source is host:port[,host:port...]/NAME, not the path " + in_quotes(text) +
+                   "; name the device with -o device=PATH");
   const auto source = parse_mount_source(text);
   if (!source)
-    return in_quotes(text) + " is no source; it has the form host:port[,host:port...]/NAME";
+    return invalid(in_quotes(text) +
+                   " is no source; it has the form host:port[,host:port...]/NAME");
   settings["etcd"] = {source->endpoints, "source"};
   settings["fs"] = {{source->fs_name}, "source"};
   if (config.source.empty()) config.source = text;
@@ -85,36 +86,39 @@ void ignore_empty_switches(input::Settings& settings, std::vector<std::string>& 
   }
 }
 
-void set_long_options(const input::Settings& settings, Resolution& out) {
+Result<void> set_long_options(const input::Settings& settings, Resolution& out) {
   for (const auto& [name, setting] : settings) {
     const OptionSpec* const spec = find_long_option(name);
     if (spec == nullptr) continue;  // the -o list
     const std::string value = input::join_list(setting.values);
-    const std::string error = setting.values.size() > 1 && name != "etcd"
-                                  ? "takes one value but has several: " + in_quotes(value)
-                                  : spec->value.set(out.config, value);
-    if (error.empty()) continue;
-    out.error = setting.origin + ": " + error;
+    const Result<void> set = setting.values.size() > 1 && name != "etcd"
+                                 ? invalid("takes one value but has several: " + in_quotes(value))
+                                 : spec->value.set(out.config, value);
+    if (set) continue;
     out.bad_address = name == "etcd" || name == "metrics";
-    return;
+    return set.context(setting.origin);
   }
+  return {};
 }
 
-std::string complete(Config& config) {
+Result<void> complete(Config& config) {
   constexpr std::size_t kMaxNodeName = 63;
-  if (config.endpoints.empty()) return "--etcd is missing: where does etcd listen (host:port)?";
-  if (config.fs_name.empty()) return "--fs is missing: which filesystem is to be mounted?";
+  if (config.endpoints.empty())
+    return invalid("--etcd is missing: where does etcd listen (host:port)?");
+  if (config.fs_name.empty()) return invalid("--fs is missing: which filesystem is to be mounted?");
   if (config.device.empty())
-    return std::string(config.helper ? "option device=PATH" : "--device") +
-           " is missing: which block device holds the data?";
+    return invalid(std::string(config.helper ? "option device=PATH" : "--device") +
+                   " is missing: which block device holds the data?");
   if (!config.handover_dir.empty() && !config.foreground)
-    return "--handover-dir needs --foreground";
+    return invalid("--handover-dir needs --foreground");
   if (!config.ready_file.empty() && config.handover_dir.empty())
-    return "--ready-file needs --handover-dir";
-  if (config.standby && config.handover_dir.empty()) return "--standby needs --handover-dir";
+    return invalid("--ready-file needs --handover-dir");
+  if (config.standby && config.handover_dir.empty())
+    return invalid("--standby needs --handover-dir");
   if (config.node.empty()) config.node = host_name().substr(0, kMaxNodeName);
   if (!meta::valid_node_name(config.node))
-    return "the host name " + in_quotes(config.node) + " is not a valid node name: give --node";
+    return invalid("the host name " + in_quotes(config.node) +
+                   " is not a valid node name: give --node");
   if (config.source.empty()) config.source = "etcfs#" + config.fs_name;
   return {};
 }
@@ -125,16 +129,15 @@ Resolution resolve_settings(input::Settings settings, const std::string& source)
   Resolution out;
   Config& config = out.config;
   config.helper = !source.empty();
-  out.error = expand_mount_options(settings, config);
+  out.valid = expand_mount_options(settings, config);
   const bool new_mount = !config.mount.remount;  // a remount needs only the mount point
-  if (out.error.empty() && new_mount && config.helper)
-    out.error = expand_source(source, settings, config);
+  if (out.valid && new_mount && config.helper) out.valid = expand_source(source, settings, config);
   keep_legacy_count(settings, out.warnings);
   ignore_empty_switches(settings, out.warnings);
-  if (out.error.empty()) set_long_options(settings, out);
-  if (out.error.empty() && new_mount) out.error = complete(config);
-  if (out.error.empty() && config.mountpoint.empty())
-    out.error = "the directory to mount on is missing";
+  if (out.valid) out.valid = set_long_options(settings, out);
+  if (out.valid && new_mount) out.valid = complete(config);
+  if (out.valid && config.mountpoint.empty())
+    out.valid = invalid("the directory to mount on is missing");
   for (const auto& [name, setting] : settings)
     if (name != "mountpoint" && name != "foreground") config.given.insert(name);
   return out;
@@ -144,7 +147,7 @@ bool is_mount_option_list(const std::string& text) {
   input::Settings settings;
   settings["options"].values = {text};
   Config scratch;
-  return expand_mount_options(settings, scratch).empty();
+  return expand_mount_options(settings, scratch).has_value();
 }
 
 }  // namespace etcfs::daemon

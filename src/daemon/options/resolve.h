@@ -12,7 +12,7 @@ namespace etcfs::daemon {
 struct Resolution {
   Config config;
   std::vector<std::string> warnings;
-  std::string error;  // empty: `config` is complete and valid
+  Result<void> valid;  // whether `config` is complete and valid
   bool bad_address =
       false;  // such an error has the exit status of a failed mount, not of bad usage
 };

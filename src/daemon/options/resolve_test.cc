@@ -28,7 +28,7 @@ Resolution from_file(const std::string& lines) {
 
 TEST(Options, EveryLongOptionIsAKeyOfTheFile) {
   for (const OptionSpec& option : long_options())
-    EXPECT_EQ(input::parse_config_file(option.name + " = 1", "f").error(), "");
+    EXPECT_TRUE(input::parse_config_file(option.name + " = 1", "f")) << option.name;
 }
 
 TEST(Options, TheMountPointMayFollowAList) {
@@ -74,10 +74,12 @@ TEST(Options, ErrorsSayWhereTheValueCameFrom) {
             "mount.etcfs: unknown mount option 'noatme'\n");
   EXPECT_EQ(parse({"mount.etcfs", "e/t", "/m", "-o", "cached-inodes=-1"}).text,
             "mount.etcfs: mount option cached-inodes: '-1' is not a whole number of 0 or more\n");
-  EXPECT_EQ(from_file("\nttl = '3x'").error,
+  EXPECT_EQ(from_file("\nttl = '3x'").valid.message(),
             "f:2: ttl: '3x' is not a duration between 0.5s and 600s");
-  EXPECT_EQ(from_file("options = ['r0']").error, "f:1: options: unknown mount option 'r0'");
-  EXPECT_EQ(from_file("node = a b").error, "f:1: node: takes one value but has several: 'a,b'");
+  EXPECT_EQ(from_file("options = ['r0']").valid.message(),
+            "f:1: options: unknown mount option 'r0'");
+  EXPECT_EQ(from_file("node = a b").valid.message(),
+            "f:1: node: takes one value but has several: 'a,b'");
 }
 
 TEST(Options, AnEmptySwitchInAFileTurnsNothingOn) {

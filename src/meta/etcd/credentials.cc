@@ -15,22 +15,22 @@ bool can_read_again(const std::string& path) {
 
 }  // namespace
 
-input::Checked<Credentials> Credentials::load(const EtcdOptions& options) {
+Result<Credentials> Credentials::load(const EtcdOptions& options) {
   Credentials out;
   out.tls_ = {{options.ca_file}, {options.cert_file}, {options.key_file}};
   for (const auto& [option, file] :
        {std::pair{"--ca ", &out.tls_.ca}, {"--cert ", &out.tls_.cert}, {"--key ", &out.tls_.key}}) {
     if (file->path.empty()) continue;
     const auto text = input::read_small_file(file->path);
-    if (!text) return input::Invalid{option + text.error()};
-    if (text->empty()) return input::Invalid{option + file->path + ": the file is empty"};
+    if (!text) return invalid(option + text.message());
+    if (text->empty()) return invalid(option + file->path + ": the file is empty");
     file->text = *text;
   }
   out.passwords_ = {options.password};
   out.password_file_ = options.password_file;
   if (options.password_file.empty()) return out;
   const auto passwords = input::read_passwords(options.password_file);
-  if (!passwords) return input::Invalid{"--password-file " + passwords.error()};
+  if (!passwords) return invalid("--password-file " + passwords.message());
   out.passwords_ = *passwords;
   return out;
 }

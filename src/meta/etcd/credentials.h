@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "input/checked.h"
+#include "base/result.h"
 #include "meta/etcd/etcd_kv.h"
 #include "meta/etcd/tls_diagnosis.h"
 
@@ -12,7 +12,7 @@ namespace etcfs::meta::etcd {
 
 class Credentials {
  public:
-  static input::Checked<Credentials> load(const EtcdOptions& options);
+  static Result<Credentials> load(const EtcdOptions& options);
 
   const TlsFiles& tls_files() const { return tls_; }
   bool has_tls_files() const;

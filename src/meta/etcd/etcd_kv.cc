@@ -240,11 +240,11 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
     return reason;
   };
   const auto credentials = etcd::Credentials::load(options);
-  if (!credentials) return refuse(Reason::kNotFound, credentials.error());
+  if (!credentials) return refuse(Reason::kNotFound, credentials.message());
   std::vector<etcd::EndpointPtr> endpoints;
   for (const std::string& text : options.endpoints) {
     const auto server = input::parse_endpoint(text);
-    if (!server) return refuse(Reason::kInvalid, server.error());
+    if (!server) return refuse(Reason::kInvalid, server.message());
     endpoints.push_back(etcd::make_endpoint(text, *server, *credentials));
   }
   if (endpoints.empty()) return Reason::kInvalid;
