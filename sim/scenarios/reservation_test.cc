@@ -37,7 +37,8 @@ struct Host {
     return mount.syncfs();
   }
   std::string refusal(const NodeName& node) {
-    return agent.refusal(node, block::inspect_reservations(paths));
+    const Result<void> checked = agent.check_mount(node, block::inspect_reservations(paths));
+    return checked ? "" : checked.message();
   }
 
   const std::string name;
@@ -324,7 +325,8 @@ TEST(Reservations, ANodeDoesNotFightASecondMountForTheKey) {
   Rig::run([](Rig& rig) {
     Host& a = rig.mount("a");
     const auto reload = [&] {
-      return a.agent.reload_refusal("a", block::inspect_reservations(a.paths));
+      const Result<void> checked = a.agent.check_reload("a", block::inspect_reservations(a.paths));
+      return checked ? "" : checked.message();
     };
     EXPECT_EQ(reload(), "");
     rig.by_hand("c", {kRegister, kForeignKey});

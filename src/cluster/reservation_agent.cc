@@ -47,11 +47,12 @@ std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes
   return std::nullopt;
 }
 
-std::string ReservationAgent::refusal(const NodeName& node,
-                                      const block::ReservationReport& report) {
-  if (!report.unusable.empty()) return report.unusable;
+Result<void> ReservationAgent::check_mount(const NodeName& node,
+                                           const block::ReservationReport& report) {
+  if (!report.unusable.empty()) return invalid(report.unusable);
   Result<KnownNodes> nodes = records_.nodes();
-  if (!nodes) return "has reservation keys that cannot be checked, because etcd does not answer";
+  if (!nodes)
+    return invalid("has reservation keys that cannot be checked, because etcd does not answer");
   (*nodes)[node] = {};
   std::vector<ReservationKey> unknown;
   for (const ReservationKey key : report.state->keys) {
@@ -59,21 +60,23 @@ std::string ReservationAgent::refusal(const NodeName& node,
     if (key != report.host_key) {
       if (!owner) unknown.push_back(key);
     } else if (owner && nodes->at(*owner).has_lease) {
-      return "has one registration per host, and node '" + *owner +
-             "' uses this host's; if that node runs elsewhere, give each host its own initiator "
-             "name or NVMe host id";
+      return invalid(
+          "has one registration per host, and node '" + *owner +
+          "' uses this host's; if that node runs elsewhere, give each host its own initiator "
+          "name or NVMe host id");
     }
   }
   if (unknown.empty()) return {};
-  return "has reservation keys that belong to no node of this filesystem (" +
-         block::keys_text(unknown) + "), so no fence could be verified; see etcfsctl reservations";
+  return invalid("has reservation keys that belong to no node of this filesystem (" +
+                 block::keys_text(unknown) +
+                 "), so no fence could be verified; see etcfsctl reservations");
 }
 
-std::string ReservationAgent::reload_refusal(const NodeName& node,
-                                             const block::ReservationReport& report) {
+Result<void> ReservationAgent::check_reload(const NodeName& node,
+                                            const block::ReservationReport& report) {
   if (!report.host_key || !same_node(*report.host_key, reservation_key(fs_, node, {})))
-    return "does not have this node's key for this host; unmount and mount again";
-  return refusal(node, report);
+    return invalid("does not have this node's key for this host; unmount and mount again");
+  return check_mount(node, report);
 }
 
 // Succeeds if any path is registered. check() finds the others when they come up.

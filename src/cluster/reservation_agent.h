@@ -24,9 +24,9 @@ class ReservationAgent final : public FenceAgent, public Registration {
                    Nanos abort_grace = 180s)
       : device_(device), records_(kv, fs), fs_(fs), abort_grace_(abort_grace) {}
 
-  // Why `node` must not mount on this host, to follow the device's name; empty if it may. Blocks.
-  std::string refusal(const NodeName& node, const block::ReservationReport& report);
-  std::string reload_refusal(const NodeName& node, const block::ReservationReport& report);
+  // Fail if `node` must not mount on this host. The message follows the device's name. Block.
+  Result<void> check_mount(const NodeName& node, const block::ReservationReport& report);
+  Result<void> check_reload(const NodeName& node, const block::ReservationReport& report);
 
   Result<void> enter(const FenceTarget& self) override;
   void resume(const FenceTarget& self) override;

@@ -16,11 +16,9 @@ struct FenceChoice {
   std::unique_ptr<block::Reservations> reservations;
   std::unique_ptr<cluster::FenceAgent> agent;  // null: none
   std::string said;                            // for live/<node>
-  std::string why;  // not empty: the mount is refused, and this is the reason
 };
-// Why nodes with these two agents, as live/<node> says them, cannot be mounted together; empty:
-// they can.
-std::string why_not_together(const std::string& one, const std::string& other);
+// Fails if nodes with these two agents, as live/<node> names them, cannot be mounted together.
+Result<void> check_compatible_agents(const std::string& one, const std::string& other);
 
 enum class Occasion {
   kMount,
@@ -29,11 +27,11 @@ enum class Occasion {
 };
 // Checks the device's reservations against the configuration. `device` must outlive the result.
 // Blocks.
-FenceChoice fence_agent(const Config& config, meta::Kv& kv, block::UringDevice& device,
-                        Occasion occasion);
+Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::UringDevice& device,
+                                Occasion occasion);
 
-// Why a node that does not register cannot use the device; empty if it can. Blocks.
-std::string why_shut_out(const Config& config);
+// Fails if a reservation shuts out a node that does not register. Blocks.
+Result<void> check_not_shut_out(const Config& config);
 // Logs the kernel's settings that break the assumption behind in-place overwrites.
 void warn_about_io_timeouts(const Config& config);
 

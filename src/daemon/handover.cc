@@ -66,12 +66,12 @@ void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale) 
   file.commit();
 }
 
-std::string fit_to_address_space(std::uint64_t& dirty_bytes) {
+Result<void> fit_to_address_space(std::uint64_t& dirty_bytes) {
   if (address_space_limit() < kLeastAddressSpace)
-    return fmt::format(
-        "the address space is limited to {} MiB (ulimit -v, LimitAS=), but a node "
-        "needs at least {} MiB",
-        address_space_limit() / kMiB, kLeastAddressSpace / kMiB);
+    return invalid(
+        fmt::format("the address space is limited to {} MiB (ulimit -v, LimitAS=), but a node "
+                    "needs at least {} MiB",
+                    address_space_limit() / kMiB, kLeastAddressSpace / kMiB));
   if (const std::uint64_t most = most_buffer_bytes() / kBufferBytesPerDirtyByte;
       dirty_bytes > most) {
     dirty_bytes = most;
@@ -81,7 +81,7 @@ std::string fit_to_address_space(std::uint64_t& dirty_bytes) {
   return {};
 }
 
-std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_bytes) {
+Result<void> Handover::open(const Supervised& supervised, std::uint64_t dirty_bytes) {
   int fd = supervised.memory[0];
   for (int i : {0, 1}) {
     auto file = MemoryFile::open(supervised.memory[i]);
@@ -93,10 +93,10 @@ std::string Handover::open(const Supervised& supervised, std::uint64_t dirty_byt
   const std::uint64_t wanted = std::max(kLeastBufferBytes, kBufferBytesPerDirtyByte * dirty_bytes);
   memory_ = MemoryFile::create(fd, std::min(wanted, most_buffer_bytes()));
   if (!memory_ && errno == EFBIG)
-    return "the shared-memory journal exceeds the limit on the size of files (ulimit -f, "
-           "LimitFSIZE=)";
-  if (!memory_)
-    return std::string("cannot create the shared-memory journal: ") + std::strerror(errno);
+    return invalid(
+        "the shared-memory journal exceeds the limit on the size of files (ulimit -f, "
+        "LimitFSIZE=)");
+  if (!memory_) return system_failure("cannot create the shared-memory journal");
   mount_features_ = meta::kKnownFeatures;
   // The metadata quota needs nothing from the kernel, so a reload is enough for it.
   if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | meta::kFeatureMetadataQuota;

@@ -21,14 +21,14 @@ Predecessor predecessor_of(MemoryFile& file);
 // epoch that is over (`stale`), whoever comes next must give this one up, too, and drop them.
 void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale = false);
 
-// Lowers `dirty_bytes` if the limit on the address space has no room for its memory files. Returns
-// why a node cannot run within that limit at all, or an empty string.
-std::string fit_to_address_space(std::uint64_t& dirty_bytes);
+// Lowers `dirty_bytes` if the limit on the address space has no room for its memory files. Fails
+// if a node cannot run within that limit at all.
+Result<void> fit_to_address_space(std::uint64_t& dirty_bytes);
 
 class Handover {
  public:
-  // Returns the plain reason why not, or an empty string. Before any block::Buffer is allocated.
-  std::string open(const Supervised& supervised, std::uint64_t dirty_bytes);
+  // Before any block::Buffer is allocated.
+  Result<void> open(const Supervised& supervised, std::uint64_t dirty_bytes);
   MemoryFile* memory() const { return memory_.get(); }
   const std::shared_ptr<const Predecessor>& predecessor() const { return predecessor_; }
   const MemoryFile* previous() const { return old_.get(); }  // until seal(); may be null

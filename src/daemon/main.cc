@@ -34,17 +34,17 @@ static void print_warnings(const std::vector<std::string>& warnings) {
 
 [[noreturn]] static void remount_and_exit(const Config& config, int failed) {
   std::vector<std::string> warnings;
-  const std::string why = remount(config, warnings);
+  const auto remounted = remount(config, warnings).context("cannot remount " + config.mountpoint);
   print_warnings(warnings);
-  if (!why.empty()) Startup().fail("cannot remount " + config.mountpoint + ": " + why, failed);
+  if (!remounted) Startup().fail(remounted.message(), failed);
   ::_exit(0);
 }
 
 static void check_mountpoint(Config& config, int failed) {
   auto point = config.mount.remount ? resolve_mountpoint(config.mountpoint)
                                     : resolve_new_mountpoint(config.mountpoint);
-  if (!point.why.empty()) Startup().fail(point.why, failed);
-  config.mountpoint = point.path;
+  if (!point) Startup().fail(point.message(), failed);
+  config.mountpoint = *point;
   if (config.mount.remount) remount_and_exit(config, failed);
   if (already_mounted(config))
     Startup().fail(config.source + " is already mounted on " + config.mountpoint, failed);
@@ -57,8 +57,8 @@ static Startup prepare(Config& config) {
   config.make_paths_absolute();
   if (config.handover_dir.empty() || config.mount.remount) {
     check_mountpoint(config, failed);
-  } else if (const std::string why = resolve_transferable_paths(config); !why.empty()) {
-    Startup().fail(why, failed);
+  } else if (const auto resolved = resolve_transferable_paths(config); !resolved) {
+    Startup().fail(resolved.message(), failed);
   }
   if (!config.foreground) {
     if (config.log_file.empty()) config.log_file = "/var/log/etcfs-" + config.node + ".log";
@@ -95,14 +95,14 @@ int main(int argc, char** argv) {
     return parsed.status;
   }
   if (layout) {
-    const std::string why = check_reload(std::move(*parsed.config), mounted_uuid());
-    return why.empty() ? 0 : refuse_reload(why);
+    const auto fit = check_reload(std::move(*parsed.config), mounted_uuid());
+    return fit ? 0 : refuse_reload(fit.message());
   }
   Config config = std::move(*parsed.config);
   Startup startup;
   if (config.keep_only) {
-    const std::string why = keep_mount(config.handover_dir, config.ready_file);
-    if (!why.empty()) startup.fail(why, kFailedToStart);
+    const auto kept = keep_mount(config.handover_dir, config.ready_file);
+    if (!kept) startup.fail(kept.message(), kFailedToStart);
     return kClean;
   }
   if (before) {
@@ -120,8 +120,8 @@ int main(int argc, char** argv) {
   etcfs::log::set_level(config.log_level);
   set_process_limits();
   etcfs::economize_address_space();
-  if (const std::string why = fit_to_address_space(config.dirty_bytes); !why.empty())
-    startup.fail(why, kFailedToStart);
+  if (const auto fitted = fit_to_address_space(config.dirty_bytes); !fitted)
+    startup.fail(fitted.message(), kFailedToStart);
 
   // All threads inherit this mask; the runtime reads the signals from a descriptor. SIGUSR2 is the
   // supervisor's, and one that comes while it becomes another program must not end that.

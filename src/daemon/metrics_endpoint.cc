@@ -74,33 +74,33 @@ MetricsEndpoint::~MetricsEndpoint() {
   if (http_) MHD_stop_daemon(http_);
 }
 
-std::string MetricsEndpoint::listen(const std::string& where) {
+Result<void> MetricsEndpoint::listen(const std::string& where) {
   const auto address = resolve(where);
-  if (!address) return address.message();
+  if (!address) return address.failure();
   const unsigned flags = MHD_USE_EPOLL | (address->ss_family == AF_INET6 ? MHD_USE_IPv6 : 0);
   http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &handler_, MHD_OPTION_SOCK_ADDR,
                            &*address, MHD_OPTION_CONNECTION_LIMIT, kConnections,
                            MHD_OPTION_CONNECTION_TIMEOUT, kIdleS, MHD_OPTION_END);
-  if (!http_) return "cannot listen on " + where + ": " + std::strerror(errno);
+  if (!http_) return system_failure("cannot listen on " + where);
   poll();
   return {};
 }
 
-std::string MetricsEndpoint::listen_unix(const std::string& path) {
+Result<void> MetricsEndpoint::listen_unix(const std::string& path) {
   sockaddr_un address{.sun_family = AF_UNIX};
   path.copy(address.sun_path, sizeof address.sun_path - 1);
   ::unlink(path.c_str());
   const int fd = ::socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   if (fd < 0 || ::bind(fd, reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0 ||
       ::chmod(path.c_str(), 0600) != 0 || ::listen(fd, kConnections) != 0) {
-    const std::string cause = std::strerror(errno);
+    const Err failure = system_failure("cannot listen on " + path);
     if (fd >= 0) ::close(fd);
-    return "cannot listen on " + path + ": " + cause;
+    return failure;
   }
   http_ = MHD_start_daemon(MHD_USE_EPOLL, 0, nullptr, nullptr, &answer, &handler_,
                            MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, kConnections,
                            MHD_OPTION_CONNECTION_TIMEOUT, kIdleS, MHD_OPTION_END);
-  if (!http_) return "cannot serve on " + path + ": " + std::strerror(errno);
+  if (!http_) return system_failure("cannot serve on " + path);
   poll();
   return {};
 }

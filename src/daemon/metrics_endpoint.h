@@ -6,6 +6,7 @@
 #include <string>
 #include <string_view>
 
+#include "base/result.h"
 #include "rt/rt.h"
 
 struct MHD_Daemon;
@@ -25,11 +26,10 @@ class MetricsEndpoint {
   ~MetricsEndpoint();
   MetricsEndpoint(const MetricsEndpoint&) = delete;
 
-  // PORT (on loopback), ADDRESS:PORT or [ADDRESS]:PORT. Returns the plain reason why not, or an
-  // empty string.
-  std::string listen(const std::string& where);
+  // PORT (on loopback), ADDRESS:PORT or [ADDRESS]:PORT.
+  Result<void> listen(const std::string& where);
   // The same on a Unix socket for this user only. Replaces an existing socket.
-  std::string listen_unix(const std::string& path);
+  Result<void> listen_unix(const std::string& path);
 
  private:
   void poll();

@@ -58,39 +58,40 @@ bool take_away(const std::string& mountpoint, const std::string& device, bool fo
 
 }  // namespace
 
-Resolved resolve_mountpoint(const std::string& path) {
+Result<std::string> resolve_mountpoint(const std::string& path) {
   char absolute[PATH_MAX];
   struct stat st {};
   if (!::realpath(path.c_str(), absolute) || ::stat(absolute, &st) != 0) {
     if (errno == ENOTCONN)
-      return {{}, "mount point " + path + ": a dead mount is there; umount it first (umount -l)"};
-    return {{}, "mount point " + path + ": " + std::strerror(errno)};
+      return invalid("mount point " + path +
+                     ": a dead mount is there; umount it first (umount -l)");
+    return system_failure("mount point " + path);
   }
-  if (!S_ISDIR(st.st_mode)) return {{}, "mount point " + path + " is not a directory"};
-  return {absolute, {}};
+  if (!S_ISDIR(st.st_mode)) return invalid("mount point " + path + " is not a directory");
+  return std::string(absolute);
 }
 
-Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags, bool fuseblk, const std::string& more_data) {
+Result<int> mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
+                       unsigned long flags, bool fuseblk, const std::string& more_data) {
   const int fd = fuse_fd < 0 ? -1 : ::fcntl(fuse_fd, F_DUPFD_CLOEXEC, 3);
-  if (fd < 0) return {-1, "/dev/fuse cannot be opened; try modprobe fuse"};
+  if (fd < 0) return invalid("/dev/fuse cannot be opened; try modprobe fuse");
   const std::string data = "fd=" + std::to_string(fd) +
                            ",rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other" +
                            (more_data.empty() ? "" : ",") + more_data;
   if (fuseblk) {
-    const std::string why = mount_fuseblk(source, mountpoint, flags, data);
-    if (why.empty()) return {fd, {}};
+    const Result<void> mounted = mount_fuseblk(source, mountpoint, flags, data);
+    if (mounted) return fd;
     ETCFS_LOG_WARN(
         "cannot mount as fuseblk, so sync, syncfs and umount(2) will not wait for EtcFS: use "
         "etcfsctl sync",
-        log::field("why", why));
+        log::field("why", mounted.message()));
   }
   if (::mount(source.c_str(), mountpoint.c_str(), kType, flags, data.c_str()) != 0) {
-    std::string why = describe_mount_error(errno);
+    const Err refused(Reason::kIo, describe_mount_error(errno));
     ::close(fd);
-    return {-1, std::move(why)};
+    return refused;
   }
-  return {fd, {}};
+  return fd;
 }
 
 std::string mounted_device(const std::string& mountpoint) {

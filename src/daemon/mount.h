@@ -6,23 +6,18 @@
 #include <memory>
 #include <string>
 
+#include "base/result.h"
 #include "rt/rt.h"
 
 namespace etcfs::daemon {
 
-// Absolute path of an existing directory, or the plain reason why not.
-struct Resolved {
-  std::string path, why;
-};
-Resolved resolve_mountpoint(const std::string& path);
+// Absolute path of an existing directory.
+Result<std::string> resolve_mountpoint(const std::string& path);
 
-struct Mounted {
-  int fd = -1;      // another one for the same, O_NONBLOCK
-  std::string why;  // plain reason when fd < 0
-};
-// fuse_fd: of /dev/fuse; -1: it cannot be opened. With `fuseblk` it tries that type first.
-Mounted mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                   unsigned long flags, bool fuseblk, const std::string& more_data);
+// Returns a duplicate of `fuse_fd`, which is a descriptor of /dev/fuse, or -1 if that could not be
+// opened. With `fuseblk` it tries that type first.
+Result<int> mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
+                       unsigned long flags, bool fuseblk, const std::string& more_data);
 
 // "major:minor" of the topmost mount at this path when it is one of ours; empty otherwise. Reads
 // /proc/self/mountinfo, so it asks nothing of the mount.

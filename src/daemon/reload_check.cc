@@ -7,22 +7,23 @@
 
 namespace etcfs::daemon {
 
-std::string Daemon::check_settings(const std::string& uuid) {
+Result<void> Daemon::check_settings(const std::string& uuid) {
   for (const auto step : {&Daemon::open_device, &Daemon::connect, &Daemon::load_super})
-    if (std::string why = (this->*step)(); !why.empty()) return why;
+    ETCFS_CHECK((this->*step)());
   if (!run_name_.starts_with(uuid))
-    return "the settings name another filesystem than the mounted one";
+    return invalid("the settings name another filesystem than the mounted one");
   const auto mounted = input::read_mount_settings(config_.mountpoint);
   if (mounted && mounted->contains("cluster-id") && mounted->at("cluster-id") != "0" &&
       mounted->at("cluster-id") != std::to_string(handover_.cluster_id()))
-    return "the settings name another etcd cluster than that of the mount";
-  return fence_agent(config_, *kv_, *device_, Occasion::kReloadCheck).why;
+    return invalid("the settings name another etcd cluster than that of the mount");
+  ETCFS_CHECK(fence_agent(config_, *kv_, *device_, Occasion::kReloadCheck));
+  return {};
 }
 
-std::string check_reload(Config config, const std::string& uuid) {
+Result<void> check_reload(Config config, const std::string& uuid) {
   config.start_timeout = 5s;  // the supervisor waits for this check
   config.make_paths_absolute();
-  std::string why;
+  Result<void> why;
   rt::Runtime runtime;
   rt::Group group(runtime, "reload check");
   group.spawn([&] {

@@ -133,7 +133,8 @@ void Daemon::cannot_go_on(const std::string& why) {
 }
 
 int Daemon::run() {
-  const std::string why = start();
+  const Result<void> started = start();
+  const std::string why = started ? "" : started.message();
   if (!why.empty() && resumed_) cannot_go_on(why);
   if (!why.empty()) {
     stop();

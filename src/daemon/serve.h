@@ -21,8 +21,8 @@ enum ExitStatus {
 // Blocks the OS thread until the end. Signals must be blocked by the caller.
 int serve(Config config, Startup& startup, const Supervised& supervised);
 
-// Returns why a serving process could not continue a mount with these settings, or an empty string.
+// Fails if a serving process could not continue a mount with these settings.
 // `uuid` is that of the mounted filesystem in hexadecimal, or empty if it is unknown.
-std::string check_reload(Config config, const std::string& uuid);
+Result<void> check_reload(Config config, const std::string& uuid);
 
 }  // namespace etcfs::daemon

@@ -40,22 +40,21 @@ class Daemon {
 
   int run();                                            // in a fiber
   void on_signal(int signal);                           // outside any fiber
-  std::string check_settings(const std::string& uuid);  // in place of run(); see check_reload()
+  Result<void> check_settings(const std::string& uuid);  // in place of run(); see check_reload()
 
  private:
-  // Each returns the plain reason why not, or an empty string.
-  std::string serve_metrics();
-  std::string open_memory();
-  std::string open_device();
-  std::string lock_node_name();
-  std::string connect();
-  std::string check_vital_keys();
-  std::string load_super();
-  std::string choose_fence_agent();
-  std::string agree_on_fencing();
-  std::string start_node();
-  std::string start_session();
-  std::string start();
+  Result<void> serve_metrics();
+  Result<void> open_memory();
+  Result<void> open_device();
+  Result<void> lock_node_name();
+  Result<void> connect();
+  Result<void> check_vital_keys();
+  Result<void> load_super();
+  Result<void> choose_fence_agent();
+  Result<void> agree_on_fencing();
+  Result<void> start_node();
+  Result<void> start_session();
+  Result<void> start();
   Result<void> make_node();
   bool rejoin();
   void retire_node();
@@ -65,7 +64,7 @@ class Daemon {
   void fail_mount();
   void stay_failed();  // until the mount ends
   void wait_until_caches_expire(Time deadline);
-  std::string reopen_device(const meta::Super& super);
+  Result<void> reopen_device(const meta::Super& super);
   bool wait_for_device(const meta::Super& super);  // false: the mount ends
   [[noreturn]] void cannot_go_on(const std::string& why);
   void drop_pages_without_proof();  // a fiber, while a successor starts

@@ -29,16 +29,14 @@ void Daemon::wait_until_caches_expire(Time deadline) {
 }
 
 // A volume that is attached again is a new block device, and another volume may get its old name.
-std::string Daemon::reopen_device(const meta::Super& super) {
+Result<void> Daemon::reopen_device(const meta::Super& super) {
   auto opened = block::UringDevice::open(config_.device, {.allow_file = true});
-  if (!opened) return "it cannot be opened: " + std::string(reason_text(opened.error()));
+  if (!opened) return invalid("it cannot be opened: " + std::string(reason_text(opened.error())));
   if (const Result<void> same = block::verify_device(**opened, super); !same)
-    return std::string(reason_text(same.error()));
+    return invalid(std::string(reason_text(same.error())));
   if (!(*opened)->try_lock_node(config_.node).value_or(false))
-    return "it is locked under this node's name";
-  FenceChoice fence = fence_agent(config_, *kv_, **opened, Occasion::kMount);
-  if (!fence.why.empty()) return fence.why;
-  fence_ = std::move(fence);
+    return invalid("it is locked under this node's name");
+  ETCFS_TRY(fence_, fence_agent(config_, *kv_, **opened, Occasion::kMount));
   device_ = std::move(*opened);
   ETCFS_LOG_INFO("opened the device again", log::field("device", config_.device));
   return {};
@@ -46,8 +44,10 @@ std::string Daemon::reopen_device(const meta::Super& super) {
 
 bool Daemon::wait_for_device(const meta::Super& super) {
   for (std::string logged; !signalled_ && !gone_; rt::sleep_for(4 * kPoll)) {
-    const std::string why = is_readable(*device_) ? why_shut_out(config_) : reopen_device(super);
-    if (why.empty()) return true;
+    const Result<void> ready =
+        is_readable(*device_) ? check_not_shut_out(config_) : reopen_device(super);
+    if (ready) return true;
+    const std::string why = ready.message();
     if (std::exchange(logged, why) != why)
       ETCFS_LOG_WARN("waiting for the device before joining again", log::field("why", why));
   }
@@ -97,7 +97,7 @@ bool Daemon::rejoin() {
   for (Nanos pause = kLockRetry; wait_for_device(super); pause = std::min<Nanos>(2 * pause, 1s)) {
     fenced_ = false;
     const Result<void> started =
-        agree_on_fencing().empty() ? make_node() : Result<void>(Reason::kUnavailable);
+        agree_on_fencing() ? make_node() : Result<void>(Reason::kUnavailable);
     if (started) {
       ended_.reset();
       ended_journal_.clear();

@@ -76,25 +76,25 @@ std::string Daemon::etcd_failed(Reason reason) const {
          " cannot be used: " + (etcd_cause_.empty() ? fallback : etcd_cause_);
 }
 
-std::string Daemon::open_memory() {
-  if (std::string why = handover_.open(supervised_, config_.dirty_bytes); !why.empty()) return why;
+Result<void> Daemon::open_memory() {
+  ETCFS_CHECK(handover_.open(supervised_, config_.dirty_bytes));
   holders_.open(handover_.memory(), handover_.previous());
   handover_.losses()->on_loss([this] { note_loss(); });
   failed_ = handover_.previous() && handover_.previous()->get(MemoryFile::kFailed) != 0;
   return {};
 }
 
-std::string Daemon::open_device() {
+Result<void> Daemon::open_device() {
   auto device = open_when_present(config_.device, resumed_ ? Nanos{0} : config_.start_timeout);
   if (!device) {
     std::string why = "device " + config_.device + ": ";
     switch (device.error()) {
       case Reason::kInvalid:
-        return why + "neither a block device nor a regular file, or empty";
+        return invalid(why + "neither a block device nor a regular file, or empty");
       case Reason::kNotSupported:
-        return why + "no direct I/O in 4 KiB blocks";
+        return invalid(why + "no direct I/O in 4 KiB blocks");
       default:
-        return why + std::string(reason_text(device.error()));
+        return invalid(why + std::string(reason_text(device.error())));
     }
   }
   device_ = std::move(*device);
@@ -108,29 +108,29 @@ std::string Daemon::open_device() {
 // Without the lock nothing starts: it is what a successor takes for the proof that we have ended. A
 // predecessor that has just been killed may still have requests on the device. While a mount
 // changes its serving process the lock is free, and the name is not.
-std::string Daemon::lock_node_name() {
+Result<void> Daemon::lock_node_name() {
   const Time deadline = runtime_.now() + config_.ttl + 1s;
   for (;;) {
     const bool anothers = !resumed_ && RunRecord::is_anothers(run_name_);
     const Result<bool> taken =
         anothers ? Result<bool>(false) : device_->try_lock_node(config_.node);
     if (!taken)
-      return "device " + config_.device +
-             ": cannot be locked: " + std::string(reason_text(taken.error()));
+      return invalid("device " + config_.device +
+                     ": cannot be locked: " + std::string(reason_text(taken.error())));
     if (*taken) {
       if (!resumed_ || !config_.handover_dir.empty()) name_record_.make(run_name_);
       return {};
     }
     if (runtime_.now() >= deadline) {
-      return "node name '" + config_.node +
-             "' is in use: another process on this host has device " + config_.device +
-             " open under that name; stop it, or choose another --node";
+      return invalid("node name '" + config_.node +
+                     "' is in use: another process on this host has device " + config_.device +
+                     " open under that name; stop it, or choose another --node");
     }
     rt::sleep_for(kLockRetry);
   }
 }
 
-std::string Daemon::connect() {
+Result<void> Daemon::connect() {
   meta::EtcdOptions options;
   options.endpoints = config_.endpoints;
   options.ca_file = config_.ca_file;
@@ -143,46 +143,49 @@ std::string Daemon::connect() {
   // A diagnosis blocks the thread, which must keep running once there is a mount.
   if (!resumed_) options.explain = [this](const std::string& cause) { etcd_cause_ = cause; };
   auto kv = meta::connect(options);
-  if (!kv) return resumed_ ? etcd_failed(kv.error()) : etcd_cause_;
+  if (!kv) return invalid(resumed_ ? etcd_failed(kv.error()) : etcd_cause_);
   kv_ = std::move(*kv);
   return {};
 }
 
 // Before anything else is asked of etcd or written anywhere: is this the right device?
-std::string Daemon::load_super() {
+Result<void> Daemon::load_super() {
   const meta::Keys keys(config_.fs_name);
   const auto state =
       block::read_device_state(*kv_, keys, *device_, runtime_.now() + config_.start_timeout);
   if (!state && state.error() == Reason::kNotFound) {
-    if (resumed_) return no_way_on_ = "the filesystem is not in etcd any more";
-    return "etcd at " + endpoints_text(config_) + " has no filesystem '" + config_.fs_name +
-           "'; make it with etcfsctl mkfs if it is new. If its etcd was lost, do not run mkfs: "
-           "recover it with etcfsctl restore";
+    if (resumed_) return invalid(no_way_on_ = "the filesystem is not in etcd any more");
+    return invalid(
+        "etcd at " + endpoints_text(config_) + " has no filesystem '" + config_.fs_name +
+        "'; make it with etcfsctl mkfs if it is new. If its etcd was lost, do not run mkfs: "
+        "recover it with etcfsctl restore");
   }
-  if (!state && state.error() == Reason::kCorrupt) return damaged_key_text(keys.super(), config_);
-  if (!state && state.error() == Reason::kIo) return "device " + config_.device + " cannot be read";
-  if (!state) return etcd_failed(state.error());
+  if (!state && state.error() == Reason::kCorrupt)
+    return invalid(damaged_key_text(keys.super(), config_));
+  if (!state && state.error() == Reason::kIo)
+    return invalid("device " + config_.device + " cannot be read");
+  if (!state) return invalid(etcd_failed(state.error()));
   const meta::Super& super = state->super;
   if ((super.incompatible_features & meta::kRepairInProgress) != 0)
-    return "filesystem '" + config_.fs_name +
-           "' is being repaired; if that was interrupted, run etcfsctl fsck --repair " +
-           fsck_options(config_);
+    return invalid("filesystem '" + config_.fs_name +
+                   "' is being repaired; if that was interrupted, run etcfsctl fsck --repair " +
+                   fsck_options(config_));
   run_name_.clear();
   for (const unsigned char c : super.uuid) run_name_ += fmt::format("{:02x}", c);
   run_name_ += "-" + config_.node;
   if (resumed_) {
     uuid_ = handover_.predecessor()->uuid;
     if (super.uuid != uuid_)
-      return no_way_on_ = "another filesystem has the name '" + config_.fs_name + "' now";
+      return invalid(no_way_on_ = "another filesystem has the name '" + config_.fs_name + "' now");
   }
   if (!resumed_ && device_->size_bytes() >> kBlockShift < super.device_blocks)
-    return "device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
-           "': rescan the device if it has grown, or check the device path";
+    return invalid("device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
+                   "': rescan the device if it has grown, or check the device path");
   const block::DeviceVerdict verdict = state->verdict();
   if (verdict == block::DeviceVerdict::kStampDamaged && resumed_) return {};  // keep the mount
   if (verdict != block::DeviceVerdict::kMatches)
-    return "device " + config_.device + " " +
-           state->explain(config_.fs_name, fsck_options(config_));
+    return invalid("device " + config_.device + " " +
+                   state->explain(config_.fs_name, fsck_options(config_)));
   if (!state->stamps_enabled())
     ETCFS_LOG_INFO(
         "run etcfsctl upgrade to enable the detection of a stale device or restored etcd");
@@ -190,14 +193,15 @@ std::string Daemon::load_super() {
 }
 
 // Before the join, so that a refused mount leaves no dead node behind.
-std::string Daemon::check_vital_keys() {
+Result<void> Daemon::check_vital_keys() {
   if (resumed_) return {};
   const auto read = [this](const meta::RangeOp& op) {
     return kv_->range(op, Revision{}, runtime_.now() + config_.start_timeout);
   };
   const auto key = fs::find_damaged_vital_key(read, meta::Keys(config_.fs_name), config_.node);
-  if (!key) return key.error() == Reason::kNotFound ? "" : etcd_failed(key.error());
-  return key->empty() ? "" : damaged_key_text(*key, config_);
+  if (!key && key.error() != Reason::kNotFound) return invalid(etcd_failed(key.error()));
+  if (key && !key->empty()) return invalid(damaged_key_text(*key, config_));
+  return {};
 }
 
 NodeConfig Daemon::node_config() {
@@ -251,26 +255,28 @@ NodeConfig Daemon::node_config() {
   return node;
 }
 
-std::string Daemon::choose_fence_agent() {
-  fence_ = fence_agent(config_, *kv_, *device_, resumed_ ? Occasion::kResume : Occasion::kMount);
-  return fence_.why;
+Result<void> Daemon::choose_fence_agent() {
+  ETCFS_TRY(fence_,
+            fence_agent(config_, *kv_, *device_, resumed_ ? Occasion::kResume : Occasion::kMount));
+  return {};
 }
 
 // Before and after the join, since another node may be mounted at the same moment.
-std::string Daemon::agree_on_fencing() {
+Result<void> Daemon::agree_on_fencing() {
   const auto& before = handover_.predecessor();  // none since we can be succeeded ourselves
   if (before && !before->give_up) return {};     // we go on with its epoch
   const std::string all = meta::Keys(config_.fs_name).all("live");
   const auto reply = kv_->range({.key = all, .end = meta::prefix_end(all)}, Revision{},
                                 runtime_.now() + config_.start_timeout);
-  if (!reply) return etcd_failed(reply.error());
+  if (!reply) return invalid(etcd_failed(reply.error()));
   for (const meta::KeyValue& found : reply->kvs) {
     const auto name = meta::Keys(config_.fs_name).parse_node("live", found.key);
     const auto live = meta::decode_live(found.value);
     if (!name || !live || *name == config_.node) continue;
-    if (std::string why = why_not_together(fence_.said, live->fence_agent); !why.empty())
-      return no_way_on_ = "node '" + *name + "' is mounted with --fence-agent " +
-                          (live->fence_agent.empty() ? "none" : live->fence_agent) + ": " + why;
+    if (const auto fit = check_compatible_agents(fence_.said, live->fence_agent); !fit)
+      return invalid(no_way_on_ = "node '" + *name + "' is mounted with --fence-agent " +
+                                  (live->fence_agent.empty() ? "none" : live->fence_agent) + ": " +
+                                  fit.message());
   }
   return {};
 }
@@ -297,41 +303,43 @@ Result<void> Daemon::make_node() {
   return started;
 }
 
-std::string Daemon::start_node() {
+Result<void> Daemon::start_node() {
   const Result<void> started = make_node();
   if (started) {
     uuid_ = node_->super().uuid;
     if (node_->super().overwrite == meta::Overwrite::kInPlace) warn_about_io_timeouts(config_);
     return {};
   }
-  if (started.error() == Reason::kWrongDevice)
-    if (std::string why = load_super(); !why.empty()) return why;
+  if (started.error() == Reason::kWrongDevice) ETCFS_CHECK(load_super());
   if (fence_.agent && !fence_.agent->problem().empty())
-    return "--fence-agent pr: device " + config_.device + ": " + fence_.agent->problem();
+    return invalid("--fence-agent pr: device " + config_.device + ": " + fence_.agent->problem());
   switch (started.error()) {
     case Reason::kBusy:
-      return "node name '" + config_.node + "' is in use by a live process; choose another --node";
+      return invalid("node name '" + config_.node +
+                     "' is in use by a live process; choose another --node");
     case Reason::kWouldBlock:
-      return "node '" + config_.node +
-             "' is still being fenced; try again, or, if its last host is off or has rebooted, "
-             "confirm the fence with etcfsctl fenced " +
-             config_.node + input::connection_options(config_);
+      return invalid(
+          "node '" + config_.node +
+          "' is still being fenced; try again, or, if its last host is off or has rebooted, "
+          "confirm the fence with etcfsctl fenced " +
+          config_.node + input::connection_options(config_));
     case Reason::kNotSupported:
-      return "filesystem '" + config_.fs_name + "' has features that this version does not know";
+      return invalid("filesystem '" + config_.fs_name +
+                     "' has features that this version does not know");
     case Reason::kTimeout:
     case Reason::kUnavailable:
-      return etcd_failed(started.error());
+      return invalid(etcd_failed(started.error()));
     default:
-      return "node '" + config_.node +
-             "' does not start: " + std::string(reason_text(started.error())) + " (" +
-             std::string(reason_name(started.error())) + ")";
+      return invalid("node '" + config_.node +
+                     "' does not start: " + std::string(reason_text(started.error())) + " (" +
+                     std::string(reason_name(started.error())) + ")");
   }
 }
 
-std::string Daemon::start_session() {
-  Mounted mount;
+Result<void> Daemon::start_session() {
+  Result<int> mount = -1;
   if (resumed_) {
-    mount.fd = ::fcntl(supervised_.fuse_fd, F_DUPFD_CLOEXEC, 3);
+    mount = ::fcntl(supervised_.fuse_fd, F_DUPFD_CLOEXEC, 3);
   } else {
     warn_about_confinement();
     detach_dead_mounts(config_.mountpoint);
@@ -339,12 +347,13 @@ std::string Daemon::start_session() {
                        config_.mount.kernel_flags(), config_.mount.fuseblk,
                        config_.mount.kernel_data());
   }
-  if (mount.fd < 0) return "mount point " + config_.mountpoint + ": " + mount.why;
+  if (!mount || *mount < 0)
+    return invalid("mount point " + config_.mountpoint + ": " + (mount ? "" : mount.message()));
   if (!resumed_) {
     mounted_ = mounted_device(config_.mountpoint);
     mount_record_.make(mounted_);
     monitor_.listen_locally(mounted_);
-    kernel_.attach(mount.fd);  // before the first answer that the kernel may keep
+    kernel_.attach(*mount);  // before the first answer that the kernel may keep
   }
   if (!config_.handover_dir.empty() && mount_is_ours()) mount_record_.adopt(mounted_);
   const bool local_locks = handover_.choose_local_locks(config_.local_locks);
@@ -388,14 +397,15 @@ std::string Daemon::start_session() {
     session_->forget_filesystem();
   }
   if (failed_) session_->fail();
-  const Result<void> started = session_->start(mount.fd, [this] {
+  const Result<void> started = session_->start(*mount, [this] {
     gone_ = true;
     begin_to_end();
     changed_.notify_all();
   });
-  if (!started) return std::string("FUSE session: ") + std::string(reason_text(started.error()));
+  if (!started)
+    return invalid(std::string("FUSE session: ") + std::string(reason_text(started.error())));
   if (!session_->wait_ready(runtime_.now() + kReadyTimeout))
-    return "the kernel did not finish the mount";
+    return invalid("the kernel did not finish the mount");
   if (!resumed_) handover_.seal(*node_);
   if (paused) resume_session();
   if (stale) {
@@ -426,20 +436,22 @@ Monitor::Subject Daemon::monitored() const {
 }
 
 // Where another process has served the mount, it goes on without them rather than not at all.
-std::string Daemon::serve_metrics() {
+Result<void> Daemon::serve_metrics() {
   if (config_.metrics.empty()) return {};
-  const std::string why = monitor_.listen(config_.metrics);
-  if (why.empty()) return {};
-  if (!resumed_) return "--metrics: " + why;
+  const Result<void> listening = monitor_.listen(config_.metrics);
+  if (listening) return {};
+  const std::string why = listening.message();
+  if (!resumed_) return invalid("--metrics: " + why);
   ETCFS_LOG_WARN("cannot serve metrics; continuing without them", log::field("why", why));
   return {};
 }
 
-std::string Daemon::start() {
-  using Step = std::string (Daemon::*)();
-  if (std::string why = open_memory(); !why.empty()) return why;
+Result<void> Daemon::start() {
+  using Step = Result<void> (Daemon::*)();
+  ETCFS_CHECK(open_memory());
   if (resumed_ && !handover_.predecessor())
-    return no_way_on_ = "the recovery state of the previous serving process cannot be read";
+    return invalid(no_way_on_ =
+                       "the recovery state of the previous serving process cannot be read");
   beside_.spawn([] {
     for (;; rt::sleep_for(1s)) block::Buffer::trim(kMostTrimmed);
   });
@@ -455,7 +467,7 @@ std::string Daemon::start() {
                     &Daemon::check_vital_keys, &Daemon::load_super, &Daemon::lock_node_name,
                     &Daemon::choose_fence_agent, &Daemon::agree_on_fencing, &Daemon::start_node,
                     &Daemon::agree_on_fencing, &Daemon::start_session}) {
-    if (std::string why = (this->*step)(); !why.empty()) return why;
+    ETCFS_CHECK((this->*step)());
   }
   std::thread([] { block::Buffer::prepare(kPrepared); }).detach();  // layout: takes 50 ms
   return {};

@@ -78,8 +78,8 @@ int umount_helper(int argc, const char* const* argv) {
   if (::umount2(point.c_str(), asked->flags) != 0) {
     const int error = errno;
     if (error == EBUSY && asked->read_only_instead) {
-      const std::string why = remount_read_only(point);
-      return why.empty() ? 0 : fail(point, why.c_str(), kUmountFailed);
+      const Result<void> remounted = remount_read_only(point);
+      return remounted ? 0 : fail(point, remounted.message().c_str(), kUmountFailed);
     }
     return fail(point, error == EBUSY ? "target is busy" : std::strerror(error), kUmountFailed);
   }

@@ -109,14 +109,14 @@ void abort_if_hung(const std::string& mountpoint) {
   ::close(pin);
 }
 
-Resolved resolve_new_mountpoint(const std::string& path) {
+Result<std::string> resolve_new_mountpoint(const std::string& path) {
   const std::string point = canonical_path(path);
   if (is_ours_without_supervisor(point)) {
     if (hangs(point))
-      return {{},
-              "mount point " + path +
-                  ": the EtcFS mount there does not answer; if its node is dead, run umount -f -l"};
-    if (is_disconnected(point)) return {point, {}};
+      return invalid(
+          "mount point " + path +
+          ": the EtcFS mount there does not answer; if its node is dead, run umount -f -l");
+    if (is_disconnected(point)) return point;
   }
   return resolve_mountpoint(path);
 }

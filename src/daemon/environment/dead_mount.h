@@ -9,7 +9,7 @@
 namespace etcfs::daemon {
 
 // Like resolve_mountpoint(), but accepts a dead mount. Forks, so call it before any thread starts.
-Resolved resolve_new_mountpoint(const std::string& path);
+Result<std::string> resolve_new_mountpoint(const std::string& path);
 
 // Call this directly before mount(2). A start that fails earlier then leaves the dead mount in
 // place, and programs get errors instead of writing to the directory below it.

@@ -14,7 +14,6 @@
 #include <unistd.h>
 
 #include <cerrno>
-#include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <thread>
@@ -28,8 +27,6 @@ namespace {
 constexpr int kMaxLoopTries = 64;
 constexpr const char* kBackingFile = "etcfs-mount";  // as losetup shows it
 
-std::string failed(const std::string& step) { return step + ": " + std::strerror(errno); }
-
 // Changes the root and working directory of the calling thread.
 class Mounter {
  public:
@@ -40,25 +37,25 @@ class Mounter {
   Mounter(const Mounter&) = delete;
   Mounter& operator=(const Mounter&) = delete;
 
-  std::string mount(std::string source, const std::string& mountpoint, unsigned long flags,
-                    const std::string& data) {
-    if (!enter_private_directory()) return failed("private tmpfs");
-    if (!attach_loop_device()) return failed("loop device");
+  Result<void> mount(std::string source, const std::string& mountpoint, unsigned long flags,
+                     const std::string& data) {
+    if (!enter_private_directory()) return system_failure("private tmpfs");
+    if (!attach_loop_device()) return system_failure("loop device");
     if (!make_node(source)) {
       ETCFS_LOG_WARN("the source is not usable as a path: the mount table shows a loop device",
                      log::field("source", source));
       source = "/dev/" + loop_name_;
-      if (!make_node(source)) return failed("device node");
+      if (!make_node(source)) return system_failure("device node");
     }
     const char* target = mountpoint.c_str();
     if (source.starts_with('/')) {
       const int point = own(::open(target, O_PATH | O_DIRECTORY | O_CLOEXEC));
-      if (point < 0 || ::chroot(".") != 0 || ::fchdir(point) != 0) return failed("chroot");
+      if (point < 0 || ::chroot(".") != 0 || ::fchdir(point) != 0) return system_failure("chroot");
       target = ".";
     }
     const std::string options = data + ",blksize=4096";
     if (::mount(source.c_str(), target, kFuseblkType, flags, options.c_str()) != 0)
-      return failed("mount");
+      return system_failure("mount");
     return {};
   }
 
@@ -124,12 +121,12 @@ class Mounter {
 
 }  // namespace
 
-std::string mount_fuseblk(const std::string& source, const std::string& mountpoint,
-                          unsigned long flags, const std::string& data) {
-  std::string why;
-  const auto mount = [&] { why = Mounter().mount(source, mountpoint, flags, data); };
+Result<void> mount_fuseblk(const std::string& source, const std::string& mountpoint,
+                           unsigned long flags, const std::string& data) {
+  Result<void> mounted;
+  const auto mount = [&] { mounted = Mounter().mount(source, mountpoint, flags, data); };
   std::thread(mount).join();  // layout: needs a root and working directory of its own
-  return why;
+  return mounted;
 }
 
 }  // namespace etcfs::daemon

@@ -4,14 +4,15 @@
 
 #include <string>
 
+#include "base/result.h"
+
 namespace etcfs::daemon {
 
 inline constexpr const char* kFuseblkType = "fuseblk.etcfs";
 
 // Calls mount(2) on an empty loop device that the kernel frees with the mount. The mount table
-// shows `source`. `mountpoint` is absolute. Returns the step that failed and why, or an empty
-// string.
-std::string mount_fuseblk(const std::string& source, const std::string& mountpoint,
-                          unsigned long flags, const std::string& data);
+// shows `source`. `mountpoint` is absolute. A failure names its step.
+Result<void> mount_fuseblk(const std::string& source, const std::string& mountpoint,
+                           unsigned long flags, const std::string& data);
 
 }  // namespace etcfs::daemon

@@ -66,8 +66,8 @@ Monitor::Monitor(rt::Runtime& runtime, const Config& config, std::function<Subje
       stuck_check_(1s, [this] { tracker_.log_stuck_requests(); }) {}
 
 void Monitor::listen_locally(const std::string& device) {
-  if (const std::string why = local_.listen_unix(input::monitor_socket_path(device)); !why.empty())
-    ETCFS_LOG_WARN("etcfsctl top cannot reach this mount", log::field("why", why));
+  if (const auto listening = local_.listen_unix(input::monitor_socket_path(device)); !listening)
+    ETCFS_LOG_WARN("etcfsctl top cannot reach this mount", log::field("why", listening.message()));
 }
 
 std::string_view Monitor::refresh() {

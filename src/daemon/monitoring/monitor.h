@@ -26,8 +26,8 @@ class Monitor {
   // `config` outlives the monitor. `subject` must not block.
   Monitor(rt::Runtime& runtime, const Config& config, std::function<Subject()> subject);
 
-  // Serves /metrics, /healthz and /readyz. Returns an error message or an empty string.
-  std::string listen(const std::string& address) { return network_.listen(address); }
+  // Serves /metrics, /healthz and /readyz.
+  Result<void> listen(const std::string& address) { return network_.listen(address); }
   // Serves these and /status on the Unix socket of the mount MAJOR:MINOR. Logs a failure.
   void listen_locally(const std::string& device);
 

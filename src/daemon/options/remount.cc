@@ -19,7 +19,7 @@
 namespace etcfs::daemon {
 namespace {
 
-std::string error_text(int error) { return std::generic_category().message(error); }
+Err last_error() { return {Reason::kIo, std::generic_category().message(errno)}; }
 
 // Paths such as /dev/disk/by-id/x and /dev/sdb can name one file.
 bool same_value(const std::string& a, const std::string& b) {
@@ -30,23 +30,24 @@ bool same_value(const std::string& a, const std::string& b) {
   return !real.empty() && real == std::filesystem::canonical(b, ignored);
 }
 
-std::string refuse_changes(const Config& config, const input::MountSettings& current) {
+Result<void> refuse_changes(const Config& config, const input::MountSettings& current) {
   for (const auto& [name, wanted] : fixed_settings(config)) {
     const auto found = current.find(name);
     if (!config.given.contains(name) || found == current.end() || same_value(wanted, found->second))
       continue;
-    return fmt::format("a remount cannot change option '{}' from {} to {}; unmount and mount again",
-                       name, in_quotes(found->second), in_quotes(wanted));
+    return invalid(
+        fmt::format("a remount cannot change option '{}' from {} to {}; unmount and mount again",
+                    name, in_quotes(found->second), in_quotes(wanted)));
   }
   return {};
 }
 
 // The daemon replies to this request when the device and etcd have every acknowledged write.
-std::string make_durable(const std::string& mountpoint) {
+Result<void> make_durable(const std::string& mountpoint) {
   if (::getxattr(mountpoint.c_str(), fs::kSyncRequest, nullptr, 0) >= 0) return {};
   if (errno == EOPNOTSUPP || errno == ENODATA)
-    return "the running daemon is too old for that; upgrade it with SIGUSR2, or unmount";
-  return error_text(errno);
+    return invalid("the running daemon is too old for that; upgrade it with SIGUSR2, or unmount");
+  return last_error();
 }
 
 }  // namespace
@@ -64,38 +65,38 @@ bool already_mounted(const Config& config) {
          same_value(current["device"], config.device);
 }
 
-std::string remount(const Config& config, std::vector<std::string>& warnings) {
+Result<void> remount(const Config& config, std::vector<std::string>& warnings) {
   const std::string& point = config.mountpoint;
   const auto mount = input::mount_of_device(mounted_device(point));
-  if (!mount) return "no EtcFS filesystem is mounted there";
+  if (!mount) return invalid("no EtcFS filesystem is mounted there");
   if (const auto current = input::read_mount_settings(point); !current) {
     warnings.push_back(current.message() + "; only the kernel's mount flags are applied");
-  } else if (std::string why = refuse_changes(config, *current); !why.empty()) {
-    return why;
+  } else {
+    ETCFS_CHECK(refuse_changes(config, *current));
   }
   auto flags = config.mount.kernel_flags() | MS_REMOUNT;
   // mount(8) passes `async` on by leaving out `sync`.
   if (mount->sync && (flags & MS_SYNCHRONOUS) == 0)
-    return "a remount cannot change option 'sync'; repeat it, or unmount and mount again";
+    return invalid("a remount cannot change option 'sync'; repeat it, or unmount and mount again");
   const bool read_only = (flags & MS_RDONLY) != 0;
-  if (const std::string why = read_only ? make_durable(point) : ""; !why.empty())
-    return "earlier writes cannot be made durable: " + why;
+  if (read_only) ETCFS_CHECK(make_durable(point).context("earlier writes cannot be made durable"));
   if (::mount(nullptr, point.c_str(), nullptr, flags, config.mount.kernel_data().c_str()) != 0)
     return errno == EBUSY
-               ? "mount point is busy: files are open for writing, or deleted and still open"
-               : error_text(errno);
+               ? Err(Reason::kBusy,
+                     "mount point is busy: files are open for writing, or deleted and still open")
+               : last_error();
   // Programs could write until the kernel changed the flag.
-  if (const std::string why = read_only ? make_durable(point) : ""; !why.empty())
-    return "the mount is read-only now, but its last writes cannot be made durable: " + why;
-  return {};
+  if (!read_only) return {};
+  return make_durable(point).context(
+      "the mount is read-only now, but its last writes cannot be made durable");
 }
 
-std::string remount_read_only(const std::string& mountpoint) {
+Result<void> remount_read_only(const std::string& mountpoint) {
   // statvfs(3) and mount(2) use the same bits for all of these flags but nosymfollow.
   constexpr unsigned long kSameBits = MS_NOSUID | MS_NODEV | MS_NOEXEC | MS_SYNCHRONOUS;
   constexpr unsigned long kStatNoSymfollow = 0x2000;
   struct statvfs status {};
-  if (::statvfs(mountpoint.c_str(), &status) != 0) return error_text(errno);
+  if (::statvfs(mountpoint.c_str(), &status) != 0) return last_error();
   Config config;
   config.mountpoint = mountpoint;
   config.mount.flags = (status.f_flag & kSameBits) | MS_RDONLY;

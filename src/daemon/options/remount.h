@@ -13,10 +13,10 @@ bool already_mounted(const Config& config);
 
 // Replaces the kernel's flags of the mount on config.mountpoint. Options of the daemon may be
 // repeated, as fstab does, but not changed. A change to read-only returns when all writes are
-// durable. Returns the cause of a failure, or an empty string.
-std::string remount(const Config& config, std::vector<std::string>& warnings);
+// durable.
+Result<void> remount(const Config& config, std::vector<std::string>& warnings);
 
 // The same for `umount -r`: makes the mount read-only and keeps its other flags.
-std::string remount_read_only(const std::string& mountpoint);
+Result<void> remount_read_only(const std::string& mountpoint);
 
 }  // namespace etcfs::daemon

@@ -5,11 +5,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <cerrno>
-#include <cstring>
 #include <string>
 #include <utility>
 
+#include "base/result.h"
 #include "base/units.h"
 
 namespace etcfs::daemon {
@@ -34,18 +33,18 @@ class ReadyFile {
   ReadyFile(const ReadyFile&) = delete;
   ReadyFile& operator=(const ReadyFile&) = delete;
 
-  // Removes the file of a killed process. Returns why the path is unusable, or an empty string.
-  std::string reset() const {
+  // Removes the file of a killed process. Fails if the path is unusable.
+  Result<void> reset() const {
     if (path_.empty()) return {};
-    const std::string subject = "ready file " + path_ + ": ";
+    const std::string subject = "ready file " + path_;
     struct stat status {};
     if (::lstat(path_.c_str(), &status) != 0) {
       const std::string directory = path_.substr(0, path_.rfind('/') + 1) + ".";
-      return ::access(directory.c_str(), W_OK) == 0 ? "" : subject + std::strerror(errno);
+      return ::access(directory.c_str(), W_OK) == 0 ? Result<void>() : system_failure(subject);
     }
     if (!S_ISREG(status.st_mode) || status.st_size > 0)
-      return subject + "it exists and is not an empty file";
-    return ::unlink(path_.c_str()) == 0 ? "" : subject + std::strerror(errno);
+      return invalid(subject + ": it exists and is not an empty file");
+    return ::unlink(path_.c_str()) == 0 ? Result<void>() : system_failure(subject);
   }
 
   void create() {

@@ -116,18 +116,19 @@ struct HolderDirectory::Peers {
   bool complete = true;  // false: a holder has changed during the scan, or does not accept
 };
 
-std::string HolderDirectory::open(const std::string& path) {
-  const std::string subject = "handover directory " + path + ": ";
-  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return subject + std::strerror(errno);
+Result<void> HolderDirectory::open(const std::string& path) {
+  const std::string subject = "handover directory " + path;
+  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return system_failure(subject);
   directory_ = Fd(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   struct stat status {};
   if (directory_.get() < 0 || ::fstat(directory_.get(), &status) != 0)
-    return subject + std::strerror(errno);
+    return system_failure(subject);
   if (status.st_uid != 0 || (status.st_mode & (S_IWGRP | S_IWOTH)) != 0)
-    return subject + "root must own it, and no other user may write to it";
+    return invalid(subject + ": root must own it, and no other user may write to it");
   base_ = fmt::format("/proc/self/fd/{}/", directory_.get());
   const Fd lock(::open((base_ + kLockFile).c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));
-  return lock.get() < 0 ? subject + "cannot create its lock file: " + std::strerror(errno) : "";
+  if (lock.get() < 0) return system_failure(subject + ": cannot create its lock file");
+  return {};
 }
 
 bool HolderDirectory::try_lock() {

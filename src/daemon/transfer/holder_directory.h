@@ -10,6 +10,7 @@
 #include <set>
 #include <string>
 
+#include "base/result.h"
 #include "block/uring_files.h"
 #include "daemon/supervisor.h"
 
@@ -44,8 +45,8 @@ class HolderDirectory {
   HolderDirectory(const HolderDirectory&) = delete;
   HolderDirectory& operator=(const HolderDirectory&) = delete;
 
-  // Creates the directory if it is missing. Returns the cause of a failure, or an empty string.
-  std::string open(const std::string& path);
+  // Creates the directory if it is missing.
+  Result<void> open(const std::string& path);
 
   // Forked children share the lock, which is free when they too have closed their files.
   bool try_lock();

@@ -117,12 +117,12 @@ class Keeper {
 
 }  // namespace
 
-std::string keep_mount(const std::string& directory, const std::string& ready_file) {
-  if (::geteuid() != 0) return "--keep-mount needs root";
+Result<void> keep_mount(const std::string& directory, const std::string& ready_file) {
+  if (::geteuid() != 0) return invalid("--keep-mount needs root");
   HolderDirectory holders;
   ReadyFile ready(ready_file);
-  if (std::string why = holders.open(directory); !why.empty()) return why;
-  if (std::string why = ready.reset(); !why.empty()) return why;
+  ETCFS_CHECK(holders.open(directory));
+  ETCFS_CHECK(ready.reset());
   for (const int signal : {SIGHUP, SIGUSR2, SIGPIPE}) ::signal(signal, SIG_IGN);
   fuse::pin_mount_namespace();
   set_oom_score(kOomExempt);

@@ -4,9 +4,11 @@
 
 #include <string>
 
+#include "base/result.h"
+
 namespace etcfs::daemon {
 
-// Runs until it is told to stop. Returns why it cannot start, or an empty string.
-std::string keep_mount(const std::string& directory, const std::string& ready_file);
+// Runs until it is told to stop. Fails only at its start.
+Result<void> keep_mount(const std::string& directory, const std::string& ready_file);
 
 }  // namespace etcfs::daemon

@@ -49,7 +49,7 @@ std::string host_device_node(const std::string& path) {
 bool is_held_elsewhere(const std::string& directory) {
   constexpr int kLockTries = 100, kLockPauseMs = 10;
   static HolderDirectory holders;
-  if (!holders.open(directory).empty()) return false;
+  if (!holders.open(directory)) return false;
   for (int i = 0; i < kLockTries; i++, ::poll(nullptr, 0, kLockPauseMs)) {
     if (!holders.try_lock()) continue;
     if (const auto found = holders.fetch(); found.certain) return found.mount.has_value();
@@ -83,10 +83,10 @@ class SettingsCheck {
   [[noreturn]] static void run(const Config& config, const std::string& uuid) {
     ::prctl(PR_SET_PDEATHSIG, SIGKILL);
     fuse::keep_only_files({});
-    const std::string why = check_reload(config, uuid);
-    if (!why.empty()) ETCFS_LOG_WARN("cannot take the mount over yet", log::field("why", why));
+    const Result<void> fit = check_reload(config, uuid);
+    if (!fit) ETCFS_LOG_WARN("cannot take the mount over yet", log::field("why", fit.message()));
     std::fflush(nullptr);
-    ::_exit(why.empty() ? 0 : 1);
+    ::_exit(fit ? 0 : 1);
   }
 
   WallTimer::time_point next_try_;
@@ -98,8 +98,8 @@ class SettingsCheck {
 class Ownership {
  public:
   explicit Ownership(const Config& config) : config_(config), ready_(config.ready_file) {
-    for (const std::string& why : {holders_.open(config.handover_dir), ready_.reset()})
-      if (!why.empty()) fail(why);
+    for (const Result<void>& step : {holders_.open(config.handover_dir), ready_.reset()})
+      if (!step) fail(step.message());
   }
 
   // Waits for the lock. Returns the mount's descriptors, which are unset if there is no mount yet,
@@ -234,10 +234,10 @@ void abort_lost_mount(const Config& config) {
 
 }  // namespace
 
-std::string resolve_transferable_paths(Config& config) {
+Result<void> resolve_transferable_paths(Config& config) {
   const bool exists = ::mkdir(config.mountpoint.c_str(), 0755) == 0 || errno == EEXIST;
   const std::string point = exists ? canonical_path(config.mountpoint) : "";
-  if (point.empty()) return "mount point " + config.mountpoint + ": " + std::strerror(errno);
+  if (point.empty()) return system_failure("mount point " + config.mountpoint);
   config.mountpoint = point;
   config.device = host_device_node(config.device);
   return {};

@@ -9,8 +9,8 @@
 namespace etcfs::daemon {
 
 // Creates and resolves the mount point without a request to a mount there, which may have no
-// server, and selects the host's node of the device. Returns the cause of a failure, if any.
-std::string resolve_transferable_paths(Config& config);
+// server, and selects the host's node of the device.
+Result<void> resolve_transferable_paths(Config& config);
 
 // Like supervise(), but takes over the mount of `config.handover_dir` if there is one, and yields
 // it to a successor. Otherwise it calls `before_new_mount` and mounts.
