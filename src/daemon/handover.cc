@@ -81,7 +81,12 @@ Result<void> fit_to_address_space(std::uint64_t& dirty_bytes) {
   return {};
 }
 
-Result<void> Handover::open(const Supervised& supervised, std::uint64_t dirty_bytes) {
+std::size_t buffer_bytes_for(std::uint64_t dirty_bytes) {
+  const std::uint64_t wanted = std::max(kLeastBufferBytes, kBufferBytesPerDirtyByte * dirty_bytes);
+  return std::min(wanted, most_buffer_bytes());
+}
+
+Result<void> Handover::open(const Supervised& supervised) {
   int fd = supervised.memory[0];
   for (int i : {0, 1}) {
     auto file = MemoryFile::open(supervised.memory[i]);
@@ -90,8 +95,7 @@ Result<void> Handover::open(const Supervised& supervised, std::uint64_t dirty_by
     old_fd_ = supervised.memory[i];
     fd = supervised.memory[1 - i];
   }
-  const std::uint64_t wanted = std::max(kLeastBufferBytes, kBufferBytesPerDirtyByte * dirty_bytes);
-  memory_ = MemoryFile::create(fd, std::min(wanted, most_buffer_bytes()));
+  memory_ = MemoryFile::create(fd, buffer_bytes_);
   if (!memory_ && errno == EFBIG)
     return invalid(
         "the shared-memory journal exceeds the limit on the size of files (ulimit -f, "
@@ -101,7 +105,7 @@ Result<void> Handover::open(const Supervised& supervised, std::uint64_t dirty_by
   // The metadata quota needs nothing from the kernel, so a reload is enough for it.
   if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | meta::kFeatureMetadataQuota;
   memory_->set(Word::kMountFeatures, mount_features_);
-  block::Buffer::use_region(memory_->buffers());
+  if (memory_->buffers().data()) block::Buffer::use_region(memory_->buffers());  // not if simulated
   losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());
   if (!old_) return {};
 

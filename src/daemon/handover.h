@@ -25,10 +25,14 @@ void seal(MemoryFile& file, const Node& node, std::uint64_t number, bool stale =
 // if a node cannot run within that limit at all.
 Result<void> fit_to_address_space(std::uint64_t& dirty_bytes);
 
+// The room for buffers that a memory file needs.
+std::size_t buffer_bytes_for(std::uint64_t dirty_bytes);
+
 class Handover {
  public:
+  explicit Handover(std::size_t buffer_bytes) : buffer_bytes_(buffer_bytes) {}
   // Before any block::Buffer is allocated.
-  Result<void> open(const Supervised& supervised, std::uint64_t dirty_bytes);
+  Result<void> open(const Supervised& supervised);
   MemoryFile* memory() const { return memory_.get(); }
   const std::shared_ptr<const Predecessor>& predecessor() const { return predecessor_; }
   const MemoryFile* previous() const { return old_.get(); }  // until seal(); may be null
@@ -41,6 +45,7 @@ class Handover {
   void note_mount(const std::string& device);
   void note_proof(Time until);
   void note_failed();
+  bool inherits_failure() const { return old_ && old_->get(MemoryFile::kFailed) != 0; }
   void note_summary(const fs::MountSummary& summary);
   std::optional<fs::MountSummary> previous_summary() const;  // before seal()
   // The format features that this mount supports. The kernel learns of ACL support once, at mount,
@@ -54,6 +59,7 @@ class Handover {
   void note_cluster_id(std::uint64_t id);
 
  private:
+  const std::size_t buffer_bytes_;
   std::uint64_t mount_features_ = 0, cluster_id_ = 0;
   std::unique_ptr<MemoryFile> old_, memory_;
   std::unique_ptr<fs::LossLedger> losses_;

@@ -1,6 +1,4 @@
-// The life of one mount: builds what a node needs of the real world (device, etcd, kernel cache,
-// FUSE session) around the Node, serves until the mount is taken away, a signal comes or the node
-// is fenced, and takes all down in reverse.
+// The entry points of a serving process, and its exit statuses. See lifecycle/daemon.h.
 #pragma once
 
 #include "daemon/background.h"
@@ -19,7 +17,7 @@ enum ExitStatus {
 };
 
 // Blocks the OS thread until the end. Signals must be blocked by the caller.
-int serve(Config config, Startup& startup, const Supervised& supervised);
+int serve(const Config& config, Startup& startup, const Supervised& supervised);
 
 // Fails if a serving process could not continue a mount with these settings.
 // `uuid` is that of the mounted filesystem in hexadecimal, or empty if it is unknown.

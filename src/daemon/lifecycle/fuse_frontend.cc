@@ -1,0 +1,191 @@
+#include "daemon/lifecycle/fuse_frontend.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/mount.h>
+
+#include <cstdlib>
+
+#include "base/log.h"
+#include "daemon/environment/confinement.h"
+#include "daemon/environment/dead_mount.h"
+#include "daemon/mount.h"
+#include "daemon/options/long_options.h"
+#include "input/mounts.h"
+
+namespace etcfs::daemon {
+namespace {
+
+constexpr unsigned kReadAheadKib = 8192;
+constexpr unsigned kSyncfsMinor = 45;  // FUSE protocol of Linux 6.18
+constexpr Nanos kInitTimeout = 10s;
+
+// For tests; see SessionOptions.
+unsigned die_one_in() {
+  const char* text = std::getenv("ETCFS_TEST_DIE_ONE_IN");
+  return text ? static_cast<unsigned>(std::strtoul(text, nullptr, 10)) : 0;
+}
+
+}  // namespace
+
+bool FuseFrontend::is_connected() const {
+  pollfd connection{d_.supervised.fuse_fd, 0, 0};
+  return !d_.state.unmounted() && ::poll(&connection, 1, 0) == 0;  // POLLERR: it was unmounted
+}
+
+// FUSE does not tell a daemon about a remount.
+bool FuseFrontend::read_only() const {
+  const auto entry = input::mount_of_device(device_);
+  return entry ? entry->read_only : (d_.config.mount.flags & MS_RDONLY) != 0;
+}
+
+Result<void> FuseFrontend::prepare() {
+  holders_.open(d_.handover.memory(), d_.handover.previous());
+  if (resumed()) {
+    kernel_.attach(d_.supervised.fuse_fd);
+    device_ = d_.handover.predecessor()->mount;
+    record_.find(device_);
+    if (is_connected()) d_.monitor.listen_locally(device_);
+  }
+  if (d_.config.metrics.empty()) return {};
+  const Result<void> listening = d_.monitor.listen(d_.config.metrics);
+  if (listening || !resumed()) return listening.context("--metrics");
+  ETCFS_LOG_WARN("cannot serve metrics; continuing without them",
+                 log::field("why", listening.message()));
+  return {};
+}
+
+void FuseFrontend::invalidate_inherited_pages() {
+  const std::shared_ptr<const Predecessor> before = d_.handover.predecessor();
+  if (auto summary = d_.handover.previous_summary())
+    standby_ = std::make_unique<fuse::Standby>(d_.supervised.fuse_fd, d_.supervised.request_journal,
+                                               std::move(*summary), before->fs);
+  kernel_.invalidate_all(before->fs.pages);
+}
+
+Result<int> FuseFrontend::mount_anew() {
+  const Config& config = d_.config;
+  warn_about_confinement();
+  detach_dead_mounts(config.mountpoint);
+  ETCFS_TRY(const int fd, mount_fuse(d_.supervised.fuse_fd, config.mountpoint, config.source,
+                                     config.mount.kernel_flags(), config.mount.fuseblk,
+                                     config.mount.kernel_data()));
+  device_ = mounted_device(config.mountpoint);
+  record_.make(device_);
+  d_.monitor.listen_locally(device_);
+  kernel_.attach(fd);  // before the first reply that the kernel may cache
+  return fd;
+}
+
+void FuseFrontend::record_settings(bool local_locks) const {
+  input::MountSettings settings = fixed_settings(d_.config);
+  settings["localflocks"] = local_locks ? "true" : "false";
+  settings["cluster-id"] = std::to_string(d_.handover.cluster_id());
+  if (!input::record_mount_settings(device_, settings))
+    ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
+}
+
+Result<void> FuseFrontend::mount(fs::Filesystem& fs) {
+  const Config& config = d_.config;
+  Handover& handover = d_.handover;
+  if (resumed()) {
+    session_fd_ = ::fcntl(d_.supervised.fuse_fd, F_DUPFD_CLOEXEC, 3);
+    if (session_fd_ < 0) return system_failure("mount point " + config.mountpoint);
+  } else {
+    ETCFS_TRY(session_fd_, mount_anew().context("mount point " + config.mountpoint));
+  }
+  if (!config.handover_dir.empty() && is_connected()) record_.adopt(device_);
+  const bool local_locks = handover.choose_local_locks(config.local_locks);
+  if (local_locks) ETCFS_LOG_INFO("localflocks: advisory locks do not exclude other nodes");
+  record_settings(local_locks);
+  standby_.reset();
+  handover.note_mount(device_);
+  handover.note_summary(fs.summary());
+  kernel_.set_mount({config.mountpoint, device_});
+  holders_.set_mount(device_);
+  session_ = std::make_unique<fuse::Session>(
+      d_.runtime, fs,
+      fuse::SessionOptions{.readdirplus = config.mount.readdirplus,
+                           .soft = config.soft(),
+                           .memory = handover.memory(),
+                           .request_journal = d_.supervised.request_journal,
+                           .losses = handover.losses(),
+                           .tracker = &d_.monitor.tracker(),
+                           .holders = &holders_,
+                           .fuseblk = config.mount.fuseblk,
+                           .local_locks = local_locks,
+                           .die_one_in = die_one_in()});
+  if (resumed()) session_->go_on(handover.init_request());
+  summary_refresh_.emplace(1s, [this] {
+    if (!d_.state.stopping()) d_.handover.note_summary(session_->summary());
+  });
+  return {};
+}
+
+Result<void> FuseFrontend::serve() {
+  ETCFS_CHECK(
+      session_->start(session_fd_, [this] { d_.state.note_unmounted(); }).context("FUSE session"));
+  if (!session_->wait_ready(rt::now() + kInitTimeout))
+    return Err(Reason::kTimeout, "the kernel did not finish the mount");
+  const fuse::KernelFeatures& features = session_->kernel();
+  kernel_.set_expire_entries(features.expire_entries);
+  kernel_.set_protocol_minor(features.minor);
+  kernel_.set_maps_direct(features.maps_direct);
+  if (!features.expire_entries || !features.killpriv_v2)
+    ETCFS_LOG_WARN("an old kernel: sharing directories and writing will be slower",
+                   log::field("fuse", features.minor));
+  if (resumed()) return {};
+  if (features.minor < kSyncfsMinor)
+    ETCFS_LOG_WARN("before Linux 6.18, sync and syncfs do not wait for EtcFS: use etcfsctl sync");
+  set_read_ahead(device_, kReadAheadKib);
+  return {};
+}
+
+void FuseFrontend::resume(fs::Filesystem& fs) {
+  const fs::StoppedHolders stopped = holders_.stop(
+      fs.lost_locks(), [this](fs::Handle handle) { return session_->is_closing(handle); });
+  fs.note_stopped(stopped);
+  session_->resume(fs, /*fail_changes=*/stopped.unidentified);
+}
+
+// A holder that is not found needs no alarm, because all its calls fail.
+void FuseFrontend::kill_lock_holders(fs::Filesystem& fs) {
+  holders_.stop(fs.locked_handles(), [](fs::Handle) { return true; });
+}
+
+void FuseFrontend::fail() {
+  if (session_) session_->fail();
+}
+
+void FuseFrontend::refuse(Reason reason) {
+  if (session_) session_->refuse(reason);
+}
+
+void FuseFrontend::release_unmount() {
+  if (session_) session_->hold_unmount(false);
+}
+
+void FuseFrontend::unmount(bool force) {
+  if (device_.empty() || d_.state.unmounted()) return;
+  release_unmount();  // this process is the one that waits
+  if (!daemon::unmount(d_.runtime, d_.config.mountpoint, device_, force))
+    ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");
+  if (session_) session_->hold_unmount(true);
+}
+
+void FuseFrontend::stop() {
+  if (session_) session_->stop();
+  kernel_.detach();
+  if (!session_) return;
+  const auto& n = session_->counters();
+  ETCFS_LOG_INFO("ended", log::field("node", d_.config.node), log::field("requests", n.requests),
+                 log::field("reads", n.reads), log::field("fibers", n.fibers));
+  session_.reset();
+}
+
+// If our mount is gone, another one may have its place and its device number.
+void FuseFrontend::abort() {
+  if (is_connected()) abort_mount(d_.config.mountpoint, device_);
+}
+
+}  // namespace etcfs::daemon
