@@ -74,6 +74,38 @@ static int refuse_reload(std::string_view why) {
   return 1;
 }
 
+static int run_supervisor(Config& config, Startup& startup, const Program& program,
+                          const std::optional<Continued>& before) {
+  etcfs::log::set_level(config.log_level);
+  set_process_limits();
+  etcfs::economize_address_space();
+  if (const auto fitted = fit_to_address_space(config.dirty_bytes); !fitted)
+    startup.fail(fitted.message(), kFailedToStart);
+
+  // All threads inherit this mask; the runtime reads the signals from a descriptor. SIGUSR2 is the
+  // supervisor's, and one that comes while it becomes another program must not end that.
+  sigset_t signals;
+  sigemptyset(&signals);
+  for (int s : {SIGTERM, SIGINT, SIGHUP, SIGUSR2}) sigaddset(&signals, s);
+  ::sigprocmask(SIG_BLOCK, &signals, nullptr);
+  for (int s : {SIGPIPE, SIGXFSZ}) ::signal(s, SIG_IGN);
+
+  Supervision how;
+  how.serve = [&](const Supervised& supervised) { return serve(config, startup, supervised); };
+  how.reopen_log = [&] {
+    if (startup.background()) redirect_to_log(config.log_file);
+  };
+  how.can_upgrade = [&](const Supervised& supervised) {
+    return program.can_replace_us(supervised);
+  };
+  how.upgrade = [&](const Supervised& supervised) {
+    program.become(supervised, config.mountpoint, config.node, startup.background());
+  };
+  if (before) how.left = before->supervised;
+  if (config.handover_dir.empty()) return supervise(startup, how);
+  return supervise_transferable(config, how, [&] { check_mountpoint(config, kFailedToStart); });
+}
+
 int main(int argc, char** argv) {
   if (argc > 0 && (std::string_view(argv[0]).ends_with("umount.fuse.etcfs") ||
                    std::string_view(argv[0]).ends_with("umount.fuseblk.etcfs")))
@@ -117,32 +149,5 @@ int main(int argc, char** argv) {
   } else {
     startup = prepare(config);
   }
-  etcfs::log::set_level(config.log_level);
-  set_process_limits();
-  etcfs::economize_address_space();
-  if (const auto fitted = fit_to_address_space(config.dirty_bytes); !fitted)
-    startup.fail(fitted.message(), kFailedToStart);
-
-  // All threads inherit this mask; the runtime reads the signals from a descriptor. SIGUSR2 is the
-  // supervisor's, and one that comes while it becomes another program must not end that.
-  sigset_t signals;
-  sigemptyset(&signals);
-  for (int s : {SIGTERM, SIGINT, SIGHUP, SIGUSR2}) sigaddset(&signals, s);
-  ::sigprocmask(SIG_BLOCK, &signals, nullptr);
-  for (int s : {SIGPIPE, SIGXFSZ}) ::signal(s, SIG_IGN);
-
-  Supervision how;
-  how.serve = [&](const Supervised& supervised) { return serve(config, startup, supervised); };
-  how.reopen_log = [&] {
-    if (startup.background()) redirect_to_log(config.log_file);
-  };
-  how.can_upgrade = [&](const Supervised& supervised) {
-    return program.can_replace_us(supervised);
-  };
-  how.upgrade = [&](const Supervised& supervised) {
-    program.become(supervised, config.mountpoint, config.node, startup.background());
-  };
-  if (before) how.left = before->supervised;
-  if (config.handover_dir.empty()) return supervise(startup, how);
-  return supervise_transferable(config, how, [&] { check_mountpoint(config, kFailedToStart); });
+  return run_supervisor(config, startup, program, before);
 }

@@ -183,8 +183,8 @@ struct Node::Impl {
     return {};
   }
 
-  Result<void> start() {
-    ETCFS_CHECK(load_super());
+  // Joins and starts the commit stream.
+  Result<cluster::Membership::Joined> start_membership() {
     // Before the join: from then on the first beat must not be late.
     meta::CommitStream::Limits limits;
     const Predecessor* before = config.predecessor.get();
@@ -220,19 +220,12 @@ struct Node::Impl {
     if (same && super.uuid != uuid) same = Reason::kWrongDevice;
     if (!same) {
       if (!config.predecessor) (void)membership->leave();
-      return same;
+      return same.failure();
     }
-    ETCFS_CHECK(enter_device());
-    ETCFS_CHECK(start_stamper());
-    // What is read from here on, arenas above all, is as the predecessor has left it.
-    if (generation != 0) ETCFS_CHECK(stream->sync());
-    config.locks.generation = config.fs.generation = generation;
-    config.fs.copies_last = config.membership.ttl;
-    config.fs.in_place_grace = config.locks.in_place_grace;
-    locks = std::make_unique<cluster::LockService>(kv, keys, *guard, *stream, *membership,
-                                                   grant_loader, config.locks);
-    fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,
-                                                      config.fence_agent, config.fencing);
+    return joined;
+  }
+
+  Result<void> start_space(const std::vector<Epoch>& proven_dead) {
     // Others may have seen the device grow before this host does.
     meta::Super here = super;
     here.device_blocks = std::min(super.device_blocks, device_blocks);
@@ -246,9 +239,27 @@ struct Node::Impl {
       space->set_discard([this](block::DeviceRange range) {
         return device.discard(range.block << kBlockShift, range.blocks << kBlockShift);
       });
-    ETCFS_CHECK(space->start(joined.proven_dead));
+    ETCFS_CHECK(space->start(proven_dead));
     growth = std::make_unique<block::Growth>(kv, keys, *guard, device, *space, super);
     growth->start();
+    return {};
+  }
+
+  Result<void> start() {
+    ETCFS_CHECK(load_super());
+    ETCFS_TRY(const auto joined, start_membership());
+    ETCFS_CHECK(enter_device());
+    ETCFS_CHECK(start_stamper());
+    // What is read from here on, arenas above all, is as the predecessor has left it.
+    if (generation != 0) ETCFS_CHECK(stream->sync());
+    config.locks.generation = config.fs.generation = generation;
+    config.fs.copies_last = config.membership.ttl;
+    config.fs.in_place_grace = config.locks.in_place_grace;
+    locks = std::make_unique<cluster::LockService>(kv, keys, *guard, *stream, *membership,
+                                                   grant_loader, config.locks);
+    fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,
+                                                      config.fence_agent, config.fencing);
+    ETCFS_CHECK(start_space(joined.proven_dead));
     care = std::make_unique<cluster::EtcdCare>(kv, keys, *guard, *membership, config.etcd);
     care->start();
     fs = std::make_unique<fs::Filesystem>(fs::Filesystem::Deps{.kv = kv,
@@ -280,7 +291,8 @@ struct Node::Impl {
     start_scrubber();
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
-                   log::field("epoch", joined.epoch.v), log::field("txn_ops", limits.txn_ops));
+                   log::field("epoch", joined.epoch.v),
+                   log::field("txn_ops", stream->limits().txn_ops));
     return {};
   }
 

@@ -50,13 +50,17 @@ time_t now_s() {
 // dies by itself may do so again on what is there.
 class Crashes {
  public:
-  bool too_many(int signal, std::uint64_t served) {
-    in_a_row_ = std::exchange(served_, served) != served ? 0 : in_a_row_ + 1;
+  // Tells the next process of this crash. Returns whether a process has served since the last one.
+  bool record(int signal, std::uint64_t served, Supervised& next) {
+    const bool has_served = std::exchange(served_, served) != served;
+    in_a_row_ = has_served ? 0 : in_a_row_ + 1;
+    next.crashes = has_served ? 1 : next.crashes + 1;
     if (signal != SIGKILL) {
       when_.push_back(now_s());
       while (when_.front() + kCrashesWithinS < when_.back()) when_.pop_front();
     }
-    return in_a_row_ >= kCrashes || (signal != SIGKILL && when_.size() >= kCrashes);
+    next.give_up = in_a_row_ >= kCrashes || (signal != SIGKILL && when_.size() >= kCrashes);
+    return has_served;
   }
 
  private:
@@ -248,7 +252,6 @@ int supervise(Startup& startup, const Supervision& how) {
   };
   Crashes crashes;
   Told told;
-  std::uint64_t served_before = 0;
   for (bool first = true;; first = false) {
     supervised.last_try = told.signal != 0 && now_s() - told.when >= kPatienceS;
     supervised.goes_on = last_to_serve(supervised) != 0;
@@ -296,11 +299,7 @@ int supervise(Startup& startup, const Supervision& how) {
       return kSignalStatus + WTERMSIG(status);
     }
     // The patience is with those that cannot start, not with one that was busy ending.
-    if (told.signal != 0 && served != served_before) told.when = now_s();
-    if (served != served_before) supervised.crashes = 0;
-    supervised.crashes++;
-    served_before = served;
-    supervised.give_up = crashes.too_many(WTERMSIG(status), served);
+    if (crashes.record(WTERMSIG(status), served, supervised)) told.when = now_s();
     ETCFS_LOG_WARN("the serving process has died; another one is starting",
                    log::field("signal", WTERMSIG(status)), log::field("pid", child.pid));
   }
