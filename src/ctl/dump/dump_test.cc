@@ -109,7 +109,6 @@ struct RestoreSetup {
 
 // Also checks that the files use each block of the data file exactly once.
 Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
-  Failure failure;
   std::string data, table;
   std::vector<int> unused;  // by block
   const auto append = [&](std::string_view bytes) -> Result<void> {
@@ -123,7 +122,7 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     return {};
   };
   Warnings warnings;
-  Restorer restorer({append, punch}, {}, failure, warnings);
+  Restorer restorer({append, punch}, {}, warnings);
   if (setup.base && !restorer.load_base(*setup.base, {setup.base_id})) return {"bad base"};
   restorer.enforce(setup.limit);
   const auto source = [&stream](std::span<char> buffer) -> Result<std::size_t> {
@@ -131,9 +130,9 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     stream.remove_prefix(size);
     return size;
   };
-  if (!read_streams(source, restorer, failure, warnings)) {
-    EXPECT_NE(failure.message(), "");
-    return {failure.message()};
+  if (const Result<void> read = read_streams(source, restorer, warnings); !read) {
+    EXPECT_TRUE(read.failure().has_message());
+    return {read.message()};
   }
   EXPECT_TRUE(restorer.write_manifest(
       [&](std::string_view part) { return table += part, Result<void>(); }));
@@ -301,18 +300,21 @@ std::string dump(Model& model, volume::Manifest& snapshot, int number,
                  volume::Manifest* base = nullptr, std::string* error = nullptr) {
   const auto name = [](int n) { return SnapshotName{std::to_string(n), fmt::format("s{}", n)}; };
   std::string stream;
-  Failure failure;
-  StreamWriter writer([&](std::string_view part) { return stream += part, Result<void>(); },
-                      failure);
+  StreamWriter writer([&](std::string_view part) { return stream += part, Result<void>(); });
   const DumpSource source{model.device,
                           snapshot,
                           base,
                           {name(number), base ? name(number - 1) : SnapshotName()},
                           [](auto, auto) { return Result<void>(); }};
-  const int status =
-      in_runtime([&] { return write_dump(source, writer, failure) && writer.finish() ? 0 : 1; });
-  EXPECT_EQ(status, error ? 1 : 0) << failure.message();
-  if (error) *error = failure.message();
+  Result<void> done;
+  in_runtime([&] {
+    const Result<DumpTotals> totals = write_dump(source, writer);
+    done = totals ? writer.finish() : totals.failure();
+    return 0;
+  });
+  const std::string message = done ? "" : done.message();
+  EXPECT_EQ(done.has_value(), error == nullptr) << message;
+  if (error) *error = message;
   return stream;
 }
 

@@ -23,8 +23,7 @@ constexpr std::uint64_t kMemberBytes = 3 * kTarBlock;
 // Reads the data of many members at once, and passes everything to the writer in its order.
 class ReadAhead {
  public:
-  ReadAhead(block::Device& device, StreamWriter& writer, Failure& failure)
-      : device_(device), writer_(writer), failure_(failure) {}
+  ReadAhead(block::Device& device, StreamWriter& writer) : device_(device), writer_(writer) {}
 
   Result<void> add(Change change) {
     const std::size_t bytes = kTarBlock + change.path.size();
@@ -120,9 +119,9 @@ class ReadAhead {
       read.buffer = block::Buffer::scratch(bytes);
       const auto done =
           device_.read(read.range.block << kBlockShift, read.buffer.span().first(bytes));
-      if (!done)
-        batch.result = failure_.set("cannot read block " + std::to_string(read.range.block) +
-                                    " of the device: " + std::string(reason_text(done.error())));
+      if (!done && batch.result)
+        batch.result = invalid("cannot read block " + std::to_string(read.range.block) +
+                               " of the device: " + std::string(reason_text(done.error())));
     }
   }
 
@@ -150,7 +149,6 @@ class ReadAhead {
 
   block::Device& device_;
   StreamWriter& writer_;
-  Failure& failure_;
   std::unique_ptr<Batch> filling_ = std::make_unique<Batch>();
   std::deque<std::unique_ptr<Batch>> reading_;
 };
@@ -230,13 +228,12 @@ Difference compare_data(const meta::Inode& before, const meta::Inode& after) {
 
 class Dumper {
  public:
-  Dumper(const DumpSource& source, StreamWriter& writer, Failure& failure)
+  Dumper(const DumpSource& source, StreamWriter& writer)
       : source_(source),
         snapshot_(source.snapshot),
         base_(source.base),
         writer_(writer),
-        failure_(failure),
-        output_(source.device, writer, failure) {}
+        output_(source.device, writer) {}
 
   Result<DumpTotals> run() {
     Header header = source_.header;
@@ -261,7 +258,7 @@ class Dumper {
     ETCFS_CHECK(output_.flush());
     // A restore would refuse the stream, so it must not replace an earlier dump.
     if (reached_ != header.usage.inodes)
-      return failure_.set(
+      return invalid(
           fmt::format("the volume is damaged: it has {} inodes, but its entries lead to {}; run "
                       "etcfsctl check",
                       header.usage.inodes, reached_));
@@ -332,7 +329,7 @@ class Dumper {
         ETCFS_TRY(auto entries, list(manifest, directory.dirent.ino, position));
         for (Entry& entry : entries) {
           if (path.size() + entry.name.size() > kMaxPathBytes)
-            return failure_.set("a path below " + in_quotes(path) + " is longer than 256 KiB");
+            return invalid("a path below " + in_quotes(path) + " is longer than 256 KiB");
           if (entry.dirent.type == DT_DIR)
             stack.push_back({path.size(), std::move(entry)});
           else
@@ -448,7 +445,6 @@ class Dumper {
   Manifest& snapshot_;
   Manifest* const base_;
   StreamWriter& writer_;
-  Failure& failure_;
   ReadAhead output_;
   DumpTotals totals_;
   std::vector<Moved> moved_;  // ascending
@@ -459,8 +455,8 @@ class Dumper {
 
 }  // namespace
 
-Result<DumpTotals> write_dump(const DumpSource& source, StreamWriter& writer, Failure& failure) {
-  return Dumper(source, writer, failure).run();
+Result<DumpTotals> write_dump(const DumpSource& source, StreamWriter& writer) {
+  return Dumper(source, writer).run();
 }
 
 }  // namespace etcfs::ctl::dump

@@ -23,6 +23,6 @@ struct DumpTotals {
 
 // Writes all but the end of the stream. The caller must check that the snapshots still exist
 // before it calls writer.finish(). Blocks.
-Result<DumpTotals> write_dump(const DumpSource& source, StreamWriter& writer, Failure& failure);
+Result<DumpTotals> write_dump(const DumpSource& source, StreamWriter& writer);
 
 }  // namespace etcfs::ctl::dump

@@ -16,11 +16,11 @@ namespace {
 
 constexpr int kPipeBytes = 1 << 20;
 
-Reason system_failure(Failure& failure, std::string_view action, std::string_view name) {
+Err file_failure(std::string_view action, std::string_view name) {
   const bool stale = errno == ESTALE;
   std::string cause = std::generic_category().message(errno);
   if (stale) cause += "; if the node was fenced, run the command again";
-  return failure.set(fmt::format("cannot {} {}: {}", action, name, cause));
+  return invalid(fmt::format("cannot {} {}: {}", action, name, cause));
 }
 
 struct stat status_of(int fd) {
@@ -48,26 +48,26 @@ bool holds_etcfs(const std::string& path) {
 
 }  // namespace
 
-Result<File> File::open_input(const std::string& path, Failure& failure) {
+Result<File> File::open_input(const std::string& path) {
   const bool standard = path.empty() || path == "-";
   const std::string name = standard ? "standard input" : path;
   const Waiting waiting("a writer of " + name);  // of a FIFO
   block::Fd fd =
       standard ? duplicate(STDIN_FILENO) : block::Fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  if (fd.get() < 0) return system_failure(failure, "open", name);
+  if (fd.get() < 0) return file_failure("open", name);
   if (::isatty(fd.get()) == 1)
-    return failure.set(name + " is a terminal: pass --file, or redirect the input");
+    return invalid(name + " is a terminal: pass --file, or redirect the input");
   ::fcntl(fd.get(), F_SETPIPE_SZ, kPipeBytes);
   ::posix_fadvise(fd.get(), 0, 0, POSIX_FADV_SEQUENTIAL);
-  return File(std::move(fd), name, failure);
+  return File(std::move(fd), name);
 }
 
-Result<File> File::open_unlinked(const std::string& directory, int flags, Failure& failure) {
+Result<File> File::open_unlinked(const std::string& directory, int flags) {
   block::Fd fd(::open(directory.c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC | flags, 0600));
   if (fd.get() < 0 && errno == EOPNOTSUPP)
-    return failure.set("restoring a volume needs O_TMPFILE, which FUSE has since Linux 6.1");
-  if (fd.get() < 0) return system_failure(failure, "create a temporary file in", directory);
-  return File(std::move(fd), directory, failure);
+    return invalid("restoring a volume needs O_TMPFILE, which FUSE has since Linux 6.1");
+  if (fd.get() < 0) return file_failure("create a temporary file in", directory);
+  return File(std::move(fd), directory);
 }
 
 Result<std::size_t> File::read(std::span<char> buffer) {
@@ -75,7 +75,7 @@ Result<std::size_t> File::read(std::span<char> buffer) {
   for (;;) {
     const ssize_t got = ::read(fd(), buffer.data(), buffer.size());
     if (got >= 0) return static_cast<std::size_t>(got);
-    if (!may_retry(fd(), POLLIN)) return failed("read");
+    if (!may_retry(fd(), POLLIN)) return file_failure("read", name_);
   }
 }
 
@@ -86,7 +86,7 @@ Result<void> File::write(std::string_view bytes) {
     if (done > 0)
       bytes.remove_prefix(static_cast<std::size_t>(done));
     else if (!may_retry(fd(), POLLOUT))
-      return failed("write to");
+      return file_failure("write to", name_);
   }
   return {};
 }
@@ -95,12 +95,12 @@ Result<void> File::punch(meta::DeviceRange blocks) {
   while (::fallocate(fd(), FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
                      static_cast<off_t>(blocks.block << kBlockShift),
                      static_cast<off_t>(blocks.blocks << kBlockShift)) != 0)
-    if (errno != EINTR) return failed("free replaced data in");
+    if (errno != EINTR) return file_failure("free replaced data in", name_);
   return {};
 }
 
 Result<void> File::sync() {
-  return ::fsync(fd()) == 0 || errno == EINVAL ? Result<void>() : failed("write to");
+  return ::fsync(fd()) == 0 || errno == EINVAL ? Result<void>() : file_failure("write to", name_);
 }
 
 Ino File::ino() const { return Ino(status_of(fd()).st_ino); }
@@ -108,10 +108,6 @@ Ino File::ino() const { return Ino(status_of(fd()).st_ino); }
 std::uint64_t File::size() const {
   const struct stat status = status_of(fd());
   return S_ISREG(status.st_mode) ? static_cast<std::uint64_t>(status.st_size) : 0;
-}
-
-Reason File::failed(std::string_view action) const {
-  return system_failure(*failure_, action, name_);
 }
 
 Output::~Output() {
@@ -124,7 +120,7 @@ Result<void> Output::open(const std::string& path) {
   struct stat status {};
   block::Fd fd;
   if (!standard_ && holds_etcfs(path))
-    return failure_.set(path + " holds an EtcFS filesystem, so it is not overwritten");
+    return invalid(path + " holds an EtcFS filesystem, so it is not overwritten");
   if (standard_) {
     fd = duplicate(STDOUT_FILENO);
   } else if (::stat(path.c_str(), &status) == 0 && !S_ISREG(status.st_mode)) {
@@ -144,13 +140,13 @@ Result<void> Output::open(const std::string& path) {
       named_ = fd.get() >= 0;
     }
   }
-  if (fd.get() < 0) return system_failure(failure_, "write to", name);
+  if (fd.get() < 0) return file_failure("write to", name);
   if (::isatty(fd.get()) == 1)
-    return failure_.set(name + " is a terminal: pass --file, or redirect the output");
+    return invalid(name + " is a terminal: pass --file, or redirect the output");
   const struct stat own = status_of(fd.get()), output = status_of(STDOUT_FILENO);
   standard_ = own.st_dev == output.st_dev && own.st_ino == output.st_ino;  // as /dev/stdout is
   ::fcntl(fd.get(), F_SETPIPE_SZ, kPipeBytes);
-  file_.emplace(std::move(fd), name, failure_);
+  file_.emplace(std::move(fd), name);
   return {};
 }
 
@@ -163,14 +159,14 @@ Result<void> Output::commit() {
   ETCFS_CHECK(file_->sync());
   if (path_.empty()) return {};
   block::Fd directory(::open((directory_of(path_) + ".").c_str(), O_RDONLY | O_CLOEXEC));
-  if (directory.get() < 0) return system_failure(failure_, "open the directory of", path_);
+  if (directory.get() < 0) return file_failure("open the directory of", path_);
   const std::string link = fmt::format("/proc/self/fd/{}", file_->fd());
   if (!named_)
     named_ = ::linkat(AT_FDCWD, link.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) == 0;
   if (!named_ || ::rename(temporary_.c_str(), path_.c_str()) != 0)
-    return system_failure(failure_, "create", path_);
+    return file_failure("create", path_);
   named_ = false;
-  return File(std::move(directory), path_, failure_).sync();
+  return File(std::move(directory), path_).sync();
 }
 
 }  // namespace etcfs::ctl::dump

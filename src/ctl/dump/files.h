@@ -1,4 +1,4 @@
-// The files that dump and restore read and write. Every error leaves a message in the Failure.
+// The files that dump and restore read and write. Every error has a message.
 #pragma once
 
 #include <optional>
@@ -11,13 +11,12 @@ namespace etcfs::ctl::dump {
 class File {
  public:
   // `name` stands for the file in messages.
-  File(block::Fd fd, std::string name, Failure& failure)
-      : fd_(std::move(fd)), name_(std::move(name)), failure_(&failure) {}
+  File(block::Fd fd, std::string name) : fd_(std::move(fd)), name_(std::move(name)) {}
 
   // An empty path or "-" means standard input.
-  static Result<File> open_input(const std::string& path, Failure& failure);
+  static Result<File> open_input(const std::string& path);
   // A file without a name in `directory`.
-  static Result<File> open_unlinked(const std::string& directory, int flags, Failure& failure);
+  static Result<File> open_unlinked(const std::string& directory, int flags);
 
   Result<std::size_t> read(std::span<char> buffer);
   Result<void> write(std::string_view bytes);
@@ -30,17 +29,14 @@ class File {
   std::uint64_t size() const;  // 0 unless it is a regular file
 
  private:
-  Reason failed(std::string_view action) const;
-
   block::Fd fd_;
   std::string name_;
-  Failure* failure_;
 };
 
 // Where a dump goes. A regular file is replaced only by a complete dump.
 class Output {
  public:
-  explicit Output(Failure& failure) : failure_(failure) {}
+  Output() = default;
   ~Output();
   Output(const Output&) = delete;
   Output& operator=(const Output&) = delete;
@@ -54,7 +50,6 @@ class Output {
   std::uint64_t bytes() const { return bytes_; }
 
  private:
-  Failure& failure_;
   std::optional<File> file_;
   std::string path_, temporary_;           // both empty if the file is written in place
   bool standard_ = false, named_ = false;  // named_: `temporary_` exists

@@ -26,12 +26,11 @@ std::string_view take_name(std::string_view& path) {
 
 }  // namespace
 
-Restorer::Restorer(DataFile data_file, WallTime now, Failure& failure, Warnings& warnings)
+Restorer::Restorer(DataFile data_file, WallTime now, Warnings& warnings)
     : data_file_(std::move(data_file)),
       implied_directory_{.mode = S_IFDIR | 0755, .atime = now, .mtime = now},
-      failure_(failure),
       warnings_(warnings),
-      tree_(implied_directory_, failure),
+      tree_(implied_directory_),
       buffer_(block::Buffer::scratch(kWriteBytes)) {}
 
 Result<void> Restorer::load_base(volume::Manifest& manifest, const SnapshotName& name) {
@@ -72,14 +71,14 @@ Result<void> Restorer::begin_stream(const Header& header) {
                        in_quotes(header.base.name), in_quotes(header.snapshot.name));
   };
   if (header.base.id.empty()) {
-    if (started_) return failure_.set("only an incremental dump can follow a stream or --base");
+    if (started_) return invalid("only an incremental dump can follow a stream or --base");
   } else if (previous.id.empty()) {
-    return failure_.set(changes() + "; a dump of " + in_quotes(header.base.name) +
-                        " must come before it");
+    return invalid(changes() + "; a dump of " + in_quotes(header.base.name) +
+                   " must come before it");
   } else if (previous.id != header.base.id) {
-    return failure_.set(fmt::format("{}, but it follows {}snapshot {}", changes(),
-                                    previous.name == header.base.name ? "another " : "",
-                                    in_quotes(previous.name)));
+    return invalid(fmt::format("{}, but it follows {}snapshot {}", changes(),
+                               previous.name == header.base.name ? "another " : "",
+                               in_quotes(previous.name)));
   }
   started_ = true;
   header_ = header;
@@ -88,11 +87,11 @@ Result<void> Restorer::begin_stream(const Header& header) {
 
 Result<void> Restorer::check_limit(meta::Amount usage) {
   if (limit_.blocks != 0 && usage.blocks > limit_.blocks)
-    return failure_.set(fmt::format("the files need at least {} KiB, which is more than --size",
-                                    usage.blocks * std::int64_t{kBlockBytes / kKiB}));
+    return invalid(fmt::format("the files need at least {} KiB, which is more than --size",
+                               usage.blocks * std::int64_t{kBlockBytes / kKiB}));
   if (!usage.within(limit_))
-    return failure_.set(fmt::format(
-        "the files need at least {} inodes, which is more than --inodes", usage.inodes));
+    return invalid(fmt::format("the files need at least {} inodes, which is more than --inodes",
+                               usage.inodes));
   return {};
 }
 
@@ -108,8 +107,8 @@ Result<void> Restorer::check_growth() {
   return check_limit(estimate_);
 }
 
-Reason Restorer::refuse(std::string_view path, std::string_view why) {
-  return failure_.set(fmt::format("{}: {}", in_quotes(path), why));
+Err Restorer::refuse(std::string_view path, std::string_view why) {
+  return invalid(fmt::format("{}: {}", in_quotes(path), why));
 }
 
 // The directory that `node`, an entry of `directory`, leads to; kNone if there is none. As GNU tar,
@@ -247,17 +246,19 @@ Result<void> Restorer::add_hard_link() {
 Result<void> Restorer::add_kept_extents() {
   const std::vector<meta::Extent> before = tree_.extents(place_.node);
   std::vector<meta::Extent>& extents = member_.inode.extents;
-  const auto invalid = [this] { return refuse(member_.path, "the dump's keep record is invalid"); };
+  const auto bad_keep = [this] {
+    return refuse(member_.path, "the dump's keep record is invalid");
+  };
   const std::uint64_t file_end = blocks_of(member_.inode.size);
   std::uint64_t next = 0;
   for (const Change& kept : std::exchange(kept_, {})) {
     if (kept.number < next || kept.number > file_end || kept.blocks > file_end - kept.number)
-      return invalid();
+      return bad_keep();
     next = kept.number;
     const std::uint64_t end = next + kept.blocks;
     auto old = std::ranges::upper_bound(before, next, {}, &meta::Extent::file_end);
     for (; next < end; ++old) {
-      if (old == before.end() || old->file_block > next) return invalid();
+      if (old == before.end() || old->file_block > next) return bad_keep();
       const std::uint64_t blocks = std::min(end, old->file_end()) - next;
       extents.push_back({next, old->device_block + (next - old->file_block), blocks, old->flags});
       next += blocks;
@@ -265,7 +266,8 @@ Result<void> Restorer::add_kept_extents() {
   }
   std::ranges::sort(extents, {}, &meta::Extent::file_block);
   const auto overlap = [](const auto& a, const auto& b) { return a.file_end() > b.file_block; };
-  return std::ranges::adjacent_find(extents, overlap) == extents.end() ? Result<void>() : invalid();
+  return std::ranges::adjacent_find(extents, overlap) == extents.end() ? Result<void>()
+                                                                       : bad_keep();
 }
 
 Result<void> Restorer::end_member() {
@@ -287,14 +289,14 @@ Result<void> Restorer::end_member() {
 }
 
 Result<void> Restorer::end_stream() {
-  if (updating_ || !kept_.empty()) return failure_.set("the dump ends within an update");
+  if (updating_ || !kept_.empty()) return invalid("the dump ends within an update");
   held_ = {};
   ++streams_;
   ETCFS_CHECK(flush_data());
   ETCFS_TRY(Tree::Census census, tree_.census());
   usage_ = census.usage;
   if (is_dump() && usage_ != header_.usage)
-    return failure_.set("the restored files do not add up to the totals in the dump's header");
+    return invalid("the restored files do not add up to the totals in the dump's header");
   ETCFS_CHECK(check_limit(usage_));
   return punch_unused(std::move(census.data));
 }

@@ -15,7 +15,7 @@ struct DataFile {
 // After an error, the object can only be destroyed.
 class Restorer final : public StreamVisitor {
  public:
-  Restorer(DataFile data_file, WallTime now, Failure& failure, Warnings& warnings);
+  Restorer(DataFile data_file, WallTime now, Warnings& warnings);
 
   // Starts from a snapshot, whose extents are borrowed. Only before the first stream. Blocks.
   Result<void> load_base(volume::Manifest& manifest, const SnapshotName& name);
@@ -44,7 +44,7 @@ class Restorer final : public StreamVisitor {
   };
 
   bool is_dump() const { return !header_.snapshot.id.empty(); }
-  Reason refuse(std::string_view path, std::string_view why);
+  static Err refuse(std::string_view path, std::string_view why);
   Result<Node> follow(Node directory, Node node, int& links_left) const;
   Result<Place> resolve(std::string_view path, bool make_parents);
   Result<Place> resolve_existing(std::string_view path);
@@ -59,7 +59,6 @@ class Restorer final : public StreamVisitor {
 
   const DataFile data_file_;
   const meta::Inode implied_directory_;
-  Failure& failure_;
   Warnings& warnings_;
   Tree tree_;
   Header header_;

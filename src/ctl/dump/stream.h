@@ -14,20 +14,6 @@
 
 namespace etcfs::ctl::dump {
 
-// Keeps the message for the first error of a command, which a Result cannot carry.
-class Failure {
- public:
-  Reason set(std::string message) {
-    if (message_.empty()) message_ = std::move(message);
-    return Reason::kInvalid;
-  }
-  void locate(const std::string& file) { message_ = file + ": " + message_; }
-  const std::string& message() const { return message_; }
-
- private:
-  std::string message_;
-};
-
 inline constexpr std::size_t kTarBlock = 512;
 // A member's extended header may have two paths, and libarchive reads at most 1 MiB of it.
 inline constexpr std::size_t kMaxPathBytes = 256 * kKiB;
@@ -79,7 +65,7 @@ class StreamWriter {
  public:
   using Sink = std::function<Result<void>(std::string_view bytes)>;
 
-  StreamWriter(Sink sink, Failure& failure);
+  explicit StreamWriter(Sink sink);
   ~StreamWriter();
   StreamWriter(const StreamWriter&) = delete;
   StreamWriter& operator=(const StreamWriter&) = delete;
@@ -115,7 +101,6 @@ using Source = std::function<Result<std::size_t>(std::span<char> buffer)>;
 
 // Reads one or more concatenated dumps, or a tar archive. They may be compressed. Accepts any
 // bytes.
-Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure,
-                          Warnings& warnings);
+Result<void> read_streams(const Source& source, StreamVisitor& visitor, Warnings& warnings);
 
 }  // namespace etcfs::ctl::dump

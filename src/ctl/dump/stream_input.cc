@@ -16,12 +16,13 @@ la_ssize_t on_compressed_input(archive* /*archive*/, void* self, const void** da
   return static_cast<la_ssize_t>(available->size());
 }
 
-Reason decompression_failure(archive* filter, Failure& failure) {
+Err decompression_failure(archive* filter, const Input& input) {
+  if (!input.status()) return input.status().failure();
   const char* cause = archive_error_string(filter);
   const std::string why = cause ? cause : "unknown error";
   if (archive_errno(filter) == ENOMEM || why.find("unable to run") != std::string::npos)
-    return failure.set("cannot decompress the stream: " + why);
-  return failure.set("the compressed stream is truncated or damaged: " + why);
+    return invalid("cannot decompress the stream: " + why);
+  return invalid("the compressed stream is truncated or damaged: " + why);
 }
 
 }  // namespace
@@ -34,9 +35,11 @@ Result<std::string_view> Input::peek(std::size_t least) {
     end_ -= std::exchange(start_, 0);
   }
   while (end_ - start_ < least && !ended_) {
-    ETCFS_TRY(const std::size_t got, source_(std::span(buffer_).subspan(end_)));
-    end_ += got;
-    ended_ = got == 0;
+    const Result<std::size_t> got = source_(std::span(buffer_).subspan(end_));
+    if (!got) status_ = got.failure();
+    ETCFS_CHECK(status_);
+    end_ += *got;
+    ended_ = *got == 0;
   }
   return std::string_view(buffer_.data() + start_, end_ - start_);
 }
@@ -63,7 +66,7 @@ Result<void> Input::skip_to_end() {
   }
 }
 
-Result<Source> decompressed(Input& input, Failure& failure) {
+Result<Source> decompressed(Input& input) {
   const std::shared_ptr<archive> filter(archive_read_new(), archive_read_free);
   ETCFS_ASSERT(filter != nullptr);
   archive_read_support_format_raw(filter.get());
@@ -78,10 +81,10 @@ Result<Source> decompressed(Input& input, Failure& failure) {
   if (archive_read_open(filter.get(), &input, nullptr, on_compressed_input, nullptr) !=
           ARCHIVE_OK ||
       archive_read_next_header(filter.get(), &entry) != ARCHIVE_OK)
-    return decompression_failure(filter.get(), failure);
-  return Source([filter, &failure](std::span<char> buffer) -> Result<std::size_t> {
+    return decompression_failure(filter.get(), input);
+  return Source([filter, &input](std::span<char> buffer) -> Result<std::size_t> {
     const la_ssize_t got = archive_read_data(filter.get(), buffer.data(), buffer.size());
-    if (got < 0) return decompression_failure(filter.get(), failure);
+    if (got < 0) return decompression_failure(filter.get(), input);
     return static_cast<std::size_t>(got);
   });
 }

@@ -17,6 +17,7 @@ class Input {
   Result<void> skip_to_end();
 
   std::uint64_t position() const { return position_; }
+  const Result<void>& status() const { return status_; }  // the source's failure, which is final
 
  private:
   const Source source_;
@@ -24,9 +25,10 @@ class Input {
   std::size_t start_ = 0, end_ = 0;
   std::uint64_t position_ = 0;
   bool ended_ = false;
+  Result<void> status_;
 };
 
-// Input in no known format is passed on unchanged. Both arguments must outlive the result.
-Result<Source> decompressed(Input& input, Failure& failure);
+// Input in no known format is passed on unchanged. The argument must outlive the result.
+Result<Source> decompressed(Input& input);
 
 }  // namespace etcfs::ctl::dump

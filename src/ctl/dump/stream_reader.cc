@@ -61,8 +61,8 @@ struct Extensions {
 // Reads one stream. libarchive gets only the blocks of members, and none before it needs them.
 class Parser {
  public:
-  Parser(Input& input, StreamVisitor& visitor, Failure& failure, Warnings& warnings)
-      : input_(input), visitor_(visitor), failure_(failure), warnings_(warnings) {}
+  Parser(Input& input, StreamVisitor& visitor, Warnings& warnings)
+      : input_(input), visitor_(visitor), warnings_(warnings) {}
 
   Result<void> run() {
     for (;;) {
@@ -86,16 +86,16 @@ class Parser {
   bool is_dump() const { return !header_.snapshot.id.empty(); }
   bool is_incremental() const { return !header_.base.id.empty(); }
 
-  Reason malformed(std::string_view why) {
-    return failure_.set(
-        fmt::format("the stream is malformed near byte {}: {}", input_.position(), why));
+  Err malformed(std::string_view why) {
+    if (!supply_) return supply_.failure();  // the cause of what libarchive reports
+    return invalid(fmt::format("the stream is malformed near byte {}: {}", input_.position(), why));
   }
 
   Result<std::string_view> peek(std::size_t bytes) {
     ETCFS_TRY(const std::string_view available, input_.peek(bytes));
     if (available.size() >= bytes) return available.substr(0, bytes);
-    return failure_.set(fmt::format("the stream is truncated: it ends after {} bytes",
-                                    input_.position() + available.size()));
+    return invalid(fmt::format("the stream is truncated: it ends after {} bytes",
+                               input_.position() + available.size()));
   }
 
   std::string_view consume(std::size_t bytes) {
@@ -123,7 +123,7 @@ class Parser {
     ETCFS_TRY(const std::string_view blocks, peek(2 * kTarBlock));
     if (!all_zero(blocks)) return malformed("a header consists of zeros");
     if (state_ != State::kClosed)
-      return failure_.set("the dump is truncated: it ends without its checksum");
+      return invalid("the dump is truncated: it ends without its checksum");
     consume(blocks.size());
     return visitor_.end_stream();
   }
@@ -131,8 +131,8 @@ class Parser {
   // For a block that is no header.
   Result<void> refuse_block(std::string_view block) {
     if (block.starts_with(kFailureMark))
-      return failure_.set("the dump is incomplete, because the command that wrote it has failed");
-    if (input_.position() == 0) return failure_.set("this is not a dump or a tar archive");
+      return invalid("the dump is incomplete, because the command that wrote it has failed");
+    if (input_.position() == 0) return invalid("this is not a dump or a tar archive");
     return malformed("a header is damaged");
   }
 
@@ -146,7 +146,7 @@ class Parser {
       const bool announces_member = !next_.records.empty() || !next_.long_names.empty();
       if (more || announces_member || zeros < 2 * kTarBlock ||
           (end == 0 && zeros != 2 * kTarBlock && zeros != kTarRecordBytes))
-        return failure_.set("this is not a dump or a tar archive, or it is truncated or damaged");
+        return invalid("this is not a dump or a tar archive, or it is truncated or damaged");
       warnings_.about_archive("the archive has no members");
       ETCFS_CHECK(begin());
     } else if (more && zeros < kTarBlock) {
@@ -183,7 +183,7 @@ class Parser {
     for (std::string_view note : notes) {
       const std::string_view word = take_until(note, ' ');
       if (word == "end" && notes.size() == 1) {
-        if (note != checksum) return failure_.set("the dump is damaged: its checksum differs");
+        if (note != checksum) return invalid("the dump is damaged: its checksum differs");
         state_ = State::kChecked;
       } else {
         ETCFS_CHECK(take_change(word, note));
@@ -195,7 +195,7 @@ class Parser {
   Result<void> take_header(const std::vector<std::string_view>& notes) {
     if (!notes[0].starts_with("dump ")) return malformed("the dump's header is missing");
     if (notes[0] != "dump 1")
-      return failure_.set("this program cannot read the format " + in_quotes(notes[0]));
+      return invalid("this program cannot read the format " + in_quotes(notes[0]));
     for (std::string_view note : std::span(notes).subspan(1)) {
       const std::string_view word = take_until(note, ' '), first = take_until(note, ' ');
       if (word == "snapshot" || word == "base") {
@@ -268,7 +268,10 @@ class Parser {
       parser.supplied_ += parser.headers_.size();
       return static_cast<la_ssize_t>(parser.headers_.size());
     }
-    if (!parser.peek(kTarBlock)) return -1;
+    if (const auto block = parser.peek(kTarBlock); !block) {
+      parser.supply_ = block.failure();
+      return -1;
+    }
     const std::size_t available = parser.input_.peek(0)->size() / kTarBlock * kTarBlock;
     const std::size_t size = std::clamp<std::uint64_t>(parser.expected_, kTarBlock, available);
     parser.expected_ -= std::min<std::uint64_t>(parser.expected_, size);
@@ -304,7 +307,7 @@ class Parser {
 
   Result<void> read_member(char type) {
     using std::string_view_literals::operator""sv;
-    if (type == 'M') return failure_.set("this is a later part of a multi-volume archive");
+    if (type == 'M') return invalid("this is a later part of a multi-volume archive");
     ETCFS_CHECK(begin());
     const bool known = "01234567DS\0"sv.find(type) != std::string_view::npos;
     const PaxRecords records = take_headers(known ? type : '0');
@@ -319,9 +322,9 @@ class Parser {
       if (member.link_target.empty()) return malformed("a hard link has no target");
     } else {
       std::vector<std::string> changes;
-      const auto inode = inode_of(entry, records, is_dump(), changes);
-      if (!inode) return failure_.set(in_quotes(member.path) + ": " + inode.message());
-      member.inode = *inode;
+      auto inode = inode_of(entry, records, is_dump(), changes);
+      if (!inode) return inode.failure().context(in_quotes(member.path));
+      member.inode = std::move(*inode);
       for (std::string& text : changes) warnings_.about_member(member.path, std::move(text));
     }
     if (state_ == State::kMembers) {
@@ -365,7 +368,6 @@ class Parser {
 
   Input& input_;
   StreamVisitor& visitor_;
-  Failure& failure_;
   Warnings& warnings_;
   State state_ = State::kNew;
   Header header_;
@@ -376,13 +378,13 @@ class Parser {
   bool headers_unread_ = false;
   std::uint64_t expected_ = 0;  // bytes that libarchive is certain to need next
   std::uint64_t supplied_ = 0;
+  Result<void> supply_;  // why on_input() has failed
   Archive archive_{nullptr, archive_read_free};
 };
 
-Result<void> read_plain(Input& input, StreamVisitor& visitor, Failure& failure,
-                        Warnings& warnings) {
+Result<void> read_plain(Input& input, StreamVisitor& visitor, Warnings& warnings) {
   for (bool more = true; more;) {
-    ETCFS_CHECK(Parser(input, visitor, failure, warnings).run());
+    ETCFS_CHECK(Parser(input, visitor, warnings).run());
     ETCFS_TRY(more, input.skip_zeros());  // a tape or dd may have padded the dump
   }
   return {};
@@ -390,20 +392,18 @@ Result<void> read_plain(Input& input, StreamVisitor& visitor, Failure& failure,
 
 }  // namespace
 
-Result<void> read_streams(const Source& source, StreamVisitor& visitor, Failure& failure,
-                          Warnings& warnings) {
+Result<void> read_streams(const Source& source, StreamVisitor& visitor, Warnings& warnings) {
   Input input(source);
   ETCFS_TRY(const std::string_view start, input.peek(kTarBlock));
-  if (start.empty()) return failure.set("the stream is empty");
-  if (start.size() >= kTarBlock && is_header(start))
-    return read_plain(input, visitor, failure, warnings);
+  if (start.empty()) return invalid("the stream is empty");
+  if (start.size() >= kTarBlock && is_header(start)) return read_plain(input, visitor, warnings);
 
-  ETCFS_TRY(Source plain_source, decompressed(input, failure));
+  ETCFS_TRY(Source plain_source, decompressed(input));
   Input plain(std::move(plain_source));
   ETCFS_TRY(const std::string_view first, plain.peek(kTarBlock));
   if (first.size() < kTarBlock)
-    return failure.set("this is not a dump or a tar archive, or it is truncated");
-  return read_plain(plain, visitor, failure, warnings);
+    return invalid("this is not a dump or a tar archive, or it is truncated");
+  return read_plain(plain, visitor, warnings);
 }
 
 }  // namespace etcfs::ctl::dump

@@ -25,9 +25,8 @@ std::span<const char> zeros() {
 
 class StreamWriter::Impl {
  public:
-  Impl(Sink sink, Failure& failure)
+  explicit Impl(Sink sink)
       : sink_(std::move(sink)),
-        failure_(failure),
         entry_(archive_entry_new(), archive_entry_free),
         archive_(archive_write_new(), archive_write_free) {
     ETCFS_ASSERT(archive_ && entry_);
@@ -121,7 +120,7 @@ class StreamWriter::Impl {
     ETCFS_CHECK(written_);
     if (status >= ARCHIVE_WARN) return {};
     const char* why = archive_error_string(archive_.get());
-    return failure_.set(fmt::format("cannot encode the dump: {}", why ? why : "unknown error"));
+    return invalid(fmt::format("cannot encode the dump: {}", why ? why : "unknown error"));
   }
 
   Result<void> write_header(const Member& member) {
@@ -183,7 +182,6 @@ class StreamWriter::Impl {
   }
 
   const Sink sink_;
-  Failure& failure_;
   Checksum checksum_;
   std::string root_path_, notes_, buffer_;
   std::optional<std::string> headers_;  // while libarchive writes those of a member
@@ -195,8 +193,7 @@ class StreamWriter::Impl {
   const std::unique_ptr<archive, decltype(&archive_write_free)> archive_;
 };
 
-StreamWriter::StreamWriter(Sink sink, Failure& failure)
-    : impl_(std::make_unique<Impl>(std::move(sink), failure)) {}
+StreamWriter::StreamWriter(Sink sink) : impl_(std::make_unique<Impl>(std::move(sink))) {}
 StreamWriter::~StreamWriter() = default;
 
 Result<void> StreamWriter::begin(const Header& header) { return impl_->begin(header); }

@@ -48,13 +48,13 @@ std::string_view Tree::Strings::get(std::uint64_t handle) const {
       .substr((handle >> kFieldBits) % kChunkBytes, handle % kChunkBytes);
 }
 
-Tree::Tree(const meta::Inode& root, Failure& failure) : failure_(failure), slots_(64, kFreeSlot) {
+Tree::Tree(const meta::Inode& root) : slots_(64, kFreeSlot) {
   const Result<Node> created = create(root);
   ETCFS_ASSERT(created.has_value());
 }
 
 Result<Tree::Node> Tree::create(const meta::Inode& inode) {
-  if (nodes_.size() == kNone) return failure_.set(std::string(kTooLarge));
+  if (nodes_.size() == kNone) return invalid(kTooLarge);
   nodes_.emplace_back();
   const auto node = static_cast<Node>(nodes_.size() - 1);
   ETCFS_CHECK(update(node, inode));
@@ -62,7 +62,7 @@ Result<Tree::Node> Tree::create(const meta::Inode& inode) {
 }
 
 Result<void> Tree::update(Node node, const meta::Inode& inode) {
-  if (runs_.size() + inode.extents.size() > UINT32_MAX) return failure_.set(std::string(kTooLarge));
+  if (runs_.size() + inode.extents.size() > UINT32_MAX) return invalid(kTooLarge);
   Inode& stored = nodes_[node];
   const std::uint64_t amount = S_ISREG(inode.mode) ? inode.size : inode.rdev;
   stored = {.mode = static_cast<std::uint16_t>(inode.mode),
@@ -146,7 +146,7 @@ Tree::Node Tree::find(Node directory, std::string_view name) const {
 }
 
 Result<void> Tree::set_entry(Node directory, std::string_view name, Node node) {
-  if (entries_.size() == kFreeSlot) return failure_.set(std::string(kTooLarge));
+  if (entries_.size() == kFreeSlot) return invalid(kTooLarge);
   if (entries_.size() >= slots_.size() / 2) {
     slots_.assign(slots_.size() * 2, kFreeSlot);
     for (std::uint32_t i = 0; i < entries_.size(); ++i)
@@ -199,7 +199,7 @@ Result<Tree::Layout> Tree::lay_out() const {
     for (const std::uint32_t i : own) {
       const Node node = entries_[i].node;
       const auto refuse = [&](std::string_view why) {
-        return failure_.set(fmt::format("{} {}", in_quotes(strings_.get(entries_[i].name)), why));
+        return invalid(fmt::format("{} {}", in_quotes(strings_.get(entries_[i].name)), why));
       };
       if (S_ISDIR(mode(node))) {
         if (std::exchange(layout.nlink[node], 2) != 0)

@@ -19,7 +19,7 @@ class Tree {
   static constexpr Node kRoot = 0, kNone = UINT32_MAX;
 
   // The root starts with `root`'s attributes.
-  Tree(const meta::Inode& root, Failure& failure);
+  explicit Tree(const meta::Inode& root);
 
   // These two take the attributes and extents of `inode`.
   Result<Node> create(const meta::Inode& inode);
@@ -78,7 +78,6 @@ class Tree {
   std::size_t slot_of(Node directory, std::string_view name) const;
   Result<Layout> lay_out() const;
 
-  Failure& failure_;
   std::deque<Inode> nodes_;
   std::deque<Run> runs_;
   std::deque<Entry> entries_;

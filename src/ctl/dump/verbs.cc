@@ -31,21 +31,21 @@ struct OpenSnapshot {
 // Reads snapshots from etcd and the device. It must outlive their manifests.
 class SnapshotReader {
  public:
-  SnapshotReader(const Context& context, Failure& failure) : context_(context), failure_(failure) {}
+  explicit SnapshotReader(const Context& context) : context_(context) {}
 
   // An empty path means the mount's device.
   Result<void> open_device(std::string path) {
     if (path.empty()) path = context_.common.setting("device");
-    if (path.empty()) return failure_.set("the mount does not name its device: pass --device");
+    if (path.empty()) return invalid("the mount does not name its device: pass --device");
     auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
     if (!device)
-      return failure_.set(fmt::format("cannot open the device {}: {}; --device names another path",
-                                      path, reason_text(device.error())));
+      return invalid(fmt::format("cannot open the device {}: {}; --device names another path", path,
+                                 reason_text(device.error())));
     device_ = std::move(*device);
     ETCFS_TRY(const block::DeviceState state,
               block::read_device_state(context_.kv, context_.keys, *device_, context_.deadline()));
     if (state.verdict() != block::DeviceVerdict::kMatches)
-      return failure_.set(fmt::format(
+      return invalid(fmt::format(
           "device {} {}", path,
           state.explain(context_.common.fs_name, context_.common.offline_options(path))));
     uuid_ = uuid_text(state.super.uuid);
@@ -72,23 +72,27 @@ class SnapshotReader {
       const auto stored = catalog().snapshot(snapshot.id);
       if (!stored && stored.error() != Reason::kNotFound) return stored.error();
       if (stored && !stored->record.removed) continue;
-      return failure_.set(snapshot.temporary
-                              ? "the temporary snapshot has ended, as it does when its node is "
-                                "fenced, restarted or "
-                                "unmounted; run the command again"
-                              : fmt::format("snapshot {} was removed while it was being read",
-                                            in_quotes(snapshot.record.name)));
+      return invalid(snapshot.temporary
+                         ? "the temporary snapshot has ended, as it does when its node is "
+                           "fenced, restarted or "
+                           "unmounted; run the command again"
+                         : fmt::format("snapshot {} was removed while it was being read",
+                                       in_quotes(snapshot.record.name)));
     }
     return {};
   }
 
   // Prints the cause of an error and returns the exit status.
-  int report(Reason reason) {
-    if (reason == Reason::kCorrupt && !snapshots_.empty() && check_not_removed())
-      failure_.set("the snapshot's manifest is damaged; run etcfsctl fsck");
-    if (reason == Reason::kIo) failure_.set("cannot read the device: input/output error");
-    return failure_.message().empty() ? context_.fail_etcd(reason)
-                                      : context_.fail(failure_.message());
+  int report(const Err& failure) {
+    if (failure.has_message()) return context_.fail(failure.message());
+    if (failure.reason() == Reason::kIo)
+      return context_.fail("cannot read the device: input/output error");
+    if (failure.reason() == Reason::kCorrupt && !snapshots_.empty()) {
+      const Result<void> present = check_not_removed();
+      if (present) return context_.fail("the snapshot's manifest is damaged; run etcfsctl fsck");
+      if (present.failure().has_message()) return context_.fail(present.message());
+    }
+    return context_.fail_etcd(failure.reason());
   }
 
   block::Device& device() { return *device_; }
@@ -101,21 +105,15 @@ class SnapshotReader {
   }
 
   const Context& context_;
-  Failure& failure_;
   std::unique_ptr<block::UringDevice> device_;
   std::string uuid_;
   std::deque<OpenSnapshot> snapshots_;
 };
 
-template <class T>
-Result<T> checked(const Result<T>& value, Failure& failure) {
-  return value ? Result<T>(*value) : failure.set(value.message());
-}
-
 Result<meta::ControlReply> call(volume::Client& client, const meta::ControlRequest& request,
-                                Progress& progress, Failure& failure) {
+                                Progress& progress) {
   meta::ControlReply reply = call_with_progress(client, request, progress);
-  if (reply.error != 0) return failure.set(error_text(request, reply));
+  if (reply.error != 0) return invalid(error_text(request, reply));
   return reply;
 }
 
@@ -132,24 +130,24 @@ class DumpCommand {
     const Result<DumpTotals> totals = dump();
     if (!totals) writer_.abandon();
     progress_.clear();
-    if (!totals) return reader_.report(totals.error());
+    if (!totals) return reader_.report(totals.failure());
     report(*totals);
     return 0;
   }
 
  private:
   Result<DumpTotals> dump() {
-    ETCFS_TRY(const MountedDirectory directory, checked(resolve_directory(path_), failure_));
+    ETCFS_TRY(const MountedDirectory directory, resolve_directory(path_));
     live_ = !meta::in_snapshots(directory.ino);
     if (live_) {
-      ETCFS_TRY(const MountedVolume found, checked(resolve_volume(path_), failure_));
+      ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
       snapshot_.record.volume = found.volume.id;
     } else {
-      ETCFS_TRY(const MountedSnapshot found, checked(resolve_snapshot(path_), failure_));
+      ETCFS_TRY(const MountedSnapshot found, resolve_snapshot(path_));
       snapshot_ = found.snapshot;
     }
     if (snapshot_.record.volume == VolumeId{})
-      return failure_.set(path_ + " is a snapshot of the whole filesystem, not of a volume");
+      return invalid(path_ + " is a snapshot of the whole filesystem, not of a volume");
     ETCFS_CHECK(find_base(directory.mountpoint));
     ETCFS_CHECK(reader_.open_device(options_.device));
     ETCFS_CHECK(output_.open(options_.file));
@@ -160,7 +158,7 @@ class DumpCommand {
           .name = fmt::format("dump-{:016x}", rt::Runtime::current().random()),
           .volume = snapshot_.record.volume,
           .temporary = true};
-      ETCFS_TRY(const meta::ControlReply reply, call(client, request, progress_, failure_));
+      ETCFS_TRY(const meta::ControlReply reply, call(client, request, progress_));
       snapshot_ = reply.snapshots.at(0);
     }
     ETCFS_TRY(const DumpTotals totals, write_members());
@@ -177,12 +175,12 @@ class DumpCommand {
     const bool is_name = since.find('/') == std::string::npos;
     const auto found = resolve_snapshot(is_name ? siblings + since : since);
     if (!found)
-      return failure_.set(is_name ? "--since: the volume has no snapshot " + in_quotes(since)
-                                  : "--since: " + found.message());
+      return invalid(is_name ? "--since: the volume has no snapshot " + in_quotes(since)
+                             : "--since: " + found.message());
     if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
-      return failure_.set("--since: " + since + " belongs to another volume or mount");
+      return invalid("--since: " + since + " belongs to another volume or mount");
     if (found->snapshot.id < snapshot_.id)
-      return failure_.set("--since: " + since + " is newer than " + path_);
+      return invalid("--since: " + since + " is newer than " + path_);
     base_ = found->snapshot;
     return {};
   }
@@ -205,9 +203,9 @@ class DumpCommand {
       // This only ends a futile dump early, so an outage of etcd does not matter yet.
       const Result<void> present = reader_.check_not_removed();
       next_check = rt::now() + kCheckInterval;
-      return failure_.message().empty() ? Result<void>() : present;
+      return !present && present.failure().has_message() ? present : Result<void>();
     };
-    return write_dump(source, writer_, failure_);
+    return write_dump(source, writer_);
   }
 
   void report(const DumpTotals& totals) {
@@ -233,11 +231,10 @@ class DumpCommand {
   const DumpOptions& options_;
   const Context& context_;
   const std::string& path_;
-  Failure failure_;
   Progress progress_{context_.err};
-  SnapshotReader reader_{context_, failure_};
-  Output output_{failure_};
-  StreamWriter writer_{[this](std::string_view bytes) { return output_.write(bytes); }, failure_};
+  SnapshotReader reader_{context_};
+  Output output_;
+  StreamWriter writer_{[this](std::string_view bytes) { return output_.write(bytes); }};
   bool live_ = false;
   meta::SnapshotInfo snapshot_;
   std::optional<meta::SnapshotInfo> base_;
@@ -264,14 +261,11 @@ class RestoreCommand {
 
   // `etcd` is needed only for --base.
   int run(const Context* etcd) {
-    if (etcd) reader_.emplace(*etcd, failure_);
+    if (etcd) reader_.emplace(*etcd);
     const Result<meta::VolumeInfo> volume = restore();
     progress_.clear();
-    if (!volume && reader_) return reader_->report(volume.error());
-    if (!volume) {
-      failure_.set(std::string(reason_text(volume.error())));
-      return fail(err_, failure_.message());
-    }
+    if (!volume && reader_) return reader_->report(volume.failure());
+    if (!volume) return fail(err_, volume.message());
     report(*volume);
     return 0;
   }
@@ -279,7 +273,7 @@ class RestoreCommand {
  private:
   Result<meta::VolumeInfo> restore() {
     const std::string& directory = common_.operands[0];
-    ETCFS_TRY(const MountedDirectory parent, checked(resolve_directory(directory), failure_));
+    ETCFS_TRY(const MountedDirectory parent, resolve_directory(directory));
     request_.parent = parent.ino;
     mountpoint_ = parent.mountpoint;
     volume::Client client(parent.mountpoint);
@@ -287,11 +281,11 @@ class RestoreCommand {
     std::vector<File> inputs;
     for (const std::string& file :
          options_.files.empty() ? std::vector{std::string()} : options_.files) {
-      ETCFS_TRY(File input, File::open_input(file, failure_));
+      ETCFS_TRY(File input, File::open_input(file));
       inputs.push_back(std::move(input));
     }
-    ETCFS_TRY(data_, File::open_unlinked(directory, O_DIRECT, failure_));
-    ETCFS_TRY(File manifest, File::open_unlinked(directory, 0, failure_));
+    ETCFS_TRY(data_, File::open_unlinked(directory, O_DIRECT));
+    ETCFS_TRY(File manifest, File::open_unlinked(directory, 0));
     if (reader_) ETCFS_CHECK(load_base(parent.mountpoint));
     ETCFS_CHECK(read_inputs(inputs));
 
@@ -310,7 +304,7 @@ class RestoreCommand {
     request_.max_inodes =
         options_.limits.max_inodes.value_or(inherited(limit.inodes, usage.inodes));
     request_.max_metadata = options_.limits.max_metadata;
-    ETCFS_TRY(const meta::ControlReply reply, call(client, request_, progress_, failure_));
+    ETCFS_TRY(const meta::ControlReply reply, call(client, request_, progress_));
     progress_.clear();
     print_warning(err_, reply);
     return reply.volumes.at(0);
@@ -320,24 +314,24 @@ class RestoreCommand {
   Result<void> check_destination(volume::Client& client) {
     const std::string& name = request_.name;
     if (name == "." || name == ".." || name.size() > NAME_MAX || name.find('/') != name.npos)
-      return failure_.set(in_quotes(name) + " is not a valid name for a volume");
+      return invalid(in_quotes(name) + " is not a valid name for a volume");
     struct stat status {};
-    if (::lstat(path_.c_str(), &status) == 0) return failure_.set(path_ + " exists already");
+    if (::lstat(path_.c_str(), &status) == 0) return invalid(path_ + " exists already");
     // No volume has this number, so the request only tests for the feature and the privilege.
-    ETCFS_CHECK(call(client, {.operation = Operation::kListVolumes, .volume = kRootFamily},
-                     progress_, failure_));
+    ETCFS_CHECK(
+        call(client, {.operation = Operation::kListVolumes, .volume = kRootFamily}, progress_));
     struct stat above {};
     for (std::string at = common_.operands[0];
          ::stat(at.c_str(), &above) == 0 && Ino(above.st_ino) != kRootIno && at.size() < PATH_MAX;
          at += "/..")
-      if (resolve_volume(at)) return failure_.set("a volume cannot be inside another volume");
+      if (resolve_volume(at)) return invalid("a volume cannot be inside another volume");
     return {};
   }
 
   Result<void> load_base(const std::string& mountpoint) {
-    ETCFS_TRY(const MountedSnapshot found, checked(resolve_snapshot(options_.base), failure_));
+    ETCFS_TRY(const MountedSnapshot found, resolve_snapshot(options_.base));
     if (found.mountpoint != mountpoint)
-      return failure_.set("--base must be on the same mount as the new volume");
+      return invalid("--base must be on the same mount as the new volume");
     ETCFS_CHECK(reader_->open_device(options_.device));
     ETCFS_TRY(const OpenSnapshot* base, reader_->open(found.snapshot));
     request_.snapshot = base->id;  // the daemon refuses it if it has been removed by then
@@ -358,9 +352,8 @@ class RestoreCommand {
         progress_.show("reading (MiB)", done / kMiB, total / kMiB);
         return got;
       };
-      const Result<void> result = read_streams(read, restorer_, failure_, warnings_);
-      if (!result && inputs.size() > 1) failure_.locate(input.name());
-      ETCFS_CHECK(result);
+      const Result<void> result = read_streams(read, restorer_, warnings_);
+      ETCFS_CHECK(inputs.size() > 1 ? result.context(input.name()) : result);
     }
     return {};
   }
@@ -401,7 +394,6 @@ class RestoreCommand {
   const std::string path_;
   std::string mountpoint_;
   meta::ControlRequest request_{.operation = Operation::kRestoreVolume};
-  Failure failure_;
   Warnings warnings_;
   Progress progress_{err_};
   std::optional<SnapshotReader> reader_;
@@ -409,7 +401,6 @@ class RestoreCommand {
   Restorer restorer_{{.append = [this](std::string_view bytes) { return data_->write(bytes); },
                       .punch = [this](meta::DeviceRange blocks) { return data_->punch(blocks); }},
                      rt::Runtime::current().wall_now(),
-                     failure_,
                      warnings_};
 };
 
