@@ -8,8 +8,7 @@
 
 namespace etcfs::ctl {
 
-// Opens the device read-only. On an error, `why` is the line to print. Blocks.
-Result<block::DeviceState> inspect_device(const Context& context, const std::string& path,
-                                          std::string& why);
+// Opens the device read-only. A failure has a message. Blocks.
+Result<block::DeviceState> inspect_device(const Context& context, const std::string& path);
 
 }  // namespace etcfs::ctl

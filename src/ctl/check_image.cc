@@ -43,23 +43,19 @@ int check_snapshots(const Context& context, const check::Image& image, const std
 
 }  // namespace
 
-Result<block::DeviceState> inspect_device(const Context& context, const std::string& path,
-                                          std::string& why) {
+Result<block::DeviceState> inspect_device(const Context& context, const std::string& path) {
   const auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
   auto state =
       device ? block::read_device_state(context.kv, context.keys, **device, context.deadline())
              : Result<block::DeviceState>(device.error());
-  if (!state)
-    why = fmt::format("cannot compare {} with etcd: {}", path, reason_text(state.error()));
-  return state;
+  return std::move(state).context("cannot compare " + path + " with etcd");
 }
 
 int check(const Context& context, const CheckOptions& options) {
   std::optional<std::uint64_t> device_blocks;
   if (!options.device.empty()) {
-    std::string why;
-    auto bytes = device_bytes(options.device, why);
-    if (!bytes) return context.fail(why, kCheckUnreadable);
+    auto bytes = device_bytes(options.device);
+    if (!bytes) return context.fail(bytes.message(), kCheckUnreadable);
     device_blocks = *bytes / kBlockBytes;
   }
   auto image = check::load_image(context.kv, context.keys, context.deadline() - rt::now());
@@ -69,9 +65,8 @@ int check(const Context& context, const CheckOptions& options) {
   const std::string fsck_options = context.common.offline_options(options.device);
   check::Findings findings = check::check_all(*image);
   if (image->super && device_blocks.value_or(0) > 0) {
-    std::string why;
-    const auto state = inspect_device(context, options.device, why);
-    if (!state) return context.fail(why, kCheckUnreadable);
+    const auto state = inspect_device(context, options.device);
+    if (!state) return context.fail(state.message(), kCheckUnreadable);
     if (auto finding = check::device_finding(context.keys, *state, fsck_options))
       findings.insert(findings.begin(), *finding);
     else if (const int status = check_snapshots(context, *image, options.device, findings))

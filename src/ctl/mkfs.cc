@@ -48,11 +48,10 @@ class Mkfs {
 
  private:
   int look_at_device() {
-    std::string why;
-    auto bytes = device_bytes(o_.device, why);
-    if (!bytes) return c_.fail(why);
-    auto mounted = find_mount(o_.device, why);
-    if (!mounted) return c_.fail(why);
+    auto bytes = device_bytes(o_.device);
+    if (!bytes) return c_.fail(bytes.message());
+    auto mounted = find_mount(o_.device);
+    if (!mounted) return c_.fail(mounted.message());
     if (!mounted->empty())
       return c_.fail(fmt::format("{} is mounted ({}): unmount it first; --force does not help here",
                                  o_.device, *mounted));
@@ -81,8 +80,8 @@ class Mkfs {
                       "a smaller --arena-size, or --force",
                       o_.device, human_bytes(*bytes), kFewestArenas, human_bytes(arena)));
     if (*bytes / arena >= UINT32_MAX) return c_.fail("too many arenas: take a larger --arena-size");
-    auto signature = find_signature(o_.device, why);
-    if (!signature) return c_.fail(why);
+    auto signature = find_signature(o_.device);
+    if (!signature) return c_.fail(signature.message());
     if (!signature->what.empty() && !o_.force)
       return c_.fail(fmt::format("{} holds data: {} found on it; --force destroys it", o_.device,
                                  signature->what));
@@ -180,9 +179,8 @@ class Mkfs {
     for (const auto& [name, beats] : former_)
       if (int status = retire(name, beats)) return status;
     const Nanos timeout = c_.deadline() - rt::now();
-    std::string why;
     if (!signature_.what.empty() && !signature_.etcfs)
-      if (!wipe_signatures(o_.device, why)) return c_.fail(why);
+      if (const auto wiped = wipe_signatures(o_.device); !wiped) return c_.fail(wiped.message());
     super_.overwrite = o_.overwrite;
     super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
     super_.created = rt::Runtime::current().wall_now();

@@ -34,20 +34,20 @@ struct FreeProbe {
 };
 using Probe = std::unique_ptr<blkid_struct_probe, FreeProbe>;
 
-Reason device_failure(std::string& why, const std::string& path, std::string_view what) {
+Err device_failure(const std::string& path, std::string_view what) {
   const int error = errno;
-  why = fmt::format("{}: {}: {}", path, what, std::strerror(error));
-  return error == ENOENT ? Reason::kNotFound : Reason::kIo;
+  return {error == ENOENT ? Reason::kNotFound : Reason::kIo,
+          fmt::format("{}: {}: {}", path, what, std::strerror(error))};
 }
 
-Result<struct stat> stat_device(const std::string& path, std::string& why) {
+Result<struct stat> stat_device(const std::string& path) {
   struct stat st {};
-  if (::stat(path.c_str(), &st) != 0) return device_failure(why, path, "cannot open the device");
-  if (!S_ISBLK(st.st_mode) && !S_ISREG(st.st_mode)) {
-    why = fmt::format(
-        "{}: not a block device (a regular file is taken too, as an image for one node)", path);
-    return Reason::kInvalid;
-  }
+  if (::stat(path.c_str(), &st) != 0) return device_failure(path, "cannot open the device");
+  if (!S_ISBLK(st.st_mode) && !S_ISREG(st.st_mode))
+    return Err(Reason::kInvalid,
+               fmt::format(
+                   "{}: not a block device (a regular file is taken too, as an image for one node)",
+                   path));
   return st;
 }
 
@@ -66,10 +66,10 @@ void add_stacked(const std::filesystem::path& dir, std::set<std::string>& number
     add_stacked(item.path(), numbers);
 }
 
-Result<Probe> open_probe(int fd, const std::string& path, std::string& why) {
+Result<Probe> open_probe(int fd, const std::string& path) {
   Probe probe(::blkid_new_probe());
   if (!probe || ::blkid_probe_set_device(probe.get(), fd, 0, 0) != 0)
-    return device_failure(why, path, "cannot be probed");
+    return device_failure(path, "cannot be probed");
   ::blkid_probe_enable_superblocks(probe.get(), 1);
   ::blkid_probe_set_superblocks_flags(probe.get(), BLKID_SUBLKS_TYPE | BLKID_SUBLKS_USAGE |
                                                        BLKID_SUBLKS_MAGIC | BLKID_SUBLKS_BADCSUM);
@@ -80,29 +80,25 @@ Result<Probe> open_probe(int fd, const std::string& path, std::string& why) {
 
 }  // namespace
 
-Result<std::uint64_t> device_bytes(const std::string& path, std::string& why) {
-  ETCFS_TRY(const struct stat st, stat_device(path, why));
+Result<std::uint64_t> device_bytes(const std::string& path) {
+  ETCFS_TRY(const struct stat st, stat_device(path));
   if (S_ISREG(st.st_mode)) return static_cast<std::uint64_t>(st.st_size);
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   std::uint64_t bytes = 0;
-  if (file.fd < 0) return device_failure(why, path, "cannot open the device");
+  if (file.fd < 0) return device_failure(path, "cannot open the device");
   if (::ioctl(file.fd, BLKGETSIZE64, &bytes) != 0)
-    return device_failure(why, path, "cannot tell its size");
+    return device_failure(path, "cannot tell its size");
   return bytes;
 }
 
-Result<std::string> find_mount(const std::string& path, std::string& why) {
-  ETCFS_TRY(const struct stat st, stat_device(path, why));
+Result<std::string> find_mount(const std::string& path) {
+  ETCFS_TRY(const struct stat st, stat_device(path));
   if (!S_ISBLK(st.st_mode)) return std::string();
   std::set<std::string> numbers;
   add_stacked("/sys/dev/block/" + number_of(st.st_rdev), numbers);
   numbers.insert(number_of(st.st_rdev));
-  const auto mounts = input::mount_table();
-  if (!mounts) {
-    why = "cannot tell what is mounted: " + mounts.message();
-    return Reason::kIo;
-  }
-  for (const input::Mount& mount : *mounts) {
+  ETCFS_TRY(const auto mounts, input::mount_table().context("cannot tell what is mounted"));
+  for (const input::Mount& mount : mounts) {
     // The number of some filesystems is not their device's, so the source counts as well.
     const std::string& source = mount.source;
     struct stat other {};
@@ -152,15 +148,15 @@ std::string users_of(const std::string& path) {
   return users.empty() ? users : users + ')';
 }
 
-Result<Signature> find_signature(const std::string& path, std::string& why, bool over_etcfs) {
-  ETCFS_CHECK(stat_device(path, why));
+Result<Signature> find_signature(const std::string& path, bool over_etcfs) {
+  ETCFS_CHECK(stat_device(path));
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  if (file.fd < 0) return device_failure(why, path, "cannot open the device");
+  if (file.fd < 0) return device_failure(path, "cannot open the device");
   ::ioctl(file.fd, BLKFLSBUF, 0);  // what other hosts have written since is not in our page cache
   Signature out;
   out.block0.assign(4096, '\0');
   const ssize_t n = ::pread(file.fd, out.block0.data(), out.block0.size(), 0);
-  if (n < 0) return device_failure(why, path, "cannot be read");
+  if (n < 0) return device_failure(path, "cannot be read");
   if (n < static_cast<ssize_t>(out.block0.size()))
     return out;  // smaller than a block: refused later
   if (out.block0.starts_with("EtcFS device")) {
@@ -168,7 +164,7 @@ Result<Signature> find_signature(const std::string& path, std::string& why, bool
     out.what = "EtcFS filesystem";
     if (!over_etcfs) return out;
   }
-  ETCFS_TRY(const Probe probe, open_probe(file.fd, path, why));
+  ETCFS_TRY(const Probe probe, open_probe(file.fd, path));
   // File data can look like any filesystem's superblock.
   if (out.etcfs)
     ::blkid_probe_filter_superblocks_usage(probe.get(), BLKID_FLTR_ONLYIN, BLKID_USAGE_RAID);
@@ -181,7 +177,7 @@ Result<Signature> find_signature(const std::string& path, std::string& why, bool
   }
   if (found != 0) {
     errno = EIO;
-    return device_failure(why, path, "cannot be probed for what is on it");
+    return device_failure(path, "cannot be probed for what is on it");
   }
   const char* value = nullptr;
   if (::blkid_probe_lookup_value(probe.get(), "TYPE", &value, nullptr) == 0)
@@ -193,14 +189,14 @@ Result<Signature> find_signature(const std::string& path, std::string& why, bool
   return out;
 }
 
-Result<void> wipe_signatures(const std::string& path, std::string& why) {
+Result<void> wipe_signatures(const std::string& path) {
   File file(::open(path.c_str(), O_RDWR | O_CLOEXEC));
-  if (file.fd < 0) return device_failure(why, path, "cannot be opened for writing");
-  ETCFS_TRY(const Probe probe, open_probe(file.fd, path, why));
+  if (file.fd < 0) return device_failure(path, "cannot be opened for writing");
+  ETCFS_TRY(const Probe probe, open_probe(file.fd, path));
   for (int i = 0; i < 1000 && ::blkid_do_probe(probe.get()) == 0; ++i)
     if (::blkid_do_wipe(probe.get(), 0) != 0)
-      return device_failure(why, path, "a signature cannot be wiped");
-  if (::fsync(file.fd) != 0) return device_failure(why, path, "cannot be written");
+      return device_failure(path, "a signature cannot be wiped");
+  if (::fsync(file.fd) != 0) return device_failure(path, "cannot be written");
   return {};
 }
 

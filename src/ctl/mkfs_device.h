@@ -1,4 +1,5 @@
 // The device as mkfs sees it before it belongs to anybody: size, who uses it, what is on it.
+// Every failure has a message.
 #pragma once
 
 #include <cstdint>
@@ -9,12 +10,12 @@
 
 namespace etcfs::ctl {
 
-// Size of a block device or regular file. On an error `why` is the plain line to print.
-Result<std::uint64_t> device_bytes(const std::string& path, std::string& why);
+// Size of a block device or regular file.
+Result<std::uint64_t> device_bytes(const std::string& path);
 
 // Where the device, or one of its partitions or what is stacked on it, is mounted; or swap.
 // Empty: nowhere. An error when it cannot be told.
-Result<std::string> find_mount(const std::string& path, std::string& why);
+Result<std::string> find_mount(const std::string& path);
 
 // The other processes of this host that have the device open, for a message: " (etcfs, pid 71)".
 // Empty if none is visible.
@@ -28,10 +29,9 @@ struct Signature {
   bool etcfs = false;
   std::string block0;  // the first 4096 bytes
 };
-Result<Signature> find_signature(const std::string& path, std::string& why,
-                                 bool over_etcfs = false);
+Result<Signature> find_signature(const std::string& path, bool over_etcfs = false);
 
 // Removes every signature that libblkid finds.
-Result<void> wipe_signatures(const std::string& path, std::string& why);
+Result<void> wipe_signatures(const std::string& path);
 
 }  // namespace etcfs::ctl

@@ -50,22 +50,15 @@ std::string explain(Reason reason, const Common& common) {
   }
 }
 
-Result<meta::EtcdOptions> etcd_options(const Common& common, std::string& why) {
+Result<meta::EtcdOptions> etcd_options(const Common& common) {
   meta::EtcdOptions options;
-  const auto endpoints = input::parse_endpoints(join(common.endpoints, ","));
-  if (!endpoints) {
-    why = endpoints.message();
-    return Reason::kInvalid;
-  }
-  options.endpoints = *endpoints;
+  ETCFS_TRY(options.endpoints, input::parse_endpoints(join(common.endpoints, ",")));
   options.ca_file = common.ca_file;
   options.cert_file = common.cert_file;
   options.key_file = common.key_file;
   for (const std::string* path : {&common.ca_file, &common.cert_file, &common.key_file})
-    if (!path->empty() && ::access(path->c_str(), R_OK) != 0) {
-      why = fmt::format("cannot read {}: check the path and its permissions", *path);
-      return Reason::kNotFound;
-    }
+    if (!path->empty() && ::access(path->c_str(), R_OK) != 0)
+      return invalid(fmt::format("cannot read {}: check the path and its permissions", *path));
   const std::size_t colon = common.user.find(':');
   options.user = common.user.substr(0, colon);
   if (colon != std::string::npos) options.password = common.user.substr(colon + 1);
@@ -138,12 +131,12 @@ int run_session(const Common& common, std::ostream& out, std::ostream& err,
                 const std::function<int(const Context&)>& command, int failed) {
   // What goes wrong is said in one line of our own.
   log::set_sink([](log::Level, const std::string&) {});
-  std::string why;
-  auto options = etcd_options(common, why);
+  auto options = etcd_options(common);
   if (!options) {
-    err << "etcfsctl: " << escape_controls(why) << '\n';
+    err << "etcfsctl: " << escape_controls(options.message()) << '\n';
     return failed;
   }
+  std::string why;
   options->explain = [&why](const std::string& cause) { why = cause; };
   Common checked = common;
   checked.endpoints = options->endpoints;

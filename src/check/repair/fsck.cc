@@ -78,21 +78,16 @@ class Fsck {
 
   Result<void> run() {
     const Result<void> result = options_.mode == Mode::kUndo ? undo() : check_and_repair();
-    if (result || !report_.error.empty()) return result;
-    report_.error = undo_.error();
+    if (result || result.failure().has_message()) return result;
     if (result.error() == Reason::kBusy)
-      return refuse(
+      return invalid(
           "a node or another repair became active during the scan: stop it and try again");
     if (result.error() == Reason::kConflict)
-      return refuse("another program changed the filesystem or took over the repair");
+      return invalid("another program changed the filesystem or took over the repair");
     return result;
   }
 
  private:
-  Err refuse(std::string why) {
-    report_.error = std::move(why);
-    return {Reason::kInvalid};
-  }
   void progress(std::string_view phase, std::uint64_t done = 0, std::uint64_t total = 0) const {
     if (options_.on_progress) options_.on_progress(phase, done, total);
   }
@@ -102,7 +97,7 @@ class Fsck {
     std::int64_t stamped = 0;
     if (device_ != nullptr) {
       const auto first = block::read_first_block(*device_);
-      if (!first) return refuse("cannot read the first block of the device");
+      if (!first) return invalid("cannot read the first block of the device");
       now_.device = {device_->size_bytes() / kBlockBytes, *first};
       stamped = block::stamp_in(*first).value_or(meta::Stamp{}).time;
     }
@@ -168,14 +163,14 @@ class Fsck {
     report_.found = report_.remaining;
     if (options_.mode == Mode::kCheck || report_.found.empty()) return {};
     const auto super = plan_super(*now_.image, now_.stamps, now_.device, options_.consent);
-    if (!super) return refuse(super.message());
+    if (!super) return super.failure();
     now_.image->super = super->super;
     ETCFS_TRY(Plan plan, plan_round(options_.fenced));
     if (options_.mode == Mode::kRepair) {
       ETCFS_CHECK(require_no_writers());
       if (undo_.started() && !undo_.matches())
-        return refuse("undo file " + options_.undo_path +
-                      " belongs to another repair: choose a new name");
+        return invalid("undo file " + options_.undo_path +
+                       " belongs to another repair: choose a new name");
     }
     announce(super->actions);
     announce(suspect_files(now_, super->accepted));
@@ -207,7 +202,7 @@ class Fsck {
     Plan plan = make_plan(*now_.image, manifests, fenced, rt::Runtime::current().wall_now());
     if (device_ == nullptr && (plan.needs_device || !plan.copies.empty() ||
                                has(Code::kExtentPastDevice) || has(Code::kMapPlace)))
-      return refuse("this damage can be repaired only with the device: add --device");
+      return invalid("this damage can be repaired only with the device: add --device");
     return plan;
   }
 
@@ -220,13 +215,13 @@ class Fsck {
     std::set<NodeName> nodes = possible_writers(*now_.image);
     for (const NodeName& node : options_.fenced) nodes.erase(node);
     if (!nodes.empty())
-      return refuse(fmt::format(
+      return invalid(fmt::format(
           "these nodes did not unmount and may still write to the device: {0}. Power off or reboot "
           "their hosts, or detach the device there; then add --fenced {0}",
           fmt::join(nodes, ",")));
     const std::string other = Writer::owner_of(now_.token.value_or(""));
     if (other.empty() || other == options_.owner || options_.take_over) return {};
-    return refuse(
+    return invalid(
         fmt::format("a repair was started on {} and may still write to the device: finish "
                     "it there, or make sure that it has ended and add --take-over",
                     other));
@@ -271,7 +266,7 @@ class Fsck {
 
   Result<void> write_first_block(const std::string& bytes) {
     if (block::write_first_block(*device_, bytes)) return {};
-    return refuse("cannot write the first block of the device");
+    return invalid("cannot write the first block of the device");
   }
 
   Result<void> copy_blocks(const std::vector<BlockCopy>& copies) {
@@ -285,12 +280,12 @@ class Fsck {
         const auto bytes = buffer.span().first(blocks * kBlockBytes);
         const std::span<const std::byte> piece = bytes;
         if (!device_->read((from.block + at) * kBlockBytes, bytes))
-          return refuse(fmt::format("cannot read the device at block {}", from.block + at));
+          return invalid(fmt::format("cannot read the device at block {}", from.block + at));
         if (!device_->write((to + at) * kBlockBytes, {&piece, 1}))
-          return refuse(fmt::format("cannot write the device at block {}", to + at));
+          return invalid(fmt::format("cannot write the device at block {}", to + at));
         progress("copying blocks", done += blocks, total);
       }
-    return device_->flush() ? Result<void>() : refuse("cannot flush the device");
+    return device_->flush() ? Result<void>() : invalid("cannot flush the device");
   }
 
   // Block 0 as it was before the repair, if the repair has changed it.
@@ -298,22 +293,23 @@ class Fsck {
     Value original;
     for (const auto& [key, before, after] : undo_.records()) {
       if (key != kFirstBlockKey || before.value_or("").size() != kBlockBytes) continue;
-      if (!now_.device) return refuse("the repair changed the device: add --device");
+      if (!now_.device) return invalid("the repair changed the device: add --device");
       if (!original) original = before;
       if (now_.device->first_block == before || now_.device->first_block == after) return original;
     }
-    if (original) return refuse("this is not the device that the repair changed");
+    if (original) return invalid("this is not the device that the repair changed");
     return original;
   }
 
   Result<void> undo() {
     ETCFS_CHECK(undo_.load());
-    if (!undo_.started()) return refuse("undo file " + options_.undo_path + " is missing or empty");
+    if (!undo_.started())
+      return invalid("undo file " + options_.undo_path + " is missing or empty");
     ETCFS_CHECK(scan(true));
     if (!undo_.matches())
-      return refuse("undo file " + options_.undo_path +
-                    " does not fit: the filesystem was mounted "
-                    "or changed after that repair, or the file is incomplete");
+      return invalid("undo file " + options_.undo_path +
+                     " does not fit: the filesystem was mounted "
+                     "or changed after that repair, or the file is incomplete");
     ETCFS_TRY(const Value first_block, original_first_block());
     // A repair stores a valid super first, and an undo restores the old one last.
     if (!now_.image->super) return {};

@@ -18,8 +18,6 @@ struct Report {
   std::vector<check::Problem> found, remaining;
   std::vector<Action> actions;
   bool modified = false;
-  // With an error: the message for the operator. Empty if the error is etcd's.
-  std::string error;
 };
 
 struct Options {
@@ -40,7 +38,8 @@ struct Options {
   std::function<void()> on_plan;  // the report has new actions, which are carried out next
 };
 
-// `device` may be null. kNotFound: there is no such filesystem or volume. Blocks.
+// `device` may be null. kNotFound: there is no such filesystem or volume. A failure without a
+// message is etcd's. Blocks.
 Result<void> fsck(meta::Kv& kv, const meta::Keys& keys, block::Device* device,
                   const Options& options, Report& report);
 

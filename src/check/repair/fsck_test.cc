@@ -106,8 +106,9 @@ struct Bed {
     });
     group.spawn([&] {
       const auto result = fsck(kv, kKeys, &device, options, report);
-      outcome =
-          result || !report.error.empty() ? report.error : std::string(reason_name(result.error()));
+      outcome = result                           ? ""
+                : result.failure().has_message() ? result.message()
+                                                 : std::string(reason_name(result.error()));
       changed.notify_all();
     });
     changed.wait([&] { return commits <= 0 || outcome != "killed"; });

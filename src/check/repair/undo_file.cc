@@ -72,9 +72,8 @@ UndoFile::~UndoFile() {
   if (fd_ >= 0) ::close(fd_);
 }
 
-Err UndoFile::fail(const std::string& why) {
-  error_ = fmt::format("undo file {}: {}", path_, why);
-  return {Reason::kIo};
+Err UndoFile::fail(const std::string& why) const {
+  return {Reason::kIo, fmt::format("undo file {}: {}", path_, why)};
 }
 
 // A crash can tear the end of the file. Those changes were never sent, so the end is ignored. If an

@@ -23,11 +23,10 @@ class UndoFile {
   UndoFile(const UndoFile&) = delete;
   UndoFile& operator=(const UndoFile&) = delete;
 
-  // Reads the file if it exists. After an error of load() or append(), error() has the message.
+  // Reads the file if it exists.
   Result<void> load();
   bool started() const { return original_digest_.has_value(); }
   const std::vector<UndoRecord>& records() const { return records_; }  // those that load() found
-  const std::string& error() const { return error_; }
 
   // Call observe() for every key of the filesystem, between load() and the functions below.
   void observe(const meta::KeyValue& kv, bool first);
@@ -39,11 +38,10 @@ class UndoFile {
  private:
   bool covers(const std::string& key) const;
   Result<void> open_for_append();
-  Err fail(const std::string& why);
+  Err fail(const std::string& why) const;
 
   const meta::Keys keys_;
   const std::string path_;
-  std::string error_;
   int fd_ = -1;
   std::uint64_t valid_bytes_ = 0;
   std::optional<std::uint64_t> original_digest_;

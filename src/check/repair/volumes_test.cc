@@ -297,7 +297,8 @@ struct Stored : Unmounted {
     options.mode = mode;
     report = {};
     if (const auto done = fsck(kv, keys, with_device ? &device : nullptr, options, report); !done)
-      return {report.error.empty() ? std::string(reason_name(done.error())) : report.error};
+      return {done.failure().has_message() ? done.message()
+                                           : std::string(reason_name(done.error()))};
     List codes;
     for (const check::Problem& problem : report.remaining)
       codes.emplace_back(code_name(problem.finding.code));

@@ -129,33 +129,29 @@ Result<void> parse_header(const volume::ByteSource& source, std::uint64_t size, 
   return plausible(parsed.header) ? Result<void>() : Reason::kCorrupt;
 }
 
-Result<Parsed> parse(const volume::ByteSource& file, std::uint64_t size, std::string& why) {
+Result<Parsed> parse(const volume::ByteSource& file, std::uint64_t size) {
   const Result<std::string> start = file(0, std::min<std::uint64_t>(size, kPreambleBytes));
   if (!start) return start.error();
   const std::string_view preamble = *start;
-  if (!preamble.starts_with(kMagic)) {
-    why = size == 0 ? "is empty" : "is not a file that this release's etcfsctl backup writes";
-    return Reason::kInvalid;
-  }
-  if (size < kPreambleBytes || block::load_le(preamble, kMagic.size()) > size - kPreambleBytes) {
-    why = "is truncated or damaged: it ends within its header";
-    return Reason::kCorrupt;
-  }
+  if (!preamble.starts_with(kMagic))
+    return Err(Reason::kInvalid,
+               size == 0 ? "is empty" : "is not a file that this release's etcfsctl backup writes");
+  if (size < kPreambleBytes || block::load_le(preamble, kMagic.size()) > size - kPreambleBytes)
+    return Err(Reason::kCorrupt, "is truncated or damaged: it ends within its header");
   const std::uint64_t length = block::load_le(preamble, kMagic.size());
   Parsed parsed{.manifest_at = kPreambleBytes + length};
   ETCFS_CHECK(parse_header(from_offset(file, kPreambleBytes), length, parsed));
   return parsed;
 }
 
-Result<Backup> open(const volume::ByteSource& file, std::uint64_t size, std::string& why) {
-  ETCFS_TRY(Parsed parsed, parse(file, size, why));
+Result<Backup> open(const volume::ByteSource& file, std::uint64_t size) {
+  ETCFS_TRY(Parsed parsed, parse(file, size));
   const std::uint64_t length = parsed.header.snapshot.manifest_bytes;
-  if (size - parsed.manifest_at != length) {
-    why = fmt::format("is {}: it has {} bytes instead of {}",
-                      size - parsed.manifest_at < length ? "truncated" : "damaged", size,
-                      parsed.manifest_at + length);
-    return Reason::kCorrupt;
-  }
+  if (size - parsed.manifest_at != length)
+    return Err(Reason::kCorrupt,
+               fmt::format("is {}: it has {} bytes instead of {}",
+                           size - parsed.manifest_at < length ? "truncated" : "damaged", size,
+                           parsed.manifest_at + length));
   ETCFS_TRY(const std::string hash, file(size - kIndexHashBytes, kIndexHashBytes));
   if (hash != parsed.manifest_hash) return Reason::kCorrupt;
   ETCFS_TRY(auto manifest, volume::Manifest::open(from_offset(file, parsed.manifest_at), length));
@@ -185,19 +181,15 @@ std::string damage_text(Reason reason) {
   return fmt::format("cannot be read: {}", reason_text(reason));
 }
 
-Result<Header> read_header(const volume::ByteSource& file, std::uint64_t size, std::string& why) {
-  why.clear();
-  Result<Parsed> parsed = parse(file, size, why);
-  if (parsed) return std::move(parsed->header);
-  if (why.empty()) why = damage_text(parsed.error());
-  return parsed.error();
+Result<Header> read_header(const volume::ByteSource& file, std::uint64_t size) {
+  ETCFS_TRY(Parsed parsed, parse(file, size));
+  return std::move(parsed.header);
 }
 
-Result<Backup> read_backup(const volume::ByteSource& file, std::uint64_t size, std::string& why) {
-  why.clear();
-  Result<Backup> backup = open(file, size, why);
-  if (!backup && why.empty()) why = damage_text(backup.error());
-  return backup;
+Result<Backup> read_backup(const volume::ByteSource& file, std::uint64_t size) {
+  Result<Backup> backup = open(file, size);
+  if (backup || backup.failure().has_message()) return backup;
+  return Err(backup.error(), damage_text(backup.error()));
 }
 
 Result<bool> has_token(block::Device& device, const Header& header) {
@@ -208,26 +200,19 @@ Result<bool> has_token(block::Device& device, const Header& header) {
          header.snapshot.token_hash;
 }
 
-Result<InputFile> open_input(const std::string& path, std::string& why) {
-  return as_input(block::Fd(::open(path.c_str(), O_RDONLY | O_NONBLOCK | O_CLOEXEC)), why);
+Result<InputFile> open_input(const std::string& path) {
+  return as_input(block::Fd(::open(path.c_str(), O_RDONLY | O_NONBLOCK | O_CLOEXEC)));
 }
 
 Result<Header> header_of(const std::string& path) {
-  std::string ignored;
-  ETCFS_TRY(const InputFile file, open_input(path, ignored));
-  return read_header(file.source, file.size, ignored);
+  ETCFS_TRY(const InputFile file, open_input(path));
+  return read_header(file.source, file.size);
 }
 
-Result<InputFile> as_input(block::Fd fd, std::string& why) {
+Result<InputFile> as_input(block::Fd fd) {
   struct stat status {};
-  if (fd.get() < 0 || ::fstat(fd.get(), &status) != 0) {
-    why = fmt::format("cannot be opened: {}", std::strerror(errno));
-    return Reason::kIo;
-  }
-  if (!S_ISREG(status.st_mode)) {
-    why = "is not a regular file";
-    return Reason::kInvalid;
-  }
+  if (fd.get() < 0 || ::fstat(fd.get(), &status) != 0) return system_failure("cannot be opened");
+  if (!S_ISREG(status.st_mode)) return Err(Reason::kInvalid, "is not a regular file");
   const auto read = [fd = std::make_shared<block::Fd>(std::move(fd))](
                         std::uint64_t offset, std::size_t length) -> Result<std::string> {
     std::string bytes(length, '\0');

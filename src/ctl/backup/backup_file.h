@@ -38,9 +38,10 @@ Result<void> write_backup(const Header& header, const volume::ByteSource& manife
 
 // These accept any bytes. kInvalid: no backup file. kCorrupt: damaged or truncated.
 // kNotSupported: written by a later release. read_header() ignores the rest of the file.
-Result<Header> read_header(const volume::ByteSource& file, std::uint64_t size, std::string& why);
-Result<Backup> read_backup(const volume::ByteSource& file, std::uint64_t size, std::string& why);
-// The `why` for an error of a Backup's manifest.
+Result<Header> read_header(const volume::ByteSource& file, std::uint64_t size);
+Result<Backup> read_backup(const volume::ByteSource& file, std::uint64_t size);
+// The message for an error of a Backup's manifest. Like those of read_backup() and open_input(),
+// it follows the file's name.
 std::string damage_text(Reason reason);
 
 // Whether the snapshot's token is on the device. If it is, the snapshot's blocks are too.
@@ -50,8 +51,8 @@ struct InputFile {
   volume::ByteSource source;  // owns the descriptor
   std::uint64_t size = 0;
 };
-Result<InputFile> open_input(const std::string& path, std::string& why);  // of a regular file
-Result<InputFile> as_input(block::Fd fd, std::string& why);
+Result<InputFile> open_input(const std::string& path);  // of a regular file
+Result<InputFile> as_input(block::Fd fd);
 Result<Header> header_of(const std::string& path);
 
 }  // namespace etcfs::ctl::backup

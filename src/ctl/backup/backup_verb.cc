@@ -171,7 +171,7 @@ class BackupCommand {
     const auto super = read(c_.keys.super(), meta::decode_super);
     if (!super) return c_.fail_etcd(super.error());
     device_path_ = options_.device.empty() ? c_.common.setting("device") : options_.device;
-    if (std::string why; !device_bytes(device_path_, why)) return c_.fail(why);
+    if (const auto size = device_bytes(device_path_); !size) return c_.fail(size.message());
     auto opened = block::UringDevice::open(device_path_, {.allow_file = true, .read_only = true});
     const Result<void> right = opened ? block::verify_device(**opened, *super) : opened.error();
     if (!right) return c_.fail(fmt::format("{}: {}", device_path_, reason_text(right.error())));
@@ -297,12 +297,11 @@ class BackupCommand {
 
   // Reads the file as a restore will.
   Result<void> verify_file() {
-    std::string ignored;
     block::Fd copy(::dup(file_.descriptor()));
     if (copy.get() < 0) out_of_resources("open enough files", errno);
-    ETCFS_TRY(const auto file, backup::as_input(std::move(copy), ignored));
+    ETCFS_TRY(const auto file, backup::as_input(std::move(copy)));
     file_bytes_ = file.size;
-    ETCFS_TRY(const backup::Backup written, backup::read_backup(file.source, file.size, ignored));
+    ETCFS_TRY(const backup::Backup written, backup::read_backup(file.source, file.size));
     return backup::verify(written, on_progress_);
   }
 

@@ -30,16 +30,11 @@ constexpr Nanos kWriteWindow = 2s;
 constexpr Nanos kRetryPause = 100ms;
 constexpr std::size_t kUuidBytes = 16, kMostTxnOps = 64;
 
-Err refuse(std::string& why, Reason reason, std::string text) {
-  why = std::move(text);
-  return {reason};
-}
-
-Err device_error(std::string& why, std::string_view action, Reason reason) {
-  return refuse(why, Reason::kIo,
-                fmt::format("cannot {} the device: {}", action,
-                            reason == Reason::kConflict ? "a persistent reservation prevents it"
-                                                        : reason_text(reason)));
+Err device_error(std::string_view action, Reason reason) {
+  return Err(Reason::kIo,
+             fmt::format("cannot {} the device: {}", action,
+                         reason == Reason::kConflict ? "a persistent reservation prevents it"
+                                                     : reason_text(reason)));
 }
 
 std::string backup_id(const Header& header) {
@@ -88,42 +83,41 @@ Result<bool> unfinished_restore(meta::Kv& kv, const meta::Keys& keys, Time deadl
   return !reply.kvs.empty();
 }
 
-Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why,
-                                  bool adopt) {
+Result<DeviceView> inspect_device(block::Device& device, const Header& header, bool adopt) {
   Result<std::string> block = block::read_first_block(device);
-  if (!block) return device_error(why, "read", block.error());
+  if (!block) return device_error("read", block.error());
   const bool zeros = block->find_first_not_of('\0') == std::string::npos;
   const std::optional<unsigned> restores =
       zeros ? kAssumedRestores : count_restores(*block, header);
   if (zeros && !adopt && has_token(device, header).value_or(false))
-    return refuse(why, Reason::kWrongDevice,
-                  "the device has no EtcFS identity, but it has the backup's snapshot; if nothing "
-                  "has used it since this filesystem did, and no other backup was restored on it, "
-                  "pass --adopt-device");
+    return Err(Reason::kWrongDevice,
+               "the device has no EtcFS identity, but it has the backup's snapshot; if nothing "
+               "has used it since this filesystem did, and no other backup was restored on it, "
+               "pass --adopt-device");
   if (!restores || (zeros && !adopt))
-    return refuse(why, Reason::kWrongDevice,
-                  block::classify_identity(*block, header.super) == block::Identity::kMissing
-                      ? "this is the wrong device: it has no EtcFS identity"
-                      : "this is the wrong device: it has another EtcFS filesystem, or another "
-                        "backup has been restored on it since");
+    return Err(Reason::kWrongDevice,
+               block::classify_identity(*block, header.super) == block::Identity::kMissing
+                   ? "this is the wrong device: it has no EtcFS identity"
+                   : "this is the wrong device: it has another EtcFS filesystem, or another "
+                     "backup has been restored on it since");
   const std::uint64_t needed = header.super.device_blocks << kBlockShift;
   if (device.size_bytes() < needed)
-    return refuse(why, Reason::kWrongDevice,
-                  fmt::format("the device is too small: it has {} bytes, and the filesystem {}",
-                              device.size_bytes(), needed));
+    return Err(Reason::kWrongDevice,
+               fmt::format("the device is too small: it has {} bytes, and the filesystem {}",
+                           device.size_bytes(), needed));
   const Result<bool> kept = has_token(device, header);
-  if (!kept) return device_error(why, "read", kept.error());
+  if (!kept) return device_error("read", kept.error());
   if (!*kept)
-    return refuse(why, Reason::kNotFound,
-                  "the backup's snapshot was deleted, so other data may be in its blocks; use a "
-                  "later backup");
+    return Err(Reason::kNotFound,
+               "the backup's snapshot was deleted, so other data may be in its blocks; use a "
+               "later backup");
   if (block::era_of(*block) > header.era)
-    return refuse(why, Reason::kNotFound,
-                  "fsck has since joined this device to another state of etcd, so other data may "
-                  "be in the backup's blocks; use a later backup");
+    return Err(Reason::kNotFound,
+               "fsck has since joined this device to another state of etcd, so other data may "
+               "be in the backup's blocks; use a later backup");
   if (*restores == kMaxRestores)
-    return refuse(why, Reason::kInvalid,
-                  fmt::format("one backup can be restored only {} times", kMaxRestores));
+    return Err(Reason::kInvalid,
+               fmt::format("one backup can be restored only {} times", kMaxRestores));
   return DeviceView{std::move(*block), *restores, zeros};
 }
 
@@ -133,36 +127,36 @@ Result<std::string> Restore::read(const std::string& key) const {
   return reply.kvs.empty() ? std::string() : reply.kvs.front().value;
 }
 
-Result<void> Restore::inspect_etcd(const DeviceView& view, std::string& why) {
+Result<void> Restore::inspect_etcd(const DeviceView& view) {
   ETCFS_TRY(earlier_claim_, read(restore_key(keys_)));
   if (!earlier_claim_.empty() && !earlier_claim_.starts_with(backup_id(backup_.header)))
-    return refuse(why, Reason::kExists,
-                  "etcd has an unfinished restore of another backup under this name: repeat that "
-                  "restore, or delete its keys with etcfsctl destroy");
+    return Err(Reason::kExists,
+               "etcd has an unfinished restore of another backup under this name: repeat that "
+               "restore, or delete its keys with etcfsctl destroy");
   ETCFS_TRY(const bool taken, name_taken(kv_, keys_, rt::now() + timeout_));
   if (taken && earlier_claim_.empty())
-    return refuse(why, Reason::kExists,
-                  "etcd has a filesystem of this name, and a restore never replaces one; see "
-                  "etcfsctl destroy");
+    return Err(Reason::kExists,
+               "etcd has a filesystem of this name, and a restore never replaces one; see "
+               "etcfsctl destroy");
   const auto names = list_filesystems(kv_, rt::now() + timeout_);
   if (!names) return names.error() == Reason::kAccess ? Result<void>() : names.error();
   for (const std::string& name : *names) {
     ETCFS_TRY(const std::string stored, read(meta::Keys(name).super()));
     const Result<meta::Super> super = meta::decode_super(stored);
     if (super && super->identity_hash == block::identity_hash(view.block))
-      return refuse(why, Reason::kExists,
-                    fmt::format("filesystem '{}' in this etcd uses the device", name));
+      return Err(Reason::kExists,
+                 fmt::format("filesystem '{}' in this etcd uses the device", name));
   }
   return {};
 }
 
-Result<void> Restore::require_idle(const DeviceView& view, std::string& why) {
+Result<void> Restore::require_idle(const DeviceView& view) {
   const Result<std::string> block = block::read_first_block(device_);
-  if (!block) return device_error(why, "read", block.error());
+  if (!block) return device_error("read", block.error());
   if (*block == view.block) return {};
-  return refuse(why, Reason::kBusy,
-                "a node or another restore is writing to the device (its generation stamp has "
-                "changed): stop or fence every node first");
+  return Err(Reason::kBusy,
+             "a node or another restore is writing to the device (its generation stamp has "
+             "changed): stop or fence every node first");
 }
 
 // Returns whether the compares held. They may have failed because an earlier attempt was applied.
@@ -226,18 +220,17 @@ Result<void> Restore::load(unsigned ordinal, const OnProgress& on_progress) {
   return writer.finish();
 }
 
-Result<void> Restore::write_identity(const DeviceView& view, const std::string& block,
-                                     std::string& why) {
+Result<void> Restore::write_identity(const DeviceView& view, const std::string& block) {
   for (const Time end = rt::now() + 2 * timeout_; rt::now() < end;) {
     const Time not_after = rt::now() + kWriteWindow;
     ETCFS_TRY(const std::string stored, read(restore_key(keys_)));
     if (stored != claim_) return Reason::kConflict;
     // The token is still there.
-    ETCFS_CHECK(inspect_device(device_, backup_.header, why, view.adopted));
-    ETCFS_CHECK(require_idle(view, why));
+    ETCFS_CHECK(inspect_device(device_, backup_.header, view.adopted));
+    ETCFS_CHECK(require_idle(view));
     const Result<void> written = block::write_first_block(device_, block, not_after);
-    if (written) return require_idle({block}, why);
-    if (written.error() != Reason::kTooLate) return device_error(why, "write to", written.error());
+    if (written) return require_idle({block});
+    if (written.error() != Reason::kTooLate) return device_error("write to", written.error());
   }
   return Reason::kTimeout;
 }
@@ -255,8 +248,7 @@ Result<void> Restore::publish(const meta::Super& super, const std::optional<std:
 }
 
 // The identity is written late, so that other backups stay valid if etcd cannot take this one.
-Result<meta::Super> Restore::run_steps(const DeviceView& view, const OnProgress& on_progress,
-                                       std::string& why) {
+Result<meta::Super> Restore::run_steps(const DeviceView& view, const OnProgress& on_progress) {
   ETCFS_CHECK(claim());
   const Time earlier_write_ends = rt::now() + (earlier_claim_.empty() ? 0s : 2 * kWriteWindow);
   const unsigned ordinal = view.restores + 1;
@@ -269,30 +261,28 @@ Result<meta::Super> Restore::run_steps(const DeviceView& view, const OnProgress&
   const meta::Super super = derived_super(backup_.header, ordinal);
   const block::Restamp stamped =
       block::restamp({.super = super, .block = block::repaired_identity(view.block, super)});
-  ETCFS_CHECK(write_identity(view, stamped.block, why));
+  ETCFS_CHECK(write_identity(view, stamped.block));
   ETCFS_CHECK(publish(super, stamped.record));
   return super;
 }
 
-Result<meta::Super> Restore::run(const DeviceView& view, const OnProgress& on_progress,
-                                 std::string& why) {
-  Result<meta::Super> super = run_steps(view, on_progress, why);
-  if (super || !why.empty()) return super;
+Result<meta::Super> Restore::run(const DeviceView& view, const OnProgress& on_progress) {
+  Result<meta::Super> super = run_steps(view, on_progress);
+  if (super || super.failure().has_message()) return super;
   switch (super.error()) {
     case Reason::kConflict:
-      why = "another restore, mkfs or destroy has taken over this name in etcd";
-      break;
+      return Err(super.error(),
+                 "another restore, mkfs or destroy has taken over this name in etcd");
     case Reason::kMetadataFull:
-      why = "etcd has no room for the filesystem: raise its quota and disarm the alarm NOSPACE";
-      break;
+      return Err(
+          super.error(),
+          "etcd has no room for the filesystem: raise its quota and disarm the alarm NOSPACE");
     case Reason::kCorrupt:
     case Reason::kIo:
-      why = "the backup file " + damage_text(super.error());
-      break;
+      return Err(super.error(), "the backup file " + damage_text(super.error()));
     default:
-      break;
+      return super;
   }
-  return super;
 }
 
 }  // namespace etcfs::ctl::backup

@@ -22,8 +22,7 @@ struct DeviceView {
 };
 // Only reads. kWrongDevice: another or too small a device. kNotFound: the snapshot was deleted.
 // With `adopt`, the token alone proves a device whose first block has only zeros.
-Result<DeviceView> inspect_device(block::Device& device, const Header& header, std::string& why,
-                                  bool adopt = false);
+Result<DeviceView> inspect_device(block::Device& device, const Header& header, bool adopt = false);
 
 class Restore {
  public:
@@ -33,11 +32,11 @@ class Restore {
       : kv_(kv), keys_(keys), device_(device), backup_(backup), timeout_(timeout) {}
 
   // Only reads. kExists: etcd has a filesystem of this name, or one that uses the device.
-  Result<void> inspect_etcd(const DeviceView& view, std::string& why);
+  Result<void> inspect_etcd(const DeviceView& view);
   // Only reads. kBusy: block 0 has changed since `view`, so a node is using the device.
-  Result<void> require_idle(const DeviceView& view, std::string& why);
+  Result<void> require_idle(const DeviceView& view);
   // Call it after inspect_etcd(), with a backup that has passed verify(). Returns the new `super`.
-  Result<meta::Super> run(const DeviceView& view, const OnProgress& on_progress, std::string& why);
+  Result<meta::Super> run(const DeviceView& view, const OnProgress& on_progress);
 
  private:
   Result<bool> commit(const meta::Txn& txn) const;
@@ -45,10 +44,9 @@ class Restore {
   std::vector<meta::Compare> guards() const;
   Result<void> claim();
   Result<void> load(unsigned ordinal, const OnProgress& on_progress);
-  Result<void> write_identity(const DeviceView& view, const std::string& block, std::string& why);
+  Result<void> write_identity(const DeviceView& view, const std::string& block);
   Result<void> publish(const meta::Super& super, const std::optional<std::string>& stamps);
-  Result<meta::Super> run_steps(const DeviceView& view, const OnProgress& on_progress,
-                                std::string& why);
+  Result<meta::Super> run_steps(const DeviceView& view, const OnProgress& on_progress);
 
   meta::Kv& kv_;
   const meta::Keys& keys_;

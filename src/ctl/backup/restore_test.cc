@@ -111,31 +111,31 @@ std::string make_file(Header header, const std::string& manifest) {
   return file;
 }
 
-Result<void> verify_file(const std::string& file, std::string& why) {
-  ETCFS_TRY(const Backup backup, read_backup(tables::source_of(file), file.size(), why));
+Result<void> verify_file(const std::string& file) {
+  ETCFS_TRY(const Backup backup, read_backup(tables::source_of(file), file.size()));
   return verify(backup, kSilent);
 }
 
 TEST(BackupFile, EveryChangeAndTruncationIsDetected) {
   const std::string file = make_file(make_header(), make_manifest(0));
-  std::string why;
-  ASSERT_TRUE(verify_file(file, why)) << why;
+  ASSERT_TRUE(verify_file(file));
   for (std::size_t at = 0; at < file.size(); ++at) {
     std::string changed = file;
     changed[at] = static_cast<char>(changed[at] ^ 1 << at % 8);
-    ASSERT_FALSE(verify_file(changed, why)) << at;
-    ASSERT_FALSE(verify_file(file.substr(0, at), why)) << at;
-    ASSERT_TRUE(at < 8 || why.starts_with("is truncated")) << why;
+    ASSERT_FALSE(verify_file(changed)) << at;
+    const Result<void> cut = verify_file(file.substr(0, at));
+    ASSERT_FALSE(cut) << at;
+    ASSERT_TRUE(at < 8 || cut.message().starts_with("is truncated")) << cut.message();
   }
-  EXPECT_FALSE(verify_file(file + '\0', why));
+  EXPECT_FALSE(verify_file(file + '\0'));
 }
 
 TEST(BackupFile, UnknownFeaturesNeedALaterRelease) {
   Header header = make_header();
   header.super.incompatible_features |= std::uint64_t{1} << 40;
-  std::string why;
-  EXPECT_EQ(verify_file(make_file(header, make_manifest(0)), why).error(), Reason::kNotSupported);
-  EXPECT_EQ(why, "needs a later release of etcfsctl");
+  const Result<void> verified = verify_file(make_file(header, make_manifest(0)));
+  EXPECT_EQ(verified.error(), Reason::kNotSupported);
+  EXPECT_EQ(verified.message(), "needs a later release of etcfsctl");
 }
 
 TEST(BackupFile, ContradictionsAreRefused) {
@@ -146,8 +146,7 @@ TEST(BackupFile, ContradictionsAreRefused) {
   headers[3].id = kOrigin;
   headers[4].blocks.push_back({0, 1});
   for (const Header& header : headers) {
-    std::string why;
-    const Result<void> verified = verify_file(make_file(header, make_manifest(0)), why);
+    const Result<void> verified = verify_file(make_file(header, make_manifest(0)));
     EXPECT_TRUE(!verified && verified.error() == Reason::kCorrupt) << &header - headers.data();
   }
 }
@@ -158,15 +157,15 @@ TEST(BackupFile, SurvivesForgedChecksums) {
   tables::Random random(1);
   int accepted = 0;
   for (int i = 0; i < 4000; ++i) {
-    std::string forged, why;
+    std::string forged;
     if (i % 2 == 0) {
       forged = make_file(make_header(), tables::forged(manifest, random));
     } else {
       forged = file.substr(0, 16) + tables::forged(header, random) + manifest;
       block::store_le(forged, 8, forged.size() - 16 - manifest.size());
     }
-    const Result<Backup> backup = read_backup(tables::source_of(forged), forged.size(), why);
-    ASSERT_EQ(why.empty(), backup.has_value()) << i;
+    const Result<Backup> backup = read_backup(tables::source_of(forged), forged.size());
+    ASSERT_TRUE(backup || backup.failure().has_message()) << i;
     if (!backup) continue;
     std::set<std::string> keys;
     const auto put_once = [&](const std::string& key, const std::string&) {
@@ -216,15 +215,14 @@ class Bed {
 
   Result<meta::Super> restore(meta::Kv& kv, const OnProgress& on_progress = kSilent) {
     const std::string file = make_file(header, manifest);
-    std::string cause;
     const Result<meta::Super> super = [&]() -> Result<meta::Super> {
-      ETCFS_TRY(const Backup backup, read_backup(tables::source_of(file), file.size(), cause));
-      ETCFS_TRY(const DeviceView view, inspect_device(device, backup.header, cause, adopt));
+      ETCFS_TRY(const Backup backup, read_backup(tables::source_of(file), file.size()));
+      ETCFS_TRY(const DeviceView view, inspect_device(device, backup.header, adopt));
       Restore restore(kv, kKeys, device, backup, 10s);
-      ETCFS_CHECK(restore.inspect_etcd(view, cause));
-      return restore.run(view, on_progress, cause);
+      ETCFS_CHECK(restore.inspect_etcd(view));
+      return restore.run(view, on_progress);
     }();
-    why = cause;
+    why = super ? "" : super.message();
     return super;
   }
   Result<meta::Super> restore() { return restore(connect()); }
@@ -306,12 +304,12 @@ TEST(Restore, EachRestoreOfAFileTakesNewNumbersAndEndsOtherBackups) {
     Family family = own.next_family;
     std::uint64_t snapshot = own.next_snapshot.v;
     for (int i = 0; i < 3; ++i) {
-      ASSERT_TRUE(inspect_device(bed.device, other, bed.why));
+      ASSERT_TRUE(inspect_device(bed.device, other));
       bed.lose_etcd();
       const Result<meta::Super> super = bed.restore();
       ASSERT_TRUE(super) << bed.why;
       bed.expect_restored();
-      EXPECT_EQ(inspect_device(bed.device, other, bed.why).error(), Reason::kWrongDevice);
+      EXPECT_EQ(inspect_device(bed.device, other).error(), Reason::kWrongDevice);
       other.super = *super;
 
       const Epoch old_epoch =
@@ -396,8 +394,8 @@ TEST(Restore, AnErasedIdentityAcceptsTheSameBackupsAsBefore) {
       const std::string block = block::erased_identity(*block::read_first_block(bed.device), super);
       ASSERT_TRUE(block::write_first_block(bed.device, block));
       ASSERT_FALSE(block::verify_device(bed.device, super));
-      EXPECT_EQ(inspect_device(bed.device, bed.header, bed.why)->restores, restores);
-      EXPECT_EQ(inspect_device(bed.device, other, bed.why, true).has_value(), restores == 0);
+      EXPECT_EQ(inspect_device(bed.device, bed.header)->restores, restores);
+      EXPECT_EQ(inspect_device(bed.device, other, true).has_value(), restores == 0);
       bed.lose_etcd();
       super = bed.restore().value();
       bed.expect_restored();
@@ -478,7 +476,7 @@ TEST(BackupHealth, TheBackupItselfIsCheckedIfEtcdKeepsCompacting) {
     EXPECT_TRUE(health_of(bed, nullptr, compact).problem.starts_with("the metadata could not be"));
     for (const bool damaged : {false, true}) {
       const std::string file = make_file(bed.header, make_manifest(0, damaged));
-      const Backup backup = read_backup(tables::source_of(file), file.size(), bed.why).value();
+      const Backup backup = read_backup(tables::source_of(file), file.size()).value();
       const Health health = health_of(bed, &backup, compact);
       EXPECT_EQ(health.damaged, damaged);
       EXPECT_EQ(health.problem.empty(), !damaged) << health.problem;
@@ -498,7 +496,7 @@ TEST(Restore, AcceptsEveryTornIdentity) {
         for (const std::size_t sector : {1, 2, 4})
           if ((mix & sector) != 0) torn.replace(512 * sector, 512, after, 512 * sector, 512);
         ASSERT_TRUE(block::write_first_block(bed.device, torn));
-        EXPECT_TRUE(inspect_device(bed.device, bed.header, bed.why)) << mix << bed.why;
+        EXPECT_TRUE(inspect_device(bed.device, bed.header)) << mix;
       }
     });
 }

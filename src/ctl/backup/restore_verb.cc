@@ -80,28 +80,28 @@ class RestoreCommand {
     if (const int status = look_at_reservations()) return status;
     backup::Restore restore(context.kv, context.keys, *device_, backup_,
                             context.deadline() - rt::now());
-    if (const auto vacant = restore.inspect_etcd(view_, why_); !vacant)
-      return explain(context, vacant.error());
+    if (const auto vacant = restore.inspect_etcd(view_); !vacant)
+      return explain(context, vacant.failure());
     if (const int status = verify_file()) return status;
     progress_.show("watching device", 0, 0);
     std::optional<Waiting> waiting("one TTL to pass without a write to the device");
     do {
       rt::sleep_for(100ms);
-      if (!restore.require_idle(view_, why_)) return refuse(why_);
+      if (const auto idle = restore.require_idle(view_); !idle) return refuse(idle.message());
     } while (rt::now() < watched);
     waiting.reset();
     progress_.clear();
     if (!options_.yes && !context.confirm(question(), common_.fs_name))
       return fail(err_, "nothing was done");
-    if (!restore.require_idle(view_, why_)) return refuse(why_);
+    if (const auto idle = restore.require_idle(view_); !idle) return refuse(idle.message());
 
-    const Result<meta::Super> super = restore.run(view_, on_progress_, why_);
+    const Result<meta::Super> super = restore.run(view_, on_progress_);
     progress_.clear();
     if (super) {
       report(*super);
       return 0;
     }
-    explain(context, super.error());
+    explain(context, super.failure());
     return fail(err_, "no node can mount until a restore has run to its end; it can be repeated");
   }
 
@@ -114,20 +114,20 @@ class RestoreCommand {
                                   options_.device, cause));
   }
 
-  int explain(const Context& context, Reason reason) {
-    return why_.empty() ? context.fail_etcd(reason) : refuse(why_);
+  int explain(const Context& context, const Err& failure) {
+    return failure.has_message() ? refuse(failure.message()) : context.fail_etcd(failure.reason());
   }
 
   int refuse_mounted() {
-    Result<std::string> mounted = find_mount(options_.device, why_);
-    if (!mounted) return fail(err_, why_);
+    Result<std::string> mounted = find_mount(options_.device);
+    if (!mounted) return fail(err_, mounted.message());
     if (mounted->empty()) mounted = etcfs_mount_of(options_.device);
     if (mounted->empty()) return 0;
     return refuse(fmt::format("the device is mounted at {}: unmount it first", *mounted));
   }
 
   int open_device() {
-    if (!device_bytes(options_.device, why_)) return fail(err_, why_);
+    if (const auto size = device_bytes(options_.device); !size) return fail(err_, size.message());
     const bool writes = !options_.check;
     auto opened = block::UringDevice::open(
         options_.device, {.allow_file = true, .read_only = !writes, .exclusive = writes});
@@ -140,13 +140,13 @@ class RestoreCommand {
           "-f, a node keeps it for over a minute: wait until its processes have ended",
           users_of(options_.device)));
     device_ = std::move(*opened);
-    auto view = backup::inspect_device(*device_, header_, why_, options_.adopt_device);
-    if (!view) return refuse(why_);
+    auto view = backup::inspect_device(*device_, header_, options_.adopt_device);
+    if (!view) return refuse(view.message());
     view_ = std::move(*view);
     if (options_.adopt_device) return 0;
     // A partition table or another filesystem can leave the part of block 0 that identifies it.
-    const Result<Signature> signature = find_signature(options_.device, why_, /*over_etcfs=*/true);
-    if (!signature) return refuse(why_);
+    const Result<Signature> signature = find_signature(options_.device, /*over_etcfs=*/true);
+    if (!signature) return refuse(signature.message());
     if (signature->etcfs || signature->what.empty()) return 0;
     return refuse(fmt::format(
         "the device has been used for something else ({}), which may have overwritten the files; "
@@ -218,7 +218,6 @@ class RestoreCommand {
   };
   std::unique_ptr<block::UringDevice> device_;
   backup::DeviceView view_;
-  std::string why_;
 };
 
 // Leaves the file as the only operand. The mount point may come before it, as for `backup`.
@@ -246,11 +245,10 @@ int restore(const Common& given, RestoreOptions options, std::ostream& out, std:
     return kUsage;
   }
   const std::string path = common.operands.front();
-  std::string why;
-  const auto file = backup::open_input(path, why);
-  if (!file) return fail(err, path + " " + why);
-  const auto contents = backup::read_backup(file->source, file->size, why);
-  if (!contents) return fail(err, path + " " + why);
+  const auto file = backup::open_input(path);
+  if (!file) return fail(err, path + " " + file.message());
+  const auto contents = backup::read_backup(file->source, file->size);
+  if (!contents) return fail(err, path + " " + contents.message());
   if (common.fs_name.empty()) common.fs_name = contents->header.fs_name;
   if (options.check)
     return in_runtime([&] { return RestoreCommand(common, options, *contents, out, err).check(); });

@@ -113,17 +113,20 @@ bool check_device(const Common& common, const std::string& path, Checks& checks)
 }
 
 Check check_identity(const Context& context, const std::string& path) {
-  std::string why;
-  const auto state = inspect_device(context, path, why);
-  if (state) why = state->explain(context.common.fs_name, context.common.offline_options(path));
-  if (why.empty()) {
-    const auto bytes = device_bytes(path, why);
-    if (bytes && *bytes / kBlockBytes < state->super.device_blocks)
-      return {"identity", kError, path + " is smaller than the filesystem",
-              "Rescan the device on this host, or restore its size."};
-  }
-  if (why.empty()) return {"identity", kOk, "the device belongs to this filesystem"};
-  return {"identity", kError, state ? path + " " + why : why, "No node can mount this device."};
+  const auto error = [](const std::string& why) {
+    return Check{"identity", kError, why, "No node can mount this device."};
+  };
+  const auto state = inspect_device(context, path);
+  if (!state) return error(state.message());
+  if (state->verdict() != block::DeviceVerdict::kMatches)
+    return error(path + " " +
+                 state->explain(context.common.fs_name, context.common.offline_options(path)));
+  const auto bytes = device_bytes(path);
+  if (!bytes) return error(path + " " + bytes.message());
+  if (*bytes / kBlockBytes < state->super.device_blocks)
+    return {"identity", kError, path + " is smaller than the filesystem",
+            "Rescan the device on this host, or restore its size."};
+  return {"identity", kOk, "the device belongs to this filesystem"};
 }
 
 // In-place overwrites are safe only if no request outlives --longest-request.
@@ -147,9 +150,8 @@ void check_before_mkfs(const Context& context, const std::string& device, Checks
                     "Check --fs, or create it with 'etcfsctl mkfs' if it is new. If its etcd was "
                     "lost, do not run mkfs: recover it with 'etcfsctl restore'."});
   if (device.empty()) return;
-  std::string why;
-  const auto found = find_signature(device, why);
-  if (found) why = found->what;
+  const auto found = find_signature(device);
+  const std::string why = found ? found->what : found.message();
   checks.push_back(
       verdict("device-contents", why.empty(), kWarning, why.empty() ? "no signature found" : why,
               "Make sure that this is the right device: 'mkfs --force' destroys its data."));

@@ -15,8 +15,8 @@ using enum Level;
 constexpr int kSamples = 21;
 constexpr Nanos kSlowCommit = 25ms;
 
-// Runs `body` once etcd has replied. Returns why it has not, or an empty string.
-std::string with_etcd(Common common, const std::function<void(const Context&)>& body) {
+// Runs `body` once etcd has replied.
+Result<void> with_etcd(Common common, const std::function<void(const Context&)>& body) {
   if (common.fs_name.empty()) common.fs_name = "doctor";  // only read, to get a reply
   std::ostringstream said;
   const int status = run_session(common, said, said, [&](const Context& context) {
@@ -27,10 +27,11 @@ std::string with_etcd(Common common, const std::function<void(const Context&)>& 
     body(context);
     return 0;
   });
+  if (status == 0) return {};
   std::string program, why;
   std::istringstream line(said.str());
-  if (status != 0) std::getline(line >> program >> std::ws, why);
-  return why;
+  std::getline(line >> program >> std::ws, why);
+  return Err(Reason::kUnavailable, why);
 }
 
 Check failed(std::string name, Reason reason) {
@@ -130,8 +131,9 @@ void check_members(Common common, const std::vector<std::string>& endpoints, Che
   common.timeout_s = std::min(common.timeout_s, 3.0);
   for (const std::string& endpoint : endpoints) {
     common.endpoints = {endpoint};
-    const std::string why = with_etcd(common, [](const Context&) {});
-    checks.push_back(verdict("etcd-member", why.empty(), kWarning, why.empty() ? endpoint : why,
+    const Result<void> reached = with_etcd(common, [](const Context&) {});
+    checks.push_back(verdict("etcd-member", reached.has_value(), kWarning,
+                             reached ? endpoint : reached.message(),
                              "Restart or replace this member before another one fails."));
   }
 }
@@ -143,7 +145,7 @@ void check_etcd(const Common& common, Checks& checks,
   if (common.endpoints.empty())
     return checks.push_back({"etcd", kSkipped, "give a mount point, --config or --etcd"});
   std::vector<std::string> endpoints;
-  const std::string why = with_etcd(common, [&](const Context& context) {
+  const Result<void> reached = with_etcd(common, [&](const Context& context) {
     endpoints = context.common.endpoints;
     checks.push_back({"etcd", kOk, input::join_list(endpoints)});
     checks.push_back(check_latency(context));
@@ -153,7 +155,8 @@ void check_etcd(const Common& common, Checks& checks,
                                             : check_rights(context));
     if (checks.back().level == kOk) connected(context);
   });
-  if (!why.empty()) checks.push_back({"etcd", kError, why, "No node can mount until this works."});
+  if (!reached)
+    checks.push_back({"etcd", kError, reached.message(), "No node can mount until this works."});
   if (endpoints.size() > 1) check_members(common, endpoints, checks);
 }
 

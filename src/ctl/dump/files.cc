@@ -41,8 +41,7 @@ std::string directory_of(const std::string& path) { return path.substr(0, path.r
 
 // An image file, or a device that this host has not mounted, has no other protection.
 bool holds_etcfs(const std::string& path) {
-  std::string ignored;
-  const Result<Signature> signature = find_signature(path, ignored);
+  const Result<Signature> signature = find_signature(path);
   return signature && signature->etcfs;
 }
 

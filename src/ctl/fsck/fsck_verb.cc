@@ -84,8 +84,8 @@ class Printer {
     out.flush();
   }
 
-  void finish(int status) {
-    if (c_.common.json) return print_json(status);
+  void finish(int status, const std::string& error = {}) {
+    if (c_.common.json) return print_json(status, error);
     update();
     if (wrote_undo_file()) c_.out << "undo file: " << escape_controls(options_.undo_path) << '\n';
     if (status == kError) return;
@@ -116,7 +116,7 @@ class Printer {
                                               : fmt::format("{} left", report_.remaining.size()));
   }
 
-  void print_json(int status) const {
+  void print_json(int status, const std::string& error) const {
     Json json;
     json.begin_object()
         .field("fs", c_.common.fs_name)
@@ -129,7 +129,7 @@ class Printer {
         .field("modified", report_.modified);
     if (volume_) json.field("volume", *volume_);
     if (wrote_undo_file()) json.field("undo_file", options_.undo_path);
-    if (status == kError) json.field("error", report_.error);
+    if (status == kError) json.field("error", error);
     add_problems(json, "findings", report_.found, options_.suggested_options);
     json.begin_array("actions");
     for (const auto& [code, path, message] : report_.actions)
@@ -176,37 +176,34 @@ class FsckCommand {
       return status;
     }
     printer.update();
-    explain(result.error());
-    printer.finish(kError);
+    printer.finish(kError, explain(result.failure()));
     return kError;
   }
 
  private:
-  Err refuse(std::string why) {
-    report_.error = std::move(why);
-    return {Reason::kInvalid};
-  }
-
-  void explain(Reason reason) {
-    if (!report_.error.empty()) {
-      c_.fail(report_.error);
-    } else if (reason == Reason::kNotFound) {
-      report_.error = "no such filesystem";
+  // Prints the failure, and returns its text for the JSON report.
+  std::string explain(const Err& failure) {
+    std::string text = failure.message();
+    if (failure.has_message()) {
+      c_.fail(text);
+    } else if (failure.reason() == Reason::kNotFound) {
+      text = "no such filesystem";
       c_.fail_absent();
     } else {
-      report_.error = fmt::format("etcd: {}", reason_text(reason));
-      c_.fail_etcd(reason);
+      text = "etcd: " + text;
+      c_.fail_etcd(failure.reason());
     }
     if (report_.modified) c_.fail("no node can mount until this command has been run to its end");
+    return text;
   }
 
   Result<void> work() {
     ETCFS_TRY(const bool restoring, backup::unfinished_restore(c_.kv, c_.keys, c_.deadline()));
-    if (restoring) return refuse(std::string(backup::kUnfinishedRestore));
+    if (restoring) return invalid(backup::kUnfinishedRestore);
     if (writes_) {
       ETCFS_TRY(const Liveness life, look_for_life(c_.kv, c_.keys, c_.common.ttl, c_.deadline()));
       if (!life.alive.empty())
-        return refuse(
+        return invalid(
             fmt::format("node '{}' has the filesystem mounted: unmount it on all nodes first",
                         life.alive.front()));
     }
@@ -226,33 +223,33 @@ class FsckCommand {
     if (!root && root.error() == Reason::kNotFound)
       if (const auto local = inode_on_mount(c_.common, path)) root = *local;
     if (!root && root.error() == Reason::kCorrupt)
-      return refuse(fmt::format("a record on the path {} is damaged: run fsck without --volume",
-                                in_quotes(path)));
+      return invalid(fmt::format("a record on the path {} is damaged: run fsck without --volume",
+                                 in_quotes(path)));
     if (!root && root.error() != Reason::kNotFound) return root.error();
     if (root && root->is_directory()) {
       options_.only_volume = root->family();
       const Result<void> checked = repair::fsck(c_.kv, c_.keys, device_.get(), options_, report_);
       if (checked || checked.error() != Reason::kNotFound) return checked;
     }
-    return refuse(fmt::format("{} is not the root directory of a volume of '{}'", in_quotes(path),
-                              c_.common.fs_name));
+    return invalid(fmt::format("{} is not the root directory of a volume of '{}'", in_quotes(path),
+                               c_.common.fs_name));
   }
 
   Result<void> open_device(const std::string& path) {
-    if (std::string why; !device_bytes(path, why)) return refuse(why);
+    ETCFS_CHECK(device_bytes(path));
     if (writes_ && block::inspect_reservations(path).shuts_out_this_host())
-      return refuse(path +
-                    " has a persistent reservation of other hosts: if they no longer use it, run "
-                    "etcfsctl reservations --clear " +
-                    options_.suggested_options);
+      return invalid(path +
+                     " has a persistent reservation of other hosts: if they no longer use it, run "
+                     "etcfsctl reservations --clear " +
+                     options_.suggested_options);
     auto opened = block::UringDevice::open(
         path, {.allow_file = true, .read_only = !writes_, .exclusive = writes_});
     if (!opened && opened.error() != Reason::kBusy)
-      return refuse(fmt::format("cannot open {}: {}", path, reason_text(opened.error())));
+      return invalid(fmt::format("cannot open {}: {}", path, reason_text(opened.error())));
     // The kernel releases this lock only after the last write of an earlier repair has ended.
     if (!opened || (writes_ && !(*opened)->try_lock_node("etcfsctl fsck").value_or(false)))
-      return refuse(path + " is in use by a mount, another repair or another program" +
-                    users_of(path));
+      return invalid(path + " is in use by a mount, another repair or another program" +
+                     users_of(path));
     device_ = std::move(*opened);
     std::error_code ignored;
     options_.owner = fmt::format(
@@ -270,7 +267,7 @@ class FsckCommand {
       if (name == c_.common.fs_name || reply.kvs.empty()) continue;
       const auto super = meta::decode_super(reply.kvs[0].value);
       if (super && block::verify_device(*device_, *super))
-        return refuse(fmt::format("{} is the device of filesystem '{}'", arguments_.device, name));
+        return invalid(fmt::format("{} is the device of filesystem '{}'", arguments_.device, name));
     }
     return {};
   }
