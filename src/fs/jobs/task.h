@@ -1,4 +1,4 @@
-// Task: the progress of one control request, and the explanation of its failure.
+// Task: the progress of one control request.
 #pragma once
 
 #include <string>
@@ -29,15 +29,9 @@ class Task {
   const Progress& progress() const { return progress_; }
   void cancel() { cancelled_ = true; }
 
-  Err fail(Reason reason, std::string message) {
-    message_ = std::move(message);
-    return {reason};
-  }
-  const std::string& message() const { return message_; }  // empty: the reason says it all
-
  private:
   Progress progress_;
-  std::string message_;
+
   bool cancelled_ = false;
 };
 

@@ -56,7 +56,10 @@ class OperationRunner {
         attempt.served(begin);
         return result;
       }
-      if (const auto r = attempt.satisfy(); !r) return d_.lease.failure(r.error());
+      if (auto r = attempt.satisfy(); !r) {
+        ETCFS_CHECK(d_.lease.wait());  // see LeaseMonitor::failure()
+        return std::move(r).failure();
+      }
     }
   }
   // For a change that may free quota, and whose reply has no timeouts. No node lacks that quota

@@ -116,8 +116,7 @@ class Builder {
     const VolumeId id = snapshot_.volume;
     ETCFS_TRY(const bool removed, catalog_.is_being_reclaimed(id, at_));
     ETCFS_TRY(families_, catalog_.families(id, at_));
-    if (removed || families_.empty())
-      return task_.fail(Reason::kNotFound, "the volume has been removed");
+    if (removed || families_.empty()) return Err(Reason::kNotFound, "the volume has been removed");
     ETCFS_TRY(const auto volume, catalog_.volume(id, at_));
     snapshot_.limit = volume.record.limit;
     snapshot_.metadata_limit = volume.record.metadata_limit;
@@ -157,8 +156,8 @@ class Builder {
   }
 
   Err damaged(std::string_view key) {
-    return task_.fail(Reason::kCorrupt,
-                      "the record " + in_quotes(key) + " is damaged; run etcfsctl check");
+    return Err(Reason::kCorrupt,
+               "the record " + in_quotes(key) + " is damaged; run etcfsctl check");
   }
 
   Result<void> scan(std::string_view kind, Result<void> (Builder::*add)(const KeyValue&)) {

@@ -14,10 +14,10 @@ namespace {
 constexpr Nanos kPollInterval = 20ms;
 constexpr Nanos kFreezeTimeout = 120s;
 
-Err aborted(Task& task) {
-  return task.fail(Reason::kBusy,
-                   "the snapshot was aborted, because the device filled up, etcd compacted its "
-                   "history, or it took too long; the nodes' logs say which");
+Err aborted() {
+  return Err(Reason::kBusy,
+             "the snapshot was aborted, because the device filled up, etcd compacted its "
+             "history, or it took too long; the nodes' logs say which");
 }
 
 }  // namespace
@@ -31,7 +31,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   ETCFS_TRY(StoredJob intent, put_intent(request, claim, task));
   ETCFS_CHECK(await_freeze(intent, task));
   ETCFS_CHECK(await_dead_writers(intent, task));
-  ETCFS_TRY(intent, fix_revision(intent, task));
+  ETCFS_TRY(intent, fix_revision(intent));
 
   ETCFS_CHECK(task.report("reading records"));
   Created created{.info = {.id = intent.record.snapshot,
@@ -43,14 +43,14 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   meta::SnapshotInfo& info = created.info;
   const Result<block::BlockSet> blocks =
       build_manifest(d_.services, info.id, intent.modified, info.record, request.use_reserve, task);
-  const Result<void> pinned = blocks ? put_pins(intent, *blocks) : blocks.error();
+  const Result<void> pinned = blocks ? put_pins(intent, *blocks) : blocks.failure();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
-    return aborted(task);
+    return aborted();
   ETCFS_CHECK(pinned);
   ETCFS_CHECK(task.report("finishing"));
   if (request.temporary)
     created.temporary = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kTemporary, info.id);
-  ETCFS_CHECK(mark_ready(intent, info, task));
+  ETCFS_CHECK(mark_ready(intent, info));
   ETCFS_LOG_INFO("snapshot created", log::field("name", in_quotes(request.name)),
                  log::field("snapshot", info.id.v), log::field("volume", request.volume.v),
                  log::field("inodes", info.record.usage.inodes));
@@ -69,7 +69,7 @@ Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& reques
       return *intent;
     ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(request.volume, request.name)));
     if (taken)
-      return task.fail(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
+      return Err(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
     if (intent) {
       ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
       rt::sleep_for(kPollInterval);
@@ -94,9 +94,9 @@ Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& reques
   }
 }
 
-Result<StoredJob> SnapshotCreator::reread(const StoredJob& intent, Task& task) const {
+Result<StoredJob> SnapshotCreator::reread(const StoredJob& intent) const {
   ETCFS_TRY(const auto now, d_.board.read(JobKind::kCreate, {}));
-  if (!now || now->created != intent.created) return aborted(task);
+  if (!now || now->created != intent.created) return aborted();
   return *now;
 }
 
@@ -104,9 +104,9 @@ Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) 
   const Time deadline = rt::now() + kFreezeTimeout;
   return d_.board.await_acks(intent.created, [&](const NodeName& node) -> Result<void> {
     ETCFS_CHECK(task.wait_for("node " + in_quotes(node) + " to write back its data"));
-    ETCFS_CHECK(reread(intent, task));
+    ETCFS_CHECK(reread(intent));
     if (rt::now() < deadline) return {};
-    return task.fail(Reason::kTimeout, "node '" + node + "' did not write back its data in time");
+    return Err(Reason::kTimeout, "node '" + node + "' did not write back its data in time");
   });
 }
 
@@ -121,21 +121,21 @@ Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& 
     while (rt::now() <
            d_.membership.writes_over_at(arena.owner, arena.owner_epoch, d_.in_place_grace)) {
       ETCFS_CHECK(task.wait_for(fencing_of(arena.owner)));
-      ETCFS_CHECK(reread(intent, task));
+      ETCFS_CHECK(reread(intent));
       rt::sleep_for(kPollInterval);
     }
   }
   return d_.services.device.flush();  // its late writes must not be lost after the snapshot
 }
 
-Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent, Task& task) const {
+Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {
   while (!intent.record.reading) {
     meta::Job reading = intent.record;
     reading.reading = true;
     const std::string key = d_.board.key(intent);
     ETCFS_CHECK(d_.writer.attempt({.compares = {unchanged(key, intent.modified)},
                                    .success = {meta::PutOp{key, meta::encode(reading)}}}));
-    ETCFS_TRY(intent, reread(intent, task));
+    ETCFS_TRY(intent, reread(intent));
   }
   return intent;
 }
@@ -151,11 +151,11 @@ Result<void> SnapshotCreator::put_pins(const StoredJob& intent,
   return writer.finish();
 }
 
-Result<void> SnapshotCreator::mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
-                                         Task& task) const {
+Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,
+                                         const meta::SnapshotInfo& info) const {
   const meta::VolumeKeys& keys = catalog_.keys();
   if (info.id.v < meta::kLastSnapshot.v + info.record.families)
-    return task.fail(Reason::kNoSpace, "the inode numbers for snapshots are used up");
+    return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");
   meta::Job settle = d_.board.new_job();
   settle.since = intent.created;
   meta::Txn txn{
@@ -176,7 +176,7 @@ Result<void> SnapshotCreator::mark_ready(const StoredJob& intent, const meta::Sn
     ETCFS_TRY(const auto now, d_.board.read(JobKind::kCreate, {}));
     if (now && now->created == intent.created) continue;
     ETCFS_TRY(const auto record, catalog_.get(keys.snapshot(info.id)));
-    return record ? Result<void>() : aborted(task);
+    return record ? Result<void>() : aborted();
   }
 }
 

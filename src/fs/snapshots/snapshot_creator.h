@@ -34,13 +34,12 @@ class SnapshotCreator {
   Result<StoredJob> put_intent(const meta::ControlRequest& request,
                                std::optional<JobBoard::Claim>& claim, Task& task);
   // The intent as it is now. Fails if it has been aborted.
-  Result<StoredJob> reread(const StoredJob& intent, Task& task) const;
+  Result<StoredJob> reread(const StoredJob& intent) const;
   Result<void> await_freeze(const StoredJob& intent, Task& task) const;
   Result<void> await_dead_writers(const StoredJob& intent, Task& task) const;
-  Result<StoredJob> fix_revision(StoredJob intent, Task& task) const;
+  Result<StoredJob> fix_revision(StoredJob intent) const;
   Result<void> put_pins(const StoredJob& intent, const block::BlockSet& blocks) const;
-  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
-                          Task& task) const;
+  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info) const;
 
   const Deps d_;
   const volume::Catalog& catalog_;

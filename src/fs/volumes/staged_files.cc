@@ -5,7 +5,7 @@ namespace etcfs::fs {
 Result<InodeRef> StagedFiles::lock(Ino ino) const {
   ETCFS_TRY(InodeRef file, d_.runner.regular_for_change(ino));
   if (file->rec.nlink != 0 || file->rec.volume != VolumeId{})
-    return task_.fail(Reason::kInvalid, "a staged file has a name, or lies inside a volume");
+    return invalid("a staged file has a name, or lies inside a volume");
   return file;
 }
 
@@ -37,12 +37,12 @@ Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
 
 Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
   const meta::DeviceRange range{staged.device_block, staged.blocks};
-  if (used_.count(range) != 0) return task_.fail(Reason::kInvalid, "a staged block is used twice");
+  if (used_.count(range) != 0) return invalid("a staged block is used twice");
   used_.add(range);
   for (std::uint64_t b = range.block; b < range.end();) {
     const MapRun run = map_at(extents_, b, range.end());
     if (run.kind != MapRun::Kind::kData)
-      return task_.fail(Reason::kInvalid, "an extent refers to data that is not staged");
+      return invalid("an extent refers to data that is not staged");
     out.push_back({staged.file_block + (b - range.block), run.device_block, run.blocks});
     unused_ -= run.blocks;
     b += run.blocks;
@@ -51,7 +51,7 @@ Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
 }
 
 Result<void> StagedFiles::hand_over(Attempt& a, Transaction& txn) {
-  if (unused_ != 0) return task_.fail(Reason::kInvalid, "some staged blocks belong to no file");
+  if (unused_ != 0) return invalid("some staged blocks belong to no file");
   ETCFS_TRY(const InodeRef file, a.inode(data_, LockMode::kExclusive));
   if (file->rec.nlink == 0 && FileIo::has_extents(*file, extents_)) {
     d_.io.surrender_blocks(*file, txn);
@@ -61,7 +61,7 @@ Result<void> StagedFiles::hand_over(Attempt& a, Transaction& txn) {
     rt::sleep_for(1ms);  // another operation may have the file pinned
     ETCFS_TRY(const Extents now, data_extents());
     if (now == extents_) return {};
-    return task_.fail(Reason::kBusy, "the staged data has changed");
+    return Err(Reason::kBusy, "the staged data has changed");
   });
   return Reason::kRetry;
 }

@@ -4,7 +4,6 @@
 
 #include "block/block_set.h"
 #include "fs/file/extent_map.h"
-#include "fs/jobs/task.h"
 #include "fs/request/operation_runner.h"
 #include "volume/manifest.h"
 
@@ -17,8 +16,8 @@ class StagedFiles {
     MetadataCache& cache;
     OperationRunner& runner;
   };
-  StagedFiles(const Deps& deps, Ino data, Ino manifest, Task& task)
-      : d_(deps), data_(data), manifest_(manifest), task_(task) {}
+  StagedFiles(const Deps& deps, Ino data, Ino manifest)
+      : d_(deps), data_(data), manifest_(manifest) {}
 
   // Commits the data, and opens the manifest, which must not outlive this object. Blocks.
   Result<std::unique_ptr<volume::Manifest>> open();
@@ -35,7 +34,6 @@ class StagedFiles {
 
   const Deps d_;
   const Ino data_, manifest_;
-  Task& task_;
   Extents extents_;
   block::BlockSet used_;  // blocks of the data file
   std::uint64_t unused_ = 0;

@@ -5,32 +5,30 @@
 
 namespace etcfs::fs {
 
-Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& volume,
-                                                Task& task) {
+Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& volume) {
   FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
   if (!dir) return Reason::kRetry;
-  if (!dir->dir()) return task.fail(Reason::kNotFound, "the parent directory does not exist");
+  if (!dir->dir()) return Err(Reason::kNotFound, "the parent directory does not exist");
   if (dir->dir()->rec.volume != VolumeId{})
-    return task.fail(Reason::kInvalid, "a volume cannot be created inside another volume");
+    return invalid("a volume cannot be created inside another volume");
   if (permissions::is_immutable(dir->dir()->rec))
-    return task.fail(Reason::kPermission, "the parent directory is immutable");
+    return Err(Reason::kPermission, "the parent directory is immutable");
   const Result<void> absent = a.require_absent(*dir, volume.name);
   if (!absent && absent.error() == Reason::kExists)
-    return task.fail(Reason::kExists, in_quotes(volume.name) + " exists");
+    return Err(Reason::kExists, in_quotes(volume.name) + " exists");
   ETCFS_CHECK(absent);
   return dir;
 }
 
-Result<void> VolumeEntries::check_free(const meta::Volume& volume, Task& task) const {
-  ETCFS_CHECK(
-      d_.runner.run(Access::kRead, [&](Attempt& a) { return free_parent(a, volume, task); }));
+Result<void> VolumeEntries::check_free(const meta::Volume& volume) const {
+  ETCFS_CHECK(d_.runner.run(Access::kRead, [&](Attempt& a) { return free_parent(a, volume); }));
   return {};
 }
 
-Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const Extend& extend,
-                                Task& task) const {
+Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume,
+                                const Extend& extend) const {
   const auto body = [&](Attempt& a) -> Result<Time> {
-    ETCFS_TRY(FamilyState* const dir, free_parent(a, volume, task));
+    ETCFS_TRY(FamilyState* const dir, free_parent(a, volume));
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
     meta::Inode& parent = dir->dir()->rec;
@@ -45,8 +43,8 @@ Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume, const E
   return finish(volume, cached_until);
 }
 
-Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume, const Extend& extend,
-                                   Task& task) const {
+Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
+                                   const Extend& extend) const {
   const auto body = [&](Attempt& a) -> Result<Time> {
     FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
     if (!dir) return Reason::kRetry;
@@ -54,7 +52,7 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume, cons
     ETCFS_TRY(const DirEntry* const entry, a.existing(*dir, volume.name));
     if (entry->ino != Ino(id, 0)) return Reason::kNotFound;
     if (permissions::is_protected(dir->dir()->rec))
-      return task.fail(Reason::kPermission, "the parent directory is immutable or append-only");
+      return Err(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
     txn.erase_entry(*dir, volume.name);

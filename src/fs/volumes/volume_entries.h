@@ -2,7 +2,6 @@
 // these changes, so its caches are corrected afterwards.
 #pragma once
 
-#include "fs/jobs/task.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
@@ -26,13 +25,12 @@ class VolumeEntries {
   using Extend = std::function<Result<void>(Attempt&, Transaction&)>;
 
   // All three block. add() and remove() return when the change has committed.
-  Result<void> check_free(const meta::Volume& volume, Task& task) const;
-  Result<void> add(VolumeId id, const meta::Volume& volume, const Extend& extend, Task& task) const;
-  Result<void> remove(VolumeId id, const meta::Volume& volume, const Extend& extend,
-                      Task& task) const;
+  Result<void> check_free(const meta::Volume& volume) const;
+  Result<void> add(VolumeId id, const meta::Volume& volume, const Extend& extend) const;
+  Result<void> remove(VolumeId id, const meta::Volume& volume, const Extend& extend) const;
 
  private:
-  static Result<FamilyState*> free_parent(Attempt& a, const meta::Volume& volume, Task& task);
+  static Result<FamilyState*> free_parent(Attempt& a, const meta::Volume& volume);
   // `cached_until`: how long the kernel may keep what it knows of the name.
   Result<void> finish(const meta::Volume& volume, Time cached_until) const;
 

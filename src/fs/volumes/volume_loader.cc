@@ -61,15 +61,14 @@ class VolumeLoader::Load {
                     .limit = requested_limit(request_, {}),
                     .created = wall_now().sec,
                     .label = request_.label};
-    ETCFS_CHECK(d_.entries.check_free(info_.record, task_));
+    ETCFS_CHECK(d_.entries.check_free(info_.record));
     if (request_.operation != ControlOperation::kCreateVolume) ETCFS_CHECK(open_source());
     ETCFS_CHECK(reserve());
     if (request_.operation == ControlOperation::kCloneVolume) ETCFS_CHECK(open_origin());
     ETCFS_CHECK(write_records());
     ETCFS_CHECK(task_.report("finishing"));
-    ETCFS_CHECK(d_.entries.add(
-        info_.id, info_.record, [this](Attempt& a, Transaction& txn) { return publish(a, txn); },
-        task_));
+    ETCFS_CHECK(d_.entries.add(info_.id, info_.record,
+                               [this](Attempt& a, Transaction& txn) { return publish(a, txn); }));
     ETCFS_LOG_INFO("volume created", log::field("name", in_quotes(request_.name)),
                    log::field("volume", info_.id.v), log::field("inodes", info_.usage.inodes));
     return info_;
@@ -81,11 +80,11 @@ class VolumeLoader::Load {
   Result<Revision> read_origin() {
     const auto origin = d_.catalog.snapshot(info_.record.origin);
     if (origin ? origin->record.removed : origin.error() == Reason::kNotFound)
-      return task_.fail(Reason::kNotFound, "the snapshot does not exist");
+      return Err(Reason::kNotFound, "the snapshot does not exist");
     if (!origin) return origin.error();
     origin_ = origin->record;
     if (origin_.volume == VolumeId{})
-      return task_.fail(Reason::kInvalid, "a snapshot of the whole filesystem cannot be cloned");
+      return invalid("a snapshot of the whole filesystem cannot be cloned");
     return origin->modified;
   }
 
@@ -98,7 +97,7 @@ class VolumeLoader::Load {
       ETCFS_CHECK(check_limit(origin_.usage));  // the metadata is counted during the copy
       return check_room(static_cast<std::uint64_t>(origin_.usage.inodes));
     }
-    staged_.emplace(d_.staging, request_.data_file, request_.manifest_file, task_);
+    staged_.emplace(d_.staging, request_.data_file, request_.manifest_file);
     ETCFS_TRY(manifest_, staged_->open());
     families_ = manifest_->families().size();
     return check_room(manifest_->table().records() / 2);
@@ -117,11 +116,11 @@ class VolumeLoader::Load {
     const Amount limit = info_.record.limit;
     if (usage.within(limit)) return {};
     if (!usage.within({.metadata = limit.metadata}))
-      return task_.fail(Reason::kQuota,
-                        fmt::format("the volume needs {} bytes of metadata, which exceeds its "
-                                    "limit of {} bytes; pass --metadata",
-                                    usage.metadata, limit.metadata));
-    return task_.fail(
+      return Err(Reason::kQuota,
+                 fmt::format("the volume needs {} bytes of metadata, which exceeds its "
+                             "limit of {} bytes; pass --metadata",
+                             usage.metadata, limit.metadata));
+    return Err(
         Reason::kQuota,
         usage.within({.blocks = limit.blocks})
             ? fmt::format(
@@ -148,10 +147,10 @@ class VolumeLoader::Load {
 
   Result<void> check_room(std::uint64_t inodes) {
     if (inodes <= d_.limits.available_bytes() / kEtcdBytesPerInode) return {};
-    return task_.fail(Reason::kMetadataFull,
-                      fmt::format("etcd has no room for the records of {} more files; delete "
-                                  "files, or raise etcd's quota",
-                                  inodes));
+    return Err(Reason::kMetadataFull,
+               fmt::format("etcd has no room for the records of {} more files; delete "
+                           "files, or raise etcd's quota",
+                           inodes));
   }
 
   Result<void> reserve() {
@@ -200,7 +199,7 @@ class VolumeLoader::Load {
     const auto is_far = [](const meta::Extent& e) { return e.file_block >= kFarBlock; };
     if (std::count_if(inode.extents.begin(), inode.extents.end(), is_far) >
         std::ptrdiff_t{kMaxFarExtents} + kFarSlack)
-      return task_.fail(
+      return Err(
           Reason::kFileTooBig,
           fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
     info_.usage = info_.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);

@@ -1,6 +1,7 @@
 // VolumeLoader: creates empty, cloned and restored volumes (docs/protocol/volumes.md).
 #pragma once
 
+#include "fs/jobs/task.h"
 #include "fs/load/family_allocator.h"
 #include "fs/snapshots/snapshot_remover.h"
 #include "fs/snapshots/snapshot_views.h"

@@ -51,7 +51,7 @@ Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
       ids = std::move(settled.ids);
     }
     return ids.empty() ? task.report("removing")
-                       : task.fail(Reason::kNotEmpty, "the volume has snapshots");
+                       : Err(Reason::kNotEmpty, "the volume has snapshots");
   };
   const auto put_job = [&](Attempt& a, Transaction& txn) -> Result<void> {
     const bool forced = request.keep_snapshots || request.remove_snapshots;
@@ -64,7 +64,7 @@ Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
     txn.step().put(keys_.job(JobKind::kReclaim, id), meta::encode(job));
     return {};
   };
-  return d_.entries.remove(id, volume, put_job, task);
+  return d_.entries.remove(id, volume, put_job);
 }
 
 // The job is committed, so no further snapshot of the volume can succeed.

@@ -2,6 +2,7 @@
 // locks (docs/protocol/volumes.md). All functions block.
 #pragma once
 
+#include "fs/jobs/task.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_remover.h"

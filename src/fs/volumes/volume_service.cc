@@ -29,7 +29,7 @@ auto read_newest(Read read) {
 meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Task& task,
                                         Temporaries& temporaries) const {
   meta::ControlReply reply;
-  Result<void> done = check(request, task);
+  Result<void> done = check(request);
   if (done) done = dispatch(request, task, temporaries, reply);
   if (done) {
     annotate(request, reply);
@@ -38,40 +38,39 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Tas
   const Reason reason = done.error();
   if (reason == Reason::kFenced || reason == Reason::kShutdown)
     return {ECONNRESET, "the node was fenced or unmounted, and the request may or may not be done"};
-  if (!task.message().empty()) return {reason_errno(reason), task.message()};
-  if (reason != Reason::kNotFound) return {reason_errno(reason), std::string(reason_text(reason))};
+  if (reason != Reason::kNotFound || done.failure().has_message())
+    return {reason_errno(reason), done.message()};
   const bool snapshot =
       request.operation == Op::kKeepSnapshot || request.operation == Op::kRemoveSnapshot;
   return {ENOENT, snapshot ? "the snapshot does not exist" : "the volume does not exist"};
 }
 
-Result<void> VolumeService::check(const meta::ControlRequest& request, Task& task) const {
+Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   const Op op = request.operation;
   const Result<void> supported = d_.limits.require_feature(meta::kFeatureVolumes);
   if (!supported && supported.error() == Reason::kNotSupported)
-    return task.fail(Reason::kNotSupported,
-                     "the filesystem lacks the feature 'volumes'; run etcfsctl upgrade");
+    return Err(Reason::kNotSupported,
+               "the filesystem lacks the feature 'volumes'; run etcfsctl upgrade");
   ETCFS_CHECK(supported);
   if (op == Op::kListVolumes || op == Op::kListSnapshots) return {};
-  if (d_.read_only()) return task.fail(Reason::kReadOnly, "the mount is read-only");
+  if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (creates_volume(op) || op == Op::kCreateSnapshot)
     if (const Result<void> valid = check_name(request.name); !valid)
-      return task.fail(valid.error(), in_quotes(request.name) +
-                                          " is not a valid name: use 1 to 255 bytes without a "
-                                          "slash, other than '.' and '..'");
-  if (request.label.size() > meta::kMaxLabelBytes)
-    return task.fail(Reason::kInvalid, "the label is too long");
+      return Err(valid.error(), in_quotes(request.name) +
+                                    " is not a valid name: use 1 to 255 bytes without a "
+                                    "slash, other than '.' and '..'");
+  if (request.label.size() > meta::kMaxLabelBytes) return invalid("the label is too long");
   for (const auto& limit : {request.max_blocks, request.max_inodes})
     if (limit.value_or(0) >= static_cast<std::uint64_t>(meta::kMaxLimit))
-      return task.fail(Reason::kInvalid, "a limit must be below 4 EiB, or 2^50 inodes");
+      return invalid("a limit must be below 4 EiB, or 2^50 inodes");
   if (request.max_metadata) {
     if (request.max_metadata != meta::kAutomaticLimit &&
         *request.max_metadata >= static_cast<std::uint64_t>(meta::kMaxLimit))
-      return task.fail(Reason::kInvalid, "a metadata limit must be below 1 PiB");
+      return invalid("a metadata limit must be below 1 PiB");
     const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
     if (!counted && counted.error() == Reason::kNotSupported)
-      return task.fail(Reason::kNotSupported,
-                       "the filesystem lacks the feature 'metadata-quota'; run etcfsctl upgrade");
+      return Err(Reason::kNotSupported,
+                 "the filesystem lacks the feature 'metadata-quota'; run etcfsctl upgrade");
     ETCFS_CHECK(counted);
   }
   if (!creates_volume(op)) return {};
@@ -79,7 +78,7 @@ Result<void> VolumeService::check(const meta::ControlRequest& request, Task& tas
   ETCFS_CHECK(d_.stream.sync());
   ETCFS_TRY(const auto parent, d_.catalog.get(d_.catalog.tree_keys().inode(request.parent)));
   if (!parent || !request.parent.is_directory())
-    return task.fail(Reason::kNotFound, "the parent is no directory of the live filesystem");
+    return Err(Reason::kNotFound, "the parent is no directory of the live filesystem");
   return {};
 }
 
@@ -119,7 +118,7 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       return {};
     }
   }
-  return task.fail(Reason::kNotSupported, "the daemon does not know this request; upgrade it");
+  return Err(Reason::kNotSupported, "the daemon does not know this request; upgrade it");
 }
 
 Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlRequest& request,
@@ -134,12 +133,10 @@ Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlReq
   }
   Result<SnapshotCreator::Created> created = d_.creator.create(request, task);
   if (!created) {
-    const Reason reason = created.error();
-    if (reason != Reason::kExists)
+    if (created.error() != Reason::kExists)
       ETCFS_LOG_WARN("snapshot not created", log::field("name", in_quotes(request.name)),
-                     log::field("cause", task.message().empty() ? std::string(reason_text(reason))
-                                                                : task.message()));
-    return reason;
+                     log::field("cause", created.message()));
+    return created.failure();
   }
   if (created->temporary) temporaries.push_back(std::move(created->temporary));
   return std::move(created->info);
@@ -156,8 +153,8 @@ Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& reque
     ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(id));
     if (removed) return Reason::kNotFound;
     if (request.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
-      return task.fail(Reason::kNotSupported,
-                       "the volume's metadata has not been counted yet; run etcfsctl upgrade");
+      return Err(Reason::kNotSupported,
+                 "the volume's metadata has not been counted yet; run etcfsctl upgrade");
     ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
     info.record = volume.record;
     info.record.limit = requested_limit(request, volume.record.limit);

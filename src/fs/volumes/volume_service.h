@@ -36,7 +36,7 @@ class VolumeService {
                            Temporaries& temporaries) const;
 
  private:
-  Result<void> check(const meta::ControlRequest& request, Task& task) const;
+  Result<void> check(const meta::ControlRequest& request) const;
   Result<void> dispatch(const meta::ControlRequest& request, Task& task, Temporaries& temporaries,
                         meta::ControlReply& reply) const;
   Result<meta::SnapshotInfo> create_snapshot(const meta::ControlRequest& request, Task& task,
