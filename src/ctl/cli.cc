@@ -213,8 +213,7 @@ void add_plain(CLI::App& app, Parsed& p, const char* name, const char* descripti
 
 void add_option(CLI::App& sub, const Option& option) {
   const auto set = [&option](const std::string& text) {
-    if (const auto why = option.set(text); !why.empty())
-      throw CLI::ValidationError(option.name, why);
+    if (const auto r = option.set(text); !r) throw CLI::ValidationError(option.name, r.message());
   };
   if (option.value_name.empty())
     sub.add_flag_callback(
@@ -289,8 +288,7 @@ bool takes_value(CLI::App& app, const std::string& word) {
 }
 
 // Moves options that precede the command behind it, and turns `help [COMMAND]` into --help.
-// Returns the message for an unknown command, or an empty string.
-std::string put_command_first(CLI::App& app, std::vector<std::string>& args) {
+Result<void> put_command_first(CLI::App& app, std::vector<std::string>& args) {
   auto command = args.begin();
   for (; command != args.end() && command->starts_with('-'); ++command)
     if (*command == "--version") {
@@ -311,7 +309,7 @@ std::string put_command_first(CLI::App& app, std::vector<std::string>& args) {
     }
     names += (names.empty() ? "" : ", ") + sub->get_name();
   }
-  return "unknown command " + in_quotes(*command) + "; the commands are " + names;
+  return invalid("unknown command " + in_quotes(*command) + "; the commands are " + names);
 }
 
 // The list of nodes takes all arguments, including the mount point.
@@ -459,8 +457,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
   std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
-  if (const auto why = put_command_first(app, args); !why.empty())
-    return usage_error(app, why, err);
+  if (const auto r = put_command_first(app, args); !r) return usage_error(app, r.message(), err);
   try {
     // CLI11 takes the arguments in reverse order.
     app.parse(std::vector<std::string>(args.rbegin(), args.rend()));

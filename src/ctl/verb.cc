@@ -10,9 +10,9 @@ namespace {
 
 template <typename T, typename Parser>
 auto setter(T& value, Parser parse, std::string expected) {
-  return [&value, parse, expected = std::move(expected)](const std::string& text) -> std::string {
+  return [&value, parse, expected = std::move(expected)](const std::string& text) -> Result<void> {
     const std::optional<T> parsed = parse(text);
-    if (!parsed) return in_quotes(text) + " is not " + expected;
+    if (!parsed) return invalid(in_quotes(text) + " is not " + expected);
     value = *parsed;
     return {};
   };

@@ -26,9 +26,8 @@ struct Option {
   std::string name;        // "--dry-run" or "-n,--dry-run"
   std::string value_name;  // "FILE"; empty for a flag
   std::string help;
-  // Stores the value. Returns what is wrong with it, or an empty string.
-  std::function<std::string(const std::string&)> set;
-  bool repeatable = false;  // `set` is called for each occurrence
+  std::function<Result<void>(const std::string&)> set;  // stores the value
+  bool repeatable = false;                              // `set` is called for each occurrence
 };
 
 // Each option writes to `value`, which must live as long as the verb. State defaults in `help`.

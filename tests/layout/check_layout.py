@@ -3,7 +3,8 @@
 
   order      a file includes only from its own folder and those before it
   libraries  grpc, fuse, uring and generated protobuf headers stand in no header outside their folder
-  banned     words that would let time, chance or threads past the seams, and direct watches of etcd
+  banned     words that would let time, chance or threads past the seams, direct watches of etcd,
+             and errors in string parameters
   size       files of the product within 500 lines, tests and the simulator within 1,000
   pragma     every header has #pragma once
   own header x.cc includes x.h before anything else, so that x.h is known to stand alone
@@ -72,6 +73,7 @@ BANNED = (
     ("Kv::watch; use meta::RecoveringWatch",
      re.compile(r"\b(kv_?|kv\(\))(\.|->)watch\(|\bmeta::Watch\b"), ("src/meta/",)),
     ("getenv", re.compile(r"\bgetenv\("), ("src/daemon/", "src/ctl/")),
+    ("an error message outside the Result", re.compile(r"[(,]\s*std::string[&*] (why|error|message|cause)\b"), ()),
 )
 # What the lock service may not use: its description and pattern, the files concerned, and the exceptions.
 LOCK_RULES = (
@@ -225,6 +227,7 @@ def self_test():
         "src/cluster/f.cc": ("int r = rand();\n", "banned"),
         "src/cluster/g.cc": ('auto* e = getenv("X");\n', "banned"),
         "src/block/a.cc": ("auto watch = session.kv().watch(key);\n", "RecoveringWatch"),
+        "src/block/b.cc": ("bool open(int fd, std::string& why);\n", "banned"),
         "src/cluster/locks/lock_store.cc": ("auto key = keys_.inode(ino);\n", "a filesystem key"),
         "src/cluster/locks/a.cc": ("auto inode = meta::decode_inode(value);\n", "a filesystem record"),
         "src/cluster/locks/b.cc": ("const meta::Keys& names;\n", "etcd outside the store"),

@@ -53,7 +53,6 @@ std::uint64_t infer_arena_blocks(const check::Image& image, std::uint64_t device
   return best;
 }
 
-// Each step returns the reason to refuse, or an empty string.
 class SuperPass {
  public:
   SuperPass(const check::Image& image, const Value& stamps, const std::optional<DeviceView>& device,

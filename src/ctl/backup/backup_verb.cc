@@ -434,9 +434,10 @@ int run_backup(const Context& context, const BackupOptions& options) {
   return BackupCommand(context, options, mount->mountpoint).run();
 }
 
-std::string parse_keep(const std::string& text, std::uint64_t& keep) {
+Result<void> parse_keep(const std::string& text, std::uint64_t& keep) {
   keep = input::parse_count(text).value_or(0);
-  return keep > 0 ? "" : in_quotes(text) + " is not a count of 1 or more";
+  if (keep > 0) return {};
+  return invalid(in_quotes(text) + " is not a count of 1 or more");
 }
 
 }  // namespace

@@ -266,7 +266,6 @@ std::uint32_t take_id(la_int64_t id, std::uint32_t set_id_bit, meta::Inode& inod
   return 0;
 }
 
-// Returns what is wrong, or an empty string.
 Result<void> take_type(archive_entry* entry, const PaxRecords& records, meta::Inode& inode) {
   if (S_ISREG(inode.mode) || S_ISDIR(inode.mode)) {
     unsigned long set = 0, clear = 0;

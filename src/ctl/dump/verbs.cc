@@ -447,7 +447,7 @@ Verb volume_restore_verb() {
        .set =
            [options](const std::string& file) {
              options->files.push_back(file);
-             return std::string(file.empty() ? "must not be empty" : "");
+             return file.empty() ? invalid("must not be empty") : Result<void>();
            },
        .repeatable = true});
   verb.options.push_back(text_option("--base", "SNAPSHOT_PATH", options->base,

@@ -318,9 +318,9 @@ Option fenced_option(std::set<NodeName>& nodes) {
   return {
       "--fenced", "NODE[,...]",
       "Confirm that the hosts of these dead nodes are off, rebooted or detached from the device",
-      [&nodes](const std::string& list) -> std::string {
+      [&nodes](const std::string& list) -> Result<void> {
         for (const std::string& node : input::split_list(list)) {
-          if (!meta::valid_node_name(node)) return in_quotes(node) + " is not a node name";
+          if (!meta::valid_node_name(node)) return invalid(in_quotes(node) + " is not a node name");
           nodes.insert(node);
         }
         return {};
@@ -342,7 +342,7 @@ Verb fsck_verb() {
        "filesystem, or to a local mount, which can then supply the connection options",
        [&volume = a->volume](const std::string& path) {
          volume = path;
-         return std::string();
+         return Result<void>();
        }},
       flag_option("-y,--repair", a->repair, "Repair what the check finds"),
       flag_option("-n,--dry-run", a->dry_run, "Show what a repair would do, and change nothing"),

@@ -132,17 +132,18 @@ Result<bool> owns_arenas(const Context& context, const NodeName& node) {
   return found;
 }
 
-// Returns why the node cannot be forgotten, or an empty string. epoch/ stays, so no number is
-// reused. A node without a heartbeat record counts as cleanly unmounted, hence the need for proof.
-Result<std::string> forget_node(const Context& context, const NodeName& node) {
+// A refusal has a message. epoch/ stays, so no number is reused. A node without a heartbeat record
+// counts as cleanly unmounted, hence the need for proof.
+Result<void> forget_node(const Context& context, const NodeName& node) {
   ETCFS_TRY(const Standing s, look(context, node));
   if (s.holds_epoch())
-    return fmt::format("is mounted or not fenced yet: unmount it, or see '{}'",
-                       context.common.command("fenced " + node));
+    return Err(Reason::kBusy, fmt::format("is mounted or not fenced yet: unmount it, or see '{}'",
+                                          context.common.command("fenced " + node)));
   ETCFS_TRY(const bool owner, owns_arenas(context, node));
   if (owner || s.fence_mod.v != 0 || (s.beat && !s.beat->ended))
-    return fmt::format("may still write to the device: make sure that it cannot, then run '{}'",
-                       context.common.command("fenced " + node));
+    return Err(Reason::kBusy,
+               fmt::format("may still write to the device: make sure that it cannot, then run '{}'",
+                           context.common.command("fenced " + node)));
   const meta::Keys& keys = context.keys;
   meta::Txn txn = if_unchanged(keys, node, s);
   for (const std::string& key :
@@ -150,7 +151,7 @@ Result<std::string> forget_node(const Context& context, const NodeName& node) {
     txn.success.emplace_back(meta::DeleteOp{key, {}});
   txn.success.emplace_back(meta::PutOp{keys.all("forgotten") + node, meta::encode_epoch(s.epoch)});
   ETCFS_TRY(const bool done, commit(context, txn));
-  return std::string(done ? "" : "has changed meanwhile: try again");
+  return done ? Result<void>() : Err(Reason::kConflict, "has changed meanwhile: try again");
 }
 
 int forget(const Context& context) {
@@ -159,10 +160,10 @@ int forget(const Context& context) {
   Json json;
   json.begin_object().field("fs", context.common.fs_name).begin_array("forgotten");
   for (const NodeName& node : context.common.operands) {
-    const auto refusal = forget_node(context, node);
-    if (!refusal) return context.fail_etcd(refusal.error());
-    if (!refusal->empty()) {
-      status = context.fail(fmt::format("node '{}' {}", node, *refusal));
+    const Result<void> done = forget_node(context, node);
+    if (!done && !done.failure().has_message()) return context.fail_etcd(done.error());
+    if (!done) {
+      status = context.fail(fmt::format("node '{}' {}", node, done.message()));
     } else if (context.common.json) {
       json.item(node);
     } else {

@@ -95,11 +95,11 @@ int remove(const Context& context, block::Reservations& device, const Reservatio
 }
 
 // Preempting key 0 would remove the keys of all other hosts.
-std::string parse_key(const std::string& text, std::optional<ReservationKey>& key) {
+Result<void> parse_key(const std::string& text, std::optional<ReservationKey>& key) {
   const char *begin = text.data() + (text.starts_with("0x") ? 2 : 0), *end = &text[text.size()];
   const auto parsed = std::from_chars(begin, end, key.emplace(), 16);
   if (parsed.ec == std::errc() && parsed.ptr == end && key != 0U) return {};
-  return in_quotes(text) + " is not a hexadecimal key other than 0";
+  return invalid(in_quotes(text) + " is not a hexadecimal key other than 0");
 }
 
 // With a wrong --fs or --etcd, the keys of a running cluster would all look unknown.

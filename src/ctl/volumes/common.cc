@@ -41,15 +41,15 @@ void add_wait(Json& json, const std::string& what) {
 auto limit_setter(std::optional<std::uint64_t>& limit,
                   std::optional<std::uint64_t> (*parse)(std::string_view), std::uint64_t unit,
                   const char* expected) {
-  return [&limit, parse, unit, expected](const std::string& text) -> std::string {
+  return [&limit, parse, unit, expected](const std::string& text) -> Result<void> {
     const std::string word = lower_case(trimmed(text));
     const auto value = word == "none" || word == "unlimited" ? 0 : parse(word);
     if (!value || word.starts_with('+') || word.starts_with('-'))
-      return in_quotes(text) + " is not " + expected + ", or 'none'";
+      return invalid(in_quotes(text) + " is not " + expected + ", or 'none'");
     if (*value / unit >= static_cast<std::uint64_t>(meta::kMaxLimit))
-      return in_quotes(text) + " is too large";
+      return invalid(in_quotes(text) + " is too large");
     if (*value == 0 && word.find_first_of("123456789") != word.npos)  // 0 would lift the limit
-      return in_quotes(text) + " is less than one byte; give a unit, as in 0.5G";
+      return invalid(in_quotes(text) + " is less than one byte; give a unit, as in 0.5G");
     limit = (*value + unit - 1) / unit;
     return {};
   };
@@ -180,7 +180,7 @@ meta::ControlReply send(volume::Client& client, const meta::ControlRequest& requ
 std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
                                   const std::string& metadata_default) {
   const std::string end = ", or 'none' (default: " + default_text + ")";
-  const auto set_metadata = [&limits](const std::string& text) -> std::string {
+  const auto set_metadata = [&limits](const std::string& text) -> Result<void> {
     if (lower_case(trimmed(text)) != "auto")
       return limit_setter(limits.max_metadata, input::parse_size, 1,
                           "an absolute size such as 100M, 'auto'")(text);
