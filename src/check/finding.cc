@@ -13,17 +13,6 @@ std::string_view code_name(Code code) {
   return "?";
 }
 
-std::string_view code_meaning(Code code) {
-  switch (code) {
-#define ETCFS_FINDING(name, code_text, text) \
-  case Code::name:                           \
-    return text;
-#include "check/findings.def"
-#undef ETCFS_FINDING
-  }
-  return "?";
-}
-
 std::string next_step(Code code, const std::string& fsck_options) {
   switch (code) {
     case Code::kKeyUnknown:

@@ -15,8 +15,7 @@ enum class Code : int {
 #undef ETCFS_FINDING
 };
 
-std::string_view code_name(Code code);     // "link-count"
-std::string_view code_meaning(Code code);  // one line
+std::string_view code_name(Code code);  // "link-count"
 // What the operator should do. `fsck_options` go into the suggested command.
 std::string next_step(Code code, const std::string& fsck_options);
 

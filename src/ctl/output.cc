@@ -76,10 +76,6 @@ Json& Json::field(std::string_view key, bool value) {
   builder_->add(key, value);
   return *this;
 }
-Json& Json::real_field(std::string_view key, double value) {
-  builder_->add(key, value);
-  return *this;
-}
 Json& Json::null_field(std::string_view key) {
   builder_->add(key, nullptr);
   return *this;

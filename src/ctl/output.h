@@ -28,7 +28,6 @@ class Json {
   }
   Json& field(std::string_view key, std::uint64_t value);
   Json& field(std::string_view key, bool value);
-  Json& real_field(std::string_view key, double value);
   Json& null_field(std::string_view key);
   Json& item(std::string_view value);
   const std::string& text() const { return out_; }  // all closed; ends with a newline
