@@ -12,13 +12,15 @@
 #include "fs/advisory/advisory.h"
 #include "fs/attributes/attribute_ops.h"
 #include "fs/attributes/xattr_ops.h"
+#include "fs/bodies/attribute_body.h"
+#include "fs/bodies/name_barrier.h"
+#include "fs/bodies/rename_body.h"
 #include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
 #include "fs/data/handle_ops.h"
 #include "fs/data/mover.h"
-#include "fs/data/name_barrier.h"
 #include "fs/data/range_ops.h"
 #include "fs/data/read_op.h"
 #include "fs/data/syncer.h"
@@ -49,7 +51,6 @@
 #include "fs/namespace/link_ops.h"
 #include "fs/namespace/listing_ops.h"
 #include "fs/namespace/lookup_ops.h"
-#include "fs/namespace/rename_op.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
 #include "fs/rejoin/rejoin.h"
@@ -130,15 +131,14 @@ struct Components {
   SnapshotCut cut{{d.stream, io, cache, opens}};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, cut, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
-  InodeWriter writer{{coherence, d.locks, store, io, hints, reply_cache}};
+  InodeWriter writer{{d.locks, store, io, hints}};
 
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
                      cache, damage, open_refs, runner, options.generation}};
 
   // lifetime/
-  InodeDeleter deleter{
-      {d.keys, d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
+  InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
   OrphanReaper reaper{{coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease,
                        cache, opens, open_refs, attempts, writer, deleter}};
   OrphanAnnouncer announcer{{coherence, d.kv, d.keys, lifecycle, runner}};
@@ -152,35 +152,37 @@ struct Components {
       {coherence, d.locks, store, lease, cache, open_refs, loader, advisory, file_revoker}};
   FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
 
+  // bodies/
+  const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
+  const NameBarrier::Deps barriers{io, lifecycle, lease, cache, writeback, opens, runner};
+  AttributeBody attribute_body{{limits, writer}};
+  DataBody data_body{{d.stream, io, lease, cache, opens, cut, runner, writer}};
+  EntryBody entry_body{{limits, opens, walks, writer, allocator, deleter, reaper}};
+  RenameBody rename_body{{opens, writer, allocator, deleter, reaper}};
+  LookupBody lookup_body{{d.keys, d.membership, reader, removed, hints, cache, damage, prefetcher}};
+  ListingBody listing_body{{damage, prefetcher, walks}};
+
   // attributes/
-  AttributeOps attribute_ops{{coherence, d.stream, io, lease, limits, cache, opens, runner,
-                              mount_point, writer, opener, options.sync}};
-  XattrOps xattr_ops{{coherence, limits, cache, runner, mount_point, writer}};
+  AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
+                              runner, mount_point, opener}};
+  XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover}};
   Syncer syncer{
-      {coherence, d.stream, d.losses, io, lifecycle, lease, cache, opens, advisory, options.soft}};
-  const NameBarrier::Deps barriers{io, lifecycle, lease, cache, syncer, opens, runner};
-  ReadOp read_op{{coherence, d.locks, io, lease, cache, runner}};
-  WriteOp write_op{{coherence, io, lease, cache, reply_cache, cut, runner, writer}};
-  HandleOps handle_ops{
-      {coherence, io, lease, cache, opens, reply_cache, runner, advisory, writer, opener}};
-  RangeOps range_ops{{coherence, io, lease, cache, opens, reply_cache, cut, runner, writer, syncer,
-                      attribute_ops, read_op, write_op, options.sync}};
+      {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
+  ReadOp read_op{{coherence, data_body, runner}};
+  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner}};
+  HandleOps handle_ops{{coherence, data_body, lease, opens, reply_cache, runner, advisory, opener}};
+  RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
+                      attribute_ops, read_op, write_op}};
 
   // namespace/
-  CreateOps create_ops{{coherence, store, limits, removed, reply_cache, runner, writer, opener,
-                        allocator, handle_ops}};
-  LinkOps link_ops{{coherence, store, limits, removed, opens, walks, reply_cache, runner, writer,
-                    deleter, reaper, barriers}};
-  RenameOp rename_op{{coherence, store, removed, cache, reply_cache, runner, writer, deleter,
-                      reaper, allocator, barriers}};
-  LookupOps lookup_ops{{coherence, d.keys, d.membership, d.locks, reader, removed, hints, cache,
-                        damage, prefetcher, runner}};
-  ListingOps listing_ops{
-      {coherence, d.locks, removed, cache, damage, prefetcher, walks, runner, mount_point, opener}};
+  CreateOps create_ops{{coherence, entry_body, limits, reply_cache, runner, opener, handle_ops}};
+  LinkOps link_ops{{coherence, entry_body, rename_body, limits, reply_cache, runner, barriers}};
+  LookupOps lookup_ops{{coherence, lookup_body, runner}};
+  ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener}};
 
   // rejoin/
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},

@@ -172,7 +172,7 @@ void Filesystem::forget(Ino ino, std::uint64_t lookups) { impl_->coherence.forge
 Result<AttrReply> Filesystem::getattr(Ino ino) { return tree_of(ino).getattr(ino); }
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
-  return impl_->attribute_ops.known_attributes(ino);
+  return impl_->coherence.reply_last_known(ino);
 }
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
@@ -229,7 +229,7 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
                                 bool whiteout) {
   if (&tree_of(parent) != &tree_of(new_parent)) return Reason::kCrossVolume;
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->rename_op.rename(caller, parent, name, new_parent, new_name, mode, whiteout);
+  return live->link_ops.rename(caller, {{parent, name}, {new_parent, new_name}, mode, whiteout});
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
@@ -325,12 +325,12 @@ Result<void> Filesystem::setxattr(const Caller& caller, Ino ino, std::string_vie
                                   std::string_view value, XattrMode mode) {
   if (const auto reply = impl_->control.set(name, value)) return *reply;
   ETCFS_TRY(const auto live, for_change(ino));
-  return live->xattr_ops.setxattr(caller, ino, name, value, mode);
+  return live->xattr_ops.change(caller, ino, {name, value, mode});
 }
 
 Result<void> Filesystem::removexattr(const Caller& caller, Ino ino, std::string_view name) {
   ETCFS_TRY(const auto live, for_change(ino));
-  return live->xattr_ops.removexattr(caller, ino, name);
+  return live->xattr_ops.change(caller, ino, {.name = name});
 }
 
 Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {

@@ -117,11 +117,11 @@ TEST(ReplyCache, KeepsResultsUntilTheReplyOrTheReplayTimeout) {
 TEST(InodeWriter, DoesNotStoreADeletedInode) {
   with_fs([](Fs& fs) {
     const InodeRef file = fs.file("f");
-    file->rec.uid = 7;
-    fs.writer.commit_attributes({}, *file);
+    const auto chown = [](meta::Inode& rec) { rec.uid = 7; };
+    fs.writer.commit(*file, chown);
     EXPECT_EQ(fs.stored(file->ino).uid, 7U);
     ASSERT_TRUE(fs.link_ops.unlink({}, kRootIno, "f"));
-    EXPECT_EQ(fs.writer.commit_attributes({}, *file), StepNo{});
+    EXPECT_EQ(fs.writer.commit(*file, chown), StepNo{});
     EXPECT_FALSE(fs.stored(fs.keys.inode(file->ino)));
   });
 }
@@ -139,10 +139,10 @@ TEST(AttributeOps, ChecksTheOwnerAndTheType) {
 
 TEST(XattrOps, HonoursCreateAndReplace) {
   with_fs([](Fs& fs) {
-    EXPECT_EQ(error_of(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "0", XattrMode::kReplace)),
+    EXPECT_EQ(error_of(fs.xattr_ops.change({}, kRootIno, {"user.a", "0", XattrMode::kReplace})),
               Reason::kNoAttribute);
-    ASSERT_TRUE(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "1", XattrMode::kCreate));
-    EXPECT_EQ(error_of(fs.xattr_ops.setxattr({}, kRootIno, "user.a", "2", XattrMode::kCreate)),
+    ASSERT_TRUE(fs.xattr_ops.change({}, kRootIno, {"user.a", "1", XattrMode::kCreate}));
+    EXPECT_EQ(error_of(fs.xattr_ops.change({}, kRootIno, {"user.a", "2", XattrMode::kCreate})),
               Reason::kExists);
     fs.release(kRootFamily);
     EXPECT_EQ(*fs.xattr_ops.getxattr(kRootIno, "user.a"), "1");

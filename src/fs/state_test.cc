@@ -152,15 +152,14 @@ TEST(MetadataCache, CountsInodesAndKeepsTombstones) {
 TEST(Transaction, ReportsOldAndNewValuesOfALoadedInode) {
   with_fs([](Fs& fs) {
     const InodeRef root = fs.lock(kRootIno);
-    Transaction txn(fs.store);
     for (const std::uint32_t uid : {1U, 2U}) {
-      root->rec.uid = uid;
-      txn.put_inode(*root);
+      Transaction txn(fs.store);
+      txn.edit(*root).uid = 9;
+      txn.edit(*root).uid = uid;
+      txn.commit();
       EXPECT_EQ(fs.usage.last_inode.before.value().uid, uid - 1);
       EXPECT_EQ(fs.usage.last_inode.after.value().uid, uid);
     }
-    EXPECT_EQ(txn.step().mutations.size(), 1U);
-    txn.commit();
     EXPECT_EQ(fs.stored(kRootIno).uid, 2U);
   });
 }
@@ -189,7 +188,7 @@ TEST(Transaction, AnObserverCanKeepExactUsage) {
     EXPECT_EQ(fs.stored("usage"), "3");
     EXPECT_EQ(fs.usage.entries, 4);
     fs.release(kRootFamily);
-    ASSERT_TRUE(fs.rename_op.rename({}, dir, "a", kRootIno, "b", RenameMode::kReplace, false));
+    ASSERT_TRUE(fs.link_ops.rename({}, {{dir, "a"}, {kRootIno, "b"}, RenameMode::kReplace, false}));
     EXPECT_FALSE(fs.stored(fs.keys.inode(b)));
     ASSERT_TRUE(fs.link_ops.rmdir({}, kRootIno, "d"));
     EXPECT_EQ(fs.stored("usage"), "1");

@@ -30,6 +30,29 @@ struct Caller {
   std::function<const Credentials*()> credentials;
 };
 
+// As much of a caller as the permission rules and the bodies of operations may know.
+class Identity {
+ public:
+  // A local thread, whose credentials are read only if a rule needs them.
+  Identity(const Caller& local)
+      : uid(local.uid), gid(local.gid), umask(local.umask), local_(&local) {}
+  // Plain values, such as another node would send. `credentials` may be null.
+  Identity(std::uint32_t user, std::uint32_t group, std::uint32_t mask,
+           const Credentials* credentials)
+      : uid(user), gid(group), umask(mask), known_(credentials) {}
+
+  // Null if they are unknown.
+  const Credentials* credentials() const {
+    return local_ && local_->credentials ? local_->credentials() : known_;
+  }
+
+  const std::uint32_t uid, gid, umask;
+
+ private:
+  const Caller* local_ = nullptr;
+  const Credentials* known_ = nullptr;
+};
+
 struct Attr {
   Ino ino;
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
@@ -154,6 +177,7 @@ struct WriteRequest {
   bool append = false;  // at the end of the file, wherever that is by then
   bool mapped = false;  // the writeback of a mapping's pages
   bool clears_set_id = false;
+  bool sync_follows = false;
 };
 
 // A READ or WRITE that is held back for the next epoch. The kernel keeps its pages locked.
@@ -187,6 +211,11 @@ struct MountSummary {
 };
 
 enum class XattrMode { kAny, kCreate, kReplace };
+struct XattrChange {
+  std::string_view name;
+  std::optional<std::string_view> value;  // empty: remove the attribute
+  XattrMode mode = XattrMode::kAny;
+};
 enum class RenameMode { kReplace, kNoReplace, kExchange };
 enum class SeekWhat { kData, kHole };
 

@@ -14,6 +14,7 @@
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
   kernel     the rest of src/fs reaches the kernel's caches only through kernel/coherence.h
+  bodies     the body of an operation knows neither the local kernel nor its requests and handles
   records    only Transaction writes or deletes the keys of inodes, entries and extents
   trees      Filesystem reaches an operation only through tree_of() or for_change(), which know about snapshots
 
@@ -29,8 +30,8 @@ ORDER = ("base", "input", "rt", "meta", "block", "volume", "check", "cluster", "
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
-            "load", "request", "advisory", "lifetime", "handoff", "attributes", "data", "namespace", "rejoin", "mount",
-            "jobs", "snapshots", "volumes")
+            "load", "request", "advisory", "lifetime", "handoff", "bodies", "attributes", "data", "namespace", "rejoin",
+            "mount", "jobs", "snapshots", "volumes")
 
 KERNEL_HEADERS = ("fs/kernel/coherence.h", "fs/kernel/kernel_cache.h")  # the interface, and the seam below it
 KERNEL_WIRING = ("src/fs/components.h", "src/fs/filesystem.h")
@@ -131,6 +132,12 @@ def kernel_violations(name: str, includes: list[str], code: str) -> list[str]:
     return [f"{name}: kernel: use KernelCoherence instead of {what}" for what in found]
 
 
+def body_violations(name: str, code: str) -> list[str]:
+    local = r"\b(?:KernelCoherence|Caller|RequestContext|ReplyCache|FileOpener|Handle|handle)\b"
+    found = re.findall(local, code) if name.startswith("src/fs/bodies/") else []
+    return [f"{name}: bodies: {what} belongs to the kernel's side of the operation" for what in found]
+
+
 def record_violations(name: str, code: str) -> list[str]:
     """Finds encoded records, and mutations whose key is built in place or held in a variable."""
     if name.startswith(RECORD_WRITERS):
@@ -184,7 +191,7 @@ def check_file(root, path, out):
     if in_src and not test:
         out += check_lock_service(name, raw_lines)
         out += fs_order_violations(name, includes) + record_violations(name, code) + tree_violations(name, code)
-        out += kernel_violations(name, includes, code)
+        out += kernel_violations(name, includes, code) + body_violations(name, code)
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -243,6 +250,7 @@ def self_test():
         "src/fuse/a.cc": ('#include "fs/components.h"\n', "fs order"),
         "src/fs/data/b.cc": ('#include "fs/kernel/pending_io.h"\n', "kernel"),
         "src/fs/data/c.cc": ("KernelCache& kernel;\n", "kernel"),
+        "src/fs/bodies/a.cc": ("void f(const Caller& caller);\n", "bodies"),
         "src/fs/odd/a.cc": ("\n", "fs order"),
         "src/fs/f.cc": ("step.erase(\n  d_.keys.dirent(d, n));\n", "records"),
         "src/fs/g.cc": ("auto k = keys_.inode(i);\nstep.put(std::move(k), v);\n", "records"),

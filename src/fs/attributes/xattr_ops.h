@@ -1,16 +1,14 @@
 // XattrOps: extended attributes and ACLs, which are stored in the inode's record.
 #pragma once
 
-#include <functional>
 #include <string>
 #include <string_view>
 
-#include "fs/cache/metadata_cache.h"
+#include "fs/bodies/attribute_body.h"
 #include "fs/kernel/coherence.h"
-#include "fs/request/inode_writer.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
-#include "fs/store/store_limits.h"
+#include "fs/request/reply_cache.h"
 
 namespace etcfs::fs {
 
@@ -18,29 +16,18 @@ class XattrOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    StoreLimits& limits;
-    MetadataCache& cache;
+    AttributeBody& body;
+    ReplyCache& reply_cache;
     OperationRunner& runner;
     MountPoint& mount_point;
-    InodeWriter& writer;
   };
   explicit XattrOps(const Deps& deps) : d_(deps) {}
 
   Result<std::string> getxattr(Ino ino, std::string_view name);
   Result<std::string> listxattr(const Caller& caller, Ino ino);
-  Result<void> setxattr(const Caller& caller, Ino ino, std::string_view name,
-                        std::string_view value, XattrMode mode);
-  Result<void> removexattr(const Caller& caller, Ino ino, std::string_view name);
+  Result<void> change(const Caller& caller, Ino ino, const XattrChange& change);
 
  private:
-  Result<void> check_room(const meta::Inode& rec, std::string_view name,
-                          std::string_view value) const;
-  // Runs `edit` on the record under its exclusive lock and commits the result. Blocks.
-  Result<void> change_xattr(const Caller& caller, Ino ino, std::string_view name,
-                            const std::function<Result<void>(meta::Inode&)>& edit);
-  Result<void> set_acl(const Caller& caller, Ino ino, std::string_view name,
-                       std::string_view value);
-
   const Deps d_;
 };
 

@@ -5,6 +5,8 @@
 // replaces what is known. Only Transaction changes a known entry. No member blocks.
 #pragma once
 
+#include <sys/stat.h>
+
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -19,7 +21,11 @@
 
 namespace etcfs::fs {
 
+inline std::uint8_t entry_type(std::uint32_t mode) { return (mode & S_IFMT) >> 12; }
+
 struct DirEntry {
+  bool is_directory() const { return type == entry_type(S_IFDIR); }
+
   Ino ino;
   std::uint64_t cookie = 0;
   std::uint8_t type = 0;  // DT_*

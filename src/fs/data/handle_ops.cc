@@ -22,15 +22,11 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
       d_.reply_cache.record(caller, ino, reply.handle);
       return reply;
     }
-    Pin pin(d_.cache, target);
-    const std::uint64_t frees = d_.runner.quota().frees();
-    if (const auto r = d_.io.truncate(target, 0); !r) return d_.lease.failure(r.error());
-    d_.writer.remove_privileges(caller, *target,
-                                permissions::write_clears_set_id(caller, target->rec));
-    d_.io.keep(*target);
-    d_.opens.accept_loss(ino);
+    const Pin pin = d_.runner.pin(target);
+    ETCFS_TRY(const DataBody::Changed emptied, d_.body.empty_for_open(caller, target));
     d_.reply_cache.record(caller, ino);  // a replay must not truncate again
-    d_.runner.quota().await_announcements(frees);
+    if (emptied.lost_privileges) d_.kernel.attributes_changed(ino);
+    d_.body.finish_open(emptied);
     truncate = false;
   }
 }
@@ -41,14 +37,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
   d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
-  // The RELEASE that deletes such a file arrives only after close() has returned. This may be the
-  // last close even if the file has other handles, whose RELEASE can be outstanding too.
-  const InodeRef inode = d_.cache.find_file(ino);
-  if (inode && inode->rec.nlink == 0) {
-    const std::uint64_t frees = d_.runner.quota().frees();
-    d_.runner.quota().ledger().expect_deletion(*inode);
-    d_.runner.quota().await_announcements(frees);
-  }
+  d_.body.announce_deletion(ino);
   ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
   return writer ? d_.kernel.take_write_error(ino, handle)
                 : Result<void>{};  // readers get errors only from fsync

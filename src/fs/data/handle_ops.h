@@ -4,14 +4,9 @@
 #include <cstdint>
 
 #include "fs/advisory/advisory.h"
-#include "fs/cache/metadata_cache.h"
-#include "fs/file/file_io.h"
+#include "fs/bodies/data_body.h"
 #include "fs/kernel/coherence.h"
-#include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifetime/file_opener.h"
-#include "fs/open/open_file_table.h"
-#include "fs/request/inode_writer.h"
-#include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
 
 namespace etcfs::fs {
@@ -20,14 +15,12 @@ class HandleOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    FileIo& io;
+    DataBody& body;
     const LeaseMonitor& lease;
-    MetadataCache& cache;
     OpenFileTable& opens;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     Advisory& advisory;
-    InodeWriter& writer;
     FileOpener& opener;
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}

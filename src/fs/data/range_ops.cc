@@ -34,24 +34,19 @@ constexpr std::uint64_t kMaxLength = kGiB;       // of a call, holes included
 // What a mapping has stored into a hole exists only in the kernel. Such pages are written back,
 // under this call's pin, before a hole is reported.
 Result<std::uint64_t> RangeOps::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
-  InodeRef target;
   bool mapped = false;
-  ETCFS_CHECK(d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
+  ETCFS_TRY(const InodeRef target, d_.runner.run(Access::kRead, [&](Attempt& a) {
     mapped = d_.opens.has_writers(ino);
-    auto inode = a.inode(ino, mapped ? LockMode::kExclusive : LockMode::kShared);
-    if (!inode) return inode.error();
-    target = *inode;
-    return {};
+    return a.regular_file(ino, mapped ? LockMode::kExclusive : LockMode::kShared);
   }));
-  if (!target->is_regular()) return Reason::kInvalid;
-  Pin pin(d_.cache, target, mapped ? Pin::For::kChange : Pin::For::kRead);
+  const Pin pin = d_.runner.pin(target, mapped ? Pin::For::kChange : Pin::For::kRead);
   for (std::uint64_t written_back = 0;;) {
-    const auto at = d_.io.seek(target, offset, what);
+    const auto at = d_.body.seek(target, offset, what);
     ETCFS_CHECK(d_.lease.wait());
     if (!mapped || (!at && at.error() != Reason::kNoSuchOffset) || offset >= target->size)
       return at;
     const std::uint64_t hole = what == SeekWhat::kData ? offset : *at;
-    const auto end = what == SeekWhat::kData ? at : d_.io.seek(target, hole, SeekWhat::kData);
+    const auto end = what == SeekWhat::kData ? at : d_.body.seek(target, hole, SeekWhat::kData);
     if (!end && end.error() != Reason::kNoSuchOffset) return end;
     const std::uint64_t behind = end ? *end : target->size;
     if (behind <= std::max(hole, written_back)) return at;
@@ -122,22 +117,17 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
   ETCFS_TRY(const InodeRef target, d_.runner.regular_for_change(ino));
   if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
-  const Pin pin(d_.cache, target);
+  const Pin pin = d_.runner.pin(target);
   if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);
-  const std::uint64_t frees = d_.runner.quota().frees();
-  if (const auto r = d_.io.allocate(target, asked); !r) return d_.lease.failure(r.error());
-  if (target->gone) return Reason::kStale;
-  d_.writer.remove_privileges(caller, *target,
-                              permissions::write_clears_set_id(caller, target->rec));
+  ETCFS_TRY(const DataBody::Changed changed, d_.body.allocate(caller, target, asked));
   d_.reply_cache.record(caller, ino);
-  d_.runner.quota().await_announcements(frees);
-  d_.cut.commit(target);
-  return d_.lease.wait();
+  if (changed.lost_privileges) d_.kernel.attributes_changed(ino);
+  return d_.body.finish_allocate(target, changed);
 }
 
 Result<void> RangeOps::sync_if_synchronous(Ino ino, Handle handle) {
   const OpenFile* file = d_.opens.file(handle);
-  if (!d_.sync_mount && !(file && (file->flags & O_DSYNC))) return {};
+  if (!d_.runner.is_sync_mount() && !(file && (file->flags & O_DSYNC))) return {};
   const Result<void> synced = d_.syncer.fsync(ino, handle, false);
   return synced || synced.error() == Reason::kFenced ? synced : Reason::kIo;
 }

@@ -5,17 +5,11 @@
 #include <cstdint>
 
 #include "fs/attributes/attribute_ops.h"
-#include "fs/cache/metadata_cache.h"
+#include "fs/bodies/data_body.h"
 #include "fs/data/read_op.h"
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
-#include "fs/file/file_io.h"
 #include "fs/kernel/coherence.h"
-#include "fs/lifecycle/lease_monitor.h"
-#include "fs/open/open_file_table.h"
-#include "fs/request/inode_writer.h"
-#include "fs/request/operation_runner.h"
-#include "fs/request/reply_cache.h"
 
 namespace etcfs::fs {
 
@@ -23,19 +17,15 @@ class RangeOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    FileIo& io;
+    DataBody& body;
     const LeaseMonitor& lease;
-    MetadataCache& cache;
     OpenFileTable& opens;
     ReplyCache& reply_cache;
-    SnapshotCut& cut;
     OperationRunner& runner;
-    InodeWriter& writer;
     Syncer& syncer;
     AttributeOps& attribute_ops;
     ReadOp& read_op;
     WriteOp& write_op;
-    bool sync_mount;
   };
   explicit RangeOps(const Deps& deps) : d_(deps) {}
 

@@ -3,14 +3,9 @@
 
 #include <cstdint>
 
-#include "cluster/lock_service.h"
-#include "fs/cache/metadata_cache.h"
-#include "fs/file/file_io.h"
+#include "fs/bodies/data_body.h"
 #include "fs/kernel/coherence.h"
-#include "fs/lifecycle/lease_monitor.h"
-#include "fs/open/open_file_table.h"
 #include "fs/request/operation_runner.h"
-#include "meta/commit_stream.h"
 
 namespace etcfs::fs {
 
@@ -18,10 +13,7 @@ class ReadOp {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    cluster::LockService& locks;
-    FileIo& io;
-    const LeaseMonitor& lease;
-    MetadataCache& cache;
+    DataBody& body;
     OperationRunner& runner;
   };
   explicit ReadOp(const Deps& deps) : d_(deps) {}
@@ -30,9 +22,6 @@ class ReadOp {
                          bool direct);
 
  private:
-  // Returns true if it has blocked.
-  bool read_ahead(const InodeRef& inode);
-
   const Deps d_;
 };
 

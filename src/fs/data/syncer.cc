@@ -40,7 +40,7 @@ Result<void> Syncer::sync() {
   if (!pass) return Reason::kShutdown;
   d_.kernel.await_forget();
   d_.kernel.write_back_mappings();
-  const Result<void> written = write_back_all();
+  const Result<void> written = d_.writeback.run();
   ETCFS_CHECK(d_.stream.sync());  // one file's error must not keep the others from being durable
   return written ? written : d_.lease.failure(written.error());
 }
@@ -51,16 +51,6 @@ Result<void> Syncer::syncfs() {
   if (rt::cancelled()) return Reason::kInterrupted;  // nobody would receive the report
   if (d_.losses && d_.losses->take_unreported()) return Reason::kIo;
   return {};
-}
-
-// sync_all() times out behind a slow lock release. Only a soft mount may pass that on.
-Result<void> Syncer::write_back_all() {
-  for (;; rt::sleep_for(10ms)) {
-    const Result<void> written = d_.io.sync_all();
-    if (written || written.error() != Reason::kTimeout) return written;
-    if (d_.soft_timeout > Nanos{0} || d_.lifecycle.closed()) return written;
-    ETCFS_CHECK(d_.lease.wait());
-  }
 }
 
 }  // namespace etcfs::fs

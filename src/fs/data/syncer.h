@@ -2,6 +2,7 @@
 #pragma once
 
 #include "fs/advisory/advisory.h"
+#include "fs/bodies/mount_writeback.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/file/file_io.h"
@@ -20,12 +21,12 @@ class Syncer {
     meta::CommitStream& stream;
     LossLedger* losses;  // may be null
     FileIo& io;
+    const MountWriteback& writeback;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
     Advisory& advisory;
-    Nanos soft_timeout;
   };
   explicit Syncer(const Deps& deps) : d_(deps) {}
 
@@ -33,8 +34,6 @@ class Syncer {
   Result<void> fsyncdir(Handle handle);
   Result<void> sync();
   Result<void> syncfs();
-  // Writes all dirty data back, without waiting for the commit.
-  Result<void> write_back_all();
 
  private:
   const Deps d_;

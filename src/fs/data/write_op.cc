@@ -8,27 +8,26 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
                                    std::uint64_t offset, std::span<const std::byte> data,
                                    WriteFlags flags, block::Buffer* buffer) {
   if (data.empty()) return std::size_t{0};
-  const WriteRequest w{offset, data, flags.append && !flags.writeback, flags.writeback,
-                       flags.kill_suidgid};
+  WriteRequest w{offset, data, flags.append && !flags.writeback, flags.writeback,
+                 flags.kill_suidgid};
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
+  w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   ETCFS_CHECK(request.begin());
   ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
   if (!permissions::may_write(file->rec, w.append))
     return request.refuse(file, Reason::kPermission);
 
-  const Pin pin(d_.cache, file);
+  const Pin pin = d_.runner.pin(file);
   request.prepare(*file);
-  const auto at = d_.io.write(file, offset, data, w.append, buffer, w.mapped);
-  if (!at) {
-    const Result<std::size_t> reply = request.refuse(file, at.error());
-    return w.mapped ? reply : d_.lease.failure(at.error());
+  const auto written = d_.body.write(caller, file, w, buffer);
+  if (!written) {
+    const Result<std::size_t> reply = request.refuse(file, written.error());
+    return w.mapped ? reply : d_.lease.failure(written.error());
   }
   d_.reply_cache.record(caller, ino, handle, data.size());
-  if ((flags.sync || flags.dsync) && !request.direct())
-    d_.io.begin_write_back(file);  // an FSYNC follows
-  d_.writer.remove_privileges(caller, *file, w.clears_set_id);
-  if (!w.mapped) d_.cut.commit(file);
-  ETCFS_CHECK(request.complete(file, *at));
+  if (written->lost_privileges) d_.kernel.attributes_changed(ino);
+  d_.body.finish_write(file, w);
+  ETCFS_CHECK(request.complete(file, written->offset));
   return data.size();
 }
 

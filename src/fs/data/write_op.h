@@ -4,16 +4,10 @@
 #include <cstdint>
 #include <span>
 
-#include "fs/cache/metadata_cache.h"
-#include "fs/durability/loss_ledger.h"
-#include "fs/file/file_io.h"
+#include "fs/bodies/data_body.h"
 #include "fs/kernel/coherence.h"
-#include "fs/lifecycle/lease_monitor.h"
-#include "fs/open/open_file_table.h"
-#include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
-#include "meta/commit_stream.h"
 
 namespace etcfs::fs {
 
@@ -21,13 +15,10 @@ class WriteOp {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    FileIo& io;
-    LeaseMonitor& lease;
-    MetadataCache& cache;
+    DataBody& body;
+    const LeaseMonitor& lease;
     ReplyCache& reply_cache;
-    SnapshotCut& cut;
     OperationRunner& runner;
-    InodeWriter& writer;
   };
   explicit WriteOp(const Deps& deps) : d_(deps) {}
 

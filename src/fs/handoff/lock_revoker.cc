@@ -39,9 +39,10 @@ std::vector<meta::Mutation> LockRevoker::release_records(FamilyState& fam,
   // A node that may be fenced leaves the record alone: the failed update would count as data loss.
   if (d_.lease.valid() && have.names == LockMode::kExclusive && keep.names != LockMode::kExclusive)
     InodeAllocator::return_unused(fam, keep.files, txn);
-  if (!lost.none()) d_.open_refs.publish(fam.family, lost, keep.files, txn.step().mutations);
-  d_.advisory.publish(fam.family, have.files, keep.files, txn.step().mutations);
-  return txn.take_mutations();
+  std::vector<meta::Mutation> records = txn.take_mutations();
+  if (!lost.none()) d_.open_refs.publish(fam.family, lost, keep.files, records);
+  d_.advisory.publish(fam.family, have.files, keep.files, records);
+  return records;
 }
 
 }  // namespace etcfs::fs

@@ -31,6 +31,12 @@ AttrReply KernelCoherence::reply_attributes(InodeState& inode) {
   return k_.replies.reply_of(inode);
 }
 
+Result<AttrReply> KernelCoherence::reply_last_known(Ino ino) const {
+  const InodeRef inode = ino == kRootIno ? k_.d.cache.root() : k_.d.cache.find_file(ino);
+  if (!inode) return Reason::kStale;
+  return AttrReply{attributes_of(*inode, k_.d.io)};
+}
+
 Entry KernelCoherence::reply_entry(FamilyState& dir, const DirEntry& entry, const InodeRef& inode) {
   return k_.replies.entry_of(dir, entry, inode);
 }

@@ -53,6 +53,8 @@ class KernelCoherence {
 
   // Replies. The caller holds the locks, and does not block before the reply is sent.
   AttrReply reply_attributes(InodeState& inode);
+  // Without a lock or a timeout, for the root and for cached files. kStale for any other inode.
+  Result<AttrReply> reply_last_known(Ino ino) const;
   Entry reply_entry(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
   Entry reply_absent(FamilyState& dir, std::string_view name);
   // A new file that is open. `entry` is null if it has no name.

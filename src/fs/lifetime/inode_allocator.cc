@@ -18,7 +18,7 @@ constexpr std::uint32_t kFirstLimit = 1 + kReservedIndices;  // of a new family
 
 }  // namespace
 
-Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, FamilyState& dir,
+Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, FamilyState& dir,
                                         const NewInode& what, Transaction& txn) {
   if (d_.limits.full()) return Reason::kMetadataFull;
   const bool is_dir = S_ISDIR(what.mode);
@@ -35,7 +35,7 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
 
   auto inode = std::make_shared<InodeState>();
   inode->ino = is_dir ? Ino(home->family, 0) : next_ino(dir, *home, txn);
-  meta::Inode& rec = inode->rec = std::move(initial);
+  meta::Inode& rec = txn.edit(*inode) = std::move(initial);
   rec.nlink = is_dir ? 2 : 1;
   rec.atime = rec.mtime = rec.ctime = rec.btime = wall_now();
   rec.rdev = what.rdev;
@@ -45,7 +45,6 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Caller& caller, Family
     rec.birth_bound = kFirstLimit;
     rec.next_cookie = meta::kFirstCookie;
     home->history.note_used();
-    parent.rec.nlink++;
   }
   d_.cache.insert(*home, inode);
   return inode;
@@ -59,14 +58,12 @@ void InodeAllocator::return_unused(FamilyState& dir, const FileModes& kept, Tran
     for (const meta::FileRange& range : kept.ranges())
       if (range.first <= next) next = std::max(next, range.last + 1);
   dir.numbers.resume_at(next);
-  dir.dir()->rec.birth_bound = next;
-  txn.put_inode(*dir.dir());
+  txn.edit(*dir.dir()).birth_bound = next;
 }
 
 std::uint32_t InodeAllocator::reserve_for_next_holder(FamilyState& dir, Transaction& txn) {
   if (!dir.allocates_here() || dir.numbers.next() + kGrantedIndices > kMaxIndex) return 0;
-  dir.dir()->rec.birth_bound = dir.numbers.next() + kGrantedIndices;
-  txn.put_inode(*dir.dir());
+  txn.edit(*dir.dir()).birth_bound = dir.numbers.next() + kGrantedIndices;
   return dir.numbers.next();
 }
 
@@ -85,7 +82,7 @@ Result<FamilyState*> InodeAllocator::new_family(Attempt& a, VolumeId volume, Tra
 
 Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& dir,
                                                        Transaction& txn) {
-  meta::Inode& rec = dir.dir()->rec;
+  const meta::Inode& rec = dir.dir()->rec;
   FamilyState* home = d_.cache.find_family(rec.birth_family);
   const std::uint32_t next = home && home->numbers.known() ? home->numbers.next() : rec.birth_bound;
   const std::uint32_t index = std::min(next, kMaxIndex);
@@ -103,13 +100,13 @@ Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& 
   }
   if (home->numbers.next() > kMaxIndex) {
     ETCFS_TRY(home, new_family(a, rec.volume, txn));
-    rec.birth_family = home->family;
-    rec.birth_bound = kFirstLimit;
+    meta::Inode& moved = txn.edit(*dir.dir());
+    moved.birth_family = home->family;
+    moved.birth_bound = kFirstLimit;
   }
   if (home->numbers.available()) return home;
   Transaction raise(d_.store);
   raise_limit(dir, *home, raise);
-  raise.put_inode(*dir.dir());
   a.need_commit(raise.commit());
   return Reason::kRetry;
 }
@@ -124,14 +121,15 @@ Ino InodeAllocator::next_ino(FamilyState& dir, FamilyState& home, Transaction& t
 
 void InodeAllocator::raise_limit(FamilyState& dir, FamilyState& home, Transaction& txn) {
   const std::uint32_t bound = std::min(home.numbers.next() + kReservedIndices, kMaxIndex + 1);
-  dir.dir()->rec.birth_bound = std::max(dir.dir()->rec.birth_bound, bound);
-  txn.step().on_commit = [this, owner = dir.family, family = home.family, bound] {
+  meta::Inode& rec = txn.edit(*dir.dir());
+  rec.birth_bound = std::max(rec.birth_bound, bound);
+  txn.on_commit([this, owner = dir.family, family = home.family, bound] {
     FamilyState* parent = d_.cache.find_family(owner);
     FamilyState* fam = d_.cache.find_family(family);
     // A release may have lowered it meanwhile.
     if (fam && parent && parent->dir() && parent->dir()->rec.birth_bound >= bound)
       fam->numbers.raise_limit(bound);
-  };
+  });
 }
 
 }  // namespace etcfs::fs

@@ -37,10 +37,10 @@ class InodeAllocator {
   };
   explicit InodeAllocator(const Deps& deps) : d_(deps) {}
 
-  // Creates and caches an inode with one link in `dir`, which is locked exclusively. After success
-  // the caller must store the inode, its entry and the directory in `txn`, and commit it.
-  Result<InodeRef> create(Attempt& a, const Caller& caller, FamilyState& dir, const NewInode& what,
-                          Transaction& txn);
+  // Creates an inode with one link in `dir`, which is locked exclusively. After success the caller
+  // must add its entry to `txn`, and commit it.
+  Result<InodeRef> create(Attempt& a, const Identity& caller, FamilyState& dir,
+                          const NewInode& what, Transaction& txn);
   // Lowers the limit to the next index when the directory's exclusive lock is released.
   static void return_unused(FamilyState& dir, const FileModes& kept, Transaction& txn);
   // Raises the limit again for the node that gets the directory, which can then create files
@@ -53,7 +53,7 @@ class InodeAllocator {
   // The family for the directory's next file. Replaces one whose indices are used up.
   Result<FamilyState*> allocation_family(Attempt& a, FamilyState& dir, Transaction& txn);
   Ino next_ino(FamilyState& dir, FamilyState& home, Transaction& txn);
-  // The caller stores the directory in `txn`. The new indices are usable once that has committed.
+  // The new indices are usable once `txn` has committed.
   void raise_limit(FamilyState& dir, FamilyState& home, Transaction& txn);
 
   const Deps d_;

@@ -22,7 +22,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
     // An open FIFO or device node outlives its retention on a kernel that cannot evict.
     if (!S_ISLNK(file.rec.mode)) d_.removed.add(ino, file.rec);
   }
-  if (fam.peers.erase_lock_list(ino)) txn.step().erase(d_.keys.plock(ino));
+  if (fam.peers.erase_lock_list(ino)) txn.erase_lock_list(ino);
   d_.advisory.forget(ino);
   d_.cache.delete_file(file, StepNo{before.v + 1});
   return true;
@@ -49,7 +49,7 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
     txn.erase_inode(*inode);
   }
   txn.erase_orphan(ino);
-  if (fam.peers.erase_lock_list(ino)) txn.step().erase(d_.keys.plock(ino));
+  if (fam.peers.erase_lock_list(ino)) txn.erase_lock_list(ino);
   d_.cache.deleted_by(ino, txn.commit());
   return {};
 }

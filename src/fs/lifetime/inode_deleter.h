@@ -11,14 +11,12 @@
 #include "fs/open/open_file_table.h"
 #include "fs/store/transaction.h"
 #include "meta/commit_stream.h"
-#include "meta/schema/keys.h"
 
 namespace etcfs::fs {
 
 class InodeDeleter {
  public:
   struct Deps {
-    const meta::Keys& keys;
     const meta::CommitStream& stream;
     cluster::LockService& locks;
     const RecordStore& store;

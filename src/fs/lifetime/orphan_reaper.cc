@@ -17,17 +17,14 @@ void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
   InodeState& file = *inode;
   if (file.gone) return;  // damaged: its records stay for fsck
   ETCFS_ASSERT(file.rec.nlink > 0);
-  file.rec.nlink--;
-  file.rec.ctime = when;
-  if (file.rec.nlink > 0) {
-    d_.writer.put(txn, file);
-    return;
-  }
+  meta::Inode& rec = txn.edit(file);
+  rec.ctime = when;
+  if (--rec.nlink > 0) return d_.writer.journal(file);
   const Ino ino = file.ino;
   if (!d_.opens.is_open(ino) && !d_.kernel.retain(ino) && d_.deleter.try_delete(inode, txn)) return;
   d_.attempts.escrow.ledger().expect_deletion(file);
   txn.put_orphan(ino);
-  d_.writer.put(txn, file);
+  d_.writer.journal(file);
   if (!d_.opens.is_open(ino)) enqueue(ino);
 }
 

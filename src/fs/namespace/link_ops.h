@@ -1,20 +1,13 @@
-// LinkOps: adds and removes the directory entries of existing inodes.
+// LinkOps: adds, removes and moves the directory entries of existing inodes.
 #pragma once
 
 #include <string_view>
 
-#include "fs/cache/removed_inodes.h"
-#include "fs/data/name_barrier.h"
+#include "fs/bodies/entry_body.h"
+#include "fs/bodies/rename_body.h"
 #include "fs/kernel/coherence.h"
-#include "fs/lifetime/inode_deleter.h"
-#include "fs/lifetime/orphan_reaper.h"
-#include "fs/load/walk_requester.h"
-#include "fs/open/open_file_table.h"
-#include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
-#include "fs/store/store_limits.h"
-#include "fs/store/transaction.h"
 
 namespace etcfs::fs {
 
@@ -22,16 +15,11 @@ class LinkOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    const RecordStore& store;
+    EntryBody& body;
+    RenameBody& renames;
     const StoreLimits& limits;
-    const RemovedInodes& removed;
-    OpenFileTable& opens;
-    WalkRequester& walks;
     ReplyCache& reply_cache;
     OperationRunner& runner;
-    InodeWriter& writer;
-    InodeDeleter& deleter;
-    OrphanReaper& reaper;
     const NameBarrier::Deps& barriers;
   };
   explicit LinkOps(const Deps& deps) : d_(deps) {}
@@ -39,8 +27,12 @@ class LinkOps {
   Result<Entry> link(const Caller& caller, Ino ino, Ino new_parent, std::string_view new_name);
   Result<void> unlink(const Caller& caller, Ino parent, std::string_view name);
   Result<void> rmdir(const Caller& caller, Ino parent, std::string_view name);
+  Result<void> rename(const Caller& caller, const RenameRequest& asked);
 
  private:
+  using Removal = Result<StepNo> (EntryBody::*)(Attempt&, const Identity&, Place);
+  Result<void> remove(Removal removal, const Caller& caller, Place place);
+
   const Deps d_;
 };
 

@@ -1,9 +1,6 @@
 #include "fs/namespace/listing_ops.h"
 
-#include <vector>
-
-#include "fs/namespace/listing_position.h"
-#include "rt/wait_account.h"
+#include "fs/bodies/listing_position.h"
 
 namespace etcfs::fs {
 
@@ -11,57 +8,21 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
   if (ino == kRootIno && d_.mount_point.unreachable())
     return OpenReply{.handle = d_.opener.open(ino, 0, true).handle};
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<OpenReply> {
-    if (d_.removed.contains(ino)) return d_.opener.open(ino, 0, true);
-    FamilyState* dir = a.names(ino.family(), LockMode::kShared);
-    if (!dir) {
-      a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
-      return Reason::kRetry;
-    }
-    if (!ino.is_directory()) return Reason::kNotDirectory;
-    if (!dir->dir()) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
-    d_.walks.note_opened(*dir);
-    return d_.kernel.reply_opendir(*dir, d_.opener.open(ino, 0, true).handle);
+    ETCFS_TRY(FamilyState* const dir, d_.body.open(a, ino));
+    const OpenReply opened = d_.opener.open(ino, 0, true);
+    return dir ? d_.kernel.reply_opendir(*dir, opened.handle) : opened;
   });
 }
 
 Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) {
-  bool tried_files = false, waited_ahead = false;
-  for (;;) {
-    std::vector<Family> want;
-    bool ahead = false;
-    ETCFS_CHECK(d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
-      if (d_.removed.contains(ino)) return {};
-      FamilyState* dir = a.names(ino.family(), LockMode::kShared);
-      if (!dir) {
-        if (!tried_files) a.hint(ino.family(), {LockMode::kShared, LockMode::kShared});
-        return Reason::kRetry;
-      }
-      if (!dir->dir() && d_.damage.affects(ino)) return Reason::kCorrupt;
-      if (!dir->dir()) return {};  // removed elsewhere, so it was empty
-      if (!ListingPosition::decode(offset).plausible(dir->dir()->rec.next_cookie))
-        return Reason::kInvalid;
-      if (!a.complete(*dir)) return Reason::kRetry;
-      if (plus && !tried_files && d_.locks.usable(ino.family()).files.none()) {
-        want.push_back(ino.family());  // only if the lock is free
-        return {};
-      }
-      if (offset == 0 && d_.prefetcher.prefetch_children(*dir) && plus && !waited_ahead) {
-        ahead = true;
-        return {};
-      }
-      fill_from(*dir, offset, plus, fill);
-      dir->history.note_listed();
+  for (ListingBody::Listing listing{ino, offset, plus};;) {
+    const Result<void> done = d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
+      ETCFS_TRY(FamilyState* const dir, d_.body.load(a, listing));
+      if (dir) fill_from(*dir, offset, plus, fill);
       return {};
-    }));
-    if (!want.empty()) {
-      tried_files = true;
-      ETCFS_CHECK(d_.prefetcher.acquire_free(want, LockMode::kShared));
-      continue;
-    }
-    if (!ahead) return {};
-    waited_ahead = true;
-    const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
-    d_.prefetcher.wait_for_batch(20ms);
+    });
+    if (done || done.error() != Reason::kWouldBlock) return done;
+    ETCFS_CHECK(d_.body.fetch(listing));
   }
 }
 

@@ -4,15 +4,9 @@
 
 #include <cstdint>
 
-#include "cluster/lock_service.h"
-#include "fs/cache/metadata_cache.h"
-#include "fs/cache/removed_inodes.h"
-#include "fs/damage/damage.h"
+#include "fs/bodies/listing_body.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
-#include "fs/load/directory_prefetcher.h"
-#include "fs/load/walk_requester.h"
-#include "fs/open/open_file_table.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 
@@ -22,12 +16,8 @@ class ListingOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    cluster::LockService& locks;
-    const RemovedInodes& removed;
-    MetadataCache& cache;
-    const Damage& damage;
-    DirectoryPrefetcher& prefetcher;
-    WalkRequester& walks;
+    ListingBody& body;
+    const MetadataCache& cache;
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;

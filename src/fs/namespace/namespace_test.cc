@@ -1,6 +1,7 @@
 #include <gtest/gtest.h>
+#include <linux/capability.h>
 
-#include "fs/namespace/listing_position.h"
+#include "fs/bodies/listing_position.h"
 #include "tests/fixtures/fs_fixture.h"
 
 namespace etcfs::fs::test {
@@ -34,6 +35,31 @@ TEST(ListingPosition, ABareCookieHasNoLimit) {
   EXPECT_FALSE(bare.plausible(4711));
 }
 
+// As for a request from another node: there is no thread, no handle and no reply to this kernel.
+TEST(EntryBody, ChecksPlainCredentialsAndCachesNothingInTheKernel) {
+  with_fs([](Fs& fs) {
+    fs.writer.commit(*fs.lock(kRootIno), [](meta::Inode& rec) { rec.mode |= S_ISVTX; });
+    const auto made = fs.runner.run(Access::kChange, [&](Attempt& a) {
+      return fs.entry_body.create(a, {5, 6, 027, nullptr}, {kRootIno, "f"},
+                                  {.mode = S_IFREG | 0666});
+    });
+    ASSERT_TRUE(made);
+    const meta::Inode stored = fs.stored(made->inode->ino);
+    EXPECT_EQ(std::tuple(stored.uid, stored.gid, stored.mode), std::tuple(5U, 6U, S_IFREG | 0640U));
+    fs.release(kRootFamily);
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{kRootIno});
+    EXPECT_EQ(fs.kernel.calls().size(), 1U);
+
+    const auto unlink_with = [&](const Credentials& credentials) {
+      return error_of(fs.runner.run(Access::kChange, [&](Attempt& a) {
+        return fs.entry_body.unlink(a, {7, 7, 0, &credentials}, {kRootIno, "f"});
+      }));
+    };
+    EXPECT_EQ(unlink_with({}), Reason::kPermission);
+    EXPECT_EQ(unlink_with({.capabilities = 1 << CAP_FOWNER}), std::nullopt);
+  });
+}
+
 TEST(CreateOps, OpensAnExistingFileUnlessExclusive) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.file("f")->ino;
@@ -53,10 +79,11 @@ TEST(LinkOps, ATemporaryFileCanBeLinkedOnce) {
   });
 }
 
-TEST(RenameOp, AWhiteoutReplacesTheSourceEntry) {
+TEST(RenameBody, AWhiteoutReplacesTheSourceEntry) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.file("a")->ino;
-    ASSERT_TRUE(fs.rename_op.rename({}, kRootIno, "a", kRootIno, "b", RenameMode::kReplace, true));
+    ASSERT_TRUE(
+        fs.link_ops.rename({}, {{kRootIno, "a"}, {kRootIno, "b"}, RenameMode::kReplace, true}));
     EXPECT_EQ(fs.usage.entries, 2);
     fs.release(kRootFamily);
     EXPECT_TRUE(S_ISCHR(fs.lookup_ops.lookup({}, kRootIno, "a")->attr.mode));

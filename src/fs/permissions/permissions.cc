@@ -15,10 +15,6 @@ namespace {
 constexpr std::string_view kFileCapabilities = "security.capability";
 constexpr std::uint32_t kSetUid = S_ISUID, kSetGid = S_ISGID, kRwxBits = 0777;
 
-const Credentials* credentials_of(const Caller& caller) {
-  return caller.credentials ? caller.credentials() : nullptr;
-}
-
 bool maps(const std::vector<IdRange>& ranges, std::uint32_t id) {
   return std::any_of(ranges.begin(), ranges.end(),
                      [id](IdRange range) { return id - range.first < range.count; });
@@ -26,40 +22,40 @@ bool maps(const std::vector<IdRange>& ranges, std::uint32_t id) {
 
 // `applies` says whether a capability held in another user namespace counts.
 template <class Applies>
-bool has_capability(const Caller& caller, int capability, Applies applies) {
-  const Credentials* credentials = credentials_of(caller);
+bool has_capability(const Identity& caller, int capability, Applies applies) {
+  const Credentials* credentials = caller.credentials();
   if (!credentials) return caller.uid == 0;
   return (credentials->capabilities >> capability & 1) != 0 &&
          (!credentials->user_namespace || applies(*credentials->user_namespace));
 }
 
-bool capable_on_host(const Caller& caller, int capability) {
+bool capable_on_host(const Identity& caller, int capability) {
   return has_capability(caller, capability, [](const UserNamespace&) { return false; });
 }
 
-bool capable_over(const Caller& caller, const meta::Inode& inode, int capability) {
+bool capable_over(const Identity& caller, const meta::Inode& inode, int capability) {
   return has_capability(caller, capability, [&inode](const UserNamespace& space) {
     return maps(space.uids, inode.uid) && maps(space.gids, inode.gid);
   });
 }
 
-bool in_group(const Caller& caller, std::uint32_t gid) {
+bool in_group(const Identity& caller, std::uint32_t gid) {
   if (caller.gid == gid) return true;
-  const Credentials* credentials = credentials_of(caller);
+  const Credentials* credentials = caller.credentials();
   return credentials && std::count(credentials->groups.begin(), credentials->groups.end(), gid) > 0;
 }
 
-bool may_keep_setgid(const Caller& caller, const meta::Inode& inode) {
+bool may_keep_setgid(const Identity& caller, const meta::Inode& inode) {
   return in_group(caller, inode.gid) || capable_over(caller, inode, CAP_FSETID);
 }
 
 // Repeats a check that the kernel made with its cached group. If the caller's groups are unknown,
 // the kernel's decision stands.
-bool may_add_setgid(const Caller& caller, const meta::Inode& inode) {
-  return may_keep_setgid(caller, inode) || !credentials_of(caller);
+bool may_add_setgid(const Identity& caller, const meta::Inode& inode) {
+  return may_keep_setgid(caller, inode) || !caller.credentials();
 }
 
-std::uint32_t without_set_id(const Caller& caller, const meta::Inode& inode) {
+std::uint32_t without_set_id(const Identity& caller, const meta::Inode& inode) {
   const bool setgid_goes =
       (inode.mode & kSetGid) && ((inode.mode & S_IXGRP) || !may_keep_setgid(caller, inode));
   return inode.mode & ~(kSetUid | (setgid_goes ? kSetGid : 0));
@@ -90,14 +86,14 @@ bool opens_for_change(int open_flags) {
 
 }  // namespace
 
-bool acts_as_owner(const Caller& caller, const meta::Inode& inode) {
+bool acts_as_owner(const Identity& caller, const meta::Inode& inode) {
   return caller.uid == 0 || caller.uid == inode.uid ||
          has_capability(caller, CAP_FOWNER, [&inode](const UserNamespace& space) {
            return maps(space.uids, inode.uid);
          });
 }
 
-bool may_remove(const Caller& caller, const meta::Inode& directory, const meta::Inode& victim) {
+bool may_remove(const Identity& caller, const meta::Inode& directory, const meta::Inode& victim) {
   if (is_protected(directory) || is_protected(victim)) return false;
   return !(directory.mode & S_ISVTX) || caller.uid == directory.uid ||
          acts_as_owner(caller, victim);
@@ -112,8 +108,8 @@ bool flags_allow_open(const meta::Inode& inode, int open_flags) {
          may_write(inode, (open_flags & (O_APPEND | O_TRUNC)) == O_APPEND);
 }
 
-bool certainly_may_open(const Caller& caller, const meta::Inode& directory, const meta::Inode& file,
-                        int open_flags) {
+bool certainly_may_open(const Identity& caller, const meta::Inode& directory,
+                        const meta::Inode& file, int open_flags) {
   if (capable_over(caller, file, CAP_DAC_OVERRIDE)) return true;
   const bool owns = caller.uid == file.uid;
   if ((directory.mode & S_ISVTX) && !owns) return false;  // fs.protected_regular may apply
@@ -121,13 +117,13 @@ bool certainly_may_open(const Caller& caller, const meta::Inode& directory, cons
       (opens_for_change(open_flags) ? W_OK : 0) | ((open_flags & O_ACCMODE) != O_WRONLY ? R_OK : 0);
   const Result<Acl> acl = access_acl(file);
   if (!acl) return false;
-  if (!owns && !credentials_of(caller))  // any group entry may apply
+  if (!owns && !caller.credentials())  // any group entry may apply
     return !acl->extended() && (file.mode >> 3 & file.mode & wanted) == wanted;
   return acl->grants({caller.uid, [&caller](std::uint32_t gid) { return in_group(caller, gid); }},
                      {file.uid, file.gid}, wanted);
 }
 
-bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set,
+bool may_set_attributes(const Identity& caller, const meta::Inode& inode, const SetAttr& set,
                         bool open_for_writing) {
   if (is_immutable(inode)) return false;
   if (is_empty(set))
@@ -147,22 +143,22 @@ bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const Se
   return acts_as_owner(caller, inode) || (chown && capable_over(caller, inode, CAP_CHOWN));
 }
 
-bool may_set_flags(const Caller& caller, const meta::Inode& inode, std::uint32_t flags) {
+bool may_set_flags(const Identity& caller, const meta::Inode& inode, std::uint32_t flags) {
   const std::uint32_t changed = inode.flags ^ flags;
   if (changed != 0 && (inode.flags & flags & kImmutable)) return false;
   return acts_as_owner(caller, inode) &&
          (!(changed & (kImmutable | kAppendOnly)) || capable_on_host(caller, CAP_LINUX_IMMUTABLE));
 }
 
-bool may_change_xattr(const Caller& caller, const meta::Inode& inode, std::string_view name) {
+bool may_change_xattr(const Identity& caller, const meta::Inode& inode, std::string_view name) {
   return !is_protected(inode) && (!is_acl_name(name) || acts_as_owner(caller, inode));
 }
 
-bool may_list_xattr(const Caller& caller, std::string_view name) {
+bool may_list_xattr(const Identity& caller, std::string_view name) {
   return !name.starts_with("trusted.") || capable_on_host(caller, CAP_SYS_ADMIN);
 }
 
-Result<meta::Inode> new_inode(const Caller& caller, const meta::Inode& directory,
+Result<meta::Inode> new_inode(const Identity& caller, const meta::Inode& directory,
                               std::uint32_t mode) {
   meta::Inode inode{.mode = mode, .uid = caller.uid, .gid = caller.gid};
   if (directory.mode & kSetGid) {
@@ -187,14 +183,14 @@ Result<meta::Inode> new_inode(const Caller& caller, const meta::Inode& directory
   return inode;
 }
 
-std::string listed_xattrs(const Caller& caller, const meta::Inode& inode) {
+std::string listed_xattrs(const Identity& caller, const meta::Inode& inode) {
   std::string names;
   for (const auto& [name, value] : inode.xattrs)
     if (may_list_xattr(caller, name)) names.append(name).push_back('\0');
   return names;
 }
 
-void set_mode_and_owner(const Caller& caller, meta::Inode& inode, const SetAttr& set) {
+void set_mode_and_owner(const Identity& caller, meta::Inode& inode, const SetAttr& set) {
   const bool chown =
       set.uid || set.gid || (is_empty(set) && !is_protected(inode) && acts_as_owner(caller, inode));
   if (!S_ISDIR(inode.mode) && (chown || set.size))
@@ -210,16 +206,21 @@ void set_mode_and_owner(const Caller& caller, meta::Inode& inode, const SetAttr&
   }
 }
 
-void set_access_acl(const Caller& caller, meta::Inode& inode, const Acl& acl) {
+void set_access_acl(const Identity& caller, meta::Inode& inode, const Acl& acl) {
   store_access_acl(inode, acl);
   if ((inode.mode & kSetGid) && !may_keep_setgid(caller, inode)) inode.mode &= ~kSetGid;
 }
 
-bool write_clears_set_id(const Caller& caller, const meta::Inode& inode) {
+bool write_clears_set_id(const Identity& caller, const meta::Inode& inode) {
   return (inode.mode & (kSetUid | kSetGid)) && !capable_on_host(caller, CAP_FSETID);
 }
 
-bool remove_privileges(const Caller& caller, meta::Inode& inode, bool set_id) {
+bool loses_privileges(const Identity& caller, const meta::Inode& inode, bool set_id) {
+  return (set_id && without_set_id(caller, inode) != inode.mode) ||
+         meta::find_xattr(inode, kFileCapabilities);
+}
+
+bool remove_privileges(const Identity& caller, meta::Inode& inode, bool set_id) {
   const std::uint32_t before = inode.mode;
   if (set_id) inode.mode = without_set_id(caller, inode);
   return meta::erase_xattr(inode, kFileCapabilities) || inode.mode != before;

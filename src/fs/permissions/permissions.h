@@ -4,8 +4,8 @@
 // has the rest: the ownership checks, for which the kernel uses a cached owner that another node
 // may have changed; inode flags; inheritance; and the clearing of set-id bits.
 //
-// A function consults Caller::credentials only if the ids in the request do not decide the case. A
-// caller without credentials has all capabilities if its uid is 0, and none otherwise.
+// A function consults Identity::credentials() only if the ids in the request do not decide the
+// case. A caller without credentials has all capabilities if its uid is 0, and none otherwise.
 #pragma once
 
 #include <cstdint>
@@ -29,38 +29,40 @@ inline bool is_protected(const meta::Inode& inode) {
   return (inode.flags & (kImmutable | kAppendOnly)) != 0;
 }
 
-bool acts_as_owner(const Caller& caller, const meta::Inode& inode);
+bool acts_as_owner(const Identity& caller, const meta::Inode& inode);
 // Unlink, rmdir, or rename from or onto an entry of `directory`.
-bool may_remove(const Caller& caller, const meta::Inode& directory, const meta::Inode& victim);
+bool may_remove(const Identity& caller, const meta::Inode& directory, const meta::Inode& victim);
 bool may_write(const meta::Inode& inode, bool append);
 bool flags_allow_open(const meta::Inode& inode, int open_flags);
 // For a CREATE that finds a file which the kernel has not checked. False means that the open is
 // forbidden or that only the kernel can decide.
-bool certainly_may_open(const Caller& caller, const meta::Inode& directory, const meta::Inode& file,
-                        int open_flags);
-bool may_set_attributes(const Caller& caller, const meta::Inode& inode, const SetAttr& set,
+bool certainly_may_open(const Identity& caller, const meta::Inode& directory,
+                        const meta::Inode& file, int open_flags);
+bool may_set_attributes(const Identity& caller, const meta::Inode& inode, const SetAttr& set,
                         bool open_for_writing);
-bool may_set_flags(const Caller& caller, const meta::Inode& inode, std::uint32_t flags);
-bool may_change_xattr(const Caller& caller, const meta::Inode& inode, std::string_view name);
-bool may_list_xattr(const Caller& caller, std::string_view name);
+bool may_set_flags(const Identity& caller, const meta::Inode& inode, std::uint32_t flags);
+bool may_change_xattr(const Identity& caller, const meta::Inode& inode, std::string_view name);
+bool may_list_xattr(const Identity& caller, std::string_view name);
 // Those names, each followed by a NUL.
-std::string listed_xattrs(const Caller& caller, const meta::Inode& inode);
+std::string listed_xattrs(const Identity& caller, const meta::Inode& inode);
 
 // The mode, owner, group, ACLs and flags of an inode created in `directory`. `mode` has the file
 // type, and the umask is not yet applied. kCorrupt: the default ACL does not decode.
-Result<meta::Inode> new_inode(const Caller& caller, const meta::Inode& directory,
+Result<meta::Inode> new_inode(const Identity& caller, const meta::Inode& directory,
                               std::uint32_t mode);
 // Applies the mode, owner and group of `set`, with their effects on set-id bits, file capabilities
 // and the access ACL.
-void set_mode_and_owner(const Caller& caller, meta::Inode& inode, const SetAttr& set);
+void set_mode_and_owner(const Identity& caller, meta::Inode& inode, const SetAttr& set);
 // Also sets the permission bits.
-void set_access_acl(const Caller& caller, meta::Inode& inode, const Acl& acl);
+void set_access_acl(const Identity& caller, meta::Inode& inode, const Acl& acl);
 
 // Whether this caller's change of contents clears set-id bits. WRITE and SETATTR carry the kernel's
 // answer instead.
-bool write_clears_set_id(const Caller& caller, const meta::Inode& inode);
+bool write_clears_set_id(const Identity& caller, const meta::Inode& inode);
+// Whether remove_privileges() would change the record.
+bool loses_privileges(const Identity& caller, const meta::Inode& inode, bool set_id);
 // After a change of contents: removes file capabilities, and with `set_id` the set-id bits. True if
 // the record changed.
-bool remove_privileges(const Caller& caller, meta::Inode& inode, bool set_id);
+bool remove_privileges(const Identity& caller, meta::Inode& inode, bool set_id);
 
 }  // namespace etcfs::fs::permissions

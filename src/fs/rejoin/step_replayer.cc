@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <memory>
 
-#include "fs/namespace/rename_op.h"
+#include "fs/bodies/rename_body.h"
 #include "meta/schema/usage.h"
 #include "meta/schema/volume_keys.h"
 
@@ -144,12 +144,11 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
 void StepReplayer::create(const TreeChange::InodeChange& change, Transaction& txn) {
   const auto inode = std::make_shared<InodeState>();
   inode->ino = change.ino;
-  inode->rec = *change.record;
+  txn.edit(*inode) = *change.record;
   FamilyState& family = d_.cache.family(change.ino.family());
   if (inode->is_dir()) family.numbers.resume_at(inode->rec.birth_bound);
   d_.cache.insert(family, inode);
   versions_.note_created(inode);
-  d_.writer.put(txn, *inode);
   if (inode->rec.nlink == 0) txn.put_orphan(change.ino);
 }
 
@@ -159,13 +158,12 @@ void StepReplayer::update(const InodeRef& inode, const TreeChange::InodeChange& 
     return d_.deleter.delete_directory(d_.cache.family(inode->ino.family()), txn);
   std::uint32_t links = inode->rec.nlink;  // an earlier change of it may have been discarded
   if (with_entries) links = change.record ? change.record->nlink : 0;
-  if (change.record) copy_attributes(*change.record, inode->rec);
+  if (change.record) copy_attributes(*change.record, txn.edit(*inode));
   if (!inode->is_dir() && links < inode->rec.nlink)
     return d_.reaper.drop_link(inode, inode->rec.ctime, txn);
   if (!change.record) return d_.reaper.enqueue(inode->ino);
   if (inode->rec.nlink == 0 && links > 0) txn.erase_orphan(inode->ino);
-  inode->rec.nlink = links;
-  d_.writer.put(txn, *inode);
+  d_.writer.change(txn, *inode, [links](meta::Inode& rec) { rec.nlink = links; });
 }
 
 }  // namespace etcfs::fs

@@ -29,6 +29,14 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
   return nullptr;
 }
 
+Result<FamilyState*> Attempt::directory(Ino ino, LockMode mode) {
+  if (is_removed(ino)) return Reason::kNotFound;
+  FamilyState* dir = names(ino.family(), mode);
+  if (!dir) return Reason::kRetry;
+  if (!dir->dir()) return Reason::kNotFound;
+  return dir;
+}
+
 void Attempt::foresee_change(Family directory, std::string_view name) {
   FamilyState* state = d_.cache.find_family(directory);
   if (!state || d_.locks.usable(directory).names == LockMode::kNone) return;

@@ -47,6 +47,9 @@ class Attempt {
   const LockModes& usable(Family family) const { return d_.locks.usable(family); }
   // The family, with its directory loaded and locked in at least this mode.
   FamilyState* names(Family family, LockMode mode);
+  // The same for a directory that must exist. kNotFound if it was removed.
+  Result<FamilyState*> directory(Ino ino, LockMode mode);
+  bool is_removed(Ino ino) const { return d_.removed.contains(ino); }
   // The family, with this inode index locked. The inode need not be loaded.
   FamilyState* file(Family family, std::uint32_t index, LockMode mode);
 
@@ -71,6 +74,7 @@ class Attempt {
   std::optional<Family> new_family(VolumeId volume);  // an unused family number
   void need(Family family, const LockModes& modes);
   void hint(Family family, const LockModes& modes);  // acquired too, if it is free
+  void hint_all(Family family, LockMode mode) { hint(family, {mode, mode}); }
   // Requests the lock of a cached entry's file together with the missing directory lock.
   void foresee_change(Family directory, std::string_view name);
   void need_commit(StepNo step) { commit_ = step; }

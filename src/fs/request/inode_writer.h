@@ -1,14 +1,14 @@
-// InodeWriter: stores changed attributes. Beyond Transaction::put_inode(), it updates the journal
-// record of a file with dirty data, which would otherwise restore the old attributes after a
-// restart. No member blocks.
+// InodeWriter: the changes of inodes and directories that several operations share. It also updates
+// the journal record of a file with dirty data, which would otherwise restore the old attributes
+// after a restart. No member blocks.
 #pragma once
+
+#include <string_view>
 
 #include "cluster/lock_service.h"
 #include "fs/cache/contention_hints.h"
 #include "fs/file/file_io.h"
-#include "fs/kernel/coherence.h"
 #include "fs/permissions/permissions.h"
-#include "fs/request/reply_cache.h"
 #include "fs/store/transaction.h"
 
 namespace etcfs::fs {
@@ -16,53 +16,63 @@ namespace etcfs::fs {
 class InodeWriter {
  public:
   struct Deps {
-    KernelCoherence& kernel;
-    cluster::LockService& locks;
+    const cluster::LockService& locks;
     const RecordStore& store;
     FileIo& io;
     ContentionHints& hints;
-    ReplyCache& reply_cache;
   };
   explicit InodeWriter(const Deps& deps) : d_(deps) {}
 
-  void put(Transaction& txn, InodeState& inode);
-  // Stores a directory whose entries changed at `when`.
-  void put_modified(Transaction& txn, InodeState& dir, WallTime when);
-  // Commits the record as the result of the caller's request. A removed inode changes in memory
-  // only, and the result is then step 0.
-  StepNo commit_attributes(const Caller& caller, InodeState& inode);
-  // Applies permissions::remove_privileges() and commits the result.
-  void remove_privileges(const Caller& caller, InodeState& inode, bool set_id);
+  Transaction begin() const { return Transaction(d_.store); }
+  // `edit` takes the record.
+  template <class Edit>
+  void change(Transaction& txn, InodeState& inode, Edit edit) {
+    edit(txn.edit(inode));
+    journal(inode);
+  }
+  // After Transaction::edit().
+  void journal(const InodeState& inode) {
+    if (inode.is_regular()) d_.io.keep(inode);
+  }
+  // The same in a transaction of its own. A removed inode changes in memory only; that is step 0.
+  template <class Edit>
+  StepNo commit(InodeState& inode, Edit edit) {
+    if (inode.gone) {
+      edit(inode.rec);
+      return {};
+    }
+    Transaction txn = begin();
+    change(txn, inode, edit);
+    return txn.commit();
+  }
+  // Commits the result of permissions::remove_privileges(). True if the record has changed.
+  bool remove_privileges(const Identity& who, InodeState& inode, bool set_id) {
+    if (!permissions::loses_privileges(who, inode.rec, set_id)) return false;
+    commit(inode, [&](meta::Inode& rec) { permissions::remove_privileges(who, rec, set_id); });
+    return true;
+  }
+
+  // Both also update the directory's times and link count.
+  void add_name(Transaction& txn, FamilyState& dir, std::string_view name, Ino ino,
+                std::uint32_t mode, WallTime when) {
+    meta::Inode& rec = note_modified(txn, dir, when);
+    rec.nlink += ino.is_directory();
+    txn.put_entry(dir, name, {ino, rec.next_cookie++, entry_type(mode)});
+  }
+  void remove_name(Transaction& txn, FamilyState& dir, std::string_view name, WallTime when) {
+    note_modified(txn, dir, when).nlink -= dir.names.find(name)->is_directory();
+    txn.erase_entry(dir, name);
+  }
+  // The directory's entries have changed at `when`. Returns its record.
+  meta::Inode& note_modified(Transaction& txn, FamilyState& dir, WallTime when) {
+    if (d_.locks.contended(dir.family)) d_.hints.note_changed(dir.family);
+    meta::Inode& rec = txn.edit(*dir.dir());
+    rec.mtime = rec.ctime = when;
+    return rec;
+  }
 
  private:
   const Deps d_;
 };
-
-inline void InodeWriter::put(Transaction& txn, InodeState& inode) {
-  if (inode.is_regular()) d_.io.keep(inode);
-  txn.put_inode(inode);
-}
-
-inline void InodeWriter::put_modified(Transaction& txn, InodeState& dir, WallTime when) {
-  dir.rec.mtime = dir.rec.ctime = when;
-  if (d_.locks.contended(dir.ino.family())) d_.hints.note_changed(dir.ino.family());
-  txn.put_inode(dir);
-}
-
-inline StepNo InodeWriter::commit_attributes(const Caller& caller, InodeState& inode) {
-  if (inode.gone) return {};
-  Transaction txn(d_.store);
-  put(txn, inode);
-  d_.reply_cache.record(caller, inode.ino);
-  return txn.commit();
-}
-
-inline void InodeWriter::remove_privileges(const Caller& caller, InodeState& inode, bool set_id) {
-  if (!permissions::remove_privileges(caller, inode.rec, set_id)) return;
-  Transaction txn(d_.store);
-  put(txn, inode);
-  txn.commit();
-  d_.kernel.attributes_changed(inode.ino);
-}
 
 }  // namespace etcfs::fs

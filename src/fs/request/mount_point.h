@@ -31,6 +31,7 @@ class MountPoint {
 
   // Loads the root's state without a lock. Blocks.
   Result<void> load();
+  const InodeState& root() const { return *d_.cache.root(); }
   // Waits until this node holds the root's lock (false) or has no lease (true).
   bool unreachable();
 

@@ -85,6 +85,11 @@ class OperationRunner {
                [&](Attempt& a) { return a.regular_file(ino, LockMode::kExclusive); });
   }
 
+  Pin pin(InodeRef inode, Pin::For what = Pin::For::kChange) const {
+    return Pin(d_.attempts.cache, std::move(inode), what);
+  }
+
+  bool is_sync_mount() const { return d_.sync_mount; }
   // True if a change of this file or directory has to commit before its reply.
   bool is_synchronous(Ino changed) const { return d_.sync_mount || d_.cut.covers(changed); }
   // In that case, waits until the step has committed; step 0 is none. The lock may be released

@@ -1,5 +1,6 @@
 #include "fs/store/transaction.h"
 
+#include <algorithm>
 #include <string>
 #include <utility>
 
@@ -12,18 +13,14 @@ void Transaction::set_stored(InodeState& inode, const std::optional<InodeSummary
   inode.stored = value;
 }
 
-void Transaction::put_inode(InodeState& inode) {
-  set_stored(inode, InodeSummary::of(inode.rec));
-  std::string key = store_.keys.inode(inode.ino);
-  for (meta::Mutation& earlier : step_.mutations) {
-    if (earlier.key != key) continue;
-    earlier.value = meta::encode(inode.rec);
-    return;
-  }
-  step_.put(std::move(key), meta::encode(inode.rec));
+meta::Inode& Transaction::edit(InodeState& inode) {
+  edited_.erase(std::remove(edited_.begin(), edited_.end(), &inode), edited_.end());
+  edited_.push_back(&inode);
+  return inode.rec;
 }
 
 void Transaction::erase_inode(InodeState& inode) {
+  edited_.erase(std::remove(edited_.begin(), edited_.end(), &inode), edited_.end());
   set_stored(inode, std::nullopt);
   step_.erase(store_.keys.inode(inode.ino));
 }
@@ -31,6 +28,8 @@ void Transaction::erase_inode(InodeState& inode) {
 void Transaction::put_orphan(Ino ino) { step_.put(store_.keys.orphan(ino), meta::encode_orphan()); }
 
 void Transaction::erase_orphan(Ino ino) { step_.erase(store_.keys.orphan(ino)); }
+
+void Transaction::erase_lock_list(Ino ino) { step_.erase(store_.keys.plock(ino)); }
 
 void Transaction::report_entry(FamilyState& directory, std::string_view name,
                                const std::optional<meta::Dirent>& entry) const {
@@ -84,13 +83,22 @@ void Transaction::count_extents(const InodeState& file, std::int64_t change) {
     store_.observer->metadata_changed(file.rec.volume, change * meta::kExtentUsage);
 }
 
-StepNo Transaction::commit() {
+void Transaction::finish() {
+  for (InodeState* inode : edited_) {
+    set_stored(*inode, InodeSummary::of(inode->rec));
+    step_.put(store_.keys.inode(inode->ino), meta::encode(inode->rec));
+  }
+  edited_.clear();
   if (store_.observer) store_.observer->committing(step_);
+}
+
+StepNo Transaction::commit() {
+  finish();
   return store_.stream.append(std::move(step_));
 }
 
 std::vector<meta::Mutation> Transaction::take_mutations() {
-  if (store_.observer) store_.observer->committing(step_);
+  finish();
   ETCFS_ASSERT(step_.conditional.empty() && !step_.on_commit);
   return std::move(step_.mutations);
 }

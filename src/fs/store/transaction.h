@@ -6,10 +6,13 @@
 // commit(). No member blocks or fails.
 #pragma once
 
+#include <boost/container/small_vector.hpp>
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <span>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "block/space.h"
@@ -52,15 +55,20 @@ struct RecordStore {
 class Transaction {
  public:
   explicit Transaction(const RecordStore& store) : store_(store) {}
+  ~Transaction() { ETCFS_ASSERT(edited_.empty()); }
   Transaction(const Transaction&) = delete;
   Transaction& operator=(const Transaction&) = delete;
 
-  // Stores `inode.rec`. A later call for the same inode replaces the value.
-  void put_inode(InodeState& inode);
+  // The inode's record, for a change. The transaction stores it as it is at its end, and the inode
+  // must live until then.
+  meta::Inode& edit(InodeState& inode);
+  // Stores the record of a new inode, or one with changes that file data has staged.
+  void put_inode(InodeState& inode) { edit(inode); }
   void erase_inode(InodeState& inode);
   // The orphan key marks an inode that has no link and awaits deletion.
   void put_orphan(Ino ino);
   void erase_orphan(Ino ino);
+  void erase_lock_list(Ino ino);  // the advisory locks of a deleted file
 
   // Both also update the cached directory, which must know whether the name exists.
   void put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry);
@@ -76,6 +84,7 @@ class Transaction {
   // Declares by how much their number has changed.
   void count_extents(const InodeState& file, std::int64_t change);
 
+  void on_commit(std::function<void()> callback) { step_.on_commit = std::move(callback); }
   // For records of other services that commit atomically with these, such as locks and free maps.
   meta::Step& step() { return step_; }
 
@@ -85,12 +94,14 @@ class Transaction {
   std::vector<meta::Mutation> take_mutations();
 
  private:
+  void finish();
   void set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const;
   void report_entry(FamilyState& directory, std::string_view name,
                     const std::optional<meta::Dirent>& entry) const;
 
   const RecordStore store_;
   meta::Step step_;
+  boost::container::small_vector<InodeState*, 6> edited_;  // in the order of their last edit
 };
 
 }  // namespace etcfs::fs

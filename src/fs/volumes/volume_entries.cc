@@ -31,11 +31,7 @@ Result<void> VolumeEntries::add(VolumeId id, const meta::Volume& volume,
     ETCFS_TRY(FamilyState* const dir, free_parent(a, volume));
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
-    meta::Inode& parent = dir->dir()->rec;
-    const auto type = static_cast<std::uint8_t>(FileType::kDirectory);
-    txn.put_entry(*dir, volume.name, {Ino(id, 0), parent.next_cookie++, type});
-    parent.nlink++;
-    d_.writer.put_modified(txn, *dir->dir(), wall_now());
+    d_.writer.add_name(txn, *dir, volume.name, Ino(id, 0), S_IFDIR, wall_now());
     txn.commit();
     return d_.kernel.entry_changed(*dir, volume.name);
   };
@@ -55,9 +51,7 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
       return Err(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));
-    txn.erase_entry(*dir, volume.name);
-    dir->dir()->rec.nlink--;
-    d_.writer.put_modified(txn, *dir->dir(), wall_now());
+    d_.writer.remove_name(txn, *dir, volume.name, wall_now());
     txn.commit();
     return d_.kernel.entry_changed(*dir, volume.name);
   };

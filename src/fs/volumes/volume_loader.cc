@@ -193,7 +193,8 @@ class VolumeLoader::Load {
     if (ino == Ino(info_.id, 0)) {
       inode.parent = request_.parent;
       if (request_.mode || request_.uid || request_.gid)
-        permissions::set_mode_and_owner({}, inode, {request_.mode, request_.uid, request_.gid});
+        permissions::set_mode_and_owner(Caller{}, inode,
+                                        {request_.mode, request_.uid, request_.gid});
       has_root_ = S_ISDIR(inode.mode);
     }
     const auto is_far = [](const meta::Extent& e) { return e.file_block >= kFarBlock; };

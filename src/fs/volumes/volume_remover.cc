@@ -129,10 +129,7 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   txn.erase_entry(*dir, name);
   if (usable && child) d_.deleter.delete_directory(*child, txn);
   if (usable && !child) d_.reaper.drop_link(inode, wall_now(), txn);
-  if (child) {
-    dir->dir()->rec.nlink--;
-    txn.put_inode(*dir->dir());
-  }
+  if (child) txn.edit(*dir->dir()).nlink--;
   txn.commit();
   const meta::Inode& stored = child ? dir->dir()->rec : inode->rec;
   if (stored.nlink == 0) return 0;

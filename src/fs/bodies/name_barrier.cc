@@ -1,4 +1,4 @@
-#include "fs/data/name_barrier.h"
+#include "fs/bodies/name_barrier.h"
 
 #include <algorithm>
 #include <deque>
@@ -85,7 +85,7 @@ Result<void> NameBarrier::flush_tree() {
     for (const InodeRef& file : dirty_) pins.emplace_back(d_.cache, file);
     written = d_.io.flush_many(dirty_);
   } else {
-    written = d_.syncer.write_back_all();
+    written = d_.writeback.run();
   }
   return written ? written : d_.lease.failure(written.error());
 }

@@ -1,23 +1,18 @@
-// RenameOp: rename(2) in all its modes.
+// RenameBody: rename(2) in all its modes.
 //
 // It locks both directories, the moved inode and the replaced one before it changes anything.
 // Moving a directory to another parent also takes the cluster-wide rename lock, so that no other
 // move can invalidate the check for a cycle.
 #pragma once
 
+#include <boost/container/static_vector.hpp>
 #include <string_view>
 
-#include "fs/cache/metadata_cache.h"
-#include "fs/cache/removed_inodes.h"
-#include "fs/data/name_barrier.h"
-#include "fs/kernel/coherence.h"
+#include "fs/bodies/name_barrier.h"
 #include "fs/lifetime/inode_allocator.h"
 #include "fs/lifetime/inode_deleter.h"
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/request/inode_writer.h"
-#include "fs/request/operation_runner.h"
-#include "fs/request/reply_cache.h"
-#include "fs/store/transaction.h"
 
 namespace etcfs::fs {
 
@@ -25,25 +20,31 @@ namespace etcfs::fs {
 // limited. A path of PATH_MAX bytes has at most 2,048 names.
 Result<void> check_loop(Attempt& a, Ino moved, Ino to);
 
-class RenameOp {
+struct Renamed {
+  struct Move {  // an entry that was stored
+    FamilyState* dir = nullptr;
+    std::string_view name;
+    DirEntry source;  // as it was before
+    Ino old_parent;   // of a directory
+  };
+  boost::container::static_vector<Move, 2> moves;
+  StepNo step;  // 0 if nothing has changed
+};
+
+class RenameBody {
  public:
   struct Deps {
-    KernelCoherence& kernel;
-    const RecordStore& store;
-    const RemovedInodes& removed;
-    MetadataCache& cache;
-    ReplyCache& reply_cache;
-    OperationRunner& runner;
+    OpenFileTable& opens;
     InodeWriter& writer;
+    InodeAllocator& allocator;
     InodeDeleter& deleter;
     OrphanReaper& reaper;
-    InodeAllocator& allocator;
-    const NameBarrier::Deps& barriers;
   };
-  explicit RenameOp(const Deps& deps) : d_(deps) {}
+  explicit RenameBody(const Deps& deps) : d_(deps) {}
 
-  Result<void> rename(const Caller& caller, Ino parent, std::string_view name, Ino new_parent,
-                      std::string_view new_name, RenameMode mode, bool whiteout);
+  // Does not block. After kWouldBlock the caller runs NameBarrier::flush_tree() and tries again.
+  Result<Renamed> rename(Attempt& a, const Identity& who, const RenameRequest& asked,
+                         NameBarrier& barrier);
 
  private:
   const Deps d_;

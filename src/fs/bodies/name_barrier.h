@@ -10,8 +10,8 @@
 #include <set>
 #include <vector>
 
+#include "fs/bodies/mount_writeback.h"
 #include "fs/cache/metadata_cache.h"
-#include "fs/data/syncer.h"
 #include "fs/file/file_io.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -26,7 +26,7 @@ class NameBarrier {
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;
-    Syncer& syncer;
+    const MountWriteback& writeback;
     OpenFileTable& opens;
     OperationRunner& runner;
   };

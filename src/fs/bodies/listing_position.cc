@@ -1,6 +1,6 @@
 // Short form: bit 30 set, 10 bits of end, 10 bits of cookie.
 // Long form: the width W of a cookie from bit 57 up, the leading bits of end - 1, W bits of cookie.
-#include "fs/namespace/listing_position.h"
+#include "fs/bodies/listing_position.h"
 
 #include <bit>
 

@@ -1,0 +1,44 @@
+// AttributeBody: reads and changes an inode's attributes, flags and extended attributes. A change
+// of a removed inode stays in memory, and its step is 0. Only the prepare_ members block.
+#pragma once
+
+#include <cstdint>
+#include <string_view>
+
+#include "fs/request/attempt.h"
+#include "fs/request/inode_writer.h"
+#include "fs/store/store_limits.h"
+
+namespace etcfs::fs {
+
+class AttributeBody {
+ public:
+  struct Deps {
+    StoreLimits& limits;
+    InodeWriter& writer;
+  };
+  explicit AttributeBody(const Deps& deps) : d_(deps) {}
+
+  static Result<InodeRef> find(Attempt& a, Ino ino);  // for stat(2)
+
+  // For a new size, DataBody::truncate() comes between these two.
+  static Result<InodeRef> lock_to_set(Attempt& a, const Identity& who, Ino ino, const SetAttr& set,
+                                      bool open_for_writing);
+  StepNo set(const Identity& who, InodeState& inode, const SetAttr& set);
+
+  Result<void> prepare_flags(std::uint32_t flags);
+  Result<StepNo> set_flags(Attempt& a, const Identity& who, Ino ino, std::uint32_t flags);
+
+  static Result<void> check_xattr_name(std::string_view name);
+  Result<void> prepare_xattr(const XattrChange& change);
+  Result<StepNo> change_xattr(Attempt& a, const Identity& who, Ino ino, const XattrChange& change);
+
+ private:
+  Result<void> edit_xattr(const Identity& who, meta::Inode& rec, const XattrChange& change) const;
+  Result<void> check_room(const meta::Inode& rec, std::string_view name,
+                          std::string_view value) const;
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,56 @@
+#include "fs/bodies/listing_body.h"
+
+#include "fs/bodies/listing_position.h"
+#include "rt/wait_account.h"
+
+namespace etcfs::fs {
+
+Result<FamilyState*> ListingBody::open(Attempt& a, Ino ino) {
+  if (a.is_removed(ino)) return static_cast<FamilyState*>(nullptr);
+  FamilyState* dir = a.names(ino.family(), LockMode::kShared);
+  if (!dir) {
+    a.hint_all(ino.family(), LockMode::kShared);
+    return Reason::kRetry;
+  }
+  if (!ino.is_directory()) return Reason::kNotDirectory;
+  if (!dir->dir()) return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale;
+  d_.walks.note_opened(*dir);
+  return dir;
+}
+
+Result<FamilyState*> ListingBody::load(Attempt& a, Listing& listing) {
+  FamilyState* const removed = nullptr;
+  const Family family = listing.ino.family();
+  if (a.is_removed(listing.ino)) return removed;
+  FamilyState* dir = a.names(family, LockMode::kShared);
+  if (!dir) {
+    if (!listing.tried_files) a.hint_all(family, LockMode::kShared);
+    return Reason::kRetry;
+  }
+  if (!dir->dir() && d_.damage.affects(listing.ino)) return Reason::kCorrupt;
+  if (!dir->dir()) return removed;
+  if (!ListingPosition::decode(listing.offset).plausible(dir->dir()->rec.next_cookie))
+    return Reason::kInvalid;
+  if (!a.complete(*dir)) return Reason::kRetry;
+  listing.wants_files =
+      listing.with_attributes && !listing.tried_files && a.usable(family).files.none();
+  if (listing.wants_files) return Reason::kWouldBlock;
+  if (listing.offset == 0 && d_.prefetcher.prefetch_children(*dir) && listing.with_attributes &&
+      !listing.waited_for_children)
+    return Reason::kWouldBlock;
+  dir->history.note_listed();
+  return dir;
+}
+
+Result<void> ListingBody::fetch(Listing& listing) {
+  if (listing.wants_files) {
+    listing.tried_files = true;
+    return d_.prefetcher.acquire_free({listing.ino.family()}, LockMode::kShared);
+  }
+  listing.waited_for_children = true;
+  const rt::WaitScope wait_scope(rt::WaitCause::kEtcd);
+  d_.prefetcher.wait_for_batch(20ms);
+  return {};
+}
+
+}  // namespace etcfs::fs

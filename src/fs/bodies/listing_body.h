@@ -1,0 +1,40 @@
+// ListingBody: locks and loads a directory for a listing, and starts prefetching below it.
+#pragma once
+
+#include <cstdint>
+
+#include "fs/load/directory_prefetcher.h"
+#include "fs/load/walk_requester.h"
+#include "fs/request/attempt.h"
+
+namespace etcfs::fs {
+
+class ListingBody {
+ public:
+  struct Deps {
+    const Damage& damage;
+    DirectoryPrefetcher& prefetcher;
+    WalkRequester& walks;
+  };
+  explicit ListingBody(const Deps& deps) : d_(deps) {}
+
+  // One request, across its attempts.
+  struct Listing {
+    const Ino ino;
+    const std::uint64_t offset;
+    const bool with_attributes;
+    bool wants_files = false, tried_files = false, waited_for_children = false;
+  };
+
+  // Both return null for a removed directory, which is empty.
+  Result<FamilyState*> open(Attempt& a, Ino ino);
+  // All entries are cached. After kWouldBlock the caller runs fetch(), which blocks, and tries
+  // again.
+  Result<FamilyState*> load(Attempt& a, Listing& listing);
+  Result<void> fetch(Listing& listing);
+
+ private:
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs
