@@ -205,6 +205,22 @@ TEST(Growth, WhatOnlyOthersSeeIsNotWrittenHere) {
   });
 }
 
+TEST(Growth, AReaderLooksAtTheDeviceAgainBeforeItFails) {
+  Bed bed(1, 2 * kArena);
+  bed.run([&] {
+    Node a(bed, "a");
+    Buffer into = Buffer::scratch(kBlockBytes);
+    const auto read = [&](std::uint64_t block) {
+      return a.guarded.reader().read({0, block, 1}, into.span());
+    };
+    EXPECT_EQ(read(2 * kArena).error(), Reason::kCorrupt);
+    bed.disk.grow(3 * kArena * kBlockBytes);
+    EXPECT_TRUE(read(2 * kArena));
+    a.device.most = kArena * kBlockBytes;
+    EXPECT_EQ(read(kArena).error(), Reason::kWrongDevice);
+  });
+}
+
 TEST(Growth, ADeviceThatShrankOrWasSwappedIsNotWritten) {
   const std::uint64_t size = 4 * kArena;
   Bed bed(rt::Runtime().random(), size);

@@ -360,22 +360,13 @@ std::uint64_t Space::unreserved_blocks() const { return impl_->allocator.spare_b
 std::uint64_t Space::allocated_unpublished_blocks() const {
   return impl_->allocator.unpublished_blocks();
 }
+std::uint64_t Space::fs_blocks() const { return impl_->geometry.fs_blocks(); }
 std::size_t Space::owned_arenas() const { return impl_->allocator.arenas().size(); }
 std::uint64_t Space::device_changes() const {
   return impl_->allocator.completed_writes() + impl_->releaser.completed_discards();
 }
 
 // --- GuardedDevice
-
-Result<void> GuardedDevice::read(std::uint64_t block, std::span<std::byte> into) {
-  Result<void> result = device_.read(block << kBlockShift, into);
-  if (result || result.error() != Reason::kInvalid) return result;
-  // Behind the end of the device as it was seen last: another node may use what has been added.
-  if (device_.poll_size()) result = device_.read(block << kBlockShift, into);
-  if (!result && result.error() == Reason::kInvalid)
-    return block < space_.impl_->geometry.fs_blocks() ? Reason::kWrongDevice : Reason::kCorrupt;
-  return result;
-}
 
 Result<void> GuardedDevice::write(std::uint64_t block,
                                   std::span<const std::span<const std::byte>> pieces,

@@ -16,7 +16,7 @@
 
 #include "base/ids.h"
 #include "base/result.h"
-#include "block/device.h"
+#include "block/extent_reader.h"
 #include "meta/commit_stream.h"
 #include "meta/guard.h"
 #include "meta/kv.h"
@@ -145,6 +145,7 @@ class Space {
   // The size of the filesystem (`super` in etcd, which only grows) and of the device as this node
   // sees it. What lies behind either of them is not allocated. Does not block.
   void resize(std::uint64_t fs_blocks, std::uint64_t device_blocks);
+  std::uint64_t fs_blocks() const;
   void set_features(std::uint64_t features);  // of `super`, after an upgrade; does not block
   std::uint64_t features() const { return features_; }
   // The device is smaller than the filesystem, or not the one it was: until it is right again
@@ -221,7 +222,7 @@ class Space {
 class GuardedDevice {
  public:
   GuardedDevice(Device& device, Space& space) : device_(device), space_(space) {}
-  Result<void> read(std::uint64_t block, std::span<std::byte> into);
+  ExtentReader reader() const { return ExtentReader(device_, &space_); }
   Result<void> write(std::uint64_t block, std::span<const std::span<const std::byte>> pieces,
                      const WriteOptions& options = {});
   Result<void> flush() { return device_.flush(); }

@@ -63,8 +63,8 @@ struct VolumeComponents {
   LockBudget lock_budget{{c.advisory, views, usage, c.status}};
 
   LiveTree live_tree{c, usage};
-  SnapshotTree snapshot_tree{
-      {catalog, c.device, c.lifecycle, c.opens, c.reply_cache, c.runner, views, live_tree}};
+  SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.lifecycle, c.opens, c.reply_cache,
+                              c.runner, views, live_tree}};
 };
 
 }  // namespace etcfs::fs

@@ -16,6 +16,7 @@
   kernel     the rest of src/fs reaches the kernel's caches only through kernel/coherence.h
   bodies     the body of an operation knows neither the local kernel nor its requests and handles
   records    only Transaction writes or deletes the keys of inodes, entries and extents
+  device     only ExtentReader reads file data from the device
   trees      Filesystem reaches an operation only through tree_of() or for_change(), which know about snapshots
 
 Before that it shows on small examples that each rule can fail.
@@ -44,6 +45,11 @@ RECORD_KEY = (r"(?:(?:meta::)?extents_key|"
               r"[\w.>()-]*?\bkeys_?(?:\(\))?\.(?:inode|family_inodes|dirent|entries|extents|extents_of))\(")
 RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
 MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"
+
+# ExtentReader, a decorator of Device, and the readers of snapshot tokens and manifests.
+# Block 0 holds no file data, so any file may read it.
+DEVICE_READERS = ("src/block/extent_reader.cc", "src/cluster/fencing/guarded_device.h", "src/volume/stored_manifest.cc",
+                  "src/check/manifests.cc", "src/ctl/backup/backup_file.cc")
 
 # The operations that are the same for live files and snapshots.
 BOTH_TREES = ("flush", "release", "getlk", "setlk", "known_attributes")
@@ -148,6 +154,16 @@ def record_violations(name: str, code: str) -> list[str]:
     return [f"{name}:{line}: records: use fs::Transaction" for line in sorted(lines)]
 
 
+def device_violations(name: str, code: str, header: str) -> list[str]:
+    """Finds read(offset, buffer) on anything that is named like a device or declared as one."""
+    if name in DEVICE_READERS:
+        return []
+    names = "|".join([r"\w*device\w*"] + re.findall(r"Device\b[\s&*>]+(\w+)", code + header))
+    reads = re.finditer(rf"\b(?:{names})[()]*\s*(?:\.|->)read\((?!0,|\w+\))", code)
+    lines = [code.count("\n", 0, read.start()) + 1 for read in reads]
+    return [f"{name}:{line}: device: use block::ExtentReader" for line in lines]
+
+
 def tree_violations(name: str, code: str) -> list[str]:
     if name != "src/fs/filesystem.cc":
         return []
@@ -192,6 +208,7 @@ def check_file(root, path, out):
         out += check_lock_service(name, raw_lines)
         out += fs_order_violations(name, includes) + record_violations(name, code) + tree_violations(name, code)
         out += kernel_violations(name, includes, code) + body_violations(name, code)
+        out += device_violations(name, code, strip_code(own.read_text()) if own.exists() else "")
         for number, line in enumerate(code.splitlines(), 1):
             for word, pattern, allowed in BANNED:
                 if pattern.search(line) and not name.startswith(allowed) \
@@ -257,10 +274,13 @@ def self_test():
         "src/fs/h.cc": ("out.push_back({k, meta::encode(file->rec)});\n", "records"),
         "src/cluster/h.cc": ("meta::DeleteOp{job.keys().extents(i, 0)};\n", "records"),
         "src/fs/filesystem.cc": ("return impl_->link_ops.unlink(caller, parent, name);\n", "trees"),
+        "src/fs/i.cc": ("d_.device.read(at, into);\n", "device"),
+        "src/ctl/b.cc": ("void f(block::Device* disk) { disk->read(4096, into); }\n", "device"),
         "src/odd/a.cc": ("\n", "no place in the order"),
     }
     fine = {
         "src/fs/load/a.cc": '#include "fs/cache/a.h"\nrange({.key = keys.inode(i)}); step.erase(keys.plock(i));\n',
+        "src/daemon/a.cc": "device.read(0, first.span());\n",
         "src/rt/a.cc": "std::thread t; std::mutex m;\n",
         "src/meta/etcd/a.h": "#pragma once\n#include <grpcpp/grpcpp.h>\n",
         "src/cluster/a.cc": '// std::thread in a comment\nauto s = "std::mutex"; auto t = rt::now();\n',

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "block/extent_reader.h"
 #include "check/check.h"
 #include "check/repair/writer.h"
 #include "check/volume_image.h"
@@ -277,9 +278,8 @@ class Fsck {
     for (const auto& [from, to] : copies)
       for (std::uint64_t at = 0; at < from.blocks; at += kCopyBlocks) {
         const std::uint64_t blocks = std::min(kCopyBlocks, from.blocks - at);
-        const auto bytes = buffer.span().first(blocks * kBlockBytes);
-        const std::span<const std::byte> piece = bytes;
-        if (!device_->read((from.block + at) * kBlockBytes, bytes))
+        const std::span<const std::byte> piece = buffer.span().first(blocks * kBlockBytes);
+        if (!block::ExtentReader(*device_).read_raw({from.block + at, blocks}, buffer.span()))
           return invalid(fmt::format("cannot read the device at block {}", from.block + at));
         if (!device_->write((to + at) * kBlockBytes, {&piece, 1}))
           return invalid(fmt::format("cannot write the device at block {}", to + at));

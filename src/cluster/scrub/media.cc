@@ -18,8 +18,18 @@ constexpr Nanos kPublishInterval = std::chrono::minutes(10);
 MediaScan::MediaScan(Job& job, block::Device& device, rt::Gate& busy)
     : job_(job),
       device_(device),
+      reader_(device),
       busy_(busy),
       buffer_(block::Buffer::scratch(kReadBlocks * kBlockBytes)) {}
+
+template <class Read>
+Result<bool> MediaScan::succeeds(const Read& read) {
+  ETCFS_CHECK(job_.pace());
+  if (!busy_.try_enter()) return Reason::kShutdown;
+  const bool good = read().has_value();
+  busy_.leave();
+  return good;
+}
 
 Result<void> MediaScan::run() {
   meta::ScrubPass& pass = job_.pass();
@@ -127,12 +137,12 @@ Result<void> MediaScan::read_record(const meta::KeyValue& kv, std::uint64_t from
         job_.pass().cursor = kv.key;
         job_.pass().cursor_block = at;
       }
-      const meta::DeviceRange range{e.device_block + (at - e.file_block),
-                                    std::min(kReadBlocks, e.file_end() - at)};
-      ETCFS_TRY(const bool good, readable(range));
-      job_.charge_read(range.blocks * kBlockBytes);
+      const meta::Extent part{at, e.device_block + (at - e.file_block),
+                              std::min(kReadBlocks, e.file_end() - at)};
+      ETCFS_TRY(const bool good, succeeds([&] { return reader_.read(part, buffer_.span()); }));
+      job_.charge_read(part.blocks * kBlockBytes);
       if (good) continue;
-      ETCFS_TRY(const bool reported, report_bad_block(kv.key, range));
+      ETCFS_TRY(const bool reported, report_bad_block(kv.key, {part.device_block, part.blocks}));
       if (reported) last_bad_ = ino;
     }
   }
@@ -140,12 +150,7 @@ Result<void> MediaScan::read_record(const meta::KeyValue& kv, std::uint64_t from
 }
 
 Result<bool> MediaScan::readable(meta::DeviceRange range) {
-  ETCFS_CHECK(job_.pace());
-  if (!busy_.try_enter()) return Reason::kShutdown;
-  const auto read =
-      device_.read(range.block * kBlockBytes, buffer_.span().first(range.blocks * kBlockBytes));
-  busy_.leave();
-  return read.has_value();
+  return succeeds([&] { return reader_.read_raw(range, buffer_.span()); });
 }
 
 // A block is bad if it fails before and after a successful read of the identity block.

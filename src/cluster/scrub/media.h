@@ -3,7 +3,7 @@
 #pragma once
 
 #include "block/block_set.h"
-#include "block/device.h"
+#include "block/extent_reader.h"
 #include "cluster/scrub/report.h"
 #include "meta/schema/records.h"
 #include "rt/rt.h"
@@ -26,10 +26,13 @@ class MediaScan {
   Result<void> report_bad_snapshot(const std::string& key, std::uint64_t block);
   Result<bool> is_bad(std::uint64_t block);
   Result<bool> readable(meta::DeviceRange range);
+  template <class Read>
+  Result<bool> succeeds(const Read& read);
   Result<bool> report_bad_block(const std::string& key, meta::DeviceRange range);
 
   Job& job_;
-  block::Device& device_;
+  const block::Device& device_;
+  const block::ExtentReader reader_;
   rt::Gate& busy_;
   Report report_{job_};
   block::Buffer buffer_;

@@ -10,6 +10,7 @@
 #include <variant>
 
 #include "base/text.h"
+#include "block/extent_reader.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl::dump {
@@ -23,7 +24,7 @@ constexpr std::uint64_t kMemberBytes = 3 * kTarBlock;
 // Reads the data of many members at once, and passes everything to the writer in its order.
 class ReadAhead {
  public:
-  ReadAhead(block::Device& device, StreamWriter& writer) : device_(device), writer_(writer) {}
+  ReadAhead(block::Device& device, StreamWriter& writer) : reader_(device), writer_(writer) {}
 
   Result<void> add(Change change) {
     const std::size_t bytes = kTarBlock + change.path.size();
@@ -45,8 +46,9 @@ class ReadAhead {
         const std::uint64_t offset = (extent.file_block + done) << kBlockShift;
         const std::uint64_t length =
             std::min(std::min(extent.blocks - done, kReadBlocks) << kBlockShift, size - offset);
-        ETCFS_CHECK(add_item(Piece{offset, length, extent.device_block + done},
-                             blocks_of(length) << kBlockShift));
+        const meta::Extent part{extent.file_block + done, extent.device_block + done,
+                                blocks_of(length)};
+        ETCFS_CHECK(add_item(Piece{part, length}, part.blocks << kBlockShift));
       }
     return {};
   }
@@ -62,23 +64,22 @@ class ReadAhead {
 
  private:
   static constexpr std::uint64_t kReadBlocks = kMiB / kBlockBytes;
-  static constexpr std::uint64_t kGapBlocks = 4;  // reading them is cheaper than another request
+  static constexpr block::ExtentGroup::Limits kLimits{.gap_blocks = 4,
+                                                      .request_blocks = kReadBlocks};
   static constexpr std::size_t kBatchBytes = 8 * kMiB, kBatchesAhead = 2, kReaders = 16;
 
   struct Piece {
-    std::uint64_t offset = 0, length = 0, device_block = 0;
-    std::size_t read = 0;  // its index in Batch::reads
+    meta::Extent extent;
+    std::uint64_t length = 0;  // in bytes
+    std::size_t request = 0;   // its index in Batch::requests
   };
   using Item = std::variant<Change, Member, Piece>;
-  struct Read {
-    meta::DeviceRange range;
-    block::Buffer buffer;
-  };
   struct Batch {
     ~Batch() { readers.wait(); }
     std::vector<Item> items;
     std::size_t bytes = 0;
-    std::vector<Read> reads;
+    std::vector<meta::DeviceRange> requests;
+    std::vector<block::ExtentGroup> groups;  // what each request has read
     std::size_t next_read = 0;
     Result<void> result;
     rt::Group readers{rt::Runtime::current(), "dump"};
@@ -97,30 +98,23 @@ class ReadAhead {
     std::vector<Piece*> pieces;
     for (Item& item : batch.items)
       if (auto* piece = std::get_if<Piece>(&item)) pieces.push_back(piece);
-    std::ranges::sort(pieces, {}, &Piece::device_block);
-    for (Piece* piece : pieces) {
-      const std::uint64_t first = piece->device_block, end = first + blocks_of(piece->length);
-      if (batch.reads.empty() || first > batch.reads.back().range.end() + kGapBlocks ||
-          end - batch.reads.back().range.block > kReadBlocks)
-        batch.reads.push_back({.range = {first, 0}});
-      meta::DeviceRange& range = batch.reads.back().range;
-      range.blocks = std::max(range.blocks, end - range.block);
-      piece->read = batch.reads.size() - 1;
-    }
-    for (std::size_t i = 0; i < std::min(kReaders, batch.reads.size()); ++i)
+    std::ranges::sort(pieces, {}, [](const Piece* piece) { return piece->extent.device_block; });
+    for (Piece* piece : pieces)
+      piece->request = block::ExtentGroup::plan(batch.requests, piece->extent, kLimits);
+    batch.groups.resize(batch.requests.size());
+    for (std::size_t i = 0; i < std::min(kReaders, batch.requests.size()); ++i)
       batch.readers.spawn([this, &batch] { run_reads(batch); });
     rt::yield_to_all();
   }
 
   void run_reads(Batch& batch) {
-    while (batch.result && batch.next_read < batch.reads.size()) {
-      Read& read = batch.reads[batch.next_read++];
-      const std::size_t bytes = read.range.blocks << kBlockShift;
-      read.buffer = block::Buffer::scratch(bytes);
-      const auto done =
-          device_.read(read.range.block << kBlockShift, read.buffer.span().first(bytes));
-      if (!done && batch.result)
-        batch.result = invalid("cannot read block " + std::to_string(read.range.block) +
+    while (batch.result && batch.next_read < batch.requests.size()) {
+      const std::size_t i = batch.next_read++;
+      Result<block::ExtentGroup> done = reader_.read_group(batch.requests[i]);
+      if (done)
+        batch.groups[i] = std::move(*done);
+      else if (batch.result)
+        batch.result = invalid("cannot read block " + std::to_string(batch.requests[i].block) +
                                " of the device: " + std::string(reason_text(done.error())));
     }
   }
@@ -136,10 +130,9 @@ class ReadAhead {
         ETCFS_CHECK(writer_.add(*member));
       } else {
         const auto& piece = std::get<Piece>(item);
-        const Read& read = batch.reads[piece.read];
-        const char* data = reinterpret_cast<const char*>(read.buffer.data()) +
-                           ((piece.device_block - read.range.block) << kBlockShift);
-        ETCFS_CHECK(writer_.add_data(piece.offset, {data, piece.length}));
+        const auto data = batch.groups[piece.request].data_of(piece.extent);
+        ETCFS_CHECK(writer_.add_data(piece.extent.file_block << kBlockShift,
+                                     {reinterpret_cast<const char*>(data.data()), piece.length}));
         data_bytes += piece.length;
       }
     }
@@ -147,7 +140,7 @@ class ReadAhead {
     return after_batch();
   }
 
-  block::Device& device_;
+  const block::ExtentReader reader_;
   StreamWriter& writer_;
   std::unique_ptr<Batch> filling_ = std::make_unique<Batch>();
   std::deque<std::unique_ptr<Batch>> reading_;

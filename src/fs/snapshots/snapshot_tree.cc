@@ -172,7 +172,7 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
       const auto into =
           buffer.span().subspan((b - first) << kBlockShift, run.blocks << kBlockShift);
       if (run.kind == MapRun::Kind::kData)
-        ETCFS_CHECK(d_.device.read(run.device_block, into));
+        ETCFS_CHECK(d_.reader.read({b, run.device_block, run.blocks}, into));
       else
         std::fill(into.begin(), into.end(), std::byte{});
       b += run.blocks;

@@ -13,7 +13,7 @@ class SnapshotTree final : public Tree {
  public:
   struct Deps {
     const volume::Catalog& catalog;
-    block::GuardedDevice& device;
+    block::ExtentReader reader;
     Lifecycle& lifecycle;
     OpenFileTable& opens;
     ReplyCache& reply_cache;

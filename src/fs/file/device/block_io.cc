@@ -38,25 +38,24 @@ std::vector<std::span<const BlockIo::Write>> merge_adjacent(
 }  // namespace
 
 Result<void> BlockIo::read(std::vector<Read> reads) {
-  if (reads.size() == 1) return device_.read(reads[0].block, reads[0].into);
+  if (reads.size() == 1) return device_.reader().read(reads[0].extent, reads[0].into);
   const auto result = std::make_shared<Result<void>>();
   const std::size_t count = reads.size();
   const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   fan_out(fibers_.get(), count, kMaxRequestsInFlight,
           [this, result, reads = std::move(reads)](std::size_t i) {
-            if (const auto read = device_.read(reads[i].block, reads[i].into); !read)
+            if (const auto read = device_.reader().read(reads[i].extent, reads[i].into); !read)
               *result = read;
           });
   return *result;
 }
 
-void BlockIo::read_each(std::vector<block::DeviceRange> ranges,
-                        std::function<void(std::size_t, const std::byte*)> on_data) {
-  const std::size_t count = ranges.size();
+void BlockIo::read_groups(std::vector<block::DeviceRange> requests,
+                          std::function<void(std::size_t, const block::ExtentGroup&)> on_data) {
+  const std::size_t count = requests.size();
   fan_out(fibers_.get(), count, kMaxRequestsInFlight,
-          [this, ranges = std::move(ranges), on_data = std::move(on_data)](std::size_t i) {
-            block::Buffer buffer = block::Buffer::scratch(ranges[i].blocks << kBlockShift);
-            if (device_.read(ranges[i].block, buffer.span())) on_data(i, buffer.data());
+          [this, requests = std::move(requests), on_data = std::move(on_data)](std::size_t i) {
+            if (const auto group = device_.reader().read_group(requests[i])) on_data(i, *group);
           });
 }
 

@@ -1,5 +1,5 @@
-// BlockIo issues all device requests for file data: it merges adjacent writes, runs requests in
-// parallel, retries failed writes and makes them durable. It knows no files and no extents.
+// BlockIo issues the device requests for live files: it merges adjacent writes, runs requests in
+// parallel, retries failed writes and makes them durable.
 #pragma once
 
 #include <cstdint>
@@ -16,7 +16,7 @@ namespace etcfs::fs {
 class BlockIo {
  public:
   struct Read {
-    std::uint64_t block = 0;
+    meta::Extent extent;
     std::span<std::byte> into;
   };
   struct Write {
@@ -46,9 +46,9 @@ class BlockIo {
 
   // These functions block.
   Result<void> read(std::vector<Read> reads);
-  // Calls on_data(index, bytes) for each range as soon as it is read. Skips ranges that fail.
-  void read_each(std::vector<block::DeviceRange> ranges,
-                 std::function<void(std::size_t, const std::byte*)> on_data);
+  // Calls on_data(index, group) for each request as soon as it is read. Skips those that fail.
+  void read_groups(std::vector<block::DeviceRange> requests,
+                   std::function<void(std::size_t, const block::ExtentGroup&)> on_data);
   Durability write(std::vector<Write> writes);  // they must not overlap
   // Returns whether the writes are durable that began when failed_flushes() had this value. Any
   // failed flush since then may have lost them, even if this one succeeds.

@@ -16,13 +16,13 @@ constexpr std::uint64_t kMaxGapBlocks = 8;  // between two files in one request
 struct SmallFile {
   InodeRef inode;
   DataUse data;
-  block::DeviceRange extent;
+  meta::Extent extent;
   std::uint64_t version = 0;  // FileData::changes before the read
-  std::size_t request = 0, offset = 0;
+  std::size_t request = 0;
 };
 
 // Returns the extent of a small, clean, contiguous file that is not cached.
-std::optional<block::DeviceRange> only_extent(const InodeState& inode) {
+std::optional<meta::Extent> only_extent(const InodeState& inode) {
   const std::uint64_t blocks = blocks_of(inode.size);
   if (!inode.is_regular() || inode.gone || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
   if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
@@ -31,20 +31,16 @@ std::optional<block::DeviceRange> only_extent(const InodeState& inode) {
       return {};
   const MapRun run = published_at(inode, 0, blocks);
   if (run.kind != MapRun::Kind::kData || run.blocks < blocks) return {};
-  return block::DeviceRange{run.device_block, blocks};
+  return meta::Extent{0, run.device_block, blocks};
 }
 
 std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
-  std::sort(files.begin(), files.end(),
-            [](const SmallFile& a, const SmallFile& b) { return a.extent.block < b.extent.block; });
+  std::sort(files.begin(), files.end(), [](const SmallFile& a, const SmallFile& b) {
+    return a.extent.device_block < b.extent.device_block;
+  });
   std::vector<block::DeviceRange> requests;
-  for (SmallFile& file : files) {
-    if (requests.empty() || file.extent.block > requests.back().end() + kMaxGapBlocks)
-      requests.push_back(file.extent);
-    requests.back().blocks = file.extent.end() - requests.back().block;
-    file.request = requests.size() - 1;
-    file.offset = (file.extent.block - requests.back().block) << kBlockShift;
-  }
+  for (SmallFile& file : files)
+    file.request = block::ExtentGroup::plan(requests, file.extent, {.gap_blocks = kMaxGapBlocks});
   return requests;
 }
 
@@ -90,17 +86,17 @@ void ReadCache::read_ahead(const InodeRef& wanted, std::span<const InodeRef> nex
   for (const InodeRef& inode : next) add(inode);
   if (files->size() == 1) return;
   adapt_window(files->size());
-  io_.read_each(assign_requests(*files),
-                [this, files](std::size_t request, const std::byte* bytes) {
-                  for (const SmallFile& file : *files) {
-                    if (file.request != request) continue;
-                    FileData& data = *file.data;
-                    if (file.inode->gone || data.changes != file.version || data.whole) continue;
-                    data.whole = block::Buffer::scratch(file.extent.blocks << kBlockShift);
-                    std::memcpy(data.whole.data(), bytes + file.offset, data.whole.size());
-                    track(file.inode);
-                  }
-                });
+  io_.read_groups(
+      assign_requests(*files), [this, files](std::size_t request, const block::ExtentGroup& group) {
+        for (const SmallFile& file : *files) {
+          if (file.request != request) continue;
+          FileData& data = *file.data;
+          if (file.inode->gone || data.changes != file.version || data.whole) continue;
+          data.whole = block::Buffer::scratch(file.extent.blocks << kBlockShift);
+          std::memcpy(data.whole.data(), group.data_of(file.extent).data(), data.whole.size());
+          track(file.inode);
+        }
+      });
 }
 
 // The window doubles if at least half of the last readahead was used, and halves otherwise.

@@ -18,12 +18,13 @@ void append_zeros(ReadReply& reply, std::size_t bytes) {
     reply.pieces.emplace_back(kHoleBytes.data(), std::min(bytes, kHoleBytes.size()));
 }
 
-// Extends the last read if the new one continues it, both on the device and in memory.
+// Extends the last read if the new one continues it, both on the device and in the file.
 void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
   if (!reads.empty()) {
-    auto& [block, into] = reads.back();
-    if (block + (into.size() >> kBlockShift) == read.block &&
-        into.data() + into.size() == read.into.data()) {
+    auto& [extent, into] = reads.back();
+    if (extent.device_block + extent.blocks == read.extent.device_block &&
+        extent.file_end() == read.extent.file_block) {
+      extent.blocks += read.extent.blocks;
       into = {into.data(), into.size() + read.into.size()};
       return;
     }
@@ -96,7 +97,7 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
     }
     const MapRun run = published_at(inode, b, b + memory.blocks);
     if (run.kind == MapRun::Kind::kData) {
-      append_read(reads, {run.device_block, {to, run.blocks << kBlockShift}});
+      append_read(reads, {{b, run.device_block, run.blocks}, {to, run.blocks << kBlockShift}});
     } else {
       std::memset(to, 0, run.blocks << kBlockShift);
     }
