@@ -152,7 +152,7 @@ TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {
     EXPECT_EQ(in_place.target(*c.file, 2, 3).kind, Kind::kHole);
     EXPECT_EQ(in_place.writable_by_owner(*c.file, 0, 3), std::vector{foreign});
     EXPECT_TRUE(c.policy.writable_by_owner(*c.file, 0, 3).empty());
-    c.data->cut = 0;
+    c.data->truncate.add(0);
     EXPECT_EQ(in_place.target(*c.file, 0, 3).kind, Kind::kHole);
   });
 }

@@ -24,6 +24,7 @@
 #include "base/memory_file.h"
 #include "block/device.h"
 #include "fs/cache/inode_state.h"
+#include "fs/file/buffer/pending_truncate.h"
 #include "fs/file/extent_map.h"
 #include "fs/file/rw_lock.h"
 #include "meta/schema/extent_records.h"
@@ -96,8 +97,6 @@ struct WriteSet {
   }
 };
 
-inline constexpr std::uint64_t kNoCut = UINT64_MAX;
-
 struct FileData {
   SegmentMap dirty;
   std::vector<std::unique_ptr<WriteSet>> sets;  // oldest first
@@ -105,14 +104,7 @@ struct FileData {
   std::uint64_t fresh_blocks = 0;               // sum of `fresh` over all segments
   std::uint64_t reserved_blocks = 0;            // charged to this file by ReservationLedger
 
-  // A truncate that is not published yet: published extents behind it are void. Rounds below
-  // cut_round were taken before the cut and must not carry it, since data written after it would be
-  // missing from the file that it leaves.
-  std::uint64_t cut = kNoCut;
-  std::uint64_t cutting =
-      kNoCut;  // the same, while it is being published; a later one stands in `cut`
-  std::uint64_t cut_round = 0;
-  std::uint64_t rounds = 0;
+  PendingTruncate truncate;
   bool publishing = false;  // the published size and map are on their way to what a write set says
 
   Extents external;                     // with rec.external_extents, once loaded
@@ -164,10 +156,9 @@ struct FileData {
   std::uint32_t users = 0;           // fibers that are using this object
   Kept kept;                         // size, cut and times, while something is not published
 
-  std::uint64_t void_from() const { return std::min(cut, cutting); }  // bytes
   bool idle() const {
-    return users == 0 && !listed && !urgent && dirty.empty() && sets.empty() && cut == kNoCut &&
-           external.empty() && !has_copies() && !error;
+    return users == 0 && !listed && !urgent && dirty.empty() && sets.empty() &&
+           !truncate.pending() && external.empty() && !has_copies() && !error;
   }
   // Bytes of `block` in memory and for how many blocks from there, or null and for how many blocks
   // there are none; at most up to `end`. with_dirty = false: write sets only.
@@ -213,8 +204,9 @@ inline const Extents& published(const InodeState& inode) {
 }
 // The first block that a pending cut makes void.
 inline std::uint64_t void_block(const InodeState& inode) {
-  return inode.data && inode.data->void_from() != kNoCut ? blocks_of(inode.data->void_from())
-                                                         : UINT64_MAX;
+  return inode.data && inode.data->truncate.void_from() != kNoCut
+             ? blocks_of(inode.data->truncate.void_from())
+             : UINT64_MAX;
 }
 // map_at() of the published extents, less what is cut.
 MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t end);

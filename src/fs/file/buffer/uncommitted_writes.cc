@@ -42,7 +42,8 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   FileData none;
   FileData& data = inode.data ? *inode.data : none;
   push(kNever, inode, data.dirty,
-       {.file = {.size = inode.size, .cut = data.void_from()}, .since = data.changed_since});
+       {.file = {.size = inode.size, .cut = data.truncate.void_from()},
+        .since = data.changed_since});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,

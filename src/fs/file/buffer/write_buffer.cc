@@ -114,7 +114,7 @@ bool WriteBuffer::has_pending_truncate() const {
   return std::any_of(write_sets_.begin(), write_sets_.end(),
                      [](const WriteSet* set) { return set->truncates; }) ||
          std::any_of(dirty_files_.begin(), dirty_files_.end(),
-                     [](const InodeRef& inode) { return inode->data->cut != kNoCut; });
+                     [](const InodeRef& inode) { return inode->data->truncate.pending(); });
 }
 
 // --- Journal
@@ -124,7 +124,7 @@ void WriteBuffer::journal(const InodeState& inode) const {
   if (!needs_flush(inode)) return inode.data->kept.drop();
   const LegacyFile file{.ino = inode.ino,
                         .size = inode.size,
-                        .cut = inode.data->void_from(),
+                        .cut = inode.data->truncate.void_from(),
                         .mtime = inode.rec.mtime,
                         .ctime = inode.rec.ctime,
                         .mode = inode.rec.mode};
@@ -236,10 +236,7 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
   const Extents& extents = published(inode);
   const bool frees = data.publishing || (!extents.empty() && extents.back().file_end() > end);
   if (frees) ledger_.expect_truncate(inode);
-  if (inode.rec.size > new_size || data.cut != kNoCut || frees) {
-    data.cut = std::min(data.cut, new_size);
-    data.cut_round = data.rounds;  // even if `cut` is unchanged: the write sets have lost data
-  }
+  if (inode.rec.size > new_size || data.truncate.pending() || frees) data.truncate.add(new_size);
 }
 
 void WriteBuffer::punch(InodeState& inode, std::uint64_t first, std::uint64_t end) {
@@ -263,7 +260,7 @@ void WriteBuffer::split(InodeState& inode, std::uint64_t block) {
 
 void WriteBuffer::discard(InodeState& inode) {
   punch(inode, 0, UINT64_MAX);
-  inode.data->cut = kNoCut;
+  inode.data->truncate.discard();
   unlist(inode);
 }
 
@@ -273,9 +270,9 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
                                        const std::function<void(WriteSet&)>& place) {
   FileData& data = *inode->data;
   auto set = std::make_unique<WriteSet>();
-  set->round = data.rounds++;
+  set->round = data.truncate.begin_round();
   set->size = inode->size;
-  set->truncates = data.cut != kNoCut;
+  set->truncates = data.truncate.pending();
   std::uint64_t taken = 0;
   if (data.dirty_blocks * kBlockBytes <= max_bytes) {
     set->segments.swap(data.dirty);
@@ -290,7 +287,7 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   set->changed_since = data.changed_since;
   if (data.dirty.empty()) data.changed_since = Time::max();
   if (!data.dirty.empty()) {  // the size must not cover the data that stays behind
-    const std::uint64_t committed = std::min(inode->rec.size, data.void_from());
+    const std::uint64_t committed = std::min(inode->rec.size, data.truncate.void_from());
     set->size =
         std::max(committed, std::min(inode->size, data.dirty.begin()->first << kBlockShift));
     list(inode);

@@ -21,7 +21,7 @@ namespace etcfs::fs {
 inline bool has_uncommitted_data(const InodeState& inode) {
   const FileData* data = inode.data.get();
   return inode.size != inode.rec.size ||
-         (data && (!data->dirty.empty() || !data->sets.empty() || data->cut != kNoCut));
+         (data && (!data->dirty.empty() || !data->sets.empty() || data->truncate.pending()));
 }
 inline bool needs_flush(const InodeState& inode) {
   return inode.attrs_dirty || has_uncommitted_data(inode);

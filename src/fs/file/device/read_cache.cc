@@ -27,7 +27,8 @@ std::optional<meta::Extent> only_extent(const InodeState& inode) {
   if (!inode.is_regular() || inode.gone || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
   if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
   if (const FileData* data = inode.data.get())
-    if (!data->dirty.empty() || !data->sets.empty() || data->void_from() != kNoCut || data->whole)
+    if (!data->dirty.empty() || !data->sets.empty() || data->truncate.void_from() != kNoCut ||
+        data->whole)
       return {};
   const MapRun run = published_at(inode, 0, blocks);
   if (run.kind != MapRun::Kind::kData || run.blocks < blocks) return {};

@@ -126,11 +126,7 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
   data.publishing = true;  // a truncate that arrives meanwhile stays pending for the next commit
   ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
-  if (commit.truncate) {
-    data.cutting = std::exchange(data.cut, kNoCut);
-    update.truncate(data.cutting);
-    data.cutting = kNoCut;
-  }
+  if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
   const bool times_due =
       inode.attrs_dirty &&

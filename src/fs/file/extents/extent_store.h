@@ -51,7 +51,7 @@ class ExtentStore {
     std::function<void(const std::string& key, Ino)> on_damage;
   };
   struct Commit {
-    bool truncate = false;               // first applies the pending truncate, FileData::cut
+    bool truncate = false;               // first applies the PendingTruncate
     std::span<const MapChange> changes;  // sorted and disjoint
     std::uint64_t size = 0;
     Nanos min_times_age{0};  // younger timestamps get no transaction of their own

@@ -170,8 +170,8 @@ TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
       if (!commits.insert(e.kv.mod_revision).second) return;
       EXPECT_EQ(w.findings(), "");
     });
-    data->cut = 100 * kBlockBytes;
-    store.commit(*file, {.truncate = true, .size = data->cut});
+    data->truncate.add(100 * kBlockBytes);
+    store.commit(*file, {.truncate = true, .size = data->truncate.size()});
     ASSERT_TRUE(n.stream.sync());
     w.server.set_observer({});
     EXPECT_LT(n.stream.last_appended().v - before.v, 20U);

@@ -53,7 +53,7 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
   ETCFS_CHECK(writer_.check_far_extents(inode, to));
-  while (data->cut != kNoCut) {
+  while (data->truncate.pending()) {
     if (inode->gone) return Reason::kStale;
     ETCFS_CHECK(writeback_.write_once(inode));
   }

@@ -27,21 +27,22 @@ void hold_back_later_sets(FileData& data, const CommitBounds& bounds) {
     later->limit_block = std::min(later->limit_block, bounds.end_block);
     if (bounds.tail_failed) later->most_size = std::min(later->most_size, bounds.old_size);
   }
-  data.cut_round = data.rounds;
+  data.truncate.defer();
 }
 
 }  // namespace
 
 CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
   const FileData& data = *inode.data;
+  const std::uint64_t cut = data.truncate.size();
   const auto failed = first_failed(set, 0);
-  const bool truncates = data.cut != kNoCut && set.round >= data.cut_round && !failed;
-  const std::uint64_t old_size = truncates ? std::min(inode.rec.size, data.cut) : inode.rec.size;
+  const bool truncates = data.truncate.commits_with(set.round) && !failed;
+  const std::uint64_t old_size = truncates ? std::min(inode.rec.size, cut) : inode.rec.size;
   std::uint64_t end = set.limit_block, size = std::min(set.size, set.most_size);
-  if (data.cut != kNoCut && !truncates) {
+  if (data.truncate.pending() && !truncates) {
     // The block with the cut may have later data, which must stay dirty as long as the cut does.
-    end = std::min(end, set.truncates ? data.cut >> kBlockShift : blocks_of(data.cut));
-    size = std::min(size, data.cut);
+    end = std::min(end, set.truncates ? cut >> kBlockShift : blocks_of(cut));
+    size = std::min(size, cut);
   }
   if (failed) end = std::min(end, std::max(blocks_of(old_size), *failed));
   if (end < blocks_of(size)) size = end << kBlockShift;
@@ -68,13 +69,13 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   const CommitBounds bounds = CommitBounds::of(*inode, set);
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);
   if (withheld) hold_back_later_sets(data, bounds);
-  const bool incomplete = withheld || (data.cut != kNoCut && !bounds.truncates);
-  const std::uint64_t cut = bounds.truncates ? data.cut : kNoCut;
+  const bool incomplete = withheld || (data.truncate.pending() && !bounds.truncates);
+  const std::uint64_t cut = bounds.truncates ? data.truncate.size() : kNoCut;
   extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
   if (bounds.failed) {
     const Nanos delay = kBaseRetryDelay * (1 << std::min(data.failures + 1, 7u));
     record_writeback_failure(data, Reason::kIo, std::min(delay, kMaxRetryDelay));
-    data.cut_round = data.rounds;
+    data.truncate.defer();
     ETCFS_LOG_WARN("write-back of a file failed; it is tried again",
                    log::field("ino", inode->ino.v), log::field("failures", data.failures));
   } else if (!set.segments.empty()) {
@@ -91,7 +92,7 @@ void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
   set.fail_all();
   split(*inode, set, 0);
   inode->data->changed_since = std::min(inode->data->changed_since, set.changed_since);
-  if (inode->data->cut != kNoCut) inode->data->cut_round = inode->data->rounds;
+  inode->data->truncate.defer();
   cache_.keep_edges(inode, set);
   buffer_.end_write_set(inode, set);
 }
