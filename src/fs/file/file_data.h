@@ -27,6 +27,7 @@
 #include "fs/file/buffer/pending_truncate.h"
 #include "fs/file/extent_map.h"
 #include "fs/file/rw_lock.h"
+#include "fs/file/writeback/writeback_state.h"
 #include "meta/schema/extent_records.h"
 #include "rt/rt.h"
 
@@ -113,13 +114,9 @@ struct FileData {
 
   RwLock lock;             // readers, writers and truncate
   rt::Mutex load_turn;     // loading external extents
-  rt::Mutex write_turn;    // one write-back fills and writes its set …
-  rt::Mutex publish_turn;  // … and goes on, in the same order, to flush and publish
-
-  std::optional<Reason> error;     // of a write-back, not reported yet
-  std::uint32_t failures = 0;      // write-backs in a row that failed
-  std::uint64_t failed_total = 0;  // write-backs that failed
-  Time retry_at{};
+  WritebackTurns turns;
+  WritebackErrors errors;
+  ExpediteMark expedite;
 
   // Clean copies of published blocks that are likely to be written in part again: the first one (a
   // header), and the one that holds the end (appends). And all blocks of a small file that was read
@@ -147,7 +144,6 @@ struct FileData {
       if (c.block >= first && c.block < end) c.bytes = {};
   }
 
-  bool urgent = false;  // in the list of files whose write-back should begin at once
   bool listed = false;  // in the list of files with something to flush
   std::list<InodeRef>::iterator place;
   Time since{};
@@ -157,8 +153,8 @@ struct FileData {
   Kept kept;                         // size, cut and times, while something is not published
 
   bool idle() const {
-    return users == 0 && !listed && !urgent && dirty.empty() && sets.empty() &&
-           !truncate.pending() && external.empty() && !has_copies() && !error;
+    return users == 0 && !listed && !expedite.queued() && dirty.empty() && sets.empty() &&
+           !truncate.pending() && external.empty() && !has_copies() && !errors.has_unreported();
   }
   // Bytes of `block` in memory and for how many blocks from there, or null and for how many blocks
   // there are none; at most up to `end`. with_dirty = false: write sets only.

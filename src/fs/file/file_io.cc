@@ -2,7 +2,6 @@
 // each class.
 #include "fs/file/file_io.h"
 
-#include <mutex>
 #include <utility>
 
 #include "base/log.h"
@@ -220,19 +219,19 @@ void FileIo::drop(InodeState& inode) {
   if (!inode.data) return;
   FileData& data = *inode.data;
   if (!data.dirty.empty() && !impl_->d.stream.fenced()) {
-    ETCFS_ASSERT(data.failures > 0 || data.error);  // only data that cannot be written may be lost
+    ETCFS_ASSERT(data.errors.consecutive() > 0 ||
+                 data.errors.has_unreported());  // only data that cannot be written may be lost
     log_lost_data(inode);
   }
   if (data.sets.empty()) impl_->buffer.discard(inode);
   data.kept.drop();
-  data.error.reset();
+  data.errors.take();
   if (data.idle()) inode.data.reset();
 }
 
 bool FileIo::deletion_may_block(const InodeState& inode) const {
   const FileData* data = inode.data.get();
-  if (data && (data->write_turn.locked() || data->publish_turn.locked() || data->lock.in_use()))
-    return true;
+  if (data && (data->turns.in_use() || data->lock.in_use())) return true;
   return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
 }
 
@@ -240,15 +239,14 @@ Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
   Impl& s = *impl_;
   ETCFS_CHECK(s.extents.load(inode));
   const DataUse data(inode);
-  const std::lock_guard no_writes(data->write_turn);
-  const std::lock_guard no_commits(data->publish_turn);
+  const WritebackTurns::Exclusion no_writeback(data->turns);
   s.buffer.discard(*inode);
   if (!s.extents.can_erase_at_once(*inode)) {
     s.extents.shrink_for_erase(*inode);
     s.buffer.discard(*inode);  // other fibers have run meanwhile
   }
   s.extents.erase(*inode, txn);
-  data->error.reset();
+  data->errors.take();
   data->kept.drop();
   return {};
 }

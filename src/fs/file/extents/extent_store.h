@@ -79,7 +79,7 @@ class ExtentStore {
   static int splits(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   bool can_erase_at_once(const InodeState& inode) const { return !erasable_prefix(inode); }
 
-  // These functions need loaded extents and the file's publish_turn. They append transactions to
+  // These functions need loaded extents and the file's commit turn. They append transactions to
   // the commit stream, and do not wait for etcd to commit them.
   void commit(InodeState& inode, const Commit& commit);  // may block between transactions
   void remap(InodeState& inode, std::span<const MapChange> changes);  // does not block

@@ -28,7 +28,7 @@ void update_free_map(Transaction& txn, block::Space& space, const InodeState& fi
 class ExtentUpdate {
  public:
   // A very fragmented file takes thousands of transactions. kYield lets other fibers run between
-  // them; the caller's publish_turn then protects the extents.
+  // them; the caller's commit turn then protects the extents.
   enum class Pace { kAtOnce, kYield };
 
   // The caller keeps inode.data alive. `max_changes` limits the map changes of one transaction.

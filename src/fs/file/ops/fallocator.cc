@@ -109,8 +109,7 @@ Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks 
   SpaceReservation reservation(ledger_, *inode);
   while (true) {
     ETCFS_CHECK(reserve(inode, mode, touched, whole, reservation));  // may wait for writeback
-    const std::lock_guard no_writes(inode->data->write_turn);
-    const std::lock_guard no_commits(inode->data->publish_turn);
+    const WritebackTurns::Exclusion no_writeback(inode->data->turns);
     if (blocks_needed(*inode, mode, touched) > reservation.blocks() ||
         !ledger_.within_quota(*inode, quota_of(*inode, mode, touched, whole)))
       continue;

@@ -8,8 +8,6 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kBaseRetryDelay = 100ms, kMaxRetryDelay = 10s;
-
 // The first block from `from` on whose write failed. Ignores truncated blocks.
 std::optional<std::uint64_t> first_failed(const WriteSet& set, std::uint64_t from) {
   for (const auto& [first, segment] : set.segments) {
@@ -54,13 +52,6 @@ CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
   return {failed.has_value(), truncates, tail_failed, old_size, new_size, end};
 }
 
-void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay) {
-  data.error = reason;
-  ++data.failures;
-  ++data.failed_total;
-  data.retry_at = rt::now() + retry_delay;
-}
-
 Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age) {
   FileData& data = *inode->data;
   // Until finish(), the quota counts the committed blocks twice, and a truncate is incomplete.
@@ -73,13 +64,13 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   const std::uint64_t cut = bounds.truncates ? data.truncate.size() : kNoCut;
   extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
   if (bounds.failed) {
-    const Nanos delay = kBaseRetryDelay * (1 << std::min(data.failures + 1, 7u));
-    record_writeback_failure(data, Reason::kIo, std::min(delay, kMaxRetryDelay));
+    data.errors.record_device_error();
     data.truncate.defer();
     ETCFS_LOG_WARN("write-back of a file failed; it is tried again",
-                   log::field("ino", inode->ino.v), log::field("failures", data.failures));
+                   log::field("ino", inode->ino.v),
+                   log::field("failures", data.errors.consecutive()));
   } else if (!set.segments.empty()) {
-    data.failures = 0;
+    data.errors.record_success();
   }
   cache_.keep_edges(inode, set);
   uncommitted_.add(*inode, set, cut, bounds.new_size, /*repeatable=*/!bounds.failed);

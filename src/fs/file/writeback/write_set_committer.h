@@ -23,9 +23,6 @@ struct CommitBounds {
   static CommitBounds of(const InodeState& inode, const WriteSet& set);
 };
 
-// Records an error for the next flush, and delays background writeback of the file.
-void record_writeback_failure(FileData& data, Reason reason, Nanos retry_delay);
-
 class WriteSetCommitter {
  public:
   WriteSetCommitter(block::Space& space, ExtentStore& extents, WriteBuffer& buffer,
@@ -39,7 +36,7 @@ class WriteSetCommitter {
 
   Result<void> wait_for_room() { return uncommitted_.wait_for_room(); }  // before commit(); blocks
 
-  // Both destroy the set, which is the file's oldest. The caller holds the file's publish_turn.
+  // Both destroy the set, which is the file's oldest. The caller holds the file's commit turn.
   // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
   Result<void> commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age);
   void abort(const InodeRef& inode, WriteSet& set);  // commits nothing

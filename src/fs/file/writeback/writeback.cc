@@ -1,6 +1,7 @@
 #include "fs/file/writeback/writeback.h"
 
 #include <algorithm>
+#include <mutex>
 
 #include "rt/wait_account.h"
 
@@ -31,10 +32,7 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   ensure_backed(jobs);
   const std::uint64_t failed_flushes = io_.failed_flushes();
   const BlockIo::Durability durability = write(jobs, max_file_bytes);
-  for (Job& job : jobs) {
-    job.publish_turn = std::unique_lock(job.data->publish_turn);
-    job.write_turn.unlock();
-  }
+  for (Job& job : jobs) job.turn.begin_commit();
   if (durability == BlockIo::Durability::kNeedsFlush && !io_.flush(failed_flushes)) {
     for (Job& job : jobs)
       if (job.set) job.set->fail_all();
@@ -42,7 +40,7 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   std::size_t committed = 0;
   for (Job& job : jobs) {
     if (job.set) commit(job, data_only);
-    job.publish_turn.unlock();
+    job.turn.end();
     if (++committed % kCommitsPerYield == 0) rt::yield();
   }
 }
@@ -62,7 +60,7 @@ Result<void> Writeback::reserve_missing(const InodeRef& inode) {
     if (!ranges.empty() && space_.take_over(ranges).value_or(false)) continue;
     SpaceReservation reservation(ledger_, *inode);
     if (const auto reserved = ledger_.reserve_for_redirect(reservation, blocks); !reserved) {
-      record_writeback_failure(*inode->data, reserved.error(), kNoSpaceRetryDelay);
+      inode->data->errors.record(reserved.error(), kNoSpaceRetryDelay);
       ++space_failures_;
       return reserved;
     }
@@ -87,14 +85,16 @@ void Writeback::ensure_backed(std::span<Job> jobs) {
   if (!ledger_.surely_backed() && std::any_of(jobs.begin(), jobs.end(), allocates))
     backed = ledger_.ensure_backed();
   if (backed) {
-    const auto recovers = [](const Job& job) { return job.result && job.data->failures > 0; };
+    const auto recovers = [](const Job& job) {
+      return job.result && job.data->errors.consecutive() > 0;
+    };
     if (std::any_of(jobs.begin(), jobs.end(), recovers)) space_failures_ = 0;
     return;
   }
   ++space_failures_;
   for (Job& job : jobs) {
     if (!allocates(job)) continue;
-    record_writeback_failure(*job.data, backed.error(), kNoSpaceRetryDelay);
+    job.data->errors.record(backed.error(), kNoSpaceRetryDelay);
     job.result = backed;
   }
 }
@@ -170,19 +170,19 @@ Result<void> Writeback::write_once(const InodeRef& inode) {
 // place. The flush then repeats, and finally takes the file's lock to keep truncates out.
 Result<void> Writeback::flush(const InodeRef& inode, bool data_only) {
   const bool dirty = data_only ? has_uncommitted_data(*inode) : needs_flush(*inode);
-  if (!dirty && !(inode->data && inode->data->error)) return {};
+  if (!dirty && !(inode->data && inode->data->errors.has_unreported())) return {};
   const DataUse data(inode);
   const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-  const std::uint64_t failed_before = data->failed_total;
+  const std::uint64_t failed_before = data->errors.total();
   Result<void> result = Reason::kRetry;
   for (unsigned rounds = 0; must_retry(result); ++rounds) {
     std::unique_lock lock(data->lock, std::defer_lock);
     if (rounds >= kMaxUnlockedRounds) lock.lock();
     result = run_single(inode, data_only);
   }
-  if (data->error) return *std::exchange(data->error, std::nullopt);
+  if (const auto error = data->errors.take()) return *error;
   // Another caller may have consumed the error of a round that this one waited for.
-  if (result && data->failed_total != failed_before) return Reason::kIo;
+  if (result && data->errors.total() != failed_before) return Reason::kIo;
   return result;
 }
 

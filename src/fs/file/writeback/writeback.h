@@ -1,14 +1,9 @@
 // Writeback runs rounds over one or many files: allocate, write, flush the device once, and only
 // then commit each file's extents (I4).
-//
-// A round locks each file's write_turn and then its publish_turn, hand over hand. The next round
-// can therefore write while this one flushes, and commits keep their order. No holder of a
-// publish_turn waits for a write_turn.
 #pragma once
 
 #include <cstdint>
 #include <functional>
-#include <mutex>
 #include <set>
 #include <span>
 #include <utility>
@@ -27,12 +22,12 @@ class Writeback {
     Nanos data_only_times_age{0};  // a data-only round commits timestamps from this age on
     std::function<Result<void>(std::span<const Ino>)> mark_in_place;  // see FileIo::Deps
   };
-  // One file in one round. The constructor locks the write_turn, and blocks if that is held.
+  // One file in one round. The constructor blocks while another round writes the file.
   struct Job {
-    explicit Job(const InodeRef& file) : inode(file), data(file), write_turn(data->write_turn) {}
+    explicit Job(const InodeRef& file) : inode(file), data(file), turn(data->turns) {}
     InodeRef inode;
     DataUse data;
-    std::unique_lock<rt::Mutex> write_turn, publish_turn;
+    WritebackTurns::Round turn;
     WriteSet* set = nullptr;
     Result<void> result;
   };

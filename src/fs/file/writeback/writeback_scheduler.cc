@@ -14,9 +14,7 @@ constexpr Nanos kBusyPollInterval = 10ms;
 constexpr Nanos kStallTimeout = 50ms;     // then a throttled writer runs a round itself
 constexpr int kMaxReleasePolls = 10'000;  // of 1 ms each
 
-bool can_start(const FileData& data) {
-  return data.retry_at <= rt::now() && !data.write_turn.locked();
-}
+bool can_start(const FileData& data) { return data.errors.may_retry() && !data.turns.writing(); }
 
 }  // namespace
 
@@ -31,8 +29,8 @@ void WritebackScheduler::stop() {
 
 void WritebackScheduler::expedite(const InodeRef& inode) {
   FileData* data = inode->data.get();
-  if (!data || data->urgent || data->write_turn.locked()) return;
-  data->urgent = true;
+  if (!data || data->expedite.queued() || data->turns.writing()) return;
+  data->expedite.queued_ = true;
   expedited_.push_back(inode);
   work_.notify_one();
 }
@@ -103,7 +101,7 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
     const InodeRef inode = std::move(expedited_.front());
     expedited_.pop_front();
     const DataUse data(inode);  // frees the FileData if only this queue has kept it
-    data->urgent = false;
+    data->expedite.queued_ = false;
     if (data->listed && !inode->gone && can_start(*data) && pin(*inode)) jobs.emplace_back(inode);
   }
   return jobs;
@@ -155,7 +153,7 @@ Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_
 }
 
 // Commits dirty overwrites, which frees the blocks that they replace. The writers hold their files'
-// locks and no write_turn, so no round waits for them.
+// locks and no write turn, so no round waits for them.
 Result<void> WritebackScheduler::flush_for_space(const SpaceAdmission::Writers& writers) {
   const std::vector<InodeRef> files(writers.begin(), writers.end());
   run_and_unpin(pin_oldest(Age::kAny), false);
@@ -177,7 +175,7 @@ Result<void> WritebackScheduler::sync_all() {
   // The data of a failed round is dirty again, even if a later round of its file has succeeded.
   std::vector<InodeRef> failed;
   for (const InodeRef& inode : dirty)
-    if (inode->data->failed_total > 0) failed.push_back(inode);
+    if (inode->data->errors.total() > 0) failed.push_back(inode);
   const Result<void> second = sync_files(failed);
   const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace;
   return retried ? second : first;

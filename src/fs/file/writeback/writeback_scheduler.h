@@ -77,7 +77,7 @@ class WritebackScheduler {
   const Nanos max_dirty_age_;
   Pin pin_;
   Unpin unpin_;
-  std::deque<InodeRef> expedited_;  // the files with FileData::urgent
+  std::deque<InodeRef> expedited_;  // the files with an ExpediteMark
   Time expedite_until_{};
   bool stopped_ = false;
 };
