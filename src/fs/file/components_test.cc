@@ -129,10 +129,10 @@ TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
     set.segments[0].buffer = block::Buffer::allocate(3 * kBlockBytes);
     c.file->size = 2 * kBlockBytes + 1;
     ReadCache(c.io, [](Ino) { return false; }).keep_edges(c.file, set);
-    EXPECT_FALSE(c.data->has_copies());
+    EXPECT_TRUE(c.data->copies.empty());
     c.cache.keep_edges(c.file, set);
-    EXPECT_TRUE(c.data->copy_of(0) && c.data->copy_of(2));
-    EXPECT_FALSE(c.data->copy_of(1));
+    EXPECT_TRUE(c.data->copies.find(0) && c.data->copies.find(2));
+    EXPECT_FALSE(c.data->copies.find(1));
   });
 }
 

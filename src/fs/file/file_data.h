@@ -12,7 +12,6 @@
 #pragma once
 
 #include <algorithm>
-#include <array>
 #include <cstdint>
 #include <list>
 #include <map>
@@ -25,6 +24,7 @@
 #include "block/device.h"
 #include "fs/cache/inode_state.h"
 #include "fs/file/buffer/pending_truncate.h"
+#include "fs/file/device/clean_copies.h"
 #include "fs/file/extent_map.h"
 #include "fs/file/rw_lock.h"
 #include "fs/file/writeback/writeback_state.h"
@@ -118,32 +118,7 @@ struct FileData {
   WritebackErrors errors;
   ExpediteMark expedite;
 
-  // Clean copies of published blocks that are likely to be written in part again: the first one (a
-  // header), and the one that holds the end (appends). And all blocks of a small file that was read
-  // with another one.
-  struct Copy {
-    std::uint64_t block = 0;
-    block::Buffer bytes;
-  };
-  std::array<Copy, 2> copies;
-  block::Buffer whole;
-  std::uint64_t changes = 0;  // of the bytes
-  bool copied = false;        // in the list of files that may have copies
-  const std::byte* copy_of(std::uint64_t block) const {
-    if (block < whole.size() >> kBlockShift) return whole.data() + (block << kBlockShift);
-    for (const Copy& c : copies)
-      if (c.bytes && c.block == block) return c.bytes.data();
-    return nullptr;
-  }
-  bool has_copies() const { return copies[0].bytes || copies[1].bytes || whole; }
-  // Blocks [first, end) change.
-  void forget_copies(std::uint64_t first = 0, std::uint64_t end = UINT64_MAX) {
-    ++changes;
-    whole = {};
-    for (Copy& c : copies)
-      if (c.block >= first && c.block < end) c.bytes = {};
-  }
-
+  CleanCopies copies;
   bool listed = false;  // in the list of files with something to flush
   std::list<InodeRef>::iterator place;
   Time since{};
@@ -154,7 +129,7 @@ struct FileData {
 
   bool idle() const {
     return users == 0 && !listed && !expedite.queued() && dirty.empty() && sets.empty() &&
-           !truncate.pending() && external.empty() && !has_copies() && !errors.has_unreported();
+           !truncate.pending() && external.empty() && copies.empty() && !errors.has_unreported();
   }
   // Bytes of `block` in memory and for how many blocks from there, or null and for how many blocks
   // there are none; at most up to `end`. with_dirty = false: write sets only.

@@ -177,7 +177,7 @@ bool FileIo::has_extents(const InodeState& inode, const Extents& extents) {
 }
 
 void FileIo::surrender_blocks(InodeState& inode, Transaction& txn) {
-  if (inode.data) inode.data->forget_copies();
+  if (inode.data) inode.data->copies.invalidate();
   impl_->fragmented.forget(inode.ino);
   ExtentStore::surrender(inode, txn);
 }

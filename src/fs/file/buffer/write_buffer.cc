@@ -179,7 +179,7 @@ void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, bloc
   segment.relocated = true;
   reservation.hand_over(segment.blocks);
   zero_beyond(segment, inode->size);
-  inode->data->forget_copies(first, segment.end());
+  inode->data->copies.invalidate(first, segment.end());
   count_added(*inode->data, segment.blocks);
   list(inode);
   journal_newest(*inode, segment);
@@ -231,7 +231,7 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
     drop_blocks(inode, set->segments, end);
     set->size = std::min(set->size, new_size);
   }
-  data.forget_copies(end);
+  data.copies.invalidate(end);
   if (!data.dirty.empty()) zero_beyond(data.dirty.rbegin()->second, new_size);
   const Extents& extents = published(inode);
   const bool frees = data.publishing || (!extents.empty() && extents.back().file_end() > end);
@@ -243,7 +243,7 @@ void WriteBuffer::punch(InodeState& inode, std::uint64_t first, std::uint64_t en
   ETCFS_ASSERT(inode.data->sets.empty());
   split(inode, end);
   drop_blocks(inode, inode.data->dirty, first, end);
-  inode.data->forget_copies(first, end);
+  inode.data->copies.invalidate(first, end);
 }
 
 void WriteBuffer::split(InodeState& inode, std::uint64_t block) {

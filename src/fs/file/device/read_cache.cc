@@ -1,7 +1,6 @@
 #include "fs/file/device/read_cache.h"
 
 #include <algorithm>
-#include <cstring>
 #include <optional>
 #include <vector>
 
@@ -17,7 +16,7 @@ struct SmallFile {
   InodeRef inode;
   DataUse data;
   meta::Extent extent;
-  std::uint64_t version = 0;  // FileData::changes before the read
+  std::uint64_t version = 0;  // of its CleanCopies before the read
   std::size_t request = 0;
 };
 
@@ -28,7 +27,7 @@ std::optional<meta::Extent> only_extent(const InodeState& inode) {
   if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
   if (const FileData* data = inode.data.get())
     if (!data->dirty.empty() || !data->sets.empty() || data->truncate.void_from() != kNoCut ||
-        data->whole)
+        data->copies.whole_blocks() > 0)
       return {};
   const MapRun run = published_at(inode, 0, blocks);
   if (run.kind != MapRun::Kind::kData || run.blocks < blocks) return {};
@@ -46,12 +45,10 @@ std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
 }
 
 // Skips a block that is dirty again, because the copy would be stale after the next commit.
-bool copy_block(FileData& data, WriteSet& set, std::uint64_t block, FileData::Copy& copy) {
+bool copy_block(FileData& data, WriteSet& set, std::uint64_t block) {
   const Segment* segment = find_segment(set.segments, block);
   if (!segment || find_segment(data.dirty, block)) return false;
-  if (!copy.bytes) copy.bytes = block::Buffer::scratch(kBlockBytes);
-  copy.block = block;
-  std::memcpy(copy.bytes.data(), segment->at(block), kBlockBytes);
+  data.copies.keep_edge(block, segment->at(block));
   return true;
 }
 
@@ -61,9 +58,8 @@ void ReadCache::keep_edges(const InodeRef& inode, WriteSet& set) {
   FileData& data = *inode->data;
   if (data.sets.back().get() != &set || (is_open_ && !is_open_(inode->ino))) return;
   const std::uint64_t last = inode->size >> kBlockShift;
-  const bool head = copy_block(data, set, 0, data.copies[0]);
-  const bool tail =
-      last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last, data.copies[1]);
+  const bool head = copy_block(data, set, 0);
+  const bool tail = last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last);
   if (head || tail) track(inode);
 }
 
@@ -80,24 +76,21 @@ void ReadCache::read_ahead(const InodeRef& wanted, std::span<const InodeRef> nex
     if (!extent || blocks + extent->blocks > kMaxReadaheadBlocks) return;
     blocks += extent->blocks;
     files->push_back({inode, DataUse(inode), *extent});
-    files->back().version = inode->data->changes;
+    files->back().version = inode->data->copies.version();
   };
   add(wanted);
   if (files->empty()) return;
   for (const InodeRef& inode : next) add(inode);
   if (files->size() == 1) return;
   adapt_window(files->size());
-  io_.read_groups(
-      assign_requests(*files), [this, files](std::size_t request, const block::ExtentGroup& group) {
-        for (const SmallFile& file : *files) {
-          if (file.request != request) continue;
-          FileData& data = *file.data;
-          if (file.inode->gone || data.changes != file.version || data.whole) continue;
-          data.whole = block::Buffer::scratch(file.extent.blocks << kBlockShift);
-          std::memcpy(data.whole.data(), group.data_of(file.extent).data(), data.whole.size());
-          track(file.inode);
-        }
-      });
+  io_.read_groups(assign_requests(*files),
+                  [this, files](std::size_t request, const block::ExtentGroup& group) {
+                    for (const SmallFile& file : *files) {
+                      if (file.request != request || file.inode->gone) continue;
+                      if (file.data->copies.keep_whole(file.version, group.data_of(file.extent)))
+                        track(file.inode);
+                    }
+                  });
 }
 
 // The window doubles if at least half of the last readahead was used, and halves otherwise.
@@ -109,13 +102,13 @@ void ReadCache::adapt_window(std::size_t files) {
 }
 
 void ReadCache::track(const InodeRef& inode) {
-  if (std::exchange(inode->data->copied, true)) return;
+  if (std::exchange(inode->data->copies.tracked_, true)) return;
   cached_files_.push_back(inode);
   for (; cached_files_.size() > kMaxCachedFiles; cached_files_.pop_front()) {
     const InodeRef oldest = cached_files_.front().lock();
     if (!oldest || oldest == inode || !oldest->data) continue;
-    oldest->data->copied = false;
-    oldest->data->forget_copies();
+    oldest->data->copies.tracked_ = false;
+    oldest->data->copies.invalidate();
     if (oldest->data->idle()) oldest->data.reset();
   }
 }

@@ -1,6 +1,6 @@
-// ReadCache fills and bounds the daemon's copies of clean blocks (FileData::copy_of): the first and
+// ReadCache fills and bounds the daemon's copies of clean blocks (CleanCopies): the first and
 // last block of open files, which header updates and appends change in part, and small files that
-// were read ahead. Every change of a file invalidates them through FileData::forget_copies().
+// were read ahead.
 #pragma once
 
 #include <cstddef>

@@ -59,7 +59,7 @@ Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, 
 bool FileReader::read_from_memory(const InodeState& inode, std::uint64_t offset, std::size_t size,
                                   ReadReply& reply) {
   const FileData& data = *inode.data;
-  const std::uint64_t end = blocks_of(offset + size), cached_end = data.whole.size() >> kBlockShift;
+  const std::uint64_t end = blocks_of(offset + size), cached_end = data.copies.whole_blocks();
   for (std::uint64_t b = offset >> kBlockShift; b < end;) {
     FileData::MemoryRun memory = data.memory_at(b, end);
     if (!memory.data) {
@@ -67,7 +67,7 @@ bool FileReader::read_from_memory(const InodeState& inode, std::uint64_t offset,
       memory.blocks = run.blocks;
       if (run.kind == MapRun::Kind::kData) {
         if (b >= cached_end) return false;
-        memory = {data.copy_of(b), std::min(run.blocks, cached_end - b)};
+        memory = {data.copies.find(b), std::min(run.blocks, cached_end - b)};
         if (b == 0) cache_.count_hit();
       }
     }

@@ -64,7 +64,8 @@ std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
 std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
   const auto missing = [&](std::uint64_t block) {
     if (block << kBlockShift >= inode.size || read_blocks.contains(block)) return false;
-    if (inode.data->memory_at(block, block + 1).data || inode.data->copy_of(block)) return false;
+    if (inode.data->memory_at(block, block + 1).data || inode.data->copies.find(block))
+      return false;
     return published_at(inode, block, block + 1).kind == MapRun::Kind::kData;
   };
   if (starts_in_block() && missing(first)) return first;
@@ -79,7 +80,8 @@ void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) co
   if (const std::uint64_t start = block << kBlockShift; start < inode.size) {
     const std::byte* old = inode.data->memory_at(block, block + 1, false).data;
     if (!old)
-      old = read_blocks.contains(block) ? read_blocks.at(block).data() : inode.data->copy_of(block);
+      old = read_blocks.contains(block) ? read_blocks.at(block).data()
+                                        : inode.data->copies.find(block);
     if (old) {
       copied = std::min<std::uint64_t>(kBlockBytes, inode.size - start);
       std::memcpy(into, old, copied);
@@ -285,7 +287,7 @@ void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
   const MapRun target = policy_.target(inode, block, block + 1);
   Segment& segment = buffer_.add_blocks(inode, block, 1, plan.reservation_for(target));
   plan.copy_old_content(block, segment.at(block));
-  inode.data->forget_copies(block, block + 1);
+  inode.data->copies.invalidate(block, block + 1);
 }
 
 // Makes the caller's buffer a segment, if the write fills at least half of it with whole blocks of
@@ -302,7 +304,7 @@ bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buff
   if (target.blocks < blocks) return false;
   std::memset(buffer.data() + (plan.to - plan.from), 0, (plan.end << kBlockShift) - plan.to);
   buffer_.add_buffer(inode, plan.first, blocks, std::move(buffer), plan.reservation_for(target));
-  data.forget_copies(plan.first, plan.end);
+  data.copies.invalidate(plan.first, plan.end);
   return true;
 }
 
@@ -324,7 +326,7 @@ void FileWriter::copy_bytes(InodeState& inode, Plan& plan, std::span<const std::
     std::memcpy(segment->at(b) + from % kBlockBytes, bytes.data() + (from - plan.from), to - from);
     b = segment->end();
   }
-  data.forget_copies(plan.first, plan.end);
+  data.copies.invalidate(plan.first, plan.end);
 }
 
 }  // namespace etcfs::fs
