@@ -17,7 +17,6 @@
 #include <map>
 #include <memory>
 #include <optional>
-#include <set>
 #include <vector>
 
 #include "base/memory_file.h"
@@ -26,9 +25,9 @@
 #include "fs/file/buffer/pending_truncate.h"
 #include "fs/file/device/clean_copies.h"
 #include "fs/file/extent_map.h"
+#include "fs/file/extents/stored_extents.h"
 #include "fs/file/rw_lock.h"
 #include "fs/file/writeback/writeback_state.h"
-#include "meta/schema/extent_records.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -106,14 +105,8 @@ struct FileData {
   std::uint64_t reserved_blocks = 0;            // charged to this file by ReservationLedger
 
   PendingTruncate truncate;
-  bool publishing = false;  // the published size and map are on their way to what a write set says
-
-  Extents external;                     // with rec.external_extents, once loaded
-  std::set<meta::RecordStart> records;  // the x/ records that hold them
-  std::optional<std::uint64_t> external_mapped;
-
+  StoredExtents extents;
   RwLock lock;             // readers, writers and truncate
-  rt::Mutex load_turn;     // loading external extents
   WritebackTurns turns;
   WritebackErrors errors;
   ExpediteMark expedite;
@@ -129,7 +122,8 @@ struct FileData {
 
   bool idle() const {
     return users == 0 && !listed && !expedite.queued() && dirty.empty() && sets.empty() &&
-           !truncate.pending() && external.empty() && copies.empty() && !errors.has_unreported();
+           !truncate.pending() && extents.external().empty() && copies.empty() &&
+           !errors.has_unreported();
   }
   // Bytes of `block` in memory and for how many blocks from there, or null and for how many blocks
   // there are none; at most up to `end`. with_dirty = false: write sets only.
@@ -171,7 +165,7 @@ class DataUse {
 inline const Extents& published(const InodeState& inode) {
   static const Extents kNone;
   if (!inode.rec.external_extents) return inode.rec.extents;
-  return inode.data ? inode.data->external : kNone;
+  return inode.data ? inode.data->extents.external() : kNone;
 }
 // The first block that a pending cut makes void.
 inline std::uint64_t void_block(const InodeState& inode) {

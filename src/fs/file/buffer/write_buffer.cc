@@ -234,7 +234,8 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
   data.copies.invalidate(end);
   if (!data.dirty.empty()) zero_beyond(data.dirty.rbegin()->second, new_size);
   const Extents& extents = published(inode);
-  const bool frees = data.publishing || (!extents.empty() && extents.back().file_end() > end);
+  const bool frees =
+      data.extents.committing() || (!extents.empty() && extents.back().file_end() > end);
   if (frees) ledger_.expect_truncate(inode);
   if (inode.rec.size > new_size || data.truncate.pending() || frees) data.truncate.add(new_size);
 }

@@ -71,7 +71,7 @@ Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
 
 Result<void> ExtentStore::load_external(const InodeRef& inode) {
   const DataUse data(inode);
-  const std::lock_guard loading(data->load_turn);
+  const std::lock_guard loading(data->extents.loading_);
   if (inode->extents_loaded) return {};
   Result<Stored> file = read_records(inode->ino);
   while (!file && file.error() == Reason::kCompacted) file = read_records(inode->ino);
@@ -86,9 +86,7 @@ Result<void> ExtentStore::load_external(const InodeRef& inode) {
   }
   if (rec.external_extents) {
     space_.note_unwritten(file->extents);
-    data->external = std::move(file->extents);
-    data->records = std::move(file->records);
-    data->external_mapped.reset();
+    data->extents.assign(std::move(file->extents), std::move(file->records));
   }
   inode->extents_loaded = true;
   return {};
@@ -96,10 +94,7 @@ Result<void> ExtentStore::load_external(const InodeRef& inode) {
 
 void ExtentStore::unload(InodeState& inode) {
   if (inode.rec.external_extents) inode.extents_loaded = false;
-  if (!inode.data) return;
-  inode.data->external.clear();
-  inode.data->records.clear();
-  inode.data->external_mapped.reset();
+  if (inode.data) inode.data->extents.assign({}, {});
 }
 
 // --- Commit
@@ -124,7 +119,8 @@ int ExtentStore::splits(const InodeState& inode, std::uint64_t first, std::uint6
 
 void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
-  data.publishing = true;  // a truncate that arrives meanwhile stays pending for the next commit
+  data.extents.committing_ =
+      true;  // a truncate that arrives meanwhile stays pending for the next commit
   ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
@@ -132,7 +128,7 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
       inode.attrs_dirty &&
       (commit.min_times_age == Nanos(0) || data.times_since + commit.min_times_age <= rt::now());
   if (update.finish(commit.size, commit.truncate || times_due)) fragmented_.note_commit(inode);
-  data.publishing = false;
+  data.extents.committing_ = false;
 }
 
 void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
@@ -157,7 +153,7 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
     ops += meta::kKeysPerMapChunk * (last_map - first_map + (previous_map == first_map ? 0 : 1));
     if (inode.rec.external_extents) {
-      const meta::RecordStart record = meta::record_for(inode.data->records, e.file_block);
+      const meta::RecordStart record = meta::record_for(inode.data->extents.records_, e.file_block);
       if (std::exchange(previous_record, record) != record) ++ops;
     }
     if (ops > max_ops || ++extents > max_extents) return prefix;
@@ -183,7 +179,8 @@ void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   txn.count_extents(inode, -std::ssize(published(inode)));
   txn.erase_inode(inode);
   if (inode.data)
-    for (const meta::RecordStart record : inode.data->records) txn.erase_extents(inode.ino, record);
+    for (const meta::RecordStart record : inode.data->extents.records_)
+      txn.erase_extents(inode.ino, record);
   update_free_map(txn, space_, inode, {}, owned, borrowed);
   clear(inode);
 }

@@ -95,7 +95,7 @@ class ExtentStore {
   Result<void> load_external(const InodeRef& inode);
   struct Stored {
     Extents extents;
-    std::set<meta::RecordStart> records;
+    RecordStarts records;
   };
   Result<Stored> read_records(Ino ino) const;
   Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at) const;

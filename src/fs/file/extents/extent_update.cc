@@ -57,7 +57,7 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
 }
 
 Extents& ExtentUpdate::extents() const {
-  return inode_.rec.external_extents ? inode_.data->external : inode_.rec.extents;
+  return inode_.rec.external_extents ? inode_.data->extents.external_ : inode_.rec.extents;
 }
 
 // --- Filling a batch
@@ -185,7 +185,7 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
     const std::uint64_t in_map_chunk = (device_end - 1) % meta::kArenaChunkBlocks + 1;
     const std::uint64_t blocks = std::min({last.blocks, last.file_end() - end, in_map_chunk});
     const block::DeviceRange tail{device_end - blocks, blocks};
-    const RecordStarts records{meta::record_for(inode_.data->records, last.file_block)};
+    const RecordStarts records{meta::record_for(inode_.data->extents.records_, last.file_block)};
     if (batch_.started && !fits(nullptr, &tail, records, 0)) {
       commit(truncated_size(new_size), false);
       continue;
@@ -202,7 +202,7 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
 // The tail is the last record that has extents, and the range records before it that lie beyond
 // `end`, up to a number of extents that fits one record.
 std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
-  const RecordStarts& records = inode_.data->records;
+  const RecordStarts& records = inode_.data->extents.records_;
   auto first = records.find(meta::record_for(records, extents().back().file_block));
   std::size_t count = layout().extents_of(*first).size();
   for (; first != records.begin() && first->is_range; --first) {
@@ -244,7 +244,7 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
     commit(truncated_size(new_size), false);
     return true;
   }
-  const meta::RecordStart record = *inode_.data->records.rbegin();
+  const meta::RecordStart record = *inode_.data->extents.records_.rbegin();
   if (record.block > tail_.first_block) {
     merge_tail();
     return true;
@@ -305,7 +305,7 @@ bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
 
 void ExtentUpdate::commit(std::uint64_t size, bool last) {
   apply_changes(extents(), batch_.changes);
-  if (auto& count = inode_.data->external_mapped; count && inode_.rec.external_extents) {
+  if (auto& count = inode_.data->extents.blocks_; count && inode_.rec.external_extents) {
     *count += count_blocks(batch_.mapped);
     *count -= count_blocks(batch_.unmapped) + count_blocks(batch_.returned);
   } else {
@@ -355,20 +355,21 @@ void ExtentUpdate::put_records(Transaction& txn, const RecordLayout::Writes& wri
 // records that are still to be split.
 RecordStarts ExtentUpdate::put_extents(Transaction& txn, bool last) {
   meta::Inode& rec = inode_.rec;
-  FileData& data = *inode_.data;
+  StoredExtents& stored = inode_.data->extents;
   const std::size_t other_keys = 1 + meta::kKeysPerMapChunk * batch_.map_chunks.size();
   if (!rec.external_extents) {
     if (rec.extents.size() <= meta::kInlineExtents) return {};
-    data.external = std::exchange(rec.extents, {});
+    stored.external_ = std::exchange(rec.extents, {});
     rec.external_extents = true;
     inode_.extents_loaded = true;
-    for (const meta::Extent& e : data.external)
+    for (const meta::Extent& e : stored.external_)
       batch_.records.insert(balances_ ? meta::RecordStart{0, true}
                                       : meta::RecordStart::of_chunk(e.file_block));
-  } else if (data.external.empty() || (last && data.external.size() <= meta::kInlineExtents / 2 &&
-                                       other_keys + data.records.size() <= max_ops_)) {
-    put_records(txn, {.erased = std::exchange(data.records, {})});
-    rec.extents = std::exchange(data.external, {});
+  } else if (stored.external_.empty() ||
+             (last && stored.external_.size() <= meta::kInlineExtents / 2 &&
+              other_keys + stored.records_.size() <= max_ops_)) {
+    put_records(txn, {.erased = std::exchange(stored.records_, {})});
+    rec.extents = std::exchange(stored.external_, {});
     rec.external_extents = false;
     return {};
   }

@@ -58,7 +58,7 @@ class ExtentUpdate {
   };
 
   Extents& extents() const;
-  RecordLayout layout() const { return {extents(), inode_.data->records}; }
+  RecordLayout layout() const { return {extents(), inode_.data->extents.records_}; }
   void start_batch();
   bool fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
             const RecordStarts& records, std::size_t changes) const;

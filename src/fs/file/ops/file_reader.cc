@@ -114,13 +114,12 @@ Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offs
 }
 
 std::uint64_t FileReader::used_blocks(const InodeState& inode) {
-  FileData* data = inode.data.get();
+  const FileData* data = inode.data.get();
   const bool external = inode.rec.external_extents;
   if (!inode.extents_loaded || (external && !data)) return blocks_of(inode.size);  // an estimate
   const std::uint64_t end = void_block(inode), delayed = data ? data->fresh_blocks : 0;
   if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
-  if (!data->external_mapped) data->external_mapped = mapped_blocks(data->external, end);
-  return *data->external_mapped + delayed;
+  return data->extents.external_blocks() + delayed;
 }
 
 }  // namespace etcfs::fs
