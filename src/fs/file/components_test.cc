@@ -23,7 +23,7 @@ struct Components {
   void make_dirty(std::uint64_t first, std::uint64_t blocks) {
     SpaceReservation reservation(ledger, *file);
     ASSERT_TRUE(ledger.admit(reservation, file, {blocks, blocks}));
-    std::memset(buffer.add_blocks(*file, first, blocks, &reservation).at(first), 7,
+    std::memset(buffer.add_blocks(*file, first, blocks, &reservation).data(), 7,
                 blocks * kBlockBytes);
     file->size = std::max<std::uint64_t>(file->size, (first + blocks) * kBlockBytes);
     buffer.touch(file);
@@ -124,9 +124,8 @@ TEST(BlockIo, AnEarlierFailedFlushFailsALaterOne) {
 
 TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
   with_components([](Components& c) {
-    WriteSet& set = *c.data->sets.emplace_back(std::make_unique<WriteSet>());
-    set.segments[0].blocks = 3;
-    set.segments[0].buffer = block::Buffer::allocate(3 * kBlockBytes);
+    c.make_dirty(0, 3);
+    const WriteSet& set = c.place();
     c.file->size = 2 * kBlockBytes + 1;
     ReadCache(c.io, [](Ino) { return false; }).keep_edges(c.file, set);
     EXPECT_TRUE(c.data->copies.empty());
@@ -168,11 +167,11 @@ TEST(ReservationLedger, ChargesTheFileUntilAllocation) {
       EXPECT_EQ(c.node.space.reserved_blocks(), 8u);
       reservation.hand_over(3);
     }
-    EXPECT_EQ(c.data->reserved_blocks, 3u);
+    EXPECT_EQ(c.data->reserved.count(), 3u);
     const auto ranges = c.ledger.allocate(*c.file, 3, 0);
-    EXPECT_EQ(c.data->reserved_blocks, 0u);
+    EXPECT_EQ(c.data->reserved.count(), 0u);
     c.ledger.unallocate(*c.file, ranges);
-    EXPECT_EQ(c.data->reserved_blocks, 3u);
+    EXPECT_EQ(c.data->reserved.count(), 3u);
     EXPECT_EQ(c.node.space.reserved_blocks(), 3u);
   });
 }
@@ -186,8 +185,8 @@ TEST(WriteBuffer, DroppedBlocksReturnMemoryAndReservations) {
     c.buffer.truncate(*c.file, 7 * kBlockBytes + 1);
     EXPECT_EQ(c.buffer.bytes(), 5 * kBlockBytes);
     EXPECT_EQ(c.node.space.reserved_blocks(), 5u);
-    EXPECT_EQ(c.data->memory_at(7, 8).data[0], std::byte{7});
-    EXPECT_EQ(c.data->memory_at(7, 8).data[1], std::byte{0});
+    EXPECT_EQ(c.data->buffered.memory_at(7, 8).data[0], std::byte{7});
+    EXPECT_EQ(c.data->buffered.memory_at(7, 8).data[1], std::byte{0});
     c.buffer.discard(*c.file);
     EXPECT_EQ(c.node.space.reserved_blocks(), 0u);
     EXPECT_TRUE(c.buffer.dirty_files().empty());
@@ -216,7 +215,7 @@ TEST(BlockPlacer, ContinuesAWriteSetInFlight) {
     c.node.space.abandon({&gap, 1});
     c.make_dirty(2, 2);
     EXPECT_EQ(c.place().segments.at(2).pieces.at(0).device_block, first.device_block + 2);
-    EXPECT_EQ(c.data->reserved_blocks, 0u);
+    EXPECT_EQ(c.data->reserved.count(), 0u);
   });
 }
 
@@ -229,7 +228,7 @@ TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
     set.segments.at(2).pieces.at(0).failed = true;
     EXPECT_EQ(c.committer.commit(c.file, set, {}).error(), Reason::kIo);
     EXPECT_EQ(c.file->rec.size, 2 * kBlockBytes);
-    EXPECT_EQ(c.data->dirty_blocks, 2u);
+    EXPECT_EQ(c.data->buffered.dirty_blocks(), 2u);
     EXPECT_EQ(c.node.space.reserved_blocks(), 2u);
     EXPECT_EQ(c.node.space.allocated_unpublished_blocks(), 0u);
   });

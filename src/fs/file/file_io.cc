@@ -16,7 +16,7 @@ constexpr int kTimesAgeFactor = 10;
 
 void log_lost_data(const InodeState& inode) {
   ETCFS_LOG_ERROR("dirty data that could not be written is dropped", log::field("ino", inode.ino.v),
-                  log::field("blocks", inode.data ? inode.data->dirty_blocks : 0));
+                  log::field("blocks", inode.data ? inode.data->buffered.dirty_blocks() : 0));
 }
 
 }  // namespace
@@ -218,15 +218,15 @@ void FileIo::drop(InodeState& inode) {
   ExtentStore::unload(inode);
   if (!inode.data) return;
   FileData& data = *inode.data;
-  if (!data.dirty.empty() && !impl_->d.stream.fenced()) {
+  if (!data.buffered.dirty().empty() && !impl_->d.stream.fenced()) {
     ETCFS_ASSERT(data.errors.consecutive() > 0 ||
                  data.errors.has_unreported());  // only data that cannot be written may be lost
     log_lost_data(inode);
   }
-  if (data.sets.empty()) impl_->buffer.discard(inode);
-  data.kept.drop();
+  if (data.buffered.sets().empty()) impl_->buffer.discard(inode);
+  WriteBuffer::drop_journal(inode);
   data.errors.take();
-  if (data.idle()) inode.data.reset();
+  FileData::free_if_idle(inode);
 }
 
 bool FileIo::deletion_may_block(const InodeState& inode) const {
@@ -247,7 +247,7 @@ Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
   }
   s.extents.erase(*inode, txn);
   data->errors.take();
-  data->kept.drop();
+  WriteBuffer::drop_journal(*inode);
   return {};
 }
 

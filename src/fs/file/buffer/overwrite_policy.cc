@@ -24,7 +24,7 @@ MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std
     if (b > block) return {MapRun::Kind::kHole, b - block, 0};
   }
   // A writeback in flight is about to replace the extent, or to mark it as written.
-  const bool changing = inode.data && inode.data->moving(block, end);
+  const bool changing = inode.data && inode.data->buffered.moving(block, end);
   MapRun run = published_at(inode, block, end);
   if (changing || !allows_in_place(run)) return {MapRun::Kind::kHole, run.blocks, 0};
   // Arenas consist of whole map chunks, so one chunk has one owner.

@@ -129,11 +129,11 @@ class ReservationLedger {
 
  private:
   static void charge(InodeState& inode, std::uint64_t blocks) {
-    inode.data->reserved_blocks += blocks;
+    inode.data->reserved.count_ += blocks;
   }
   static void discharge(InodeState& inode, std::uint64_t blocks) {
-    ETCFS_ASSERT(blocks <= inode.data->reserved_blocks);
-    inode.data->reserved_blocks -= blocks;
+    ETCFS_ASSERT(blocks <= inode.data->reserved.count_);
+    inode.data->reserved.count_ -= blocks;
   }
 
   block::Space& space_;

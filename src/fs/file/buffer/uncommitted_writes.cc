@@ -41,9 +41,9 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   ETCFS_ASSERT(stream_.fenced());
   FileData none;
   FileData& data = inode.data ? *inode.data : none;
-  push(kNever, inode, data.dirty,
+  push(kNever, inode, data.buffered.salvage(),
        {.file = {.size = inode.size, .cut = data.truncate.void_from()},
-        .since = data.changed_since});
+        .since = data.buffered.changed_since()});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
-#include <memory>
+#include <iterator>
 
 #include "fs/legacy.h"
 
@@ -13,7 +13,7 @@ namespace {
 std::uint32_t fresh_blocks(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
   std::uint64_t fresh = 0;
   for (std::uint64_t b = first; b < end;) {
-    const auto memory = inode.data->memory_at(b, end, false);
+    const auto memory = inode.data->buffered.memory_at(b, end, false);
     const MapRun run = memory.data ? MapRun{MapRun::Kind::kData, memory.blocks, 0}
                                    : published_at(inode, b, b + memory.blocks);
     if (run.kind == MapRun::Kind::kHole) fresh += run.blocks;
@@ -36,27 +36,27 @@ std::uint32_t holes(const InodeState& inode, std::uint64_t first, std::uint64_t 
 // committed extent.
 std::uint32_t fresh_blocks(const InodeState& inode, const SegmentMap& segments,
                            const Segment& segment) {
-  const auto& sets = inode.data->sets;
-  const auto own = std::ranges::find(sets, &segments, [](auto& set) { return &set->segments; });
+  const auto& sets = inode.data->buffered.sets();
+  const auto own = std::ranges::find(sets, &segments, [](auto& set) { return &set.segments; });
   std::uint32_t fresh = 0;
   for (std::uint64_t b = segment.first; b < segment.end(); ++b)
-    if (std::none_of(sets.begin(), own, [b](auto& set) { return find_segment(set->segments, b); }))
+    if (std::none_of(sets.begin(), own, [b](auto& set) { return find_segment(set.segments, b); }))
       fresh += holes(inode, b, b + 1);
   return fresh;
 }
 
-Segment& new_segment(FileData& data, std::uint64_t first, block::Buffer buffer, bool reserved) {
-  Segment& segment = data.dirty[first];
+Segment& new_segment(SegmentMap& dirty, std::uint64_t first, block::Buffer buffer, bool reserved) {
+  Segment& segment = dirty[first];
   segment.first = first;
   segment.reserved = reserved;
   segment.buffer = std::move(buffer);
   return segment;
 }
 
-Segment& copy_segment(FileData& data, const Segment& from, std::uint64_t first, std::uint64_t end,
-                      bool reserved) {
+Segment& copy_segment(SegmentMap& dirty, const Segment& from, std::uint64_t first,
+                      std::uint64_t end, bool reserved) {
   const std::size_t bytes = (end - first) << kBlockShift;
-  Segment& copy = new_segment(data, first, block::Buffer::allocate(bytes), reserved);
+  Segment& copy = new_segment(dirty, first, block::Buffer::allocate(bytes), reserved);
   copy.blocks = static_cast<std::uint32_t>(end - first);
   std::memcpy(copy.buffer.data(), from.at(first), bytes);
   return copy;
@@ -72,35 +72,38 @@ void zero_beyond(Segment& segment, std::uint64_t size) {
 }  // namespace
 
 void WriteBuffer::list(const InodeRef& inode) {
-  FileData& data = *inode->data;
-  if (std::exchange(data.listed, true)) return;
-  data.since = rt::now();
-  data.place = dirty_files_.insert(dirty_files_.end(), inode);
+  BufferedData& data = inode->data->buffered;
+  if (std::exchange(data.listed_, true)) return;
+  data.listed_since_ = rt::now();
+  data.place_ = dirty_files_.insert(dirty_files_.end(), inode);
   if (dirty_files_.size() == 1) work_.notify_one();
 }
 
 void WriteBuffer::unlist(InodeState& inode) {
-  if (inode.data && std::exchange(inode.data->listed, false)) dirty_files_.erase(inode.data->place);
+  if (!inode.data) return;
+  BufferedData& data = inode.data->buffered;
+  if (std::exchange(data.listed_, false)) dirty_files_.erase(data.place_);
 }
 
 void WriteBuffer::touch(const InodeRef& inode) {
+  BufferedData& data = inode->data->buffered;
   inode->rec.mtime = inode->rec.ctime = options_.wall_now();
-  if (!std::exchange(inode->attrs_dirty, true)) inode->data->times_since = rt::now();
-  if (inode->data->changed_since == Time::max()) inode->data->changed_since = rt::now();
+  if (!std::exchange(inode->attrs_dirty, true)) data.times_since_ = rt::now();
+  if (data.changed_since_ == Time::max()) data.changed_since_ = rt::now();
   list(inode);
   journal(*inode);
 }
 
-void WriteBuffer::count_added(FileData& data, std::uint64_t blocks) {
+void WriteBuffer::count_added(BufferedData& data, std::uint64_t blocks) {
   const bool was_half_full = half_full();
-  data.dirty_blocks += blocks;
+  data.dirty_blocks_ += blocks;
   blocks_ += blocks;
   if (!was_half_full && half_full()) work_.notify_all();
 }
 
 void WriteBuffer::set_fresh(InodeState& inode, Segment& segment, std::uint32_t blocks) {
   const std::int64_t change = std::int64_t{blocks} - std::exchange(segment.fresh, blocks);
-  inode.data->fresh_blocks += static_cast<std::uint64_t>(change);
+  inode.data->buffered.fresh_blocks_ += static_cast<std::uint64_t>(change);
   ledger_.charge_quota(inode, change);
 }
 
@@ -121,14 +124,14 @@ bool WriteBuffer::has_pending_truncate() const {
 
 void WriteBuffer::journal(const InodeState& inode) const {
   if (!options_.journal || !inode.data) return;
-  if (!needs_flush(inode)) return inode.data->kept.drop();
+  if (!needs_flush(inode)) return inode.data->buffered.journaled_.drop();
   const LegacyFile file{.ino = inode.ino,
                         .size = inode.size,
                         .cut = inode.data->truncate.void_from(),
                         .mtime = inode.rec.mtime,
                         .ctime = inode.rec.ctime,
                         .mode = inode.rec.mode};
-  inode.data->kept.put(options_.journal, MemoryFile::Table::kFiles, record_of(file));
+  inode.data->buffered.journaled_.put(options_.journal, MemoryFile::Table::kFiles, record_of(file));
 }
 
 // Records the segment as the newest version of its blocks.
@@ -149,41 +152,51 @@ void WriteBuffer::journal_segment(Segment& segment) const {
 
 // --- Adding blocks
 
-Segment& WriteBuffer::add_blocks(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
-                                 SpaceReservation* reservation) {
+std::span<std::byte> WriteBuffer::add_blocks(InodeState& inode, std::uint64_t first,
+                                             std::uint64_t blocks, SpaceReservation* reservation) {
   const bool reserved = reservation != nullptr;
-  Segment* segment = first > 0 ? find_segment(inode.data->dirty, first - 1) : nullptr;
+  Segment* segment = first > 0 ? find_segment(inode.data->buffered.dirty_, first - 1) : nullptr;
   if (!segment || segment->reserved != reserved || segment->blocks == segment->capacity()) {
     // Sequential writers get ever larger segments, so that a large file needs few of them.
     const std::uint64_t doubled = segment ? 2 * segment->capacity() : 0;
     const std::uint64_t capacity =
         std::min<std::uint64_t>(std::max(blocks, doubled), kSegmentBlocks);
-    segment = &new_segment(*inode.data, first, block::Buffer::allocate(capacity << kBlockShift),
-                           reserved);
+    segment = &new_segment(inode.data->buffered.dirty_, first,
+                           block::Buffer::allocate(capacity << kBlockShift), reserved);
   }
   extend(inode, *segment, std::min<std::uint64_t>(blocks, segment->capacity() - segment->blocks),
          reservation);
-  return *segment;
+  return {segment->at(first), (segment->end() - first) << kBlockShift};
 }
 
 void WriteBuffer::add_buffer(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
                              block::Buffer buffer, SpaceReservation* reservation) {
-  Segment& segment = new_segment(*inode.data, first, std::move(buffer), reservation != nullptr);
+  Segment& segment =
+      new_segment(inode.data->buffered.dirty_, first, std::move(buffer), reservation != nullptr);
   extend(inode, segment, blocks, reservation);
 }
 
 void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
                                 SpaceReservation& reservation) {
-  Segment& segment = new_segment(*inode->data, first, std::move(buffer), true);
+  Segment& segment = new_segment(inode->data->buffered.dirty_, first, std::move(buffer), true);
   segment.blocks = static_cast<std::uint32_t>(reservation.blocks());
   segment.relocated = true;
   reservation.hand_over(segment.blocks);
   zero_beyond(segment, inode->size);
   inode->data->copies.invalidate(first, segment.end());
-  count_added(*inode->data, segment.blocks);
+  count_added(inode->data->buffered, segment.blocks);
   list(inode);
   journal_newest(*inode, segment);
   journal(*inode);
+}
+
+void WriteBuffer::attach(InodeState& inode, std::uint64_t first, SpaceReservation& reservation) {
+  Segment* segment = find_segment(inode.data->buffered.dirty_, first);
+  if (!segment || segment->first != first || segment->reserved ||
+      segment->blocks > reservation.blocks())
+    return;
+  segment->reserved = true;
+  reservation.hand_over(segment->blocks);
 }
 
 void WriteBuffer::extend(InodeState& inode, Segment& segment, std::uint64_t blocks,
@@ -192,7 +205,7 @@ void WriteBuffer::extend(InodeState& inode, Segment& segment, std::uint64_t bloc
             segment.fresh + fresh_blocks(inode, segment.end(), segment.end() + blocks));
   segment.blocks += static_cast<std::uint32_t>(blocks);
   if (reservation) reservation->hand_over(blocks);
-  count_added(*inode.data, blocks);
+  count_added(inode.data->buffered, blocks);
   journal_newest(inode, segment);
 }
 
@@ -202,8 +215,8 @@ void WriteBuffer::extend(InodeState& inode, Segment& segment, std::uint64_t bloc
 // segments only become shorter, and their writeback returns the allocated blocks.
 void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint64_t first,
                               std::uint64_t end) {
-  FileData& data = *inode.data;
-  const bool dirty = &segments == &data.dirty;
+  BufferedData& data = inode.data->buffered;
+  const bool dirty = &segments == &data.dirty_;
   auto it = segments.upper_bound(first);
   if (it != segments.begin() && std::prev(it)->second.end() > first) --it;
   while (it != segments.end() && it->first < end) {
@@ -215,8 +228,8 @@ void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint
     if (segment.kept) journal_segment(segment);
     count_removed(dropped);
     if (dirty) {
-      ETCFS_ASSERT(data.dirty_blocks >= dropped);
-      data.dirty_blocks -= dropped;
+      ETCFS_ASSERT(data.dirty_blocks_ >= dropped);
+      data.dirty_blocks_ -= dropped;
       if (segment.reserved) ledger_.release(inode, dropped);
     }
     it = dirty && segment.blocks == 0 ? segments.erase(it) : std::next(it);
@@ -224,34 +237,35 @@ void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint
 }
 
 void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
-  FileData& data = *inode.data;
+  BufferedData& data = inode.data->buffered;
   const std::uint64_t end = blocks_of(new_size);
-  drop_blocks(inode, data.dirty, end);
-  for (const auto& set : data.sets) {
-    drop_blocks(inode, set->segments, end);
-    set->size = std::min(set->size, new_size);
+  drop_blocks(inode, data.dirty_, end);
+  for (WriteSet& set : data.sets_) {
+    drop_blocks(inode, set.segments, end);
+    set.size = std::min(set.size, new_size);
   }
-  data.copies.invalidate(end);
-  if (!data.dirty.empty()) zero_beyond(data.dirty.rbegin()->second, new_size);
+  inode.data->copies.invalidate(end);
+  if (!data.dirty_.empty()) zero_beyond(data.dirty_.rbegin()->second, new_size);
   const Extents& extents = published(inode);
   const bool frees =
-      data.extents.committing() || (!extents.empty() && extents.back().file_end() > end);
+      inode.data->extents.committing() || (!extents.empty() && extents.back().file_end() > end);
   if (frees) ledger_.expect_truncate(inode);
-  if (inode.rec.size > new_size || data.truncate.pending() || frees) data.truncate.add(new_size);
+  PendingTruncate& truncate = inode.data->truncate;
+  if (inode.rec.size > new_size || truncate.pending() || frees) truncate.add(new_size);
 }
 
 void WriteBuffer::punch(InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  ETCFS_ASSERT(inode.data->sets.empty());
+  ETCFS_ASSERT(inode.data->buffered.sets_.empty());
   split(inode, end);
-  drop_blocks(inode, inode.data->dirty, first, end);
+  drop_blocks(inode, inode.data->buffered.dirty_, first, end);
   inode.data->copies.invalidate(first, end);
 }
 
 void WriteBuffer::split(InodeState& inode, std::uint64_t block) {
-  FileData& data = *inode.data;
-  Segment* head = find_segment(data.dirty, block);
+  BufferedData& data = inode.data->buffered;
+  Segment* head = find_segment(data.dirty_, block);
   if (!head || head->first == block) return;
-  Segment& tail = copy_segment(data, *head, block, head->end(), head->reserved);
+  Segment& tail = copy_segment(data.dirty_, *head, block, head->end(), head->reserved);
   head->blocks -= tail.blocks;
   for (Segment* segment : {head, &tail})
     set_fresh(inode, *segment, fresh_blocks(inode, segment->first, segment->end()));
@@ -269,50 +283,53 @@ void WriteBuffer::discard(InodeState& inode) {
 
 WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_bytes,
                                        const std::function<void(WriteSet&)>& place) {
-  FileData& data = *inode->data;
-  auto set = std::make_unique<WriteSet>();
-  set->round = data.truncate.begin_round();
-  set->size = inode->size;
-  set->truncates = data.truncate.pending();
+  BufferedData& data = inode->data->buffered;
+  PendingTruncate& truncate = inode->data->truncate;
+  std::list<WriteSet> started(1);
+  WriteSet& set = started.front();
+  set.round = truncate.begin_round();
+  set.size = inode->size;
+  set.truncates = truncate.pending();
   std::uint64_t taken = 0;
-  if (data.dirty_blocks * kBlockBytes <= max_bytes) {
-    set->segments.swap(data.dirty);
-    taken = data.dirty_blocks;
+  if (data.dirty_blocks_ * kBlockBytes <= max_bytes) {
+    set.segments.swap(data.dirty_);
+    taken = data.dirty_blocks_;
   }
-  while (!data.dirty.empty() && taken * kBlockBytes < max_bytes) {
-    taken += data.dirty.begin()->second.blocks;
-    set->segments.insert(set->segments.end(), data.dirty.extract(data.dirty.begin()));
+  while (!data.dirty_.empty() && taken * kBlockBytes < max_bytes) {
+    taken += data.dirty_.begin()->second.blocks;
+    set.segments.insert(set.segments.end(), data.dirty_.extract(data.dirty_.begin()));
   }
-  data.dirty_blocks -= taken;
+  data.dirty_blocks_ -= taken;
   unlist(*inode);
-  set->changed_since = data.changed_since;
-  if (data.dirty.empty()) data.changed_since = Time::max();
-  if (!data.dirty.empty()) {  // the size must not cover the data that stays behind
-    const std::uint64_t committed = std::min(inode->rec.size, data.truncate.void_from());
-    set->size =
-        std::max(committed, std::min(inode->size, data.dirty.begin()->first << kBlockShift));
+  set.changed_since = data.changed_since_;
+  if (data.dirty_.empty()) data.changed_since_ = Time::max();
+  if (!data.dirty_.empty()) {  // the size must not cover the data that stays behind
+    const std::uint64_t committed = std::min(inode->rec.size, truncate.void_from());
+    set.size =
+        std::max(committed, std::min(inode->size, data.dirty_.begin()->first << kBlockShift));
     list(inode);
   }
-  place(*set);
-  write_sets_.insert(set.get());
-  return *data.sets.emplace_back(std::move(set));
+  place(set);
+  write_sets_.insert(&set);
+  data.sets_.splice(data.sets_.end(), started);
+  return set;
 }
 
 std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::uint64_t first,
                                    std::uint64_t end, bool reserved) {
-  FileData& data = *inode.data;
+  BufferedData& data = inode.data->buffered;
   const auto hidden = [&](std::uint64_t block) {
-    return find_segment(data.dirty, block) ||
-           std::any_of(data.sets.begin() + 1, data.sets.end(),
-                       [&](const auto& newer) { return find_segment(newer->segments, block); });
+    return find_segment(data.dirty_, block) ||
+           std::any_of(std::next(data.sets_.begin()), data.sets_.end(),
+                       [&](const auto& newer) { return find_segment(newer.segments, block); });
   };
-  data.changed_since = std::min(data.changed_since, data.sets.front()->changed_since);
+  data.changed_since_ = std::min(data.changed_since_, data.sets_.front().changed_since);
   std::uint64_t total = 0;
   for (std::uint64_t b = first; b < end; ++b) {
     const std::uint64_t start = b;
     while (b < end && !hidden(b)) ++b;
     if (b == start) continue;
-    Segment& segment = copy_segment(data, from, start, b, reserved);
+    Segment& segment = copy_segment(data.dirty_, from, start, b, reserved);
     set_fresh(inode, segment, holes(inode, start, b));
     zero_beyond(segment, inode.size);
     count_added(data, segment.blocks);
@@ -326,21 +343,39 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
         set_fresh(inode, segment, holes(inode, start, segment.end()));
   };
   if (total < end - first) {
-    recount(data.dirty);
-    for (const auto& newer : std::span(data.sets).subspan(1)) recount(newer->segments);
+    recount(data.dirty_);
+    for (auto newer = std::next(data.sets_.begin()); newer != data.sets_.end(); ++newer)
+      recount(newer->segments);
   }
   return total;
 }
 
+void WriteBuffer::hold_back_later_sets(InodeState& inode, std::uint64_t end_block,
+                                       std::uint64_t max_size) {
+  std::list<WriteSet>& sets = inode.data->buffered.sets_;
+  for (auto later = std::next(sets.begin()); later != sets.end(); ++later) {
+    later->limit_block = std::min(later->limit_block, end_block);
+    later->most_size = std::min(later->most_size, max_size);
+  }
+  inode.data->truncate.defer();
+}
+
+void WriteBuffer::abort_write_set(const InodeRef& inode, const WriteSet& oldest) {
+  BufferedData& data = inode->data->buffered;
+  data.changed_since_ = std::min(data.changed_since_, oldest.changed_since);
+  inode->data->truncate.defer();
+  end_write_set(inode, oldest);
+}
+
 void WriteBuffer::end_write_set(const InodeRef& inode, const WriteSet& oldest) {
-  FileData& data = *inode->data;
-  ETCFS_ASSERT(!data.sets.empty() && data.sets.front().get() == &oldest);
-  for (auto& [first, segment] : data.sets.front()->segments) {
+  BufferedData& data = inode->data->buffered;
+  ETCFS_ASSERT(!data.sets_.empty() && &data.sets_.front() == &oldest);
+  for (auto& [first, segment] : data.sets_.front().segments) {
     set_fresh(*inode, segment, 0);
     count_removed(segment.blocks);
   }
   write_sets_.erase(&oldest);
-  data.sets.erase(data.sets.begin());
+  data.sets_.pop_front();
   if (needs_flush(*inode)) {
     list(inode);
   } else {

@@ -1,5 +1,5 @@
 // WriteBuffer holds the uncommitted state of all files: dirty segments, write sets in flight,
-// pending truncates and timestamps (see file_data.h). Only this class adds or removes segments.
+// pending truncates and timestamps (see buffered_data.h). Only this class adds or removes segments.
 //
 // It mirrors that state in the shared-memory journal for a restarted process. The journal refers to
 // the buffers, which are in shared memory themselves, so no data is copied.
@@ -11,6 +11,7 @@
 #include <functional>
 #include <list>
 #include <set>
+#include <span>
 #include <utility>
 
 #include "fs/file/buffer/reservation_ledger.h"
@@ -21,7 +22,7 @@ namespace etcfs::fs {
 inline bool has_uncommitted_data(const InodeState& inode) {
   const FileData* data = inode.data.get();
   return inode.size != inode.rec.size ||
-         (data && (!data->dirty.empty() || !data->sets.empty() || data->truncate.pending()));
+         (data && (!data->buffered.empty() || data->truncate.pending()));
 }
 inline bool needs_flush(const InodeState& inode) {
   return inode.attrs_dirty || has_uncommitted_data(inode);
@@ -57,16 +58,20 @@ class WriteBuffer {
   // --- Attributes
   void touch(const InodeRef& inode);            // sets mtime and ctime, and makes the file dirty
   void journal(const InodeState& inode) const;  // its size, pending truncate, times and mode
+  static void drop_journal(InodeState& inode) { inode.data->buffered.journaled_.drop(); }
 
   // --- Adding blocks that are not dirty yet. `reservation` is null for a write in place.
   // Makes up to `blocks` from `first` on dirty, in one segment. The caller fills them.
-  Segment& add_blocks(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
-                      SpaceReservation* reservation);
+  std::span<std::byte> add_blocks(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
+                                  SpaceReservation* reservation);
   void add_buffer(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
                   block::Buffer buffer, SpaceReservation* reservation);
   // Adds unchanged data, which writeback moves to new blocks. Uses all of the reservation.
   void add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
                      SpaceReservation& reservation);
+  // Gives the dirty segment that starts at `first` its reservation, if it still lacks one and the
+  // reservation covers it.
+  static void attach(InodeState& inode, std::uint64_t first, SpaceReservation& reservation);
 
   // --- Dropping blocks
   void truncate(InodeState& inode, std::uint64_t new_size);  // committed extents are hidden at once
@@ -84,11 +89,16 @@ class WriteBuffer {
   // hides them. Returns how many it made dirty; if `reserved`, the caller reserves as many.
   std::uint64_t redirty(InodeState& inode, const Segment& from, std::uint64_t first,
                         std::uint64_t end, bool reserved);
+  // The oldest write set has withheld data. The later ones then commit nothing from `end_block` on,
+  // no size above `max_size`, and no truncate.
+  static void hold_back_later_sets(InodeState& inode, std::uint64_t end_block,
+                                   std::uint64_t max_size);
   void end_write_set(const InodeRef& inode, const WriteSet& oldest);
+  void abort_write_set(const InodeRef& inode, const WriteSet& oldest);  // it has committed nothing
 
  private:
   void list(const InodeRef& inode);
-  void count_added(FileData& data, std::uint64_t blocks);
+  void count_added(BufferedData& data, std::uint64_t blocks);
   void set_fresh(InodeState& inode, Segment& segment, std::uint32_t blocks);
   void count_removed(std::uint64_t blocks);
   void extend(InodeState& inode, Segment& segment, std::uint64_t blocks,

@@ -26,7 +26,7 @@ std::optional<meta::Extent> only_extent(const InodeState& inode) {
   if (!inode.is_regular() || inode.gone || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
   if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
   if (const FileData* data = inode.data.get())
-    if (!data->dirty.empty() || !data->sets.empty() || data->truncate.void_from() != kNoCut ||
+    if (!data->buffered.empty() || data->truncate.void_from() != kNoCut ||
         data->copies.whole_blocks() > 0)
       return {};
   const MapRun run = published_at(inode, 0, blocks);
@@ -45,18 +45,18 @@ std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
 }
 
 // Skips a block that is dirty again, because the copy would be stale after the next commit.
-bool copy_block(FileData& data, WriteSet& set, std::uint64_t block) {
+bool copy_block(FileData& data, const WriteSet& set, std::uint64_t block) {
   const Segment* segment = find_segment(set.segments, block);
-  if (!segment || find_segment(data.dirty, block)) return false;
+  if (!segment || find_segment(data.buffered.dirty(), block)) return false;
   data.copies.keep_edge(block, segment->at(block));
   return true;
 }
 
 }  // namespace
 
-void ReadCache::keep_edges(const InodeRef& inode, WriteSet& set) {
+void ReadCache::keep_edges(const InodeRef& inode, const WriteSet& set) {
   FileData& data = *inode->data;
-  if (data.sets.back().get() != &set || (is_open_ && !is_open_(inode->ino))) return;
+  if (&data.buffered.sets().back() != &set || (is_open_ && !is_open_(inode->ino))) return;
   const std::uint64_t last = inode->size >> kBlockShift;
   const bool head = copy_block(data, set, 0);
   const bool tail = last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last);
@@ -109,7 +109,7 @@ void ReadCache::track(const InodeRef& inode) {
     if (!oldest || oldest == inode || !oldest->data) continue;
     oldest->data->copies.tracked_ = false;
     oldest->data->copies.invalidate();
-    if (oldest->data->idle()) oldest->data.reset();
+    FileData::free_if_idle(*oldest);
   }
 }
 

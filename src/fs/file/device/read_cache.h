@@ -22,7 +22,7 @@ class ReadCache {
       : io_(io), is_open_(std::move(is_open)) {}
 
   // Copies the file's first and last block from a write set that is about to end.
-  void keep_edges(const InodeRef& inode, WriteSet& set);
+  void keep_edges(const InodeRef& inode, const WriteSet& set);
 
   // How many files to read together with this one, including it; 0 if it is large or in memory.
   std::size_t readahead_window(const InodeState& inode) const;

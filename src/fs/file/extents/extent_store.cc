@@ -125,8 +125,8 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
   const bool times_due =
-      inode.attrs_dirty &&
-      (commit.min_times_age == Nanos(0) || data.times_since + commit.min_times_age <= rt::now());
+      inode.attrs_dirty && (commit.min_times_age == Nanos(0) ||
+                            data.buffered.times_since() + commit.min_times_age <= rt::now());
   if (update.finish(commit.size, commit.truncate || times_due)) fragmented_.note_commit(inode);
   data.extents.committing_ = false;
 }

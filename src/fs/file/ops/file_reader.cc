@@ -61,7 +61,7 @@ bool FileReader::read_from_memory(const InodeState& inode, std::uint64_t offset,
   const FileData& data = *inode.data;
   const std::uint64_t end = blocks_of(offset + size), cached_end = data.copies.whole_blocks();
   for (std::uint64_t b = offset >> kBlockShift; b < end;) {
-    FileData::MemoryRun memory = data.memory_at(b, end);
+    BufferedData::MemoryRun memory = data.buffered.memory_at(b, end);
     if (!memory.data) {
       const MapRun run = published_at(inode, b, b + memory.blocks);
       memory.blocks = run.blocks;
@@ -89,7 +89,7 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
   std::vector<BlockIo::Read> reads;
   for (std::uint64_t b = first; b < end;) {
     std::byte* to = into + ((b - first) << kBlockShift);
-    const auto memory = inode.data->memory_at(b, end);
+    const auto memory = inode.data->buffered.memory_at(b, end);
     if (memory.data) {
       std::memcpy(to, memory.data, memory.blocks << kBlockShift);
       b += memory.blocks;
@@ -117,7 +117,7 @@ std::uint64_t FileReader::used_blocks(const InodeState& inode) {
   const FileData* data = inode.data.get();
   const bool external = inode.rec.external_extents;
   if (!inode.extents_loaded || (external && !data)) return blocks_of(inode.size);  // an estimate
-  const std::uint64_t end = void_block(inode), delayed = data ? data->fresh_blocks : 0;
+  const std::uint64_t end = void_block(inode), delayed = data ? data->buffered.fresh_blocks() : 0;
   if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
   return data->extents.external_blocks() + delayed;
 }

@@ -54,7 +54,7 @@ std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
   const std::uint64_t block = inode.size >> kBlockShift;
   if (to <= inode.size || inode.size % kBlockBytes == 0 || (block >= first && block < end))
     return std::nullopt;
-  if (find_segment(inode.data->dirty, block) ||
+  if (inode.data->buffered.is_dirty(block) ||
       placed_at(inode, block, block + 1).kind != MapRun::Kind::kData)
     return std::nullopt;
   return block;
@@ -64,7 +64,7 @@ std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
 std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
   const auto missing = [&](std::uint64_t block) {
     if (block << kBlockShift >= inode.size || read_blocks.contains(block)) return false;
-    if (inode.data->memory_at(block, block + 1).data || inode.data->copies.find(block))
+    if (inode.data->buffered.memory_at(block, block + 1).data || inode.data->copies.find(block))
       return false;
     return published_at(inode, block, block + 1).kind == MapRun::Kind::kData;
   };
@@ -78,7 +78,7 @@ std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
 void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) const {
   std::size_t copied = 0;
   if (const std::uint64_t start = block << kBlockShift; start < inode.size) {
-    const std::byte* old = inode.data->memory_at(block, block + 1, false).data;
+    const std::byte* old = inode.data->buffered.memory_at(block, block + 1, false).data;
     if (!old)
       old = read_blocks.contains(block) ? read_blocks.at(block).data()
                                         : inode.data->copies.find(block);
@@ -112,7 +112,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   inode->size = std::max(inode->size, plan.to);
   buffer_.touch(inode);
-  if (data->dirty_blocks * kBlockBytes >= kStreamingBytes) scheduler_.expedite(inode);
+  if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) scheduler_.expedite(inode);
   return offset;
 }
 
@@ -178,8 +178,8 @@ std::size_t far_extents(const InodeState& inode) {
     for (auto it = segments.lower_bound(kFarBlock); it != segments.end(); ++it)
       count += it->second.blocks;
   };
-  add(inode.data->dirty);
-  for (const auto& set : inode.data->sets) add(set->segments);
+  add(inode.data->buffered.dirty());
+  for (const WriteSet& set : inode.data->buffered.sets()) add(set.segments);
   return count;
 }
 
@@ -225,11 +225,11 @@ std::uint64_t FileWriter::blocks_to_reserve(const InodeState& inode, std::uint64
                                             std::uint64_t end) const {
   std::uint64_t blocks = 0;
   for (std::uint64_t b = first; b < end;) {
-    if (const Segment* segment = find_segment(inode.data->dirty, b)) {
+    if (const Segment* segment = find_segment(inode.data->buffered.dirty(), b)) {
       b = segment->end();
       continue;
     }
-    const MapRun target = policy_.target(inode, b, next_segment(inode.data->dirty, b, end));
+    const MapRun target = policy_.target(inode, b, inode.data->buffered.next_dirty(b, end));
     if (target.kind == MapRun::Kind::kHole) blocks += target.blocks;
     b += target.blocks;
   }
@@ -285,8 +285,8 @@ void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
   if (!plan.old_tail) return;
   const std::uint64_t block = *plan.old_tail;
   const MapRun target = policy_.target(inode, block, block + 1);
-  Segment& segment = buffer_.add_blocks(inode, block, 1, plan.reservation_for(target));
-  plan.copy_old_content(block, segment.at(block));
+  const auto dirty = buffer_.add_blocks(inode, block, 1, plan.reservation_for(target));
+  plan.copy_old_content(block, dirty.data());
   inode.data->copies.invalidate(block, block + 1);
 }
 
@@ -297,8 +297,8 @@ bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buff
   const std::uint64_t blocks = plan.end - plan.first;
   if (plan.starts_in_block() || (plan.ends_in_block() && plan.to < inode.size)) return false;
   if (blocks > kSegmentBlocks || 2 * blocks < buffer.size() >> kBlockShift) return false;
-  if (find_segment(data.dirty, plan.first) ||
-      next_segment(data.dirty, plan.first, plan.end) < plan.end)
+  if (data.buffered.is_dirty(plan.first) ||
+      data.buffered.next_dirty(plan.first, plan.end) < plan.end)
     return false;
   const MapRun target = policy_.target(inode, plan.first, plan.end);
   if (target.blocks < blocks) return false;
@@ -311,20 +311,20 @@ bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buff
 void FileWriter::copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes) {
   FileData& data = *inode.data;
   for (std::uint64_t b = plan.first; b < plan.end;) {
-    Segment* segment = find_segment(data.dirty, b);
-    if (!segment) {
-      const MapRun target = policy_.target(inode, b, next_segment(data.dirty, b, plan.end));
-      segment = &buffer_.add_blocks(inode, b, target.blocks, plan.reservation_for(target));
-      const std::uint64_t last = segment->end() - 1;
+    std::span<std::byte> dirty = data.buffered.writable(b);
+    if (dirty.empty()) {
+      const MapRun target = policy_.target(inode, b, data.buffered.next_dirty(b, plan.end));
+      dirty = buffer_.add_blocks(inode, b, target.blocks, plan.reservation_for(target));
+      const std::uint64_t last = b + (dirty.size() >> kBlockShift) - 1;
       const bool head = b == plan.first && plan.starts_in_block();
       const bool tail = last == plan.end - 1 && plan.ends_in_block();
-      if (head) plan.copy_old_content(b, segment->at(b));
-      if (tail && !(head && last == b)) plan.copy_old_content(last, segment->at(last));
+      if (head) plan.copy_old_content(b, dirty.data());
+      if (tail && !(head && last == b)) plan.copy_old_content(last, dirty.last(kBlockBytes).data());
     }
     const std::uint64_t from = std::max(plan.from, b << kBlockShift);
-    const std::uint64_t to = std::min(plan.to, segment->end() << kBlockShift);
-    std::memcpy(segment->at(b) + from % kBlockBytes, bytes.data() + (from - plan.from), to - from);
-    b = segment->end();
+    const std::uint64_t to = std::min(plan.to, (b << kBlockShift) + dirty.size());
+    std::memcpy(dirty.data() + from % kBlockBytes, bytes.data() + (from - plan.from), to - from);
+    b += dirty.size() >> kBlockShift;
   }
   data.copies.invalidate(plan.first, plan.end);
 }

@@ -12,7 +12,8 @@ namespace {
 block::DeviceRange next_to_move(const InodeState& inode, std::uint64_t& cursor, std::uint64_t end,
                                 const FileIo::Which& which) {
   while (cursor < end) {
-    const auto memory = inode.data->memory_at(cursor, std::min(end, cursor + kSegmentBlocks));
+    const auto memory =
+        inode.data->buffered.memory_at(cursor, std::min(end, cursor + kSegmentBlocks));
     if (memory.data) {
       cursor += memory.blocks;
       continue;

@@ -8,7 +8,7 @@ namespace etcfs::fs {
 namespace {
 
 // Both return the device block that follows the location of file block `block`, or 0.
-std::uint64_t block_after(WriteSet& set, std::uint64_t block) {
+std::uint64_t block_after(const WriteSet& set, std::uint64_t block) {
   const Segment* segment = find_segment(set.segments, block);
   if (!segment) return 0;
   const std::uint64_t offset = block - segment->first;
@@ -18,10 +18,11 @@ std::uint64_t block_after(WriteSet& set, std::uint64_t block) {
   return 0;
 }
 
-std::uint64_t block_after(const InodeState& inode, WriteSet& newest, std::uint64_t block) {
+std::uint64_t block_after(const InodeState& inode, const WriteSet& newest, std::uint64_t block) {
   if (const std::uint64_t next = block_after(newest, block)) return next;
-  for (auto set = inode.data->sets.rbegin(); set != inode.data->sets.rend(); ++set)
-    if (const std::uint64_t next = block_after(**set, block)) return next;
+  const auto& sets = inode.data->buffered.sets();
+  for (auto set = sets.rbegin(); set != sets.rend(); ++set)
+    if (const std::uint64_t next = block_after(*set, block)) return next;
   const MapRun run = published_at(inode, block, block + 1);
   return run.kind == MapRun::Kind::kHole ? 0 : run.device_block + 1;
 }

@@ -19,15 +19,6 @@ std::optional<std::uint64_t> first_failed(const WriteSet& set, std::uint64_t fro
   return std::nullopt;
 }
 
-// Neither later data nor a truncate may commit before the data that this set has withheld.
-void hold_back_later_sets(FileData& data, const CommitBounds& bounds) {
-  for (const auto& later : std::span(data.sets).subspan(1)) {
-    later->limit_block = std::min(later->limit_block, bounds.end_block);
-    if (bounds.tail_failed) later->most_size = std::min(later->most_size, bounds.old_size);
-  }
-  data.truncate.defer();
-}
-
 }  // namespace
 
 CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
@@ -59,7 +50,9 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   // Nothing blocks from here to the first transaction.
   const CommitBounds bounds = CommitBounds::of(*inode, set);
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);
-  if (withheld) hold_back_later_sets(data, bounds);
+  if (withheld)
+    WriteBuffer::hold_back_later_sets(*inode, bounds.end_block,
+                                      bounds.tail_failed ? bounds.old_size : UINT64_MAX);
   const bool incomplete = withheld || (data.truncate.pending() && !bounds.truncates);
   const std::uint64_t cut = bounds.truncates ? data.truncate.size() : kNoCut;
   extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
@@ -82,10 +75,8 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
 void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
   set.fail_all();
   split(*inode, set, 0);
-  inode->data->changed_since = std::min(inode->data->changed_since, set.changed_since);
-  inode->data->truncate.defer();
   cache_.keep_edges(inode, set);
-  buffer_.end_write_set(inode, set);
+  buffer_.abort_write_set(inode, set);
 }
 
 // Divides each piece into three parts: [offset, good) is returned for the commit, [good, live)

@@ -46,7 +46,7 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
 }
 
 const Segment* Writeback::first_unreserved(const InodeState& inode) const {
-  for (const auto& [first, segment] : inode.data->dirty)
+  for (const auto& [first, segment] : inode.data->buffered.dirty())
     if (policy_.lacks_reservation(inode, segment)) return &segment;
   return nullptr;
 }
@@ -65,12 +65,7 @@ Result<void> Writeback::reserve_missing(const InodeRef& inode) {
       return reserved;
     }
     space_failures_ = 0;
-    // The segment may have been truncated or extended meanwhile.
-    Segment* segment = find_segment(inode->data->dirty, first);
-    if (!segment || segment->first != first || segment->reserved || segment->blocks > blocks)
-      continue;
-    segment->reserved = true;
-    reservation.hand_over(segment->blocks);
+    WriteBuffer::attach(*inode, first, reservation);  // the segment may have changed meanwhile
   }
   return {};
 }
@@ -78,8 +73,8 @@ Result<void> Writeback::reserve_missing(const InodeRef& inode) {
 // If lost reservations cannot be replaced, the jobs that would allocate fail and stay dirty.
 void Writeback::ensure_backed(std::span<Job> jobs) {
   const auto allocates = [](const Job& job) {
-    return job.result && std::any_of(job.data->dirty.begin(), job.data->dirty.end(),
-                                     [](const auto& item) { return item.second.reserved; });
+    return job.result && std::ranges::any_of(job.data->buffered.dirty(),
+                                             [](const auto& item) { return item.second.reserved; });
   };
   Result<void> backed;
   if (!ledger_.surely_backed() && std::any_of(jobs.begin(), jobs.end(), allocates))
@@ -228,7 +223,7 @@ bool Writeback::will_overwrite(block::DeviceRange range) const {
             range.block < piece.device_block + piece.blocks)
           return true;
   for (const InodeRef& inode : buffer_.dirty_files())
-    for (const auto& [first, segment] : inode->data->dirty)
+    for (const auto& [first, segment] : inode->data->buffered.dirty())
       if (policy_.relies_on(*inode, segment, range)) return true;
   return false;
 }

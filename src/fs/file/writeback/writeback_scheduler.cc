@@ -57,7 +57,7 @@ void WritebackScheduler::background() {
     } else if (dirty.empty()) {
       work_.wait([&] { return stopped_ || !dirty.empty(); });
     } else {  // every file is too young, in another round, or being released
-      const Time due = dirty.front()->data->since + max_dirty_age_;
+      const Time due = dirty.front()->data->buffered.listed_since() + max_dirty_age_;
       work_.wait_until(under_pressure() ? soon : std::max(due, soon));
     }
   }
@@ -76,12 +76,12 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
   const Time now = rt::now();
   for (auto it = buffer_.dirty_files().begin(); it != buffer_.dirty_files().end();) {
     const InodeRef inode = *it++;
-    if (age == Age::kExpired && inode->data->since + max_dirty_age_ > now) break;
+    if (age == Age::kExpired && inode->data->buffered.listed_since() + max_dirty_age_ > now) break;
     if (inode->gone) {
       buffer_.unlist(*inode);
     } else if (can_start(*inode->data) && accept(*inode)) {
       jobs.emplace_back(inode);
-      bytes += inode->data->dirty_blocks * kBlockBytes;
+      bytes += inode->data->buffered.dirty_blocks() * kBlockBytes;
       if (bytes >= round_bytes() || jobs.size() >= Writeback::kMaxRoundFiles) break;
     }
   }
@@ -102,7 +102,8 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
     expedited_.pop_front();
     const DataUse data(inode);  // frees the FileData if only this queue has kept it
     data->expedite.queued_ = false;
-    if (data->listed && !inode->gone && can_start(*data) && pin(*inode)) jobs.emplace_back(inode);
+    if (data->buffered.listed() && !inode->gone && can_start(*data) && pin(*inode))
+      jobs.emplace_back(inode);
   }
   return jobs;
 }

@@ -1,0 +1,61 @@
+#include "fs/file/buffer/buffered_data.h"
+
+#include <algorithm>
+
+namespace etcfs::fs {
+
+const Segment* find_segment(const SegmentMap& map, std::uint64_t block) {
+  auto it = map.upper_bound(block);
+  if (it == map.begin()) return nullptr;
+  const Segment& s = std::prev(it)->second;
+  return block < s.end() ? &s : nullptr;
+}
+
+std::uint64_t BufferedData::next_dirty(std::uint64_t block, std::uint64_t end) const {
+  auto it = dirty_.upper_bound(block);
+  return it == dirty_.end() ? end : std::min(end, it->first);
+}
+
+BufferedData::MemoryRun BufferedData::memory_at(std::uint64_t block, std::uint64_t end,
+                                                bool with_dirty) const {
+  std::uint64_t bound = end;
+  // Looks into one layer; what it does not have bounds the run of the layers below.
+  const auto look = [&](const SegmentMap& map) -> const std::byte* {
+    if (map.empty()) return nullptr;
+    auto it = map.upper_bound(block);
+    if (it != map.begin()) {
+      const Segment& s = std::prev(it)->second;
+      if (block < s.end()) {
+        bound = std::min(bound, s.end());
+        return s.at(block);
+      }
+    }
+    if (it != map.end()) bound = std::min(bound, it->first);
+    return nullptr;
+  };
+  const std::byte* data = with_dirty ? look(dirty_) : nullptr;
+  for (auto it = sets_.rbegin(); !data && it != sets_.rend(); ++it) data = look(it->segments);
+  return {data, bound - block};
+}
+
+bool BufferedData::moving(std::uint64_t block, std::uint64_t& end) const {
+  bool moves = false;
+  for (const WriteSet& set : sets_) {
+    auto it = set.segments.upper_bound(block);
+    if (it != set.segments.end()) end = std::min(end, it->first);
+    if (it == set.segments.begin()) continue;
+    const Segment& s = std::prev(it)->second;
+    if (block >= s.end()) continue;
+    end = std::min(end, s.end());
+    moves = moves || s.moves;
+  }
+  return moves;
+}
+
+std::span<std::byte> BufferedData::writable(std::uint64_t block) {
+  Segment* segment = find_segment(dirty_, block);
+  if (!segment) return {};
+  return {segment->at(block), (segment->end() - block) << kBlockShift};
+}
+
+}  // namespace etcfs::fs
