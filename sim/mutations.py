@@ -148,7 +148,7 @@ MUTATIONS = [
      "    if (expires <= now) continue;\n",
      "    continue;\n"),
     ("overwritten without a mark", "src/fs/file/writeback/writeback.cc",
-     "  if (files.empty() || !options_.mark_in_place) return true;\n", "  return true;\n"),
+     "!overwritten.empty() && !host_", "false && !host_"),
     ("moved blocks free before they are published", "src/fs/file/writeback/writeback.cc",
      "    for (auto& [first, segment] : job.set->segments) {\n",
      "    for (auto& [first, segment] : job.set->segments) {\n"

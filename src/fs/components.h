@@ -64,12 +64,10 @@
 
 namespace etcfs::fs {
 
-struct Components {
+struct Components : private FileHost {
   Components(Filesystem::Deps deps, FsOptions settings)
       : d(std::move(deps)), options(std::move(settings)) {
     d.locks.set_client(lock_client);
-    io.set_pin([this](InodeState& inode) { return cache.try_pin(inode); },
-               [this](InodeState& inode) { cache.unpin(inode); });
   }
   Components(const Components&) = delete;
 
@@ -79,7 +77,13 @@ struct Components {
   // file/ comes first, because it must outlive the cached inodes.
   QuotaLedger quota{d.keys, d.guard, d.observer};
   block::GuardedDevice device{d.device, d.space};
-  FileIo io{file_io_deps()};
+  const RecordStore store{d.keys, d.stream, &quota};
+  FileIo io{{d.kv, store, d.space, device, *this, d.memory, &quota},
+            {.overwrite = d.super.overwrite,
+             .dirty_bytes = options.dirty_bytes,
+             .dirty_age = options.dirty_age,
+             .many_pieces = options.mover.many_pieces,
+             .step_changes = options.step_changes}};
 
   // lifecycle/
   Lifecycle lifecycle;
@@ -91,7 +95,6 @@ struct Components {
   MetadataCache cache{{d.stream, d.locks}};
 
   // store/
-  const RecordStore store{d.keys, d.stream, &quota};
   RecordReader reader{{d.kv, d.stream, lifecycle}};
   GuardedWriter guarded{{d.kv, d.guard, reader}};
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
@@ -202,31 +205,18 @@ struct Components {
   MountStatus status{{coherence, d.space, d.etcd, io, inode_counter, lease, cache}};
 
  private:
-  FileIo::Deps file_io_deps() {
-    return {.kv = d.kv,
-            .keys = d.keys,
-            .stream = d.stream,
-            .space = d.space,
-            .device = device,
-            .overwrite = d.super.overwrite,
-            .dirty_bytes = options.dirty_bytes,
-            .dirty_age = options.dirty_age,
-            .deadline = [this] { return d.membership.deadline(); },
-            .wall_now = [] { return wall_now(); },
-            .metadata_full = [this] { return limits.full(); },
-            .mark_in_place = [this](auto files) { return d.locks.mark_in_place(files); },
-            .is_open = [this](Ino ino) { return opens.is_open(ino); },
-            .memory = d.memory,
-            .many_pieces = options.mover.many_pieces,
-            .step_changes = options.step_changes,
-            .on_damaged_extents =
-                [this](const std::string& key, Ino ino) {
-                  damage.report(key, "missing or invalid extents", ino);
-                },
-            .observer = &quota,
-            .quota = &quota,
-            .obtain_quota = [this](VolumeId id, Amount more) { return escrow.obtain(id, more); }};
+  Time lease_end() const override { return d.membership.deadline(); }
+  bool is_open(Ino ino) const override { return opens.is_open(ino); }
+  bool metadata_is_full() const override { return limits.full(); }
+  bool try_pin(InodeState& inode) override { return cache.try_pin(inode); }
+  void unpin(InodeState& inode) override { cache.unpin(inode); }
+  void report_damaged_extents(const std::string& key, Ino ino) override {
+    damage.report(key, "missing or invalid extents", ino);
   }
+  Result<void> mark_in_place(std::span<const Ino> files) override {
+    return d.locks.mark_in_place(files);
+  }
+  Result<void> obtain_quota(VolumeId id, Amount more) override { return escrow.obtain(id, more); }
 
   // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.
   InodeRetainer::Files retainer_files() {

@@ -40,17 +40,17 @@ struct Components {
   LazyGroup fibers{"components"};
   rt::Condition work;
   FragmentedFiles fragmented{8};
-  ExtentStore extents{node.kv, records, node.space, fragmented, {.max_changes = 10}};
-  BlockIo io{node.space, node.guarded, node.stream, fibers, [this] { return node.world.deadline; }};
-  ReadCache cache{io, nullptr};
+  ExtentStore extents{node.kv, records, node.space, node, fragmented, 10};
+  BlockIo io{node.space, node.guarded, node.stream, node, fibers};
+  ReadCache cache{node, io};
   OverwritePolicy policy{node.space, meta::Overwrite::kRedirect};
-  ReservationLedger ledger{node.space, nullptr};
-  WriteBuffer buffer{ledger, work, {kMiB, [] { return WallTime{}; }}};
+  ReservationLedger ledger{node.space, node, nullptr, nullptr};
+  WriteBuffer buffer{ledger, work, kMiB, nullptr};
   BlockPlacer placer{policy, ledger};
   UncommittedWrites uncommitted{node.stream, fibers, kGiB};
   WriteSetCommitter committer{node.space, extents, buffer, ledger, cache, uncommitted};
-  Writeback writeback{node.stream, node.space, extents, policy,      ledger,
-                      buffer,      io,         cache,   uncommitted, {}};
+  Writeback writeback{node.stream, node.space, node, extents,   policy,
+                      ledger,      buffer,     io,   committer, {}};
 };
 
 void with_components(const std::function<void(Components&)>& body) {
@@ -127,8 +127,10 @@ TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
     c.make_dirty(0, 3);
     const WriteSet& set = c.place();
     c.file->size = 2 * kBlockBytes + 1;
-    ReadCache(c.io, [](Ino) { return false; }).keep_edges(c.file, set);
+    c.node.closed = {kFile};
+    c.cache.keep_edges(c.file, set);
     EXPECT_TRUE(c.data->copies.empty());
+    c.node.closed = {};
     c.cache.keep_edges(c.file, set);
     EXPECT_TRUE(c.data->copies.find(0) && c.data->copies.find(2));
     EXPECT_FALSE(c.data->copies.find(1));
@@ -263,20 +265,17 @@ TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
 
 TEST(WritebackScheduler, WritesExpiredFilesThatItCanPin) {
   with_components([](Components& c) {
-    WritebackScheduler scheduler(c.node.stream, c.buffer, c.io, c.writeback, c.work, 1s);
-    bool pinnable = true;
-    int unpins = 0;
-    scheduler.set_pin([&](InodeState&) { return pinnable; }, [&](InodeState&) { ++unpins; });
+    WritebackScheduler scheduler(c.node.stream, c.node, c.buffer, c.writeback, c.work, 1s);
     scheduler.start(c.fibers.get());
     c.make_dirty(0, 1);
     rt::sleep_for(900ms);
-    pinnable = false;
+    c.node.releasing = true;
     rt::sleep_for(1s);
     EXPECT_TRUE(needs_flush(*c.file));
-    pinnable = true;
+    c.node.releasing = false;
     rt::sleep_for(100ms);
     EXPECT_FALSE(needs_flush(*c.file));
-    EXPECT_EQ(unpins, 1);
+    EXPECT_EQ(c.node.unpins, 1);
     scheduler.stop();
     c.fibers.wait();
   });

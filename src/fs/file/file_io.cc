@@ -2,8 +2,6 @@
 // each class.
 #include "fs/file/file_io.h"
 
-#include <utility>
-
 #include "base/log.h"
 #include "fs/file/ops/fallocator.h"
 #include "fs/file/ops/relocator.h"
@@ -24,47 +22,41 @@ void log_lost_data(const InodeState& inode) {
 // Each class depends only on those declared before it. The exception is the ledger's callback: on a
 // full device, a reservation needs writeback to free blocks.
 struct FileIo::Impl {
-  explicit Impl(Deps deps) : d(std::move(deps)) {}
+  Impl(const Deps& deps, const Options& settings) : d(deps), options(settings) {}
   ~Impl() {
     fibers.kill();  // without stop(), this is a crash
     d.space.set_writer({}, {});
   }
 
   const Deps d;
+  const Options options;
+  meta::CommitStream& stream = d.store.stream;
   LazyGroup fibers{"file"};
   rt::Condition work;
-  FragmentedFiles fragmented{d.many_pieces};
-  ExtentStore extents{d.kv,
-                      {d.keys, d.stream, d.observer},
-                      d.space,
-                      fragmented,
-                      {d.step_changes, d.deadline, d.on_damaged_extents}};
-  BlockIo io{d.space, d.device, d.stream, fibers, d.deadline};
-  ReadCache cache{io, d.is_open};
+  FragmentedFiles fragmented{options.many_pieces};
+  ExtentStore extents{d.kv, d.store, d.space, d.host, fragmented, options.step_changes};
+  BlockIo io{d.space, d.device, stream, d.host, fibers};
+  ReadCache cache{d.host, io};
   FileReader reader{extents, io, cache};
-  OverwritePolicy policy{d.space, d.overwrite};
-  ReservationLedger ledger{
-      d.space,
-      [this](const SpaceAdmission::Writers& writers) { return scheduler.flush_for_space(writers); },
-      {d.quota, d.obtain_quota}};
-  WriteBuffer buffer{ledger, work, {d.dirty_bytes, d.wall_now, d.memory}};
-  UncommittedWrites uncommitted{d.stream, fibers, d.dirty_bytes / 2};
-  Writeback writeback{
-      d.stream, d.space, extents, policy,      ledger,
-      buffer,   io,      cache,   uncommitted, {(kTimesAgeFactor * d.dirty_age), d.mark_in_place}};
-  WritebackScheduler scheduler{d.stream, buffer, io, writeback, work, d.dirty_age};
-  FileWriter writer{d.space, extents,   policy,    ledger,         buffer,
-                    reader,  writeback, scheduler, d.metadata_full};
-  Fallocator fallocator{d.stream, extents, ledger, buffer, writeback, writer};
+  OverwritePolicy policy{d.space, options.overwrite};
+  ReservationLedger ledger{d.space, d.host, d.quota,
+                           [this](const SpaceAdmission::Writers& writers) {
+                             return scheduler.flush_for_space(writers);
+                           }};
+  WriteBuffer buffer{ledger, work, options.dirty_bytes, d.memory};
+  UncommittedWrites uncommitted{stream, fibers, options.dirty_bytes / 2};
+  WriteSetCommitter committer{d.space, extents, buffer, ledger, cache, uncommitted};
+  Writeback writeback{stream, d.space, d.host, extents,   policy,
+                      ledger, buffer,  io,     committer, (kTimesAgeFactor * options.dirty_age)};
+  WritebackScheduler scheduler{stream, d.host, buffer, writeback, work, options.dirty_age};
+  FileWriter writer{d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler};
+  Fallocator fallocator{stream, extents, ledger, buffer, writeback, writer};
   Relocator relocator{d.space, extents, fragmented, ledger, buffer, io, reader, writeback};
 };
 
-FileIo::FileIo(Deps deps) : impl_(std::make_unique<Impl>(std::move(deps))) {}
+FileIo::FileIo(const Deps& deps, const Options& options)
+    : impl_(std::make_unique<Impl>(deps, options)) {}
 FileIo::~FileIo() = default;
-
-void FileIo::set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin) {
-  impl_->scheduler.set_pin(std::move(pin), std::move(unpin));
-}
 
 void FileIo::start() {
   Impl& s = *impl_;
@@ -166,7 +158,7 @@ void FileIo::wait_for_writeback() {
 
 Result<Extents> FileIo::committed_extents(const InodeRef& inode) {
   ETCFS_CHECK(flush(inode));
-  ETCFS_CHECK(impl_->d.stream.sync());
+  ETCFS_CHECK(impl_->stream.sync());
   ETCFS_CHECK(impl_->extents.load(inode));
   return published(*inode);
 }
@@ -196,7 +188,7 @@ std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take
 // --- Eviction and deletion
 
 void FileIo::discard_unwritten(InodeState& inode) {
-  if (impl_->d.stream.fenced())
+  if (impl_->stream.fenced())
     impl_->uncommitted.add_dirty(inode);
   else
     log_lost_data(inode);
@@ -218,7 +210,7 @@ void FileIo::drop(InodeState& inode) {
   ExtentStore::unload(inode);
   if (!inode.data) return;
   FileData& data = *inode.data;
-  if (!data.buffered.dirty().empty() && !impl_->d.stream.fenced()) {
+  if (!data.buffered.dirty().empty() && !impl_->stream.fenced()) {
     ETCFS_ASSERT(data.errors.consecutive() > 0 ||
                  data.errors.has_unreported());  // only data that cannot be written may be lost
     log_lost_data(inode);

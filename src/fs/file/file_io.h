@@ -20,6 +20,7 @@
 #include "block/device.h"
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
+#include "fs/file/file_host.h"
 #include "fs/quota/quota_ledger.h"
 #include "fs/store/transaction.h"
 #include "fs/types.h"
@@ -38,29 +39,21 @@ class FileIo {
  public:
   struct Deps {
     meta::Kv& kv;
-    const meta::Keys& keys;
-    meta::CommitStream& stream;
+    RecordStore store;
     block::Space& space;
     block::GuardedDevice& device;
-    meta::Overwrite overwrite;
-    std::uint64_t dirty_bytes;       // bound over all files
-    Nanos dirty_age;                 // background write-back begins at this age
-    std::function<Time()> deadline;  // of membership: until then nobody can have fenced this node
-    std::function<WallTime()> wall_now;
-    std::function<bool()> metadata_full;  // then nothing is written that needs another record
-    // Must have answered well before these files are written to in place; blocks. Null: nobody need
-    // know.
-    std::function<Result<void>(std::span<const Ino>)> mark_in_place;
-    std::function<bool(Ino)> is_open;  // on this node; null: all are
-    MemoryFile* memory = nullptr;      // for what is not published; null: it ends with this process
-    std::size_t many_pieces = 8;       // from so many on take_noted() may name a file
-    std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
-    std::function<void(const std::string& key, Ino)> on_damaged_extents;  // may be null
-    RecordObserver* observer = nullptr;                                   // of its transactions
-    QuotaLedger* quota = nullptr;                                // null: no volume has a limit
-    std::function<Result<void>(VolumeId, Amount)> obtain_quota;  // see QuotaEscrow
+    FileHost& host;
+    MemoryFile* memory = nullptr;  // for what is not published; null: it ends with this process
+    QuotaLedger* quota = nullptr;  // null: no volume has a limit
   };
-  explicit FileIo(Deps deps);
+  struct Options {
+    meta::Overwrite overwrite;
+    std::uint64_t dirty_bytes;            // bound over all files
+    Nanos dirty_age;                      // background write-back begins at this age
+    std::size_t many_pieces = 8;          // from so many on take_noted() may name a file
+    std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
+  };
+  FileIo(const Deps& deps, const Options& options);
   ~FileIo();
   void start();  // the background write-back fiber
   void stop();   // after sync_all(); blocks
@@ -150,9 +143,6 @@ class FileIo {
   std::uint64_t dirty_bytes() const;
   // Something else about the inode has changed than its bytes: brings the memory file up to date.
   void keep(const InodeState& inode);
-  // Called before background write-back touches a file, to pin its family; false = leave it alone
-  // (it is being released, which flushes it itself). Set once by the filesystem.
-  void set_pin(std::function<bool(InodeState&)> pin, std::function<void(InodeState&)> unpin);
 
  private:
   struct Impl;

@@ -686,12 +686,11 @@ TEST_P(EachMode, WriterOfAReleasedFamilyMakesItsOwnRoom) {
   on_node(
       w,
       [&](Node& n) {
-        auto released = std::make_shared<bool>(true);
-        n.io.set_pin([released](InodeState&) { return !*released; }, [](InodeState&) {});
+        n.releasing = true;
         auto f = n.create(kIno);
         for (std::uint64_t k = 0; k < 20; ++k) n.write(f, k * 40'000, Bytes(40'000, std::byte{1}));
         EXPECT_EQ(f->size, 800'000u);
-        *released = false;
+        n.releasing = false;
       },
       128 * kKiB);
 }

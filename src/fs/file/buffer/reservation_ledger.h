@@ -13,6 +13,7 @@
 #include "base/assert.h"
 #include "block/space.h"
 #include "fs/file/file_data.h"
+#include "fs/file/file_host.h"
 #include "fs/file/space_admission.h"
 #include "fs/quota/quota_ledger.h"
 
@@ -48,13 +49,9 @@ class ReservationLedger {
   };
 
   // Without a quota, no volume has a limit.
-  struct Quota {
-    QuotaLedger* ledger;
-    std::function<Result<void>(VolumeId, Amount)> obtain;  // see QuotaEscrow
-  };
-
-  ReservationLedger(block::Space& space, SpaceAdmission::Flush flush, Quota quota = {})
-      : space_(space), admission_(space, std::move(flush)), quota_(std::move(quota)) {}
+  ReservationLedger(block::Space& space, FileHost& host, QuotaLedger* quota,
+                    SpaceAdmission::Flush flush)
+      : space_(space), host_(host), quota_(quota), admission_(space, std::move(flush)) {}
 
   // What a change needs that fills holes with so many blocks, and splits so many extents. Only the
   // writeback knows the number of new extents, so they are not charged before it.
@@ -65,23 +62,23 @@ class ReservationLedger {
   // Whether the file's volume has room. The caller charges the blocks before it waits again. The
   // data of a previous process has been admitted already, and a removed volume accepts overwrites.
   bool within_quota(const InodeState& inode, Amount more) const {
-    if (!quota_.ledger || more == Amount{}) return true;
-    return quota_.ledger->fits(inode.rec.volume, more) || space_.resuming() ||
-           (more.blocks == 0 && quota_.ledger->is_removed(inode.rec.volume));
+    if (!quota_ || more == Amount{}) return true;
+    return quota_->fits(inode.rec.volume, more) || space_.resuming() ||
+           (more.blocks == 0 && quota_->is_removed(inode.rec.volume));
   }
   bool admits_mapped_overwrite(const InodeState& inode) const {
-    return !quota_.ledger || quota_.ledger->admits_mapped_overwrite(inode.rec.volume);
+    return !quota_ || quota_->admits_mapped_overwrite(inode.rec.volume);
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
-    return quota_.obtain(inode.rec.volume, more);
+    return host_.obtain_quota(inode.rec.volume, more);
   }
   // The file's next writeback will free blocks and extents.
   void expect_truncate(const InodeState& inode) const {
-    if (quota_.ledger) quota_.ledger->expect_free(inode.rec.volume, {.blocks = 1, .metadata = 1});
+    if (quota_) quota_->expect_free(inode.rec.volume, {.blocks = 1, .metadata = 1});
   }
   // Counts blocks that the file has accepted and that have no extent yet, or takes them back.
   void charge_quota(const InodeState& inode, std::int64_t blocks) const {
-    if (quota_.ledger) quota_.ledger->add_delayed(inode.rec.volume, blocks);
+    if (quota_) quota_->add_delayed(inode.rec.volume, blocks);
   }
 
   // For a write or fallocate, the only operations that grow a file. Replaces the reservation: two
@@ -137,8 +134,9 @@ class ReservationLedger {
   }
 
   block::Space& space_;
+  FileHost& host_;
+  QuotaLedger* const quota_;
   SpaceAdmission admission_;
-  const Quota quota_;
 };
 
 using SpaceReservation = ReservationLedger::Reservation;

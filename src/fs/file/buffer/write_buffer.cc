@@ -5,6 +5,7 @@
 #include <iterator>
 
 #include "fs/legacy.h"
+#include "fs/lifecycle/lifecycle.h"
 
 namespace etcfs::fs {
 namespace {
@@ -87,7 +88,7 @@ void WriteBuffer::unlist(InodeState& inode) {
 
 void WriteBuffer::touch(const InodeRef& inode) {
   BufferedData& data = inode->data->buffered;
-  inode->rec.mtime = inode->rec.ctime = options_.wall_now();
+  inode->rec.mtime = inode->rec.ctime = wall_now();
   if (!std::exchange(inode->attrs_dirty, true)) data.times_since_ = rt::now();
   if (data.changed_since_ == Time::max()) data.changed_since_ = rt::now();
   list(inode);
@@ -123,7 +124,7 @@ bool WriteBuffer::has_pending_truncate() const {
 // --- Journal
 
 void WriteBuffer::journal(const InodeState& inode) const {
-  if (!options_.journal || !inode.data) return;
+  if (!journal_ || !inode.data) return;
   if (!needs_flush(inode)) return inode.data->buffered.journaled_.drop();
   const LegacyFile file{.ino = inode.ino,
                         .size = inode.size,
@@ -131,23 +132,22 @@ void WriteBuffer::journal(const InodeState& inode) const {
                         .mtime = inode.rec.mtime,
                         .ctime = inode.rec.ctime,
                         .mode = inode.rec.mode};
-  inode.data->buffered.journaled_.put(options_.journal, MemoryFile::Table::kFiles, record_of(file));
+  inode.data->buffered.journaled_.put(journal_, MemoryFile::Table::kFiles, record_of(file));
 }
 
 // Records the segment as the newest version of its blocks.
 void WriteBuffer::journal_newest(const InodeState& inode, Segment& segment) {
-  if (!options_.journal) return;
+  if (!journal_) return;
   segment.ino = inode.ino;
   segment.order = ++last_order_;
-  if (!options_.journal->has(segment.buffer.data()))
-    return options_.journal->give_up("the bytes of files");
+  if (!journal_->has(segment.buffer.data())) return journal_->give_up("the bytes of files");
   journal_segment(segment);
 }
 
 void WriteBuffer::journal_segment(Segment& segment) const {
   const LegacySegment record{segment.ino, segment.first, segment.blocks,
-                             options_.journal->position(segment.buffer.data()), segment.order};
-  segment.kept.put(options_.journal, MemoryFile::Table::kSegments, record_of(record));
+                             journal_->position(segment.buffer.data()), segment.order};
+  segment.kept.put(journal_, MemoryFile::Table::kSegments, record_of(record));
 }
 
 // --- Adding blocks
@@ -382,7 +382,7 @@ void WriteBuffer::end_write_set(const InodeRef& inode, const WriteSet& oldest) {
     unlist(*inode);
   }
   journal(*inode);
-  if (options_.journal) options_.journal->commit();  // frees the set's buffers
+  if (journal_) journal_->commit();  // frees the set's buffers
 }
 
 }  // namespace etcfs::fs

@@ -12,7 +12,6 @@
 #include <list>
 #include <set>
 #include <span>
-#include <utility>
 
 #include "fs/file/buffer/reservation_ledger.h"
 #include "fs/file/file_data.h"
@@ -30,19 +29,15 @@ inline bool needs_flush(const InodeState& inode) {
 
 class WriteBuffer {
  public:
-  struct Options {
-    std::uint64_t limit_bytes = 0;
-    std::function<WallTime()> wall_now;
-    MemoryFile* journal = nullptr;  // may be null
-  };
-
   // `work` is notified when the first file becomes dirty, and when the buffer becomes half full.
-  WriteBuffer(ReservationLedger& ledger, rt::Condition& work, Options options)
-      : ledger_(ledger), work_(work), options_(std::move(options)) {}
+  // `journal` may be null.
+  WriteBuffer(ReservationLedger& ledger, rt::Condition& work, std::uint64_t limit_bytes,
+              MemoryFile* journal)
+      : ledger_(ledger), work_(work), limit_bytes_(limit_bytes), journal_(journal) {}
 
   // --- All files
   std::uint64_t bytes() const { return blocks_ * kBlockBytes; }  // including write sets
-  std::uint64_t limit_bytes() const { return options_.limit_bytes; }
+  std::uint64_t limit_bytes() const { return limit_bytes_; }
   bool half_full() const { return 2 * bytes() > limit_bytes(); }
   bool has_room(std::size_t more) const { return blocks_ == 0 || bytes() + more <= limit_bytes(); }
   // Waits until the buffer has shrunk or done() holds. Returns false on timeout.
@@ -111,7 +106,8 @@ class WriteBuffer {
 
   ReservationLedger& ledger_;
   rt::Condition& work_;
-  const Options options_;
+  const std::uint64_t limit_bytes_;
+  MemoryFile* const journal_;
   std::list<InodeRef> dirty_files_;
   std::set<const WriteSet*> write_sets_;
   std::uint64_t blocks_ = 0;

@@ -89,11 +89,11 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
   const std::uint64_t first = adjacent.front().block;
   // After the lease, another node may have taken over the file. No other node uses new blocks.
   const bool needs_lease =
-      lease_end_ && std::any_of(adjacent.begin(), adjacent.end(),
-                                [](const Write& write) { return write.in_place; });
+      std::ranges::any_of(adjacent, [](const Write& write) { return write.in_place; });
   for (unsigned attempt = 1;;) {
-    while (needs_lease && lease_expired() && !stream_.fenced()) rt::sleep_for(kLeasePollInterval);
-    const Time not_after = needs_lease ? lease_end_() : Time::max();
+    while (needs_lease && host_.lease_expired() && !stream_.fenced())
+      rt::sleep_for(kLeasePollInterval);
+    const Time not_after = needs_lease ? host_.lease_end() : Time::max();
     const auto written =
         device_.write(first, buffers, {.not_after = not_after, .durable = durable});
     if (written) return true;

@@ -5,10 +5,10 @@
 #include <cstdint>
 #include <functional>
 #include <span>
-#include <utility>
 #include <vector>
 
 #include "block/space.h"
+#include "fs/file/file_host.h"
 #include "fs/lifecycle/fanout.h"
 
 namespace etcfs::fs {
@@ -27,20 +27,14 @@ class BlockIo {
   };
   enum class Durability { kDurable, kNeedsFlush };
 
-  // `lease_end` may be null.
   BlockIo(block::Space& space, block::GuardedDevice& device, const meta::CommitStream& stream,
-          LazyGroup& fibers, std::function<Time()> lease_end)
-      : space_(space),
-        device_(device),
-        stream_(stream),
-        fibers_(fibers),
-        lease_end_(std::move(lease_end)) {}
+          const FileHost& host, LazyGroup& fibers)
+      : space_(space), device_(device), stream_(stream), host_(host), fibers_(fibers) {}
 
   // Keeps freed blocks from being reused. Hold it from the extent lookup to the end of the request.
   [[nodiscard]] block::Space::ReadGuard prevent_reuse() const {
     return block::Space::ReadGuard(space_);
   }
-  bool lease_expired() const { return lease_end_ && rt::now() >= lease_end_(); }
   unsigned consecutive_failures() const { return consecutive_failures_; }  // of write()
   std::uint64_t failed_flushes() const { return device_.failed_flushes(); }
 
@@ -60,8 +54,8 @@ class BlockIo {
   block::Space& space_;
   block::GuardedDevice& device_;
   const meta::CommitStream& stream_;
+  const FileHost& host_;
   LazyGroup& fibers_;
-  const std::function<Time()> lease_end_;
   unsigned consecutive_failures_ = 0;
 };
 

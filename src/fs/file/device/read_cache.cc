@@ -56,7 +56,7 @@ bool copy_block(FileData& data, const WriteSet& set, std::uint64_t block) {
 
 void ReadCache::keep_edges(const InodeRef& inode, const WriteSet& set) {
   FileData& data = *inode->data;
-  if (&data.buffered.sets().back() != &set || (is_open_ && !is_open_(inode->ino))) return;
+  if (&data.buffered.sets().back() != &set || !host_.is_open(inode->ino)) return;
   const std::uint64_t last = inode->size >> kBlockShift;
   const bool head = copy_block(data, set, 0);
   const bool tail = last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last);

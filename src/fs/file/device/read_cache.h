@@ -5,10 +5,8 @@
 
 #include <cstddef>
 #include <deque>
-#include <functional>
 #include <memory>
 #include <span>
-#include <utility>
 
 #include "fs/file/device/block_io.h"
 #include "fs/file/file_data.h"
@@ -17,9 +15,7 @@ namespace etcfs::fs {
 
 class ReadCache {
  public:
-  // If `is_open` is null, every file counts as open.
-  ReadCache(BlockIo& io, std::function<bool(Ino)> is_open)
-      : io_(io), is_open_(std::move(is_open)) {}
+  ReadCache(const FileHost& host, BlockIo& io) : host_(host), io_(io) {}
 
   // Copies the file's first and last block from a write set that is about to end.
   void keep_edges(const InodeRef& inode, const WriteSet& set);
@@ -36,8 +32,8 @@ class ReadCache {
   void adapt_window(std::size_t files);
   void track(const InodeRef& inode);
 
+  const FileHost& host_;
   BlockIo& io_;
-  const std::function<bool(Ino)> is_open_;
   std::deque<std::weak_ptr<InodeState>> cached_files_;  // oldest first
   std::size_t window_ = kMinWindow;
   std::size_t files_read_ = 0, hits_ = 0;  // of the last readahead

@@ -38,7 +38,7 @@ Result<meta::RangeReply> ExtentStore::read(const meta::RangeOp& op, Revision at)
 
 Reason ExtentStore::report_damage(const std::string& key, Ino ino) const {
   // Without a lease, the records may be those of another node's later changes.
-  if (options_.on_damage && rt::now() < options_.lease_end()) options_.on_damage(key, ino);
+  if (!host_.lease_expired()) host_.report_damaged_extents(key, ino);
   return Reason::kCorrupt;
 }
 
@@ -121,7 +121,7 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
   data.extents.committing_ =
       true;  // a truncate that arrives meanwhile stays pending for the next commit
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, max_changes_);
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
   const bool times_due =
@@ -132,7 +132,7 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
 }
 
 void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kAtOnce, options_.max_changes);
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kAtOnce, max_changes_);
   update.apply(changes, inode.rec.size);
   if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
 }
@@ -166,7 +166,7 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
 void ExtentStore::shrink_for_erase(InodeState& inode) {
   const auto prefix = erasable_prefix(inode);
   if (!prefix) return;
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, options_.max_changes);
+  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, max_changes_);
   update.keep_records();  // more of them might not fit erase()
   update.truncate(std::min(inode.rec.size, *prefix << kBlockShift));
   if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);

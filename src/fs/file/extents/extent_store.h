@@ -4,15 +4,14 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
 #include <map>
 #include <span>
 #include <string>
-#include <utility>
 #include <vector>
 
 #include "block/space.h"
 #include "fs/file/file_data.h"
+#include "fs/file/file_host.h"
 #include "fs/store/transaction.h"
 #include "meta/kv.h"
 
@@ -45,11 +44,6 @@ class FragmentedFiles {
 
 class ExtentStore {
  public:
-  struct Options {
-    std::size_t max_changes = SIZE_MAX;  // of the map, in one transaction
-    std::function<Time()> lease_end;     // required with on_damage
-    std::function<void(const std::string& key, Ino)> on_damage;
-  };
   struct Commit {
     bool truncate = false;               // first applies the PendingTruncate
     std::span<const MapChange> changes;  // sorted and disjoint
@@ -57,13 +51,15 @@ class ExtentStore {
     Nanos min_times_age{0};  // younger timestamps get no transaction of their own
   };
 
-  ExtentStore(meta::Kv& kv, const RecordStore& records, block::Space& space,
-              FragmentedFiles& fragmented, Options options)
+  // `max_changes` limits the map changes of one transaction.
+  ExtentStore(meta::Kv& kv, const RecordStore& records, block::Space& space, FileHost& host,
+              FragmentedFiles& fragmented, std::size_t max_changes)
       : kv_(kv),
         records_(records),
         space_(space),
+        host_(host),
         fragmented_(fragmented),
-        options_(std::move(options)) {}
+        max_changes_(max_changes) {}
 
   // Makes published(*inode) valid. Blocks if the extents are not in memory.
   Result<void> load(const InodeRef& inode) {
@@ -105,8 +101,9 @@ class ExtentStore {
   meta::Kv& kv_;
   const RecordStore records_;
   block::Space& space_;
+  FileHost& host_;
   FragmentedFiles& fragmented_;
-  const Options options_;
+  const std::size_t max_changes_;
   bool stopped_ = false;
 };
 

@@ -6,9 +6,7 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
 #include <span>
-#include <utility>
 
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/writeback/writeback_scheduler.h"
@@ -20,20 +18,18 @@ std::size_t far_extents(const InodeState& inode);
 
 class FileWriter {
  public:
-  // `metadata_full` may be null.
-  FileWriter(block::Space& space, ExtentStore& extents, const OverwritePolicy& policy,
-             ReservationLedger& ledger, WriteBuffer& buffer, FileReader& reader,
-             Writeback& writeback, WritebackScheduler& scheduler,
-             std::function<bool()> metadata_full)
+  FileWriter(block::Space& space, const FileHost& host, ExtentStore& extents,
+             const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
+             FileReader& reader, Writeback& writeback, WritebackScheduler& scheduler)
       : space_(space),
+        host_(host),
         extents_(extents),
         policy_(policy),
         ledger_(ledger),
         buffer_(buffer),
         reader_(reader),
         writeback_(writeback),
-        scheduler_(scheduler),
-        metadata_full_(std::move(metadata_full)) {}
+        scheduler_(scheduler) {}
 
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> bytes, bool append, block::Buffer* buffer,
@@ -48,7 +44,7 @@ class FileWriter {
   Result<void> check_far_extents(const InodeRef& inode, std::uint64_t end);  // kFileTooBig
 
   // Never during the replay after a restart, whose data has been acknowledged.
-  bool metadata_full() const { return !space_.restoring() && metadata_full_ && metadata_full_(); }
+  bool metadata_full() const { return !space_.restoring() && host_.metadata_is_full(); }
 
  private:
   struct Plan;
@@ -64,6 +60,7 @@ class FileWriter {
   void copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes);
 
   block::Space& space_;
+  const FileHost& host_;
   ExtentStore& extents_;
   const OverwritePolicy& policy_;
   ReservationLedger& ledger_;
@@ -71,7 +68,6 @@ class FileWriter {
   FileReader& reader_;
   Writeback& writeback_;
   WritebackScheduler& scheduler_;
-  const std::function<bool()> metadata_full_;
 };
 
 }  // namespace etcfs::fs

@@ -126,17 +126,12 @@ BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file
     }
     if (in_place) overwritten.push_back(job.inode->ino);
   }
-  if (!mark_in_place(overwritten)) {
+  // If this node dies, the next holder of these files must know that writes may still arrive.
+  if (!overwritten.empty() && !host_.mark_in_place(overwritten)) {
     for (const BlockIo::Write& write : writes) *write.failed = write.in_place;
     std::erase_if(writes, [](const BlockIo::Write& write) { return write.in_place; });
   }
   return io_.write(std::move(writes));
-}
-
-// If this node dies, the next holder of these files must know that writes may still arrive.
-bool Writeback::mark_in_place(std::span<const Ino> files) const {
-  if (files.empty() || !options_.mark_in_place) return true;
-  return options_.mark_in_place(files).has_value();
 }
 
 void Writeback::commit(Job& job, bool data_only) {
@@ -144,8 +139,7 @@ void Writeback::commit(Job& job, bool data_only) {
   job.result = committer_.wait_for_room();
   if (job.result) job.result = stream_.wait_room();
   if (!job.result) return committer_.abort(job.inode, set);
-  job.result =
-      committer_.commit(job.inode, set, data_only ? options_.data_only_times_age : Nanos(0));
+  job.result = committer_.commit(job.inode, set, data_only ? data_only_times_age_ : Nanos(0));
 }
 
 // --- Flush

@@ -3,10 +3,8 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
 #include <set>
 #include <span>
-#include <utility>
 #include <vector>
 
 #include "fs/file/writeback/block_placer.h"
@@ -18,10 +16,6 @@ class Writeback {
  public:
   static constexpr std::size_t kMaxRoundFiles = 2000;
 
-  struct Options {
-    Nanos data_only_times_age{0};  // a data-only round commits timestamps from this age on
-    std::function<Result<void>(std::span<const Ino>)> mark_in_place;  // see FileIo::Deps
-  };
   // One file in one round. The constructor blocks while another round writes the file.
   struct Job {
     explicit Job(const InodeRef& file) : inode(file), data(file), turn(data->turns) {}
@@ -32,19 +26,21 @@ class Writeback {
     Result<void> result;
   };
 
-  Writeback(meta::CommitStream& stream, block::Space& space, ExtentStore& extents,
+  // A data-only round commits timestamps only from `data_only_times_age` on.
+  Writeback(meta::CommitStream& stream, block::Space& space, FileHost& host, ExtentStore& extents,
             const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
-            BlockIo& io, ReadCache& cache, UncommittedWrites& uncommitted, Options options)
+            BlockIo& io, WriteSetCommitter& committer, Nanos data_only_times_age)
       : stream_(stream),
         space_(space),
+        host_(host),
         extents_(extents),
         policy_(policy),
         ledger_(ledger),
         buffer_(buffer),
         io_(io),
         placer_(policy, ledger),
-        committer_(space, extents, buffer, ledger, cache, uncommitted),
-        options_(std::move(options)) {}
+        committer_(committer),
+        data_only_times_age_(data_only_times_age) {}
 
   // These functions block.
   void run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only);
@@ -65,19 +61,19 @@ class Writeback {
   void ensure_backed(std::span<Job> jobs);
   void begin_write_set(Job& job, std::uint64_t max_bytes);
   BlockIo::Durability write(std::span<Job> jobs, std::uint64_t max_file_bytes);
-  bool mark_in_place(std::span<const Ino> files) const;
   void commit(Job& job, bool data_only);
 
   meta::CommitStream& stream_;
   block::Space& space_;
+  FileHost& host_;
   ExtentStore& extents_;
   const OverwritePolicy& policy_;
   ReservationLedger& ledger_;
   WriteBuffer& buffer_;
   BlockIo& io_;
   BlockPlacer placer_;
-  WriteSetCommitter committer_;
-  const Options options_;
+  WriteSetCommitter& committer_;
+  const Nanos data_only_times_age_;
   std::set<std::uint64_t> running_rounds_;
   std::uint64_t next_round_ = 1;
   rt::Condition round_ended_;

@@ -92,7 +92,7 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
 }
 
 WritebackScheduler::Jobs WritebackScheduler::pin_oldest(Age age) {
-  return pick_oldest(age, [this](InodeState& inode) { return pin(inode); });
+  return pick_oldest(age, [this](InodeState& inode) { return host_.try_pin(inode); });
 }
 
 WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
@@ -102,7 +102,7 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
     expedited_.pop_front();
     const DataUse data(inode);  // frees the FileData if only this queue has kept it
     data->expedite.queued_ = false;
-    if (data->buffered.listed() && !inode->gone && can_start(*data) && pin(*inode))
+    if (data->buffered.listed() && !inode->gone && can_start(*data) && host_.try_pin(*inode))
       jobs.emplace_back(inode);
   }
   return jobs;
@@ -110,20 +110,20 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
 
 void WritebackScheduler::run_and_unpin(Jobs jobs, bool data_only) {
   const struct Pinned {
-    const WritebackScheduler& self;
+    FileHost& host;
     const Jobs& jobs;
     ~Pinned() {
-      for (const Writeback::Job& job : jobs) self.unpin(*job.inode);
+      for (const Writeback::Job& job : jobs) host.unpin(*job.inode);
     }
-  } pinned{*this, jobs};
+  } pinned{host_, jobs};
   if (!jobs.empty()) writeback_.run_round(jobs, round_bytes(), data_only);
 }
 
 // --- Writers that wait
 
 bool WritebackScheduler::is_being_released(InodeState& inode) const {
-  if (!pin(inode)) return true;
-  unpin(inode);
+  if (!host_.try_pin(inode)) return true;
+  host_.unpin(inode);
   return false;
 }
 
@@ -137,7 +137,7 @@ void WritebackScheduler::write_released_family(Family family) {
 
 Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_t bytes) {
   // Without a lease, only mapped pages are still written, and in-place writeback cannot make room.
-  const auto may_write = [&] { return buffer_.has_room(bytes) || io_.lease_expired(); };
+  const auto may_write = [&] { return buffer_.has_room(bytes) || host_.lease_expired(); };
   while (!may_write()) {
     if (stream_.fenced()) return Reason::kFenced;
     ETCFS_CHECK(writeback_.health());
@@ -184,20 +184,20 @@ Result<void> WritebackScheduler::sync_all() {
 
 Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) {
   struct Pinned {
-    const WritebackScheduler& self;
+    FileHost& host;
     std::vector<InodeRef> files;
     ~Pinned() {
-      for (const InodeRef& inode : files) self.unpin(*inode);
+      for (const InodeRef& inode : files) host.unpin(*inode);
     }
   };
   Result<void> result;
   std::vector<InodeRef> being_released;
   for (auto next = files.begin(); next != files.end();) {
-    Pinned pinned{*this, {}};
+    Pinned pinned{host_, {}};
     for (; next != files.end() && pinned.files.size() < Writeback::kMaxRoundFiles; ++next) {
       InodeState& inode = **next;
       if (!inode.gone && needs_flush(inode))
-        (pin(inode) ? pinned.files : being_released).push_back(*next);
+        (host_.try_pin(inode) ? pinned.files : being_released).push_back(*next);
     }
     const Result<void> flushed = writeback_.flush_many(pinned.files);
     if (result) result = flushed;

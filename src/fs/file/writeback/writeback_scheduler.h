@@ -8,8 +8,6 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
-#include <optional>
-#include <utility>
 #include <vector>
 
 #include "fs/file/writeback/writeback.h"
@@ -18,23 +16,16 @@ namespace etcfs::fs {
 
 class WritebackScheduler {
  public:
-  using Pin = std::function<bool(InodeState&)>;
-  using Unpin = std::function<void(InodeState&)>;
-
   // `work` is the condition that `buffer` notifies.
-  WritebackScheduler(meta::CommitStream& stream, WriteBuffer& buffer, const BlockIo& io,
+  WritebackScheduler(meta::CommitStream& stream, FileHost& host, WriteBuffer& buffer,
                      Writeback& writeback, rt::Condition& work, Nanos max_dirty_age)
       : stream_(stream),
+        host_(host),
         buffer_(buffer),
-        io_(io),
         writeback_(writeback),
         work_(work),
         max_dirty_age_(max_dirty_age) {}
 
-  void set_pin(Pin pin, Unpin unpin) {
-    pin_ = std::move(pin);
-    unpin_ = std::move(unpin);
-  }
   void start(rt::Group& fibers);
   void stop();                           // the fibers end after their current round
   void expedite(const InodeRef& inode);  // starts the file's writeback now
@@ -52,10 +43,6 @@ class WritebackScheduler {
   using Jobs = std::vector<Writeback::Job>;
   enum class Age { kExpired, kAny };
 
-  bool pin(InodeState& inode) const { return !pin_ || pin_(inode); }
-  void unpin(InodeState& inode) const {
-    if (unpin_) unpin_(inode);
-  }
   bool is_being_released(InodeState& inode) const;
   bool under_pressure() const { return buffer_.half_full() || rt::now() < expedite_until_; }
   std::uint64_t round_bytes() const;
@@ -70,13 +57,11 @@ class WritebackScheduler {
   Result<void> wait_until_clean(const InodeState& inode) const;
 
   meta::CommitStream& stream_;
+  FileHost& host_;
   WriteBuffer& buffer_;
-  const BlockIo& io_;
   Writeback& writeback_;
   rt::Condition& work_;
   const Nanos max_dirty_age_;
-  Pin pin_;
-  Unpin unpin_;
   std::deque<InodeRef> expedited_;  // the files with an ExpediteMark
   Time expedite_until_{};
   bool stopped_ = false;

@@ -1,0 +1,33 @@
+// FileHost: what the data path needs from the layers above it. Components implements it.
+#pragma once
+
+#include <span>
+#include <string>
+
+#include "base/result.h"
+#include "fs/cache/inode_state.h"
+#include "meta/schema/volumes.h"
+#include "rt/rt.h"
+
+namespace etcfs::fs {
+
+class FileHost {
+ public:
+  virtual ~FileHost() = default;
+
+  virtual Time lease_end() const = 0;  // until then, no other node can have fenced this one
+  bool lease_expired() const { return rt::now() >= lease_end(); }
+  virtual bool is_open(Ino ino) const = 0;    // on this node
+  virtual bool metadata_is_full() const = 0;  // then no write may need another record
+  // Keeps the file's lock on this node during background writeback. Fails while the lock is being
+  // released; the release then flushes the file itself.
+  virtual bool try_pin(InodeState& inode) = 0;
+  virtual void unpin(InodeState& inode) = 0;
+  virtual void report_damaged_extents(const std::string& key, Ino ino) = 0;
+
+  // These two block.
+  virtual Result<void> mark_in_place(std::span<const Ino> files) = 0;  // before a write in place
+  virtual Result<void> obtain_quota(VolumeId volume, meta::Amount more) = 0;  // see QuotaEscrow
+};
+
+}  // namespace etcfs::fs
