@@ -148,14 +148,14 @@ MUTATIONS = [
      "    if (expires <= now) continue;\n",
      "    continue;\n"),
     ("overwritten without a mark", "src/fs/file/writeback/writeback.cc",
-     "!overwritten.empty() && !host_", "false && !host_"),
+     "!overwritten.empty() && !d_.host", "false && !d_.host"),
     ("moved blocks free before they are published", "src/fs/file/writeback/writeback.cc",
      "    for (auto& [first, segment] : job.set->segments) {\n",
      "    for (auto& [first, segment] : job.set->segments) {\n"
      "      const MapRun old = published_at(*job.inode, first, segment.end());\n"
      "      if (meta::Step early; segment.relocated && old.kind == MapRun::Kind::kData) {\n"
-     "        space_.release(early, std::vector<block::DeviceRange>{{old.device_block, old.blocks}});\n"
-     "        (void)stream_.append(std::move(early));\n      }\n"),
+     "        d_.space.release(early, std::vector<block::DeviceRange>{{old.device_block, old.blocks}});\n"
+     "        (void)d_.stream.append(std::move(early));\n      }\n"),
     ("the kernel is not taught a size", "src/fs/kernel/size_refresher.cc",
      "d_.kernel.teach_size(ino, inode->size, rt::now() + kTimeout);",
      "true;"),
@@ -513,7 +513,7 @@ TENANT_MUTATIONS = [
     ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc", "plan.mapped && ", "false && ",
      "OnlyWrites"),
     ("tenant: mapped stores have no bound", "src/fs/file/ops/file_writer.cc",
-     "ledger_.admits_mapped_overwrite(inode)", "true", "MappedOverwrites"),
+     "d_.ledger.admits_mapped_overwrite(inode)", "true", "MappedOverwrites"),
     ("tenant: snapshots have no lock budget", "src/fs/volumes/lock_budget.cc", "(*view)->record().volume", "VolumeId{}",
      "LocksInAVolume"),
 ]

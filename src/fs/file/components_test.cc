@@ -40,7 +40,7 @@ struct Components {
   LazyGroup fibers{"components"};
   rt::Condition work;
   FragmentedFiles fragmented{8};
-  ExtentStore extents{node.kv, records, node.space, node, fragmented, 10};
+  ExtentStore extents{{node.kv, records, node.space, node, fragmented, 10}};
   BlockIo io{node.space, node.guarded, node.stream, node, fibers};
   ReadCache cache{node, io};
   OverwritePolicy policy{node.space, meta::Overwrite::kRedirect};
@@ -48,9 +48,9 @@ struct Components {
   WriteBuffer buffer{ledger, work, kMiB, nullptr};
   BlockPlacer placer{policy, ledger};
   UncommittedWrites uncommitted{node.stream, fibers, kGiB};
-  WriteSetCommitter committer{node.space, extents, buffer, ledger, cache, uncommitted};
-  Writeback writeback{node.stream, node.space, node, extents,   policy,
-                      ledger,      buffer,     io,   committer, {}};
+  WriteSetCommitter committer{{node.space, extents, buffer, ledger, cache, uncommitted}};
+  Writeback writeback{
+      {node.stream, node.space, node, extents, policy, ledger, buffer, io, committer, {}}};
 };
 
 void with_components(const std::function<void(Components&)>& body) {
@@ -265,7 +265,7 @@ TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
 
 TEST(WritebackScheduler, WritesExpiredFilesThatItCanPin) {
   with_components([](Components& c) {
-    WritebackScheduler scheduler(c.node.stream, c.node, c.buffer, c.writeback, c.work, 1s);
+    WritebackScheduler scheduler{{c.node.stream, c.node, c.buffer, c.writeback, c.work, 1s}};
     scheduler.start(c.fibers.get());
     c.make_dirty(0, 1);
     rt::sleep_for(900ms);

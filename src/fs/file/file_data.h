@@ -77,9 +77,8 @@ inline const Extents& published(const InodeState& inode) {
 }
 // The first block that a pending cut makes void.
 inline std::uint64_t void_block(const InodeState& inode) {
-  return inode.data && inode.data->truncate.void_from() != kNoCut
-             ? blocks_of(inode.data->truncate.void_from())
-             : UINT64_MAX;
+  const std::uint64_t offset = inode.data ? inode.data->truncate.void_from() : kNoCut;
+  return offset == kNoCut ? UINT64_MAX : blocks_of(offset);
 }
 // map_at() of the published extents, less what is cut.
 MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t end);

@@ -34,7 +34,7 @@ struct FileIo::Impl {
   LazyGroup fibers{"file"};
   rt::Condition work;
   FragmentedFiles fragmented{options.many_pieces};
-  ExtentStore extents{d.kv, d.store, d.space, d.host, fragmented, options.step_changes};
+  ExtentStore extents{{d.kv, d.store, d.space, d.host, fragmented, options.step_changes}};
   BlockIo io{d.space, d.device, stream, d.host, fibers};
   ReadCache cache{d.host, io};
   FileReader reader{extents, io, cache};
@@ -45,13 +45,14 @@ struct FileIo::Impl {
                            }};
   WriteBuffer buffer{ledger, work, options.dirty_bytes, d.memory};
   UncommittedWrites uncommitted{stream, fibers, options.dirty_bytes / 2};
-  WriteSetCommitter committer{d.space, extents, buffer, ledger, cache, uncommitted};
-  Writeback writeback{stream, d.space, d.host, extents,   policy,
-                      ledger, buffer,  io,     committer, (kTimesAgeFactor * options.dirty_age)};
-  WritebackScheduler scheduler{stream, d.host, buffer, writeback, work, options.dirty_age};
-  FileWriter writer{d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler};
-  Fallocator fallocator{stream, extents, ledger, buffer, writeback, writer};
-  Relocator relocator{d.space, extents, fragmented, ledger, buffer, io, reader, writeback};
+  WriteSetCommitter committer{{d.space, extents, buffer, ledger, cache, uncommitted}};
+  Writeback writeback{{stream, d.space, d.host, extents, policy, ledger, buffer, io, committer,
+                       (kTimesAgeFactor * options.dirty_age)}};
+  WritebackScheduler scheduler{{stream, d.host, buffer, writeback, work, options.dirty_age}};
+  FileWriter writer{
+      {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler}};
+  Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer}};
+  Relocator relocator{{d.space, extents, fragmented, ledger, buffer, io, reader, writeback}};
 };
 
 FileIo::FileIo(const Deps& deps, const Options& options)
@@ -211,8 +212,8 @@ void FileIo::drop(InodeState& inode) {
   if (!inode.data) return;
   FileData& data = *inode.data;
   if (!data.buffered.dirty().empty() && !impl_->stream.fenced()) {
-    ETCFS_ASSERT(data.errors.consecutive() > 0 ||
-                 data.errors.has_unreported());  // only data that cannot be written may be lost
+    // Only data that cannot be written may be lost.
+    ETCFS_ASSERT(data.errors.consecutive() > 0 || data.errors.has_unreported());
     log_lost_data(inode);
   }
   if (data.buffered.sets().empty()) impl_->buffer.discard(inode);

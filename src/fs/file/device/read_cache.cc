@@ -47,7 +47,7 @@ std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
 // Skips a block that is dirty again, because the copy would be stale after the next commit.
 bool copy_block(FileData& data, const WriteSet& set, std::uint64_t block) {
   const Segment* segment = find_segment(set.segments, block);
-  if (!segment || find_segment(data.buffered.dirty(), block)) return false;
+  if (!segment || data.buffered.is_dirty(block)) return false;
   data.copies.keep_edge(block, segment->at(block));
   return true;
 }

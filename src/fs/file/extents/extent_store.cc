@@ -29,8 +29,8 @@ std::vector<Ino> FragmentedFiles::take(Time committed_before) {
 // --- Load
 
 Result<meta::RangeReply> ExtentStore::read(const meta::RangeOp& op, Revision at) const {
-  return meta::patient_range(kv_, op, at, [this]() -> Result<void> {
-    if (records_.stream.fenced()) return Reason::kFenced;
+  return meta::patient_range(d_.kv, op, at, [this]() -> Result<void> {
+    if (d_.records.stream.fenced()) return Reason::kFenced;
     if (stopped_) return Reason::kShutdown;
     return {};
   });
@@ -38,12 +38,12 @@ Result<meta::RangeReply> ExtentStore::read(const meta::RangeOp& op, Revision at)
 
 Reason ExtentStore::report_damage(const std::string& key, Ino ino) const {
   // Without a lease, the records may be those of another node's later changes.
-  if (!host_.lease_expired()) host_.report_damaged_extents(key, ino);
+  if (!d_.host.lease_expired()) d_.host.report_damaged_extents(key, ino);
   return Reason::kCorrupt;
 }
 
 Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
-  const std::string prefix = records_.keys.extents_of(ino);
+  const std::string prefix = d_.records.keys.extents_of(ino);
   meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 64});
   Stored file;
   Extents& extents = file.extents;
@@ -52,7 +52,7 @@ Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
     at = page.revision;
     for (const meta::KeyValue& stored : page.kvs) {
       const Result<Extents> part = meta::decode_extents(stored.value);
-      if (!part || part->empty() || !records_.keys.parse_extents(stored.key))
+      if (!part || part->empty() || !d_.records.keys.parse_extents(stored.key))
         return report_damage(stored.key, ino);
       // An update finds the record of an extent by its key, and would duplicate a misplaced one.
       const meta::RecordStart start = meta::record_start(stored.key);
@@ -79,13 +79,13 @@ Result<void> ExtentStore::load_external(const InodeRef& inode) {
   const meta::Inode& rec = inode->rec;
   if (file->extents.empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
     // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
-    ETCFS_TRY(const meta::RangeReply stored, read({.key = records_.keys.super()}, {}));
+    ETCFS_TRY(const meta::RangeReply stored, read({.key = d_.records.keys.super()}, {}));
     const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
     if (!super || (super->incompatible_features & meta::kFeatureStamps) != 0)
-      return report_damage(records_.keys.extents_of(inode->ino), inode->ino);
+      return report_damage(d_.records.keys.extents_of(inode->ino), inode->ino);
   }
   if (rec.external_extents) {
-    space_.note_unwritten(file->extents);
+    d_.space.note_unwritten(file->extents);
     data->extents.assign(std::move(file->extents), std::move(file->records));
   }
   inode->extents_loaded = true;
@@ -119,22 +119,21 @@ int ExtentStore::splits(const InodeState& inode, std::uint64_t first, std::uint6
 
 void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
-  data.extents.committing_ =
-      true;  // a truncate that arrives meanwhile stays pending for the next commit
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, max_changes_);
+  data.extents.committing_ = true;  // a truncate that arrives meanwhile stays pending
+  ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
   const bool times_due =
       inode.attrs_dirty && (commit.min_times_age == Nanos(0) ||
                             data.buffered.times_since() + commit.min_times_age <= rt::now());
-  if (update.finish(commit.size, commit.truncate || times_due)) fragmented_.note_commit(inode);
+  if (update.finish(commit.size, commit.truncate || times_due)) d_.fragmented.note_commit(inode);
   data.extents.committing_ = false;
 }
 
 void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kAtOnce, max_changes_);
+  ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kAtOnce, d_.max_changes);
   update.apply(changes, inode.rec.size);
-  if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
+  if (update.finish(inode.rec.size, false)) d_.fragmented.note_commit(inode);
 }
 
 // --- Erase
@@ -142,8 +141,8 @@ void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
 // erase() may use half of the caller's transaction. Returns how many leading file blocks it can
 // free within that limit, or nothing if it can free them all.
 std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inode) const {
-  const std::size_t max_ops = (records_.stream.limits().txn_ops - kStreamOps) / 2;
-  const std::size_t max_extents = records_.stream.limits().txn_bytes / 2 / kFreedRangeBytes;
+  const std::size_t max_ops = (d_.records.stream.limits().txn_ops - kStreamOps) / 2;
+  const std::size_t max_extents = d_.records.stream.limits().txn_bytes / 2 / kFreedRangeBytes;
   std::size_t ops = 1, extents = 0;
   std::uint64_t prefix = 0;
   std::optional<std::uint64_t> previous_map;
@@ -166,10 +165,10 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
 void ExtentStore::shrink_for_erase(InodeState& inode) {
   const auto prefix = erasable_prefix(inode);
   if (!prefix) return;
-  ExtentUpdate update(records_, space_, inode, ExtentUpdate::Pace::kYield, max_changes_);
+  ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   update.keep_records();  // more of them might not fit erase()
   update.truncate(std::min(inode.rec.size, *prefix << kBlockShift));
-  if (update.finish(inode.rec.size, false)) fragmented_.note_commit(inode);
+  if (update.finish(inode.rec.size, false)) d_.fragmented.note_commit(inode);
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
@@ -181,7 +180,7 @@ void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   if (inode.data)
     for (const meta::RecordStart record : inode.data->extents.records_)
       txn.erase_extents(inode.ino, record);
-  update_free_map(txn, space_, inode, {}, owned, borrowed);
+  update_free_map(txn, d_.space, inode, {}, owned, borrowed);
   clear(inode);
 }
 

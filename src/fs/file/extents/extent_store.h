@@ -51,15 +51,15 @@ class ExtentStore {
     Nanos min_times_age{0};  // younger timestamps get no transaction of their own
   };
 
-  // `max_changes` limits the map changes of one transaction.
-  ExtentStore(meta::Kv& kv, const RecordStore& records, block::Space& space, FileHost& host,
-              FragmentedFiles& fragmented, std::size_t max_changes)
-      : kv_(kv),
-        records_(records),
-        space_(space),
-        host_(host),
-        fragmented_(fragmented),
-        max_changes_(max_changes) {}
+  struct Deps {
+    meta::Kv& kv;
+    RecordStore records;
+    block::Space& space;
+    FileHost& host;
+    FragmentedFiles& fragmented;
+    std::size_t max_changes;  // of the map, in one transaction
+  };
+  explicit ExtentStore(const Deps& deps) : d_(deps) {}
 
   // Makes published(*inode) valid. Blocks if the extents are not in memory.
   Result<void> load(const InodeRef& inode) {
@@ -98,12 +98,7 @@ class ExtentStore {
   Reason report_damage(const std::string& key, Ino ino) const;
   std::optional<std::uint64_t> erasable_prefix(const InodeState& inode) const;
 
-  meta::Kv& kv_;
-  const RecordStore records_;
-  block::Space& space_;
-  FileHost& host_;
-  FragmentedFiles& fragmented_;
-  const std::size_t max_changes_;
+  const Deps d_;
   bool stopped_ = false;
 };
 

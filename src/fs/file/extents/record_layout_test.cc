@@ -157,7 +157,7 @@ TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
     const InodeRef file = n.create(kFile);
     const DataUse data(file);
     FragmentedFiles fragmented(SIZE_MAX);
-    ExtentStore store(n.kv, {w.keys, n.stream}, n.space, n, fragmented, SIZE_MAX);
+    ExtentStore store({n.kv, {w.keys, n.stream}, n.space, n, fragmented, SIZE_MAX});
     std::vector<MapChange> changes;
     for (std::size_t i = 0; i < free.size(); ++i)
       changes.push_back({i, 1, free[i * 7919 % free.size()].block});

@@ -48,14 +48,14 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   if (request.offset > kMaxFileBytes || request.length > kMaxFileBytes - request.offset)
     return Reason::kFileTooBig;
   const std::uint64_t from = request.offset, to = from + request.length;
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
-  ETCFS_CHECK(writer_.check_far_extents(inode, to));
+  ETCFS_CHECK(d_.writer.check_far_extents(inode, to));
   while (data->truncate.pending()) {
     if (inode->gone) return Reason::kStale;
-    ETCFS_CHECK(writeback_.write_once(inode));
+    ETCFS_CHECK(d_.writeback.write_once(inode));
   }
   const Blocks touched{from >> kBlockShift, blocks_of(to)};
   Blocks whole{blocks_of(from), to >> kBlockShift};
@@ -63,12 +63,12 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   if (to >= inode->size && touched.end == blocks_of(inode->size)) whole.end = touched.end;
   ETCFS_CHECK(change_blocks(inode, request.what, touched, whole));
   if (request.what != Mode::kReserve) {
-    ETCFS_CHECK(writer_.zero_within_block(inode, from, std::min(to, whole.first << kBlockShift)));
+    ETCFS_CHECK(d_.writer.zero_within_block(inode, from, std::min(to, whole.first << kBlockShift)));
     if (whole.first <= whole.end)
-      ETCFS_CHECK(writer_.zero_within_block(inode, whole.end << kBlockShift, to));
+      ETCFS_CHECK(d_.writer.zero_within_block(inode, whole.end << kBlockShift, to));
   }
-  if (!request.keep_size && to > inode->size) ETCFS_CHECK(writer_.grow(inode, to));
-  buffer_.touch(inode);
+  if (!request.keep_size && to > inode->size) ETCFS_CHECK(d_.writer.grow(inode, to));
+  d_.buffer.touch(inode);
   return {};
 }
 
@@ -106,14 +106,14 @@ Amount Fallocator::quota_of(const InodeState& inode, Mode mode, Blocks touched, 
 
 Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks touched,
                                        Blocks whole) {
-  SpaceReservation reservation(ledger_, *inode);
+  SpaceReservation reservation(d_.ledger, *inode);
   while (true) {
     ETCFS_CHECK(reserve(inode, mode, touched, whole, reservation));  // may wait for writeback
     const WritebackTurns::Exclusion no_writeback(inode->data->turns);
     if (blocks_needed(*inode, mode, touched) > reservation.blocks() ||
-        !ledger_.within_quota(*inode, quota_of(*inode, mode, touched, whole)))
+        !d_.ledger.within_quota(*inode, quota_of(*inode, mode, touched, whole)))
       continue;
-    QuotaCharge charge(ledger_, *inode);
+    QuotaCharge charge(d_.ledger, *inode);
     charge.add(growth(*inode, mode, touched));
     if (mode != Mode::kReserve) ETCFS_CHECK(clear(inode, mode, whole, charge));
     return mode == Mode::kPunch ? Result<void>() : fill_holes(inode, touched, reservation, charge);
@@ -124,19 +124,19 @@ Result<void> Fallocator::reserve(const InodeRef& inode, Mode mode, Blocks touche
                                  SpaceReservation& reservation) {
   while (true) {
     const Amount quota = quota_of(*inode, mode, touched, whole);
-    if (!ledger_.within_quota(*inode, quota)) {
+    if (!d_.ledger.within_quota(*inode, quota)) {
       reservation.reset();
-      ETCFS_CHECK(ledger_.obtain_quota(*inode, quota));
+      ETCFS_CHECK(d_.ledger.obtain_quota(*inode, quota));
       continue;
     }
     const std::uint64_t needed = blocks_needed(*inode, mode, touched);
     if (needed <= reservation.blocks()) return {};
-    if (writer_.metadata_full()) return Reason::kMetadataFull;
-    const auto admitted = ledger_.admit(reservation, inode, {.blocks = needed, .growth = needed});
+    if (d_.writer.metadata_full()) return Reason::kMetadataFull;
+    const auto admitted = d_.ledger.admit(reservation, inode, {.blocks = needed, .growth = needed});
     if (admitted) continue;
     if (admitted.error() != Reason::kNoSpace) return admitted;
     // Dirty blocks that are to be zeroed need no second reservation once they are written back.
-    ETCFS_CHECK(writeback_.write_once(inode));
+    ETCFS_CHECK(d_.writeback.write_once(inode));
     if (blocks_needed(*inode, mode, touched) >= needed) return admitted;
   }
 }
@@ -147,7 +147,7 @@ Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks,
                                QuotaCharge& charge) {
   bool marked = false;
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
-    ETCFS_CHECK(stream_.wait_room());
+    ETCFS_CHECK(d_.stream.wait_room());
     const std::uint64_t first = b;
     std::vector<MapChange> changes;
     std::uint64_t budget = kMaxBatchBlocks;
@@ -167,11 +167,11 @@ Result<void> Fallocator::clear(const InodeRef& inode, Mode mode, Blocks blocks,
     }
     charge.add(blocks_needed(*inode, mode, {first, b}) - growth(*inode, mode, {first, b}));
     // Nothing blocks between these two, so a restarted process finds both or neither.
-    buffer_.punch(*inode, first, b);
+    d_.buffer.punch(*inode, first, b);
     commit_batch(inode, changes);
   }
   // Unwritten blocks take new data in place. Before the commit, a crash would expose that data.
-  return marked ? stream_.sync() : Result<void>();
+  return marked ? d_.stream.sync() : Result<void>();
 }
 
 Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
@@ -183,8 +183,8 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
   std::uint64_t near =
       blocks.first == 0 ? 0 : block_after(published_at(*inode, blocks.first - 1, blocks.first));
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
-    ETCFS_CHECK(stream_.wait_room());
-    if (reservation.blocks() > 0) ETCFS_CHECK(ledger_.ensure_backed());
+    ETCFS_CHECK(d_.stream.wait_room());
+    if (reservation.blocks() > 0) ETCFS_CHECK(d_.ledger.ensure_backed());
     // Nothing blocks from here to the commit.
     std::vector<MapChange> changes;
     std::uint64_t budget = kMaxBatchBlocks;
@@ -199,7 +199,7 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
       budget -= count;
       reservation.hand_over(count);
       charge.release(count);
-      for (const block::DeviceRange range : ledger_.allocate(*inode, count, near)) {
+      for (const block::DeviceRange range : d_.ledger.allocate(*inode, count, near)) {
         changes.push_back(unwritten_extent(b, range));
         b += range.blocks;
         near = range.end();
@@ -209,7 +209,7 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
       std::vector<block::DeviceRange> ranges;
       for (const MapChange& change : changes)
         ranges.push_back({change.device_block, change.blocks});
-      ledger_.abandon(ranges);
+      d_.ledger.abandon(ranges);
       return Reason::kFileTooBig;
     }
     commit_batch(inode, changes);
@@ -219,8 +219,8 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
 
 // Updates the timestamps with each batch, because a later one may fail.
 void Fallocator::commit_batch(const InodeRef& inode, std::span<const MapChange> changes) {
-  extents_.remap(*inode, changes);
-  buffer_.touch(inode);
+  d_.extents.remap(*inode, changes);
+  d_.buffer.touch(inode);
   rt::yield();
 }
 

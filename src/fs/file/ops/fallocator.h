@@ -19,14 +19,15 @@ namespace etcfs::fs {
 
 class Fallocator {
  public:
-  Fallocator(meta::CommitStream& stream, ExtentStore& extents, ReservationLedger& ledger,
-             WriteBuffer& buffer, Writeback& writeback, FileWriter& writer)
-      : stream_(stream),
-        extents_(extents),
-        ledger_(ledger),
-        buffer_(buffer),
-        writeback_(writeback),
-        writer_(writer) {}
+  struct Deps {
+    meta::CommitStream& stream;
+    ExtentStore& extents;
+    ReservationLedger& ledger;
+    WriteBuffer& buffer;
+    Writeback& writeback;
+    FileWriter& writer;
+  };
+  explicit Fallocator(const Deps& deps) : d_(deps) {}
 
   Result<void> allocate(const InodeRef& inode, const Allocation& request);  // see FileIo
 
@@ -48,12 +49,7 @@ class Fallocator {
                           QuotaCharge& charge);
   void commit_batch(const InodeRef& inode, std::span<const MapChange> changes);
 
-  meta::CommitStream& stream_;
-  ExtentStore& extents_;
-  ReservationLedger& ledger_;
-  WriteBuffer& buffer_;
-  Writeback& writeback_;
-  FileWriter& writer_;
+  const Deps d_;
 };
 
 }  // namespace etcfs::fs

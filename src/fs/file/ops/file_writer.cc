@@ -96,14 +96,14 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
                                         std::span<const std::byte> bytes, bool append,
                                         block::Buffer* buffer, bool mapped) {
   if (bytes.empty()) return append ? inode->size : offset;
-  ETCFS_CHECK(scheduler_.throttle(inode, bytes.size()));
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.scheduler.throttle(inode, bytes.size()));
+  ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
   if (append) offset = inode->size;
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
-  Plan plan(ledger_, *inode, offset, offset + bytes.size());
+  Plan plan(d_.ledger, *inode, offset, offset + bytes.size());
   plan.mapped = mapped;
   ETCFS_CHECK(check_far_extents(inode, plan.to));
   ETCFS_CHECK(prepare(inode, plan));
@@ -111,14 +111,14 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   inode->size = std::max(inode->size, plan.to);
-  buffer_.touch(inode);
-  if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) scheduler_.expedite(inode);
+  d_.buffer.touch(inode);
+  if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) d_.scheduler.expedite(inode);
   return offset;
 }
 
 void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
                                  std::span<const std::byte> bytes) {
-  if (!extents_.load(inode)) return;
+  if (!d_.extents.load(inode)) return;
   const DataUse data(inode);
   const std::uint64_t end = offset + bytes.size();
   for (std::uint64_t at = offset; at < end;) {
@@ -134,22 +134,22 @@ void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
 
 Result<void> FileWriter::truncate(const InodeRef& inode, std::uint64_t new_size) {
   if (new_size > kMaxFileBytes) return Reason::kFileTooBig;
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
   if (new_size > inode->size) {
     ETCFS_CHECK(grow(inode, new_size));
   } else {  // an unchanged size still frees the blocks preallocated beyond it
-    buffer_.truncate(*inode, new_size);
+    d_.buffer.truncate(*inode, new_size);
     inode->size = new_size;
   }
-  buffer_.touch(inode);
+  d_.buffer.touch(inode);
   return {};
 }
 
 Result<void> FileWriter::grow(const InodeRef& inode, std::uint64_t new_size) {
-  Plan plan(ledger_, *inode, new_size, new_size);
+  Plan plan(d_.ledger, *inode, new_size, new_size);
   ETCFS_CHECK(prepare(inode, plan));
   rewrite_old_tail(*inode, plan);
   inode->size = new_size;
@@ -160,7 +160,7 @@ Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t 
                                            std::uint64_t to) {
   to = std::min(to, inode->size);
   if (from >= to) return {};
-  Plan plan(ledger_, *inode, from, to);
+  Plan plan(d_.ledger, *inode, from, to);
   if (placed_at(*inode, plan.first, plan.end).kind != MapRun::Kind::kData) return {};
   ETCFS_CHECK(prepare(inode, plan));
   copy_bytes(*inode, plan, std::span(kZeroBlock).first(to - from));
@@ -185,7 +185,7 @@ std::size_t far_extents(const InodeState& inode) {
 
 Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t end) {
   if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMaxFarExtents) return {};
-  ETCFS_CHECK(writeback_.write_once(inode));  // makes the count exact
+  ETCFS_CHECK(d_.writeback.write_once(inode));  // makes the count exact
   if (far_extents(*inode) >= kMaxFarExtents) return Reason::kFileTooBig;
   return {};
 }
@@ -196,13 +196,14 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
     plan.old_tail = plan.find_old_tail();
     if (const auto block = plan.next_block_to_read()) {
       block::Buffer& content = plan.read_blocks[*block] = block::Buffer::allocate(kBlockBytes);
-      ETCFS_CHECK(reader_.read_blocks(*inode, *block, *block + 1, content.data()));
+      ETCFS_CHECK(d_.reader.read_blocks(*inode, *block, *block + 1, content.data()));
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
-    if (const Amount quota = quota_of(*inode, plan, demand); !ledger_.within_quota(*inode, quota)) {
+    if (const Amount quota = quota_of(*inode, plan, demand);
+        !d_.ledger.within_quota(*inode, quota)) {
       plan.reservation.reset();
-      const Result<void> obtained = ledger_.obtain_quota(*inode, quota);
+      const Result<void> obtained = d_.ledger.obtain_quota(*inode, quota);
       // The attempt may have renewed the credit for mapped overwrites.
       if (obtained ||
           (obtained.error() == Reason::kQuota && quota_of(*inode, plan, demand) == Amount{}))
@@ -229,7 +230,7 @@ std::uint64_t FileWriter::blocks_to_reserve(const InodeState& inode, std::uint64
       b = segment->end();
       continue;
     }
-    const MapRun target = policy_.target(inode, b, inode.data->buffered.next_dirty(b, end));
+    const MapRun target = d_.policy.target(inode, b, inode.data->buffered.next_dirty(b, end));
     if (target.kind == MapRun::Kind::kHole) blocks += target.blocks;
     b += target.blocks;
   }
@@ -250,7 +251,7 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
 // A write in place, or to blocks that are dirty already, leaves the extents as they are.
 Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const {
   if (inode.rec.volume == VolumeId{} || !plan.has_bytes()) return {};
-  if (plan.mapped && demand.growth == 0 && ledger_.admits_mapped_overwrite(inode)) return {};
+  if (plan.mapped && demand.growth == 0 && d_.ledger.admits_mapped_overwrite(inode)) return {};
   const auto is_unwritten = [&inode](std::uint64_t block) {
     return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
   };
@@ -262,19 +263,19 @@ Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDema
 // Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.
 Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand) {
   if (demand.blocks > demand.growth &&
-      space_.unreserved_blocks() < demand.blocks + space_.overwrite_reserve()) {
+      d_.space.unreserved_blocks() < demand.blocks + d_.space.overwrite_reserve()) {
     const std::uint64_t first = plan.old_tail.value_or(plan.first);
     ETCFS_TRY(demand.frees_nothing,
-              space_.any_pinned(mapped_ranges(*inode, first, std::max(plan.end, first + 1))));
+              d_.space.any_pinned(mapped_ranges(*inode, first, std::max(plan.end, first + 1))));
   }
-  const Result<void> admitted = ledger_.admit(plan.reservation, inode, demand);
+  const Result<void> admitted = d_.ledger.admit(plan.reservation, inode, demand);
   if (admitted || admitted.error() != Reason::kNoSpace) return admitted;
   if (demand.growth == 0) {
     // Not even the reserve is left, but the owner of an arena needs no space to write in place.
-    auto ranges = policy_.writable_by_owner(*inode, plan.first, plan.end);
+    auto ranges = d_.policy.writable_by_owner(*inode, plan.first, plan.end);
     if (ranges.empty() && plan.old_tail)
-      ranges = policy_.writable_by_owner(*inode, *plan.old_tail, *plan.old_tail + 1);
-    if (!ranges.empty()) ETCFS_CHECK(space_.request_arenas(ranges));
+      ranges = d_.policy.writable_by_owner(*inode, *plan.old_tail, *plan.old_tail + 1);
+    if (!ranges.empty()) ETCFS_CHECK(d_.space.request_arenas(ranges));
   }
   return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : admitted;
 }
@@ -284,8 +285,8 @@ Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand 
 void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
   if (!plan.old_tail) return;
   const std::uint64_t block = *plan.old_tail;
-  const MapRun target = policy_.target(inode, block, block + 1);
-  const auto dirty = buffer_.add_blocks(inode, block, 1, plan.reservation_for(target));
+  const MapRun target = d_.policy.target(inode, block, block + 1);
+  const auto dirty = d_.buffer.add_blocks(inode, block, 1, plan.reservation_for(target));
   plan.copy_old_content(block, dirty.data());
   inode.data->copies.invalidate(block, block + 1);
 }
@@ -300,10 +301,10 @@ bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buff
   if (data.buffered.is_dirty(plan.first) ||
       data.buffered.next_dirty(plan.first, plan.end) < plan.end)
     return false;
-  const MapRun target = policy_.target(inode, plan.first, plan.end);
+  const MapRun target = d_.policy.target(inode, plan.first, plan.end);
   if (target.blocks < blocks) return false;
   std::memset(buffer.data() + (plan.to - plan.from), 0, (plan.end << kBlockShift) - plan.to);
-  buffer_.add_buffer(inode, plan.first, blocks, std::move(buffer), plan.reservation_for(target));
+  d_.buffer.add_buffer(inode, plan.first, blocks, std::move(buffer), plan.reservation_for(target));
   data.copies.invalidate(plan.first, plan.end);
   return true;
 }
@@ -313,8 +314,8 @@ void FileWriter::copy_bytes(InodeState& inode, Plan& plan, std::span<const std::
   for (std::uint64_t b = plan.first; b < plan.end;) {
     std::span<std::byte> dirty = data.buffered.writable(b);
     if (dirty.empty()) {
-      const MapRun target = policy_.target(inode, b, data.buffered.next_dirty(b, plan.end));
-      dirty = buffer_.add_blocks(inode, b, target.blocks, plan.reservation_for(target));
+      const MapRun target = d_.policy.target(inode, b, data.buffered.next_dirty(b, plan.end));
+      dirty = d_.buffer.add_blocks(inode, b, target.blocks, plan.reservation_for(target));
       const std::uint64_t last = b + (dirty.size() >> kBlockShift) - 1;
       const bool head = b == plan.first && plan.starts_in_block();
       const bool tail = last == plan.end - 1 && plan.ends_in_block();

@@ -18,18 +18,18 @@ std::size_t far_extents(const InodeState& inode);
 
 class FileWriter {
  public:
-  FileWriter(block::Space& space, const FileHost& host, ExtentStore& extents,
-             const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
-             FileReader& reader, Writeback& writeback, WritebackScheduler& scheduler)
-      : space_(space),
-        host_(host),
-        extents_(extents),
-        policy_(policy),
-        ledger_(ledger),
-        buffer_(buffer),
-        reader_(reader),
-        writeback_(writeback),
-        scheduler_(scheduler) {}
+  struct Deps {
+    block::Space& space;
+    const FileHost& host;
+    ExtentStore& extents;
+    const OverwritePolicy& policy;
+    ReservationLedger& ledger;
+    WriteBuffer& buffer;
+    FileReader& reader;
+    Writeback& writeback;
+    WritebackScheduler& scheduler;
+  };
+  explicit FileWriter(const Deps& deps) : d_(deps) {}
 
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> bytes, bool append, block::Buffer* buffer,
@@ -44,7 +44,7 @@ class FileWriter {
   Result<void> check_far_extents(const InodeRef& inode, std::uint64_t end);  // kFileTooBig
 
   // Never during the replay after a restart, whose data has been acknowledged.
-  bool metadata_full() const { return !space_.restoring() && host_.metadata_is_full(); }
+  bool metadata_full() const { return !d_.space.restoring() && d_.host.metadata_is_full(); }
 
  private:
   struct Plan;
@@ -59,15 +59,7 @@ class FileWriter {
   bool adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer);
   void copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes);
 
-  block::Space& space_;
-  const FileHost& host_;
-  ExtentStore& extents_;
-  const OverwritePolicy& policy_;
-  ReservationLedger& ledger_;
-  WriteBuffer& buffer_;
-  FileReader& reader_;
-  Writeback& writeback_;
-  WritebackScheduler& scheduler_;
+  const Deps d_;
 };
 
 }  // namespace etcfs::fs

@@ -35,7 +35,7 @@ block::DeviceRange next_to_move(const InodeState& inode, std::uint64_t& cursor, 
 
 Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first,
                                       std::uint64_t end) {
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode));
   end = std::min(end, blocks_of(inode->size));
   std::uint64_t fragments = 0, blocks = 0, next = 0;
   for (std::uint64_t b = first; b < end;) {
@@ -52,26 +52,26 @@ Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first
 
 Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t first,
                                           std::uint64_t end, const FileIo::Which& which) {
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode));
   end = std::min(end, blocks_of(inode->size));
   if (first >= end) return 0;
-  if (buffer_.half_full() || io_.consecutive_failures() > 0) return Reason::kWouldBlock;
-  if (space_.in_place() != block::Space::InPlace::kAllowed) return Reason::kWouldBlock;
+  if (d_.buffer.half_full() || d_.io.consecutive_failures() > 0) return Reason::kWouldBlock;
+  if (d_.space.in_place() != block::Space::InPlace::kAllowed) return Reason::kWouldBlock;
   const DataUse data(inode);
   // Moving blocks that a snapshot keeps would free nothing. An evacuated arena has none.
   if (!which) {
-    ETCFS_TRY(const bool shared, space_.any_pinned(mapped_ranges(*inode, first, end)));
+    ETCFS_TRY(const bool shared, d_.space.any_pinned(mapped_ranges(*inode, first, end)));
     if (shared) return 0;
   }
   std::uint64_t moved = 0;
-  for (std::uint64_t cursor = first; !buffer_.half_full();) {
+  for (std::uint64_t cursor = first; !d_.buffer.half_full();) {
     const Result<std::uint64_t> blocks = buffer_next(inode, cursor, end, which);
     if (!blocks && moved == 0) return blocks;
     if (!blocks || *blocks == 0) break;
     moved += *blocks;
   }
-  if (moved > 0) (void)writeback_.write_once(inode);  // background writeback retries a failure
-  fragmented_.forget(inode->ino);  // if the free space is fragmented, another move would not help
+  if (moved > 0) (void)d_.writeback.write_once(inode);  // background writeback retries a failure
+  d_.fragmented.forget(inode->ino);  // if the free space is fragmented, another move would not help
   return moved;
 }
 
@@ -81,13 +81,13 @@ Result<std::uint64_t> Relocator::buffer_next(const InodeRef& inode, std::uint64_
   const std::lock_guard lock(inode->data->lock);
   const auto source = next_to_move(*inode, cursor, std::min(end, blocks_of(inode->size)), which);
   if (source.blocks == 0) return 0;
-  SpaceReservation reservation(ledger_, *inode);
-  if (!ledger_.reserve_spare(reservation, source.blocks)) return Reason::kNoSpace;
+  SpaceReservation reservation(d_.ledger, *inode);
+  if (!d_.ledger.reserve_spare(reservation, source.blocks)) return Reason::kNoSpace;
   // The blocks cannot change during the read: the lock excludes writers, and no write set has them.
   block::Buffer content = block::Buffer::allocate(source.blocks << kBlockShift);
-  ETCFS_CHECK(reader_.read_blocks(*inode, cursor, cursor + source.blocks, content.data()));
+  ETCFS_CHECK(d_.reader.read_blocks(*inode, cursor, cursor + source.blocks, content.data()));
   if (inode->gone) return 0;  // the deletion has already discarded the file's dirty data
-  buffer_.add_relocated(inode, cursor, std::move(content), reservation);
+  d_.buffer.add_relocated(inode, cursor, std::move(content), reservation);
   cursor += source.blocks;
   return source.blocks;
 }

@@ -13,17 +13,17 @@ namespace etcfs::fs {
 
 class Relocator {
  public:
-  Relocator(block::Space& space, ExtentStore& extents, FragmentedFiles& fragmented,
-            ReservationLedger& ledger, WriteBuffer& buffer, const BlockIo& io, FileReader& reader,
-            Writeback& writeback)
-      : space_(space),
-        extents_(extents),
-        fragmented_(fragmented),
-        ledger_(ledger),
-        buffer_(buffer),
-        io_(io),
-        reader_(reader),
-        writeback_(writeback) {}
+  struct Deps {
+    block::Space& space;
+    ExtentStore& extents;
+    FragmentedFiles& fragmented;
+    ReservationLedger& ledger;
+    WriteBuffer& buffer;
+    const BlockIo& io;
+    FileReader& reader;
+    Writeback& writeback;
+  };
+  explicit Relocator(const Deps& deps) : d_(deps) {}
 
   Result<bool> is_fragmented(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
   Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
@@ -33,14 +33,7 @@ class Relocator {
   Result<std::uint64_t> buffer_next(const InodeRef& inode, std::uint64_t& cursor, std::uint64_t end,
                                     const FileIo::Which& which);
 
-  block::Space& space_;
-  ExtentStore& extents_;
-  FragmentedFiles& fragmented_;
-  ReservationLedger& ledger_;
-  WriteBuffer& buffer_;
-  const BlockIo& io_;
-  FileReader& reader_;
-  Writeback& writeback_;
+  const Deps d_;
 };
 
 }  // namespace etcfs::fs

@@ -46,7 +46,7 @@ CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
 Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age) {
   FileData& data = *inode->data;
   // Until finish(), the quota counts the committed blocks twice, and a truncate is incomplete.
-  const block::Space::PendingFree pending(space_);
+  const block::Space::PendingFree pending(d_.space);
   // Nothing blocks from here to the first transaction.
   const CommitBounds bounds = CommitBounds::of(*inode, set);
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);
@@ -55,7 +55,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
                                       bounds.tail_failed ? bounds.old_size : UINT64_MAX);
   const bool incomplete = withheld || (data.truncate.pending() && !bounds.truncates);
   const std::uint64_t cut = bounds.truncates ? data.truncate.size() : kNoCut;
-  extents_.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
+  d_.extents.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age});
   if (bounds.failed) {
     data.errors.record_device_error();
     data.truncate.defer();
@@ -65,9 +65,9 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   } else if (!set.segments.empty()) {
     data.errors.record_success();
   }
-  cache_.keep_edges(inode, set);
-  uncommitted_.add(*inode, set, cut, bounds.new_size, /*repeatable=*/!bounds.failed);
-  buffer_.end_write_set(inode, set);
+  d_.cache.keep_edges(inode, set);
+  d_.uncommitted.add(*inode, set, cut, bounds.new_size, /*repeatable=*/!bounds.failed);
+  d_.buffer.end_write_set(inode, set);
   if (bounds.failed) return Reason::kIo;
   return incomplete ? Reason::kRetry : Result<void>();
 }
@@ -75,8 +75,8 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
 void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
   set.fail_all();
   split(*inode, set, 0);
-  cache_.keep_edges(inode, set);
-  buffer_.abort_write_set(inode, set);
+  d_.cache.keep_edges(inode, set);
+  d_.buffer.abort_write_set(inode, set);
 }
 
 // Divides each piece into three parts: [offset, good) is returned for the commit, [good, live)
@@ -102,15 +102,15 @@ WriteSetCommitter::Split WriteSetCommitter::split(InodeState& inode, const Write
       if (good == live || (piece.in_place && !piece.failed)) continue;
       result.withheld = true;
       const std::uint64_t dirty =
-          buffer_.redirty(inode, segment, first + good, first + live, piece.is_new());
+          d_.buffer.redirty(inode, segment, first + good, first + live, piece.is_new());
       if (!piece.is_new()) continue;
       retried.push_back(on_device(good, live));
       superseded += live - good - dirty;
     }
   }
-  if (!truncated.empty()) ledger_.abandon(truncated);
-  if (!retried.empty()) ledger_.unallocate(inode, retried);
-  ledger_.release(inode, superseded);
+  if (!truncated.empty()) d_.ledger.abandon(truncated);
+  if (!retried.empty()) d_.ledger.unallocate(inode, retried);
+  d_.ledger.release(inode, superseded);
   return result;
 }
 

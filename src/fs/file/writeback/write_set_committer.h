@@ -25,16 +25,18 @@ struct CommitBounds {
 
 class WriteSetCommitter {
  public:
-  WriteSetCommitter(block::Space& space, ExtentStore& extents, WriteBuffer& buffer,
-                    ReservationLedger& ledger, ReadCache& cache, UncommittedWrites& uncommitted)
-      : space_(space),
-        extents_(extents),
-        buffer_(buffer),
-        ledger_(ledger),
-        cache_(cache),
-        uncommitted_(uncommitted) {}
+  struct Deps {
+    block::Space& space;
+    ExtentStore& extents;
+    WriteBuffer& buffer;
+    ReservationLedger& ledger;
+    ReadCache& cache;
+    UncommittedWrites& uncommitted;
+  };
+  explicit WriteSetCommitter(const Deps& deps) : d_(deps) {}
 
-  Result<void> wait_for_room() { return uncommitted_.wait_for_room(); }  // before commit(); blocks
+  // Precedes commit(). Blocks.
+  Result<void> wait_for_room() { return d_.uncommitted.wait_for_room(); }
 
   // Both destroy the set, which is the file's oldest. The caller holds the file's commit turn.
   // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
@@ -49,12 +51,7 @@ class WriteSetCommitter {
 
   Split split(InodeState& inode, const WriteSet& set, std::uint64_t end_block);
 
-  block::Space& space_;
-  ExtentStore& extents_;
-  WriteBuffer& buffer_;
-  ReservationLedger& ledger_;
-  ReadCache& cache_;
-  UncommittedWrites& uncommitted_;
+  const Deps d_;
 };
 
 }  // namespace etcfs::fs

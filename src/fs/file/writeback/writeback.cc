@@ -30,10 +30,10 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
 
   for (Job& job : jobs) job.result = reserve_missing(job.inode);
   ensure_backed(jobs);
-  const std::uint64_t failed_flushes = io_.failed_flushes();
+  const std::uint64_t failed_flushes = d_.io.failed_flushes();
   const BlockIo::Durability durability = write(jobs, max_file_bytes);
   for (Job& job : jobs) job.turn.begin_commit();
-  if (durability == BlockIo::Durability::kNeedsFlush && !io_.flush(failed_flushes)) {
+  if (durability == BlockIo::Durability::kNeedsFlush && !d_.io.flush(failed_flushes)) {
     for (Job& job : jobs)
       if (job.set) job.set->fail_all();
   }
@@ -47,19 +47,19 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
 
 const Segment* Writeback::first_unreserved(const InodeState& inode) const {
   for (const auto& [first, segment] : inode.data->buffered.dirty())
-    if (policy_.lacks_reservation(inode, segment)) return &segment;
+    if (d_.policy.lacks_reservation(inode, segment)) return &segment;
   return nullptr;
 }
 
 // A segment that can no longer be written in place gets its arena back, or else a reservation.
 Result<void> Writeback::reserve_missing(const InodeRef& inode) {
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode));
   while (const Segment* unreserved = first_unreserved(*inode)) {
     const std::uint64_t first = unreserved->first, blocks = unreserved->blocks;
-    const auto ranges = policy_.writable_by_owner(*inode, first, first + blocks);
-    if (!ranges.empty() && space_.take_over(ranges).value_or(false)) continue;
-    SpaceReservation reservation(ledger_, *inode);
-    if (const auto reserved = ledger_.reserve_for_redirect(reservation, blocks); !reserved) {
+    const auto ranges = d_.policy.writable_by_owner(*inode, first, first + blocks);
+    if (!ranges.empty() && d_.space.take_over(ranges).value_or(false)) continue;
+    SpaceReservation reservation(d_.ledger, *inode);
+    if (const auto reserved = d_.ledger.reserve_for_redirect(reservation, blocks); !reserved) {
       inode->data->errors.record(reserved.error(), kNoSpaceRetryDelay);
       ++space_failures_;
       return reserved;
@@ -77,8 +77,8 @@ void Writeback::ensure_backed(std::span<Job> jobs) {
                                              [](const auto& item) { return item.second.reserved; });
   };
   Result<void> backed;
-  if (!ledger_.surely_backed() && std::any_of(jobs.begin(), jobs.end(), allocates))
-    backed = ledger_.ensure_backed();
+  if (!d_.ledger.surely_backed() && std::any_of(jobs.begin(), jobs.end(), allocates))
+    backed = d_.ledger.ensure_backed();
   if (backed) {
     const auto recovers = [](const Job& job) {
       return job.result && job.data->errors.consecutive() > 0;
@@ -101,15 +101,15 @@ void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
     job.result = Reason::kRetry;
     return;
   }
-  job.set = &buffer_.begin_write_set(job.inode, max_bytes,
-                                     [&](WriteSet& set) { placer_.place(inode, set); });
+  job.set = &d_.buffer.begin_write_set(job.inode, max_bytes,
+                                       [&](WriteSet& set) { placer_.place(inode, set); });
 }
 
 // Nothing blocks before all blocks are allocated.
 BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file_bytes) {
   // The guard also keeps the arenas of in-place writes on this node. It must end before the commit,
   // which may wait for space that the guard withholds.
-  const auto guard = io_.prevent_reuse();
+  const auto guard = d_.io.prevent_reuse();
   std::vector<BlockIo::Write> writes;
   std::vector<Ino> overwritten;
   for (Job& job : jobs) {
@@ -127,19 +127,19 @@ BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file
     if (in_place) overwritten.push_back(job.inode->ino);
   }
   // If this node dies, the next holder of these files must know that writes may still arrive.
-  if (!overwritten.empty() && !host_.mark_in_place(overwritten)) {
+  if (!overwritten.empty() && !d_.host.mark_in_place(overwritten)) {
     for (const BlockIo::Write& write : writes) *write.failed = write.in_place;
     std::erase_if(writes, [](const BlockIo::Write& write) { return write.in_place; });
   }
-  return io_.write(std::move(writes));
+  return d_.io.write(std::move(writes));
 }
 
 void Writeback::commit(Job& job, bool data_only) {
   WriteSet& set = *std::exchange(job.set, nullptr);
-  job.result = committer_.wait_for_room();
-  if (job.result) job.result = stream_.wait_room();
-  if (!job.result) return committer_.abort(job.inode, set);
-  job.result = committer_.commit(job.inode, set, data_only ? data_only_times_age_ : Nanos(0));
+  job.result = d_.committer.wait_for_room();
+  if (job.result) job.result = d_.stream.wait_room();
+  if (!job.result) return d_.committer.abort(job.inode, set);
+  job.result = d_.committer.commit(job.inode, set, data_only ? d_.data_only_times_age : Nanos(0));
 }
 
 // --- Flush
@@ -203,22 +203,22 @@ void Writeback::wait_for_rounds_before(std::uint64_t round) {
 }
 
 Result<void> Writeback::health() const {
-  if (io_.consecutive_failures() >= kMaxConsecutiveFailures) return Reason::kIo;
+  if (d_.io.consecutive_failures() >= kMaxConsecutiveFailures) return Reason::kIo;
   if (space_failures_ >= kMaxConsecutiveFailures) return Reason::kNoSpace;
   return {};
 }
 
 bool Writeback::will_overwrite(block::DeviceRange range) const {
   // Write sets count until they end, because a failed flush makes their data dirty again.
-  for (const WriteSet* set : buffer_.write_sets())
+  for (const WriteSet* set : d_.buffer.write_sets())
     for (const auto& [first, segment] : set->segments)
       for (const Piece& piece : segment.pieces)
         if (!piece.is_new() && piece.device_block < range.end() &&
             range.block < piece.device_block + piece.blocks)
           return true;
-  for (const InodeRef& inode : buffer_.dirty_files())
+  for (const InodeRef& inode : d_.buffer.dirty_files())
     for (const auto& [first, segment] : inode->data->buffered.dirty())
-      if (policy_.relies_on(*inode, segment, range)) return true;
+      if (d_.policy.relies_on(*inode, segment, range)) return true;
   return false;
 }
 

@@ -26,21 +26,19 @@ class Writeback {
     Result<void> result;
   };
 
-  // A data-only round commits timestamps only from `data_only_times_age` on.
-  Writeback(meta::CommitStream& stream, block::Space& space, FileHost& host, ExtentStore& extents,
-            const OverwritePolicy& policy, ReservationLedger& ledger, WriteBuffer& buffer,
-            BlockIo& io, WriteSetCommitter& committer, Nanos data_only_times_age)
-      : stream_(stream),
-        space_(space),
-        host_(host),
-        extents_(extents),
-        policy_(policy),
-        ledger_(ledger),
-        buffer_(buffer),
-        io_(io),
-        placer_(policy, ledger),
-        committer_(committer),
-        data_only_times_age_(data_only_times_age) {}
+  struct Deps {
+    meta::CommitStream& stream;
+    block::Space& space;
+    FileHost& host;
+    ExtentStore& extents;
+    const OverwritePolicy& policy;
+    ReservationLedger& ledger;
+    WriteBuffer& buffer;
+    BlockIo& io;
+    WriteSetCommitter& committer;
+    Nanos data_only_times_age;  // a data-only round commits timestamps from this age on
+  };
+  explicit Writeback(const Deps& deps) : d_(deps), placer_(deps.policy, deps.ledger) {}
 
   // These functions block.
   void run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only);
@@ -63,17 +61,8 @@ class Writeback {
   BlockIo::Durability write(std::span<Job> jobs, std::uint64_t max_file_bytes);
   void commit(Job& job, bool data_only);
 
-  meta::CommitStream& stream_;
-  block::Space& space_;
-  FileHost& host_;
-  ExtentStore& extents_;
-  const OverwritePolicy& policy_;
-  ReservationLedger& ledger_;
-  WriteBuffer& buffer_;
-  BlockIo& io_;
+  const Deps d_;
   BlockPlacer placer_;
-  WriteSetCommitter& committer_;
-  const Nanos data_only_times_age_;
   std::set<std::uint64_t> running_rounds_;
   std::uint64_t next_round_ = 1;
   rt::Condition round_ended_;

@@ -24,7 +24,7 @@ void WritebackScheduler::start(rt::Group& fibers) {
 
 void WritebackScheduler::stop() {
   stopped_ = true;
-  work_.notify_all();
+  d_.work.notify_all();
 }
 
 void WritebackScheduler::expedite(const InodeRef& inode) {
@@ -32,19 +32,19 @@ void WritebackScheduler::expedite(const InodeRef& inode) {
   if (!data || data->expedite.queued() || data->turns.writing()) return;
   data->expedite.queued_ = true;
   expedited_.push_back(inode);
-  work_.notify_one();
+  d_.work.notify_one();
 }
 
 void WritebackScheduler::expedite_all() {
   expedite_until_ = rt::now() + kExpediteTime;
-  if (!buffer_.dirty_files().empty()) work_.notify_all();
+  if (!d_.buffer.dirty_files().empty()) d_.work.notify_all();
 }
 
 void WritebackScheduler::background() {
-  const auto& dirty = buffer_.dirty_files();
+  const auto& dirty = d_.buffer.dirty_files();
   while (!stopped_) {
-    if (stream_.fenced()) {
-      work_.wait_until(rt::now() + 1s);
+    if (d_.stream.fenced()) {
+      d_.work.wait_until(rt::now() + 1s);
       continue;
     }
     const Time soon = rt::now() + kBusyPollInterval;
@@ -52,13 +52,13 @@ void WritebackScheduler::background() {
     const bool data_only = !jobs.empty();  // their timestamps can wait until they expire
     if (jobs.empty()) jobs = pin_oldest(under_pressure() ? Age::kAny : Age::kExpired);
     if (!jobs.empty()) {
-      if (!dirty.empty()) work_.notify_one();
+      if (!dirty.empty()) d_.work.notify_one();
       run_and_unpin(std::move(jobs), data_only);
     } else if (dirty.empty()) {
-      work_.wait([&] { return stopped_ || !dirty.empty(); });
+      d_.work.wait([&] { return stopped_ || !dirty.empty(); });
     } else {  // every file is too young, in another round, or being released
-      const Time due = dirty.front()->data->buffered.listed_since() + max_dirty_age_;
-      work_.wait_until(under_pressure() ? soon : std::max(due, soon));
+      const Time due = dirty.front()->data->buffered.listed_since() + d_.max_dirty_age;
+      d_.work.wait_until(under_pressure() ? soon : std::max(due, soon));
     }
   }
 }
@@ -66,7 +66,7 @@ void WritebackScheduler::background() {
 // --- Choosing files
 
 std::uint64_t WritebackScheduler::round_bytes() const {
-  return std::min(kMaxRoundBytes, buffer_.limit_bytes() / 4);
+  return std::min(kMaxRoundBytes, d_.buffer.limit_bytes() / 4);
 }
 
 WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
@@ -74,11 +74,12 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
   Jobs jobs;
   std::uint64_t bytes = 0;
   const Time now = rt::now();
-  for (auto it = buffer_.dirty_files().begin(); it != buffer_.dirty_files().end();) {
+  for (auto it = d_.buffer.dirty_files().begin(); it != d_.buffer.dirty_files().end();) {
     const InodeRef inode = *it++;
-    if (age == Age::kExpired && inode->data->buffered.listed_since() + max_dirty_age_ > now) break;
+    if (age == Age::kExpired && inode->data->buffered.listed_since() + d_.max_dirty_age > now)
+      break;
     if (inode->gone) {
-      buffer_.unlist(*inode);
+      d_.buffer.unlist(*inode);
     } else if (can_start(*inode->data) && accept(*inode)) {
       jobs.emplace_back(inode);
       bytes += inode->data->buffered.dirty_blocks() * kBlockBytes;
@@ -92,7 +93,7 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
 }
 
 WritebackScheduler::Jobs WritebackScheduler::pin_oldest(Age age) {
-  return pick_oldest(age, [this](InodeState& inode) { return host_.try_pin(inode); });
+  return pick_oldest(age, [this](InodeState& inode) { return d_.host.try_pin(inode); });
 }
 
 WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
@@ -102,7 +103,7 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
     expedited_.pop_front();
     const DataUse data(inode);  // frees the FileData if only this queue has kept it
     data->expedite.queued_ = false;
-    if (data->buffered.listed() && !inode->gone && can_start(*data) && host_.try_pin(*inode))
+    if (data->buffered.listed() && !inode->gone && can_start(*data) && d_.host.try_pin(*inode))
       jobs.emplace_back(inode);
   }
   return jobs;
@@ -115,15 +116,15 @@ void WritebackScheduler::run_and_unpin(Jobs jobs, bool data_only) {
     ~Pinned() {
       for (const Writeback::Job& job : jobs) host.unpin(*job.inode);
     }
-  } pinned{host_, jobs};
-  if (!jobs.empty()) writeback_.run_round(jobs, round_bytes(), data_only);
+  } pinned{d_.host, jobs};
+  if (!jobs.empty()) d_.writeback.run_round(jobs, round_bytes(), data_only);
 }
 
 // --- Writers that wait
 
 bool WritebackScheduler::is_being_released(InodeState& inode) const {
-  if (!host_.try_pin(inode)) return true;
-  host_.unpin(inode);
+  if (!d_.host.try_pin(inode)) return true;
+  d_.host.unpin(inode);
   return false;
 }
 
@@ -132,18 +133,18 @@ bool WritebackScheduler::is_being_released(InodeState& inode) const {
 void WritebackScheduler::write_released_family(Family family) {
   Jobs jobs =
       pick_oldest(Age::kAny, [family](InodeState& inode) { return inode.ino.family() == family; });
-  if (!jobs.empty()) writeback_.run_round(jobs, round_bytes(), false);
+  if (!jobs.empty()) d_.writeback.run_round(jobs, round_bytes(), false);
 }
 
 Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_t bytes) {
   // Without a lease, only mapped pages are still written, and in-place writeback cannot make room.
-  const auto may_write = [&] { return buffer_.has_room(bytes) || host_.lease_expired(); };
+  const auto may_write = [&] { return d_.buffer.has_room(bytes) || d_.host.lease_expired(); };
   while (!may_write()) {
-    if (stream_.fenced()) return Reason::kFenced;
-    ETCFS_CHECK(writeback_.health());
+    if (d_.stream.fenced()) return Reason::kFenced;
+    ETCFS_CHECK(d_.writeback.health());
     const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-    work_.notify_all();
-    if (buffer_.wait_for_progress(rt::now() + kStallTimeout, may_write)) continue;
+    d_.work.notify_all();
+    if (d_.buffer.wait_for_progress(rt::now() + kStallTimeout, may_write)) continue;
     if (is_being_released(*inode)) {
       write_released_family(inode->ino.family());
     } else {
@@ -160,19 +161,19 @@ Result<void> WritebackScheduler::flush_for_space(const SpaceAdmission::Writers& 
   run_and_unpin(pin_oldest(Age::kAny), false);
   for (const InodeRef& file : files)
     if (!file->gone && is_being_released(*file)) write_released_family(file->ino.family());
-  ETCFS_CHECK(writeback_.write_once(files.front()));
-  writeback_.wait_for_rounds_before(writeback_.next_round());
-  return stream_.sync();
+  ETCFS_CHECK(d_.writeback.write_once(files.front()));
+  d_.writeback.wait_for_rounds_before(d_.writeback.next_round());
+  return d_.stream.sync();
 }
 
 // --- Sync
 
 Result<void> WritebackScheduler::sync_all() {
-  const auto& dirty = buffer_.dirty_files();
-  const std::uint64_t round = writeback_.next_round();
+  const auto& dirty = d_.buffer.dirty_files();
+  const std::uint64_t round = d_.writeback.next_round();
   const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
   const Result<void> first = sync_files({dirty.begin(), dirty.end()});
-  writeback_.wait_for_rounds_before(round);
+  d_.writeback.wait_for_rounds_before(round);
   // The data of a failed round is dirty again, even if a later round of its file has succeeded.
   std::vector<InodeRef> failed;
   for (const InodeRef& inode : dirty)
@@ -193,13 +194,13 @@ Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) 
   Result<void> result;
   std::vector<InodeRef> being_released;
   for (auto next = files.begin(); next != files.end();) {
-    Pinned pinned{host_, {}};
+    Pinned pinned{d_.host, {}};
     for (; next != files.end() && pinned.files.size() < Writeback::kMaxRoundFiles; ++next) {
       InodeState& inode = **next;
       if (!inode.gone && needs_flush(inode))
-        (host_.try_pin(inode) ? pinned.files : being_released).push_back(*next);
+        (d_.host.try_pin(inode) ? pinned.files : being_released).push_back(*next);
     }
-    const Result<void> flushed = writeback_.flush_many(pinned.files);
+    const Result<void> flushed = d_.writeback.flush_many(pinned.files);
     if (result) result = flushed;
   }
   for (const InodeRef& inode : being_released) ETCFS_CHECK(wait_until_clean(*inode));
@@ -208,7 +209,7 @@ Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) 
 
 Result<void> WritebackScheduler::wait_until_clean(const InodeState& inode) const {
   for (int polls = 0; !inode.gone && needs_flush(inode); ++polls) {
-    if (stream_.fenced()) return Reason::kFenced;
+    if (d_.stream.fenced()) return Reason::kFenced;
     if (polls == kMaxReleasePolls) return Reason::kTimeout;
     rt::sleep_for(1ms);
   }

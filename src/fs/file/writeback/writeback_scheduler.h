@@ -16,15 +16,15 @@ namespace etcfs::fs {
 
 class WritebackScheduler {
  public:
-  // `work` is the condition that `buffer` notifies.
-  WritebackScheduler(meta::CommitStream& stream, FileHost& host, WriteBuffer& buffer,
-                     Writeback& writeback, rt::Condition& work, Nanos max_dirty_age)
-      : stream_(stream),
-        host_(host),
-        buffer_(buffer),
-        writeback_(writeback),
-        work_(work),
-        max_dirty_age_(max_dirty_age) {}
+  struct Deps {
+    meta::CommitStream& stream;
+    FileHost& host;
+    WriteBuffer& buffer;
+    Writeback& writeback;
+    rt::Condition& work;  // the condition that `buffer` notifies
+    Nanos max_dirty_age;
+  };
+  explicit WritebackScheduler(const Deps& deps) : d_(deps) {}
 
   void start(rt::Group& fibers);
   void stop();                           // the fibers end after their current round
@@ -34,7 +34,7 @@ class WritebackScheduler {
   // These functions block.
   // Waits until the buffer can take `bytes` more for this file, which the caller has pinned.
   Result<void> throttle(const InodeRef& inode, std::size_t bytes) {
-    return buffer_.has_room(bytes) ? Result<void>() : wait_for_room(inode, bytes);
+    return d_.buffer.has_room(bytes) ? Result<void>() : wait_for_room(inode, bytes);
   }
   Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
   Result<void> sync_all();
@@ -44,7 +44,7 @@ class WritebackScheduler {
   enum class Age { kExpired, kAny };
 
   bool is_being_released(InodeState& inode) const;
-  bool under_pressure() const { return buffer_.half_full() || rt::now() < expedite_until_; }
+  bool under_pressure() const { return d_.buffer.half_full() || rt::now() < expedite_until_; }
   std::uint64_t round_bytes() const;
   void background();
   Jobs pick_oldest(Age age, const std::function<bool(InodeState&)>& accept);
@@ -56,12 +56,7 @@ class WritebackScheduler {
   Result<void> sync_files(const std::vector<InodeRef>& files);
   Result<void> wait_until_clean(const InodeState& inode) const;
 
-  meta::CommitStream& stream_;
-  FileHost& host_;
-  WriteBuffer& buffer_;
-  Writeback& writeback_;
-  rt::Condition& work_;
-  const Nanos max_dirty_age_;
+  const Deps d_;
   std::deque<InodeRef> expedited_;  // the files with an ExpediteMark
   Time expedite_until_{};
   bool stopped_ = false;
