@@ -45,7 +45,7 @@ TEST(Permissions, AnOpenThatTheKernelDidNotCheckHonoursTheAcl) {
   EXPECT_FALSE(certainly_may_open(user(7), directory, file, O_RDONLY));
   EXPECT_TRUE(certainly_may_open(user(9), directory, file, O_RDONLY));
   EXPECT_FALSE(certainly_may_open(user(9), directory, file, O_RDONLY | O_TRUNC));
-  EXPECT_FALSE(certainly_may_open({.uid = 9, .gid = 9}, directory, file, O_RDONLY));
+  EXPECT_FALSE(certainly_may_open(Caller{.uid = 9, .gid = 9}, directory, file, O_RDONLY));
   const Caller member = user(9, {.groups = {1, 8}});
   EXPECT_TRUE(certainly_may_open(member, directory, file, O_WRONLY));
   EXPECT_FALSE(certainly_may_open(member, directory, file, O_RDWR));  // no single entry has both
