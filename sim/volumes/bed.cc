@@ -115,6 +115,15 @@ void VolumeBed::await(const std::string& what, const std::function<bool()>& cond
       cluster_.fail("waited in vain for " + what + "; a remaining key: " + monitor_.leftover_key());
 }
 
+void VolumeBed::cut_power(Nanos max_downtime) {
+  std::vector<SimHost*> all;
+  for (Host& host : hosts_) {
+    host.stay_down_for(Nanos(random_below(static_cast<std::uint64_t>(max_downtime.count()) + 1)));
+    all.push_back(&host);
+  }
+  SimHost::cut_power(cluster_.disk(), all);
+}
+
 // --- Volumes and snapshots
 
 int VolumeBed::control(Host& host, const std::string& what, meta::ControlRequest& request,

@@ -93,6 +93,9 @@ class VolumeBed {
   int verify(Host& host, TestSnapshot& snapshot);
   std::uint64_t free_blocks(Host& host);  // as df shows them
 
+  // Ends all hosts at once, starting ones too. Each stays down for a random time up to the limit.
+  void cut_power(Nanos max_downtime);
+
   // Waits for `condition`, and ends the scenario if that takes too long.
   void await(const std::string& what, const std::function<bool()>& condition);
   // Verifies and removes everything, checks that all space has returned, and unmounts.

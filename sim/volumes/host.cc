@@ -126,7 +126,7 @@ void Host::unmount() {
 
 void Host::crash_for(Nanos downtime) {
   if (!up_) return;
-  down_until_ = rt::now() + downtime;
+  stay_down_for(downtime);
   crash();
 }
 

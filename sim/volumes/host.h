@@ -38,6 +38,7 @@ class Host : public SimHost {
   Result<void> run(const std::string& what,
                    const std::function<Result<void>(fs::Filesystem&)>& body);
 
+  void stay_down_for(Nanos downtime) { down_until_ = rt::now() + downtime; }
   // These have no effect on a host that is not up.
   void crash_for(Nanos downtime);
   void restart_process();

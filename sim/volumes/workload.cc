@@ -31,11 +31,12 @@ enum class Fault {
   kPartition,
   kCompaction,
   kPeerCrash,
+  kPowerCut,
 };
 constexpr std::array kFaultNames{
-    "crash before", "crash after",    "restart after", "restart with a late request",
-    "lost reply",   "late request",   "pause",         "partition",
-    "compaction",   "crash of a peer"};
+    "crash before", "crash after",     "restart after", "restart with a late request",
+    "lost reply",   "late request",    "pause",         "partition",
+    "compaction",   "crash of a peer", "power cut"};
 
 // Injects one fault at a later transaction of a host.
 class Trap {
@@ -47,7 +48,8 @@ class Trap {
         fault_(fault),
         left_(transaction),
         outside_(rt::Runtime::current(), "fault") {
-    const bool after = fault == Fault::kCrashAfter || fault == Fault::kRestartAfter;
+    const bool after =
+        fault == Fault::kCrashAfter || fault == Fault::kRestartAfter || fault == Fault::kPowerCut;
     (after ? host.after_write : host.before_write) = [this](const meta::Txn&) {
       if (left_ > 0 && --left_ == 0) inject();
     };
@@ -87,6 +89,8 @@ class Trap {
         return host_.crash_for(duration);
       case Fault::kPeerCrash:
         return peer_.crash_for(duration);
+      case Fault::kPowerCut:
+        return bed_.cut_power(duration);
       case Fault::kPause:
         if (host_.up()) host_.pause(duration);
         return rt::sleep_for(duration);
@@ -162,7 +166,23 @@ class Workload {
               static_cast<Fault>(fault), 1 + static_cast<unsigned>(below(40)));
     const unsigned until = std::min(options_.steps, steps_ + 20 + static_cast<unsigned>(below(40)));
     bed_.await("the users", [&] { return steps_ >= until; });
-    if (trap.finish()) report_.faults[kFaultNames[fault]]++;
+    if (!trap.finish()) return;
+    report_.faults[kFaultNames[fault]]++;
+    if (static_cast<Fault>(fault) == Fault::kPowerCut) read_everything(bed_.host(victim));
+  }
+
+  // Before the users overwrite or remove what a power cut may have damaged.
+  void read_everything(Host& host) {
+    for (TestSnapshot* snapshot : live_snapshots()) read(host, *snapshot);
+    for (TestVolume* volume : live_volumes())
+      judge("read", bed_.verify(host, *volume), volume->doomed, {});
+  }
+
+  std::vector<TestVolume*> live_volumes() {
+    return all_that(bed_.volumes(), [](auto& it) { return it.created && !it.doomed; });
+  }
+  std::vector<TestSnapshot*> live_snapshots() {
+    return all_that(bed_.snapshots(), [](auto& it) { return it.done != kNever && !it.doomed; });
   }
 
   void use(Host& host) {
@@ -175,10 +195,8 @@ class Workload {
   }
 
   void step(Host& host) {
-    const auto volumes =
-        all_that(bed_.volumes(), [](auto& it) { return it.created && !it.doomed; });
-    const auto snapshots =
-        all_that(bed_.snapshots(), [](auto& it) { return it.done != kNever && !it.doomed; });
+    const auto volumes = live_volumes();
+    const auto snapshots = live_snapshots();
     TestVolume& volume = one_of(volumes);
     const std::uint64_t choice = below(100);
     if (choice < 56) return change(host, volume);
@@ -240,6 +258,10 @@ class Workload {
       const int error = bed_.clone(host, bed_.new_volume(), snapshot);
       return judge("clone", error, snapshot.doomed || snapshot.volume->doomed, {EDQUOT});
     }
+    read(host, snapshot);
+  }
+
+  void read(Host& host, TestSnapshot& snapshot) {
     const int error = bed_.verify(host, snapshot);
     judge("read a snapshot", error, snapshot.doomed || snapshot.volume->doomed, {});
   }
