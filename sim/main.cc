@@ -68,7 +68,7 @@ int main(int argc, char** argv) {
                  "file; fences: programs that outlive a fence; preallocation: ENOSPC on a device "
                  "filled by fallocate; volumes: quotas, "
                  "snapshots and clones, with faults; volume-steps: one fault at each transaction "
-                 "of a volume request (60 runs cover all requests and faults)")
+                 "of a volume request (84 runs cover all requests and faults)")
       ->check(CLI::IsMember(
           {"mixed", "contention", "fences", "preallocation", "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");

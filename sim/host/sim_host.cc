@@ -226,6 +226,9 @@ void SimHost::partition(Nanos duration) {
 }
 
 void SimHost::fail_device(DeviceErrors errors) {
+  device_errors_until_ = errors.reads + errors.writes + errors.flushes > 0
+                             ? Time::max()
+                             : std::min(device_errors_until_, rt::now());
   device().fail_reads(errors.reads);
   device().fail_writes(errors.writes);
   device().fail_flushes(errors.flushes);

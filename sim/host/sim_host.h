@@ -75,9 +75,9 @@ class SimHost {
   void pause(Nanos duration);
   void set_message_faults(const SimKvOptions& faults);  // of this process
   void set_partition(Partition partition);
-  void partition(Nanos duration);  // blocks; in both directions
-  void fail_device(DeviceErrors errors);
-  void cut_off_device(Epoch last);  // what a fence agent does
+  void partition(Nanos duration);         // blocks; in both directions
+  void fail_device(DeviceErrors errors);  // replaces those that are left
+  void cut_off_device(Epoch last);        // what a fence agent does
 
   // --- Hooks
 
@@ -95,7 +95,9 @@ class SimHost {
   unsigned exits() const { return exits_; }  // how many processes have ended
   Epoch epoch() const { return epoch_; }     // as of publish()
   bool fenced() const;                       // in etcd; the node may not know it yet
-  bool has_orphaned_io() const;              // requests of ended processes may still reach the disk
+  // When fail_device({}) ended the last errors. In the future while they last.
+  Time device_errors_until() const { return device_errors_until_; }
+  bool has_orphaned_io() const;  // requests of ended processes may still reach the disk
 
   // Of the last process. All but node() and memory() remain valid until the next one begins.
   void spawn(std::function<void()> body);
@@ -123,6 +125,7 @@ class SimHost {
   std::unique_ptr<daemon::Node> node_;
   Epoch epoch_;
   unsigned exits_ = 0;
+  Time device_errors_until_ = Time::min();
 };
 
 }  // namespace etcfs::sim

@@ -27,6 +27,11 @@ void set_limit(meta::ControlRequest& request, meta::Amount limit) {
   request.max_metadata = limit.metadata != 0 ? limit.metadata : meta::kAutomaticLimit;
 }
 
+// The margin covers a request that was already failing when the operation began.
+int blame_device(int error, const Host& host, Time begun) {
+  return error == EIO && host.device_errors_until() > begun - 10ms ? kDeviceError : error;
+}
+
 // Preallocates the file `name`, except for the last `hole` of each `period` blocks.
 Status preallocate(fs::Filesystem& fs, std::string_view name, std::uint64_t blocks,
                    std::uint64_t period, std::uint64_t hole) {
@@ -92,11 +97,13 @@ int VolumeBed::run(Host& host, const std::string& what, const Body& body) {
   const std::size_t number = ++operations_;
   ETCFS_LOG_INFO("sim: call", log::field("number", number), log::field("node", host.name()),
                  log::field("operation", what));
+  const Time begun = rt::now();
   const Status result = host.run(what, body);
   ETCFS_LOG_INFO("sim: return", log::field("number", number),
                  log::field("result", result ? "ok" : reason_name(result.error())));
   if (result) return 0;
-  return result.error() == Reason::kUnknown ? kInterrupted : reason_errno(result.error());
+  if (result.error() == Reason::kUnknown) return kInterrupted;
+  return blame_device(reason_errno(result.error()), host, begun);
 }
 
 std::uint64_t VolumeBed::free_blocks(Host& host) {
@@ -128,6 +135,7 @@ void VolumeBed::cut_power(Nanos max_downtime) {
 
 int VolumeBed::control(Host& host, const std::string& what, meta::ControlRequest& request,
                        meta::ControlReply& reply, const Body& prepare, const Body& conclude) {
+  const Time begun = rt::now();
   const int error = run(host, what, [&](fs::Filesystem& fs) -> Status {
     ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
     const Status prepared = prepare ? prepare(fs) : Status();
@@ -140,7 +148,7 @@ int VolumeBed::control(Host& host, const std::string& what, meta::ControlRequest
   last_message_ = reply.message;
   ETCFS_LOG_INFO("sim: refused", log::field("operation", what), log::field("cause", reply.message));
   if (reply.message.empty()) cluster_.fail(what + " failed without a message");
-  return reply.error;
+  return blame_device(reply.error, host, begun);
 }
 
 TestVolume& VolumeBed::new_volume() {
@@ -271,7 +279,10 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
     return {};
   });
   volume.busy[change.file] = false;
-  return error;
+  if (error != EIO && !(error == 0 && change.sync && change.kind != Kind::kUnlink)) return error;
+  // The next call that flushes the file reports a failed writeback, even if a retry has succeeded.
+  const Time since = std::exchange(volume.last_report[{host.name(), change.file}], rt::now());
+  return blame_device(error, host, since);
 }
 
 int VolumeBed::verify(Host& host, TestVolume& volume) {

@@ -2,7 +2,7 @@
 // result against the files' histories, and ends the scenario at the first violation.
 //
 // Operations block, and any number may run at once. Those that return int return 0, an errno value,
-// or kInterrupted. The caller judges the error.
+// kInterrupted or kDeviceError. The caller judges the error.
 #pragma once
 
 #include <array>
@@ -16,6 +16,7 @@
 namespace etcfs::sim {
 
 inline constexpr int kInterrupted = -1;  // the node died or was fenced, and the outcome is unknown
+inline constexpr int kDeviceError = -2;  // EIO that errors of the host's device explain
 
 // The files that each volume may have.
 inline constexpr std::array<std::string_view, 5> kFileNames{"a", "b", "c", "d/a", "d/b"};
@@ -27,6 +28,8 @@ struct TestVolume {
   bool created = false;  // its creation has returned
   bool doomed = false;   // it may be absent, because it was not created or its removal has begun
   std::array<FileHistory, kFileNames.size()> files;
+  // By host and file: when an fsync has last succeeded, or a late EIO was returned.
+  std::map<std::pair<std::string, std::size_t>, Time> last_report;
   std::array<bool, kFileNames.size()> busy{};  // a change is in progress
 };
 

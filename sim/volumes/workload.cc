@@ -32,11 +32,24 @@ enum class Fault {
   kCompaction,
   kPeerCrash,
   kPowerCut,
+  kReadErrors,
+  kWriteErrors,
+  kFlushError,
 };
 constexpr std::array kFaultNames{
     "crash before", "crash after",     "restart after", "restart with a late request",
     "lost reply",   "late request",    "pause",         "partition",
-    "compaction",   "crash of a peer", "power cut"};
+    "compaction",   "crash of a peer", "power cut",     "read errors",
+    "write errors", "a flush error"};
+
+bool is_device_fault(Fault fault) { return fault >= Fault::kReadErrors; }
+
+// Too few to lose data: a lock release gives up after two rounds of three tries.
+DeviceErrors device_errors(Fault fault) {
+  const auto times = 1 + static_cast<unsigned>(below(5));
+  if (fault == Fault::kReadErrors) return {.reads = times};
+  return fault == Fault::kWriteErrors ? DeviceErrors{.writes = times} : DeviceErrors{.flushes = 1};
+}
 
 // Injects one fault at a later transaction of a host.
 class Trap {
@@ -65,6 +78,7 @@ class Trap {
   bool finish() {
     const bool injected = std::exchange(left_, 0) == 0;
     outside_.wait();
+    if (failing_ != nullptr) failing_->fail_device({});
     return injected;
   }
 
@@ -73,6 +87,10 @@ class Trap {
   void inject() {
     ETCFS_LOG_INFO("sim: fault", log::field("node", host_.name()),
                    log::field("kind", kFaultNames[static_cast<std::size_t>(fault_)]));
+    if (is_device_fault(fault_)) {
+      failing_ = below(3) == 0 ? &peer_ : &host_;
+      return failing_->fail_device(device_errors(fault_));
+    }
     if (fault_ == Fault::kLostReply) return host_.kv().fail_txn(1, SimFault::kLoseReply);
     if (fault_ == Fault::kLateRequest) return host_.kv().fail_txn(1, SimFault::kLate);
     outside_.spawn([this] { inject_from_outside(); });
@@ -108,6 +126,7 @@ class Trap {
   VolumeBed& bed_;
   Host &host_, &peer_;
   const Fault fault_;
+  Host* failing_ = nullptr;  // has device errors
   unsigned left_;
   rt::Group outside_;
 };
@@ -268,7 +287,8 @@ class Workload {
 
   void judge(const std::string& what, int error, const bool& doomed,
              std::initializer_list<int> allowed) {
-    if (error == kInterrupted) return;
+    if (error == kDeviceError) report_.faults["EIO"]++;
+    if (error == kInterrupted || error == kDeviceError) return;
     report_.faults[error == 0 ? what : strerrorname_np(error)]++;
     if (error == 0 || (error == ENOSPC && scarce_) || std::ranges::count(allowed, error) > 0 ||
         (doomed && (error == ENOENT || error == ESTALE)))
@@ -320,7 +340,7 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   writer.spawn([&] {
     for (Nanos pause = 2ms; writing; rt::sleep_for(pause), pause = std::min<Nanos>(2 * pause, 1s))
       if (const int error = bed.change(peer, volume, random_change());
-          error != kInterrupted && error != EDQUOT && error != ENOSPC)
+          error != kInterrupted && error != kDeviceError && error != EDQUOT && error != ENOSPC)
         cluster.require(error, "a change beside the request");
   });
   Trap trap(bed, actor, peer, fault, transaction);
@@ -346,7 +366,8 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
       break;
   }
   // The dead peer may own the only arena.
-  const bool excused = error == kInterrupted || (request == Request::kSnapshot && error == EBUSY) ||
+  const bool excused = error == kInterrupted || error == kDeviceError ||
+                       (request == Request::kSnapshot && error == EBUSY) ||
                        (fault == Fault::kPeerCrash && error == ENOSPC);
   if (!excused) cluster.require(error, "the request (" + bed.last_message() + ")");
   bed.await("the jobs of the request", no_jobs);
