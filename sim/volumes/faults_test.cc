@@ -1,0 +1,51 @@
+// Snapshots and clones under power cuts and device errors. VolumeBed checks their bytes.
+#include "sim/volumes/scene.h"
+
+namespace etcfs::sim {
+namespace {
+
+constexpr unsigned kUntilRepaired = 1'000'000;
+
+TEST(VolumeFaults, ASnapshotOfUnsyncedDataAndItsCloneSurviveAPowerCut) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 8);
+    // Two separate blocks are two requests, which need a flush.
+    for (const std::uint64_t block : {1U, 5U})
+      s.ok(s.change(s.b, s.volume, {.file = 1, .first = block * kBlock, .sectors = kBlock}));
+    TestSnapshot& snapshot = s.new_snapshot(s.volume);
+    s.ok(s.create(s.a, snapshot));
+    s.cut_power(1s);
+    s.ok(s.verify(s.b, snapshot));
+    TestVolume& clone = s.new_volume();
+    s.ok(s.clone(s.b, clone, snapshot));
+    s.cut_power(1s);
+    s.ok(s.verify(s.a, clone));
+  });
+}
+
+TEST(VolumeFaults, ASnapshotWhoseManifestCannotBeWrittenFailsAndLeavesNothing) {
+  play({}, [](Scene& s) {
+    s.a.fail_device({.writes = kUntilRepaired});
+    EXPECT_EQ(s.create(s.a, s.new_snapshot(s.volume)), kDeviceError);
+    s.a.fail_device({});
+    s.settle();
+    EXPECT_FALSE(s.has(s.all("snapshot")));
+    EXPECT_FALSE(s.has(s.all("snapmap")));
+  });
+}
+
+TEST(VolumeFaults, ASnapshotKeepsItsBlocksUntilItsTokenIsErased) {
+  play({}, [](Scene& s) {
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volumes().front());  // only this kind has a token
+    s.a.fail_device({.writes = kUntilRepaired});
+    s.ok(s.remove(s.a, snapshot));
+    rt::sleep_for(3s);
+    EXPECT_TRUE(s.has(s.all("pin")));
+    s.a.fail_device({});
+    s.settle();
+    EXPECT_FALSE(s.has(s.all("pin")));
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::sim
