@@ -23,6 +23,21 @@ TEST(VolumeFaults, ASnapshotOfUnsyncedDataAndItsCloneSurviveAPowerCut) {
   });
 }
 
+TEST(VolumeFaults, ASnapshotWaitsForDataThatTheDeviceRefuses) {
+  play({.device_bytes = 32 * kMiB}, [](Scene& s) {
+    s.write(s.b, s.volume, 1, 2);
+    s.b.fail_device({.writes = kUntilRepaired});
+    s.write(s.b, s.volume, 1, 4, false);
+    TestSnapshot& snapshot = s.new_snapshot(s.volume);
+    const auto creation = s.begin([&] { return s.create(s.a, snapshot); });
+    rt::sleep_for(3s);
+    s.b.fail_device({});
+    s.ok(s.join(creation));
+    s.ok(s.verify(s.a, snapshot));
+    EXPECT_EQ((*snapshot.contents)[1].size(), 4 * kBlockBytes);
+  });
+}
+
 TEST(VolumeFaults, ASnapshotWhoseManifestCannotBeWrittenFailsAndLeavesNothing) {
   play({}, [](Scene& s) {
     s.a.fail_device({.writes = kUntilRepaired});

@@ -71,8 +71,8 @@ void SnapshotFollower::freeze(Revision intent) {
   // The backlog goes first, so that synchronous writes do not queue behind it.
   if (wanted()) (void)d_.io.sync_all();
   begin_cut(intent);
-  // Data that cannot be written now is missing from the snapshot, as it would be after a crash.
-  if (wanted()) (void)d_.syncer.sync();
+  // Data that stays dirty would be missing from the snapshot. The coordinator limits this wait.
+  while (wanted() && !d_.syncer.sync()) rt::sleep_for(kRetryPause);
   if (!wanted()) return;
   d_.space.set_in_place(InPlace::kFrozen);
   d_.io.wait_for_writeback();
