@@ -360,7 +360,7 @@ TEST_F(Lifecycle, AFencedNodeRejoinsUnderTheSameMount) {
     a.await_phase(Phase::kRejoining);
     rt::sleep_for(10s);
     EXPECT_EQ(a.shown(), Monitor::Phase::kFenced);
-    EXPECT_FALSE(is_member("a"));
+    EXPECT_EQ(a.daemon->monitored().node, nullptr);
     a.device_access = {};
     a.await_phase(Phase::kServing).mkdir("d");
     EXPECT_TRUE(b.has("d"));
@@ -415,7 +415,7 @@ TEST_F(Lifecycle, WithoutRejoinAFencedMountFailsUntilItIsUnmounted) {
         rt::sleep_for(10s);
         EXPECT_EQ(a.shown(), Monitor::Phase::kFailed);
         EXPECT_EQ(a.calls, (Lines{"mount", "ready", "pause", "fail", "kill holders", "pause"}));
-        EXPECT_FALSE(is_member("a"));
+        EXPECT_EQ(a.daemon->monitored().node, nullptr);
         a.state.note_unmounted();
         EXPECT_EQ(a.await_exit(), kWasFenced);
       },
