@@ -119,8 +119,8 @@ MUTATIONS = [
      "  if (writes.empty()) return Durability::kDurable;\n",
      "  return writes.empty() ? Durability::kDurable : Durability::kNeedsFlush;\n"),
     ("the map in a step of its own", "src/fs/file/extents/extent_update.cc",
-     "  txn.put_inode(inode_);\n",
-     "  txn.put_inode(inode_);\n  if (!batch_.mapped.empty()) {\n    meta::Step apart;\n"
+     "put_extents(txn, last);\n",
+     "put_extents(txn, last);\n  if (!batch_.mapped.empty()) {\n    meta::Step apart;\n"
      "    space_.publish(apart, std::exchange(batch_.mapped, {}));\n"
      "    (void)records_.stream.append(std::move(apart));\n  }\n"),
     ("extents: untouched extents are merged", "src/fs/file/extent_map.cc",
@@ -157,7 +157,7 @@ MUTATIONS = [
      "        d_.space.release(early, std::vector<block::DeviceRange>{{old.device_block, old.blocks}});\n"
      "        (void)d_.stream.append(std::move(early));\n      }\n"),
     ("the kernel is not taught a size", "src/fs/kernel/size_refresher.cc",
-     "d_.kernel.teach_size(ino, inode->size, rt::now() + kTimeout);",
+     "d_.kernel.teach_size(ino, inode->size(), rt::now() + kTimeout);",
      "true;"),
     ("a failed fence counts as done", "src/cluster/fence_service.cc",
      "  conclude(node, intent, *dead, done.has_value());\n",

@@ -225,7 +225,7 @@ struct Components : private FileHost {
             .at_risk =
                 [this](Ino ino) {
                   const InodeRef file = cache.find_file(ino);
-                  return !file || file->rec.nlink == 0 || cache.file_lock(ino) == LockMode::kNone;
+                  return !file || file->rec().nlink == 0 || cache.file_lock(ino) == LockMode::kNone;
                 },
             .open_by_user = [this](Ino ino) { return opens.open_by_user(ino); },
             .expect_free = [this] { return std::make_shared<block::Space::PendingFree>(d.space); },

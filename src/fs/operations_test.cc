@@ -94,7 +94,7 @@ TEST(MountPoint, KnowsTheRootWithoutALease) {
     ASSERT_TRUE(fs.mount_point.load());
     fs.world.server.set_available(false);
     EXPECT_TRUE(fs.mount_point.unreachable());
-    EXPECT_EQ(fs.cache.root()->rec.nlink, 2U);
+    EXPECT_EQ(fs.cache.root()->rec().nlink, 2U);
   });
 }
 
@@ -168,7 +168,7 @@ TEST(WriteOp, InvalidatesAnAppendThatTheKernelMisplaced) {
     fs.write(file->ino, 0, 10);
     EXPECT_TRUE(fs.kernel.calls().empty());
     fs.write(file->ino, 0, 4096, {.append = true});
-    EXPECT_EQ(file->size, 4106U);
+    EXPECT_EQ(file->size(), 4106U);
     EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{file->ino});
   });
 }
@@ -178,7 +178,7 @@ TEST(HandleOps, OpenTruncatesAndReleaseUnlocks) {
     const InodeRef file = fs.file("f");
     fs.write(file->ino, 0, 10);
     const Handle handle = fs.handle_ops.open({}, file->ino, O_RDWR | O_TRUNC)->handle;
-    EXPECT_EQ(file->size, 0U);
+    EXPECT_EQ(file->size(), 0U);
     ASSERT_TRUE(fs.handle_ops.setlk({}, file->ino, handle,
                                     {.type = LockRequest::Type::kWrite, .owner = 1}, false));
     EXPECT_EQ(error_of(fs.handle_ops.release(kRootIno, handle, 0)), Reason::kInvalid);

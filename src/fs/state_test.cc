@@ -63,11 +63,10 @@ TEST(RequestContext, BelongsToOneFiber) {
 TEST(ContentionHints, FilesMoveOnlyWithFrequentChangesWithoutPauses) {
   with_fs([](Fs&) {
     const Family dir{5};
-    InodeState file;
-    file.ino = Ino(dir, 1);
     const auto moves_whole = [&](int reads_per_change, Nanos pause, bool foreign) {
       ContentionHints hints;
-      file.loaded = foreign;
+      using enum InodeState::Origin;
+      const InodeState file(Ino(dir, 1), {}, foreign ? kLoaded : kCreated);
       for (int change = 0; change < 10; ++change) {
         rt::sleep_for(pause);
         for (int i = 0; i < reads_per_change; ++i) hints.note_served(dir, rt::now());
@@ -121,8 +120,8 @@ TEST(RemovedInodes, KeepsARemovedDirectoryWhileTheKernelUsesIt) {
     for (std::uint32_t i = 1; i <= kLeastSweep; ++i) removed.add(Ino(Family{9}, i), {});
     EXPECT_FALSE(removed.contains(Ino(Family{9}, 1)));
     ASSERT_TRUE(removed.find(used));
-    EXPECT_EQ(removed.find(used)->rec.uid, 5U);
-    EXPECT_EQ(removed.find(used)->rec.nlink, 0U);
+    EXPECT_EQ(removed.find(used)->rec().uid, 5U);
+    EXPECT_EQ(removed.find(used)->rec().nlink, 0U);
   });
 }
 
@@ -131,15 +130,14 @@ TEST(MetadataCache, CountsInodesAndKeepsTombstones) {
     MetadataCache cache({fs.stream, fs.locks});
     FamilyState& fam = cache.family(Family{7});
     for (std::uint32_t i = 0; i < 4; ++i) {
-      const auto inode = std::make_shared<InodeState>();
-      inode->ino = Ino(fam.family, i);
-      cache.insert(fam, inode);
+      cache.insert(fam, std::make_shared<InodeState>(Ino(fam.family, i), meta::Inode{},
+                                                     InodeState::Origin::kCreated));
     }
     const InodeRef file = fam.files.find(1);
     EXPECT_FALSE(cache.find_locked(file->ino));
     EXPECT_FALSE(cache.try_pin(*file));
     cache.delete_file(*file, StepNo{9});
-    EXPECT_TRUE(file->gone);
+    EXPECT_TRUE(file->gone());
     EXPECT_TRUE(fam.files.knows(1) && !fam.files.find(1));
     EXPECT_EQ(cache.inode_count(), 3U);
     cache.drop_files(fam, FileModes::one(2, kShared));

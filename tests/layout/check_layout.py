@@ -15,7 +15,8 @@
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
   kernel     the rest of src/fs reaches the kernel's caches only through kernel/coherence.h
   bodies     the body of an operation knows neither the local kernel nor its requests and handles
-  records    only Transaction writes or deletes the keys of inodes, entries and extents
+  records    only Transaction writes or deletes the keys of inodes, entries and extents, and only src/fs/file
+             stages changes of a record
   device     only ExtentReader reads file data from the device
   trees      Filesystem reaches an operation only through tree_of() or for_change(), which know about snapshots
 
@@ -151,6 +152,8 @@ def record_violations(name: str, code: str) -> list[str]:
     variables = re.findall(rf"(?<![.\w])(\w+)\s*=\s*{RECORD_KEY}", code)
     keys = "|".join([RECORD_KEY] + [rf"(?:std::move\()?{variable}\b" for variable in variables])
     lines = {code.count("\n", 0, m.start()) + 1 for m in re.finditer(f"{MUTATION}(?:{keys})|{RECORD_VALUE}", code)}
+    if not name.startswith(("src/fs/file/", "src/fs/cache/inode_state.h")):
+        lines |= {code.count("\n", 0, m.start()) + 1 for m in re.finditer(r"\bFileRecord\b", code)}
     return [f"{name}:{line}: records: use fs::Transaction" for line in sorted(lines)]
 
 
@@ -272,6 +275,7 @@ def self_test():
         "src/fs/f.cc": ("step.erase(\n  d_.keys.dirent(d, n));\n", "records"),
         "src/fs/g.cc": ("auto k = keys_.inode(i);\nstep.put(std::move(k), v);\n", "records"),
         "src/fs/h.cc": ("out.push_back({k, meta::encode(file->rec)});\n", "records"),
+        "src/fs/j.cc": ("FileRecord(*file).resize(0);\n", "records"),
         "src/cluster/h.cc": ("meta::DeleteOp{job.keys().extents(i, 0)};\n", "records"),
         "src/fs/filesystem.cc": ("return impl_->link_ops.unlink(caller, parent, name);\n", "trees"),
         "src/fs/i.cc": ("d_.device.read(at, into);\n", "device"),

@@ -99,7 +99,7 @@ void Advisory::come_home(File& file) {
     (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
   const InodeRef inode = d_.cache.find_file(file.ino);
   if (!inode || held(file) != LockMode::kExclusive) return;
-  if (inode->gone) return;
+  if (inode->gone()) return;
   const Pin pin(d_.cache, inode);
   const Turn turn(file);
   make_local(file);

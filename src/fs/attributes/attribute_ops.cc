@@ -23,7 +23,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   AttrReply reply;
   const auto change = [&](InodeState& file) {
     done = d_.body.set(caller, file, set);
-    if (!file.gone) d_.reply_cache.record(caller, ino);
+    if (!file.gone()) d_.reply_cache.record(caller, ino);
     reply = d_.kernel.reply_attributes(file);
   };
   const bool open_for_writing = d_.opens.has_writers(ino);
@@ -46,7 +46,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
     d_.kernel.before_truncate(*resized, *set.size);
     ETCFS_TRY(const DataBody::Changed changed, d_.data.truncate(resized, *set.size));
     // Nothing blocks between the new size and the other attributes, so the change is atomic.
-    if (resized->gone) return Reason::kStale;
+    if (resized->gone()) return Reason::kStale;
     change(*resized);
     ETCFS_TRY(const auto awaited, d_.data.finish_truncate(resized, *set.size, changed));
     if (awaited) {
@@ -67,7 +67,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
 Result<std::uint32_t> AttributeOps::flags(Ino ino) {
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::uint32_t> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
-    return inode->rec.flags;
+    return inode->rec().flags;
   });
 }
 
@@ -87,8 +87,8 @@ Result<std::string> AttributeOps::readlink(Ino ino) {
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode(ino, LockMode::kShared);
     if (!inode) return inode.error();
-    if (!S_ISLNK((*inode)->rec.mode)) return Reason::kInvalid;
-    return (*inode)->rec.symlink;
+    if (!S_ISLNK((*inode)->rec().mode)) return Reason::kInvalid;
+    return (*inode)->rec().symlink;
   });
 }
 

@@ -19,11 +19,11 @@ Result<std::string> XattrOps::getxattr(Ino ino, std::string_view name) {
   // Permission checks and ls -l read these of the mount point.
   if (ino == kRootIno && (is_acl_name(name) || name == "security.selinux") &&
       d_.mount_point.unreachable())
-    return value_of(d_.mount_point.root().rec, name);
+    return value_of(d_.mount_point.root().rec(), name);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
     if (is_acl_name(name)) d_.kernel.note_acl_read(*inode);
-    return value_of(inode->rec, name);
+    return value_of(inode->rec(), name);
   });
 }
 
@@ -31,7 +31,7 @@ Result<std::string> XattrOps::listxattr(const Caller& caller, Ino ino) {
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
     auto inode = a.inode_or_removed(ino, LockMode::kShared);
     if (!inode) return inode.error();
-    return permissions::listed_xattrs(caller, (*inode)->rec);
+    return permissions::listed_xattrs(caller, (*inode)->rec());
   });
 }
 

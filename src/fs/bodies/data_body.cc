@@ -45,7 +45,7 @@ Result<DataBody::Changed> DataBody::allocate(const Identity& who, const InodeRef
                                              const Allocation& asked) {
   const std::uint64_t frees = d_.runner.quota().frees();
   if (const auto r = d_.io.allocate(file, asked); !r) return d_.lease.failure(r.error());
-  if (file->gone) return Reason::kStale;
+  if (file->gone()) return Reason::kStale;
   return Changed{.lost_privileges = remove_privileges(who, *file), .frees = frees};
 }
 
@@ -84,14 +84,14 @@ Result<DataBody::Changed> DataBody::empty_for_open(const Identity& who, const In
 // last close even if the file has other handles, whose RELEASE can be outstanding too.
 void DataBody::announce_deletion(Ino ino) {
   const InodeRef file = d_.cache.find_file(ino);
-  if (!file || file->rec.nlink > 0) return;
+  if (!file || file->rec().nlink > 0) return;
   const std::uint64_t frees = d_.runner.quota().frees();
   d_.runner.quota().ledger().expect_deletion(*file);
   d_.runner.quota().await_announcements(frees);
 }
 
 bool DataBody::remove_privileges(const Identity& who, InodeState& file) {
-  return d_.writer.remove_privileges(who, file, permissions::write_clears_set_id(who, file.rec));
+  return d_.writer.remove_privileges(who, file, permissions::write_clears_set_id(who, file.rec()));
 }
 
 }  // namespace etcfs::fs

@@ -19,7 +19,7 @@ Result<NamedInode> EntryBody::create(Attempt& a, const Identity& who, Place plac
   Transaction txn = d_.writer.begin();
   ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, who, *dir, what, txn));
   if (named) {
-    d_.writer.add_name(txn, *dir, place.name, inode->ino, what.mode, inode->rec.mtime);
+    d_.writer.add_name(txn, *dir, place.name, inode->ino, what.mode, inode->rec().mtime);
   } else {
     txn.edit(*inode).nlink = 0;
     txn.put_orphan(inode->ino);
@@ -38,18 +38,18 @@ Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier
   if (!dir->dir()) return Reason::kNotFound;
   if (is_snapshots_name(*dir->dir(), place.name)) return Reason::kExists;
   ETCFS_CHECK(a.require_absent(*dir, place.name));
-  if (file->rec.volume != dir->dir()->rec.volume) return Reason::kCrossVolume;
+  if (file->rec().volume != dir->dir()->rec().volume) return Reason::kCrossVolume;
   if (d_.limits.full()) return Reason::kMetadataFull;
-  if (permissions::is_immutable(dir->dir()->rec) || permissions::is_protected(file->rec))
+  if (permissions::is_immutable(dir->dir()->rec()) || permissions::is_protected(file->rec()))
     return Reason::kPermission;
   const OpenInfo* open = d_.opens.info(ino);
-  if (file->rec.nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
-  if (file->rec.nlink >= kMaxLinks) return Reason::kTooManyLinks;
-  ETCFS_CHECK(a.require_quota(file->rec.volume, {.metadata = meta::entry_usage(place.name)}));
+  if (file->rec().nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
+  if (file->rec().nlink >= kMaxLinks) return Reason::kTooManyLinks;
+  ETCFS_CHECK(a.require_quota(file->rec().volume, {.metadata = meta::entry_usage(place.name)}));
   ETCFS_CHECK(barrier.require(a, file));
   const WallTime when = wall_now();
   Transaction txn = d_.writer.begin();
-  if (file->rec.nlink == 0) {
+  if (file->rec().nlink == 0) {
     txn.erase_orphan(ino);
     d_.opens.note_linked(ino);
   }
@@ -57,7 +57,7 @@ Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier
     rec.nlink++;
     rec.ctime = when;
   });
-  d_.writer.add_name(txn, *dir, place.name, ino, file->rec.mode, when);
+  d_.writer.add_name(txn, *dir, place.name, ino, file->rec().mode, when);
   return NamedInode{dir, dir->names.find(place.name), file, txn.commit()};
 }
 
@@ -72,7 +72,7 @@ Result<StepNo> EntryBody::unlink(Attempt& a, const Identity& who, Place place) {
   if (entry->is_directory()) return Reason::kIsDirectory;
   ETCFS_TRY(const InodeRef inode,
             a.named_or_substitute(*entry, place.parent, LockMode::kExclusive));
-  if (!permissions::may_remove(who, dir->dir()->rec, inode->rec)) return Reason::kPermission;
+  if (!permissions::may_remove(who, dir->dir()->rec(), inode->rec())) return Reason::kPermission;
   ETCFS_CHECK(d_.opens.check_placed(inode->ino));
   const WallTime when = wall_now();
   Transaction txn = d_.writer.begin();
@@ -90,7 +90,7 @@ Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
   if (!victim) return Reason::kRetry;
   ETCFS_TRY(const InodeRef inode,
             a.named_or_substitute(*entry, place.parent, LockMode::kExclusive));
-  if (!permissions::may_remove(who, dir->dir()->rec, inode->rec)) return Reason::kPermission;
+  if (!permissions::may_remove(who, dir->dir()->rec(), inode->rec())) return Reason::kPermission;
   ETCFS_CHECK(check_not_volume_root(*inode));
   // A damaged directory loses only its name; fsck reconnects its entries.
   if (victim->dir() && !victim->names.entries().empty()) return Reason::kNotEmpty;
@@ -118,8 +118,8 @@ Result<InodeRef> EntryBody::lock_to_open(Attempt& a, const Identity& who, const 
                                          int open_flags) {
   const LockMode mode = writes(open_flags) ? LockMode::kExclusive : LockMode::kShared;
   ETCFS_TRY(InodeRef file, a.named_inode(*found.entry, mode));
-  if (!permissions::flags_allow_open(file->rec, open_flags)) return Reason::kPermission;
-  if (!permissions::certainly_may_open(who, found.dir->dir()->rec, file->rec, open_flags))
+  if (!permissions::flags_allow_open(file->rec(), open_flags)) return Reason::kPermission;
+  if (!permissions::certainly_may_open(who, found.dir->dir()->rec(), file->rec(), open_flags))
     return Reason::kStale;
   return file;
 }

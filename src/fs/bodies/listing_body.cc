@@ -29,7 +29,7 @@ Result<FamilyState*> ListingBody::load(Attempt& a, Listing& listing) {
   }
   if (!dir->dir() && d_.damage.affects(listing.ino)) return Reason::kCorrupt;
   if (!dir->dir()) return removed;
-  if (!ListingPosition::decode(listing.offset).plausible(dir->dir()->rec.next_cookie))
+  if (!ListingPosition::decode(listing.offset).plausible(dir->dir()->rec().next_cookie))
     return Reason::kInvalid;
   if (!a.complete(*dir)) return Reason::kRetry;
   listing.wants_files =

@@ -33,14 +33,14 @@ Result<bool> LookupBody::leads_to(Attempt& a, Place place, Ino ino) {
 Result<InodeRef> LookupBody::inode_of(Attempt& a, const Found& found, Unlocked& unlocked) {
   const InodeState& parent = *found.dir->dir();
   const Ino ino = unlocked.wanted = found.entry->ino;
-  if (ino.is_directory() && !unlocked.suspect && !(parent.rec.mode & S_ISVTX) &&
+  if (ino.is_directory() && !unlocked.suspect && !(parent.rec().mode & S_ISVTX) &&
       a.usable(ino.family()).names == LockMode::kNone) {
     if (!unlocked.record || unlocked.record->first != ino) return Reason::kWouldBlock;
     d_.removed.note_unlocked(ino, unlocked.record->second);
     return InodeRef{};
   }
   ETCFS_TRY(InodeRef inode, a.named_or_substitute(*found.entry, parent.ino, LockMode::kShared));
-  if (!inode->is_dir() && inode->loaded) d_.hints.note_lookup(ino);
+  if (!inode->is_dir() && inode->loaded()) d_.hints.note_lookup(ino);
   return inode;
 }
 

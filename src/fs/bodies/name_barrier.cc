@@ -53,7 +53,7 @@ Result<void> NameBarrier::check_tree_complete() {
     if (!inside) continue;
     const auto inode = d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kShared);
     if (!inode && inode.error() != Reason::kStale) return inode.error();
-    if (inode && (*inode)->rec.nlink > 0) return d_.opens.check_complete(file.ino);
+    if (inode && (*inode)->rec().nlink > 0) return d_.opens.check_complete(file.ino);
     d_.opens.discarded().erase(file.ino);
   }
   return {};
@@ -66,7 +66,7 @@ Result<bool> NameBarrier::is_in_tree(Ino directory, std::map<Ino, bool>& known) 
     const auto inode = d_.runner.lock_inode(Access::kRead, directory, LockMode::kShared);
     if (!inode && inode.error() != Reason::kStale && inode.error() != Reason::kCorrupt)
       return inode.error();
-    if (inode) directory = (*inode)->rec.parent;
+    if (inode) directory = (*inode)->rec().parent;
   }
   for (const Ino below : path) known[below] = known[directory];
   return known[directory];
@@ -77,7 +77,7 @@ Result<void> NameBarrier::flush_tree() {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
   const auto held = [this](const InodeRef& file) {
-    return !file->gone && d_.cache.file_lock(file->ino) == LockMode::kExclusive;
+    return !file->gone() && d_.cache.file_lock(file->ino) == LockMode::kExclusive;
   };
   Result<void> written;
   if (tree_known_ && std::all_of(dirty_.begin(), dirty_.end(), held)) {

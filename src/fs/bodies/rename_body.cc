@@ -47,8 +47,8 @@ class Rename {
       return Reason::kRetry;
     }
     if (!from_.dir->dir() || !to_.dir->dir()) return Reason::kNotFound;
-    if (from_.dir->dir()->rec.volume != to_.dir->dir()->rec.volume) return Reason::kCrossVolume;
-    ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec.volume, {}));  // it may have been removed
+    if (from_.dir->dir()->rec().volume != to_.dir->dir()->rec().volume) return Reason::kCrossVolume;
+    ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec().volume, {}));  // it may have been removed
     for (const Side* side : {&from_, &to_})
       if (is_snapshots_name(*side->dir->dir(), side->name)) return Reason::kBusy;
     auto found = find(a_, from_);
@@ -72,7 +72,7 @@ class Rename {
     if (Damage::is_placeholder(from_.entry->ino)) return Reason::kCorrupt;
     if (to_.entry) {
       if (mode_ == RenameMode::kNoReplace) return Reason::kExists;
-      if (to_.inode->gone && (to_.inode->is_dir() || mode_ == RenameMode::kExchange))
+      if (to_.inode->gone() && (to_.inode->is_dir() || mode_ == RenameMode::kExchange))
         return Reason::kCorrupt;
       if (to_.entry->ino == from_.entry->ino) {
         done_ = true;  // the same file under both names: nothing happens
@@ -95,14 +95,14 @@ class Rename {
       }
     }
     if (cross()) ETCFS_CHECK(check_parents(dir));
-    if (permissions::is_immutable(to_.dir->dir()->rec)) return Reason::kPermission;
-    if (!permissions::may_remove(caller_, from_.dir->dir()->rec, from_.inode->rec) ||
-        (to_.entry && !permissions::may_remove(caller_, to_.dir->dir()->rec, to_.inode->rec)))
+    if (permissions::is_immutable(to_.dir->dir()->rec())) return Reason::kPermission;
+    if (!permissions::may_remove(caller_, from_.dir->dir()->rec(), from_.inode->rec()) ||
+        (to_.entry && !permissions::may_remove(caller_, to_.dir->dir()->rec(), to_.inode->rec())))
       return Reason::kPermission;
     if (mode_ == RenameMode::kExchange) ETCFS_CHECK(barrier_.require(a_, to_.inode));
     if (mode_ != RenameMode::kExchange && to_.entry)
       ETCFS_CHECK(d_.opens.check_placed(to_.inode->ino));
-    if (from_.inode->gone) return {};
+    if (from_.inode->gone()) return {};
     return barrier_.require(a_, from_.inode);
   }
 
@@ -122,7 +122,7 @@ class Rename {
   }
 
   void moved(Transaction& txn, InodeState& inode, Ino parent) {
-    if (inode.gone) return;  // the substitute of a damaged inode
+    if (inode.gone()) return;  // the substitute of a damaged inode
     d_.writer.change(txn, inode, [&](meta::Inode& rec) {
       rec.ctime = when_;
       if (inode.is_dir()) rec.parent = parent;
@@ -148,7 +148,7 @@ class Rename {
       const NewInode what{.mode = S_IFCHR, .entry_usage = new_entry};
       ETCFS_TRY(whiteout, d_.allocator.create(a_, caller_, *from_.dir, what, txn));
     } else {
-      ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec.volume,
+      ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec().volume,
                                    {.metadata = new_entry - meta::entry_usage(from_.name)}));
     }
     const DirEntry source = *from_.entry;
@@ -172,7 +172,7 @@ class Rename {
     } else {
       txn.erase_entry(*from_.dir, from_.name);
     }
-    put_entry(txn, to_, source, cookie, from_.inode->rec.parent);
+    put_entry(txn, to_, source, cookie, from_.inode->rec().parent);
     moved(txn, *from_.inode, to_.parent);
     return commit(txn, source.is_directory());
   }
@@ -180,8 +180,8 @@ class Rename {
   Renamed exchange() {
     Transaction txn = d_.writer.begin();
     const DirEntry one = *from_.entry, two = *to_.entry;
-    put_entry(txn, from_, two, one.cookie, to_.inode->rec.parent);
-    put_entry(txn, to_, one, two.cookie, from_.inode->rec.parent);
+    put_entry(txn, from_, two, one.cookie, to_.inode->rec().parent);
+    put_entry(txn, to_, one, two.cookie, from_.inode->rec().parent);
     moved(txn, *from_.inode, to_.parent);
     moved(txn, *to_.inode, from_.parent);
     return commit(txn, one.is_directory() - two.is_directory());
@@ -212,7 +212,7 @@ Result<void> check_loop(Attempt& a, Ino moved, Ino to) {
     FamilyState* fam = a.names(at.family(), LockMode::kShared);
     if (!fam) return Reason::kRetry;
     if (!fam->dir()) return Reason::kNotFound;
-    at = fam->dir()->rec.parent;
+    at = fam->dir()->rec().parent;
   }
 }
 

@@ -18,7 +18,7 @@ class ContentionHints {
   void note_changed(Family directory);
   void note_lookup(Ino file);
   void note_used(const InodeState& file) {
-    if (Usage* usage = file.loaded ? find(file.ino.family()) : nullptr) usage->shared = rt::now();
+    if (Usage* usage = file.loaded() ? find(file.ino.family()) : nullptr) usage->shared = rt::now();
   }
   // An operation that arrived at `begin` has used the family.
   void note_served(Family family, Time begin);

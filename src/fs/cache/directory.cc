@@ -12,7 +12,7 @@ const Directory::Order& Directory::in_order() {
   const bool all_placed = order_.size() == entries_.size() && !order_.contains(0);
   if (std::exchange(ordered_, true) && all_placed) return order_;
   order_.clear();
-  const std::uint64_t end = inode_ ? inode_->rec.next_cookie : UINT64_MAX;
+  const std::uint64_t end = inode_ ? inode_->rec().next_cookie : UINT64_MAX;
   std::map<std::string_view, Entries::value_type*> unplaced;
   for (auto& entry : entries_) {
     const std::uint64_t cookie = entry.second.cookie;
@@ -23,7 +23,7 @@ const Directory::Order& Directory::in_order() {
   for (const auto& [name, entry] : unplaced) {
     while (!order_.emplace(cookie, entry).second) ++cookie;
     entry->second.cookie = cookie;
-    if (cookie >= end) inode_->rec.next_cookie = cookie + 1;  // the limit itself was damaged
+    if (cookie >= end) inode_->record_.next_cookie = cookie + 1;  // the limit itself was damaged
   }
   return order_;
 }

@@ -133,7 +133,7 @@ struct FamilyState {
 
   const InodeRef& dir() const { return names.inode(); }
   // The directory's new files get their numbers from this family.
-  bool allocates_here() const { return dir() && dir()->rec.birth_family == family; }
+  bool allocates_here() const { return dir() && dir()->rec().birth_family == family; }
 
   const Family family;
   Directory names;

@@ -5,7 +5,7 @@
 namespace etcfs::fs {
 
 bool FileTable::has_pinned_deletion(const cluster::LockRelease& release) {
-  std::erase_if(pinned_deletions_, [](const InodeRef& file) { return file->pins == 0; });
+  std::erase_if(pinned_deletions_, [](const InodeRef& file) { return !file->pins.any(); });
   return std::ranges::any_of(pinned_deletions_,
                              [&](const InodeRef& file) { return release.lowers(file->ino); });
 }
@@ -19,7 +19,7 @@ void FileTable::erase(const InodeState& file, StepNo by) {
   const std::uint32_t index = file.ino.index();
   tombstones_.insert_or_assign(index, by);
   if (const auto it = inodes_.find(index); it != inodes_.end()) {
-    if (file.pins > 0) pinned_deletions_.push_back(it->second);
+    if (file.pins.any()) pinned_deletions_.push_back(it->second);
     inodes_.erase(it);
   }
   // A load in flight may still return a deleted inode, so the next sweep must invalidate that load.

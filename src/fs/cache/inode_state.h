@@ -1,13 +1,13 @@
 // InodeState: what this node knows of one inode, under the files lock of its family (directories:
-// the names lock). `rec` is the record as the last appended step left it in etcd, with one
-// exception: times and, for regular files, nothing else may run ahead (attrs_dirty). The logical
-// size of a regular file is `size`; rec.size never runs ahead of published extents (I4).
+// the names lock). rec() is the record as the last Transaction left it, except for what the data
+// path has staged through FileRecord. Its size never runs ahead of published extents (I4).
 #pragma once
 
 #include <cstdint>
 #include <memory>
 #include <optional>
 
+#include "base/assert.h"
 #include "base/ids.h"
 #include "base/units.h"
 #include "fs/cache/kernel_marks.h"
@@ -31,27 +31,63 @@ struct InodeSummary {
   friend bool operator==(const InodeSummary&, const InodeSummary&) = default;
 };
 
-struct InodeState {
-  InodeState();
+// The operations that use the inode across a blocking call. See Pin.
+class InodePins {
+ public:
+  bool any() const { return all_ > 0; }
+  bool any_writer() const { return writers_ > 0; }
+
+ private:
+  friend class MetadataCache;
+  std::uint32_t all_ = 0, writers_ = 0;
+};
+
+class InodeState {
+ public:
+  enum class Origin : std::uint8_t {
+    kCreated,   // by this node; a Transaction has yet to store it
+    kLoaded,    // from etcd
+    kDetached,  // a copy for replies, which no lock covers; it is gone from the start
+  };
+  InodeState(Ino number, meta::Inode record, Origin origin);
   ~InodeState();
-  Ino ino;
-  meta::Inode rec;
-  // As loaded, or as the last Transaction left it. Empty if there is no record.
-  std::optional<InodeSummary> stored;
-  std::uint64_t size = 0;      // logical size: includes data that is not published yet
-  bool attrs_dirty = false;    // times in rec not yet appended to the commit stream
-  bool extents_loaded = true;  // false: rec.external_extents and x/ not read yet
-  bool gone = false;           // deleted, or no longer covered by our lock: operations start again
-  bool loaded = false;         // read from etcd, not created by this node
+
+  const meta::Inode& rec() const { return record_; }
+  std::uint64_t size() const { return size_; }  // includes data that is not published yet
+  bool has_unstored_times() const { return unstored_times_; }
+  bool extents_loaded() const { return extents_loaded_; }  // false: they are external, and not read
+  bool loaded() const { return origin_ == Origin::kLoaded; }
+  // Deleted, or no longer covered by this node's lock: operations start again.
+  bool gone() const { return gone_; }
+  void mark_gone() { gone_ = true; }
+  // An inode that is gone changes in memory only.
+  meta::Inode& detached_record() {
+    ETCFS_ASSERT(gone_);
+    return record_;
+  }
+  void note_used() { used_ = rt::now(); }
+  bool used_within(Nanos time) const { return used_ + time > rt::now(); }
+
+  bool is_dir() const { return (record_.mode & 0170000) == 0040000; }
+  bool is_volume_root() const { return ino == Ino(record_.volume, 0); }
+  bool is_regular() const { return (record_.mode & 0170000) == 0100000; }
+
+  const Ino ino;
+  InodePins pins;
   InodeMarks kernel;
-  std::uint32_t pins = 0;      // operations under way which use this object across a blocking call
-  std::uint32_t writer_pins = 0;  // those of them that change something
-  Time used{};                    // when an operation last had it in hand
   std::unique_ptr<FileData> data;
 
-  bool is_dir() const { return (rec.mode & 0170000) == 0040000; }
-  bool is_volume_root() const { return ino == Ino(rec.volume, 0); }
-  bool is_regular() const { return (rec.mode & 0170000) == 0100000; }
+ private:
+  friend class Transaction;
+  friend class FileRecord;
+  friend class Directory;  // repairs a damaged limit of its cookies
+
+  meta::Inode record_;
+  std::optional<InodeSummary> stored_;  // as loaded or last stored; empty if there is no record
+  std::uint64_t size_;
+  Time used_{};
+  const Origin origin_;
+  bool gone_, extents_loaded_, unstored_times_ = false;
 };
 using InodeRef = std::shared_ptr<InodeState>;
 

@@ -79,12 +79,12 @@ void MetadataCache::drop_files(FamilyState& fam, const FileModes& keep) {
 }
 
 void MetadataCache::evict(InodeState& inode) {
-  inode.gone = true;
+  inode.mark_gone();
   inode_count_--;
 }
 
 bool MetadataCache::try_pin(InodeState& inode) {
-  if (inode.gone) return false;
+  if (inode.gone()) return false;
   FamilyState* fam = find_family(inode.ino.family());
   if (!fam) return false;
   if (file_lock(inode.ino) != LockMode::kExclusive) return false;
@@ -100,20 +100,20 @@ void MetadataCache::unpin(InodeState& inode) {
 
 InodeRef MetadataCache::pinned_for_change(Ino ino) const {
   const InodeRef file = find_file(ino);
-  return file && file->writer_pins > 0 ? file : nullptr;
+  return file && file->pins.any_writer() ? file : nullptr;
 }
 
 void MetadataCache::add_pin(FamilyState& fam, InodeState& inode, bool writer) {
   fam.pins.count_++;
-  inode.pins++;
-  inode.writer_pins += writer;
+  inode.pins.all_++;
+  inode.pins.writers_ += writer;
 }
 
 void MetadataCache::drop_pin(FamilyState& fam, InodeState& inode, bool writer) {
-  ETCFS_ASSERT(fam.pins.any() && inode.pins > 0);
+  ETCFS_ASSERT(fam.pins.any() && inode.pins.any());
   fam.pins.count_--;
-  inode.pins--;
-  inode.writer_pins -= writer;
+  inode.pins.all_--;
+  inode.pins.writers_ -= writer;
   fam.pins.dropped_.notify_all();
 }
 

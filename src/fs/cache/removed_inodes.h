@@ -43,11 +43,8 @@ class RemovedInodes {
 
 inline void RemovedInodes::add(Ino ino, meta::Inode rec) {
   sweep_unreferenced(removed_, removed_sweep_);
-  const InodeRef& removed = removed_[ino] = std::make_shared<InodeState>();
-  removed->ino = ino;
-  removed->rec = std::move(rec);
-  removed->rec.nlink = 0;
-  removed->gone = true;
+  rec.nlink = 0;
+  removed_[ino] = std::make_shared<InodeState>(ino, std::move(rec), InodeState::Origin::kDetached);
 }
 
 inline void RemovedInodes::note_unlocked(Ino ino, meta::Inode rec) {

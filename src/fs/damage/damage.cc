@@ -76,12 +76,9 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
 }
 
 InodeRef Damage::substitute(const DirEntry& entry, Ino parent) {
-  auto inode = std::make_shared<InodeState>();
-  inode->ino = entry.ino;
-  inode->gone = true;
   // The mode lets every caller reach the daemon, which replies EIO.
-  inode->rec = {.mode = std::uint32_t{entry.type} << 12 | 0555, .nlink = 1, .parent = parent};
-  return inode;
+  meta::Inode record{.mode = std::uint32_t{entry.type} << 12 | 0555, .nlink = 1, .parent = parent};
+  return std::make_shared<InodeState>(entry.ino, std::move(record), InodeState::Origin::kDetached);
 }
 
 std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
@@ -92,7 +89,7 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
   };
   const FamilyState* own = d_.cache.find_family(ino.family());
   if (own != nullptr && own->dir() && ino.is_directory()) {
-    const FamilyState* parent = d_.cache.find_family(own->dir()->rec.parent.family());
+    const FamilyState* parent = d_.cache.find_family(own->dir()->rec().parent.family());
     return parent != nullptr ? search(*parent) : std::nullopt;
   }
   if (auto link = own != nullptr ? search(*own) : std::nullopt) return link;

@@ -16,7 +16,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
     ETCFS_TRY(const InodeRef target,
               d_.runner.lock_inode(truncate ? Access::kChange : Access::kRead, ino, mode));
     if (target->is_dir()) return Reason::kIsDirectory;
-    if (!permissions::flags_allow_open(target->rec, open_flags)) return Reason::kPermission;
+    if (!permissions::flags_allow_open(target->rec(), open_flags)) return Reason::kPermission;
     if (!truncate || !target->is_regular()) {
       const OpenReply reply = d_.opener.open(ino, open_flags, false);
       d_.reply_cache.record(caller, ino, reply.handle);

@@ -68,7 +68,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
   }
   ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(ino));
   // A file without links is temporary, and a restore relies on its blocks staying in place.
-  if (file->rec.nlink == 0) return Reason::kBusy;
+  if (file->rec().nlink == 0) return Reason::kBusy;
   const Pin pin(d_.cache, file);
   const Result<std::uint64_t> data = d_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;

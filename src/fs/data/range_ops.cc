@@ -43,12 +43,12 @@ Result<std::uint64_t> RangeOps::lseek(Ino ino, std::uint64_t offset, SeekWhat wh
   for (std::uint64_t written_back = 0;;) {
     const auto at = d_.body.seek(target, offset, what);
     ETCFS_CHECK(d_.lease.wait());
-    if (!mapped || (!at && at.error() != Reason::kNoSuchOffset) || offset >= target->size)
+    if (!mapped || (!at && at.error() != Reason::kNoSuchOffset) || offset >= target->size())
       return at;
     const std::uint64_t hole = what == SeekWhat::kData ? offset : *at;
     const auto end = what == SeekWhat::kData ? at : d_.body.seek(target, hole, SeekWhat::kData);
     if (!end && end.error() != Reason::kNoSuchOffset) return end;
-    const std::uint64_t behind = end ? *end : target->size;
+    const std::uint64_t behind = end ? *end : target->size();
     if (behind <= std::max(hole, written_back)) return at;
     d_.kernel.write_back_mappings(ino, hole, behind - hole);
     written_back = behind;
@@ -97,7 +97,7 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
     for (const auto& part : reply.pieces) bytes.insert(bytes.end(), part.begin(), part.end());
     copied += bytes.size();
     ETCFS_TRY(const InodeRef target, d_.runner.regular_for_change(asked.to));
-    const bool clears = permissions::write_clears_set_id(caller, target->rec);
+    const bool clears = permissions::write_clears_set_id(caller, target->rec());
     return d_.write_op.write(unrecorded, asked.to, asked.to_handle, to, bytes,
                              {.kill_suidgid = clears}, nullptr);
   };
@@ -115,7 +115,7 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
 
 Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocation& asked) {
   ETCFS_TRY(const InodeRef target, d_.runner.regular_for_change(ino));
-  if (!permissions::may_write(target->rec, /*append=*/asked.what == Allocation::What::kReserve))
+  if (!permissions::may_write(target->rec(), /*append=*/asked.what == Allocation::What::kReserve))
     return Reason::kPermission;
   const Pin pin = d_.runner.pin(target);
   if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);

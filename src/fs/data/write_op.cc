@@ -14,7 +14,7 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   ETCFS_CHECK(request.begin());
   ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
-  if (!permissions::may_write(file->rec, w.append))
+  if (!permissions::may_write(file->rec(), w.append))
     return request.refuse(file, Reason::kPermission);
 
   const Pin pin = d_.runner.pin(file);

@@ -48,12 +48,12 @@ TEST_P(Allocate, ReservedBlocksReadAsZerosAndTakeBytesWhereTheyAre) {
     n.allocate(f, {What::kReserve, 0, 20 * kMiB, false});
     ASSERT_TRUE(n.fsync(f));
     EXPECT_EQ(written, 0u);
-    EXPECT_EQ(f->size, 20 * kMiB);
+    EXPECT_EQ(f->size(), 20 * kMiB);
     EXPECT_EQ(n.io.blocks512(*f), 20 * kMiB / 512);
     EXPECT_EQ(n.io.seek(f, 0, SeekWhat::kData).error(), Reason::kNoSuchOffset);
     EXPECT_EQ(*n.io.seek(f, 5, SeekWhat::kHole), 5u);
     EXPECT_EQ(n.read(f, 0, 20 * kMiB), Bytes(20 * kMiB));
-    const Extents before = f->rec.extents;
+    const Extents before = f->rec().extents;
     ASSERT_LE(before.size(), 2u);  // two arenas
     ASSERT_TRUE(std::all_of(before.begin(), before.end(), [](auto& e) { return e.unwritten(); }));
 
@@ -62,7 +62,7 @@ TEST_P(Allocate, ReservedBlocksReadAsZerosAndTakeBytesWhereTheyAre) {
     EXPECT_EQ(*n.io.seek(f, 0, SeekWhat::kData), kMiB);
     ASSERT_TRUE(n.fsync(f));
     EXPECT_EQ(written, 3u);
-    const MapRun run = map_at(f->rec.extents, 256, 300);
+    const MapRun run = map_at(f->rec().extents, 256, 300);
     EXPECT_EQ(run.kind, MapRun::Kind::kData);
     EXPECT_EQ(run.blocks, 3u);
     EXPECT_EQ(run.device_block, map_at(before, 256, 300).device_block);
@@ -80,7 +80,7 @@ TEST_P(Allocate, WhatIsReservedCanBeWrittenOnAFullDevice) {
   on_node(w, [&](Node& n) {
     auto f = n.create(kIno), other = n.create(kOther);
     n.allocate(f, {What::kReserve, 0, 8 * kMiB, true});
-    EXPECT_EQ(f->size, 0u);
+    EXPECT_EQ(f->size(), 0u);
     fill_device(w, n, other);
     EXPECT_EQ(n.io.allocate(f, {What::kReserve, 0, 9 * kMiB, true}).error(), Reason::kNoSpace);
     const Bytes data = w.random_bytes(8 * kMiB);
@@ -93,7 +93,7 @@ TEST_P(Allocate, WhatIsReservedCanBeWrittenOnAFullDevice) {
     EXPECT_EQ(w.published(kIno).read(0, 9 * kMiB), data);
     // What a punch gives back serves others.
     n.allocate(f, {What::kPunch, 100, 2 * kMiB, true});
-    n.write(other, other->size, w.random_bytes(kMiB));
+    n.write(other, other->size(), w.random_bytes(kMiB));
   });
 }
 
@@ -113,7 +113,7 @@ TEST_P(Allocate, WhatIsReservedCanBeWrittenWithEtcdAtItsCeiling) {
       m.write(b * kBlockBytes, data);
     }
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_TRUE(f->rec.external_extents);  // 200 extents now
+    EXPECT_TRUE(f->rec().external_extents);  // 200 extents now
     EXPECT_EQ(w.published(kIno).read(0, kMiB), m.read(0, kMiB));
   });
 }
@@ -146,7 +146,7 @@ TEST_P(Allocate, AReservationOutlivesItsNode) {
           auto f = n.create(kIno);
           n.allocate(f, {What::kReserve, 0, 16 * kMiB, false});
           ASSERT_TRUE(n.fsync(f));
-          ASSERT_EQ(f->rec.extents.size(), 1u);
+          ASSERT_EQ(f->rec().extents.size(), 1u);
           return;
         }
         auto f = n.load(kIno);
@@ -198,10 +198,10 @@ TEST_P(Allocate, ZeroedBlocksStayAndAreUnwrittenInEtcdBeforeTheAnswer) {
     auto f = n.create(kIno);
     n.write(f, 0, w.random_bytes(10 * kBlockBytes));
     ASSERT_TRUE(n.fsync(f));
-    const std::uint64_t place = f->rec.extents.at(0).device_block;
+    const std::uint64_t place = f->rec().extents.at(0).device_block;
     n.allocate(f, {What::kZero, 2 * kBlockBytes, 5 * kBlockBytes, true});
     EXPECT_EQ(w.published(kIno).read(2 * kBlockBytes, 5 * kBlockBytes), Bytes(5 * kBlockBytes));
-    const MapRun run = map_at(f->rec.extents, 2, 10);
+    const MapRun run = map_at(f->rec().extents, 2, 10);
     EXPECT_EQ(run.kind, MapRun::Kind::kUnwritten);
     EXPECT_EQ(run.blocks, 5u);
     EXPECT_EQ(run.device_block, place + 2);
@@ -217,11 +217,11 @@ TEST_P(Allocate, ALargeReservationIsAFewStepsAndExtents) {
     EXPECT_LE(n.space.owned_arenas(), 1u);  // the others may need theirs
     n.allocate(f, {What::kReserve, 0, 4 * kGiB, false});
     EXPECT_LE(n.stream.last_appended().v - before.v, 8u);  // 256 chunks of the map, 60 in a step
-    EXPECT_LE(f->rec.extents.size(), 5u);
+    EXPECT_LE(f->rec().extents.size(), 5u);
     ASSERT_TRUE(n.fsync(f));
     n.allocate(f, {What::kPunch, 0, 4 * kGiB, true});
-    EXPECT_TRUE(f->rec.extents.empty());
-    EXPECT_EQ(f->size, 4 * kGiB);
+    EXPECT_TRUE(f->rec().extents.empty());
+    EXPECT_EQ(f->size(), 4 * kGiB);
   });
 }
 
@@ -236,7 +236,7 @@ TEST_P(Allocate, TruncateGivesBackWhatIsReservedBehindTheEnd) {
     ASSERT_TRUE(n.io.truncate(f, 5000));
     EXPECT_EQ(n.io.blocks512(*f), 16u);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(mapped_blocks(f->rec.extents, UINT64_MAX), 2u);
+    EXPECT_EQ(mapped_blocks(f->rec().extents, UINT64_MAX), 2u);
     EXPECT_EQ(n.io.blocks512(*f), 16u);
   });
 }
@@ -292,7 +292,7 @@ TEST_P(Allocate, ClearsExactlyTheRange) {
           const Allocation asked{what, from, to - from, keep};
           n.allocate(f, asked);
           m.allocate(asked);
-          ASSERT_EQ(f->size, m.size);
+          ASSERT_EQ(f->size(), m.size);
           ASSERT_EQ(n.read(f, 0, 6 * kBlockBytes), m.read(0, 6 * kBlockBytes));
           ASSERT_TRUE(n.io.truncate(f, 5 * kBlockBytes));  // zeros behind the end
           m.truncate(5 * kBlockBytes);

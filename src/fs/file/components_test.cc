@@ -25,7 +25,7 @@ struct Components {
     ASSERT_TRUE(ledger.admit(reservation, file, {blocks, blocks}));
     std::memset(buffer.add_blocks(*file, first, blocks, &reservation).data(), 7,
                 blocks * kBlockBytes);
-    file->size = std::max<std::uint64_t>(file->size, (first + blocks) * kBlockBytes);
+    FileRecord(*file).grow_to((first + blocks) * kBlockBytes);
     buffer.touch(file);
   }
   WriteSet& place() {
@@ -126,7 +126,7 @@ TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
   with_components([](Components& c) {
     c.make_dirty(0, 3);
     const WriteSet& set = c.place();
-    c.file->size = 2 * kBlockBytes + 1;
+    FileRecord(*c.file).resize(2 * kBlockBytes + 1);
     c.node.closed = {kFile};
     c.cache.keep_edges(c.file, set);
     EXPECT_TRUE(c.data->copies.empty());
@@ -144,7 +144,7 @@ TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {
     const std::uint64_t own = c.allocate(2).block;
     block::DeviceRange foreign{1, 1};
     while (c.node.space.owns(foreign)) foreign.block += c.node.world.super.arena_blocks;
-    c.file->rec.extents = {
+    FileRecord(*c.file).inline_extents() = {
         {0, own, 1}, {1, own + 1, 1, meta::Extent::kUnwritten}, {2, foreign.block, 1}};
     const OverwritePolicy in_place(c.node.space, meta::Overwrite::kInPlace);
     EXPECT_EQ(c.policy.target(*c.file, 0, 3).kind, Kind::kHole);
@@ -229,7 +229,7 @@ TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
     WriteSet& set = c.place();
     set.segments.at(2).pieces.at(0).failed = true;
     EXPECT_EQ(c.committer.commit(c.file, set, {}).error(), Reason::kIo);
-    EXPECT_EQ(c.file->rec.size, 2 * kBlockBytes);
+    EXPECT_EQ(c.file->rec().size, 2 * kBlockBytes);
     EXPECT_EQ(c.data->buffered.dirty_blocks(), 2u);
     EXPECT_EQ(c.node.space.reserved_blocks(), 2u);
     EXPECT_EQ(c.node.space.allocated_unpublished_blocks(), 0u);
@@ -238,7 +238,9 @@ TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
 
 TEST(WriteSetCommitter, FileDoesNotGrowOverAFailedLastBlock) {
   with_components([](Components& c) {
-    c.file->rec.size = 100;
+    Transaction txn(c.records);
+    txn.edit(*c.file).size = 100;
+    txn.commit();
     c.make_dirty(0, 2);
     WriteSet& set = c.place();
     EXPECT_EQ(CommitBounds::of(*c.file, set).new_size, 2 * kBlockBytes);
@@ -257,7 +259,7 @@ TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
     EXPECT_EQ(c.writeback.flush(c.file, false).error(), Reason::kIo);
     EXPECT_TRUE(published(*c.file).empty());
     ASSERT_TRUE(c.writeback.flush(c.file, false) && c.node.stream.sync());
-    EXPECT_EQ(c.node.world.published(kFile).read(0, 2 * kMiB), Bytes(c.file->size, std::byte{7}));
+    EXPECT_EQ(c.node.world.published(kFile).read(0, 2 * kMiB), Bytes(c.file->size(), std::byte{7}));
   });
 }
 

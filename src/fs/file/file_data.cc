@@ -4,7 +4,16 @@
 
 namespace etcfs::fs {
 
-InodeState::InodeState() = default;
+InodeState::InodeState(Ino number, meta::Inode record, Origin origin)
+    : ino(number),
+      record_(std::move(record)),
+      size_(record_.size),
+      origin_(origin),
+      gone_(origin == Origin::kDetached),
+      extents_loaded_(!record_.external_extents) {
+  if (origin == Origin::kLoaded) stored_ = InodeSummary::of(record_);
+}
+
 InodeState::~InodeState() = default;
 
 void FileData::free_if_idle(InodeState& inode) {

@@ -12,6 +12,7 @@
 #include "fs/file/buffer/pending_truncate.h"
 #include "fs/file/device/clean_copies.h"
 #include "fs/file/extents/stored_extents.h"
+#include "fs/file/file_record.h"
 #include "fs/file/rw_lock.h"
 #include "fs/file/writeback/writeback_state.h"
 
@@ -72,7 +73,7 @@ class DataUse {
 // The published extents of a regular file, wherever they are kept.
 inline const Extents& published(const InodeState& inode) {
   static const Extents kNone;
-  if (!inode.rec.external_extents) return inode.rec.extents;
+  if (!inode.rec().external_extents) return inode.rec().extents;
   return inode.data ? inode.data->extents.external() : kNone;
 }
 // The first block that a pending cut makes void.

@@ -111,7 +111,7 @@ Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
   return {};
 }
 Result<void> FileIo::restore(const InodeRef& inode, const LegacyFile& file) {
-  if (file.cut <= inode->size) ETCFS_CHECK(truncate(inode, file.cut));
+  if (file.cut <= inode->size()) ETCFS_CHECK(truncate(inode, file.cut));
   for (const LegacySegment& s : file.segments) {
     const std::uint64_t at = s.first << kBlockShift;
     if (at >= file.size) continue;
@@ -122,13 +122,11 @@ Result<void> FileIo::restore(const InodeRef& inode, const LegacyFile& file) {
     if (!written) return written.error();
   }
   // A truncate to the present size would free the blocks preallocated beyond it.
-  if (file.size != inode->size || file.cut != UINT64_MAX)
+  if (file.size != inode->size() || file.cut != UINT64_MAX)
     ETCFS_CHECK(truncate(inode, file.size));
   else
     touch(inode);  // changed times need a commit too
-  inode->rec.mtime = file.mtime;
-  inode->rec.ctime = file.ctime;
-  inode->rec.mode = file.mode;
+  FileRecord(*inode).restore(file.mtime, file.ctime, file.mode);
   keep(*inode);
   return {};
 }
@@ -165,7 +163,7 @@ Result<Extents> FileIo::committed_extents(const InodeRef& inode) {
 }
 
 bool FileIo::has_extents(const InodeState& inode, const Extents& extents) {
-  return inode.extents_loaded && inode.pins == 0 && !needs_flush(inode) &&
+  return inode.extents_loaded() && !inode.pins.any() && !needs_flush(inode) &&
          published(inode) == extents;
 }
 
@@ -194,8 +192,7 @@ void FileIo::discard_unwritten(InodeState& inode) {
   else
     log_lost_data(inode);
   if (inode.data) impl_->buffer.discard(inode);
-  inode.size = inode.rec.size;
-  inode.attrs_dirty = false;
+  FileRecord(inode).discard_staged();
   impl_->buffer.journal(inode);
 }
 
@@ -225,7 +222,7 @@ void FileIo::drop(InodeState& inode) {
 bool FileIo::deletion_may_block(const InodeState& inode) const {
   const FileData* data = inode.data.get();
   if (data && (data->turns.in_use() || data->lock.in_use())) return true;
-  return !inode.extents_loaded || !impl_->extents.can_erase_at_once(inode);
+  return !inode.extents_loaded() || !impl_->extents.can_erase_at_once(inode);
 }
 
 Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {

@@ -66,7 +66,7 @@ class FileIo {
   std::size_t worth_reading_with(const InodeState& inode) const;
   void read_together(const InodeRef& wanted, std::span<const InodeRef> next);
   // Takes the bytes into memory; reserves space (kNoSpace), waits where too much is dirty. append:
-  // at the logical end as it is when the data is taken. Sets mtime/ctime in rec, attrs_dirty.
+  // at the logical end as it is when the data is taken. Sets mtime/ctime.
   // Returns the offset at which the data was placed. `buffer`, if not null, has the data at its
   // start and is taken over where that saves copying them. `mapped`: the kernel writes pages back.
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
@@ -99,7 +99,7 @@ class FileIo {
   Result<void> allocate(const InodeRef& inode, const Allocation& asked);
   // Repeats the truncate, the writes, the size and the times of an earlier process or epoch.
   Result<void> restore(const InodeRef& inode, const LegacyFile& file);
-  // Everything of the file that is dirty, cut or attrs_dirty is on the device and in appended steps
+  // Everything of the file that is dirty, cut or touched is on the device and in appended steps
   // on return; the caller waits for the stream. data_only: times alone need not be published.
   // Reports a write-back error of this file (to be handed out once per handle by the caller).
   Result<void> flush(const InodeRef& inode, bool data_only = false);
@@ -138,7 +138,7 @@ class FileIo {
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   // st_blocks, counting dirty blocks that have no place yet.
   std::uint64_t blocks512(const InodeState& inode) const;
-  // Anything to flush (dirty blocks, pending cut, attrs_dirty)? Does not block.
+  // Anything to flush (dirty blocks, pending cut, times)? Does not block.
   bool is_dirty(const InodeState& inode) const;
   std::uint64_t dirty_bytes() const;
   // Something else about the inode has changed than its bytes: brings the memory file up to date.

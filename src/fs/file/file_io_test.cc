@@ -23,14 +23,14 @@ TEST_P(EachMode, ReadsWhatWasWritten) {
     auto f = n.create(kIno);
     const Bytes data = w.random_bytes(10'000);
     n.write(f, 100, data);
-    EXPECT_EQ(f->size, 10'100u);
-    EXPECT_EQ(f->rec.size, 0u);  // nothing is published yet
+    EXPECT_EQ(f->size(), 10'100u);
+    EXPECT_EQ(f->rec().size, 0u);  // nothing is published yet
     Bytes want(10'100);
     std::copy(data.begin(), data.end(), want.begin() + 100);
     EXPECT_EQ(n.read(f, 0, 20'000), want);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(f->rec.size, 10'100u);
-    EXPECT_EQ(f->rec.extents.size(), 1u);
+    EXPECT_EQ(f->rec().size, 10'100u);
+    EXPECT_EQ(f->rec().extents.size(), 1u);
     EXPECT_EQ(n.io.dirty_bytes(), 0u);
     EXPECT_EQ(n.read(f, 0, 20'000), want);
     EXPECT_EQ(n.read(f, 10'099, 5), Bytes(1, want.back()));
@@ -46,22 +46,22 @@ TEST_P(EachMode, OverwriteKeepsOrMovesBlocks) {
     auto f = n.create(kIno);
     n.write(f, 0, w.random_bytes(64 * kKiB));
     ASSERT_TRUE(n.fsync(f));
-    const auto before = f->rec.extents;
+    const auto before = f->rec().extents;
     const auto steps = n.stream.last_appended();
     const Bytes data = w.random_bytes(kBlockBytes);
     n.write(f, 8 * kKiB, data);
     ASSERT_TRUE(n.fsync(f, true));
     if (GetParam() == meta::Overwrite::kInPlace) {
-      EXPECT_EQ(f->rec.extents, before);
+      EXPECT_EQ(f->rec().extents, before);
       EXPECT_EQ(n.stream.last_appended(), steps);  // times follow lazily
-      EXPECT_TRUE(f->attrs_dirty);
+      EXPECT_TRUE(f->has_unstored_times());
     } else {
-      EXPECT_EQ(f->rec.extents.size(), 3u);
+      EXPECT_EQ(f->rec().extents.size(), 3u);
       EXPECT_EQ(n.stream.last_appended().v, steps.v + 1);
     }
     EXPECT_EQ(w.published(kIno).read(8 * kKiB, kBlockBytes), data);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_FALSE(f->attrs_dirty);
+    EXPECT_FALSE(f->has_unstored_times());
   });
 }
 
@@ -77,8 +77,8 @@ TEST_P(EachMode, SequentialWriteIsOneExtent) {
           rt::sleep_for(20ms);
         }
         ASSERT_TRUE(n.fsync(f));
-        EXPECT_EQ(f->rec.extents.size(), 1u);
-        EXPECT_EQ(f->rec.size, 12 * kMiB);
+        EXPECT_EQ(f->rec().extents.size(), 1u);
+        EXPECT_EQ(f->rec().size, 12 * kMiB);
       },
       4 * kMiB);
 }
@@ -119,7 +119,7 @@ TEST_P(EachMode, HeadersAndAppendsOfOpenFilesReadNothing) {
     for (int i = 0; i < 10; ++i) {
       ASSERT_TRUE(n.fsync(f));
       ASSERT_TRUE(change(8, 12));
-      ASSERT_TRUE(change(f->size, 1000));
+      ASSERT_TRUE(change(f->size(), 1000));
     }
     EXPECT_EQ(n.read(f, 0, kMiB), m.read(0, kMiB));
     ASSERT_TRUE(n.fsync(f));
@@ -135,16 +135,16 @@ TEST_P(EachMode, TruncateThenWriteNeverShowsAnEmptyFile) {
     n.write(f, 0, w.random_bytes(100 * kKiB));
     ASSERT_TRUE(n.fsync(f));
     ASSERT_TRUE(n.io.truncate(f, 0));
-    EXPECT_EQ(f->size, 0u);
-    EXPECT_EQ(f->rec.size, 100 * kKiB);
+    EXPECT_EQ(f->size(), 0u);
+    EXPECT_EQ(f->rec().size, 100 * kKiB);
     EXPECT_EQ(n.io.blocks512(*f), 0u);
     EXPECT_EQ(n.read(f, 0, 10), Bytes());
     n.write(f, 0, w.random_bytes(5));
     const auto steps = n.stream.last_appended();
     ASSERT_TRUE(n.fsync(f));
     EXPECT_EQ(n.stream.last_appended().v, steps.v + 1);
-    EXPECT_EQ(f->rec.size, 5u);
-    EXPECT_EQ(f->rec.extents.size(), 1u);
+    EXPECT_EQ(f->rec().size, 5u);
+    EXPECT_EQ(f->rec().extents.size(), 1u);
   });
 }
 
@@ -162,7 +162,7 @@ TEST_P(EachMode, ACutOfManyPiecesGoesWithWhatFollowsIt) {
     const auto steps = n.stream.last_appended();
     ASSERT_TRUE(n.fsync(f));
     EXPECT_EQ(n.stream.last_appended().v, steps.v + 1);
-    EXPECT_EQ(f->rec.size, 5u);
+    EXPECT_EQ(f->rec().size, 5u);
   });
 }
 
@@ -226,7 +226,7 @@ TEST_P(EachMode, RewritingInALoopNeverShowsAnEmptyFile) {
         group.spawn([&] {
           while (!done) {
             EXPECT_TRUE(n.io.flush(f));
-            EXPECT_GT(f->rec.size, 0u);
+            EXPECT_GT(f->rec().size, 0u);
             rt::sleep_for(Nanos(w.random(500'000)));
           }
         });
@@ -272,7 +272,7 @@ TEST_P(EachMode, HolesCostNothing) {
     EXPECT_EQ(n.io.write(f, kMaxFileBytes - 1, Bytes(2), false).error(), Reason::kFileTooBig);
     n.write(f, kMaxFileBytes - 1, Bytes(1, std::byte{9}));
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(f->rec.size, kMaxFileBytes);
+    EXPECT_EQ(f->rec().size, kMaxFileBytes);
     EXPECT_EQ(n.io.blocks512(*f), 8u);
     EXPECT_EQ(n.read(f, kMaxFileBytes - 2, 10), (Bytes{std::byte{0}, std::byte{9}}));
     EXPECT_EQ(*n.io.seek(f, 0, SeekWhat::kData), (kMaxFileBytes - 1) / kBlockBytes * kBlockBytes);
@@ -317,9 +317,9 @@ TEST_P(EachMode, AFailedAppendPublishesNoByteThatNobodyWrote) {
     n.device.fail_writes(3);
     n.write(f, 5000, w.random_bytes(20'000));
     EXPECT_EQ(n.fsync(f).error(), Reason::kIo);
-    EXPECT_EQ(f->rec.size, 5000u);
+    EXPECT_EQ(f->rec().size, 5000u);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(f->rec.size, 25'000u);
+    EXPECT_EQ(f->rec().size, 25'000u);
   });
 }
 
@@ -387,7 +387,7 @@ TEST_P(EachMode, DeletionOfAnIdleFileIsOneStep) {
     EXPECT_FALSE(n.io.deletion_may_block(*small));
     const StepNo before = n.stream.last_appended();
     Transaction txn({w.keys, n.stream});
-    small->gone = true;
+    small->mark_gone();
     ASSERT_TRUE(n.io.add_deletion(small, txn));
     EXPECT_EQ(n.stream.last_appended(), before);
     txn.commit();
@@ -406,7 +406,7 @@ TEST_P(EachMode, SeekSeesDirtyAndPublishedData) {
     EXPECT_EQ(*n.io.seek(f, 2 * kBlockBytes + 5, SeekWhat::kData), 2 * kBlockBytes + 5);
     EXPECT_EQ(*n.io.seek(f, 2 * kBlockBytes, SeekWhat::kHole), 3 * kBlockBytes);
     EXPECT_EQ(*n.io.seek(f, 3 * kBlockBytes, SeekWhat::kData), 5 * kBlockBytes);
-    EXPECT_EQ(*n.io.seek(f, 5 * kBlockBytes, SeekWhat::kHole), f->size);
+    EXPECT_EQ(*n.io.seek(f, 5 * kBlockBytes, SeekWhat::kHole), f->size());
     EXPECT_EQ(n.io.blocks512(*f), 16u);
   });
 }
@@ -427,14 +427,14 @@ TEST_P(EachMode, ManyExtentsGoOutsideAndComeBack) {
       if (i % 20 == 19) {
         ASSERT_TRUE(n.fsync(f));
       }
-      EXPECT_EQ(f->rec.external_extents, (i + 1) / 20 * 20 > 64) << i;
+      EXPECT_EQ(f->rec().external_extents, (i + 1) / 20 * 20 > 64) << i;
     }
-    EXPECT_TRUE(f->rec.extents.empty());
+    EXPECT_TRUE(f->rec().extents.empty());
     EXPECT_EQ(n.io.blocks512(*f), 1600u);
     n.io.drop(*f);
-    EXPECT_FALSE(f->extents_loaded);
+    EXPECT_FALSE(f->extents_loaded());
     auto g = n.load(kIno);
-    EXPECT_FALSE(g->extents_loaded);
+    EXPECT_FALSE(g->extents_loaded());
     for (std::uint64_t i = 0; i < 200; ++i)
       ASSERT_EQ(n.read(g, i * 400 * kBlockBytes, 9000), m.read(i * 400 * kBlockBytes, 9000)) << i;
     for (std::uint64_t b : {400u, 80'000u - 400u, 7u}) {
@@ -447,8 +447,8 @@ TEST_P(EachMode, ManyExtentsGoOutsideAndComeBack) {
     ASSERT_TRUE(n.io.truncate(g, 8000 * kBlockBytes + 10));
     m.truncate(8000 * kBlockBytes + 10);
     ASSERT_TRUE(n.fsync(g));
-    EXPECT_FALSE(g->rec.external_extents);
-    EXPECT_LE(g->rec.extents.size(), 32u);
+    EXPECT_FALSE(g->rec().external_extents);
+    EXPECT_LE(g->rec().extents.size(), 32u);
     for (std::uint64_t b = 0; b < 8001; b += 100)
       ASSERT_EQ(n.read(g, b * kBlockBytes, 9000), m.read(b * kBlockBytes, 9000)) << b;
   });
@@ -463,7 +463,7 @@ TEST_P(EachMode, DeletionFreesEverything) {
     n.write(f, 0, Bytes(10'000));
     ASSERT_TRUE(n.io.truncate(f, 90 * 300 * kBlockBytes));
     Transaction txn({w.keys, n.stream});
-    f->gone = true;
+    f->mark_gone();
     ASSERT_TRUE(n.io.add_deletion(f, txn));
     txn.commit();
     ASSERT_TRUE(n.stream.sync());
@@ -490,7 +490,7 @@ TEST(FileIo, DeletionOfAFileThatNeedsManySteps) {
           n.write(g, i * 512 * kKiB, Bytes(512 * kKiB, std::byte{2}));
           ASSERT_TRUE(n.io.flush(g));
         }
-        EXPECT_TRUE(f->rec.external_extents);
+        EXPECT_TRUE(f->rec().external_extents);
         for (const InodeRef& inode : {f, g}) {
           Transaction txn({w.keys, n.stream});
           ASSERT_TRUE(n.io.add_deletion(inode, txn));
@@ -588,7 +588,7 @@ TEST_P(EachMode, DeviceErrorIsReportedAndNothingIsLost) {
     n.device.fail_writes(100);
     EXPECT_EQ(n.fsync(f).error(), Reason::kIo);
     EXPECT_TRUE(n.io.is_dirty(*f));
-    EXPECT_EQ(f->rec.size, 0u);
+    EXPECT_EQ(f->rec().size, 0u);
     EXPECT_EQ(n.read(f, 0, 2 * kMiB), m.read(0, 2 * kMiB));
     n.device.fail_writes(0);
     EXPECT_TRUE(n.fsync(f));
@@ -610,7 +610,7 @@ TEST_P(EachMode, BackgroundErrorReachesTheNextFlushOnce) {
     n.device.fail_writes(3);
     rt::sleep_for(5s);
     EXPECT_FALSE(n.io.is_dirty(*f));
-    EXPECT_EQ(f->rec.size, 10'000u);
+    EXPECT_EQ(f->rec().size, 10'000u);
     EXPECT_EQ(n.io.flush(f).error(), Reason::kIo);
     EXPECT_TRUE(n.io.flush(f));
   });
@@ -631,10 +631,10 @@ TEST_P(EachMode, ManySmallFilesShareRequestsAndFlush) {
         }
         rt::sleep_for(2s);
         EXPECT_LE(writes, 12u);
-        std::uint64_t next = files[0]->rec.extents.at(0).device_block;
+        std::uint64_t next = files[0]->rec().extents.at(0).device_block;
         for (std::uint32_t i = 0; i < 500; ++i) {
           EXPECT_FALSE(n.io.is_dirty(*files[i]));
-          EXPECT_EQ(files[i]->rec.extents.at(0).device_block, next++);  // side by side
+          EXPECT_EQ(files[i]->rec().extents.at(0).device_block, next++);  // side by side
           EXPECT_EQ(n.read(files[i], 0, 5000), Bytes(4000, static_cast<std::byte>(i + 1)));
           EXPECT_EQ(files[i]->data, nullptr);
         }
@@ -647,14 +647,13 @@ TEST_P(EachMode, AnAttributeStepDoesNotPublishASize) {
   on_node(w, [&](Node& n) {
     auto f = n.create(kIno);
     n.write(f, 0, Bytes(5000, std::byte{1}));
-    f->rec.mode = 0100600;  // chmod
-    meta::Step step;
-    step.put(w.keys.inode(kIno), meta::encode(f->rec));
-    n.stream.append(std::move(step));
+    Transaction chmod({w.keys, n.stream});
+    chmod.edit(*f).mode = 0100600;
+    chmod.commit();
     ASSERT_TRUE(n.stream.sync());
     EXPECT_EQ(w.published(kIno).size, 0u);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(n.load(kIno)->rec.mode, 0100600u);
+    EXPECT_EQ(n.load(kIno)->rec().mode, 0100600u);
     EXPECT_EQ(w.published(kIno).size, 5000u);
   });
 }
@@ -689,7 +688,7 @@ TEST_P(EachMode, WriterOfAReleasedFamilyMakesItsOwnRoom) {
         n.releasing = true;
         auto f = n.create(kIno);
         for (std::uint64_t k = 0; k < 20; ++k) n.write(f, k * 40'000, Bytes(40'000, std::byte{1}));
-        EXPECT_EQ(f->size, 800'000u);
+        EXPECT_EQ(f->size(), 800'000u);
         n.releasing = false;
       },
       128 * kKiB);
@@ -714,27 +713,27 @@ TEST_P(EachMode, WhatIsScatteredIsMovedIntoOnePiece) {
   on_node(w, [&](Node& n) {
     Bytes data;
     auto f = scattered(w, n, data, 40);
-    ASSERT_EQ(f->rec.extents.size(), 40u);
-    const WallTime mtime = f->rec.mtime, ctime = f->rec.ctime;
+    ASSERT_EQ(f->rec().extents.size(), 40u);
+    const WallTime mtime = f->rec().mtime, ctime = f->rec().ctime;
     const std::uint64_t free = n.space.totals()->free_blocks;
     rt::sleep_for(10ms);
     EXPECT_TRUE(*n.io.scattered(f, 10, 20));
     EXPECT_EQ(*n.io.relocate(f, 10, 20), 10u);
-    EXPECT_EQ(f->rec.extents.size(), 31u);
+    EXPECT_EQ(f->rec().extents.size(), 31u);
     EXPECT_FALSE(*n.io.scattered(f, 10, 20));
     EXPECT_TRUE(*n.io.scattered(f, 0, 1000));
     EXPECT_EQ(*n.io.relocate(f, 0, 1000), 40u);
-    ASSERT_EQ(f->rec.extents.size(), 1u);
-    const meta::Extent one = f->rec.extents[0];
+    ASSERT_EQ(f->rec().extents.size(), 1u);
+    const meta::Extent one = f->rec().extents[0];
     EXPECT_EQ(one.blocks, 40u);
     EXPECT_FALSE(*n.io.scattered(f, 0, 1000));
     const auto none = [](block::DeviceRange) { return block::DeviceRange{}; };
     EXPECT_EQ(*n.io.relocate(f, 0, 1000, none), 0u);
-    EXPECT_EQ(f->rec.extents[0], one);
+    EXPECT_EQ(f->rec().extents[0], one);
     EXPECT_EQ(*n.io.relocate(f, 0, 1000), 40u);
-    EXPECT_NE(f->rec.extents[0], one);
-    EXPECT_EQ(std::pair(f->rec.mtime, f->rec.ctime), std::pair(mtime, ctime));
-    EXPECT_EQ(f->size, data.size());
+    EXPECT_NE(f->rec().extents[0], one);
+    EXPECT_EQ(std::pair(f->rec().mtime, f->rec().ctime), std::pair(mtime, ctime));
+    EXPECT_EQ(f->size(), data.size());
     EXPECT_EQ(n.read(f, 0, 1 << 20), data);
     ASSERT_TRUE(n.stream.sync());
     EXPECT_EQ(w.published(kIno).read(0, 1 << 20), data);
@@ -787,7 +786,7 @@ TEST_P(EachMode, ACrashOfTheMoverLosesNothing) {
       Node n(w, 2, {Epoch{1}});
       n.in_node([&] {
         const InodeRef f = n.load(kIno);
-        pieces.insert(f->rec.extents.size());
+        pieces.insert(f->rec().extents.size());
         EXPECT_EQ(n.read(f, 0, 1 << 20), data);
       });
       n.stop();

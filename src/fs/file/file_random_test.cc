@@ -258,7 +258,7 @@ class History {
   }
 
   void compare(Tracked& t) {
-    ASSERT_EQ(t.inode->size, t.model.size);
+    ASSERT_EQ(t.inode->size(), t.model.size);
     compare_holes(t);
     const std::uint64_t at = some_offset(t);
     const std::size_t n = some_length();

@@ -30,7 +30,7 @@ void expect_full(Node& node, std::uint32_t index) {
 
 void overwrite(Node& node, const InodeRef& file, std::size_t piece) {
   const Bytes data = node.world.random_bytes(piece);
-  const std::uint64_t pieces = file->size / piece;
+  const std::uint64_t pieces = file->size() / piece;
   for (std::uint64_t i = 0; i < pieces; ++i) node.write(file, i * piece, data);
   ASSERT_TRUE(node.fsync(file));
   const Model stored = node.world.published(file->ino);

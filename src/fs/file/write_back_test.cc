@@ -95,7 +95,7 @@ TEST_P(WriteBack, TimesFollowWhereDataAloneIsSynced) {
         EXPECT_EQ(n.stream.last_appended(), before);  // half a second: no commit yet
       }
       if (i % 100 == 99)
-        behind = std::max(behind, w.runtime.wall_now().sec - n.load(f->ino)->rec.mtime.sec);
+        behind = std::max(behind, w.runtime.wall_now().sec - n.load(f->ino)->rec().mtime.sec);
     }
     EXPECT_LE(behind, 2);  // ten times 100 ms, the age of unsynced data here
   });

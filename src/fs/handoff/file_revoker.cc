@@ -8,8 +8,8 @@ namespace etcfs::fs {
 
 std::vector<Ino> FileRevoker::finish(FamilyState& fam, const LockRelease& release,
                                      const LeavingFiles& files) {
-  const auto pinned = [](const InodeRef& file) { return file->pins > 0; };
-  const auto changing = [](const InodeRef& file) { return file->writer_pins > 0; };
+  const auto pinned = [](const InodeRef& file) { return file->pins.any(); };
+  const auto changing = [](const InodeRef& file) { return file->pins.any_writer(); };
   fam.pins.wait([&] {
     return !fam.files.has_pinned_deletion(release) &&
            std::ranges::none_of(files.released, pinned) &&
@@ -22,7 +22,7 @@ std::vector<Ino> FileRevoker::finish(FamilyState& fam, const LockRelease& releas
 void FileRevoker::forget(const FamilyState& fam, const FileModes& keep) {
   for (const auto& [index, inode] : fam.files.all())
     if (keep.at(index) == LockMode::kNone) {
-      ETCFS_ASSERT(inode->pins == 0);
+      ETCFS_ASSERT(!inode->pins.any());
       if (inode->is_regular()) d_.io.drop(*inode);
     }
 }

@@ -123,13 +123,13 @@ void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, boo
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {
-  if (inode.pins > 0 || inode.used + kBusyFor > rt::now()) return true;
+  if (inode.pins.any() || inode.used_within(kBusyFor)) return true;
   if (inode.is_regular() && d_.io.is_dirty(inode)) return true;
   return has_writer(inode);
 }
 
 bool ReleasePolicy::has_writer(const InodeState& inode) const {
-  return d_.opens.has_writers(inode.ino) || inode.writer_pins > 0 ||
+  return d_.opens.has_writers(inode.ino) || inode.pins.any_writer() ||
          d_.advisory.held_here(inode.ino);
 }
 

@@ -64,7 +64,7 @@ OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
 void KernelCoherence::note_listed_to_end(FamilyState& dir) { KernelCopies::note_listed(dir); }
 
 void KernelCoherence::note_acl_read(InodeState& inode) {
-  if (!inode.gone) k_.copies.note_acl(inode);
+  if (!inode.gone()) k_.copies.note_acl(inode);
 }
 
 void KernelCoherence::asked_by(std::int32_t thread) {
@@ -202,7 +202,7 @@ void KernelCoherence::await_forget() { k_.retainer.await_forget(); }
 void KernelCoherence::prune(std::vector<Ino> idle) { k_.d.kernel.prune(std::move(idle)); }
 
 void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
-  k_.d.kernel.teach_size(file.ino, file.size, deadline);
+  k_.d.kernel.teach_size(file.ino, file.size(), deadline);
 }
 
 // --- Locks

@@ -40,7 +40,7 @@ LockMode KernelCoherence::Read::choose_lock() {
 }
 
 bool KernelCoherence::Read::has_turn(const InodeState& file) {
-  file_size_ = file.size;
+  file_size_ = file.size();
   return !follows_last_read();
 }
 
@@ -70,7 +70,7 @@ bool KernelCoherence::Read::Pass::has_lock() const {
 
 bool KernelCoherence::Read::Pass::complete() {
   KernelParts& k = read_.k_;
-  if (!has_lock() || file_.gone || read_.follows_write() || !k.d.lease.valid()) return false;
+  if (!has_lock() || file_.gone() || read_.follows_write() || !k.d.lease.valid()) return false;
   if (!read_.direct_) ReleaseGate::note_read(family_);
   k.copies.note_read(file_, read_.end_, read_.direct_);
   return true;
@@ -127,7 +127,7 @@ bool KernelCoherence::Write::is_ready(const InodeRef& file) {
   if (!file) hide_pages();
   if (!file || !direct_) return file != nullptr;
   if (!std::exchange(requeued_, true)) pending_->requeue();
-  if (w_.append) expected_ = file->size;
+  if (w_.append) expected_ = file->size();
   pending_->set_range(expected_, expected_end());
   const auto follows_read = [this] {
     return k_.pending.overlaps(PendingIo::kRead, ino_, expected_, expected_end(),

@@ -16,7 +16,7 @@ void KernelCopies::note_pages(InodeState& inode) {
 
 void KernelCopies::note_read(InodeState& file, std::uint64_t end, bool direct) {
   note_pages(file);
-  if (!direct && end > file.size - file.size % kBlockBytes) file.kernel.tail_ = true;
+  if (!direct && end > file.size() - file.size() % kBlockBytes) file.kernel.tail_ = true;
 }
 
 bool KernelCopies::take_copies(InodeState& file) {
@@ -26,21 +26,22 @@ bool KernelCopies::take_copies(InodeState& file) {
 }
 
 void KernelCopies::before_growth(InodeState& file, std::uint64_t size) {
-  if (size > file.size && std::exchange(file.kernel.tail_, false)) d_.pages.invalidate_tail(file);
+  if (size > file.size() && std::exchange(file.kernel.tail_, false)) d_.pages.invalidate_tail(file);
 }
 
 void KernelCopies::before_truncate(InodeState& file, std::uint64_t size) {
   before_growth(file, size);
-  if (size < file.size && has_pages(file)) file.kernel.tail_ = true;
+  if (size < file.size() && has_pages(file)) file.kernel.tail_ = true;
 }
 
 bool KernelCopies::reuses_listing(FamilyState& dir) {
-  return dir.kernel.listing.open({dir.dir()->rec.next_cookie, dir.names.entries().size()}, [&dir] {
-    ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
-    for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
-    for (const auto& [cookie, entry] : dir.names.in_order()) layout.add(entry->first.size());
-    return layout;
-  });
+  return dir.kernel.listing.open(
+      {dir.dir()->rec().next_cookie, dir.names.entries().size()}, [&dir] {
+        ListingCache::Layout layout(static_cast<std::size_t>(::getpagesize()));
+        for (const std::string_view dots : {".", ".."}) layout.add(dots.size());
+        for (const auto& [cookie, entry] : dir.names.in_order()) layout.add(entry->first.size());
+        return layout;
+      });
 }
 
 void KernelCopies::note_acl(InodeState& inode) {

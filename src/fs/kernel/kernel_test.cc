@@ -2,6 +2,7 @@
 
 #include <chrono>
 
+#include "fs/file/file_record.h"
 #include "tests/fixtures/fs_fixture.h"
 
 namespace etcfs::fs::test {
@@ -94,7 +95,7 @@ TEST(SizeRefresher, AsksTheKernelOnlyAfterAResize) {
     for (const std::size_t growth : {0U, 1U}) {
       fs.kernel_parts.sizes.note_unlocked(*file);
       EXPECT_FALSE(fs.kernel_parts.sizes.is_current(file->ino));
-      file->size += growth;
+      FileRecord(*file).resize(growth);
       EXPECT_TRUE(fs.kernel_parts.sizes.refresh(file));
       EXPECT_EQ(fs.notified(Fs::Call::Type::kTeachSize).size(), growth);
     }
@@ -222,6 +223,19 @@ TEST(ReleaseGate, RepeatsThePassAfterANewReply) {
     });
     fs.release(kRootFamily);
     EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), (Inodes{kRootIno, file->ino, file->ino}));
+  });
+}
+
+TEST(ReleaseGate, ADowngradeKeepsThePagesOfReaders) {
+  with_fs([](Fs& fs) {
+    const InodeRef file = fs.file("f");
+    fs.kernel_parts.copies.note_pages(*file);
+    fs.world.put(fs.keys.epoch("b"), meta::encode_epoch(Epoch{2}));
+    fs.world.put(fs.keys.want(kRootFamily, "b", Epoch{2}),
+                 meta::encode(meta::LockRecord{.files = {{1, 1, kShared}}, .serial = 1}));
+    rt::sleep_for(1s);
+    EXPECT_EQ(fs.cache.file_lock(file->ino), kShared);
+    EXPECT_EQ(fs.notified(Fs::Call::Type::kInvalidate), Inodes{});
   });
 }
 

@@ -13,7 +13,7 @@ Result<void> KernelCoherence::Getattr::admit() const {
 }
 
 Result<AttrReply> KernelCoherence::Getattr::reply(const InodeRef& inode) {
-  if (inode->gone || kept_ || k_.sizes.is_current(ino_)) return k_.replies.getattr_reply(*inode);
+  if (inode->gone() || kept_ || k_.sizes.is_current(ino_)) return k_.replies.getattr_reply(*inode);
   resized_ = inode;
   return Reason::kWouldBlock;
 }
@@ -51,7 +51,7 @@ Result<void> KernelCoherence::Lookup::note_name_gone() {
 Entry KernelCoherence::Lookup::reply(FamilyState& dir, const DirEntry& entry,
                                      const InodeRef& inode) {
   // The substitute of a damaged inode: the kernel sends UNLINK and RENAME only after a LOOKUP.
-  if (inode->gone) return {entry.ino, k_.replies.reply_of(*inode).attr};
+  if (inode->gone()) return {entry.ino, k_.replies.reply_of(*inode).attr};
   return finish(k_.replies.entry_of(dir, entry, inode));
 }
 

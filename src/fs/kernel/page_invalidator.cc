@@ -45,9 +45,9 @@ void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::siz
 }
 
 void PageInvalidator::invalidate_tail(const InodeState& inode) {
-  if (inode.size % kBlockBytes == 0) return;
+  if (inode.size() % kBlockBytes == 0) return;
   TaskSet tasks = d_.pending.tasks(d_.lifecycle);
-  tasks.start([this, ino = inode.ino, page = page_of(inode.size)] {
+  tasks.start([this, ino = inode.ino, page = page_of(inode.size())] {
     d_.kernel.invalidate(ino, page, kBlockBytes);
   });
   // A READ of that page may wait for a lock release that the caller's pin delays.

@@ -29,7 +29,7 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
   if (beyond_limit) {
     if (!noted) {
       ETCFS_LOG_WARN("writeback of mapped pages refused", log::field("ino", inode->ino.v),
-                     log::field("volume", inode->rec.volume.v),
+                     log::field("volume", inode->rec().volume.v),
                      log::field("reason", reason_name(cause)));
       metrics::add(metrics::Counter::kRefusedMappings);
     }

@@ -28,14 +28,14 @@ AttrReply ReplyBuilder::reply_of(InodeState& inode, Nanos timeout) {
 }
 
 AttrReply ReplyBuilder::reply_of(InodeState& inode) {
-  FamilyState* fam = inode.gone ? nullptr : d_.cache.find_family(inode.ino.family());
+  FamilyState* fam = inode.gone() ? nullptr : d_.cache.find_family(inode.ino.family());
   const AttrReply r = reply_of(inode, fam ? attr_timeout(*fam) : Nanos{0});
   if (r.attr_timeout.count()) d_.cached.note_attributes(*fam);
   return r;
 }
 
 AttrReply ReplyBuilder::getattr_reply(InodeState& inode) {
-  if (inode.gone || !d_.kernel.orders_attributes()) return reply_of(inode);
+  if (inode.gone() || !d_.kernel.orders_attributes()) return reply_of(inode);
   return reply_of(inode, revocable_timeout(*d_.cache.find_family(inode.ino.family())));
 }
 

@@ -16,14 +16,14 @@ bool SizeRefresher::refresh(const InodeRef& inode) {
   });
   if (is_current(ino)) return true;
   KernelSize* info = d_.opens.kernel_size(ino);
-  if (info->size_ == inode->size) {
+  if (info->size_ == inode->size()) {
     info->size_ = KernelSize::kCurrent;
     return true;
   }
   if (rt::now() < info->retry_at_) return false;
   info->refreshing_ = true;
   info->size_ = KernelSize::kCurrent;
-  const bool known = d_.kernel.teach_size(ino, inode->size, rt::now() + kTimeout);
+  const bool known = d_.kernel.teach_size(ino, inode->size(), rt::now() + kTimeout);
   refreshed_.notify_all();
   info = d_.opens.kernel_size(ino);
   if (!info) return true;  // closed meanwhile

@@ -28,7 +28,7 @@ class SizeRefresher {
   // The file's lock is released, so other nodes can resize it from now on.
   void note_unlocked(const InodeState& file) {
     if (KernelSize* info = d_.opens.kernel_size(file.ino))
-      info->size_ = is_current(file.ino) ? file.size : KernelSize::kUnknown;
+      info->size_ = is_current(file.ino) ? file.size() : KernelSize::kUnknown;
   }
 
  private:

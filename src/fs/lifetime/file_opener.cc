@@ -40,7 +40,7 @@ Result<void> FileOpener::close(Handle handle) {
     return {};
   }
   if (rest.witnessed) d_.open_refs.withdraw(ino);
-  if (const InodeRef file = d_.cache.find_file(ino); file && file->rec.nlink == 0)
+  if (const InodeRef file = d_.cache.find_file(ino); file && file->rec().nlink == 0)
     d_.reaper.delete_orphan(file);
   return {};
 }
@@ -49,7 +49,7 @@ Result<void> FileOpener::refuse_running_program(Ino ino) {
   if (ino.is_directory() || is_alone(d_.membership)) return {};
   ETCFS_TRY(const bool possible, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<bool> {
     ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
-    return (file->rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
+    return (file->rec().mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
            d_.cache.family(ino.family()).peers.is_open(ino);
   }));
   if (!possible) return {};

@@ -23,19 +23,19 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, Fami
   if (d_.limits.full()) return Reason::kMetadataFull;
   const bool is_dir = S_ISDIR(what.mode);
   InodeState& parent = *dir.dir();
-  if (is_dir && parent.rec.nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
-  if (permissions::is_immutable(parent.rec)) return Reason::kPermission;
-  ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, parent.rec, what.mode));
-  const VolumeId volume = initial.volume = parent.rec.volume;
+  if (is_dir && parent.rec().nlink >= kMaxSubdirectories) return Reason::kTooManyLinks;
+  if (permissions::is_immutable(parent.rec())) return Reason::kPermission;
+  ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, parent.rec(), what.mode));
+  const VolumeId volume = initial.volume = parent.rec().volume;
   initial.symlink = what.symlink;
   ETCFS_CHECK(
       a.require_quota(volume, meta::inode_usage(initial) + Amount{.metadata = what.entry_usage}));
   ETCFS_TRY(FamilyState* const home,
             is_dir ? new_family(a, volume, txn) : allocation_family(a, dir, txn));
 
-  auto inode = std::make_shared<InodeState>();
-  inode->ino = is_dir ? Ino(home->family, 0) : next_ino(dir, *home, txn);
-  meta::Inode& rec = txn.edit(*inode) = std::move(initial);
+  const Ino ino = is_dir ? Ino(home->family, 0) : next_ino(dir, *home, txn);
+  auto inode = std::make_shared<InodeState>(ino, std::move(initial), InodeState::Origin::kCreated);
+  meta::Inode& rec = txn.edit(*inode);
   rec.nlink = is_dir ? 2 : 1;
   rec.atime = rec.mtime = rec.ctime = rec.btime = wall_now();
   rec.rdev = what.rdev;
@@ -52,7 +52,7 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, Fami
 
 void InodeAllocator::return_unused(FamilyState& dir, const FileModes& kept, Transaction& txn) {
   std::uint32_t next = dir.numbers.next();
-  if (!dir.allocates_here() || dir.dir()->rec.birth_bound <= next) return;
+  if (!dir.allocates_here() || dir.dir()->rec().birth_bound <= next) return;
   // The next holder starts behind the indices that this node keeps (ReleasePolicy).
   if (kept.at(kMaxIndex) == LockMode::kNone && kept.at(next) != LockMode::kNone)
     for (const meta::FileRange& range : kept.ranges())
@@ -82,7 +82,7 @@ Result<FamilyState*> InodeAllocator::new_family(Attempt& a, VolumeId volume, Tra
 
 Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& dir,
                                                        Transaction& txn) {
-  const meta::Inode& rec = dir.dir()->rec;
+  const meta::Inode& rec = dir.dir()->rec();
   FamilyState* home = d_.cache.find_family(rec.birth_family);
   const std::uint32_t next = home && home->numbers.known() ? home->numbers.next() : rec.birth_bound;
   const std::uint32_t index = std::min(next, kMaxIndex);
@@ -113,8 +113,8 @@ Result<FamilyState*> InodeAllocator::allocation_family(Attempt& a, FamilyState& 
 
 Ino InodeAllocator::next_ino(FamilyState& dir, FamilyState& home, Transaction& txn) {
   const std::uint32_t index = home.numbers.take();
-  if (index + kReservedIndices / 2 >= dir.dir()->rec.birth_bound &&
-      dir.dir()->rec.birth_bound <= kMaxIndex)
+  if (index + kReservedIndices / 2 >= dir.dir()->rec().birth_bound &&
+      dir.dir()->rec().birth_bound <= kMaxIndex)
     raise_limit(dir, home, txn);
   return Ino(home.family, index);
 }
@@ -127,7 +127,7 @@ void InodeAllocator::raise_limit(FamilyState& dir, FamilyState& home, Transactio
     FamilyState* parent = d_.cache.find_family(owner);
     FamilyState* fam = d_.cache.find_family(family);
     // A release may have lowered it meanwhile.
-    if (fam && parent && parent->dir() && parent->dir()->rec.birth_bound >= bound)
+    if (fam && parent && parent->dir() && parent->dir()->rec().birth_bound >= bound)
       fam->numbers.raise_limit(bound);
   });
 }

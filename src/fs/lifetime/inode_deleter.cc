@@ -10,7 +10,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
   InodeState& file = *inode;
   const Ino ino = file.ino;
   FamilyState& fam = d_.cache.family(ino.family());
-  if (d_.opens.is_open(ino) || fam.peers.is_open(ino) || file.pins > 0) return false;
+  if (d_.opens.is_open(ino) || fam.peers.is_open(ino) || file.pins.any()) return false;
   d_.advisory.erase_witnesses(ino);
   const StepNo before = d_.stream.last_appended();
   if (file.is_regular()) {
@@ -20,7 +20,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
   } else {
     txn.erase_inode(file);
     // An open FIFO or device node outlives its retention on a kernel that cannot evict.
-    if (!S_ISLNK(file.rec.mode)) d_.removed.add(ino, file.rec);
+    if (!S_ISLNK(file.rec().mode)) d_.removed.add(ino, file.rec());
   }
   if (fam.peers.erase_lock_list(ino)) txn.erase_lock_list(ino);
   d_.advisory.forget(ino);
@@ -57,7 +57,7 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
 void InodeDeleter::delete_directory(FamilyState& fam, Transaction& txn) {
   InodeRef dir = fam.dir();
   txn.erase_inode(*dir);
-  const meta::Inode rec = dir->rec;
+  const meta::Inode rec = dir->rec();
   d_.removed.add(dir->ino, rec);
   d_.cache.delete_directory(fam);
   const LockModes all{LockMode::kExclusive, LockMode::kExclusive};

@@ -15,8 +15,8 @@ constexpr Nanos kOrphanReadTimeout = 30s;
 
 void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
   InodeState& file = *inode;
-  if (file.gone) return;  // damaged: its records stay for fsck
-  ETCFS_ASSERT(file.rec.nlink > 0);
+  if (file.gone()) return;  // damaged: its records stay for fsck
+  ETCFS_ASSERT(file.rec().nlink > 0);
   meta::Inode& rec = txn.edit(file);
   rec.ctime = when;
   if (--rec.nlink > 0) return d_.writer.journal(file);
@@ -113,7 +113,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
     }
     InodeRef ref = *inode;
     FamilyState& fam = d_.cache.family(ino.family());
-    if (ref->rec.nlink > 0 || d_.opens.is_open(ino) || d_.kernel.retain(ino)) return {};
+    if (ref->rec().nlink > 0 || d_.opens.is_open(ino) || d_.kernel.retain(ino)) return {};
     if (fam.peers.is_open(ino)) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.

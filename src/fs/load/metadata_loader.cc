@@ -84,9 +84,9 @@ void MetadataLoader::unload(FamilyState& fam, const LockRelease& release) {
   if (release.keep.names == LockMode::kNone) {
     if (const InodeRef& dir = fam.dir()) {
       d_.hints.note_released(f, fam.allocates_here() ? fam.numbers.next() : kMaxIndex);
-      d_.removed.note_unlocked(dir->ino, dir->rec);
+      d_.removed.note_unlocked(dir->ino, dir->rec());
       // The directory's next holder may allocate in a separate allocation family too.
-      FamilyState* home = d_.cache.find_family(dir->rec.birth_family);
+      FamilyState* home = d_.cache.find_family(dir->rec().birth_family);
       if (home && home != &fam) home->numbers.forget();
     }
     d_.retained.retain(fam);
@@ -169,17 +169,11 @@ void MetadataLoader::take_directory(FamilyState& fam, FamilyContents& contents) 
 }
 
 void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
-  auto inode = std::make_shared<InodeState>();
-  inode->ino = ino;
-  inode->loaded = true;
-  inode->size = rec.size;
-  inode->stored = InodeSummary::of(rec);
-  inode->extents_loaded = !rec.external_extents;
   d_.space.note_unwritten(rec.extents);
-  inode->rec = std::move(rec);
+  const auto inode = std::make_shared<InodeState>(ino, std::move(rec), InodeState::Origin::kLoaded);
   d_.kernel.note_loaded(*inode);
-  if (ino.is_directory() && inode->rec.birth_family == fam.family)
-    fam.numbers.resume_at(inode->rec.birth_bound);
+  if (ino.is_directory() && inode->rec().birth_family == fam.family)
+    fam.numbers.resume_at(inode->rec().birth_bound);
   d_.cache.insert(fam, inode);
 }
 

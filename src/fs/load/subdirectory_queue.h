@@ -16,7 +16,7 @@ class SubdirectoryQueue {
   explicit SubdirectoryQueue(const MetadataCache& cache) : cache_(cache) {}
 
   static bool has_subdirectories(const FamilyState& fam) {
-    return fam.names.loaded() && fam.dir() && fam.dir()->rec.nlink > 2;
+    return fam.names.loaded() && fam.dir() && fam.dir()->rec().nlink > 2;
   }
   void add(Family directory) { stack_.push_back({directory, 0}); }
   bool empty() const { return stack_.empty(); }

@@ -46,7 +46,7 @@ void WalkRequester::restart(LockMode mode) {
 void WalkRequester::step(const FamilyState& dir) {
   last_step_ = rt::now();
   ++steps_;
-  const Ino parent = dir.dir()->rec.parent;
+  const Ino parent = dir.dir()->rec().parent;
   if (const FamilyState* above = d_.cache.find_family(parent.family())) {
     const Time listed_at = above->history.listed_at();
     const bool listed = listed_at != Time{} && rt::now() < listed_at + kListingLifetime;

@@ -33,7 +33,7 @@ Result<StatFs> MountStatus::statfs() {
 
 MountSummary MountStatus::summary() const {
   const auto totals = d_.space.cached_totals();
-  const std::string* acl = meta::find_xattr(d_.cache.root()->rec, kAccessAcl);
+  const std::string* acl = meta::find_xattr(d_.cache.root()->rec(), kAccessAcl);
   return {totals ? usage_of(*totals) : StatFs{}, attributes_of(*d_.cache.root(), d_.io),
           acl ? *acl : ""};
 }

@@ -30,7 +30,7 @@ void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
                            const DirFiller& fill) {
   const Directory::Order& order = dir.names.in_order();
   const Ino self = dir.dir()->ino;
-  const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec.next_cookie}
+  const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec().next_cookie}
                                            : ListingPosition::decode(offset);
   const auto after = [&](std::uint64_t cookie) {
     return ListingPosition{cookie, from.end}.encode();
@@ -39,7 +39,7 @@ void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
       !fill({.name = ".", .ino = self, .type = FileType::kDirectory, .next_offset = after(1)}))
     return;
   if (from.cookie < 2 && !fill({.name = "..",
-                                .ino = dir.dir()->rec.parent,
+                                .ino = dir.dir()->rec().parent,
                                 .type = FileType::kDirectory,
                                 .next_offset = after(2)}))
     return;
@@ -52,7 +52,7 @@ void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
     Entry full;
     if (plus) {
       const InodeRef inode = d_.cache.find_locked(entry.ino);
-      if (inode && inode->rec.nlink > 0) {
+      if (inode && inode->rec().nlink > 0) {
         full = d_.kernel.reply_entry(dir, entry, inode);
         item.entry = &full;
       }

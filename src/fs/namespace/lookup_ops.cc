@@ -33,7 +33,7 @@ Result<Entry> LookupOps::lookup_handle(Ino ino) {
   if (!exists) return Reason::kStale;
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<Entry> {
     ETCFS_TRY(const InodeRef inode, a.inode(ino, LockMode::kShared));
-    if (inode->rec.nlink == 0) return Reason::kStale;
+    if (inode->rec().nlink == 0) return Reason::kStale;
     const AttrReply reply = d_.kernel.reply_attributes(*inode);
     return Entry{ino, reply.attr, reply.attr_timeout};
   });
@@ -42,7 +42,7 @@ Result<Entry> LookupOps::lookup_handle(Ino ino) {
 Result<Entry> LookupOps::lookup_parent(Ino directory) {
   ETCFS_TRY(const Ino parent, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<Ino> {
     ETCFS_TRY(const InodeRef inode, a.inode(directory, LockMode::kShared));
-    return inode->rec.parent;
+    return inode->rec().parent;
   }));
   return lookup_handle(parent);
 }

@@ -60,7 +60,7 @@ void QuotaLedger::entry_changed(Ino directory, std::string_view name, const Chan
 }
 
 void QuotaLedger::blocks_changed(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) {
-  add(file.rec.volume, {.blocks = blocks_in(mapped) - blocks_in(unmapped)});
+  add(file.rec().volume, {.blocks = blocks_in(mapped) - blocks_in(unmapped)});
   if (next_) next_->blocks_changed(file, mapped, unmapped);
 }
 

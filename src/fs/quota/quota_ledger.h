@@ -89,8 +89,8 @@ class QuotaLedger final : public RecordObserver {
   void expect_free(VolumeId volume, Amount resources);
   void expect_deletion(const InodeState& inode) {
     const bool has_blocks =
-        inode.size > 0 || !inode.rec.extents.empty() || inode.rec.external_extents;
-    expect_free(inode.rec.volume, {has_blocks, 1, 1});
+        inode.size() > 0 || !inode.rec().extents.empty() || inode.rec().external_extents;
+    expect_free(inode.rec().volume, {has_blocks, 1, 1});
   }
 
   // Receives each volume that may have an unannounced() free, possibly in the middle of a

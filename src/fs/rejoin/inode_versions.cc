@@ -48,7 +48,7 @@ bool InodeVersions::unchanged(const InodeRef& inode) {
   Known& known = known_[inode->ino];
   if (known.locked == inode) return true;
   if (!known.locked && !known.stored) return false;
-  if (!same_version(inode->rec, known.locked ? known.locked->rec : *known.stored)) return false;
+  if (!same_version(inode->rec(), known.locked ? known.locked->rec() : *known.stored)) return false;
   known.locked = inode;
   return true;
 }
@@ -56,7 +56,7 @@ bool InodeVersions::unchanged(const InodeRef& inode) {
 Result<bool> InodeVersions::data_unchanged(const InodeState& file) {
   Known& known = known_[file.ino];
   if (known.data_checked || !known.stored) return true;  // the latter: this node has created it
-  if (file.rec.external_extents) {
+  if (file.rec().external_extents) {
     const std::string prefix = d_.keys.extents_of(file.ino);
     ETCFS_TRY(const auto changed, d_.reader.range({.key = prefix,
                                                    .end = meta::prefix_end(prefix),

@@ -102,7 +102,7 @@ Result<StepReplayer::Inodes> StepReplayer::lock(Attempt& a, const TreeChange& ch
       return inode.error();
     inodes.push_back(inode.value_or(nullptr));
     // Other nodes check for loops under this lock.
-    if (inode && wanted.record && wanted.record->parent != (*inode)->rec.parent)
+    if (inode && wanted.record && wanted.record->parent != (*inode)->rec().parent)
       missing = !a.names(kRenameFamily, LockMode::kExclusive) || missing;
   }
   if (missing) return Reason::kRetry;
@@ -119,16 +119,16 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
     const bool unused = !ino.is_directory() && change.entries.empty() &&
                         (!record || record->nlink == 0) && !d_.opens.is_open(ino);
     if (inode ? !versions_.unchanged(inode) : !created && !unused) return Reason::kExists;
-    if (inode && inode->is_dir() && record && record->birth_family != inode->rec.birth_family)
+    if (inode && inode->is_dir() && record && record->birth_family != inode->rec().birth_family)
       return Reason::kNotSupported;
     if (inode && inode->is_dir() && !record && !a.complete(d_.cache.family(ino.family())))
       return Reason::kRetry;
-    if (inode && inode->is_dir() && record && record->parent != inode->rec.parent)
+    if (inode && inode->is_dir() && record && record->parent != inode->rec().parent)
       ETCFS_CHECK(check_loop(a, ino, record->parent));
     if (!record || (!inode && !created)) continue;
     volume = record->volume;
     growth =
-        growth + meta::inode_usage(*record) - (inode ? meta::inode_usage(inode->rec) : Amount{});
+        growth + meta::inode_usage(*record) - (inode ? meta::inode_usage(inode->rec()) : Amount{});
   }
   for (const TreeChange::EntryChange& entry : change.entries) {
     FamilyState* directory = a.names(entry.directory.family(), LockMode::kExclusive);
@@ -142,27 +142,27 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
 }
 
 void StepReplayer::create(const TreeChange::InodeChange& change, Transaction& txn) {
-  const auto inode = std::make_shared<InodeState>();
-  inode->ino = change.ino;
-  txn.edit(*inode) = *change.record;
+  const auto inode =
+      std::make_shared<InodeState>(change.ino, *change.record, InodeState::Origin::kCreated);
+  txn.put_inode(*inode);
   FamilyState& family = d_.cache.family(change.ino.family());
-  if (inode->is_dir()) family.numbers.resume_at(inode->rec.birth_bound);
+  if (inode->is_dir()) family.numbers.resume_at(inode->rec().birth_bound);
   d_.cache.insert(family, inode);
   versions_.note_created(inode);
-  if (inode->rec.nlink == 0) txn.put_orphan(change.ino);
+  if (inode->rec().nlink == 0) txn.put_orphan(change.ino);
 }
 
 void StepReplayer::update(const InodeRef& inode, const TreeChange::InodeChange& change,
                           bool with_entries, Transaction& txn) {
   if (inode->is_dir() && !change.record)
     return d_.deleter.delete_directory(d_.cache.family(inode->ino.family()), txn);
-  std::uint32_t links = inode->rec.nlink;  // an earlier change of it may have been discarded
+  std::uint32_t links = inode->rec().nlink;  // an earlier change of it may have been discarded
   if (with_entries) links = change.record ? change.record->nlink : 0;
   if (change.record) copy_attributes(*change.record, txn.edit(*inode));
-  if (!inode->is_dir() && links < inode->rec.nlink)
-    return d_.reaper.drop_link(inode, inode->rec.ctime, txn);
+  if (!inode->is_dir() && links < inode->rec().nlink)
+    return d_.reaper.drop_link(inode, inode->rec().ctime, txn);
   if (!change.record) return d_.reaper.enqueue(inode->ino);
-  if (inode->rec.nlink == 0 && links > 0) txn.erase_orphan(inode->ino);
+  if (inode->rec().nlink == 0 && links > 0) txn.erase_orphan(inode->ino);
   d_.writer.change(txn, *inode, [links](meta::Inode& rec) { rec.nlink = links; });
 }
 

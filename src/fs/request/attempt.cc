@@ -75,7 +75,7 @@ Result<void> Attempt::require_absent(const FamilyState& family, std::string_view
 
 Result<InodeRef> Attempt::named_inode(const DirEntry& entry, LockMode mode) {
   auto found = inode(entry.ino, mode);
-  const bool usable = found && ((*found)->rec.nlink > 0 || (*found)->is_dir());
+  const bool usable = found && ((*found)->rec().nlink > 0 || (*found)->is_dir());
   if (usable || (!found && found.error() == Reason::kRetry)) return found;
   d_.damage.note_unusable(entry.ino);
   return Reason::kCorrupt;
@@ -106,8 +106,8 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   }
   if (InodeRef found = fam->files.find(ino.index())) {
     // Its last close would delete a file that still has a name.
-    if (found->rec.nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
-    found->used = rt::now();
+    if (found->rec().nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
+    found->note_used();
     d_.hints.note_used(*found);
     return found;
   }
@@ -175,7 +175,7 @@ Result<void> Attempt::satisfy() {
   if (entry_) ETCFS_CHECK(d_.loader.load_entry(entry_->first, entry_->second));
   if (inode_) ETCFS_CHECK(d_.loader.load_inode(*inode_));
   if (complete_) ETCFS_CHECK(d_.loader.load_complete(*complete_));
-  if (flush_ && !flush_->gone) {
+  if (flush_ && !flush_->gone()) {
     Pin pin(d_.cache, flush_);
     ETCFS_CHECK(d_.io.flush(flush_));
   }

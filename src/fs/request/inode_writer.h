@@ -37,8 +37,8 @@ class InodeWriter {
   // The same in a transaction of its own. A removed inode changes in memory only; that is step 0.
   template <class Edit>
   StepNo commit(InodeState& inode, Edit edit) {
-    if (inode.gone) {
-      edit(inode.rec);
+    if (inode.gone()) {
+      edit(inode.detached_record());
       return {};
     }
     Transaction txn = begin();
@@ -47,7 +47,7 @@ class InodeWriter {
   }
   // Commits the result of permissions::remove_privileges(). True if the record has changed.
   bool remove_privileges(const Identity& who, InodeState& inode, bool set_id) {
-    if (!permissions::loses_privileges(who, inode.rec, set_id)) return false;
+    if (!permissions::loses_privileges(who, inode.rec(), set_id)) return false;
     commit(inode, [&](meta::Inode& rec) { permissions::remove_privileges(who, rec, set_id); });
     return true;
   }

@@ -46,10 +46,8 @@ inline Result<void> MountPoint::load() {
   if (d_.cache.root()) return {};
   if (reply.kvs.empty()) return Reason::kCorrupt;
   ETCFS_TRY(meta::Inode record, meta::decode_inode(reply.kvs[0].value));
-  const auto inode = std::make_shared<InodeState>();
-  inode->ino = kRootIno;
-  inode->rec = std::move(record);
-  d_.cache.set_root(inode);
+  d_.cache.set_root(
+      std::make_shared<InodeState>(kRootIno, std::move(record), InodeState::Origin::kDetached));
   return {};
 }
 

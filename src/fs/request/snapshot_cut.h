@@ -31,7 +31,7 @@ class SnapshotCut {
   bool covers(Ino ino) const {
     if (!volume_) return false;
     const InodeRef inode = d_.cache.find_locked(ino);
-    return *volume_ == VolumeId{} || !inode || inode->rec.volume == *volume_;
+    return *volume_ == VolumeId{} || !inode || inode->rec().volume == *volume_;
   }
 
   // Both block. The caller has not asked for durability, so a failure is left to the next

@@ -9,14 +9,14 @@
 namespace etcfs::fs {
 
 void Transaction::set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const {
-  if (store_.observer) store_.observer->inode_changed(inode.ino, {inode.stored, value});
-  inode.stored = value;
+  if (store_.observer) store_.observer->inode_changed(inode.ino, {inode.stored_, value});
+  inode.stored_ = value;
 }
 
 meta::Inode& Transaction::edit(InodeState& inode) {
   edited_.erase(std::remove(edited_.begin(), edited_.end(), &inode), edited_.end());
   edited_.push_back(&inode);
-  return inode.rec;
+  return inode.record_;
 }
 
 void Transaction::erase_inode(InodeState& inode) {
@@ -42,7 +42,8 @@ void Transaction::report_entry(FamilyState& directory, std::string_view name,
   store_.observer->entry_changed(Ino(directory.family, 0), name, change);
   const int added = change.after.has_value() - change.before.has_value();
   if (directory.dir())
-    store_.observer->metadata_changed(directory.dir()->rec.volume, added * meta::entry_usage(name));
+    store_.observer->metadata_changed(directory.dir()->rec().volume,
+                                      added * meta::entry_usage(name));
 }
 
 void Transaction::put_entry(FamilyState& directory, std::string_view name, const DirEntry& entry) {
@@ -80,13 +81,13 @@ void Transaction::remap_blocks(const InodeState& file, BlockRanges mapped, Block
 
 void Transaction::count_extents(const InodeState& file, std::int64_t change) {
   if (store_.observer)
-    store_.observer->metadata_changed(file.rec.volume, change * meta::kExtentUsage);
+    store_.observer->metadata_changed(file.rec().volume, change * meta::kExtentUsage);
 }
 
 void Transaction::finish() {
   for (InodeState* inode : edited_) {
-    set_stored(*inode, InodeSummary::of(inode->rec));
-    step_.put(store_.keys.inode(inode->ino), meta::encode(inode->rec));
+    set_stored(*inode, InodeSummary::of(inode->rec()));
+    step_.put(store_.keys.inode(inode->ino), meta::encode(inode->rec()));
   }
   edited_.clear();
   if (store_.observer) store_.observer->committing(step_);

@@ -7,7 +7,7 @@ namespace etcfs::fs {
 // The cache has the entry already if the client has just resolved the path.
 Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory) {
   ETCFS_TRY(const InodeRef inode, a.inode(directory, LockMode::kShared));
-  const Ino parent = inode->rec.parent;
+  const Ino parent = inode->rec().parent;
   FamilyState* above = a.names(parent.family(), LockMode::kShared);
   if (!above) return Reason::kRetry;
   for (const auto& [name, entry] : above->names.entries())

@@ -4,7 +4,7 @@ namespace etcfs::fs {
 
 Result<InodeRef> StagedFiles::lock(Ino ino) const {
   ETCFS_TRY(InodeRef file, d_.runner.regular_for_change(ino));
-  if (file->rec.nlink != 0 || file->rec.volume != VolumeId{})
+  if (file->rec().nlink != 0 || file->rec().volume != VolumeId{})
     return invalid("a staged file has a name, or lies inside a volume");
   return file;
 }
@@ -32,7 +32,7 @@ Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
   ETCFS_TRY(const InodeRef file, lock(manifest_));
   return volume::Manifest::open(
       [this](std::uint64_t offset, std::size_t length) { return read_manifest(offset, length); },
-      file->size);
+      file->size());
 }
 
 Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
@@ -53,7 +53,7 @@ Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
 Result<void> StagedFiles::hand_over(Attempt& a, Transaction& txn) {
   if (unused_ != 0) return invalid("some staged blocks belong to no file");
   ETCFS_TRY(const InodeRef file, a.inode(data_, LockMode::kExclusive));
-  if (file->rec.nlink == 0 && FileIo::has_extents(*file, extents_)) {
+  if (file->rec().nlink == 0 && FileIo::has_extents(*file, extents_)) {
     d_.io.surrender_blocks(*file, txn);
     return {};
   }

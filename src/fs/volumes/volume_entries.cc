@@ -9,9 +9,9 @@ Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& 
   FamilyState* dir = a.names(volume.parent.family(), LockMode::kExclusive);
   if (!dir) return Reason::kRetry;
   if (!dir->dir()) return Err(Reason::kNotFound, "the parent directory does not exist");
-  if (dir->dir()->rec.volume != VolumeId{})
+  if (dir->dir()->rec().volume != VolumeId{})
     return invalid("a volume cannot be created inside another volume");
-  if (permissions::is_immutable(dir->dir()->rec))
+  if (permissions::is_immutable(dir->dir()->rec()))
     return Err(Reason::kPermission, "the parent directory is immutable");
   const Result<void> absent = a.require_absent(*dir, volume.name);
   if (!absent && absent.error() == Reason::kExists)
@@ -47,7 +47,7 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
     if (!dir->dir()) return Reason::kNotFound;
     ETCFS_TRY(const DirEntry* const entry, a.existing(*dir, volume.name));
     if (entry->ino != Ino(id, 0)) return Reason::kNotFound;
-    if (permissions::is_protected(dir->dir()->rec))
+    if (permissions::is_protected(dir->dir()->rec()))
       return Err(Reason::kPermission, "the parent directory is immutable or append-only");
     Transaction txn(d_.store);
     ETCFS_CHECK(extend(a, txn));

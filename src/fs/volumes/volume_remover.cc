@@ -120,7 +120,7 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   }
   ETCFS_TRY(const InodeRef inode, a.named_or_substitute(entry, path.back(), LockMode::kExclusive));
   // A damaged entry loses only its name, and fsck deals with the rest.
-  const bool usable = !inode->gone && inode->rec.volume == dir->dir()->rec.volume;
+  const bool usable = !inode->gone() && inode->rec().volume == dir->dir()->rec().volume;
   if (usable && child && !child->names.entries().empty()) {
     path.push_back(entry.ino);
     if (path.size() > kMaxDepth) return Reason::kCorrupt;
@@ -131,7 +131,7 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   if (usable && !child) d_.reaper.drop_link(inode, wall_now(), txn);
   if (child) txn.edit(*dir->dir()).nlink--;
   txn.commit();
-  const meta::Inode& stored = child ? dir->dir()->rec : inode->rec;
+  const meta::Inode& stored = child ? dir->dir()->rec() : inode->rec();
   if (stored.nlink == 0) return 0;
   return meta::inode_metadata(stored) + meta::extent_usage(stored.extents).metadata;
 }

@@ -26,7 +26,7 @@ class VolumeUsage {
   // Empty if it is not known.
   std::optional<VolumeId> volume_of(Ino ino, Time deadline) const {
     if (known_.contains(ino.family())) return ino.family();
-    if (const InodeRef inode = d_.cache.find_locked(ino)) return inode->rec.volume;
+    if (const InodeRef inode = d_.cache.find_locked(ino)) return inode->rec().volume;
     if (!d_.lease.serving()) return std::nullopt;
     const auto stored = d_.kv.range({.key = d_.keys.inode(ino)}, {}, deadline);
     if (!stored || stored->kvs.empty()) return std::nullopt;

@@ -122,7 +122,7 @@ class BufferedData {
   Time listed_since() const { return listed_since_; }
   // Of the oldest change that no write set has taken.
   Time changed_since() const { return changed_since_; }
-  // With attrs_dirty: of the first change of the timestamps that has not committed.
+  // With unstored times: of the first change of the timestamps that has not committed.
   Time times_since() const { return times_since_; }
 
  private:

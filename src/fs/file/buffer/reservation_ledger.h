@@ -63,22 +63,22 @@ class ReservationLedger {
   // data of a previous process has been admitted already, and a removed volume accepts overwrites.
   bool within_quota(const InodeState& inode, Amount more) const {
     if (!quota_ || more == Amount{}) return true;
-    return quota_->fits(inode.rec.volume, more) || space_.resuming() ||
-           (more.blocks == 0 && quota_->is_removed(inode.rec.volume));
+    return quota_->fits(inode.rec().volume, more) || space_.resuming() ||
+           (more.blocks == 0 && quota_->is_removed(inode.rec().volume));
   }
   bool admits_mapped_overwrite(const InodeState& inode) const {
-    return !quota_ || quota_->admits_mapped_overwrite(inode.rec.volume);
+    return !quota_ || quota_->admits_mapped_overwrite(inode.rec().volume);
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
-    return host_.obtain_quota(inode.rec.volume, more);
+    return host_.obtain_quota(inode.rec().volume, more);
   }
   // The file's next writeback will free blocks and extents.
   void expect_truncate(const InodeState& inode) const {
-    if (quota_) quota_->expect_free(inode.rec.volume, {.blocks = 1, .metadata = 1});
+    if (quota_) quota_->expect_free(inode.rec().volume, {.blocks = 1, .metadata = 1});
   }
   // Counts blocks that the file has accepted and that have no extent yet, or takes them back.
   void charge_quota(const InodeState& inode, std::int64_t blocks) const {
-    if (quota_) quota_->add_delayed(inode.rec.volume, blocks);
+    if (quota_) quota_->add_delayed(inode.rec().volume, blocks);
   }
 
   // For a write or fallocate, the only operations that grow a file. Replaces the reservation: two

@@ -33,7 +33,7 @@ void UncommittedWrites::add(const InodeState& inode, const Allocation& allocatio
                      .file = {.ino = inode.ino},
                      .allocation = allocation,
                      .since = rt::now(),
-                     .unnamed = inode.rec.nlink == 0});
+                     .unnamed = inode.rec().nlink == 0});
   drop_committed_soon();
 }
 
@@ -42,18 +42,18 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   FileData none;
   FileData& data = inode.data ? *inode.data : none;
   push(kNever, inode, data.buffered.salvage(),
-       {.file = {.size = inode.size, .cut = data.truncate.void_from()},
+       {.file = {.size = inode.size(), .cut = data.truncate.void_from()},
         .since = data.buffered.changed_since()});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,
                              UncommittedWrite write) {
   write.step = step;
-  write.unnamed = inode.rec.nlink == 0;
+  write.unnamed = inode.rec().nlink == 0;
   write.file.ino = inode.ino;
-  write.file.mtime = inode.rec.mtime;
-  write.file.ctime = inode.rec.ctime;
-  write.file.mode = inode.rec.mode;
+  write.file.mtime = inode.rec().mtime;
+  write.file.ctime = inode.rec().ctime;
+  write.file.mode = inode.rec().mode;
   for (auto& [first, segment] : segments) {
     if (segment.blocks == 0) continue;
     write.file.segments.push_back(

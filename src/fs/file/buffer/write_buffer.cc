@@ -88,8 +88,7 @@ void WriteBuffer::unlist(InodeState& inode) {
 
 void WriteBuffer::touch(const InodeRef& inode) {
   BufferedData& data = inode->data->buffered;
-  inode->rec.mtime = inode->rec.ctime = wall_now();
-  if (!std::exchange(inode->attrs_dirty, true)) data.times_since_ = rt::now();
+  if (FileRecord(*inode).touch(wall_now())) data.times_since_ = rt::now();
   if (data.changed_since_ == Time::max()) data.changed_since_ = rt::now();
   list(inode);
   journal(*inode);
@@ -127,11 +126,11 @@ void WriteBuffer::journal(const InodeState& inode) const {
   if (!journal_ || !inode.data) return;
   if (!needs_flush(inode)) return inode.data->buffered.journaled_.drop();
   const LegacyFile file{.ino = inode.ino,
-                        .size = inode.size,
+                        .size = inode.size(),
                         .cut = inode.data->truncate.void_from(),
-                        .mtime = inode.rec.mtime,
-                        .ctime = inode.rec.ctime,
-                        .mode = inode.rec.mode};
+                        .mtime = inode.rec().mtime,
+                        .ctime = inode.rec().ctime,
+                        .mode = inode.rec().mode};
   inode.data->buffered.journaled_.put(journal_, MemoryFile::Table::kFiles, record_of(file));
 }
 
@@ -182,7 +181,7 @@ void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, bloc
   segment.blocks = static_cast<std::uint32_t>(reservation.blocks());
   segment.relocated = true;
   reservation.hand_over(segment.blocks);
-  zero_beyond(segment, inode->size);
+  zero_beyond(segment, inode->size());
   inode->data->copies.invalidate(first, segment.end());
   count_added(inode->data->buffered, segment.blocks);
   list(inode);
@@ -251,7 +250,7 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
       inode.data->extents.committing() || (!extents.empty() && extents.back().file_end() > end);
   if (frees) ledger_.expect_truncate(inode);
   PendingTruncate& truncate = inode.data->truncate;
-  if (inode.rec.size > new_size || truncate.pending() || frees) truncate.add(new_size);
+  if (inode.rec().size > new_size || truncate.pending() || frees) truncate.add(new_size);
 }
 
 void WriteBuffer::punch(InodeState& inode, std::uint64_t first, std::uint64_t end) {
@@ -288,7 +287,7 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   std::list<WriteSet> started(1);
   WriteSet& set = started.front();
   set.round = truncate.begin_round();
-  set.size = inode->size;
+  set.size = inode->size();
   set.truncates = truncate.pending();
   std::uint64_t taken = 0;
   if (data.dirty_blocks_ * kBlockBytes <= max_bytes) {
@@ -304,9 +303,9 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   set.changed_since = data.changed_since_;
   if (data.dirty_.empty()) data.changed_since_ = Time::max();
   if (!data.dirty_.empty()) {  // the size must not cover the data that stays behind
-    const std::uint64_t committed = std::min(inode->rec.size, truncate.void_from());
+    const std::uint64_t committed = std::min(inode->rec().size, truncate.void_from());
     set.size =
-        std::max(committed, std::min(inode->size, data.dirty_.begin()->first << kBlockShift));
+        std::max(committed, std::min(inode->size(), data.dirty_.begin()->first << kBlockShift));
     list(inode);
   }
   place(set);
@@ -331,7 +330,7 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
     if (b == start) continue;
     Segment& segment = copy_segment(data.dirty_, from, start, b, reserved);
     set_fresh(inode, segment, holes(inode, start, b));
-    zero_beyond(segment, inode.size);
+    zero_beyond(segment, inode.size());
     count_added(data, segment.blocks);
     journal_newest(inode, segment);
     total += segment.blocks;

@@ -20,11 +20,11 @@ namespace etcfs::fs {
 
 inline bool has_uncommitted_data(const InodeState& inode) {
   const FileData* data = inode.data.get();
-  return inode.size != inode.rec.size ||
+  return inode.size() != inode.rec().size ||
          (data && (!data->buffered.empty() || data->truncate.pending()));
 }
 inline bool needs_flush(const InodeState& inode) {
-  return inode.attrs_dirty || has_uncommitted_data(inode);
+  return inode.has_unstored_times() || has_uncommitted_data(inode);
 }
 
 class WriteBuffer {

@@ -22,9 +22,9 @@ struct SmallFile {
 
 // Returns the extent of a small, clean, contiguous file that is not cached.
 std::optional<meta::Extent> only_extent(const InodeState& inode) {
-  const std::uint64_t blocks = blocks_of(inode.size);
-  if (!inode.is_regular() || inode.gone || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
-  if (inode.rec.external_extents || inode.size != inode.rec.size) return {};
+  const std::uint64_t blocks = blocks_of(inode.size());
+  if (!inode.is_regular() || inode.gone() || blocks == 0 || blocks > kMaxSmallFileBlocks) return {};
+  if (inode.rec().external_extents || inode.size() != inode.rec().size) return {};
   if (const FileData* data = inode.data.get())
     if (!data->buffered.empty() || data->truncate.void_from() != kNoCut ||
         data->copies.whole_blocks() > 0)
@@ -57,9 +57,9 @@ bool copy_block(FileData& data, const WriteSet& set, std::uint64_t block) {
 void ReadCache::keep_edges(const InodeRef& inode, const WriteSet& set) {
   FileData& data = *inode->data;
   if (&data.buffered.sets().back() != &set || !host_.is_open(inode->ino)) return;
-  const std::uint64_t last = inode->size >> kBlockShift;
+  const std::uint64_t last = inode->size() >> kBlockShift;
   const bool head = copy_block(data, set, 0);
-  const bool tail = last > 0 && inode->size % kBlockBytes != 0 && copy_block(data, set, last);
+  const bool tail = last > 0 && inode->size() % kBlockBytes != 0 && copy_block(data, set, last);
   if (head || tail) track(inode);
 }
 
@@ -86,7 +86,7 @@ void ReadCache::read_ahead(const InodeRef& wanted, std::span<const InodeRef> nex
   io_.read_groups(assign_requests(*files),
                   [this, files](std::size_t request, const block::ExtentGroup& group) {
                     for (const SmallFile& file : *files) {
-                      if (file.request != request || file.inode->gone) continue;
+                      if (file.request != request || file.inode->gone()) continue;
                       if (file.data->copies.keep_whole(file.version, group.data_of(file.extent)))
                         track(file.inode);
                     }

@@ -13,7 +13,7 @@ namespace etcfs::fs {
 
 void FragmentedFiles::note_commit(const InodeState& inode) {
   const std::size_t extents = published(inode).size();
-  if (extents < min_extents_ || !is_fragmented(extents, blocks_of(inode.size))) return;
+  if (extents < min_extents_ || !is_fragmented(extents, blocks_of(inode.size()))) return;
   if (committed_at_.size() < kMaxFiles || committed_at_.contains(inode.ino))
     committed_at_[inode.ino] = rt::now();
 }
@@ -72,11 +72,11 @@ Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
 Result<void> ExtentStore::load_external(const InodeRef& inode) {
   const DataUse data(inode);
   const std::lock_guard loading(data->extents.loading_);
-  if (inode->extents_loaded) return {};
+  if (inode->extents_loaded()) return {};
   Result<Stored> file = read_records(inode->ino);
   while (!file && file.error() == Reason::kCompacted) file = read_records(inode->ino);
   if (!file) return file.error();
-  const meta::Inode& rec = inode->rec;
+  const meta::Inode& rec = inode->rec();
   if (file->extents.empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
     // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
     ETCFS_TRY(const meta::RangeReply stored, read({.key = d_.records.keys.super()}, {}));
@@ -88,19 +88,19 @@ Result<void> ExtentStore::load_external(const InodeRef& inode) {
     d_.space.note_unwritten(file->extents);
     data->extents.assign(std::move(file->extents), std::move(file->records));
   }
-  inode->extents_loaded = true;
+  FileRecord(*inode).set_extents_loaded(true);
   return {};
 }
 
 void ExtentStore::unload(InodeState& inode) {
-  if (inode.rec.external_extents) inode.extents_loaded = false;
+  if (inode.rec().external_extents) FileRecord(inode).set_extents_loaded(false);
   if (inode.data) inode.data->extents.assign({}, {});
 }
 
 // --- Commit
 
 bool ExtentStore::needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  if (!inode.rec.external_extents) return inode.rec.extents.size() >= meta::kInlineExtents;
+  if (!inode.rec().external_extents) return inode.rec().extents.size() >= meta::kInlineExtents;
   const std::uint32_t last = meta::extent_chunk(end - 1);
   for (std::uint32_t chunk = meta::extent_chunk(first);; ++chunk) {
     if (extents_of_chunk(published(inode), chunk).empty()) return true;
@@ -123,17 +123,17 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
-  const bool times_due =
-      inode.attrs_dirty && (commit.min_times_age == Nanos(0) ||
-                            data.buffered.times_since() + commit.min_times_age <= rt::now());
+  const bool times_due = inode.has_unstored_times() &&
+                         (commit.min_times_age == Nanos(0) ||
+                          data.buffered.times_since() + commit.min_times_age <= rt::now());
   if (update.finish(commit.size, commit.truncate || times_due)) d_.fragmented.note_commit(inode);
   data.extents.committing_ = false;
 }
 
 void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kAtOnce, d_.max_changes);
-  update.apply(changes, inode.rec.size);
-  if (update.finish(inode.rec.size, false)) d_.fragmented.note_commit(inode);
+  update.apply(changes, inode.rec().size);
+  if (update.finish(inode.rec().size, false)) d_.fragmented.note_commit(inode);
 }
 
 // --- Erase
@@ -151,7 +151,7 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
     const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
     ops += meta::kKeysPerMapChunk * (last_map - first_map + (previous_map == first_map ? 0 : 1));
-    if (inode.rec.external_extents) {
+    if (inode.rec().external_extents) {
       const meta::RecordStart record = meta::record_for(inode.data->extents.records_, e.file_block);
       if (std::exchange(previous_record, record) != record) ++ops;
     }
@@ -167,8 +167,8 @@ void ExtentStore::shrink_for_erase(InodeState& inode) {
   if (!prefix) return;
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   update.keep_records();  // more of them might not fit erase()
-  update.truncate(std::min(inode.rec.size, *prefix << kBlockShift));
-  if (update.finish(inode.rec.size, false)) d_.fragmented.note_commit(inode);
+  update.truncate(std::min(inode.rec().size, *prefix << kBlockShift));
+  if (update.finish(inode.rec().size, false)) d_.fragmented.note_commit(inode);
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
@@ -185,16 +185,13 @@ void ExtentStore::erase(InodeState& inode, Transaction& txn) {
 }
 
 void ExtentStore::surrender(InodeState& inode, Transaction& txn) {
-  if (inode.rec.external_extents) txn.erase_all_extents(inode.ino);
+  if (inode.rec().external_extents) txn.erase_all_extents(inode.ino);
   clear(inode);
   txn.put_inode(inode);
 }
 
 void ExtentStore::clear(InodeState& inode) {
-  inode.rec.extents.clear();
-  inode.rec.external_extents = false;
-  inode.rec.size = inode.size = 0;
-  inode.attrs_dirty = false;
+  FileRecord(inode).clear();
   unload(inode);
 }
 

@@ -63,7 +63,7 @@ class ExtentStore {
 
   // Makes published(*inode) valid. Blocks if the extents are not in memory.
   Result<void> load(const InodeRef& inode) {
-    return inode->extents_loaded ? Result<void>() : load_external(inode);
+    return inode->extents_loaded() ? Result<void>() : load_external(inode);
   }
   static void unload(InodeState& inode);
   void stop() { stopped_ = true; }  // loads stop waiting for etcd

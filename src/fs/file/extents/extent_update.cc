@@ -57,15 +57,16 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
 }
 
 Extents& ExtentUpdate::extents() const {
-  return inode_.rec.external_extents ? inode_.data->extents.external_ : inode_.rec.extents;
+  return inode_.rec().external_extents ? inode_.data->extents.external_
+                                       : FileRecord(inode_).inline_extents();
 }
 
 // --- Filling a batch
 
 void ExtentUpdate::start_batch() {
   batch_ = {};
-  batch_.inode_bytes = 512 + inode_.rec.symlink.size();
-  for (const auto& [name, value] : inode_.rec.xattrs)
+  batch_.inode_bytes = 512 + inode_.rec().symlink.size();
+  for (const auto& [name, value] : inode_.rec().xattrs)
     batch_.inode_bytes += name.size() + value.size() + 16;
 }
 
@@ -89,7 +90,7 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
   std::size_t ops = 1 + meta::kKeysPerMapChunk * maps,
               bytes = batch_.inode_bytes + maps * kMapChunkBytes;
   const std::size_t added = 2 * (batch_.changes.size() + changes);
-  if (inode_.rec.external_extents) {
+  if (inode_.rec().external_extents) {
     ops += batch_.record_keys + (balances_ ? added / meta::kRecordExtents : 0);
     bytes += batch_.record_bytes + added * kExtentBytes;
     for (const meta::RecordStart record : records) {
@@ -98,7 +99,7 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
       bytes += record_bytes(record);
     }
   } else {
-    const std::size_t count = inode_.rec.extents.size() + added;
+    const std::size_t count = inode_.rec().extents.size() + added;
     // Without range records, each may move to its own chunk.
     if (count > meta::kInlineExtents) ops += balances_ ? 1 + count / meta::kRecordExtents : count;
     bytes += count * (kExtentBytes + kKeyBytes);
@@ -114,7 +115,7 @@ void ExtentUpdate::add_range(std::vector<block::DeviceRange>& to, block::DeviceR
 
 void ExtentUpdate::add_records(const RecordStarts& records) {
   batch_.started = true;
-  if (!inode_.rec.external_extents) return;
+  if (!inode_.rec().external_extents) return;
   for (const meta::RecordStart record : records) {
     if (!batch_.records.insert(record).second) continue;
     batch_.record_keys += record_keys(record);
@@ -152,9 +153,9 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       if (unmaps) n = std::min(n, blocks_to_chunk_end(old.device_block));
       const block::DeviceRange to{target, n}, from{old.device_block, n};
       RecordStarts records;
-      if (inode_.rec.external_extents) records = layout().touched_by(b, n);
+      if (inode_.rec().external_extents) records = layout().touched_by(b, n);
       if (batch_.started && !fits(maps ? &to : nullptr, unmaps ? &from : nullptr, records, 1)) {
-        commit(std::max(inode_.rec.size, std::min(final_size, b << kBlockShift)), false);
+        commit(std::max(inode_.rec().size, std::min(final_size, b << kBlockShift)), false);
         continue;  // the extents may have become external
       }
       if (maps) add_range(batch_.mapped, to);
@@ -172,7 +173,7 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
 // The size that matches the extents removed so far. It never exceeds the committed size.
 std::uint64_t ExtentUpdate::truncated_size(std::uint64_t new_size) const {
   const std::uint64_t end = extents().empty() ? 0 : extents().back().file_end() << kBlockShift;
-  return std::min(inode_.rec.size, std::max(new_size, end));
+  return std::min(inode_.rec().size, std::max(new_size, end));
 }
 
 void ExtentUpdate::truncate(std::uint64_t new_size) {
@@ -195,7 +196,7 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
     add_records(records);
     cut_extents(extents(), last.file_end() - blocks);
   }
-  inode_.rec.size = std::min(inode_.rec.size, new_size);
+  FileRecord(inode_).limit_stored_size(new_size);
   balances_ = balances;
 }
 
@@ -220,7 +221,7 @@ std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
 // order. The first extents are left for the transaction that also adds the data written after the
 // truncate, so that the file is never empty in between.
 bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
-  if (!inode_.rec.external_extents) return false;
+  if (!inode_.rec().external_extents) return false;
   if (extents().back().file_block < tail_.first_block)
     tail_ = {start_of_tail(blocks_of(new_size)), true};
   if (!tail_.fragmented) return false;
@@ -256,7 +257,7 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   } else {
     unmap_in_device_order(std::move(fragments));
   }
-  commit(std::min(inode_.rec.size, std::max(new_size, from << kBlockShift)), false);
+  commit(std::min(inode_.rec().size, std::max(new_size, from << kBlockShift)), false);
   return true;
 }
 
@@ -298,31 +299,30 @@ void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
 // --- Commit
 
 bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
-  if (!batch_.started && !force && final_size == inode_.rec.size) return false;
+  if (!batch_.started && !force && final_size == inode_.rec().size) return false;
   commit(final_size, true);
   return true;
 }
 
 void ExtentUpdate::commit(std::uint64_t size, bool last) {
   apply_changes(extents(), batch_.changes);
-  if (auto& count = inode_.data->extents.blocks_; count && inode_.rec.external_extents) {
+  if (auto& count = inode_.data->extents.blocks_; count && inode_.rec().external_extents) {
     *count += count_blocks(batch_.mapped);
     *count -= count_blocks(batch_.unmapped) + count_blocks(batch_.returned);
   } else {
     count.reset();
   }
-  inode_.rec.size = size;
   ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
   Transaction txn(records_);
+  txn.edit(inode_).size = size;
   const std::int64_t count = std::ssize(extents());
   txn.count_extents(inode_, count - std::exchange(counted_extents_, count));
   RecordStarts unfinished = put_extents(txn, last);
-  txn.put_inode(inode_);
   update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
   txn.commit();
-  inode_.attrs_dirty = false;
+  FileRecord(inode_).note_times_stored();
   // These transactions only move extents between records, so a crash may end them at any point.
   // Like every change of a record they rewrite the inode, which the scrubber relies on.
   while (!unfinished.empty()) {
@@ -354,14 +354,14 @@ void ExtentUpdate::put_records(Transaction& txn, const RecordLayout::Writes& wri
 // Stores the changed records, and moves the extents into or out of the inode as needed. Returns the
 // records that are still to be split.
 RecordStarts ExtentUpdate::put_extents(Transaction& txn, bool last) {
-  meta::Inode& rec = inode_.rec;
+  meta::Inode& rec = txn.edit(inode_);
   StoredExtents& stored = inode_.data->extents;
   const std::size_t other_keys = 1 + meta::kKeysPerMapChunk * batch_.map_chunks.size();
   if (!rec.external_extents) {
     if (rec.extents.size() <= meta::kInlineExtents) return {};
     stored.external_ = std::exchange(rec.extents, {});
     rec.external_extents = true;
-    inode_.extents_loaded = true;
+    FileRecord(inode_).set_extents_loaded(true);
     for (const meta::Extent& e : stored.external_)
       batch_.records.insert(balances_ ? meta::RecordStart{0, true}
                                       : meta::RecordStart::of_chunk(e.file_block));

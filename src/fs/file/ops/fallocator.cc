@@ -54,20 +54,20 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   if (rt::cancelled()) return Reason::kInterrupted;
   ETCFS_CHECK(d_.writer.check_far_extents(inode, to));
   while (data->truncate.pending()) {
-    if (inode->gone) return Reason::kStale;
+    if (inode->gone()) return Reason::kStale;
     ETCFS_CHECK(d_.writeback.write_once(inode));
   }
   const Blocks touched{from >> kBlockShift, blocks_of(to)};
   Blocks whole{blocks_of(from), to >> kBlockShift};
   // The last block has no bytes to preserve beyond the end of the file.
-  if (to >= inode->size && touched.end == blocks_of(inode->size)) whole.end = touched.end;
+  if (to >= inode->size() && touched.end == blocks_of(inode->size())) whole.end = touched.end;
   ETCFS_CHECK(change_blocks(inode, request.what, touched, whole));
   if (request.what != Mode::kReserve) {
     ETCFS_CHECK(d_.writer.zero_within_block(inode, from, std::min(to, whole.first << kBlockShift)));
     if (whole.first <= whole.end)
       ETCFS_CHECK(d_.writer.zero_within_block(inode, whole.end << kBlockShift, to));
   }
-  if (!request.keep_size && to > inode->size) ETCFS_CHECK(d_.writer.grow(inode, to));
+  if (!request.keep_size && to > inode->size()) ETCFS_CHECK(d_.writer.grow(inode, to));
   d_.buffer.touch(inode);
   return {};
 }

@@ -36,12 +36,12 @@ void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
 
 Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
   ReadReply reply;
-  if (offset >= inode->size || size == 0) return reply;
+  if (offset >= inode->size() || size == 0) return reply;
   ETCFS_CHECK(extents_.load(inode));
   const DataUse data(inode);
   const std::shared_lock lock(data->lock);
-  if (offset >= inode->size) return reply;
-  size = static_cast<std::size_t>(std::min<std::uint64_t>(size, inode->size - offset));
+  if (offset >= inode->size()) return reply;
+  size = static_cast<std::size_t>(std::min<std::uint64_t>(size, inode->size() - offset));
   if (read_from_memory(*inode, offset, size, reply)) return reply;
 
   const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + size);
@@ -108,15 +108,16 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
 
 Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   ETCFS_CHECK(extents_.load(inode));
-  return seek_in(inode->size, offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
+  return seek_in(inode->size(), offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
     return inode->data ? placed_at(*inode, block, end) : published_at(*inode, block, end);
   });
 }
 
 std::uint64_t FileReader::used_blocks(const InodeState& inode) {
   const FileData* data = inode.data.get();
-  const bool external = inode.rec.external_extents;
-  if (!inode.extents_loaded || (external && !data)) return blocks_of(inode.size);  // an estimate
+  const bool external = inode.rec().external_extents;
+  if (!inode.extents_loaded() || (external && !data))
+    return blocks_of(inode.size());  // an estimate
   const std::uint64_t end = void_block(inode), delayed = data ? data->buffered.fresh_blocks() : 0;
   if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
   return data->extents.external_blocks() + delayed;

@@ -51,8 +51,8 @@ struct FileWriter::Plan {
 
 // Only a dirty block is known to hold zeros beyond the end of the file.
 std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
-  const std::uint64_t block = inode.size >> kBlockShift;
-  if (to <= inode.size || inode.size % kBlockBytes == 0 || (block >= first && block < end))
+  const std::uint64_t block = inode.size() >> kBlockShift;
+  if (to <= inode.size() || inode.size() % kBlockBytes == 0 || (block >= first && block < end))
     return std::nullopt;
   if (inode.data->buffered.is_dirty(block) ||
       placed_at(inode, block, block + 1).kind != MapRun::Kind::kData)
@@ -63,13 +63,13 @@ std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
 // A block that changes in part, and whose old content is only on the device.
 std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
   const auto missing = [&](std::uint64_t block) {
-    if (block << kBlockShift >= inode.size || read_blocks.contains(block)) return false;
+    if (block << kBlockShift >= inode.size() || read_blocks.contains(block)) return false;
     if (inode.data->buffered.memory_at(block, block + 1).data || inode.data->copies.find(block))
       return false;
     return published_at(inode, block, block + 1).kind == MapRun::Kind::kData;
   };
   if (starts_in_block() && missing(first)) return first;
-  if (ends_in_block() && to < inode.size && missing(end - 1)) return end - 1;
+  if (ends_in_block() && to < inode.size() && missing(end - 1)) return end - 1;
   if (old_tail && missing(*old_tail)) return old_tail;
   return std::nullopt;
 }
@@ -77,13 +77,13 @@ std::optional<std::uint64_t> FileWriter::Plan::next_block_to_read() const {
 // Copies the block as it was before this write, with zeros beyond the end of the file.
 void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) const {
   std::size_t copied = 0;
-  if (const std::uint64_t start = block << kBlockShift; start < inode.size) {
+  if (const std::uint64_t start = block << kBlockShift; start < inode.size()) {
     const std::byte* old = inode.data->buffered.memory_at(block, block + 1, false).data;
     if (!old)
       old = read_blocks.contains(block) ? read_blocks.at(block).data()
                                         : inode.data->copies.find(block);
     if (old) {
-      copied = std::min<std::uint64_t>(kBlockBytes, inode.size - start);
+      copied = std::min<std::uint64_t>(kBlockBytes, inode.size() - start);
       std::memcpy(into, old, copied);
     }
   }
@@ -95,13 +95,13 @@ void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) co
 Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t offset,
                                         std::span<const std::byte> bytes, bool append,
                                         block::Buffer* buffer, bool mapped) {
-  if (bytes.empty()) return append ? inode->size : offset;
+  if (bytes.empty()) return append ? inode->size() : offset;
   ETCFS_CHECK(d_.scheduler.throttle(inode, bytes.size()));
   ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
-  if (append) offset = inode->size;
+  if (append) offset = inode->size();
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
   Plan plan(d_.ledger, *inode, offset, offset + bytes.size());
   plan.mapped = mapped;
@@ -110,7 +110,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
 
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
-  inode->size = std::max(inode->size, plan.to);
+  FileRecord(*inode).grow_to(plan.to);
   d_.buffer.touch(inode);
   if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) d_.scheduler.expedite(inode);
   return offset;
@@ -138,11 +138,11 @@ Result<void> FileWriter::truncate(const InodeRef& inode, std::uint64_t new_size)
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
-  if (new_size > inode->size) {
+  if (new_size > inode->size()) {
     ETCFS_CHECK(grow(inode, new_size));
   } else {  // an unchanged size still frees the blocks preallocated beyond it
     d_.buffer.truncate(*inode, new_size);
-    inode->size = new_size;
+    FileRecord(*inode).resize(new_size);
   }
   d_.buffer.touch(inode);
   return {};
@@ -152,13 +152,13 @@ Result<void> FileWriter::grow(const InodeRef& inode, std::uint64_t new_size) {
   Plan plan(d_.ledger, *inode, new_size, new_size);
   ETCFS_CHECK(prepare(inode, plan));
   rewrite_old_tail(*inode, plan);
-  inode->size = new_size;
+  FileRecord(*inode).resize(new_size);
   return {};
 }
 
 Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t from,
                                            std::uint64_t to) {
-  to = std::min(to, inode->size);
+  to = std::min(to, inode->size());
   if (from >= to) return {};
   Plan plan(d_.ledger, *inode, from, to);
   if (placed_at(*inode, plan.first, plan.end).kind != MapRun::Kind::kData) return {};
@@ -250,7 +250,7 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
 
 // A write in place, or to blocks that are dirty already, leaves the extents as they are.
 Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const {
-  if (inode.rec.volume == VolumeId{} || !plan.has_bytes()) return {};
+  if (inode.rec().volume == VolumeId{} || !plan.has_bytes()) return {};
   if (plan.mapped && demand.growth == 0 && d_.ledger.admits_mapped_overwrite(inode)) return {};
   const auto is_unwritten = [&inode](std::uint64_t block) {
     return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
@@ -296,7 +296,7 @@ void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
 bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer) {
   FileData& data = *inode.data;
   const std::uint64_t blocks = plan.end - plan.first;
-  if (plan.starts_in_block() || (plan.ends_in_block() && plan.to < inode.size)) return false;
+  if (plan.starts_in_block() || (plan.ends_in_block() && plan.to < inode.size())) return false;
   if (blocks > kSegmentBlocks || 2 * blocks < buffer.size() >> kBlockShift) return false;
   if (data.buffered.is_dirty(plan.first) ||
       data.buffered.next_dirty(plan.first, plan.end) < plan.end)

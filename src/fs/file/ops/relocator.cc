@@ -36,7 +36,7 @@ block::DeviceRange next_to_move(const InodeState& inode, std::uint64_t& cursor, 
 Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first,
                                       std::uint64_t end) {
   ETCFS_CHECK(d_.extents.load(inode));
-  end = std::min(end, blocks_of(inode->size));
+  end = std::min(end, blocks_of(inode->size()));
   std::uint64_t fragments = 0, blocks = 0, next = 0;
   for (std::uint64_t b = first; b < end;) {
     const MapRun run = published_at(*inode, b, end);
@@ -53,7 +53,7 @@ Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first
 Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t first,
                                           std::uint64_t end, const FileIo::Which& which) {
   ETCFS_CHECK(d_.extents.load(inode));
-  end = std::min(end, blocks_of(inode->size));
+  end = std::min(end, blocks_of(inode->size()));
   if (first >= end) return 0;
   if (d_.buffer.half_full() || d_.io.consecutive_failures() > 0) return Reason::kWouldBlock;
   if (d_.space.in_place() != block::Space::InPlace::kAllowed) return Reason::kWouldBlock;
@@ -79,14 +79,14 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
 Result<std::uint64_t> Relocator::buffer_next(const InodeRef& inode, std::uint64_t& cursor,
                                              std::uint64_t end, const FileIo::Which& which) {
   const std::lock_guard lock(inode->data->lock);
-  const auto source = next_to_move(*inode, cursor, std::min(end, blocks_of(inode->size)), which);
+  const auto source = next_to_move(*inode, cursor, std::min(end, blocks_of(inode->size())), which);
   if (source.blocks == 0) return 0;
   SpaceReservation reservation(d_.ledger, *inode);
   if (!d_.ledger.reserve_spare(reservation, source.blocks)) return Reason::kNoSpace;
   // The blocks cannot change during the read: the lock excludes writers, and no write set has them.
   block::Buffer content = block::Buffer::allocate(source.blocks << kBlockShift);
   ETCFS_CHECK(d_.reader.read_blocks(*inode, cursor, cursor + source.blocks, content.data()));
-  if (inode->gone) return 0;  // the deletion has already discarded the file's dirty data
+  if (inode->gone()) return 0;  // the deletion has already discarded the file's dirty data
   d_.buffer.add_relocated(inode, cursor, std::move(content), reservation);
   cursor += source.blocks;
   return source.blocks;

@@ -26,7 +26,7 @@ CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
   const std::uint64_t cut = data.truncate.size();
   const auto failed = first_failed(set, 0);
   const bool truncates = data.truncate.commits_with(set.round) && !failed;
-  const std::uint64_t old_size = truncates ? std::min(inode.rec.size, cut) : inode.rec.size;
+  const std::uint64_t old_size = truncates ? std::min(inode.rec().size, cut) : inode.rec().size;
   std::uint64_t end = set.limit_block, size = std::min(set.size, set.most_size);
   if (data.truncate.pending() && !truncates) {
     // The block with the cut may have later data, which must stay dirty as long as the cut does.

@@ -96,7 +96,7 @@ void Writeback::ensure_backed(std::span<Job> jobs) {
 
 void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
   InodeState& inode = *job.inode;
-  if (!job.result || inode.gone || !needs_flush(inode)) return;
+  if (!job.result || inode.gone() || !needs_flush(inode)) return;
   if (first_unreserved(inode)) {  // reserve_missing() has blocked for another job
     job.result = Reason::kRetry;
     return;

@@ -78,7 +78,7 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
     const InodeRef inode = *it++;
     if (age == Age::kExpired && inode->data->buffered.listed_since() + d_.max_dirty_age > now)
       break;
-    if (inode->gone) {
+    if (inode->gone()) {
       d_.buffer.unlist(*inode);
     } else if (can_start(*inode->data) && accept(*inode)) {
       jobs.emplace_back(inode);
@@ -103,7 +103,7 @@ WritebackScheduler::Jobs WritebackScheduler::pin_expedited() {
     expedited_.pop_front();
     const DataUse data(inode);  // frees the FileData if only this queue has kept it
     data->expedite.queued_ = false;
-    if (data->buffered.listed() && !inode->gone && can_start(*data) && d_.host.try_pin(*inode))
+    if (data->buffered.listed() && !inode->gone() && can_start(*data) && d_.host.try_pin(*inode))
       jobs.emplace_back(inode);
   }
   return jobs;
@@ -160,7 +160,7 @@ Result<void> WritebackScheduler::flush_for_space(const SpaceAdmission::Writers& 
   const std::vector<InodeRef> files(writers.begin(), writers.end());
   run_and_unpin(pin_oldest(Age::kAny), false);
   for (const InodeRef& file : files)
-    if (!file->gone && is_being_released(*file)) write_released_family(file->ino.family());
+    if (!file->gone() && is_being_released(*file)) write_released_family(file->ino.family());
   ETCFS_CHECK(d_.writeback.write_once(files.front()));
   d_.writeback.wait_for_rounds_before(d_.writeback.next_round());
   return d_.stream.sync();
@@ -197,7 +197,7 @@ Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) 
     Pinned pinned{d_.host, {}};
     for (; next != files.end() && pinned.files.size() < Writeback::kMaxRoundFiles; ++next) {
       InodeState& inode = **next;
-      if (!inode.gone && needs_flush(inode))
+      if (!inode.gone() && needs_flush(inode))
         (d_.host.try_pin(inode) ? pinned.files : being_released).push_back(*next);
     }
     const Result<void> flushed = d_.writeback.flush_many(pinned.files);
@@ -208,7 +208,7 @@ Result<void> WritebackScheduler::sync_files(const std::vector<InodeRef>& files) 
 }
 
 Result<void> WritebackScheduler::wait_until_clean(const InodeState& inode) const {
-  for (int polls = 0; !inode.gone && needs_flush(inode); ++polls) {
+  for (int polls = 0; !inode.gone() && needs_flush(inode); ++polls) {
     if (d_.stream.fenced()) return Reason::kFenced;
     if (polls == kMaxReleasePolls) return Reason::kTimeout;
     rt::sleep_for(1ms);
