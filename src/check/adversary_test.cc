@@ -100,8 +100,7 @@ TEST(Adversary, NumbersAtTheirLimitsAreSurvived) {
       meta::encode_freed({{std::uint64_t{1} << 52, std::uint64_t{1} << 52}});
   meta::Inode file = TestImage::inode(S_IFREG, 1);
   file.size = kMaxFileBytes;
-  file.extents = {
-      {std::uint64_t{1} << 51, std::uint64_t{1} << 52, std::uint64_t{1} << 52, 0, ~0ull}};
+  file.extents = {{std::uint64_t{1} << 51, std::uint64_t{1} << 52, std::uint64_t{1} << 52}};
   t.put(t.h, file);
   EXPECT_FALSE(t.findings().empty());
 }

@@ -297,7 +297,7 @@ TEST_F(Check, ExternalExtentsOfAnInodeThatHasNone) {
 TEST_F(Check, TooManyInlineExtents) {
   t.change(t.f, [](meta::Inode& v) {
     v.extents = {};
-    for (std::uint64_t i = 0; i < 65; ++i) v.extents.push_back({i * 2, 8300 + i * 2, 1, 0, 0});
+    for (std::uint64_t i = 0; i < 65; ++i) v.extents.push_back({i * 2, 8300 + i * 2, 1, 0});
     v.size = 200 * kBlockBytes;
   });
   std::vector<meta::DeviceRange> used{{0, 2}, {8, 1}};
@@ -327,7 +327,7 @@ TEST_F(Check, EmptyChunk) {
   expect({with("extents-shape", k.extents(t.big, 7))});
 }
 TEST_F(Check, ExtentsOverlapAcrossChunks) {
-  t.kvs[k.extents(t.big, 1)] = meta::encode_extents({{16389, 4090, 10, 0, 0}});
+  t.kvs[k.extents(t.big, 1)] = meta::encode_extents({{16389, 4090, 10, 0}});
   expect({with("extents-overlap", k.extents(t.big, 1))});
 }
 TEST_F(Check, ExtentsOverlapWithinARecordDoNotDecode) {
@@ -357,21 +357,21 @@ TEST_F(Check, HolesAtTheEndAreFine) {
 TEST_F(Check, ExtentPastDevice) {
   t.change(t.h, [](meta::Inode& v) {
     v.size = 1;
-    v.extents = {{0, TestImage::kDeviceBlocks, 1, 0, 0}};
+    v.extents = {{0, TestImage::kDeviceBlocks, 1, 0}};
   });
   expect({with("extent-past-device", k.inode(t.h))});
 }
 TEST_F(Check, ExtentPartlyPastDevice) {
   t.change(t.h, [](meta::Inode& v) {
     v.size = 2 * kBlockBytes;
-    v.extents = {{0, TestImage::kDeviceBlocks - 1, 2, 0, 0}};
+    v.extents = {{0, TestImage::kDeviceBlocks - 1, 2, 0}};
   });
   t.set_map(ArenaNo{2}, 0, {{99, 1}});
   t.kvs[k.arena(ArenaNo{2})] = encode(meta::Arena{"c", Epoch{1}, 1});
   expect({with("extent-past-device", k.inode(t.h))});
 }
 TEST_F(Check, ExtentIdentity) {
-  t.change(t.f, [](meta::Inode& v) { v.extents[0] = {0, 0, 5, 0, 0}; });
+  t.change(t.f, [](meta::Inode& v) { v.extents[0] = {0, 0, 5, 0}; });
   // Blocks 0 to 4 instead of 1 to 5: block 5 is nobody's now.
   expect({with("extent-identity", k.inode(t.f)), with("map-leak", k.amap(ArenaNo{0}, 0))});
 }
@@ -383,7 +383,7 @@ TEST_F(Check, IdentityShownAsPublished) {
 TEST_F(Check, BlocksSharedByTwoFiles) {
   t.change(t.h, [](meta::Inode& v) {
     v.size = 1;
-    v.extents = {{0, 109, 1, 0, 0}};
+    v.extents = {{0, 109, 1, 0}};
   });
   Findings found = check_all(t.image());
   ASSERT_EQ(found.size(), 1u);
@@ -459,7 +459,7 @@ List paths_of_findings(const Image& image) {
   return out;
 }
 TEST_F(Check, SharedBlocksNameBothFiles) {
-  t.change(t.h, [](meta::Inode& v) { v.size = 1, v.extents = {{0, 109, 1, 0, 0}}; });
+  t.change(t.h, [](meta::Inode& v) { v.size = 1, v.extents = {{0, 109, 1, 0}}; });
   EXPECT_EQ(paths_of_findings(t.image()), (List{"/d/h", "/big"}));
 }
 TEST_F(Check, ALostMapNamesTheFilesInIt) {

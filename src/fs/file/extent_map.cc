@@ -23,7 +23,7 @@ class Appender {
     if (!out_.empty() && (touched || last_touched_)) {
       meta::Extent& last = out_.back();
       if (last.file_end() == e.file_block && last.device_block + last.blocks == e.device_block &&
-          last.flags == e.flags && last.birth == e.birth) {
+          last.flags == e.flags) {
         last.blocks += e.blocks;
         last_touched_ = touched;
         return;
@@ -86,7 +86,7 @@ void apply_changes(Extents& extents, std::span<const MapChange> changes) {
   const auto emit = [&](const MapChange& c) {
     ETCFS_ASSERT(c.file_block >= covered && c.blocks > 0);
     const std::uint32_t flags = c.unwritten ? meta::Extent::kUnwritten : 0;
-    if (!c.hole) append.push({c.file_block, c.device_block, c.blocks, flags, 0}, true);
+    if (!c.hole) append.push({c.file_block, c.device_block, c.blocks, flags}, true);
     covered = c.end();
   };
   for (meta::Extent e : std::span(first, last)) {

@@ -10,7 +10,7 @@ namespace etcfs::fs {
 namespace {
 
 meta::Extent extent(std::uint64_t file, std::uint64_t device, std::uint64_t blocks) {
-  return {file, device, blocks, 0, 0};
+  return {file, device, blocks, 0};
 }
 
 Extents applied(Extents extents, std::span<const MapChange> changes) {

@@ -47,7 +47,6 @@ void set_extent(pb::Extent* out, const Extent& e) {
   out->set_device_block(e.device_block);
   out->set_blocks(e.blocks);
   out->set_flags(e.flags);
-  out->set_birth(e.birth);
 }
 template <class Repeated>
 bool get_extents(const Repeated& in, std::vector<Extent>& out) {
@@ -55,7 +54,7 @@ bool get_extents(const Repeated& in, std::vector<Extent>& out) {
   out.reserve(static_cast<std::size_t>(in.size()));
   std::uint64_t end = 0;
   for (const auto& e : in) {
-    out.push_back({e.file_block(), e.device_block(), e.blocks(), e.flags(), e.birth()});
+    out.push_back({e.file_block(), e.device_block(), e.blocks(), e.flags()});
     const Extent& x = out.back();
     if (x.blocks == 0 || x.blocks > kMaxBlock || x.file_block > kMaxBlock ||
         x.device_block > kMaxBlock)

@@ -23,7 +23,6 @@ struct DeviceRange {  // blocks of the device
 struct Extent {
   std::uint64_t file_block = 0, device_block = 0, blocks = 0;
   std::uint32_t flags = 0;
-  std::uint64_t birth = 0;
   static constexpr std::uint32_t kUnwritten = 1;
   // The blocks belong to the snapshot that the volume was cloned from, not to the free map.
   static constexpr std::uint32_t kBorrowed = 2;

@@ -21,7 +21,7 @@ Inode sample_inode() {
   v.btime = {INT64_MAX, 7};
   v.rdev = 0x801;
   v.xattrs = {{"user.a", std::string("\0\xff", 2)}, {"user.b", ""}};
-  v.extents = {{0, 256, 4, 0, 0}, {4, 1 << 20, 1, Extent::kUnwritten, 9}, {100, 2, 3, 0, 0}};
+  v.extents = {{0, 256, 4, 0}, {4, 1 << 20, 1, Extent::kUnwritten}, {100, 2, 3, 0}};
   return v;
 }
 void expect_same(const Inode& a, const Inode& b) {
@@ -218,7 +218,7 @@ TEST(Records, ArenaMapFreedAndExtentsRoundTrip) {
   EXPECT_EQ(*decode_amap(encode_amap(bits)), bits);
   std::vector<DeviceRange> ranges{{5, 1}, {1, 2}};
   EXPECT_EQ(*decode_freed(encode_freed(ranges)), ranges);
-  std::vector<Extent> extents{{16384, 4, 8, 0, 0}, {16400, 100, 1, Extent::kUnwritten, 3}};
+  std::vector<Extent> extents{{16384, 4, 8, 0}, {16400, 100, 1, Extent::kUnwritten}};
   EXPECT_EQ(*decode_extents(encode_extents(extents)), extents);
   EXPECT_EQ(*decode_extents(encode_extents({})), std::vector<Extent>{});
 }
