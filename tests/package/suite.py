@@ -163,7 +163,7 @@ class Previous(Case):
     def mount_previous(self, prefix):
         self.enter(debian12_with_package())
         self.sh("dpkg --purge etcfs")
-        self.root.install("libmicrohttpd12")
+        self.root.install("libmicrohttpd12", "libatomic1")  # the latter for an unoptimized release
         shutil.copy(options.previous / "etcfs", self.root / prefix / "sbin")
         shutil.copy(options.previous / "etcfsctl", self.root / prefix / "bin")
         self.sh(f"for helper in mount.etcfs umount.fuse.etcfs; do ln -s /{prefix}/sbin/etcfs /sbin/$helper; done")

@@ -199,16 +199,16 @@ class Parser {
     for (std::string_view note : std::span(notes).subspan(1)) {
       const std::string_view word = take_until(note, ' '), first = take_until(note, ' ');
       if (word == "snapshot" || word == "base") {
-        (word == "base" ? header_.base : header_.snapshot) = {std::string(first),
-                                                              std::string(note)};
+        SnapshotName& name = word == "base" ? header_.base : header_.snapshot;
+        name = {std::string(first), std::string(note)};
         continue;
       }
       const auto blocks = parse_number(first), inodes = parse_number(note);
       if ((word != "usage" && word != "limit") || !blocks || !inodes ||
           std::cmp_greater(std::max(*blocks, *inodes), meta::kMaxLimit))
         return malformed("the dump's header is damaged");
-      (word == "usage" ? header_.usage : header_.limit) = {static_cast<std::int64_t>(*blocks),
-                                                           static_cast<std::int64_t>(*inodes)};
+      meta::Amount& amount = word == "usage" ? header_.usage : header_.limit;
+      amount = {static_cast<std::int64_t>(*blocks), static_cast<std::int64_t>(*inodes)};
     }
     return is_dump() ? begin() : malformed("the dump's header names no snapshot");
   }
