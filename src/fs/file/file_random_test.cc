@@ -220,6 +220,13 @@ class History {
         while (t.nudged) rt::sleep_for(100us);
         if (node_->fsync(t.inode)) {
           saved(t);
+          // A release also waits for the pins of background rounds, which have nothing left to
+          // write.
+          if (t.inode->data) {
+            for (const auto& set : t.inode->data->buffered.sets())
+              ASSERT_TRUE(set.segments.empty());
+          }
+          io.wait_for_writeback();
           ASSERT_FALSE(io.is_dirty(*t.inode));
           io.drop(*t.inode);
           EXPECT_EQ(t.inode->data, nullptr);
