@@ -5,7 +5,7 @@ namespace {
 
 using InPlace = block::Space::InPlace;
 
-constexpr Nanos kRetryPause = 50ms;
+constexpr Nanos kRetryPause = 50ms, kLastWritebackPause = 2s;
 
 }  // namespace
 
@@ -72,7 +72,9 @@ void SnapshotFollower::freeze(Revision intent) {
   if (wanted()) (void)d_.io.sync_all();
   begin_cut(intent);
   // Data that stays dirty would be missing from the snapshot. The coordinator limits this wait.
-  while (wanted() && !d_.syncer.sync()) rt::sleep_for(kRetryPause);
+  for (Nanos pause = kRetryPause; wanted() && !d_.syncer.sync();
+       pause = std::min(2 * pause, kLastWritebackPause))
+    rt::sleep_for(pause);
   if (!wanted()) return;
   d_.space.set_in_place(InPlace::kFrozen);
   d_.io.wait_for_writeback();
