@@ -251,7 +251,10 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
 // A write in place, or to blocks that are dirty already, leaves the extents as they are.
 Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const {
   if (inode.rec().volume == VolumeId{} || !plan.has_bytes()) return {};
-  if (plan.mapped && demand.growth == 0 && d_.ledger.admits_mapped_overwrite(inode)) return {};
+  // A suspended node cannot renew its credit, and the rejoin repeats only what it has buffered.
+  if (plan.mapped && demand.growth == 0 &&
+      (d_.ledger.admits_mapped_overwrite(inode) || d_.host.lease_expired()))
+    return {};
   const auto is_unwritten = [&inode](std::uint64_t block) {
     return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
   };
