@@ -28,11 +28,11 @@ std::vector<LockedHandle> Filesystem::lost_locks() const { return impl_->opens.l
 void Filesystem::note_stopped(const StoppedHolders& holders) { impl_->opens.note_stopped(holders); }
 
 void Filesystem::retire(EndedEpoch& ended) {
+  ended.places = impl_->status.places_of(uncommitted_inodes());
   impl_->recovery.retire(ended);
-  std::set<Ino> named;
-  for (const LegacyFile& file : ended.legacy.files) named.insert(file.ino);
-  for (const LegacyLock& lock : ended.legacy.locks) named.insert(lock.ino);
-  ended.places = impl_->status.places_of({named.begin(), named.end()});
+  std::set<Ino> locked;
+  for (const LegacyLock& lock : ended.legacy.locks) locked.insert(lock.ino);
+  ended.places.merge(impl_->status.places_of({locked.begin(), locked.end()}));
 }
 
 void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
