@@ -1,23 +1,19 @@
 #include "fs/volumes/lock_budget.h"
 
 #include <algorithm>
-#include <utility>
 
 #include "base/log.h"
 
 namespace etcfs::fs {
 
 Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
-  const bool first = !std::exchange(used_, true);
   if (d_.advisory.local().count() < kFreeLocks) {
+    counts_inherited_ = true;
     credit_.clear();
     volumes_.clear();
     return {};
   }
-  if (first) {  // the locks of the previous process or epoch count too
-    const Time deadline = rt::now() + VolumeUsage::kTimeout;
-    for (const LegacyLock& held : d_.advisory.local().held()) volume_of(held.ino, deadline);
-  }
+  if (!counts_inherited_) find_inherited_volumes();
   const std::int64_t more = d_.advisory.added_locks(ino, request);
   if (more <= 0) return {};
   const Time deadline = rt::now() + VolumeUsage::kTimeout;
@@ -40,6 +36,16 @@ Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
         log::field("volume", volume.v), log::field("path", d_.status.cached_path(ino)));
   }
   return Reason::kNoLocks;
+}
+
+// The locks of the previous process or epoch count too. The next request continues after a timeout.
+void LockBudget::find_inherited_volumes() {
+  const Time deadline = rt::now() + VolumeUsage::kTimeout;
+  for (const LegacyLock& held : d_.advisory.local().held()) {
+    volume_of(held.ino, deadline);
+    if (rt::now() >= deadline) return;
+  }
+  counts_inherited_ = true;
 }
 
 VolumeId LockBudget::volume_of(Ino ino, Time deadline) {

@@ -32,13 +32,14 @@ class LockBudget {
   Result<void> admit(Ino ino, const LockRequest& request);
 
  private:
+  void find_inherited_volumes();
   VolumeId volume_of(Ino ino, Time deadline);
   std::int64_t count_locks(VolumeId volume, Family requested);
 
   const Deps d_;
   std::map<Family, VolumeId> volumes_;       // of the families that have passed admit()
   std::map<VolumeId, std::int64_t> credit_;  // locks that may be added before the next count
-  bool used_ = false;
+  bool counts_inherited_ = false;
   Time next_warning_{};
 };
 
