@@ -7,7 +7,6 @@
 int main(int argc, char** argv) {
   etcfs::ctl::prepare_process();
   const int status = etcfs::ctl::run(argc, argv, std::cout, std::cerr);
-  if (status == etcfs::ctl::kFailed)
-    etcfs::ctl::explain_failed_mount({argv + 1, argv + argc}, std::cerr);
+  if (status != 0) etcfs::ctl::explain_failed_mount({argv + 1, argv + argc}, std::cerr);
   return etcfs::ctl::finish_process(status);
 }

@@ -278,7 +278,7 @@ class LostChanges(Fenced):
         self.assertGreater(os.statvfs(self.bed.mountpoint("a")).f_blocks, 0)
         doctor = testbed.run([testbed.bin_dir() / "etcfsctl", "doctor", self.bed.mountpoint("a")], check=False)
         self.assertRegex(doctor.stdout, "error +mount +it fails all calls")
-        for command in (["sync"], ["volume", "list"], ["trim"]):
+        for command in (["sync"], ["volume", "list"], ["volume", "dump"], ["trim"]):
             refused = testbed.run([testbed.bin_dir() / "etcfsctl", *command, self.bed.mountpoint("a")], check=False)
             self.assertIn("has failed: it fails all calls", refused.stdout)
         program.end()

@@ -74,7 +74,7 @@ class SnapshotReader {
       if (stored && !stored->record.removed) continue;
       return invalid(snapshot.temporary
                          ? "the temporary snapshot has ended, as it does when its node is "
-                           "fenced, restarted or "
+                           "fenced, restarted, reloaded or "
                            "unmounted; run the command again"
                          : fmt::format("snapshot {} was removed while it was being read",
                                        in_quotes(snapshot.record.name)));
