@@ -23,6 +23,7 @@ struct Parts {
   Parts(rt::Runtime& runtime, std::uint64_t generation)
       : server(runtime), options{.generation = generation} {
     node.locks->stop();  // only the node's membership and commit stream are used
+    node.client.close = [this](Family family) { table.find(family)->close(); };
     EXPECT_TRUE(requests.load());
     lifecycle.start();
   }
