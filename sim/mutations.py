@@ -9,6 +9,7 @@ the mutation's directed test if it has one, and otherwise simulator seeds until 
 """
 import argparse
 import concurrent.futures
+import fnmatch
 import functools
 import os
 import pathlib
@@ -242,7 +243,7 @@ DIRECTED = {
     "attributes are cached beside stale names": "fs_test ReplyBuilder.TimeoutsEndBeforeTheLeaseAndAtARelease",
     "a blocked expiry delays the release": "scenario_test Handoff.SimultaneousCreatesDoNotWaitForNameTimeouts",
     "hot files do not move with the directory": "scenario_test Handoff.HotFilesMoveWithTheirDirectory",
-    "a release overtakes a reply": "fs_test ReplyInvalidator.ExpiresOnlyEntriesThatMayBeCached",
+    "a release overtakes a reply": "fs_test CachedReplies.ExpiresOnlyEntriesThatMayBeCached",
     "a rename gets ESTALE twice": "scenario_test Rename.RaceInBothWalksStillReachesTheDaemon",
     "a batch shares one outcome": "meta_test TxnBatcher.EachWriteKeepsItsOwnCompare",
     "answers past the deadline": "scenario_test Protocol.PartitionedNodeDropsPagesAndStopsAnswering",
@@ -592,11 +593,25 @@ def catch(build_dir: pathlib.Path, name: str, file: str, text: str, seeds: int) 
     return shlex.join([program, *arguments])
 
 
+@functools.cache
+def test_names() -> list[str]:
+    sources = [*ROOT.glob("src/**/*_test.cc"), *ROOT.glob("sim/**/*_test.cc")]
+    return [f"{suite}.{name}" for source in sources
+            for suite, name in re.findall(r"^TEST(?:_[FP])?\(\s*(\w+),\s*(\w+)", source.read_text(), re.MULTILINE)]
+
+
+def require_directed_test(name: str) -> None:
+    test = DIRECTED.get(name, "").partition(" ")[2]
+    if test and not fnmatch.filter(test_names(), test):
+        raise NotCaught(f"no test is named {test}")
+
+
 def try_mutation(args: argparse.Namespace, mutation: tuple[str, str, str, str]) -> bool:
     name, file, old, new = mutation
     begin = time.monotonic()
     try:
         text = mutated(file, old, new)
+        require_directed_test(name)
         if not args.check:
             command = catch(args.build, name, file, text, args.seeds)
             print(f"caught  {name}: {command} ({time.monotonic() - begin:.0f} s)", flush=True)
