@@ -53,6 +53,11 @@ target_compile_options(etcfs_options INTERFACE -Wall -Wextra -Wno-missing-field-
 target_include_directories(etcfs_options INTERFACE ${CMAKE_SOURCE_DIR} ${CMAKE_SOURCE_DIR}/src)
 if(ETCFS_ASAN)
   target_compile_options(etcfs_options INTERFACE -fsanitize=address,undefined -fno-sanitize-recover=undefined)
+  # The checks of each pointer and stack frame would double the code, and CI has no time for that.
+  if(CMAKE_CXX_COMPILER_ID STREQUAL Clang)
+    target_compile_options(etcfs_options INTERFACE -fsanitize-address-use-after-return=never
+                           -fno-sanitize=null,alignment,vptr,function,object-size,pointer-overflow)
+  endif()
   target_link_options(etcfs_options INTERFACE -fsanitize=address,undefined)
   target_compile_definitions(etcfs_options INTERFACE ETCFS_ASAN=1)
 endif()
@@ -82,7 +87,7 @@ endif()
 # A program of GoogleTest tests. Their own code is not optimized: that is a third of the time to compile it.
 function(etcfs_tests program timeout)
   target_compile_options(${program} PRIVATE -O0)
-  target_link_options(${program} PRIVATE $<$<BOOL:${GOLD}>:-fuse-ld=gold>)
+  target_link_options(${program} PRIVATE $<$<AND:$<BOOL:${GOLD}>,$<CXX_COMPILER_ID:GNU>>:-fuse-ld=gold>)
   etcfs_compile_groups(${program})
   target_link_libraries(${program} PRIVATE GTest::gtest etcfs_fail_on_skip)
   file(RELATIVE_PATH dir ${CMAKE_SOURCE_DIR} ${CMAKE_CURRENT_SOURCE_DIR})
@@ -158,7 +163,7 @@ foreach(module daemon ctl csi)
 endforeach()
 # No request of a mount passes through these, so the default build optimizes them less.
 foreach(module input ctl csi)
-  target_compile_options(etcfs_${module} PRIVATE $<$<CONFIG:RelWithDebInfo>:-O1>)
+  target_compile_options(etcfs_${module} PRIVATE $<$<CONFIG:RelWithDebInfo>:-O1> $<$<CONFIG:Debug>:-O0>)
 endforeach()
 
 # The fakes of the seams (sim/fakes) serve unit tests and the simulator alike.

@@ -22,7 +22,9 @@ using boost::context::detail::make_fcontext;
 using boost::context::detail::transfer_t;
 
 // `from` is null when the stack being left will never be used again.
-void announce_leave([[maybe_unused]] Context* from, [[maybe_unused]] const Context& to) {
+// Inlined, because ThreadSanitizer would count its return against the other fiber's calls.
+[[gnu::always_inline]] inline void announce_leave([[maybe_unused]] Context* from,
+                                                  [[maybe_unused]] const Context& to) {
 #ifdef ETCFS_ASAN
   __sanitizer_start_switch_fiber(from ? &from->asan_fake_stack : nullptr, to.stack_bottom,
                                  to.stack_bytes);

@@ -1,0 +1,144 @@
+// A libFuzzer program for the parsers of outside input. ETCFS_PARSER selects one. A parser may
+// refuse any input, but must not crash, hang or trip a sanitizer, and a refusal must have a message
+// where the user sees one.
+#include <fmt/format.h>
+
+#include <cstdlib>
+#include <map>
+#include <string>
+#include <string_view>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "ctl/backup/backup_file.h"
+#include "ctl/dump/restorer.h"
+#include "fs/permissions/acl.h"
+#include "input/config_file.h"
+#include "input/endpoint.h"
+#include "input/values.h"
+#include "meta/schema/control.h"
+#include "meta/schema/records.h"
+#include "meta/schema/volume_keys.h"
+
+namespace etcfs {
+namespace {
+
+template <class T>
+void expect_explained(const Result<T>& result) {
+  ETCFS_ASSERT(result || result.failure().has_message());
+}
+
+void parse_options(std::string_view text) {
+  input::parse_size(text);
+  input::parse_rate(text);
+  input::parse_duration(text);
+  input::parse_count(text);
+  input::parse_switch(text);
+  input::split_list(text);
+  expect_explained(input::parse_endpoints(text));
+  expect_explained(input::parse_listen_address(text));
+  const std::string escaped = escape_controls(text);
+  ETCFS_ASSERT(escaped.find('\n') == std::string::npos && escape_controls(escaped) == escaped);
+}
+
+void parse_config(std::string_view text) {
+  expect_explained(input::parse_config_file(text, "etcfs.conf"));
+}
+
+// What a decoder accepts must survive being stored again.
+template <auto... kDecoders>
+void decode_and_encode(std::string_view bytes) {
+  const auto check = [bytes](auto decode) {
+    if (const auto record = decode(bytes)) ETCFS_ASSERT(decode(meta::encode(*record)));
+  };
+  (check(kDecoders), ...);
+}
+
+void parse_record(std::string_view bytes) {
+  using namespace meta;  // NOLINT(google-build-using-namespace)
+  decode_and_encode<decode_super, decode_beat, decode_live, decode_fence, decode_inode,
+                    decode_dirent, decode_lock, decode_arena, decode_space_want,
+                    decode_space_answer, decode_advisory, decode_amount, decode_allowance,
+                    decode_volume, decode_snapshot, decode_job, decode_control_request,
+                    decode_control_reply>(bytes);
+  (void)decode_extents(bytes);
+  (void)decode_amap(bytes);
+  (void)decode_freed(bytes);
+  (void)decode_pins(bytes, 0);
+  if (const auto acl = fs::Acl::decode(bytes)) ETCFS_ASSERT(fs::Acl::decode(acl->encode()));
+
+  const Keys keys("test");
+  keys.parse_inode(bytes);
+  keys.parse_dirent(bytes);
+  keys.parse_extents(bytes);
+  keys.parse_lock(bytes);
+  keys.parse_hold(bytes);
+  keys.parse_amap(bytes);
+  keys.parse_freed(bytes);
+  VolumeKeys(keys).parse(bytes);
+}
+
+// Otherwise almost every changed header would be refused for its checksum.
+void repair_tar_checksums(std::string& archive) {
+  constexpr std::size_t kMagic = 257, kChecksum = 148;
+  for (std::size_t at = 0; at + ctl::dump::kTarBlock <= archive.size();
+       at += ctl::dump::kTarBlock) {
+    if (archive.compare(at + kMagic, 5, "ustar") != 0) continue;
+    archive.replace(at + kChecksum, 8, 8, ' ');
+    unsigned sum = 0;
+    for (const char byte : std::string_view(archive).substr(at, ctl::dump::kTarBlock))
+      sum += static_cast<unsigned char>(byte);
+    archive.replace(at + kChecksum, 6, fmt::format("{:06o}", sum));
+  }
+}
+
+void parse_archive(std::string_view bytes) {
+  std::string archive(bytes);
+  repair_tar_checksums(archive);
+  std::string_view rest = archive;
+  const auto source = [&rest](std::span<char> buffer) -> Result<std::size_t> {
+    const std::size_t size = rest.copy(buffer.data(), buffer.size());
+    rest.remove_prefix(size);
+    return size;
+  };
+  const auto discard = [](auto) { return Result<void>(); };
+  ctl::dump::Warnings warnings;
+  ctl::dump::Restorer restorer({discard, discard}, {}, warnings);
+  const Result<void> read = ctl::dump::read_streams(source, restorer, warnings);
+  expect_explained(read);
+  if (read) ETCFS_ASSERT(restorer.write_manifest(discard));
+}
+
+void parse_backup(std::string_view bytes) {
+  const auto source = [bytes](std::uint64_t offset, std::size_t length) -> Result<std::string> {
+    ETCFS_ASSERT(offset <= bytes.size() && length <= bytes.size() - offset);
+    return std::string(bytes.substr(offset, length));
+  };
+  const auto backup = ctl::backup::read_backup(source, bytes.size());
+  expect_explained(backup);
+  if (backup)
+    (void)backup->manifest->for_each_inode([](Ino, const meta::Inode&) { return Result<void>(); });
+}
+
+using Parser = void (*)(std::string_view);
+
+Parser chosen_parser() {
+  const std::map<std::string_view, Parser> parsers{{"options", parse_options},
+                                                   {"config", parse_config},
+                                                   {"records", parse_record},
+                                                   {"archive", parse_archive},
+                                                   {"backup", parse_backup}};
+  const char* name = std::getenv("ETCFS_PARSER");
+  ETCFS_ASSERT(name != nullptr && parsers.contains(name));
+  return parsers.at(name);
+}
+
+}  // namespace
+}  // namespace etcfs
+
+// NOLINTNEXTLINE(readability-identifier-naming): libFuzzer's entry point
+extern "C" int LLVMFuzzerTestOneInput(const char* data, std::size_t size) {
+  static const etcfs::Parser kParser = etcfs::chosen_parser();
+  kParser({data, size});
+  return 0;
+}
