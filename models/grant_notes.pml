@@ -1,5 +1,5 @@
 /* The note that an exclusive holder attaches to a grant of the directory: reserved inode indices and
- * the entry history (docs/protocol/family-locks.md, "Grant notes").
+ * the entry history (docs/architecture/family-locks.md, "Grant notes").
  *
  * Shows: no inode index is given out twice, and a node that updates its retained entries from a note
  * has the current ones.

@@ -1,4 +1,4 @@
-/* Grants of locks that the releasing node did not hold exclusively (docs/protocol/family-locks.md,
+/* Grants of locks that the releasing node did not hold exclusively (docs/architecture/family-locks.md,
  * "Releasing"; LockStore::add_guard).
  *
  * Shows: no part of a family has two holders in etcd (I3).

@@ -1,5 +1,5 @@
 /* Handing a lock over with write-behind and kernel caches (design sections 5 and 7, src/fs/handoff/,
- * docs/protocol/family-locks.md).
+ * docs/architecture/family-locks.md).
  *
  * Shows: of two nodes at most one has X (I3); whatever a process reads, from the kernel's page or from the
  * daemon, is what was written last on any node, mapped stores included (I6).

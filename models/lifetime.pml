@@ -1,5 +1,5 @@
 /* A path operation on node B races with the removal of the file by node A
- * (docs/protocol/inode-lifetime.md, src/fs/kernel/inode_retainer.cc).
+ * (docs/architecture/inode-lifetime.md, src/fs/kernel/inode_retainer.cc).
  *
  * Shows: a file that a LOOKUP has returned exists for as long as the kernel uses it, and it is deleted
  * in the end. Abstraction: one file and two lookups. A reply and a FORGET each take time. The lock

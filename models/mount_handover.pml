@@ -1,4 +1,4 @@
-/* A mount passes between processes of one host (docs/protocol/mount-handover.md).
+/* A mount passes between processes of one host (docs/architecture/mount-handover.md).
  *
  * Shows: one process at most serves; no process mounts afresh while another offers the mount; holders that
  * are told to stop never drop the last copy.

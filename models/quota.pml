@@ -1,4 +1,4 @@
-/* The escrow of a volume's quota (docs/protocol/volumes.md).
+/* The escrow of a volume's quota (docs/architecture/volumes.md).
  *
  * Shows: the usage never exceeds the limit, a volume does not grow beyond a lowered limit once the resize has
  * returned, and a node gets EDQUOT only if the volume is full or the other node has been using it meanwhile.

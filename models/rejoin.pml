@@ -1,5 +1,5 @@
 /* A fenced node A takes its advisory lock back and repeats an uncommitted write, while node B works
- * (docs/protocol/rejoin.md, src/fs/rejoin).
+ * (docs/architecture/rejoin.md, src/fs/rejoin).
  *
  * Shows: A's program goes on, and A repeats the write, only if B has not had the lock since the fence.
  * A never overwrites B's data, and never publishes a file whose write was discarded.

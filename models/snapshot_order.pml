@@ -1,4 +1,4 @@
-/* The order of changes in a snapshot (docs/protocol/volumes.md, "Creating a snapshot").
+/* The order of changes in a snapshot (docs/architecture/volumes.md, "Creating a snapshot").
  *
  * Shows: if a snapshot contains a change, it contains every change that had returned before that one began.
  * Abstraction: one program makes three changes in turn, each on either of two nodes. A node can commit any change at

@@ -1,4 +1,4 @@
-/* Snapshots and clones (docs/protocol/volumes.md).
+/* Snapshots and clones (docs/architecture/volumes.md).
  *
  * Shows: the bytes of a snapshot and of a clone never change, a read never returns a reused block, a valid token
  * implies intact pins, and all space and all keys are gone once the users have removed everything.

@@ -1,4 +1,4 @@
-/* The removal of a volume while snapshots of it are created (docs/protocol/volumes.md).
+/* The removal of a volume while snapshots of it are created (docs/architecture/volumes.md).
  *
  * Shows: a volume is removed only if it has no snapshot, or with FORCE together with all of them, and no snapshot of it
  * appears afterwards.

@@ -1,5 +1,5 @@
-// Advisory locks between whole nodes: each step of docs/protocol/advisory-locks.md, with what can
-// come between.
+// Advisory locks between whole nodes: each step of docs/architecture/advisory-locks.md, with what
+// can come between.
 #include "sim/advisory_bed.h"
 
 namespace etcfs::sim::advisory {

@@ -1,5 +1,5 @@
 // A process dies and another goes on, scene by scene: what it must find in the memory file
-// (docs/protocol/successor.md).
+// (docs/architecture/successor.md).
 #include <gtest/gtest.h>
 #include <sys/mman.h>
 #include <unistd.h>

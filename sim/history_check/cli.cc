@@ -53,7 +53,7 @@ int print(const Report& report, std::size_t calls, bool quiet, std::ostream& out
 
 int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err) {
   CLI::App app{
-      "Judges a history of file operations (docs/format/history.md): is there one order that "
+      "Judges a history of file operations (docs/architecture/history.md): is there one order that "
       "explains "
       "all answers? Exit status 0: right, 1: wrong, 2: bad usage or input, 3: inconclusive "
       "(a limit was reached)."};

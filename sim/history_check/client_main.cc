@@ -39,7 +39,8 @@ int run_process(const ClientOptions& options, double seconds, std::size_t operat
 int main(int argc, char** argv) {
   CLI::App app{
       "Does random operations on a directory of a mount and records them as a history "
-      "(docs/format/history.md). Exit status 0; 1: it cannot begin; 2: bad usage; 3: the mount "
+      "(docs/architecture/history.md). Exit status 0; 1: it cannot begin; 2: bad usage; 3: the "
+      "mount "
       "went away."};
   ClientOptions options;
   options.classes = {"names", "bytes", "sizes", "append"};

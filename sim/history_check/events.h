@@ -1,4 +1,4 @@
-// Events of a history (docs/format/history.md) and the calls that they make up.
+// Events of a history (docs/architecture/history.md) and the calls that they make up.
 #pragma once
 
 #include <cstdint>

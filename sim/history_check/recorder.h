@@ -1,6 +1,6 @@
-// Writes a history (docs/format/history.md) as it happens: one process, one file that several may
-// share. Each line is in the file before the call goes on, so that a process that is killed leaves
-// no effect without its invoke.
+// Writes a history (docs/architecture/history.md) as it happens: one process, one file that several
+// may share. Each line is in the file before the call goes on, so that a process that is killed
+// leaves no effect without its invoke.
 #pragma once
 
 #include <cstdint>

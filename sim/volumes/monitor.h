@@ -1,4 +1,4 @@
-// Monitor: checks the rules of docs/protocol/volumes.md at every revision of etcd and at every
+// Monitor: checks the rules of docs/architecture/volumes.md at every revision of etcd and at every
 // write to the device.
 #pragma once
 

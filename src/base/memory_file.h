@@ -1,5 +1,6 @@
 // MemoryFile: what must outlive this process, in memory that another one keeps (a file of the
-// supervisor; docs/protocol/successor.md). One process writes, on one thread; its successor reads.
+// supervisor; docs/architecture/successor.md). One process writes, on one thread; its successor
+// reads.
 //
 // Changes of records (set, add, change, remove) are gathered, and become valid all at once with
 // commit(), whatever instruction the process dies at: they are first written down as a list, whose

@@ -162,7 +162,7 @@ class Space {
   bool may_write(
       DeviceRange range) const;  // … or that go once all that is in memory for them is written
 
-  // --- Snapshots (docs/protocol/volumes.md)
+  // --- Snapshots (docs/architecture/volumes.md)
 
   enum class InPlace {
     kAllowed,

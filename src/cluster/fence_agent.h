@@ -1,6 +1,6 @@
 // FenceAgent: the seam to whatever can end a dead node's access to the device
-// (docs/protocol/fencing.md). Real: daemon/command_agent (an executable), cluster/reservation_agent
-// (persistent reservations); simulated: sim/fakes/sim_fence_agent.
+// (docs/architecture/fencing.md). Real: daemon/command_agent (an executable),
+// cluster/reservation_agent (persistent reservations); simulated: sim/fakes/sim_fence_agent.
 #pragma once
 
 #include <string>

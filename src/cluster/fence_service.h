@@ -1,6 +1,6 @@
 // FenceService: sees to it that the device writes of fenced nodes end, and that their space comes
-// back (docs/protocol/fencing.md). It works from what stands in etcd alone, so whoever dies over
-// it, another goes on. Runs on every node; only one with an agent can end writes.
+// back (docs/architecture/fencing.md). It works from what stands in etcd alone, so whoever dies
+// over it, another goes on. Runs on every node; only one with an agent can end writes.
 #pragma once
 
 #include <memory>

@@ -28,7 +28,7 @@ struct LockOptions {
   std::size_t held_budget = 100'000;  // families; above it the least recently used are released
   std::int64_t load_limit = 512;      // passed to GrantLoader::reads()
   // In-place writes may reach the device for this long after their epoch has ended: the lease
-  // margin plus the longest device request (docs/protocol/fencing.md).
+  // margin plus the longest device request (docs/architecture/fencing.md).
   Nanos in_place_grace = 30'300ms;
   // The number of earlier processes of this epoch. If not 0, etcd may have records of this node
   // that this process did not write.

@@ -1,5 +1,5 @@
-// The distributed lock manager for families: docs/protocol/family-locks.md. This class connects the
-// parts in cluster/locks/, which docs/architecture/lock-service.md describes.
+// The distributed lock manager for families: docs/architecture/family-locks.md. This class connects
+// the parts in cluster/locks/, which docs/architecture/lock-service.md describes.
 #pragma once
 
 #include <memory>

@@ -1,5 +1,5 @@
 // By how much a node's deadline lies before the earliest moment in which it can be fenced. Whoever
-// waits for its late writes counts it in (docs/protocol/fencing.md, the grace).
+// waits for its late writes counts it in (docs/architecture/fencing.md, the grace).
 #pragma once
 
 #include "base/units.h"

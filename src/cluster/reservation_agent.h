@@ -1,4 +1,4 @@
-// Fences with the persistent reservations of the device (docs/protocol/fencing.md).
+// Fences with the persistent reservations of the device (docs/architecture/fencing.md).
 #pragma once
 
 #include <optional>

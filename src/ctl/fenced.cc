@@ -1,5 +1,5 @@
 // fenced: the operator's word that the machines on which a node ran have no access to the device
-// any more. It leaves in etcd what a fence agent's success leaves (docs/protocol/fencing.md).
+// any more. It leaves in etcd what a fence agent's success leaves (docs/architecture/fencing.md).
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>

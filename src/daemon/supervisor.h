@@ -1,7 +1,8 @@
 // The supervisor: the process that the command becomes. It has one thread and no state but
 // descriptors: that of the mount and three memory files. The node runs in a child; when that dies
-// by a signal or a failed assertion, another one goes on where it was (docs/protocol/successor.md).
-// The death of the supervisor is that of the node: the kernel ends the child with it.
+// by a signal or a failed assertion, another one goes on where it was
+// (docs/architecture/successor.md). The death of the supervisor is that of the node: the kernel
+// ends the child with it.
 #pragma once
 
 #include <cstdint>

@@ -1,5 +1,5 @@
 // What a process has left in the memory file for the one that goes on after it
-// (docs/protocol/successor.md), as far as the filesystem is concerned, and the form of those
+// (docs/architecture/successor.md), as far as the filesystem is concerned, and the form of those
 // records.
 #pragma once
 

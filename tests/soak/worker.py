@@ -151,7 +151,7 @@ class Worker:
         if error.errno == errno.EDQUOT and run.quota_until > stamp.time and self.area == "vol":
             return True
         if error.errno in (errno.EIO, errno.EFAULT) and node.killed_until > stamp.time:
-            return True  # the limit for large writes and page faults in docs/protocol/successor.md
+            return True  # the limit for large writes and page faults in docs/architecture/successor.md
         if not self.state.certain(stamp):
             return True
         if error.errno == errno.EIO and reporter:

@@ -1,4 +1,4 @@
-// Reads which blocks of an arena snapshots need (docs/protocol/volumes.md).
+// Reads which blocks of an arena snapshots need (docs/architecture/volumes.md).
 #pragma once
 
 #include <vector>

@@ -1,4 +1,4 @@
-// PinKeeper brings the arenas up to date when snapshots come and go (docs/protocol/volumes.md).
+// PinKeeper brings the arenas up to date when snapshots come and go (docs/architecture/volumes.md).
 // All functions block. Space documents them.
 #pragma once
 

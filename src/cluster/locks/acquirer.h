@@ -1,4 +1,4 @@
-// Acquiring locks for local operations (docs/protocol/family-locks.md, "Acquiring").
+// Acquiring locks for local operations (docs/architecture/family-locks.md, "Acquiring").
 #pragma once
 
 #include <optional>

@@ -156,7 +156,7 @@ class OwnRecords {
   std::vector<Serial> grants_;
 };
 
-// The exclusively held files that this node may overwrite in place (docs/protocol/fencing.md).
+// The exclusively held files that this node may overwrite in place (docs/architecture/fencing.md).
 class InPlaceMarks {
  public:
   const FileModes& files() const { return files_; }

@@ -1,5 +1,5 @@
 // The records and requests of ended epochs. They lock nothing, with one exception: in-place marks
-// block their files while the dead node's writes may still arrive (docs/protocol/fencing.md).
+// block their files while the dead node's writes may still arrive (docs/architecture/fencing.md).
 #pragma once
 
 #include <functional>

@@ -1,5 +1,5 @@
 // ClusterMember: one mount's membership in the cluster. It owns the Node of the current epoch, and
-// what a fenced epoch leaves to the next one (docs/protocol/rejoin.md).
+// what a fenced epoch leaves to the next one (docs/architecture/rejoin.md).
 #pragma once
 
 #include <memory>

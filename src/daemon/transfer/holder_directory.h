@@ -2,7 +2,7 @@
 //
 // Each holder listens on a Unix socket whose name states its role, and sends the mount's
 // descriptors to whoever connects. A lock file selects the one process that may use them. See
-// docs/protocol/mount-handover.md.
+// docs/architecture/mount-handover.md.
 #pragma once
 
 #include <array>

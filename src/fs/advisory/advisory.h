@@ -1,4 +1,4 @@
-// Advisory locks of the whole cluster (design section 8; docs/protocol/advisory-locks.md).
+// Advisory locks of the whole cluster (design section 8; docs/architecture/advisory-locks.md).
 //
 // A file's list of locks is in one place at any moment: in the memory of the node that holds X of
 // the file (kLocal), or in plock/<ino> (kShared), where every node changes it by compare-and-swap.

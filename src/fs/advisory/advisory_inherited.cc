@@ -2,7 +2,7 @@
 //
 // After a restart, the next process puts the lists that were in memory into their keys, as when X
 // of the file is given up; a key that stands already says more than we know. After a fence, the
-// next epoch needs proof that no other node has had the locks (docs/protocol/rejoin.md).
+// next epoch needs proof that no other node has had the locks (docs/architecture/rejoin.md).
 #include <algorithm>
 
 #include "fs/advisory/advisory.h"

@@ -1,6 +1,6 @@
 // EntryLog: the latest changes of a large directory's entries. It travels with the directory lock
 // from grant to grant, so that a node can update the entries that it had at its last turn without
-// reading them from etcd (docs/protocol/family-locks.md). No member blocks.
+// reading them from etcd (docs/architecture/family-locks.md). No member blocks.
 #pragma once
 
 #include <cstddef>

@@ -1,5 +1,5 @@
 // JobBoard: this node's view of the cluster's jobs, and their acknowledgements
-// (docs/protocol/volumes.md).
+// (docs/architecture/volumes.md).
 #pragma once
 
 #include <set>

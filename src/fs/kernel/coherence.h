@@ -95,7 +95,7 @@ class KernelCoherence {
   void write_back_mappings(Ino file);
   void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
 
-  // The kernel's references to inodes (docs/protocol/inode-lifetime.md).
+  // The kernel's references to inodes (docs/architecture/inode-lifetime.md).
   void add_reference(Ino ino, Ino parent);
   void forget(Ino ino, std::uint64_t lookups);
   std::optional<Ino> known_parent(Ino ino) const;  // Ino{} if the kernel has no name for it

@@ -3,7 +3,7 @@
 //
 // Such a file is at risk when it loses its last link here, or when this node releases its lock. The
 // retainer then opens an internal handle, which counts like any open file: other nodes see its
-// hold/ key, and a restarted process inherits it. See docs/protocol/inode-lifetime.md.
+// hold/ key, and a restarted process inherits it. See docs/architecture/inode-lifetime.md.
 #pragma once
 
 #include <functional>

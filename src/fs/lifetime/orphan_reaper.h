@@ -1,4 +1,4 @@
-// OrphanReaper: decides when a file without links is deleted (docs/protocol/inode-lifetime.md).
+// OrphanReaper: decides when a file without links is deleted (docs/architecture/inode-lifetime.md).
 #pragma once
 
 #include <optional>

@@ -1,6 +1,6 @@
 // Recovery: passes open handles, dirty data and unreported losses from one Filesystem to the next,
-// after a process restart or after fencing (docs/protocol/successor.md). Filesystem documents the
-// operations.
+// after a process restart or after fencing (docs/architecture/successor.md). Filesystem documents
+// the operations.
 #pragma once
 
 #include <vector>

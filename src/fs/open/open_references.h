@@ -1,5 +1,5 @@
 // OpenReferences: the hold/ keys, which tell the holder of a file's lock that another node has the
-// file open (docs/protocol/inode-lifetime.md). Only refresh() and runs_elsewhere() block.
+// file open (docs/architecture/inode-lifetime.md). Only refresh() and runs_elsewhere() block.
 #pragma once
 
 #include <utility>
@@ -42,7 +42,7 @@ class OpenReferences {
   StepNo withdraw(Ino ino);
 
   // A witness is a reference that says that this node keeps advisory locks of the file in memory.
-  // Whoever locks the file after this epoch has ended deletes it (docs/protocol/rejoin.md).
+  // Whoever locks the file after this epoch has ended deletes it (docs/architecture/rejoin.md).
   bool lacks_witness(Ino ino) const;
   void store_witness(Ino ino);  // under the exclusive lock, whose release ends it
   struct ErasedWitnesses {

@@ -1,4 +1,4 @@
-// QuotaEscrow: divides the limits of volumes among the nodes (docs/protocol/volumes.md).
+// QuotaEscrow: divides the limits of volumes among the nodes (docs/architecture/volumes.md).
 #pragma once
 
 #include <set>

@@ -1,6 +1,6 @@
 // QuotaLedger: what this epoch has added to each volume, and how much more it may add
-// (docs/protocol/volumes.md). It adds the usage to each transaction that changes it. Volume 0 has
-// no account and no limit. No member blocks.
+// (docs/architecture/volumes.md). It adds the usage to each transaction that changes it. Volume 0
+// has no account and no limit. No member blocks.
 #pragma once
 
 #include <algorithm>

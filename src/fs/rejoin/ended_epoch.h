@@ -1,4 +1,4 @@
-// What passes from a fenced epoch to the next one of the same mount (docs/protocol/rejoin.md).
+// What passes from a fenced epoch to the next one of the same mount (docs/architecture/rejoin.md).
 #pragma once
 
 #include <deque>

@@ -1,6 +1,6 @@
 // Rejoin carries a mount from a fenced epoch into the next one: it takes the advisory locks back,
 // repeats the uncommitted changes, and makes sure that nothing builds on those it cannot repeat
-// (docs/protocol/rejoin.md). No request is served meanwhile.
+// (docs/architecture/rejoin.md). No request is served meanwhile.
 #pragma once
 
 #include <set>

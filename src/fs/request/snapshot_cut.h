@@ -1,6 +1,6 @@
 // SnapshotCut: makes the changes of a volume synchronous while the revision of its snapshot is
 // being chosen. A change that returns before that revision is then in the snapshot, so the snapshot
-// has no later change without it, on whichever nodes they were made (docs/protocol/volumes.md).
+// has no later change without it, on whichever nodes they were made (docs/architecture/volumes.md).
 //
 // An operation asks after it has made its change. SnapshotFollower writes back the changes that
 // precede begin().

@@ -1,4 +1,4 @@
-// SnapshotCreator: the coordinator's part in creating a snapshot (docs/protocol/volumes.md).
+// SnapshotCreator: the coordinator's part in creating a snapshot (docs/architecture/volumes.md).
 #pragma once
 
 #include "cluster/membership.h"

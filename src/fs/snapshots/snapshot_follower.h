@@ -1,5 +1,5 @@
 // SnapshotFollower: every node's part in creating and removing snapshots. It freezes writes in
-// place, closes views, reloads pins, and then acknowledges (docs/protocol/volumes.md).
+// place, closes views, reloads pins, and then acknowledges (docs/architecture/volumes.md).
 #pragma once
 
 #include "fs/data/syncer.h"

@@ -1,5 +1,5 @@
 // SnapshotRemover: removes snapshots, and carries out their release and settle jobs
-// (docs/protocol/volumes.md). All functions block.
+// (docs/architecture/volumes.md). All functions block.
 #pragma once
 
 #include "block/space.h"

@@ -1,5 +1,5 @@
 // JobRunner: carries out the jobs that nobody attends to: those of this epoch without a claim, and
-// those of ended epochs (docs/protocol/volumes.md).
+// those of ended epochs (docs/architecture/volumes.md).
 #pragma once
 
 #include "cluster/membership.h"

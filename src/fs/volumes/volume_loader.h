@@ -1,4 +1,4 @@
-// VolumeLoader: creates empty, cloned and restored volumes (docs/protocol/volumes.md).
+// VolumeLoader: creates empty, cloned and restored volumes (docs/architecture/volumes.md).
 #pragma once
 
 #include "fs/jobs/task.h"

@@ -1,5 +1,5 @@
 // VolumeRemover: takes a volume out of the tree, and later deletes its inodes under the ordinary
-// locks (docs/protocol/volumes.md). All functions block.
+// locks (docs/architecture/volumes.md). All functions block.
 #pragma once
 
 #include "fs/jobs/task.h"

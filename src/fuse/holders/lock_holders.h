@@ -1,5 +1,5 @@
 // LockHolders stops the processes that hold an advisory lock which this node has lost, and those
-// that share its descriptor (docs/protocol/rejoin.md).
+// that share its descriptor (docs/architecture/rejoin.md).
 #pragma once
 
 #include <functional>

@@ -1,6 +1,6 @@
 // UncommittedWrites keeps file data in memory from its writeback until its extents have committed.
 // If the node is fenced in between, the blocks on the device belong to nobody, and the next epoch
-// writes the data again (docs/protocol/rejoin.md).
+// writes the data again (docs/architecture/rejoin.md).
 #pragma once
 
 #include <deque>
