@@ -419,7 +419,7 @@ TEST_F(Ctl, StatesOfNodes) {
   EXPECT_EQ(broken.status, 1);  // said, not skipped
   EXPECT_NE(broken.out.find("host1"), std::string::npos) << broken.out;
   EXPECT_NE(broken.err.find(keys().beat("broken")), std::string::npos) << broken.err;
-  EXPECT_NE(broken.err.find("a stored record does not decode"), std::string::npos) << broken.err;
+  EXPECT_NE(broken.err.find("a stored record is damaged"), std::string::npos) << broken.err;
 }
 
 TEST_F(Ctl, FencedIsTheOperatorsWord) {
