@@ -15,6 +15,7 @@ inline constexpr std::uint64_t kFeatureVolumes = 8;
 inline constexpr std::uint64_t kFeatureExtentRanges = 16;
 inline constexpr std::uint64_t kFeatureFullChunks = 32;
 inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
+inline constexpr std::uint64_t kFeaturePeerChannel = 128;
 inline constexpr std::uint64_t kKnownFeatures = kFeatureAcl | kFeatureInodeFlags | kFeatureStamps |
                                                 kFeatureVolumes | kFeatureExtentRanges |
                                                 kFeatureFullChunks | kFeatureMetadataQuota;
