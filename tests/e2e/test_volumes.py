@@ -120,6 +120,18 @@ class Commands(VolumeCase):
         _, row = self.ctl("volume", "list", self.b).stdout.splitlines()
         self.assertIn(f"{self.b}/teams/it's a \"name\"\\x0a$(x)", row)
 
+    def test_a_volume_is_replaced_just_after_a_restart(self):
+        volume, *_ = self.create("v")
+        log = len(self.bed.log("node-a").read_text())
+        old = volume.stat().st_ino
+        self.bed.kill_serving("a")
+        self.bed.wait_for_log("a", "mounted", log)
+        self.ctl("volume", "remove", self.a, "v", "--yes")
+        self.assertFalse(volume.exists())
+        self.create("v")
+        self.assertNotEqual(old, volume.stat().st_ino)
+        (volume / "file").touch()
+
     def test_bad_input(self):
         volume, *_ = self.create("v")
         (volume / "dir").mkdir()

@@ -92,7 +92,10 @@ void KernelCoherence::data_lost(Ino file, std::uint64_t size) {
 
 Time KernelCoherence::entry_changed(FamilyState& dir, std::string_view name) {
   if (!dir.names.find(name)) CachedReplies::note_removed(dir, name);
-  return CachedReplies::names_until(dir);
+  // A release has forgotten the timeouts of the names that it is expiring.
+  if (k_.d.cache.is_releasing(dir.family))
+    return rt::now() + k_.d.options.name_timeout + kReplySlack;
+  return std::max(CachedReplies::names_until(dir), k_.inherited.names_until());
 }
 
 void KernelCoherence::expire_name(Ino directory, std::string_view name, Time cached_until) {

@@ -1,5 +1,5 @@
 // InheritedCopies: invalidates what a previous process of this epoch let the kernel cache. This
-// process knows the files with pages, but not the entries and attributes. All operations block.
+// process knows the files with pages, but not the entries and attributes. Invalidations block.
 #pragma once
 
 #include <algorithm>
@@ -39,6 +39,8 @@ class InheritedCopies {
   };
   explicit InheritedCopies(const Deps& deps) : d_(deps) {}
 
+  // The kernel may have any name of the previous process until then.
+  Time names_until() const { return d_.generation == 0 ? Time{} : entries_expire_; }
   // Precedes each lock release. Entries must expire, which takes at most a second.
   void invalidate_family(Family f, bool files);
   void invalidate_pages(const std::vector<Ino>& files);

@@ -257,5 +257,15 @@ TEST(InheritedCopies, WaitsForEntriesAndInvalidatesTheRest) {
       options);
 }
 
+TEST(KernelCoherence, ExpiresAChangedNameThatThePreviousProcessMayHaveGivenOut) {
+  const auto expiries = [](Fs& fs) {
+    fs.coherence.expire_name(kRootIno, "volume", fs.coherence.entry_changed(fs.root(), "volume"));
+    return fs.notified(Fs::Call::Type::kExpireNames).size();
+  };
+  with_fs([&](Fs& fs) { EXPECT_EQ(expiries(fs), 0U); });
+  with_fs([&](Fs& fs) { fs.during_release([&] { EXPECT_EQ(expiries(fs), 1U); }); });
+  with_fs([&](Fs& fs) { EXPECT_EQ(expiries(fs), 1U); }, {.generation = 1, .copies_last = 3s});
+}
+
 }  // namespace
 }  // namespace etcfs::fs::test
