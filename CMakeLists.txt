@@ -43,6 +43,7 @@ string(REPLACE "-g " "-g1 " CMAKE_CXX_FLAGS_RELWITHDEBINFO "${CMAKE_CXX_FLAGS_RE
 option(BUILD_TESTING "The tests, the simulator and the benchmarks" OFF)
 option(ETCFS_WERROR "Treat warnings as errors" ${BUILD_TESTING})
 option(ETCFS_ASAN "AddressSanitizer and UBSan" OFF)
+option(ETCFS_ASAN_QUICK "With Clang: omit the checks of pointers and stack frames, which double the code" OFF)
 option(ETCFS_TSAN "ThreadSanitizer" OFF)
 
 # NDEBUG is never set (assertions stay on in release).
@@ -53,8 +54,7 @@ target_compile_options(etcfs_options INTERFACE -Wall -Wextra -Wno-missing-field-
 target_include_directories(etcfs_options INTERFACE ${CMAKE_SOURCE_DIR} ${CMAKE_SOURCE_DIR}/src)
 if(ETCFS_ASAN)
   target_compile_options(etcfs_options INTERFACE -fsanitize=address,undefined -fno-sanitize-recover=undefined)
-  # The checks of each pointer and stack frame would double the code, and CI has no time for that.
-  if(CMAKE_CXX_COMPILER_ID STREQUAL Clang)
+  if(ETCFS_ASAN_QUICK)
     target_compile_options(etcfs_options INTERFACE -fsanitize-address-use-after-return=never
                            -fno-sanitize=null,alignment,vptr,function,object-size,pointer-overflow)
   endif()
