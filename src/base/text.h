@@ -5,6 +5,8 @@
 #include <string>
 #include <string_view>
 
+#include "base/ids.h"
+
 namespace etcfs {
 
 // Length of the UTF-8 character at the start of `text`; 0 if there is no valid one.
@@ -22,5 +24,8 @@ std::string lower_case(std::string_view text);    // of ASCII letters
 
 // Removes the text up to the first separator, and the separator, and returns that text.
 std::string_view take_until(std::string_view& text, char separator);
+
+// Stands for the unknown part of a path.
+inline std::string unknown_path(Ino ino) { return "<inode " + std::to_string(ino.v) + ">"; }
 
 }  // namespace etcfs

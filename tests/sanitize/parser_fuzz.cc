@@ -1,7 +1,6 @@
 // A libFuzzer program for the parsers of outside input. ETCFS_PARSER selects one. A parser may
 // refuse any input, but must not crash, hang or trip a sanitizer, and a refusal must have a message
 // where the user sees one.
-#include <fmt/format.h>
 
 #include <cstdlib>
 #include <map>
@@ -19,6 +18,7 @@
 #include "meta/schema/control.h"
 #include "meta/schema/records.h"
 #include "meta/schema/volume_keys.h"
+#include "tests/fixtures/tar_header.h"
 
 namespace etcfs {
 namespace {
@@ -80,15 +80,10 @@ void parse_record(std::string_view bytes) {
 
 // Otherwise almost every changed header would be refused for its checksum.
 void repair_tar_checksums(std::string& archive) {
-  constexpr std::size_t kMagic = 257, kChecksum = 148;
+  constexpr std::size_t kMagic = 257;
   for (std::size_t at = 0; at + ctl::dump::kTarBlock <= archive.size();
        at += ctl::dump::kTarBlock) {
-    if (archive.compare(at + kMagic, 5, "ustar") != 0) continue;
-    archive.replace(at + kChecksum, 8, 8, ' ');
-    unsigned sum = 0;
-    for (const char byte : std::string_view(archive).substr(at, ctl::dump::kTarBlock))
-      sum += static_cast<unsigned char>(byte);
-    archive.replace(at + kChecksum, 6, fmt::format("{:06o}", sum));
+    if (archive.compare(at + kMagic, 5, "ustar") == 0) ctl::dump::set_header_checksum(archive, at);
   }
 }
 

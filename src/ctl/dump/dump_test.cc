@@ -14,6 +14,7 @@
 #include "ctl/dump/dumper.h"
 #include "ctl/dump/restorer.h"
 #include "ctl/session.h"
+#include "tests/fixtures/tar_header.h"
 
 namespace etcfs::ctl::dump {
 namespace {
@@ -333,13 +334,6 @@ struct Sample {
   std::string full, changes;
   Listing expected;
 };
-
-void set_header_checksum(std::string& stream, std::size_t at) {
-  stream.replace(at + 148, 8, 8, ' ');
-  unsigned sum = 0;
-  for (const char byte : stream.substr(at, kTarBlock)) sum += static_cast<unsigned char>(byte);
-  stream.replace(at + 148, 6, fmt::format("{:06o}", sum));
-}
 
 // One ustar member, after an extended header with `records`.
 std::string member(const std::string& path, char type, const std::string& link = "",

@@ -25,7 +25,7 @@ void explain_failed_mount(std::span<char* const> arguments, std::ostream& err) {
       const std::string path = std::filesystem::absolute(argument, ignored).lexically_normal();
       return (path + '/').starts_with(mount.mountpoint + '/');
     };
-    if (std::ranges::none_of(arguments, lies_on_it)) continue;
+    if (!mount.is_etcfs() || std::ranges::none_of(arguments, lies_on_it)) continue;
     const auto state = mount_state(mount.device);
     if (state && *state == "failed")
       err << "etcfsctl: the mount " << in_quotes(mount.mountpoint)

@@ -91,7 +91,7 @@ std::string_view Monitor::refresh() {
 std::string Monitor::path_of(Ino ino) const {
   const Subject subject = subject_();
   if (subject.phase == Phase::kServing) return subject.node->fs().cached_path(ino);
-  return ino == kRootIno ? "/" : fmt::format("<inode {}>", ino.v);
+  return ino == kRootIno ? "/" : unknown_path(ino);
 }
 
 MetricsEndpoint::Page Monitor::page(std::string_view path) {

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "base/text.h"
 #include "meta/paged_range.h"
 
 namespace etcfs::fs {
@@ -125,7 +126,7 @@ std::string Damage::path_of(Ino ino) {
     rt::yield();
     const std::optional<Link> cached = cached_link(ino);
     const Result<Link> link = cached ? Result<Link>(*cached) : stored_link(ino);
-    if (!link || depth == kMaxPathDepth) return fmt::format("<inode {}>{}", ino.v, path);
+    if (!link || depth == kMaxPathDepth) return unknown_path(ino) + path;
     path.insert(0, "/" + link->name);
     ino = link->directory;
   }

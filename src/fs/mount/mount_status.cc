@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/metrics.h"
+#include "base/text.h"
 #include "fs/file/attributes.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
@@ -57,7 +58,7 @@ std::string MountStatus::cached_path(Ino ino) const {
     const std::optional<Ino> above = d_.kernel.known_parent(ino);
     const FamilyState* parent = above ? d_.cache.find_family(above->family()) : nullptr;
     const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
-    if (!name || path.size() > kMaxBytes) return "<inode " + std::to_string(ino.v) + ">" + path;
+    if (!name || path.size() > kMaxBytes) return unknown_path(ino) + path;
     path.insert(0, '/' + *name);
     ino = *above;
   }
@@ -70,7 +71,7 @@ std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& 
   if (sorted.empty()) return places;
   std::size_t searches = 0;
   const auto path_of = [&](Ino ino) {
-    return ++searches <= kMaxSearches ? cached_path(ino) : "<inode " + std::to_string(ino.v) + ">";
+    return ++searches <= kMaxSearches ? cached_path(ino) : unknown_path(ino);
   };
   for (const auto& [family, state] : d_.cache.families()) {
     const Ino directory(family, 0);

@@ -7,6 +7,7 @@
 #include <string>
 #include <vector>
 
+#include "base/text.h"
 #include "fs/advisory/local_locks.h"
 #include "fs/file/buffer/uncommitted_writes.h"
 #include "fs/legacy.h"
@@ -39,7 +40,7 @@ struct EndedEpoch {
 
   std::string path_of(Ino ino) const {
     const auto place = places.find(ino);
-    return place != places.end() ? place->second.path : "<inode " + std::to_string(ino.v) + ">";
+    return place != places.end() ? place->second.path : unknown_path(ino);
   }
 };
 
