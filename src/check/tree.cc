@@ -224,7 +224,7 @@ class Tree {
       if (ino.family() != last && ino.family() >= counter)
         check_one(ino.family(), "family", keys_.inode(ino));
       else if (is_dir(inode) && inode.birth_family >= counter)
-        check_one(inode.birth_family, "birth family", keys_.inode(ino));
+        check_one(inode.birth_family, "allocation family", keys_.inode(ino));
       last = ino.family();
     }
     for (const Holder& lock : image_.locks)
@@ -243,21 +243,21 @@ class Tree {
         report(Code::kBirthFamily, keys_.inode(ino), std::move(message));
       };
       if (family == kRenameFamily) {
-        bad("gives birth in no family");
+        bad("allocates file numbers from no family");
       } else if (family != ino.family() && image_.inodes.contains(Ino(family, 0))) {
-        bad(fmt::format("gives birth in family {:010x}, which is another directory's", family.v));
+        bad(fmt::format("allocates in family {:010x}, which is another directory's", family.v));
       } else if (auto [it, fresh] = births.try_emplace(family, ino, inode.birth_bound); !fresh) {
-        bad(fmt::format("gives birth in family {:010x}, and so does {:016x}", family.v,
+        bad(fmt::format("allocates in family {:010x}, and so does {:016x}", family.v,
                         it->second.first.v));
       }
       if (inode.birth_bound == 0)
-        report(Code::kBirthBound, keys_.inode(ino), "birth bound 0, but index 0 is given");
+        report(Code::kBirthBound, keys_.inode(ino), "the inode allocation limit is 0");
     }
     for (const auto& [ino, inode] : image_.inodes) {
       auto it = births.find(ino.family());
       if (it == births.end() || it->second.second == 0 || ino.index() < it->second.second) continue;
       report(Code::kBirthBound, keys_.inode(ino),
-             fmt::format("index {} is not below {}, the birth bound of {:016x}", ino.index(),
+             fmt::format("index {} is not below {}, the allocation limit of {:016x}", ino.index(),
                          it->second.second, it->second.first.v));
     }
   }

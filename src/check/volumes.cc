@@ -140,7 +140,7 @@ class VolumeCheck {
       if (kind == JobKind::kLoad && records_.loading.contains(id))
         check_reserved(keys_.job(kind, id), records_.loading.at(id));
       else if (kind == JobKind::kLoad)
-        report(Code::kJobInvalid, keys_.job(kind, id), "its families are none, or are in use");
+        report(Code::kJobInvalid, keys_.job(kind, id), "its family range is empty or in use");
       else if (kind == JobKind::kReclaim)
         require_record(id, keys_.job(kind, id));
     }
