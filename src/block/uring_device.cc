@@ -326,7 +326,8 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
   const Reason reason = request.error == EOPNOTSUPP ? Reason::kNotSupported : Reason::kIo;
   if (reason == Reason::kIo) metrics::add(metrics::Counter::kDeviceErrors);
   if (reason == Reason::kIo)
-    ETCFS_LOG_WARN("device request failed", field("offset", transfers.front().offset),
+    ETCFS_LOG_WARN("device request failed; see the kernel log",
+                   field("offset", transfers.front().offset),
                    field("error", std::strerror(request.error)));
   return reason;
 }

@@ -188,7 +188,7 @@ void FenceService::Impl::work(const NodeName& node, Intent intent) {
                  field("try", intent.fence.failed + 1));
   const Result<void> done = agent->fence(target, rt::now() + options.time_limit);
   if (!done)
-    ETCFS_LOG_WARN("fencing: the agent failed; it will be tried again", field("node", node),
+    ETCFS_LOG_WARN("fencing: the agent failed; retrying", field("node", node),
                    field("epoch", target.epoch.v), field("reason", reason_name(done.error())));
   conclude(node, intent, *dead, done.has_value());
 }

@@ -81,7 +81,7 @@ void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {
   const auto name = keys.parse_node("epoch", seen.key);
   const Result<Epoch> value = meta::decode_epoch(seen.value);
   if (name && value) return learn_epoch(*name, *value);
-  ETCFS_LOG_WARN("unreadable epoch record", field("key", seen.key));
+  ETCFS_LOG_WARN("an epoch record does not decode; run etcfsctl check", field("key", seen.key));
 }
 
 // `etcfsctl fence` puts the unchanged epoch. If nobody then fences this node, it resumes.
@@ -102,7 +102,8 @@ void Membership::Impl::apply_beat(const meta::KeyValue& seen, bool deleted) {
   }
   const Result<meta::Beat> beat = meta::decode_beat(seen.value);
   if (!beat) {
-    ETCFS_LOG_WARN("unreadable heartbeat record", field("key", seen.key));
+    ETCFS_LOG_WARN("a heartbeat record does not decode; run etcfsctl check",
+                   field("key", seen.key));
     return;
   }
   peers[*name] = {beat->epoch, seen.mod_revision, rt::now(), beat->ttl};
@@ -168,8 +169,8 @@ void Membership::Impl::fence(const NodeName& name) {
   meta::TxnOutcome outcome = kv.txn(txn, rt::now() + options.ttl / 2);
   if (!outcome.done()) return;  // if it was applied, the next try learns so
   if (outcome.reply.succeeded) {
-    ETCFS_LOG_WARN("fenced a silent node", field("node", name), field("epoch", peer.epoch.v),
-                   field("by", node));
+    ETCFS_LOG_WARN("fenced a silent node: it sent no heartbeat for one TTL; check its host and log",
+                   field("node", name), field("epoch", peer.epoch.v), field("by", node));
     return learn_epoch(name, Epoch{peer.epoch.v + 1});
   }
   for (std::size_t i = 0; i < 2; ++i)

@@ -181,7 +181,9 @@ Result<void> ReservationAgent::enter(const FenceTarget& self) {
   ETCFS_LOG_INFO("registered with the device's reservations", field("node", self.node),
                  field("epoch", self.epoch.v), field("key", fmt::format("{:016x}", own_)));
   if (!state.persistent)
-    ETCFS_LOG_WARN("the target forgets reservations when it restarts, which ends a fence");
+    ETCFS_LOG_WARN(
+        "the target forgets reservations when it restarts, which ends a fence; switch fenced hosts "
+        "off before restarting it");
   return {};
 }
 

@@ -149,7 +149,8 @@ void serve(const Settings& settings) {
 
   Listener listener(settings, registration);
   const Status served = listener.run(builder, signals);
-  if (!served) ETCFS_LOG_ERROR("cannot serve", log::field("error", served.error().message));
+  if (!served)
+    ETCFS_LOG_ERROR("cannot serve the CSI endpoint", log::field("error", served.error().message));
   listener.stop();
   ::_exit(served ? 0 : 1);  // threads that wait for the filesystem still use these objects
 }

@@ -63,7 +63,7 @@ void add_common(CLI::App& app, Common& common, bool json) {
   app.add_option("--user", common.user, "etcd user")->type_name("NAME[:PASSWORD]");
   app.add_option("--password-file", common.password_file, "File with the etcd user's password")
       ->type_name("FILE");
-  app.add_option("--timeout", common.timeout_s, "Time to wait for an answer of etcd")
+  app.add_option("--timeout", common.timeout_s, "Time to wait for a reply from etcd")
       ->type_name("DURATION")
       ->transform(seconds_up_to(3600))
       ->capture_default_str();

@@ -104,8 +104,8 @@ class Mkfs {
     if (!taken) return c_.fail_etcd(taken.error());
     if (*taken && !o_.force)
       return c_.fail(
-          fmt::format("a filesystem named '{}' exists: take another --fs, or --force "
-                      "destroys it",
+          fmt::format("a filesystem named '{}' exists: choose another --fs, or pass --force "
+                      "to destroy it",
                       c_.common.fs_name));
     if (signature_.etcfs)
       if (int status = look_at_former_filesystem()) return status;

@@ -40,7 +40,8 @@ bool take_away(const std::string& mountpoint, const std::string& device, bool fo
   if (!force) {
     if (::umount2(mountpoint.c_str(), UMOUNT_NOFOLLOW) == 0) return true;
     if (errno != EBUSY) {
-      ETCFS_LOG_WARN("umount failed, trying lazily", log::field("mountpoint", mountpoint),
+      ETCFS_LOG_WARN("umount failed; detaching the mount instead",
+                     log::field("mountpoint", mountpoint),
                      log::field("error", std::strerror(errno)));
     }
   }

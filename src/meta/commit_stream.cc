@@ -289,9 +289,8 @@ void CommitStream::Impl::fence(const char* why) {
     ETCFS_LOG_ERROR("cannot commit to etcd in this epoch any more", field("why", why),
                     field("node", guard.node()), field("committed", committed.v));
   else
-    ETCFS_LOG_WARN("fenced: queued metadata changes were not committed",
-                   field("node", guard.node()), field("epoch", guard.epoch().v),
-                   field("steps", queue.size()));
+    ETCFS_LOG_WARN("fenced: the commit stream stops", field("node", guard.node()),
+                   field("epoch", guard.epoch().v), field("uncommitted_steps", queue.size()));
   is_fenced = true;
   gathering = false;
   if (in_flight)

@@ -206,8 +206,8 @@ TEST_F(Ctl, MkfsRefusesBadArenaSizes) {
 TEST_F(Ctl, MkfsRefusesAnExistingName) {
   ASSERT_EQ(mkfs(image("one", 64 * kMiB)).status, 0);
   const std::string two = image("two", 64 * kMiB);
-  refused(mkfs(two),
-          "a filesystem named '" + name + "' exists: take another --fs, or --force destroys it");
+  refused(mkfs(two), "a filesystem named '" + name +
+                         "' exists: choose another --fs, or pass --force to destroy it");
   EXPECT_EQ(block0(two), std::string(4096, '\0'));
 }
 

@@ -55,7 +55,8 @@ std::optional<Record> decode_record(const meta::KeyValue& kv) {
 
 Record decode_or_assume_exclusive(const meta::KeyValue& kv) {
   if (std::optional<Record> record = decode_record(kv)) return std::move(*record);
-  ETCFS_LOG_WARN("unreadable lock record", log::field("key", kv.key));
+  ETCFS_LOG_WARN("a lock record does not decode and counts as exclusive; run etcfsctl check",
+                 log::field("key", kv.key));
   return {{LockMode::kExclusive, LockMode::kExclusive}, LockMode::kExclusive, kv.mod_revision};
 }
 

@@ -163,7 +163,7 @@ Check check_nodes(const Common& common, const Overview& overview) {
     if (node.dead.arenas > 0 || node.fence ||
         (node.state == NodeInfo::State::kSilent && !node.suspended()))
       dead.push_back(node.name);
-  if (dead.empty()) return {"dead-nodes", kOk, "none holds space"};
+  if (dead.empty()) return {"dead-nodes", kOk, "no dead node holds space"};
   return {"dead-nodes", kWarning,
           fmt::format("{} held by {}", human_bytes(overview.space.dead_node_bytes),
                       fmt::join(dead, ", ")),

@@ -242,8 +242,7 @@ void Daemon::on_stop_signal(int signal) {
     case kForceExit:
       ETCFS_LOG_ERROR(
           "forced shutdown by a second signal, without leaving the cluster: uncommitted changes "
-          "are "
-          "lost");
+          "are lost");
       d_.frontend.report_loss("forced shutdown: uncommitted changes are lost");
       d_.process.exit(kLeftInHaste);
   }

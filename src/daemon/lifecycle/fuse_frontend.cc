@@ -132,8 +132,10 @@ Result<void> FuseFrontend::serve() {
   kernel_.set_protocol_minor(features.minor);
   kernel_.set_maps_direct(features.maps_direct);
   if (!features.expire_entries || !features.killpriv_v2)
-    ETCFS_LOG_WARN("an old kernel: sharing directories and writing will be slower",
-                   log::field("fuse", features.minor));
+    ETCFS_LOG_WARN(
+        "this kernel lacks FUSE features, so shared directories and writes are slower; use Linux "
+        "6.2 or later",
+        log::field("fuse", features.minor));
   if (resumed()) return {};
   if (features.minor < kSyncfsMinor)
     ETCFS_LOG_WARN("before Linux 6.18, sync and syncfs do not wait for EtcFS: use etcfsctl sync");

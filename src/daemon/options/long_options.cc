@@ -192,7 +192,7 @@ std::vector<OptionSpec> service_options() {
       {"handover-dir", text("PATH", &Config::handover_dir),
        "Take over the mount of another etcfs with this directory, and pass it to the next one"},
       {"handover-wait", duration(&Config::handover_wait, 0s),
-       "With handover-dir: time to wait for a successor after SIGTERM, before unmounting"},
+       "With handover-dir: time to wait for the next etcfs after SIGTERM, before unmounting"},
       {"standby", on_off(&Config::standby),
        "With handover-dir: serve the mount only while no other etcfs does"},
       {"ready-file", text("PATH", &Config::ready_file),

@@ -104,7 +104,9 @@ class Keeper {
       files = fuse::files_with_cached_pages(std::to_array(mount.memory));  // needs the lock
     holders_.unlock();
     if (!files) return;
-    ETCFS_LOG_WARN("the mount has no owner; its requests wait for the next etcfs");
+    ETCFS_LOG_WARN(
+        "no daemon serves the mount: its requests wait until etcfs starts with the same "
+        "handover-dir");
     invalidation_.emplace(mount.fuse_fd, std::move(*files));
   }
 
@@ -132,7 +134,9 @@ Result<void> keep_mount(const std::string& directory, const std::string& ready_f
   for (bool first = true;; first = false) {
     keeper.update(Role::kLeaving);
     if (!keeper.is_last_holder()) return {};
-    if (first) ETCFS_LOG_WARN("waiting for another holder; a second signal ends the mount");
+    if (first)
+      ETCFS_LOG_WARN(
+          "waiting for another holder of the mount before exiting; a second signal ends the mount");
     if (wait_for_stop_signal(kKeeperInterval)) return {};
   }
 }

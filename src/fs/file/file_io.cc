@@ -13,7 +13,8 @@ namespace {
 constexpr int kTimesAgeFactor = 10;
 
 void log_lost_data(const InodeState& inode) {
-  ETCFS_LOG_ERROR("dirty data that could not be written is dropped", log::field("ino", inode.ino.v),
+  ETCFS_LOG_ERROR("data loss: discarding unsynced data that could not be written",
+                  log::field("ino", inode.ino.v),
                   log::field("blocks", inode.data ? inode.data->buffered.dirty_blocks() : 0));
 }
 

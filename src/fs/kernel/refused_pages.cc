@@ -28,9 +28,10 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
   const bool noted = d_.opens.unreported().contains(inode->ino);
   if (beyond_limit) {
     if (!noted) {
-      ETCFS_LOG_WARN("writeback of mapped pages refused", log::field("ino", inode->ino.v),
-                     log::field("volume", inode->rec().volume.v),
-                     log::field("reason", reason_name(cause)));
+      ETCFS_LOG_WARN(
+          "writeback of mapped pages refused, so their changes are lost; check the volume's limits",
+          log::field("ino", inode->ino.v), log::field("volume", inode->rec().volume.v),
+          log::field("reason", reason_name(cause)));
       metrics::add(metrics::Counter::kRefusedMappings);
     }
     d_.opens.note_write_error(inode->ino);

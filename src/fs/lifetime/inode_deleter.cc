@@ -40,8 +40,8 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
   if (inode->is_regular()) {
     if (auto r = d_.io.add_deletion(inode, txn); !r) {
       if (r.error() != Reason::kShutdown)  // an unmount leaves the rest to the next reaper
-        ETCFS_LOG_ERROR("deletion failed; the inode stays in orphan/", log::field("ino", ino.v),
-                        log::field("reason", reason_name(r.error())));
+        ETCFS_LOG_ERROR("cannot free the blocks of a removed file; run etcfsctl check",
+                        log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
       d_.cache.cancel_deletion(ino);
       return r;
     }

@@ -83,7 +83,7 @@ void OrphanReaper::run() {
       if (d_.lifecycle.stopping()) return;  // other nodes scan the orphans after this one has left
       auto r = reap(ino);
       if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
-        ETCFS_LOG_WARN("an unused inode could not be deleted; it stays in orphan/",
+        ETCFS_LOG_WARN("cannot delete an inode without links; its space stays in use",
                        log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
     }
   }

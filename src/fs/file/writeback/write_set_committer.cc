@@ -59,7 +59,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   if (bounds.failed) {
     data.errors.record_device_error();
     data.truncate.defer();
-    ETCFS_LOG_WARN("write-back of a file failed; it is tried again",
+    ETCFS_LOG_WARN("write-back of a file to the device failed; retrying",
                    log::field("ino", inode->ino.v),
                    log::field("failures", data.errors.consecutive()));
   } else if (!set.segments.empty()) {
