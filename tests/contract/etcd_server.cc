@@ -6,17 +6,18 @@
 #include <signal.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/un.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
+#include <cstddef>
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
 #include <iostream>
 #include <iterator>
 #include <random>
-#include <set>
 #include <stdexcept>
 
 namespace etcfs::testing {
@@ -66,25 +67,32 @@ std::string make_directory() {
   return path;
 }
 
+// Until this process exits. tests/testbed/network.py uses the same abstract sockets.
+bool reserve_port(int port) {
+  const std::string name = "etcfs-test-port-" + std::to_string(port);
+  sockaddr_un address{.sun_family = AF_UNIX};
+  name.copy(address.sun_path + 1, name.size());
+  const auto length = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + 1 + name.size());
+  const int fd = ::socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  if (::bind(fd, reinterpret_cast<sockaddr*>(&address), length) == 0) return true;
+  ::close(fd);
+  return false;
+}
+
 }  // namespace
 
-// Below the range of which any outgoing connection may take one at any time, and by chance, for
-// other processes look for one, too.
+// Between the ports of the peer channel and the range that outgoing connections take.
 int free_port() {
   static std::random_device random;
-  static std::set<int> given;
-  std::uniform_int_distribution<int> ports(20000, 31999);
+  std::uniform_int_distribution<int> ports(25000, 31999);
   for (int i = 0; i < 10000; i++) {
     const int port = ports(random);
-    if (given.contains(port)) continue;
     const int fd = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     sockaddr_in address = loopback(port);
     const bool free =
         fd >= 0 && ::bind(fd, reinterpret_cast<sockaddr*>(&address), sizeof address) == 0;
     if (fd >= 0) ::close(fd);
-    if (!free) continue;
-    given.insert(port);
-    return port;
+    if (free && reserve_port(port)) return port;
   }
   throw std::runtime_error("no free port");
 }

@@ -1,20 +1,28 @@
 """Local ports and HTTP requests."""
 
+import atexit
 import http.client
 import random
 import socket
 
 
 def free_port():
-    """A free port below the ephemeral range, whose ports any outgoing connection may take at any time."""
+    """A free port between those of the peer channel and the ephemeral range, which outgoing connections take.
+
+    An abstract socket reserves it against all tests until this process exits, also while no server listens.
+    """
     while True:
-        port = random.randrange(20000, 32000)
+        port = random.randrange(25000, 32000)
+        reservation = socket.socket(socket.AF_UNIX)
         with socket.socket() as s:
             try:
+                reservation.bind(f"\0etcfs-test-port-{port}")
                 s.bind(("127.0.0.1", port))
-                return port
             except OSError:
-                pass
+                reservation.close()
+                continue
+        atexit.register(reservation.close)
+        return port
 
 
 def http_get(port, path, host="127.0.0.1"):
