@@ -66,6 +66,8 @@ def main():
     args = parser.parse_args()
     if args.work:
         return work(*args.work)
+    if args.runs < 2:
+        parser.error("--runs must be at least 2, because the last leave has no quiet time after it")
     with testbed.Testbed.temporary(120 + 20 * args.runs) as bed:
         bed.start_etcd()
         bed.make_device("4G")
