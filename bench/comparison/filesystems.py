@@ -1,5 +1,6 @@
 """Starts each filesystem of the comparison in a test bed of its own, with one replica on one loop device."""
 
+import contextlib
 import dataclasses
 import os
 import pathlib
@@ -12,7 +13,7 @@ import testbed
 from fsbench.workloads import GROUPS
 
 ADDRESS = "10.0.0.1"  # exists only in our network namespace; GlusterFS and MooseFS refuse loopback addresses
-CLONE_NEWNET, CLONE_NEWUTS = 0x40000000, 0x04000000
+CLONE_NEWUTS = 0x04000000
 START_S = 120
 
 
@@ -23,13 +24,11 @@ def output(*argv: object) -> str:
 def isolate() -> None:
     """Moves this process and its future children to namespaces with no route out."""
     testbed.isolate_mounts()
-    if testbed.libc.unshare(CLONE_NEWNET | CLONE_NEWUTS) != 0:
-        raise testbed.BedError("cannot create a network namespace")
+    testbed.isolate_network(CLONE_NEWUTS)
     socket.sethostname("localhost")  # resolves without DNS
     output("ip", "link", "add", "bench", "type", "bridge")
     output("ip", "address", "add", f"{ADDRESS}/24", "dev", "bench")
-    for link in ("lo", "bench"):
-        output("ip", "link", "set", link, "up")
+    output("ip", "link", "set", "bench", "up")
 
 
 def mount_ext4(bed: testbed.Testbed, size: str, node: str = "ext4") -> tuple[str, pathlib.Path]:
@@ -48,8 +47,21 @@ class Filesystem:
     storage_server = ""
     bed: testbed.Testbed
 
+    def create_bed(self, beds: contextlib.ExitStack, deadline_s: float) -> testbed.Testbed:
+        self.bed = beds.enter_context(testbed.Testbed.temporary(deadline_s, fs="bench"))
+        beds.callback(self.stop)
+        (self.bed.dir / "etcd.json").write_text("[]")  # `testbed.py remount` reads it
+        return self.bed
+
     def start(self, size: str) -> None:
         """Starts the servers."""
+
+    def mount_first_node(self) -> None:
+        """Also writes a file, because MooseFS and Ceph mount before their data servers accept writes."""
+        self.mount("a")
+        probe = self.bed.mountpoint("a") / "probe"
+        output("dd", "if=/dev/zero", f"of={probe}", "bs=4096", "count=1", "conv=fsync")
+        probe.unlink()
 
     def client(self, point: pathlib.Path) -> list[object]:
         """Returns a command that serves the mount point and stays in the foreground."""
@@ -64,8 +76,8 @@ class Filesystem:
     def stop(self) -> None:
         """Ends the server that keeps an ext4 mount busy. The test bed ends everything else."""
         if self.storage_server:
-            for node in "ab":
-                testbed.unmount(self.bed.mountpoint(node))
+            for node in self.bed.dir.glob("nodes/*"):
+                testbed.unmount(self.bed.mountpoint(node.name))
             testbed.kill_recorded(record := self.bed.dir / "pids" / self.storage_server)
             testbed.wait_gone(record, testbed.KILL_WAIT_S)
             time.sleep(0.5)  # its other threads close their files after the main thread has ended
@@ -116,12 +128,14 @@ class EtcFS(Filesystem):
     programs: pathlib.Path
     overwrite: str | None
     options: list[str]
+    members: int = 1  # of etcd
 
     def start(self, size: str) -> None:
         bed = self.bed
         mkfs = ["--overwrite", self.overwrite] if self.overwrite else []
-        self.setup = "FUSE, one etcd member, " + (shlex.join(mkfs + self.options) or "default options")
-        bed.start_etcd()
+        etcd = "one etcd member" if self.members == 1 else f"{self.members} etcd members"
+        self.setup = f"FUSE, {etcd}, " + (shlex.join(mkfs + self.options) or "default options")
+        bed.start_etcd(self.members)
         output(self.programs / "etcfsctl", "mkfs", "--etcd", bed.endpoints, "--fs", bed.fs, "--device",
                bed.make_device(size), *mkfs)
 

@@ -71,16 +71,10 @@ class Measurement:
     def start(self, beds: contextlib.ExitStack) -> None:
         for label, filesystem in list(self.running.items()):
             testbed.say(f"starting {label}")
-            bed = filesystem.bed = beds.enter_context(testbed.Testbed.temporary(DEADLINE_S, fs="bench"))
-            beds.callback(filesystem.stop)
-            (bed.dir / "etcd.json").write_text("[]")  # `testbed.py remount` reads it
+            filesystem.create_bed(beds, DEADLINE_S)
             try:
                 filesystem.start(self.args.size)
-                filesystem.mount("a")
-                # MooseFS and Ceph mount before their data servers accept writes.
-                probe = bed.mountpoint("a") / "probe"
-                output("dd", "if=/dev/zero", f"of={probe}", "bs=4096", "count=1", "conv=fsync")
-                probe.unlink()
+                filesystem.mount_first_node()
                 self.columns[label].update(version=filesystem.version(), setup=filesystem.setup)
             except FAILURES as error:
                 self.fail(label, "start", error)

@@ -49,14 +49,9 @@ def etcfs_column(text: str) -> tuple[str, EtcFS]:
     return label, column
 
 
-def select(args: argparse.Namespace) -> dict[str, Filesystem]:
-    programs = testbed.bin_dir().resolve()
-    known: dict[str, Filesystem] = {
-        "ext4": Ext4(), "etcfs": EtcFS(programs, args.overwrite, args.mount_option),
-        "etcfs-in-place": EtcFS(programs, "in-place", args.mount_option), "gluster": Gluster(), "moosefs": Moose(),
-        "ceph": Ceph(), "memory": Memory((args.floor or programs / "memory_fuse").resolve())}
-    labels = (args.peers or ("etcfs" if args.two else PEERS)).split(",") + (["memory"] if args.floor else [])
-    for label, filesystem in map(etcfs_column, args.etcfs):
+def choose_columns(known: dict[str, Filesystem], labels: list[str], etcfs: list[str]) -> dict[str, Filesystem]:
+    """`labels` are the values of --peers, and `etcfs` those of --etcfs."""
+    for label, filesystem in map(etcfs_column, etcfs):
         if label in known:
             raise ValueError(f"--etcfs: the label {label} is taken")
         known[label] = filesystem
@@ -64,6 +59,16 @@ def select(args: argparse.Namespace) -> dict[str, Filesystem]:
     if unknown := [label for label in labels if label not in known]:
         raise ValueError(f"--peers: {unknown[0]!r} is not one of {', '.join(known)}")
     return {label: known[label] for label in labels}
+
+
+def select(args: argparse.Namespace) -> dict[str, Filesystem]:
+    programs = testbed.bin_dir().resolve()
+    known: dict[str, Filesystem] = {
+        "ext4": Ext4(), "etcfs": EtcFS(programs, args.overwrite, args.mount_option),
+        "etcfs-in-place": EtcFS(programs, "in-place", args.mount_option), "gluster": Gluster(), "moosefs": Moose(),
+        "ceph": Ceph(), "memory": Memory((args.floor or programs / "memory_fuse").resolve())}
+    labels = (args.peers or ("etcfs" if args.two else PEERS)).split(",") + (["memory"] if args.floor else [])
+    return choose_columns(known, labels, args.etcfs)
 
 
 def parse(description: str | None) -> tuple[argparse.Namespace, dict[str, Filesystem]]:

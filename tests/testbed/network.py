@@ -1,9 +1,19 @@
-"""Local ports and HTTP requests."""
+"""Local ports, HTTP requests and network isolation."""
 
 import atexit
 import http.client
 import random
 import socket
+
+from .commands import BedError, run
+from .linux_calls import CLONE_NEWNET, libc
+
+
+def isolate_network(other_namespaces=0):
+    """Moves this process and its future children to a network namespace that has only loopback."""
+    if libc.unshare(CLONE_NEWNET | other_namespaces) != 0:
+        raise BedError("cannot create a network namespace")
+    run(["ip", "link", "set", "lo", "up"])
 
 
 def free_port():

@@ -9,7 +9,7 @@ import os
 import socket
 import struct
 
-from shared_workloads import Step
+from sharing.clients import Step
 
 MESSAGE = struct.Struct("Q")
 

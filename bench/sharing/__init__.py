@@ -1,0 +1,1 @@
+"""The workloads and the report of bench/shared_work.py."""
