@@ -4,7 +4,7 @@
 Stopped by SIGSTOP it is a network that loses everything and says nothing; after SIGCONT what the
 kernel kept goes on, as after a partition.
 
-forwarder.py PORT TARGET_PORT
+forwarder.py PORT TARGET_PORT [ADDRESS]      it listens on ADDRESS, or on 127.0.0.1
 """
 
 import asyncio
@@ -22,7 +22,7 @@ async def pump(reader, writer):
         writer.close()
 
 
-async def serve(port, target):
+async def serve(port, target, address="127.0.0.1"):
     async def accept(reader, writer):
         try:
             there_reader, there_writer = await asyncio.open_connection("127.0.0.1", target)
@@ -31,9 +31,9 @@ async def serve(port, target):
             return
         await asyncio.gather(pump(reader, there_writer), pump(there_reader, writer))
 
-    server = await asyncio.start_server(accept, "127.0.0.1", port)
+    server = await asyncio.start_server(accept, address, port)
     async with server:
         await server.serve_forever()
 
 
-asyncio.run(serve(int(sys.argv[1]), int(sys.argv[2])))
+asyncio.run(serve(int(sys.argv[1]), int(sys.argv[2]), *sys.argv[3:]))

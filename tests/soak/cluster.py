@@ -1,4 +1,7 @@
-"""A test bed with three etcd members, in which each node reaches each member through a link that can be cut."""
+"""A test bed with three etcd members, in which each node reaches each member through a link that can be cut.
+
+Each node has a network namespace of its own, so that the nodes can also be cut off from each other.
+"""
 
 import contextlib
 import json
@@ -9,7 +12,7 @@ import sys
 
 import testbed
 from state import NODES, STUCK_S
-from testbed import poll
+from testbed import netbed, poll
 
 MEMBERS = range(3)
 DEVICE_SIZE = "768M"
@@ -26,8 +29,14 @@ def etcfsctl(*args):
     return command(testbed.bin_dir() / "etcfsctl", *args)
 
 
-class Cluster(testbed.Testbed):
+class Cluster(netbed.NetBed):
     mount_wait_s = umount_wait_s = STUCK_S  # both may have to wait for the end of a fault of etcd
+
+    def address_of(self, host):
+        return super().address_of(host) if host.startswith("node-") else "127.0.0.1"
+
+    def on_host(self, host, argv):
+        return super().on_host(host, argv) if host.startswith("node-") else argv
 
     def start(self, overwrite, options):
         self.start_etcd(len(MEMBERS))
@@ -39,12 +48,12 @@ class Cluster(testbed.Testbed):
                 self._link_ports[node, member] = testbed.free_port()
                 self._start_link(node, member)
             argv = self.mount_argv(node, "--foreground", *(("-o", options) if options else ()))
-            argv[argv.index("--etcd") + 1] = ",".join(f"127.0.0.1:{self._link_ports[node, i]}" for i in MEMBERS)
+            argv[argv.index("--etcd") + 1] = ",".join(f"{self.subnet}.1:{self._link_ports[node, i]}" for i in MEMBERS)
             self.mount_by(node, argv)
 
     def _start_link(self, node, member):
         self.spawn(f"link-{node}-{member}", [sys.executable, testbed.REPO / "tests/e2e/forwarder.py",
-                                             self._link_ports[node, member], self.ports[member][0]])
+                                             self._link_ports[node, member], self.ports[member][0], f"{self.subnet}.1"])
 
     @contextlib.contextmanager
     def partitioned(self, node, members, deliver_late):

@@ -1,6 +1,7 @@
-"""The faults. Those of one group follow each other, and the three groups overlap."""
+"""The faults. Those of one group follow each other, and the groups overlap."""
 
 import collections
+import contextlib
 import random
 import re
 import signal
@@ -11,7 +12,7 @@ import traceback
 import testbed
 from cluster import MEMBERS, QUOTA, TTL_S, command, etcfsctl
 from state import AREAS, FOREVER, NODES, STUCK_S, now
-from testbed import poll
+from testbed import netbed, poll
 
 # For each group: the longest pause in seconds, and the weight of each fault.
 GROUPS = (
@@ -19,8 +20,14 @@ GROUPS = (
          "power": 1}),
     (12, {"member": 1, "leader": 2, "quorum": 1, "compact": 2}),
     (12, {"full": 1, "quota": 1, "move": 1}),
+    (8, {"peers": 1}),
 )
 NAMES = [name for _, weights in GROUPS for name in weights]
+
+# What a firewall between nodes may do: the directions, the packets, and their treatment.
+DIRECTIONS = (("input", "output"), ("input",), ("output",))
+PACKETS = ("meta l4proto tcp", "meta l4proto tcp", "tcp flags & (syn | ack) == syn")  # all, or only new connections
+VERDICTS = ("drop", "drop", "reject with tcp reset", "reject with icmpx type admin-prohibited")
 
 
 class Faults:
@@ -29,6 +36,7 @@ class Faults:
     def __init__(self, state, workers, names):
         self.state, self.bed, self.workers, self.names = state, state.bed, workers, names
         self.counts = collections.Counter()
+        self.cut_packets = 0  # between nodes
         self.failed = False
 
     def run_round(self, number, end):
@@ -90,6 +98,32 @@ class Faults:
         """A partition from one member only."""
         with self.bed.partitioned(node, [pick.choice(MEMBERS)], deliver_late=pick.random() < 0.5):
             time.sleep(pick.uniform(0.5, 2) * TTL_S)
+
+    @contextlib.contextmanager
+    def _cut_from_peers(self, pick, node):
+        others = pick.sample([other for other in NODES if other != node], pick.choice([1, 2]))
+        how = [pick.choice(choices) for choices in (DIRECTIONS, PACKETS, VERDICTS)]
+        self.state.note("faults", f"{node} is cut off from {others}: {how}")
+        netbed.cut(self.bed, f"node-{node}", [self.bed.address_of(f"node-{other}") for other in others], *how)
+        try:
+            yield
+        finally:
+            self.cut_packets += netbed.heal(self.bed, f"node-{node}")
+
+    def peers(self, pick, node):
+        """A partition from one or both other nodes, while all of them reach etcd. It may return at once."""
+        for _ in range(pick.choice([1, 1, 3])):
+            with self._cut_from_peers(pick, node):
+                time.sleep(pick.choice([0.1, 0.5, 3]) * pick.random() * TTL_S)
+            time.sleep(pick.uniform(0, 0.5))
+
+    def during_review(self, number):
+        """Every other review has a partition between nodes. No client may fail or hang because of it."""
+        pick = random.Random(f"{self.state.seed}/{number}/review")
+        if "peers" not in self.names or number % 2 == 0:
+            return contextlib.nullcontext()
+        self.counts["peers"] += 1
+        return self._cut_from_peers(pick, pick.choice(NODES))
 
     # -- faults that cost a node its epoch --
 

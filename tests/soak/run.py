@@ -20,6 +20,7 @@ import editor
 import failover
 import faults
 import publishers
+import sharers
 import testbed
 from audit import Audit
 from keeper import Keeper
@@ -45,6 +46,8 @@ class Soak:
         self.programs = [kind(state, node, AREAS[(i + k) % 2])
                          for i, kind in enumerate(publishers.KINDS) for k, node in enumerate(NODES)]
         self.programs += [failover.Pair(state, *kind, AREAS[i % 2]) for i, kind in enumerate(failover.KINDS)]
+        board = sharers.Board()
+        self.programs += [sharers.Sharer(state, node, board) for node in NODES]
         self.workers = [*(editor.Editor(state, i) for i in range(editor.EDITORS)), Keeper(state), *self.programs]
         self.faults = faults.Faults(state, self.workers, args.faults)
         self.watcher = LogWatcher(state)
@@ -98,7 +101,8 @@ class Soak:
                 return
             self.state.run.last_round = now() > end - ROUND_S / 3
             signal.alarm(10 * STUCK_S)
-            self.review(number)
+            with self.faults.during_review(number):
+                self.review(number)
             self.audit.after_round()
             signal.alarm(0)
             samples = ", ".join(f"{name} {values[-1]}" for name, values in self.audit.samples.items())
@@ -128,8 +132,8 @@ class Soak:
 
         samples = {name: f"{values[0]} at first, {values[-1]} at last, at most {max(values)}"
                    for name, values in (self.audit.samples if self.audit else {}).items()}
-        lines = {"faults": listed(self.faults.counts), "logged": listed(self.watcher.counts), **samples,
-                 "violations": listed(self.state.violations())}
+        lines = {"faults": listed(self.faults.counts), "packets cut between nodes": self.faults.cut_packets,
+                 "logged": listed(self.watcher.counts), **samples, "violations": listed(self.state.violations())}
         return "".join(f"{name}: {text}\n" for name, text in lines.items()) + (
             f"soak: {verdict}; seed {self.args.seed}, {self.args.overwrite}, {seconds:.0f} s, "
             f"{self.operations()} operations, {self.faults.counts.total()} faults")
@@ -160,6 +164,7 @@ def parse_arguments():
 def main():
     args, began, completed = parse_arguments(), now(), False
     testbed.isolate_mounts()
+    testbed.isolate_network()
     args.logs = Path(tempfile.mkdtemp(prefix="etcfs-soak-", dir=testbed.beds_root()))
     print(f"seed {args.seed}; logs are in {args.logs}", flush=True)
     with cluster.Cluster.temporary(deadline_s=args.seconds + 30 * STUCK_S) as bed:

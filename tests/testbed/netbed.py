@@ -59,13 +59,16 @@ class NetBed(Testbed):
         return ["nsenter", f"--net=/run/netns/{self.namespace(host)}", "--", *argv]
 
 
-def cut(bed, host, others, ways=("input", "output")):
-    """Drops what the host gets from (input) or sends to (output) the addresses, like a cable that is out."""
+def cut(bed, host, others, ways=("input", "output"), packets="", verdict="drop"):
+    """Drops what the host gets from (input) or sends to (output) the addresses, like a cable that is out.
+
+    `packets` is a further condition and `verdict` another treatment, both in the syntax of nftables.
+    """
     rules = ["add table inet chaos"]
     for way in ways:
         rules += [f"add chain inet chaos {way} {{ type filter hook {way} priority 0; }}",
                   f"add rule inet chaos {way} ip {'saddr' if way == 'input' else 'daddr'} "
-                  f"{{ {', '.join(others)} }} counter drop"]
+                  f"{{ {', '.join(others)} }} {packets} counter {verdict}"]
     run(bed.on_host(host, ["nft", "; ".join(rules)]))
 
 
