@@ -12,6 +12,7 @@ nothing happened.
 
 import argparse
 import os
+import signal
 import statistics
 import sys
 import time
@@ -24,7 +25,8 @@ WINDOW_S = 2.0
 
 
 def work(kind, directory, log):
-    """Until it is killed: one line per call, when it began and how long it took."""
+    """Until SIGTERM: one line per call, when it began and how long it took."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # flushes the log, whose buffer holds seconds of calls
     out = open(log, "w", buffering=1 << 16)
     data = os.urandom(CHUNK)
     big = os.open(f"{directory}/big", os.O_CREAT | os.O_WRONLY) if kind == "write" else None
@@ -101,7 +103,7 @@ def main():
                 windows.append((what, begin, time.monotonic()))
         time.sleep(0.5)
         for pid in ("create-a", "write-a", "create-b"):
-            bed.stop(pid)
+            bed.stop(pid, signal.SIGTERM)
         found_all = [(what, *judge(logs, begin, end)) for what, begin, end in windows]
         for what in ("quiet", "join", "leave"):
             found, dips = [], []
