@@ -66,7 +66,7 @@ class Bed {
 
   Machine& boot(const std::string& name, SimKvOptions faults = {},
                 const std::function<void(daemon::NodeConfig&)>& adjust = {}) {
-    Machine& m = *machines.emplace_back(std::make_unique<Machine>(etcd, disk, name));
+    Machine& m = *machines.emplace_back(std::make_unique<Machine>(etcd, disk, network, name));
     m.begin_process({.kernel = {}, .configure = adjust});
     in(m, [&] {
       const auto started = m.start_node();
@@ -109,6 +109,7 @@ class Bed {
   meta::Keys keys;
   SimKvServer etcd;
   SimDisk disk;
+  SimNetwork network;
   std::vector<std::unique_ptr<Call>> calls;
   std::vector<std::unique_ptr<Machine>> machines;
 };

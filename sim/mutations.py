@@ -522,6 +522,25 @@ TENANT_MUTATIONS = [
 ]
 add_directed(TENANT_MUTATIONS, "scenario_test Tenant")
 
+# The channel between nodes. The fifth field is as above.
+CHANNEL_MUTATIONS = [
+    ("channel: a request outlives the lease", "src/peer/connection.cc",
+     "std::min(lease_deadline(), now + lifetime_)", "lease_deadline() > now ? now + lifetime_ : now", "ARequestEnds"),
+    ("channel: a lease counts from the arrival", "src/peer/node_channel.cc", "valid_until(frame.echo,",
+     "valid_until(rt::now(),", "ALateRequest"),
+    ("channel: a remount does not wait for requests", "src/cluster/membership_join.cc",
+     "return !options.peer_channel ||", "return true ||", "AnEpochOutlasts"),
+    ("channel: an unmount does not wait for requests", "src/peer/node_channel.cc",
+     "if (reply.delivery == Delivery::kUnknown) unresolved", "if (false) unresolved", "AnEpochOutlasts"),
+    ("channel: a repeated frame runs twice", "src/peer/connection.cc", " || frame.id <= last_received_id_", "",
+     "OutcomesAreTrue"),
+    ("channel: calls wait for a blocked peer", "src/peer/connection_pool.cc", "peer->failures > 0 || ", "",
+     "ABlockedLink"),
+    ("channel: a lost record stays lost", "src/peer/node_channel.cc", "d_.publish(*contact_);", "continue;",
+     "ALostOrOverwritten"),
+]
+add_directed(CHANNEL_MUTATIONS, "scenario_test Channel")
+
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim
 

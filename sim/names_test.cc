@@ -132,7 +132,7 @@ TEST(Names, ADirectoryThatAnotherNodeKeepsChangingIsListed) {
 // A node that was fenced finds another filesystem under the name.
 TEST(Names, ANodeGoesOnWithItsOwnFilesystemOnly) {
   advisory::run([](Bed& bed) {
-    Machine a(bed.etcd, bed.disk, "a");
+    Machine a(bed.etcd, bed.disk, bed.network, "a");
     a.begin_process(
         {.configure = [](daemon::NodeConfig& config) { config.uuid = std::string(16, 'v'); }});
     bed.in(a, [&] { EXPECT_EQ(a.start_node().error(), Reason::kWrongDevice); });

@@ -17,7 +17,7 @@ struct SimOptions {
   unsigned steps = 300;                // minimum number of client operations
   std::size_t max_states = 2'000'000;  // see History::check()
   bool crashes = true;
-  bool etcd_faults = true;    // lost requests, lost and late replies
+  bool etcd_faults = true;    // lost and late messages, also between nodes
   bool lying_agents = false;  // fence agents report success without fencing
   bool kernel_caches = true;  // clients answer from the kernel's cache if they can
 };

@@ -53,7 +53,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
       disk_(runtime, device_bytes(options.seed), {.volatile_cache = random_.below(4) != 0}) {
   const unsigned nodes = options_.nodes > 0 ? options_.nodes : 1 + static_cast<unsigned>(below(3));
   for (unsigned n = 0; n < nodes; n++) {
-    auto slot = std::make_unique<Slot>(etcd_, disk_, "node" + std::to_string(n));
+    auto slot = std::make_unique<Slot>(etcd_, disk_, network_, "node" + std::to_string(n));
     slot->number = n;
     slot->on_fenced = [this, &slot = *slot] {
       changed_.notify_all();
@@ -85,6 +85,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
   super_.created = runtime_.wall_now();
   if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
+  if (options_.seed % 6 != 5) super_.incompatible_features |= meta::kFeaturePeerChannel;
   fence_agents_ = below(2) == 0;
   if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)
     reserved_disk_.emplace(options_.seed % 5 == 0 ? SimTarget::kScsi : SimTarget::kNvme);
@@ -508,7 +509,21 @@ void World::trouble_device(Slot& slot) {
   slot.fail_device({});
 }
 
+void World::partition_peers() {
+  network_.heal();
+  if (!options_.etcd_faults || below(4) != 0) return;
+  const std::string& from = slots_[below(slots_.size())]->name();
+  const bool both_ways = below(2) == 0;
+  for (const auto& slot : slots_) {
+    if (slot->name() == from || below(3) == 0) continue;
+    count("partition between nodes");
+    network_.set_blocked(from, slot->name(), true);
+    network_.set_blocked(slot->name(), from, both_ways);
+  }
+}
+
 void World::disturb() {
+  partition_peers();
   auto up = running();
   if (below(4) == 0 &&
       !tiny(options_.seed)) {  // any number of blocks: the last arena is partial from then on
@@ -595,6 +610,7 @@ void World::check_image(const char* when) {
 void World::check_operation(const Record& record) {
   std::uint64_t message_faults = 0;
   for (const auto& [fault, times] : etcd_.faults()) message_faults += times;
+  for (const auto& [fault, times] : network_.faults()) message_faults += times;
   progress_.count_message_faults(message_faults, rt::now());
   if (!record.outcome) {
     progress_.called(record.op, rt::now());
@@ -702,6 +718,8 @@ void World::run(SimReport& report) {
   report_ = &report;
   format();
   check_image("after mkfs");
+  if (options_.etcd_faults)
+    for (auto& slot : slots_) slot->set_peer_faults(SimNetworkFaults::random());
   for (auto& slot : slots_)
     if (!boot(*slot)) return;
   while (steps_ < options_.steps && report.right) {
@@ -761,6 +779,7 @@ void World::finish(SimReport& report) {
   for (auto& slot : slots_) bury(*slot);
   report.operations = history_.records().size();
   for (const auto& [fault, times] : etcd_.faults()) report.faults[fault] += times;
+  for (const auto& [fault, times] : network_.faults()) report.faults[fault] += times;
   for (const Record& r : history_.records())
     if (r.outcome && r.outcome->error == Reason::kMetadataFull &&
         !report.faults.contains("NOSPACE alarm"))

@@ -6,9 +6,9 @@
 // an etcd leader, of its quorum, of its space or of all leases, a compaction, a partition of a node
 // from etcd, in one direction or both, after which it goes on or has been fenced); then, with the
 // others drained, a survivor or the restarted node reads the whole tree. The clocks of the nodes go
-// at different speeds. What was asked and answered is judged afterwards against ModelFs (History),
-// the contents of etcd at many moments by check/, and ERROR lines, ENOSPC and the duration of
-// operations by sim/checks.
+// at different speeds, and the links between them fail independently of all that. What was asked
+// and answered is judged afterwards against ModelFs (History), the contents of etcd at many moments
+// by check/, and ERROR lines, ENOSPC and the duration of operations by sim/checks.
 #pragma once
 
 #include <cstdint>
@@ -78,6 +78,7 @@ class World {
   void disturb();
   void cut_off(Slot& slot);  // from etcd, for longer than a TTL at times
   void trouble_etcd();       // for all nodes alike: nobody is fenced for it
+  void partition_peers();    // from each other; it lasts until the next call
   void trouble_device(Slot& slot);
   void epoch_raised(const meta::WatchEvent& event);
   void kill_somewhere(const std::vector<Slot*>& victims);
@@ -102,6 +103,7 @@ class World {
   meta::Keys keys_;
   SimKvServer etcd_;
   SimDisk disk_;
+  SimNetwork network_;
   meta::Super super_;
   History history_;
   ProgressCheck progress_;

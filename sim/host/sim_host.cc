@@ -106,8 +106,8 @@ struct SimHost::Journal {
   std::unique_ptr<MemoryFile> reopened;  // by the successor
 };
 
-SimHost::SimHost(SimKvServer& etcd, SimDisk& disk, std::string name)
-    : etcd_(etcd), disk_(&disk), name_(std::move(name)) {}
+SimHost::SimHost(SimKvServer& etcd, SimDisk& disk, SimNetwork& network, std::string name)
+    : etcd_(etcd), disk_(&disk), network_(network), name_(std::move(name)) {}
 
 SimHost::~SimHost() {
   on_exit = {};
@@ -146,6 +146,7 @@ Result<void> SimHost::start_node() {
                  .device_ino = 1,
                  .device_lock_taken = true};
   config.membership.features = meta::kKnownFeatures;
+  config.peer_transport = [this] { return network_.make_transport(name_); };
   config.memory = journal_ ? journal_->file.get() : nullptr;
   config.predecessor = process_->predecessor;
   config.ended = process_->fenced_epoch;
@@ -188,6 +189,7 @@ void SimHost::end_process() {
 }
 
 void SimHost::crash() {
+  if (running()) network_.power_off(name_);
   end_process();
   journal_.reset();
   inherited_.reset();

@@ -2,8 +2,9 @@
 // nodes with it, so a further connection of a node is added here.
 //
 // A host runs one serving process at a time: a group of fibers, a connection to etcd, a path to the
-// disk, and a daemon::Node. The kernel's cache and the memory file outlive a process, but not a
-// crash of the host. Requests to the disk outlive both. The harness decides when a process starts.
+// disk, a port for its peers, and a daemon::Node. The kernel's cache and the memory file outlive a
+// process, but not a crash of the host. Requests to the disk outlive both. The harness decides when
+// a process starts.
 //
 // A start consists of begin_process(), start_node() and publish().
 // Call the methods that end or pause a process from outside its fibers.
@@ -17,6 +18,7 @@
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
+#include "sim/fakes/sim_network.h"
 
 namespace etcfs {
 class MemoryFile;
@@ -47,7 +49,7 @@ struct DeviceErrors {  // how many of the next requests fail
 
 class SimHost {
  public:
-  SimHost(SimKvServer& etcd, SimDisk& disk, std::string name);
+  SimHost(SimKvServer& etcd, SimDisk& disk, SimNetwork& network, std::string name);
   ~SimHost();
   SimHost(const SimHost&) = delete;
   SimHost& operator=(const SimHost&) = delete;
@@ -75,7 +77,10 @@ class SimHost {
   void pause(Nanos duration);
   void set_message_faults(const SimKvOptions& faults);  // of this process
   void set_partition(Partition partition);
-  void partition(Nanos duration);         // blocks; in both directions
+  void partition(Nanos duration);  // blocks; in both directions
+  // Of the frames that it sends to its peers, also from later processes. SimNetwork has the
+  // partitions between hosts.
+  void set_peer_faults(const SimNetworkFaults& faults) { network_.set_faults(name_, faults); }
   void fail_device(DeviceErrors errors);  // replaces those that are left
   void cut_off_device(Epoch last);        // what a fence agent does
 
@@ -117,6 +122,7 @@ class SimHost {
 
   SimKvServer& etcd_;
   SimDisk* disk_;
+  SimNetwork& network_;
   const std::string name_;
   std::vector<Path> paths_;  // of all processes
   std::unique_ptr<SimKernelCache> kernel_;

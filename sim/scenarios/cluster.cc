@@ -7,6 +7,7 @@
 #include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
+#include "sim/fakes/sim_network.h"
 #include "sim/host/mkfs.h"
 
 namespace etcfs::sim {
@@ -32,7 +33,8 @@ Cluster::Cluster(rt::Runtime& runtime, ClusterOptions options)
       errors_(runtime, options_.verbose),
       keys_(std::make_unique<meta::Keys>(kFsName)),
       etcd_(std::make_unique<SimKvServer>(runtime)),
-      disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)) {
+      disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)),
+      network_(std::make_unique<SimNetwork>()) {
   if (options_.verbose)
     etcd_->set_observer([this](const meta::WatchEvent& event) { log_lock_change(*keys_, event); });
 }

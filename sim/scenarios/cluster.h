@@ -20,6 +20,7 @@ namespace etcfs::sim {
 
 class SimDisk;
 class SimKvServer;
+class SimNetwork;
 
 struct ClusterOptions {
   std::uint64_t seed = 1;
@@ -64,6 +65,7 @@ class Cluster {
   const meta::Keys& keys() const { return *keys_; }
   SimKvServer& etcd() { return *etcd_; }
   SimDisk& disk() { return *disk_; }
+  SimNetwork& network() { return *network_; }
   SimDisk& add_disk();  // another one of the same size, empty
   ErrorLog& errors() { return errors_; }
 
@@ -76,6 +78,7 @@ class Cluster {
   std::unique_ptr<meta::Keys> keys_;
   std::unique_ptr<SimKvServer> etcd_;
   std::unique_ptr<SimDisk> disk_;
+  std::unique_ptr<SimNetwork> network_;
   std::vector<std::unique_ptr<SimDisk>> other_disks_;
   std::vector<std::unique_ptr<Mount>> mounts_;
   std::string failure_;

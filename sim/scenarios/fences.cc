@@ -4,7 +4,7 @@
 #include <deque>
 
 #include "daemon/node.h"
-#include "sim/fakes/sim_kv.h"
+#include "sim/host/sim_host.h"
 #include "sim/scenarios/private_tree.h"
 
 namespace etcfs::sim {
@@ -132,6 +132,7 @@ class Fences {
   ~Fences() { processes_.kill(); }
 
   void run(bool shared) {
+    for (Mount* node : nodes_) node->host().set_peer_faults(SimNetworkFaults::random());
     for (std::size_t i = 0; i < nodes_.size(); i++)
       cluster_.require(nodes_[i]->mkdir(std::to_string(i)), "mkdir");
     for (const char* service : {"0/x", "y"}) nodes_[0]->put(std::string(service) + ".journal", "");
@@ -195,6 +196,10 @@ class Fences {
   // With sharing, the next fault may also interrupt the rejoin.
   void cut_off(bool shared) {
     const std::size_t first = random_below(nodes_.size());
+    // Until the next fault, the victim may also be unable to send to one peer.
+    cluster_.network().heal();
+    cluster_.network().set_blocked(nodes_[first]->host().name(),
+                                   nodes_[random_below(nodes_.size())]->host().name(), true);
     std::vector<Mount*> victims{nodes_[first]};
     if (nodes_.size() > 2 && random_below(3) == 0) victims.push_back(nodes_[(first + 1) % 3]);
     const Nanos duration = 2s + Nanos(random_below(8'000'000'000));

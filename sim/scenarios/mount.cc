@@ -23,7 +23,7 @@ std::string_view last_name(std::string_view path) { return path.substr(path.rfin
 Mount::Mount(Cluster& cluster, std::string name)
     : cluster_(cluster),
       name_(std::move(name)),
-      host_(std::make_unique<SimHost>(cluster.etcd(), cluster.disk(), name_)) {
+      host_(std::make_unique<SimHost>(cluster.etcd(), cluster.disk(), cluster.network(), name_)) {
   if (cluster.options().rejoin)
     host_->on_fenced = [this] {
       if (!std::exchange(paused_, true)) spawn([this] { rejoin(); });

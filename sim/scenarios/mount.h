@@ -108,6 +108,7 @@ class Mount {
   int call(const std::string& what, const std::function<Result<void>()>& body);
   fs::Filesystem& fs();
   daemon::Node& node();
+  SimHost& host() { return *host_; }
   SimKv& kv();
   SimDevice& device();
   SimKernelCache& kernel();

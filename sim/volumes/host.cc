@@ -16,7 +16,7 @@ constexpr Nanos kLateWrite = 4s, kInPlaceGrace = 4'400ms;
 }  // namespace
 
 Host::Host(Cluster& cluster, std::string name, cluster::FenceAgent* agent)
-    : SimHost(cluster.etcd(), cluster.disk(), std::move(name)),
+    : SimHost(cluster.etcd(), cluster.disk(), cluster.network(), std::move(name)),
       cluster_(cluster),
       agent_(agent),
       supervisor_(rt::Runtime::current(), "supervisor") {

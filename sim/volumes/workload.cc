@@ -169,6 +169,7 @@ class Workload {
     rt::Group users(rt::Runtime::current(), "users");
     for (std::size_t n = 0; n < bed_.hosts(); n++) {
       if (lossy) bed_.host(n).lose_messages(static_cast<unsigned>(below(60)));
+      if (lossy) bed_.host(n).set_peer_faults(SimNetworkFaults::random());
       for (std::uint64_t count = 1 + below(3); count > 0; count--)
         users.spawn([this, n] { use(bed_.host(n)); });
     }

@@ -126,7 +126,7 @@ void Membership::Impl::lease_loop() {
     if (lease != 0) wake.notify_all();
     lease_lost = false;
     wake.wait_until(rt::now() + (renewed ? Nanos(kLeaseTtl) / 3 : Nanos(500ms)),
-                    [&] { return stopping || fenced || lease_lost; });
+                    [&] { return stopping || fenced || lease_lost || live_outdated; });
     if (stopping || fenced) return;
   }
 }
@@ -134,28 +134,34 @@ void Membership::Impl::lease_loop() {
 // Keeps the lease, or grants another and puts live/<me> on it.
 Result<void> Membership::Impl::renew_lease() {
   const Time limit = rt::now() + Nanos(kLeaseTtl) / 3;
+  const bool outdated = std::exchange(live_outdated, false);
   if (lease != 0) {
     const Result<void> kept = kv.lease_keepalive(lease, limit);
+    if (kept && outdated && lease != 0) put_live(limit);
     if (kept || kept.error() != Reason::kNotFound) return kept;
     ETCFS_LOG_WARN("etcd lease expired; requesting a new one", field("node", node));
     lease = 0;
   }
-  ETCFS_TRY(const std::int64_t granted, kv.lease_grant(kLeaseTtl, limit));
+  ETCFS_TRY(lease, kv.lease_grant(kLeaseTtl, limit));
+  put_live(limit);
+  return {};
+}
+
+// One attempt. The peer channel calls advertise() again if the record does not appear.
+void Membership::Impl::put_live(Time limit) {
   meta::Live live;
   live.epoch = epoch;
   live.host = options.host;
-  live.address = options.address;
+  live.address = address;
+  live.peer_key = peer_key;
   live.version = options.version;
   live.mountpoint = options.mountpoint;
   live.fence_agent = options.fence_agent;
   live.started = rt::Runtime::current().wall_now();
   meta::Txn txn;
   txn.compares.push_back(guard->compare());
-  txn.success.emplace_back(meta::PutOp{keys.live(node), meta::encode(live), granted});
-  lease = granted;
-  const meta::TxnOutcome outcome = kv.txn(txn, limit);  // for people and tools only
-  if (!outcome.done()) ETCFS_LOG_DEBUG("live key not put", field("node", node));
-  return {};
+  txn.success.emplace_back(meta::PutOp{keys.live(node), meta::encode(live), lease});
+  if (!kv.txn(txn, limit).done()) ETCFS_LOG_DEBUG("live key not put", field("node", node));
 }
 
 // Beats go on until the leave has committed, so that a slow one is not taken for a death.
@@ -210,6 +216,13 @@ Result<void> Membership::leave() { return impl_->leave(); }
 void Membership::stop() { impl_->stop(); }
 Epoch Membership::epoch() const { return impl_->epoch; }
 std::int64_t Membership::lease() const { return impl_->lease; }
+
+void Membership::advertise(std::string address, std::string peer_key) {
+  impl_->address = std::move(address);
+  impl_->peer_key = std::move(peer_key);
+  impl_->live_outdated = true;
+  impl_->wake.notify_all();
+}
 
 void Membership::lease_gone(std::int64_t lease) {
   if (lease == 0 || lease != impl_->lease) return;

@@ -36,11 +36,12 @@ struct MembershipOptions {
   // Asked before another node is fenced; may block. An outage of the device that all share keeps
   // the others from giving beats: they are not to be blamed for it.
   std::function<bool()> device_answers = [] { return true; };
-  std::string version, address, host, mountpoint;
+  std::string version, host, mountpoint;
   // What this node fences others with, as live/<node> says; empty: nothing, and it leaves no
   // intents.
   std::string fence_agent;
   std::uint64_t features = 0;  // announced in each heartbeat; see meta/schema/features.h
+  bool peer_channel = false;   // the filesystem has it, so join() lets old requests expire
 };
 
 class Membership {
@@ -72,6 +73,9 @@ class Membership {
   // commit stream has stopped. Blocks.
   Result<void> leave();
   void stop();  // ends the fibers without leaving
+
+  // Adds the peer channel to live/<node>. After start(), it also puts that record once more.
+  void advertise(std::string address, std::string peer_key);
 
   Epoch epoch() const;
   std::int64_t lease() const;           // for want/ and live/ keys; 0 until start()

@@ -28,6 +28,7 @@ struct Membership::Impl {
     std::optional<meta::Beat> beat;
     Revision epoch_revision, beat_revision;
     bool fence_intent = false;
+    bool others = false;  // another node has a beat
     Time asked{}, answered{};
   };
 
@@ -45,6 +46,7 @@ struct Membership::Impl {
   Result<Joined> resume(Epoch mine, Time limit);
   Result<Standing> look(Time limit);
   bool provably_gone(const meta::Beat& beat) const;
+  bool requests_expired(const Standing& standing, Nanos silence) const;
   bool has_rebooted(const meta::Beat& beat) const;
   enum class Taken { kYes, kNo, kUnsure };
   Taken take(const Standing& standing, Joined& joined, Reason& why);
@@ -57,6 +59,7 @@ struct Membership::Impl {
   void beat_once();
   void lease_loop();
   Result<void> renew_lease();  // blocks
+  void put_live(Time limit);   // blocks
   bool pause(Nanos duration);  // blocks; false: stopping or fenced
   void note_beat(Time begin, Time end);
   void fence_self();  // another node has raised our epoch
@@ -95,6 +98,8 @@ struct Membership::Impl {
   Epoch epoch, proven_from;  // see Beat
   std::int64_t lease = 0;
   bool lease_lost = false;
+  std::string address, peer_key;  // see advertise()
+  bool live_outdated = false;
   // Own proven beats: start of the last one, and since when none was more than TTL/2 after another.
   Time last_beat{}, steady_since{};
   Time withhold_until{};  // no heartbeats before then

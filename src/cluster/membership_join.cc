@@ -15,6 +15,7 @@
 
 #include "base/log.h"
 #include "cluster/membership_impl.h"
+#include "peer/timing.h"
 
 namespace etcfs::cluster {
 
@@ -63,7 +64,9 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     // ends the chance to have that one cut off.
     const Nanos ttl = std::max<Nanos>(options.ttl, s.beat ? s.beat->ttl : 0ms);
     const Nanos silence = options.fence_agent.empty() ? ttl : 2 * ttl;
-    const bool free = !held || gone || s.asked - silent_since >= silence;
+    // A mount that has had an epoch has waited for the end of its lease.
+    const bool settled = gone && (after.v != 0 || requests_expired(s, s.asked - silent_since));
+    const bool free = !held || settled || s.asked - silent_since >= silence;
     if (free && !s.fence_intent) {
       Joined joined;
       if (take(s, joined, why) == Taken::kYes) {
@@ -100,17 +103,21 @@ Result<Membership::Impl::Standing> Membership::Impl::look(Time limit) {
   txn.failure.emplace_back(meta::RangeOp{keys.epoch(node), {}});
   txn.failure.emplace_back(meta::RangeOp{keys.beat(node), {}});
   txn.failure.emplace_back(meta::RangeOp{keys.fence(node), {}});
+  const std::string all_beats = keys.all("beat");
+  txn.failure.emplace_back(
+      meta::RangeOp{.key = all_beats, .end = meta::prefix_end(all_beats), .count_only = true});
   Standing s;
   s.asked = rt::now();
   // So that one lost request does not make the silence begin anew.
   meta::TxnOutcome outcome = kv.txn(txn, std::min(limit, s.asked + options.ttl / 3));
   s.answered = rt::now();
   if (!outcome.done()) return outcome.reason;
-  if (outcome.reply.succeeded || outcome.reply.ops.size() != 3) return Reason::kCorrupt;
+  if (outcome.reply.succeeded || outcome.reply.ops.size() != 4) return Reason::kCorrupt;
   const auto* epochs = std::get_if<meta::RangeReply>(&outcome.reply.ops[0].v);
   const auto* beats = std::get_if<meta::RangeReply>(&outcome.reply.ops[1].v);
   const auto* fences = std::get_if<meta::RangeReply>(&outcome.reply.ops[2].v);
-  if (!epochs || !beats || !fences) return Reason::kCorrupt;
+  const auto* all = std::get_if<meta::RangeReply>(&outcome.reply.ops[3].v);
+  if (!epochs || !beats || !fences || !all) return Reason::kCorrupt;
   if (!epochs->kvs.empty()) {
     ETCFS_TRY(s.epoch, meta::decode_epoch(epochs->kvs[0].value));
     s.epoch_revision = epochs->kvs[0].mod_revision;
@@ -120,6 +127,7 @@ Result<Membership::Impl::Standing> Membership::Impl::look(Time limit) {
     s.beat_revision = beats->kvs[0].mod_revision;
   }
   s.fence_intent = !fences->kvs.empty();
+  s.others = all->count > (s.beat ? 1 : 0);
   return s;
 }
 
@@ -130,6 +138,12 @@ bool Membership::Impl::provably_gone(const meta::Beat& beat) const {
   if (has_rebooted(beat)) return true;
   return host.device_lock_taken && beat.device_dev == host.device_dev &&
          beat.device_ino == host.device_ino;
+}
+
+// A dead process's requests to other nodes may still be in flight, and rely on its epoch (I7).
+bool Membership::Impl::requests_expired(const Standing& standing, Nanos silence) const {
+  return !options.peer_channel || !standing.others ||
+         silence >= peer::request_lifetime(standing.beat->ttl);
 }
 
 bool Membership::Impl::has_rebooted(const meta::Beat& beat) const {

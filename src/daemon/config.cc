@@ -37,7 +37,7 @@ void add_options(CLI::App& app, input::Settings& settings) {
     std::string names = (spec.name == "mountpoint" ? "" : "--") + spec.name;
     if (spec.name == "foreground") names += ",-f";
     if (spec.name == "discard") names += ",!--nodiscard";
-    if (spec.name == "scrub" || spec.name == "rejoin")
+    if (spec.name == "scrub" || spec.name == "rejoin" || spec.name == "peer-channel")
       names += fmt::format(",!--no{0},!--no-{0}", spec.name);
     if (spec.is_switch()) {
       app.add_flag(names)->description(spec.help)->each(

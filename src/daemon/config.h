@@ -18,6 +18,7 @@
 #include "cluster/scrub/options.h"
 #include "fuse/holders/lost_locks.h"
 #include "fuse/session.h"
+#include "peer/tls/tls_transport.h"
 
 namespace etcfs::daemon {
 
@@ -62,6 +63,9 @@ struct Config {
   std::size_t cached_inodes = 400'000;
   std::uint64_t mover_rate = 16 * kMiB;  // bytes a second
   std::string metrics;                   // where they are served; empty: nowhere
+  bool peer_channel = true;
+  std::string peer_address;  // empty: the one from which etcd is reached
+  input::PortRange peer_ports = peer::kDefaultPorts;
   bool power_saving = false;
   bool local_locks = false;  // the kernel keeps advisory locks, so other nodes do not see them
   fuse::LostLocks lost_locks = fuse::LostLocks::kKill;

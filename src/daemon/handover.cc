@@ -102,8 +102,9 @@ Result<void> Handover::open(const Supervised& supervised) {
         "LimitFSIZE=)");
   if (!memory_) return system_failure("cannot create the shared-memory journal");
   mount_features_ = meta::kKnownFeatures;
-  // The metadata quota needs nothing from the kernel, so a reload is enough for it.
-  if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | meta::kFeatureMetadataQuota;
+  // These need nothing from the kernel, so a reload is enough for them.
+  constexpr std::uint64_t kByReload = meta::kFeatureMetadataQuota | meta::kFeaturePeerChannel;
+  if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | kByReload;
   memory_->set(Word::kMountFeatures, mount_features_);
   if (memory_->buffers().data()) block::Buffer::use_region(memory_->buffers());  // not if simulated
   losses_ = std::make_unique<fs::LossLedger>(*memory_, old_.get());

@@ -18,6 +18,8 @@
 #include "fs/rejoin/ended_epoch.h"
 #include "fs/store/family_contents.h"
 #include "meta/guard.h"
+#include "meta/schema/features.h"
+#include "peer/node_channel.h"
 #include "rt/periodic.h"
 
 namespace etcfs::daemon {
@@ -58,6 +60,7 @@ struct Node::Impl {
   meta::Super super;
   std::unique_ptr<cluster::Membership> membership;
   std::unique_ptr<meta::Guard> guard;
+  std::unique_ptr<peer::NodeChannel> channel;
   std::unique_ptr<meta::StepLog> step_log;
   std::unique_ptr<meta::CommitStream> stream;
   std::unique_ptr<cluster::LockService> locks;
@@ -81,6 +84,7 @@ struct Node::Impl {
   void on_fenced() {
     if (fenced) return;
     fenced = true;
+    if (channel) channel->close();
     ETCFS_LOG_WARN("this node was fenced: etcd rejects further commits of this epoch",
                    log::field("node", config.name), log::field("epoch", guard->epoch().v));
     if (fenced_fn) fenced_fn();
@@ -183,6 +187,29 @@ struct Node::Impl {
     return {};
   }
 
+  bool has_peer_channel() const {
+    const std::uint64_t features = space ? space->features() : super.incompatible_features;
+    return (features & meta::kFeaturePeerChannel) != 0;
+  }
+
+  // Before the membership starts, so that the first live/ record has the address.
+  void start_channel() {
+    channel = std::make_unique<peer::NodeChannel>(
+        peer::NodeChannel::Deps{
+            .kv = kv,
+            .keys = keys,
+            .self = {config.name, guard->epoch()},
+            .ttl = config.membership.ttl,
+            .resumed = generation != 0,
+            .has_feature = [this] { return has_peer_channel(); },
+            .lease_deadline = [this] { return membership->deadline(); },
+            .is_current = [this](auto& id) { return membership->is_current(id.node, id.epoch); },
+            .publish = [this](auto& own) { membership->advertise(own.address, own.key); }},
+        config.peer_transport ? config.peer_transport() : nullptr);
+    membership->on_epoch_raised([this](const NodeName&, Epoch) { channel->epoch_raised(); });
+    channel->start();
+  }
+
   // Joins and starts the commit stream.
   Result<cluster::Membership::Joined> start_membership() {
     // Before the join: from then on the first beat must not be late.
@@ -200,6 +227,7 @@ struct Node::Impl {
     config.membership.healthy = [this, healthy = config.membership.healthy] {
       return healthy() && !device.stalled();
     };
+    config.membership.peer_channel = has_peer_channel();
     membership = std::make_unique<cluster::Membership>(kv, keys, config.name, config.host,
                                                        config.membership);
     const std::string uuid = super.uuid;
@@ -213,6 +241,7 @@ struct Node::Impl {
     stream = std::make_unique<meta::CommitStream>(kv, keys, *guard, limits);
     stream->on_fenced([this] { on_fenced(); });
     ETCFS_CHECK(start_stream(joined.seq));
+    start_channel();
     membership->start();
     // The join may have waited while somebody made another filesystem of the name, or on the
     // device.
@@ -267,6 +296,7 @@ struct Node::Impl {
                                                                .guard = *guard,
                                                                .stream = *stream,
                                                                .membership = *membership,
+                                                               .channel = *channel,
                                                                .locks = *locks,
                                                                .grants = grant_loader,
                                                                .space = *space,
@@ -357,6 +387,7 @@ struct Node::Impl {
     if (locks && !fenced) locks->release_all();
     if (space && !fenced) space->give_back();
     if (locks) locks->stop();
+    if (channel) channel->stop();
     if (stamper) stamper->stop(/*clean=*/!fenced);
     if (stream) {
       stream->stop();
@@ -368,6 +399,7 @@ struct Node::Impl {
     device.stop();
     if (membership) {
       if (started && !fenced) {
+        if (const Time end = channel->requests_expire(); rt::now() < end) rt::sleep_until(end);
         if (auto r = membership->leave(); !r)
           ETCFS_LOG_WARN("could not leave the cluster cleanly; other nodes wait for one TTL",
                          log::field("reason", reason_name(r.error())));
@@ -385,6 +417,7 @@ Node::Node(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeCon
 
 // Bottom-up, whatever of it stands.
 Node::~Node() {
+  if (impl_->channel) impl_->channel->stop();  // its handlers use the filesystem
   impl_->scrubber.reset();
   impl_->gauge_refresh.reset();
   impl_->fs.reset();
@@ -397,6 +430,7 @@ Node::~Node() {
   impl_->space.reset();
   impl_->locks.reset();
   impl_->stream.reset();
+  impl_->channel.reset();
   impl_->membership.reset();
 }
 
@@ -424,6 +458,7 @@ void Node::publish_metrics() {
   if (!n.fs) return;  // the last to be there
   n.fs->publish_metrics();
   n.care->publish_metrics();
+  n.channel->publish_metrics();
   metrics::set(metrics::Gauge::kUncommittedSteps,
                n.stream->last_appended().v - n.stream->last_committed().v);
   metrics::set(metrics::Counter::kEtcdMutations, n.stream->counters().mutations);
@@ -432,6 +467,7 @@ void Node::publish_metrics() {
 fs::Filesystem& Node::fs() { return *impl_->fs; }
 const meta::Super& Node::super() const { return impl_->super; }
 cluster::Membership& Node::membership() { return *impl_->membership; }
+peer::Channel& Node::channel() { return *impl_->channel; }
 meta::CommitStream& Node::stream() { return *impl_->stream; }
 cluster::LockService& Node::locks() { return *impl_->locks; }
 block::Space& Node::space() { return *impl_->space; }

@@ -20,6 +20,8 @@
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
 #include "meta/step_log.h"
+#include "peer/channel.h"
+#include "peer/transport.h"
 
 namespace etcfs::daemon {
 
@@ -50,6 +52,7 @@ struct NodeConfig {
   cluster::EtcdCareOptions etcd;
   cluster::FenceAgent* fence_agent = nullptr;  // outlives the node; null: none
   cluster::FenceOptions fencing;
+  std::function<std::unique_ptr<peer::Transport>()> peer_transport;  // empty: no peer channel
   fs::FsOptions fs;
   std::optional<cluster::scrub::Options> scrub;  // none: this node never scrubs
   Nanos start_timeout = std::chrono::seconds(30);
@@ -88,6 +91,7 @@ class Node {
   fs::Filesystem& fs();
   const meta::Super& super() const;
   cluster::Membership& membership();
+  peer::Channel& channel();
   meta::CommitStream& stream();
   cluster::LockService& locks();
   block::Space& space();

@@ -30,6 +30,7 @@
 #include "meta/schema/control.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
+#include "peer/channel.h"
 #include "volume/control_ioctl.h"
 
 namespace etcfs::cluster {
@@ -54,6 +55,7 @@ class Filesystem {
     const meta::Guard& guard;
     meta::CommitStream& stream;
     cluster::Membership& membership;
+    peer::Channel& channel;
     cluster::LockService& locks;
     FamilyContentsLoader& grants;  // the one that `locks` uses
     block::Space& space;

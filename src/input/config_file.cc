@@ -54,7 +54,10 @@ constexpr auto kKeys = std::to_array<std::string_view>({"etcd",
                                                         "localflocks",
                                                         "lost-locks",
                                                         "on-loss",
-                                                        "rejoin"});
+                                                        "rejoin",
+                                                        "peer-channel",
+                                                        "peer-address",
+                                                        "peer-ports"});
 constexpr std::size_t kMaxWarnings = 10, kMaxValueBytes = 4096;
 
 bool is_key(std::string_view key) {
@@ -66,7 +69,7 @@ void resolve_alias(ConfigEntry& entry) {
   if (entry.key.starts_with("--")) entry.key.erase(0, 2);
   if (entry.key == "o" || entry.key == "-o") entry.key = "options";
   if (entry.key == "f" || entry.key == "-f") entry.key = "foreground";
-  if (entry.key != "nodiscard" && entry.key != "noscrub" && entry.key != "norejoin") return;
+  if (!is_negated_switch(entry.key)) return;
   entry.key.erase(0, 2);
   for (std::string& value : entry.values)
     if (const auto on = parse_switch(value)) value = *on ? "false" : "true";

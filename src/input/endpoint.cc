@@ -1,5 +1,7 @@
 #include "input/endpoint.h"
 
+#include <arpa/inet.h>
+
 #include <algorithm>
 #include <cctype>
 #include <charconv>
@@ -45,11 +47,15 @@ std::optional<Parts> split_address(std::string_view text, std::string_view defau
   return parts;
 }
 
-Result<Endpoint> with_valid_port(const Parts& parts, std::string_view text) {
+std::uint16_t port_number(std::string_view text) {  // 0 if it is none
   std::uint16_t port = 0;
-  const auto read = std::from_chars(parts.port.data(), parts.port.data() + parts.port.size(), port);
-  if (read.ec != std::errc() || port == 0)
-    return invalid("the port of " + in_quotes(text) + " is not between 1 and 65535");
+  if (is_number(text)) std::from_chars(text.data(), text.data() + text.size(), port);
+  return port;
+}
+
+Result<Endpoint> with_valid_port(const Parts& parts, std::string_view text) {
+  const std::uint16_t port = port_number(parts.port);
+  if (port == 0) return invalid("the port of " + in_quotes(text) + " is not between 1 and 65535");
   return Endpoint{std::string(parts.host), port, parts.tls};
 }
 
@@ -92,6 +98,37 @@ Result<Endpoint> parse_listen_address(std::string_view text) {
   if (!parts || parts->tls)
     return invalid(in_quotes(text) + " is not PORT, :PORT, HOST:PORT or [ADDRESS]:PORT");
   return with_valid_port(*parts, text);
+}
+
+std::string PortRange::text() const {
+  return std::to_string(first) + (first == last ? "" : '-' + std::to_string(last));
+}
+
+std::optional<PortRange> parse_port_range(std::string_view text) {
+  const std::size_t dash = text.find('-');
+  const PortRange range{
+      port_number(trimmed(text.substr(0, dash))),
+      port_number(trimmed(dash == std::string_view::npos ? text : text.substr(dash + 1)))};
+  if (range.first == 0 || range.first > range.last) return std::nullopt;
+  return range;
+}
+
+std::optional<std::string> parse_ip_address(std::string_view text) {
+  text = trimmed(text);
+  if (text.starts_with('[') && text.ends_with(']')) text = text.substr(1, text.size() - 2);
+  const int family = text.find(':') == std::string_view::npos ? AF_INET : AF_INET6;
+  in6_addr bytes{};
+  if (!is_host(text, ".:") || ::inet_pton(family, std::string(text).c_str(), &bytes) != 1 ||
+      IN6_IS_ADDR_UNSPECIFIED(&bytes) ||
+      (family == AF_INET6 && (IN6_IS_ADDR_LINKLOCAL(&bytes) || IN6_IS_ADDR_V4MAPPED(&bytes))))
+    return std::nullopt;
+  char canonical[INET6_ADDRSTRLEN] = {};
+  ::inet_ntop(family, &bytes, canonical, sizeof canonical);
+  return canonical;
+}
+
+bool is_loopback(std::string_view canonical_address) {
+  return canonical_address.starts_with("127.") || canonical_address == "::1";
 }
 
 }  // namespace etcfs::input

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -26,5 +27,19 @@ Result<std::vector<std::string>> parse_endpoints(std::string_view list);
 
 // PORT (on loopback), :PORT (on all IPv4 addresses) or HOST:PORT.
 Result<Endpoint> parse_listen_address(std::string_view text);
+
+struct PortRange {
+  std::uint16_t first = 0, last = 0;
+
+  std::string text() const;
+};
+
+// PORT or FIRST-LAST.
+std::optional<PortRange> parse_port_range(std::string_view text);
+
+// An IPv4 or IPv6 address that another host could connect to, so neither a wildcard nor a
+// link-local one. It may have brackets. The result is canonical, and has none.
+std::optional<std::string> parse_ip_address(std::string_view text);
+bool is_loopback(std::string_view canonical_address);
 
 }  // namespace etcfs::input

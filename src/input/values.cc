@@ -125,6 +125,10 @@ std::optional<bool> parse_switch(std::string_view text) {
   return number > 0;
 }
 
+bool is_negated_switch(std::string_view name) {
+  return name == "nodiscard" || name == "noscrub" || name == "norejoin" || name == "nopeer-channel";
+}
+
 // Returns the first item and moves `rest` behind it. libmount would drop everything after an
 // unmatched quote, and would pair a quote inside a file name with a later one. Such an item ends at
 // the next comma instead.

@@ -26,8 +26,8 @@ enum class Service : std::uint8_t { kAdvisoryLocks = 1, kForwarding = 2 };
 
 struct Request {
   PeerId sender;  // authenticated
-  // Until this time on the receiver's clock, no node can have fenced the sender. A handler applies
-  // the request only before it, and does not block between the test and the change (I7).
+  // Until this time on the receiver's clock, the sender's epoch cannot have ended. A handler
+  // applies the request only before it, and does not block between the test and the change (I7).
   Time valid_until;
   std::string payload;
 };
@@ -55,13 +55,14 @@ class Channel {
   // Whether the peer is connected and has answered recently. If not, this starts connecting.
   virtual bool reachable(const PeerId& peer) = 0;
   // One attempt. Blocks until the reply, the deadline, or the loss of the connection. Requests run
-  // concurrently and in no particular order, and handlers must tolerate a repeated request.
+  // concurrently and in no particular order. A call runs its handler at most once, but after
+  // kUnknown it may run late, even after the caller's retry.
   virtual Reply call(const PeerId& peer, Service service, std::string payload, Time deadline) = 0;
   // A request for a service without a handler ends with kNotSent. An empty handler removes the
   // service, and blocks until its running handlers have returned.
   virtual void serve(Service service, Handler handler) = 0;
-  // `lost` runs when a connection ends or its peer stops answering. It must not block, and is
-  // called only while the service has a handler.
+  // `lost` runs when a connection ends or its peer stops answering while it is in use. It must not
+  // block, and is called only while the service has a handler.
   virtual void on_lost(Service service, std::function<void(const PeerId&)> lost) = 0;
 };
 

@@ -12,6 +12,7 @@
 
 #include "base/resources.h"
 #include "rt/fiber_local.h"
+#include "rt/poll_writable.h"
 #include "rt/post_fd.h"
 #include "rt/runtime_impl.h"
 
@@ -39,6 +40,13 @@ timespec read_clock(clockid_t clock) {
   timespec ts{};
   ETCFS_ASSERT(::clock_gettime(clock, &ts) == 0);
   return ts;
+}
+
+epoll_event poll_event(int fd, std::uint32_t generation, std::uint32_t events) {
+  epoll_event event{};
+  event.events = events;
+  event.data.u64 = static_cast<std::uint64_t>(generation) << 32 | static_cast<std::uint32_t>(fd);
+  return event;
 }
 
 // epoll_pwait2() needs Linux 5.11, and some seccomp profiles forbid it. epoll_wait() counts in
@@ -374,12 +382,16 @@ int post_fd(Runtime& runtime) { return runtime.impl().event_fd; }
 void Runtime::add_poll(int fd, std::function<void()> ready) {
   ETCFS_ASSERT(!impl_->options.simulated);
   auto poll = std::make_shared<Impl::Poll>(Impl::Poll{impl_->next_generation++, std::move(ready)});
-  epoll_event event{};
-  event.events = EPOLLIN;
-  event.data.u64 =
-      static_cast<std::uint64_t>(poll->generation) << 32 | static_cast<std::uint32_t>(fd);
+  epoll_event event = poll_event(fd, poll->generation, EPOLLIN);
   ETCFS_ASSERT(::epoll_ctl(impl_->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0);
   ETCFS_ASSERT(impl_->polls.emplace(fd, std::move(poll)).second);
+}
+
+void poll_writable(Runtime& runtime, int fd, bool wanted) {
+  Runtime::Impl& impl = runtime.impl();
+  epoll_event event = poll_event(fd, impl.polls.at(fd)->generation,
+                                 EPOLLIN | (wanted ? std::uint32_t{EPOLLOUT} : 0U));
+  ETCFS_ASSERT(::epoll_ctl(impl.epoll_fd, EPOLL_CTL_MOD, fd, &event) == 0);
 }
 
 void Runtime::remove_poll(int fd) {

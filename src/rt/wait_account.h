@@ -18,9 +18,10 @@ enum class WaitCause {
   kWriteback,
   kSpace,
   kKernel,
-  kRejoin
+  kRejoin,
+  kPeer
 };
-inline constexpr std::size_t kWaitCauses = static_cast<std::size_t>(WaitCause::kRejoin) + 1;
+inline constexpr std::size_t kWaitCauses = static_cast<std::size_t>(WaitCause::kPeer) + 1;
 
 // Covers the fiber that creates it, until it is destroyed.
 class WaitAccount {

@@ -20,3 +20,8 @@ etcfs_tests(etcd_kv_test 240)
 add_executable(device_contract device_contract.cc device_bed.cc device_threads_test.cc sim_device_test.cc)
 target_link_libraries(device_contract PRIVATE etcfs_simfakes)
 etcfs_tests(device_contract 240)
+
+# The channel between nodes, on the simulated network and on TLS over loopback.
+add_executable(channel_contract channel_contract.cc)
+target_link_libraries(channel_contract PRIVATE etcfs_simfakes GTest::gtest_main)
+etcfs_tests(channel_contract 120)

@@ -228,7 +228,8 @@ class Upgrade(testbed.Case):
         run([*etcdctl, "put", f"{prefix}epoch/old", "\x08\x02"])
 
         self.assertEqual([], self.bed.status()["features"])
-        features = ["acl", "inode-flags", "stamps", "volumes", "extent-ranges", "full-chunks", "metadata-quota"]
+        features = ["acl", "inode-flags", "stamps", "volumes", "extent-ranges", "full-chunks", "metadata-quota",
+                    "peer-channel"]
         for changed in (True, False):
             self.assertEqual({"fs": "test", "changed": changed, "features": features},
                              json.loads(self.bed.ctl("upgrade", "--json").stdout))

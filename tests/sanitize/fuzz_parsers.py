@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import pathlib
+import struct
 import subprocess
 import sys
 import tarfile
@@ -31,6 +32,13 @@ def archives(directory):
     return [subprocess.check_output(["tar", "-cSb1", "-C", tree, *variant, "."]) for variant in variants]
 
 
+def frames():
+    """A hello, a ping, a request and a reply, arriving byte by byte and at once."""
+    stream = b"".join(struct.pack("<IBB2x4Q", len(payload), kind, 1, 7, 10**12, 10**11, 10**9) + payload
+                      for kind, payload in ((1, b""), (3, b""), (5, b"request"), (6, b"reply")))
+    return [b"\x00" + stream, b"\xff" + stream]
+
+
 def samples(directory):
     with tarfile.open(STORED) as stored:
         files = {m.name: stored.extractfile(m).read() for m in stored if m.name != "disk.img"}
@@ -42,7 +50,8 @@ def samples(directory):
             "config": [CONFIG, LEGACY_CONFIG],
             "records": [part for pair in records.values() for part in pair],
             "archive": [*archives(directory), files["monday.tar"][:16384], files["tuesday.inc"]],
-            "backup": [files["backup.etcfs"]]}
+            "backup": [files["backup.etcfs"]],
+            "frames": frames()}
 
 
 def main():

@@ -18,6 +18,7 @@
 #include "meta/schema/control.h"
 #include "meta/schema/records.h"
 #include "meta/schema/volume_keys.h"
+#include "peer/frame.h"
 #include "tests/fixtures/tar_header.h"
 
 namespace etcfs {
@@ -35,6 +36,8 @@ void parse_options(std::string_view text) {
   input::parse_count(text);
   input::parse_switch(text);
   input::split_list(text);
+  input::parse_port_range(text);
+  input::parse_ip_address(text);
   expect_explained(input::parse_endpoints(text));
   expect_explained(input::parse_listen_address(text));
   const std::string escaped = escape_controls(text);
@@ -115,14 +118,31 @@ void parse_backup(std::string_view bytes) {
     (void)backup->manifest->for_each_inode([](Ino, const meta::Inode&) { return Result<void>(); });
 }
 
+// The first byte says in which pieces the stream arrives. Each frame has exactly one encoding.
+void parse_frames(std::string_view bytes) {
+  if (bytes.empty()) return;
+  const std::size_t piece = 1 + static_cast<unsigned char>(bytes.front());
+  bytes.remove_prefix(1);
+  peer::FrameReader reader;
+  std::string_view unparsed = bytes;
+  for (std::size_t at = 0; at < bytes.size(); at += piece) {
+    reader.append(bytes.substr(at, piece));
+    auto frame = reader.next();
+    for (; frame && *frame; frame = reader.next()) {
+      const std::string encoded = peer::encode(**frame);
+      ETCFS_ASSERT(unparsed.starts_with(encoded));
+      unparsed.remove_prefix(encoded.size());
+    }
+    if (!frame) return expect_explained(frame);
+  }
+}
+
 using Parser = void (*)(std::string_view);
 
 Parser chosen_parser() {
-  const std::map<std::string_view, Parser> parsers{{"options", parse_options},
-                                                   {"config", parse_config},
-                                                   {"records", parse_record},
-                                                   {"archive", parse_archive},
-                                                   {"backup", parse_backup}};
+  const std::map<std::string_view, Parser> parsers{
+      {"options", parse_options}, {"config", parse_config}, {"records", parse_record},
+      {"archive", parse_archive}, {"backup", parse_backup}, {"frames", parse_frames}};
   const char* name = std::getenv("ETCFS_PARSER");
   ETCFS_ASSERT(name != nullptr && parsers.contains(name));
   return parsers.at(name);

@@ -4,6 +4,7 @@
 #include <string>
 #include <vector>
 
+#include "ctl/overview.h"
 #include "ctl/session.h"
 
 namespace etcfs::ctl::doctor {
@@ -27,5 +28,8 @@ inline Check verdict(std::string name, bool passed, Level level, std::string det
 // Checks etcd, then calls `connected` if it can be used. Runs its own sessions.
 void check_etcd(const Common& common, Checks& checks,
                 const std::function<void(const Context&)>& connected);
+
+// Connects to each live node from this host. Blocks.
+void check_peer_channel(const Overview& overview, Checks& checks);
 
 }  // namespace etcfs::ctl::doctor

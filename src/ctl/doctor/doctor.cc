@@ -198,6 +198,7 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
       checks.push_back(
           {"suspended-node", kWarning, node.name + " has its etcd lease but sends no heartbeats",
            "Check etcd's alarms and the node's log. Do not stop it: it may hold unsynced data."});
+  check_peer_channel(*overview, checks);
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
   if (super.overwrite == meta::Overwrite::kInPlace)

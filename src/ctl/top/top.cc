@@ -50,6 +50,7 @@ class Interval {
     const std::string waits = "request_wait_seconds_total";
     for (const auto& cause : after_.at("counters").at(waits).items())
       report["wait_seconds"][cause.key()] = seconds(Nanos(increase(waits, cause.key())));
+    if (after_.at("gauges").contains("peers_connected")) report["peers"] = peers();
     report["requests"] = after_.at("requests");
     return report;
   }
@@ -91,6 +92,18 @@ class Interval {
     for (const auto& series : after_.at("histograms").at(name).items())
       all[series.key()] = latency(name, series.key());
     return all;
+  }
+
+  // Older daemons do not have these.
+  Value peers() const {
+    const auto gauge = [this](const char* name) { return after_.at("gauges").at(name).at(""); };
+    return {{"listening", gauge("peer_channel_listening") == 1},
+            {"connected", gauge("peers_connected")},
+            {"unreachable", gauge("peers_unreachable")},
+            {"served", increase("peer_requests_served_total")},
+            {"not_sent", increase("peer_requests_total", "not_sent")},
+            {"unknown", increase("peer_requests_total", "unknown")},
+            {"requests", latency("peer_request_seconds")}};
   }
 
   const Value* const before_;
@@ -152,6 +165,15 @@ std::string summary_text(const Value& report) {
       number(report, "locks_given_up"), number(report, "uncommitted_steps"));
 }
 
+std::string peers_text(const Value& report) {
+  if (!report.contains("peers")) return {};
+  const Value& peers = report.at("peers");
+  if (!peers.value("listening", false)) return "Peers     the channel is off\n";
+  return fmt::format("Peers     {} connected, {} unreachable, {} requests served, {} failed\n",
+                     number(peers, "connected"), number(peers, "unreachable"),
+                     number(peers, "served"), number(peers, "not_sent") + number(peers, "unknown"));
+}
+
 std::string requests_text(const Value& requests, std::size_t limit) {
   if (requests.empty()) return {};
   Table table({"IN FLIGHT", "AGE", "WAITING FOR", "PID", "PATH"});
@@ -174,6 +196,7 @@ std::string latency_text(const Value& report) {
   };
   add("lock wait", report.at("lock_waits"));
   add("etcd commit", report.at("commits"));
+  if (report.contains("peers")) add("peer request", report.at("peers").at("requests"));
   for (const auto& kind : report.at("device").items()) add("device " + kind.key(), kind.value());
   std::multimap<double, std::string, std::greater<>> by_total_time;
   for (const auto& operation : report.at("operations").items())
@@ -188,8 +211,8 @@ std::string report_text(const Value& report, std::size_t request_limit) {
       fmt::format("{}  filesystem {}, node {}: {}\n", report.value("mountpoint", ""),
                   report.value("fs", ""), report.value("node", ""), report.value("state", ""));
   if (report.contains("error")) return title + report.value("error", "") + '\n';
-  return title + summary_text(report) + requests_text(report.at("requests"), request_limit) +
-         latency_text(report);
+  return title + summary_text(report) + peers_text(report) +
+         requests_text(report.at("requests"), request_limit) + latency_text(report);
 }
 
 // Redraws the terminal, cropped to its size. Leaves no terminal mode to restore after Ctrl-C.

@@ -5,6 +5,7 @@
 #include "daemon/host.h"
 #include "input/advice.h"
 #include "meta/etcd/etcd_kv.h"
+#include "peer/tls/tls_transport.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -127,6 +128,11 @@ void HostBackend::describe_host(NodeConfig& node) {
   node.host.device_lock_taken = true;
   node.membership.host = host_name();
   node.membership.healthy = [this] { return device_->longest_wait() < config_.longest_request; };
+  if (!config_.peer_channel) return;
+  peer::TlsOptions tls{.address = config_.peer_address, .ports = config_.peer_ports};
+  for (const std::string& endpoint : config_.endpoints)
+    if (const auto etcd = input::parse_endpoint(endpoint)) tls.etcd_ports.insert(etcd->port);
+  node.peer_transport = [tls] { return peer::make_tls_transport(tls); };
 }
 
 }  // namespace etcfs::daemon

@@ -74,7 +74,8 @@ std::string_view Monitor::refresh() {
   const Subject subject = subject_();
   metrics::set(Gauge::kSuspended, 1);  // unless a node says otherwise
   for (const Gauge gauge :
-       {Gauge::kDirtyBytes, Gauge::kUncommittedSteps, Gauge::kCachedInodes, Gauge::kLiveNodes})
+       {Gauge::kDirtyBytes, Gauge::kUncommittedSteps, Gauge::kCachedInodes, Gauge::kLiveNodes,
+        Gauge::kPeerChannelListening, Gauge::kPeersConnected, Gauge::kPeersUnreachable})
     metrics::set(gauge, 0);
   metrics::set(Gauge::kRequests, subject.running_handlers);
   metrics::set(Gauge::kOldestRequest, tracker_.oldest_age().count());

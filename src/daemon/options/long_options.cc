@@ -114,6 +114,20 @@ OptionValue metrics_address() {
   return {"[HOST:]PORT", set, [](const Config& config) { return config.metrics; }};
 }
 
+OptionValue ip_address(std::string Config::*member) {
+  const auto parse = [](const std::string& value) {
+    return trimmed(value).empty() ? std::optional(std::string()) : input::parse_ip_address(value);
+  };
+  return field("IP", member, parse, std::identity(),
+               "an IP address that other nodes can connect to");
+}
+
+OptionValue port_range(input::PortRange Config::*member) {
+  const auto show = [](const input::PortRange& ports) { return ports.text(); };
+  return field("PORT[-PORT]", member, input::parse_port_range, show,
+               "a port or a range of ports, such as 24400-24463");
+}
+
 bool is_fs_name(const std::string& name) { return meta::valid_fs_name(name); }
 bool is_node_name(const std::string& name) { return name.empty() || meta::valid_node_name(name); }
 bool is_fence_agent(const std::string& agent) {
@@ -155,6 +169,12 @@ std::vector<OptionSpec> membership_options() {
       {"longest-request", duration(&Config::longest_request),
        "Time limit for a device request: a node that waits longer lets itself be fenced. Without a "
        "fence agent, files that a dead node overwrote in place stay locked for this long"},
+      {"peer-channel", on_off(&Config::peer_channel),
+       "Connect directly to other nodes, which speeds up shared work (the default)"},
+      {"peer-address", ip_address(&Config::peer_address),
+       "Address on which other nodes reach this one (default: the one from which it reaches etcd)"},
+      {"peer-ports", port_range(&Config::peer_ports),
+       "TCP ports for other nodes; this node listens on the first free one"},
   };
 }
 

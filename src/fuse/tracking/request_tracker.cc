@@ -71,7 +71,7 @@ constexpr metrics::Counter wait_counter(std::size_t cause) {
   return static_cast<metrics::Counter>(static_cast<std::size_t>(metrics::Counter::kWaitOther) +
                                        cause);
 }
-static_assert(wait_counter(rt::kWaitCauses - 1) == metrics::Counter::kWaitRejoin);
+static_assert(wait_counter(rt::kWaitCauses - 1) == metrics::Counter::kWaitPeer);
 
 std::string_view cause_name(std::size_t cause) {
   return metrics::definition(wait_counter(cause)).label_value();

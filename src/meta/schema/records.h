@@ -63,6 +63,7 @@ struct Live {
   std::string host, address, version, mountpoint;
   WallTime started;
   std::string fence_agent;
+  std::string peer_key;  // with `address`, of its peer channel
 };
 struct Fence {
   Epoch epoch;
