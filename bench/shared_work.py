@@ -16,8 +16,9 @@ All nodes run on this machine with default options. Needs root and a build. The 
            range_locks, logs, sessions, maildir and web_root
   dovecot  dovecot_maildir and dovecot_mdbox: Dovecot's IMAP server on two nodes, with one mailbox
 
-The filesystems take turns at each workload. Handoffs, etcd commits and FUSE requests are per operation. The exit status
-is 1 if a workload fails or sees wrong data on EtcFS; such a failure on another filesystem is only reported.
+The filesystems take turns at each workload. Handoffs, etcd commits, FUSE requests and requests between nodes are per
+operation. The exit status is 1 if a workload fails or sees wrong data on EtcFS; on another filesystem that is only
+reported.
 """
 
 import argparse

@@ -17,7 +17,8 @@ from testbed.sandbox import Sandbox
 
 DEVICE_SIZE = "20G"  # MooseFS keeps deleted files for a day
 DEADLINE_S = 24 * 3600
-NODE_COUNTERS = {"handoffs": "etcfs_locks_given_up_total", "fuse_requests": "etcfs_fuse_request_seconds_count"}
+NODE_COUNTERS = {"handoffs": "etcfs_locks_given_up_total", "fuse_requests": "etcfs_fuse_request_seconds_count",
+                 "peer_requests": "etcfs_peer_requests_served_total"}
 
 
 def node_name(index: int) -> str:

@@ -11,7 +11,7 @@ Key = tuple[str, int, str]  # workload, nodes, filesystem
 # The heading and format of each figure.
 FIGURES = {"p99_ms": ("p99, ms", ".1f"), "slowest_ms": ("slowest, ms", ".0f"), "least_share": ("least share", ".2f"),
            "handoffs_per_op": ("handoffs", ".2f"), "commits_per_op": ("commits", ".2f"),
-           "fuse_requests_per_op": ("FUSE", ".1f")}
+           "fuse_requests_per_op": ("FUSE", ".1f"), "peer_requests_per_op": ("peer", ".1f")}
 
 
 class Report:

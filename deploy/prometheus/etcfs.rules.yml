@@ -94,3 +94,9 @@ groups:
         for: 1m
         annotations:
           summary: "A request on {{ $labels.node }} of {{ $labels.fs }} is stuck: see etcfsctl top"
+      # Nodes connect on demand, so the gauge falls to 0 between bursts of shared work.
+      - alert: EtcfsPeersUnreachable
+        expr: max_over_time(etcfs_peers_unreachable[5m]) > 0
+        for: 10m
+        annotations:
+          summary: "{{ $labels.node }} cannot connect to {{ $value }} nodes of {{ $labels.fs }}, so shared work is slow: see etcfsctl doctor"

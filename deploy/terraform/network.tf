@@ -21,6 +21,7 @@ locals {
     admin  = { from = "etcd", port = 2379 }
     peer   = { from = "etcd", port = 2380 }
   }
+  peer_channel_ports = { first = 24400, last = 24463 } # The daemon's default.
 }
 
 resource "aws_security_group" "this" {
@@ -53,6 +54,24 @@ resource "aws_vpc_security_group_egress_rule" "etcd" {
   ip_protocol                  = "tcp"
   from_port                    = each.value.port
   to_port                      = each.value.port
+}
+
+resource "aws_vpc_security_group_ingress_rule" "peer_channel" {
+  description                  = "EtcFS peer channel"
+  security_group_id            = aws_security_group.this["node"].id
+  referenced_security_group_id = aws_security_group.this["node"].id
+  ip_protocol                  = "tcp"
+  from_port                    = local.peer_channel_ports.first
+  to_port                      = local.peer_channel_ports.last
+}
+
+resource "aws_vpc_security_group_egress_rule" "peer_channel" {
+  description                  = "EtcFS peer channel"
+  security_group_id            = aws_security_group.this["node"].id
+  referenced_security_group_id = aws_security_group.this["node"].id
+  ip_protocol                  = "tcp"
+  from_port                    = local.peer_channel_ports.first
+  to_port                      = local.peer_channel_ports.last
 }
 
 # The rules below are keyed by position, because the values may be unknown during the plan.

@@ -155,8 +155,8 @@ variable "daemon_options" {
   }
 
   validation {
-    condition     = length(setintersection(keys(var.daemon_options), ["etcd", "etcd-quota", "fs", "device", "mountpoint", "node", "ca", "cert", "key", "fence-agent", "foreground"])) == 0
-    error_message = "The module controls etcd, etcd-quota, fs, device, mountpoint, node, ca, cert, key, fence-agent and foreground; remove them from daemon_options."
+    condition     = length(setintersection(keys(var.daemon_options), ["etcd", "etcd-quota", "fs", "device", "mountpoint", "node", "ca", "cert", "key", "fence-agent", "foreground", "peer-ports"])) == 0
+    error_message = "The module controls etcd, etcd-quota, fs, device, mountpoint, node, ca, cert, key, fence-agent, foreground and peer-ports; remove them from daemon_options."
   }
 }
 

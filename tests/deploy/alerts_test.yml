@@ -203,3 +203,17 @@ tests:
         exp_alerts:
           - exp_labels: {fs: f, node: a}
             exp_annotations: {summary: "A request on a of f is stuck: see etcfsctl top"}
+  # Node a fails with pauses, b only once, and c never.
+  - interval: 1m
+    input_series:
+      - {series: 'etcfs_peers_unreachable{fs="f",node="a"}', values: 0 2 0 0 2 0 0 2 0 0 2 2 0x10}
+      - {series: 'etcfs_peers_unreachable{fs="f",node="b"}', values: 0 1 1 0x20}
+      - {series: 'etcfs_peers_unreachable{fs="f",node="c"}', values: 0x22}
+    alert_rule_test:
+      - {alertname: EtcfsPeersUnreachable, eval_time: 10m, exp_alerts: []}
+      - {alertname: EtcfsPeersUnreachable, eval_time: 18m, exp_alerts: []}
+      - alertname: EtcfsPeersUnreachable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {fs: f, node: a}
+            exp_annotations: {summary: "a cannot connect to 2 nodes of f, so shared work is slow: see etcfsctl doctor"}

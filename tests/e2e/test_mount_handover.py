@@ -5,6 +5,7 @@ import concurrent.futures
 import contextlib
 import errno
 import itertools
+import json
 import os
 import pathlib
 import signal
@@ -117,6 +118,18 @@ class MountHandover(testbed.Case):
         device = os.stat(self.point).st_dev
         record = pathlib.Path(f"/run/etcfs/{os.major(device)}:{os.minor(device)}")
         self.assertEqual(owner.pid, int(record.read_text().split()[0]))
+
+    def test_new_pod_takes_over_the_only_peer_port(self):
+        def peer_checks():
+            checks = json.loads(self.bed.ctl("doctor", "--json", check=False).stdout)["checks"]
+            return [check["detail"] for check in checks if check["name"] == "peer-channel"]
+
+        options = ("--peer-address", "127.0.0.1", "--peer-ports", testbed.free_port())
+        old = self.etcfs(*options)
+        self.etcfs(*options)
+        self.eventually(["this host reaches 2 of 2 nodes"], peer_checks)  # with the key that the new one has published
+        self.terminate(old)
+        self.assertEqual(["this host reaches 2 of 2 nodes"], peer_checks())
 
     def test_terminated_owner_serves_until_its_successor_starts(self):
         owner = self.etcfs()

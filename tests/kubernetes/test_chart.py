@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the chart without a cluster. Needs helm, openssl, busybox, curl and etcd in PATH, and etcfsctl in ETCFS_BIN."""
+"""Tests the chart without a cluster. Needs helm, openssl, busybox, curl and etcd in PATH, and EtcFS in ETCFS_BIN."""
 
 import base64
 import http.server
@@ -129,6 +129,9 @@ class Templates(ChartTest):
                 ({"etcd": {"endpoints": ["e"]}}, "etcd.clientSecret"),
                 ({"mount": {"extraArgs": ["--ttl 5s"]}}, "--option=value"),
                 ({"device": {"claim": {"size": "100GB", "storageClassName": "io2"}}}, "such as 100Gi"),
+                ({"mount": {"extraArgs": ["--peer-ports=7000"]}}, "--peer-ports"),
+                *(({"mount": {"peerChannel": {"ports": ports}}}, "peerChannel.ports")
+                  for ports in ("7001-7000", "1-65536", "a", -1, 70000)),
                 ({"etcd": {"quotaGiB": 4}}, "four times"),
                 ({"storageClass": {"mountOptions": ["nfsvers=4"]}}, "mountOptions"),
                 ({"etcd": {"user": "u"}}, "etcd.passwordSecret"),
@@ -198,6 +201,20 @@ class Templates(ChartTest):
         self.assertEqual(standby["args"], [*main["args"], "--standby"])
         self.assertEqual([(c["resources"]["requests"]["memory"], c["resources"]["limits"]) for c in (main, standby)],
                          [("512Mi", {"memory": "4Gi"}), ("32Mi", {"memory": "4Gi"})])
+
+    def test_both_mount_containers_get_the_settings_of_the_peer_channel(self):
+        node_address = [{"fieldRef": {"fieldPath": "status.hostIP"}}]
+        for values, options, address in (({}, [], node_address), (None, [], node_address),
+                                         ({"ports": 7000}, ["--peer-ports=7000"], node_address),
+                                         ({"ports": "7-9", "useNodeAddress": False}, ["--peer-ports=7-9"], []),
+                                         ({"ports": 7000, "enabled": False}, ["--no-peer-channel"], [])):
+            pod = pods(self.render({"mount": {"peerChannel": values}}))["mount"]
+            self.assertTrue(pod["hostNetwork"])
+            for container in pod["containers"]:
+                with self.subTest(values=values, container=container["name"]):
+                    self.assertEqual([word for word in container["args"] if "peer-" in word], options)
+                    self.assertEqual([v["valueFrom"] for v in container["env"] if v["name"] == "PEER_ADDRESS"], address)
+                    self.assertNotIn("ports", container)  # they would keep the next pod off the node
 
     def test_only_the_daemonsets_tolerate_every_taint(self):
         for values, tolerant in (({}, {"mount", "csi"}), ({"tolerateAllTaints": False}, set())):
@@ -321,6 +338,13 @@ class Scripts(ChartTest):
     def test_a_takeover_does_not_wait(self):
         output = run(*self.commands["mount"], "--", "echo", "started", env=self.env | {"MOUNTPOINT": "/proc"})
         self.assertEqual(output, "started\n")
+
+    def test_only_a_daemon_with_a_peer_channel_gets_the_address(self):
+        daemon, env = self.dir / "daemon", self.env | {"MOUNTPOINT": "/proc", "PEER_ADDRESS": "fd00::1"}
+        for show_help, output in (("etcfs --help", "a --peer-address=fd00::1\n"), ("echo --node", "a\n")):
+            daemon.write_text(f'#!/bin/sh\nif [ "$1" = --help ]; then {show_help}; else echo "$@"; fi\n')
+            daemon.chmod(0o755)
+            self.assertEqual(run(*self.commands["mount"], "--", daemon, "a", env=env), output)
 
     def test_unmount_succeeds_only_when_the_daemonset_is_gone(self):
         statuses, requests = [500, 200, 404], []

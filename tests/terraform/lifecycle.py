@@ -68,8 +68,9 @@ def create(deployment):
     rules = {(roles[group["GroupId"]], rule["FromPort"], rule["ToPort"], roles.get(source.get("GroupId")))
              for group in deployment.ec2.describe_security_groups(GroupIds=list(roles))["SecurityGroups"]
              for rule in group["IpPermissions"] for source in rule["UserIdGroupPairs"] + rule["IpRanges"]}
-    expect(rules, {("etcd", 2379, 2379, "node"), ("etcd", 2379, 2379, "etcd"), ("etcd", 2380, 2380, "etcd")},
-           "only etcd's ports are open, and only within the cluster")
+    expect(rules, {("etcd", 2379, 2379, "node"), ("etcd", 2379, 2379, "etcd"), ("etcd", 2380, 2380, "etcd"),
+                   ("node", 24400, 24463, "node")},
+           "only the ports of etcd and the peer channel are open, and only within the cluster")
 
 
 def reject_losses(deployment):

@@ -68,6 +68,10 @@ mount:
   ttl: 15s # longer than the daemon's default, so that kubelet can restart a container within it
   fenceAgent: none # pr or command:PATH; see docs/runbooks/fencing.md
   handoverWaitSeconds: 60 # how long a terminating pod keeps serving while it waits for its replacement
+  peerChannel: # direct connections between the nodes, which make shared work faster
+    enabled: true
+    useNodeAddress: true # false: listen on the address from which the node reaches etcd
+    ports: "" # default: 24400-24463; each release takes the first free one on a node
   extraArgs: [] # options of docs/configuration.md, such as --dirty-bytes=1G
   # For a fence agent:
   extraEnv: []

@@ -64,6 +64,16 @@ run "more_bad_values" {
   expect_failures = [var.node_count, var.volume_size, var.etcd_quota, var.mountpoint, var.daemon_options]
 }
 
+run "ports_that_the_security_groups_would_block" {
+  command = plan
+
+  variables {
+    daemon_options = { peer-ports = "7000" }
+  }
+
+  expect_failures = [var.daemon_options]
+}
+
 run "largest_cluster_with_reservations" {
   command = plan
 
@@ -94,6 +104,13 @@ run "largest_cluster_with_reservations" {
 }
 
 run "defaults" {
+  assert {
+    condition = alltrue([for rule in [aws_vpc_security_group_ingress_rule.peer_channel, aws_vpc_security_group_egress_rule.peer_channel] :
+      rule.from_port == 24400 && rule.to_port == 24463 &&
+      alltrue([for group in [rule.security_group_id, rule.referenced_security_group_id] : group == aws_security_group.this["node"].id])
+    ])
+    error_message = "The peer channel must be open in both directions, and only between nodes."
+  }
   assert {
     condition     = aws_ebs_volume.shared.type == "io2" && aws_ebs_volume.shared.multi_attach_enabled
     error_message = "The shared volume must be io2 with Multi-Attach."

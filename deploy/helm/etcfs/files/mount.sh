@@ -24,4 +24,8 @@ if ! grep -qF " $MOUNTPOINT " /proc/self/mountinfo; then
 fi
 while [ "$1" != -- ]; do shift; done
 shift
+# The route to an etcd pod may start at a bridge or tunnel, so the node's address is safer. Release 0.2 lacks the option.
+if [ -n "${PEER_ADDRESS:-}" ] && "$1" --help | grep -qF -e --peer-address; then
+  set -- "$@" "--peer-address=$PEER_ADDRESS"
+fi
 exec "$@"

@@ -1,6 +1,9 @@
 {{- $self := list . "mount" }}
 {{- $dir := include "etcfs.hostDir" . }}
 {{- $mount := .Values.mount }}
+{{- /* After `helm upgrade --reuse-values`, the values of an older chart lack the key. */}}
+{{- $peers := $mount.peerChannel | default dict }}
+{{- $listens := dig "enabled" true $peers }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -65,12 +68,20 @@ spec:
             {{- with .Values.monitoring.port }}
             - --metrics=:{{ . }}
             {{- end }}
+            {{- if not $listens }}
+            - --no-peer-channel
+            {{- else if $peers.ports }}
+            - --peer-ports={{ $peers.ports }}
+            {{- end }}
             {{- range $mount.extraArgs }}
             - {{ include "etcfs.literal" . }}
             {{- end }}
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: MOUNTPOINT, value: {{ $dir }}/mnt}
+            {{- if and $listens (dig "useNodeAddress" true $peers) }}
+            - {name: PEER_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            {{- end }}
             {{- range $mount.extraEnv }}
             - {{ toJson . }}
             {{- end }}

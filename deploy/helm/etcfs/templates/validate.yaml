@@ -59,6 +59,15 @@
   {{- fail "mount.ttl must be between 0.5s and 600s" }}
 {{- end }}
 
+{{- with (.Values.mount.peerChannel).ports }}
+  {{- $ports := toString . | splitList "-" }}
+  {{- $first := first $ports | atoi }}
+  {{- $last := last $ports | atoi }}
+  {{- if or (lt $first 1) (gt $first $last) (gt $last 65535) }}
+    {{- fail "mount.peerChannel.ports must be a TCP port or an ascending range, such as 24400-24463" }}
+  {{- end }}
+{{- end }}
+
 {{- /* An upgrade cannot change the size: users enlarge the claims instead. */}}
 {{- if and .Release.IsInstall (not .Values.etcd.endpoints) }}
   {{- $size := .Values.etcd.bundled.size }}
@@ -72,7 +81,7 @@
   {{- if regexMatch "^--[a-z-]+ " . }}
     {{- fail (printf "mount.extraArgs: write %q as --option=value" .) }}
   {{- end }}
-  {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file|standby)(=|$)" . }}
+  {{- if regexMatch "^--(etcd|etcd-quota|fs|device|node|ttl|fence-agent|metrics|ca|cert|key|user|password-file|handover-dir|handover-wait|ready-file|standby|(no-?)?peer-channel|peer-address|peer-ports)(=|$)" . }}
     {{- fail (printf "mount.extraArgs: the chart sets %q from its other values" .) }}
   {{- end }}
 {{- end }}
