@@ -63,14 +63,15 @@ int main(int argc, char** argv) {
   app.add_option("--seed", options.seed, "seed of the first run; the next runs count up from it");
   app.add_flag("--new-seeds", fresh, "begin at a seed that nobody has chosen");
   app.add_option("--runs", runs, "number of runs");
-  app.add_option("--workload", options.workload,
-                 "mixed (default): all operations, with faults; contention: progress on one busy "
-                 "file; fences: programs that outlive a fence; preallocation: ENOSPC on a device "
-                 "filled by fallocate; volumes: quotas, "
-                 "snapshots and clones, with faults; volume-steps: one fault at each transaction "
-                 "of a volume request (84 runs cover all requests and faults)")
-      ->check(CLI::IsMember(
-          {"mixed", "contention", "fences", "preallocation", "volumes", "volume-steps"}));
+  app.add_option(
+         "--workload", options.workload,
+         "mixed (default): all operations, with faults; contention: progress on one busy "
+         "file; fences: programs that outlive a fence; preallocation: ENOSPC on a device "
+         "filled by fallocate; sharing: reads, mappings and stat of one file; volumes: quotas, "
+         "snapshots and clones, with faults; volume-steps: one fault at each transaction "
+         "of a volume request (84 runs cover all requests and faults)")
+      ->check(CLI::IsMember({"mixed", "contention", "fences", "preallocation", "sharing", "volumes",
+                             "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
   app.add_option("--max-states", options.max_states,

@@ -40,9 +40,9 @@ MUTATIONS = [
      "  return;\n"),
     ("pages are not invalidated", "src/fs/kernel/release_gate.cc",
      "    if (KernelCopies::has_copies(*file)) out.push_back(file.get());\n"
-     "  for (const InodeRef& file : files.downgraded)  // only mappings can have dirty pages\n"
-     "    if (d_.opens.has_writers(file->ino) &&",
-     "    if (false &&"),
+     "  for (const InodeRef& file : files.downgraded)  // only mappings can have dirty pages\n",
+     "    if (file) continue;\n"
+     "  for (const InodeRef& file : LeavingFiles().downgraded)\n"),
     ("release before flush", "src/cluster/locks/release.cc",
      "  std::vector<meta::Mutation> mutations = d_.client",
      "  d_.writer.rewrite(lock, keep);\n"
@@ -138,8 +138,8 @@ MUTATIONS = [
      "& meta::kFeatureExtentRanges) != 0", "| meta::kFeatureExtentRanges) != 0"),
     ("extents: a tail is not merged", "src/fs/file/extents/extent_update.cc",
      "if (!previous.is_range ||", "if (true ||"),
-    ("extents: a misplaced extent is loaded", "src/fs/file/extents/extent_store.cc",
-     "extents.back().file_block >= start.block", "false"),
+    ("extents: a misplaced extent is loaded", "src/fs/file/extents/extent_loader.cc",
+     "map.extents.back().file_block >= start.block", "false"),
     ("written in arenas of others", "src/fs/file/buffer/overwrite_policy.cc",
      "if (!owned || space_", "if (owned && space_"),
     ("blocks free before the commit", "src/block/space/deferred_free.cc",
@@ -540,6 +540,30 @@ CHANNEL_MUTATIONS = [
      "ALostOrOverwritten"),
 ]
 add_directed(CHANNEL_MUTATIONS, "scenario_test Channel")
+
+# Sharing a file without handoffs. The fifth field is as above.
+SHARING_MUTATIONS = [
+    ("sharing: a mappable page is cached under the shared lock", "src/fs/kernel/data_requests.cc",
+     "!direct_ && k_.d.opens.may_be_mapped_writable(ino_)", "false", "EveryAccess"),
+    ("sharing: a READ misses a new descriptor", "src/fs/kernel/data_requests.cc",
+     "read_.needed_lock());", "read_.mode_);", "ReadThatAWritableOpen"),
+    ("sharing: a shared open leaves pages", "src/fs/kernel/kernel_copies.cc",
+     "!(file && has_pages(*file)) && ", "", "WritableOpenOverCachedPages"),
+    ("sharing: a downgrade keeps mappable pages", "src/fs/kernel/release_gate.cc",
+     "d_.opens.may_be_mapped_writable(file->ino)", "false", "EveryAccess"),
+    ("sharing: an answer precedes its writeback", "src/fs/handoff/query_responder.cc",
+     "if (!d_.io.flush(file))", "if (false)", "StatKeeps"),
+    ("sharing: an open gets no lock", "src/fs/namespace/lookup_ops.cc",
+     "!request.only_inspects()", "false", "AnswerToAQuery"),
+    ("sharing: a change leaves cached blocks", "src/fs/file/device/cached_blocks.cc",
+     "it != blocks_.end() && it->first < end;) {", "it != blocks_.end() && it->first < end && end == UINT64_MAX;) {",
+     "DaemonCaches"),
+]
+add_directed(SHARING_MUTATIONS, "scenario_test SharedFile")
+add_directed([("sharing: an older query is answered", "src/cluster/locks/lock_table.cc",
+               " || *waiter->first_query_ > serial", "", "AnAnswerServes")], "cluster_test LockTableTest")
+add_directed([("extents: a deleted record is kept", "src/fs/file/extents/extent_loader.cc",
+               "reply.count != std::ssize(stored)", "false", "ReadsOnly")], "fs_test ExtentLoader")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

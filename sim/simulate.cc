@@ -4,6 +4,7 @@
 #include "sim/scenarios/contention.h"
 #include "sim/scenarios/fences.h"
 #include "sim/scenarios/preallocation.h"
+#include "sim/scenarios/sharing.h"
 #include "sim/volumes/workload.h"
 #include "sim/world.h"
 
@@ -26,9 +27,11 @@ SimReport simulate(const SimOptions& options) {
     else
       run_preallocation(cluster, nodes);
   };
-  const ScenarioReport report = options.workload == "fences"
-                                    ? run_fences(options.seed, options.verbose)
-                                    : Cluster::run(setup, script);
+  const ScenarioReport report = [&] {
+    if (options.workload == "fences") return run_fences(options.seed, options.verbose);
+    if (options.workload == "sharing") return run_sharing(options.seed, options.verbose);
+    return Cluster::run(setup, script);
+  }();
   return {.right = report.failure.empty(),
           .text = report.failure,
           .trace_hash = report.trace_hash,

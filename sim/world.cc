@@ -170,6 +170,7 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
                                          .read_data = options_.seed % 5 == 0,
                                          .page_keys = options_.seed % 2 == 1 ? 4U : 500U,
                                          .checkpoint_interval = 100ms};
+  config.fs.bytes_per_answer = 1;  // even small files answer queries
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
   if (!fence_agents_) return;

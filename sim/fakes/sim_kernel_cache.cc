@@ -100,12 +100,49 @@ void SimKernelCache::drop(Ino ino, std::uint64_t offset, std::uint64_t length) {
 
 void SimKernelCache::invalidate(Ino ino, std::uint64_t offset, std::uint64_t length) {
   note({Call::Type::kInvalidate, ino, {}, offset, length});
-  within_latency([&] { drop(ino, offset, length); });
+  within_latency([&] {
+    clean_pages(ino, offset, length);
+    drop(ino, offset, length);
+  });
 }
 
 void SimKernelCache::invalidate_all(std::vector<Ino> inodes) {
   for (Ino ino : inodes) note({Call::Type::kInvalidate, ino, {}, 0, 0});
-  for (Ino ino : inodes) within_latency([&] { drop(ino, 0, 0); });
+  for (Ino ino : inodes)
+    within_latency([&] {
+      clean_pages(ino, 0, 0);
+      drop(ino, 0, 0);
+    });
+}
+
+const std::string* SimKernelCache::find_page(Ino ino, std::uint64_t page) const {
+  const auto file = pages_.find(ino);
+  if (file == pages_.end()) return nullptr;
+  const auto found = file->second.find(page);
+  return found == file->second.end() ? nullptr : &found->second;
+}
+
+bool SimKernelCache::store(Ino ino, std::uint64_t page, const std::string& bytes) {
+  unlocked_.wait([&] { return !under_writeback_.contains({ino, page}); });
+  if (!find_page(ino, page)) return false;
+  pages_[ino][page] = bytes;
+  dirty_.emplace(ino, page);
+  return true;
+}
+
+void SimKernelCache::clean_pages(Ino ino, std::uint64_t offset, std::uint64_t length) {
+  const std::pair first(ino, offset / kBlockBytes);
+  const std::pair end(ino, length == 0 ? UINT64_MAX : blocks_of(offset + length));
+  for (;;) {
+    unlocked_.wait(
+        [&] { return under_writeback_.lower_bound(first) == under_writeback_.lower_bound(end); });
+    const auto dirty = dirty_.lower_bound(first);
+    if (dirty == dirty_.lower_bound(end)) return;
+    const auto page = under_writeback_.insert(dirty_.extract(dirty)).position;
+    send_page_(ino, page->second * kBlockBytes, std::string(*find_page(ino, page->second)));
+    under_writeback_.erase(page);
+    unlocked_.notify_all();
+  }
 }
 
 void SimKernelCache::invalidate_attributes(Ino ino) {

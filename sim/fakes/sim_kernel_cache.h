@@ -11,6 +11,9 @@
 // The size of a file stays when its attributes have gone, and reads go by it: the kernel asks for
 // it only before a read that would pass the end. What it is answered then counts only where it has
 // learned nothing else of the inode since it asked.
+//
+// A mapping stores into a cached page without any request. An invalidation writes such a page back
+// and waits for the reply before it drops the page.
 #pragma once
 
 #include <cstdint>
@@ -54,6 +57,9 @@ class SimKernelCache final : public fs::KernelCache {
     return inodes;
   }
   std::optional<RenameStep> rename_step(std::int32_t pid) const override;
+  bool only_inspects(std::int32_t pid) const override {
+    return !renaming_.contains(pid) && !opening_.contains(pid);
+  }
   bool maps_direct() const override { return true; }
 
   SimInodeTable& inodes() { return inodes_; }
@@ -128,6 +134,18 @@ class SimKernelCache final : public fs::KernelCache {
     const std::uint64_t id_;
   };
   void wait_for_pages(Ino ino, std::uint64_t offset, std::uint64_t size);  // blocks
+  // Shared mappings. `send` makes the WRITE of a dirty page, and blocks.
+  using SendPage = std::function<void(Ino, std::uint64_t offset, const std::string& bytes)>;
+  void on_writeback(SendPage send) { send_page_ = std::move(send); }
+  const std::string* find_page(Ino ino, std::uint64_t page) const;  // null: an access faults
+  // Replaces a page. False if it is not cached. Blocks only while the page is being written back.
+  bool store(Ino ino, std::uint64_t page, const std::string& bytes);
+  // Blocks until no page of the range is dirty; length 0 = to the end.
+  void clean_pages(Ino ino, std::uint64_t offset, std::uint64_t length);
+
+  // Around a LOOKUP of a thread that will keep a reference to the inode.
+  void begin_open(std::int32_t pid) { opening_.insert(pid); }
+  void end_open(std::int32_t pid) { opening_.erase(pid); }
   void begin_rename(std::int32_t pid, RenameStep step) { renaming_[pid] = step; }
   void end_rename(std::int32_t pid) { renaming_.erase(pid); }
 
@@ -170,6 +188,9 @@ class SimKernelCache final : public fs::KernelCache {
   std::uint64_t learned_ = 1;
   std::function<Result<fs::AttrReply>(Ino)> answer_;
   std::map<std::int32_t, RenameStep> renaming_;
+  std::set<std::int32_t> opening_;
+  std::set<std::pair<Ino, std::uint64_t>> dirty_, under_writeback_;  // by page
+  SendPage send_page_;
   struct Pages {
     Ino ino;
     std::uint64_t first = 0, end = 0;

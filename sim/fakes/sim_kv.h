@@ -55,6 +55,7 @@ class SimKvServer {
   Revision revision() const { return Revision{revision_}; }
   Revision compacted() const { return Revision{compacted_}; }
   std::vector<meta::KeyValue> dump() const;  // every key there is, ascending
+  std::uint64_t bytes_read() const { return bytes_read_; }  // keys and values that reads returned
   std::size_t lease_count() const { return leases_.size(); }
 
   // Called in the moment in which it is committed; must not block.
@@ -120,6 +121,7 @@ class SimKvServer {
   // the store
   std::map<std::string, Versions> keys_;
   std::int64_t revision_ = 1, compacted_ = 0;
+  mutable std::uint64_t bytes_read_ = 0;
   std::vector<meta::WatchEvent> open_;  // written at revision_ + 1, not yet committed
   std::deque<std::vector<meta::WatchEvent>> history_;  // of revisions history_first_, +1, ...
   std::int64_t history_first_ = 2;

@@ -173,6 +173,7 @@ RangeReply SimKvServer::read(const RangeOp& op, std::int64_t at) const {
     }
     reply.kvs.push_back({key, op.keys_only ? std::string() : v.value, Revision{v.create},
                          Revision{v.mod}, v.version, v.lease});
+    bytes_read_ += key.size() + reply.kvs.back().value.size();
   });
   return reply;
 }

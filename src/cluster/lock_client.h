@@ -47,6 +47,9 @@ struct LockNeed {
   LockModes hint;      // acquired too if it is free, but never requested from another node
   LockModes expected;  // what a grant probably adds unasked; it is read along with the grant
   Time deadline = Time::max();
+  // If not null, the need is a query: the holder of the files may store an answer here instead of
+  // releasing them. It has made that answer after this need began to wait.
+  std::string* answer = nullptr;
 };
 
 // Chooses the keys that are read in the same round trip that acquires a lock.
@@ -139,7 +142,15 @@ class LockClient {
     return {};
   }
 
+  // How the node uses the directory, and how it reads and writes these files.
   virtual Pace pace(Family /*family*/) const { return Pace::kOccasional; }
+  virtual Pace file_pace(Family /*family*/, const FileModes& /*files*/) const {
+    return Pace::kOccasional;
+  }
+
+  // A peer wants only to inspect these exclusively held files. Returns what to tell it, or an empty
+  // string to release them as usual. The answer commits after all steps appended so far. Blocks.
+  virtual std::string answer_query(Family /*family*/, const FileModes& /*files*/) { return {}; }
 
   // The release is in the commit stream. The client must forget what it does not keep.
   virtual void on_released(Family family, const LockRelease& release) = 0;

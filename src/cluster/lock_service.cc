@@ -201,7 +201,11 @@ std::unique_ptr<LockService::Reservation> LockService::reserve_to_load(Family fa
 }
 
 void LockService::note_served(Family family) {
-  if (FamilyLock* lock = table_->find_held(family)) table_->note_served(*lock, rt::now());
+  FamilyLock* lock = table_->find_held(family);
+  if (!lock) return;
+  // The first operation brings the end of the turn forward.
+  if (!lock->turn().has_served()) lock->notify();
+  table_->note_served(*lock, rt::now());
 }
 
 void LockService::note_unserved(Family family) {
@@ -212,6 +216,15 @@ bool LockService::contended(Family family) const {
   FamilyLock* lock = table_->find(family);
   if (lock && !lock->revocation().is(RevocationState::kNone)) return true;
   return history_->knows(family) && history_->contended(family, rt::now());
+}
+
+bool LockService::names_contended(Family family) const {
+  FamilyLock* lock = table_->find(family);
+  if (!lock || !lock->revocation().is(RevocationState::kNone)) return true;
+  if (!history_->knows(family)) return false;
+  // A writer gets no exemption: its own calls could block the expiry of its names.
+  const bool writer = lock->held().names == LockMode::kExclusive;
+  return history_->names_contended(family, writer ? Tenure{} : lock->directory_tenure(), rt::now());
 }
 
 bool LockService::awaited(Family family) const {

@@ -71,9 +71,9 @@ class LockService {
 
   // What this node holds, without the part that is being released. Cheap; never blocks.
   const LockModes& usable(Family family) const;
-  // Blocks until each need has been usable at some moment since the call, so the caller must check
-  // usable() again. Families are acquired in increasing order. Concurrent calls share
-  // transactions. Errors: kFenced, kShutdown, kTimeout.
+  // Blocks until each need has been usable at some moment since the call, or a sole need has its
+  // LockNeed::answer. The caller must check usable() again. Families are acquired in increasing
+  // order. Concurrent calls share transactions. Errors: kFenced, kShutdown, kTimeout.
   Result<void> acquire(std::span<const LockNeed> needs);
   // Acquires those of `families` that no node holds or requests, many per transaction. Blocks.
   Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
@@ -90,6 +90,9 @@ class LockService {
   // only slows the next handoff. One handoff does not count: nodes often start their work by making
   // their own directories in a common one.
   bool contended(Family family) const;
+  // The same for cached names. Only the loss of the directory counts, and a node that reads much
+  // between rare losses is exempt.
+  bool names_contended(Family family) const;
   // True if a local operation waits for a part of the family.
   bool awaited(Family family) const;
 

@@ -68,6 +68,7 @@ struct Config {
   input::PortRange peer_ports = peer::kDefaultPorts;
   bool power_saving = false;
   bool local_locks = false;  // the kernel keeps advisory locks, so other nodes do not see them
+  bool direct_rdwr = false;
   fuse::LostLocks lost_locks = fuse::LostLocks::kKill;
   bool fail_on_loss = false;
   bool rejoin = true;

@@ -153,7 +153,8 @@ struct Components : private FileHost {
   FileRevoker file_revoker{{d.stream, io, opens}};
   LockRevoker revoker{
       {coherence, d.locks, store, lease, cache, open_refs, loader, advisory, file_revoker}};
-  FamilyLockClient lock_client{{d.device, loader, policy, revoker}};
+  QueryResponder queries{{coherence, io, lease, cache, opens, options.bytes_per_answer}};
+  FamilyLockClient lock_client{{d.device, loader, policy, revoker, queries}};
 
   // bodies/
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};

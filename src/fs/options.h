@@ -22,6 +22,7 @@ struct FsOptions {
   Nanos soft{0};                  // how long operations wait for the lease; 0: without limit
   bool sync = false;              // -o sync: every operation waits for its commit
   bool stop_lock_holders = true;  // false: a lost advisory lock is only reported, once
+  bool direct_rdwr = false;       // every O_RDWR descriptor bypasses the page cache
   std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back
   Nanos dirty_age = std::chrono::seconds(1);
   std::int64_t load_page = 5000;        // keys of one range read of a listing
@@ -29,6 +30,8 @@ struct FsOptions {
   std::size_t least_known_names = 512;  // smaller directories are not retained after a release
   std::size_t cached_inodes = 400'000;  // beyond: idle families are released
   std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
+  // Reading this much of a page cache again costs about as much as answering a query.
+  std::uint64_t bytes_per_answer = 64 * kKiB;
   MoverOptions mover;
   Nanos in_place_grace{0};       // see cluster::LockService::Options
   std::uint64_t generation = 0;  // processes that had this epoch before this one

@@ -139,6 +139,15 @@ bool is_rename(long call) {
 #endif
   return call == SYS_renameat2;
 }
+
+// On x86-64, none of these numbers is a 32-bit call that would keep a reference.
+bool is_inspection(long call) {
+#ifdef SYS_stat
+  if (call == SYS_stat || call == SYS_lstat) return true;
+#endif
+  return call == SYS_newfstatat || call == SYS_statx || call == SYS_getxattr ||
+         call == SYS_lgetxattr || call == SYS_listxattr || call == SYS_llistxattr;
+}
 }  // namespace
 
 // `syscall` holds the number of the call first. What io_uring and the kernel's own NFS server do
@@ -158,6 +167,12 @@ std::optional<KernelCache::RenameStep> KernelCache::rename_step(std::int32_t pid
     if (line.find("dentry_revalidate") != std::string::npos) step = RenameStep::kRevalidation;
   }
   return step;
+}
+
+bool KernelCache::only_inspects(std::int32_t pid) const {
+  long call = -1;
+  return pid > 0 && std::ifstream("/proc/" + std::to_string(pid) + "/syscall") >> call &&
+         is_inspection(call);
 }
 
 bool KernelCache::maps_direct() const { return impl_->maps_direct; }

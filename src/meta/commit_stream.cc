@@ -88,6 +88,7 @@ struct CommitStream::Impl {
   std::deque<Queued> queue;  // steps committed + 1 … appended
   std::size_t queued_bytes = 0;
   StepNo committed, appended, sent;  // sent: the highest number that was ever in a transaction
+  Revision known_revision;
   std::size_t queue_cap = kLeastQueued;
   double steps_per_second = 0;
   CommitBatch::Room room;  // shrinks when the server refuses
@@ -184,6 +185,7 @@ void CommitStream::Impl::send() {
     company.committed(waiting, took);
     patience = std::max<Nanos>(kPatience, 3 * took);
     full_logged = false;
+    known_revision = outcome.reply.revision;
     commit_to(last);
     return;
   }
@@ -438,6 +440,7 @@ std::vector<KeptStep> CommitStream::take_lost_steps() {
     out.push_back({StepNo{s.committed.v + out.size() + 1}, std::move(q.step), q.appended});
   return out;
 }
+Revision CommitStream::known_revision() const { return impl_->known_revision; }
 bool CommitStream::fenced() const { return impl_->is_fenced; }
 bool CommitStream::history_lost() const { return impl_->history_lost; }
 void CommitStream::on_fenced(std::function<void()> fn) {

@@ -86,6 +86,7 @@ class CommitStream {
 
   StepNo last_appended() const;
   StepNo last_committed() const;
+  Revision known_revision() const;  // of the last commit whose reply arrived; 0 before the first
   bool fenced() const;
   bool history_lost() const;  // fenced because etcd does not have any more what it had committed
   // Somebody else has learnt that the epoch is over: from here on as if the stream had.

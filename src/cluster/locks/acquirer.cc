@@ -98,7 +98,7 @@ Outcome Acquisition::decide(LockModes needed, Extra extra) {
   if (const LockModes inherited = inherited_modes(); !inherited.none())
     return claim_from_view(inherited);
   if (accept_grants(lock_.held(), {})) return Outcome::kAcquired;
-  if (!view_valid_) return Outcome::kRetry;
+  if (!view_valid_ || accept_answer()) return Outcome::kRetry;
 
   // An operation that waits for a dead node's writes must not hold up the other operations.
   const StaleRecords::Assessment stale = d_.stale.assess(view().records, rt::now());
@@ -238,6 +238,13 @@ bool Acquisition::accept_grants(const LockModes& loaded, LockStore::Reply read) 
   read.data.requested = true;
   d_.on_acquired(lock_, {.modes = target, .data = std::move(read.data), .latency = read.latency});
   return true;
+}
+
+// An answered query stays stored as a request for nothing, until it is replaced or withdrawn.
+bool Acquisition::accept_answer() {
+  const auto own = view().requests.find(d_.holders.self());
+  return own != view().requests.end() && own->second.is_answered() &&
+         lock_.waiters().answer(own->second.serial, own->second.note);
 }
 
 // What a previous process of this epoch has left. The kernel may still cache what it covers, so it

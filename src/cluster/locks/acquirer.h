@@ -64,6 +64,7 @@ class Acquisition {
   Outcome send_request(const LockModes& needed, Revision basis = {});
   Outcome wait_in_queue(const Admission& admission, const LockModes& needed);
   bool accept_grants(const LockModes& loaded, LockStore::Reply read);
+  bool accept_answer();
   LockModes inherited_modes() const;
   bool own_records_match() const;
 

@@ -6,6 +6,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <utility>
 
 #include "base/ids.h"
@@ -56,6 +57,8 @@ struct Record {
   std::string note;  // of a grant
 };
 
+inline constexpr std::string_view kQueryNote = "?";
+
 // A value under want/<family>/. The revisions are 0 in a request that has yet to be stored.
 struct Request {
   LockModes modes;
@@ -65,6 +68,12 @@ struct Request {
   // The requester's records up to this revision give it nothing of `modes` exclusively. A newer one
   // may, because a request can cross a grant or arrive late. 0 if it knows no such revision.
   Revision basis;
+  // In a request with modes, kQueryNote marks a query. The holder answers one by removing the modes
+  // and putting the answer here.
+  std::string note;
+
+  bool is_query() const { return note == kQueryNote && !modes.none(); }
+  bool is_answered() const { return !note.empty() && modes.none(); }
 };
 
 using Records = std::map<RecordId, Record>;

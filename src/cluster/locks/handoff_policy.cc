@@ -16,6 +16,15 @@ constexpr Nanos kShortestTurn = 20ms;
 // A node that joins the contention needs several turns for its first call, so those are short.
 constexpr Nanos kFirstTurn = 8ms;
 constexpr int kAgePerTurnLength = 6;
+// A node that streams to or from a file is idle after as long as a handoff takes. Its turn is long
+// enough for handoffs to take a small share of the time.
+constexpr Nanos kMaxStreamIdleGap = 10ms;
+constexpr int kTurnPerHandoffCost = 8, kTurnPerAbsence = 2;
+// A release may wait this long for the kernel to process a cacheable reply. Names are worth caching
+// if the directory stays for longer, and the node has shown that it will use them.
+constexpr Nanos kQuietTenure = 50ms;
+constexpr unsigned kTenuresPerQuietOne = 4;  // one change can take several handoffs
+constexpr std::uint64_t kBusyTenureOperations = 16;
 constexpr unsigned kMaxTurnDoublings = 6;
 constexpr Nanos kSpreadWindow = 3s;
 constexpr unsigned kSpreadRequests = 3;
@@ -133,14 +142,19 @@ LockModes widen(const FamilyView& view, const Holders& holders, LockModes target
 Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders) {
   LockModes modes;
   bool all_write = held.names == LockMode::kExclusive;
+  bool all_query = true;
   std::size_t waiters = 0;
   for (const auto& [id, request] : requests) {
     if (!holders.is_live_peer(id) || !conflict(held, request.modes)) continue;
     ++waiters;
     modes = merge(modes, request.modes);
     all_write = all_write && request.modes.names == LockMode::kExclusive;
+    all_query = all_query && request.is_query();
   }
-  return {modes, all_write && !modes.none(), waiters};
+  return {.modes = modes,
+          .directory_writers_only = all_write && !modes.none(),
+          .waiters = waiters,
+          .queries_only = all_query};
 }
 
 LockModes max_keep(const LockModes& held, const Requests& requests, const Holders& holders,
@@ -238,6 +252,8 @@ Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interr
   if (phase_ == Phase::kAwaited)
     return std::min(latest, awaited_since_ + length(options.minimum_hold));
   const bool writers = demand.directory_writers_only;
+  if (!writers && pace != Pace::kOccasional)
+    return end_of_stream(options, demand, length(options.minimum_hold));
   const bool burst = served_ >= kBurstOperations || pace != Pace::kOccasional;
   const Nanos idle_gap = writers && burst ? kIdleGapAfterBurst : kIdleGap;
   const Nanos usual = std::min(writers ? options.changers_hold : options.minimum_hold,
@@ -245,11 +261,36 @@ Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interr
   return std::min(first_served_ + length(usual), last_served_ + idle_gap);
 }
 
+// The turn grows only as far as the peers' turns do. A peer that returns the lock at once would
+// gain nothing from a longer turn of its own, and would only wait longer.
+Time Turn::end_of_stream(const LockOptions& options, const Demand& demand, Nanos usual) const {
+  const Nanos cost = demand.previous.cost + 2 * cost_;
+  const Nanos absence = began_ - std::min(began_, demand.previous.ended);
+  const Nanos share = options.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
+  const Nanos grown = std::min({kTurnPerHandoffCost * cost,
+                                kTurnPerAbsence * std::min(absence, options.maximum_hold), share,
+                                options.maximum_hold});
+  return std::min(first_served_ + std::max(usual, grown),
+                  last_served_ + std::clamp(cost, kIdleGap, kMaxStreamIdleGap));
+}
+
 void HandoffHistory::note_handoff(Family family, bool interrupted_load, Time now) {
   Handoffs& handoffs = families_[family];
   if (handoffs.last == Time{} || now - handoffs.last > kContentionWindow) handoffs.first = now;
   handoffs.previous = std::exchange(handoffs.last, now);
   if (interrupted_load) ++handoffs.interrupted_loads;
+}
+
+void HandoffHistory::note_directory_lost(Family family, Nanos undisturbed, Time now) {
+  Handoffs& handoffs = families_[family];
+  handoffs.previous_loss = std::exchange(handoffs.last_loss, now);
+  handoffs.quiet_credit = undisturbed >= kQuietTenure
+                              ? kTenuresPerQuietOne
+                              : handoffs.quiet_credit - std::min(handoffs.quiet_credit, 1U);
+}
+
+void HandoffHistory::note_released(Family family, PastRelease release) {
+  if (const auto it = families_.find(family); it != families_.end()) it->second.release = release;
 }
 
 void HandoffHistory::note_load_completed(Family family) {
@@ -271,6 +312,23 @@ bool HandoffHistory::contended(Family family, Time now) const {
   const Handoffs& handoffs = it->second;
   return handoffs.previous != Time{} && handoffs.last - handoffs.previous <= kContentionWindow &&
          now - handoffs.last <= kContentionWindow;
+}
+
+bool HandoffHistory::names_contended(Family family, const Tenure& tenure, Time now) const {
+  const auto it = families_.find(family);
+  if (it == families_.end()) return false;
+  const Handoffs& handoffs = it->second;
+  if (handoffs.previous_loss == Time{} ||
+      handoffs.last_loss - handoffs.previous_loss > kContentionWindow ||
+      now - handoffs.last_loss > kContentionWindow)
+    return false;
+  const bool quiet = handoffs.quiet_credit > 0 || now - tenure.since >= kQuietTenure;
+  return !quiet || tenure.served < kBusyTenureOperations;
+}
+
+PastRelease HandoffHistory::last_release(Family family) const {
+  const auto it = families_.find(family);
+  return it == families_.end() ? PastRelease{} : it->second.release;
 }
 
 Nanos HandoffHistory::age(Family family, Time now) const {

@@ -42,12 +42,21 @@ LockModes widen(const FamilyView& view, const Holders& holders, LockModes target
 
 // What to release, and to whom.
 
+// A completed handoff to a peer.
+struct PastRelease {
+  Time ended{};
+  Nanos cost{};  // from the end of the turn to the commit
+};
+
 // The requests of live peers that conflict with a held lock.
 struct Demand {
   LockModes modes;
   bool directory_writers_only = false;  // the holder has the directory in X, and all request that
   std::size_t waiters = 0;
-  Nanos age = Nanos::max();  // of the contention for the directory; the caller fills it in
+  // The caller fills these two in.
+  Nanos age = Nanos::max();  // of the contention for the directory
+  PastRelease previous;      // of this family, if it was recent
+  bool queries_only = false;
 };
 Demand demand_on(const LockModes& held, const Requests& requests, const Holders& holders);
 
@@ -123,6 +132,8 @@ class Turn {
   bool loading() const { return loads_ > 0; }
 
  private:
+  Time end_of_stream(const LockOptions& options, const Demand& demand, Nanos usual) const;
+
   Phase phase_ = Phase::kUnused;
   std::uint32_t served_ = 0;
   std::uint32_t reservations_ = 0, loads_ = 0;  // the first includes the second
@@ -130,10 +141,19 @@ class Turn {
   Nanos cost_{};
 };
 
+// One holding of a directory, in any modes.
+struct Tenure {
+  Time since{};
+  std::uint64_t served = 0;  // operations in the family
+};
+
 // This node's recent handoffs to peers. Unlike a Turn, they outlive the lock.
 class HandoffHistory {
  public:
   void note_handoff(Family family, bool interrupted_load, Time now);
+  // These two follow note_handoff(). No writer had wanted the directory for `undisturbed`.
+  void note_directory_lost(Family family, Nanos undisturbed, Time now);
+  void note_released(Family family, PastRelease release);
   void note_load_completed(Family family);
   void expire(Time now);
 
@@ -141,6 +161,9 @@ class HandoffHistory {
   bool knows(Family family) const { return families_.contains(family); }
   // True shortly after two handoffs in quick succession.
   bool contended(Family family, Time now) const;
+  // The same for losses of the directory, unless they leave a busy node long quiet periods.
+  bool names_contended(Family family, const Tenure& tenure, Time now) const;
+  PastRelease last_release(Family family) const;
   // The time since the first of the current series of handoffs.
   Nanos age(Family family, Time now) const;
   // The number of consecutive directory loads that a handoff has interrupted.
@@ -150,6 +173,9 @@ class HandoffHistory {
   struct Handoffs {
     Time first{}, previous{}, last{};
     unsigned interrupted_loads = 0;
+    PastRelease release;
+    Time previous_loss{}, last_loss{};  // of the directory
+    unsigned quiet_credit = 0;          // a quiet tenure vouches for this many more
   };
   std::map<Family, Handoffs> families_;
 };

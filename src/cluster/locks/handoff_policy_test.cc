@@ -197,6 +197,49 @@ TEST(LockTurn, SteadyWriterIsNotIdleAfterItsFirstOperation) {
   EXPECT_EQ(turn.end({}, writers, 0, Pace::kInRequest), kStart + 26ms);
 }
 
+TEST(LockTurn, StreamGrowsWithTheCostOfAHandoffAndThePeersTurn) {
+  const auto end = [](Nanos cost, Nanos absence, Nanos last_served, std::size_t waiters = 1) {
+    Turn turn;
+    turn.begin(Turn::Phase::kAwaited, 1ms, kStart);
+    turn.note_served(kStart);
+    turn.note_served(kStart + last_served);
+    const Demand demand{.waiters = waiters, .previous = {kStart - absence, cost}};
+    return turn.end({}, demand, 0, Pace::kSteady) - kStart;
+  };
+  EXPECT_EQ(end(3ms, 1s, 0ms), 5ms);
+  EXPECT_EQ(end(50ms, 1s, 0ms), 10ms);
+  EXPECT_EQ(end(1ms, 1s, 1s), 40ms);
+  EXPECT_EQ(end(10ms, 1s, 1s), 96ms);
+  EXPECT_EQ(end(50ms, 1s, 1s), 200ms);
+  EXPECT_EQ(end(50ms, 1s, 1s, 5), 50ms);
+  EXPECT_EQ(end(50ms, 30ms, 1s), 60ms);
+  EXPECT_EQ(end(50ms, 3ms, 1s), 40ms);
+}
+
+TEST(LockHandoffHistory, NamesAreContendedUnlessABusyNodeHasQuietTenures) {
+  const Family family{7};
+  HandoffHistory history;
+  const Tenure busy{kStart, 16}, idle{kStart, 15};
+  const auto lose = [&](Nanos undisturbed) {
+    history.note_handoff(family, false, kStart);
+    history.note_directory_lost(family, undisturbed, kStart);
+  };
+  history.note_handoff(family, false, kStart);
+  lose(1ms);
+  EXPECT_FALSE(history.names_contended(family, idle, kStart));
+  lose(1ms);
+  EXPECT_TRUE(history.names_contended(family, busy, kStart + 49ms));
+  EXPECT_FALSE(history.names_contended(family, busy, kStart + 50ms));
+  lose(50ms);
+  EXPECT_TRUE(history.names_contended(family, idle, kStart));
+  for (int i = 0; i < 4; ++i) {
+    EXPECT_FALSE(history.names_contended(family, busy, kStart));
+    lose(1ms);
+  }
+  EXPECT_TRUE(history.names_contended(family, busy, kStart));
+  EXPECT_FALSE(history.names_contended(family, idle, kStart + 4s));
+}
+
 TEST(LockTurn, OnlyInterruptedLoadsExceedTheMaximum) {
   Turn turn;
   turn.begin(Turn::Phase::kUnused, 1ms, kStart);

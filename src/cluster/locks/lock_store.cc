@@ -62,7 +62,8 @@ Record decode_or_assume_exclusive(const meta::KeyValue& kv) {
 
 Request decode_request(const meta::KeyValue& kv) {
   if (const Result<meta::LockRecord> stored = meta::decode_lock(kv.value))
-    return {modes_of(*stored), stored->serial, kv.create_revision, kv.mod_revision, stored->basis};
+    return {modes_of(*stored), stored->serial, kv.create_revision,
+            kv.mod_revision,   stored->basis,  stored->note};
   return {{LockMode::kExclusive, LockMode::kExclusive}, 0, kv.create_revision, kv.mod_revision};
 }
 
@@ -306,6 +307,16 @@ void LockStore::stage_grant(meta::Step& step, Family family, const Grant& grant,
   step.conditional.push_back(std::move(txn));
 }
 
+void LockStore::stage_answer(meta::Step& step, Family family, const HolderId& requester,
+                             const Request& query, std::string answer) const {
+  const std::string key = request_key(family, requester);
+  meta::LockRecord record = record_of({}, query.serial);
+  record.note = std::move(answer);
+  step.conditional.push_back(
+      std::make_shared<meta::Txn>(meta::Txn{.compares = {unchanged(key, query.modified)},
+                                            .success = {meta::PutOp{key, meta::encode(record)}}}));
+}
+
 // Every range between the permitted keys must be empty. A grant that this node has not accepted yet
 // counts as a third holder, because the release does not know its modes. The receiver must have
 // gained nothing since its request, or it could pass the same lock on without a guard.
@@ -341,6 +352,7 @@ std::string LockStore::record_key(Family family, const RecordId& id) const {
 meta::PutOp LockStore::put_request(Family family, const Request& request) const {
   meta::LockRecord record = record_of(request.modes, request.serial);
   record.basis = request.basis;
+  record.note = request.note;
   return {request_key(family, self_), meta::encode(record), membership_.lease()};
 }
 

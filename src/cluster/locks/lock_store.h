@@ -110,6 +110,9 @@ class LockStore {
   // `own_grants`.
   void stage_grant(meta::Step& step, Family family, const Grant& grant, std::string note = {},
                    std::span<const Serial> own_grants = {}) const;
+  // Takes effect only if the query is unchanged.
+  void stage_answer(meta::Step& step, Family family, const HolderId& requester,
+                    const Request& query, std::string answer) const;
 
   std::string request_key(Family family, const HolderId& requester) const;
 

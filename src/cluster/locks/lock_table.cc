@@ -37,6 +37,28 @@ void WaitQueue::satisfy(const LockModes& usable) {
   progress_.notify_all();
 }
 
+bool WaitQueue::begin_query(Serial serial) {
+  if (!std::ranges::all_of(waiters_, [](const Waiter* waiter) {
+        return waiter->satisfied_ || waiter->need_.answer != nullptr;
+      }))
+    return false;
+  for (Waiter* waiter : waiters_)
+    if (!waiter->first_query_) waiter->first_query_ = serial;
+  return true;
+}
+
+// The answer to an earlier query may describe a state that had ended before the waiter arrived.
+bool WaitQueue::answer(Serial serial, const std::string& answer) {
+  bool any = false;
+  for (Waiter* waiter : waiters_) {
+    if (waiter->satisfied_ || !waiter->first_query_ || *waiter->first_query_ > serial) continue;
+    *waiter->need_.answer = answer;
+    waiter->satisfied_ = any = true;
+  }
+  if (any) progress_.notify_all();
+  return any;
+}
+
 FamilyLock::Change::Change(FamilyLock& lock, RecordState state) : lock_(lock) {
   ETCFS_ASSERT(lock.pinned() && state != RecordState::kStable && state != RecordState::kCommitting);
   lock_.record_state_.enter(state);
@@ -162,6 +184,7 @@ FamilyLock& LockTable::row(Family family) {
 
 void LockTable::set_held(FamilyLock& lock, const LockModes& modes) {
   const bool was_held = !lock.held_.none();
+  if (lock.held_.names == LockMode::kNone) lock.directory_tenure_ = {.since = rt::now()};
   lock.held_ = modes;
   lock.release_.reset();
   if (!was_held && !modes.none()) {

@@ -4,6 +4,8 @@
 #include <boost/intrusive/list.hpp>
 #include <functional>
 #include <memory>
+#include <optional>
+#include <string>
 #include <unordered_map>
 #include <vector>
 
@@ -30,6 +32,7 @@ class WaitQueue {
     WaitQueue& queue_;
     const LockNeed need_;
     bool satisfied_ = false;
+    std::optional<Serial> first_query_;  // the first one that was sent during this wait
   };
 
   bool empty() const { return waiters_.empty(); }
@@ -42,6 +45,11 @@ class WaitQueue {
   // Satisfies the waiters that `usable` covers and notifies progress().
   void satisfy(const LockModes& usable);
   rt::Condition& progress() { return progress_; }
+
+  // A request is about to be sent. Returns true if it can be a query, which all waiters must allow.
+  bool begin_query(Serial serial);
+  // Satisfies the waiters that are older than this query. Returns false if there are none.
+  bool answer(Serial serial, const std::string& answer);
 
  private:
   LockModes sum_of(LockModes LockNeed::*part) const;
@@ -93,6 +101,7 @@ class FamilyLock {
   InPlaceMarks& marks() { return marks_; }
   Turn& turn() { return turn_; }
   SpreadDetector& spread() { return spread_; }
+  const Tenure& directory_tenure() const { return directory_tenure_; }
 
   bool pinned() const { return activity_ != nullptr; }
   bool requesting() const { return pinned() && activity_->request.pending(); }
@@ -126,6 +135,7 @@ class FamilyLock {
   LockModes held_;
   std::unique_ptr<LockRelease> release_;
   Turn turn_;
+  Tenure directory_tenure_;
   Time lru_touched_{};
   StateMachine<RecordState> record_state_;
   StateMachine<AcquisitionState> acquisition_;
@@ -198,6 +208,7 @@ class LockTable {
 
   void note_served(FamilyLock& lock, Time now) {
     lock.turn_.note_served(now);
+    ++lock.directory_tenure_.served;
     if (now - lock.lru_touched_ > kLruResolution) touch(lock);
   }
   // Invalidates `lock` unless it is held, pinned, reserved, queued or committing.

@@ -135,5 +135,22 @@ TEST(LockInPlaceMarks, NinthFileMarksAllExclusiveFiles) {
   EXPECT_TRUE(marks.files().none());
 }
 
+TEST_F(LockTableTest, AnAnswerServesOnlyThoseWhoWaitedBeforeItsQuery) {
+  WaitQueue queue;
+  std::string early_answer, late_answer;
+  const LockModes files{LockMode::kNone, LockMode::kShared};
+  const WaitQueue::Waiter early(queue, {.modes = files, .answer = &early_answer});
+  EXPECT_TRUE(queue.begin_query(5));
+  const WaitQueue::Waiter late(queue, {.modes = files, .answer = &late_answer});
+  EXPECT_FALSE(queue.answer(4, "older"));
+  EXPECT_TRUE(queue.answer(5, "first"));
+  EXPECT_TRUE(queue.begin_query(6));
+  EXPECT_FALSE(queue.answer(5, "first"));
+  EXPECT_TRUE(queue.answer(6, "second"));
+  EXPECT_EQ(early_answer + " " + late_answer, "first second");
+  const WaitQueue::Waiter reader(queue, {.modes = files});
+  EXPECT_FALSE(queue.begin_query(7));
+}
+
 }  // namespace
 }  // namespace etcfs::cluster::locks

@@ -54,6 +54,14 @@ bool RequestMirror::requested_by_peer(Family family) const {
                      [this](const auto& item) { return holders_.is_live_peer(item.first); });
 }
 
+void RequestMirror::note_answered(Family family, const HolderId& requester, Revision modified) {
+  const auto requests = families_.find(family);
+  if (requests == families_.end()) return;
+  const auto query = requests->second.find(requester);
+  if (query != requests->second.end() && query->second.modified == modified)
+    query->second.modes = {};
+}
+
 void RequestMirror::apply(const RequestChange& change) {
   if (change.request) {
     families_[change.family][change.requester] = *change.request;

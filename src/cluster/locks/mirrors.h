@@ -34,6 +34,8 @@ class RequestMirror {
   const Requests& of(Family family) const;
   const Request* own(Family family) const;
   bool requested_by_peer(Family family) const;
+  // This node's answer to that version of the query has committed. The watch reports it later.
+  void note_answered(Family family, const HolderId& requester, Revision modified);
 
  private:
   void apply(const RequestChange& change);

@@ -93,6 +93,8 @@ Result<void> RecordWriter::mark_in_place(std::span<const Ino> files) {
 Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes, Revision basis) {
   if (!lock.requesting()) ++counters_.waits;
   Request request{.modes = modes, .serial = ++last_serial_, .basis = basis};
+  if (modes.names == LockMode::kNone && lock.waiters().begin_query(request.serial))
+    request.note = kQueryNote;
   lock.request().issue(request);
   return request;
 }

@@ -1,6 +1,7 @@
 #include "cluster/locks/release.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "meta/commit_batch.h"
 
@@ -32,6 +33,17 @@ std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep)
   const StepNo number = d_.stream.append(std::move(step));
   d_.client.on_released(lock.family(), *done);
   return number;
+}
+
+// The Change lasts until the commit: a grant for the same request could not share its transaction.
+bool Releaser::answer(FamilyLock& lock, const HolderId& requester, const Request& query) {
+  const FamilyLock::Change change(lock, RecordState::kReleasing);
+  std::string answer = d_.client.answer_query(lock.family(), query.modes.files);
+  if (answer.empty() || answer.size() > d_.stream.limits().txn_bytes / 2) return false;
+  meta::Step step;
+  d_.store.stage_answer(step, lock.family(), requester, query, std::move(answer));
+  commit_now(d_.stream.append(std::move(step)));
+  return true;
 }
 
 // Appends the mutations that do not fit into the release step, and returns a step with the rest.
@@ -113,51 +125,92 @@ LockModes Revoker::keepable(const FamilyLock& lock) const {
   return max_keep(lock.held(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
 }
 
-// A holder that waits for one of the family's files would lose its turn before the file arrives.
-Pace Revoker::pace_of(const FamilyLock& lock) const {
-  return std::max(d_.client.pace(lock.family()),
-                  lock.requesting() ? Pace::kSteady : Pace::kOccasional);
+Pace Revoker::pace_of(const FamilyLock& lock, const Demand& demand) const {
+  // A holder that waits for one of the family's files would lose its turn before the file arrives.
+  if (demand.directory_writers_only)
+    return std::max(d_.client.pace(lock.family()),
+                    lock.requesting() ? Pace::kSteady : Pace::kOccasional);
+  if (demand.modes.names == LockMode::kNone && owns(lock.held(), demand.modes))
+    return d_.client.file_pace(lock.family(), demand.modes.files);
+  return Pace::kOccasional;
+}
+
+Demand Revoker::demand_for(const FamilyLock& lock) const {
+  Demand demand = demand_on(lock.held(), d_.requests.of(lock.family()), d_.holders);
+  if (demand.modes.names != LockMode::kNone) demand.age = d_.history.age(lock.family(), rt::now());
+  demand.previous = d_.history.last_release(lock.family());
+  return demand;
 }
 
 void Revoker::run(FamilyLock& lock) {
   const Family family = lock.family();
   bool polled = false;
+  Time directory_wanted = Time::max();
+  Revision considered;
   while (!d_.lifecycle.ended() && must_yield(lock)) {
     if (!lock.can_begin(RecordState::kReleasing)) {
       lock.changed().wait();
       continue;
     }
-    Demand demand = demand_on(lock.held(), d_.requests.of(family), d_.holders);
-    if (demand.modes.names != LockMode::kNone) demand.age = d_.history.age(family, rt::now());
-    const Pace pace = demand.directory_writers_only ? pace_of(lock) : Pace::kOccasional;
+    const bool answered = answer_query(lock, considered);
+    if (d_.lifecycle.ended() || !must_yield(lock)) break;
+    const Demand demand = demand_for(lock);
+    if (answered && demand.queries_only) continue;
+    if (demand.modes.names == LockMode::kExclusive)
+      directory_wanted = std::min(directory_wanted, rt::now());
+    const Pace pace = pace_of(lock, demand);
     if (pace == Pace::kInRequest) lock.turn().note_in_request(rt::now());
     const Time end =
         lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family), pace);
     const bool just_polled = std::exchange(polled, false);
     if (rt::now() < end) {
       lock.changed().wait_until(end);
-    } else if (!just_polled && lock.turn().has_served() && demand.directory_writers_only) {
+    } else if (!just_polled && lock.turn().has_served() &&
+               (demand.directory_writers_only || pace != Pace::kOccasional)) {
       // The node may only look idle because this thread was too busy to read new operations.
       rt::sleep_for(kPollPause);
       polled = true;
     } else {
-      hand_off(lock, demand);
+      hand_off(lock, demand, std::exchange(directory_wanted, Time::max()));
     }
   }
   lock.revocation().enter(RevocationState::kNone);
   lock.notify();
 }
 
-void Revoker::hand_off(FamilyLock& lock, const Demand& demand) {
+// Answers one query, if the client wants to. It sees each once: those after revision `considered`.
+bool Revoker::answer_query(FamilyLock& lock, Revision& considered) {
+  std::vector<std::pair<HolderId, Request>> queries;
+  for (const auto& [id, request] : d_.requests.of(lock.family()))
+    if (request.is_query() && request.modified > considered && d_.holders.is_live_peer(id))
+      queries.emplace_back(id, request);
+  std::ranges::sort(queries, {}, [](const auto& query) { return query.second.modified; });
+  for (const auto& [id, query] : queries) {
+    considered = query.modified;
+    if (!owns(lock.held(), query.modes) || !d_.releaser.answer(lock, id, query)) continue;
+    d_.requests.note_answered(lock.family(), id, query.modified);
+    return true;
+  }
+  return false;
+}
+
+void Revoker::hand_off(FamilyLock& lock, const Demand& demand, Time directory_wanted) {
+  const Family family = lock.family();
+  const Time begin = rt::now();
   lock.revocation().enter(RevocationState::kHandingOff);
   const bool interrupts_load = lock.turn().loading();
-  const bool spread = lock.spread().observe(demand.modes.files, rt::now());
+  const bool spread = lock.spread().observe(demand.modes.files, begin);
   const LockModes most = keepable(lock);
-  const LockModes chosen =
-      d_.client.choose_keep(lock.family(), lock.held(), most, demand.modes, spread);
-  const std::optional<StepNo> step = d_.releaser.release(lock, intersect(chosen, most));
-  d_.history.note_handoff(lock.family(), interrupts_load, rt::now());
+  const LockModes keep =
+      intersect(d_.client.choose_keep(family, lock.held(), most, demand.modes, spread), most);
+  const bool loses_directory =
+      lock.held().names != LockMode::kNone && keep.names == LockMode::kNone;
+  const Nanos undisturbed = std::min(directory_wanted, begin) - lock.directory_tenure().since;
+  const std::optional<StepNo> step = d_.releaser.release(lock, keep);
+  d_.history.note_handoff(family, interrupts_load, rt::now());
+  if (loses_directory) d_.history.note_directory_lost(family, undisturbed, rt::now());
   if (step) d_.releaser.commit_now(*step);
+  d_.history.note_released(family, {.ended = rt::now(), .cost = rt::now() - begin});
   lock.revocation().enter(RevocationState::kPending);
 }
 

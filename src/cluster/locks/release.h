@@ -30,6 +30,9 @@ class Releaser {
   // commits, the step also carries grants for waiting peers and this node's next request. Returns
   // nothing if the node was fenced or the family abandoned meanwhile. Blocks.
   std::optional<StepNo> release(FamilyLock& lock, const LockModes& keep);
+  // Has the client answer a peer's query in place of a release. False if it declines. Blocks until
+  // the answer has committed.
+  bool answer(FamilyLock& lock, const HolderId& requester, const Request& query);
   // Commits a release without the stream's batching delay, because a peer waits. Blocks.
   void commit_now(StepNo step) { (void)d_.stream.wait_committed(step); }
 
@@ -49,7 +52,7 @@ class Revoker {
     LockTable& table;
     Releaser& releaser;
     HandoffHistory& history;
-    const RequestMirror& requests;
+    RequestMirror& requests;
     const Holders& holders;
     Lifecycle& lifecycle;
     LockClient& client;
@@ -63,9 +66,12 @@ class Revoker {
  private:
   LockModes keepable(const FamilyLock& lock) const;
   bool must_yield(const FamilyLock& lock) const { return keepable(lock) != lock.held(); }
-  Pace pace_of(const FamilyLock& lock) const;
+  Pace pace_of(const FamilyLock& lock, const Demand& demand) const;
+  Demand demand_for(const FamilyLock& lock) const;
   void run(FamilyLock& lock);
-  void hand_off(FamilyLock& lock, const Demand& demand);
+  bool answer_query(FamilyLock& lock, Revision& considered);
+  // `directory_wanted` is when a peer first requested the directory exclusively.
+  void hand_off(FamilyLock& lock, const Demand& demand, Time directory_wanted);
 
   const Deps d_;
 };

@@ -32,6 +32,7 @@ NodeConfig node_settings(const Config& config) {
   node.locks.in_place_grace = cluster::deadline_margin(config.ttl) + config.longest_request;
   node.fs.sync = config.mount.sync;
   node.fs.stop_lock_holders = config.lost_locks != fuse::LostLocks::kReport;
+  node.fs.direct_rdwr = config.direct_rdwr;
   node.fs.dirty_bytes = config.dirty_bytes;
   if (config.scrub)
     node.scrub = cluster::scrub::Options{config.scrub_interval, config.scrub_rate,

@@ -193,6 +193,8 @@ std::vector<OptionSpec> service_options() {
        "Let idle CPUs sleep even while requests follow each other closely (slower)"},
       {"localflocks", on_off(&Config::local_locks),
        "flock and fcntl locks exclude only processes of this host (faster)"},
+      {"direct-rdwr", on_off(&Config::direct_rdwr),
+       "O_RDWR descriptors bypass the page cache, so that nodes can read a file in parallel"},
       {"lost-locks", choice("ACTION", &Config::lost_locks, kLostLockActions),
        "For the holders of a lock that is lost in a fence: kill (the default), eio (their changes "
        "fail) or report (one error on the lock's descriptor)"},

@@ -21,7 +21,7 @@ Result<std::string> XattrOps::getxattr(Ino ino, std::string_view name) {
       d_.mount_point.unreachable())
     return value_of(d_.mount_point.root().rec(), name);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
-    ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kShared));
+    ETCFS_TRY(const InodeRef inode, a.inode_to_inspect(ino));
     if (is_acl_name(name)) d_.kernel.note_acl_read(*inode);
     return value_of(inode->rec(), name);
   });
@@ -29,7 +29,7 @@ Result<std::string> XattrOps::getxattr(Ino ino, std::string_view name) {
 
 Result<std::string> XattrOps::listxattr(const Caller& caller, Ino ino) {
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<std::string> {
-    auto inode = a.inode_or_removed(ino, LockMode::kShared);
+    auto inode = a.inode_to_inspect(ino);
     if (!inode) return inode.error();
     return permissions::listed_xattrs(caller, (*inode)->rec());
   });

@@ -24,7 +24,7 @@ bool is_stored(std::string_view name, const Acl& acl) {
 }  // namespace
 
 Result<InodeRef> AttributeBody::find(Attempt& a, Ino ino) {
-  Result<InodeRef> inode = a.inode_or_removed(ino, LockMode::kShared);
+  Result<InodeRef> inode = a.inode_to_inspect(ino);
   if (inode) return inode;
   // rm(1) calls rmdir only for what it can stat.
   if (inode.error() == Reason::kCorrupt && ino.is_directory())

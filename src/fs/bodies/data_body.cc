@@ -7,8 +7,9 @@
 
 namespace etcfs::fs {
 
-Result<ReadReply> DataBody::read(const InodeRef& file, std::uint64_t offset, std::size_t size) {
-  Result<ReadReply> data = d_.io.read(file, offset, size);
+Result<ReadReply> DataBody::read(const InodeRef& file, std::uint64_t offset, std::size_t size,
+                                 bool keep) {
+  Result<ReadReply> data = d_.io.read(file, offset, size, keep);
   if (!data) return d_.lease.failure(data.error());
   return data;
 }
@@ -27,6 +28,13 @@ bool DataBody::read_ahead(const InodeRef& inode) {
   }
   d_.io.read_together(inode, next);
   return true;
+}
+
+// If the first read or write loaded a large map, the node that has the file open would wait for it.
+bool DataBody::prefetch_if_shared(const InodeRef& file) {
+  const FamilyState* fam = d_.cache.find_family(file->ino.family());
+  return !file->extents_loaded() && fam && fam->peers.is_open(file->ino) &&
+         d_.io.prefetch_extents(file);
 }
 
 Result<DataBody::Changed> DataBody::write(const Identity& who, const InodeRef& file,

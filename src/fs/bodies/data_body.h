@@ -34,9 +34,11 @@ class DataBody {
     std::uint64_t frees = 0;  // QuotaEscrow::frees() before the change
   };
 
-  Result<ReadReply> read(const InodeRef& file, std::uint64_t offset, std::size_t size);
+  Result<ReadReply> read(const InodeRef& file, std::uint64_t offset, std::size_t size,
+                         bool keep = false);  // see FileIo::read()
   // Needs no pin. Returns true if it has blocked, so that the caller must lock the file again.
   bool read_ahead(const InodeRef& file);
+  bool prefetch_if_shared(const InodeRef& file);  // the same, for the extents
   Result<std::uint64_t> seek(const InodeRef& file, std::uint64_t offset, SeekWhat what) {
     return d_.io.seek(file, offset, what);
   }

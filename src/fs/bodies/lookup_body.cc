@@ -39,6 +39,7 @@ Result<InodeRef> LookupBody::inode_of(Attempt& a, const Found& found, Unlocked& 
     d_.removed.note_unlocked(ino, unlocked.record->second);
     return InodeRef{};
   }
+  if (InodeRef answer = a.reported(ino)) return answer;
   ETCFS_TRY(InodeRef inode, a.named_or_substitute(*found.entry, parent.ino, LockMode::kShared));
   if (!inode->is_dir() && inode->loaded()) d_.hints.note_lookup(ino);
   return inode;

@@ -17,11 +17,14 @@ namespace etcfs::fs {
 
 class InodeMarks {
   friend class KernelCopies;
-  Kept journaled_;           // tells a restarted process of the pages and the ACL
-  bool attributes_ = false;  // a reply has carried them with a timeout
-  bool pages_ = false;       // a READ or WRITE was answered
-  bool tail_ = false;        // the last page may be cached, with bytes beyond the end of the file
-  bool acl_ = false;         // the kernel caches an ACL without a timeout
+  friend class SharedFiles;
+  Time closed_unwritten_{};   // when a descriptor was last closed while the file had no writer
+  std::uint32_t blocks_ = 0;  // at most this many pages were cached since the last invalidation
+  Kept journaled_;            // tells a restarted process of the pages and the ACL
+  bool attributes_ = false;   // a reply has carried them with a timeout
+  bool pages_ = false;        // a READ or WRITE was answered
+  bool tail_ = false;         // the last page may be cached, with bytes beyond the end of the file
+  bool acl_ = false;          // the kernel caches an ACL without a timeout
 };
 
 class NameMark {

@@ -2,6 +2,8 @@
 
 #include <fcntl.h>
 
+#include <utility>
+
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -9,14 +11,18 @@ namespace etcfs::fs {
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
   d_.kernel.wait_for_refused_pages(ino);
   bool truncate = open_flags & O_TRUNC;
-  if (writes(open_flags) || truncate) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
+  if (writes(open_flags) || truncate)
+    ETCFS_CHECK(d_.opener.refuse_running_program(ino, d_.kernel.lock_to_open(ino, open_flags)));
   if (truncate) ETCFS_CHECK(d_.opens.check_placed(ino));
-  for (;;) {
-    const LockMode mode = writes(open_flags) || truncate ? LockMode::kExclusive : LockMode::kShared;
+  for (bool may_prefetch = !truncate;;) {
+    const int remaining = truncate ? open_flags : open_flags & ~O_TRUNC;
     ETCFS_TRY(const InodeRef target,
-              d_.runner.lock_inode(truncate ? Access::kChange : Access::kRead, ino, mode));
+              d_.runner.run(truncate ? Access::kChange : Access::kRead, [&](Attempt& a) {
+                return a.inode(ino, d_.kernel.lock_to_open(ino, remaining));
+              }));
     if (target->is_dir()) return Reason::kIsDirectory;
     if (!permissions::flags_allow_open(target->rec(), open_flags)) return Reason::kPermission;
+    if (std::exchange(may_prefetch, false) && d_.body.prefetch_if_shared(target)) continue;
     if (!truncate || !target->is_regular()) {
       const OpenReply reply = d_.opener.open(ino, open_flags, false);
       d_.reply_cache.record(caller, ino, reply.handle);

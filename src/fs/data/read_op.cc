@@ -16,7 +16,7 @@ Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std
     if (!request.has_turn(*file)) continue;
     KernelCoherence::Read::Pass pass(request, file);
     if (!pass.admitted()) continue;
-    Result<ReadReply> data = d_.body.read(file, offset, size);
+    Result<ReadReply> data = d_.body.read(file, offset, size, request.wants_copy());
     if (!data || pass.complete()) return data;
   }
 }

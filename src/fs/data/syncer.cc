@@ -5,6 +5,7 @@
 namespace etcfs::fs {
 
 Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
+  const OpenFileTable::Transfer transfer(d_.opens, ino);
   d_.kernel.note_no_write_in_progress(ino);
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.kernel.prepare_fsync(ino, handle));

@@ -137,6 +137,26 @@ TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
   });
 }
 
+TEST(CachedBlocks, FilesShareOneBudgetAndLoseTheLeastRecentlyUsed) {
+  const auto budget = std::make_shared<BlockBudget>(3 * kBlockBytes);
+  const Bytes content(kBlockBytes, std::byte{7});
+  CachedBlocks one;
+  one.insert(budget, 0, content.data());
+  one.insert(budget, 1, content.data());
+  {
+    CachedBlocks two;
+    two.insert(budget, 5, content.data());
+    one.note_used(0, 1);
+    two.insert(budget, 6, content.data());
+    EXPECT_TRUE(one.find(0) && !one.find(1) && two.find(5) && two.find(6));
+  }
+  one.insert(budget, 1, content.data());
+  one.insert(budget, 2, content.data());
+  one.erase(1, 2);
+  EXPECT_TRUE(one.find(0) && !one.find(1));
+  EXPECT_EQ(one.find(2)[kBlockBytes - 1], std::byte{7});
+}
+
 // --- OverwritePolicy
 
 TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {

@@ -37,7 +37,7 @@ struct FileIo::Impl {
   FragmentedFiles fragmented{options.many_pieces};
   ExtentStore extents{{d.kv, d.store, d.space, d.host, fragmented, options.step_changes}};
   BlockIo io{d.space, d.device, stream, d.host, fibers};
-  ReadCache cache{d.host, io};
+  ReadCache cache{d.host, io, options.dirty_bytes / 2};
   FileReader reader{extents, io, cache};
   OverwritePolicy policy{d.space, options.overwrite};
   ReservationLedger ledger{d.space, d.host, d.quota,
@@ -76,8 +76,9 @@ void FileIo::stop() {
 
 // --- Reading
 
-Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
-  return impl_->reader.read(inode, offset, size);
+Result<ReadReply> FileIo::read(const InodeRef& inode, std::uint64_t offset, std::size_t size,
+                               bool keep) {
+  return impl_->reader.read(inode, offset, size, keep);
 }
 std::size_t FileIo::worth_reading_with(const InodeState& inode) const {
   return impl_->cache.readahead_window(inode);
@@ -85,6 +86,7 @@ std::size_t FileIo::worth_reading_with(const InodeState& inode) const {
 void FileIo::read_together(const InodeRef& wanted, std::span<const InodeRef> next) {
   impl_->cache.read_ahead(wanted, next);
 }
+bool FileIo::prefetch_extents(const InodeRef& inode) { return impl_->extents.prefetch(*inode); }
 Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   return impl_->reader.seek(inode, offset, what);
 }
@@ -206,7 +208,7 @@ std::vector<Ino> FileIo::uncommitted_files() {
 std::deque<UncommittedWrite> FileIo::take_uncommitted() { return impl_->uncommitted.take(); }
 
 void FileIo::drop(InodeState& inode) {
-  ExtentStore::unload(inode);
+  impl_->extents.release(inode);
   if (!inode.data) return;
   FileData& data = *inode.data;
   if (!data.buffered.dirty().empty() && !impl_->stream.fenced()) {

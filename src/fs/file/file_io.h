@@ -59,12 +59,17 @@ class FileIo {
   void stop();   // after sync_all(); blocks
 
   // Bytes of [offset, offset + size) up to the logical end; dirty data, device, zeros for holes.
-  Result<ReadReply> read(const InodeRef& inode, std::uint64_t offset, std::size_t size);
+  // keep: the kernel will not cache them although the program wants that, so this class does.
+  Result<ReadReply> read(const InodeRef& inode, std::uint64_t offset, std::size_t size,
+                         bool keep = false);
   // Reads a small file together with those that are wanted next; read() then finds them in memory.
   // Their locks are held shared at least. Blocks. worth_reading_with: how many at once, this one
   // included, are worth while; 0: it is in memory, or not small.
   std::size_t worth_reading_with(const InodeState& inode) const;
   void read_together(const InodeRef& wanted, std::span<const InodeRef> next);
+  // Reads the extents of a fragmented file without a pin, so that other nodes can use the file
+  // meanwhile. Returns true if it has blocked.
+  bool prefetch_extents(const InodeRef& inode);
   // Takes the bytes into memory; reserves space (kNoSpace), waits where too much is dirty. append:
   // at the logical end as it is when the data is taken. Sets mtime/ctime.
   // Returns the offset at which the data was placed. `buffer`, if not null, has the data at its

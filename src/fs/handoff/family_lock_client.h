@@ -1,12 +1,14 @@
 // FamilyLockClient: routes the lock service's callbacks to the classes that handle them.
 #pragma once
 
+#include <string>
 #include <utility>
 #include <vector>
 
 #include "block/device.h"
 #include "cluster/lock_client.h"
 #include "fs/handoff/lock_revoker.h"
+#include "fs/handoff/query_responder.h"
 #include "fs/handoff/release_policy.h"
 #include "fs/load/metadata_loader.h"
 
@@ -19,6 +21,7 @@ class FamilyLockClient final : public cluster::LockClient {
     MetadataLoader& loader;
     const ReleasePolicy& policy;
     LockRevoker& revoker;
+    QueryResponder& queries;
   };
   explicit FamilyLockClient(const Deps& deps) : d_(deps) {}
 
@@ -37,6 +40,12 @@ class FamilyLockClient final : public cluster::LockClient {
     return d_.revoker.annotate_grant(f, mode, waiters);
   }
   cluster::Pace pace(Family f) const override { return d_.policy.pace(f); }
+  cluster::Pace file_pace(Family f, const FileModes& files) const override {
+    return d_.policy.file_pace(f, files);
+  }
+  std::string answer_query(Family f, const FileModes& files) override {
+    return d_.queries.answer(f, files);
+  }
   void on_released(Family f, const LockRelease& release) override {
     d_.revoker.on_released(f, release);
   }

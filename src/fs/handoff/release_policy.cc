@@ -77,6 +77,18 @@ cluster::Pace ReleasePolicy::pace(Family f) const {
   return fam && fam->pins.any() ? cluster::Pace::kInRequest : cluster::Pace::kSteady;
 }
 
+cluster::Pace ReleasePolicy::file_pace(Family f, const FileModes& files) const {
+  const Time now = rt::now();
+  cluster::Pace pace = cluster::Pace::kOccasional;
+  for (const Ino ino : d_.opens.in_family(f)) {
+    const IoStream& stream = d_.opens.info(ino)->stream;
+    if (files.at(ino.index()) == LockMode::kNone || !stream.is_steady(now)) continue;
+    if (stream.is_active(now)) return cluster::Pace::kInRequest;
+    pace = cluster::Pace::kSteady;
+  }
+  return pace;
+}
+
 void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& keep) const {
   std::vector<std::uint32_t> in_use;
   for (const Ino ino : d_.opens.in_family(fam.family)) {

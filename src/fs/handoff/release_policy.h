@@ -25,6 +25,7 @@ class ReleasePolicy {
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
                         const LockModes& asked, bool spread) const;
   cluster::Pace pace(Family f) const;
+  cluster::Pace file_pace(Family f, const FileModes& files) const;
 
  private:
   void release_with_directory(const FamilyState& fam, FileModes& keep) const;

@@ -90,7 +90,9 @@ void CachedReplies::expire_names(FamilyState& fam) {
   const Time last = std::exchange(marks.names_until_, Time{});
   if (last <= start) return;
   if (names.empty()) names.emplace_back("\1etcfs-barrier");
-  // The reply to a recent LOOKUP could overtake the expiry.
+  // The reply to a recent LOOKUP could overtake the expiry. Without the directory's attributes, a
+  // thread that works from the cache soon sends the request that confirms its replies.
+  if (d_.unconfirmed.includes(marks.names_given_)) d_.kernel.invalidate_attributes(directory);
   d_.unconfirmed.wait(marks.names_given_);
   const bool expired = expire_or_defer(fam.family, std::move(names), last + kExpiryMargin);
   marks.negatives_.clear();

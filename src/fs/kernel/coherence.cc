@@ -63,8 +63,12 @@ OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
 
 void KernelCoherence::note_listed_to_end(FamilyState& dir) { KernelCopies::note_listed(dir); }
 
+// The kernel does not cache an ACL whose reply is overtaken by an invalidation.
 void KernelCoherence::note_acl_read(InodeState& inode) {
-  if (!inode.gone()) k_.copies.note_acl(inode);
+  if (!inode.gone())
+    k_.copies.note_acl(inode);
+  else if (!inode.is_dir())
+    k_.d.kernel.invalidate_attributes(inode.ino);
 }
 
 void KernelCoherence::asked_by(std::int32_t thread) {
@@ -109,16 +113,36 @@ void KernelCoherence::expire_name(Ino directory, std::string_view name, Time cac
 
 // --- Open files
 
-// Two kinds of writers bypass the page cache. An append must arrive as one request, but the kernel
-// splits a cached write at a missing page. And if another node has the file open, local readers
-// could see cached bytes before the WRITE has its lock, while that node still reads the old ones.
+// A descriptor that can be mapped writable needs the exclusive lock if the kernel has pages, since
+// a store to one needs no request. The lock also shows whether another node has the file open.
+LockMode KernelCoherence::lock_to_open(Ino file, int open_flags) const {
+  if (open_flags & O_TRUNC) return LockMode::kExclusive;
+  if (!writes(open_flags)) return LockMode::kShared;
+  const bool shared = may_map_writable(open_flags) && k_.shared.contains(file) &&
+                      k_.d.kernel.maps_direct() &&
+                      k_.copies.is_without_pages(file, k_.d.cache.find_file(file).get());
+  return shared ? LockMode::kShared : LockMode::kExclusive;
+}
+
+// Two kinds of writers bypass the page cache, besides those of SharedFiles. An append must arrive
+// as one request, but the kernel splits a cached write at a missing page. And if another node has
+// the file open, local readers could see cached bytes before the WRITE has its lock, while that
+// node still reads the old ones.
 bool KernelCoherence::must_bypass_cache(Ino file, int open_flags) const {
   if (!writes(open_flags)) return false;
   // Before Linux 6.6 a direct descriptor cannot be mapped shared; SplitAppends covers that case.
   if (open_flags & O_APPEND)
     return (open_flags & O_ACCMODE) == O_WRONLY || k_.d.kernel.maps_direct();
+  if (!k_.d.kernel.maps_direct()) return false;
+  if (may_map_writable(open_flags) &&
+      (k_.shared.contains(file) || k_.d.cache.file_lock(file) == LockMode::kShared))
+    return true;
   const FamilyState* fam = k_.d.cache.find_family(file.family());
-  return fam && fam->peers.is_open(file) && k_.d.kernel.maps_direct();
+  return fam && fam->peers.is_open(file);
+}
+
+void KernelCoherence::note_closing(Ino file) {
+  if (const InodeRef inode = k_.d.cache.find_file(file)) k_.shared.note_closing(*inode);
 }
 
 void KernelCoherence::note_handle_used(Ino file, Handle handle) {
@@ -168,8 +192,7 @@ void KernelCoherence::write_back_mappings() {
 
 // Without the exclusive lock the kernel has no dirty page.
 void KernelCoherence::write_back_mappings(Ino file) {
-  const OpenInfo* info = k_.d.opens.info(file);
-  if (!info || info->read_writers == 0) return;
+  if (!k_.d.opens.may_be_mapped_writable(file)) return;
   const InodeRef inode = k_.d.cache.find_file(file);
   if (inode && (KernelCopies::has_pages(*inode) || k_.pages.busy())) k_.pages.launder({file});
 }
@@ -212,6 +235,10 @@ void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
 
 void KernelCoherence::note_loaded(InodeState& inode) { k_.copies.note_loaded(inode); }
 
+std::uint64_t KernelCoherence::bytes_lost_by_sharing(const InodeState& file) const {
+  return k_.d.opens.may_be_mapped_writable(file.ino) ? KernelCopies::cached_bytes(file) : 0;
+}
+
 void KernelCoherence::revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty) {
   ReleaseGate::begin(fam);
   k_.inherited.invalidate_family(fam.family, !release.lowered.none());
@@ -224,8 +251,10 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
     CachedReplies::forget_names(fam);
   }
   if (release.drops_files())
-    for (const auto& [index, file] : fam.files.all())
+    for (const auto& [index, file] : fam.files.all()) {
       if (release.keep.files.at(index) == LockMode::kNone) k_.sizes.note_unlocked(*file);
+      if (release.lowers(file->ino)) k_.shared.note_lowered(*file);
+    }
   k_.gate.wake();
 }
 

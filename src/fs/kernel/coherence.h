@@ -19,6 +19,7 @@
 #include "fs/kernel/pending_io.h"
 #include "fs/legacy.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/open/open_file_table.h"
 #include "fs/types.h"
 
 namespace etcfs::fs {
@@ -78,7 +79,9 @@ class KernelCoherence {
   void expire_name(Ino directory, std::string_view name, Time cached_until);
 
   // Open files.
+  LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks
   bool must_bypass_cache(Ino file, int open_flags) const;
+  void note_closing(Ino file);  // a program's descriptor, which is still listed
   void note_handle_used(Ino file, Handle handle);
   void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
   // These block until the pages of refused writes are gone. take_write_error() then reports the
@@ -109,6 +112,8 @@ class KernelCoherence {
   // Locks. revoke() invalidates what the release ends, closes the lock and has `dirty` store the
   // data; it blocks. note_released() precedes the removal from the metadata cache.
   void note_loaded(InodeState& inode);
+  // How much of the page cache a downgrade to the shared lock would invalidate, at most.
+  std::uint64_t bytes_lost_by_sharing(const InodeState& file) const;
   void revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void note_released(FamilyState& fam, const LockRelease& release);
 
@@ -159,6 +164,8 @@ class KernelCoherence::Lookup {
   Result<std::vector<Name>> other_names(Ino target);
   // One of them no longer leads there. kStale makes the kernel resolve the paths again.
   Result<void> note_name_gone();
+  // Only such a thread may get an inode without its lock, which would keep it alive for others.
+  bool only_inspects() const;
   Entry reply(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
   // For a directory that another node holds: the reply has only its type, mode and owner.
   Entry reply_unlocked(FamilyState& dir, const DirEntry& entry, const meta::Inode& record);
@@ -221,9 +228,12 @@ class KernelCoherence::Read {
        bool direct);
   void wait_for_turn();  // blocks
   LockMode choose_lock();
+  // The program expects caching, but its descriptor bypasses the page cache.
+  bool wants_copy() const { return wants_copy_; }
   bool has_turn(const InodeState& file);
 
  private:
+  LockMode needed_lock() const;
   bool follows_write() const;
   bool follows_last_read() const;
 
@@ -231,6 +241,8 @@ class KernelCoherence::Read {
   const Ino ino_;
   const std::uint64_t offset_, end_;
   const bool direct_;
+  const OpenFileTable::Transfer transfer_;
+  bool wants_copy_ = false;
   std::optional<PendingIo::Scope> pending_;
   LockMode mode_ = LockMode::kNone;
   std::uint64_t file_size_ = UINT64_MAX;
@@ -268,6 +280,7 @@ class KernelCoherence::Write {
   const Handle handle_;
   const WriteRequest& w_;
   const bool direct_;
+  const OpenFileTable::Transfer transfer_;
   std::optional<PendingIo::Scope> pending_;
   std::uint64_t expected_ = w_.offset;  // where a direct write will probably land
   bool hidden_ = false, requeued_ = false;

@@ -8,7 +8,14 @@ namespace etcfs::fs {
 
 KernelCoherence::Read::Read(KernelCoherence& kernel, Ino ino, Handle handle, std::uint64_t offset,
                             std::size_t size, bool direct)
-    : k_(kernel.k_), ino_(ino), offset_(offset), end_(offset + size), direct_(direct) {
+    : k_(kernel.k_),
+      ino_(ino),
+      offset_(offset),
+      end_(offset + size),
+      direct_(direct),
+      transfer_(k_.d.opens, ino) {
+  const OpenFile* open = k_.d.opens.file(handle);
+  wants_copy_ = direct && open && open->direct && !(open->flags & O_DIRECT);
   kernel.note_handle_used(ino, handle);
   pending_.emplace(k_.pending, PendingIo::kRead, ino,
                    PendingRequest{.begin = offset_, .end = end_, .direct = direct});
@@ -35,9 +42,12 @@ void KernelCoherence::Read::wait_for_turn() {
 }
 
 // Pages that a mapping may write are cached only under the exclusive lock.
-LockMode KernelCoherence::Read::choose_lock() {
-  return mode_ = k_.d.opens.has_writers(ino_) ? LockMode::kExclusive : LockMode::kShared;
+LockMode KernelCoherence::Read::needed_lock() const {
+  const bool writable = !direct_ && k_.d.opens.may_be_mapped_writable(ino_);
+  return writable ? LockMode::kExclusive : LockMode::kShared;
 }
+
+LockMode KernelCoherence::Read::choose_lock() { return mode_ = needed_lock(); }
 
 bool KernelCoherence::Read::has_turn(const InodeState& file) {
   file_size_ = file.size();
@@ -63,16 +73,17 @@ KernelCoherence::Read::Pass::Pass(Read& read, const InodeRef& file)
 }
 
 // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
-// nothing, and its pin keeps the lock.
+// nothing, and its pin keeps the lock. The file may have been opened O_RDWR during the READ.
 bool KernelCoherence::Read::Pass::has_lock() const {
-  return read_.direct_ || meta::covers(read_.k_.d.cache.file_lock(file_.ino), read_.mode_);
+  return read_.direct_ || meta::covers(read_.k_.d.cache.file_lock(file_.ino), read_.needed_lock());
 }
 
 bool KernelCoherence::Read::Pass::complete() {
   KernelParts& k = read_.k_;
   if (!has_lock() || file_.gone() || read_.follows_write() || !k.d.lease.valid()) return false;
-  if (!read_.direct_) ReleaseGate::note_read(family_);
-  k.copies.note_read(file_, read_.end_, read_.direct_);
+  if (read_.direct_) return true;
+  ReleaseGate::note_read(family_);
+  k.copies.note_read(file_, read_.offset_, read_.end_);
   return true;
 }
 
@@ -82,7 +93,8 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
       ino_(ino),
       handle_(handle),
       w_(request),
-      direct_(!request.mapped && k_.d.opens.is_direct(handle)) {
+      direct_(!request.mapped && k_.d.opens.is_direct(handle)),
+      transfer_(k_.d.opens, ino) {
   kernel.note_handle_used(ino, handle);
 }
 
@@ -141,6 +153,7 @@ bool KernelCoherence::Write::is_ready(const InodeRef& file) {
 void KernelCoherence::Write::prepare(InodeState& file) {
   if (direct_) flush_page_cache(file);
   k_.d.opens.note_written(ino_);
+  k_.shared.note_written(ino_);
   if (!w_.append) k_.copies.before_growth(file, w_.offset);
   if (buffered()) k_.gate.hold_back(ino_);
 }
@@ -164,7 +177,7 @@ Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_
   if (direct_ && stored_at != expected_) k_.pages.invalidate_touched(ino_, stored_at, size);
   if (buffered() && (moved || hidden_ || k_.d.cache.file_lock(ino_) != LockMode::kExclusive))
     k_.pages.invalidate_covered(ino_, w_.offset, size);
-  if (!direct_) k_.copies.note_pages(*file);
+  if (!direct_) k_.copies.note_pages(*file, size);
   if (moved && k_.d.opens.is_open(ino_)) {
     k_.d.kernel.invalidate_attributes(ino_);
     k_.sizes.note_unknown(ino_);

@@ -59,6 +59,8 @@ class KernelCache {
     kLookup         // asks for one of the two names
   };
   virtual std::optional<RenameStep> rename_step(std::int32_t pid) const = 0;
+  // True only if this waiting thread is in a call that keeps no reference to the inode, like stat.
+  virtual bool only_inspects(std::int32_t /*pid*/) const { return false; }
   // A descriptor that was opened for direct I/O can still be mapped shared.
   virtual bool maps_direct() const = 0;
 };

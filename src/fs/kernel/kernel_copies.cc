@@ -8,20 +8,28 @@
 
 namespace etcfs::fs {
 
-void KernelCopies::note_pages(InodeState& inode) {
+void KernelCopies::note_pages(InodeState& inode, std::uint64_t bytes) {
+  inode.kernel.blocks_ = static_cast<std::uint32_t>(
+      std::min<std::uint64_t>(inode.kernel.blocks_ + blocks_of(bytes), UINT32_MAX));
   inode.kernel.pages_ = true;
   if (d_.lease.suspended()) d_.lease.invalidate_again();
   journal(inode);
 }
 
-void KernelCopies::note_read(InodeState& file, std::uint64_t end, bool direct) {
-  note_pages(file);
-  if (!direct && end > file.size() - file.size() % kBlockBytes) file.kernel.tail_ = true;
+void KernelCopies::note_read(InodeState& file, std::uint64_t offset, std::uint64_t end) {
+  note_pages(file, end - offset);
+  if (end > file.size() - file.size() % kBlockBytes) file.kernel.tail_ = true;
+}
+
+bool KernelCopies::is_without_pages(Ino ino, const InodeState* file) const {
+  return !(file && has_pages(*file)) && running_ == 0 && !is_inherited(ino) &&
+         !d_.cache.is_releasing(ino.family());
 }
 
 bool KernelCopies::take_copies(InodeState& file) {
   const bool had = has_copies(file);
   file.kernel.pages_ = file.kernel.attributes_ = false;
+  file.kernel.blocks_ = 0;
   return had;
 }
 

@@ -3,6 +3,7 @@
 // them when the node is suspended.
 #pragma once
 
+#include <algorithm>
 #include <map>
 #include <vector>
 
@@ -33,10 +34,16 @@ class KernelCopies {
 
   // The reply in preparation lets the kernel cache something of the inode.
   static void note_attributes(InodeState& inode) { inode.kernel.attributes_ = true; }
-  void note_pages(InodeState& inode);
-  void note_read(InodeState& file, std::uint64_t end, bool direct);
+  void note_pages(InodeState& inode, std::uint64_t bytes = 0);
+  void note_read(InodeState& file, std::uint64_t offset, std::uint64_t end);  // into pages
   void note_acl(InodeState& inode);
   static bool has_pages(const InodeState& file) { return file.kernel.pages_; }
+  // An upper bound: the kernel evicts pages without notice.
+  static std::uint64_t cached_bytes(const InodeState& file) {
+    return std::min(std::uint64_t{file.kernel.blocks_} * kBlockBytes, file.size());
+  }
+  // Stricter than !has_pages(): it also knows of invalidations in progress. The inode may be null.
+  bool is_without_pages(Ino ino, const InodeState* file) const;
   static bool has_copies(const InodeState& file) {
     return file.kernel.pages_ || file.kernel.attributes_;
   }

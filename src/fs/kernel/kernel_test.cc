@@ -142,7 +142,8 @@ TEST(CachedReplies, ExpiresOnlyEntriesThatMayBeCached) {
     const Time replied = rt::now();
     fs.kernel_parts.cached.expire_names(fs.root());
     EXPECT_EQ(rt::now(), replied + 50ms);
-    EXPECT_EQ(fs.kernel.calls().at(0).names, (std::vector<std::string>{"new", "missing"}));
+    EXPECT_EQ(fs.kernel.calls().at(0).type, Fs::Call::Type::kInvalidateAttributes);
+    EXPECT_EQ(fs.kernel.calls().at(1).names, (std::vector<std::string>{"new", "missing"}));
   });
 }
 
@@ -263,7 +264,10 @@ TEST(KernelCoherence, ExpiresAChangedNameThatThePreviousProcessMayHaveGivenOut) 
     return fs.notified(Fs::Call::Type::kExpireNames).size();
   };
   with_fs([&](Fs& fs) { EXPECT_EQ(expiries(fs), 0U); });
-  with_fs([&](Fs& fs) { fs.during_release([&] { EXPECT_EQ(expiries(fs), 1U); }); });
+  with_fs([&](Fs& fs) {
+    fs.root();
+    fs.during_release([&] { EXPECT_EQ(expiries(fs), 1U); });
+  });
   with_fs([&](Fs& fs) { EXPECT_EQ(expiries(fs), 1U); }, {.generation = 1, .copies_last = 3s});
 }
 

@@ -48,9 +48,12 @@ Result<void> KernelCoherence::Lookup::note_name_gone() {
   return Reason::kStale;
 }
 
+bool KernelCoherence::Lookup::only_inspects() const { return k_.d.kernel.only_inspects(thread_); }
+
 Entry KernelCoherence::Lookup::reply(FamilyState& dir, const DirEntry& entry,
                                      const InodeRef& inode) {
-  // The substitute of a damaged inode: the kernel sends UNLINK and RENAME only after a LOOKUP.
+  // The substitute of a damaged inode: the kernel sends UNLINK and RENAME only after a LOOKUP. Or
+  // the answer to a query: the next call may keep a reference, and so must send its own LOOKUP.
   if (inode->gone()) return {entry.ino, k_.replies.reply_of(*inode).attr};
   return finish(k_.replies.entry_of(dir, entry, inode));
 }

@@ -9,6 +9,7 @@
 #include "fs/kernel/refused_pages.h"
 #include "fs/kernel/release_gate.h"
 #include "fs/kernel/reply_builder.h"
+#include "fs/kernel/shared_files.h"
 #include "fs/kernel/split_appends.h"
 #include "fs/options.h"
 
@@ -53,9 +54,10 @@ struct KernelParts {
                              pages, copies, d.options.name_timeout, d.options.generation,
                              d.options.copies_last}};
   RefusedPages refused{{d.stream, d.losses, d.io, d.lifecycle, d.opens, pages}};
+  SharedFiles shared{d.opens, d.options.direct_rdwr};
   SplitAppends split_appends{{d.lifecycle, d.cache}};
-  ReleaseGate gate{
-      {d.stream, d.locks, d.kernel, d.cache, d.opens, pending, pages, copies, cached, retainer}};
+  ReleaseGate gate{{d.stream, d.locks, d.kernel, d.cache, d.opens, pending, pages, copies, cached,
+                    retainer, shared}};
 };
 
 }  // namespace etcfs::fs

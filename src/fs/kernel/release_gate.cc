@@ -121,7 +121,9 @@ std::vector<InodeState*> ReleaseGate::with_copies(const LeavingFiles& files) con
   for (const InodeRef& file : files.released)
     if (KernelCopies::has_copies(*file)) out.push_back(file.get());
   for (const InodeRef& file : files.downgraded)  // only mappings can have dirty pages
-    if (d_.opens.has_writers(file->ino) && KernelCopies::has_copies(*file))
+    if ((d_.opens.may_be_mapped_writable(file->ino) ||
+         d_.shared.expects_mappable_open(file->ino)) &&
+        KernelCopies::has_copies(*file))
       out.push_back(file.get());
   return out;
 }

@@ -10,6 +10,7 @@
 #include "fs/kernel/coherence.h"
 #include "fs/kernel/inode_retainer.h"
 #include "fs/kernel/kernel_copies.h"
+#include "fs/kernel/shared_files.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -27,6 +28,7 @@ class ReleaseGate {
     KernelCopies& copies;
     CachedReplies& cached;
     InodeRetainer& retainer;
+    const SharedFiles& shared;
   };
   explicit ReleaseGate(const Deps& deps) : d_(deps) {}
 

@@ -88,7 +88,10 @@ Nanos ReplyBuilder::revocable_timeout(const FamilyState& fam) const {
 }
 
 Nanos ReplyBuilder::name_timeout(const FamilyState& fam) const {
-  if (d_.locks.contended(fam.family)) return Nanos{0};
+  // Without expiry, each release would wait for the timeout.
+  if (d_.kernel.can_expire_names() ? d_.locks.names_contended(fam.family)
+                                   : d_.locks.contended(fam.family))
+    return Nanos{0};
   return std::min(revocable_timeout(fam), d_.max_name_timeout);
 }
 

@@ -35,11 +35,13 @@ class UnconfirmedReplies {
     if (std::erase_if(replies_, [thread](const Reply& reply) { return reply.thread == thread; }))
       confirmed_.notify_all();
   }
+  bool includes(Time chosen) const {
+    return rt::now() < chosen + kReplyDelay &&
+           std::ranges::any_of(replies_, [&](const Reply& r) { return r.first <= chosen; });
+  }
   // Blocks until the kernel has processed the replies whose timeouts were chosen up to `chosen`.
   void wait(Time chosen) {
-    confirmed_.wait_until(chosen + kReplyDelay, [&] {
-      return std::ranges::none_of(replies_, [&](const Reply& r) { return r.first <= chosen; });
-    });
+    confirmed_.wait_until(chosen + kReplyDelay, [&] { return !includes(chosen); });
   }
 
  private:

@@ -28,9 +28,10 @@ Result<void> FileOpener::close(Handle handle) {
   if (!open) return Reason::kInvalid;
   const Ino ino = open->ino;
   const int flags = open->flags;
-  if (!ino.is_directory() && !meta::in_snapshots(ino) && !(flags & O_PATH) &&
-      d_.opens.info(ino)->handles == 1)
-    d_.kernel.retain(ino);
+  if (!ino.is_directory() && !meta::in_snapshots(ino) && !(flags & O_PATH)) {
+    d_.kernel.note_closing(ino);
+    if (d_.opens.info(ino)->handles == 1) d_.kernel.retain(ino);
+  }
   const OpenInfo rest = d_.opens.close(handle);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);
   if (rest.handles > 0 || ino.is_directory()) return {};
@@ -45,12 +46,13 @@ Result<void> FileOpener::close(Handle handle) {
   return {};
 }
 
-Result<void> FileOpener::refuse_running_program(Ino ino) {
+Result<void> FileOpener::refuse_running_program(Ino ino, LockMode mode) {
   if (ino.is_directory() || is_alone(d_.membership)) return {};
   ETCFS_TRY(const bool possible, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<bool> {
-    ETCFS_TRY(const InodeRef file, a.inode(ino, LockMode::kExclusive));
-    return (file->rec().mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 &&
-           d_.cache.family(ino.family()).peers.is_open(ino);
+    ETCFS_TRY(const InodeRef file, a.inode(ino, mode));
+    if ((file->rec().mode & (S_IXUSR | S_IXGRP | S_IXOTH)) == 0) return false;
+    ETCFS_CHECK(a.inode(ino, LockMode::kExclusive));
+    return d_.cache.family(ino.family()).peers.is_open(ino);
   }));
   if (!possible) return {};
   for (unsigned check = 0; check < kChecks; ++check) {

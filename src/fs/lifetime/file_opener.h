@@ -28,7 +28,8 @@ class FileOpener {
   OpenReply open(Ino ino, int flags, bool directory);
   Result<void> close(Handle handle);
   // kTextBusy if another node executes the file. The kernel checks its own node. Blocks.
-  Result<void> refuse_running_program(Ino ino);
+  // It locks any file in `mode`, and an executable one exclusively.
+  Result<void> refuse_running_program(Ino ino, LockMode mode = LockMode::kExclusive);
 
  private:
   const Deps d_;

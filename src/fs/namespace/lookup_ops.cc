@@ -18,6 +18,8 @@ Result<Entry> LookupOps::lookup(const Caller& caller, Ino parent, std::string_vi
       break;
     }
     ETCFS_TRY(const InodeRef inode, d_.body.inode_of(a, found, unlocked));
+    if (inode && inode->gone() && !request.only_inspects() && a.discard_answer())
+      return Reason::kRetry;
     return inode ? request.reply(*found.dir, *found.entry, inode)
                  : request.reply_unlocked(*found.dir, *found.entry, unlocked.record->second);
   };

@@ -19,6 +19,14 @@ Reason report_error(Handle handle) {
 
 }  // namespace
 
+OpenFileTable::Transfer::Transfer(OpenFileTable& table, Ino ino) : table_(table), ino_(ino) {
+  if (OpenInfo* open = find(table_.inodes_, ino_)) open->stream.begin(rt::now());
+}
+
+OpenFileTable::Transfer::~Transfer() {
+  if (OpenInfo* open = find(table_.inodes_, ino_)) open->stream.end(rt::now());
+}
+
 Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
   if (!(flags & O_PATH)) accept_abandoned(ino);
   OpenInfo& info = inodes_[ino];
@@ -70,6 +78,11 @@ bool OpenFileTable::open_by_user(Ino ino) const {
 bool OpenFileTable::has_writers(Ino ino) const {
   const OpenInfo* open = info(ino);
   return open && open->writers > 0;
+}
+
+bool OpenFileTable::may_be_mapped_writable(Ino ino) const {
+  const OpenInfo* open = info(ino);
+  return open && open->read_writers > 0;
 }
 
 bool OpenFileTable::is_direct(Handle handle) const {

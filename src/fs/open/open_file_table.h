@@ -14,6 +14,7 @@
 #include "fs/durability/loss_ledger.h"
 #include "fs/durability/losses.h"
 #include "fs/lifecycle/request_context.h"
+#include "fs/open/io_stream.h"
 
 namespace etcfs::meta {
 class CommitStream;
@@ -68,6 +69,7 @@ struct OpenInfo {
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
   KernelSize kernel_size;
+  IoStream stream;
 };
 
 class OpenFileTable {
@@ -79,6 +81,18 @@ class OpenFileTable {
     const meta::CommitStream* stream = nullptr;
   };
   explicit OpenFileTable(const Deps& deps) : d_(deps) {}
+
+  // Counts a request in the IoStream of a file, if that is open.
+  class Transfer {
+   public:
+    Transfer(OpenFileTable& table, Ino ino);
+    ~Transfer();
+    Transfer(const Transfer&) = delete;
+
+   private:
+    OpenFileTable& table_;
+    const Ino ino_;
+  };
 
   Handle open(Ino ino, int flags, bool directory, bool direct);
   // Adds a handle of a previous process or epoch.
@@ -93,6 +107,7 @@ class OpenFileTable {
   bool is_open(Ino ino) const { return inodes_.contains(ino); }
   bool open_by_user(Ino ino) const;
   bool has_writers(Ino ino) const;
+  bool may_be_mapped_writable(Ino ino) const;
   bool is_direct(Handle handle) const;
   OpenDescriptor describe(Handle handle) const;  // which must exist
   // The open inodes of a family, and all open files outside snapshots. Both are sorted.

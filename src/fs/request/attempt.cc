@@ -1,6 +1,9 @@
 #include "fs/request/attempt.h"
 
 #include <algorithm>
+#include <memory>
+
+#include "meta/schema/query_answer.h"
 
 namespace etcfs::fs {
 
@@ -116,6 +119,27 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   return Reason::kRetry;
 }
 
+// The kernel may have pages of an open file, which a reply with an outdated size would truncate.
+InodeRef Attempt::reported(Ino ino) {
+  if (!query_ || query_->failed || ino.is_directory() || Damage::is_placeholder(ino) ||
+      d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino))
+    return nullptr;
+  queries_ = query_->answer.empty();
+  if (queries_) return nullptr;
+  if (auto answer = meta::decode_query_answer(query_->answer);
+      answer && answer->files.contains(ino))
+    return std::make_shared<InodeState>(ino, std::move(answer->files.at(ino)),
+                                        InodeState::Origin::kDetached);
+  discard_answer();
+  return nullptr;
+}
+
+bool Attempt::discard_answer() {
+  if (!query_ || query_->answer.empty()) return false;
+  *query_ = {.failed = true};
+  return true;
+}
+
 Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
   if (InodeRef removed = d_.removed.find(ino)) return removed;
   return inode(ino, mode);
@@ -163,6 +187,7 @@ Result<void> Attempt::satisfy() {
       else
         d_.locks.note_unserved(f);
     }
+    if (queries_) needs_.front().answer = &query_->answer;
     ETCFS_CHECK(d_.locks.acquire(needs_));
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};

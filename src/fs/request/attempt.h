@@ -42,7 +42,12 @@ class Attempt {
     DirectoryPrefetcher& prefetcher;
     QuotaEscrow& escrow;
   };
-  explicit Attempt(const Deps& deps) : d_(deps) {}
+  // What an operation keeps between its attempts for reported().
+  struct Query {
+    std::string answer;
+    bool failed = false;
+  };
+  explicit Attempt(const Deps& deps, Query* query = nullptr) : d_(deps), query_(query) {}
 
   const LockModes& usable(Family family) const { return d_.locks.usable(family); }
   // The family, with its directory loaded and locked in at least this mode.
@@ -62,7 +67,13 @@ class Attempt {
   Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
   // The locked inode. kStale if it does not exist.
   Result<InodeRef> inode(Ino ino, LockMode mode);
-  // The same, but kInvalid unless it is a regular file.
+  // For an operation that only inspects a file, before it calls inode(). If this node lacks the
+  // lock, the request for it becomes a query. Returns the holder's answer, with InodeState::gone
+  // set, or null.
+  InodeRef reported(Ino ino);
+  // The operation needs the lock after all. False if it has no answer.
+  bool discard_answer();
+  // The same as inode(), but kInvalid unless it is a regular file.
   Result<InodeRef> regular_file(Ino ino, LockMode mode) {
     Result<InodeRef> file = inode(ino, mode);
     if (file && !(*file)->is_regular()) return Reason::kInvalid;
@@ -70,6 +81,10 @@ class Attempt {
   }
   // The locked inode, or the last state of a removed directory, with InodeState::gone set.
   Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
+  Result<InodeRef> inode_to_inspect(Ino ino) {
+    if (InodeRef answer = reported(ino)) return answer;
+    return inode_or_removed(ino, LockMode::kShared);
+  }
   bool complete(FamilyState& family);                 // entries and, where held, inodes
   std::optional<Family> new_family(VolumeId volume);  // an unused family number
   void need(Family family, const LockModes& modes);
@@ -99,6 +114,8 @@ class Attempt {
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
+  Query* const query_;
+  bool queries_ = false;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
   boost::container::small_vector<std::pair<Ino, LockMode>, 2> used_files_;

@@ -44,10 +44,10 @@ class OperationRunner {
     operations_++;
     const Time begin = rt::now();
     if (access == Access::kChange) ETCFS_CHECK(d_.stream.wait_room());
-    for (;;) {
+    for (Attempt::Query query;;) {
       if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
       if (rt::cancelled()) return Reason::kInterrupted;
-      Attempt attempt(d_.attempts);
+      Attempt attempt(d_.attempts, &query);
       auto result = [&] {
         const rt::NoBlockScope atomic;
         return body(attempt);

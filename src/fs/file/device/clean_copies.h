@@ -8,6 +8,7 @@
 #include <span>
 
 #include "block/device.h"
+#include "fs/file/device/cached_blocks.h"
 
 namespace etcfs::fs {
 
@@ -21,11 +22,14 @@ class CleanCopies {
     return nullptr;
   }
   std::uint64_t whole_blocks() const { return whole_.size() >> kBlockShift; }
-  bool empty() const { return !edges_[0].bytes && !edges_[1].bytes && !whole_; }
+  bool empty() const { return !edges_[0].bytes && !edges_[1].bytes && !whole_ && blocks_.empty(); }
+  // Unlike the other copies, these can go whenever any file is read.
+  const CachedBlocks& blocks() const { return blocks_; }
 
   void invalidate(std::uint64_t first = 0, std::uint64_t end = UINT64_MAX) {
     ++version_;
     whole_ = {};
+    blocks_.erase(first, end);
     for (Edge& edge : edges_)
       if (edge.block >= first && edge.block < end) edge.bytes = {};
   }
@@ -55,6 +59,7 @@ class CleanCopies {
 
   std::array<Edge, 2> edges_;
   block::Buffer whole_;
+  CachedBlocks blocks_;
   std::uint64_t version_ = 0;
   bool tracked_ = false;  // in ReadCache's list of files
 };

@@ -63,6 +63,23 @@ void ReadCache::keep_edges(const InodeRef& inode, const WriteSet& set) {
   if (head || tail) track(inode);
 }
 
+void ReadCache::keep_blocks(InodeState& inode, std::uint64_t version, std::uint64_t first,
+                            std::span<const std::byte> bytes) {
+  FileData& data = *inode.data;
+  if (data.copies.version() != version) return;
+  const std::uint64_t end = first + (bytes.size() >> kBlockShift);
+  data.copies.blocks_.note_used(first, end);
+  for (std::uint64_t b = first; b < end;) {
+    const auto memory = data.buffered.memory_at(b, end);
+    const MapRun run = memory.data ? MapRun{MapRun::Kind::kHole, memory.blocks}
+                                   : published_at(inode, b, b + memory.blocks);
+    if (run.kind == MapRun::Kind::kData)
+      for (std::uint64_t block = b; block < b + run.blocks; ++block)
+        data.copies.blocks_.insert(budget_, block, &bytes[(block - first) << kBlockShift]);
+    b += run.blocks;
+  }
+}
+
 std::size_t ReadCache::readahead_window(const InodeState& inode) const {
   return only_extent(inode) ? window_ : 0;
 }

@@ -4,9 +4,6 @@
 #include <mutex>
 
 #include "fs/file/extents/extent_update.h"
-#include "meta/paged_range.h"
-#include "meta/patient_range.h"
-#include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
 
 namespace etcfs::fs {
@@ -28,68 +25,28 @@ std::vector<Ino> FragmentedFiles::take(Time committed_before) {
 
 // --- Load
 
-Result<meta::RangeReply> ExtentStore::read(const meta::RangeOp& op, Revision at) const {
-  return meta::patient_range(d_.kv, op, at, [this]() -> Result<void> {
-    if (d_.records.stream.fenced()) return Reason::kFenced;
-    if (stopped_) return Reason::kShutdown;
-    return {};
-  });
-}
-
-Reason ExtentStore::report_damage(const std::string& key, Ino ino) const {
-  // Without a lease, the records may be those of another node's later changes.
-  if (!d_.host.lease_expired()) d_.host.report_damaged_extents(key, ino);
-  return Reason::kCorrupt;
-}
-
-Result<ExtentStore::Stored> ExtentStore::read_records(Ino ino) const {
-  const std::string prefix = d_.records.keys.extents_of(ino);
-  meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 64});
-  Stored file;
-  Extents& extents = file.extents;
-  for (Revision at; !pages.done();) {
-    ETCFS_TRY(const meta::RangeReply page, read(pages.request(), at));
-    at = page.revision;
-    for (const meta::KeyValue& stored : page.kvs) {
-      const Result<Extents> part = meta::decode_extents(stored.value);
-      if (!part || part->empty() || !d_.records.keys.parse_extents(stored.key))
-        return report_damage(stored.key, ino);
-      // An update finds the record of an extent by its key, and would duplicate a misplaced one.
-      const meta::RecordStart start = meta::record_start(stored.key);
-      if (!start.reaches(part->front().file_block) || !start.reaches(part->back().file_block) ||
-          (!extents.empty() && extents.back().file_block >= start.block))
-        return report_damage(stored.key, ino);
-      extents.insert(extents.end(), part->begin(), part->end());
-      file.records.insert(file.records.end(), start);
-    }
-    pages.advance(page);
-    pages.fit_limit(page);
-  }
-  if (!valid_extents(extents)) return report_damage(prefix, ino);
-  return file;
-}
-
 Result<void> ExtentStore::load_external(const InodeRef& inode) {
   const DataUse data(inode);
   const std::lock_guard loading(data->extents.loading_);
   if (inode->extents_loaded()) return {};
-  Result<Stored> file = read_records(inode->ino);
-  while (!file && file.error() == Reason::kCompacted) file = read_records(inode->ino);
-  if (!file) return file.error();
-  const meta::Inode& rec = inode->rec();
-  if (file->extents.empty() && rec.external_extents && rec.size > 0 && rec.nlink > 0) {
-    // Release 0.1 stores this state between two steps. The feature `stamps` keeps its nodes out.
-    ETCFS_TRY(const meta::RangeReply stored, read({.key = d_.records.keys.super()}, {}));
-    const auto super = meta::decode_super(stored.kvs.empty() ? "" : stored.kvs[0].value);
-    if (!super || (super->incompatible_features & meta::kFeatureStamps) != 0)
-      return report_damage(d_.records.keys.extents_of(inode->ino), inode->ino);
-  }
-  if (rec.external_extents) {
-    d_.space.note_unwritten(file->extents);
-    data->extents.assign(std::move(file->extents), std::move(file->records));
+  ETCFS_TRY(ExtentRecords map, loader_.load(inode->ino, inode->rec()));
+  if (inode->rec().external_extents) {
+    d_.space.note_unwritten(map.extents);
+    data->extents.assign(std::move(map.extents), std::move(map.records));
+    data->extents.read_at_ = map.current_at;
   }
   FileRecord(*inode).set_extents_loaded(true);
   return {};
+}
+
+void ExtentStore::release(InodeState& inode) {
+  if (inode.rec().external_extents && inode.extents_loaded() && inode.data) {
+    StoredExtents& stored = inode.data->extents;
+    if (!stored.external_.empty() && !stored.committing_)
+      loader_.retain(inode.ino,
+                     {std::move(stored.external_), std::move(stored.records_), stored.read_at_});
+  }
+  unload(inode);
 }
 
 void ExtentStore::unload(InodeState& inode) {

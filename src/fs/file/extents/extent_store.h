@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "block/space.h"
+#include "fs/file/extents/extent_loader.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_host.h"
 #include "fs/store/transaction.h"
@@ -59,14 +60,20 @@ class ExtentStore {
     FragmentedFiles& fragmented;
     std::size_t max_changes;  // of the map, in one transaction
   };
-  explicit ExtentStore(const Deps& deps) : d_(deps) {}
+  explicit ExtentStore(const Deps& deps)
+      : d_(deps), loader_({deps.kv, deps.records.keys, deps.records.stream, deps.host}) {}
 
   // Makes published(*inode) valid. Blocks if the extents are not in memory.
   Result<void> load(const InodeRef& inode) {
     return inode->extents_loaded() ? Result<void>() : load_external(inode);
   }
+  bool prefetch(const InodeState& inode) {  // see FileIo::prefetch_extents()
+    return !inode.extents_loaded() && loader_.prefetch(inode.ino);
+  }
   static void unload(InodeState& inode);
-  void stop() { stopped_ = true; }  // loads stop waiting for etcd
+  // unload() for a file whose lock is being released. The next load reads only the changes.
+  void release(InodeState& inode);
+  void stop() { loader_.stop(); }
   // Whether new extents for these blocks would be the first of a chunk, and so may add a key to
   // etcd.
   static bool needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end);
@@ -89,17 +96,10 @@ class ExtentStore {
 
   static void clear(InodeState& inode);
   Result<void> load_external(const InodeRef& inode);
-  struct Stored {
-    Extents extents;
-    RecordStarts records;
-  };
-  Result<Stored> read_records(Ino ino) const;
-  Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at) const;
-  Reason report_damage(const std::string& key, Ino ino) const;
   std::optional<std::uint64_t> erasable_prefix(const InodeState& inode) const;
 
   const Deps d_;
-  bool stopped_ = false;
+  ExtentLoader loader_;
 };
 
 }  // namespace etcfs::fs

@@ -140,6 +140,79 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
   }
 }
 
+// The loader stands for another node, which has the lock between this node's changes.
+ExtentRecords load_and_retain(ExtentLoader& loader) {
+  ExtentRecords map = loader.load(kFile, {}).value();
+  loader.retain(kFile, map);
+  return map;
+}
+
+TEST(ExtentLoader, ReadsOnlyTheChangedRecords) {
+  World w(kRangesSeed, meta::Overwrite::kRedirect);
+  on_node(w, [&](Node& n) {
+    InodeRef file = scattered(n, 3000);
+    ExtentLoader loader({n.kv, w.keys, n.stream, n});
+    const auto bytes_to_load = [&] {
+      const std::uint64_t before = w.server.bytes_read();
+      const ExtentRecords map = load_and_retain(loader);
+      const std::uint64_t bytes = w.server.bytes_read() - before;
+      EXPECT_TRUE(map.extents == w.extents(kFile));
+      return bytes;
+    };
+    const std::uint64_t whole = bytes_to_load();
+    EXPECT_EQ(bytes_to_load(), 0U);
+    n.write(file, 1001 * kBlockBytes, Bytes(kBlockBytes));
+    ASSERT_TRUE(n.fsync(file));
+    EXPECT_LT(bytes_to_load(), whole / 20);
+    n.allocate(file, {Allocation::What::kPunch, 2000 * kBlockBytes, 500 * kBlockBytes, true});
+    ASSERT_TRUE(n.fsync(file));
+    EXPECT_LT(bytes_to_load(), whole / 5) << "deleted records cost a listing of the keys";
+
+    n.io.drop(*file);
+    file = n.load(kFile);
+    const std::uint64_t before = w.server.bytes_read();
+    ASSERT_TRUE(n.io.read(file, 0, 1));
+    EXPECT_EQ(w.server.bytes_read(), before) << "the node's own changes are not read back";
+  });
+}
+
+TEST(ExtentLoader, FollowsRandomChanges) {
+  for (std::uint64_t seed = 1; seed <= 4; ++seed) {
+    World w(seed, meta::Overwrite::kRedirect);
+    on_node(w, [&](Node& n) {
+      const InodeRef file = scattered(n, 600, 70);
+      ExtentLoader loader({n.kv, w.keys, n.stream, n});
+      for (int round = 0; round < 60; ++round) {
+        if (round == 10) upgrade(w, n);
+        const std::uint64_t at = w.random(50'000) * kBlockBytes, kind = w.random(6);
+        if (kind == 0) {
+          n.allocate(file,
+                     {Allocation::What::kPunch, at, (1 + w.random(9000)) * kBlockBytes, true});
+        } else if (kind == 1) {
+          ASSERT_TRUE(n.io.truncate(file, 2 * at));
+        }
+        for (std::uint64_t i = w.random(60); i > 0; --i)
+          n.write(file, at + w.random(300) * kBlockBytes, Bytes(kBlockBytes));
+        ASSERT_TRUE(n.fsync(file));
+        if (!file->rec().external_extents || w.random(3) == 0) continue;
+        const ExtentRecords map = load_and_retain(loader);
+        const Records stored = records_in(w);
+        ASSERT_TRUE(map.extents == w.extents(kFile)) << "seed " << seed << ", round " << round;
+        ASSERT_EQ(map.records.size(), stored.chunks + stored.ranges);
+      }
+    });
+  }
+}
+
+TEST(RetainedExtents, DropsTheOldestMapsBeyondItsLimit) {
+  RetainedExtents retained;
+  for (std::uint32_t index = 1; index <= 3; ++index)
+    retained.retain(Ino(Family{1}, index), {.extents = Extents(RetainedExtents::kMaxExtents)});
+  EXPECT_FALSE(retained.take(Ino(Family{1}, 1)));
+  EXPECT_TRUE(retained.take(Ino(Family{1}, 2)));
+  EXPECT_TRUE(retained.take(Ino(Family{1}, 3)));
+}
+
 // Without the merge of the tail, each transaction would free only a few dozen extents.
 TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
   constexpr std::uint64_t kMaps = 150, kExtents = 6000;

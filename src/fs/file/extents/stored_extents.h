@@ -35,6 +35,7 @@ class StoredExtents {
   Extents external_;
   RecordStarts records_;                         // the x/ records that hold them
   mutable std::optional<std::uint64_t> blocks_;  // their sum, once it was needed
+  Revision read_at_;                             // of the load, if there was one
   rt::Mutex loading_;
   bool committing_ = false;
 };

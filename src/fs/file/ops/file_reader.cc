@@ -23,7 +23,8 @@ void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
   if (!reads.empty()) {
     auto& [extent, into] = reads.back();
     if (extent.device_block + extent.blocks == read.extent.device_block &&
-        extent.file_end() == read.extent.file_block) {
+        extent.file_end() == read.extent.file_block &&
+        into.data() + into.size() == read.into.data()) {
       extent.blocks += read.extent.blocks;
       into = {into.data(), into.size() + read.into.size()};
       return;
@@ -34,7 +35,8 @@ void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
 
 }  // namespace
 
-Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, std::size_t size) {
+Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, std::size_t size,
+                                   bool keep) {
   ReadReply reply;
   if (offset >= inode->size() || size == 0) return reply;
   ETCFS_CHECK(extents_.load(inode));
@@ -46,7 +48,10 @@ Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, 
 
   const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + size);
   block::Buffer buffer = block::Buffer::scratch((end - first) << kBlockShift);
+  const std::uint64_t version = data->copies.version();
   ETCFS_CHECK(read_blocks(*inode, first, end, buffer.data()));
+  if (keep)
+    cache_.keep_blocks(*inode, version, first, {buffer.data(), (end - first) << kBlockShift});
   // Sending the reply copies the data. Other fibers first submit their requests to the device.
   if (size >= kLongCopyBytes) rt::yield_to_all();
   reply.pieces.clear();
@@ -87,6 +92,21 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
                                      std::uint64_t end, std::byte* into) {
   const auto guard = io_.prevent_reuse();
   std::vector<BlockIo::Read> reads;
+  plan_reads(inode, first, end, into, reads);
+  return io_.read(std::move(reads));
+}
+
+Result<void> FileReader::read_each(const InodeState& inode,
+                                   std::span<const std::pair<std::uint64_t, std::byte*>> blocks) {
+  const auto guard = io_.prevent_reuse();
+  std::vector<BlockIo::Read> reads;
+  for (const auto& [block, into] : blocks) plan_reads(inode, block, block + 1, into, reads);
+  return io_.read(std::move(reads));
+}
+
+void FileReader::plan_reads(const InodeState& inode, std::uint64_t first, std::uint64_t end,
+                            std::byte* into, std::vector<BlockIo::Read>& reads) {
+  const CachedBlocks& cached = inode.data->copies.blocks();
   for (std::uint64_t b = first; b < end;) {
     std::byte* to = into + ((b - first) << kBlockShift);
     const auto memory = inode.data->buffered.memory_at(b, end);
@@ -96,14 +116,20 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
       continue;
     }
     const MapRun run = published_at(inode, b, b + memory.blocks);
-    if (run.kind == MapRun::Kind::kData) {
+    if (run.kind != MapRun::Kind::kData) {
+      std::memset(to, 0, run.blocks << kBlockShift);
+    } else if (cached.empty()) {
       append_read(reads, {{b, run.device_block, run.blocks}, {to, run.blocks << kBlockShift}});
     } else {
-      std::memset(to, 0, run.blocks << kBlockShift);
+      for (std::uint64_t i = 0; i < run.blocks; ++i, to += kBlockBytes) {
+        if (const std::byte* copy = cached.find(b + i))
+          std::memcpy(to, copy, kBlockBytes);
+        else
+          append_read(reads, {{b + i, run.device_block + i, 1}, {to, kBlockBytes}});
+      }
     }
     b += run.blocks;
   }
-  return io_.read(std::move(reads));
 }
 
 Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {

@@ -6,6 +6,8 @@
 #include <map>
 #include <mutex>
 #include <optional>
+#include <utility>
+#include <vector>
 
 #include "rt/cancel.h"
 
@@ -194,9 +196,13 @@ Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t 
 Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
   while (true) {
     plan.old_tail = plan.find_old_tail();
-    if (const auto block = plan.next_block_to_read()) {
+    std::vector<std::pair<std::uint64_t, std::byte*>> missing;
+    while (const auto block = plan.next_block_to_read()) {
       block::Buffer& content = plan.read_blocks[*block] = block::Buffer::allocate(kBlockBytes);
-      ETCFS_CHECK(d_.reader.read_blocks(*inode, *block, *block + 1, content.data()));
+      missing.emplace_back(*block, content.data());
+    }
+    if (!missing.empty()) {
+      ETCFS_CHECK(d_.reader.read_each(*inode, missing));
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);

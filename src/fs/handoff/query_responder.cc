@@ -1,0 +1,67 @@
+#include "fs/handoff/query_responder.h"
+
+#include <algorithm>
+
+#include "meta/schema/query_answer.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::uint32_t kMaxQueriedFiles = 64;
+constexpr std::uint64_t kAnswersPerListing = 8;  // ls -l asks several times for each file
+constexpr Nanos kAnswerWindow = 10s;
+
+}  // namespace
+
+std::string QueryResponder::answer(Family f, const FileModes& files) {
+  const std::vector<InodeRef> inodes = cached_files(f, files);
+  if (!d_.lease.valid() ||
+      std::ranges::none_of(inodes, [this](const InodeRef& file) { return take_answer(*file); }))
+    return {};
+  meta::QueryAnswer answer;
+  for (const InodeRef& file : inodes) {
+    if (file->gone() || file->rec().nlink == 0) continue;
+    meta::Inode& record = answer.files[file->ino] = describe(*file);
+    if (!file->is_regular() || !d_.io.is_dirty(*file)) continue;
+    const Pin pin(d_.cache, file);
+    if (!d_.io.flush(file)) {
+      d_.opens.note_failed_writeback(file->ino);
+      return {};
+    }
+    if (!d_.io.is_dirty(*file) && file->rec().nlink > 0) record = describe(*file);
+  }
+  return meta::encode(answer);
+}
+
+std::vector<InodeRef> QueryResponder::cached_files(Family f, const FileModes& files) const {
+  std::vector<InodeRef> inodes;
+  std::uint32_t asked = 0;
+  for (const meta::FileRange& range : files.ranges())
+    for (std::uint32_t index = range.first; index <= range.last; ++index) {
+      if (++asked > kMaxQueriedFiles) return {};
+      if (InodeRef file = d_.cache.find_file(Ino(f, index))) inodes.push_back(std::move(file));
+    }
+  return inodes;
+}
+
+// With the lock, the other node could cache the attributes. It gets the lock once its queries have
+// cost more than reading the pages again would.
+bool QueryResponder::take_answer(const InodeState& file) {
+  const std::uint64_t worth = d_.kernel.bytes_lost_by_sharing(file) / d_.bytes_per_answer;
+  if (worth < kAnswersPerListing) return false;
+  const Time now = rt::now();
+  std::erase_if(answers_, [now](const auto& a) { return a.second.since + kAnswerWindow <= now; });
+  return answers_.try_emplace(file.ino, Answers{now}).first->second.count++ < worth;
+}
+
+meta::Inode QueryResponder::describe(const InodeState& file) const {
+  meta::Inode record = file.rec();
+  record.size = file.size();
+  if (file.is_regular() && d_.io.is_dirty(file)) {  // the reader then estimates st_blocks
+    record.extents.clear();
+    record.external_extents = true;
+  }
+  return record;
+}
+
+}  // namespace etcfs::fs

@@ -1,0 +1,154 @@
+#!/usr/bin/env python3
+"""Handoffs and cache misses that sharing a file or directory must not cause, and the coherence that remains."""
+
+import mmap
+import os
+import re
+import subprocess
+import time
+
+import testbed
+from testbed.workers import opened
+
+MIB = 1 << 20
+PAGE = 4096
+
+
+class SharedFiles(testbed.Case):
+    nodes = ("a", "b")
+
+    @classmethod
+    def set_up_nodes(cls, bed):
+        super().set_up_nodes(bed)
+        bed.mount("direct", "-o", "direct-rdwr")
+
+    def setUp(self):
+        name = self._testMethodName
+        os.mkdir(self.a / name)
+        self.fa, self.fb = self.a / name / "f", self.b / name / "f"
+        self.fdirect = self.bed.mountpoint("direct") / name / "f"
+
+    def counter(self, name, *nodes):
+        texts = (testbed.http_get(port, "/metrics", host) for host, port in map(self.bed.metrics_addresses.get, nodes))
+        return sum(int(value) for text in texts for value in re.findall(rf"^etcfs_{name}\S* (\d+)", text, re.M))
+
+    def handoffs(self):
+        return self.counter("locks_given_up_total", "a", "b", "direct")
+
+    def device_bytes_to_read(self, node, fd, expected):
+        before = self.counter("device_read_bytes_total", node)
+        self.assertTrue(expected == os.pread(fd, len(expected), 0))
+        return self.counter("device_read_bytes_total", node) - before
+
+    def check_parallel_reads(self, first, second, flags):
+        """The readers share the lock, and yet see a store through a mapping that is made afterwards."""
+        self.fa.write_bytes(b"x" * MIB)
+        buffer = mmap.mmap(-1, PAGE)
+        with opened(first, flags) as one, opened(second, flags) as two:
+            before = self.handoffs()
+            for i in range(100):
+                os.preadv((one, two)[i % 2], [buffer], i * PAGE)
+                self.assertEqual(b"x" * PAGE, buffer[:])
+            self.assertLessEqual(self.handoffs() - before, 1)
+            for writer, reader, byte in ((one, two, b"1"), (two, one, b"2")):
+                with mmap.mmap(writer, PAGE) as mapping:
+                    mapping[:1] = byte
+                    os.preadv(reader, [buffer], 0)
+                    self.assertEqual(byte, buffer[:1])
+
+    def test_direct_readers_share_the_lock(self):
+        self.check_parallel_reads(self.fa, self.fb, os.O_RDWR | os.O_DIRECT)
+
+    def test_direct_rdwr_lets_the_first_descriptor_share_the_lock(self):
+        self.check_parallel_reads(self.fdirect, self.fb, os.O_RDWR)
+
+    def test_readers_that_reopen_for_writing_share_the_lock(self):
+        self.fa.write_bytes(b"data")
+        before = self.handoffs()
+        for i in range(200):
+            with opened((self.fa, self.fb)[i % 2], os.O_RDWR) as fd:
+                self.assertEqual(b"data", os.pread(fd, 10, 0))
+        self.assertLessEqual(self.handoffs() - before, 20)
+
+    def test_listing_on_another_node_keeps_the_writers_cache(self):
+        data = os.urandom(4 * MIB)
+        with opened(self.fa, os.O_CREAT | os.O_RDWR, 0o640) as fd:
+            os.write(fd, data)
+            os.setxattr(fd, "user.note", b"value")
+            self.assertEqual(len(data), self.fb.stat().st_size)
+            listing = subprocess.check_output(["ls", "-l", self.fb.parent], text=True)
+            self.assertRegex(listing, rf"-rw-r----- .* {len(data)} .* f\n")
+            self.assertEqual(b"value", os.getxattr(self.fb, "user.note"))
+            os.write(fd, b"more")
+            seen, own = self.fb.stat(), os.fstat(fd)
+            self.assertEqual((len(data) + 4, own.st_mtime_ns), (seen.st_size, seen.st_mtime_ns))
+            self.assertEqual(0, self.device_bytes_to_read("a", fd, data))
+            with mmap.mmap(fd, PAGE) as mapping:
+                self.fb.stat()
+                mapping[:6] = b"stored"
+                self.assertTrue(b"stored" + data[6:] + b"more" == self.fb.read_bytes())
+
+    def test_an_acl_that_is_read_without_the_lock_is_current(self):
+        def acl(uid):
+            entries = ((1, 6, -1), (2, 4, uid), (4, 4, -1), (0x10, 4, -1), (0x20, 0, -1))
+            return (2).to_bytes(4, "little") + b"".join(
+                tag.to_bytes(2, "little") + rights.to_bytes(2, "little") + who.to_bytes(4, "little", signed=True)
+                for tag, rights, who in entries)
+
+        with opened(self.fa, os.O_CREAT | os.O_RDWR) as fd:
+            os.write(fd, bytes(4 * MIB))
+            for uid in (1000, 1001):
+                os.setxattr(fd, "system.posix_acl_access", acl(uid))
+                self.assertEqual(acl(uid), os.getxattr(self.fb, "system.posix_acl_access"))
+            self.assertEqual(0, self.device_bytes_to_read("a", fd, bytes(4 * MIB)))
+
+    def test_a_path_descriptor_keeps_a_file_alive_that_stat_has_seen(self):
+        with opened(self.fa, os.O_CREAT | os.O_RDWR) as fd:
+            os.write(fd, b"x" * (4 * MIB))
+            self.fb.stat()
+            reference = os.open(self.fb, os.O_PATH)
+            self.addCleanup(os.close, reference)
+            self.fa.unlink()
+        with open(f"/proc/self/fd/{reference}", "rb") as file:
+            self.assertEqual(b"xxxx", file.read(4))
+
+    def test_a_descriptor_that_was_opened_second_caches_when_it_is_alone(self):
+        data = os.urandom(4 * MIB)
+        with opened(self.fa, os.O_CREAT | os.O_RDWR) as old:
+            os.write(old, data)
+            new = os.open(self.fb, os.O_RDWR)
+        self.addCleanup(os.close, new)
+        self.assertGreaterEqual(self.device_bytes_to_read("b", new, data), len(data))
+        self.assertEqual(0, self.device_bytes_to_read("b", new, data))
+        with opened(self.fa, os.O_WRONLY) as writer:
+            os.pwrite(writer, b"changed", 0)
+        self.assertEqual(b"changed", os.pread(new, 7, 0))
+
+    def test_a_handoff_reads_only_the_changed_extents(self):
+        def sent():
+            return self.bed.etcd_counter(r"etcd_network_client_grpc_sent_bytes_total ")
+
+        with opened(self.fa, os.O_CREAT | os.O_RDWR) as one:
+            for i in range(4000):
+                os.pwrite(one, b"x", 2 * i * PAGE)
+            with opened(self.fb, os.O_RDWR) as two:
+                before = sent()
+                for i in range(20):
+                    os.pwrite((one, two)[i % 2], bytes([i]), 200 * i * PAGE)
+                    self.assertEqual(bytes([i]), os.pread((two, one)[i % 2], 1, 200 * i * PAGE))
+                self.assertLess((sent() - before) / 20, 12_000)  # the whole map has 50 kB
+
+    def test_names_stay_cached_beside_a_slow_writer(self):
+        self.fa.touch()
+        for change in range(4):
+            (self.fa.parent / f"new{change}").touch()
+            self.assertTrue((self.fb.parent / f"new{change}").exists())
+            before = self.counter("fuse_request_seconds_count", "b")
+            for _ in range(20_000):
+                os.stat(self.fb)
+            self.assertLess(self.counter("fuse_request_seconds_count", "b") - before, 4000)
+            time.sleep(0.1)  # the workload: at most ten changes a second
+
+
+if __name__ == "__main__":
+    testbed.main()
