@@ -7,6 +7,14 @@
 #include "base/assert.h"
 
 namespace etcfs::meta {
+namespace {
+
+const std::string& written_key(const KvOp& op) {
+  const auto* put = std::get_if<PutOp>(&op);
+  return put ? put->key : std::get<DeleteOp>(op).key;
+}
+
+}  // namespace
 
 CommitBatch::CommitBatch() : slots_(512, kEmpty) {}
 
@@ -51,7 +59,23 @@ void CommitBatch::grow() {
   }
 }
 
+// etcd evaluates all compares before the transaction, and refuses one that writes a key twice.
+bool CommitBatch::must_follow(const Step& step) const {
+  const auto written = [this](const std::string& key) {
+    return conditional_keys_.contains(key) ||
+           slots_[find_slot(std::hash<std::string_view>{}(key), key)] != kEmpty;
+  };
+  for (const auto& txn : step.conditional)
+    if (std::ranges::any_of(txn->compares, written, &Compare::key) ||
+        std::ranges::any_of(txn->success, written, written_key))
+      return true;
+  return !conditional_keys_.empty() && std::ranges::any_of(step.mutations, [this](const auto& m) {
+    return conditional_keys_.contains(m.key);
+  });
+}
+
 bool CommitBatch::add(Step& step, Room room) {
+  if (must_follow(step)) return false;
   undo_.clear();
   const std::size_t first_new = winners_.size(), bytes_before = bytes_;
   const auto step_index = static_cast<std::uint32_t>(steps_);
@@ -80,6 +104,8 @@ bool CommitBatch::add(Step& step, Room room) {
     return false;
   }
   conditional_.insert(conditional_.end(), step.conditional.begin(), step.conditional.end());
+  for (const auto& txn : step.conditional)
+    for (const KvOp& op : txn->success) conditional_keys_.insert(written_key(op));
   conditional_ops_ += nested;
   ++steps_;
   seen_ += step.mutations.size();
@@ -124,6 +150,7 @@ void CommitBatch::move_back(std::vector<KvOp>& ops) {
 void CommitBatch::clear() {
   for (const Winner& w : winners_) slots_[w.slot] = kEmpty;
   winners_.clear();
+  conditional_keys_.clear();
   conditional_.clear();
   steps_ = bytes_ = seen_ = conditional_ops_ = 0;
 }

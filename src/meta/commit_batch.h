@@ -7,7 +7,9 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <set>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "meta/commit_stream.h"
@@ -22,7 +24,8 @@ class CommitBatch {
   };
 
   CommitBatch();
-  // Adds all of the step's mutations or none; false: they do not fit. The first step always fits.
+  // Adds all of the step's mutations or none; false: they do not fit, or the step must follow the
+  // batch. The first step always fits.
   // The step must stay where it is until clear(). A key twice in one step is an assertion.
   bool add(Step& step, Room room);
   std::size_t steps() const { return steps_; }
@@ -62,6 +65,7 @@ class CommitBatch {
   };
 
   std::uint32_t find_slot(std::size_t hash, const std::string& key) const;
+  bool must_follow(const Step& step) const;
   void grow();
   void roll_back(std::size_t first_new);
 
@@ -69,6 +73,7 @@ class CommitBatch {
   std::vector<std::uint32_t> slots_;  // open addressing: index into winners_, power of two
   std::vector<Undo> undo_;            // of the step being added
   std::vector<std::shared_ptr<const Txn>> conditional_;
+  std::set<std::string_view> conditional_keys_;  // that they write
   std::size_t steps_ = 0, bytes_ = 0, seen_ = 0, conditional_ops_ = 0;
 };
 

@@ -33,6 +33,25 @@ TEST(CommitBatch, LastWriteOfAKeyWinsInPlaceOfTheFirst) {
   EXPECT_EQ(shown(ops), (std::vector<std::string>{"dir=3", "-f1"}));
 }
 
+TEST(CommitBatch, AConditionalSharesNoKeyWithAnotherStep) {
+  const auto conditional = [](const char* compared, const char* written) {
+    const Txn txn{.compares = {{.key = compared}}, .success = {PutOp{written, "v"}}};
+    return Step{.conditional = {std::make_shared<Txn>(txn)}};
+  };
+  Step first = conditional("read", "nested");
+  first.put("plain", "v");
+  CommitBatch batch;
+  ASSERT_TRUE(batch.add(first, kRoomy));
+  for (Step step :
+       {conditional("plain", "x"), conditional("nested", "x"), conditional("x", "plain"),
+        conditional("x", "nested"), Step{.mutations = {{"nested", std::nullopt}}}})
+    EXPECT_FALSE(batch.add(step, kRoomy));
+  Step other = conditional("read", "x");
+  other.put("plain", "w");
+  EXPECT_TRUE(batch.add(other, kRoomy));
+  EXPECT_EQ(batch.steps(), 2u);
+}
+
 TEST(CommitBatch, StepThatDoesNotFitLeavesNoTrace) {
   Step a, b, c;
   a.put("dir", "1");
