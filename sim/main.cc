@@ -66,12 +66,13 @@ int main(int argc, char** argv) {
   app.add_option(
          "--workload", options.workload,
          "mixed (default): all operations, with faults; contention: progress on one busy "
-         "file; fences: programs that outlive a fence; preallocation: ENOSPC on a device "
+         "file; fences: programs that outlive a fence; locks: busy advisory locks, with "
+         "faults; preallocation: ENOSPC on a device "
          "filled by fallocate; sharing: reads, mappings and stat of one file; volumes: quotas, "
          "snapshots and clones, with faults; volume-steps: one fault at each transaction "
          "of a volume request (84 runs cover all requests and faults)")
-      ->check(CLI::IsMember({"mixed", "contention", "fences", "preallocation", "sharing", "volumes",
-                             "volume-steps"}));
+      ->check(CLI::IsMember({"mixed", "contention", "fences", "locks", "preallocation", "sharing",
+                             "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
   app.add_option("--max-states", options.max_states,

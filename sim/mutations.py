@@ -509,6 +509,31 @@ REJOIN_MUTATIONS = [
 ]
 add_directed(REJOIN_MUTATIONS, "scenario_test Rejoin")
 
+# Lock masters. The fifth field is as above.
+MASTER, CLIENT, TENURES, LOCK_OP = (f"src/fs/advisory/{name}.cc"
+                                    for name in ("advisory_master", "advisory_client", "tenures", "lock_op"))
+LOCK_MASTER_MUTATIONS = [
+    ("master: a client has no record", TENURES, "d_.stream.wait_committed(put_if_open(id, self(), {})) && ", "",
+     "AFencedMemberLosesNothing"),
+    ("master: a client stores nothing", CLIENT, "if (next == *file.delegated) break;", "break;", "ClientsKeep"),
+    ("master: a list is completed too soon", TENURES, "return alive(member); }))", "return false; }))", "ClientsKeep"),
+    ("master: old entries stay in the key", CLIENT, "if (!owns(*file.delegated)) {", "if (true) {", "AnEntryFrom"),
+    ("master: a release in doubt is stored", CLIENT, "    if (file.release) {", "    if (false) {", "AReleaseInDoubt"),
+    ("master: a release is not journaled", CLIENT, "  if (d_.memory)\n", "  if (false)\n", "AReleaseInDoubt"),
+    ("master: waits lose their order", LOCK_OP, "&AdvisoryLock::ticket", "&AdvisoryLock::node", "ClientsKeep"),
+    ("master: a lost grant is ignored", MASTER, "kDone) tenures_.end(tenure);", "kDone) {}", "AGrantThat"),
+    ("master: a successor keeps the tenure", TENURES, "member == self() && first", "false && first", "RestartedProc"),
+    ("master: a client's lease is ignored", TENURES, "until = std::min(until, lease);", ";", "TheMasterStops"),
+    ("master: no placeholders", LOCK_OP, "add_placeholder(list, as_placeholder(all, kind));", "",
+     "AFencedMemberLosesNothing"),
+    ("master: a placeholder never shrinks", "src/fs/advisory/lock_list.cc", "own || is_placeholder(held)", "true",
+     "AFencedMemberLosesOnly"),
+    ("master: a release in doubt proves nothing", CLIENT, "next.released_in_doubt = true;", "", "ALockThatWas"),
+    ("master: a stored list counts as changed", MASTER, "value.unchanged_since = file.served->unchanged_since;", "",
+     "ANodeThatNever"),
+]
+add_directed(LOCK_MASTER_MUTATIONS, "scenario_test LockMaster")
+
 # What a volume's users store in etcd. The fifth field is as above.
 TENANT_MUTATIONS = [
     ("tenant: a rewritten inode counts as a tombstone", "src/fs/volumes/volume_remover.cc",

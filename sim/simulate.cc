@@ -3,6 +3,7 @@
 #include "rt/random.h"
 #include "sim/scenarios/contention.h"
 #include "sim/scenarios/fences.h"
+#include "sim/scenarios/lockers.h"
 #include "sim/scenarios/preallocation.h"
 #include "sim/scenarios/sharing.h"
 #include "sim/volumes/workload.h"
@@ -29,6 +30,7 @@ SimReport simulate(const SimOptions& options) {
   };
   const ScenarioReport report = [&] {
     if (options.workload == "fences") return run_fences(options.seed, options.verbose);
+    if (options.workload == "locks") return run_lockers(options.seed, options.verbose);
     if (options.workload == "sharing") return run_sharing(options.seed, options.verbose);
     return Cluster::run(setup, script);
   }();

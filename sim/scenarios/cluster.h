@@ -28,6 +28,7 @@ struct ClusterOptions {
   std::uint64_t arena_bytes = 16 * kMiB;
   bool in_place = false;  // overwrite mode
   bool rejoin = false;    // a fenced node joins again, and repeats the interrupted calls
+  bool journal = false;   // for Mount::restart()
   Nanos operation_limit = std::chrono::seconds(20);
   bool verbose = false;
   std::function<void(daemon::NodeConfig&)> configure;  // applied to every node

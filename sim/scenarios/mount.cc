@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/memory_file.h"
 #include "daemon/node.h"
 #include "sim/host/sim_host.h"
 #include "sim/scenarios/cluster.h"
@@ -28,7 +29,12 @@ Mount::Mount(Cluster& cluster, std::string name)
     host_->on_fenced = [this] {
       if (!std::exchange(paused_, true)) spawn([this] { rejoin(); });
     };
-  host_->begin_process({.configure = cluster.options().configure});
+  begin_process();
+}
+
+void Mount::begin_process() {
+  const ClusterOptions& options = cluster_.options();
+  host_->begin_process({.journal = options.journal, .configure = options.configure});
 }
 
 Mount::~Mount() { crash(); }
@@ -41,11 +47,18 @@ SimDevice& Mount::device() { return host_->device(); }
 SimKernelCache& Mount::kernel() { return host_->kernel(); }
 
 int Mount::call(const std::string& what, const std::function<Status()>& body) {
-  operations_++;
+  const std::size_t number = ++operations_;
   rt::Future<Status> done;
   const auto holder = holders_.find(rt::Runtime::current().self());
   const fs::Handle lock = holder == holders_.end() || what == "close" ? 0 : holder->second;
-  spawn([&] { done.set(serve(body, lock)); });
+  const auto request = [&] {
+    const Status result = serve(body, lock);
+    if (cluster_.options().journal) host_->memory().commit();
+    in_flight_.erase(number);
+    done.set(result);
+  };
+  in_flight_[number] = request;
+  if (!restarting_) spawn(request);
   const Nanos limit = cluster_.options().operation_limit;
   if (!done.wait_until(rt::now() + limit))
     cluster_.fail("no progress for " + std::to_string(limit / 1ms) + " ms: " + what + " on " +
@@ -116,6 +129,21 @@ int Mount::unmount() {
 }
 
 void Mount::crash() { host_->crash(); }
+
+void Mount::restart() {
+  restarting_ = true;
+  serving_ = 0;
+  host_->end_process();
+  begin_process();
+  rt::Future<Status> started;
+  spawn([&] { started.set(host_->start_node()); });
+  if (const Status result = started.get(); !result)
+    cluster_.require(reason_errno(result.error()), "restart of " + name_);
+  host_->publish();
+  for (const fs::LockedHandle& lock : fs().lost_locks()) lost_locks_.insert(lock.handle);
+  restarting_ = false;
+  for (const auto& [number, request] : in_flight_) spawn(request);
+}
 
 void Mount::freeze(Nanos duration) { host_->pause(duration); }
 

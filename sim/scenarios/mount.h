@@ -53,6 +53,8 @@ class Mount {
   int start();
   int unmount();
   void crash();
+  // Replaces the serving process. The calls in flight run again, and so must be idempotent.
+  void restart();
   bool running() const;
   void spawn(std::function<void()> process);  // the process dies with the node
   void set_user(std::uint32_t uid, std::uint32_t gid);
@@ -116,6 +118,7 @@ class Mount {
 
  private:
   Result<void> serve(const std::function<Result<void>()>& body, fs::Handle lock);
+  void begin_process();
   void rejoin();
   void must(const std::string& what, const std::function<Result<void>()>& body);
   Result<Ino> resolve(std::string_view path);
@@ -128,9 +131,10 @@ class Mount {
   Ino directory_ = kRootIno;
   std::size_t operations_ = 0;
 
-  bool paused_ = false;
+  bool paused_ = false, restarting_ = false;
   std::size_t serving_ = 0, rejoins_ = 0;
   rt::Condition changed_;
+  std::map<std::size_t, std::function<void()>> in_flight_;
   std::set<fs::Handle> lost_locks_;
   std::map<rt::Fiber*, fs::Handle> holders_;
 };

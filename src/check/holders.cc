@@ -27,6 +27,8 @@ class Holders {
       check_inode(keys_.hold(key.ino, key.node), key.ino, key.node, epoch);
     }
     for (const auto& [ino, locks] : image_.plocks) check_advisory(ino, locks);
+    for (const meta::TenureKey& key : image_.tenures)
+      check_epoch(meta::tenure_key(keys_, key), key.node, key.epoch);
     for (const auto& [n, arena] : image_.arenas)
       if (!arena.owner.empty()) check_epoch(keys_.arena(n), arena.owner, arena.owner_epoch);
     for (const auto& [node, want] : image_.space_wants)
@@ -81,6 +83,8 @@ class Holders {
   }
 
   void check_advisory(Ino ino, const meta::AdvisoryLocks& locks) {
+    if (locks.master)
+      check_epoch(keys_.plock(ino), locks.master->tenure.node, locks.master->tenure.epoch);
     for (const auto* list : {&locks.held, &locks.waiting}) {
       std::set<std::pair<NodeName, Epoch>> seen;
       for (const meta::AdvisoryLock& lock : *list) {

@@ -107,8 +107,14 @@ bool add_holder(Image& image, const meta::KeyValue& kv) {
     decoded(image, kv, meta::decode_hold(kv.value),
             [&](Epoch v) { image.holds.emplace_back(std::move(*hold), v); });
   } else if (auto plock = keys.parse_plock(kv.key)) {
-    decoded(image, kv, meta::decode_advisory(kv.value),
-            [&](meta::AdvisoryLocks v) { image.plocks[*plock] = std::move(v); });
+    decoded(image, kv, meta::decode_advisory(kv.value), [&](meta::AdvisoryLocks v) {
+      if (v.master) image.features_used |= meta::kFeaturePeerChannel;
+      image.plocks[*plock] = std::move(v);
+    });
+  } else if (auto tenure = meta::parse_tenure_key(keys, kv.key)) {
+    image.features_used |= meta::kFeaturePeerChannel;
+    decoded(image, kv, meta::decode_tenure(kv.value),
+            [&](const meta::Tenure&) { image.tenures.push_back(std::move(*tenure)); });
   } else {
     return false;
   }

@@ -20,6 +20,7 @@
 #include "meta/schema/extent_records.h"
 #include "meta/schema/free_map.h"
 #include "meta/schema/keys.h"
+#include "meta/schema/lock_master.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::check {
@@ -71,6 +72,7 @@ struct Image {
   std::vector<Holder> locks, wants;
   std::vector<std::pair<meta::Keys::HoldKey, Epoch>> holds;
   std::map<Ino, meta::AdvisoryLocks> plocks;
+  std::vector<meta::TenureKey> tenures;
   std::map<ArenaNo, meta::Arena> arenas;
   std::map<ArenaNo, std::map<std::uint32_t, MapChunk>> maps;  // with the listed chunks
   std::map<ArenaNo, meta::FullChunks> full_chunks;

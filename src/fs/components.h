@@ -137,8 +137,8 @@ struct Components : private FileHost {
   InodeWriter writer{{d.locks, store, io, hints}};
 
   // advisory/
-  Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.memory, lifecycle, lease,
-                     cache, damage, open_refs, runner, options.generation}};
+  Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.channel, d.memory, lifecycle,
+                     lease, cache, damage, open_refs, runner, options.generation}};
 
   // lifetime/
   InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};

@@ -56,6 +56,7 @@ std::vector<Ino> Filesystem::uncommitted_inodes() const {
 Result<void> Filesystem::start() {
   Components& c = *impl_;
   c.io.start();
+  c.advisory.start();
   c.lifecycle.spawn([&c] { c.reaper.run(); });
   c.lifecycle.spawn([&c] { c.coherence.run_retainer(); });
   for (int i = 0; i < 3; ++i) c.lifecycle.spawn([&c] { c.prefetcher.run(); });

@@ -10,6 +10,7 @@ namespace {
 using Table = MemoryFile::Table;
 constexpr unsigned kFlagsBits = 32;  // of an open descriptor; what else is said of it stands above
 constexpr unsigned kBlocksBits = 16;
+constexpr unsigned kReleaseBit = kFlagsBits + 2, kUnlockBit = kFlagsBits + 3;  // of a lock
 }  // namespace
 
 MemoryFile::Record record_of(const LegacyFile& f) {
@@ -45,6 +46,13 @@ MemoryFile::Record record_of(const LegacyLock& l) {
           std::uint64_t{static_cast<std::uint32_t>(l.lock.pid)} |
               std::uint64_t{l.lock.kind == LockRequest::Kind::kFlock} << kFlagsBits |
               std::uint64_t{l.lock.type == LockRequest::Type::kWrite} << (kFlagsBits + 1)};
+}
+
+MemoryFile::Record release_record_of(const LegacyLock& release) {
+  MemoryFile::Record record = record_of(release);
+  record[4] |= std::uint64_t{1} << kReleaseBit |
+               std::uint64_t{release.lock.type == LockRequest::Type::kUnlock} << kUnlockBit;
+  return record;
 }
 
 MemoryFile::Record record_of(const LockOwner& o) { return {o.handle, o.owner}; }
@@ -137,7 +145,8 @@ Legacy legacy_of(const MemoryFile& file) {
     if (r[4] >> kFlagsBits & 1) l.lock.kind = LockRequest::Kind::kFlock;
     l.lock.type =
         r[4] >> (kFlagsBits + 1) & 1 ? LockRequest::Type::kWrite : LockRequest::Type::kRead;
-    out.locks.push_back(l);
+    if (r[4] >> kUnlockBit & 1) l.lock.type = LockRequest::Type::kUnlock;
+    (r[4] >> kReleaseBit & 1 ? out.releases : out.locks).push_back(l);
   });
   std::stable_sort(out.locks.begin(), out.locks.end(),
                    [](const auto& a, const auto& b) { return a.ino < b.ino; });

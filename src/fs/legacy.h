@@ -54,6 +54,7 @@ struct Legacy {
   std::vector<Ino> pages;  // files of which the kernel may have pages
   std::vector<Effect> effects;
   std::vector<LegacyLock> locks;  // by file
+  std::vector<LegacyLock> releases;  // unlocks and downgrades that were sent to a lock master
   std::vector<LockOwner> lock_owners;
   std::vector<Ino> lost;  // something of them, and nobody has heard so
   std::vector<Discarded> discarded;
@@ -70,6 +71,7 @@ MemoryFile::Record record_of(const LegacySegment& segment);
 MemoryFile::Record record_of(const OpenDescriptor& open);
 MemoryFile::Record record_of(const Effect& effect);
 MemoryFile::Record record_of(const LegacyLock& lock);
+MemoryFile::Record release_record_of(const LegacyLock& release);
 MemoryFile::Record record_of(const LockOwner& owner);
 
 }  // namespace etcfs::fs

@@ -15,6 +15,7 @@ import tempfile
 import time
 
 import testbed
+from ctl_case import CtlCase
 from lock_agents import INTERRUPTED, KINDS, S, X, Agent, lock, who_holds
 from testbed import workers
 from testbed.workers import Counters, opened, rounds, together
@@ -425,6 +426,48 @@ class Locks(LockCase):
 
 
 @testbed.etcfs_only
+class BusyLocks(LockCase, CtlCase):
+    """Locks that change often get a master."""
+
+    def hand_over(self, first, second):
+        """Both parties pass one lock back and forth 100 times, and the first keeps it."""
+        for _ in range(100):
+            for (holder, held), (waiter, wanted) in ((first, second), (second, first)):
+                waiter.start("lock", wanted, "posix", X, 0, 1, True)
+                waiter.await_blocked()
+                holder.lock(held, "posix", None, 0, 1)
+                self.assertTrue(waiter.answer())
+
+    def parties(self):
+        (self.da / "f").touch()
+        agents = self.agent(), self.agent()
+        a, b = ((agent, agent.open(d / "f", os.O_RDWR)) for agent, d in zip(agents, (self.da, self.db)))
+        self.assertTrue(a[0].lock(a[1], "posix", X, 0, 1))
+        self.hand_over(a, b)
+        return a, b
+
+    def test_no_commits_and_a_complete_report(self):
+        a, b = self.parties()
+        before = self.bed.etcd_revision()
+        self.hand_over(a, b)
+        self.assertLess(self.bed.etcd_revision() - before, 100)  # heartbeats; through the key, 400
+        self.assertTrue(b[0].lock(b[1], "posix", S, 5, 1))
+        for path in (self.da, self.db):
+            report = self.report("locks", path)
+            self.assertEqual([("node-a", a[0].pid, 0), ("node-b", b[0].pid, 5)],
+                             [(x["node"], x["pid"], x["first"]) for x in report["locks"] if x["type"] == "posix"])
+
+    def test_locks_survive_the_restart_of_either_process(self):
+        for node in self.nodes:
+            a, b = self.parties()
+            self.assertTrue(b[0].lock(b[1], "posix", X, 1, 1))
+            self.bed.kill_serving(node)
+            self.assertFalse(a[0].lock(a[1], "posix", X, 1, 1))
+            self.assertFalse(b[0].lock(b[1], "posix", X, 0, 1))
+            for agent, fd in (a, b):
+                agent.close(fd)
+
+
 class LocksOfADeadNode(LockCase):
     device_size = "512M"
 

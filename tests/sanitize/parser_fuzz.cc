@@ -16,6 +16,7 @@
 #include "input/endpoint.h"
 #include "input/values.h"
 #include "meta/schema/control.h"
+#include "meta/schema/lock_master.h"
 #include "meta/schema/records.h"
 #include "meta/schema/volume_keys.h"
 #include "peer/frame.h"
@@ -63,7 +64,8 @@ void parse_record(std::string_view bytes) {
                     decode_dirent, decode_lock, decode_arena, decode_space_want,
                     decode_space_answer, decode_advisory, decode_amount, decode_allowance,
                     decode_volume, decode_snapshot, decode_job, decode_control_request,
-                    decode_control_reply>(bytes);
+                    decode_control_reply, decode_tenure, decode_lock_call, decode_lock_reply>(
+      bytes);
   (void)decode_extents(bytes);
   (void)decode_amap(bytes);
   (void)decode_freed(bytes);
@@ -76,6 +78,7 @@ void parse_record(std::string_view bytes) {
   keys.parse_extents(bytes);
   keys.parse_lock(bytes);
   keys.parse_hold(bytes);
+  parse_tenure_key(keys, bytes);
   keys.parse_amap(bytes);
   keys.parse_freed(bytes);
   VolumeKeys(keys).parse(bytes);

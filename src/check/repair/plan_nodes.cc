@@ -29,9 +29,12 @@ void for_each_claim(const check::Image& image,
   for (const auto& [k, record] : image.wants)
     visit(keys.want(k.family, k.node, k.epoch), k.node, k.epoch);
   for (const auto& [k, epoch] : image.holds) visit(keys.hold(k.ino, k.node), k.node, epoch);
-  for (const auto& [ino, locks] : image.plocks)
+  for (const auto& [ino, locks] : image.plocks) {
+    if (locks.master) visit(keys.plock(ino), locks.master->tenure.node, locks.master->tenure.epoch);
     for (const auto* list : {&locks.held, &locks.waiting})
       for (const meta::AdvisoryLock& lock : *list) visit(keys.plock(ino), lock.node, lock.epoch);
+  }
+  for (const meta::TenureKey& k : image.tenures) visit(meta::tenure_key(keys, k), k.node, k.epoch);
   for (const auto& [node, v] : image.space_wants) visit(keys.space_want(node), node, v.epoch);
   for (const auto& [node, v] : image.space_answers) visit(keys.space_answer(node), node, v.epoch);
   for (const auto& [node, v] : image.lives) visit(keys.live(node), node, v.epoch);
@@ -116,7 +119,8 @@ class NodePass {
     for (const auto& [key, record] : image_.locks)
       if (!draft_.is_reserved(key.family)) invalid.insert(lock_key(keys_, key));
     for (const std::string& key : image_.broken)
-      for (const char* kind : {"lock", "want", "hold", "plock", "give", "gave", "live", "seq"})
+      for (const char* kind :
+           {"lock", "want", "hold", "plock", "tenure", "give", "gave", "live", "seq"})
         if (key.starts_with(keys_.all(kind))) invalid.insert(key);
     for (const std::string& key : invalid) {
       draft_.change(Stage::kNodes, key, std::nullopt);

@@ -1,5 +1,7 @@
 #include "cluster/scrub/records.h"
 
+#include "meta/schema/lock_master.h"
+
 namespace etcfs::cluster::scrub {
 namespace {
 
@@ -98,8 +100,11 @@ bool RecordSweep::of_dead_epoch(const meta::KeyValue& kv) const {
     return dead(*node, meta::decode_space_want(kv.value).value_or({}).epoch);
   if (const auto node = keys.parse_node("gave", kv.key))
     return dead(*node, meta::decode_space_answer(kv.value).value_or({}).epoch);
+  if (const auto member = meta::parse_tenure_key(keys, kv.key))
+    return dead(member->node, member->epoch);
   if (!keys.parse_plock(kv.key)) return false;
   const meta::AdvisoryLocks locks = meta::decode_advisory(kv.value).value_or({});
+  if (locks.master) return false;  // the key has only a part of the list
   const auto is_dead = [this](const meta::AdvisoryLock& lock) {
     return dead(lock.node, lock.epoch);
   };

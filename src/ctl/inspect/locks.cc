@@ -85,6 +85,7 @@ class LockReader {
   }
 
   const std::vector<Lock>& locks() const { return locks_; }
+  const std::set<NodeName>& silent_masters() const { return silent_masters_; }
 
  private:
   // A node holds the union of its record and its grants.
@@ -127,10 +128,34 @@ class LockReader {
     }
   }
 
+  // The mount asks the master that the key names. The list may have returned to the key meanwhile.
+  Result<meta::AdvisoryLocks> complete(Ino ino, meta::AdvisoryLocks partial) {
+    const meta::TenureId master = partial.master->tenure;
+    if (silent_masters_.contains(master.node)) return partial;
+    std::string reply(64 * kKiB, '\0');
+    const std::string request =
+        fmt::format("{}{}.{}.{}", fs::kMasterListRequest, ino.v, master.epoch.v, master.node);
+    const ssize_t size =
+        ::getxattr(context_.common.mountpoint.c_str(), request.c_str(), reply.data(), reply.size());
+    if (size >= 0) return meta::decode_advisory(reply.substr(0, static_cast<std::size_t>(size)));
+    meta::AdvisoryLocks list;
+    ETCFS_CHECK(for_each_key(context_, context_.keys.plock(ino),
+                             [&](const meta::KeyValue& item) -> Result<void> {
+                               ETCFS_TRY(list, meta::decode_advisory(item.value));
+                               return {};
+                             }));
+    if (list.master && epochs_[list.master->tenure.node] == list.master->tenure.epoch)
+      silent_masters_.insert(list.master->tenure.node);
+    return list;
+  }
+
   Result<void> add_advisory_locks(const meta::KeyValue& item) {
     const auto ino = context_.keys.parse_plock(item.key);
     if (!ino) return {};
-    ETCFS_TRY(const meta::AdvisoryLocks list, meta::decode_advisory(item.value));
+    ETCFS_TRY(meta::AdvisoryLocks list, meta::decode_advisory(item.value));
+    if (list.master) {
+      ETCFS_TRY(list, complete(*ino, std::move(list)));
+    }
     for (const bool waiting : {false, true})
       for (const meta::AdvisoryLock& lock : waiting ? list.waiting : list.held)
         if (epochs_[lock.node] == lock.epoch)
@@ -143,6 +168,7 @@ class LockReader {
   const std::optional<Ino> file_;
   std::map<NodeName, Epoch> epochs_;
   std::vector<Lock> locks_;
+  std::set<NodeName> silent_masters_;
 };
 
 std::string path_argument(const Common& common) {
@@ -276,6 +302,14 @@ std::string table_text(const std::vector<Lock>& locks, const std::set<NodeName>&
              fmt::join(unasked, ", "));
 }
 
+std::string masters_text(const std::set<NodeName>& masters) {
+  if (masters.empty()) return {};
+  return fmt::format(
+      "Not shown: advisory locks on busy files whose lock master is {}. Run this as root on a "
+      "mount that reaches that node.\n",
+      fmt::join(masters, ", "));
+}
+
 std::string json_text(const Common& common, const std::vector<Lock>& locks,
                       const std::set<NodeName>& unasked) {
   Json json;
@@ -312,8 +346,10 @@ Result<std::string> report(const Context& context, Ino top, bool only_contended)
     if (!published && lock.type.starts_with("inode") && lock.exclusive && !lock.waiting &&
         lock.node != asked)
       unasked.insert(lock.node);
-  return context.common.json ? json_text(context.common, locks, unasked)
-                             : table_text(locks, unasked);
+  const std::set<NodeName>& masters = reader.silent_masters();
+  if (!context.common.json) return table_text(locks, unasked) + masters_text(masters);
+  unasked.insert(masters.begin(), masters.end());
+  return json_text(context.common, locks, unasked);
 }
 
 int list_locks(const Context& context, bool only_contended) {

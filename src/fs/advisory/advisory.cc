@@ -11,13 +11,27 @@ namespace etcfs::fs {
 namespace {
 
 constexpr Nanos kLook = std::chrono::milliseconds(50);  // how often a wait looks for a signal
-// A wait that only older waits hold back goes on after so long: those may be waiting for it.
-constexpr Nanos kCourtesy = std::chrono::milliseconds(200);
 // Given up so soon after it was locked, a file is meant to be shared: its key is put even if empty.
 constexpr Nanos kLately = std::chrono::milliseconds(200);
 constexpr std::size_t kMostIdle = 64;
 
 }  // namespace
+
+Advisory::Advisory(const Deps& deps)
+    : d_(deps),
+      tenures_({d_.kv, d_.keys, d_.guard, d_.stream, d_.membership, d_.channel, d_.memory,
+                d_.lifecycle, d_.generation},
+               {.maintain = [this] { return maintain(); },
+                .store = [this](const meta::TenureId& tenure) { return store_tenure(tenure); },
+                .wanted = [this](Ino ino) { activity_.pause(ino.family(), rt::now()); }}) {}
+
+void Advisory::start() {
+  d_.channel.serve(peer::Service::kAdvisoryLocks,
+                   [this](const peer::Request& request) { return meta::encode(on_call(request)); });
+  d_.channel.on_lost(peer::Service::kAdvisoryLocks,
+                     [this](const peer::PeerId& peer) { tenures_.on_lost(peer); });
+  tenures_.start();
+}
 
 Advisory::Use::Use(Advisory& a, Ino ino) : a_(a) {
   auto& slot = a.files_[ino];
@@ -53,6 +67,11 @@ bool Advisory::current(const NodeName& node, Epoch epoch) const {
   return d_.membership.is_current(node, epoch);
 }
 
+// A wait of a process that had this epoch before. Its request comes again, as a new one.
+bool Advisory::orphaned(const AdvisoryLock& wait) const {
+  return ours(wait) && wait.serial < d_.generation << 32;
+}
+
 bool Advisory::owns(const AdvisoryLocks& list) const {
   const auto mine = [this](const AdvisoryLock& l) { return ours(l); };
   return std::any_of(list.held.begin(), list.held.end(), mine) ||
@@ -67,8 +86,18 @@ Advisory::File* Advisory::find_file(Ino ino) {
 LockMode Advisory::held(const File& file) const { return d_.cache.file_lock(file.ino); }
 
 void Advisory::set_mode(File& file, Mode mode) {
-  if (file.mode != mode) file.era++;
+  if (file.mode == mode) return;
+  if (file.mode == Mode::kMaster) {
+    served_.erase(file.ino);
+    file.served.reset();
+  }
+  file.era++;
   file.mode = mode;
+  file.delegated.reset();
+  if (mode != Mode::kUnknown && mode != Mode::kLocal) return;
+  file.delegation.reset();
+  file.inherited = false;
+  file.release.reset();
 }
 
 // Nothing is known of the file that could not be found out again.
@@ -96,39 +125,63 @@ Result<void> Advisory::going() const {
   return {};
 }
 
-Result<Locked> Advisory::change(File& file, const Edit& edit, Refusal refusal) {
-  for (;;) {
+Result<LockOutcome> Advisory::change(File& file, const Edit& edit, Refusal refusal,
+                                     const LockOp* op) {
+  const auto retry = [](const Result<void>& step) -> Result<LockOutcome> {
+    return step ? Err(Reason::kRetry) : step.failure();
+  };
+  for (bool chosen = false;;) {
     ETCFS_CHECK(going());
+    Result<LockOutcome> result = Reason::kRetry;
     switch (file.mode) {
-      case Mode::kUnknown: {
-        auto found = find_mode(file);
-        if (!found && found.error() != Reason::kRetry) return found.error();
+      case Mode::kUnknown:
+        result = retry(find_mode(file, /*may_ask_holder=*/op != nullptr));
         break;
-      }
-      case Mode::kLocal: {
+      case Mode::kLocal:
         if (rt::now() >= d_.membership.deadline()) {  // somebody else may have X by now
           ETCFS_CHECK(d_.lease.wait());
           break;
         }
-        const Locked result = edit(file.list);
+        result = edit(file.list);
         note_local(file);
-        return result;
-      }
-      case Mode::kShared: {
-        auto result = change_key(file, edit, refusal);
-        if (result || result.error() != Reason::kRetry) return result;
-      }
+        break;
+      case Mode::kShared:
+        if (file.delegated) {
+          result = retry(reach_master(file, op));
+        } else if (op && !chosen && wants_master(file, *op)) {
+          chosen = true;
+          result = retry(choose_master(file));
+        } else {
+          result = change_key(file, edit, refusal);
+        }
+        break;
+      case Mode::kMaster:
+        result = apply_as_master(file, op);
+        break;
+      case Mode::kClient:
+        result = apply_as_client(file, op);
     }
+    if (result || result.error() != Reason::kRetry) return result;
   }
+}
+
+Result<LockOutcome> Advisory::run(File& file, const LockOp& op, Refusal refusal) {
+  return change(
+      file, [&op](AdvisoryLocks& list) { return apply(list, op); }, refusal, &op);
 }
 
 // Where the list is. With nothing of the family at hand the key tells more cheaply than its lock:
 // if it is there, that is all one needs to know.
-Result<void> Advisory::find_mode(File& file) {
+Result<void> Advisory::find_mode(File& file, bool may_ask_holder) {
   const Family f = file.ino.family();
   if (held(file) == LockMode::kNone) {
     ETCFS_TRY(const bool found, read_key(file));
     if (found) return {};
+    if (may_ask_holder && d_.ask_holder && d_.ask_holder(file.ino)) {
+      if (file.mode != Mode::kUnknown) return {};
+      ETCFS_TRY(const bool created, read_key(file));
+      if (created) return {};
+    }
   }
   if (meta::in_snapshots(file.ino)) return create_empty_key(file);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
@@ -162,11 +215,9 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
   if (wait) lock.serial = (d_.generation << 32) + ++serial_;
   Use file(*this, ino);
   local_.begin_conversion(ino, lock);
-  ETCFS_TRY(const Locked result,
-            change(
-                *file, [&](AdvisoryLocks& list) { return request_lock(list, lock); },
-                Refusal::kIsAnError));
-  switch (result) {
+  ETCFS_TRY(const LockOutcome outcome,
+            run(*file, {LockOp::Kind::kLock, lock}, Refusal::kIsAnError));
+  switch (outcome.result) {
     case Locked::kYes:
       return {};
     case Locked::kRefused:
@@ -198,35 +249,19 @@ Result<void> Advisory::wait(File& file, const AdvisoryLock& lock, const Caller& 
   const Time since = rt::now();
   while (waits(file.list, lock)) {
     if (caller.interrupted && caller.interrupted()) {
-      // Granted meanwhile, perhaps: then it is taken. (What the owner has now, this wait has got:
-      // else it would not have waited.)
-      ETCFS_TRY(const Locked result, change(
-                                         file,
-                                         [&](AdvisoryLocks& list) {
-                                           if (!waits(list, lock))
-                                             return holds(list, lock) ? Locked::kYes
-                                                                      : Locked::kRefused;
-                                           stop_waiting(list, lock);
-                                           grant(list);
-                                           return Locked::kRefused;
-                                         },
-                                         Refusal::kIsRetried));
-      if (result == Locked::kYes) return {};
+      ETCFS_TRY(const LockOutcome outcome,
+                run(file, {LockOp::Kind::kCancel, lock}, Refusal::kIsRetried));
+      if (outcome.result == Locked::kYes) return {};
       return Reason::kInterrupted;
     }
-    if (may_go(file, lock, since)) {
-      auto result = change(
-          file,
-          [&](AdvisoryLocks& list) {
-            if (!waits(list, lock)) return Locked::kYes;
-            if (find_conflict(list, lock)) return Locked::kWaits;
-            stop_waiting(list, lock);
-            if (take(list, lock)) grant(list);
-            return Locked::kYes;
-          },
-          Refusal::kIsRetried);
-      if (!result) return result.error();
-      if (*result == Locked::kYes) return {};
+    if (file.delegated) {  // no grant comes through the key any more
+      ETCFS_CHECK(run(file, {LockOp::Kind::kRefresh, lock}, Refusal::kIsRetried));
+      continue;
+    }
+    if (file.mode != Mode::kClient && may_go(file, lock, since)) {
+      ETCFS_TRY(const LockOutcome outcome,
+                run(file, {LockOp::Kind::kOvertake, lock}, Refusal::kIsRetried));
+      if (outcome.result == Locked::kYes) return {};
     }
     ETCFS_CHECK(going());
     file.changed.wait_until(rt::now() + kLook);
@@ -257,16 +292,9 @@ Result<void> Advisory::remove_from_list(Ino ino, const AdvisoryLock& lock) {
   Use file(*this, ino);
   const auto has = [&](const AdvisoryLock& h) { return same_owner(h, lock); };
   if (std::none_of(file->list.held.begin(), file->list.held.end(), has)) return {};
-  auto result = change(
-      *file,
-      [&](AdvisoryLocks& list) {
-        if (needs_room_to_drop(list, lock)) return Locked::kNoRoom;
-        if (drop(list, lock)) grant(list);
-        return Locked::kYes;
-      },
-      Refusal::kIsRetried);
-  if (!result) return result.error();
-  if (*result == Locked::kNoRoom) return Reason::kNoLocks;
+  ETCFS_TRY(const LockOutcome outcome,
+            run(*file, {LockOp::Kind::kUnlock, lock}, Refusal::kIsRetried));
+  if (outcome.result == Locked::kNoRoom) return Reason::kNoLocks;
   return {};
 }
 
@@ -275,22 +303,25 @@ void Advisory::drop_owner(Ino ino, LockRequest::Kind kind, std::uint64_t owner) 
 }
 
 Result<LockRequest> Advisory::find(Ino ino, const LockRequest& request) {
-  const AdvisoryLock lock = lock_of(request);
-  LockRequest out;
   Use file(*this, ino);
-  auto result = change(
-      *file,
-      [&](AdvisoryLocks& list) {
-        const AdvisoryLock* held = find_conflict(list, lock);
-        out = request;
-        out.type = LockRequest::Type::kUnlock;
-        if (held) out = request_of(*held);
-        if (held && !ours(*held)) out.pid = 0;  // there is no such process here
-        return held ? Locked::kRefused : Locked::kYes;
-      },
-      Refusal::kIsAnError);
-  if (!result) return result.error();
+  ETCFS_TRY(const LockOutcome outcome,
+            run(*file, {LockOp::Kind::kTest, lock_of(request)}, Refusal::kIsAnError));
+  LockRequest out = outcome.conflict ? request_of(*outcome.conflict) : request;
+  if (!outcome.conflict) out.type = LockRequest::Type::kUnlock;
+  if (outcome.conflict && !ours(*outcome.conflict)) out.pid = 0;  // there is no such process here
   return out;
+}
+
+// The caller appends the result without blocking.
+meta::Mutation Advisory::move_to_key(File& file, const AdvisoryLocks& value) {
+  set_mode(file, Mode::kShared);
+  file.revision = {};
+  file.published = true;
+  file.own_value = meta::encode(value);
+  file.last_foreign = file.last_used = rt::now();
+  file.uses = 0;
+  file.changed.notify_all();
+  return {d_.keys.plock(file.ino), file.own_value};
 }
 
 // From here on until the step has been appended nothing else runs: what the step says is what
@@ -300,23 +331,22 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
   for (auto it = files_.lower_bound(Ino(family, 0));
        it != files_.end() && it->first.family() == family;) {
     File& file = *(it++)->second;
-    if (file.mode != Mode::kLocal) continue;
+    if (file.mode != Mode::kLocal && file.mode != Mode::kMaster) continue;
     const LockMode kept = keep.at(file.ino.index());
     if (have.at(file.ino.index()) != LockMode::kExclusive || kept == LockMode::kExclusive) continue;
-    if (file.list.empty() && rt::now() - file.last_used >= kLately) {
+    const bool unused = file.list.empty() && rt::now() - file.last_used >= kLately;
+    if (file.mode == Mode::kMaster) {  // only the holder of X can delete the key
+      if (unused && tenures_.serving()) delete_served_key(file);
+      drop_unused(file);
+      continue;
+    }
+    if (unused) {
       set_mode(file, Mode::kUnknown);
       drop_unused(file);
       continue;
     }
-    set_mode(file, Mode::kShared);
-    file.revision = {};
-    file.published = true;
-    file.own_value = meta::encode(file.list);
-    file.last_foreign = file.last_used = rt::now();
-    file.uses = 0;
-    out.push_back({d_.keys.plock(file.ino), file.own_value});
+    out.push_back(move_to_key(file, file.list));
     if (kept == LockMode::kShared) d_.cache.family(family).peers.add_lock_list(file.ino);
-    file.changed.notify_all();
     if (!file.list.waiting.empty()) follow_in_background(file);
   }
 }
@@ -345,19 +375,23 @@ std::string Advisory::report(std::uint64_t first) const {
 void Advisory::forget(Ino ino) {
   local_.note_deleted(ino);
   File* file = find_file(ino);
-  if (!file || file->mode != Mode::kLocal) return;
+  if (!file || (file->mode != Mode::kLocal && file->mode != Mode::kMaster)) return;
   set_mode(*file, Mode::kUnknown);
   file->list = {};
   drop_unused(*file);
 }
 
 void Advisory::on_epoch_raised() {
+  tenures_.on_epoch_raised();
+  store_served([this](const File& file) { return has_ended_entries(file); });
   for (auto& [ino, file] : files_) file->changed.notify_all();
 }
 
 // The processes are gone, and with them their locks: what stands in keys dies with the epoch.
 void Advisory::stop() {
   stopping_ = true;
+  store_served([](const File&) { return true; });
+  tenures_.stop();
   for (auto& [ino, file] : files_) {
     if (file->mode == Mode::kLocal) {
       set_mode(*file, Mode::kUnknown);
@@ -366,6 +400,7 @@ void Advisory::stop() {
     file->changed.notify_all();
     file->attend.notify_all();
   }
+  d_.channel.serve(peer::Service::kAdvisoryLocks, {});
 }
 
 }  // namespace etcfs::fs

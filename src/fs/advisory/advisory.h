@@ -1,12 +1,13 @@
 // Advisory locks of the whole cluster (design section 8; docs/architecture/advisory-locks.md).
 //
 // A file's list of locks is in one place at any moment: in the memory of the node that holds X of
-// the file (kLocal), or in plock/<ino> (kShared), where every node changes it by compare-and-swap.
+// the file (kLocal), in plock/<ino> (kShared), where every node changes it by compare-and-swap, or
+// in the memory of the master that the key names (kMaster there, kClient elsewhere; see
+// docs/architecture/lock-masters.md).
 // - The key exists: everybody goes through it, whatever family locks they hold.
 // - It does not: only the holder of X may lock, in memory.
 // - Giving X up with locks held puts the key, in the release step; to delete it takes X, a pin, and
-// a
-//   list with nobody else in it.
+//   a list with nobody else in it.
 // - A file in a snapshot has no family lock, so its list is always in the key.
 // Waiting holds nothing: no family lock, no pin. Locks and waits die with their epoch.
 #pragma once
@@ -25,7 +26,10 @@
 #include "cluster/lock_modes.h"
 #include "cluster/membership.h"
 #include "fs/advisory/local_locks.h"
+#include "fs/advisory/lock_activity.h"
 #include "fs/advisory/lock_list.h"
+#include "fs/advisory/lock_op.h"
+#include "fs/advisory/tenures.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/damage/damage.h"
 #include "fs/legacy.h"
@@ -50,6 +54,7 @@ class Advisory {
     const meta::Guard& guard;
     meta::CommitStream& stream;
     const cluster::Membership& membership;
+    peer::Channel& channel;
     MemoryFile* memory;  // may be null
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
@@ -58,8 +63,13 @@ class Advisory {
     OpenReferences& open_refs;
     OperationRunner& runner;
     std::uint64_t generation;
+    // Both may be empty. The first has the holder of the file's X call share(), and blocks. The
+    // second tells whether the family's operations are forwarded, to this node or by it.
+    std::function<bool(Ino)> ask_holder;
+    std::function<bool(Family)> forwarded;
   };
-  explicit Advisory(const Deps& deps) : d_(deps) {}
+  explicit Advisory(const Deps& deps);
+  void start();  // after inherit()
 
   // All block, but on a file whose list is in memory they do not wait for anything but a lock.
   // kWouldBlock, kInterrupted, kNoLocks (too many), kStale; kFenced, kShutdown.
@@ -74,6 +84,9 @@ class Advisory {
   // step that follows without a break. Adds their keys. Does not block.
   void publish(Family family, const cluster::FileModes& have, const cluster::FileModes& keep,
                std::vector<meta::Mutation>& out);
+  // Lets other nodes lock the file without its family lock. Blocks until the key has committed.
+  // kRetry if this node does not hold X.
+  Result<void> share(Ino ino);
   bool held_here(Ino ino) const;  // there are locks, in memory
   const LocalLocks& local() const { return local_; }
   // How many more locks this node would hold after the request. Does not block.
@@ -82,8 +95,10 @@ class Advisory {
   }
   // The reply to kLocksRequest (lock_report.h), from entry `first` on. Does not block.
   std::string report(std::uint64_t first) const;
+  // The reply to kMasterListRequest with this suffix. Blocks.
+  Result<std::string> report_of_master(std::string_view suffix);
   // Of a predecessor of this process, by file; before anything else. Does not block.
-  void inherit(const std::vector<LegacyLock>& locks);
+  void inherit(const std::vector<LegacyLock>& locks, const std::vector<LegacyLock>& releases);
 
   // The locks of one file that an ended epoch of this node had.
   struct Claim {
@@ -112,13 +127,26 @@ class Advisory {
   void stop();             // ends what runs in the background, and all locks
 
  private:
-  enum class Mode { kUnknown, kLocal, kShared };
+  enum class Mode { kUnknown, kLocal, kShared, kMaster, kClient };
+  struct Served {  // what a master keeps beside the list
+    std::set<peer::PeerId> callers;
+    std::uint64_t tickets = 0, old_tickets = 0;  // issued so far, and up to the last maintain()
+    Time held_changed{};
+    Revision unchanged_since;
+    NodeName sole_user;  // of the last `sole_uses` requests, the first of which came at sole_since
+    std::uint64_t sole_uses = 0;
+    Time sole_since{};
+  };
+  struct Release {  // was sent to a master, which has not confirmed it
+    LockOp op;
+    Kept record;
+  };
   struct File {
     explicit File(Ino ino_in) : ino(ino_in) {}
     const Ino ino;
     Mode mode = Mode::kUnknown;
-    std::uint64_t era = 0;  // raised when the list moves: what was asked before it tells nothing
-    AdvisoryLocks list;
+    std::uint64_t era = 0;   // raised when the list moves: what was asked before it tells nothing
+    AdvisoryLocks list;      // under another node's mastership, only this node's entries
     Revision revision;       // kShared: list is the key's value as of it; 0: to be read
     Revision floor;          // what stood in the key up to here counts no more
     bool published = false;  // kShared: by a step of ours that may not have committed
@@ -132,7 +160,13 @@ class Advisory {
     bool followed = false;
     Epoch witness;  // of this node, found when the list came into memory
     std::uint64_t witness_era = 0;
-    std::optional<Time> fenced_holder_since;  // the list has had an entry of an ended epoch
+    std::optional<AdvisoryLocks> delegated;  // kShared: the key's value, if it names a master
+    // While the key names it, `list` and not the key has this node's entries.
+    std::optional<meta::Delegation> delegation;
+    bool inherited = false;     // the same holds for any delegation that the next read finds
+    std::uint64_t version = 0;  // kMaster, kClient: of the list
+    std::optional<Release> release;
+    std::unique_ptr<Served> served;
   };
   // Keeps a file's record from being dropped.
   class Use {
@@ -147,29 +181,36 @@ class Advisory {
     Advisory& a_;
     File* file_;
   };
-  using Edit = std::function<Locked(AdvisoryLocks&)>;
+  using Edit = std::function<LockOutcome(AdvisoryLocks&)>;
   enum class Refusal { kIsAnError, kIsRetried };  // of etcd to write: NOSPACE and the like
 
   AdvisoryLock lock_of(const LockRequest& request) const;
   bool ours(const AdvisoryLock& lock) const;
   bool current(const NodeName& node, Epoch epoch) const;
   bool of_fenced_node(const AdvisoryLock& lock) const {  // another one
-    return lock.node != d_.guard.node() && !current(lock.node, lock.epoch);
+    return lock.node != d_.guard.node() &&
+           (is_placeholder(lock) || !current(lock.node, lock.epoch));
   }
+  bool orphaned(const AdvisoryLock& wait) const;
+  peer::PeerId self() const { return {d_.guard.node(), d_.guard.epoch()}; }
+  bool forwarded(Ino ino) const { return d_.forwarded && d_.forwarded(ino.family()); }
   bool owns(const AdvisoryLocks& list) const;
   File* find_file(Ino ino);
   void set_mode(File& file, Mode mode);
   meta::LockMode held(const File& file) const;  // of its family, usable now
   void drop_unused(File& file);
   void note_local(File& file);
+  meta::Mutation move_to_key(File& file, const AdvisoryLocks& value);
   void store_witness_soon(const File& file);
   Proofs proofs_of(const File& file, const Claim& claim) const;
   Result<void> going() const;
 
   // Runs `edit` on the list, in one moment for the whole cluster; perhaps several times, of which
   // the last one counts. A refusal is only reported of a list that was current during the call.
-  Result<Locked> change(File& file, const Edit& edit, Refusal refusal);
-  Result<void> find_mode(File& file);
+  // Only an edit that is described by `op` can run at a master.
+  Result<LockOutcome> change(File& file, const Edit& edit, Refusal refusal, const LockOp* op);
+  Result<LockOutcome> run(File& file, const LockOp& op, Refusal refusal);
+  Result<void> find_mode(File& file, bool may_ask_holder);
   Result<void> remove_from_list(Ino ino, const AdvisoryLock& lock);
   Result<void> wait(File& file, const AdvisoryLock& lock, const Caller& caller);
   bool may_go(const File& file, const AdvisoryLock& lock, Time since) const;
@@ -177,12 +218,14 @@ class Advisory {
   // advisory_key.cc
   class Turn;
   enum class Sent { kDone, kMoved, kGone, kUnknown };
-  Result<Locked> change_key(File& file, const Edit& edit, Refusal refusal);
+  Result<LockOutcome> change_key(File& file, const Edit& edit, Refusal refusal);
   Result<void> make_current(File& file, bool in_doubt = false);  // kRetry: there is no key
   Result<Sent> send(File& file, const AdvisoryLocks* next);      // null: deletes the key
   Result<bool> read_key(File& file);  // false: there is none; true also where the list has moved
   Result<bool> take_answer(File& file, const meta::TxnReply& reply);
   Result<void> adopt(File& file, const meta::KeyValue& kv);
+  // Writes the key unless it has changed, and reads it again. Nothing can arrive late.
+  Result<void> swap_key(File& file, const AdvisoryLocks& next);
   // in_doubt: what we have there, if anything, is not known.
   Result<void> gone(File& file, bool in_doubt = false);
   // advisory_follow.cc
@@ -191,12 +234,41 @@ class Advisory {
   void on_watch(File& file, const meta::WatchBatch& batch);
   bool waits_here(const File& file) const;
   bool others_in(const AdvisoryLocks& list) const;
-  bool awaits_fenced_holder(File& file);
+  bool awaits_fenced_holder(const File& file);
   void come_home(File& file);
   void make_local(File& file);
   // advisory_snapshot.cc
   Result<void> create_empty_key(const File& file);
   void delete_empty_key(File& file);
+  // advisory_master.cc
+  bool wants_master(const File& file, const LockOp& op) const;
+  Result<void> choose_master(File& file);
+  bool may_delegate(const File& file);
+  Result<void> delegate(File& file);
+  void create_key(File& file, const AdvisoryLocks& value);
+  Result<LockOutcome> apply_as_master(File& file, const LockOp* op);  // kRetry: the list was stored
+  LockOutcome serve(File& file, const LockOp& op);
+  void note_served_change(File& file, const AdvisoryLocks& before, const NodeName& requester);
+  void notify(const File& file, const peer::PeerId& client, meta::LockCall::Kind kind);
+  meta::LockReply on_apply(const peer::Request& request, const meta::LockCall& call);
+  meta::LockReply on_call(const peer::Request& request);
+  bool has_ended_entries(const File& file) const;
+  bool maintain();
+  void maintain(File& file);
+  void store(File& file);
+  void delete_served_key(File& file);
+  void store_served(const std::function<bool(const File&)>& which);
+  void settle(File& file);
+  // advisory_client.cc
+  Result<void> reach_master(File& file, const LockOp* op);
+  Result<void> attach(File& file, const meta::Delegation& delegation);
+  Result<void> take_from_tenure(File& file, const meta::TenureId& tenure);
+  Result<LockOutcome> apply_as_client(File& file, const LockOp* op);  // kRetry: look at the mode
+  void begin_release(File& file, const LockOp& release);
+  void on_notice(const peer::PeerId& master, const meta::LockCall& call);
+  Result<void> store_tenure(const meta::TenureId& tenure);
+  Result<void> store_own_entries(File& file, const meta::TenureId& tenure);
+  void drop_idle_clients();
 
   const Deps d_;
   std::map<Ino, std::unique_ptr<File>> files_;
@@ -206,6 +278,13 @@ class Advisory {
   bool witness_timer_ = false;
   StepNo witnesses_erased_;
   std::uint64_t serial_ = 0;
+  std::map<NodeName, std::pair<Epoch, Time>> fenced_since_;  // when its entries were first seen
+  LockActivity activity_;
+  Tenures tenures_;
+  std::set<Ino> served_;     // the files in kMaster
+  unsigned delegating_ = 0;  // lists on their way there
+  StepNo last_store_;        // of a served list
+  Time last_served_{}, clients_dropped_{};
   bool stopping_ = false;
 };
 

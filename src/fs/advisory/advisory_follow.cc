@@ -2,6 +2,7 @@
 // by a watch, waits hear of their locks, and the list comes back into memory when nobody else has
 // used it for a while.
 #include <algorithm>
+#include <tuple>
 
 #include "base/log.h"
 #include "fs/advisory/advisory_turn.h"
@@ -38,14 +39,15 @@ bool Advisory::others_in(const AdvisoryLocks& list) const {
 }
 
 // An entry of an ended epoch is its node's proof that nobody has taken the lock since.
-bool Advisory::awaits_fenced_holder(File& file) {
-  const bool found = std::ranges::any_of(
-      file.list.held, [this](const AdvisoryLock& lock) { return of_fenced_node(lock); });
-  if (!found)
-    file.fenced_holder_since.reset();
-  else if (!file.fenced_holder_since)
-    file.fenced_holder_since = rt::now();
-  return found && rt::now() - *file.fenced_holder_since < kRejoinWait;
+bool Advisory::awaits_fenced_holder(const File& file) {
+  bool awaits = false;
+  for (const AdvisoryLock& lock : file.list.held) {
+    if (!of_fenced_node(lock)) continue;
+    auto& [epoch, since] = fenced_since_[lock.node];
+    if (epoch < lock.epoch) std::tie(epoch, since) = std::pair(lock.epoch, rt::now());
+    awaits = awaits || rt::now() - since < kRejoinWait;
+  }
+  return awaits;
 }
 
 void Advisory::follow(File& file) {
@@ -93,7 +95,7 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
-  if (awaits_fenced_holder(file)) return;
+  if (file.delegated || awaits_fenced_holder(file) || forwarded(file.ino)) return;
   if (meta::in_snapshots(file.ino)) return delete_empty_key(file);
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
     (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);
@@ -119,7 +121,7 @@ void Advisory::make_local(File& file) {
       if (file.published && !d_.stream.sync()) return;
       file.published = false;
       is_gone = gone_from_etcd();
-    } else if (others_in(file.list)) {
+    } else if (file.delegated || others_in(file.list)) {
       return;  // if we have tried to delete it, it has moved since
     } else {
       const auto sent = send(file, nullptr);
@@ -137,6 +139,7 @@ void Advisory::make_local(File& file) {
     if (!*is_gone) continue;
     if (!deleting && owns(file.list)) return (void)gone(file);
     drop_dead(file.list, [this](const NodeName& n, Epoch e) { return current(n, e); });
+    file.list.unchanged_since = {};
     set_mode(file, Mode::kLocal);
     file.revision = {};
     d_.cache.family(file.ino.family()).peers.erase_lock_list(file.ino);

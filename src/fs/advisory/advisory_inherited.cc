@@ -15,25 +15,30 @@ constexpr Nanos kWitnessDelay = 100ms;
 
 }  // namespace
 
-void Advisory::inherit(const std::vector<LegacyLock>& locks) {
-  for (std::size_t i = 0; i < locks.size();) {
-    const Ino ino = locks[i].ino;
-    File& file = *(files_[ino] = std::make_unique<File>(ino));
-    for (; i < locks.size() && locks[i].ino == ino; ++i) {
-      file.list.held.push_back(lock_of(locks[i].lock));
-      local_.add(ino, file.list.held.back());
-    }
-    std::sort(file.list.held.begin(), file.list.held.end());
-    set_mode(file, Mode::kShared);
-    file.published = true;
-    file.own_value = meta::encode(file.list);
-    file.last_foreign = file.last_used = rt::now();
-    auto put = std::make_shared<meta::Txn>();
-    put->compares.push_back({.target = meta::Compare::Target::kVersion, .key = d_.keys.plock(ino)});
-    put->success.emplace_back(meta::PutOp{d_.keys.plock(ino), file.own_value, 0});
-    meta::Step step;
-    step.conditional.push_back(std::move(put));
-    d_.stream.append(std::move(step));
+void Advisory::inherit(const std::vector<LegacyLock>& locks,
+                       const std::vector<LegacyLock>& releases) {
+  const auto file_of = [this](Ino ino) -> File& {
+    auto& file = files_[ino];
+    if (!file) file = std::make_unique<File>(ino);
+    return *file;
+  };
+  for (const auto& [ino, lock] : locks) {
+    file_of(ino).list.held.push_back(lock_of(lock));
+    local_.add(ino, lock_of(lock));
+  }
+  for (const auto& [ino, release] : releases) {
+    const bool unlock = release.type == LockRequest::Type::kUnlock;
+    begin_release(file_of(ino),
+                  {unlock ? LockOp::Kind::kUnlock : LockOp::Kind::kLock, lock_of(release)});
+  }
+  for (const auto& [ino, file] : files_) {
+    std::ranges::sort(file->list.held);
+    const meta::Mutation list = move_to_key(*file, file->list);
+    file->inherited = true;
+    if (file->release) continue;  // it had a key, which only the holder of X may create again
+    const meta::Txn put{.compares = {{.target = meta::Compare::Target::kVersion, .key = list.key}},
+                        .success = {meta::PutOp{list.key, *list.value}}};
+    d_.stream.append({.conditional = {std::make_shared<meta::Txn>(put)}});
   }
 }
 
@@ -62,12 +67,23 @@ Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const
     const Proof proof = witnessed ? Proof::kProven : Proof::kUnlessOthersHadTheFile;
     return {proof, proof};
   }
-  if (file.revision <= claim.epoch_end) return {Proof::kProven, Proof::kProven};
+  const Revision since = file.list.unchanged_since;
+  if (file.revision <= claim.epoch_end || (since != Revision{} && since < claim.epoch_end))
+    return {Proof::kProven, Proof::kProven};
   // A node that takes a conflicting lock removes the entry.
-  Proofs proofs{Proof::kProven, Proof::kNone};
-  for (const LockRequest& request : claim.held) {
+  const auto old_lock = [&](const LockRequest& request) {
     AdvisoryLock lock = lock_of(request);
     lock.epoch = claim.epoch;
+    return lock;
+  };
+  const auto unused = [&](const LockRequest& request) {
+    return holds(file.list, as_placeholder(old_lock(request), Placeholder::kUnused));
+  };
+  Proofs proofs{Proof::kProven,
+                std::ranges::all_of(claim.released, unused) ? Proof::kProven : Proof::kNone};
+  for (const LockRequest& request : claim.held) {
+    const AdvisoryLock lock = old_lock(request);
+    if (unused(request) || holds(file.list, as_placeholder(lock, Placeholder::kUntaken))) continue;
     if (!holds(file.list, lock)) proofs.lost_owners.insert(request.owner);
   }
   return proofs;
@@ -76,8 +92,8 @@ Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const
 Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
   const Use file(*this, ino);
   Proofs proofs;
-  const auto edit = [&](AdvisoryLocks& list) {
-    if (owns(list)) return Locked::kYes;  // an attempt of unknown outcome was applied
+  const auto edit = [&](AdvisoryLocks& list) -> LockOutcome {
+    if (owns(list)) return {Locked::kYes};  // an attempt of unknown outcome was applied
     proofs = proofs_of(*file, claim);
     const auto conflicts = [&](const LockRequest& request) {
       const AdvisoryLock* other = find_conflict(list, lock_of(request));
@@ -91,10 +107,10 @@ Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
     for (const LockRequest& request : claim.released)
       if (proofs.released != Proof::kNone && !find_conflict(list, lock_of(request)))
         take(list, lock_of(request));
-    return owns(list) ? Locked::kYes : Locked::kRefused;
+    return {owns(list) ? Locked::kYes : Locked::kRefused};
   };
-  ETCFS_TRY(const Locked result, change(*file, edit, Refusal::kIsRetried));
-  if (result == Locked::kYes)
+  ETCFS_TRY(const LockOutcome outcome, change(*file, edit, Refusal::kIsRetried, nullptr));
+  if (outcome.result == Locked::kYes)
     for (const LockRequest& request : claim.held)
       if (!proofs.lost_owners.contains(request.owner)) note_granted(ino, request);
   return proofs;

@@ -14,7 +14,7 @@ constexpr Nanos kTxnDeadline = std::chrono::seconds(10);
 constexpr Nanos kPause = std::chrono::milliseconds(20);
 }  // namespace
 
-Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusal) {
+Result<LockOutcome> Advisory::change_key(File& file, const Edit& edit, Refusal refusal) {
   const Turn turn(file);
   bool certain = false;  // the list was the key's at some moment since the call
   Revision doubtful;     // a change of what stood there may be applied yet
@@ -26,28 +26,26 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
       ETCFS_CHECK(make_current(file, in_doubt));
       certain = true;
     }
+    if (file.delegated) return Reason::kRetry;
     in_doubt = file.revision == doubtful;
     AdvisoryLocks next = file.list;
-    // Waits of a process that had this epoch before: their requests come again, as new ones.
-    const auto orphaned = std::erase_if(next.waiting, [&](const AdvisoryLock& w) {
-      return w.node == d_.guard.node() && w.epoch == d_.guard.epoch() &&
-             w.serial < d_.generation << 32;
-    });
+    const auto orphans = std::erase_if(next.waiting, [this](const auto& w) { return orphaned(w); });
     if (drop_dead(next, [this](const NodeName& n, Epoch e) { return current(n, e); }) ||
-        orphaned > 0)
+        orphans > 0)
       grant(next);
-    const Locked result = edit(next);
+    const LockOutcome outcome = edit(next);
     keep_uncontested(next, file.list, [this](const AdvisoryLock& l) { return of_fenced_node(l); });
     file.last_used = rt::now();
     if (next == file.list && file.revision != doubtful) {
-      const bool refused = result == Locked::kRefused || result == Locked::kNoRoom;
+      const bool refused = outcome.result == Locked::kRefused || outcome.result == Locked::kNoRoom;
       follow_in_background(file);
-      if (certain || !refused) return result;
+      if (certain || !refused) return outcome;
       ETCFS_CHECK(make_current(file));
       certain = true;
       continue;
     }
     const Revision at = file.revision;
+    next.unchanged_since = {};
     const auto sent = send(file, &next);
     if (!sent) {
       if (sent.error() == Reason::kFenced || sent.error() == Reason::kCorrupt) return sent.error();
@@ -58,8 +56,9 @@ Result<Locked> Advisory::change_key(File& file, const Edit& edit, Refusal refusa
     switch (*sent) {
       case Sent::kDone:
         file.uses++;
+        activity_.note_change(file.ino.family(), rt::now());
         follow_in_background(file);
-        return result;
+        return outcome;
       case Sent::kMoved:
         certain = true;
         break;
@@ -94,10 +93,21 @@ Result<void> Advisory::make_current(File& file, bool in_doubt) {
   return gone(file, in_doubt);
 }
 
+Result<void> Advisory::swap_key(File& file, const AdvisoryLocks& next) {
+  if (file.revision != Revision{}) {
+    const std::string key = d_.keys.plock(file.ino);
+    const meta::Txn swap{.compares = {{.key = key, .number = file.revision.v}},
+                         .success = {meta::PutOp{key, meta::encode(next)}}};
+    const StepNo step = d_.stream.append({.conditional = {std::make_shared<meta::Txn>(swap)}});
+    ETCFS_CHECK(d_.stream.wait_committed(step));
+  }
+  return make_current(file);
+}
+
 // Deleted by a holder of X: where the list is now has to be found out again. Nobody deletes a key
 // with something of ours in it; where we do not know what we have there, it is nothing.
 Result<void> Advisory::gone(File& file, bool in_doubt) {
-  if (!in_doubt && owns(file.list)) {
+  if (!in_doubt && !file.delegation && !file.release && owns(file.list)) {
     ETCFS_LOG_ERROR("the etcd record of this node's advisory locks on a file is missing",
                     log::field("ino", file.ino.v));
     return Reason::kCorrupt;
@@ -183,7 +193,8 @@ Result<bool> Advisory::take_answer(File& file, const meta::TxnReply& reply) {
 
 // Never goes back; of a file whose list is in memory nothing of this counts.
 Result<void> Advisory::adopt(File& file, const meta::KeyValue& kv) {
-  if (file.mode == Mode::kLocal || kv.mod_revision <= std::max(file.revision, file.floor))
+  if (file.mode == Mode::kLocal || file.mode == Mode::kMaster ||
+      kv.mod_revision <= std::max(file.revision, file.floor))
     return {};
   auto list = meta::decode_advisory(kv.value);
   if (!list) {
@@ -195,7 +206,15 @@ Result<void> Advisory::adopt(File& file, const meta::KeyValue& kv) {
     file.uses = 0;
   }
   set_mode(file, Mode::kShared);
-  file.list = std::move(*list);
+  const std::optional<meta::Delegation> master = list->master;
+  if (std::exchange(file.inherited, false)) file.delegation = master;
+  const bool own_tenure = master && master_of(master->tenure) == self();
+  if (!master || (master != file.delegation && !own_tenure)) {
+    file.list = master ? entries_of(*list, self()) : *list;
+    file.delegation.reset();
+    file.release.reset();
+  }
+  file.delegated = master ? std::optional(std::move(*list)) : std::nullopt;
   file.revision = kv.mod_revision;
   file.changed.notify_all();
   return {};

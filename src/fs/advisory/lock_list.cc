@@ -5,9 +5,9 @@
 namespace etcfs::fs {
 namespace {
 
-bool overlap(const AdvisoryLock& a, const AdvisoryLock& b) {
-  return a.start <= b.end && b.start <= a.end;
-}
+constexpr std::int32_t kPlaceholderPid = -1;
+constexpr std::size_t kMaxPlaceholderParts = 64;
+
 bool same_process(const AdvisoryLock& a, const AdvisoryLock& b) {
   return a.node == b.node && a.epoch == b.epoch && a.pid == b.pid && a.pid != 0;
 }
@@ -39,6 +39,39 @@ bool held_back_before(const AdvisoryLocks& list, const AdvisoryLock& lock, std::
 }
 
 }  // namespace
+
+AdvisoryLock as_placeholder(AdvisoryLock lock, Placeholder kind) {
+  lock.owner = static_cast<std::uint64_t>(kind);
+  lock.pid = kPlaceholderPid;
+  return lock;
+}
+
+bool is_placeholder(const AdvisoryLock& lock) {
+  return lock.pid == kPlaceholderPid &&
+         lock.owner >= static_cast<std::uint64_t>(Placeholder::kUntaken);
+}
+
+void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder) {
+  AdvisoryLocks rest{.held = {placeholder}};
+  for (const AdvisoryLock& held : list.held) {
+    const bool own = held.node == placeholder.node && held.epoch == placeholder.epoch;
+    if (own || is_placeholder(held)) continue;
+    while (const AdvisoryLock* hit = find_conflict(rest, held)) {
+      AdvisoryLock part = *hit;
+      part.start = std::max(part.start, held.start);
+      part.end = std::min(part.end, held.end);
+      part.exclusive = false;
+      held.exclusive ? drop(rest, part) : take(rest, part);
+    }
+    if (rest.held.size() > kMaxPlaceholderParts) return;
+  }
+  if (list.held.size() + list.waiting.size() >= kMostAdvisoryLocks / 2) return;
+  for (const AdvisoryLock& part : rest.held) insert(list.held, part);
+}
+
+bool overlap(const AdvisoryLock& a, const AdvisoryLock& b) {
+  return a.start <= b.end && b.start <= a.end;
+}
 
 bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b) {
   return a.owner == b.owner && a.flock == b.flock && a.epoch == b.epoch && a.node == b.node;
@@ -113,7 +146,7 @@ bool take(AdvisoryLocks& list, const AdvisoryLock& lock) {
       });
   drop(list, lock);
   AdvisoryLock held = lock;
-  held.serial = 0;
+  held.serial = held.ticket = 0;
   insert(list.held, held);
   return weaker;
 }
@@ -138,7 +171,9 @@ void grant(AdvisoryLocks& list) {
 }
 
 bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Epoch)>& is_current) {
-  const auto dead = [&](const AdvisoryLock& l) { return !is_current(l.node, l.epoch); };
+  const auto dead = [&](const AdvisoryLock& l) {
+    return is_placeholder(l) || !is_current(l.node, l.epoch);
+  };
   return std::erase_if(list.held, dead) + std::erase_if(list.waiting, dead) > 0;
 }
 
@@ -146,9 +181,12 @@ void keep_uncontested(AdvisoryLocks& list, const AdvisoryLocks& before,
                       const std::function<bool(const AdvisoryLock&)>& ended) {
   for (const AdvisoryLock& lock : before.held) {
     if (list.held.size() + list.waiting.size() >= kMostAdvisoryLocks / 2) return;
+    if (is_placeholder(lock)) continue;
     if (ended(lock) && !find_conflict(list, lock))
       list.held.insert(std::ranges::upper_bound(list.held, lock), lock);
   }
+  for (const AdvisoryLock& lock : before.held)
+    if (is_placeholder(lock) && ended(lock)) add_placeholder(list, lock);
 }
 
 Locked request_lock(AdvisoryLocks& list, const AdvisoryLock& lock) {

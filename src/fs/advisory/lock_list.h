@@ -20,6 +20,19 @@ inline constexpr std::size_t kMostAdvisoryLocks = 4000;  // of a file, held and 
 // Each of them looks at all, time and again.
 inline constexpr std::size_t kMostAdvisoryWaits = 1000;
 
+// Placeholders stand for whatever an ended epoch may have held in the memory of a lost master. They
+// exclude nobody, and shrink by each lock that is granted. Like its own entries, they prove to the
+// epoch's node that it may take a lock again. The value is the entry's owner.
+enum class Placeholder : std::uint64_t {
+  kUnused = UINT64_MAX,       // no other node has held the range since the epoch ended
+  kUntaken = UINT64_MAX - 1,  // no other node has acquired it since then
+};
+AdvisoryLock as_placeholder(AdvisoryLock lock, Placeholder kind);
+bool is_placeholder(const AdvisoryLock& lock);
+// Adds the parts of `placeholder` that no other epoch's lock conflicts with, if there is room.
+void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder);
+
+bool overlap(const AdvisoryLock& a, const AdvisoryLock& b);
 bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b);
 bool conflict(const AdvisoryLock& a, const AdvisoryLock& b);
 // The same wait of the same node.
@@ -43,7 +56,7 @@ bool drop(AdvisoryLocks& list, const AdvisoryLock& lock);
 void stop_waiting(AdvisoryLocks& list, const AdvisoryLock& lock);
 // Gives locks to those who wait, in order, as far as they are free.
 void grant(AdvisoryLocks& list);
-// Removes what is of epochs that are over. True: there was something.
+// Removes placeholders and what is of epochs that are over. True: there was something.
 bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Epoch)>& is_current);
 // Puts the `ended` locks of `before` back into `list` unless a held lock conflicts with them. They
 // exclude nobody, but prove to their node that it may take them again.

@@ -32,6 +32,22 @@ TEST(LockList, NeighboursOfOneModeAreOne) {
   EXPECT_EQ(ranges(list, 1, true), Ranges{});
 }
 
+TEST(LockList, APlaceholderShrinksByWhatOthersHold) {
+  AdvisoryLock all = as_placeholder(lock(0, true), Placeholder::kUnused);
+  all.node = "fenced";
+  AdvisoryLocks list;
+  take(list, lock(1, false, 10, 19));
+  add_placeholder(list, all);
+
+  AdvisoryLocks next = list;
+  EXPECT_TRUE(drop_dead(next, [](const NodeName&, Epoch) { return true; }));
+  drop(next, lock(1, false));
+  EXPECT_EQ(request_lock(next, lock(2, true, 15, 24)), Locked::kYes);
+  keep_uncontested(next, list, is_placeholder);
+  EXPECT_EQ(ranges(next, all.owner, true), (Ranges{{0, 9}, {25, UINT64_MAX}}));
+  EXPECT_EQ(ranges(next, all.owner, false), (Ranges{{10, 14}}));
+}
+
 TEST(LockList, UnlockingSplits) {
   AdvisoryLocks list;
   take(list, lock(1, true));

@@ -12,4 +12,8 @@ namespace etcfs::fs {
 inline constexpr std::string_view kLocksRequest = "trusted.etcfs.locks.";
 inline constexpr std::size_t kLocksPerReply = 500;  // fits the 64 KiB of an attribute
 
+// With the suffix INO.EPOCH.NODE, the mount asks that lock master for the file's list. The value is
+// an AdvisoryLocks record. The request fails with EAGAIN if the master does not return the list.
+inline constexpr std::string_view kMasterListRequest = "trusted.etcfs.locks.of.";
+
 }  // namespace etcfs::fs

@@ -23,7 +23,7 @@ class ControlRequests {
   struct Deps {
     block::Space& space;
     OpenFileTable& opens;
-    const Advisory& advisory;
+    Advisory& advisory;
     Mover& mover;
     Syncer& syncer;
   };
@@ -33,6 +33,8 @@ class ControlRequests {
   std::optional<Result<std::string>> get(std::string_view name) {
     if (name == kEvacuateRequest) return d_.mover.progress();
     if (name == kAcceptLossRequest) return accept_loss();
+    if (name.starts_with(kMasterListRequest))
+      return d_.advisory.report_of_master(name.substr(kMasterListRequest.size()));
     if (name.starts_with(kLocksRequest))
       if (const auto first = input::parse_count(name.substr(kLocksRequest.size())))
         return d_.advisory.report(*first);

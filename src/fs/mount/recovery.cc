@@ -93,7 +93,7 @@ void Recovery::inherit(const Legacy& legacy) {
   d_.reply_cache.inherit(legacy.effects);
   inherit_handles(legacy);
   d_.open_refs.publish_all();
-  d_.advisory.inherit(legacy.locks);
+  d_.advisory.inherit(legacy.locks, legacy.releases);
 }
 
 Result<void> Recovery::restore(const Legacy& legacy) {

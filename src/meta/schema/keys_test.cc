@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "meta/kv.h"
+#include "meta/schema/lock_master.h"
 
 namespace etcfs::meta {
 namespace {
@@ -101,6 +102,11 @@ TEST(Keys, ParseWhatTheySpell) {
   EXPECT_EQ(h->ino, file);
   EXPECT_EQ(h->node, "n");
   EXPECT_EQ(k.parse_plock(k.plock(file)), file);
+  const TenureKey member{{"m", Epoch{2}, 3}, "a", Epoch{4}};
+  EXPECT_EQ(tenure_key(k, member),
+            k.prefix() + "tenure/m/0000000000000002/0000000000000003/a/0000000000000004");
+  EXPECT_EQ(parse_tenure_key(k, tenure_key(k, member)), member);
+  EXPECT_EQ(parse_tenure_key(k, tenure_key(k, member) + "0"), std::nullopt);
   EXPECT_EQ(k.parse_orphan(k.orphan(file)), file);
   EXPECT_EQ(k.parse_arena(k.arena(ArenaNo{~0u})), ArenaNo{~0u});
   auto m = k.parse_amap(k.amap(ArenaNo{3}, 4));

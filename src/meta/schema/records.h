@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -160,11 +161,28 @@ struct AdvisoryLock {
   bool exclusive = false;
   std::int32_t pid = 0;
   std::uint64_t serial = 0;  // of a wait; held: 0
+  std::uint64_t ticket = 0;  // of a wait under a master; otherwise 0
   friend auto operator<=>(const AdvisoryLock&, const AdvisoryLock&) = default;
+};
+// A period in which one process keeps lock lists for other nodes.
+struct TenureId {
+  NodeName node;
+  Epoch epoch;
+  std::uint64_t number = 0;
+  friend auto operator<=>(const TenureId&, const TenureId&) = default;
+};
+// One stay of a list in a master's memory.
+struct Delegation {
+  TenureId tenure;
+  std::uint64_t serial = 0;
+  friend bool operator==(const Delegation&, const Delegation&) = default;
 };
 struct AdvisoryLocks {
   std::vector<AdvisoryLock> held;     // ascending
   std::vector<AdvisoryLock> waiting;  // in order of arrival
+  std::optional<Delegation> master;   // if set, the entries above are incomplete
+  bool released_in_doubt = false;
+  Revision unchanged_since;
   bool empty() const { return held.empty() && waiting.empty(); }
   friend bool operator==(const AdvisoryLocks&, const AdvisoryLocks&) = default;
 };

@@ -308,6 +308,17 @@ TEST(Records, AdvisoryLocksRoundTrip) {
   EXPECT_EQ(*decode_advisory(""), AdvisoryLocks{});
 }
 
+TEST(Records, AListWithAMasterRoundTrips) {
+  AdvisoryLocks list = some_advisory();
+  list.waiting[0].ticket = 4;
+  list.master = {{"m", Epoch{2}, 3}, 5};
+  list.released_in_doubt = true;
+  list.unchanged_since = Revision{6};
+  EXPECT_EQ(*decode_advisory(encode(list)), list);
+  list.master->tenure.node = "a b";
+  expect_corrupt(decode_advisory(encode(list)));
+}
+
 TEST(Records, WrongAdvisoryLocksAreCorrupt) {
   auto corrupt = [](auto&& edit) {
     AdvisoryLocks v = some_advisory();
