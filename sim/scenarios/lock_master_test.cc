@@ -316,6 +316,20 @@ TEST(LockMaster, ALeavingMasterStoresTheList) {
   });
 }
 
+// The shutdown may have interrupted a delegation, whose list then needs the clients' entries.
+TEST(LockMaster, ALeavingMasterKeepsTheRecordsOfItsClients) {
+  with_trio([](Trio& t) {
+    t.a.node.freeze(1s);
+    EXPECT_EQ(t.m.node.unmount(), 0);
+    rt::sleep_for(100ms);
+    const std::vector<meta::KeyValue> records = t.keys("tenure");
+    ASSERT_EQ(records.size(), 1U);
+    EXPECT_EQ(meta::parse_tenure_key(t.cluster.keys(), records[0].key)->node, "a");
+    rt::sleep_for(1500ms);
+    EXPECT_EQ(t.keys("tenure").size(), 0U);
+  });
+}
+
 TEST(LockMaster, ANodeThatCannotReachTheMasterUsesTheKey) {
   for (const char* name : {"off", "blocked"})
     with_trio([name](Trio& t) {

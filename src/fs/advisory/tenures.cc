@@ -201,13 +201,14 @@ bool Tenures::enrol(const Id& id, Part& part) {
   return d_.stream.wait_committed(put_if_open(id, self(), {})) && refresh() && is_open(id);
 }
 
-// No key names a tenure whose master has stored its lists, so no record is needed any more.
+// No key names a tenure whose master has stored its lists, so no record is needed any more. A
+// shutdown can interrupt a delegation, though, and leave the tenure in that key.
 void Tenures::leave(const Id& id) {
   const auto erase = [&](const peer::PeerId& member) {
     d_.stream.append({.mutations = {{key_of(id, member), std::nullopt}}});
   };
   erase(self());
-  if (is_own(id))
+  if (is_own(id) && !d_.lifecycle.closed())
     for (const auto& [client, lease] : leases_) erase(client);
 }
 
