@@ -59,7 +59,7 @@ class Commands(testbed.Case):
         self.refused(argv, "nosuchname")
         argv = self.bed.mount_argv("u", mountpoint=point)
         argv[argv.index("--etcd") + 1] = f"127.0.0.1:{testbed.free_port()}"
-        self.refused(argv, "etcd", seconds=60)
+        self.refused(argv, "check that etcd runs", seconds=60)
 
     def test_bad_mount_point(self):
         self.refused(self.bed.mount_argv("m", mountpoint=self.bed.dir / "no dir"), "no dir")

@@ -40,9 +40,10 @@ std::string uuid_in_hex(std::string_view uuid) {
 
 Err HostBackend::etcd_failure(Reason reason) const {
   // Only a first start learns of a failed login through etcd_cause_.
-  const std::string fallback = reason == Reason::kAccess && !resumed()
-                                   ? input::access_denied_text(config_)
-                                   : std::string(reason_text(reason));
+  std::string fallback(reason_text(reason));
+  if (reason == Reason::kAccess && !resumed()) fallback = input::access_denied_text(config_);
+  if (reason == Reason::kUnavailable || reason == Reason::kTimeout)
+    fallback += "; check that etcd runs, and that this host can connect to that address";
   return {Reason::kUnavailable,
           fmt::format("etcd at {} cannot be used: {}", fmt::join(config_.endpoints, ","),
                       etcd_cause_.empty() ? fallback : etcd_cause_)};

@@ -251,6 +251,8 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
     pause = pause / 2 + Nanos(runtime_.random_below(static_cast<std::uint64_t>(pause.count())));
     rt::sleep_until(std::min<Time>(deadline, runtime_.now() + pause));
   }
+  if (runtime_.now() < next_warning_) return last;
+  next_warning_ = runtime_.now() + 10s;
   ETCFS_LOG_WARN("etcd does not answer; check etcd and the network",
                  log::field("endpoint", endpoints_[current_]->address), log::field("why", why));
   return last;

@@ -182,6 +182,7 @@ class Connection {
   Credentials credentials_;
   std::size_t failures_ = 0;  // before the first reply
   Time next_diagnosis_{};     // Time::max() after the first reply
+  Time next_warning_{};       // of an outage
   std::string token_;
   bool auth_disabled_ = false;
   rt::Mutex login_;
