@@ -1,4 +1,4 @@
-/* Fencing with persistent reservations (src/cluster/reservation_agent.cc, fencing/guarded_device.cc).
+/* Fencing with persistent reservations (src/cluster/reservation_agent.cc, fencing/monitored_device.cc).
  *
  * Shows: after a fence is reported as done, no write of the fenced host reaches the device.
  * Abstraction: the victim has one registered path and one new path. It may pause anywhere and never notices the

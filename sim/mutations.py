@@ -174,7 +174,7 @@ MUTATIONS = [
     ("pr: abort not awaited", "src/cluster/reservation_agent.cc", "if (!aborting) return true;", "return true;"),
     ("pr: two nodes unregister at once", "src/cluster/reservation_agent.cc",
      "records_.exclusively([this] { return register_anew(); })", "register_anew()"),
-    ("pr: a lost key is ignored", "src/cluster/fencing/guarded_device.cc",
+    ("pr: a lost key is ignored", "src/cluster/fencing/monitored_device.cc",
      "  if (status == kLost) lose_access();\n", ""),
     ("pr: a successor registers again", "src/daemon/node.cc",
      "config.fence_agent->resume(self);", "(void)config.fence_agent->enter(self);"),

@@ -11,7 +11,7 @@
 #include "cluster/backup_monitor.h"
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
-#include "cluster/fencing/guarded_device.h"
+#include "cluster/fencing/monitored_device.h"
 #include "cluster/scrub/scrubber.h"
 #include "daemon/loss_report.h"
 #include "fs/durability/loss_ledger.h"
@@ -52,7 +52,7 @@ struct Node::Impl {
         keys(this->config.fs_name) {}
 
   meta::Kv& kv;
-  cluster::GuardedDevice device;
+  cluster::MonitoredDevice device;
   fs::KernelCache& kernel;
   NodeConfig config;
   meta::Keys keys;

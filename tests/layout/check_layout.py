@@ -49,8 +49,8 @@ MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=
 
 # ExtentReader, a decorator of Device, and the readers of snapshot tokens and manifests.
 # Block 0 holds no file data, so any file may read it.
-DEVICE_READERS = ("src/block/extent_reader.cc", "src/cluster/fencing/guarded_device.h", "src/volume/stored_manifest.cc",
-                  "src/check/manifests.cc", "src/ctl/backup/backup_file.cc")
+DEVICE_READERS = ("src/block/extent_reader.cc", "src/cluster/fencing/monitored_device.h",
+                  "src/volume/stored_manifest.cc", "src/check/manifests.cc", "src/ctl/backup/backup_file.cc")
 
 # The operations that are the same for live files and snapshots.
 BOTH_TREES = ("flush", "release", "getlk", "setlk", "known_attributes")

@@ -1,4 +1,4 @@
-#include "cluster/fencing/guarded_device.h"
+#include "cluster/fencing/monitored_device.h"
 
 #include <utility>
 
@@ -12,11 +12,11 @@ constexpr Nanos kLongestRepair = 30s;  // more than a repair waits for an unreac
 constexpr int kAttempts = 6;
 }  // namespace
 
-GuardedDevice::~GuardedDevice() {
+MonitoredDevice::~MonitoredDevice() {
   if (monitor_) monitor_->kill();
 }
 
-void GuardedDevice::monitor(Registration& registration) {
+void MonitoredDevice::monitor(Registration& registration) {
   monitor_.emplace(rt::Runtime::current(), "registration");
   monitor_->spawn([this, &registration] {
     for (;;) {
@@ -27,17 +27,17 @@ void GuardedDevice::monitor(Registration& registration) {
   });
 }
 
-void GuardedDevice::stop() {
+void MonitoredDevice::stop() {
   stopped_ = true;
   changed_.notify_all();
   if (monitor_) monitor_->wait();
 }
 
-bool GuardedDevice::stalled() const {
+bool MonitoredDevice::stalled() const {
   return repairing_since_ && rt::now() - *repairing_since_ > kLongestRepair;
 }
 
-void GuardedDevice::check(Registration& registration) {
+void MonitoredDevice::check(Registration& registration) {
   using enum Registration::Status;
   checks_started_++;
   const bool conflict = std::exchange(conflict_, false);
@@ -55,7 +55,7 @@ void GuardedDevice::check(Registration& registration) {
   changed_.notify_all();
 }
 
-void GuardedDevice::lose_access() {
+void MonitoredDevice::lose_access() {
   if (std::exchange(shut_out_, true)) return;
   ETCFS_LOG_WARN(
       "reservation conflict: the device refuses this host's writes, so the node ends its epoch");
@@ -63,7 +63,7 @@ void GuardedDevice::lose_access() {
   on_shut_out_();
 }
 
-void GuardedDevice::wait_for_check() {
+void MonitoredDevice::wait_for_check() {
   const std::uint64_t next = checks_started_ + 1;
   conflict_ = true;
   changed_.notify_all();
@@ -71,13 +71,13 @@ void GuardedDevice::wait_for_check() {
 }
 
 template <class Request>
-Result<void> GuardedDevice::guarded(const Request& request) {
+Result<void> MonitoredDevice::guarded(const Request& request) {
   struct InFlight {
-    explicit InFlight(GuardedDevice& owner) : device(owner) { device.writes_++; }
+    explicit InFlight(MonitoredDevice& owner) : device(owner) { device.writes_++; }
     ~InFlight() {
       if (--device.writes_ == 0 && device.held_) device.changed_.notify_all();
     }
-    GuardedDevice& device;
+    MonitoredDevice& device;
   };
   for (int attempt = 0; attempt < kAttempts; attempt++) {
     changed_.wait([this] { return !held_ || shut_out_ || stopped_; });
@@ -94,17 +94,17 @@ Result<void> GuardedDevice::guarded(const Request& request) {
   return Reason::kIo;
 }
 
-Result<void> GuardedDevice::write(std::uint64_t offset,
-                                  std::span<const std::span<const std::byte>> pieces,
-                                  const block::WriteOptions& options) {
+Result<void> MonitoredDevice::write(std::uint64_t offset,
+                                    std::span<const std::span<const std::byte>> pieces,
+                                    const block::WriteOptions& options) {
   return guarded([&] { return device_.write(offset, pieces, options); });
 }
 
-Result<void> GuardedDevice::flush() {
+Result<void> MonitoredDevice::flush() {
   return guarded([&] { return device_.flush(); });
 }
 
-Result<void> GuardedDevice::discard(std::uint64_t offset, std::uint64_t length) {
+Result<void> MonitoredDevice::discard(std::uint64_t offset, std::uint64_t length) {
   return guarded([&] { return device_.discard(offset, length); });
 }
 

@@ -1,4 +1,4 @@
-// GuardedDevice: a node's device for one epoch. It monitors the host's registration, holds writes
+// MonitoredDevice: a node's device for one epoch. It monitors the host's registration, holds writes
 // back while a path is being registered, retries those that met an unregistered path, and refuses
 // all of them once the reservation has shut the host out.
 #pragma once
@@ -12,12 +12,12 @@
 
 namespace etcfs::cluster {
 
-class GuardedDevice final : public block::Device {
+class MonitoredDevice final : public block::Device {
  public:
   // `on_shut_out` runs at most once and must not block.
-  GuardedDevice(block::Device& device, std::function<void()> on_shut_out)
+  MonitoredDevice(block::Device& device, std::function<void()> on_shut_out)
       : device_(device), on_shut_out_(std::move(on_shut_out)) {}
-  ~GuardedDevice() override;
+  ~MonitoredDevice() override;
 
   void monitor(Registration& registration);
   void stop();           // blocks until a check in progress has ended
