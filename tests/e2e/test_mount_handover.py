@@ -148,14 +148,14 @@ class MountHandover(testbed.Case):
             keeper.kill()
             keeper = self.keeper()
             owner.kill()  # its mount guard survives, and must leave the mount alone
-            self.wait_for_log(keeper, "has no owner")
+            self.wait_for_log(keeper, "no daemon serves the mount")
             self.etcfs()
 
     def test_last_keeper_waits_for_another_holder(self):
         owner, keeper = self.etcfs(), self.keeper()
         with self.undisturbed_writer():
             self.kill_container(owner)
-            self.wait_for_log(keeper, "has no owner")
+            self.wait_for_log(keeper, "no daemon serves the mount")
             keeper.terminate()
             self.wait_for_log(keeper, "waiting for another holder")
             self.keeper()
