@@ -556,7 +556,7 @@ CHANNEL_MUTATIONS = [
     ("channel: a remount does not wait for requests", "src/cluster/membership_join.cc",
      "return !options.peer_channel ||", "return true ||", "AnEpochOutlasts"),
     ("channel: an unmount does not wait for requests", "src/peer/node_channel.cc",
-     "if (reply.delivery == Delivery::kUnknown) unresolved", "if (false) unresolved", "AnEpochOutlasts"),
+     "if (!resolved_) channel_", "if (false) channel_", "AnEpochOutlasts"),
     ("channel: a repeated frame runs twice", "src/peer/connection.cc", " || frame.id <= last_received_id_", "",
      "OutcomesAreTrue"),
     ("channel: calls wait for a blocked peer", "src/peer/connection_pool.cc", "peer->failures > 0 || ", "",

@@ -157,7 +157,8 @@ void Membership::Impl::put_live(Time limit) {
   live.version = options.version;
   live.mountpoint = options.mountpoint;
   live.fence_agent = options.fence_agent;
-  live.started = rt::Runtime::current().wall_now();
+  if (!live_since) live_since = rt::Runtime::current().wall_now();
+  live.started = *live_since;
   meta::Txn txn;
   txn.compares.push_back(guard->compare());
   txn.success.emplace_back(meta::PutOp{keys.live(node), meta::encode(live), lease});

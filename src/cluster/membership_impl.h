@@ -100,6 +100,7 @@ struct Membership::Impl {
   bool lease_lost = false;
   std::string address, peer_key;  // see advertise()
   bool live_outdated = false;
+  std::optional<WallTime> live_since;
   // Own proven beats: start of the last one, and since when none was more than TTL/2 after another.
   Time last_beat{}, steady_since{};
   Time withhold_until{};  // no heartbeats before then

@@ -29,6 +29,7 @@ constexpr Nanos kTwoBeats = 1200ms;  // nobody beats less often than every 500 m
 Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
   Epoch seen_epoch;
   Revision seen_beat, previous_end;
+  const Time begin = rt::now();
   Time silent_since{}, last_asked{};
   Reason why = Reason::kTimeout;
   bool waiting_logged = false;
@@ -64,8 +65,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     // ends the chance to have that one cut off.
     const Nanos ttl = std::max<Nanos>(options.ttl, s.beat ? s.beat->ttl : 0ms);
     const Nanos silence = options.fence_agent.empty() ? ttl : 2 * ttl;
-    // A mount that has had an epoch has waited for the end of its lease.
-    const bool settled = gone && (after.v != 0 || requests_expired(s, s.asked - silent_since));
+    // This mount has waited for the lease of `after`, but not for that of a start that failed.
+    const bool settled = gone && (s.beat->epoch == after || requests_expired(s, s.asked - begin));
     const bool free = !held || settled || s.asked - silent_since >= silence;
     if (free && !s.fence_intent) {
       Joined joined;

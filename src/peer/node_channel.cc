@@ -34,6 +34,22 @@ void refuse_request(const Incoming& request) {
 
 }  // namespace
 
+// A request stays valid after its call unless the outcome is known. That includes a killed caller.
+class NodeChannel::PendingCall {
+ public:
+  explicit PendingCall(NodeChannel& channel) : channel_(channel), counted_(channel.calls_) {}
+  ~PendingCall() {
+    if (!resolved_) channel_.unresolved_until_ = rt::now() + channel_.lifetime_;
+  }
+  PendingCall(const PendingCall&) = delete;
+  void end(Delivery delivery) { resolved_ = delivery != Delivery::kUnknown; }
+
+ private:
+  NodeChannel& channel_;
+  const Counted counted_;
+  bool resolved_ = false;
+};
+
 NodeChannel::NodeChannel(Deps deps, std::unique_ptr<Transport> transport)
     : d_(std::move(deps)),
       lifetime_(request_lifetime(d_.ttl)),
@@ -134,7 +150,7 @@ bool NodeChannel::reachable(const PeerId& peer) {
 Reply NodeChannel::call(const PeerId& peer, Service service, std::string payload, Time deadline) {
   rt::assert_in_fiber();
   const rt::WaitScope wait_scope(rt::WaitCause::kPeer);
-  const Counted counted(calls_);
+  PendingCall pending(*this);
   const Time begin = rt::now();
   Reply reply;
   if (enabled() && payload.size() <= kMaxPayloadBytes)
@@ -143,7 +159,7 @@ Reply NodeChannel::call(const PeerId& peer, Service service, std::string payload
   metrics::add(counter_of(reply.delivery));
   if (reply.delivery == Delivery::kReplied)
     metrics::observe(metrics::Histogram::kPeerRequest, rt::now() - begin);
-  if (reply.delivery == Delivery::kUnknown) unresolved_until_ = rt::now() + lifetime_;
+  pending.end(reply.delivery);
   return reply;
 }
 
@@ -160,7 +176,8 @@ void NodeChannel::on_lost(Service service, std::function<void(const PeerId&)> lo
 void NodeChannel::dispatch(Incoming request) {
   Load& load = *request.load;
   const std::size_t bytes = request.frame.payload.size();
-  if (load.requests >= kRequestsPerPeer || load.bytes + bytes > kRequestBytesPerPeer)
+  if (load.requests >= kRequestsPerPeer || load.bytes + bytes > kRequestBytesPerPeer ||
+      fibers_.size() >= kMaxFibers)
     return refuse_request(request);
   load.requests++;
   load.bytes += bytes;

@@ -16,6 +16,7 @@ namespace etcfs::peer {
 class NodeChannel final : public Channel {
  public:
   static constexpr std::size_t kRequestsPerPeer = 1024, kRequestBytesPerPeer = 8 * kMiB;
+  static constexpr std::size_t kMaxFibers = 4096;  // each stack takes two of the process's mappings
 
   // None of the functions may block.
   struct Deps {
@@ -54,6 +55,8 @@ class NodeChannel final : public Channel {
     std::function<void(const PeerId&)> lost;
     std::size_t running = 0;
   };
+
+  class PendingCall;
 
   void listen();
   void maintain();  // the fiber

@@ -209,9 +209,17 @@ TEST_P(ChannelContract, RequestsBeyondAPeersShareAreRefused) {
     with_pair([&](Process& a, Process& b) {
       const std::string payload = "hold" + std::string(size - 4, 'x');
       std::size_t replied = 0;
-      for (std::size_t i = 0; i < admitted; i++)
-        a.group.spawn([&] { replied += a.call(b.id, payload).payload == payload; });
-      EXPECT_TRUE(eventually([&] { return b.requests.size() == admitted; }));
+      // A request that is not delivered in time expires, so its caller repeats it.
+      const auto hold = [&] {
+        Reply reply;
+        while ((reply = a.call(b.id, payload)).delivery == Delivery::kNotSent) rt::sleep_for(10ms);
+        replied += reply.payload == payload;
+      };
+      for (std::size_t sent = 0; sent < admitted;) {
+        for (const std::size_t end = std::min(sent + 32, admitted); sent < end; sent++)
+          a.group.spawn(hold);
+        EXPECT_TRUE(eventually([&] { return b.requests.size() == sent; }));
+      }
       EXPECT_EQ(a.call(b.id, "one more").delivery, Delivery::kNotSent);
       b.release();
       EXPECT_TRUE(eventually([&] { return replied == admitted; }));
@@ -220,6 +228,17 @@ TEST_P(ChannelContract, RequestsBeyondAPeersShareAreRefused) {
   };
   fill(4, NodeChannel::kRequestsPerPeer);
   fill(kMaxPayloadBytes, NodeChannel::kRequestBytesPerPeer / kMaxPayloadBytes);
+}
+
+TEST_P(ChannelContract, TheRequestOfAKilledCallerStaysUnresolved) {
+  with_pair([](Process& a, Process& b) {
+    rt::Group caller(rt::Runtime::current());
+    caller.spawn([&] { (void)a.call(b.id, "hold"); });
+    EXPECT_TRUE(eventually([&] { return b.requests.size() == 1; }));
+    caller.kill();
+    EXPECT_GE(a.channel.requests_expire(), b.requests.at(0).valid_until);
+    b.release();
+  });
 }
 
 TEST_P(ChannelContract, RemovingAServiceWaitsForItsHandlers) {

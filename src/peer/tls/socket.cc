@@ -149,6 +149,7 @@ void Socket::close() {
   if (fd_ < 0) return;
   stop_polling();
   ::close(std::exchange(fd_, -1));
+  std::string().swap(queued_);  // a running handler can keep this object for long
   changed_.notify_all();
 }
 
