@@ -176,6 +176,28 @@ TEST(SharedFile, AnswerToAQueryIsNotCachedAndServesNoOpen) {
   });
 }
 
+TEST(SharedFile, AnOpenAfterAnAnswerCorrectsTheKernelsSize) {
+  with_cached_file([](Cluster&, Mount& a, Mount& b, const File& file) {
+    b.kernel().on_question([&b](Ino ino) { return b.fs().known_attributes(ino); });
+    b.kernel().took_attr(b.stat("f"), 0s);
+    ASSERT_EQ(a.write(file, kMiB, "more"), 0);
+    const File reader{file.ino, b.fs().open({}, file.ino, O_RDONLY)->handle};
+    EXPECT_EQ(b.read(reader, 0, 1), "x");
+    EXPECT_EQ(b.kernel().size(file.ino), kMiB + 4);
+    b.close(reader);
+  });
+}
+
+TEST(SharedFile, TheLookupAfterAStaleReplyTakesTheLock) {
+  with_cached_file([](Cluster&, Mount& a, Mount& b, const File& file) {
+    const Ino deleted(file.ino.family(), file.ino.index() + 1);
+    EXPECT_EQ(b.fs().getattr(deleted).error(), Reason::kStale);
+    ASSERT_TRUE(a.kernel().has_pages(file.ino));
+    EXPECT_EQ(b.lookup("f"), 0);
+    EXPECT_FALSE(a.kernel().has_pages(file.ino));
+  });
+}
+
 TEST(SharedFile, FrequentStatsGetTheLock) {
   with_cached_file([](Cluster& cluster, Mount&, Mount& b, const File& file) {
     for (int i = 0; i < 17; ++i) ASSERT_EQ(b.fstat(file).size, kMiB);

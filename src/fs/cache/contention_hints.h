@@ -24,6 +24,10 @@ class ContentionHints {
   void note_served(Family family, Time begin);
   void note_granted(Family directory);
   void note_released(Family directory, std::uint32_t next_index);
+  // A request has found its file deleted. The kernel then looks the path up once more, and that
+  // LOOKUP must take the lock, which keeps its file alive.
+  void note_stale() { queries_resume_ = rt::now() + 1s; }
+  bool may_query() const { return rt::now() >= queries_resume_; }
   void expire();
 
   // True if the node's processes change the directory often and without pauses.
@@ -56,6 +60,7 @@ class ContentionHints {
   const Usage* find_writer(Family directory) const;
 
   std::unordered_map<Family, Usage> usage_;
+  Time queries_resume_{};
 };
 
 }  // namespace etcfs::fs

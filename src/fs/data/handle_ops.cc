@@ -9,6 +9,7 @@
 namespace etcfs::fs {
 
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
+  const std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
   d_.kernel.wait_for_refused_pages(ino);
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate)
@@ -25,6 +26,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
     if (std::exchange(may_prefetch, false) && d_.body.prefetch_if_shared(target)) continue;
     if (!truncate || !target->is_regular()) {
       const OpenReply reply = d_.opener.open(ino, open_flags, false);
+      if (!(open_flags & O_TRUNC)) d_.kernel.note_opened(*target, size_at_arrival);
       d_.reply_cache.record(caller, ino, reply.handle);
       return reply;
     }

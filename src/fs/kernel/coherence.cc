@@ -141,6 +141,16 @@ bool KernelCoherence::must_bypass_cache(Ino file, int open_flags) const {
   return fam && fam->peers.is_open(file);
 }
 
+std::optional<std::uint64_t> KernelCoherence::cached_size(Ino file) const {
+  const InodeRef inode = k_.d.cache.find_file(file);
+  return inode ? std::optional(inode->size()) : std::nullopt;
+}
+
+void KernelCoherence::note_opened(const InodeState& file,
+                                  std::optional<std::uint64_t> size_at_arrival) {
+  if (size_at_arrival != file.size()) k_.sizes.note_unknown(file.ino);
+}
+
 void KernelCoherence::note_closing(Ino file) {
   if (const InodeRef inode = k_.d.cache.find_file(file)) k_.shared.note_closing(*inode);
 }

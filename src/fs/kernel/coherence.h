@@ -82,6 +82,10 @@ class KernelCoherence {
   LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks
   bool must_bypass_cache(Ino file, int open_flags) const;
   void note_closing(Ino file);  // a program's descriptor, which is still listed
+  // An OPEN that waits can outdate the size that the kernel has just been told. note_opened() takes
+  // what cached_size() returned when the request arrived.
+  std::optional<std::uint64_t> cached_size(Ino file) const;
+  void note_opened(const InodeState& file, std::optional<std::uint64_t> size_at_arrival);
   void note_handle_used(Ino file, Handle handle);
   void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
   // These block until the pages of refused writes are gone. take_write_error() then reports the

@@ -122,7 +122,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
 // The kernel may have pages of an open file, which a reply with an outdated size would truncate.
 InodeRef Attempt::reported(Ino ino) {
   if (!query_ || query_->failed || ino.is_directory() || Damage::is_placeholder(ino) ||
-      d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino))
+      d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino) || !d_.hints.may_query())
     return nullptr;
   queries_ = query_->answer.empty();
   if (queries_) return nullptr;
@@ -132,6 +132,13 @@ InodeRef Attempt::reported(Ino ino) {
                                         InodeState::Origin::kDetached);
   discard_answer();
   return nullptr;
+}
+
+Result<InodeRef> Attempt::inode_to_inspect(Ino ino) {
+  if (InodeRef answer = reported(ino)) return answer;
+  Result<InodeRef> inode = inode_or_removed(ino, LockMode::kShared);
+  if (!inode && inode.error() == Reason::kStale) d_.hints.note_stale();
+  return inode;
 }
 
 bool Attempt::discard_answer() {

@@ -81,10 +81,7 @@ class Attempt {
   }
   // The locked inode, or the last state of a removed directory, with InodeState::gone set.
   Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
-  Result<InodeRef> inode_to_inspect(Ino ino) {
-    if (InodeRef answer = reported(ino)) return answer;
-    return inode_or_removed(ino, LockMode::kShared);
-  }
+  Result<InodeRef> inode_to_inspect(Ino ino);
   bool complete(FamilyState& family);                 // entries and, where held, inodes
   std::optional<Family> new_family(VolumeId volume);  // an unused family number
   void need(Family family, const LockModes& modes);
