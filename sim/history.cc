@@ -132,14 +132,15 @@ bool names_ino(const Record& r, Ino ino) {
 
 class Search {
  public:
-  // `orders`: states are one only if what touches the same inode was also done in the same order,
-  // from the same state at the last checkpoint. A crash can tell them apart that look the same; but
-  // there are many of them.
-  Search(const History& history, bool orders, std::size_t limit)
-      : h_(history), exact_(orders), limit_(limit) {
+  // Up to the event `exact_until`, states are one only if what touches the same inode was also done
+  // in the same order, from the same state at the last checkpoint. A crash can tell them apart that
+  // look the same; but there are many of them.
+  Search(const History& history, std::uint64_t exact_until, std::size_t limit)
+      : h_(history), exact_until_(exact_until), limit_(limit) {
     states_.push_back({});
   }
   History::Verdict run();
+  std::uint64_t position() const { return position_; }  // of the last event that run() has reached
 
  private:
   struct States {  // none like another
@@ -186,7 +187,9 @@ class Search {
   void look_ahead(std::uint64_t position);
 
   const History& h_;
-  const bool exact_;
+  const std::uint64_t exact_until_;
+  std::uint64_t position_ = 0;
+  bool exact_ = false;
   const std::size_t limit_;   // of states per event
   bool crash_ahead_ = false;  // before the next checkpoint
   std::vector<State> states_;
@@ -480,7 +483,8 @@ History::Verdict Search::run() {
   std::uint64_t position = 0;
   look_ahead(position);
   for (const History::Event& e : h_.events_) {
-    position++;
+    position_ = ++position;
+    exact_ = position <= exact_until_;
     switch (e.type) {
       case History::Event::Type::kCall:
         pending_.push_back(e.record);
@@ -529,19 +533,25 @@ History::Verdict Search::run() {
 }
 
 // The quick search takes states for one that only a crash can tell apart, and may so miss the order
-// that explains a history. What it calls wrong is looked at again.
+// that explains a history. The exact search then repeats the part up to that event, and no more,
+// because it needs many states.
 History::Verdict History::check(std::size_t max_states, std::size_t first_limit) const {
-  const auto search = [&](bool orders) {
-    for (std::size_t limit = first_limit;; limit *= 10) {
-      Verdict verdict = Search(*this, orders, std::min(limit, max_states)).run();
-      if (!verdict.inconclusive || limit >= max_states) return verdict;
+  std::string first_look;
+  std::uint64_t exact_until = 0;
+  for (std::size_t limit = first_limit;;) {
+    Search search(*this, exact_until, std::min(limit, max_states));
+    Verdict verdict = search.run();
+    if (verdict.right) return verdict;
+    if (verdict.inconclusive && limit < max_states) {
+      limit *= 10;
+    } else if (!verdict.inconclusive && search.position() > exact_until) {
+      exact_until = search.position();
+      first_look = "\n and at the first look: " + verdict.text;
+    } else {
+      verdict.text += first_look;
+      return verdict;
     }
-  };
-  Verdict quick = search(false);
-  if (quick.right || quick.inconclusive) return quick;
-  Verdict verdict = search(true);
-  if (!verdict.right) verdict.text += "\n and at the first look: " + quick.text;
-  return verdict;
+  }
 }
 
 }  // namespace etcfs::sim
