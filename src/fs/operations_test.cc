@@ -188,24 +188,6 @@ TEST(HandleOps, OpenTruncatesAndReleaseUnlocks) {
   });
 }
 
-TEST(Advisory, ShareStoresTheListAndEndsItsWitness) {
-  with_fs([](Fs& fs) {
-    const Ino ino = fs.file("f")->ino;
-    const Handle handle = fs.handle_ops.open({}, ino, O_RDWR)->handle;
-    ASSERT_TRUE(fs.handle_ops.setlk({}, ino, handle,
-                                    {.type = LockRequest::Type::kWrite, .owner = 1}, false));
-    fs.advisory.store_witnesses();
-    ASSERT_TRUE(fs.advisory.share(ino));
-    const auto stored = [&](const std::string& key) {
-      return fs.d.kv.range({.key = key}, {}, rt::now() + 1s)->kvs.at(0).value;
-    };
-    EXPECT_EQ(meta::decode_advisory(stored(fs.d.keys.plock(ino)))->held.size(), 1U);
-    EXPECT_FALSE(*meta::decode_hold_locking(stored(fs.d.keys.hold(ino, fs.d.guard.node()))));
-    ASSERT_TRUE(fs.handle_ops.release(ino, handle, 0));
-    EXPECT_TRUE(meta::decode_advisory(stored(fs.d.keys.plock(ino)))->empty());
-  });
-}
-
 TEST(RangeOps, ACopyPreservesHoles) {
   with_fs([](Fs& fs) {
     const Ino from = fs.file("a")->ino, to = fs.file("b")->ino;

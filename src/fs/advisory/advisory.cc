@@ -135,7 +135,7 @@ Result<LockOutcome> Advisory::change(File& file, const Edit& edit, Refusal refus
     Result<LockOutcome> result = Reason::kRetry;
     switch (file.mode) {
       case Mode::kUnknown:
-        result = retry(find_mode(file, /*may_ask_holder=*/op != nullptr));
+        result = retry(find_mode(file));
         break;
       case Mode::kLocal:
         if (rt::now() >= d_.membership.deadline()) {  // somebody else may have X by now
@@ -150,7 +150,7 @@ Result<LockOutcome> Advisory::change(File& file, const Edit& edit, Refusal refus
           result = retry(reach_master(file, op));
         } else if (op && !chosen && wants_master(file, *op)) {
           chosen = true;
-          result = retry(choose_master(file));
+          result = retry(delegate(file));
         } else {
           result = change_key(file, edit, refusal);
         }
@@ -172,16 +172,11 @@ Result<LockOutcome> Advisory::run(File& file, const LockOp& op, Refusal refusal)
 
 // Where the list is. With nothing of the family at hand the key tells more cheaply than its lock:
 // if it is there, that is all one needs to know.
-Result<void> Advisory::find_mode(File& file, bool may_ask_holder) {
+Result<void> Advisory::find_mode(File& file) {
   const Family f = file.ino.family();
   if (held(file) == LockMode::kNone) {
     ETCFS_TRY(const bool found, read_key(file));
     if (found) return {};
-    if (may_ask_holder && d_.ask_holder && d_.ask_holder(file.ino)) {
-      if (file.mode != Mode::kUnknown) return {};
-      ETCFS_TRY(const bool created, read_key(file));
-      if (created) return {};
-    }
   }
   if (meta::in_snapshots(file.ino)) return create_empty_key(file);
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {

@@ -63,10 +63,6 @@ class Advisory {
     OpenReferences& open_refs;
     OperationRunner& runner;
     std::uint64_t generation;
-    // Both may be empty. The first has the holder of the file's X call share(), and blocks. The
-    // second tells whether the family's operations are forwarded, to this node or by it.
-    std::function<bool(Ino)> ask_holder;
-    std::function<bool(Family)> forwarded;
   };
   explicit Advisory(const Deps& deps);
   void start();  // after inherit()
@@ -84,9 +80,6 @@ class Advisory {
   // step that follows without a break. Adds their keys. Does not block.
   void publish(Family family, const cluster::FileModes& have, const cluster::FileModes& keep,
                std::vector<meta::Mutation>& out);
-  // Lets other nodes lock the file without its family lock. Blocks until the key has committed.
-  // kRetry if this node does not hold X.
-  Result<void> share(Ino ino);
   bool held_here(Ino ino) const;  // there are locks, in memory
   const LocalLocks& local() const { return local_; }
   // How many more locks this node would hold after the request. Does not block.
@@ -193,7 +186,6 @@ class Advisory {
   }
   bool orphaned(const AdvisoryLock& wait) const;
   peer::PeerId self() const { return {d_.guard.node(), d_.guard.epoch()}; }
-  bool forwarded(Ino ino) const { return d_.forwarded && d_.forwarded(ino.family()); }
   bool owns(const AdvisoryLocks& list) const;
   File* find_file(Ino ino);
   void set_mode(File& file, Mode mode);
@@ -210,7 +202,7 @@ class Advisory {
   // Only an edit that is described by `op` can run at a master.
   Result<LockOutcome> change(File& file, const Edit& edit, Refusal refusal, const LockOp* op);
   Result<LockOutcome> run(File& file, const LockOp& op, Refusal refusal);
-  Result<void> find_mode(File& file, bool may_ask_holder);
+  Result<void> find_mode(File& file);
   Result<void> remove_from_list(Ino ino, const AdvisoryLock& lock);
   Result<void> wait(File& file, const AdvisoryLock& lock, const Caller& caller);
   bool may_go(const File& file, const AdvisoryLock& lock, Time since) const;
@@ -242,10 +234,8 @@ class Advisory {
   void delete_empty_key(File& file);
   // advisory_master.cc
   bool wants_master(const File& file, const LockOp& op) const;
-  Result<void> choose_master(File& file);
   bool may_delegate(const File& file);
   Result<void> delegate(File& file);
-  void create_key(File& file, const AdvisoryLocks& value);
   Result<LockOutcome> apply_as_master(File& file, const LockOp* op);  // kRetry: the list was stored
   LockOutcome serve(File& file, const LockOp& op);
   void note_served_change(File& file, const AdvisoryLocks& before, const NodeName& requester);

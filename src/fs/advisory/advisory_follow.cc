@@ -95,7 +95,7 @@ void Advisory::on_watch(File& file, const meta::WatchBatch& batch) {
 
 // Under X, which a node that does nothing but lock has to ask for.
 void Advisory::come_home(File& file) {
-  if (file.delegated || awaits_fenced_holder(file) || forwarded(file.ino)) return;
+  if (file.delegated || awaits_fenced_holder(file)) return;
   if (meta::in_snapshots(file.ino)) return delete_empty_key(file);
   if (held(file) != LockMode::kExclusive && file.uses >= kBusy)
     (void)d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kExclusive);

@@ -39,35 +39,10 @@ bool Advisory::wants_master(const File& file, const LockOp& op) const {
   const Family family = file.ino.family();
   if (!d_.channel.enabled() || meta::in_snapshots(file.ino) || !has_room(file.list)) return false;
   if (activity_.paused(family, rt::now())) return false;
-  if (!activity_.busy(family, rt::now()) && !forwarded(file.ino)) return false;
+  if (!activity_.busy(family, rt::now())) return false;
   AdvisoryLocks after = file.list;
   apply(after, op);
   return after.held != file.list.held;
-}
-
-// The holder of X is the best master, because only it can delete the key in the end.
-Result<void> Advisory::choose_master(File& file) {
-  if (!d_.ask_holder || !forwarded(file.ino) || held(file) != LockMode::kNone)
-    return delegate(file);
-  if (!may_delegate(file) || !d_.ask_holder(file.ino)) return {};
-  const Turn turn(file);
-  return file.mode == Mode::kShared ? make_current(file) : Result<void>{};
-}
-
-Result<void> Advisory::share(Ino ino) {
-  const Use file(*this, ino);
-  do {
-    ETCFS_CHECK(going());
-    if (held(*file) != LockMode::kExclusive) return Reason::kRetry;
-    Result<void> done;
-    if (file->mode == Mode::kUnknown) done = find_mode(*file, /*may_ask_holder=*/false);
-    if (done) done = delegate(*file);
-    if (!done && done.error() != Reason::kRetry) return done;
-  } while (file->mode == Mode::kUnknown);
-  if (file->mode == Mode::kLocal) create_key(*file, file->list);
-  if (file->published) ETCFS_CHECK(d_.stream.sync());  // before the file's record is dropped
-  settle(*file);
-  return {};
 }
 
 bool Advisory::may_delegate(const File& file) {
@@ -90,7 +65,7 @@ Result<void> Advisory::delegate(File& file) {
   const Turn turn(file);
   if (file.mode == Mode::kShared && (file.published || file.revision == Revision{}))
     ETCFS_CHECK(make_current(file));
-  if ((file.mode != Mode::kLocal && file.mode != Mode::kShared) || !may_delegate(file)) return {};
+  if (file.mode != Mode::kShared || !may_delegate(file)) return {};
   const std::optional<meta::TenureId> tenure = tenures_.open();
   if (!tenure) return {};
   const CountedScope delegating(delegating_);
@@ -103,12 +78,7 @@ Result<void> Advisory::delegate(File& file) {
   AdvisoryLocks stored = list;
   replace_entries(stored, self(), {});
   file.delegation = stored.master = meta::Delegation{*tenure, ++serial_};
-  if (file.mode == Mode::kLocal) {
-    create_key(file, stored);
-    ETCFS_CHECK(make_current(file));
-  } else {
-    ETCFS_CHECK(swap_key(file, stored));
-  }
+  ETCFS_CHECK(swap_key(file, stored));
   if (stopping_ || !file.delegated || file.delegated->master != stored.master) return {};
 
   set_mode(file, Mode::kMaster);
@@ -122,16 +92,6 @@ Result<void> Advisory::delegate(File& file) {
   file.attend.notify_all();
   if (has_ended_entries(file)) store(file);
   return {};
-}
-
-// Under X, and so ahead of its release. A witness must not outlast the list in memory.
-void Advisory::create_key(File& file, const AdvisoryLocks& value) {
-  const auto only = cluster::FileModes::one(file.ino.index(), LockMode::kExclusive);
-  meta::Step step;
-  d_.open_refs.publish(file.ino.family(), only, only, step.mutations);
-  step.mutations.push_back(move_to_key(file, value));
-  d_.stream.append(std::move(step));
-  d_.cache.family(file.ino.family()).peers.add_lock_list(file.ino);
 }
 
 Result<LockOutcome> Advisory::apply_as_master(File& file, const LockOp* op) {
@@ -289,7 +249,7 @@ void Advisory::maintain(File& file) {
   // A node that is alone with the file does better as its master.
   const bool misplaced = served.sole_user != d_.guard.node() && served.sole_uses >= kSoleUses &&
                          now - served.sole_since >= kServedQuiet &&
-                         now - file.last_used < kCourtesy && !forwarded(file.ino);
+                         now - file.last_used < kCourtesy;
   if (quiet && file.list.empty() && held(file) == LockMode::kExclusive && tenures_.serving()) {
     delete_served_key(file);
   } else if (quiet || misplaced) {
