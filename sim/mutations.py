@@ -193,7 +193,7 @@ MUTATIONS = [
      "  if (files_lost) drain_reads(fam, release);\n",
      ""),
     # Bugs of the checker, which cause false verdicts.
-    ("checker: no exact search", "sim/history.cc", "search(true)", "search(false)"),
+    ("checker: no exact search", "sim/history.cc", "exact_ = position <= exact_until_;", ""),
     ("checker: concurrent operations lost in order", "sim/history.cc",
      " && before->returned && before->returned < r->called;", ";"),
     ("checker: chmod of a deleted file dropped", "sim/history.cc", "if (may_later || ", "if ("),
