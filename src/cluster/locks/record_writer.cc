@@ -94,7 +94,7 @@ Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes, Re
   if (!lock.requesting()) ++counters_.waits;
   Request request{.modes = modes, .serial = ++last_serial_, .basis = basis};
   if (modes.names == LockMode::kNone && lock.waiters().begin_query(request.serial))
-    request.note = kQueryNote;
+    request.note = std::string(kQueryNote);
   lock.request().issue(request);
   return request;
 }
