@@ -20,6 +20,14 @@ def start_time(pid):
     return None if fields[0] in "ZX" else int(fields[19])
 
 
+def has_threads(pid):
+    """Whether the process has threads besides its first."""
+    try:
+        return len(os.listdir(f"/proc/{pid}/task")) > 1
+    except OSError:
+        return False
+
+
 def record_pid(path, pid):
     path.parent.mkdir(exist_ok=True)
     path.write_text(f"{pid} {start_time(pid) or 0}\n")

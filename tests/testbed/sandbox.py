@@ -10,7 +10,8 @@ from .cleanup import PREFIX, start_janitor, sweep, teardown
 from .commands import BedError
 from .mounts import UMOUNT_WAIT_S
 from .paths import beds_root
-from .processes import KILL_WAIT_S, children, kill_recorded, record_pid, wait_gone
+from .polling import poll
+from .processes import KILL_WAIT_S, children, has_threads, kill_recorded, record_pid, wait_gone
 
 
 class Sandbox:
@@ -66,8 +67,9 @@ class Sandbox:
 
     def stop(self, name, sig=signal.SIGKILL, seconds=30):
         """Signals a process that spawn() has started, and waits for its end."""
-        kill_recorded(self.pid_file(name), sig)
-        if not wait_gone(self.pid_file(name), seconds):
+        pid = kill_recorded(self.pid_file(name), sig)
+        # The other threads keep the sockets open after the first has become a zombie.
+        if not wait_gone(self.pid_file(name), seconds) or not poll(lambda: not has_threads(pid), seconds):
             raise BedError(f"{name} still runs {seconds} s after {sig.name}")
 
     def address_of(self, host):
