@@ -205,6 +205,21 @@ TEST(Growth, WhatOnlyOthersSeeIsNotWrittenHere) {
   });
 }
 
+TEST(Growth, ANodeLooksAtTheDeviceAgainBeforeItReportsNoSpace) {
+  const std::uint64_t before = kArena + 50, after = 2 * kArena;
+  Bed bed(1, before);
+  bed.run([&] {
+    Node a(bed, "a"), b(bed, "b");
+    b.device.most = before * kBlockBytes;
+    bed.disk.grow(after * kBlockBytes);
+    while (b.space.fs_blocks() < after) rt::sleep_for(1ms);
+    b.device.most = UINT64_MAX;
+    EXPECT_FALSE(*b.space.cluster_has_free(after - 1));
+    ASSERT_TRUE(b.space.commit_pending_frees());
+    EXPECT_TRUE(*b.space.cluster_has_free(after - 1));
+  });
+}
+
 TEST(Growth, AReaderLooksAtTheDeviceAgainBeforeItFails) {
   Bed bed(1, 2 * kArena);
   bed.run([&] {

@@ -55,6 +55,7 @@ struct Space::Impl {
   InPlace in_place = InPlace::kAllowed;
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
   bool continues_epoch = false;
+  Time growth_seen_by{};  // unless this host has not rescanned the device
   std::optional<rt::Group> group;
   // One watch covers freed/, gave/ and give/, so their events arrive in commit order.
   meta::RecoveringWatch watch{
@@ -212,7 +213,12 @@ void Space::unreserve(std::uint64_t blocks) { impl_->allocator.unreserve(blocks)
 std::uint64_t Space::overwrite_reserve() const {
   return impl_->restoring ? 0 : overwrite_reserve_blocks(impl_->geometry.fs_blocks());
 }
-Result<void> Space::commit_pending_frees() { return impl_->requester.commit_pending_frees(); }
+// A partial last arena is out of reach until this node has seen the device grow too.
+Result<void> Space::commit_pending_frees() {
+  while (impl_->geometry.visible_blocks() < fs_blocks() && rt::now() < impl_->growth_seen_by)
+    rt::sleep_for(10ms);
+  return impl_->requester.commit_pending_frees();
+}
 Space::PendingFree::PendingFree(Space& space) : space_(space) {
   space_.impl_->writer.begin_deletion();
 }
@@ -261,6 +267,7 @@ Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
 // --- Arenas
 
 void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
+  if (fs_blocks > impl_->geometry.fs_blocks()) impl_->growth_seen_by = rt::now() + 1s;
   impl_->geometry.set_device_blocks(device_blocks);
   impl_->ownership.grow(fs_blocks);
 }
