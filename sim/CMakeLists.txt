@@ -36,6 +36,7 @@ foreach(workload contention fences preallocation sharing)
 endforeach()
 add_test(NAME sim_locks COMMAND etcfs_sim --workload locks --new-seeds --runs 25)
 set_tests_properties(sim_locks PROPERTIES TIMEOUT 600)
+add_test(NAME sim_forwarding COMMAND etcfs_sim --workload forwarding --new-seeds --runs 20)
 # An fsync is under way at the fence, and must succeed after the rejoin.
 add_test(NAME sim_fsync_across_fence COMMAND etcfs_sim --workload fences --seed 4562474094591727821)
 # CI takes a sample. docs/testing.md has the commands for more.

@@ -81,7 +81,9 @@ std::optional<Outcome> Client::run(Op op) {
       drops_ = d_.kernel.drops(record.op.ino);
       end_ = d_.kernel.size(record.op.ino);
       asked_ = d_.kernel.learned();
+      const std::uint64_t sent = d_.daemon->fs().stats().forwarded_changes;
       out = ask(record.op);
+      record.forwarded = d_.daemon->fs().stats().forwarded_changes != sent;
     }
     if (serves_no_more(*out)) {
       alive_ = false;

@@ -34,6 +34,7 @@ class Client {
     std::function<bool()> just_woken = [] { return false; };
     std::function<bool()> device_failed = [] { return false; };
     std::uint64_t preallocation_bytes = 0;  // the maximum of large preallocations; 0: none
+    bool forwardable = false;  // most operations are of the kinds that nodes can forward
     MemoryFile* memory = nullptr;           // committed before each answer, as the session does
   };
   Client(Deps deps, std::uint64_t seed);
@@ -93,6 +94,8 @@ class Client {
   Op make(OpKind kind, Ino ino, std::string name = {}) const;
 
   bool close_file(Ino ino);
+  bool forwardable_step();
+  bool forwardable_io();
   bool births();
   bool removals();
   bool renames();

@@ -24,6 +24,10 @@ Record& History::call(Op op) {
   record.op = std::move(op);
   events_.push_back({Event::Type::kCall, &record, record.op.node, {}});
   record.called = events_.size();
+  const OpKind kind = record.op.kind;
+  if (forwarding_ && (kind == OpKind::kCreate || kind == OpKind::kUnlink ||
+                      kind == OpKind::kRename || kind == OpKind::kWrite))
+    under_way_.insert(&record);
   mix(to_string(record.op));
   if (observer_) observer_(record);
   return record;
@@ -33,6 +37,7 @@ void History::returned(Record& record, Outcome outcome, StepNo step) {
   ETCFS_ASSERT(!record.outcome);
   record.outcome = std::move(outcome);
   record.step = step;
+  under_way_.erase(&record);
   events_.push_back({Event::Type::kReturn, &record, record.op.node, {}});
   record.returned = events_.size();
   mix(to_string(record.op, *record.outcome));
@@ -41,6 +46,15 @@ void History::returned(Record& record, Outcome outcome, StepNo step) {
 
 void History::crashed(std::vector<Crash> crashes) {
   for (const Crash& c : crashes) mix(0xdead0000 + c.node);
+  for (Record* record : under_way_) {
+    record->late = std::ranges::count(crashes, record->op.node, &Crash::node) > 0;
+    if (record->late || record->first_execution) continue;
+    Record& first = first_executions_.emplace_back(
+        Record{.op = record->op, .called = record->called, .undone = true});
+    first.op.node = crashes.front().node;
+    record->first_execution = &first;
+  }
+  std::erase_if(under_way_, [](const Record* record) { return record->late; });
   events_.push_back({Event::Type::kCrash, nullptr, 0, std::move(crashes)});
 }
 
@@ -240,7 +254,7 @@ void Search::absorb(State& state) const {
 // Operations on the tree take effect when they return.
 bool Search::may_precede(const Record& pending, const Record* returning) const {
   return !returning || pending.op.node != returning->op.node ||
-         !ModelFs::changes_tree(pending.op) || !pending.outcome;
+         !ModelFs::changes_tree(pending.op) || !pending.outcome || pending.forwarded;
 }
 
 // Reaches every state in which `target` has taken effect (null: every state) by letting pending
@@ -360,7 +374,7 @@ std::optional<State> Search::replay(const State& state, const Loss& loss) const 
     }
     const bool dead = loss.dead.contains(r->op.node);
     const bool data = ModelFs::changes_data(r->op);
-    if (loss.lost.contains(r) && !data) {
+    if (r->undone || (loss.lost.contains(r) && !data)) {
       touched.insert({r->op.ino, r->op.ino2});
       continue;
     }
@@ -421,7 +435,9 @@ void Search::choose(const State& state, const Open& open, std::size_t at, Loss& 
 void Search::on_crash(const std::vector<History::Crash>& crashes, std::uint64_t position) {
   std::map<unsigned, StepNo> committed;
   for (const History::Crash& c : crashes) committed[c.node] = c.committed;
-  auto unreturned = [&](const Record* r) { return committed.contains(r->op.node) && !r->outcome; };
+  auto unreturned = [&](const Record* r) {
+    return committed.contains(r->op.node) && !r->outcome && !r->late;
+  };
   States reached, seen, after;
   for (State& state : states_) explore(state, nullptr, reached, seen);
   if (seen.list.size() >= limit_) return give_up();
@@ -435,7 +451,7 @@ void Search::on_crash(const std::vector<History::Crash>& crashes, std::uint64_t 
     std::map<unsigned, std::vector<const Record*>> own;
     Loss loss;
     for (const Done* d = state.done.get(); d; d = d->before.get()) {
-      if (!d->record || !committed.contains(d->record->op.node)) continue;
+      if (!d->record || d->record->undone || !committed.contains(d->record->op.node)) continue;
       if (ModelFs::changes_tree(d->record->op)) own[d->record->op.node].push_back(d->record);
       if (ModelFs::changes_data(d->record->op) && !data_safe(*d->record, position))
         loss.unsafe.insert(d->record);
@@ -463,7 +479,10 @@ void Search::on_crash(const std::vector<History::Crash>& crashes, std::uint64_t 
 }
 
 void Search::on_checkpoint() {
+  const auto is_late = [](const Record* r) { return r->late; };
+  std::erase_if(pending_, is_late);
   for (State& state : states_) {
+    std::erase_if(state.early, is_late);
     state.fs.forget_renames();
     state.races = 0;
     state.base = state.fs;
@@ -488,6 +507,7 @@ History::Verdict Search::run() {
     switch (e.type) {
       case History::Event::Type::kCall:
         pending_.push_back(e.record);
+        if (e.record->first_execution) pending_.push_back(e.record->first_execution);
         // It changes the time with its first step, and the size with its last.
         if (const Op& op = e.record->op; op.kind == OpKind::kFallocate)
           for (State& state : states_)

@@ -14,6 +14,7 @@
 #include <functional>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -27,12 +28,22 @@ struct Record {
   std::optional<Outcome> outcome;          // none: its node died first
   std::uint64_t called = 0, returned = 0;  // positions in the order of events; returned 0: never
   StepNo step;                             // last step of the node's stream when it returned
+  // Another node may have executed it, so it need not take effect in the order of returns.
+  bool forwarded = false;
+  // A forwarded change outlives its sender: it may take effect until the next checkpoint.
+  bool late = false;
+  // A stand-in for a first execution on a node that has died. That node's own operations may have
+  // seen it, but it is always lost.
+  bool undone = false;
+  const Record* first_execution = nullptr;
 };
 
 class History {
  public:
   // Calls `observer` after each call() and each returned().
   void observe(std::function<void(const Record&)> observer) { observer_ = std::move(observer); }
+  // Nodes may execute each other's changes; see Record.
+  void allow_forwarding() { forwarding_ = true; }
   // Numbers the operation. The reference stays valid.
   Record& call(Op op);
   void returned(Record& record, Outcome outcome, StepNo step);
@@ -72,7 +83,9 @@ class History {
   void mix(std::uint64_t n);
 
   std::function<void(const Record&)> observer_;
-  std::deque<Record> records_;
+  std::deque<Record> records_, first_executions_;
+  std::set<Record*> under_way_;  // changes that may be forwarded
+  bool forwarding_ = false;
   std::vector<Event> events_;
   std::uint64_t hash_ = 0xcbf29ce484222325ull;
   friend class Search;

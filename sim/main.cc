@@ -66,13 +66,14 @@ int main(int argc, char** argv) {
   app.add_option(
          "--workload", options.workload,
          "mixed (default): all operations, with faults; contention: progress on one busy "
-         "file; fences: programs that outlive a fence; locks: busy advisory locks, with "
+         "file; fences: programs that outlive a fence; forwarding: forwarded operations "
+         "under faults in the middle of calls; locks: busy advisory locks, with "
          "faults; preallocation: ENOSPC on a device "
          "filled by fallocate; sharing: reads, mappings and stat of one file; volumes: quotas, "
          "snapshots and clones, with faults; volume-steps: one fault at each transaction "
          "of a volume request (84 runs cover all requests and faults)")
-      ->check(CLI::IsMember({"mixed", "contention", "fences", "locks", "preallocation", "sharing",
-                             "volumes", "volume-steps"}));
+      ->check(CLI::IsMember({"mixed", "contention", "fences", "forwarding", "locks",
+                             "preallocation", "sharing", "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
   app.add_option("--max-states", options.max_states,
@@ -81,6 +82,8 @@ int main(int argc, char** argv) {
   app.add_flag("--no-crashes", no_crashes, "nodes do not crash");
   app.add_flag("--no-etcd-faults", no_faults, "no requests or replies of etcd are lost");
   app.add_flag("--no-kernel-caches", no_caches, "clients ask the filesystem every time");
+  app.add_flag("--forwarding", options.forwarding,
+               "nodes forward operations whenever they can, in every run");
   app.add_flag("--lying-agents", options.lying_agents,
                "fence agents do nothing and say that they have: the runs must go wrong");
   app.add_flag("--keep-going", keep_going, "go on after a run that went wrong");

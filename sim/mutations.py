@@ -590,6 +590,29 @@ add_directed([("sharing: an older query is answered", "src/cluster/locks/lock_ta
 add_directed([("extents: a deleted record is kept", "src/fs/file/extents/extent_loader.cc",
                "reply.count != std::ssize(stored)", "false", "ReadsOnly")], "fs_test ExtentLoader")
 
+# Forwarded operations. The fifth field is as above.
+FORWARD_MUTATIONS = [
+    ("forwarding: the receipt is ignored", "src/fs/forward/forwarder.cc",
+     "if (stored.kvs.empty()) return Outcome();", "if (true) return Outcome();", "AChangeTakesEffectOnceIfTheConn"),
+    ("forwarding: a successor forgets what was sent", "src/fs/forward/forwarder.cc",
+     "inherited_.emplace(effect.request, effect.value);", "", "AChangeTakesEffectOnceIfEither"),
+    ("forwarding: a request fits any tenure", "src/fs/forward/executor.cc",
+     "if (change && request.tenure != tenure)", "if (false)", "ALateRequest"),
+    ("forwarding: the reply precedes the commit", "src/fs/forward/executor.cc",
+     "if (!d_.stream.wait_committed(step)) return {.verdict = Verdict::kUnknown};", "", "WhatASenderHasSeen"),
+    ("forwarding: a reply shows uncommitted state", "src/fs/forward/executor.cc",
+     "ETCFS_CHECK(d_.stream.wait_committed(std::max(step, inode->stored_by())));", "", "WhatASenderHasSeen"),
+    ("forwarding: a change overtakes the sender's steps", "src/fs/forward/forwarder.cc",
+     "!route || !commit_own_steps() ||", "!route ||", "ASendersEarlier"),
+    ("forwarding: the server's kernel caches names", "src/fs/kernel/reply_builder.cc",
+     "if (d_.cache.forwarding().is_served(fam.family)) return Nanos{0};", "", "NeitherKernel"),
+    ("forwarding: a file is deleted without asking the senders", "src/fs/lifetime/inode_deleter.cc",
+     "if (d_.cache.has_unknown_users(fam)) return false;", "", "AnOpenFileOutlives"),
+    ("forwarding: a close overtakes an abandoned write", "src/fs/forward/forwarder.cc",
+     "if (changes_.empty()) return {};", "if (true) return {};", "ACloseWaits"),
+]
+add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
+
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim
 

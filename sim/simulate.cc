@@ -1,8 +1,10 @@
 #include "sim/simulate.h"
 
+#include "base/metrics.h"
 #include "rt/random.h"
 #include "sim/scenarios/contention.h"
 #include "sim/scenarios/fences.h"
+#include "sim/scenarios/forwarding.h"
 #include "sim/scenarios/lockers.h"
 #include "sim/scenarios/preallocation.h"
 #include "sim/scenarios/sharing.h"
@@ -11,7 +13,9 @@
 
 namespace etcfs::sim {
 
-SimReport simulate(const SimOptions& options) {
+namespace {
+
+SimReport run_workload(const SimOptions& options) {
   if (options.workload == "mixed") return simulate_world(options);
   if (options.workload == "volumes") return simulate_volumes(options);
   if (options.workload == "volume-steps") return simulate_volume_steps(options);
@@ -31,6 +35,7 @@ SimReport simulate(const SimOptions& options) {
   const ScenarioReport report = [&] {
     if (options.workload == "fences") return run_fences(options.seed, options.verbose);
     if (options.workload == "locks") return run_lockers(options.seed, options.verbose);
+    if (options.workload == "forwarding") return run_forwarding(options.seed, options.verbose);
     if (options.workload == "sharing") return run_sharing(options.seed, options.verbose);
     return Cluster::run(setup, script);
   }();
@@ -40,6 +45,21 @@ SimReport simulate(const SimOptions& options) {
           .operations = report.operations,
           .images_checked = report.failure.empty() ? 1U : 0U,
           .virtual_seconds = std::chrono::duration<double>(report.duration).count()};
+}
+
+}  // namespace
+
+SimReport simulate(const SimOptions& options) {
+  using metrics::Counter;
+  const std::map<std::string, Counter> counted{
+      {"forwarded", Counter::kForwardedDone},
+      {"forwarded in vain", Counter::kForwardedRefused},
+      {"forwarded without reply", Counter::kForwardedUnknown}};
+  for (const auto& [name, counter] : counted) metrics::set(counter, 0);
+  SimReport report = run_workload(options);
+  for (const auto& [name, counter] : counted)
+    if (const std::uint64_t times = metrics::value(counter); times > 0) report.faults[name] = times;
+  return report;
 }
 
 std::string replay_arguments(const SimOptions& options) {
@@ -53,6 +73,7 @@ std::string replay_arguments(const SimOptions& options) {
   if (!options.crashes) text += " --no-crashes";
   if (!options.etcd_faults) text += " --no-etcd-faults";
   if (!options.kernel_caches) text += " --no-kernel-caches";
+  if (options.forwarding) text += " --forwarding";
   if (options.lying_agents) text += " --lying-agents";
   return text;
 }

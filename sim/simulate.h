@@ -19,6 +19,7 @@ struct SimOptions {
   bool crashes = true;
   bool etcd_faults = true;    // lost and late messages, also between nodes
   bool lying_agents = false;  // fence agents report success without fencing
+  bool forwarding = false;    // every run forwards whenever it can, and not just one in four
   bool kernel_caches = true;  // clients answer from the kernel's cache if they can
 };
 

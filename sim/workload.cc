@@ -303,7 +303,48 @@ bool Client::listings() {
   return alive(run(op));
 }
 
+bool Client::forwardable_io() {
+  const Ino ino = std::next(open_.begin(), std::ptrdiff_t(random_.below(open_.size())))->second.ino;
+  if (open_.size() > kMostOpen || pick(20)) return close_file(ino);
+  Op op = make(pick(60) ? OpKind::kWrite : OpKind::kRead, ino);
+  op.offset = random_.below(kMostOffset);
+  op.size = 1 + random_.below(kMostSize);
+  op.append = op.kind == OpKind::kWrite && pick(50);
+  if (op.append) op.size = 1 + op.size / 8;
+  return alive(run(op));
+}
+
+// In the root, or in the subdirectory "a" if there is one.
+bool Client::forwardable_step() {
+  if (!open_.empty() && pick(40)) return forwardable_io();
+  Ino directory = pick(50) ? find_child(kRootIno, "a").value_or(Ino{}) : Ino{};
+  if (directory == Ino{} || !directory.is_directory()) directory = kRootIno;
+  Op op = make(OpKind::kCreate, directory, random_name());
+  const std::optional<Ino> child = find_child(directory, op.name);
+  if (!child || (*child != Ino{} && child->is_directory())) return alive_;
+  const std::uint64_t n = random_.below(10);
+  if (*child == Ino{}) {
+    op.mode = 0644;
+    op.flags = O_WRONLY | (pick(50) ? O_EXCL : 0);
+  } else if (n < 2) {
+    op.kind = OpKind::kUnlink;
+  } else if (n < 4) {
+    op.kind = OpKind::kRename;
+    op.ino2 = directory;
+    op.name2 = random_name();
+    if (pick(20)) op.rename = fs::RenameMode::kNoReplace;
+    victims_ = {*child, find_child(directory, op.name2).value_or(Ino{})};
+  } else {
+    const auto attr = run(make(OpKind::kGetattr, *child));
+    if (!attr || attr->error || !S_ISREG(attr->attr->mode) || n < 5) return alive_;
+    op = make(OpKind::kOpen, *child);
+    op.flags = pick(80) ? O_WRONLY : O_RDWR;
+  }
+  return alive(run(op));
+}
+
 bool Client::step() {
+  if (d_.forwardable && pick(80)) return forwardable_step();
   const std::uint64_t n = random_.below(100);
   if (n < 22) return births();
   if (n < 34) return removals();

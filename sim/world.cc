@@ -32,6 +32,10 @@ constexpr std::uint64_t kArenaBlocks = 4096;  // 16 MiB
 // Every revision of etcd is checked (I1), and what is appended together often does not commit
 // together.
 constexpr bool closely(std::uint64_t seed) { return seed % 16 == 6; }
+// Nodes forward whenever they can, and most operations are of the kinds that allow it.
+bool forwards(const SimOptions& options) {
+  return options.forwarding || (options.seed / 2 % 4 == 2 && options.seed % 6 != 5);
+}
 // Longer than everything that may rightly take long: TTL, late replies, a dead node's locks.
 constexpr Nanos kStuckAfter = std::chrono::seconds(120);
 // A write that is under way when its node dies arrives within late_max of the device; with its
@@ -51,7 +55,8 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
       keys_(kFsName),
       etcd_(runtime),
       disk_(runtime, device_bytes(options.seed), {.volatile_cache = random_.below(4) != 0}) {
-  const unsigned nodes = options_.nodes > 0 ? options_.nodes : 1 + static_cast<unsigned>(below(3));
+  const auto drawn = static_cast<unsigned>(forwards(options_) ? 2 + below(2) : 1 + below(3));
+  const unsigned nodes = options_.nodes > 0 ? options_.nodes : drawn;
   for (unsigned n = 0; n < nodes; n++) {
     auto slot = std::make_unique<Slot>(etcd_, disk_, network_, "node" + std::to_string(n));
     slot->number = n;
@@ -71,6 +76,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
     kv_options_.lose_reply = static_cast<unsigned>(below(100));
     kv_options_.late = static_cast<unsigned>(below(50));
   }
+  if (forwards(options_)) history_.allow_forwarding();
   history_.observe([this](const Record& record) { check_operation(record); });
   etcd_.set_observer([this](const meta::WatchEvent& event) {
     epoch_raised(event);
@@ -85,7 +91,8 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
   super_.created = runtime_.wall_now();
   if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
-  if (options_.seed % 6 != 5) super_.incompatible_features |= meta::kFeaturePeerChannel;
+  if (options_.seed % 6 != 5 || forwards(options_))
+    super_.incompatible_features |= meta::kFeaturePeerChannel;
   fence_agents_ = below(2) == 0;
   if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)
     reserved_disk_.emplace(options_.seed % 5 == 0 ? SimTarget::kScsi : SimTarget::kNvme);
@@ -171,6 +178,7 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
                                          .page_keys = options_.seed % 2 == 1 ? 4U : 500U,
                                          .checkpoint_interval = 100ms};
   config.fs.bytes_per_answer = 1;  // even small files answer queries
+  config.fs.forwarding = forwards(options_) ? fs::Forwarding::kEager : fs::Forwarding::kOff;
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
   if (!fence_agents_) return;
@@ -238,7 +246,8 @@ void World::start_clients(Slot& slot) {
                          slot.woken = false;
                        return slot.woken;
                      },
-                     [&slot] { return slot.device_failed; }, preallocation_bytes(options_.seed)},
+                     [&slot] { return slot.device_failed; }, preallocation_bytes(options_.seed),
+                     forwards(options_)},
         random_.next()));
   for (auto& client : slot.clients) {
     client->attach(slot.node(), slot.memory());

@@ -134,6 +134,7 @@ void Mount::restart() {
   restarting_ = true;
   serving_ = 0;
   host_->end_process();
+  while (host_->has_orphaned_io()) rt::sleep_for(1ms);
   begin_process();
   rt::Future<Status> started;
   spawn([&] { started.set(host_->start_node()); });

@@ -56,7 +56,9 @@ class Mount {
   // Replaces the serving process. The calls in flight run again, and so must be idempotent.
   void restart();
   bool running() const;
-  void spawn(std::function<void()> process);  // the process dies with the node
+  bool serves() const { return !restarting_ && !paused_; }
+  std::uint64_t next_request() { return ++requests_; }  // for Caller::request
+  void spawn(std::function<void()> process);            // the process dies with the node
   void set_user(std::uint32_t uid, std::uint32_t gid);
   void chdir(const std::string& path);  // later paths are relative to this directory
 
@@ -131,6 +133,7 @@ class Mount {
   Ino directory_ = kRootIno;
   std::size_t operations_ = 0;
 
+  std::uint64_t requests_ = 0;
   bool paused_ = false, restarting_ = false;
   std::size_t serving_ = 0, rejoins_ = 0;
   rt::Condition changed_;

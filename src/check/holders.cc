@@ -24,7 +24,9 @@ class Holders {
                   want.key.epoch);
     for (const auto& [key, epoch] : image_.holds) {
       check_epoch(keys_.hold(key.ino, key.node), key.node, epoch);
-      check_inode(keys_.hold(key.ino, key.node), key.ino, key.node, epoch);
+      // A sender's registration may outlast its directory.
+      if (!key.ino.is_directory())
+        check_inode(keys_.hold(key.ino, key.node), key.ino, key.node, epoch);
     }
     for (const auto& [ino, locks] : image_.plocks) check_advisory(ino, locks);
     for (const meta::TenureKey& key : image_.tenures)

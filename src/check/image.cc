@@ -4,6 +4,7 @@
 
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
+#include "meta/schema/forwarding.h"
 #include "meta/schema/repair_mark.h"
 #include "meta/schema/stamps.h"
 #include "rt/rt.h"
@@ -106,6 +107,8 @@ bool add_holder(Image& image, const meta::KeyValue& kv) {
   } else if (auto hold = keys.parse_hold(kv.key)) {
     decoded(image, kv, meta::decode_hold(kv.value),
             [&](Epoch v) { image.holds.emplace_back(std::move(*hold), v); });
+  } else if (meta::parse_receipt_key(keys, kv.key)) {
+    decoded(image, kv, meta::decode_receipt(kv.value), [](const meta::Receipt&) {});
   } else if (auto plock = keys.parse_plock(kv.key)) {
     decoded(image, kv, meta::decode_advisory(kv.value), [&](meta::AdvisoryLocks v) {
       if (v.master) image.features_used |= meta::kFeaturePeerChannel;

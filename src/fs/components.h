@@ -2,8 +2,8 @@
 // only filesystem.cc, volume_components.h, live_tree.h and tests include this file.
 //
 // Each member depends on earlier ones only. The exceptions are the callbacks of the lock service,
-// of FileIo, RemovedInodes and InodeRetainer, which this file connects, and those that
-// Filesystem::start() registers.
+// of FileIo, RemovedInodes, InodeRetainer and OrphanReaper, which this file connects, and those
+// that Filesystem::start() registers.
 #pragma once
 
 #include <memory>
@@ -26,6 +26,9 @@
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
 #include "fs/filesystem.h"
+#include "fs/forward/endpoint.h"
+#include "fs/forward/forwarded_call.h"
+#include "fs/forward/inherited_receipts.h"
 #include "fs/handoff/family_lock_client.h"
 #include "fs/handoff/file_revoker.h"
 #include "fs/handoff/lock_revoker.h"
@@ -67,7 +70,7 @@ namespace etcfs::fs {
 struct Components : private FileHost {
   Components(Filesystem::Deps deps, FsOptions settings)
       : d(std::move(deps)), options(std::move(settings)) {
-    d.locks.set_client(lock_client);
+    d.locks.set_client(endpoint);
   }
   Components(const Components&) = delete;
 
@@ -143,7 +146,11 @@ struct Components : private FileHost {
   // lifetime/
   InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
   OrphanReaper reaper{{coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease,
-                       cache, opens, open_refs, attempts, writer, deleter}};
+                       cache, opens, open_refs, attempts, writer, deleter,
+                       [this](Ino ino) {
+                         return forward::ForwardedCall(forwarding, ino, forward::Use::kRead).reap();
+                       },
+                       [this](const FamilyState& fam, Ino ino) { orphan_poll.add(fam, ino); }}};
   OrphanAnnouncer announcer{{coherence, d.kv, d.keys, lifecycle, runner}};
   FileOpener opener{{coherence, d.membership, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
@@ -154,7 +161,6 @@ struct Components : private FileHost {
   LockRevoker revoker{
       {coherence, d.locks, store, lease, cache, open_refs, loader, advisory, file_revoker}};
   QueryResponder queries{{coherence, io, lease, cache, opens, options.bytes_per_answer}};
-  FamilyLockClient lock_client{{d.device, loader, policy, revoker, queries}};
 
   // bodies/
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
@@ -166,26 +172,56 @@ struct Components : private FileHost {
   LookupBody lookup_body{{d.keys, d.membership, reader, removed, hints, cache, damage, prefetcher}};
   ListingBody listing_body{{damage, prefetcher, walks}};
 
+  // forward/
+  const forward::Policy forward_policy{options.forwarding == Forwarding::kEager};
+  forward::Activity activity;
+  forward::Routes routes;
+  forward::Registrations registrations{
+      {coherence, d.keys, d.guard, d.stream, lifecycle, reader, cache, opens, open_refs}};
+  forward::Forwarder forwarder{{d.keys, d.guard, d.stream, d.channel, lifecycle, lease, reader,
+                                reply_cache, runner, routes, registrations, options.generation}};
+  const forward::ForwardedCall::Deps forwarding{
+      coherence, io,          lease,          removed,  cache,  opens,         reply_cache, runner,
+      opener,    lookup_body, forward_policy, activity, routes, registrations, forwarder};
+  forward::OrphanPoll orphan_poll{{d.stream, d.membership, d.channel, d.space, lifecycle, cache,
+                                   open_refs, reaper, registrations}};
+  forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
+                              lifecycle, cache, opens, forward_policy, activity, routes,
+                              registrations, orphan_poll, options}};
+  const forward::Executor::Deps executors{coherence,   d.keys,      d.guard,          d.stream,
+                                          io,          lease,       limits,           cache,
+                                          opens,       open_refs,   runner,           reaper,
+                                          barriers,    lookup_body, data_body,        entry_body,
+                                          rename_body, services,    d.super.overwrite};
+  forward::InheritedReceipts inherited_receipts{
+      {d.keys, d.guard, d.stream, io, reader, cache, opens}};
+  forward::Endpoint endpoint{{d.device, loader, policy, revoker, queries},
+                             {d.channel, cache, activity, routes, registrations, forwarder,
+                              orphan_poll, services, executors}};
+
   // attributes/
   AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
-                              runner, mount_point, opener}};
-  XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point}};
+                              runner, mount_point, opener, forwarding}};
+  XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, forwarding}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover}};
   Syncer syncer{
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
-  ReadOp read_op{{coherence, data_body, runner}};
-  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner}};
-  HandleOps handle_ops{{coherence, data_body, lease, opens, reply_cache, runner, advisory, opener}};
+  ReadOp read_op{{coherence, data_body, runner, forwarding}};
+  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
+  HandleOps handle_ops{
+      {coherence, data_body, lease, opens, reply_cache, runner, advisory, opener, forwarding}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 
   // namespace/
-  CreateOps create_ops{{coherence, entry_body, limits, reply_cache, runner, opener, handle_ops}};
-  LinkOps link_ops{{coherence, entry_body, rename_body, limits, reply_cache, runner, barriers}};
-  LookupOps lookup_ops{{coherence, lookup_body, runner}};
+  CreateOps create_ops{
+      {coherence, entry_body, limits, reply_cache, runner, opener, handle_ops, forwarding}};
+  LinkOps link_ops{
+      {coherence, entry_body, rename_body, limits, reply_cache, runner, barriers, forwarding}};
+  LookupOps lookup_ops{{coherence, lookup_body, runner, forwarding}};
   ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener}};
 
   // rejoin/

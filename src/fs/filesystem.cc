@@ -6,8 +6,16 @@
 
 #include "base/log.h"
 #include "fs/volume_components.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::fs {
+namespace {
+
+bool has_peer_channel(const Components& c) {
+  return (c.limits.known_features() & meta::kFeaturePeerChannel) != 0;
+}
+
+}  // namespace
 
 Filesystem::Filesystem(Deps deps, FsOptions options)
     : impl_(std::make_unique<Components>(std::move(deps), std::move(options))),
@@ -35,7 +43,10 @@ void Filesystem::retire(EndedEpoch& ended) {
   ended.places.merge(impl_->status.places_of({locked.begin(), locked.end()}));
 }
 
-void Filesystem::inherit(const Legacy& legacy) { impl_->recovery.inherit(legacy); }
+void Filesystem::inherit(const Legacy& legacy) {
+  impl_->recovery.inherit(legacy);
+  impl_->forwarder.inherit(legacy.effects);
+}
 
 std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
 
@@ -76,14 +87,24 @@ Result<void> Filesystem::start() {
     c.advisory.on_epoch_raised();
     if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.reaper.scan(); });
   });
+  if (c.options.generation != 0 && has_peer_channel(c)) c.registrations.inherit();
+  c.endpoint.start();
   return c.reaper.scan();
 }
 
-void Filesystem::abandon() { impl_->coherence.abandon(); }
+void Filesystem::abandon() {
+  impl_->coherence.abandon();
+  impl_->registrations.retain_all();
+}
 
 void Filesystem::keep_locked(const Parked& request) { impl_->coherence.keep_locked(request); }
 
-Result<void> Filesystem::restore(const Legacy& legacy) { return impl_->recovery.restore(legacy); }
+Result<void> Filesystem::restore(const Legacy& legacy) {
+  Components& c = *impl_;
+  if (has_peer_channel(c)) ETCFS_CHECK(c.inherited_receipts.mark_partial(legacy));
+  ETCFS_CHECK(c.recovery.restore(legacy));
+  return c.inherited_receipts.complete();
+}
 
 void Filesystem::asked_by(std::int32_t thread) { impl_->coherence.asked_by(thread); }
 
@@ -124,7 +145,9 @@ void Filesystem::invalidate_kernel_copy(Ino ino) { impl_->coherence.changed_desp
 
 Result<void> Filesystem::stop() {
   Components& c = *impl_;
+  c.endpoint.close();
   c.lifecycle.close();
+  c.endpoint.stop();
   c.coherence.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
@@ -273,6 +296,7 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
 }
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
+  impl_->activity.note_sync(ino.family());
   return tree_of(ino).fsync(ino, handle, data_only);
 }
 
@@ -366,7 +390,7 @@ void Filesystem::reclaim_orphan(Ino ino) { impl_->reaper.enqueue(ino); }
 
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
-          impl_->runner.operations()};
+          impl_->runner.operations(), impl_->forwarder.changes_sent()};
 }
 
 std::string Filesystem::cached_path(Ino ino) const { return impl_->status.cached_path(ino); }

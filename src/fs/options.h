@@ -17,6 +17,12 @@ struct MoverOptions {
   std::function<bool()> paused;            // true while the mount is read-only; may be empty
 };
 
+enum class Forwarding : std::uint8_t {
+  kOff,
+  kAutomatic,
+  kEager,  // whenever it is possible; for tests
+};
+
 struct FsOptions {
   Nanos name_timeout = std::chrono::seconds(1);  // a lock release may wait this long
   Nanos soft{0};                  // how long operations wait for the lease; 0: without limit
@@ -33,6 +39,7 @@ struct FsOptions {
   // Reading this much of a page cache again costs about as much as answering a query.
   std::uint64_t bytes_per_answer = 64 * kKiB;
   MoverOptions mover;
+  Forwarding forwarding = Forwarding::kAutomatic;
   Nanos in_place_grace{0};       // see cluster::LockService::Options
   std::uint64_t generation = 0;  // processes that had this epoch before this one
   Nanos copies_last{0};          // how long the kernel may cache their replies

@@ -178,6 +178,8 @@ struct WriteRequest {
   bool mapped = false;  // the writeback of a mapping's pages
   bool clears_set_id = false;
   bool sync_follows = false;
+  // If set, it is asked at the moment of the write, with the offset. False refuses it (kTooLate).
+  std::function<bool(std::uint64_t)> admit{};
 };
 
 // A READ or WRITE that is held back for the next epoch. The kernel keeps its pages locked.

@@ -32,8 +32,8 @@ ORDER = ("base", "input", "rt", "meta", "block", "volume", "check", "peer", "clu
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
-            "load", "request", "advisory", "lifetime", "handoff", "bodies", "attributes", "data", "namespace", "rejoin",
-            "mount", "jobs", "snapshots", "volumes")
+            "load", "request", "advisory", "lifetime", "handoff", "bodies", "forward", "attributes", "data", "namespace",
+            "rejoin", "mount", "jobs", "snapshots", "volumes")
 
 KERNEL_HEADERS = ("fs/kernel/coherence.h", "fs/kernel/kernel_cache.h")  # the interface, and the seam below it
 KERNEL_WIRING = ("src/fs/components.h", "src/fs/filesystem.h")

@@ -120,7 +120,7 @@ class NodePass {
       if (!draft_.is_reserved(key.family)) invalid.insert(lock_key(keys_, key));
     for (const std::string& key : image_.broken)
       for (const char* kind :
-           {"lock", "want", "hold", "plock", "tenure", "give", "gave", "live", "seq"})
+           {"lock", "want", "hold", "plock", "tenure", "receipt", "give", "gave", "live", "seq"})
         if (key.starts_with(keys_.all(kind))) invalid.insert(key);
     for (const std::string& key : invalid) {
       draft_.change(Stage::kNodes, key, std::nullopt);

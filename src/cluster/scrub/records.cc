@@ -1,5 +1,6 @@
 #include "cluster/scrub/records.h"
 
+#include "meta/schema/forwarding.h"
 #include "meta/schema/lock_master.h"
 
 namespace etcfs::cluster::scrub {
@@ -96,6 +97,8 @@ bool RecordSweep::of_dead_epoch(const meta::KeyValue& kv) const {
   if (const auto want = keys.parse_want(kv.key)) return dead(want->node, want->epoch);
   if (const auto hold = keys.parse_hold(kv.key))
     return dead(hold->node, meta::decode_hold(kv.value).value_or({}));
+  if (const auto receipt = meta::parse_receipt_key(keys, kv.key))
+    return dead(receipt->node, receipt->epoch);
   if (const auto node = keys.parse_node("give", kv.key))
     return dead(*node, meta::decode_space_want(kv.value).value_or({}).epoch);
   if (const auto node = keys.parse_node("gave", kv.key))

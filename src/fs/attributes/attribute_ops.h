@@ -6,6 +6,7 @@
 
 #include "fs/bodies/attribute_body.h"
 #include "fs/bodies/data_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/request/mount_point.h"
@@ -25,6 +26,7 @@ class AttributeOps {
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit AttributeOps(const Deps& deps) : d_(deps) {}
 

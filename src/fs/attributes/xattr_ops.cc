@@ -16,6 +16,8 @@ Result<std::string> value_of(const meta::Inode& rec, std::string_view name) {
 
 Result<std::string> XattrOps::getxattr(Ino ino, std::string_view name) {
   ETCFS_CHECK(AttributeBody::check_xattr_name(name));
+  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kRead);
+  if (auto reply = call.getxattr(name)) return std::move(*reply);
   // Permission checks and ls -l read these of the mount point.
   if (ino == kRootIno && (is_acl_name(name) || name == "security.selinux") &&
       d_.mount_point.unreachable())

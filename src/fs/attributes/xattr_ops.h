@@ -5,6 +5,7 @@
 #include <string_view>
 
 #include "fs/bodies/attribute_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
@@ -20,6 +21,7 @@ class XattrOps {
     ReplyCache& reply_cache;
     OperationRunner& runner;
     MountPoint& mount_point;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit XattrOps(const Deps& deps) : d_(deps) {}
 

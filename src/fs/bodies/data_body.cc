@@ -40,7 +40,7 @@ bool DataBody::prefetch_if_shared(const InodeRef& file) {
 Result<DataBody::Changed> DataBody::write(const Identity& who, const InodeRef& file,
                                           const WriteRequest& request, block::Buffer* buffer) {
   ETCFS_TRY(const std::uint64_t at, d_.io.write(file, request.offset, request.data, request.append,
-                                                buffer, request.mapped));
+                                                buffer, request.mapped, request.admit));
   if (request.sync_follows) d_.io.begin_write_back(file);
   return Changed{at, d_.writer.remove_privileges(who, *file, request.clears_set_id)};
 }

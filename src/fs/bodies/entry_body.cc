@@ -25,7 +25,7 @@ Result<NamedInode> EntryBody::create(Attempt& a, const Identity& who, Place plac
     txn.put_orphan(inode->ino);
     txn.put_inode(*dir->dir());  // a replay recognises a new inode by its directory
   }
-  return NamedInode{dir, dir->names.find(place.name), inode, txn.commit()};
+  return NamedInode{dir, dir->names.find(place.name), inode, a.commit(txn, inode->ino)};
 }
 
 Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier& barrier) {
@@ -78,7 +78,7 @@ Result<StepNo> EntryBody::unlink(Attempt& a, const Identity& who, Place place) {
   Transaction txn = d_.writer.begin();
   d_.reaper.drop_link(inode, when, txn);
   d_.writer.remove_name(txn, *dir, place.name, when);
-  return txn.commit();
+  return a.commit(txn);
 }
 
 Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {

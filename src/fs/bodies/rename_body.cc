@@ -136,7 +136,7 @@ class Rename {
       source.nlink -= shift;
       d_.writer.note_modified(txn, *to_.dir, when_).nlink += shift;
     }
-    result_.step = txn.commit();
+    result_.step = a_.commit(txn);
     return result_;
   }
 

@@ -24,7 +24,8 @@ using cluster::LockMode;
 using cluster::LockModes;
 using cluster::LockRelease;
 
-// What etcd says of other nodes' use of the locked files. Under the lock, nothing can be added.
+// What etcd says of other nodes' use of the locked files. Under the lock, only a sender can add to
+// it.
 class PeerRecords {
  public:
   using Holder = std::pair<Ino, NodeName>;
@@ -39,6 +40,26 @@ class PeerRecords {
   template <class Ended>
   void erase_opens(Ended ended) {
     std::erase_if(opens_, [&](const auto& open) { return ended(open.first, open.second); });
+  }
+
+  // Records an open reference that was stored after the grant, which only a sender does.
+  void replace_open(Holder holder, Epoch epoch) {
+    opens_.insert_or_assign(std::move(holder), epoch);
+  }
+
+  // The nodes that are registered to forward operations. They may use any file of the family.
+  struct Sender {
+    Epoch epoch;
+    std::uint64_t noted = 0;  // see next_generation()
+  };
+  const std::map<NodeName, Sender>& senders() const { return senders_; }
+  void add_sender(const NodeName& node, Epoch epoch) {
+    Sender& sender = senders_[node];
+    sender = {std::max(sender.epoch, epoch), next_generation()};
+  }
+  template <class Ended>
+  void erase_senders(Ended ended) {
+    std::erase_if(senders_, [&](const auto& sender) { return ended(sender.first, sender.second); });
   }
 
   // The values of open references that witness an ended epoch's advisory locks.
@@ -61,6 +82,7 @@ class PeerRecords {
 
  private:
   std::map<Holder, Epoch> opens_;
+  std::map<NodeName, Sender> senders_;
   std::map<Holder, std::string> witnesses_;
   std::set<Ino> lock_lists_;
 };

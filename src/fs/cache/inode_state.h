@@ -54,6 +54,7 @@ class InodeState {
 
   const meta::Inode& rec() const { return record_; }
   std::uint64_t size() const { return size_; }  // includes data that is not published yet
+  StepNo stored_by() const { return stored_by_; }  // the last step of this process with the record
   bool has_unstored_times() const { return unstored_times_; }
   bool extents_loaded() const { return extents_loaded_; }  // false: they are external, and not read
   bool loaded() const { return origin_ == Origin::kLoaded; }
@@ -85,6 +86,7 @@ class InodeState {
   meta::Inode record_;
   std::optional<InodeSummary> stored_;  // as loaded or last stored; empty if there is no record
   std::uint64_t size_;
+  StepNo stored_by_;
   Time used_{};
   const Origin origin_;
   bool gone_, extents_loaded_, unstored_times_ = false;

@@ -19,7 +19,7 @@ void sweep(Map& map, std::size_t& at, Lapsed lapsed) {
 }
 
 // Identifies one state of a cached part, so that a load can tell whether the part was dropped or
-// extended while it waited. Unique in the process; compared for equality only.
+// extended while it waited. Unique and increasing in the process.
 inline std::uint64_t next_generation() {
   static std::uint64_t last = 0;
   return ++last;

@@ -8,6 +8,7 @@
 
 #include "cluster/lock_service.h"
 #include "fs/cache/family.h"
+#include "fs/cache/forwarding_marks.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -30,6 +31,12 @@ class MetadataCache {
   // The mode in which an operation may use this file now.
   LockMode file_lock(Ino ino) const { return d_.locks.usable(ino.family()).files.at(ino.index()); }
   bool is_releasing(Family f) const { return d_.locks.release_of(f) != nullptr; }
+  ForwardingMarks& forwarding() { return forwarding_; }
+  const ForwardingMarks& forwarding() const { return forwarding_; }
+  // A forwarded request may have given some kernel a file of the family, without an open reference.
+  bool has_unknown_users(const FamilyState& fam) const {
+    return !fam.peers.senders().empty() || forwarding_.expects_entry(fam.family);
+  }
   // The file or directory, if it is cached under a usable lock.
   InodeRef find_locked(Ino ino) const;
   // The root's last known state, which outlives its lock.
@@ -67,6 +74,7 @@ class MetadataCache {
   Families families_;
   std::size_t inode_count_ = 0;
   InodeRef root_;
+  ForwardingMarks forwarding_;
 };
 
 // Delays the release of an inode's lock while an operation uses it across blocking calls.

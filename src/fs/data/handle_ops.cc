@@ -11,6 +11,8 @@ namespace etcfs::fs {
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
   const std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
   d_.kernel.wait_for_refused_pages(ino);
+  forward::ForwardedCall call(d_.forwarding, ino, forward::ForwardedCall::use_of_open(open_flags));
+  if (auto reply = call.open(caller, open_flags)) return *reply;
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate)
     ETCFS_CHECK(d_.opener.refuse_running_program(ino, d_.kernel.lock_to_open(ino, open_flags)));
@@ -41,6 +43,7 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
 
 Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
   d_.kernel.note_handle_used(ino, handle);
+  ETCFS_CHECK(d_.forwarding.forwarder.await_abandoned());
   const OpenFile* file = d_.opens.file(handle);
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
@@ -52,6 +55,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
 }
 
 Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
+  while (!d_.forwarding.forwarder.await_abandoned()) continue;  // RELEASE cannot time out
   // A replayed RELEASE may carry a number that now belongs to another file.
   if (const OpenFile* file = d_.opens.file(handle); file && file->ino != ino)
     return Reason::kInvalid;
@@ -75,6 +79,7 @@ Result<LockRequest> HandleOps::getlk(Ino ino, const LockRequest& request) {
 
 Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
                               const LockRequest& request, bool wait) {
+  ETCFS_CHECK(d_.forwarding.forwarder.await_abandoned());
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
   // The descriptor may be closed before the lock is granted.

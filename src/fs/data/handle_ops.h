@@ -5,6 +5,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/bodies/data_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/request/reply_cache.h"
@@ -22,6 +23,7 @@ class HandleOps {
     OperationRunner& runner;
     Advisory& advisory;
     FileOpener& opener;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}
 

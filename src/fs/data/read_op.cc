@@ -6,6 +6,10 @@ namespace etcfs::fs {
 
 Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                bool direct) {
+  // The pages of any other READ need the lock.
+  forward::ForwardedCall call(d_.forwarding, ino,
+                              direct ? forward::Use::kRead : forward::Use::kLocal);
+  if (auto reply = call.read(offset, size)) return std::move(*reply);
   KernelCoherence::Read request(d_.kernel, ino, handle, offset, size, direct);
   for (bool may_read_ahead = offset == 0 && !direct;;) {
     request.wait_for_turn();

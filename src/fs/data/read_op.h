@@ -4,6 +4,7 @@
 #include <cstdint>
 
 #include "fs/bodies/data_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 
@@ -15,6 +16,7 @@ class ReadOp {
     KernelCoherence& kernel;
     DataBody& body;
     OperationRunner& runner;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit ReadOp(const Deps& deps) : d_(deps) {}
 

@@ -13,6 +13,9 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   ETCFS_CHECK(request.begin());
+  forward::ForwardedCall call(d_.forwarding, ino,
+                              forward::ForwardedCall::use_of_write(w, request.direct()));
+  if (auto reply = call.write(caller, handle, request, w)) return *reply;
   ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
   if (!permissions::may_write(file->rec(), w.append))
     return request.refuse(file, Reason::kPermission);

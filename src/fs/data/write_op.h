@@ -5,6 +5,7 @@
 #include <span>
 
 #include "fs/bodies/data_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
@@ -19,6 +20,7 @@ class WriteOp {
     const LeaseMonitor& lease;
     ReplyCache& reply_cache;
     OperationRunner& runner;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit WriteOp(const Deps& deps) : d_(deps) {}
 

@@ -62,6 +62,7 @@ class DiscardedFiles {
     return true;
   }
   bool erase(Ino ino) { return !items_.empty() && items_.erase(ino) > 0; }
+  bool empty() const { return items_.empty(); }
   bool any_incomplete() const {
     return std::ranges::any_of(
         items_, [](const auto& item) { return (item.second.marks & Discarded::kIncomplete) != 0; });

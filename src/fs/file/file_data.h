@@ -10,6 +10,7 @@
 #include "fs/cache/inode_state.h"
 #include "fs/file/buffer/buffered_data.h"
 #include "fs/file/buffer/pending_truncate.h"
+#include "fs/file/buffer/write_receipts.h"
 #include "fs/file/device/clean_copies.h"
 #include "fs/file/extents/stored_extents.h"
 #include "fs/file/file_record.h"
@@ -31,6 +32,7 @@ class ReservedBlocks {
 struct FileData {
   BufferedData buffered;
   PendingTruncate truncate;
+  WriteReceipts receipts;
   ReservedBlocks reserved;
   StoredExtents extents;
   CleanCopies copies;

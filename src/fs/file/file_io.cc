@@ -98,8 +98,17 @@ std::uint64_t FileIo::blocks512(const InodeState& inode) const {
 
 Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
                                     std::span<const std::byte> data, bool append,
-                                    block::Buffer* buffer, bool mapped) {
-  return impl_->writer.write(inode, offset, data, append, buffer, mapped);
+                                    block::Buffer* buffer, bool mapped,
+                                    const std::function<bool(std::uint64_t)>& admit) {
+  return impl_->writer.write(inode, offset, data, append, buffer, mapped, admit);
+}
+
+void FileIo::add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receipt) {
+  inode.data->receipts.add(std::move(receipt), inode.data->truncate.next_round());
+}
+
+std::size_t FileIo::pending_receipts(const InodeState& inode) {
+  return inode.data ? inode.data->receipts.count() : 0;
 }
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {

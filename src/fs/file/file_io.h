@@ -34,6 +34,7 @@ namespace etcfs::fs {
 
 struct LegacyFile;
 struct UncommittedWrite;
+struct WriteReceipt;
 
 class FileIo {
  public:
@@ -76,7 +77,11 @@ class FileIo {
   // start and is taken over where that saves copying them. `mapped`: the kernel writes pages back.
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> data, bool append,
-                              block::Buffer* buffer = nullptr, bool mapped = false);
+                              block::Buffer* buffer = nullptr, bool mapped = false,
+                              const std::function<bool(std::uint64_t)>& admit = {});
+  // Directly after the write() of a forwarded request; see WriteReceipts. Neither blocks.
+  static void add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receipt);
+  static std::size_t pending_receipts(const InodeState& inode);
   // After write() has failed for lack of space: tries the parts of the data that fill no hole.
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> data);

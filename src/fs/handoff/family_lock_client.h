@@ -14,7 +14,7 @@
 
 namespace etcfs::fs {
 
-class FamilyLockClient final : public cluster::LockClient {
+class FamilyLockClient : public cluster::LockClient {
  public:
   struct Deps {
     block::Device& device;

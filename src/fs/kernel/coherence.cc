@@ -33,7 +33,7 @@ AttrReply KernelCoherence::reply_attributes(InodeState& inode) {
 
 Result<AttrReply> KernelCoherence::reply_last_known(Ino ino) const {
   const InodeRef inode = ino == kRootIno ? k_.d.cache.root() : k_.d.cache.find_file(ino);
-  if (!inode) return Reason::kStale;
+  if (!inode) return k_.sizes.being_taught(ino);
   return AttrReply{attributes_of(*inode, k_.d.io)};
 }
 
@@ -54,8 +54,9 @@ Entry KernelCoherence::reply_created(FamilyState& dir, const DirEntry* entry, co
 }
 
 OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
-  const bool cache =
-      !k_.d.cache.is_releasing(dir.family) && k_.d.opens.info(dir.dir()->ino)->handles == 1;
+  const bool cache = !k_.d.cache.is_releasing(dir.family) &&
+                     !k_.d.cache.forwarding().is_served(dir.family) &&
+                     k_.d.opens.info(dir.dir()->ino)->handles == 1;
   const bool keep = cache && KernelCopies::reuses_listing(dir) &&
                     (!worth_listing_again(dir) || k_.d.locks.contended(dir.family));
   return {.handle = handle, .keep_cache = keep, .cache_readdir = cache};
@@ -220,6 +221,7 @@ void KernelCoherence::add_reference(Ino ino, Ino parent) {
 void KernelCoherence::forget(Ino ino, std::uint64_t lookups) {
   k_.references.forget(ino, lookups);
   k_.retainer.on_forget(ino);
+  if (!k_.references.find(ino)) k_.copies.forget_unlocked_acl(ino);
 }
 
 std::optional<Ino> KernelCoherence::known_parent(Ino ino) const {

@@ -121,6 +121,23 @@ class KernelCoherence {
   void revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void note_released(FamilyState& fam, const LockRelease& release);
 
+  // Forwarded operations, on the sender. Their replies have no timeouts.
+  bool has_stale_names(Family directory) const;
+
+  // Precedes the reply to a GETATTR that was sent at `asked_at`, and may block. False: the kernel's
+  // size may be wrong, and the caller asks again.
+  bool accept_forwarded(const Attr& attributes, Time asked_at);
+  void note_forwarded_acl(Ino ino);
+  // `size` is the kernel's, if that is known.
+  void note_forwarded_open(Ino file, std::optional<std::uint64_t> size);
+  void note_forwarded_size(const Attr& file);  // of an entry
+  void break_leases(Ino file, bool writes);
+  // Evicts the files from the kernel, and retains those that it uses. Blocks.
+  void retain_unlocked(std::vector<Ino> files);
+  // On the node that executes them. The first may block, under the caller's pin.
+  void before_forwarded_read(const InodeState& file, std::uint64_t offset, std::uint64_t length);
+  void before_forwarded_removal(Ino file);
+
   // The life of the mount. Both run_ members are background fibers.
   void run_retainer();
   void run_suspensions();
@@ -173,6 +190,8 @@ class KernelCoherence::Lookup {
   Entry reply(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
   // For a directory that another node holds: the reply has only its type, mode and owner.
   Entry reply_unlocked(FamilyState& dir, const DirEntry& entry, const meta::Inode& record);
+  // For a forwarded LOOKUP.
+  Entry reply_forwarded(const Attr& attributes);
   bool wait();
 
  private:
@@ -257,6 +276,8 @@ class KernelCoherence::Read {
 class KernelCoherence::Write {
  public:
   Write(KernelCoherence& kernel, Ino ino, Handle handle, const WriteRequest& request);
+  // A write that another node has forwarded. It bypasses this kernel as a direct one does.
+  Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request);
   bool direct() const { return direct_; }
 
   Result<void> begin();  // may block
@@ -272,6 +293,12 @@ class KernelCoherence::Write {
   Result<void> complete(const InodeRef& file, std::uint64_t stored_at);
   // Returns the reply to a write that cannot be stored.
   Result<std::size_t> refuse(const InodeRef& file, Reason cause);
+  // Replaces complete() for a write that another node has forwarded.
+  void complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized);
+
+  // If this node forwards the write, these replace all that follows begin(). The first may block.
+  void prepare_forwarding();
+  void complete_forwarded(std::uint64_t stored_at);
 
  private:
   bool buffered() const { return !w_.mapped && !direct_; }

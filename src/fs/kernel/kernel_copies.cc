@@ -61,6 +61,16 @@ void KernelCopies::invalidate_acl(InodeState& inode) {
   if (std::exchange(inode.kernel.acl_, false)) d_.kernel.invalidate_attributes(inode.ino);
 }
 
+void KernelCopies::note_unlocked_acl(Ino ino) {
+  unlocked_acls_[ino].put(d_.memory, MemoryFile::Table::kPages, {ino.v});
+}
+
+void KernelCopies::note_loaded(InodeState& inode) {
+  inode.kernel.tail_ = is_inherited(inode.ino);
+  if (unlocked_acls_.erase(inode.ino) > 0 || is_inherited(inode.ino))
+    d_.kernel.invalidate_attributes(inode.ino);
+}
+
 void KernelCopies::note_inherited(Ino ino) {
   inherited_[ino].put(d_.memory, MemoryFile::Table::kPages, {ino.v});
 }

@@ -50,6 +50,10 @@ class KernelCopies {
   // Returns has_copies(), and the caller invalidates them. A later reply marks the file again.
   static bool take_copies(InodeState& file);
   void invalidate_acl(InodeState& inode);
+  // The ACL of a forwarded request. The kernel drops it at each permission check for as long as the
+  // attributes have no timeout, which they get only after note_loaded().
+  void note_unlocked_acl(Ino ino);
+  void forget_unlocked_acl(Ino ino) { unlocked_acls_.erase(ino); }
   // What a mapping has stored beyond the end must not become visible when the file grows to `size`.
   // May block.
   void before_growth(InodeState& file, std::uint64_t size);
@@ -62,7 +66,7 @@ class KernelCopies {
 
   // Inodes of which the kernel may have copies from a previous process.
   void note_inherited(Ino ino);
-  void note_loaded(InodeState& inode) const { inode.kernel.tail_ = is_inherited(inode.ino); }
+  void note_loaded(InodeState& inode);
   void forget_inherited(Ino ino) { inherited_.erase(ino); }
   bool is_inherited(Ino ino) const { return inherited_.contains(ino); }
   // Both are sorted.
@@ -82,7 +86,7 @@ class KernelCopies {
   void journal(InodeState& inode);
 
   const Deps d_;
-  std::map<Ino, Kept> inherited_;
+  std::map<Ino, Kept> inherited_, unlocked_acls_;
   std::size_t running_ = 0;  // calls of invalidate_all()
 };
 

@@ -3,6 +3,9 @@
 // that the file never had.
 #pragma once
 
+#include <map>
+#include <optional>
+
 #include "fs/cache/metadata_cache.h"
 #include "fs/kernel/kernel_cache.h"
 #include "fs/open/open_file_table.h"
@@ -31,11 +34,22 @@ class SizeRefresher {
       info->size_ = is_current(file.ino) ? file.size() : KernelSize::kUnknown;
   }
 
+  // The same for a file without a lock, and the reply to a forwarded request that was sent at
+  // `asked_at`. The kernel's questions meanwhile get being_taught().
+  bool refresh(const Attr& attributes, Time asked_at);
+  Result<AttrReply> being_taught(Ino ino) const;
+  // The file was opened without a lock. `size` is the kernel's, if that is known.
+  void note_opened(Ino ino, std::optional<std::uint64_t> size);
+  // Without a lock: the kernel may take this size from a reply, or grows its own to `end`.
+  void note_told(Ino ino, std::uint64_t size);
+  void note_grown(Ino ino, std::uint64_t end);
+
  private:
   static constexpr Nanos kTimeout = 50ms, kRetryDelay = 500ms;
 
   const Deps d_;
   rt::Condition refreshed_;
+  std::map<Ino, Attr> taught_;
 };
 
 }  // namespace etcfs::fs

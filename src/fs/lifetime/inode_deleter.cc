@@ -11,6 +11,7 @@ bool InodeDeleter::try_delete(const InodeRef& inode, Transaction& txn) {
   const Ino ino = file.ino;
   FamilyState& fam = d_.cache.family(ino.family());
   if (d_.opens.is_open(ino) || fam.peers.is_open(ino) || file.pins.any()) return false;
+  if (d_.cache.has_unknown_users(fam)) return false;
   d_.advisory.erase_witnesses(ino);
   const StepNo before = d_.stream.last_appended();
   if (file.is_regular()) {

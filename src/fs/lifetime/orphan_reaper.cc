@@ -90,6 +90,8 @@ void OrphanReaper::run() {
 }
 
 Result<void> OrphanReaper::reap(Ino ino) {
+  const bool asked = unused_by_senders_.erase(ino) > 0;
+  if (d_.cache.file_lock(ino) == LockMode::kNone && d_.pass_on(ino)) return {};
   ETCFS_CHECK(d_.limits.pace_deletion());
   ETCFS_CHECK(d_.stream.wait_room());
   for (bool refreshed = false;;) {
@@ -114,6 +116,10 @@ Result<void> OrphanReaper::reap(Ino ino) {
     InodeRef ref = *inode;
     FamilyState& fam = d_.cache.family(ino.family());
     if (ref->rec().nlink > 0 || d_.opens.is_open(ino) || d_.kernel.retain(ino)) return {};
+    if (!asked && d_.cache.has_unknown_users(fam)) {
+      d_.ask_senders(fam, ino);
+      return {};
+    }
     if (fam.peers.is_open(ino)) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.

@@ -1,7 +1,9 @@
 // OrphanReaper: decides when a file without links is deleted (docs/architecture/inode-lifetime.md).
 #pragma once
 
+#include <functional>
 #include <optional>
+#include <set>
 #include <vector>
 
 #include "block/space.h"
@@ -40,6 +42,10 @@ class OrphanReaper {
     const Attempt::Deps& attempts;
     InodeWriter& writer;
     InodeDeleter& deleter;
+    // Leaves the file to the node that serves its family. False if there is none. Blocks.
+    std::function<bool(Ino)> pass_on;
+    // Asks the family's senders whether they use the orphan, and calls enqueue_unused() if not.
+    std::function<void(const FamilyState&, Ino)> ask_senders;
   };
   explicit OrphanReaper(const Deps& deps) : d_(deps) {}
 
@@ -53,6 +59,10 @@ class OrphanReaper {
   // runs in the background.
   void check_after_close(Ino ino, StepNo dropped);
   void enqueue(Ino ino);
+  void enqueue_unused(Ino ino) {
+    unused_by_senders_.insert(ino);
+    enqueue(ino);
+  }
   // Queues all orphans in etcd. Blocks.
   Result<void> scan();
   // The background fiber.
@@ -64,6 +74,7 @@ class OrphanReaper {
 
   const Deps d_;
   std::vector<Ino> queue_;
+  std::set<Ino> unused_by_senders_;
   std::optional<block::Space::PendingFree> queued_free_;  // while the queue is not empty
 };
 

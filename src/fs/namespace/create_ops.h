@@ -6,6 +6,7 @@
 
 #include "fs/bodies/entry_body.h"
 #include "fs/data/handle_ops.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 
 namespace etcfs::fs {
@@ -20,6 +21,7 @@ class CreateOps {
     OperationRunner& runner;
     FileOpener& opener;
     HandleOps& handle_ops;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit CreateOps(const Deps& deps) : d_(deps) {}
 

@@ -19,6 +19,9 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
 }
 
 Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view name) {
+  ETCFS_CHECK(check_name(name));
+  forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kChange);
+  if (auto reply = call.unlink(caller, name)) return *reply;
   return remove(&EntryBody::unlink, caller, {parent, name});
 }
 
@@ -41,6 +44,9 @@ Result<void> LinkOps::rename(const Caller& caller, const RenameRequest& asked) {
   ETCFS_CHECK(check_name(asked.from.name));
   ETCFS_CHECK(check_name(asked.to.name));
   KernelCoherence::Rename request(d_.kernel, caller.pid, asked);
+  forward::ForwardedCall call(d_.forwarding, asked.from.parent,
+                              forward::ForwardedCall::use_of_rename(asked));
+  if (auto reply = call.rename(caller, request, asked)) return *reply;
   NameBarrier barrier(d_.barriers);
   for (;;) {
     const Result<StepNo> step = d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {

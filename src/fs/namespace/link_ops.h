@@ -5,6 +5,7 @@
 
 #include "fs/bodies/entry_body.h"
 #include "fs/bodies/rename_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
@@ -21,6 +22,7 @@ class LinkOps {
     ReplyCache& reply_cache;
     OperationRunner& runner;
     const NameBarrier::Deps& barriers;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit LinkOps(const Deps& deps) : d_(deps) {}
 

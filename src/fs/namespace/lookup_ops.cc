@@ -5,6 +5,8 @@ namespace etcfs::fs {
 Result<Entry> LookupOps::lookup(const Caller& caller, Ino parent, std::string_view name) {
   if (name.size() > 255) return Reason::kNameTooLong;
   KernelCoherence::Lookup request(d_.kernel, caller.pid, parent, name);
+  forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kRead);
+  if (auto reply = call.lookup(request, name)) return *reply;
   LookupBody::Unlocked unlocked;
   const auto resolve = [&](Attempt& a) -> Result<Entry> {
     ETCFS_TRY(const LookupBody::Found found, d_.body.find(a, {parent, name}));

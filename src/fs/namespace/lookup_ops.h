@@ -5,6 +5,7 @@
 #include <string_view>
 
 #include "fs/bodies/lookup_body.h"
+#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 
@@ -16,6 +17,7 @@ class LookupOps {
     KernelCoherence& kernel;
     LookupBody& body;
     OperationRunner& runner;
+    const forward::ForwardedCall::Deps& forwarding;
   };
   explicit LookupOps(const Deps& deps) : d_(deps) {}
 

@@ -31,6 +31,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
   if (!(flags & O_PATH)) accept_abandoned(ino);
   OpenInfo& info = inodes_[ino];
   info.count(flags, 1);
+  info.cached_writers += writes(flags) && !direct;
   const std::uint64_t unreported = unreported_.count(ino);
   info.write_errors = std::max(info.write_errors, unreported);
   const Handle handle = next_handle_++;
@@ -45,6 +46,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
 void OpenFileTable::adopt(const OpenDescriptor& o) {
   OpenInfo& info = inodes_[o.ino];
   info.count(o.flags, 1);
+  info.cached_writers += writes(o.flags) && !o.direct;
   info.write_errors = 1;  // handles without a loss have seen it
   if (!o.directory) info.kernel_size.set_unknown();
   OpenFile& file = handles_[o.handle] = {
@@ -63,6 +65,7 @@ OpenInfo OpenFileTable::close(Handle handle) {
   ETCFS_ASSERT(file);
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
+  inode->second.cached_writers -= writes(file.mapped().flags) && !file.mapped().direct;
   if (file.mapped().failed && may_map_writable(file.mapped().flags))
     inode->second.failed_read_writers--;
   const OpenInfo rest = inode->second;

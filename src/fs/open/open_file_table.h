@@ -50,6 +50,7 @@ class KernelSize {
   static constexpr std::uint64_t kCurrent = UINT64_MAX, kUnknown = UINT64_MAX - 1;
   std::uint64_t size_ = kCurrent;  // otherwise the size at the last lock release
   bool refreshing_ = false;
+  Time asked_at_{};  // of the newest forwarded request whose size the kernel has learned
   Time retry_at_{};  // after a failed refresh
 };
 
@@ -60,11 +61,12 @@ struct OpenInfo {
   std::uint32_t handles = 0, writers = 0;
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
   std::uint32_t failed_read_writers = 0;
-  std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
-  std::uint32_t executors = 0;     // opened by execve(2)
-  bool linkable = false;           // created with O_TMPFILE and not linked since
-  bool published = false;          // its open reference is in etcd or in the commit stream
-  bool witnessed = false;          // it is stored as the witness of advisory locks in memory
+  std::uint32_t cached_writers = 0;  // writers that use the page cache
+  std::uint32_t user_handles = 0;    // all but the one of InodeRetainer
+  std::uint32_t executors = 0;       // opened by execve(2)
+  bool linkable = false;             // created with O_TMPFILE and not linked since
+  bool published = false;            // its open reference is in etcd or in the commit stream
+  bool witnessed = false;            // it is stored as the witness of advisory locks in memory
   Time since = rt::now();
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
@@ -108,6 +110,10 @@ class OpenFileTable {
   bool open_by_user(Ino ino) const;
   bool has_writers(Ino ino) const;
   bool may_be_mapped_writable(Ino ino) const;
+  bool has_cached_writers(Ino ino) const {
+    const OpenInfo* open = info(ino);
+    return open && open->cached_writers > 0;
+  }
   bool is_direct(Handle handle) const;
   OpenDescriptor describe(Handle handle) const;  // which must exist
   // The open inodes of a family, and all open files outside snapshots. Both are sorted.

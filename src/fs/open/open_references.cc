@@ -74,6 +74,12 @@ void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
   for (const auto& kv : records) {
     auto key = d_.keys.parse_hold(kv.key);
     auto epoch = meta::decode_hold(kv.value);
+    if (key && key->ino.is_directory()) {
+      const Epoch of = epoch.value_or(Epoch{UINT64_MAX});
+      if (key->node != d_.guard.node() && d_.membership.is_current(key->node, of))
+        fam.peers.add_sender(key->node, of);
+      continue;
+    }
     if (!key || !is_fresh(key->ino)) continue;
     if (!epoch) {  // it may belong to a live node, so it counts
       d_.damage.report(kv.key, "invalid open reference", key->ino);
@@ -125,7 +131,67 @@ void OpenReferences::drop_dead_nodes() {
       return true;
     });
     erase_stale(std::move(stale));
+    fam->peers.erase_senders([this](const NodeName& node, const PeerRecords::Sender& sender) {
+      return !d_.membership.is_current(node, sender.epoch);
+    });
   }
+}
+
+StepNo OpenReferences::register_sender(Family f) {
+  return d_.stream.append({.mutations = {own_record(Ino(f, 0), {})}});
+}
+
+void OpenReferences::unregister_sender(Family f) {
+  for (const Ino ino : d_.opens.in_family(f))
+    if (!ino.is_directory()) publish_unlocked(ino);
+  withdraw(Ino(f, 0));
+}
+
+// The reference of a locked file is stored by the release.
+void OpenReferences::publish_unlocked(Ino file) {
+  const OpenInfo& info = *d_.opens.info(file);
+  if (info.published || info.witnessed || d_.cache.file_lock(file) != LockMode::kNone) return;
+  d_.opens.note_published(file);
+  d_.stream.append({.mutations = {own_record(file, info)}});
+}
+
+// The sender may replace a reference of its previous epoch, which erase_stale() must then not
+// erase.
+void OpenReferences::note_sender(FamilyState& fam, const NodeName& node, Epoch epoch) {
+  const auto known = fam.peers.senders().find(node);
+  if (known == fam.peers.senders().end() || known->second.epoch != epoch)
+    fam.peers.erase_opens([&](const PeerRecords::Holder& holder, Epoch of) {
+      return holder.second == node && of < epoch;
+    });
+  fam.peers.add_sender(node, epoch);
+}
+
+Result<OpenReferences::Senders> OpenReferences::refresh_senders(Family f) {
+  ETCFS_CHECK(d_.stream.sync());
+  const std::uint64_t began = next_generation();
+  ETCFS_TRY(const auto reply, d_.reader.range({.key = d_.keys.family_holds_first(f),
+                                               .end = d_.keys.family_holds_end(f)}));
+  FamilyState* fam = d_.cache.find_family(f);
+  Senders out;
+  for (const meta::KeyValue& kv : reply.kvs) {
+    const auto key = d_.keys.parse_hold(kv.key);
+    const Epoch epoch = meta::decode_hold(kv.value).value_or(Epoch{UINT64_MAX});
+    if (!key || key->node == d_.guard.node() || !d_.membership.is_current(key->node, epoch))
+      continue;
+    if (key->ino.is_directory()) {
+      out.registered.insert(key->node);
+    } else if (!meta::decode_hold_locking(kv.value).value_or(false)) {
+      out.open.insert(key->ino);
+      if (fam && fam->peers.senders().contains(key->node))
+        fam->peers.replace_open({key->ino, key->node}, epoch);
+    }
+  }
+  // A sender that was noted during the read may have registered again.
+  if (fam)
+    fam->peers.erase_senders([&](const NodeName& node, const PeerRecords::Sender& sender) {
+      return sender.noted < began && !out.registered.contains(node);
+    });
+  return out;
 }
 
 Result<bool> OpenReferences::runs_elsewhere(Ino ino) const {

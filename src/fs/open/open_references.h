@@ -1,7 +1,8 @@
 // OpenReferences: the hold/ keys, which tell the holder of a file's lock that another node has the
-// file open (docs/architecture/inode-lifetime.md). Only refresh() and runs_elsewhere() block.
+// file open (docs/architecture/inode-lifetime.md). Members block only if they read etcd.
 #pragma once
 
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -56,6 +57,21 @@ class OpenReferences {
   // Forgets the references that other nodes have withdrawn. The exclusive lock rules out new ones.
   Result<void> refresh(Ino ino);
   void drop_dead_nodes();
+
+  // A sender's registration is its open reference of the directory, and stands for all files of the
+  // family (docs/architecture/forwarding.md). Its end stores the references of those that are open.
+  StepNo register_sender(Family f);
+  void unregister_sender(Family f);
+  void publish_unlocked(Ino file);
+  void note_sender(FamilyState& fam, const NodeName& node, Epoch epoch);
+  struct Senders {
+    std::set<NodeName> registered;
+    std::set<Ino> open;  // on other nodes
+  };
+  // Reads the family's references after this node's steps have committed, and replaces the cached
+  // senders that have left with their open references. Blocks.
+  Result<Senders> refresh_senders(Family f);
+
   // Whether a live node other than this one executes the file.
   Result<bool> runs_elsewhere(Ino ino) const;
 

@@ -88,7 +88,7 @@ Result<RejoinLosses> Rejoin::run() {
   mark_lost_files();
   // A request that was executed but not answered gets its result only if that still stands.
   for (const Effect& effect : ended_.legacy.effects) {
-    if (lost_.contains(effect.ino))
+    if (lost_.contains(effect.ino) || ReplyCache::is_forwarded(effect))
       d_.reply_cache.disown({effect});
     else
       d_.reply_cache.inherit({effect});

@@ -4,6 +4,7 @@
 #include <memory>
 
 #include "fs/bodies/rename_body.h"
+#include "meta/schema/forwarding.h"
 #include "meta/schema/usage.h"
 #include "meta/schema/volume_keys.h"
 
@@ -42,6 +43,8 @@ TreeChange TreeChange::of(const meta::Keys& keys, const meta::KeptStep& kept) {
     } else if (auto entry = keys.parse_dirent(mutation.key)) {
       change.entries.push_back({entry->directory, std::move(entry->name)});
       decode(mutation, meta::decode_dirent, change.entries.back().record);
+    } else if (meta::parse_receipt_key(keys, mutation.key)) {
+      change.repeatable = false;  // the node that forwarded it has repeated it, or will
     } else if (const auto key = volume_keys.parse(mutation.key)) {
       change.repeatable = change.repeatable && key->kind == meta::VolumeKey::Kind::kUsage;
     }

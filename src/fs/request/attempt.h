@@ -21,6 +21,7 @@
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
 #include "fs/quota/quota_escrow.h"
+#include "fs/store/transaction.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -102,6 +103,14 @@ class Attempt {
     return Reason::kRetry;
   }
 
+  // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the
+  // inode that was created, if any.
+  void set_receipt(std::function<void(meta::Step&, Ino)> receipt) { receipt_ = std::move(receipt); }
+  StepNo commit(Transaction& txn, Ino created = {}) const {
+    if (receipt_) receipt_(txn.step(), created);
+    return txn.commit();
+  }
+
   Result<void> satisfy();   // fetches what is missing; blocks
   void served(Time begin);  // the body of an operation that arrived at `begin` has completed
 
@@ -121,6 +130,7 @@ class Attempt {
   std::optional<Family> complete_;
   std::optional<VolumeId> families_;
   std::function<Result<void>()> task_;
+  std::function<void(meta::Step&, Ino)> receipt_;
   StepNo commit_;
   InodeRef flush_;
 };

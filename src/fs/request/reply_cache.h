@@ -24,6 +24,16 @@ class ReplyCache {
 
   // The caller must not block between the change and this call.
   void record(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
+  // Precedes the sending of a forwarded change, and stands until record() or reply_sent(). The next
+  // process of the epoch gets the id; the next epoch fails the request.
+  void record_forwarded(const Caller& caller, std::uint64_t id) {
+    record(caller, Ino{}, 0, id);
+    if (d_.memory) d_.memory->commit();
+  }
+  static bool is_forwarded(const Effect& effect) {
+    return effect.ino == Ino{} && effect.value != 0;
+  }
+  bool is_journaled() const { return d_.memory != nullptr; }
   void reply_sent(std::uint64_t request) {
     if (!entries_.empty()) entries_.erase(request);
   }
@@ -60,7 +70,8 @@ inline void ReplyCache::record(const Caller& caller, Ino ino, Handle handle, std
 
 inline const Effect* ReplyCache::find(std::uint64_t request) const {
   const auto found = entries_.find(request);
-  return found == entries_.end() ? nullptr : &found->second.effect;
+  if (found == entries_.end() || is_forwarded(found->second.effect)) return nullptr;
+  return &found->second.effect;
 }
 
 inline std::vector<Effect> ReplyCache::unanswered() const {

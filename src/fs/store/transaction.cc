@@ -87,6 +87,7 @@ void Transaction::count_extents(const InodeState& file, std::int64_t change) {
 void Transaction::finish() {
   for (InodeState* inode : edited_) {
     set_stored(*inode, InodeSummary::of(inode->rec()));
+    inode->stored_by_ = StepNo{store_.stream.last_appended().v + 1};
     step_.put(store_.keys.inode(inode->ino), meta::encode(inode->rec()));
   }
   edited_.clear();

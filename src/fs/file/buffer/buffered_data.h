@@ -81,6 +81,7 @@ struct WriteSet {
   std::uint64_t limit_block =
       UINT64_MAX;  // an older set failed: nothing from here on goes out before it
   std::uint64_t most_size = UINT64_MAX;  // an older set could not rewrite the block with the end
+  bool whole = false;                    // it has taken all that was dirty
   bool truncates = false;                // a cut was pending when it was taken
   Time changed_since = Time::max();      // see BufferedData
   SegmentMap segments;

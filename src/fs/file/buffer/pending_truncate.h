@@ -25,7 +25,8 @@ class PendingTruncate {
   void discard() { size_ = kNoCut; }
 
   std::uint64_t begin_round() { return rounds_++; }  // numbers a new write set
-  void defer() { first_round_ = rounds_; }           // no existing write set may commit it
+  std::uint64_t next_round() const { return rounds_; }
+  void defer() { first_round_ = rounds_; }  // no existing write set may commit it
   bool commits_with(std::uint64_t round) const { return pending() && round >= first_round_; }
   // `apply(size)` may block. A truncate that arrives meanwhile stays pending.
   template <class Apply>

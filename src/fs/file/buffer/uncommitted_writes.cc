@@ -43,7 +43,8 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   FileData& data = inode.data ? *inode.data : none;
   push(kNever, inode, data.buffered.salvage(),
        {.file = {.size = inode.size(), .cut = data.truncate.void_from()},
-        .since = data.buffered.changed_since()});
+        .since = data.buffered.changed_since(),
+        .repeatable = data.receipts.count() == 0});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,

@@ -275,6 +275,7 @@ void WriteBuffer::split(InodeState& inode, std::uint64_t block) {
 void WriteBuffer::discard(InodeState& inode) {
   punch(inode, 0, UINT64_MAX);
   inode.data->truncate.discard();
+  inode.data->receipts.discard();
   unlist(inode);
 }
 
@@ -301,6 +302,7 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   data.dirty_blocks_ -= taken;
   unlist(*inode);
   set.changed_since = data.changed_since_;
+  set.whole = data.dirty_.empty();
   if (data.dirty_.empty()) data.changed_since_ = Time::max();
   if (!data.dirty_.empty()) {  // the size must not cover the data that stays behind
     const std::uint64_t committed = std::min(inode->rec().size, truncate.void_from());
@@ -363,6 +365,7 @@ void WriteBuffer::abort_write_set(const InodeRef& inode, const WriteSet& oldest)
   BufferedData& data = inode->data->buffered;
   data.changed_since_ = std::min(data.changed_since_, oldest.changed_since);
   inode->data->truncate.defer();
+  inode->data->receipts.defer(inode->data->truncate.next_round());
   end_write_set(inode, oldest);
 }
 

@@ -49,7 +49,9 @@ class ExtentStore {
     bool truncate = false;               // first applies the PendingTruncate
     std::span<const MapChange> changes;  // sorted and disjoint
     std::uint64_t size = 0;
-    Nanos min_times_age{0};  // younger timestamps get no transaction of their own
+    Nanos min_times_age{0};   // younger timestamps get no transaction of their own
+    std::uint64_t round = 0;  // of the write set, for the receipts of forwarded writes
+    bool whole = false;       // see WriteSet
   };
 
   struct Deps {

@@ -49,11 +49,17 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
       inode_(inode),
       pace_(pace),
       max_changes_(max_changes),
-      max_ops_(records.stream.limits().txn_ops - kStreamOps),
       max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
+      max_ops_(records.stream.limits().txn_ops - kStreamOps),
       balances_((space.features() & meta::kFeatureExtentRanges) != 0),
       counted_extents_(std::ssize(extents())) {
   start_batch();
+}
+
+void ExtentUpdate::carry_receipts(std::uint64_t round, bool whole) {
+  round_ = round;
+  whole_ = whole;
+  max_ops_ -= inode_.data->receipts.count(round);
 }
 
 Extents& ExtentUpdate::extents() const {
@@ -321,6 +327,7 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
+  if (round_) inode_.data->receipts.stage(txn.step(), *round_, last && whole_ ? size : 0);
   txn.commit();
   FileRecord(inode_).note_times_stored();
   // These transactions only move extents between records, so a crash may end them at any point.

@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <set>
 #include <span>
 #include <vector>
@@ -36,6 +37,8 @@ class ExtentUpdate {
                std::size_t max_changes);
 
   void keep_records() { balances_ = false; }  // no record is split
+  // The transactions publish a write set, and store the WriteReceipts that are due with it.
+  void carry_receipts(std::uint64_t round, bool whole);
   void truncate(std::uint64_t new_size);
   // `changes` are sorted and disjoint. A change to a block's present location only sets its flags.
   void apply(std::span<const MapChange> changes, std::uint64_t final_size);
@@ -82,7 +85,10 @@ class ExtentUpdate {
   block::Space& space_;
   InodeState& inode_;
   const Pace pace_;
-  const std::size_t max_changes_, max_ops_, max_bytes_;
+  const std::size_t max_changes_, max_bytes_;
+  std::size_t max_ops_;
+  std::optional<std::uint64_t> round_;
+  bool whole_ = false;
   Batch batch_;
   bool balances_;                 // the filesystem has the feature `extent-ranges`
   std::int64_t counted_extents_;  // as of the last transaction

@@ -96,7 +96,8 @@ void FileWriter::Plan::copy_old_content(std::uint64_t block, std::byte* into) co
 
 Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t offset,
                                         std::span<const std::byte> bytes, bool append,
-                                        block::Buffer* buffer, bool mapped) {
+                                        block::Buffer* buffer, bool mapped,
+                                        const std::function<bool(std::uint64_t)>& admit) {
   if (bytes.empty()) return append ? inode->size() : offset;
   ETCFS_CHECK(d_.scheduler.throttle(inode, bytes.size()));
   ETCFS_CHECK(d_.extents.load(inode));
@@ -110,6 +111,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   ETCFS_CHECK(check_far_extents(inode, plan.to));
   ETCFS_CHECK(prepare(inode, plan));
 
+  if (admit && !admit(offset)) return Reason::kTooLate;
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   FileRecord(*inode).grow_to(plan.to);

@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <span>
 
 #include "fs/file/ops/file_reader.h"
@@ -33,7 +34,8 @@ class FileWriter {
 
   Result<std::uint64_t> write(const InodeRef& inode, std::uint64_t offset,
                               std::span<const std::byte> bytes, bool append, block::Buffer* buffer,
-                              bool mapped = false);
+                              bool mapped = false,
+                              const std::function<bool(std::uint64_t)>& admit = {});
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> bytes);
   Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);

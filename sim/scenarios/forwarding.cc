@@ -1,0 +1,378 @@
+#include "sim/scenarios/forwarding.h"
+
+#include <fcntl.h>
+#include <fmt/format.h>
+
+#include <cerrno>
+#include <deque>
+#include <map>
+#include <set>
+
+#include "base/log.h"
+#include "base/memory_file.h"
+#include "daemon/node.h"
+#include "fs/durability/sync_request.h"
+#include "fs/lifecycle/request_context.h"
+#include "sim/fakes/sim_kernel_cache.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/host/sim_host.h"
+
+namespace etcfs::sim {
+namespace {
+
+constexpr std::size_t kLineBytes = 700, kHotFiles = 3;
+constexpr unsigned kForwardingFaults = 5, kStepsPerFault = 25;
+
+std::string padded_line(const std::string& text) {
+  return fmt::format("{:<{}}\n", text, kLineBytes - 1);
+}
+
+struct Member {
+  Mount* mount = nullptr;
+  bool doomed = false;  // it is being fenced, so any call may fail
+  unsigned epochs = 0;  // that have ended
+};
+
+class Workload {
+ public:
+  explicit Workload(Cluster& cluster) : cluster_(cluster) {}
+  void run();
+
+  Cluster& cluster() { return cluster_; }
+  Ino directory, log;
+  std::set<std::string> synced;  // lines of the log
+  unsigned steps = 0;
+  bool pausing = false;
+
+ private:
+  void start(Member& member, const std::string& name);
+  void let_work(unsigned more);
+  void disturb(Member& member);
+  void fence(Member& member);
+  void await_request();
+  void verify();
+
+  Cluster& cluster_;
+  std::deque<Member> members_;
+};
+
+class Worker {
+ public:
+  Worker(Workload& workload, Member& member, std::string name)
+      : w_(workload), member_(member), name_(std::move(name)) {}
+
+  void step() {
+    epochs_ = member_.epochs;
+    const std::string unique = fmt::format("{}.{}", name_, ++serial_);
+    const std::string hot = fmt::format("hot{}", random_below(kHotFiles));
+    switch (random_below(4)) {
+      case 0:
+        return append(padded_line(unique));
+      case 1:
+        return (void)(create(unique) && rename(unique, unique + "b") && unlink(unique + "b"));
+      case 2:
+        return (void)(create(unique) && rename(unique, hot));
+      default:
+        return read(hot);
+    }
+  }
+
+ private:
+  fs::Filesystem& fs() { return member_.mount->fs(); }
+
+  // False after a failure that the end of this node's epoch excuses.
+  bool call(const std::string& what, const std::function<Result<void>(const fs::Caller&)>& body,
+            const std::function<Result<void>(const fs::Effect&)>& replay = {}) {
+    const int error = request(*member_.mount, what, body, replay);
+    const bool excused = member_.doomed || member_.epochs != epochs_;
+    if (!excused) w_.cluster().require(error, what + " by " + name_);
+    return error == 0 && !excused;
+  }
+
+  Result<void> take_handle(const fs::Effect& effect, int flags) {
+    ino_ = effect.ino;
+    handle_ = effect.handle;
+    return handle_ != 0 ? Result<void>() : open_now({.request = effect.request}, flags);
+  }
+  Result<void> open_now(const fs::Caller& caller, int flags) {
+    ETCFS_TRY(const fs::OpenReply opened, fs().open(caller, ino_, flags));
+    handle_ = opened.handle;
+    return {};
+  }
+  bool open(Ino ino, int flags) {
+    ino_ = ino;
+    handle_ = 0;
+    return call(
+        "open", [&](const fs::Caller& caller) { return open_now(caller, flags); },
+        [&](const fs::Effect& effect) { return take_handle(effect, flags); });
+  }
+  void close() {
+    if (handle_ == 0) return;
+    (void)request(*member_.mount, "close",
+                  [&](const fs::Caller&) { return fs().release(ino_, handle_, 0); });
+  }
+  bool write(const std::string& data, bool append) {
+    return call("write", [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_CHECK(
+          fs().write(caller, ino_, handle_, 0, std::as_bytes(std::span(data)), {.append = append}));
+      return {};
+    });
+  }
+
+  void append(const std::string& line) {
+    bool done = open(w_.log, O_WRONLY | O_APPEND) && write(line, true);
+    if (done && random_below(4) > 0) {
+      done = call("fsync", [&](const fs::Caller&) { return fs().fsync(ino_, handle_, false); });
+      if (done) w_.synced.insert(line);
+    }
+    close();
+  }
+
+  bool create(const std::string& name) {
+    constexpr int kFlags = O_WRONLY | O_CREAT | O_EXCL;
+    handle_ = 0;
+    const auto body = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_TRY(const fs::Created made, fs().create(caller, w_.directory, name, 0644, kFlags));
+      ino_ = made.entry.ino;
+      handle_ = made.open.handle;
+      return {};
+    };
+    const bool done =
+        call("create " + name, body, [&](const fs::Effect& e) { return take_handle(e, kFlags); }) &&
+        write(padded_line(std::to_string(ino_.v)), false);
+    close();
+    return done;
+  }
+  bool rename(const std::string& from, const std::string& to) {
+    return call("rename " + from, [&](const fs::Caller& caller) {
+      return fs().rename(caller, w_.directory, from, w_.directory, to, fs::RenameMode::kReplace);
+    });
+  }
+  bool unlink(const std::string& name) {
+    return call("unlink " + name,
+                [&](const fs::Caller& caller) { return fs().unlink(caller, w_.directory, name); });
+  }
+
+  // Other processes replace the file between any two of these calls.
+  void read(const std::string& name) {
+    Ino found;
+    unsigned exits = 0;
+    SimInodeTable& inodes = member_.mount->kernel().inodes();
+    const auto lookup = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_TRY(const fs::Entry entry, fs().lookup(caller, w_.directory, name));
+      found = entry.ino;
+      exits = member_.mount->host().exits();
+      fs().add_reference(found, w_.directory);
+      inodes.get(found);
+      return {};
+    };
+    handle_ = 0;
+    if (call("lookup " + name, lookup)) {
+      pause();
+      // Only an open for writing is forwarded. Unlike a kernel, the node lets it read.
+      const int flags = random_below(4) == 0 ? O_RDONLY : O_WRONLY;
+      // A restarted process does not know of all files that were only looked up.
+      const auto body = [&](const fs::Caller& caller) {
+        const Result<void> opened = open_now(caller, flags);
+        return member_.mount->host().exits() != exits && !opened && opened.error() == Reason::kStale
+                   ? Result<void>()
+                   : opened;
+      };
+      ino_ = found;
+      if (call("open " + name, body, [&](const fs::Effect& e) { return take_handle(e, flags); }) &&
+          handle_ != 0)
+        verify_contents();
+    }
+    close();
+    if (found != Ino{}) inodes.put(found);
+  }
+  void verify_contents() {
+    pause();
+    std::string data;
+    const bool done = call("read", [&](const fs::Caller&) -> Result<void> {
+      ETCFS_TRY(const auto reply,
+                fs().read(ino_, handle_, 0, kBlockBytes, fs().opened_direct(handle_)));
+      for (const auto piece : reply.pieces)
+        data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
+      return {};
+    });
+    if (done && data != padded_line(std::to_string(ino_.v)))
+      w_.cluster().fail(fmt::format("{} read wrong data from file {:x}", name_, ino_.v));
+  }
+  static void pause() {
+    const std::uint64_t kind = random_below(20);
+    if (kind < 8) rt::sleep_for(Nanos(random_below(kind == 0 ? 900'000'000 : 60'000'000)));
+  }
+
+  Workload& w_;
+  Member& member_;
+  const std::string name_;
+  unsigned serial_ = 0, epochs_ = 0;
+  Ino ino_;
+  fs::Handle handle_ = 0;
+};
+
+void Workload::start(Member& member, const std::string& name) {
+  Mount& mount = *(member.mount = &cluster_.mount(name));
+  mount.kernel().inodes().on_forget([&mount](Ino ino, std::uint64_t lookups) {
+    if (mount.serves()) mount.fs().forget(ino, lookups);
+  });
+  if (random_below(2) == 0) mount.host().set_peer_faults(SimNetworkFaults::random());
+}
+
+void Workload::let_work(unsigned more) {
+  for (const unsigned until = steps + more; steps < until;) rt::sleep_for(5ms);
+}
+
+// Returns shortly after a frame of a forwarded request or its reply, if there is one soon.
+void Workload::await_request() {
+  const std::size_t before = cluster_.network().requests() + random_below(4);
+  for (int i = 0; i < 5000 && cluster_.network().requests() <= before; ++i) rt::sleep_for(50us);
+  rt::sleep_for(Nanos(random_below(random_below(2) == 0 ? 300'000 : 3'000'000)));
+}
+
+void Workload::fence(Member& member) {
+  Mount& mount = *member.mount;
+  const std::size_t rejoins = mount.rejoins();
+  member.doomed = true;
+  mount.host().set_partition(random_below(3) == 0 ? Partition::kReplies : Partition::kBoth);
+  rt::sleep_for(Nanos(random_below(300'000'000)));
+  mount.host().set_partition(Partition::kBoth);
+  while (!mount.host().fenced()) rt::sleep_for(100ms);
+  mount.host().set_partition(Partition::kNone);
+  mount.await_rejoin(rejoins + 1);
+  // As an administrator would, so that the node forwards again.
+  (void)request(mount, "accept-loss", [&](const fs::Caller&) -> Result<void> {
+    ETCFS_CHECK(mount.fs().getxattr(kRootIno, fs::kAcceptLossRequest));
+    return {};
+  });
+  member.epochs++;
+  member.doomed = false;
+}
+
+void Workload::disturb(Member& member) {
+  const std::string name = member.mount->host().name();
+  const std::string other = members_[random_below(members_.size())].mount->host().name();
+  const std::uint64_t kind = random_below(8);
+  await_request();
+  ETCFS_LOG_INFO("fault", log::field("node", name), log::field("kind", kind));
+  if (kind < 3) return member.mount->restart();
+  if (kind < 5) return fence(member);
+  if (kind == 5) return cluster_.network().reset(name, other);
+  cluster_.network().set_blocked(name, other, true);
+  rt::sleep_for(Nanos(random_below(2'000'000'000)));
+  cluster_.network().heal();
+}
+
+void Workload::verify() {
+  const std::string contents = members_.back().mount->get("d/log");
+  std::set<std::string> lines;
+  for (std::size_t at = 0; at < contents.size(); at += kLineBytes) {
+    const std::string line = contents.substr(at, kLineBytes);
+    if (line.size() != kLineBytes || !line.starts_with("node") || !lines.insert(line).second)
+      cluster_.fail(fmt::format("the log has a repeated or torn line at {}: {:.20}", at, line));
+  }
+  for (const std::string& line : synced)
+    if (!lines.contains(line)) cluster_.fail(fmt::format("the log lacks {:.20}", line));
+  // Nothing is in use any more, so every orphan goes, and so does every registration.
+  for (const Time limit = rt::now() + 20s;; rt::sleep_for(500ms)) {
+    std::string left;
+    for (const meta::KeyValue& kv : cluster_.etcd().dump()) {
+      const auto hold = cluster_.keys().parse_hold(kv.key);
+      const auto is_holder = [&](const Member& m) {
+        return m.mount->host().name() == hold->node &&
+               *meta::decode_hold(kv.value) == m.mount->host().epoch();
+      };
+      if (cluster_.keys().parse_orphan(kv.key) ||
+          (hold && std::ranges::any_of(members_, is_holder)))
+        left = kv.key;
+    }
+    if (left.empty()) return;
+    if (rt::now() >= limit) cluster_.fail(left + " stays");
+  }
+}
+
+void Workload::run() {
+  for (std::uint64_t n = 2 + random_below(3); n > 0; --n)
+    start(members_.emplace_back(), fmt::format("node{}", n));
+  Mount& first = *members_.front().mount;
+  cluster_.require(first.mkdir("d"), "mkdir");
+  first.put("d/log", "");
+  for (std::size_t i = 0; i < kHotFiles; ++i) {
+    const std::string path = fmt::format("d/hot{}", i);
+    first.put(path, "");
+    first.put(path, padded_line(std::to_string(first.stat(path).ino.v)));
+  }
+  directory = first.stat("d").ino;
+  log = first.stat("d/log").ino;
+  cluster_.require(first.syncfs(), "syncfs");
+
+  rt::Group workers(rt::Runtime::current(), "workers");
+  struct Kill {  // when the scenario fails
+    rt::Group& group;
+    ~Kill() { group.kill(); }
+  } kill{workers};
+  for (Member& member : members_)
+    for (std::uint64_t n = 1 + random_below(2); n > 0; --n)
+      workers.spawn([this, &member, n] {
+        Worker worker(*this, member, fmt::format("{}-{}", member.mount->host().name(), n));
+        for (; !pausing; ++steps) {
+          worker.step();
+          rt::sleep_for(Nanos(random_below(4'000'000)));
+        }
+      });
+  for (unsigned fault = 0; fault < kForwardingFaults; ++fault) {
+    let_work(kStepsPerFault);
+    disturb(members_[random_below(members_.size())]);
+  }
+  let_work(kStepsPerFault);
+  pausing = true;
+  workers.wait();
+  verify();
+}
+
+}  // namespace
+
+ClusterOptions forwarding_options(std::uint64_t seed) {
+  return {.seed = seed,
+          .rejoin = true,
+          .journal = true,
+          .operation_limit = 60s,
+          .configure = [](daemon::NodeConfig& config) {
+            config.fs.forwarding = fs::Forwarding::kEager;
+            config.locks.in_place_grace = 1s;
+          }};
+}
+
+int request(Mount& mount, const std::string& what,
+            const std::function<Result<void>(const fs::Caller&)>& body,
+            const std::function<Result<void>(const fs::Effect&)>& replay) {
+  const fs::Caller caller{.request = mount.next_request()};
+  return mount.call(what, [&]() -> Result<void> {
+    const fs::RequestContext context;
+    Result<void> result;
+    if (const fs::Effect* found = mount.fs().effect_of(caller.request)) {
+      const fs::Effect effect = *found;
+      mount.fs().asked_again(caller.request);
+      if (effect.ino == Ino{} && effect.handle != 0 && replay)
+        mount.fs().close_unanswered(effect.handle);
+      if (effect.ino == Ino{}) result = Reason::kIo;
+      if (effect.ino != Ino{} && replay) result = replay(effect);
+    } else {
+      result = body(caller);
+    }
+    if (!result && result.error() == Reason::kFenced) return result;
+    mount.host().memory().commit();
+    mount.fs().answered(caller.request);
+    return result;
+  });
+}
+
+ScenarioReport run_forwarding(std::uint64_t seed, bool verbose) {
+  ClusterOptions options = forwarding_options(seed);
+  options.in_place = seed % 4 == 3;
+  options.verbose = verbose;
+  return Cluster::run(options, [](Cluster& cluster) { Workload(cluster).run(); });
+}
+
+}  // namespace etcfs::sim

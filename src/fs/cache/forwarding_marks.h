@@ -1,0 +1,35 @@
+// ForwardingMarks: what the rest of the filesystem must know about forwarded operations
+// (docs/architecture/forwarding.md). Unlike a FamilyState, the marks do not depend on a lock. Only
+// fs/forward changes them. No member blocks.
+#pragma once
+
+#include <set>
+
+#include "base/ids.h"
+
+namespace etcfs::fs {
+
+class ForwardingMarks {
+ public:
+  // Stands for every family: a restarted process does not know where it had sent requests.
+  static constexpr Family kAnyFamily = kRenameFamily;
+
+  // This node executes other nodes' operations there, so its kernel must cache no names, attributes
+  // or listings.
+  bool is_served(Family f) const { return !served_.empty() && served_.contains(f); }
+  void begin_service(Family f) { served_.insert(f); }
+  void end_service(Family f) { served_.erase(f); }
+
+  // A reply that is on its way to this node may name any file of the family.
+  bool expects_entry(Family f) const {
+    return !expected_.empty() && (expected_.contains(f) || expected_.contains(kAnyFamily));
+  }
+  void begin_expecting(Family f) { expected_.insert(f); }
+  void end_expecting(Family f) { expected_.erase(expected_.find(f)); }
+
+ private:
+  std::set<Family> served_;
+  std::multiset<Family> expected_;
+};
+
+}  // namespace etcfs::fs

@@ -1,0 +1,67 @@
+// WriteReceipts: the records that must commit together with writes of a file that other nodes have
+// forwarded (docs/architecture/forwarding.md). Every transaction that may publish a part of such a
+// write also stores one of its two values. No member blocks.
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "meta/commit_stream.h"
+
+namespace etcfs::fs {
+
+struct WriteReceipt {
+  std::string key, partial, complete;
+  std::uint64_t end = 0;   // of the write, in bytes
+  bool completed = false;  // a step with `complete` has been appended
+};
+
+class WriteReceipts {
+ public:
+  // The receipts of one file that may be pending, for a limit of operations per transaction.
+  static std::size_t limit(std::size_t txn_ops) { return txn_ops < 24 ? 0 : txn_ops / 8; }
+
+  // The write is in no write set before `round`.
+  void add(std::shared_ptr<WriteReceipt> receipt, std::uint64_t round) {
+    drop_completed();
+    pending_.push_back({std::move(receipt), round, round});
+  }
+  // Those whose write may be in the write set of this round.
+  std::size_t count(std::uint64_t round = UINT64_MAX) const {
+    return std::ranges::count_if(pending_, [round](const Pending& p) {
+      return p.first_round <= round && !p.receipt->completed;
+    });
+  }
+  // Adds them to a step of that write set. After the step, all data that was dirty at the start of
+  // the round is published up to `whole_to`.
+  void stage(meta::Step& step, std::uint64_t round, std::uint64_t whole_to) {
+    drop_completed();
+    for (const Pending& p : pending_) {
+      if (round < p.first_round) continue;
+      WriteReceipt& receipt = *p.receipt;
+      receipt.completed = p.whole_round <= round && receipt.end <= whole_to;
+      step.put(receipt.key, receipt.completed ? receipt.complete : receipt.partial);
+    }
+  }
+  // A write set has made data dirty again, which no set before `round` contains.
+  void defer(std::uint64_t round) {
+    for (Pending& p : pending_) p.whole_round = round;
+  }
+  void discard() { pending_.clear(); }
+
+ private:
+  struct Pending {
+    std::shared_ptr<WriteReceipt> receipt;
+    std::uint64_t first_round = 0, whole_round = 0;
+  };
+  void drop_completed() {
+    std::erase_if(pending_, [](const Pending& p) { return p.receipt->completed; });
+  }
+
+  std::vector<Pending> pending_;
+};
+
+}  // namespace etcfs::fs

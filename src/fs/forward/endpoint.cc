@@ -1,0 +1,60 @@
+#include "fs/forward/endpoint.h"
+
+#include <algorithm>
+
+namespace etcfs::fs::forward {
+
+void Endpoint::start() {
+  d_.channel.serve(peer::Service::kForwarding, [this](const peer::Request& from) {
+    const Result<Request> request = meta::decode_forward_request(from.payload);
+    return meta::encode(request ? handle(from, *request) : Reply{.verdict = Verdict::kRefused});
+  });
+}
+
+void Endpoint::close() { d_.services.stop(); }
+
+void Endpoint::stop() {
+  d_.forwarder.stop();
+  d_.registrations.stop();
+  d_.channel.serve(peer::Service::kForwarding, {});
+}
+
+Reply Endpoint::handle(const peer::Request& from, const Request& request) {
+  const Family family = request.ino.family();
+  if (request.kind == Kind::kOffer) return {.verdict = d_.services.on_offer(from.sender, family)};
+  if (request.kind == Kind::kEnd) {
+    d_.services.on_end(from.sender, request);
+    return {};
+  }
+  if (request.kind != Kind::kUses) return Executor::execute(d_.executors, from, request);
+  const auto is_file = [family](Ino ino) { return ino.family() == family && !ino.is_directory(); };
+  if (!std::ranges::all_of(request.files, is_file)) return {.verdict = Verdict::kRefused};
+  std::optional<std::vector<Ino>> used = d_.registrations.find_used(family, request.files);
+  return used ? Reply{.files = std::move(*used)} : Reply{.verdict = Verdict::kRefused};
+}
+
+void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& now,
+                          cluster::GrantData data) {
+  if (data.requested && !d_.cache.forwarding().is_served(f)) d_.activity.note_grant(f);
+  d_.routes.note_grant(f);
+  FamilyLockClient::on_granted(f, before, now, std::move(data));
+  d_.orphans.follow_senders(f);
+}
+
+LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes& most,
+                                const LockModes& asked, bool spread) {
+  if (d_.services.note_handoff(f)) return {};
+  return FamilyLockClient::choose_keep(f, held, most, asked, spread);
+}
+
+std::vector<meta::Mutation> Endpoint::prepare_release(Family f, const LockRelease& release) {
+  d_.services.note_release_begun(f);
+  return FamilyLockClient::prepare_release(f, release);
+}
+
+void Endpoint::on_released(Family f, const LockRelease& release) {
+  FamilyLockClient::on_released(f, release);
+  d_.services.note_released(f, release);
+}
+
+}  // namespace etcfs::fs::forward

@@ -1,0 +1,49 @@
+// Endpoint: receives the messages of other nodes about forwarded operations, and the events of the
+// lock service, and passes each to its class.
+#pragma once
+
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "fs/forward/executor.h"
+#include "fs/forward/forwarder.h"
+#include "fs/handoff/family_lock_client.h"
+
+namespace etcfs::fs::forward {
+
+class Endpoint final : public FamilyLockClient {
+ public:
+  struct Deps {
+    peer::Channel& channel;
+    const MetadataCache& cache;
+    Activity& activity;
+    Routes& routes;
+    Registrations& registrations;
+    Forwarder& forwarder;
+    OrphanPoll& orphans;
+    Services& services;
+    const Executor::Deps& executors;
+  };
+  Endpoint(const FamilyLockClient::Deps& locks, const Deps& deps)
+      : FamilyLockClient(locks), d_(deps) {}
+
+  void start();
+  // Precedes Lifecycle::close(). Ends the services, so that their requests are refused.
+  void close();
+  void stop();  // follows it; blocks
+
+  void on_granted(Family f, const LockModes& before, const LockModes& now,
+                  cluster::GrantData data) override;
+  LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
+                        const LockModes& asked, bool spread) override;
+  std::vector<meta::Mutation> prepare_release(Family f, const LockRelease& release) override;
+  void on_released(Family f, const LockRelease& release) override;
+
+ private:
+  Reply handle(const peer::Request& from, const Request& request);
+
+  const Deps d_;
+};
+
+}  // namespace etcfs::fs::forward

@@ -1,0 +1,91 @@
+// Executor: runs the bodies of the operations that other nodes have forwarded to this one
+// (docs/architecture/forwarding.md).
+//
+// Each body runs within a tenure, and uses no other family, so it never acquires a lock. A reply
+// follows the commit of all that it shows or has changed. Any error is a refusal, after which the
+// sender executes the operation itself and gets the error there.
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "fs/bodies/data_body.h"
+#include "fs/bodies/entry_body.h"
+#include "fs/bodies/lookup_body.h"
+#include "fs/bodies/rename_body.h"
+#include "fs/forward/messages.h"
+#include "fs/forward/services.h"
+
+namespace etcfs::fs::forward {
+
+class Executor {
+ public:
+  struct Deps {
+    KernelCoherence& kernel;
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    meta::CommitStream& stream;
+    FileIo& io;
+    const LeaseMonitor& lease;
+    const StoreLimits& limits;
+    MetadataCache& cache;
+    OpenFileTable& opens;
+    OpenReferences& open_refs;
+    OperationRunner& runner;
+    OrphanReaper& reaper;
+    const NameBarrier::Deps& barriers;
+    LookupBody& lookups;
+    DataBody& data;
+    EntryBody& entries;
+    RenameBody& renames;
+    Services& services;
+    meta::Overwrite overwrite;
+  };
+
+  // Blocks.
+  static Reply execute(const Deps& deps, const peer::Request& from, const Request& request);
+
+ private:
+  Executor(const Deps& deps, const peer::Request& from, const Request& request,
+           std::uint64_t tenure);
+
+  // After an error, the request has had no effect.
+  Result<Reply> dispatch();
+  Result<Reply> lookup();
+  Result<Reply> getattr();
+  Result<Reply> getxattr();
+  Result<Reply> open();
+  Result<Reply> read();
+  Result<Reply> write();
+  Result<Reply> create();
+  Result<Reply> unlink();
+  Result<Reply> rename();
+  Result<Reply> reap();
+
+  // Holds until the caller blocks: the tenure lasts, and no node has fenced the sender (I7).
+  Result<void> admit() const;
+  Result<InodeRef> lock_inode();
+  // Replies once the inode's present state and `step` have committed.
+  Result<Reply> show(const InodeRef& inode, Reply reply, StepNo step = {});
+  Result<void> flush(const InodeRef& pinned);
+
+  Result<InodeRef> lock_for_write(KernelCoherence::Write& request);
+  bool may_write_at(const InodeState& file, std::uint64_t offset) const;
+  std::shared_ptr<WriteReceipt> accept_write(InodeState& file, std::uint64_t offset);
+
+  // For the body of a change of names.
+  Result<FamilyState*> begin_change(Attempt& a);
+  Result<void> prepare_removal(Attempt& a, const FamilyState& dir, std::string_view name);
+  Reply finish_change(StepNo step, Reply reply = {});
+  std::string receipt_key() const;
+
+  const Deps& d_;
+  const peer::Request& from_;
+  const Request& request_;
+  const Family family_;
+  const std::uint64_t tenure_;
+  const std::optional<Credentials> credentials_;
+  const Identity who_;
+};
+
+}  // namespace etcfs::fs::forward

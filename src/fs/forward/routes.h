@@ -1,0 +1,63 @@
+// Routes: which node serves a family, as far as this node has been told. A wrong route costs one
+// request. No member blocks.
+#pragma once
+
+#include <map>
+#include <memory>
+
+#include "base/ids.h"
+#include "peer/channel.h"
+#include "rt/rt.h"
+
+namespace etcfs::fs::forward {
+
+// A serving node repeats its offer at this interval.
+inline constexpr Nanos kOfferInterval = 1s;
+
+struct Route {
+  Family family;
+  peer::PeerId server;
+  std::uint64_t tenure = 0;  // the last one that a reply has named
+  std::uint64_t grants = 0;  // how often this node has acquired a part of the family's lock
+  Time offered{};
+  bool dropped = false;
+};
+
+class Routes {
+ public:
+  // Null if there is none.
+  std::shared_ptr<Route> find(Family family) const {
+    if (routes_.empty()) return nullptr;
+    const auto found = routes_.find(family);
+    return found == routes_.end() || has_expired(*found->second) ? nullptr : found->second;
+  }
+  // Of two nodes that offer at the same time, the one with the lower name serves.
+  void note_offer(Family family, const peer::PeerId& server) {
+    constexpr Nanos kSameTime = 100ms;
+    std::erase_if(
+        routes_, [](const auto& item) { return item.second->dropped = has_expired(*item.second); });
+    if (const std::shared_ptr<Route> known = find(family); known && known->server != server) {
+      if (known->server.node < server.node && rt::now() < known->offered + kSameTime) return;
+      drop(*known);
+    }
+    std::shared_ptr<Route>& route = routes_[family];
+    if (!route) route = std::make_shared<Route>(Route{family, server});
+    route->offered = rt::now();
+  }
+  void note_grant(Family family) {
+    if (const auto found = routes_.find(family); found != routes_.end()) found->second->grants++;
+  }
+  // The caller keeps the route alive.
+  void drop(Route& route) {
+    if (!std::exchange(route.dropped, true)) routes_.erase(route.family);
+  }
+
+ private:
+  static bool has_expired(const Route& route) {
+    return rt::now() >= route.offered + 3 * kOfferInterval;
+  }
+
+  std::map<Family, std::shared_ptr<Route>> routes_;
+};
+
+}  // namespace etcfs::fs::forward

@@ -1,0 +1,113 @@
+#!/usr/bin/env python3
+"""Light work of several nodes in one directory is forwarded, stays coherent, and takes effect once."""
+
+import concurrent.futures
+import contextlib
+import os
+import pathlib
+import re
+import threading
+import time
+
+import testbed
+from testbed import wait_for
+
+PAUSE_S = 0.005
+LINE = b"%s %09d\n"
+
+
+def work(directory, node, stop):
+    """Appends to the log and passes a file through its life. A repeated change would fail or show in the log."""
+    log, steps = os.open(f"{directory}/log", os.O_WRONLY | os.O_APPEND), 0
+    while not stop.wait(PAUSE_S):
+        line, name = LINE % (node.encode(), steps), f"{directory}/{node}.{steps}"
+        assert os.write(log, line) == len(line)
+        fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        os.write(fd, line)
+        os.close(fd)
+        os.rename(name, name + ".done")
+        assert os.stat(name + ".done").st_size == len(line)
+        os.unlink(name + ".done")
+        steps += 1
+    os.close(log)
+    return steps
+
+
+class Forwarding(testbed.Case):
+    nodes = ("a", "b", "c")
+
+    def total(self, name, label=""):
+        total = 0
+        for host, port in self.bed.metrics_addresses.values():
+            page = testbed.http_get(port, "/metrics", host)
+            total += int(re.search(rf"^etcfs_{name}{{.*{label}.*}} (\d+)$", page, re.M)[1])
+        return total
+
+    def counts(self):
+        return self.total("forwarded_operations_total", 'outcome="done"'), self.total("locks_given_up_total")
+
+    def await_service(self):
+        """Waits for 200 forwarded operations without a handoff."""
+        since = None
+
+        def served():
+            nonlocal since
+            with contextlib.suppress(OSError):  # a node is restarting
+                forwarded, handoffs = self.counts()
+                if not since or handoffs != since[1]:
+                    since = forwarded, handoffs
+                return forwarded >= since[0] + 200
+            return False
+
+        wait_for("a service", served, 60, 0.1)
+
+    @contextlib.contextmanager
+    def shared_directory(self):
+        """Yields the directory on each node while all nodes work in it, and then checks the log."""
+        paths = {node: pathlib.Path(self.bed.mountpoint(node), self._testMethodName) for node in self.nodes}
+        paths["a"].mkdir()
+        (paths["a"] / "log").touch()
+        stop = threading.Event()
+        with concurrent.futures.ThreadPoolExecutor(len(paths)) as pool:
+            workers = {node: pool.submit(work, path, node, stop) for node, path in paths.items()}
+            try:
+                self.await_service()
+                yield paths
+            finally:
+                stop.set()
+        expected = [LINE % (node.encode(), n) for node, worker in workers.items() for n in range(worker.result())]
+        self.assertEqual(expected, sorted((paths["b"] / "log").read_bytes().splitlines(True), key=lambda line: line[0]))
+        self.assertEqual(["log"], os.listdir(paths["c"]))
+
+    def test_every_node_sees_a_change_at_once(self):
+        with self.shared_directory() as paths:
+            before = self.counts()[0]
+            for round_ in range(12):
+                one, two, three = (paths[self.nodes[(round_ + i) % 3]] for i in range(3))
+                fds = [os.open(one / "f", os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o640)]
+                fds += [os.open(path / "f", os.O_WRONLY | os.O_APPEND) for path in (two, three)]
+                for written, fd in enumerate(fds, 1):
+                    os.write(fd, b"x" * 3000)
+                    self.assertEqual([3000 * written] * 3, [os.lseek(other, 0, os.SEEK_END) for other in fds])
+                    time.sleep(PAUSE_S)
+                os.rename(two / "f", two / "g")
+                for path in (one, two, three):
+                    self.assertEqual((False, 9000), ((path / "f").exists(), (path / "g").stat().st_size))
+                os.unlink(three / "g")
+                self.assertEqual([False] * 3, [(path / "g").exists() for path in (one, two, three)])
+                time.sleep(0.05)  # the serving node asks who uses the file
+                for written, fd in enumerate(fds, 1):
+                    os.write(fd, b"y")
+                    self.assertEqual((0, 9000 + written), (os.fstat(fd).st_nlink, os.fstat(fd).st_size))
+                    os.close(fd)
+            self.assertGreater(self.counts()[0], before + 200)
+
+    def test_changes_take_effect_once_across_restarts(self):
+        with self.shared_directory():
+            for node in self.nodes * int(os.environ.get("ETCFS_ROUNDS") or 1):
+                self.bed.kill_serving(node)
+                self.await_service()
+
+
+if __name__ == "__main__":
+    testbed.main(240)
