@@ -609,7 +609,15 @@ FORWARD_MUTATIONS = [
     ("forwarding: a file is deleted without asking the senders", "src/fs/lifetime/inode_deleter.cc",
      "if (d_.cache.has_unknown_users(fam)) return false;", "", "AnOpenFileOutlives"),
     ("forwarding: a close overtakes an abandoned write", "src/fs/forward/forwarder.cc",
-     "if (changes_.empty()) return {};", "if (true) return {};", "ACloseWaits"),
+     "if (settled()) return {};", "if (true) return {};", "ACloseWaitsForThe"),
+    ("forwarding: a close overtakes an inherited write", "src/fs/forward/forwarder.cc",
+     "rt::now() < inherited_valid_until_", "false", "ACloseWaitsForAWrite"),
+    ("forwarding: a moved name stays in the server's kernel", "src/fs/forward/executor.cc",
+     "if (KernelCoherence::may_cache_names(dir)) return kNeedsLock;", "", "RemovingAName"),
+    ("forwarding: a receipt is read beyond the lease", "src/fs/forward/forwarder.cc",
+     "ETCFS_CHECK(d_.lease.wait());", "", "AScrubbedReceipt"),
+    ("forwarding: a skipped change counts as a conflict", "src/fs/rejoin/step_replayer.cc",
+     "change.forwarded = true;", "change.repeatable = false;", "AFencedServerKeeps"),
 ]
 add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
 

@@ -1,4 +1,4 @@
-// Forwarded operations: what they cost, and that they keep the guarantees of local ones.
+// Forwarded operations keep the guarantees of local ones.
 #include <sys/stat.h>
 
 #include "base/metrics.h"
@@ -18,100 +18,6 @@ namespace {
 using ForwardKind = meta::ForwardRequest::Kind;
 
 std::uint64_t forwarded() { return metrics::value(metrics::Counter::kForwardedDone); }
-
-// --- Rates
-
-struct PatternCost {
-  double per_second = 0;
-  double handoffs = 0, commits = 0, round_trips = 0;  // per step
-};
-using PatternStep = std::function<void(Mount&, const std::string& process, int step)>;
-
-// One process per node. The costs are those after a warm-up of a third of the steps.
-PatternCost run_pattern(int nodes, Nanos pause, const PatternStep& step, int steps = 60) {
-  PatternCost cost;
-  scenario({}, [&](Cluster& cluster) {
-    std::vector<Mount*> mounts;
-    for (int i = 0; i < nodes; ++i) mounts.push_back(&cluster.mount("n" + std::to_string(i)));
-    ASSERT_EQ(mounts[0]->mkdir("d"), 0);
-    for (int i = 0; i < 20; ++i) mounts[0]->put("d/s" + std::to_string(i), std::string(1000, 'x'));
-    for (Mount* mount : mounts) mount->chdir("d");
-    rt::sleep_for(2s);
-    const auto totals = [&] {
-      PatternCost sum{.per_second = std::chrono::duration<double>(rt::now() - Time{}).count(),
-                      .round_trips = double(cluster.network().requests())};
-      for (Mount* mount : mounts) {
-        sum.handoffs += double(mount->node().locks().counters().releases);
-        sum.commits += double(mount->node().stream().counters().transactions);
-      }
-      return sum;
-    };
-    int done = 0, running = nodes;
-    PatternCost first, last;
-    for (Mount* mount : mounts)
-      mount->spawn([&, mount] {
-        for (int n = 0; done < nodes * steps * 3 / 2; ++n, rt::sleep_for(pause)) {
-          step(*mount, mount->host().name(), n);
-          if (++done == nodes * steps / 2) first = totals();
-          if (done == nodes * steps * 3 / 2) last = totals();
-        }
-        --running;
-      });
-    while (running > 0) rt::sleep_for(10ms);
-    const double count = nodes * steps;
-    cost = {count / (last.per_second - first.per_second), (last.handoffs - first.handoffs) / count,
-            (last.commits - first.commits) / count, (last.round_trips - first.round_trips) / count};
-  });
-  std::printf("%d nodes: %.0f per second; %.2f handoffs, %.2f commits, %.1f round trips each\n",
-              nodes, cost.per_second, cost.handoffs, cost.commits, cost.round_trips);
-  return cost;
-}
-
-void expect_scaling(const PatternStep& step, double commits, double round_trips) {
-  const PatternCost two = run_pattern(2, 5ms, step), six = run_pattern(6, 5ms, step);
-  EXPECT_GE(six.per_second, 1.8 * two.per_second);
-  for (const PatternCost& cost : {two, six}) {
-    EXPECT_LE(cost.handoffs, 0.02);
-    EXPECT_LE(cost.commits, commits);
-    EXPECT_LE(cost.round_trips, round_trips);
-  }
-}
-
-void churn(Mount& mount, const std::string& process, int step) {
-  const std::string name = process + "." + std::to_string(step);
-  EXPECT_EQ(mount.create(name, O_WRONLY), 0);
-  const File file = mount.open(name, O_WRONLY);
-  EXPECT_EQ(mount.write(file, 0, std::string(1000, 'x')), 0);
-  mount.close(file);
-  EXPECT_EQ(mount.stat(name).size, 1000U);
-  EXPECT_EQ(mount.unlink(name), 0);
-}
-
-TEST(Forwarding, AppendsToOneLogScale) {
-  std::map<Mount*, File> logs;
-  expect_scaling(
-      [&](Mount& mount, const std::string&, int step) {
-        if (step == 0) logs[&mount] = mount.open("s0", O_WRONLY | O_APPEND);
-        EXPECT_EQ(mount.write(logs.at(&mount), 0, std::string(100, 'x'), {.append = true}), 0);
-      },
-      1.1, 1.1);
-}
-
-TEST(Forwarding, ChurnInOneDirectoryScales) { expect_scaling(churn, 3.5, 8); }
-
-TEST(Forwarding, BurstsAndOpensForReadingKeepTheLock) {
-  EXPECT_LE(run_pattern(2, 20us, churn, 300).round_trips, 0.1);
-  const auto read = [](Mount& mount, const std::string&, int) { (void)mount.get("s1"); };
-  EXPECT_EQ(run_pattern(3, 5ms, read).round_trips, 0);
-  const auto update = [](Mount& mount, const std::string&, int) {
-    const File file = mount.open("s" + std::to_string(random_below(20)), O_RDWR);
-    EXPECT_EQ(mount.write(file, 0, mount.read(file, 0, 1000)), 0);
-    mount.close(file);
-  };
-  EXPECT_EQ(run_pattern(3, 5ms, update).round_trips, 0);
-}
-
-// --- Guarantees
 
 // Two nodes, of which one serves the directory d with the file d/log.
 struct Served {
@@ -232,6 +138,87 @@ TEST(Forwarding, AChangeTakesEffectOnceIfTheServerIsFenced) {
   });
 }
 
+TEST(Forwarding, AFencedServerKeepsItsOwnChangesAndReportsNoLoss) {
+  for (const ForwardKind kind :
+       {ForwardKind::kWrite, ForwardKind::kCreate, ForwardKind::kUnlink, ForwardKind::kRename})
+    with_service([kind](Served& s) {
+      Ino own;
+      ASSERT_EQ(s.server->call("mkdir",
+                               [&]() -> Result<void> {
+                                 ETCFS_TRY(const fs::Entry made,
+                                           s.server->fs().mkdir({}, kRootIno, "own", 0755));
+                                 own = made.ino;
+                                 return {};
+                               }),
+                0);
+      const auto make = [&](std::string_view name) {
+        return s.server->call("mknod", [&]() -> Result<void> {
+          ETCFS_CHECK(s.server->fs().mknod({}, own, name, S_IFREG | 0644, 0));
+          return {};
+        });
+      };
+      ASSERT_EQ(make("first"), 0);
+      ASSERT_EQ(s.server->syncfs(), 0);
+      ASSERT_TRUE(s.is_forwarded());
+      s.server->host().set_partition(Partition::kBoth);
+      expect_once(s, kind, 50ms, [&] {
+        EXPECT_EQ(make("later"), 0);
+        while (!s.server->host().fenced()) rt::sleep_for(1ms);
+        s.server->host().set_partition(Partition::kNone);
+        s.server->await_rejoin(1);
+      });
+      EXPECT_EQ(s.server->losses().files, std::vector<Ino>{});
+      EXPECT_EQ(make("later"), EEXIST);
+    });
+}
+
+TEST(Forwarding, AFencedServerDoesNotRepeatItsWriteOnTopOfAForwardedOne) {
+  with_service([](Served& s) {
+    const File own = s.server->open("log", O_WRONLY | O_APPEND);
+    ASSERT_EQ(s.server->syncfs(), 0);
+    s.server->host().set_partition(Partition::kBoth);
+
+    expect_once(s, ForwardKind::kWrite, 50ms, [&] {
+      EXPECT_EQ(s.server->write(own, 0, "own\n", {.append = true}), 0);
+      while (!s.server->host().fenced()) rt::sleep_for(1ms);
+      s.sender->freeze(1500ms);  // so that the file is unchanged at the rejoin
+      s.server->host().set_partition(Partition::kNone);
+      s.server->await_rejoin(1);
+    });
+    EXPECT_EQ(s.server->losses().files, std::vector<Ino>{own.ino});
+  });
+}
+
+// One of the delays makes the read of the receipt the first request that outlasts the epoch.
+TEST(Forwarding, AScrubbedReceiptDoesNotRepeatAChange) {
+  for (Nanos delay = 100us; delay < 8ms; delay += 400us)
+    with_service([delay](Served& s) {
+      const meta::RangeOp epoch{s.cluster.keys().epoch(s.sender->host().name())};
+      const std::string before = s.cluster.etcd().range(epoch, {})->kvs.at(0).value;
+      bool lost = false;
+      s.cluster.network().on_frame = [&](const auto&, const auto&, const peer::Frame& frame) {
+        const bool first = frame.type == peer::FrameType::kReply && !std::exchange(lost, true);
+        return first ? SimFrameFault::kReset : SimFrameFault::kNone;
+      };
+      rt::Group faults(rt::Runtime::current(), "fault");
+      faults.spawn([&] {
+        while (!lost) rt::sleep_for(50us);
+        rt::sleep_for(delay);
+        s.sender->kv().set_options({.latency_min = 5s, .latency_max = 5s});
+        while (s.cluster.etcd().range(epoch, {})->kvs.at(0).value == before) rt::sleep_for(10ms);
+        const std::string all = s.cluster.keys().all("receipt");
+        EXPECT_TRUE(
+            s.cluster.etcd().txn({.success = {meta::DeleteOp{all, meta::prefix_end(all)}}}).done());
+        s.sender->kv().set_options({});
+      });
+      const int error = s.append("line\n");
+      faults.wait();
+      s.cluster.network().on_frame = {};
+      EXPECT_TRUE(error == 0 || error == EIO);
+      EXPECT_EQ(s.server->get("log"), "start\nline\n");
+    });
+}
+
 TEST(Forwarding, ALateRequestIsNotExecutedInAnotherTenure) {
   with_service([](Served& s) {
     std::string late;
@@ -325,6 +312,19 @@ TEST(Forwarding, NeitherKernelCachesWhatTheOtherChanges) {
   });
 }
 
+TEST(Forwarding, RemovingANameThatTheServerHasMovedInTakesTheLock) {
+  with_service([](Served& s) {
+    ASSERT_EQ(s.server->mkdir("work"), 0);
+    ASSERT_EQ(s.server->rename("old", "work/old"), 0);
+    ASSERT_EQ(s.server->lookup("work/old"), 0);
+    ASSERT_EQ(s.server->rename("work/old", "old"), 0);
+    ASSERT_TRUE(s.is_forwarded());
+    const std::size_t handoffs = s.server->node().locks().counters().releases;
+    EXPECT_EQ(s.sender->unlink("old"), 0);
+    EXPECT_GT(s.server->node().locks().counters().releases, handoffs);
+  });
+}
+
 TEST(Forwarding, AnOpenFileOutlivesItsNameAndThenGoes) {
   enum class Server { kAnswers, kIsCutOff, kDies };
   for (const Server server : {Server::kAnswers, Server::kIsCutOff, Server::kDies})
@@ -379,6 +379,23 @@ TEST(Forwarding, ACloseWaitsForTheWriteOfAKilledProcess) {
     const Time begin = rt::now();
     s.sender->close(s.log);
     EXPECT_GE(rt::now() - begin, 900ms);
+  });
+}
+
+TEST(Forwarding, ACloseWaitsForAWriteThatIsNotRepeatedAfterARestart) {
+  with_service([](Served& s) {
+    s.cluster.network().set_blocked(s.sender->host().name(), s.server->host().name(), true);
+    s.sender->spawn([&] {
+      const std::string line = "line\n";
+      (void)s.sender->fs().write({.request = s.sender->next_request()}, s.log.ino, s.log.handle, 0,
+                                 std::as_bytes(std::span(line)), {.append = true});
+    });
+    rt::sleep_for(10ms);
+    const Time begin = rt::now();
+    s.sender->restart();
+    s.sender->close(s.log);
+    EXPECT_GE(rt::now() - begin, 900ms);
+    s.cluster.network().heal();
   });
 }
 

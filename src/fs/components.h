@@ -64,6 +64,7 @@
 #include "fs/request/reply_cache.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/store_limits.h"
+#include "peer/timing.h"
 
 namespace etcfs::fs {
 
@@ -179,7 +180,8 @@ struct Components : private FileHost {
   forward::Registrations registrations{
       {coherence, d.keys, d.guard, d.stream, lifecycle, reader, cache, opens, open_refs}};
   forward::Forwarder forwarder{{d.keys, d.guard, d.stream, d.channel, lifecycle, lease, reader,
-                                reply_cache, runner, routes, registrations, options.generation}};
+                                reply_cache, runner, routes, registrations, options.generation,
+                                peer::request_lifetime(options.copies_last)}};
   const forward::ForwardedCall::Deps forwarding{
       coherence, io,          lease,          removed,  cache,  opens,         reply_cache, runner,
       opener,    lookup_body, forward_policy, activity, routes, registrations, forwarder};

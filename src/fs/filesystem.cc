@@ -317,7 +317,10 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
   return live->range_ops.copy_range(caller, asked);
 }
 
-Result<OpenReply> Filesystem::opendir(Ino ino) { return tree_of(ino).opendir(ino); }
+Result<OpenReply> Filesystem::opendir(Ino ino) {
+  const forward::Activity::Scope listing(impl_->activity, ino.family(), forward::Use::kLocal);
+  return tree_of(ino).opendir(ino);
+}
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {

@@ -275,7 +275,13 @@ Result<FamilyState*> Executor::begin_change(Attempt& a) {
 Result<void> Executor::prepare_removal(Attempt& a, const FamilyState& dir, std::string_view name) {
   ETCFS_TRY(const DirEntry* entry, a.existing(dir, name));
   if (entry->is_directory() || entry->ino.family() != family_) return kNeedsLock;
-  ETCFS_CHECK(a.named_inode(*entry, LockMode::kExclusive));
+  // A local rename may have brought a name with a timeout from another directory.
+  if (KernelCoherence::may_cache_names(dir)) return kNeedsLock;
+  ETCFS_TRY(const InodeRef file, a.named_inode(*entry, LockMode::kExclusive));
+  // A deletion would drop this data, which a rejoin needs if it skips the removal.
+  if (file->is_regular() && file->rec().nlink == 1 && d_.io.is_dirty(*file) &&
+      !d_.cache.has_unknown_users(dir))
+    return kNeedsLock;
   d_.kernel.before_forwarded_removal(entry->ino);
   return {};
 }

@@ -136,7 +136,8 @@ Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed
     if (locked.error() != Reason::kTimeout) return locked.error();
   const meta::ReceiptKey key{d_.guard.node(), d_.guard.epoch(), id % meta::kReceiptSlots};
   ETCFS_TRY(const auto stored, d_.reader.range({.key = meta::receipt_key(d_.keys, key)}));
-  // The scrubber deletes the receipts of an ended epoch, but this node then executes nothing.
+  // The scrubber deletes the receipts of an ended epoch, so the read must lie within the lease.
+  ETCFS_CHECK(d_.lease.wait());
   if (stored.kvs.empty()) return Outcome();
   ETCFS_TRY(const meta::Receipt receipt, meta::decode_receipt(stored.kvs[0].value));
   if (receipt.id != id || receipt.state == meta::Receipt::State::kAccepted) return Outcome();
@@ -149,11 +150,13 @@ Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed
 
 Result<void> Forwarder::await_abandoned() {
   const auto settled = [this] {
+    // The kernel's request of a dying caller is answered without change().
+    if (!inherited_.empty() && rt::now() < inherited_valid_until_) return false;
     return std::ranges::none_of(changes_, [](const std::shared_ptr<Change>& change) {
       return !change->caller || rt::cancelled(change->caller);
     });
   };
-  if (changes_.empty()) return {};
+  if (settled()) return {};
   while (!ended_.wait_until(rt::now() + kOutcomePoll, settled)) {
     const Result<void> renewed = d_.lease.wait();
     if (!renewed && renewed.error() == Reason::kTimeout) return renewed;
@@ -168,6 +171,7 @@ void Forwarder::inherit(const std::vector<Effect>& effects) {
     busy_slots_.set(effect.value % meta::kReceiptSlots);
   }
   if (inherited_.empty()) return;
+  inherited_valid_until_ = rt::now() + d_.request_lifetime;
   inherited_expected_ =
       std::make_shared<Registrations::Expectation>(d_.registrations, ForwardingMarks::kAnyFamily);
   d_.lifecycle.spawn([this] {

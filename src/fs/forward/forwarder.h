@@ -37,6 +37,7 @@ class Forwarder {
     Routes& routes;
     Registrations& registrations;
     std::uint64_t generation;
+    Nanos request_lifetime;
   };
   explicit Forwarder(const Deps& deps) : d_(deps) {}
 
@@ -99,6 +100,7 @@ class Forwarder {
   rt::Condition ended_;
   std::map<std::uint64_t, std::uint64_t> inherited_;  // ids by the kernel's request number
   Registrations::Expected inherited_expected_;
+  Time inherited_valid_until_{};
 };
 
 }  // namespace etcfs::fs::forward

@@ -137,6 +137,7 @@ class KernelCoherence {
   // On the node that executes them. The first may block, under the caller's pin.
   void before_forwarded_read(const InodeState& file, std::uint64_t offset, std::uint64_t length);
   void before_forwarded_removal(Ino file);
+  static bool may_cache_names(const FamilyState& dir);
 
   // The life of the mount. Both run_ members are background fibers.
   void run_retainer();

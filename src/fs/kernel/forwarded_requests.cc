@@ -61,6 +61,10 @@ void KernelCoherence::before_forwarded_read(const InodeState& file, std::uint64_
     k_.pages.invalidate_touched(file.ino, offset, length);
 }
 
+bool KernelCoherence::may_cache_names(const FamilyState& dir) {
+  return rt::now() < CachedReplies::names_until(dir);
+}
+
 // The kernel keeps its entry of the file, which must not count as a use.
 void KernelCoherence::before_forwarded_removal(Ino file) { k_.references.note_unlocked(file); }
 

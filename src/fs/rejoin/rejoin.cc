@@ -22,6 +22,10 @@ void log_lost_locks(const EndedEpoch& ended, LockReclaimer::Owners lost) {
                      log::field("ino", held.ino.v), log::field("path", ended.path_of(held.ino)));
 }
 
+bool is_forwarded(const UncommittedWrite& write) {
+  return write.kind == UncommittedWrite::Kind::kForwarded;
+}
+
 bool only_destroys(const UncommittedWrite& write) {
   if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
   return write.file.cut != UINT64_MAX && write.file.segments.empty();
@@ -93,9 +97,10 @@ Result<RejoinLosses> Rejoin::run() {
     else
       d_.reply_cache.inherit({effect});
   }
+  std::erase_if(changed, [this](Ino ino) { return lost_.contains(ino) || skipped_.contains(ino); });
   return RejoinLosses{.files = {lost_.begin(), lost_.end()},
                       .locks = report_lost_locks(unlocked),
-                      .repeated_files = changed.size() - lost_.size(),
+                      .repeated_files = changed.size(),
                       .kept_names = kept_names_};
 }
 
@@ -109,6 +114,10 @@ Result<void> Rejoin::replay() {
     const TreeChange& change = changes_[next_change_];
     ETCFS_CHECK(replay_writes(change.step));
     if (!may_go_on()) break;
+    if (change.forwarded) {
+      skip(change);
+      continue;
+    }
     const bool allowed = lost_.empty() || change.concerns_one_file();
     const Result<void> done = allowed ? replay_change(change) : Reason::kExists;
     if (!done && ends_rejoin(done.error())) return done;
@@ -122,6 +131,8 @@ Result<void> Rejoin::replay() {
 }
 
 Result<void> Rejoin::replay_change(const TreeChange& change) {
+  for (const TreeChange::InodeChange& inode : change.inodes)
+    if (skipped_.contains(inode.ino)) return Reason::kExists;
   if (change.publishes()) ETCFS_CHECK(d_.io.sync_all());
   ETCFS_CHECK(StepReplayer(d_.steps, versions_).replay(change));
   for (const TreeChange::InodeChange& inode : change.inodes) {
@@ -136,10 +147,12 @@ Result<void> Rejoin::replay_writes(StepNo before) {
   const auto due = [&] { return before == StepNo{} || writes_[next_write_]->step < before; };
   for (; next_write_ < writes_.size() && due(); ++next_write_) {
     const UncommittedWrite& write = *writes_[next_write_];
-    if (incomplete_.contains(write.file.ino)) continue;
+    if (is_forwarded(write)) skipped_.insert(write.file.ino);
+    if (is_forwarded(write) || incomplete_.contains(write.file.ino)) continue;
     const Result<void> done = replay_write(write);
     if (!done && ends_rejoin(done.error())) return done.error();
-    const bool unused = write.unnamed && !d_.opens.is_open(write.file.ino);
+    const bool unused =
+        write.unnamed && !d_.opens.is_open(write.file.ino) && !skipped_.contains(write.file.ino);
     if (done || unused) continue;
     if (lost_.empty()) log_first_conflict(write.file.ino, done.error());
     note_lost(write.file.ino, true);
@@ -148,7 +161,8 @@ Result<void> Rejoin::replay_writes(StepNo before) {
 }
 
 Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
-  if (!write.repeatable) return Reason::kIo;
+  if (write.kind != UncommittedWrite::Kind::kRepeatable) return Reason::kIo;
+  if (skipped_.contains(write.file.ino)) return Reason::kExists;
   // The program may have copied or moved that data with the change that is lost.
   if (!lost_.empty() && only_destroys(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
@@ -164,8 +178,21 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
 
 void Rejoin::discard_rest() {
   for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_))
-    note_lost(write->file.ino, true);
-  for (const TreeChange& change : std::span(changes_).subspan(next_change_)) discard(change);
+    if (!is_forwarded(*write)) note_lost(write->file.ino, true);
+  for (const TreeChange& change : std::span(changes_).subspan(next_change_)) {
+    if (change.forwarded)
+      skip(change);
+    else
+      discard(change);
+  }
+}
+
+// No program of this node has made the change, but one may have opened the file that it created.
+void Rejoin::skip(const TreeChange& change) {
+  for (const TreeChange::InodeChange& inode : change.inodes) {
+    skipped_.insert(inode.ino);
+    if (inode.created && d_.opens.is_open(inode.ino)) note_lost(inode.ino, true);
+  }
 }
 
 // A file that has only lost a new name is still complete under its old one. One that should have

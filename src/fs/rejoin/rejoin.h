@@ -38,6 +38,7 @@ class Rejoin {
   Result<void> replay_write(const UncommittedWrite& write);
   void discard_rest();
   void discard(const TreeChange& change);
+  void skip(const TreeChange& change);
   void note_lost(Ino ino, bool incomplete);
   void mark_lost_files();
   std::size_t report_lost_locks(const LockReclaimer::Owners& lost);
@@ -51,6 +52,7 @@ class Rejoin {
   std::size_t next_change_ = 0, next_write_ = 0;
   std::vector<Ino> unnamed_;  // created with O_TMPFILE
   std::set<Ino> created_, lost_;
+  std::set<Ino> skipped_;  // later records of these contain a forwarded change that was left out
   decltype(RejoinLosses::kept_names) kept_names_;
   std::set<Ino> incomplete_;  // the part of lost_ whose content or attributes are affected
   std::set<Ino> misplaced_;   // the part of lost_ that should have another name

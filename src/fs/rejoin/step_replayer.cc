@@ -44,7 +44,7 @@ TreeChange TreeChange::of(const meta::Keys& keys, const meta::KeptStep& kept) {
       change.entries.push_back({entry->directory, std::move(entry->name)});
       decode(mutation, meta::decode_dirent, change.entries.back().record);
     } else if (meta::parse_receipt_key(keys, mutation.key)) {
-      change.repeatable = false;  // the node that forwarded it has repeated it, or will
+      change.forwarded = true;
     } else if (const auto key = volume_keys.parse(mutation.key)) {
       change.repeatable = change.repeatable && key->kind == meta::VolumeKey::Kind::kUsage;
     }

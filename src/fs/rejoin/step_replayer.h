@@ -38,6 +38,7 @@ struct TreeChange {
   std::vector<InodeChange> inodes;
   std::vector<EntryChange> entries;
   bool repeatable = true;  // false: it also changes a volume or a snapshot
+  bool forwarded = false;  // its sender has had no reply, and repeats it
 };
 
 class StepReplayer {

@@ -10,6 +10,14 @@ constexpr Nanos kDropCommittedInterval = 60ms;
 
 }  // namespace
 
+// The sender of a forwarded write repeats it after a fence, so this node must not.
+UncommittedWrite::Kind UncommittedWrites::kind_of(const WriteReceipts& receipts,
+                                                  std::uint64_t round) {
+  using Kind = UncommittedWrite::Kind;
+  if (receipts.count(round) == 0) return Kind::kRepeatable;
+  return receipts.has_own_changes() ? Kind::kUnrepeatable : Kind::kForwarded;
+}
+
 Result<void> UncommittedWrites::wait_for_room() {
   for (drop_committed(); bytes_ > limit_bytes_; drop_committed()) {
     if (stream_.fenced()) return Reason::kFenced;
@@ -19,11 +27,11 @@ Result<void> UncommittedWrites::wait_for_room() {
 }
 
 void UncommittedWrites::add(const InodeState& inode, WriteSet& set, std::uint64_t cut,
-                            std::uint64_t size, bool repeatable) {
+                            std::uint64_t size, UncommittedWrite::Kind kind) {
   // An overwrite in place may need no step. It is durable unless an earlier step is missing.
   if (stream_.last_appended() == stream_.last_committed()) return;
   push(stream_.last_appended(), inode, set.segments,
-       {.file = {.size = size, .cut = cut}, .since = set.changed_since, .repeatable = repeatable});
+       {.file = {.size = size, .cut = cut}, .since = set.changed_since, .kind = kind});
   drop_committed_soon();
 }
 
@@ -44,7 +52,7 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   push(kNever, inode, data.buffered.salvage(),
        {.file = {.size = inode.size(), .cut = data.truncate.void_from()},
         .since = data.buffered.changed_since(),
-        .repeatable = data.receipts.count() == 0});
+        .kind = kind_of(data.receipts, UINT64_MAX)});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,

@@ -16,13 +16,19 @@ namespace etcfs::fs {
 
 // One change of a file's data. Repeating it after it has committed does no harm.
 struct UncommittedWrite {
+  enum class Kind : std::uint8_t {
+    kRepeatable,
+    kUnrepeatable,
+    kForwarded,  // it has only writes of other nodes, which repeat them
+  };
+
   StepNo step;  // the change is durable once this step has committed
   LegacyFile file;
   std::optional<Allocation> allocation;  // if set, only `file.ino` is valid
   std::vector<block::Buffer> buffers;    // `file.segments` point into them
   Time since{};                          // when the oldest part of it was acknowledged
   bool unnamed = false;                  // the file had no link
-  bool repeatable = true;
+  Kind kind = Kind::kRepeatable;
 };
 
 class UncommittedWrites {
@@ -32,11 +38,14 @@ class UncommittedWrites {
   UncommittedWrites(meta::CommitStream& stream, LazyGroup& fibers, std::uint64_t limit_bytes)
       : stream_(stream), fibers_(fibers), limit_bytes_(limit_bytes) {}
 
+  // Of the write set of this round, before its steps.
+  static UncommittedWrite::Kind kind_of(const WriteReceipts& receipts, std::uint64_t round);
+
   // Blocks while more than the limit waits for a commit. kFenced.
   Result<void> wait_for_room();
   // Takes the buffers of a write set whose steps have been appended.
   void add(const InodeState& inode, WriteSet& set, std::uint64_t cut, std::uint64_t size,
-           bool repeatable);
+           UncommittedWrite::Kind kind);
   void add(const InodeState& inode, const Allocation& allocation);
   // After a fence: takes the buffers of what the file has not written back. The caller then
   // discards the file's dirty state.

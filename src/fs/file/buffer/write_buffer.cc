@@ -86,7 +86,8 @@ void WriteBuffer::unlist(InodeState& inode) {
   if (std::exchange(data.listed_, false)) dirty_files_.erase(data.place_);
 }
 
-void WriteBuffer::touch(const InodeRef& inode) {
+void WriteBuffer::touch(const InodeRef& inode, bool forwarded) {
+  if (!forwarded) inode->data->receipts.note_own_change(inode->data->truncate.next_round());
   BufferedData& data = inode->data->buffered;
   if (FileRecord(*inode).touch(wall_now())) data.times_since_ = rt::now();
   if (data.changed_since_ == Time::max()) data.changed_since_ = rt::now();

@@ -51,7 +51,8 @@ class WriteBuffer {
   bool has_pending_truncate() const;
 
   // --- Attributes
-  void touch(const InodeRef& inode);            // sets mtime and ctime, and makes the file dirty
+  // Sets mtime and ctime, and makes the file dirty.
+  void touch(const InodeRef& inode, bool forwarded = false);
   void journal(const InodeState& inode) const;  // its size, pending truncate, times and mode
   static void drop_journal(InodeState& inode) { inode.data->buffered.journaled_.drop(); }
 

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -49,8 +50,20 @@ class WriteReceipts {
   // A write set has made data dirty again, which no set before `round` contains.
   void defer(std::uint64_t round) {
     for (Pending& p : pending_) p.whole_round = round;
+    if (own_round_) own_round_ = round;
   }
-  void discard() { pending_.clear(); }
+  void discard() {
+    pending_.clear();
+    own_round_.reset();
+  }
+
+  // A program of this node has changed the file, and no write set before `round` has that.
+  void note_own_change(std::uint64_t round) { own_round_ = round; }
+  // The steps of that round publish all that was dirty at its start.
+  void note_whole(std::uint64_t round) {
+    if (own_round_ && *own_round_ <= round) own_round_.reset();
+  }
+  bool has_own_changes() const { return own_round_.has_value(); }  // that are not published
 
  private:
   struct Pending {
@@ -62,6 +75,7 @@ class WriteReceipts {
   }
 
   std::vector<Pending> pending_;
+  std::optional<std::uint64_t> own_round_;
 };
 
 }  // namespace etcfs::fs

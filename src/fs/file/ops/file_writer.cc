@@ -115,7 +115,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   FileRecord(*inode).grow_to(plan.to);
-  d_.buffer.touch(inode);
+  d_.buffer.touch(inode, /*forwarded=*/admit != nullptr);
   if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) d_.scheduler.expedite(inode);
   return offset;
 }

@@ -55,8 +55,9 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
                                       bounds.tail_failed ? bounds.old_size : UINT64_MAX);
   const bool incomplete = withheld || (data.truncate.pending() && !bounds.truncates);
   const std::uint64_t cut = bounds.truncates ? data.truncate.size() : kNoCut;
-  // The sender of a forwarded write repeats it after a fence, so this node must not.
-  const bool repeatable = !bounds.failed && data.receipts.count(set.round) == 0;
+  const UncommittedWrite::Kind kind = bounds.failed
+                                          ? UncommittedWrite::Kind::kUnrepeatable
+                                          : UncommittedWrites::kind_of(data.receipts, set.round);
   if (incomplete || bounds.failed) data.receipts.defer(data.truncate.next_round());
   d_.extents.commit(
       *inode, {bounds.truncates, changes, bounds.new_size, min_times_age, set.round, set.whole});
@@ -70,7 +71,8 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
     data.errors.record_success();
   }
   d_.cache.keep_edges(inode, set);
-  d_.uncommitted.add(*inode, set, cut, bounds.new_size, repeatable);
+  if (set.whole) data.receipts.note_whole(set.round);
+  d_.uncommitted.add(*inode, set, cut, bounds.new_size, kind);
   d_.buffer.end_write_set(inode, set);
   if (bounds.failed) return Reason::kIo;
   return incomplete ? Reason::kRetry : Result<void>();
