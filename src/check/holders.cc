@@ -119,7 +119,7 @@ class Holders {
       while (end != image_.locks.end() && end->key.family == begin->key.family) ++end;
       std::vector<const Holder*> holders;
       for (auto it = begin; it != end; ++it)
-        if (current(it->key.node, it->key.epoch)) holders.push_back(&*it);
+        if (current(it->key.node, it->key.epoch) && !it->record.borrower) holders.push_back(&*it);
       for (std::size_t i = 0; i < holders.size(); ++i)
         for (std::size_t j = 0; j < i; ++j) check_pair(*holders[j], *holders[i]);
       begin = end;

@@ -76,6 +76,7 @@ struct GrantData {
   std::vector<Range> ranges;
   bool partial = false;    // the grant covers more files than the reads were chosen for
   bool requested = false;  // this node had to wait for another one
+  bool loan = false;       // the files are borrowed, or have come back from a borrower
   std::string note;        // from the granting node's LockClient::annotate_grant()
 };
 
@@ -94,12 +95,14 @@ struct GrantAnnotation {
 // A release in progress. It begins open: operations still run under `held`, while the client
 // invalidates what they have cached. From LockService::close() on, only `keep` is usable.
 struct LockRelease {
-  LockRelease(LockModes from, LockModes to)
+  LockRelease(LockModes from, LockModes to, bool of_loan = false)
       : held(std::move(from)),
         keep(std::move(to)),
-        lowered(FileModes::combine(held.files, keep.files, [](LockMode had, LockMode kept) {
-          return kept < had ? LockMode::kExclusive : LockMode::kNone;
-        })) {}
+        lowered(FileModes::combine(held.files, keep.files,
+                                   [](LockMode had, LockMode kept) {
+                                     return kept < had ? LockMode::kExclusive : LockMode::kNone;
+                                   })),
+        loan(of_loan) {}
 
   bool loses_names() const {
     return held.names != LockMode::kNone && keep.names == LockMode::kNone;
@@ -109,6 +112,7 @@ struct LockRelease {
 
   const LockModes held, keep;
   const FileModes lowered;  // the files that are released or downgraded
+  const bool loan;          // a few files are lent or given back, and the lock record stays
   bool closed = false;
 };
 

@@ -108,6 +108,14 @@ bool LockModes::covers(const LockModes& asked) const {
                           [](LockMode held, LockMode want) { return meta::covers(held, want); });
 }
 
+LockMode yield_to(LockMode held, LockMode other) {
+  if (other == LockMode::kExclusive) return LockMode::kNone;
+  return other == LockMode::kShared ? weaker(held, LockMode::kShared) : held;
+}
+FileModes yield_to(const FileModes& held, const FileModes& other) {
+  return FileModes::combine(held, other, [](LockMode a, LockMode b) { return yield_to(a, b); });
+}
+
 FileModes merge(const FileModes& a, const FileModes& b) {
   return FileModes::combine(a, b, stronger);
 }

@@ -60,6 +60,10 @@ struct LockModes {
   bool none() const { return names == LockMode::kNone && files.none(); }
   friend bool operator==(const LockModes&, const LockModes&) = default;
 };
+inline LockModes whole_family() { return {LockMode::kExclusive, LockMode::kExclusive}; }
+// What a holder may keep while another node has `other`.
+LockMode yield_to(LockMode held, LockMode other);
+FileModes yield_to(const FileModes& held, const FileModes& other);
 FileModes merge(const FileModes& a, const FileModes& b);      // the stronger of each
 FileModes intersect(const FileModes& a, const FileModes& b);  // the weaker of each
 LockModes merge(const LockModes& a, const LockModes& b);

@@ -32,6 +32,7 @@ LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard
                                        stream.limits().txn_ops, [this] { lifecycle_->fence(); });
   requests_ = make_request_mirror();
   writer_ = std::make_unique<RecordWriter>(*table_, *store_, stream, counters_, options.generation);
+  inherited_loans_ = std::make_unique<InheritedLoans>();
 }
 
 LockService::~LockService() { lifecycle_->kill(); }
@@ -72,13 +73,59 @@ void LockService::set_client(LockClient& client) {
   acquirer_ = std::make_unique<Acquirer>(
       *table_, *lifecycle_, membership_,
       Acquisition::Deps{*store_, *writer_, *requests_, *history_, *stale_, *holders_, options_,
-                        counters_, on_acquired});
+                        counters_, on_acquired, *inherited_loans_});
   prefetcher_ = std::make_unique<Prefetcher>(
       Prefetcher::Deps{*table_, *store_, *requests_, *lifecycle_, counters_, on_acquired}, txn_ops);
   recovery_ = std::make_unique<Recovery>(
       Recovery::Deps{*table_, *store_, *writer_, *requests_, *lifecycle_,
                      [this](const LockNeed& need) { return acquirer_->acquire(need); },
                      [this](Family family) { revoker_->check(family); }});
+}
+
+void LockService::set_loan_client(LoanClient& client) {
+  ETCFS_ASSERT(client_ && !loan_client_);
+  loan_client_ = &client;
+  loan_steps_ =
+      std::make_unique<LoanSteps>(LoanSteps::Deps{*store_, *releaser_, stream_, *lifecycle_, client,
+                                                  std::bind_front(&LockService::install, this)});
+  lender_ =
+      std::make_unique<Lender>(Lender::Deps{*table_, *loan_steps_, *releaser_, *lifecycle_,
+                                            membership_, *client_, client, options_.generation});
+  borrower_ = std::make_unique<Borrower>(Borrower::Deps{*table_, *loan_steps_, *releaser_, *writer_,
+                                                        *requests_, *inherited_loans_, *lifecycle_,
+                                                        client});
+  acquirer_->set_loans(*lender_, *borrower_);
+}
+
+void LockService::inherit_loans(std::span<const JournaledLoan> loans) {
+  for (const JournaledLoan& loan : loans) inherited_loans_->add(loan, *loan_client_);
+}
+
+meta::LoanReply LockService::on_loan_request(const peer::PeerId& from,
+                                             const meta::LoanRequest& request) {
+  if (!lifecycle_->started() || lifecycle_->ended()) return {};
+  switch (request.kind) {
+    case meta::LoanRequest::Kind::kBorrow:
+      return lender_->lend(from, request);
+    case meta::LoanRequest::Kind::kReturn:
+      return lender_->take_back(from, request);
+    case meta::LoanRequest::Kind::kRecall:
+      break;
+  }
+  return borrower_->on_recall(from, request);
+}
+
+bool LockService::borrows(Family family) const {
+  const FamilyLock* lock = table_->find(family);
+  return lock && lock->borrowing();
+}
+
+bool LockService::is_lent_exclusively(Ino file, const peer::PeerId& borrower) const {
+  const FamilyLock* lock = table_->find(file.family());
+  if (!lock || !lock->lending()) return false;
+  const auto lent = lock->lending()->files.find(file.index());
+  return lent != lock->lending()->files.end() && lent->second.left() == LockMode::kNone &&
+         lent->second.loans.contains(borrower);
 }
 
 Result<void> LockService::start() {
@@ -118,6 +165,8 @@ void LockService::run_audits() {
 void LockService::install(FamilyLock& lock, Acquired acquired) {
   const rt::NoBlockScope atomic;
   const LockModes before = lock.held();
+  if (acquired.inherited_loans) borrower_->adopt(lock, acquired.modes.files);
+  inherited_loans_->forget(lock.family());
   table_->acquire(lock, acquired);
   client_->on_granted(lock.family(), before, acquired.modes, std::move(acquired.data));
   lock.satisfy_waiters();
@@ -214,7 +263,7 @@ void LockService::note_unserved(Family family) {
 
 bool LockService::contended(Family family) const {
   FamilyLock* lock = table_->find(family);
-  if (lock && !lock->revocation().is(RevocationState::kNone)) return true;
+  if (lock && (lock->borrowing() || !lock->revocation().is(RevocationState::kNone))) return true;
   return history_->knows(family) && history_->contended(family, rt::now());
 }
 

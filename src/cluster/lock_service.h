@@ -8,6 +8,7 @@
 
 #include "base/ids.h"
 #include "base/result.h"
+#include "cluster/loan_client.h"
 #include "cluster/lock_client.h"
 #include "cluster/lock_modes.h"
 #include "cluster/membership.h"
@@ -20,11 +21,15 @@ namespace etcfs::cluster {
 namespace locks {
 struct Acquired;
 class Acquirer;
+class Borrower;
 class Evictor;
 class FamilyLock;
 class HandoffHistory;
 class Holders;
+class InheritedLoans;
+class Lender;
 class Lifecycle;
+class LoanSteps;
 class LockStore;
 class LockTable;
 class Prefetcher;
@@ -64,6 +69,10 @@ class LockService {
 
   // Call this once, before start() and before any lock is acquired or adopted.
   void set_client(LockClient& client);
+  // Optionally follows it. Files are then lent and borrowed whenever the client says so.
+  void set_loan_client(LoanClient& client);
+  // After a restart, and before start().
+  void inherit_loans(std::span<const JournaledLoan> loans);
   Result<void> start();  // watches the requests; blocks
   void stop();           // refuses new acquisitions and ends the fibers; blocks
   // After a restart: the previous process's state is back in memory, so its locks may be released.
@@ -104,6 +113,12 @@ class LockService {
   // unless they are already marked. After an error they must not be overwritten.
   Result<void> mark_in_place(std::span<const Ino> files);
 
+  // Handles another node's message about loans. Blocks.
+  meta::LoanReply on_loan_request(const peer::PeerId& from, const meta::LoanRequest& request);
+  // True if the usable files of the family are on loan from another node.
+  bool borrows(Family family) const;
+  bool is_lent_exclusively(Ino file, const peer::PeerId& borrower) const;
+
   // Null unless the family is being released. A release that a fence interrupts never ends.
   const LockRelease* release_of(Family family) const;
   // For LockClient::prepare_release(): from now on only what the release keeps is usable.
@@ -126,6 +141,7 @@ class LockService {
   const Options options_;
   Counters counters_;
   LockClient* client_ = nullptr;
+  LoanClient* loan_client_ = nullptr;
 
   // Each part refers only to earlier ones. Calls in the other direction are callbacks.
   std::unique_ptr<locks::Holders> holders_;
@@ -135,12 +151,16 @@ class LockService {
   std::unique_ptr<locks::LockStore> store_;
   std::unique_ptr<locks::RequestMirror> requests_;
   std::unique_ptr<locks::RecordWriter> writer_;
-  // set_client() creates the rest.
+  std::unique_ptr<locks::InheritedLoans> inherited_loans_;
+  // set_client() and set_loan_client() create the rest.
   std::unique_ptr<locks::StaleRecords> stale_;
   std::unique_ptr<locks::Sweeper> sweeper_;
   std::unique_ptr<locks::Releaser> releaser_;
   std::unique_ptr<locks::Revoker> revoker_;
   std::unique_ptr<locks::Evictor> evictor_;
+  std::unique_ptr<locks::LoanSteps> loan_steps_;
+  std::unique_ptr<locks::Lender> lender_;
+  std::unique_ptr<locks::Borrower> borrower_;
   std::unique_ptr<locks::Acquirer> acquirer_;
   std::unique_ptr<locks::Prefetcher> prefetcher_;
   std::unique_ptr<locks::Recovery> recovery_;

@@ -29,6 +29,7 @@
 #include "fs/forward/endpoint.h"
 #include "fs/forward/forwarded_call.h"
 #include "fs/forward/inherited_receipts.h"
+#include "fs/forward/loan_agent.h"
 #include "fs/handoff/family_lock_client.h"
 #include "fs/handoff/file_revoker.h"
 #include "fs/handoff/lock_revoker.h"
@@ -72,6 +73,7 @@ struct Components : private FileHost {
   Components(Filesystem::Deps deps, FsOptions settings)
       : d(std::move(deps)), options(std::move(settings)) {
     d.locks.set_client(endpoint);
+    d.locks.set_loan_client(loans);
   }
   Components(const Components&) = delete;
 
@@ -190,15 +192,17 @@ struct Components : private FileHost {
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
                               lifecycle, cache, opens, forward_policy, activity, routes,
                               registrations, orphan_poll, options}};
-  const forward::Executor::Deps executors{coherence,   d.keys,      d.guard,          d.stream,
-                                          io,          lease,       limits,           cache,
-                                          opens,       open_refs,   runner,           reaper,
-                                          barriers,    lookup_body, data_body,        entry_body,
-                                          rename_body, services,    d.super.overwrite};
+  const forward::Executor::Deps executors{coherence,  d.keys,      d.guard,     d.stream,
+                                          d.locks,    io,          lease,       limits,
+                                          cache,      opens,       open_refs,   runner,
+                                          reaper,     barriers,    lookup_body, data_body,
+                                          entry_body, rename_body, services,    d.super.overwrite};
+  forward::LoanAgent loans{
+      {d.keys, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
   forward::InheritedReceipts inherited_receipts{
       {d.keys, d.guard, d.stream, io, reader, cache, opens}};
   forward::Endpoint endpoint{{d.device, loader, policy, revoker, queries},
-                             {d.channel, cache, activity, routes, registrations, forwarder,
+                             {d.channel, d.locks, cache, activity, routes, registrations, forwarder,
                               orphan_poll, services, executors}};
 
   // attributes/

@@ -11,6 +11,7 @@ using Table = MemoryFile::Table;
 constexpr unsigned kFlagsBits = 32;  // of an open descriptor; what else is said of it stands above
 constexpr unsigned kBlocksBits = 16;
 constexpr unsigned kReleaseBit = kFlagsBits + 2, kUnlockBit = kFlagsBits + 3;  // of a lock
+constexpr unsigned kLoanBit = kFlagsBits + 4;
 }  // namespace
 
 MemoryFile::Record record_of(const LegacyFile& f) {
@@ -53,6 +54,11 @@ MemoryFile::Record release_record_of(const LegacyLock& release) {
   record[4] |= std::uint64_t{1} << kReleaseBit |
                std::uint64_t{release.lock.type == LockRequest::Type::kUnlock} << kUnlockBit;
   return record;
+}
+
+MemoryFile::Record record_of(const cluster::JournaledLoan& loan) {
+  return {loan.file.v, static_cast<std::uint64_t>(loan.mode), std::uint64_t{loan.borrowed}, 0,
+          std::uint64_t{1} << kLoanBit};
 }
 
 MemoryFile::Record record_of(const LockOwner& o) { return {o.handle, o.owner}; }
@@ -137,6 +143,8 @@ Legacy legacy_of(const MemoryFile& file) {
     out.effects.push_back({r[0], Ino{r[1]}, r[2], r[3]});
   });
   file.each(Table::kLocks, [&](const MemoryFile::Record& r) {
+    if (r[4] >> kLoanBit & 1)
+      return out.loans.push_back({Ino{r[0]}, static_cast<meta::LockMode>(r[1]), r[2] != 0});
     LegacyLock l{.ino = Ino{r[0]}};
     l.lock.start = r[1];
     l.lock.end = r[2];

@@ -8,6 +8,7 @@
 
 #include "base/ids.h"
 #include "base/memory_file.h"
+#include "cluster/loan_client.h"
 #include "fs/durability/discarded_files.h"
 #include "fs/types.h"
 
@@ -56,6 +57,7 @@ struct Legacy {
   std::vector<LegacyLock> locks;  // by file
   std::vector<LegacyLock> releases;  // unlocks and downgrades that were sent to a lock master
   std::vector<LockOwner> lock_owners;
+  std::vector<cluster::JournaledLoan> loans;
   std::vector<Ino> lost;  // something of them, and nobody has heard so
   std::vector<Discarded> discarded;
   Time stale_names_until{};
@@ -72,6 +74,7 @@ MemoryFile::Record record_of(const OpenDescriptor& open);
 MemoryFile::Record record_of(const Effect& effect);
 MemoryFile::Record record_of(const LegacyLock& lock);
 MemoryFile::Record release_record_of(const LegacyLock& release);
+MemoryFile::Record record_of(const cluster::JournaledLoan& loan);  // in the table of locks
 MemoryFile::Record record_of(const LockOwner& owner);
 
 }  // namespace etcfs::fs

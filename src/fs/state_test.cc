@@ -140,7 +140,7 @@ TEST(MetadataCache, CountsInodesAndKeepsTombstones) {
     EXPECT_TRUE(file->gone());
     EXPECT_TRUE(fam.files.knows(1) && !fam.files.find(1));
     EXPECT_EQ(cache.inode_count(), 3U);
-    cache.drop_files(fam, FileModes::one(2, kShared));
+    cache.drop_files(fam, {cluster::whole_family(), {kNone, FileModes::one(2, kShared)}});
     cache.drop_names(fam);
     EXPECT_EQ(cache.inode_count(), 1U);
     EXPECT_FALSE(fam.files.knows(1));

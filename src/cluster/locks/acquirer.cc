@@ -11,7 +11,7 @@ using ReplyKind = LockStore::Reply::Kind;
 
 constexpr Nanos kMinRefreshInterval = 50ms, kMaxRefreshInterval = 400ms;
 constexpr Nanos kMinBackoff = 10ms, kMaxBackoff = 500ms;
-constexpr Nanos kSoftTimeoutPoll = 100ms;
+constexpr Nanos kSoftTimeoutPoll = 100ms, kBorrowPatience = 500ms;
 // A guard can fail, and a node of release 0.1 makes no guarded grants. The view is therefore read
 // early. A watch comes later, because one per family would slow down a batch of requests.
 constexpr Nanos kGuardedGrantCheck = 25ms, kGuardedGrantPatience = 100ms;
@@ -95,8 +95,7 @@ Outcome Acquisition::read_view() {
 }
 
 Outcome Acquisition::decide(LockModes needed, Extra extra) {
-  if (const LockModes inherited = inherited_modes(); !inherited.none())
-    return claim_from_view(inherited);
+  if (const LockModes inherited = inherited_modes(); !inherited.none()) return adopt(inherited);
   if (accept_grants(lock_.held(), {})) return Outcome::kAcquired;
   if (!view_valid_ || accept_answer()) return Outcome::kRetry;
 
@@ -261,6 +260,25 @@ LockModes Acquisition::inherited_modes() const {
   return inherited ? modes : LockModes{};
 }
 
+// The record of a lender or a borrower covers more than the previous process had.
+Outcome Acquisition::adopt(const LockModes& inherited) {
+  const Family family = lock_.family();
+  const auto main = view().records.find({d_.holders.self(), kMainSerial});
+  if (main == view().records.end() || !main->second.borrower) {
+    const FileModes lent = d_.inherited_loans.files(family, /*borrowed=*/false);
+    return claim_from_view({inherited.names, yield_to(inherited.files, lent)});
+  }
+  const LockModes borrowed{LockMode::kNone, d_.inherited_loans.files(family, /*borrowed=*/true)};
+  LockStore::Reply reply = d_.store.read(family, {}, borrowed, {});
+  invalidate_view();
+  if (reply.kind == ReplyKind::kFailed) return Outcome::kFailed;
+  lock_.records().replace(borrowers_modes());
+  reply.data.loan = true;
+  d_.on_acquired(lock_,
+                 {.modes = borrowed, .data = std::move(reply.data), .inherited_loans = true});
+  return Outcome::kAcquired;
+}
+
 bool Acquisition::own_records_match() const {
   LockModes main;
   for (const auto& [id, record] : view().records) {
@@ -338,6 +356,7 @@ void Acquirer::serve_waiters(FamilyLock& lock) {
   } cleanup{*this, lock.family()};
 
   Nanos backoff = kMinBackoff;
+  Time borrow_until = rt::now() + kBorrowPatience;
   while (!lifecycle_.ended()) {
     lock.satisfy_waiters();
     if (lock.waiters().all_satisfied()) return;
@@ -347,7 +366,12 @@ void Acquirer::serve_waiters(FamilyLock& lock) {
       lock.changed().wait();
       continue;
     }
+    if (use_loans(lock, needed, borrow_until)) {
+      acquisition.invalidate_view();
+      continue;
+    }
     const Outcome outcome = acquisition.attempt(needed);
+    if (outcome == Outcome::kAcquired) borrow_until = rt::now() + kBorrowPatience;
     if (outcome == Outcome::kFailed) {
       rt::sleep_for(jittered(backoff));
       backoff = std::min<Nanos>(backoff * 2, kMaxBackoff);
@@ -358,6 +382,23 @@ void Acquirer::serve_waiters(FamilyLock& lock) {
     if (outcome == Outcome::kWait && !lifecycle_.ended())
       lock.changed().wait_until(acquisition.refresh_at());
   }
+}
+
+// Returns false, without having blocked, if the lock has no loans and must come from etcd.
+bool Acquirer::use_loans(FamilyLock& lock, const LockModes& needed, Time& borrow_until) {
+  if (!borrower_) return false;
+  if (lock.lending()) {
+    lender_->reclaim(lock, needed.files);
+  } else if (rt::now() < borrow_until && lock.request().state() == OwnRequest::State::kNone) {
+    const Borrower::Outcome outcome = borrower_->attempt(lock);
+    if (outcome == Borrower::Outcome::kAcquired) borrow_until = rt::now() + kBorrowPatience;
+    if (outcome == Borrower::Outcome::kRefused) borrow_until = {};
+  } else if (lock.borrowing()) {
+    borrower_->end(lock);
+  } else {
+    return false;
+  }
+  return true;
 }
 
 // If this fails, Recovery removes the request and any grant for it.

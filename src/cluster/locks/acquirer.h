@@ -5,6 +5,8 @@
 #include <set>
 #include <unordered_map>
 
+#include "cluster/locks/borrower.h"
+#include "cluster/locks/lender.h"
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/record_writer.h"
 #include "cluster/locks/stale_records.h"
@@ -25,6 +27,7 @@ class Acquisition {
     const LockOptions& options;
     LockCounters& counters;
     OnAcquired on_acquired;
+    const InheritedLoans& inherited_loans;
   };
   enum class Outcome {
     kAcquired,
@@ -66,6 +69,7 @@ class Acquisition {
   bool accept_grants(const LockModes& loaded, LockStore::Reply read);
   bool accept_answer();
   LockModes inherited_modes() const;
+  Outcome adopt(const LockModes& inherited);
   bool own_records_match() const;
 
   const Deps& d_;
@@ -94,6 +98,12 @@ class Acquirer {
   // Blocks until the need has been usable at some moment. Errors: kFenced, kShutdown, kTimeout.
   Result<void> acquire(const LockNeed& need);
 
+  // From now on the files of a served family are borrowed, and lent ones recalled.
+  void set_loans(Lender& lender, Borrower& borrower) {
+    lender_ = &lender;
+    borrower_ = &borrower;
+  }
+
   // The events of RequestMirror::Listener.
   void on_own_request_deleted(Family family, Revision at);
   void on_request_changed(const RequestChange& change);
@@ -103,12 +113,15 @@ class Acquirer {
   void start(FamilyLock& lock);
   void run(FamilyLock& lock);
   void serve_waiters(FamilyLock& lock);
+  bool use_loans(FamilyLock& lock, const LockModes& needed, Time& borrow_until);
   void withdraw_request(FamilyLock& lock);
 
   LockTable& table_;
   Lifecycle& lifecycle_;
   const Membership& membership_;
   const Acquisition::Deps d_;
+  Lender* lender_ = nullptr;
+  Borrower* borrower_ = nullptr;
   std::unordered_map<Family, Acquisition> running_;
 };
 

@@ -54,7 +54,8 @@ struct Record {
   LockModes modes;
   FileModes in_place;  // X for the files that the holder may be overwriting in place
   Revision modified;
-  std::string note;  // of a grant
+  std::string note;       // of a grant
+  bool borrower = false;  // the holder has only those of the files that a node has lent it
 };
 
 inline constexpr std::string_view kQueryNote = "?";
@@ -83,6 +84,9 @@ struct FamilyView {
   Records records;
   Requests requests;
 };
+
+// What a borrower's record keeps other nodes from claiming.
+inline LockModes borrowers_modes() { return {LockMode::kNone, LockMode::kExclusive}; }
 
 // Watch events. An empty value is a deletion.
 struct RecordChange {

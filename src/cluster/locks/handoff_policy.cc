@@ -42,7 +42,10 @@ std::map<HolderId, LockModes> blockers(const Records& records, const Holders& ho
 
 Admission expect_grant(const FamilyView& view, const Holders& holders,
                        const std::map<HolderId, LockModes>& blocking, const LockModes& needed) {
-  if (blocking.size() != 1) return {};
+  const auto borrows = [&](const auto& item) {
+    return item.second.borrower && blocking.contains(item.first.holder);
+  };
+  if (blocking.size() != 1 || std::ranges::any_of(view.records, borrows)) return {};
   const auto own = view.requests.find(holders.self());
   const Revision basis = own == view.requests.end() ? Revision{} : own->second.basis;
   const auto fails_guard = [&](const auto& item) {
@@ -59,11 +62,6 @@ constexpr Revision kNotQueued{INT64_MAX};
 Revision own_arrival(const Requests& requests, const Holders& holders) {
   const auto own = requests.find(holders.self());
   return own == requests.end() ? kNotQueued : own->second.arrived;
-}
-
-LockMode yield_to(LockMode held, LockMode requested) {
-  if (requested == LockMode::kExclusive) return LockMode::kNone;
-  return requested == LockMode::kShared ? weaker(held, LockMode::kShared) : held;
 }
 
 // The released files that go to a sole receiver although it did not request them. Requests that
@@ -168,8 +166,7 @@ LockModes max_keep(const LockModes& held, const Requests& requests, const Holder
   LockModes keep = held;
   for (const auto& [id, request] : requests)
     if (holders.is_live_peer(id) && goes_first(request) && conflict(held, request.modes))
-      keep = {yield_to(keep.names, request.modes.names),
-              FileModes::combine(keep.files, request.modes.files, yield_to)};
+      keep = {yield_to(keep.names, request.modes.names), yield_to(keep.files, request.modes.files)};
   return keep;
 }
 

@@ -50,7 +50,7 @@ std::optional<Record> decode_record(const meta::KeyValue& kv) {
   Result<meta::LockRecord> stored = meta::decode_lock(kv.value);
   if (!stored) return std::nullopt;
   return Record{modes_of(*stored), FileModes::of(stored->in_place), kv.mod_revision,
-                std::move(stored->note)};
+                std::move(stored->note), stored->borrower};
 }
 
 Record decode_or_assume_exclusive(const meta::KeyValue& kv) {
@@ -279,6 +279,12 @@ void LockStore::stage_record(meta::Step& step, Family family, const LockModes& m
   else
     step.put(record_key(family, {self_}), meta::encode(record_of(modes)));
   for (Serial serial : replaced_grants) step.erase(record_key(family, {self_, serial}));
+}
+
+void LockStore::stage_borrowers_record(meta::Step& step, Family family) const {
+  meta::LockRecord record = record_of(borrowers_modes());
+  record.borrower = true;
+  step.put(record_key(family, {self_}), meta::encode(record));
 }
 
 void LockStore::stage_marks(meta::Step& step, Family family, const FileModes& marks) const {

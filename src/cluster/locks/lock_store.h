@@ -102,6 +102,7 @@ class LockStore {
 
   void stage_record(meta::Step& step, Family family, const LockModes& modes,
                     std::span<const Serial> replaced_grants) const;
+  void stage_borrowers_record(meta::Step& step, Family family) const;
   void stage_marks(meta::Step& step, Family family, const FileModes& marks) const;
   void stage_request(meta::Step& step, Family family, const Request& request) const;
   // Replaces the request with a grant if it is unchanged. A node that has deleted its request can

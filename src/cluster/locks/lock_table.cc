@@ -31,6 +31,12 @@ LockModes WaitQueue::sum_of(LockModes LockNeed::*part) const {
   return sum;
 }
 
+bool WaitQueue::is_about_to_use(std::uint32_t index) const {
+  return std::ranges::any_of(waiters_, [index](const Waiter* waiter) {
+    return waiter->satisfied_ && waiter->need_.modes.files.at(index) != LockMode::kNone;
+  });
+}
+
 void WaitQueue::satisfy(const LockModes& usable) {
   for (Waiter* waiter : waiters_)
     if (usable.covers(waiter->need_.modes)) waiter->satisfied_ = true;
@@ -73,6 +79,12 @@ FamilyLock::Change::~Change() {
 bool FamilyLock::is_stray(const RecordId& own) const {
   return own.is_grant() && !records_.has_grant(own.serial) &&
          !(pinned() && activity_->request.awaits(own.serial));
+}
+
+Lending& FamilyLock::begin_lending() {
+  ETCFS_ASSERT(!borrowing_ && claimed() == whole_family());
+  if (!lending_) lending_ = std::make_unique<Lending>();
+  return *lending_;
 }
 
 void FamilyLock::notify() {
@@ -120,6 +132,7 @@ std::vector<FamilyLock*> LockTable::by_family(std::vector<FamilyLock*> locks) {
 
 void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
   ETCFS_ASSERT(lock.record_state_.is(RecordState::kAcquiring));
+  if (acquired.data.loan) return set_held(lock, acquired.modes);
   if (lock.held_.names == LockMode::kExclusive && !lock.revocation_.is(RevocationState::kNone))
     lock.turn_.note_served(rt::now());  // or a stream of new files would starve the waiters
   else
@@ -129,9 +142,13 @@ void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
 }
 
 std::unique_ptr<LockRelease> LockTable::release(FamilyLock& lock) {
-  ETCFS_ASSERT(lock.record_state_.is(RecordState::kReleasing) && lock.has_uncommitted_steps());
+  ETCFS_ASSERT(lock.record_state_.is(RecordState::kReleasing));
   std::unique_ptr<LockRelease> done = std::move(lock.release_);
-  ETCFS_ASSERT(done && done->closed);
+  ETCFS_ASSERT(done && done->closed && (done->loan || lock.has_uncommitted_steps()));
+  if (!done->loan) {
+    lock.lending_.reset();
+    lock.borrowing_.reset();
+  }
   lock.uncontended_at_ = {};
   set_held(lock, done->keep);
   return done;
@@ -149,6 +166,14 @@ void LockTable::abandon(FamilyLock& lock) {
   ETCFS_ASSERT(lock.held_.covers({LockMode::kExclusive, LockMode::kExclusive}));
   ETCFS_ASSERT(lock.has_uncommitted_steps());
   set_held(lock, {});
+}
+
+Borrowing& LockTable::begin_borrowing(FamilyLock& lock) {
+  ETCFS_ASSERT(lock.claimed().none());
+  lock.borrowing_ = std::make_unique<Borrowing>();
+  lock.turn_.begin(Turn::Phase::kUnused, {}, rt::now());
+  touch(lock);
+  return *lock.borrowing_;
 }
 
 void LockTable::step_appended(FamilyLock& lock) {
@@ -183,13 +208,14 @@ FamilyLock& LockTable::row(Family family) {
 }
 
 void LockTable::set_held(FamilyLock& lock, const LockModes& modes) {
-  const bool was_held = !lock.held_.none();
+  const bool was_held = lock.lru_hook_.is_linked();
   if (lock.held_.names == LockMode::kNone) lock.directory_tenure_ = {.since = rt::now()};
   lock.held_ = modes;
   lock.release_.reset();
-  if (!was_held && !modes.none()) {
+  const bool is_held = !modes.none() || lock.has_loans();
+  if (!was_held && is_held) {
     touch(lock);
-  } else if (was_held && modes.none()) {
+  } else if (was_held && !is_held) {
     lru_.erase(lru_.iterator_to(lock));
     if (lru_.empty()) none_held_.notify_all();
   }

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "cluster/locks/handoff_policy.h"
+#include "cluster/locks/loan_state.h"
 #include "cluster/locks/lock_state.h"
 #include "rt/rt.h"
 
@@ -39,6 +40,9 @@ class WaitQueue {
   bool all_satisfied() const;
   // What unsatisfied waiters need beyond `held`, except those that need an `unavailable` file.
   LockModes needed_beyond(const LockModes& held, const FileModes& unavailable = {}) const;
+  LockModes needed() const { return sum_of(&LockNeed::modes); }  // by unsatisfied waiters, in all
+  // Whether a waiter has been satisfied with this file and has yet to run.
+  bool is_about_to_use(std::uint32_t index) const;
   LockModes hints() const { return sum_of(&LockNeed::hint); }
   LockModes expected() const { return sum_of(&LockNeed::expected); }
 
@@ -80,14 +84,24 @@ class FamilyLock {
   // What operations may use: held() without the part that a release has closed.
   const LockModes& usable() const { return release_ && release_->closed ? release_->keep : held_; }
   const LockRelease* release() const { return release_.get(); }  // null if there is none
-  void begin_release(const LockModes& keep) {
+  void begin_release(const LockModes& keep, bool loan = false) {
     ETCFS_ASSERT(record_state_.is(RecordState::kReleasing) && held_.covers(keep));
-    release_ = std::make_unique<LockRelease>(held_, keep);
+    release_ = std::make_unique<LockRelease>(held_, keep, loan);
   }
   void close() {
     ETCFS_ASSERT(release_ && !release_->closed);
     release_->closed = true;
   }
+
+  // At most one of these exists. Each ends with the next release that changes the record.
+  Lending* lending() const { return lending_.get(); }
+  Borrowing* borrowing() const { return borrowing_.get(); }
+  bool has_loans() const { return lending_ || borrowing_; }
+  Lending& begin_lending();
+  void end_lending() { lending_.reset(); }  // all files have come back
+  // What a peer's request can conflict with. With loans that is more than held().
+  LockModes claimed() const { return has_loans() ? whole_family() : held_; }
+
   // A revision at which no peer held or requested the family; 0 if none is known.
   Revision uncontended_at() const { return uncontended_at_; }
 
@@ -129,11 +143,13 @@ class FamilyLock {
     ETCFS_ASSERT(pinned());
     return *activity_;
   }
-  bool vacant() const { return held_.none() && !pinned() && !has_uncommitted_steps(); }
+  bool vacant() const { return claimed().none() && !pinned() && !has_uncommitted_steps(); }
 
   const Family family_;
   LockModes held_;
   std::unique_ptr<LockRelease> release_;
+  std::unique_ptr<Lending> lending_;
+  std::unique_ptr<Borrowing> borrowing_;
   Turn turn_;
   Tenure directory_tenure_;
   Time lru_touched_{};
@@ -157,6 +173,7 @@ struct Acquired {
   Nanos latency{};
   Revision uncontended_at;
   Turn::Phase phase = Turn::Phase::kAwaited;
+  bool inherited_loans = false;  // a previous process has borrowed the files
 };
 using OnAcquired = std::function<void(FamilyLock&, Acquired)>;
 
@@ -196,11 +213,12 @@ class LockTable {
   std::vector<FamilyLock*> pinned_locks();
   static std::vector<FamilyLock*> by_family(std::vector<FamilyLock*> locks);
 
-  // The four ways in which the held modes change.
+  // The ways in which the held modes change.
   void acquire(FamilyLock& lock, const Acquired& acquired);
   std::unique_ptr<LockRelease> release(FamilyLock& lock);  // which must have been closed
   FamilyLock& adopt(Family family);
   void abandon(FamilyLock& lock);
+  Borrowing& begin_borrowing(FamilyLock& lock);
 
   // Bracket each step of the commit stream that changes the main record.
   void step_appended(FamilyLock& lock);

@@ -91,8 +91,9 @@ struct Parts {
   Releaser releaser{
       {table, store, writer, *node.stream, requests, holders, lifecycle, node.client, counters}};
   OnAcquired install = std::bind_front(&LockTable::acquire, &table);
+  InheritedLoans loans;
   Acquisition::Deps acquisition{store,   writer,  requests, history, stale,
-                                holders, options, counters, install};
+                                holders, options, counters, install, loans};
 };
 
 void with_parts(const std::function<void(Parts&)>& body, std::uint64_t generation = 0) {

@@ -24,7 +24,18 @@ void RecordWriter::replace(meta::Step& step, FamilyLock& lock, const LockModes& 
   InPlaceMarks& marks = lock.marks();
   if (marks.files().none() ? restarted_ : marks.restrict_to(modes.files))
     store_.stage_marks(step, lock.family(), marks.files());
+  follow(step, lock);
+}
 
+StepNo RecordWriter::store_borrowers_record(FamilyLock& lock) {
+  meta::Step step;
+  store_.stage_borrowers_record(step, lock.family());
+  lock.records().replace(borrowers_modes());
+  follow(step, lock);
+  return stream_.append(std::move(step));
+}
+
+void RecordWriter::follow(meta::Step& step, FamilyLock& lock) {
   table_.step_appended(lock);
   step.on_commit = [this, family = lock.family(), earlier = std::move(step.on_commit)] {
     if (earlier) earlier();
@@ -41,7 +52,9 @@ void RecordWriter::rewrite(FamilyLock& lock, const LockModes& modes,
   (void)stream_.append(std::move(step));
 }
 
+// Loans make the record differ on purpose. They end when a stray record is in a peer's way.
 void RecordWriter::repair(FamilyLock& lock) {
+  if (lock.has_loans()) return;
   const auto stored = store_.read_own_records(lock.family());
   if (!stored || lock.has_uncommitted_steps()) return;
   LockModes main;

@@ -24,6 +24,8 @@ class RecordWriter {
   void replace(meta::Step& step, FamilyLock& lock, const LockModes& modes);
   // The same in a step of its own, which also deletes as many of `stray_keys` as fit.
   void rewrite(FamilyLock& lock, const LockModes& modes, std::vector<std::string> stray_keys = {});
+  // Appends the record that must have committed before this node borrows a file.
+  StepNo store_borrowers_record(FamilyLock& lock);
   // Rewrites the records if etcd differs from the table. The caller holds a Change. Blocks.
   void repair(FamilyLock& lock);
 
@@ -36,6 +38,9 @@ class RecordWriter {
   Request issue_request(FamilyLock& lock, const LockModes& modes, Revision basis = {});
 
  private:
+  // Keeps direct transactions from starting until the step has committed.
+  void follow(meta::Step& step, FamilyLock& lock);
+
   LockTable& table_;
   LockStore& store_;
   meta::CommitStream& stream_;

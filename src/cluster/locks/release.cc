@@ -16,7 +16,7 @@ constexpr std::size_t kMaxEvictionWorkers = 8;
 
 std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep) {
   const FamilyLock::Change change(lock, RecordState::kReleasing);
-  const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.held().none(); };
+  const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.claimed().none(); };
   (void)d_.stream.wait_room();
   if (obsolete()) return std::nullopt;
   lock.begin_release(keep);
@@ -25,14 +25,32 @@ std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep)
 
   const rt::NoBlockScope atomic;
   meta::Step step = append_overflow(std::move(mutations), lock.records().grants().size());
-  add_grants(step, lock, keep);
+  // A borrower's files are not its own to grant, and its operations will borrow them again.
+  const bool owner = !lock.borrowing();
+  ETCFS_ASSERT(owner || keep.none());
+  if (owner) add_grants(step, lock, keep);
   d_.writer.replace(step, lock, keep);
-  add_request(step, lock, keep);
+  if (owner) add_request(step, lock, keep);
   const std::unique_ptr<LockRelease> done = d_.table.release(lock);
   ++d_.counters.releases;
   const StepNo number = d_.stream.append(std::move(step));
   d_.client.on_released(lock.family(), *done);
   return number;
+}
+
+std::optional<StepNo> Releaser::lower(FamilyLock& lock, const LockModes& keep,
+                                      const std::function<void()>& note) {
+  const FamilyLock::Change change(lock, RecordState::kReleasing);
+  lock.begin_release(keep, /*loan=*/true);
+  std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), *lock.release());
+  if (d_.lifecycle.fenced()) return std::nullopt;
+
+  const rt::NoBlockScope atomic;
+  if (meta::Step step = append_overflow(std::move(mutations), 0); !step.mutations.empty())
+    (void)d_.stream.append(std::move(step));
+  note();
+  d_.client.on_released(lock.family(), *d_.table.release(lock));
+  return d_.stream.last_appended();
 }
 
 // The Change lasts until the commit: a grant for the same request could not share its transaction.
@@ -122,7 +140,7 @@ void Revoker::check(Family family) {
 }
 
 LockModes Revoker::keepable(const FamilyLock& lock) const {
-  return max_keep(lock.held(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
+  return max_keep(lock.claimed(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
 }
 
 Pace Revoker::pace_of(const FamilyLock& lock, const Demand& demand) const {
@@ -136,7 +154,7 @@ Pace Revoker::pace_of(const FamilyLock& lock, const Demand& demand) const {
 }
 
 Demand Revoker::demand_for(const FamilyLock& lock) const {
-  Demand demand = demand_on(lock.held(), d_.requests.of(lock.family()), d_.holders);
+  Demand demand = demand_on(lock.claimed(), d_.requests.of(lock.family()), d_.holders);
   if (demand.modes.names != LockMode::kNone) demand.age = d_.history.age(lock.family(), rt::now());
   demand.previous = d_.history.last_release(lock.family());
   return demand;
@@ -163,7 +181,7 @@ void Revoker::run(FamilyLock& lock) {
     const Time end =
         lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family), pace);
     const bool just_polled = std::exchange(polled, false);
-    if (rt::now() < end) {
+    if (rt::now() < end && !lock.borrowing()) {
       lock.changed().wait_until(end);
     } else if (!just_polled && lock.turn().has_served() &&
                (demand.directory_writers_only || pace != Pace::kOccasional)) {
@@ -200,9 +218,11 @@ void Revoker::hand_off(FamilyLock& lock, const Demand& demand, Time directory_wa
   lock.revocation().enter(RevocationState::kHandingOff);
   const bool interrupts_load = lock.turn().loading();
   const bool spread = lock.spread().observe(demand.modes.files, begin);
-  const LockModes most = keepable(lock);
+  const LockModes most = intersect(keepable(lock), lock.held());
   const LockModes keep =
-      intersect(d_.client.choose_keep(family, lock.held(), most, demand.modes, spread), most);
+      lock.borrowing()
+          ? LockModes{}
+          : intersect(d_.client.choose_keep(family, lock.held(), most, demand.modes, spread), most);
   const bool loses_directory =
       lock.held().names != LockMode::kNone && keep.names == LockMode::kNone;
   const Nanos undisturbed = std::min(directory_wanted, begin) - lock.directory_tenure().since;
@@ -262,7 +282,7 @@ void Evictor::process(FamilyLock& lock) {
   lock.eviction().enter(EvictionState::kNone);
   const bool in_use = lock.pinned() || lock.turn().reserved() || lifecycle_.restoring() ||
                       rt::now() - lock.turn().last_served() < kMinIdleForEviction;
-  if (lock.held().none() || (in_use && !evicting_all_)) return table_.remove_if_unused(lock);
+  if (lock.claimed().none() || (in_use && !evicting_all_)) return table_.remove_if_unused(lock);
   const LockTable::Pin pin(table_, lock.family());
   lock.changed().wait(
       [&] { return lock.can_begin(RecordState::kReleasing) || lifecycle_.ended(); });

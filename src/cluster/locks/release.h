@@ -2,6 +2,7 @@
 #pragma once
 
 #include <deque>
+#include <functional>
 #include <optional>
 #include <string>
 #include <vector>
@@ -30,6 +31,10 @@ class Releaser {
   // commits, the step also carries grants for waiting peers and this node's next request. Returns
   // nothing if the node was fenced or the family abandoned meanwhile. Blocks.
   std::optional<StepNo> release(FamilyLock& lock, const LockModes& keep);
+  // The same for a loan, which leaves the record alone. `note` runs just before the client forgets
+  // the files. Returns the last step that the next holder depends on. Blocks.
+  std::optional<StepNo> lower(FamilyLock& lock, const LockModes& keep,
+                              const std::function<void()>& note);
   // Has the client answer a peer's query in place of a release. False if it declines. Blocks until
   // the answer has committed.
   bool answer(FamilyLock& lock, const HolderId& requester, const Request& query);
@@ -65,7 +70,7 @@ class Revoker {
 
  private:
   LockModes keepable(const FamilyLock& lock) const;
-  bool must_yield(const FamilyLock& lock) const { return keepable(lock) != lock.held(); }
+  bool must_yield(const FamilyLock& lock) const { return keepable(lock) != lock.claimed(); }
   Pace pace_of(const FamilyLock& lock, const Demand& demand) const;
   Demand demand_for(const FamilyLock& lock) const;
   void run(FamilyLock& lock);

@@ -29,7 +29,7 @@ namespace {
 
 struct Lock {
   Ino ino;                // for "inodes", the directory of the family
-  std::string_view type;  // rename, entries, inode, inodes, flock or posix
+  std::string_view type;  // rename, entries, inode, inodes, borrowed, flock or posix
   bool waiting = false, exclusive = false;
   NodeName node;
   std::uint64_t first = 0, last = 0;  // inode numbers; bytes for advisory locks
@@ -96,6 +96,10 @@ class LockReader {
       const auto key = requests ? keys.parse_want(item.key) : keys.parse_lock(item.key);
       if (!key || epochs_[key->node] != key->epoch) return {};
       ETCFS_TRY(const meta::LockRecord record, meta::decode_lock(item.value));
+      if (record.borrower) {  // only the lender knows which files the node has
+        locks_.push_back({Ino(key->family, 0), "borrowed", false, true, key->node, 0, 0});
+        return {};
+      }
       cluster::LockModes& sum = sums[{key->family, key->node}];
       sum = merge(sum, {record.names, cluster::FileModes::of(record.files)});
       return {};

@@ -321,15 +321,18 @@ meta::Mutation Advisory::move_to_key(File& file, const AdvisoryLocks& value) {
 
 // From here on until the step has been appended nothing else runs: what the step says is what
 // memory said last.
-void Advisory::publish(Family family, const cluster::FileModes& have,
-                       const cluster::FileModes& keep, std::vector<meta::Mutation>& out) {
+void Advisory::publish(Family family, const LockRelease& release,
+                       std::vector<meta::Mutation>& out) {
+  const FileModes &have = release.held.files, &keep = release.keep.files;
   for (auto it = files_.lower_bound(Ino(family, 0));
        it != files_.end() && it->first.family() == family;) {
     File& file = *(it++)->second;
     if (file.mode != Mode::kLocal && file.mode != Mode::kMaster) continue;
     const LockMode kept = keep.at(file.ino.index());
     if (have.at(file.ino.index()) != LockMode::kExclusive || kept == LockMode::kExclusive) continue;
-    const bool unused = file.list.empty() && rt::now() - file.last_used >= kLately;
+    // The next user of a closed file borrows it, which is cheaper than a key.
+    const bool closed = release.loan && !d_.open_refs.is_open_here(file.ino);
+    const bool unused = file.list.empty() && (closed || rt::now() - file.last_used >= kLately);
     if (file.mode == Mode::kMaster) {  // only the holder of X can delete the key
       if (unused && tenures_.serving()) delete_served_key(file);
       drop_unused(file);
@@ -344,6 +347,12 @@ void Advisory::publish(Family family, const cluster::FileModes& have,
     if (kept == LockMode::kShared) d_.cache.family(family).peers.add_lock_list(file.ino);
     if (!file.list.waiting.empty()) follow_in_background(file);
   }
+}
+
+bool Advisory::may_have_key(Ino ino) const {
+  const auto it = files_.find(ino);
+  return it != files_.end() && it->second->mode != Mode::kLocal &&
+         (it->second->mode != Mode::kUnknown || it->second->users > 0);
 }
 
 bool Advisory::held_here(Ino ino) const {

@@ -78,9 +78,9 @@ class Advisory {
 
   // Files of a family are given up, as far as X of them was held and is not kept, in the release
   // step that follows without a break. Adds their keys. Does not block.
-  void publish(Family family, const cluster::FileModes& have, const cluster::FileModes& keep,
-               std::vector<meta::Mutation>& out);
-  bool held_here(Ino ino) const;  // there are locks, in memory
+  void publish(Family family, const LockRelease& release, std::vector<meta::Mutation>& out);
+  bool may_have_key(Ino ino) const;  // as far as this class knows
+  bool held_here(Ino ino) const;     // there are locks, in memory
   const LocalLocks& local() const { return local_; }
   // How many more locks this node would hold after the request. Does not block.
   std::int64_t added_locks(Ino ino, const LockRequest& request) const {

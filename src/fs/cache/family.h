@@ -45,7 +45,9 @@ class PeerRecords {
   // Records an open reference that was stored after the grant, which only a sender does.
   void replace_open(Holder holder, Epoch epoch) {
     opens_.insert_or_assign(std::move(holder), epoch);
+    ++unlocked_opens_;
   }
+  std::uint64_t unlocked_opens() const { return unlocked_opens_; }  // how many there have been
 
   // The nodes that are registered to forward operations. They may use any file of the family.
   struct Sender {
@@ -73,6 +75,12 @@ class PeerRecords {
   bool has_lock_list(Ino file) const { return lock_lists_.contains(file); }
   bool erase_lock_list(Ino file) { return lock_lists_.erase(file) > 0; }
 
+  // Whether the file has an open reference, a witness or a stored list.
+  bool has_any(Ino file) const {
+    const auto witness = witnesses_.lower_bound({file, NodeName()});
+    return is_open(file) || has_lock_list(file) ||
+           (witness != witnesses_.end() && witness->first.first == file);
+  }
   template <class Which>
   void forget(Which which) {
     std::erase_if(opens_, [&](const auto& open) { return which(open.first.first); });
@@ -85,6 +93,7 @@ class PeerRecords {
   std::map<NodeName, Sender> senders_;
   std::map<Holder, std::string> witnesses_;
   std::set<Ino> lock_lists_;
+  std::uint64_t unlocked_opens_ = 0;
 };
 
 // The unused indices of the family, for the directory whose files are created in it. An index is

@@ -3,6 +3,45 @@
 #include <algorithm>
 
 namespace etcfs::fs {
+namespace {
+
+template <class Visit>
+void for_each_index(const cluster::FileModes& files, Visit visit) {
+  for (const meta::FileRange& range : files.ranges())
+    for (std::uint32_t index = range.first; index <= range.last; ++index) visit(index);
+}
+
+}  // namespace
+
+std::vector<InodeRef> FileTable::concerned_by(const cluster::LockRelease& release) const {
+  std::vector<InodeRef> files;
+  if (!release.loan) {
+    files.reserve(inodes_.size());
+    for (const auto& [index, file] : inodes_) files.push_back(file);
+    return files;
+  }
+  for_each_index(release.lowered, [&](std::uint32_t index) {
+    if (InodeRef file = find(index)) files.push_back(std::move(file));
+  });
+  return files;
+}
+
+void FileTable::note_moved(const cluster::FileModes& files) {
+  if (moved_.size() >= kLeastSweep) {
+    moved_.clear();
+    generation_ = next_generation();
+  }
+  for_each_index(files, [this](std::uint32_t index) { moved_[index] = next_generation(); });
+}
+
+void FileTable::drop_moved(const cluster::LockRelease& loan) {
+  note_moved(loan.lowered);
+  for_each_index(loan.lowered, [&](std::uint32_t index) {
+    if (loan.keep.files.at(index) != cluster::LockMode::kNone) return;
+    inodes_.erase(index);
+    tombstones_.erase(index);
+  });
+}
 
 bool FileTable::has_pinned_deletion(const cluster::LockRelease& release) {
   std::erase_if(pinned_deletions_, [](const InodeRef& file) { return !file->pins.any(); });

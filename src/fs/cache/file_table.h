@@ -31,6 +31,8 @@ class FileTable {
   bool knows(std::uint32_t index) const {
     return complete_ || inodes_.contains(index) || tombstones_.contains(index);
   }
+  // The cached files that the release may concern. For a loan, finding them takes no scan.
+  std::vector<InodeRef> concerned_by(const cluster::LockRelease& release) const;
   // Whether an operation still pins a deleted file whose lock the release lowers.
   bool has_pinned_deletion(const cluster::LockRelease& release);
 
@@ -38,6 +40,14 @@ class FileTable {
   void extend(bool complete) {
     generation_ = next_generation();
     complete_ = complete;
+  }
+  // The locks of these few files were lent, borrowed or given back. That happens too often for a
+  // new generation, because no load of many files would finish.
+  void note_moved(const cluster::FileModes& files);
+  // Whether a load that began at this next_generation() must ignore the file.
+  bool has_moved(std::uint32_t index, std::uint64_t since) const {
+    const auto it = moved_.find(index);
+    return it != moved_.end() && it->second > since;
   }
   void learn_absent(std::uint32_t index) {
     if (!inodes_.contains(index)) tombstones_.try_emplace(index, StepNo{});
@@ -52,12 +62,14 @@ class FileTable {
   // Removes the tombstones up to this step if there are many.
   void sweep_tombstones(StepNo committed);
   void keep_only(const cluster::FileModes& keep);
+  void drop_moved(const cluster::LockRelease& loan);
 
   bool complete_ = false;
   unsigned single_loads_ = 0;
   std::uint64_t generation_ = next_generation();
   Inodes inodes_;
   std::unordered_map<std::uint32_t, StepNo> tombstones_;  // with the deleting step
+  std::unordered_map<std::uint32_t, std::uint64_t> moved_;
   std::size_t tombstone_sweep_ = kLeastSweep;
   std::vector<InodeRef> pinned_deletions_;
 };

@@ -67,6 +67,7 @@ class InodeState {
     return record_;
   }
   void note_used() { used_ = rt::now(); }
+  Time last_used() const { return used_; }
   bool used_within(Nanos time) const { return used_ + time > rt::now(); }
 
   bool is_dir() const { return (record_.mode & 0170000) == 0040000; }

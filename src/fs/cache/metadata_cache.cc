@@ -70,11 +70,15 @@ void MetadataCache::drop_names(FamilyState& fam) {
   fam.names.clear();
 }
 
-void MetadataCache::drop_files(FamilyState& fam, const FileModes& keep) {
+void MetadataCache::drop_files(FamilyState& fam, const LockRelease& release) {
+  const FileModes& keep = release.keep.files;
   const auto goes = [&](Ino ino) { return keep.at(ino.index()) == LockMode::kNone; };
-  for (const auto& [index, file] : fam.files.all())
+  for (const InodeRef& file : fam.files.concerned_by(release))
     if (goes(file->ino)) evict(*file);
-  fam.files.keep_only(keep);
+  if (release.loan)
+    fam.files.drop_moved(release);
+  else
+    fam.files.keep_only(keep);
   fam.peers.forget(goes);
 }
 

@@ -8,6 +8,7 @@
 
 #include "cluster/lock_service.h"
 #include "fs/cache/family.h"
+#include "fs/cache/forwarded_changes.h"
 #include "fs/cache/forwarding_marks.h"
 #include "meta/commit_stream.h"
 
@@ -33,9 +34,16 @@ class MetadataCache {
   bool is_releasing(Family f) const { return d_.locks.release_of(f) != nullptr; }
   ForwardingMarks& forwarding() { return forwarding_; }
   const ForwardingMarks& forwarding() const { return forwarding_; }
+  ForwardedChanges& uncommitted() { return uncommitted_; }
+  ForwardedChanges::Times visible_times(const InodeState& dir) const {
+    return uncommitted_.visible_times(dir, d_.stream.last_committed());
+  }
+  bool borrows(Family f) const { return d_.locks.borrows(f); }
   // A forwarded request may have given some kernel a file of the family, without an open reference.
+  // A borrower does not know the senders.
   bool has_unknown_users(const FamilyState& fam) const {
-    return !fam.peers.senders().empty() || forwarding_.expects_entry(fam.family);
+    return !fam.peers.senders().empty() || forwarding_.expects_entry(fam.family) ||
+           borrows(fam.family);
   }
   // The file or directory, if it is cached under a usable lock.
   InodeRef find_locked(Ino ino) const;
@@ -55,7 +63,7 @@ class MetadataCache {
 
   // After a lock release.
   void drop_names(FamilyState& fam);
-  void drop_files(FamilyState& fam, const FileModes& keep);
+  void drop_files(FamilyState& fam, const LockRelease& release);
   void drop_family(Family f) { families_.erase(f); }
 
   // Pins a file for a change in the background. False if its exclusive lock is not usable.
@@ -75,6 +83,7 @@ class MetadataCache {
   std::size_t inode_count_ = 0;
   InodeRef root_;
   ForwardingMarks forwarding_;
+  ForwardedChanges uncommitted_;
 };
 
 // Delays the release of an inode's lock while an operation uses it across blocking calls.

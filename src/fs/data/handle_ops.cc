@@ -9,9 +9,10 @@
 namespace etcfs::fs {
 
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
-  const std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
+  std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
   d_.kernel.wait_for_refused_pages(ino);
   forward::ForwardedCall call(d_.forwarding, ino, forward::ForwardedCall::use_of_open(open_flags));
+  if (!size_at_arrival) size_at_arrival = call.told_size();
   if (auto reply = call.open(caller, open_flags)) return *reply;
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate)

@@ -6,9 +6,8 @@ namespace etcfs::fs {
 
 Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                bool direct) {
-  // The pages of any other READ need the lock.
   forward::ForwardedCall call(d_.forwarding, ino,
-                              direct ? forward::Use::kRead : forward::Use::kLocal);
+                              forward::ForwardedCall::use_of_read(offset, size, direct));
   if (auto reply = call.read(offset, size)) return std::move(*reply);
   KernelCoherence::Read request(d_.kernel, ino, handle, offset, size, direct);
   for (bool may_read_ahead = offset == 0 && !direct;;) {

@@ -32,9 +32,10 @@ void Activity::Scope::begin(Activity& activity, Family family, Use use) {
   thread_ = calling_thread();
   Run& run = entry_->runs[thread_];
 
-  usage.pauses += run.add(use == Use::kChange, now);
+  const bool change = use == Use::kChange || use == Use::kFileChange;
+  usage.pauses += run.add(change, now);
   usage.used = now;
-  if (use == Use::kChange) usage.changed = now;
+  if (change) usage.changed = now;
   if (run.is_burst()) usage.burst = now;
 }
 
@@ -67,11 +68,11 @@ const Usage* Activity::find(Family family) const {
 }
 
 // A tree walk gets each of many families once, so a grant does not start the recording.
-void Activity::note_grant(Family family) {
+void Activity::note_grant(Family family, bool of_directory) {
   if (!entries_.contains(family)) return;
   Usage& counts = usage(family);
   counts.grants++;
-  counts.other_grants += entries_.at(family)->running == 0;
+  counts.other_grants += of_directory && entries_.at(family)->running == 0;
 }
 
 void Activity::note_sync(Family family) {

@@ -14,7 +14,10 @@ namespace etcfs::fs::forward {
 enum class Use : std::uint8_t {
   kRead,
   kChange,
-  kLocal,  // this operation cannot be forwarded
+  // These need a small file's lock, which can be borrowed.
+  kFileRead,
+  kFileChange,
+  kLocal,  // this operation is better off with the family's lock
 };
 
 class Activity {
@@ -47,7 +50,7 @@ class Activity {
 
   Usage& usage(Family family);  // from now on the family is recorded, for a while
   const Usage* find(Family family) const;
-  void note_grant(Family family);
+  void note_grant(Family family, bool of_directory);
   // A thread that syncs waits for a commit under the lock too, so this counts as a pause.
   void note_sync(Family family);
 

@@ -9,6 +9,11 @@ void Endpoint::start() {
     const Result<Request> request = meta::decode_forward_request(from.payload);
     return meta::encode(request ? handle(from, *request) : Reply{.verdict = Verdict::kRefused});
   });
+  d_.channel.serve(peer::Service::kLoans, [this](const peer::Request& from) {
+    const Result<meta::LoanRequest> request = meta::decode_loan_request(from.payload);
+    return meta::encode(request ? d_.locks.on_loan_request(from.sender, *request)
+                                : meta::LoanReply{});
+  });
 }
 
 void Endpoint::close() { d_.services.stop(); }
@@ -17,6 +22,7 @@ void Endpoint::stop() {
   d_.forwarder.stop();
   d_.registrations.stop();
   d_.channel.serve(peer::Service::kForwarding, {});
+  d_.channel.serve(peer::Service::kLoans, {});
 }
 
 Reply Endpoint::handle(const peer::Request& from, const Request& request) {
@@ -35,10 +41,12 @@ Reply Endpoint::handle(const peer::Request& from, const Request& request) {
 
 void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& now,
                           cluster::GrantData data) {
-  if (data.requested && !d_.cache.forwarding().is_served(f)) d_.activity.note_grant(f);
-  d_.routes.note_grant(f);
+  const bool loan = data.loan;
+  if (data.requested && !d_.cache.forwarding().is_served(f))
+    d_.activity.note_grant(f, /*of_directory=*/now.names != before.names);
+  d_.routes.note_grant(f, loan ? missing(before, now).files : FileModes(LockMode::kExclusive));
   FamilyLockClient::on_granted(f, before, now, std::move(data));
-  d_.orphans.follow_senders(f);
+  if (!loan) d_.orphans.follow_senders(f);
 }
 
 LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes& most,
@@ -48,13 +56,13 @@ LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes
 }
 
 std::vector<meta::Mutation> Endpoint::prepare_release(Family f, const LockRelease& release) {
-  d_.services.note_release_begun(f);
+  if (!release.loan) d_.services.note_release_begun(f);
   return FamilyLockClient::prepare_release(f, release);
 }
 
 void Endpoint::on_released(Family f, const LockRelease& release) {
   FamilyLockClient::on_released(f, release);
-  d_.services.note_released(f, release);
+  if (!release.loan) d_.services.note_released(f, release);
 }
 
 }  // namespace etcfs::fs::forward

@@ -1,5 +1,5 @@
-// Endpoint: receives the messages of other nodes about forwarded operations, and the events of the
-// lock service, and passes each to its class.
+// Endpoint: receives the messages of other nodes about forwarded operations and loans, and the
+// events of the lock service, and passes each to its class.
 #pragma once
 
 #include <string>
@@ -16,6 +16,7 @@ class Endpoint final : public FamilyLockClient {
  public:
   struct Deps {
     peer::Channel& channel;
+    cluster::LockService& locks;
     const MetadataCache& cache;
     Activity& activity;
     Routes& routes;

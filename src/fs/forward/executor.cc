@@ -32,7 +32,8 @@ Executor::Executor(const Deps& deps, const peer::Request& from, const Request& r
       tenure_(tenure),
       credentials_(credentials_of(request.caller)),
       who_(request.caller.uid, request.caller.gid, request.caller.umask,
-           credentials_ ? &*credentials_ : nullptr) {}
+           credentials_ ? &*credentials_ : nullptr),
+      change_{.family = family_} {}
 
 Reply Executor::execute(const Deps& deps, const peer::Request& from, const Request& request) {
   const bool change = is_change(request.kind);
@@ -41,6 +42,7 @@ Reply Executor::execute(const Deps& deps, const peer::Request& from, const Reque
   if (tenure == 0) return {.verdict = Verdict::kNotServed};
   if (change && request.tenure != tenure)
     return {.verdict = Verdict::kOtherTenure, .tenure = tenure};
+  if (change) deps.cache.uncommitted().yield_to_local(request.ino.family());
   Executor executor(deps, from, request, tenure);
   Result<Reply> reply = executor.dispatch();
   if (!reply) return {.verdict = executor.admit() ? Verdict::kRefused : Verdict::kOtherTenure};
@@ -82,11 +84,17 @@ Result<void> Executor::admit() const {
   return {};
 }
 
+// The reply waits for the commits instead.
+Result<void> Executor::admit(Attempt& a) const {
+  a.see_forwarded_changes();
+  return admit();
+}
+
 // --- Reading
 
 Result<InodeRef> Executor::lock_inode() {
   return d_.runner.run(Access::kRead, [this](Attempt& a) -> Result<InodeRef> {
-    ETCFS_CHECK(admit());
+    ETCFS_CHECK(admit(a));
     return a.inode(request_.ino, LockMode::kShared);
   });
 }
@@ -112,38 +120,53 @@ Result<Reply> Executor::lookup() {
   Reply reply;
   StepNo named_by;
   const auto find = [&](Attempt& a) -> Result<InodeRef> {
-    ETCFS_CHECK(admit());
+    ETCFS_CHECK(admit(a));
     ETCFS_TRY(const auto found, d_.lookups.find(a, {request_.ino, request_.name}));
     const InodeRef& dir = found.dir->dir();
-    named_by = dir->stored_by();
-    if (!found.entry) return dir;
+    named_by = d_.cache.uncommitted().affect(family_, request_.name)
+                   ? dir->stored_by()
+                   : d_.cache.visible_times(*dir).step;
+    if (!found.entry) return InodeRef{};
     const Ino ino = found.entry->ino;
     if (Damage::is_placeholder(ino)) return kNeedsLock;
     if (ino.is_directory()) {
       if (dir->rec().mode & S_ISVTX) return kNeedsLock;  // see LookupBody::inode_of()
       reply.attributes.ino = ino;
-      return dir;
+      return InodeRef{};
     }
     if (ino.family() != family_) return kNeedsLock;
-    ETCFS_TRY(const InodeRef file, a.named_inode(*found.entry, LockMode::kShared));
     d_.open_refs.note_sender(*found.dir, from_.sender.node, from_.sender.epoch);
+    if (request_.borrows && d_.locks.is_lent_exclusively(ino, from_.sender)) {
+      reply.attributes.ino = ino;
+      return InodeRef{};
+    }
+    ETCFS_TRY(const InodeRef file, a.named_inode(*found.entry, LockMode::kShared));
     reply.attributes = to_message(attributes_of(*file, d_.io));
     return file;
   };
   ETCFS_TRY(const InodeRef shown, d_.runner.run(Access::kRead, find));
-  return show(shown, std::move(reply), named_by);
+  if (shown) return show(shown, std::move(reply), named_by);
+  ETCFS_CHECK(d_.stream.wait_committed(named_by));
+  return reply;
 }
 
 Result<Reply> Executor::getattr() {
   ETCFS_TRY(const InodeRef inode, lock_inode());
-  return show(inode, {.attributes = to_message(attributes_of(*inode, d_.io))});
+  Attr attributes = attributes_of(*inode, d_.io);
+  if (!inode->is_dir()) return show(inode, {.attributes = to_message(attributes)});
+  const ForwardedChanges::Times times = d_.cache.visible_times(*inode);
+  attributes.mtime = times.mtime;
+  attributes.ctime = times.ctime;
+  ETCFS_CHECK(d_.stream.wait_committed(times.step));
+  return Reply{.attributes = to_message(attributes)};
 }
 
 Result<Reply> Executor::getxattr() {
   ETCFS_TRY(const InodeRef inode, lock_inode());
   Reply reply;
   if (const std::string* value = meta::find_xattr(inode->rec(), request_.name)) reply.data = *value;
-  ETCFS_CHECK(d_.stream.wait_committed(inode->stored_by()));
+  ETCFS_CHECK(d_.stream.wait_committed(inode->is_dir() ? d_.cache.visible_times(*inode).step
+                                                       : inode->stored_by()));
   return reply;
 }
 
@@ -192,7 +215,7 @@ Result<InodeRef> Executor::lock_for_write(KernelCoherence::Write& request) {
   ETCFS_CHECK(request.begin());
   for (;;) {
     ETCFS_TRY(InodeRef file, d_.runner.run(Access::kChange, [this](Attempt& a) -> Result<InodeRef> {
-      ETCFS_CHECK(admit());
+      ETCFS_CHECK(admit(a));
       return a.regular_file(request_.ino, LockMode::kExclusive);
     }));
     if (!permissions::may_write(file->rec(), request_.append) ||
@@ -245,6 +268,8 @@ Result<Reply> Executor::write() {
   };
   ETCFS_TRY(const DataBody::Changed written, d_.data.write(who_, file, w, nullptr));
   const std::shared_ptr<WriteReceipt> receipt = accept_write(*file, written.offset);
+  change_.files = {file->ino};
+  note_changed({});
   request->complete_for_sender(file, written.offset, resized);
   request.reset();
   d_.kernel.break_leases(file->ino, /*writes=*/true);
@@ -262,13 +287,17 @@ Result<Reply> Executor::write() {
 // --- Names
 
 Result<FamilyState*> Executor::begin_change(Attempt& a) {
-  ETCFS_CHECK(admit());
+  ETCFS_CHECK(admit(a));
   ETCFS_CHECK(check_name(request_.name));
   if (!request_.ino.is_directory()) return Reason::kNotDirectory;
   a.set_receipt([this](meta::Step& step, Ino created) {
     step.put(receipt_key(), meta::encode(meta::Receipt{.id = request_.id, .ino = created}));
   });
-  return a.directory(request_.ino, LockMode::kExclusive);
+  ETCFS_TRY(FamilyState* const dir, a.directory(request_.ino, LockMode::kExclusive));
+  change_ = {.family = family_,
+             .names = {request_.name, request_.new_name},
+             .before = ForwardedChanges::Times::of(*dir->dir())};
+  return dir;
 }
 
 // kNotFound if the name does not exist.
@@ -283,7 +312,15 @@ Result<void> Executor::prepare_removal(Attempt& a, const FamilyState& dir, std::
       !d_.cache.has_unknown_users(dir))
     return kNeedsLock;
   d_.kernel.before_forwarded_removal(entry->ino);
+  change_.files.push_back(entry->ino);
   return {};
+}
+
+// Nothing has blocked since the change.
+StepNo Executor::note_changed(StepNo step) {
+  change_.step = step;
+  uncommitted_.emplace(d_.cache.uncommitted(), std::move(change_));
+  return step;
 }
 
 Reply Executor::finish_change(StepNo step, Reply reply) {
@@ -302,7 +339,8 @@ Result<Reply> Executor::create() {
               d_.entries.create(a, who_, {request_.ino, request_.name}, what));
     d_.open_refs.note_sender(*dir, from_.sender.node, from_.sender.epoch);
     reply.attributes = to_message(attributes_of(*made.inode, d_.io));
-    return made.step;
+    change_.files.push_back(made.inode->ino);
+    return note_changed(made.step);
   }));
   return finish_change(step, std::move(reply));
 }
@@ -312,7 +350,8 @@ Result<Reply> Executor::unlink() {
   ETCFS_TRY(const StepNo step, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const FamilyState* dir, begin_change(a));
     ETCFS_CHECK(prepare_removal(a, *dir, request_.name));
-    return d_.entries.unlink(a, who_, {request_.ino, request_.name});
+    ETCFS_TRY(const StepNo unlinked, d_.entries.unlink(a, who_, {request_.ino, request_.name}));
+    return note_changed(unlinked);
   }));
   return finish_change(step);
 }
@@ -330,7 +369,7 @@ Result<Reply> Executor::rename() {
     if (!target && target.error() != Reason::kNotFound) return target.error();
     ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, who_, asked, barrier));
     // Two names of one file: nothing has changed, but the reply shows both.
-    return std::max(renamed.step, dir->dir()->stored_by());
+    return std::max(note_changed(renamed.step), dir->dir()->stored_by());
   }));
   return finish_change(step);
 }

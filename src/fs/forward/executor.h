@@ -1,7 +1,7 @@
 // Executor: runs the bodies of the operations that other nodes have forwarded to this one
 // (docs/architecture/forwarding.md).
 //
-// Each body runs within a tenure, and uses no other family, so it never acquires a lock. A reply
+// Each body runs within a tenure, and uses no other family, so at most it recalls a loan. A reply
 // follows the commit of all that it shows or has changed. Any error is a refusal, after which the
 // sender executes the operation itself and gets the error there.
 #pragma once
@@ -25,6 +25,7 @@ class Executor {
     const meta::Keys& keys;
     const meta::Guard& guard;
     meta::CommitStream& stream;
+    const cluster::LockService& locks;
     FileIo& io;
     const LeaseMonitor& lease;
     const StoreLimits& limits;
@@ -64,6 +65,7 @@ class Executor {
 
   // Holds until the caller blocks: the tenure lasts, and no node has fenced the sender (I7).
   Result<void> admit() const;
+  Result<void> admit(Attempt& a) const;  // begins each body
   Result<InodeRef> lock_inode();
   // Replies once the inode's present state and `step` have committed.
   Result<Reply> show(const InodeRef& inode, Reply reply, StepNo step = {});
@@ -76,6 +78,7 @@ class Executor {
   // For the body of a change of names.
   Result<FamilyState*> begin_change(Attempt& a);
   Result<void> prepare_removal(Attempt& a, const FamilyState& dir, std::string_view name);
+  StepNo note_changed(StepNo step);
   Reply finish_change(StepNo step, Reply reply = {});
   std::string receipt_key() const;
 
@@ -86,6 +89,8 @@ class Executor {
   const std::uint64_t tenure_;
   const std::optional<Credentials> credentials_;
   const Identity who_;
+  ForwardedChanges::Change change_;
+  std::optional<ForwardedChanges::Scope> uncommitted_;
 };
 
 }  // namespace etcfs::fs::forward

@@ -15,14 +15,16 @@ constexpr unsigned kMaxSizeRaces = 3;
 
 }  // namespace
 
-// A descriptor that can read needs the lock. Its pages do, and without pages the kernel would end
-// an asynchronous read at the size that it has cached.
+// A descriptor that can read needs the file's lock. Its pages do, and without pages the kernel
+// would end an asynchronous read at the size that it has cached.
 Use ForwardedCall::use_of_open(int open_flags) {
-  return (open_flags & (O_ACCMODE | O_TRUNC | kOpenForExec)) == O_WRONLY ? Use::kRead : Use::kLocal;
+  if (open_flags & O_TRUNC) return Use::kFileChange;
+  return (open_flags & (O_ACCMODE | kOpenForExec)) == O_WRONLY ? Use::kRead : Use::kFileRead;
 }
 
-Use ForwardedCall::use_of_create(int open_flags) {
-  return (open_flags & O_ACCMODE) == O_WRONLY ? Use::kChange : Use::kLocal;
+Use ForwardedCall::use_of_read(std::uint64_t offset, std::size_t size, bool direct) {
+  if (direct) return Use::kRead;
+  return offset + size <= kMaxTransferBytes ? Use::kFileRead : Use::kLocal;
 }
 
 Use ForwardedCall::use_of_rename(const RenameRequest& asked) {
@@ -33,14 +35,16 @@ Use ForwardedCall::use_of_rename(const RenameRequest& asked) {
 
 // The kernel may split a cached append, and only the lock keeps the parts together.
 Use ForwardedCall::use_of_write(const WriteRequest& write, bool direct) {
-  const bool local =
-      write.mapped || write.data.size() > kMaxTransferBytes || (write.append && !direct);
-  return local ? Use::kLocal : Use::kChange;
+  if (write.data.size() > kMaxTransferBytes) return Use::kLocal;
+  return write.mapped || (write.append && !direct) ? Use::kFileChange : Use::kChange;
 }
 
 // Only this node knows the marks of the changes that it has discarded.
 bool ForwardedCall::is_routed() const {
   if (!route_ || route_->dropped || !d_.opens.discarded().empty()) return false;
+  if (!ino_.is_directory() && d_.cache.borrows(ino_.family()) &&
+      d_.cache.file_lock(ino_) != LockMode::kNone)
+    return false;
   const Usage* usage = d_.activity.find(ino_.family());
   return !(usage && d_.policy.is_bursting(*usage, rt::now())) &&
          !d_.kernel.has_stale_names(ino_.family());
@@ -87,9 +91,8 @@ Forwarded<Entry> ForwardedCall::lookup(KernelCoherence::Lookup& request, std::st
 
 std::optional<Entry> ForwardedCall::find_entry(KernelCoherence::Lookup& request,
                                                std::string_view name) {
-  const Forwarder::Outcome reply = ask({.kind = Kind::kLookup, .name = std::string(name)});
-  if (!reply) return std::nullopt;
-  std::optional<Attr> found = from_message(reply->attributes);
+  std::optional<Attr> found = find_attributes(name);
+  if (!found) return std::nullopt;
   if (found->ino == Ino{}) return Entry{};
   // A race with a rename is decided under the lock; see FoundNames.
   auto others = request.other_names(found->ino);
@@ -99,6 +102,18 @@ std::optional<Entry> ForwardedCall::find_entry(KernelCoherence::Lookup& request,
   if (!found || !d_.lease.serving()) return std::nullopt;
   d_.registrations.note_told(found->ino, found->size);
   return request.reply_forwarded(*found);
+}
+
+// Of a file that this node has on loan exclusively, the reply has only the number.
+std::optional<Attr> ForwardedCall::find_attributes(std::string_view name) {
+  for (bool borrows = d_.cache.borrows(ino_.family());; borrows = false) {
+    const Forwarder::Outcome reply =
+        ask({.kind = Kind::kLookup, .name = std::string(name), .borrows = borrows});
+    if (!reply) return std::nullopt;
+    const Attr found = from_message(reply->attributes);
+    if (!borrows || found.mode != 0 || found.ino == Ino{} || found.ino.is_directory()) return found;
+    if (const InodeRef file = d_.cache.find_locked(found.ino)) return attributes_of(*file, d_.io);
+  }
 }
 
 // A subdirectory belongs to another family; see LookupBody::inode_of().
@@ -145,11 +160,15 @@ Forwarded<OpenReply> ForwardedCall::open(const Caller& caller, int open_flags) {
   return opened;
 }
 
-// Other nodes may have the file open, so the writes bypass the page cache.
+// Other nodes may have the file open, so a descriptor that only writes bypasses the page cache.
 OpenReply ForwardedCall::open_handle(Ino file, int open_flags) {
-  const Handle handle = d_.opens.open(file, open_flags, /*directory=*/false, /*direct=*/true);
+  OpenReply opened{.keep_cache = true, .direct_io = true};
+  if ((open_flags & O_ACCMODE) == O_WRONLY)
+    opened.handle = d_.opens.open(file, open_flags, /*directory=*/false, /*direct=*/true);
+  else
+    opened = d_.opener.open(file, open_flags, /*directory=*/false);
   d_.kernel.note_forwarded_open(file, d_.registrations.told_size(file));
-  return {.handle = handle, .keep_cache = true, .direct_io = true};
+  return opened;
 }
 
 Forwarded<ReadReply> ForwardedCall::read(std::uint64_t offset, std::size_t size) {

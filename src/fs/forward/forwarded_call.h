@@ -45,10 +45,11 @@ class ForwardedCall {
       : d_(deps),
         ino_(ino),
         activity_(deps.activity, ino.family(), use),
-        route_(use == Use::kLocal ? nullptr : deps.routes.find(ino.family())) {}
+        route_(use == Use::kRead || use == Use::kChange ? deps.routes.find(ino.family())
+                                                        : nullptr) {}
 
   static Use use_of_open(int open_flags);
-  static Use use_of_create(int open_flags);
+  static Use use_of_read(std::uint64_t offset, std::size_t size, bool direct);
   static Use use_of_rename(const RenameRequest& asked);
   static Use use_of_write(const WriteRequest& write, bool direct);
 
@@ -65,7 +66,9 @@ class ForwardedCall {
   Forwarded<void> rename(const Caller& caller, KernelCoherence::Rename& request,
                          const RenameRequest& asked);
   // For OrphanReaper. True if the serving node has queued the file.
-  bool reap() { return ask({.kind = Kind::kReap}).has_value(); }
+  bool reap() { return route_ && d_.forwarder.ask(*route_, {.kind = Kind::kReap, .ino = ino_}); }
+  // The file's size in the last forwarded reply that the kernel has got.
+  std::optional<std::uint64_t> told_size() const { return d_.registrations.told_size(ino_); }
 
  private:
   bool is_routed() const;
@@ -75,6 +78,7 @@ class ForwardedCall {
   // Follows a change that has taken effect.
   Result<void> finish(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
   std::optional<Entry> find_entry(KernelCoherence::Lookup& request, std::string_view name);
+  std::optional<Attr> find_attributes(std::string_view name);
   std::optional<Attr> subdirectory(Ino ino);
   OpenReply open_handle(Ino file, int open_flags);
 

@@ -31,10 +31,12 @@ Reply Forwarder::send_patiently(Route& route, Request& request, bool is_current)
   for (unsigned sends = 0; sends < kMaxSends; ++sends) {
     if (route.dropped || !d_.lease.serving() || rt::cancelled()) break;
     request.tenure = route.tenure;
-    const std::uint64_t grants = route.grants;
+    const std::uint64_t grants = route.grants.count();
     reply = send(d_.channel, route.server, request, kRequestTimeout);
     route.tenure = std::max(route.tenure, reply.tenure);
-    if (reply.verdict == Verdict::kDone && is_current && (route.dropped || route.grants != grants))
+    const auto overtaken = [&](Ino ino) { return route.grants.include(ino, grants); };
+    if (reply.verdict == Verdict::kDone && is_current &&
+        (route.dropped || overtaken(request.ino) || overtaken(reply.attributes.ino)))
       reply.verdict = Verdict::kOtherTenure;
     if (reply.verdict != Verdict::kOtherTenure) break;
   }
@@ -98,6 +100,7 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
 std::shared_ptr<Forwarder::Change> Forwarder::begin_change(std::uint64_t id,
                                                            Registrations::Expected expected) {
   auto change = std::make_shared<Change>(busy_slots_, id);
+  used_slots_ |= busy_slots_;
   change->expected = std::move(expected);
   changes_.insert(change);
   return change;
@@ -127,10 +130,11 @@ Result<Forwarder::Outcome> Forwarder::resolve(const std::shared_ptr<Change>& cha
 
 Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed) {
   const auto lock = [changed](Attempt& a) -> Result<void> {
-    const FamilyState* held = changed.is_directory()
-                                  ? a.names(changed.family(), LockMode::kExclusive)
-                                  : a.file(changed.family(), changed.index(), LockMode::kExclusive);
-    return held ? Result<void>{} : Reason::kRetry;
+    // The directory's lock ends the tenure, and shows that the file's lock is no loan.
+    const bool names = a.names(changed.family(), LockMode::kExclusive) != nullptr;
+    const bool file = changed.is_directory() ||
+                      a.file(changed.family(), changed.index(), LockMode::kExclusive) != nullptr;
+    return names && file ? Result<void>{} : Reason::kRetry;
   };
   for (Result<void> locked; !(locked = d_.runner.run(Access::kRead, lock));)
     if (locked.error() != Reason::kTimeout) return locked.error();
@@ -180,6 +184,16 @@ void Forwarder::inherit(const std::vector<Effect>& effects) {
   });
 }
 
-void Forwarder::stop() { inherited_expected_.reset(); }
+// The scrubber deletes the receipts that remain, and those of a node that dies.
+void Forwarder::stop() {
+  inherited_expected_.reset();
+  if (d_.stream.fenced()) return;
+  for (std::uint64_t slot = 0; slot < meta::kReceiptSlots; ++slot) {
+    if (!used_slots_[slot] || busy_slots_[slot]) continue;
+    meta::Step step;
+    step.erase(meta::receipt_key(d_.keys, {d_.guard.node(), d_.guard.epoch(), slot}));
+    d_.stream.append(std::move(step));
+  }
+}
 
 }  // namespace etcfs::fs::forward

@@ -44,7 +44,7 @@ class Forwarder {
   // Empty: the operation has had no effect and never will, and the caller acquires the lock.
   using Outcome = std::optional<Reply>;
 
-  // For a request that may be repeated. This node has had no part of the lock since the reply was
+  // For a request that may be repeated. This node has had no lock of its inodes since the reply was
   // made, so the kernel knows nothing newer from it. Blocks briefly.
   Outcome ask(Route& route, Request request);
 
@@ -85,7 +85,7 @@ class Forwarder {
   };
 
   // Repeats the request while the verdict is kOtherTenure. With `is_current`, it also does so if
-  // this node has had a part of the lock meanwhile.
+  // this node has had a lock of its inodes meanwhile.
   Reply send_patiently(Route& route, Request& request, bool is_current);
   bool commit_own_steps();
   std::shared_ptr<Change> begin_change(std::uint64_t id, Registrations::Expected expected);
@@ -94,7 +94,7 @@ class Forwarder {
   Result<Outcome> read_receipt(std::uint64_t id, Ino changed);
 
   const Deps d_;
-  Slots busy_slots_;
+  Slots busy_slots_, used_slots_;
   std::uint64_t serial_ = 0;
   std::set<std::shared_ptr<Change>> changes_;  // whose outcome is not known yet
   rt::Condition ended_;

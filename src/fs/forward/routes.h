@@ -2,10 +2,12 @@
 // request. No member blocks.
 #pragma once
 
+#include <array>
 #include <map>
 #include <memory>
 
 #include "base/ids.h"
+#include "cluster/lock_modes.h"
 #include "peer/channel.h"
 #include "rt/rt.h"
 
@@ -14,13 +16,31 @@ namespace etcfs::fs::forward {
 // A serving node repeats its offer at this interval.
 inline constexpr Nanos kOfferInterval = 1s;
 
+// What this node has acquired of a family lately.
+class Grants {
+ public:
+  std::uint64_t count() const { return count_; }
+  void add(cluster::FileModes files) { latest_[count_++ % latest_.size()] = std::move(files); }
+  // Whether a grant after the first `since` may have covered the file or directory.
+  bool include(Ino ino, std::uint64_t since) const {
+    if (count_ - since > latest_.size()) return true;
+    for (; since < count_; ++since)
+      if (latest_[since % latest_.size()].at(ino.index()) != meta::LockMode::kNone) return true;
+    return false;
+  }
+
+ private:
+  std::array<cluster::FileModes, 32> latest_;
+  std::uint64_t count_ = 0;
+};
+
 struct Route {
   Family family;
   peer::PeerId server;
   std::uint64_t tenure = 0;  // the last one that a reply has named
-  std::uint64_t grants = 0;  // how often this node has acquired a part of the family's lock
   Time offered{};
   bool dropped = false;
+  Grants grants{};
 };
 
 class Routes {
@@ -44,8 +64,9 @@ class Routes {
     if (!route) route = std::make_shared<Route>(Route{family, server});
     route->offered = rt::now();
   }
-  void note_grant(Family family) {
-    if (const auto found = routes_.find(family); found != routes_.end()) found->second->grants++;
+  void note_grant(Family family, cluster::FileModes files) {
+    if (const auto found = routes_.find(family); found != routes_.end())
+      found->second->grants.add(std::move(files));
   }
   // The caller keeps the route alive.
   void drop(Route& route) {

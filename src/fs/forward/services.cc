@@ -14,7 +14,7 @@ constexpr Nanos kOfferTimeout = 50ms, kAcquisitionTimeout = 500ms;
 constexpr Nanos kTenureTimeout = 250ms;  // well within the sender's timeout
 constexpr std::size_t kConcurrentOffers = 32;
 
-LockModes whole_family() { return {LockMode::kExclusive, LockMode::kExclusive}; }
+using cluster::whole_family;
 
 }  // namespace
 
@@ -199,6 +199,12 @@ bool Services::has_tenure(Family family, std::uint64_t tenure) const {
   const auto found = services_.find(family);
   return found != services_.end() && found->second->tenure == tenure && may_serve(family) &&
          d_.locks.usable(family).names == LockMode::kExclusive;
+}
+
+bool Services::has_tenure(Family family) const {
+  const auto found = services_.find(family);
+  return found != services_.end() && found->second->tenure != 0 &&
+         has_tenure(family, found->second->tenure);
 }
 
 Verdict Services::on_offer(const peer::PeerId& server, Family family) {

@@ -3,8 +3,9 @@
 //
 // A service begins when this node has released all of the family, so its kernel has no copy. Until
 // it ends, the kernel gets no names, attributes or listings to cache. A tenure is a part of a
-// service in which the node holds the whole family exclusively. The start of any release ends it.
-// Its number is never used again, and nobody learns it before it has begun.
+// service in which the node holds the whole family exclusively, except for the files that it has
+// lent. The start of any other release ends it. Its number is never used again, and nobody learns
+// it before it has begun.
 #pragma once
 
 #include <functional>
@@ -54,6 +55,7 @@ class Services {
   // The current tenure, for a request. 0 if none begins soon. Blocks briefly.
   std::uint64_t await_tenure(Family family, bool change);
   bool has_tenure(Family family, std::uint64_t tenure) const;
+  bool has_tenure(Family family) const;  // any
 
   // Neither blocks.
   Verdict on_offer(const peer::PeerId& server, Family family);

@@ -19,9 +19,9 @@ std::vector<Ino> FileRevoker::finish(FamilyState& fam, const LockRelease& releas
   return drop_unwritten(files);
 }
 
-void FileRevoker::forget(const FamilyState& fam, const FileModes& keep) {
-  for (const auto& [index, inode] : fam.files.all())
-    if (keep.at(index) == LockMode::kNone) {
+void FileRevoker::forget(const FamilyState& fam, const LockRelease& release) {
+  for (const InodeRef& inode : fam.files.concerned_by(release))
+    if (release.keep.files.at(inode->ino.index()) == LockMode::kNone) {
       ETCFS_ASSERT(!inode->pins.any());
       if (inode->is_regular()) d_.io.drop(*inode);
     }

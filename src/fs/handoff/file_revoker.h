@@ -25,7 +25,7 @@ class FileRevoker final : public DirtyFiles {
   std::vector<Ino> finish(FamilyState& fam, const LockRelease& release,
                           const LeavingFiles& files) override;
   // Drops the cached data of the released files. Does not block.
-  void forget(const FamilyState& fam, const FileModes& keep);
+  void forget(const FamilyState& fam, const LockRelease& release);
 
  private:
   std::vector<Ino> drop_unwritten(const LeavingFiles& files);

@@ -26,7 +26,7 @@ cluster::GrantAnnotation LockRevoker::annotate_grant(Family f, LockMode mode, st
 void LockRevoker::on_released(Family f, const LockRelease& release) {
   FamilyState* fam = d_.cache.find_family(f);
   if (!fam) return;
-  if (release.drops_files()) d_.file_revoker.forget(*fam, release.keep.files);
+  if (release.drops_files()) d_.file_revoker.forget(*fam, release);
   d_.kernel.note_released(*fam, release);
   d_.loader.unload(*fam, release);
 }
@@ -41,7 +41,7 @@ std::vector<meta::Mutation> LockRevoker::release_records(FamilyState& fam,
     InodeAllocator::return_unused(fam, keep.files, txn);
   std::vector<meta::Mutation> records = txn.take_mutations();
   if (!lost.none()) d_.open_refs.publish(fam.family, lost, keep.files, records);
-  d_.advisory.publish(fam.family, have.files, keep.files, records);
+  d_.advisory.publish(fam.family, release, records);
   return records;
 }
 

@@ -263,8 +263,9 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
     CachedReplies::forget_names(fam);
   }
   if (release.drops_files())
-    for (const auto& [index, file] : fam.files.all()) {
-      if (release.keep.files.at(index) == LockMode::kNone) k_.sizes.note_unlocked(*file);
+    for (const InodeRef& file : fam.files.concerned_by(release)) {
+      if (release.keep.files.at(file->ino.index()) == LockMode::kNone)
+        k_.sizes.note_unlocked(*file);
       if (release.lowers(file->ino)) k_.shared.note_lowered(*file);
     }
   k_.gate.wake();

@@ -35,7 +35,9 @@ void KernelCoherence::retain_unlocked(std::vector<Ino> files) {
 }
 
 Entry KernelCoherence::Lookup::reply_forwarded(const Attr& attributes) {
-  if (!attributes.ino.is_directory()) k_.sizes.note_told(attributes.ino, attributes.size);
+  const InodeRef locked = k_.d.cache.find_locked(attributes.ino);
+  if (!attributes.ino.is_directory() && !(locked && locked->size() == attributes.size))
+    k_.sizes.note_told(attributes.ino, attributes.size);
   return finish({attributes.ino, attributes});
 }
 

@@ -58,6 +58,8 @@ void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release) {
   const auto drained = [&] {
     return std::ranges::none_of(d_.pending.all(PendingIo::kRead), in_flight);
   };
+  // The READs of the family's other files would delay every loan.
+  if (release.loan && drained() && with_copies(leaving(fam, release)).empty()) return;
   ReadMarks& marks = fam.kernel.reads;
   marks.admit_until_ = rt::now() + kReadersTurn;
   for (;;) {
@@ -106,7 +108,8 @@ void ReleaseGate::finish_files(FamilyState& fam, const LockRelease& release, Dir
 LeavingFiles ReleaseGate::leaving(const FamilyState& fam, const LockRelease& release) const {
   LeavingFiles out;
   const FileModes& had = release.closed ? release.held.files : d_.locks.usable(fam.family).files;
-  for (const auto& [index, inode] : fam.files.all()) {
+  for (const InodeRef& inode : fam.files.concerned_by(release)) {
+    const std::uint32_t index = inode->ino.index();
     const LockMode stays = release.keep.files.at(index);
     if (stays == LockMode::kNone)
       out.released.push_back(inode);

@@ -24,7 +24,13 @@ void ReplyBuilder::note_cached(InodeState& inode) {
 
 AttrReply ReplyBuilder::reply_of(InodeState& inode, Nanos timeout) {
   if (timeout.count()) note_cached(inode);
-  return {attributes_of(inode, d_.io), timeout};
+  AttrReply reply{attributes_of(inode, d_.io), timeout};
+  if (inode.is_dir()) {
+    const ForwardedChanges::Times times = d_.cache.visible_times(inode);
+    reply.attr.mtime = times.mtime;
+    reply.attr.ctime = times.ctime;
+  }
+  return reply;
 }
 
 AttrReply ReplyBuilder::reply_of(InodeState& inode) {

@@ -91,12 +91,14 @@ void OrphanReaper::run() {
 
 Result<void> OrphanReaper::reap(Ino ino) {
   const bool asked = unused_by_senders_.erase(ino) > 0;
-  if (d_.cache.file_lock(ino) == LockMode::kNone && d_.pass_on(ino)) return {};
+  const bool foreign = d_.cache.file_lock(ino) == LockMode::kNone || d_.cache.borrows(ino.family());
+  if (foreign && d_.pass_on(ino)) return {};
   ETCFS_CHECK(d_.limits.pace_deletion());
   ETCFS_CHECK(d_.stream.wait_room());
   for (bool refreshed = false;;) {
     Attempt a(d_.attempts);
-    auto inode = a.inode(ino, LockMode::kExclusive);
+    a.see_forwarded_changes();
+    auto inode = a.owned_inode(ino);
     if (!inode && inode.error() == Reason::kRetry) {
       ETCFS_CHECK(a.satisfy());
       continue;

@@ -54,6 +54,7 @@ Result<bool> MetadataLoader::scan(Family f, Part FamilyState::*part, const std::
 void MetadataLoader::on_granted(Family f, const LockModes& before, const LockModes& now,
                                 cluster::GrantData data) {
   FamilyState& fam = d_.cache.family(f);
+  const bool loan = data.loan;
   const bool upgraded = before.names == LockMode::kShared && now.names == LockMode::kExclusive;
   if (upgraded || data.requested) fam.history.note_handed_over();
   FamilyContents contents = FamilyContents::from(std::move(data));
@@ -70,7 +71,10 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
       });
   if (fresh.none()) return;
   const bool had_all = before.files.none() || fam.files.complete();
-  fam.files.extend(had_all && !contents.inodes_more);
+  if (loan && !before.files.none() && !contents.inodes_more)
+    fam.files.note_moved(fresh);
+  else
+    fam.files.extend(had_all && !contents.inodes_more);
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
   fam.peers.forget(is_fresh);
   for (const auto& kv : contents.plocks)
@@ -92,7 +96,7 @@ void MetadataLoader::unload(FamilyState& fam, const LockRelease& release) {
     d_.retained.retain(fam);
     d_.cache.drop_names(fam);
   }
-  if (release.drops_files()) d_.cache.drop_files(fam, release.keep.files);
+  if (release.drops_files()) d_.cache.drop_files(fam, release);
   d_.prefetcher.note_dropped(fam);
   if (release.keep.none()) d_.cache.drop_family(f);
 }
@@ -118,7 +122,7 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   // Without the lock, another node could create or delete the inode during the read.
   FamilyState* fam = d_.cache.find_family(ino.family());
   if (!fam || d_.cache.file_lock(ino) == LockMode::kNone) return {};
-  const auto generation = fam->files.generation();
+  const std::uint64_t generation = fam->files.generation(), began = next_generation();
   meta::RangeOp op{.key = d_.keys.inode(ino)};
   if (fam->files.count_single_load() > d_.max_single_loads) {
     const std::uint32_t first = ino.index() - ino.index() % kNeighbours,
@@ -132,10 +136,10 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   const std::string key = d_.keys.inode(ino);
   bool there = false;
   for (const auto& kv : reply.kvs) {
-    take_inode(*fam, kv);
+    take_inode(*fam, kv, began);
     if (kv.key == key) there = !d_.damage.affects(ino);
   }
-  if (!there) fam->files.learn_absent(ino.index());
+  if (!there && !fam->files.has_moved(ino.index(), began)) fam->files.learn_absent(ino.index());
   return {};
 }
 
@@ -146,11 +150,12 @@ Result<void> MetadataLoader::load_complete(Family f) {
   // An interrupted load of the names is repeated first: the directory grows while inodes are read.
   if (!fam || !fam->names.complete()) return {};
   if (d_.locks.usable(f).files.none() || fam->files.complete()) return {};
+  const std::uint64_t began = next_generation();
   ETCFS_TRY(bool valid, scan(f, &FamilyState::files, d_.keys.family_inodes(f),
                              [&](FamilyState& fam, const meta::KeyValue& kv) {
                                auto ino = d_.keys.parse_inode(kv.key);
                                if (ino && ino->is_directory()) return;
-                               take_inode(fam, kv);
+                               take_inode(fam, kv, began);
                              }));
   if (valid) d_.cache.set_all_files_loaded(d_.cache.family(f));
   return {};
@@ -177,13 +182,13 @@ void MetadataLoader::cache_inode(FamilyState& fam, Ino ino, meta::Inode rec) {
   d_.cache.insert(fam, inode);
 }
 
-void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv) {
+void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv, std::uint64_t began) {
   auto key = d_.keys.parse_inode(kv.key);
   if (!key) return d_.damage.report(kv.key, "invalid key", Ino(fam.family, 0));
   const Ino ino = *key;
   if (ino.is_directory()) {
     if (fam.dir()) return;
-  } else if (fam.files.knows(ino.index()) ||
+  } else if (fam.files.knows(ino.index()) || fam.files.has_moved(ino.index(), began) ||
              d_.locks.usable(fam.family).files.at(ino.index()) == LockMode::kNone) {
     return;
   }

@@ -62,7 +62,8 @@ class MetadataLoader {
   using RecordSink = std::function<void(FamilyState&, const meta::KeyValue&)>;
 
   void cache_inode(FamilyState& fam, Ino ino, meta::Inode rec);
-  void take_inode(FamilyState& fam, const meta::KeyValue& kv);
+  // `began` is a next_generation() from before the read.
+  void take_inode(FamilyState& fam, const meta::KeyValue& kv, std::uint64_t began);
   void take_entry(FamilyState& fam, const meta::KeyValue& kv);
   // Caches the inodes of a grant that earlier locks did not cover.
   void decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,

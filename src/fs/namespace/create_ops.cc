@@ -35,8 +35,7 @@ Result<Entry> CreateOps::symlink(const Caller& caller, Ino parent, std::string_v
 Result<Created> CreateOps::create(const Caller& caller, Ino parent, std::string_view name,
                                   std::uint32_t mode, int open_flags) {
   ETCFS_CHECK(check_name(name));
-  forward::ForwardedCall call(d_.forwarding, parent,
-                              forward::ForwardedCall::use_of_create(open_flags));
+  forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kChange);
   if (auto reply = call.create(caller, name, mode, open_flags)) return *reply;
   for (;;) {
     auto made = create_and_open(caller, parent, name, mode, open_flags);

@@ -72,6 +72,7 @@ class OpenReferences {
   // senders that have left with their open references. Blocks.
   Result<Senders> refresh_senders(Family f);
 
+  bool is_open_here(Ino ino) const { return d_.opens.open_by_user(ino); }
   // Whether a live node other than this one executes the file.
   Result<bool> runs_elsewhere(Ino ino) const;
 

@@ -4,6 +4,7 @@
 #include <memory>
 
 #include "meta/schema/query_answer.h"
+#include "rt/wait_account.h"
 
 namespace etcfs::fs {
 
@@ -63,7 +64,22 @@ FamilyState* Attempt::use(Family family, FamilyState* state) {
   return state;
 }
 
+template <class... What>
+bool Attempt::awaits_forwarded(Family family, const What&... what) {
+  ForwardedChanges& changes = d_.cache.uncommitted();
+  if (sees_forwarded_ || !changes.affect(what...)) return false;
+  need_task([&changes, family, what...]() -> Result<void> {
+    const rt::WaitScope wait_scope(rt::WaitCause::kCommit);
+    changes.await(family, [&] { return !changes.affect(what...); });
+    return {};
+  });
+  return true;
+}
+
 Result<const DirEntry*> Attempt::existing(const FamilyState& family, std::string_view name) {
+  if (d_.cache.uncommitted().affect(family.family) &&
+      awaits_forwarded(family.family, family.family, std::string(name)))
+    return Reason::kRetry;
   if (const DirEntry* found = family.names.find(name)) return found;
   if (family.names.knows(name)) return Reason::kNotFound;
   entry_ = {Ino(family.family, 0), std::string(name)};
@@ -107,6 +123,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }
+  if (awaits_forwarded(ino.family(), ino)) return Reason::kRetry;
   if (InodeRef found = fam->files.find(ino.index())) {
     // Its last close would delete a file that still has a name.
     if (found->rec().nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
@@ -116,6 +133,13 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
   }
   if (fam->files.knows(ino.index())) return absent();
   inode_ = ino;
+  return Reason::kRetry;
+}
+
+// A node that has the directory borrows nothing of its family.
+Result<InodeRef> Attempt::owned_inode(Ino ino) {
+  if (!d_.locks.borrows(ino.family())) return inode(ino, LockMode::kExclusive);
+  need(ino.family(), {LockMode::kShared, FileModes::one(ino.index(), LockMode::kExclusive)});
   return Reason::kRetry;
 }
 
@@ -153,6 +177,7 @@ Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
 }
 
 bool Attempt::complete(FamilyState& family) {
+  if (awaits_forwarded(family.family, family.family)) return false;
   if (family.names.complete()) return true;
   complete_ = family.family;
   return false;

@@ -68,6 +68,8 @@ class Attempt {
   Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
   // The locked inode. kStale if it does not exist.
   Result<InodeRef> inode(Ino ino, LockMode mode);
+  // The same for a file whose exclusive lock must not be a loan.
+  Result<InodeRef> owned_inode(Ino ino);
   // For an operation that only inspects a file, before it calls inode(). If this node lacks the
   // lock, the request for it becomes a query. Returns the holder's answer, with InodeState::gone
   // set, or null.
@@ -103,6 +105,8 @@ class Attempt {
     return Reason::kRetry;
   }
 
+  // By default, an operation waits for the commit of the forwarded changes that it would see.
+  void see_forwarded_changes() { sees_forwarded_ = true; }
   // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the
   // inode that was created, if any.
   void set_receipt(std::function<void(meta::Step&, Ino)> receipt) { receipt_ = std::move(receipt); }
@@ -116,12 +120,15 @@ class Attempt {
 
  private:
   FamilyState* use(Family family, FamilyState* state);
+  // True if the body must return kRetry. The arguments are those of ForwardedChanges::affect().
+  template <class... What>
+  bool awaits_forwarded(Family family, const What&... what);
   void complete_need(cluster::LockNeed& need);
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
   Query* const query_;
-  bool queries_ = false;
+  bool queries_ = false, sees_forwarded_ = false;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
   boost::container::small_vector<std::pair<Ino, LockMode>, 2> used_files_;

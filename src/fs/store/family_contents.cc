@@ -75,6 +75,13 @@ void FamilyContentsLoader::set_large(Family directory, bool large) {
     large_.erase(directory);
 }
 
+cluster::GrantData FamilyContents::grant_of(std::vector<meta::KeyValue> inodes) {
+  cluster::GrantData data;
+  data.ranges.push_back({kInodes, meta::RangeReply{}});
+  data.ranges.back().reply->kvs = std::move(inodes);
+  return data;
+}
+
 FamilyContents FamilyContents::from(cluster::GrantData data) {
   FamilyContents out;
   out.inodes_more = data.partial;

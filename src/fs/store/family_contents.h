@@ -13,6 +13,8 @@ namespace etcfs::fs {
 struct FamilyContents {
   // Sorts the replies to FamilyContentsLoader's reads by kind.
   static FamilyContents from(cluster::GrantData data);
+  // The data of a grant of these files, which have no open references or advisory locks.
+  static cluster::GrantData grant_of(std::vector<meta::KeyValue> inodes);
 
   // The directory's inode comes first. May include inodes that the lock does not cover.
   std::vector<meta::KeyValue> inodes;

@@ -128,6 +128,7 @@ std::string encode(const ForwardRequest& request) {
   if (request.id != 0) encode_caller(request.caller, *out.mutable_caller());
   for (const Ino file : request.files) out.add_files(file.v);
   out.set_failures(request.failures);
+  out.set_borrows(request.borrows);
   return out.SerializeAsString();
 }
 
@@ -152,7 +153,8 @@ Result<ForwardRequest> decode_forward_request(std::string_view bytes) {
                      .clears_set_id = in.clears_set_id(),
                      .no_replace = in.no_replace(),
                      .caller = decode_caller(in.caller()),
-                     .failures = in.failures()};
+                     .failures = in.failures(),
+                     .borrows = in.borrows()};
   for (const std::uint64_t file : in.files()) out.files.emplace_back(file);
   return out;
 }

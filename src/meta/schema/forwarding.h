@@ -82,6 +82,7 @@ struct ForwardRequest {
   ForwardedCaller caller;
   std::vector<Ino> files;
   std::uint32_t failures = 0;  // with kEnd: consecutive services that did not pay off
+  bool borrows = false;        // with kLookup: the sender knows the files that it has on loan
 };
 
 struct ForwardedAttributes {

@@ -294,6 +294,7 @@ std::string encode(const LockRecord& v) {
   m.set_serial(v.serial);
   m.set_note(v.note);
   m.set_basis(v.basis.v);
+  m.set_borrower(v.borrower);
   return serialize(m);
 }
 Result<LockRecord> decode_lock(std::string_view bytes) {
@@ -305,6 +306,7 @@ Result<LockRecord> decode_lock(std::string_view bytes) {
   v.serial = m.serial();
   v.note = std::move(*m.mutable_note());
   v.basis = Revision{m.basis()};
+  v.borrower = m.borrower();
   return v;
 }
 

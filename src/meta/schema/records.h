@@ -125,6 +125,7 @@ struct LockRecord {  // also the value of a want
   std::uint64_t serial = 0;  // of a want: what tells it from the others of its node and epoch
   std::string note;          // of a grant: see grant_note.h
   Revision basis;            // of a want: see cluster::locks::Request
+  bool borrower = false;     // the holder has only those of the files that a node has lent it
   bool empty() const { return names == LockMode::kNone && files.empty(); }
 };
 
