@@ -184,10 +184,16 @@ TEST(Channel, StartsAtAnUpgrade) {
 }
 
 TEST(Channel, ALostOrOverwrittenRecordIsPublishedAgain) {
-  with_peers([](Cluster& cluster, Mount& a, Mount& node, Applier& b) {
+  with_peers([](Cluster& cluster, Mount& a, Mount&, Applier& b) {
     cluster.etcd().revoke_leases();
     rt::sleep_for(10ms);
     EXPECT_EQ(call_peer(a, b.id), Delivery::kReplied);
+    rt::sleep_for(1s);
+    EXPECT_EQ(cluster.etcd().range({cluster.keys().live("b")}, {})->kvs.size(), 1U);
+  });
+  // The etcd lease stays here, because the membership puts the record anyway when it gets a new
+  // one.
+  with_peers([](Cluster& cluster, Mount& a, Mount& node, Applier& b) {
     rt::sleep_for(1s);
     const meta::Live earlier{.epoch = b.id.epoch, .address = "b:0", .peer_key = "predecessor"};
     const meta::PutOp late{cluster.keys().live("b"), meta::encode(earlier)};

@@ -103,19 +103,20 @@ struct Trio {
     return start(user, user.request(Type::kWrite, byte));
   }
 
-  // Calls `fault` for each request of this kind, and for its reply.
+  // Calls `fault` for each request of this kind, and for its reply. The network calls a copy of
+  // its hook, so the state is shared.
   void on_calls(meta::LockCall::Kind kind, std::function<SimFrameFault(bool reply)> fault) {
-    cluster.network().on_frame = [kind, fault, asked = std::set<std::string>()](
+    cluster.network().on_frame = [kind, fault, asked = std::make_shared<std::set<std::string>>()](
                                      const std::string& from, const std::string& to,
-                                     const peer::Frame& frame) mutable {
+                                     const peer::Frame& frame) {
       if (frame.service != peer::Service::kAdvisoryLocks) return SimFrameFault::kNone;
       const std::string id = std::to_string(frame.id);
-      if (frame.type == peer::FrameType::kReply && asked.erase(to + from + id) > 0)
+      if (frame.type == peer::FrameType::kReply && asked->erase(to + from + id) > 0)
         return fault(true);
       if (frame.type != peer::FrameType::kRequest ||
           meta::decode_lock_call(frame.payload)->kind != kind)
         return SimFrameFault::kNone;
-      asked.insert(from + to + id);
+      asked->insert(from + to + id);
       return fault(false);
     };
   }
@@ -400,9 +401,11 @@ TEST(LockMaster, AReleaseInDoubtIsNotStored) {
       t.fail_next(meta::LockCall::Kind::kApply, /*of_reply=*/true, SimFrameFault::kLose);
       const Pending& unlock = t.start(t.a, t.a.request(Type::kUnlock, 0));
       EXPECT_EQ(waiter.error, 0);
+      EXPECT_EQ(unlock.error, std::nullopt);
+      const Time died = rt::now();
       t.m.node.crash();
       if (restarts) t.a.node.restart();
-      rt::sleep_for(2s);
+      rt::sleep_until(died + 2s);
       EXPECT_EQ(t.key().held.size(), 1U);
       EXPECT_EQ(t.key().held.at(0).node, "b");
       rt::sleep_for(2s);
@@ -531,6 +534,33 @@ TEST(LockMaster, ALockThatWasReleasedInDoubtCountsAsUsed) {
     t.fail_next(meta::LockCall::Kind::kApply, /*of_reply=*/false, SimFrameFault::kLose);
     EXPECT_EQ(t.b.unlock(99), 0);
     EXPECT_EQ(t.heal(t.m), "old");
+  });
+}
+
+// The client keeps its connection and its epoch, so only its lease can end the tenure.
+TEST(LockMaster, TheMasterStopsWhenTheLeaseOfAClientExpires) {
+  with_trio([](Trio& t) {
+    Mount& silent = t.cluster.mount("silent");
+    t.make_master();
+    const meta::TenureId tenure = t.key().master->tenure;
+    const meta::LockCall ping{.kind = meta::LockCall::Kind::kPing, .tenure = tenure.number};
+    peer::Reply reply;
+    (void)silent.call("ping", [&]() -> Result<void> {
+      reply =
+          silent.node().channel().call({tenure.node, tenure.epoch}, peer::Service::kAdvisoryLocks,
+                                       meta::encode(ping), rt::now() + 1s);
+      return {};
+    });
+    ASSERT_EQ(reply.delivery, peer::Delivery::kReplied);
+    ASSERT_EQ(meta::decode_lock_reply(reply.payload)->status, meta::LockReply::Status::kDone);
+    const Time pinged = rt::now();
+    const auto serves_after = [&](Nanos delay) {
+      for (; rt::now() < pinged + delay; rt::sleep_for(20ms)) t.m.cycle(0), t.b.cycle(1);
+      const std::optional<meta::Delegation> master = t.key().master;
+      return master && master->tenure == tenure;
+    };
+    EXPECT_TRUE(serves_after(500ms));
+    EXPECT_FALSE(serves_after(1100ms));
   });
 }
 
