@@ -1,5 +1,6 @@
 #include "peer/node_channel.h"
 
+#include "base/counted_scope.h"
 #include "base/log.h"
 #include "base/metrics.h"
 #include "peer/timing.h"
@@ -9,17 +10,6 @@ namespace etcfs::peer {
 namespace {
 
 constexpr Nanos kMaintenancePause = 500ms;
-
-// Also counts down when a crash unwinds the fiber.
-class Counted {
- public:
-  explicit Counted(std::size_t& count) : count_(count) { ++count_; }
-  ~Counted() { --count_; }
-  Counted(const Counted&) = delete;
-
- private:
-  std::size_t& count_;
-};
 
 metrics::Counter counter_of(Delivery delivery) {
   if (delivery == Delivery::kReplied) return metrics::Counter::kPeerReplied;
@@ -46,7 +36,7 @@ class NodeChannel::PendingCall {
 
  private:
   NodeChannel& channel_;
-  const Counted counted_;
+  const CountedScope counted_;
   bool resolved_ = false;
 };
 
@@ -198,7 +188,7 @@ void NodeChannel::answer(Incoming& request) {
       rt::now() >= limit)
     return refuse_request(request);
   const std::shared_ptr<const Handler> handler = server->second.handler;
-  const Counted counted(server->second.running);
+  const CountedScope counted(server->second.running);
   metrics::add(metrics::Counter::kPeerServed);
   std::string payload = (*handler)({request.sender, limit, std::move(frame.payload)});
   if (payload.size() > kMaxPayloadBytes) {

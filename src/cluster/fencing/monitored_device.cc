@@ -2,6 +2,7 @@
 
 #include <utility>
 
+#include "base/counted_scope.h"
 #include "base/log.h"
 
 namespace etcfs::cluster {
@@ -72,18 +73,13 @@ void MonitoredDevice::wait_for_check() {
 
 template <class Request>
 Result<void> MonitoredDevice::guarded(const Request& request) {
-  struct InFlight {
-    explicit InFlight(MonitoredDevice& owner) : device(owner) { device.writes_++; }
-    ~InFlight() {
-      if (--device.writes_ == 0 && device.held_) device.changed_.notify_all();
-    }
-    MonitoredDevice& device;
-  };
   for (int attempt = 0; attempt < kAttempts; attempt++) {
     changed_.wait([this] { return !held_ || shut_out_ || stopped_; });
     if (held_ || shut_out_) return Reason::kIo;
     {
-      const InFlight in_flight(*this);
+      const CountedScope in_flight(writes_, [this] {
+        if (held_) changed_.notify_all();
+      });
       const Result<void> done = request();
       if (done || done.error() != Reason::kConflict) return done;
     }

@@ -119,12 +119,6 @@ void Advisory::note_local(File& file) {
   drop_unused(*oldest);
 }
 
-Result<void> Advisory::going() const {
-  if (d_.stream.fenced()) return Reason::kFenced;
-  if (d_.lifecycle.closed()) return Reason::kShutdown;
-  return {};
-}
-
 Result<LockOutcome> Advisory::change(File& file, const Edit& edit, Refusal refusal,
                                      const LockOp* op) {
   const auto retry = [](const Result<void>& step) -> Result<LockOutcome> {
@@ -394,6 +388,7 @@ void Advisory::on_epoch_raised() {
 // The processes are gone, and with them their locks: what stands in keys dies with the epoch.
 void Advisory::stop() {
   stopping_ = true;
+  delegations_ended_.notify_all();
   store_served([](const File&) { return true; });
   tenures_.stop();
   for (auto& [ino, file] : files_) {

@@ -195,7 +195,7 @@ class Advisory {
   meta::Mutation move_to_key(File& file, const AdvisoryLocks& value);
   void store_witness_soon(const File& file);
   Proofs proofs_of(const File& file, const Claim& claim) const;
-  Result<void> going() const;
+  Result<void> going() const { return tenures_.may_wait(); }
 
   // Runs `edit` on the list, in one moment for the whole cluster; perhaps several times, of which
   // the last one counts. A refusal is only reported of a list that was current during the call.
@@ -271,9 +271,10 @@ class Advisory {
   std::map<NodeName, std::pair<Epoch, Time>> fenced_since_;  // when its entries were first seen
   LockActivity activity_;
   Tenures tenures_;
-  std::set<Ino> served_;     // the files in kMaster
-  unsigned delegating_ = 0;  // lists on their way there
-  StepNo last_store_;        // of a served list
+  std::set<Ino> served_;        // the files in kMaster
+  std::size_t delegating_ = 0;  // lists on their way there
+  rt::Condition delegations_ended_;
+  StepNo last_store_;  // of a served list
   Time last_served_{}, clients_dropped_{};
   bool stopping_ = false;
 };

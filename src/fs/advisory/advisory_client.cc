@@ -128,7 +128,7 @@ void Advisory::on_notice(const peer::PeerId& master, const meta::LockCall& call)
 
 Result<void> Advisory::store_tenure(const meta::TenureId& tenure) {
   if (tenures_.is_own(tenure)) {
-    while (delegating_ > 0 && going()) rt::sleep_for(1ms);
+    delegations_ended_.wait([this] { return delegating_ == 0 || !going(); });
     store_served([](const File&) { return true; });
     return {};
   }

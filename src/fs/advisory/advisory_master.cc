@@ -3,6 +3,7 @@
 // keeps no journal; the key's protocol and the clients' own entries cover both.
 #include <algorithm>
 
+#include "base/counted_scope.h"
 #include "fs/advisory/advisory_turn.h"
 #include "input/values.h"
 #include "meta/schema/volumes.h"
@@ -68,7 +69,7 @@ Result<void> Advisory::delegate(File& file) {
   if (file.mode != Mode::kShared || !may_delegate(file)) return {};
   const std::optional<meta::TenureId> tenure = tenures_.open();
   if (!tenure) return {};
-  const CountedScope delegating(delegating_);
+  const CountedScope delegating(delegating_, [this] { delegations_ended_.notify_all(); });
   last_served_ = rt::now();
 
   AdvisoryLocks list{.held = file.list.held, .waiting = file.list.waiting};

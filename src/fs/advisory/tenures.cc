@@ -4,6 +4,7 @@
 #include <memory>
 #include <utility>
 
+#include "base/counted_scope.h"
 #include "base/log.h"
 #include "fs/advisory/lock_op.h"
 #include "meta/recovering_watch.h"
@@ -34,7 +35,7 @@ void Tenures::stop() {
 
 Result<void> Tenures::may_wait() const {
   if (d_.stream.fenced()) return Reason::kFenced;
-  if (stopping_ || d_.lifecycle.closed()) return Reason::kShutdown;
+  if (d_.lifecycle.closed()) return Reason::kShutdown;
   return {};
 }
 

@@ -53,6 +53,8 @@ class Tenures {
   Tenures(const Deps& deps, Lists lists) : d_(deps), lists_(std::move(lists)) {}
   void start();  // ends the tenures that a predecessor of this process took part in
   void stop();   // after this node's served lists are stored
+  // Fails once the node is fenced or the shutdown has begun.
+  Result<void> may_wait() const;
 
   // As master. None of these blocks.
   std::optional<Id> open();  // empty while the last tenure is ending
@@ -89,7 +91,6 @@ class Tenures {
   };
 
   bool running() const { return !stopping_ && !d_.stream.fenced(); }
-  Result<void> may_wait() const;
   bool alive(const peer::PeerId& peer) const;
   std::string key_of(const Id& id, const peer::PeerId& member) const;
   peer::PeerId self() const { return {d_.guard.node(), d_.guard.epoch()}; }
@@ -119,22 +120,11 @@ class Tenures {
   std::map<Id, Records> table_;  // all records in etcd
   Read last_read_;
   std::uint64_t reads_started_ = 0, reads_done_ = 0, reads_wanted_ = 0;
-  unsigned waiters_ = 0;
+  std::size_t waiters_ = 0;
   bool following_ = false, stale_ = false;
   bool tidied_ = false;  // the records of this node's earlier epochs are deleted
   bool stopping_ = false;
   rt::Condition changed_;
-};
-
-// Counts the fibers that are inside a scope.
-class CountedScope {
- public:
-  explicit CountedScope(unsigned& count) : count_(count) { ++count_; }
-  ~CountedScope() { --count_; }
-  CountedScope(const CountedScope&) = delete;
-
- private:
-  unsigned& count_;
 };
 
 }  // namespace etcfs::fs
