@@ -4,7 +4,7 @@
 Stopped by SIGSTOP it is a network that loses everything and says nothing; after SIGCONT what the
 kernel kept goes on, as after a partition.
 
-forwarder.py PORT TARGET_PORT [ADDRESS]      it listens on ADDRESS, or on 127.0.0.1
+forwarder.py PORT TARGET_PORT [ADDRESS [TARGET_ADDRESS]]      both addresses default to 127.0.0.1
 """
 
 import asyncio
@@ -22,10 +22,10 @@ async def pump(reader, writer):
         writer.close()
 
 
-async def serve(port, target, address="127.0.0.1"):
+async def serve(port, target, address="127.0.0.1", target_address="127.0.0.1"):
     async def accept(reader, writer):
         try:
-            there_reader, there_writer = await asyncio.open_connection("127.0.0.1", target)
+            there_reader, there_writer = await asyncio.open_connection(target_address, target)
         except OSError:
             writer.close()
             return

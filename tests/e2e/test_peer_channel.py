@@ -2,7 +2,9 @@
 """The port on which nodes reach each other: when it is open, where, and what doctor says about it."""
 
 import json
+import pathlib
 import re
+import sys
 
 import testbed
 from testbed import netbed, run
@@ -79,6 +81,29 @@ class PeerChannel(testbed.Case):
             self.assertEqual("restarted", (self.b / "f").read_text())
             run(self.bed.on_host("node-b", ["ip", "addr", "add", f"{later}/24", "dev", "eth0"]))
             self.eventually(REACHED, self.doctor)
+
+        with self.subTest("doctor warns of a loopback address among several hosts"):
+            self.bed.umount("b")
+            rename_host = ["unshare", "--uts", sys.executable, "-c", "import os, socket, sys; "
+                           "socket.sethostname('elsewhere'); os.execvp(sys.argv[1], sys.argv[1:])"]
+            self.bed.mount_by("b", rename_host + self.bed.mount_argv("b", "--foreground", "--peer-address=127.0.0.1"))
+            self.eventually([("warning", "node-b listens on the loopback address 127.0.0.1:24400")], self.doctor)
+
+        with self.subTest("an etcd endpoint on loopback does not decide the address"):
+            self.bed.umount("b")
+            host, port = self.bed.endpoints.split(",")[0].removeprefix("http://").split(":")
+            forwarder = pathlib.Path(__file__).with_name("forwarder.py")
+            relay = [sys.executable, forwarder, 2379, port, "127.0.0.1", host]
+            self.bed.spawn("link", self.bed.on_host("node-b", relay))
+            self.eventually({"127.0.0.1:2379"}, lambda: self.listening("b"))
+            argv = self.bed.mount_argv("b", "--foreground")
+            argv[argv.index("--etcd") + 1] = f"127.0.0.1:2379,{host}:{port}"
+            self.bed.mount_by("b", argv)
+            self.assertEqual({"127.0.0.1:2379", f"{b}:24400"}, self.listening("b"))
+            self.bed.kill_serving("b")
+            (self.b / "f").write_text("restarted again")
+            self.eventually(REACHED, self.doctor)
+            self.assertEqual(f"{b}:24400", self.addresses()["node-b"])
 
 
 if __name__ == "__main__":

@@ -132,7 +132,10 @@ void HostBackend::describe_host(NodeConfig& node) {
   if (!config_.peer_channel) return;
   peer::TlsOptions tls{.address = config_.peer_address, .ports = config_.peer_ports};
   for (const std::string& endpoint : config_.endpoints)
-    if (const auto etcd = input::parse_endpoint(endpoint)) tls.etcd_ports.insert(etcd->port);
+    if (const auto etcd = input::parse_endpoint(endpoint)) {
+      tls.etcd_ports.insert(etcd->port);
+      tls.etcd_hosts.insert(etcd->host);
+    }
   node.peer_transport = [tls] { return peer::make_tls_transport(tls); };
 }
 

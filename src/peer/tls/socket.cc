@@ -60,6 +60,18 @@ input::Endpoint end_of(int fd, int (*query)(int, sockaddr*, socklen_t*)) {
   return query(fd, &address.any, &size) == 0 ? to_endpoint(address) : input::Endpoint{};
 }
 
+// Empty for a host name, or without a route. Connecting a UDP socket sends nothing.
+std::string source_of_route(const input::Endpoint& remote) {
+  const Result<SocketAddress> address = to_socket_address(remote);
+  if (!address) return {};
+  const int fd = ::socket(address->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+  if (fd < 0) return {};
+  const bool routed = ::connect(fd, &address->any, sizeof *address) == 0;
+  std::string host = routed ? end_of(fd, ::getsockname).host : std::string();
+  ::close(fd);
+  return host;
+}
+
 // Accepted sockets inherit TCP_NODELAY.
 Result<int> open_tcp_socket(const SocketAddress& address) {
   const int fd = ::socket(address.any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -176,7 +188,8 @@ bool Socket::await_event(Time deadline) {
 }
 
 // gRPC does not reveal its sockets, and resolving etcd's names again could give another route.
-Result<std::string> source_address(const std::set<std::uint16_t>& remote_ports) {
+Result<std::string> source_address(const std::set<std::uint16_t>& remote_ports,
+                                   const std::set<std::string>& remote_hosts) {
   std::set<std::pair<bool, std::string>> found;
   std::error_code error;
   for (std::filesystem::directory_iterator entry("/proc/self/fd", error), end;
@@ -188,6 +201,12 @@ Result<std::string> source_address(const std::set<std::uint16_t>& remote_ports) 
     const std::string host = end_of(fd, ::getsockname).host;
     if (!host.empty()) found.emplace(input::is_loopback(host), host);
   }
+  // gRPC connects to an endpoint at its first use, so a new process may have only the local one.
+  if (!found.empty() && found.begin()->first)
+    for (const std::string& remote : remote_hosts) {
+      const std::string host = source_of_route({remote, *remote_ports.begin()});
+      if (!host.empty() && !input::is_loopback(host)) return host;
+    }
   if (!found.empty()) return found.begin()->second;
   return Err(Reason::kUnavailable,
              "cannot find the address from which this node reaches etcd; set peer-address");

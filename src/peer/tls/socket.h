@@ -48,7 +48,8 @@ class Socket {
 };
 
 // The local IP address of this process's TCP connections to one of these remote ports. It prefers
-// one that is not a loopback address.
-Result<std::string> source_address(const std::set<std::uint16_t>& remote_ports);
+// one that is not a loopback address, if need be that of the route to one of `remote_hosts`.
+Result<std::string> source_address(const std::set<std::uint16_t>& remote_ports,
+                                   const std::set<std::string>& remote_hosts);
 
 }  // namespace etcfs::peer

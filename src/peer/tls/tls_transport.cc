@@ -24,7 +24,7 @@ class TlsTransport final : public Transport {
   Result<Contact> listen() override {
     ETCFS_CHECK(make_identity());
     ETCFS_TRY(const std::string host, options_.address.empty()
-                                          ? source_address(options_.etcd_ports)
+                                          ? source_address(options_.etcd_ports, options_.etcd_hosts)
                                           : Result<std::string>(options_.address));
     for (unsigned port = options_.ports.first; port <= options_.ports.last; port++) {
       const input::Endpoint address{host, static_cast<std::uint16_t>(port)};

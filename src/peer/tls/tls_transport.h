@@ -18,6 +18,7 @@ inline constexpr std::size_t kHandshakesAtMost = 32;
 struct TlsOptions {
   std::string address;  // an IP address; empty: the one that is connected to one of `etcd_ports`
   std::set<std::uint16_t> etcd_ports;
+  std::set<std::string> etcd_hosts;
   input::PortRange ports = kDefaultPorts;
   Nanos handshake_timeout = 2s;  // of incoming connections
 };
