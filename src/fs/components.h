@@ -217,8 +217,8 @@ struct Components : private FileHost {
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, forwarding}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
-  HandleOps handle_ops{
-      {coherence, data_body, lease, opens, reply_cache, runner, advisory, opener, forwarding}};
+  HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
+                        advisory, opener, forwarding}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 

@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
 """Handoffs and cache misses that sharing a file or directory must not cause, and the coherence that remains."""
 
+import ctypes
+import fcntl
 import mmap
 import os
 import re
+import struct
 import subprocess
 import time
 
@@ -12,6 +15,30 @@ from testbed.workers import opened
 
 MIB = 1 << 20
 PAGE = 4096
+
+
+def asynchronous_read(fd, size, offset):
+    """Reads through io_submit."""
+    setup, destroy, submit, getevents = (206, 207, 209, 208) if os.uname().machine == "x86_64" else (0, 1, 2, 4)
+    libc = ctypes.CDLL(None, use_errno=True)
+
+    def syscall(*args):
+        if libc.syscall(*map(ctypes.c_ulong, args)) < 0:
+            raise OSError(ctypes.get_errno(), f"system call {args[0]}")
+
+    context, data, event = ctypes.c_ulong(), ctypes.create_string_buffer(size), ctypes.create_string_buffer(32)
+    iocb = ctypes.create_string_buffer(struct.pack("20xIQQq16x", fd, ctypes.addressof(data), size, offset))
+    requests = ctypes.c_void_p(ctypes.addressof(iocb))
+    syscall(setup, 1, ctypes.addressof(context))
+    try:
+        syscall(submit, context.value, 1, ctypes.addressof(requests))
+        syscall(getevents, context.value, 1, 1, ctypes.addressof(event), 0)
+    finally:
+        syscall(destroy, context.value)
+    result, = struct.unpack("16xq8x", event.raw)
+    if result < 0:
+        raise OSError(-result, os.strerror(-result))
+    return data.raw[:result]
 
 
 class SharedFiles(testbed.Case):
@@ -61,6 +88,17 @@ class SharedFiles(testbed.Case):
 
     def test_direct_rdwr_lets_the_first_descriptor_share_the_lock(self):
         self.check_parallel_reads(self.fdirect, self.fb, os.O_RDWR)
+
+    def test_a_lock_lets_an_asynchronous_read_see_another_nodes_append(self):
+        self.fb.write_bytes(b"0")
+        with opened(self.fdirect, os.O_RDWR) as reader, opened(self.fb, os.O_WRONLY) as writer:
+            for offset, lock in enumerate((fcntl.lockf, fcntl.flock) * 4, start=1):
+                lock(writer, fcntl.LOCK_EX)
+                os.pwrite(writer, b"%d" % offset, offset)
+                lock(writer, fcntl.LOCK_UN)
+                lock(reader, fcntl.LOCK_SH)
+                self.assertEqual(b"%d" % offset, asynchronous_read(reader, 10, offset))
+                lock(reader, fcntl.LOCK_UN)
 
     def test_readers_that_reopen_for_writing_share_the_lock(self):
         self.fa.write_bytes(b"data")

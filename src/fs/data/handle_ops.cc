@@ -2,11 +2,17 @@
 
 #include <fcntl.h>
 
+#include <memory>
 #include <utility>
 
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kSizeWaitOfGrant = 500ms;  // the holder of the file's lock may be dead
+
+}  // namespace
 
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
   std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
@@ -86,6 +92,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   // The descriptor may be closed before the lock is granted.
   d_.opens.add_lock_owner(handle, request.owner);
   const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
+  if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
   if (const Result<void> renewed = d_.lease.wait(); !renewed) {
     if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
@@ -93,6 +100,36 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   }
   if (locked) d_.advisory.note_granted(ino, request);
   return locked;
+}
+
+// The kernel ends an asynchronous read of a direct descriptor at its cached size. A program that
+// has not chosen such a descriptor expects to read what the lock's last holder has appended. The
+// grant stands even if the refresh fails or is late.
+void HandleOps::await_size(Ino ino, Handle handle) {
+  const OpenFile* file = d_.opens.file(handle);
+  if (!file || !file->direct || (file->flags & (O_ACCMODE | O_APPEND | O_DIRECT)) != O_RDWR) return;
+  if (d_.kernel.has_current_size(ino) || d_.lifecycle.closed()) return;
+  struct Progress {
+    bool done = false;
+    rt::Condition changed;
+  };
+  const auto progress = std::make_shared<Progress>();
+  d_.lifecycle.spawn([this, ino, progress] {
+    refresh_size(ino);
+    progress->done = true;
+    progress->changed.notify_all();
+  });
+  progress->changed.wait_until(rt::now() + kSizeWaitOfGrant, [&] { return progress->done; });
+}
+
+// Taking the lock would interrupt a node that executes forwarded writes.
+void HandleOps::refresh_size(Ino ino) {
+  const GatePass pass = d_.lifecycle.enter();
+  if (!pass) return;
+  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kRead);
+  if (call.getattr()) return;
+  const Result<InodeRef> file = d_.runner.lock_inode(Access::kRead, ino, LockMode::kShared);
+  if (file && !(*file)->gone()) d_.kernel.refresh_size(*file);
 }
 
 }  // namespace etcfs::fs

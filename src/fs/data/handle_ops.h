@@ -17,6 +17,7 @@ class HandleOps {
   struct Deps {
     KernelCoherence& kernel;
     DataBody& body;
+    Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     OpenFileTable& opens;
     ReplyCache& reply_cache;
@@ -35,6 +36,9 @@ class HandleOps {
                      bool wait);
 
  private:
+  void await_size(Ino ino, Handle handle);
+  void refresh_size(Ino ino);
+
   const Deps d_;
 };
 

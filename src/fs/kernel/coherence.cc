@@ -152,6 +152,13 @@ void KernelCoherence::note_opened(const InodeState& file,
   if (size_at_arrival != file.size()) k_.sizes.note_unknown(file.ino);
 }
 
+bool KernelCoherence::has_current_size(Ino file) const { return k_.sizes.is_current(file); }
+
+void KernelCoherence::refresh_size(const InodeRef& file) {
+  const auto kept = k_.d.locks.reserve({{file->ino.family()}});
+  k_.sizes.refresh(file);
+}
+
 void KernelCoherence::note_closing(Ino file) {
   if (const InodeRef inode = k_.d.cache.find_file(file)) k_.shared.note_closing(*inode);
 }

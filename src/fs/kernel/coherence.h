@@ -86,6 +86,8 @@ class KernelCoherence {
   // what cached_size() returned when the request arrived.
   std::optional<std::uint64_t> cached_size(Ino file) const;
   void note_opened(const InodeState& file, std::optional<std::uint64_t> size_at_arrival);
+  bool has_current_size(Ino file) const;    // false if another node may have resized it
+  void refresh_size(const InodeRef& file);  // under the file's lock; may block
   void note_handle_used(Ino file, Handle handle);
   void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
   // These block until the pages of refused writes are gone. take_write_error() then reports the
