@@ -44,9 +44,9 @@ MUTATIONS = [
      "    if (file) continue;\n"
      "  for (const InodeRef& file : LeavingFiles().downgraded)\n"),
     ("release before flush", "src/cluster/locks/release.cc",
-     "  std::vector<meta::Mutation> mutations = d_.client",
-     "  d_.writer.rewrite(lock, keep);\n"
-     "  std::vector<meta::Mutation> mutations = d_.client"),
+     "  lock.begin_release(keep);\n",
+     "  lock.begin_release(keep);\n"
+     "  d_.writer.rewrite(lock, keep);\n"),
     ("a want is ignored", "src/cluster/locks/release.cc",
      "  if (!lock->revocation().is(RevocationState::kNone) || !must_yield(*lock)) return;\n",
      "  return;\n"),
@@ -618,8 +618,41 @@ FORWARD_MUTATIONS = [
      "ETCFS_CHECK(d_.lease.wait());", "", "AScrubbedReceipt"),
     ("forwarding: a skipped change counts as a conflict", "src/fs/rejoin/step_replayer.cc",
      "change.forwarded = true;", "change.repeatable = false;", "AFencedServerKeeps"),
+    ("forwarding: a local program sees an uncommitted file", "src/fs/request/attempt.cc",
+     "if (awaits_forwarded(ino.family(), ino)) return Reason::kRetry;", "", "ALocalProgramSeesAnAppend"),
+    ("forwarding: a local program sees an uncommitted name", "src/fs/request/attempt.cc",
+     "if (sees_forwarded_ || !changes.affect(what...))", "if (true)", "ALocalProgramSeesAName"),
+    ("forwarding: a directory shows uncommitted times", "src/fs/kernel/reply_builder.cc",
+     "reply.attr.mtime = times.mtime;", "", "TheDirectorysTimes"),
 ]
 add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
+
+# The rules of docs/architecture/loans.md. The fifth field is as above.
+LENDER, BORROWER = "src/cluster/locks/lender.cc", "src/cluster/locks/borrower.cc"
+LOAN_MUTATIONS = [
+    ("loans: L1, a borrower's record covers nothing", "src/cluster/locks/lock_store.cc",
+     "record = record_of(borrowers_modes());", "record = record_of(LockModes{});", "AfterAFailedRecall"),
+    ("loans: L1, a loan outlives the record", BORROWER,
+     "||\n      !is_borrowing(lock, id))", "|| id == 0)", "AReplyThatOutlives"),
+    ("loans: L2, a node lends without its lease", LENDER,
+     "rt::now() < d_.membership.deadline();", "true;", "ANodeLendsOnly"),
+    ("loans: L3, a loan precedes the commit", LENDER,
+     "if (!step || !d_.steps.commit(*step))", "if (!step)", "TheNextHolder"),
+    ("loans: L3, a return precedes the commit", BORROWER,
+     "return d_.steps.commit(*step);", "return true;", "TheNextHolder"),
+    ("loans: L4, a return fits any loan", LENDER, "loan->second.serial != kept.serial ||", "", "ALateReturn"),
+    ("loans: L4, a recall overtakes its loan", BORROWER,
+     "loan.serial > lock->borrowing()->received;", "false;", "ARecallWaits"),
+    ("loans: L5, a release keeps the lent files", LENDER,
+     "release(lock, intersect(keep, held))", "release(lock, merge(keep, whole_family()))", "AfterAFailedRecall"),
+    ("loans: L6, a borrower ignores requests", "src/cluster/locks/release.cc",
+     "|| !must_yield(*lock)) return;", "|| lock->borrowing() || !must_yield(*lock)) return;", "AnInterruption"),
+    ("loans: L7, a restarted lender forgets its loans", "src/cluster/locks/acquirer.cc",
+     "yield_to(inherited.files, lent)", "inherited.files", "ARestart"),
+    ("loans: L7, a restarted borrower forgets its loans", "src/cluster/locks/acquirer.cc",
+     "d_.inherited_loans.files(family, /*borrowed=*/true)", "FileModes{}", "ARestart"),
+]
+add_directed(LOAN_MUTATIONS, "scenario_test Loans")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

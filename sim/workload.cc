@@ -306,6 +306,7 @@ bool Client::listings() {
 bool Client::forwardable_io() {
   const Ino ino = std::next(open_.begin(), std::ptrdiff_t(random_.below(open_.size())))->second.ino;
   if (open_.size() > kMostOpen || pick(20)) return close_file(ino);
+  if (pick(15)) return locks(ino);
   Op op = make(pick(60) ? OpKind::kWrite : OpKind::kRead, ino);
   op.offset = random_.below(kMostOffset);
   op.size = 1 + random_.below(kMostSize);
@@ -325,7 +326,8 @@ bool Client::forwardable_step() {
   const std::uint64_t n = random_.below(10);
   if (*child == Ino{}) {
     op.mode = 0644;
-    op.flags = O_WRONLY | (pick(50) ? O_EXCL : 0);
+    op.flags = pick(70) ? O_WRONLY : O_RDWR;
+    if (pick(50)) op.flags |= O_EXCL;
   } else if (n < 2) {
     op.kind = OpKind::kUnlink;
   } else if (n < 4) {
@@ -337,8 +339,10 @@ bool Client::forwardable_step() {
   } else {
     const auto attr = run(make(OpKind::kGetattr, *child));
     if (!attr || attr->error || !S_ISREG(attr->attr->mode) || n < 5) return alive_;
+    // It opens the file for reading, and reads it through the page cache.
+    if (n == 5 && handle_of(*child) == 0) return walk_file(*child, fs::FileType::kRegular);
     op = make(OpKind::kOpen, *child);
-    op.flags = pick(80) ? O_WRONLY : O_RDWR;
+    op.flags = pick(50) ? O_WRONLY : O_RDWR;
   }
   return alive(run(op));
 }

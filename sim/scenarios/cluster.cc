@@ -22,6 +22,7 @@ void log_lock_change(const meta::Keys& keys, const meta::WatchEvent& event) {
     modes = fmt::format("names:{}", letter(record->names));
     for (const meta::FileRange& range : record->files)
       modes += fmt::format(",{}-{}:{}", range.first, range.last, letter(range.mode));
+    if (record->borrower) modes += ",borrower";
   }
   ETCFS_LOG_INFO("etcd", log::field("key", event.kv.key), log::field("modes", modes));
 }

@@ -1,7 +1,6 @@
 // Forwarded operations keep the guarantees of local ones.
 #include <sys/stat.h>
 
-#include "base/metrics.h"
 #include "daemon/node.h"
 #include "meta/schema/forwarding.h"
 #include "rt/cancel.h"
@@ -9,61 +8,12 @@
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/host/sim_host.h"
-#include "sim/scenarios/fixture.h"
-#include "sim/scenarios/forwarding.h"
+#include "sim/scenarios/forward_fixture.h"
 
 namespace etcfs::sim {
 namespace {
 
 using ForwardKind = meta::ForwardRequest::Kind;
-
-std::uint64_t forwarded() { return metrics::value(metrics::Counter::kForwardedDone); }
-
-// Two nodes, of which one serves the directory d with the file d/log.
-struct Served {
-  explicit Served(Cluster& nodes)
-      : cluster(nodes), server(&nodes.mount("a")), sender(&nodes.mount("b")) {
-    EXPECT_EQ(server->mkdir("d", 01777), 0);
-    server->put("d/log", "start\n");
-    server->put("d/old", "old");
-    directory = server->stat("d").ino;
-    server->chdir("d");
-    sender->chdir("d");
-    for (int turns = 0; !is_forwarded(); ++turns, std::swap(server, sender)) {
-      if (turns == 20) cluster.fail("no node serves the directory");
-      EXPECT_EQ(sender->create("probe", O_WRONLY), 0);
-      rt::sleep_for(30ms);
-    }
-    log = sender->open("log", O_WRONLY | O_APPEND);
-  }
-  bool is_forwarded() const {
-    const std::uint64_t before = forwarded();
-    (void)sender->stat("old");
-    return forwarded() > before;
-  }
-  int append(const std::string& line) {
-    return request(*sender, "append", [&](const fs::Caller& caller) -> Result<void> {
-      ETCFS_CHECK(sender->fs().write(caller, log.ino, log.handle, 0, std::as_bytes(std::span(line)),
-                                     {.append = true}));
-      return {};
-    });
-  }
-  bool has_inode(Ino ino) const {
-    return !cluster.etcd().range({cluster.keys().inode(ino)}, {})->kvs.empty();
-  }
-
-  Cluster& cluster;
-  Mount *server, *sender;
-  Ino directory;
-  File log;
-};
-
-void with_service(const std::function<void(Served&)>& script, std::uint64_t seed = 1) {
-  scenario(forwarding_options(seed), [&](Cluster& cluster) {
-    Served served(cluster);
-    script(served);
-  });
-}
 
 // Makes one change while `fault` runs after a delay, and expects it to have taken effect once.
 void expect_once(Served& s, ForwardKind kind, Nanos delay, const std::function<void()>& fault) {
@@ -273,6 +223,69 @@ TEST(Forwarding, WhatASenderHasSeenOrChangedSurvivesTheServer) {
       EXPECT_EQ(s.sender->lookup("probe"), shown == 1 ? ENOENT : 0);
       EXPECT_EQ(s.sender->get("old"), shown >= 2 ? "older" : "old");
     });
+}
+
+// Runs `look` on the serving node again and again while `change` is forwarded and commits slowly.
+void observe_change(Served& s, const std::function<int()>& change,
+                    const std::function<void()>& look) {
+  ASSERT_EQ(s.server->syncfs(), 0);
+  s.server->kv().set_options({.latency_min = 8ms, .latency_max = 8ms});
+  const std::uint64_t before = forwarded();
+  bool done = false;
+  rt::Group sender(rt::Runtime::current(), "sender");
+  sender.spawn([&] {
+    EXPECT_EQ(change(), 0);
+    done = true;
+  });
+  while (!done) {
+    look();
+    rt::sleep_for(500us);
+  }
+  sender.wait();
+  EXPECT_GT(forwarded(), before);
+}
+
+meta::Inode committed_inode(Served& s, Ino ino) {
+  const auto stored = s.cluster.etcd().range({s.cluster.keys().inode(ino)}, {});
+  return *meta::decode_inode(stored->kvs.at(0).value);
+}
+
+TEST(Forwarding, ALocalProgramSeesAnAppendOnlyOnceItHasCommitted) {
+  with_service([](Served& s) {
+    observe_change(
+        s, [&] { return s.append("line\n"); },
+        [&] {
+          const std::uint64_t seen = s.server->fstat(s.log).size;
+          EXPECT_LE(seen, committed_inode(s, s.log.ino).size);
+        });
+    EXPECT_EQ(s.server->fstat(s.log).size, 11U);
+  });
+}
+
+TEST(Forwarding, ALocalProgramSeesANameOnlyOnceItHasCommitted) {
+  with_service([](Served& s) {
+    observe_change(
+        s, [&] { return s.sender->create("new", O_WRONLY); },
+        [&] {
+          if (s.server->lookup("new") != 0) return;
+          const meta::RangeOp entry{s.cluster.keys().dirent(s.directory, "new")};
+          EXPECT_EQ(s.cluster.etcd().range(entry, {})->kvs.size(), 1U);
+        });
+    EXPECT_EQ(s.server->lookup("new"), 0);
+  });
+}
+
+TEST(Forwarding, TheDirectorysTimesHideAnUncommittedChange) {
+  with_service([](Served& s) {
+    const WallTime before = s.server->stat("").mtime;
+    observe_change(
+        s, [&] { return s.sender->create("new", O_WRONLY); },
+        [&] {
+          const WallTime seen = s.server->stat("").mtime;
+          EXPECT_TRUE(seen == before || seen == committed_inode(s, s.directory).mtime);
+        });
+    EXPECT_FALSE(s.server->stat("").mtime == before);
+  });
 }
 
 TEST(Forwarding, ASendersEarlierChangesCommitFirst) {

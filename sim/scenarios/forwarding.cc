@@ -3,7 +3,10 @@
 #include <fcntl.h>
 #include <fmt/format.h>
 
+#include <algorithm>
+#include <array>
 #include <cerrno>
+#include <cstdlib>
 #include <deque>
 #include <map>
 #include <set>
@@ -20,7 +23,7 @@
 namespace etcfs::sim {
 namespace {
 
-constexpr std::size_t kLineBytes = 700, kHotFiles = 3;
+constexpr std::size_t kLineBytes = 700, kHotFiles = 3, kCounters = 2;
 constexpr unsigned kForwardingFaults = 5, kStepsPerFault = 25;
 
 std::string padded_line(const std::string& text) {
@@ -33,6 +36,13 @@ struct Member {
   unsigned epochs = 0;  // that have ended
 };
 
+// A file whose number is changed only under an exclusive flock.
+struct FileCounter {
+  Ino ino;
+  std::uint64_t last = 0, highest = 0, synced = 0;  // of the values written
+  unsigned period = 0;                              // in which `last` was written
+};
+
 class Workload {
  public:
   explicit Workload(Cluster& cluster) : cluster_(cluster) {}
@@ -41,6 +51,10 @@ class Workload {
   Cluster& cluster() { return cluster_; }
   Ino directory, log;
   std::set<std::string> synced;  // lines of the log
+  std::array<FileCounter, kCounters> counters;
+  void check_counter(const FileCounter& counter, const std::string& data);
+  unsigned period = 0;  // rises when a fence begins and when it ends
+  std::uint64_t lock_owners = 0;
   unsigned steps = 0;
   bool pausing = false;
 
@@ -65,15 +79,17 @@ class Worker {
     epochs_ = member_.epochs;
     const std::string unique = fmt::format("{}.{}", name_, ++serial_);
     const std::string hot = fmt::format("hot{}", random_below(kHotFiles));
-    switch (random_below(4)) {
+    switch (random_below(6)) {
       case 0:
         return append(padded_line(unique));
       case 1:
         return (void)(create(unique) && rename(unique, unique + "b") && unlink(unique + "b"));
       case 2:
         return (void)(create(unique) && rename(unique, hot));
-      default:
+      case 3:
         return read(hot);
+      default:
+        return use_counter(w_.counters.at(random_below(kCounters)), random_below(3) > 0);
     }
   }
 
@@ -106,15 +122,18 @@ class Worker {
         "open", [&](const fs::Caller& caller) { return open_now(caller, flags); },
         [&](const fs::Effect& effect) { return take_handle(effect, flags); });
   }
-  void close() {
+  void close(std::uint64_t lock_owner = 0) {
     if (handle_ == 0) return;
-    (void)request(*member_.mount, "close",
-                  [&](const fs::Caller&) { return fs().release(ino_, handle_, 0); });
+    (void)request(*member_.mount, "close", [&](const fs::Caller&) {
+      member_.mount->kernel().forget_pages(ino_);
+      return fs().release(ino_, handle_, lock_owner);
+    });
   }
   bool write(const std::string& data, bool append) {
     return call("write", [&](const fs::Caller& caller) -> Result<void> {
       ETCFS_CHECK(
           fs().write(caller, ino_, handle_, 0, std::as_bytes(std::span(data)), {.append = append}));
+      member_.mount->kernel().forget_pages(ino_);
       return {};
     });
   }
@@ -129,16 +148,16 @@ class Worker {
   }
 
   bool create(const std::string& name) {
-    constexpr int kFlags = O_WRONLY | O_CREAT | O_EXCL;
+    const int flags = (random_below(3) == 0 ? O_RDWR : O_WRONLY) | O_CREAT | O_EXCL;
     handle_ = 0;
     const auto body = [&](const fs::Caller& caller) -> Result<void> {
-      ETCFS_TRY(const fs::Created made, fs().create(caller, w_.directory, name, 0644, kFlags));
+      ETCFS_TRY(const fs::Created made, fs().create(caller, w_.directory, name, 0644, flags));
       ino_ = made.entry.ino;
       handle_ = made.open.handle;
       return {};
     };
     const bool done =
-        call("create " + name, body, [&](const fs::Effect& e) { return take_handle(e, kFlags); }) &&
+        call("create " + name, body, [&](const fs::Effect& e) { return take_handle(e, flags); }) &&
         write(padded_line(std::to_string(ino_.v)), false);
     close();
     return done;
@@ -169,8 +188,8 @@ class Worker {
     handle_ = 0;
     if (call("lookup " + name, lookup)) {
       pause();
-      // Only an open for writing is forwarded. Unlike a kernel, the node lets it read.
-      const int flags = random_below(4) == 0 ? O_RDONLY : O_WRONLY;
+      // O_WRONLY is forwarded, and the others borrow. Unlike a kernel, the node lets all read.
+      const int flags = std::array{O_RDONLY, O_RDWR, O_WRONLY, O_WRONLY}.at(random_below(4));
       // A restarted process does not know of all files that were only looked up.
       const auto body = [&](const fs::Caller& caller) {
         const Result<void> opened = open_now(caller, flags);
@@ -189,16 +208,57 @@ class Worker {
   void verify_contents() {
     pause();
     std::string data;
-    const bool done = call("read", [&](const fs::Caller&) -> Result<void> {
-      ETCFS_TRY(const auto reply,
-                fs().read(ino_, handle_, 0, kBlockBytes, fs().opened_direct(handle_)));
-      for (const auto piece : reply.pieces)
-        data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
-      return {};
-    });
-    if (done && data != padded_line(std::to_string(ino_.v)))
+    if (read_page(data) && data != padded_line(std::to_string(ino_.v)))
       w_.cluster().fail(fmt::format("{} read wrong data from file {:x}", name_, ino_.v));
   }
+  // As the kernel does, this asks the node only if it has no page.
+  bool read_page(std::string& data) {
+    return call("read", [&](const fs::Caller&) -> Result<void> {
+      SimKernelCache& kernel = member_.mount->kernel();
+      const bool direct = fs().opened_direct(handle_);
+      if (const std::string* page = direct ? nullptr : kernel.find_page(ino_, 0)) {
+        data = *page;
+        return {};
+      }
+      ETCFS_TRY(const auto reply, fs().read(ino_, handle_, 0, kBlockBytes, direct));
+      data.clear();
+      for (const auto piece : reply.pieces)
+        data.append(reinterpret_cast<const char*>(piece.data()), piece.size());
+      if (!direct) kernel.took_pages(ino_, 0, data, /*end_of_file=*/true);
+      return {};
+    });
+  }
+
+  // The read before the lock leaves a page, which another node's increment must invalidate.
+  void use_counter(FileCounter& counter, bool increment) {
+    using Lock = fs::LockRequest;
+    const Lock lock{.kind = Lock::Kind::kFlock,
+                    .type = increment ? Lock::Type::kWrite : Lock::Type::kRead,
+                    .owner = ++w_.lock_owners};
+    const auto flock = [&](const fs::Caller& caller) {
+      return fs().setlk(caller, ino_, handle_, lock, /*wait=*/true);
+    };
+    std::string data;
+    const bool opened = open(counter.ino, increment ? O_RDWR : O_RDONLY);
+    const File file{ino_, handle_};
+    // After a restart, a descriptor can have the number of one that has lost its lock.
+    if (opened && !member_.mount->holds_lost_lock(file) && read_page(data) && call("flock", flock))
+      member_.mount->as_holder(file, [&] {
+        if (!read_page(data)) return;
+        w_.check_counter(counter, data);
+        if (increment) store(counter, std::strtoull(data.c_str(), nullptr, 10) + 1);
+      });
+    close(lock.owner);
+  }
+  void store(FileCounter& counter, std::uint64_t value) {
+    counter.last = value;
+    counter.highest = std::max(counter.highest, value);
+    counter.period = w_.period;
+    if (write(padded_line(std::to_string(value)), false) && random_below(3) == 0 &&
+        call("fsync", [&](const fs::Caller&) { return fs().fsync(ino_, handle_, false); }))
+      counter.synced = value;
+  }
+
   static void pause() {
     const std::uint64_t kind = random_below(20);
     if (kind < 8) rt::sleep_for(Nanos(random_below(kind == 0 ? 900'000'000 : 60'000'000)));
@@ -211,6 +271,17 @@ class Worker {
   Ino ino_;
   fs::Handle handle_ = 0;
 };
+
+// Only a fence may lose increments, and only those that were not synced.
+void Workload::check_counter(const FileCounter& counter, const std::string& data) {
+  const std::uint64_t value = std::strtoull(data.c_str(), nullptr, 10);
+  const bool exact = counter.period == period && period % 2 == 0;
+  const std::uint64_t least = exact ? counter.last : counter.synced;
+  const std::uint64_t most = exact ? counter.last : counter.highest;
+  if (data != padded_line(std::to_string(value)) || value < least || value > most)
+    cluster_.fail(fmt::format("counter {:x} is {:.20}, and not within {} and {}", counter.ino.v,
+                              data, least, most));
+}
 
 void Workload::start(Member& member, const std::string& name) {
   Mount& mount = *(member.mount = &cluster_.mount(name));
@@ -235,6 +306,7 @@ void Workload::fence(Member& member) {
   Mount& mount = *member.mount;
   const std::size_t rejoins = mount.rejoins();
   member.doomed = true;
+  period++;
   mount.host().set_partition(random_below(3) == 0 ? Partition::kReplies : Partition::kBoth);
   rt::sleep_for(Nanos(random_below(300'000'000)));
   mount.host().set_partition(Partition::kBoth);
@@ -248,6 +320,7 @@ void Workload::fence(Member& member) {
   });
   member.epochs++;
   member.doomed = false;
+  period++;
 }
 
 void Workload::disturb(Member& member) {
@@ -274,6 +347,8 @@ void Workload::verify() {
   }
   for (const std::string& line : synced)
     if (!lines.contains(line)) cluster_.fail(fmt::format("the log lacks {:.20}", line));
+  for (std::size_t i = 0; i < kCounters; ++i)
+    check_counter(counters.at(i), members_.back().mount->get(fmt::format("d/counter{}", i)));
   // Nothing is in use any more, so every orphan goes, and so does every registration.
   for (const Time limit = rt::now() + 20s;; rt::sleep_for(500ms)) {
     std::string left;
@@ -302,6 +377,11 @@ void Workload::run() {
     const std::string path = fmt::format("d/hot{}", i);
     first.put(path, "");
     first.put(path, padded_line(std::to_string(first.stat(path).ino.v)));
+  }
+  for (std::size_t i = 0; i < kCounters; ++i) {
+    const std::string path = fmt::format("d/counter{}", i);
+    first.put(path, padded_line("0"));
+    counters.at(i).ino = first.stat(path).ino;
   }
   directory = first.stat("d").ino;
   log = first.stat("d/log").ino;

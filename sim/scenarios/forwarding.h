@@ -1,6 +1,7 @@
 // The forwarding workload: processes on several nodes append to one log and create, rename, read
-// and unlink files in one directory, while requests are lost and nodes restart or are fenced in the
-// middle of calls. Each change must take effect once, and each file stay usable while it is in use.
+// and unlink files in one directory. They also increment counters under flock, which needs loans.
+// Meanwhile requests are lost, and nodes restart or are fenced in the middle of calls. Each change
+// must take effect once, and each file stay usable while it is in use.
 #pragma once
 
 #include <cstdint>

@@ -3,8 +3,11 @@
 
 import concurrent.futures
 import contextlib
+import fcntl
+import mmap
 import os
 import pathlib
+import random
 import re
 import threading
 import time
@@ -33,15 +36,28 @@ def work(directory, node, stop):
     return steps
 
 
+def count_sessions(directory, names):
+    """Increments the number in each named file under flock."""
+    for name in names:
+        with open(directory / name, "r+b", buffering=0) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            os.pwrite(file.fileno(), b"%09d" % (int(file.read()) + 1), 0)
+        time.sleep(PAUSE_S)
+
+
 class Forwarding(testbed.Case):
     nodes = ("a", "b", "c")
 
+    def metric(self, node, name, label=""):
+        host, port = self.bed.metrics_addresses[node]
+        page = testbed.http_get(port, "/metrics", host)
+        return int(re.search(rf"^etcfs_{name}{{.*{label}.*}} (\d+)$", page, re.M)[1])
+
     def total(self, name, label=""):
-        total = 0
-        for host, port in self.bed.metrics_addresses.values():
-            page = testbed.http_get(port, "/metrics", host)
-            total += int(re.search(rf"^etcfs_{name}{{.*{label}.*}} (\d+)$", page, re.M)[1])
-        return total
+        return sum(self.metric(node, name, label) for node in self.nodes)
+
+    def senders(self):
+        return [node for node in self.nodes if self.metric(node, "served_directories") == 0]
 
     def counts(self):
         return self.total("forwarded_operations_total", 'outcome="done"'), self.total("locks_given_up_total")
@@ -107,6 +123,53 @@ class Forwarding(testbed.Case):
             for node in self.nodes * int(os.environ.get("ETCFS_ROUNDS") or 1):
                 self.bed.kill_serving(node)
                 self.await_service()
+
+    def test_sessions_borrow_their_files_and_count_exactly(self):
+        names = [f"s{n}" for n in range(10)]
+        plans = {node: random.Random(node).choices(names, k=60) for node in self.nodes}
+        with self.shared_directory() as paths:
+            for name in names:
+                (paths["a"] / name).write_bytes(b"%09d" % 0)
+            before = self.total("loans_total")
+            with concurrent.futures.ThreadPoolExecutor(len(paths)) as pool:
+                list(pool.map(lambda node: count_sessions(paths[node], plans[node]), self.nodes))
+            self.assertGreater(self.total("loans_total"), before + 20)
+            for name in names:
+                expected = sum(plan.count(name) for plan in plans.values())
+                self.assertEqual([expected] * 3, [int((path / name).read_bytes()) for path in paths.values()])
+                os.unlink(paths["b"] / name)
+
+    def test_shared_mappings_of_a_lent_file_are_coherent(self):
+        with self.shared_directory() as paths, contextlib.ExitStack() as stack:
+            (paths["a"] / "mapped").write_bytes(bytes(4096))
+            before = self.total("loans_total")
+            files = [stack.enter_context(open(path / "mapped", "r+b", buffering=0)) for path in paths.values()]
+            maps = [stack.enter_context(mmap.mmap(file.fileno(), 4096)) for file in files]
+            for turn in range(12):
+                maps[turn % 3][turn] = turn + 1
+                expected = bytes(range(1, turn + 2)).ljust(12, b"\0")
+                self.assertEqual(expected, os.pread(files[(turn + 1) % 3].fileno(), 12, 0))
+                self.assertEqual([expected] * 3, [mapping[:12] for mapping in maps])
+                time.sleep(PAUSE_S)
+            self.assertGreater(self.total("loans_total"), before)
+            os.unlink(paths["a"] / "mapped")
+
+    def test_a_killed_borrower_keeps_its_data_and_its_flock(self):
+        with self.shared_directory() as paths:
+            (paths["a"] / "held").write_bytes(b"old")
+            self.await_service()
+            borrower, before = self.senders()[0], self.total("loans_total")
+            with open(paths[borrower] / "held", "r+b", buffering=0) as held:
+                fcntl.flock(held, fcntl.LOCK_EX)
+                held.write(b"unsynced")
+                self.assertGreater(self.total("loans_total"), before)
+                self.bed.kill_serving(borrower)
+                for node in self.nodes:
+                    with open(paths[node] / "held", "rb", buffering=0) as other:
+                        self.assertEqual(b"unsynced", other.read())
+                        self.assertRaises(BlockingIOError, fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                os.fsync(held.fileno())
+            os.unlink(paths["a"] / "held")
 
 
 if __name__ == "__main__":

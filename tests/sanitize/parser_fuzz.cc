@@ -16,6 +16,8 @@
 #include "input/endpoint.h"
 #include "input/values.h"
 #include "meta/schema/control.h"
+#include "meta/schema/forwarding.h"
+#include "meta/schema/loans.h"
 #include "meta/schema/lock_master.h"
 #include "meta/schema/records.h"
 #include "meta/schema/volume_keys.h"
@@ -66,6 +68,8 @@ void parse_record(std::string_view bytes) {
                     decode_volume, decode_snapshot, decode_job, decode_control_request,
                     decode_control_reply, decode_tenure, decode_lock_call, decode_lock_reply>(
       bytes);
+  decode_and_encode<decode_forward_request, decode_forward_reply, decode_receipt,
+                    decode_loan_request, decode_loan_reply>(bytes);
   (void)decode_extents(bytes);
   (void)decode_amap(bytes);
   (void)decode_freed(bytes);
