@@ -2,7 +2,8 @@
  * src/fs/forward/forwarder.h, executor.h, inherited_receipts.h).
  *
  * Shows: a change that has returned success is stored exactly once, any other at most once, and none is
- * executed after its sender was fenced (I7).
+ * executed after its sender was fenced (I7). A change that a program on the serving node has seen is not
+ * undone (src/fs/cache/forwarded_changes.h).
  * Abstraction: one append, which is buffered, then published by a step, then committed. A change of names
  * is the case in which the first two are one action. The request and the reply can be lost or late. Each
  * serving process may restart once, and each node may be fenced; the serving node then rejoins.
@@ -18,6 +19,7 @@
  * fails:  ID_NOT_JOURNALED         a restarted sender executes the request as a new one
  * fails:  REJOIN_REPEATS           the serving node repeats the change after its fence
  * fails:  SENDER_NOT_CHECKED       the change is executed without a look at the sender's lease
+ * fails:  SHOWN_BEFORE_COMMIT      a local program sees the change, and the rejoin then skips it
  */
 
 mtype = { kNobody, kServer, kSender, kNone, kDone, kRefused };
@@ -32,6 +34,7 @@ byte tenure = 1, last_tenure = 1;
 bool buffered, has_receipt;     /* in the write buffer */
 bool step_data, step_receipt;   /* in the commit stream */
 bool replying, restarted, server_fenced, to_repeat;
+bool seen;                      /* by a local program */
 
 /* The channel and the sender. */
 byte request;                   /* the tenure that it names */
@@ -124,9 +127,18 @@ end_locking:
   fi
 }
 
+active proctype LocalReader() {
+end:
+#ifdef SHOWN_BEFORE_COMMIT
+  atomic { lock == kServer -> seen = stored > 0 || buffered || step_data }
+#else
+  atomic { lock == kServer && CLEAN -> seen = stored > 0 }
+#endif
+}
+
 active proctype Fence() { sender_fenced = true }
 
 active proctype Check() {
 end:
-  atomic { stored > 1 || (succeeded && stored == 0 && CLEAN) -> assert(false) }
+  atomic { stored > 1 || ((succeeded || seen) && stored == 0 && CLEAN) -> assert(false) }
 }
