@@ -12,6 +12,7 @@
 #include "block/space/evacuation.h"
 #include "block/space/pin_keeper.h"
 #include "block/space/space_requester.h"
+#include "block/space/watch_throttle.h"
 #include "meta/recovering_watch.h"
 #include "meta/schema/features.h"
 
@@ -27,6 +28,7 @@ struct Space::Impl {
   }
 
   void background();
+  void throttle_watch();
   Result<void> recover_watch();
   void dispatch(const meta::WatchBatch& batch);
   void merge_freed();
@@ -57,6 +59,9 @@ struct Space::Impl {
   bool continues_epoch = false;
   Time growth_seen_by{};  // unless this host has not rescanned the device
   std::optional<rt::Group> group;
+  WatchThrottle throttle;
+  Revision delivered;            // by the watch
+  std::optional<Time> watch_at;  // the end of its pause
   // One watch covers freed/, gave/ and give/, so their events arrive in commit order.
   meta::RecoveringWatch watch{
       session.kv(), session.keys().space_news(), session.keys().space_news_end(),
@@ -67,9 +72,10 @@ void Space::Impl::background() {
   constexpr Nanos kTick = 1s, kWatchRetry = 100ms;
   Time next_tick = rt::now() + kTick;
   while (true) {
-    wakeup.wait_until(next_tick);
+    wakeup.wait_until(std::min(next_tick, watch_at.value_or(next_tick)));
     if (!session.usable()) return;
-    if (watch.stale() && !recover_watch()) {
+    throttle_watch();
+    if (!watch_at && watch.stale() && !recover_watch()) {
       rt::sleep_for(kWatchRetry);
       wakeup.signal();
       continue;
@@ -95,8 +101,21 @@ void Space::Impl::background() {
   }
 }
 
+// If the watch does not resume, it stays stale and is recovered.
+void Space::Impl::throttle_watch() {
+  if (allocator.running_low()) throttle.note_shortage(rt::now());
+  if (watch_at && rt::now() >= *watch_at) {
+    watch_at.reset();
+    (void)watch.resume_after(delivered, SpaceSession::deadline());
+  } else if (!watch.stale() && throttle.is_busy(rt::now())) {
+    watch.stop();
+    watch_at = rt::now() + WatchThrottle::kPause;
+  }
+}
+
 Result<void> Space::Impl::recover_watch() {
   const auto locked = ownership.lock();
+  throttle = {};  // `delivered` is out of date until the next batch
   return watch.ensure(SpaceSession::deadline(), [this]() -> Result<void> {
     ETCFS_CHECK(queue.load());
     ETCFS_CHECK(inbox.reload_all());
@@ -110,8 +129,11 @@ void Space::Impl::dispatch(const meta::WatchBatch& batch) {
   for (const meta::WatchEvent& event : batch.events) {
     const auto freed = session.keys().parse_freed(event.kv.key);
     if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
+    if (!freed) throttle.note_shortage(rt::now());
   }
-  if (any) wakeup.signal();
+  delivered = batch.revision;
+  if (!batch.events.empty()) throttle.note_freed(rt::now());
+  if (any || throttle.is_busy(rt::now())) wakeup.signal();
 }
 
 void Space::Impl::merge_freed() {

@@ -276,6 +276,11 @@ bool LockService::names_contended(Family family) const {
   return history_->names_contended(family, writer ? Tenure{} : lock->directory_tenure(), rt::now());
 }
 
+std::size_t LockService::waiting_peers(Family family) const {
+  const FamilyLock* lock = table_->find(family);
+  return lock ? demand_on(lock->held(), requests_->of(family), *holders_).waiters : 0;
+}
+
 bool LockService::awaited(Family family) const {
   FamilyLock* lock = table_->find(family);
   return lock && lock->pinned() && !lock->waiters().all_satisfied();

@@ -102,6 +102,7 @@ class LockService {
   // The same for cached names. Only the loss of the directory counts, and a node that reads much
   // between rare losses is exempt.
   bool names_contended(Family family) const;
+  std::size_t waiting_peers(Family family) const;  // whose requests conflict with the held lock
   // True if a local operation waits for a part of the family.
   bool awaited(Family family) const;
 

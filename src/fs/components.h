@@ -184,13 +184,15 @@ struct Components : private FileHost {
   forward::Forwarder forwarder{{d.keys, d.guard, d.stream, d.channel, lifecycle, lease, reader,
                                 reply_cache, runner, routes, registrations, options.generation,
                                 peer::request_lifetime(options.copies_last)}};
+  forward::ClosedFiles closed_files{{d.stream, io, lifecycle, cache}};
   const forward::ForwardedCall::Deps forwarding{
-      coherence, io,          lease,          removed,  cache,  opens,         reply_cache, runner,
-      opener,    lookup_body, forward_policy, activity, routes, registrations, forwarder};
+      coherence, io,          lease,       removed,        cache,    opens,  reply_cache,
+      runner,    opener,      lookup_body, forward_policy, activity, routes, registrations,
+      forwarder, closed_files};
   forward::OrphanPoll orphan_poll{{d.stream, d.membership, d.channel, d.space, lifecycle, cache,
                                    open_refs, reaper, registrations}};
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
-                              lifecycle, cache, opens, forward_policy, activity, routes,
+                              lifecycle, hints, cache, opens, forward_policy, activity, routes,
                               registrations, orphan_poll, options}};
   const forward::Executor::Deps executors{coherence,  d.keys,      d.guard,     d.stream,
                                           d.locks,    io,          lease,       limits,

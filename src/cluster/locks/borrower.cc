@@ -42,7 +42,8 @@ Borrower::Outcome Borrower::enroll(FamilyLock& lock, const peer::PeerId& lender)
   const meta::LoanReply reply = d_.client.send(lender, {Kind::kBorrow, lock.family()});
   if (reply.verdict == Verdict::kRefused) return Outcome::kRefused;
   if (reply.verdict == Verdict::kRetry || !lock.held().none() ||
-      !lock.can_begin(RecordState::kAcquiring) || d_.lifecycle.ended()) {
+      d_.requests.requested_by_peer(lock.family()) || !lock.can_begin(RecordState::kAcquiring) ||
+      d_.lifecycle.ended()) {
     rt::sleep_for(kBorrowPause);
     return Outcome::kRetry;
   }

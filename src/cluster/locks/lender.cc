@@ -77,9 +77,10 @@ void Lender::note_lent(FamilyLock& lock, const peer::PeerId& borrower, meta::Loa
     LentFile& file = found->second;
     // The borrower may have returned a stronger loan, whose message is still on its way.
     LentFile::Loan& own = file.loans[borrower];
+    const bool renewed = own.mode == LockMode::kExclusive;
     loan.mode = stronger(loan.mode, own.mode);
     own = {loan.mode, serial_};
-    if (!fresh && loan.mode == LockMode::kShared) continue;
+    if (renewed || (!fresh && loan.mode == LockMode::kShared)) continue;
     file.state.clear();
     file.must_read = false;
     file.references = d_.client.references_version(lock.family());

@@ -83,12 +83,12 @@ Result<void> Advisory::make_current(File& file, bool in_doubt) {
   const Family f = file.ino.family();
   const auto has_it = [&] { return held(file) != LockMode::kNone; };
   const FamilyState* before = has_it() ? d_.cache.find_family(f) : nullptr;
-  const auto generation = before ? before->files.generation() : 0;
+  const std::uint64_t began = next_generation();
   ETCFS_TRY(const bool found, read_key(file));
   if (found) return {};
   // Nobody else can have put it since, as long as we hold the family.
   FamilyState* fam = d_.cache.find_family(f);
-  if (before && fam == before && fam->files.generation() == generation && has_it())
+  if (before && fam == before && !fam->files.has_moved(file.ino.index(), began) && has_it())
     fam->peers.erase_lock_list(file.ino);
   return gone(file, in_doubt);
 }

@@ -26,16 +26,20 @@ std::vector<InodeRef> FileTable::concerned_by(const cluster::LockRelease& releas
   return files;
 }
 
-void FileTable::note_moved(const cluster::FileModes& files) {
+void FileTable::note_moved(const cluster::FileModes& files, const cluster::FileModes& least) {
   if (moved_.size() >= kLeastSweep) {
     moved_.clear();
     generation_ = next_generation();
   }
-  for_each_index(files, [this](std::uint32_t index) { moved_[index] = next_generation(); });
+  for_each_index(files, [&](std::uint32_t index) {
+    Move& move = moved_[index];
+    move.changed = next_generation();
+    if (least.at(index) == cluster::LockMode::kNone) move.unlocked = move.changed;
+  });
 }
 
 void FileTable::drop_moved(const cluster::LockRelease& loan) {
-  note_moved(loan.lowered);
+  note_moved(loan.lowered, loan.keep.files);
   for_each_index(loan.lowered, [&](std::uint32_t index) {
     if (loan.keep.files.at(index) != cluster::LockMode::kNone) return;
     inodes_.erase(index);

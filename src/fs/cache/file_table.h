@@ -43,11 +43,17 @@ class FileTable {
   }
   // The locks of these few files were lent, borrowed or given back. That happens too often for a
   // new generation, because no load of many files would finish.
-  void note_moved(const cluster::FileModes& files);
-  // Whether a load that began at this next_generation() must ignore the file.
+  // `least` has each file's weaker mode, before or after.
+  void note_moved(const cluster::FileModes& files, const cluster::FileModes& least);
+  // For a read that began at this next_generation(): whether another node may have changed the
+  // file's record meanwhile, or else its open references or advisory locks.
+  bool was_unlocked(std::uint32_t index, std::uint64_t since) const {
+    const auto it = moved_.find(index);
+    return it != moved_.end() && it->second.unlocked > since;
+  }
   bool has_moved(std::uint32_t index, std::uint64_t since) const {
     const auto it = moved_.find(index);
-    return it != moved_.end() && it->second > since;
+    return generation_ > since || (it != moved_.end() && it->second.changed > since);
   }
   void learn_absent(std::uint32_t index) {
     if (!inodes_.contains(index)) tombstones_.try_emplace(index, StepNo{});
@@ -69,7 +75,10 @@ class FileTable {
   std::uint64_t generation_ = next_generation();
   Inodes inodes_;
   std::unordered_map<std::uint32_t, StepNo> tombstones_;  // with the deleting step
-  std::unordered_map<std::uint32_t, std::uint64_t> moved_;
+  struct Move {
+    std::uint64_t changed = 0, unlocked = 0;
+  };
+  std::unordered_map<std::uint32_t, Move> moved_;
   std::size_t tombstone_sweep_ = kLeastSweep;
   std::vector<InodeRef> pinned_deletions_;
 };

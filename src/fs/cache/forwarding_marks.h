@@ -27,9 +27,15 @@ class ForwardingMarks {
   void begin_expecting(Family f) { expected_.insert(f); }
   void end_expecting(Family f) { expected_.erase(expected_.find(f)); }
 
+  // This node's registration keeps the file alive, and will retain it when it ends.
+  bool is_registered(Ino file) const { return registered_.contains(file); }
+  void note_registered(Ino file) { registered_.insert(file); }
+  void forget_registered(Ino file) { registered_.erase(file); }
+
  private:
   std::set<Family> served_;
   std::multiset<Family> expected_;
+  std::set<Ino> registered_;
 };
 
 }  // namespace etcfs::fs

@@ -75,6 +75,7 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   for (const auto& [owner, record] : d_.opens.take_lock_owners(handle))
     for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
       d_.advisory.drop_owner(ino, kind, owner);
+  d_.forwarding.closed_files.add(ino);
   return d_.opener.close(handle);
 }
 

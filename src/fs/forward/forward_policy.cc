@@ -13,6 +13,8 @@ constexpr unsigned kToleratedOtherGrants = 3;
 constexpr unsigned kRequestsPerInterruption = 16;
 constexpr Nanos kFirstBackoff = 1s, kEagerBackoff = 20ms, kLongService = 5s;
 constexpr unsigned kMaxFailures = 7;
+constexpr std::size_t kCrowd = 2;
+constexpr Nanos kTrialInterval = 2s;
 
 Nanos backoff(unsigned failures) {
   return failures == 0 ? Nanos{0} : kFirstBackoff * (1 << (std::min(failures, kMaxFailures) - 1));
@@ -40,6 +42,11 @@ bool Policy::should_offer(const Usage& usage, Time now) const {
   if (eager_) return now >= usage.ended + kEagerBackoff;
   return usage.handoffs >= kLeastHandoffs && usage.pauses >= kLeastPauses &&
          now < usage.changed + kPolicyWindow && now >= usage.ended + backoff(usage.failures) &&
+         accepts(usage, now);
+}
+
+bool Policy::should_try(const Usage& usage, std::size_t writers, Time now) const {
+  return writers >= kCrowd && usage.failures == 0 && now >= usage.ended + kTrialInterval &&
          accepts(usage, now);
 }
 

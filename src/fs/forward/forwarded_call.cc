@@ -240,9 +240,26 @@ Forwarded<void> ForwardedCall::unlink(const Caller& caller, std::string_view nam
   return finish(caller, ino_);
 }
 
+// A rename must not publish a file whose writeback fails, and only this node would know of that.
+bool ForwardedCall::store_borrowed_files() {
+  const FamilyState* fam = d_.cache.find_family(ino_.family());
+  if (!fam || !d_.cache.borrows(ino_.family())) return true;
+  std::vector<Ino> dirty;
+  for (const auto& [index, file] : fam->files.all())
+    if (file->is_regular() && d_.io.is_dirty(*file)) dirty.push_back(file->ino);
+  std::ranges::sort(dirty);
+  return std::ranges::all_of(dirty, [this](Ino ino) {
+    const Result<InodeRef> file = d_.runner.regular_for_change(ino);
+    if (!file) return file.error() == Reason::kStale;
+    const Pin pin = d_.runner.pin(*file);
+    return d_.io.flush(*file).has_value();
+  });
+}
+
 Forwarded<void> ForwardedCall::rename(const Caller& caller, KernelCoherence::Rename& request,
                                       const RenameRequest& asked) {
-  if (!is_routed() && !d_.forwarder.is_inherited(caller)) return std::nullopt;
+  if (!d_.forwarder.is_inherited(caller) && !(is_routed() && store_borrowed_files()))
+    return std::nullopt;
   ETCFS_TRY(const Forwarder::Outcome reply,
             change(caller, {.kind = Kind::kRename,
                             .name = std::string(asked.from.name),

@@ -12,6 +12,7 @@
 
 #include "fs/bodies/lookup_body.h"
 #include "fs/forward/activity.h"
+#include "fs/forward/closed_files.h"
 #include "fs/forward/forwarder.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
@@ -39,6 +40,7 @@ class ForwardedCall {
     const Routes& routes;
     Registrations& registrations;
     Forwarder& forwarder;
+    ClosedFiles& closed_files;
   };
   // `ino` is the inode, or the directory of the name.
   ForwardedCall(const Deps& deps, Ino ino, Use use)
@@ -73,6 +75,7 @@ class ForwardedCall {
  private:
   bool is_routed() const;
   bool expect_entry();
+  bool store_borrowed_files();
   Forwarder::Outcome ask(Request request);
   Result<Forwarder::Outcome> change(const Caller& caller, Request request);
   // Follows a change that has taken effect.

@@ -54,6 +54,8 @@ void Registrations::run(Family family) {
     while (!stopping_ && !registration.ending && rt::now() < registration.used + kRegistrationIdle)
       changed_.wait_until(registration.used + kRegistrationIdle);
     registration.usable = false;
+    for (const auto& [file, size] : registration.told)
+      d_.cache.forwarding().forget_registered(file);
     fulfilled_.wait([&] { return !d_.cache.forwarding().expects_entry(family); });
     d_.kernel.retain_unlocked(files_of(registration));
     registration.told.clear();
@@ -73,6 +75,7 @@ void Registrations::note_told(Ino file, std::uint64_t size) {
   const auto found = registrations_.find(file.family());
   if (found == registrations_.end() || file.is_directory()) return;
   found->second.told[file] = size;
+  if (found->second.usable) d_.cache.forwarding().note_registered(file);
   if (found->second.told.size() >= kMaxToldFiles) end(file.family());
 }
 
@@ -96,12 +99,14 @@ bool Registrations::await_expected(Family family) {
 std::optional<std::vector<Ino>> Registrations::find_used(Family family,
                                                          const std::vector<Ino>& orphans) {
   if (!await_expected(family)) return std::nullopt;
+  for (const Ino file : orphans) d_.cache.forwarding().forget_registered(file);
   d_.kernel.retain_unlocked(orphans);
   if (stopping_) return std::nullopt;  // nothing is retained any more
   const auto registration = registrations_.find(family);
   std::vector<Ino> used;
   for (const Ino file : orphans) {
     if (registration != registrations_.end()) registration->second.told.erase(file);
+    d_.cache.forwarding().forget_registered(file);
     if (!d_.opens.is_open(file)) continue;
     d_.open_refs.publish_unlocked(file);
     used.push_back(file);

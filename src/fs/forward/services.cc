@@ -50,13 +50,19 @@ std::vector<peer::PeerId> Services::reachable_peers() const {
 
 // --- Events
 
-bool Services::note_handoff(Family family) {
+bool Services::note_handoff(Family family, const LockModes& asked) {
   if (services_.contains(family) || !may_serve(family)) return false;
   Usage& usage = d_.activity.usage(family);
-  if (++usage.handoffs == 2) (void)reachable_peers();  // connects before the offer
-  if (d_.routes.find(family) || !d_.policy.should_offer(usage, rt::now()) ||
-      d_.opens.is_open(Ino(family, 0)) || has_private_file(family) || reachable_peers().empty() ||
-      is_read_only())
+  const std::size_t waiters = d_.locks.waiting_peers(family);
+  if (++usage.handoffs == 2 || waiters > 1) (void)reachable_peers();  // connects before the offer
+  const bool changes =
+      cluster::stronger(asked.names, asked.files.strongest()) == LockMode::kExclusive ||
+      rt::now() < usage.changed + kPolicyWindow;
+  const std::size_t writers = changes && !d_.hints.is_steady(family) ? waiters : 0;
+  const bool promising =
+      d_.policy.should_offer(usage, rt::now()) || d_.policy.should_try(usage, writers, rt::now());
+  if (d_.routes.find(family) || !promising || d_.opens.is_open(Ino(family, 0)) ||
+      has_private_file(family) || reachable_peers().empty() || is_read_only())
     return false;
   starting_.insert(family);
   return true;

@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "cluster/lock_service.h"
+#include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/forward/activity.h"
 #include "fs/forward/messages.h"
@@ -35,6 +36,7 @@ class Services {
     peer::Channel& channel;
     cluster::LockService& locks;
     Lifecycle& lifecycle;
+    const ContentionHints& hints;
     MetadataCache& cache;
     OpenFileTable& opens;
     const Policy& policy;
@@ -48,7 +50,7 @@ class Services {
 
   // The lock's events. None of them blocks. If note_handoff() returns true, the release should keep
   // nothing, and a service follows it.
-  bool note_handoff(Family family);
+  bool note_handoff(Family family, const LockModes& asked);
   void note_release_begun(Family family);
   void note_released(Family family, const LockRelease& release);
 

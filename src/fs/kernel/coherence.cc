@@ -236,9 +236,7 @@ std::optional<Ino> KernelCoherence::known_parent(Ino ino) const {
   return reference ? std::optional(reference->parent) : std::nullopt;
 }
 
-bool KernelCoherence::may_use(Ino ino) {
-  return k_.references.find(ino) || k_.d.kernel.has_inode(ino);
-}
+bool KernelCoherence::may_use(Ino ino) { return k_.retainer.may_use(ino); }
 
 bool KernelCoherence::retain(Ino file) { return k_.retainer.protect(file); }
 

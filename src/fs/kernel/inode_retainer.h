@@ -44,6 +44,7 @@ class InodeRetainer {
 
   void run();   // the background fiber, until stop()
   void stop();  // closes all handles
+  bool may_use(Ino ino) { return references_.find(ino) || kernel_.has_inode(ino); }
 
  private:
   struct Retained {

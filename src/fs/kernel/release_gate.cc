@@ -95,8 +95,11 @@ void ReleaseGate::finish_files(FamilyState& fam, const LockRelease& release, Dir
   std::vector<Ino> unlocked;
   for (const InodeRef& file : files.released) {
     d_.copies.invalidate_acl(*file);
-    unlocked.push_back(file->ino);
+    if (!release.loan || !d_.cache.forwarding().is_registered(file->ino))
+      unlocked.push_back(file->ino);
   }
+  // Loans are frequent, and an eviction costs a switch to another thread.
+  if (release.loan) std::erase_if(unlocked, [this](Ino ino) { return !d_.retainer.may_use(ino); });
   d_.retainer.protect_unlocked(std::move(unlocked));
   const std::vector<Ino> lost = dirty.finish(fam, release, files);
   if (!lost.empty()) d_.pages.invalidate(lost);

@@ -72,7 +72,7 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
   if (fresh.none()) return;
   const bool had_all = before.files.none() || fam.files.complete();
   if (loan && !before.files.none() && !contents.inodes_more)
-    fam.files.note_moved(fresh);
+    fam.files.note_moved(fresh, before.files);
   else
     fam.files.extend(had_all && !contents.inodes_more);
   const auto is_fresh = [&](Ino ino) { return fresh.at(ino.index()) != LockMode::kNone; };
@@ -139,7 +139,7 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
     take_inode(*fam, kv, began);
     if (kv.key == key) there = !d_.damage.affects(ino);
   }
-  if (!there && !fam->files.has_moved(ino.index(), began)) fam->files.learn_absent(ino.index());
+  if (!there && !fam->files.was_unlocked(ino.index(), began)) fam->files.learn_absent(ino.index());
   return {};
 }
 
@@ -188,7 +188,7 @@ void MetadataLoader::take_inode(FamilyState& fam, const meta::KeyValue& kv, std:
   const Ino ino = *key;
   if (ino.is_directory()) {
     if (fam.dir()) return;
-  } else if (fam.files.knows(ino.index()) || fam.files.has_moved(ino.index(), began) ||
+  } else if (fam.files.knows(ino.index()) || fam.files.was_unlocked(ino.index(), began) ||
              d_.locks.usable(fam.family).files.at(ino.index()) == LockMode::kNone) {
     return;
   }

@@ -106,10 +106,10 @@ Result<void> OpenReferences::refresh(Ino ino) {
   const std::string prefix = d_.keys.holds(ino);
   const FamilyState* before = d_.cache.find_family(ino.family());
   if (!before) return {};
-  const auto generation = before->files.generation();
+  const std::uint64_t began = next_generation();
   ETCFS_TRY(auto reply, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
   FamilyState* fam = d_.cache.find_family(ino.family());
-  if (!fam || fam->files.generation() != generation) return {};
+  if (!fam || fam->files.has_moved(ino.index(), began)) return {};
   fam->peers.erase_opens([&](const PeerRecords::Holder& holder, Epoch) {
     if (holder.first != ino) return false;
     for (const auto& kv : reply.kvs)
