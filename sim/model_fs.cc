@@ -762,6 +762,8 @@ void Applier::readdir() {
 
 void Applier::xattr() {
   const ModelInode* inode = target();
+  // An orphan may outlive its last close, and then still answers.
+  if (!inode && known() && out_->error == Reason::kNoAttribute) return;
   if (!inode) return getattr();
   const bool exists = inode->xattrs.contains(op_.name);
   Errors errors, tolerated;
