@@ -60,6 +60,8 @@ void Acquisition::apply(const RequestChange& change) {
 }
 
 void Acquisition::expire_view() {
+  // The record that this process has released since would look like one of its predecessor.
+  if (d_.options.generation != 0 && held_in_view_ && lock_.held().none()) invalidate_view();
   if (view_valid_ && rt::now() >= refresh_at_) {
     invalidate_view();
     refresh_interval_ = std::min<Nanos>(refresh_interval_ * 2, kMaxRefreshInterval);
@@ -77,6 +79,7 @@ Outcome Acquisition::observe(LockStore::Reply& reply) {
     return Outcome::kFailed;
   }
   mirror_.update(std::move(reply.view), reply.at);
+  held_in_view_ = !lock_.held().none();
   view_valid_ = reply.at >= lock_.request().deleted_at();
   refresh_interval_ = std::max(refresh_interval_, kMinRefreshInterval);
   refresh_at_ = rt::now() + jittered(refresh_interval_);

@@ -77,6 +77,7 @@ class Acquisition {
 
   FamilyMirror mirror_;
   bool view_valid_ = false;
+  bool held_in_view_ = false;  // this process held a part of the lock when the view was read
   Time refresh_at_{};
   Nanos refresh_interval_{};
 
