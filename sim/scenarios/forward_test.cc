@@ -122,14 +122,15 @@ TEST(Forwarding, AFencedServerKeepsItsOwnChangesAndReportsNoLoss) {
     });
 }
 
-TEST(Forwarding, AFencedServerDoesNotRepeatItsWriteOnTopOfAForwardedOne) {
+// The two writes share a write set, so the server cannot repeat its own alone.
+TEST(Forwarding, AFencedServerDoesNotRepeatAForwardedWriteWithItsOwn) {
   with_service([](Served& s) {
     const File own = s.server->open("log", O_WRONLY | O_APPEND);
     ASSERT_EQ(s.server->syncfs(), 0);
     s.server->host().set_partition(Partition::kBoth);
+    EXPECT_EQ(s.server->write(own, 0, "own\n", {.append = true}), 0);
 
     expect_once(s, ForwardKind::kWrite, 50ms, [&] {
-      EXPECT_EQ(s.server->write(own, 0, "own\n", {.append = true}), 0);
       while (!s.server->host().fenced()) rt::sleep_for(1ms);
       s.sender->freeze(1500ms);  // so that the file is unchanged at the rejoin
       s.server->host().set_partition(Partition::kNone);

@@ -62,7 +62,9 @@ class Workload {
   void start(Member& member, const std::string& name);
   void let_work(unsigned more);
   void disturb(Member& member);
+  void restart(Member& member);
   void fence(Member& member);
+  void end_fence(Member& member);
   void await_request();
   void verify();
 
@@ -313,6 +315,28 @@ void Workload::fence(Member& member) {
   while (!mount.host().fenced()) rt::sleep_for(100ms);
   mount.host().set_partition(Partition::kNone);
   mount.await_rejoin(rejoins + 1);
+  end_fence(member);
+}
+
+// A late write of the old process can delay the new one beyond the lease.
+void Workload::restart(Member& member) {
+  rt::Group watch(rt::Runtime::current(), "slow restart");
+  struct Kill {
+    rt::Group& group;
+    ~Kill() { group.kill(); }
+  } kill{watch};
+  watch.spawn([&] {
+    rt::sleep_for(1s);
+    member.doomed = true;
+    period++;
+  });
+  member.mount->restart();
+  watch.kill();
+  if (member.doomed) end_fence(member);
+}
+
+void Workload::end_fence(Member& member) {
+  Mount& mount = *member.mount;
   // As an administrator would, so that the node forwards again.
   (void)request(mount, "accept-loss", [&](const fs::Caller&) -> Result<void> {
     ETCFS_CHECK(mount.fs().getxattr(kRootIno, fs::kAcceptLossRequest));
@@ -329,7 +353,7 @@ void Workload::disturb(Member& member) {
   const std::uint64_t kind = random_below(8);
   await_request();
   ETCFS_LOG_INFO("fault", log::field("node", name), log::field("kind", kind));
-  if (kind < 3) return member.mount->restart();
+  if (kind < 3) return restart(member);
   if (kind < 5) return fence(member);
   if (kind == 5) return cluster_.network().reset(name, other);
   cluster_.network().set_blocked(name, other, true);

@@ -51,7 +51,8 @@ void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& no
 
 LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes& most,
                                 const LockModes& asked, bool spread) {
-  if (d_.services.note_handoff(f, asked)) return {};
+  // The node that has offered to serve will request the rest.
+  if (d_.services.note_handoff(f, asked) || d_.routes.find(f)) return {};
   return FamilyLockClient::choose_keep(f, held, most, asked, spread);
 }
 

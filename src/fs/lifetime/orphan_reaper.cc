@@ -126,8 +126,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.
       if (refreshed) return {};
-      refreshed = true;
-      ETCFS_CHECK(d_.open_refs.refresh(ino));
+      ETCFS_TRY(refreshed, d_.open_refs.refresh(ino));
       continue;
     }
     return d_.deleter.delete_orphan(ref);

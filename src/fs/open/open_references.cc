@@ -101,15 +101,15 @@ void OpenReferences::load(FamilyState& fam, const FileModes& fresh,
   erase_stale(std::move(stale));
 }
 
-Result<void> OpenReferences::refresh(Ino ino) {
+Result<bool> OpenReferences::refresh(Ino ino) {
   ETCFS_CHECK(d_.stream.wait_committed(d_.stream.last_appended()));
   const std::string prefix = d_.keys.holds(ino);
   const FamilyState* before = d_.cache.find_family(ino.family());
-  if (!before) return {};
+  if (!before) return false;
   const std::uint64_t began = next_generation();
   ETCFS_TRY(auto reply, d_.reader.range({.key = prefix, .end = meta::prefix_end(prefix)}));
   FamilyState* fam = d_.cache.find_family(ino.family());
-  if (!fam || fam->files.has_moved(ino.index(), began)) return {};
+  if (!fam || fam->files.has_moved(ino.index(), began)) return false;
   fam->peers.erase_opens([&](const PeerRecords::Holder& holder, Epoch) {
     if (holder.first != ino) return false;
     for (const auto& kv : reply.kvs)
@@ -119,7 +119,7 @@ Result<void> OpenReferences::refresh(Ino ino) {
       }
     return true;
   });
-  return {};
+  return true;
 }
 
 void OpenReferences::drop_dead_nodes() {

@@ -55,7 +55,8 @@ class OpenReferences {
   // Caches the references of the `fresh` files from the records of a lock grant.
   void load(FamilyState& fam, const FileModes& fresh, const std::vector<meta::KeyValue>& records);
   // Forgets the references that other nodes have withdrawn. The exclusive lock rules out new ones.
-  Result<void> refresh(Ino ino);
+  // False if the lock has changed during the read, which then has no effect.
+  Result<bool> refresh(Ino ino);
   void drop_dead_nodes();
 
   // A sender's registration is its open reference of the directory, and stands for all files of the

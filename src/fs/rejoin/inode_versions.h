@@ -36,6 +36,10 @@ class InodeVersions {
   // Reads the record as the ended epoch left it. Call it before locking the inode, because a grant
   // rewrites a directory's record. Blocks.
   Result<void> load(Ino ino);
+  std::optional<meta::Inode> stored(Ino ino) const {  // what load() has read
+    const auto found = known_.find(ino);
+    return found == known_.end() ? std::nullopt : found->second.stored;
+  }
   // For a loaded inode under its exclusive lock. This node's own changes since the first call do
   // not count. Does not block.
   bool unchanged(const InodeRef& inode);

@@ -26,6 +26,32 @@ bool is_forwarded(const UncommittedWrite& write) {
   return write.kind == UncommittedWrite::Kind::kForwarded;
 }
 
+// Whether programs cannot tell the two records apart.
+bool differs_only_in_layout(meta::Inode a, const meta::Inode& b) {
+  a.birth_bound = b.birth_bound;
+  a.extents = b.extents;
+  a.external_extents = b.external_extents;
+  return meta::encode(a) == meta::encode(b);
+}
+
+// Removes the steps that only reserve inode numbers or rearrange extents. Those of a forwarded
+// change have no receipt, and would conflict with the sender's repetition.
+void erase_invisible(std::vector<TreeChange>& changes, const InodeVersions& versions) {
+  std::map<Ino, std::optional<meta::Inode>> latest;
+  std::vector<TreeChange> visible;
+  for (TreeChange& change : changes) {
+    bool needed = change.forwarded || !change.repeatable || !change.entries.empty();
+    for (const TreeChange::InodeChange& inode : change.inodes) {
+      const auto known = latest.try_emplace(inode.ino, versions.stored(inode.ino)).first;
+      const std::optional<meta::Inode> before = std::exchange(known->second, inode.record);
+      needed =
+          needed || !before || !inode.record || !differs_only_in_layout(*before, *inode.record);
+    }
+    if (needed) visible.push_back(std::move(change));
+  }
+  changes = std::move(visible);
+}
+
 bool only_destroys(const UncommittedWrite& write) {
   if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
   return write.file.cut != UINT64_MAX && write.file.segments.empty();
@@ -79,6 +105,7 @@ Result<RejoinLosses> Rejoin::run() {
     ETCFS_CHECK(for_each_inode(d_.locks.lifecycle, existing,
                                [this](Ino ino) { return versions_.load(ino); }));
 
+  erase_invisible(changes_, versions_);
   ETCFS_CHECK(locks_.reclaim_existing(created_));
   if (ended_.released && locks_.all_proven()) ETCFS_CHECK(replay());
   discard_rest();
