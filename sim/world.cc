@@ -706,6 +706,15 @@ void World::check_late_write(const std::string& life, std::uint64_t block, std::
       const std::pair holder{lock.key.node, lock.key.epoch};
       if (lock.key.family != ino.family() || image.epochs[holder.first] != holder.second) continue;
       if (holder == lives_.at(life)) continue;  // not fenced yet
+      // The record of a lender or a borrower covers more files than that node has.
+      const auto lacks_file = [&](const auto& slot) {
+        if (slot->name() != holder.first) return false;
+        return !slot->up || slot->node().locks().usable(ino.family()).files.at(ino.index()) ==
+                                meta::LockMode::kNone;
+      };
+      if (cluster::FileModes::of(lock.record.files).all(meta::LockMode::kExclusive) &&
+          std::ranges::any_of(slots_, lacks_file))
+        continue;
       for (const meta::FileRange& r : lock.record.files)
         if (r.first <= ino.index() && ino.index() <= r.last)
           fail(fmt::format(
