@@ -6,6 +6,7 @@ namespace etcfs::fs::forward {
 namespace {
 
 constexpr Nanos kThreadPause = 1500us, kBurstMemory = 1s;
+constexpr Nanos kPausePerOperation = 100us, kPausePerChange = 1ms;
 constexpr unsigned kBurstOperations = 128, kBurstChanges = 24;
 constexpr unsigned kLeastHandoffs = 4, kLeastPauses = 2, kLeastRequests = 4;
 constexpr unsigned kToleratedOtherGrants = 3;
@@ -22,9 +23,16 @@ Nanos backoff(unsigned failures) {
 
 }  // namespace
 
+// A pause cancels work in proportion to its length, because preemption looks like a short one.
 bool Run::add(bool change, Time now) {
   const bool paused = operations == 0 || now >= last_end + kThreadPause;
-  if (paused) operations = changes = 0;
+  if (paused) {
+    const Nanos pause = std::min<Nanos>(now - last_end, kBurstMemory);
+    operations -= std::min(operations, static_cast<unsigned>(pause / kPausePerOperation));
+    changes -= std::min(changes, static_cast<unsigned>(pause / kPausePerChange));
+  }
+  operations = std::min(operations, kBurstOperations);
+  changes = std::min(changes, kBurstChanges);
   ++operations;
   changes += change;
   return paused;
@@ -67,6 +75,7 @@ Review Policy::review(const Load& load, const Usage& own, std::size_t nodes, Tim
   // At the start of a service, each node may still be waiting for the lock.
   if (!eager_ && load.interruptions > nodes + 2 + load.requests / kRequestsPerInterruption)
     return Review::kFailed;
+  if (is_bursting(own, now)) return Review::kFailed;
   if (now < load.window + kPolicyWindow) return Review::kContinue;
   if (eager_) return load.requests > 0 ? Review::kContinue : Review::kUnneeded;
   if (load.interruptions > std::max(load.requests, kLeastRequests) / 2) return Review::kFailed;

@@ -12,6 +12,7 @@ namespace {
 
 constexpr Nanos kOfferTimeout = 50ms, kAcquisitionTimeout = 500ms;
 constexpr Nanos kTenureTimeout = 250ms;  // well within the sender's timeout
+constexpr Nanos kReviewInterval = 25ms;   // for a burst of this node's own
 constexpr std::size_t kConcurrentOffers = 32;
 
 using cluster::whole_family;
@@ -102,8 +103,9 @@ void Services::run(const std::shared_ptr<Service>& service) {
     if (service->tenure == 0)
       begin_tenure(*service);
     else
-      service->changed.wait_until(service->load.window + kPolicyWindow,
-                                  [&] { return service->tenure == 0; });
+      service->changed.wait_until(
+          std::min(service->load.window + kPolicyWindow, rt::now() + kReviewInterval),
+          [&] { return service->tenure == 0; });
   }
   d_.cache.forwarding().end_service(service->family);
   service->changed.wait([&] { return !service->offering; });
