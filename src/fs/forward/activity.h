@@ -50,6 +50,10 @@ class Activity {
 
   Usage& usage(Family family);  // from now on the family is recorded, for a while
   const Usage* find(Family family) const;
+  bool is_running(Family family) const {  // an operation that it counts
+    const auto found = entries_.find(family);
+    return found != entries_.end() && found->second->running > 0;
+  }
   void note_grant(Family family, bool of_directory);
   // A thread that syncs waits for a commit under the lock too, so this counts as a pause.
   void note_sync(Family family);

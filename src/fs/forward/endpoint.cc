@@ -52,7 +52,7 @@ void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& no
 LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes& most,
                                 const LockModes& asked, bool spread) {
   // The node that has offered to serve will request the rest.
-  if (d_.services.note_handoff(f, asked) || d_.routes.find(f)) return {};
+  if (d_.services.note_handoff(f) || d_.routes.find(f)) return {};
   return FamilyLockClient::choose_keep(f, held, most, asked, spread);
 }
 

@@ -15,7 +15,7 @@ constexpr unsigned kRequestsPerInterruption = 16;
 constexpr Nanos kFirstBackoff = 1s, kEagerBackoff = 20ms, kLongService = 5s;
 constexpr unsigned kMaxFailures = 7;
 constexpr std::size_t kCrowd = 2;
-constexpr Nanos kTrialInterval = 2s;
+constexpr Nanos kIdle = 1ms, kTrialInterval = 2s;
 
 Nanos backoff(unsigned failures) {
   return failures == 0 ? Nanos{0} : kFirstBackoff * (1 << (std::min(failures, kMaxFailures) - 1));
@@ -53,9 +53,9 @@ bool Policy::should_offer(const Usage& usage, Time now) const {
          accepts(usage, now);
 }
 
-bool Policy::should_try(const Usage& usage, std::size_t writers, Time now) const {
-  return writers >= kCrowd && usage.failures == 0 && now >= usage.ended + kTrialInterval &&
-         accepts(usage, now);
+bool Policy::should_try(const Usage& usage, std::size_t waiters, Time now) const {
+  return waiters >= kCrowd && now < usage.changed + kPolicyWindow && now >= usage.used + kIdle &&
+         usage.failures == 0 && now >= usage.ended + kTrialInterval && accepts(usage, now);
 }
 
 bool Policy::accepts(const Usage& usage, Time now) const {

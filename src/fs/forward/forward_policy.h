@@ -59,9 +59,9 @@ class Policy {
   explicit Policy(bool eager) : eager_(eager) {}
 
   bool should_offer(const Usage& usage, Time now) const;
-  // Before there is any record of use. `writers`: so many nodes wait, and one of them would change
-  // something. With many nodes, the handoffs for should_offer() would take a long time.
-  bool should_try(const Usage& usage, std::size_t writers, Time now) const;
+  // For a node that hands the lock to one of `waiters` nodes because its programs pause. With many
+  // nodes, the handoffs for should_offer() would take a long time.
+  bool should_try(const Usage& usage, std::size_t waiters, Time now) const;
   bool accepts(const Usage& usage, Time now) const;
   // A burst is faster under the lock, where changes need no commit each.
   bool is_bursting(const Usage& usage, Time now) const;

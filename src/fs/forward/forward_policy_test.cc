@@ -29,6 +29,21 @@ TEST(ForwardPolicy, OffersOnlyAfterHandoffsOfLightChanges) {
   EXPECT_FALSE(offers([](Usage& u) { u.local_operations = 2; }));
 }
 
+TEST(ForwardPolicy, TriesAtOnceIfSeveralNodesWaitForAWriterThatPauses) {
+  const Policy policy(false);
+  const auto tries = [&](std::size_t waiters, void (*change)(Usage&)) {
+    Usage usage{.window = kPolicyNow, .used = kPolicyNow - 1ms, .changed = kPolicyNow - 1ms};
+    change(usage);
+    return policy.should_try(usage, waiters, kPolicyNow);
+  };
+  EXPECT_TRUE(tries(2, [](Usage&) {}));
+  EXPECT_FALSE(tries(1, [](Usage&) {}));
+  EXPECT_FALSE(tries(2, [](Usage& u) { u.used = kPolicyNow; }));
+  EXPECT_FALSE(tries(2, [](Usage& u) { u.changed = kPolicyNow - 1s; }));
+  EXPECT_FALSE(tries(2, [](Usage& u) { u.failures = 1; }));
+  EXPECT_FALSE(tries(2, [](Usage& u) { u.ended = kPolicyNow - 1s; }));
+}
+
 TEST(ForwardPolicy, BacksOffTwiceAsLongAfterEachFailure) {
   const Policy policy(false);
   Usage usage = light_use();
@@ -52,6 +67,7 @@ TEST(ForwardPolicy, EndsAServiceThatIsIdleOnlyReadOrOftenInterrupted) {
   EXPECT_EQ(review({begin, 160, 0, 0}), Review::kUnneeded);
   EXPECT_EQ(review({begin, 3, 3, 0}), Review::kUnneeded);
   EXPECT_EQ(review({kPolicyNow, 0, 0, 5}), Review::kContinue);
+  EXPECT_EQ(policy.review({kPolicyNow}, {.burst = kPolicyNow}, 3, kPolicyNow), Review::kFailed);
 }
 
 TEST(ForwardPolicy, APauseEndsARun) {
@@ -64,6 +80,21 @@ TEST(ForwardPolicy, APauseEndsARun) {
   EXPECT_TRUE(run.is_burst());
   EXPECT_TRUE(run.add(true, kPolicyNow + 2ms));
   EXPECT_FALSE(run.is_burst());
+}
+
+TEST(ForwardPolicy, PreemptionDoesNotHideABurst) {
+  const auto bursts = [](Nanos pause) {
+    forward::Run run;
+    Time now = kPolicyNow;
+    for (int i = 0; i < 300 && !run.is_burst(); ++i) {
+      if (i % 3 == 0) now += pause;
+      run.add(true, now);
+      run.last_end = now;
+    }
+    return run.is_burst();
+  };
+  EXPECT_TRUE(bursts(2ms));
+  EXPECT_FALSE(bursts(5ms));
 }
 
 TEST(ForwardMessages, CarryTheCallersCredentials) {

@@ -12,7 +12,7 @@ namespace {
 
 constexpr Nanos kOfferTimeout = 50ms, kAcquisitionTimeout = 500ms;
 constexpr Nanos kTenureTimeout = 250ms;  // well within the sender's timeout
-constexpr Nanos kReviewInterval = 25ms;   // for a burst of this node's own
+constexpr Nanos kReviewInterval = 25ms;  // for a burst of this node's own
 constexpr std::size_t kConcurrentOffers = 32;
 
 using cluster::whole_family;
@@ -51,17 +51,15 @@ std::vector<peer::PeerId> Services::reachable_peers() const {
 
 // --- Events
 
-bool Services::note_handoff(Family family, const LockModes& asked) {
+bool Services::note_handoff(Family family) {
   if (services_.contains(family) || !may_serve(family)) return false;
   Usage& usage = d_.activity.usage(family);
   const std::size_t waiters = d_.locks.waiting_peers(family);
   if (++usage.handoffs == 2 || waiters > 1) (void)reachable_peers();  // connects before the offer
-  const bool changes =
-      cluster::stronger(asked.names, asked.files.strongest()) == LockMode::kExclusive ||
-      rt::now() < usage.changed + kPolicyWindow;
-  const std::size_t writers = changes && !d_.hints.is_steady(family) ? waiters : 0;
-  const bool promising =
-      d_.policy.should_offer(usage, rt::now()) || d_.policy.should_try(usage, writers, rt::now());
+  const bool pauses =
+      !d_.locks.awaited(family) && !d_.activity.is_running(family) && !d_.hints.is_steady(family);
+  const bool promising = d_.policy.should_offer(usage, rt::now()) ||
+                         d_.policy.should_try(usage, pauses ? waiters : 0, rt::now());
   if (d_.routes.find(family) || !promising || d_.opens.is_open(Ino(family, 0)) ||
       has_private_file(family) || reachable_peers().empty() || is_read_only())
     return false;

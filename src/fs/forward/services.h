@@ -50,7 +50,7 @@ class Services {
 
   // The lock's events. None of them blocks. If note_handoff() returns true, the release should keep
   // nothing, and a service follows it.
-  bool note_handoff(Family family, const LockModes& asked);
+  bool note_handoff(Family family);
   void note_release_begun(Family family);
   void note_released(Family family, const LockRelease& release);
 
