@@ -20,6 +20,7 @@ class InodeMarks {
   friend class SharedFiles;
   Time closed_unwritten_{};   // when a descriptor was last closed while the file had no writer
   std::uint32_t blocks_ = 0;  // at most this many pages were cached since the last invalidation
+  std::uint32_t reach_ = 0;   // they end within so many pages of the largest size
   Kept journaled_;            // tells a restarted process of the pages and the ACL
   bool attributes_ = false;   // a reply has carried them with a timeout
   bool pages_ = false;        // a READ or WRITE was answered

@@ -117,7 +117,8 @@ void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) c
 }
 
 // Idle files stay shared, so that the kernel keeps their pages, unless other nodes take one file
-// after another. If they read one after another, they get all that have no writer here.
+// after another. Those get all files that have no writer here and, unless they only read, no other
+// use in progress.
 void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, bool spread,
                                      LockModes& keep) const {
   std::vector<std::uint32_t> in_use;
@@ -125,7 +126,8 @@ void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, boo
   const bool exclusive = asked == LockMode::kExclusive;
   for (const auto& [index, inode] : fam.files.all()) {
     last = std::max(last, index);
-    if (spread && !exclusive ? has_writer(*inode) : busy(*inode)) in_use.push_back(index);
+    if (spread ? has_writer(*inode) || (exclusive && is_active(*inode)) : busy(*inode))
+      in_use.push_back(index);
   }
   std::sort(in_use.begin(), in_use.end());
   weaken(keep.files, exclusive && spread ? LockMode::kNone : LockMode::kShared,
@@ -135,9 +137,12 @@ void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, boo
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {
-  if (inode.pins.any() || inode.used_within(kBusyFor)) return true;
-  if (inode.is_regular() && d_.io.is_dirty(inode)) return true;
-  return has_writer(inode);
+  return inode.used_within(kBusyFor) || is_active(inode) || has_writer(inode);
+}
+
+bool ReleasePolicy::is_active(const InodeState& inode) const {
+  return inode.pins.any() || (inode.is_regular() && d_.io.is_dirty(inode)) ||
+         (inode.used_within(kBusyFor) && d_.opens.open_by_user(inode.ino));
 }
 
 bool ReleasePolicy::has_writer(const InodeState& inode) const {

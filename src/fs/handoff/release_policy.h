@@ -32,6 +32,7 @@ class ReleasePolicy {
   void share_with_reader(const FamilyState& fam, FileModes& keep) const;
   void yield_idle_files(const FamilyState& fam, LockMode asked, bool spread, LockModes& keep) const;
   bool busy(const InodeState& inode) const;
+  bool is_active(const InodeState& inode) const;
   bool has_writer(const InodeState& inode) const;
 
   const Deps d_;

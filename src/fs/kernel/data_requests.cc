@@ -160,7 +160,8 @@ void KernelCoherence::Write::prepare(InodeState& file) {
 
 void KernelCoherence::Write::flush_page_cache(const InodeState& file) {
   // A release clears the mark before the pages are gone.
-  if (!KernelCopies::has_pages(file) && !k_.d.cache.is_releasing(ino_.family())) return;
+  if (!KernelCopies::has_pages_from(file, expected_) && !k_.d.cache.is_releasing(ino_.family()))
+    return;
   k_.pages.invalidate_touched(ino_, expected_, w_.data.size());
   k_.pending.wait([this] {
     return k_.d.stream.fenced() ||
@@ -177,7 +178,7 @@ Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_
   if (direct_ && stored_at != expected_) k_.pages.invalidate_touched(ino_, stored_at, size);
   if (buffered() && (moved || hidden_ || k_.d.cache.file_lock(ino_) != LockMode::kExclusive))
     k_.pages.invalidate_covered(ino_, w_.offset, size);
-  if (!direct_) k_.copies.note_pages(*file, size);
+  if (!direct_) k_.copies.note_pages(*file, w_.offset, size);
   if (moved && k_.d.opens.is_open(ino_)) {
     k_.d.kernel.invalidate_attributes(ino_);
     k_.sizes.note_unknown(ino_);

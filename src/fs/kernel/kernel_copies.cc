@@ -7,8 +7,25 @@
 #include <utility>
 
 namespace etcfs::fs {
+namespace {
 
-void KernelCopies::note_pages(InodeState& inode, std::uint64_t bytes) {
+// The index of the largest page or folio that could hold this byte. The last index has all the
+// rest.
+std::uint32_t largest_page_of(std::uint64_t offset) {
+  constexpr std::uint64_t kLargestPage = 64 * kKiB;
+  return static_cast<std::uint32_t>(std::min<std::uint64_t>(offset / kLargestPage, UINT32_MAX - 1));
+}
+
+}  // namespace
+
+bool KernelCopies::has_pages_from(const InodeState& file, std::uint64_t offset) {
+  return has_pages(file) && largest_page_of(offset) < file.kernel.reach_;
+}
+
+void KernelCopies::note_pages(InodeState& inode) { note_pages(inode, UINT64_MAX, 0); }
+
+void KernelCopies::note_pages(InodeState& inode, std::uint64_t offset, std::uint64_t bytes) {
+  inode.kernel.reach_ = std::max(inode.kernel.reach_, largest_page_of(offset + bytes) + 1);
   inode.kernel.blocks_ = static_cast<std::uint32_t>(
       std::min<std::uint64_t>(inode.kernel.blocks_ + blocks_of(bytes), UINT32_MAX));
   inode.kernel.pages_ = true;
@@ -17,7 +34,7 @@ void KernelCopies::note_pages(InodeState& inode, std::uint64_t bytes) {
 }
 
 void KernelCopies::note_read(InodeState& file, std::uint64_t offset, std::uint64_t end) {
-  note_pages(file, end - offset);
+  note_pages(file, offset, end - offset);
   if (end > file.size() - file.size() % kBlockBytes) file.kernel.tail_ = true;
 }
 
@@ -29,7 +46,7 @@ bool KernelCopies::is_without_pages(Ino ino, const InodeState* file) const {
 bool KernelCopies::take_copies(InodeState& file) {
   const bool had = has_copies(file);
   file.kernel.pages_ = file.kernel.attributes_ = false;
-  file.kernel.blocks_ = 0;
+  file.kernel.blocks_ = file.kernel.reach_ = 0;
   return had;
 }
 

@@ -34,10 +34,12 @@ class KernelCopies {
 
   // The reply in preparation lets the kernel cache something of the inode.
   static void note_attributes(InodeState& inode) { inode.kernel.attributes_ = true; }
-  void note_pages(InodeState& inode, std::uint64_t bytes = 0);
+  void note_pages(InodeState& inode, std::uint64_t offset, std::uint64_t bytes);
+  void note_pages(InodeState& inode);                                         // anywhere
   void note_read(InodeState& file, std::uint64_t offset, std::uint64_t end);  // into pages
   void note_acl(InodeState& inode);
   static bool has_pages(const InodeState& file) { return file.kernel.pages_; }
+  static bool has_pages_from(const InodeState& file, std::uint64_t offset);
   // An upper bound: the kernel evicts pages without notice.
   static std::uint64_t cached_bytes(const InodeState& file) {
     return std::min(std::uint64_t{file.kernel.blocks_} * kBlockBytes, file.size());
