@@ -56,7 +56,8 @@ class Programs {
     std::string data;
     if (node.try_get(path, data) != 0) return;
     if (data.size() != kParts * kPartBytes || !is_one_version(data))
-      cluster_.fail(path + " was published incomplete");
+      cluster_.fail(fmt::format("{} was published incomplete: {} bytes, read on {}", path,
+                                data.size(), node.host().name()));
   }
 
   void check_unmixed(Mount& node, const std::string& path) {

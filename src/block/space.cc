@@ -193,6 +193,10 @@ void Space::restored() {
 void Space::give_back() {
   Impl& s = *impl_;
   s.frees.rename_held_keys();
+  if (s.watch_at) {  // the watch pauses
+    const auto locked = s.ownership.lock();
+    (void)s.inbox.reload_all();  // or the next owner merges the keys
+  }
   s.merge_freed();
   s.queue.erase_own_keys();
   s.session.stop();

@@ -148,12 +148,13 @@ struct Components : private FileHost {
 
   // lifetime/
   InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
-  OrphanReaper reaper{{coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease,
-                       cache, opens, open_refs, attempts, writer, deleter,
-                       [this](Ino ino) {
-                         return forward::ForwardedCall(forwarding, ino, forward::Use::kRead).reap();
-                       },
-                       [this](const FamilyState& fam, Ino ino) { orphan_poll.add(fam, ino); }}};
+  OrphanReaper reaper{
+      {coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease, cache, opens,
+       open_refs, attempts, writer, deleter,
+       [this](Ino ino) {
+         return forward::ForwardedCall(forwarding, ino, forward::Use::kBackground).reap();
+       },
+       [this](const FamilyState& fam, Ino ino) { orphan_poll.add(fam, ino); }}};
   OrphanAnnouncer announcer{{coherence, d.kv, d.keys, lifecycle, runner}};
   FileOpener opener{{coherence, d.membership, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
@@ -186,9 +187,8 @@ struct Components : private FileHost {
                                 peer::request_lifetime(options.copies_last)}};
   forward::ClosedFiles closed_files{{d.stream, io, lifecycle, cache}};
   const forward::ForwardedCall::Deps forwarding{
-      coherence, io,          lease,       removed,        cache,    opens,  reply_cache,
-      runner,    opener,      lookup_body, forward_policy, activity, routes, registrations,
-      forwarder, closed_files};
+      coherence, io,          lease,          removed,  cache,  opens,         reply_cache, runner,
+      opener,    lookup_body, forward_policy, activity, routes, registrations, forwarder};
   forward::OrphanPoll orphan_poll{{d.stream, d.membership, d.channel, d.space, lifecycle, cache,
                                    open_refs, reaper, registrations}};
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
@@ -220,7 +220,7 @@ struct Components : private FileHost {
   ReadOp read_op{{coherence, data_body, runner, forwarding}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
-                        advisory, opener, forwarding}};
+                        advisory, opener, forwarding, closed_files}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 

@@ -70,8 +70,11 @@ std::vector<Kept> keep(MemoryFile* file, const Legacy& legacy) {
   };
   for (Ino ino : legacy.lost) put(Table::kLost, {ino.v});
   for (const OpenDescriptor& o : legacy.open) put(Table::kOpens, record_of(o));
-  for (const Effect& e : legacy.effects)
+  for (const Effect& e : legacy.effects) {
     put(Table::kEffects, record_of(Effect{.request = e.request}));
+    if (const Ino file = e.written_elsewhere(); file != Ino{})
+      put(Table::kFiles, record_of(LegacyFile{.ino = file}));
+  }
   for (const LegacyFile& f : legacy.files) put(Table::kFiles, record_of(f));
   for (const LegacyLock& l : legacy.locks) put(Table::kLocks, record_of(l));
   for (const LockOwner& o : legacy.lock_owners) put(Table::kOwners, record_of(o));

@@ -2,9 +2,9 @@
 
 #include <fcntl.h>
 
-#include <memory>
 #include <utility>
 
+#include "fs/lifecycle/task_set.h"
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -75,7 +75,8 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   for (const auto& [owner, record] : d_.opens.take_lock_owners(handle))
     for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
       d_.advisory.drop_owner(ino, kind, owner);
-  d_.forwarding.closed_files.add(ino);
+  const OpenFile* file = d_.opens.file(handle);
+  if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1) d_.closed_files.add(ino);
   return d_.opener.close(handle);
 }
 
@@ -110,24 +111,16 @@ void HandleOps::await_size(Ino ino, Handle handle) {
   const OpenFile* file = d_.opens.file(handle);
   if (!file || !file->direct || (file->flags & (O_ACCMODE | O_APPEND | O_DIRECT)) != O_RDWR) return;
   if (d_.kernel.has_current_size(ino) || d_.lifecycle.closed()) return;
-  struct Progress {
-    bool done = false;
-    rt::Condition changed;
-  };
-  const auto progress = std::make_shared<Progress>();
-  d_.lifecycle.spawn([this, ino, progress] {
-    refresh_size(ino);
-    progress->done = true;
-    progress->changed.notify_all();
-  });
-  progress->changed.wait_until(rt::now() + kSizeWaitOfGrant, [&] { return progress->done; });
+  TaskSet refresh(d_.lifecycle);
+  refresh.start([this, ino] { refresh_size(ino); });
+  refresh.wait_for(kSizeWaitOfGrant);
 }
 
 // Taking the lock would interrupt a node that executes forwarded writes.
 void HandleOps::refresh_size(Ino ino) {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return;
-  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kRead);
+  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kBackground);
   if (call.getattr()) return;
   const Result<InodeRef> file = d_.runner.lock_inode(Access::kRead, ino, LockMode::kShared);
   if (file && !(*file)->gone()) d_.kernel.refresh_size(*file);

@@ -5,6 +5,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/bodies/data_body.h"
+#include "fs/forward/closed_files.h"
 #include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
@@ -25,6 +26,7 @@ class HandleOps {
     Advisory& advisory;
     FileOpener& opener;
     const forward::ForwardedCall::Deps& forwarding;
+    forward::ClosedFiles& closed_files;
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}
 

@@ -14,11 +14,16 @@ namespace etcfs::fs::forward {
 enum class Use : std::uint8_t {
   kRead,
   kChange,
+  kBackground,  // a read that is not a program's call, and so is not counted
   // These need a small file's lock, which can be borrowed.
   kFileRead,
   kFileChange,
   kLocal,  // this operation is better off with the family's lock
 };
+
+constexpr bool may_forward(Use use) {
+  return use == Use::kRead || use == Use::kChange || use == Use::kBackground;
+}
 
 class Activity {
   struct Entry {
@@ -33,7 +38,7 @@ class Activity {
   class Scope {
    public:
     Scope(Activity& activity, Family family, Use use) {
-      if (!activity.entries_.empty()) begin(activity, family, use);
+      if (!activity.entries_.empty() && use != Use::kBackground) begin(activity, family, use);
     }
     ~Scope() {
       if (entry_) end();

@@ -9,6 +9,7 @@ constexpr Nanos kThreadPause = 1500us, kBurstMemory = 1s;
 constexpr Nanos kPausePerOperation = 100us, kPausePerChange = 1ms;
 constexpr unsigned kBurstOperations = 128, kBurstChanges = 24;
 constexpr unsigned kLeastHandoffs = 4, kLeastPauses = 2, kLeastRequests = 4;
+constexpr Nanos kLongestHandoffInterval = 30ms;  // beyond it, cached names are worth more
 constexpr unsigned kToleratedOtherGrants = 3;
 // An interruption costs two handoffs, which is about the price of so many requests.
 constexpr unsigned kRequestsPerInterruption = 16;
@@ -48,9 +49,10 @@ void Usage::roll(Time now) {
 
 bool Policy::should_offer(const Usage& usage, Time now) const {
   if (eager_) return now >= usage.ended + kEagerBackoff;
-  return usage.handoffs >= kLeastHandoffs && usage.pauses >= kLeastPauses &&
-         now < usage.changed + kPolicyWindow && now >= usage.ended + backoff(usage.failures) &&
-         accepts(usage, now);
+  return usage.handoffs >= kLeastHandoffs &&
+         now - usage.window <= usage.handoffs * kLongestHandoffInterval &&
+         usage.pauses >= kLeastPauses && now < usage.changed + kPolicyWindow &&
+         now >= usage.ended + backoff(usage.failures) && accepts(usage, now);
 }
 
 bool Policy::should_try(const Usage& usage, std::size_t waiters, Time now) const {

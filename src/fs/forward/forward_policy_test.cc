@@ -22,6 +22,7 @@ TEST(ForwardPolicy, OffersOnlyAfterHandoffsOfLightChanges) {
   };
   EXPECT_TRUE(offers([](Usage&) {}));
   EXPECT_FALSE(offers([](Usage& u) { u.handoffs = 3; }));
+  EXPECT_FALSE(offers([](Usage& u) { u.window = kPolicyNow - 200ms; }));
   EXPECT_FALSE(offers([](Usage& u) { u.pauses = 1; }));
   EXPECT_FALSE(offers([](Usage& u) { u.changed = kPolicyNow - 1s; }));
   EXPECT_FALSE(offers([](Usage& u) { u.burst = kPolicyNow - 100ms; }));

@@ -194,13 +194,17 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
   if (!is_routed() && !d_.forwarder.is_inherited(caller)) return std::nullopt;
   request.prepare_forwarding();
   const auto* bytes = reinterpret_cast<const char*>(write.data.data());
-  ETCFS_TRY(const Forwarder::Outcome reply,
-            change(caller, {.kind = Kind::kWrite,
-                            .data = std::string(bytes, write.data.size()),
-                            .offset = write.offset,
-                            .append = write.append,
-                            .clears_set_id = write.clears_set_id,
-                            .caller = {.uid = caller.uid, .gid = caller.gid}}));
+  const Result<Forwarder::Outcome> outcome =
+      change(caller, {.kind = Kind::kWrite,
+                      .data = std::string(bytes, write.data.size()),
+                      .offset = write.offset,
+                      .append = write.append,
+                      .clears_set_id = write.clears_set_id,
+                      .caller = {.uid = caller.uid, .gid = caller.gid}});
+  // A part may be missing, and nothing must build on that.
+  if (!outcome && outcome.error() == Reason::kIo)
+    d_.opens.note_discarded({ino_, Ino(ino_.family(), 0)});
+  ETCFS_TRY(const Forwarder::Outcome reply, outcome);
   if (!reply) return std::nullopt;
   request.complete_forwarded(reply->offset);
   ETCFS_CHECK(finish(caller, ino_, handle, write.data.size()));

@@ -12,7 +12,6 @@
 
 #include "fs/bodies/lookup_body.h"
 #include "fs/forward/activity.h"
-#include "fs/forward/closed_files.h"
 #include "fs/forward/forwarder.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
@@ -40,15 +39,13 @@ class ForwardedCall {
     const Routes& routes;
     Registrations& registrations;
     Forwarder& forwarder;
-    ClosedFiles& closed_files;
   };
   // `ino` is the inode, or the directory of the name.
   ForwardedCall(const Deps& deps, Ino ino, Use use)
       : d_(deps),
         ino_(ino),
         activity_(deps.activity, ino.family(), use),
-        route_(use == Use::kRead || use == Use::kChange ? deps.routes.find(ino.family())
-                                                        : nullptr) {}
+        route_(may_forward(use) ? deps.routes.find(ino.family()) : nullptr) {}
 
   static Use use_of_open(int open_flags);
   static Use use_of_read(std::uint64_t offset, std::size_t size, bool direct);

@@ -71,12 +71,13 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
                                              Registrations::Expected& expected) {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
+  const Ino written = request.kind == Kind::kWrite ? request.ino : Ino{};
   std::shared_ptr<Change> change;
   Reply reply{.verdict = Verdict::kUnknown};
   if (const auto sent = inherited_.extract(caller.request)) {
     expected = inherited_.empty() ? std::move(inherited_expected_) : inherited_expected_;
     change = begin_change(sent.mapped(), expected);
-    d_.reply_cache.record_forwarded(caller, change->id);
+    d_.reply_cache.record_forwarded(caller, change->id, written);
     d_.reply_cache.note_replayed(caller.request);
   } else {
     if (!route || !commit_own_steps() || busy_slots_.all()) return Outcome();
@@ -84,7 +85,7 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
     while (busy_slots_[slot]) ++slot;
     request.id = ((d_.generation << kSerialBits) + ++serial_) * meta::kReceiptSlots + slot;
     change = begin_change(request.id, expected);
-    d_.reply_cache.record_forwarded(caller, request.id);
+    d_.reply_cache.record_forwarded(caller, request.id, written);
     reply = send_patiently(*route, request, /*is_current=*/false);
   }
   if (reply.verdict != Verdict::kUnknown)
@@ -170,7 +171,7 @@ Result<void> Forwarder::await_abandoned() {
 
 void Forwarder::inherit(const std::vector<Effect>& effects) {
   for (const Effect& effect : effects) {
-    if (!ReplyCache::is_forwarded(effect)) continue;
+    if (!effect.is_forwarded()) continue;
     inherited_.emplace(effect.request, effect.value);
     busy_slots_.set(effect.value % meta::kReceiptSlots);
   }

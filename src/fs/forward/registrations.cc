@@ -13,7 +13,7 @@ constexpr Nanos kRegistrationTimeout = 200ms, kExpectationTimeout = 100ms;
 constexpr Nanos kRegistrationIdle = 500ms;
 // A registration is renewed at this many files, which evicts the idle ones from the kernel.
 constexpr std::size_t kMaxToldFiles = 4096;
-constexpr std::int64_t kHoldsPerPage = 1000;
+constexpr std::int64_t kKeysPerPage = 1000;
 
 }  // namespace
 
@@ -106,7 +106,7 @@ std::optional<std::vector<Ino>> Registrations::find_used(Family family,
   std::vector<Ino> used;
   for (const Ino file : orphans) {
     if (registration != registrations_.end()) registration->second.told.erase(file);
-    d_.cache.forwarding().forget_registered(file);
+    d_.cache.forwarding().forget_registered(file);  // a reply may have named it meanwhile
     if (!d_.opens.is_open(file)) continue;
     d_.open_refs.publish_unlocked(file);
     used.push_back(file);
@@ -131,22 +131,30 @@ void Registrations::inherit() {
 // This process does not know which files the kernel has got, so it asks about all of the family.
 Result<void> Registrations::end_inherited() {
   const std::string holds = d_.keys.all("hold");
-  for (meta::PagedRange pages({holds, meta::prefix_end(holds), kHoldsPerPage}); !pages.done();) {
+  for (meta::PagedRange pages({holds, meta::prefix_end(holds), kKeysPerPage}); !pages.done();) {
     ETCFS_TRY(const meta::RangeReply page, d_.reader.range(pages.request()));
     pages.advance(page);
     for (const meta::KeyValue& hold : page.kvs) {
       const auto key = d_.keys.parse_hold(hold.key);
       if (!key || !key->ino.is_directory() || key->node != d_.guard.node()) continue;
-      const std::string all = d_.keys.family_inodes(key->ino.family());
-      ETCFS_TRY(const meta::RangeReply inodes,
-                d_.reader.range({all, meta::prefix_end(all), kMaxToldFiles, /*keys_only=*/true}));
-      std::vector<Ino> files;
-      for (const meta::KeyValue& inode : inodes.kvs)
-        if (const auto ino = d_.keys.parse_inode(inode.key); ino && !ino->is_directory())
-          files.push_back(*ino);
-      d_.kernel.retain_unlocked(std::move(files));
+      ETCFS_CHECK(retain_family(key->ino.family()));
       d_.open_refs.unregister_sender(key->ino.family());
     }
+  }
+  return {};
+}
+
+Result<void> Registrations::retain_family(Family family) {
+  const std::string all = d_.keys.family_inodes(family);
+  meta::PagedRange pages({all, meta::prefix_end(all), kKeysPerPage, /*keys_only=*/true});
+  while (!pages.done()) {
+    ETCFS_TRY(const meta::RangeReply page, d_.reader.range(pages.request()));
+    pages.advance(page);
+    std::vector<Ino> files;
+    for (const meta::KeyValue& inode : page.kvs)
+      if (const auto ino = d_.keys.parse_inode(inode.key); ino && !ino->is_directory())
+        files.push_back(*ino);
+    d_.kernel.retain_unlocked(std::move(files));
   }
   return {};
 }

@@ -74,6 +74,7 @@ class Registrations {
   void run(Family family);
   static std::vector<Ino> files_of(const Registration& registration);
   Result<void> end_inherited();
+  Result<void> retain_family(Family family);
 
   const Deps d_;
   std::map<Family, Registration> registrations_;

@@ -126,6 +126,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
       // The references date from the lock grant. refresh() commits the orphan key first, so a node
       // that closes the file later finds that key.
       if (refreshed) return {};
+      const auto kept = d_.attempts.locks.reserve({{ino.family()}});
       ETCFS_TRY(refreshed, d_.open_refs.refresh(ino));
       continue;
     }

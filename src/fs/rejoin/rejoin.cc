@@ -116,10 +116,13 @@ Result<RejoinLosses> Rejoin::run() {
   const LockReclaimer::Owners unlocked = locks_.finish();
   if (d_.stream.fenced()) return Reason::kFenced;
 
+  // A later write must not leave a gap where one that another node was executing is missing.
+  for (const Effect& effect : ended_.legacy.effects)
+    if (const Ino file = effect.written_elsewhere(); file != Ino{}) note_lost(file, true);
   mark_lost_files();
   // A request that was executed but not answered gets its result only if that still stands.
   for (const Effect& effect : ended_.legacy.effects) {
-    if (lost_.contains(effect.ino) || ReplyCache::is_forwarded(effect))
+    if (lost_.contains(effect.ino) || effect.is_forwarded())
       d_.reply_cache.disown({effect});
     else
       d_.reply_cache.inherit({effect});

@@ -26,12 +26,10 @@ class ReplyCache {
   void record(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
   // Precedes the sending of a forwarded change, and stands until record() or reply_sent(). The next
   // process of the epoch gets the id; the next epoch fails the request.
-  void record_forwarded(const Caller& caller, std::uint64_t id) {
-    record(caller, Ino{}, 0, id);
-    if (d_.memory) d_.memory->commit();
-  }
-  static bool is_forwarded(const Effect& effect) {
-    return effect.ino == Ino{} && effect.value != 0;
+  void record_forwarded(const Caller& caller, std::uint64_t id, Ino written) {
+    if (!d_.memory || caller.request == 0) return;
+    put(Effect::forwarded(caller.request, id, written));
+    d_.memory->commit();
   }
   bool is_journaled() const { return d_.memory != nullptr; }
   void reply_sent(std::uint64_t request) {
@@ -70,7 +68,7 @@ inline void ReplyCache::record(const Caller& caller, Ino ino, Handle handle, std
 
 inline const Effect* ReplyCache::find(std::uint64_t request) const {
   const auto found = entries_.find(request);
-  if (found == entries_.end() || is_forwarded(found->second.effect)) return nullptr;
+  if (found == entries_.end() || found->second.effect.is_forwarded()) return nullptr;
   return &found->second.effect;
 }
 
@@ -88,7 +86,8 @@ inline void ReplyCache::inherit(const std::vector<Effect>& effects) {
 }
 
 inline void ReplyCache::disown(const std::vector<Effect>& effects) {
-  for (const Effect& e : effects) put({.request = e.request, .handle = e.handle});
+  for (const Effect& e : effects)
+    put({.request = e.request, .handle = e.is_forwarded() ? 0 : e.handle});
   inherited_.insert(inherited_.end(), effects.begin(), effects.end());
 }
 
