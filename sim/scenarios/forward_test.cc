@@ -178,6 +178,8 @@ TEST(Forwarding, AScrubbedReceiptDoesNotRepeatAChange) {
         const std::string all = s.cluster.keys().all("receipt");
         EXPECT_TRUE(
             s.cluster.etcd().txn({.success = {meta::DeleteOp{all, meta::prefix_end(all)}}}).done());
+        // The read succeeds before a heartbeat does.
+        for (std::uint64_t n = 1; n <= 4; ++n) s.sender->kv().fail_txn(n, SimFault::kLoseRequest);
         s.sender->kv().set_options({});
       });
       const int error = s.append("line\n");
@@ -233,6 +235,8 @@ TEST(Forwarding, WhatASenderHasSeenOrChangedSurvivesTheServer) {
       }
       if (shown == 2) {
         ASSERT_EQ(s.sender->fstat(old).size, 5U);
+        const auto stored = s.cluster.etcd().range({s.cluster.keys().inode(old.ino)}, {});
+        EXPECT_EQ(meta::decode_inode(stored->kvs.at(0).value)->size, 5U);
       }
       if (shown == 3) {
         ASSERT_EQ(s.sender->read(old, 0, 10), "older");
