@@ -50,6 +50,8 @@ struct LockNeed {
   // If not null, the need is a query: the holder of the files may store an answer here instead of
   // releasing them. It has made that answer after this need began to wait.
   std::string* answer = nullptr;
+  // If not null, LockService::dismiss_waiters() may set this and end the wait of a sole need.
+  bool* dismissed = nullptr;
 };
 
 // Chooses the keys that are read in the same round trip that acquires a lock.

@@ -204,6 +204,13 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
   return {};
 }
 
+void LockService::dismiss_waiters(Family family) {
+  FamilyLock* lock = table_->find(family);
+  if (!lock || !lock->pinned()) return;
+  lock->notify();  // the request is withdrawn unless another operation waits
+  lock->waiters().dismiss();
+}
+
 Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
   return prefetcher_->prefetch(families, modes);
 }

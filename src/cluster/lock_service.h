@@ -84,6 +84,8 @@ class LockService {
   // LockNeed::answer. The caller must check usable() again. Families are acquired in increasing
   // order. Concurrent calls share transactions. Errors: kFenced, kShutdown, kTimeout.
   Result<void> acquire(std::span<const LockNeed> needs);
+  // The operations that allow it stop waiting for the family, because they have a faster way.
+  void dismiss_waiters(Family family);
   // Acquires those of `families` that no node holds or requests, many per transaction. Blocks.
   Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
 

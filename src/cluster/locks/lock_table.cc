@@ -43,6 +43,13 @@ void WaitQueue::satisfy(const LockModes& usable) {
   progress_.notify_all();
 }
 
+void WaitQueue::dismiss() {
+  for (Waiter* waiter : waiters_)
+    if (!waiter->satisfied_ && waiter->need_.dismissed)
+      *waiter->need_.dismissed = waiter->satisfied_ = true;
+  progress_.notify_all();
+}
+
 bool WaitQueue::begin_query(Serial serial) {
   if (!std::ranges::all_of(waiters_, [](const Waiter* waiter) {
         return waiter->satisfied_ || waiter->need_.answer != nullptr;

@@ -50,6 +50,8 @@ class WaitQueue {
   void satisfy(const LockModes& usable);
   rt::Condition& progress() { return progress_; }
 
+  void dismiss();  // those with LockNeed::dismissed
+
   // A request is about to be sent. Returns true if it can be a query, which all waiters must allow.
   bool begin_query(Serial serial);
   // Satisfies the waiters that are older than this query. Returns false if there are none.

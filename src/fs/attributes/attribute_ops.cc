@@ -6,7 +6,10 @@ namespace etcfs::fs {
 
 Result<AttrReply> AttributeOps::getattr(Ino ino) {
   forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kRead);
-  if (auto reply = call.getattr()) return *reply;
+  return call.run([&] { return call.getattr(); }, [&] { return getattr_here(ino); });
+}
+
+Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
   while (ino == kRootIno && d_.mount_point.unreachable())
     if (!d_.kernel.wait_for_stale_names(ino)) return d_.kernel.reply_last_known(ino);
   for (KernelCoherence::Getattr request(d_.kernel, ino);; request.wait()) {

@@ -37,6 +37,7 @@ class AttributeOps {
   Result<std::string> readlink(Ino ino);
 
  private:
+  Result<AttrReply> getattr_here(Ino ino);
   const Deps d_;
 };
 

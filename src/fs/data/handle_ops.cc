@@ -19,7 +19,12 @@ Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags)
   d_.kernel.wait_for_refused_pages(ino);
   forward::ForwardedCall call(d_.forwarding, ino, forward::ForwardedCall::use_of_open(open_flags));
   if (!size_at_arrival) size_at_arrival = call.told_size();
-  if (auto reply = call.open(caller, open_flags)) return *reply;
+  return call.run([&] { return call.open(caller, open_flags); },
+                  [&] { return open_here(caller, ino, open_flags, size_at_arrival); });
+}
+
+Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_flags,
+                                       std::optional<std::uint64_t> size_at_arrival) {
   bool truncate = open_flags & O_TRUNC;
   if (writes(open_flags) || truncate)
     ETCFS_CHECK(d_.opener.refuse_running_program(ino, d_.kernel.lock_to_open(ino, open_flags)));

@@ -38,6 +38,8 @@ class HandleOps {
                      bool wait);
 
  private:
+  Result<OpenReply> open_here(const Caller& caller, Ino ino, int open_flags,
+                              std::optional<std::uint64_t> size_at_arrival);
   void await_size(Ino ino, Handle handle);
   void refresh_size(Ino ino);
 

@@ -15,7 +15,13 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(request.begin());
   forward::ForwardedCall call(d_.forwarding, ino,
                               forward::ForwardedCall::use_of_write(w, request.direct()));
-  if (auto reply = call.write(caller, handle, request, w)) return *reply;
+  return call.run([&] { return call.write(caller, handle, request, w); },
+                  [&] { return write_here(caller, ino, handle, request, w, buffer); });
+}
+
+Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle handle,
+                                        KernelCoherence::Write& request, const WriteRequest& w,
+                                        block::Buffer* buffer) {
   ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
   if (!permissions::may_write(file->rec(), w.append))
     return request.refuse(file, Reason::kPermission);
@@ -27,11 +33,11 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
     const Result<std::size_t> reply = request.refuse(file, written.error());
     return w.mapped ? reply : d_.lease.failure(written.error());
   }
-  d_.reply_cache.record(caller, ino, handle, data.size());
+  d_.reply_cache.record(caller, ino, handle, w.data.size());
   if (written->lost_privileges) d_.kernel.attributes_changed(ino);
   d_.body.finish_write(file, w);
   ETCFS_CHECK(request.complete(file, written->offset));
-  return data.size();
+  return w.data.size();
 }
 
 Result<InodeRef> WriteOp::lock(KernelCoherence::Write& request, Ino ino, bool mapped) {

@@ -29,6 +29,9 @@ class WriteOp {
                             block::Buffer* buffer);
 
  private:
+  Result<std::size_t> write_here(const Caller& caller, Ino ino, Handle handle,
+                                 KernelCoherence::Write& request, const WriteRequest& w,
+                                 block::Buffer* buffer);
   Result<InodeRef> lock(KernelCoherence::Write& request, Ino ino, bool mapped);
 
   const Deps d_;

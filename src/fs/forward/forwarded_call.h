@@ -14,6 +14,7 @@
 #include "fs/forward/activity.h"
 #include "fs/forward/forwarder.h"
 #include "fs/kernel/coherence.h"
+#include "fs/lifecycle/request_context.h"
 #include "fs/lifetime/file_opener.h"
 
 namespace etcfs::fs::forward {
@@ -44,13 +45,31 @@ class ForwardedCall {
   ForwardedCall(const Deps& deps, Ino ino, Use use)
       : d_(deps),
         ino_(ino),
+        use_(use),
         activity_(deps.activity, ino.family(), use),
-        route_(may_forward(use) ? deps.routes.find(ino.family()) : nullptr) {}
+        route_(find_route()) {}
 
   static Use use_of_open(int open_flags);
   static Use use_of_read(std::uint64_t offset, std::size_t size, bool direct);
   static Use use_of_rename(const RenameRequest& asked);
   static Use use_of_write(const WriteRequest& write, bool direct);
+
+  // Runs `forward`, which calls one of the members below, and else `execute`. If a service begins
+  // while `execute` waits for its first lock, it starts again.
+  template <class Forward, class Execute>
+  auto run(Forward forward, Execute execute) -> decltype(execute()) {
+    if (auto reply = forward()) return std::move(*reply);
+    RequestContext* const request = RequestContext::current();
+    if (!request || use_ == Use::kLocal || d_.routes.find(ino_.family())) return execute();
+    bool dismissed = false;
+    request->set_dismissed(&dismissed);
+    auto result = execute();
+    request->set_dismissed(nullptr);
+    if (!dismissed || result || result.error() != Reason::kTooLate) return result;
+    route_ = find_route();
+    if (auto reply = forward()) return std::move(*reply);
+    return execute();
+  }
 
   Forwarded<Entry> lookup(KernelCoherence::Lookup& request, std::string_view name);
   Forwarded<AttrReply> getattr();
@@ -70,6 +89,9 @@ class ForwardedCall {
   std::optional<std::uint64_t> told_size() const { return d_.registrations.told_size(ino_); }
 
  private:
+  std::shared_ptr<Route> find_route() const {
+    return may_forward(use_) ? d_.routes.find(ino_.family()) : nullptr;
+  }
   bool is_routed() const;
   bool expect_entry();
   bool store_borrowed_files();
@@ -84,8 +106,9 @@ class ForwardedCall {
 
   const Deps& d_;
   const Ino ino_;
+  const Use use_;
   const Activity::Scope activity_;
-  const std::shared_ptr<Route> route_;
+  std::shared_ptr<Route> route_;
   Registrations::Expected expected_;
 };
 

@@ -224,7 +224,11 @@ Verdict Services::on_offer(const peer::PeerId& server, Family family) {
       return Verdict::kOtherTenure;
     end(*own->second, Review::kUnneeded);
   }
-  if (may_forward()) d_.routes.note_offer(family, server);
+  if (!may_forward()) return Verdict::kDone;
+  const bool known = d_.routes.find(family) != nullptr;
+  d_.routes.note_offer(family, server);
+  // Each node in the queue would delay the first tenure by a turn.
+  if (!known) d_.locks.dismiss_waiters(family);
   return Verdict::kDone;
 }
 

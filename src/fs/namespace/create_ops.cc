@@ -36,7 +36,12 @@ Result<Created> CreateOps::create(const Caller& caller, Ino parent, std::string_
                                   std::uint32_t mode, int open_flags) {
   ETCFS_CHECK(check_name(name));
   forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kChange);
-  if (auto reply = call.create(caller, name, mode, open_flags)) return *reply;
+  return call.run([&] { return call.create(caller, name, mode, open_flags); },
+                  [&] { return create_here(caller, parent, name, mode, open_flags); });
+}
+
+Result<Created> CreateOps::create_here(const Caller& caller, Ino parent, std::string_view name,
+                                       std::uint32_t mode, int open_flags) {
   for (;;) {
     auto made = create_and_open(caller, parent, name, mode, open_flags);
     if (made || made.error() != Reason::kExists || (open_flags & O_EXCL)) return made;

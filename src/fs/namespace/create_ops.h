@@ -35,6 +35,8 @@ class CreateOps {
   Result<Created> tmpfile(const Caller& caller, Ino parent, std::uint32_t mode, int open_flags);
 
  private:
+  Result<Created> create_here(const Caller& caller, Ino parent, std::string_view name,
+                              std::uint32_t mode, int open_flags);
   Result<Entry> create_entry(const Caller& caller, Ino parent, std::string_view name,
                              const NewInode& what);
   Result<Created> create_and_open(const Caller& caller, Ino parent, std::string_view name,

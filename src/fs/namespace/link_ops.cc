@@ -21,7 +21,11 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
 Result<void> LinkOps::unlink(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_CHECK(check_name(name));
   forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kChange);
-  if (auto reply = call.unlink(caller, name)) return *reply;
+  return call.run([&] { return call.unlink(caller, name); },
+                  [&] { return unlink_here(caller, parent, name); });
+}
+
+Result<void> LinkOps::unlink_here(const Caller& caller, Ino parent, std::string_view name) {
   return remove(&EntryBody::unlink, caller, {parent, name});
 }
 
@@ -46,7 +50,12 @@ Result<void> LinkOps::rename(const Caller& caller, const RenameRequest& asked) {
   KernelCoherence::Rename request(d_.kernel, caller.pid, asked);
   forward::ForwardedCall call(d_.forwarding, asked.from.parent,
                               forward::ForwardedCall::use_of_rename(asked));
-  if (auto reply = call.rename(caller, request, asked)) return *reply;
+  return call.run([&] { return call.rename(caller, request, asked); },
+                  [&] { return rename_here(caller, request, asked); });
+}
+
+Result<void> LinkOps::rename_here(const Caller& caller, KernelCoherence::Rename& request,
+                                  const RenameRequest& asked) {
   NameBarrier barrier(d_.barriers);
   for (;;) {
     const Result<StepNo> step = d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {

@@ -32,6 +32,9 @@ class LinkOps {
   Result<void> rename(const Caller& caller, const RenameRequest& asked);
 
  private:
+  Result<void> rename_here(const Caller& caller, KernelCoherence::Rename& request,
+                           const RenameRequest& asked);
+  Result<void> unlink_here(const Caller& caller, Ino parent, std::string_view name);
   using Removal = Result<StepNo> (EntryBody::*)(Attempt&, const Identity&, Place);
   Result<void> remove(Removal removal, const Caller& caller, Place place);
 

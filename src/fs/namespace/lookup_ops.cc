@@ -6,7 +6,12 @@ Result<Entry> LookupOps::lookup(const Caller& caller, Ino parent, std::string_vi
   if (name.size() > 255) return Reason::kNameTooLong;
   KernelCoherence::Lookup request(d_.kernel, caller.pid, parent, name);
   forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kRead);
-  if (auto reply = call.lookup(request, name)) return *reply;
+  return call.run([&] { return call.lookup(request, name); },
+                  [&] { return lookup_here(request, parent, name); });
+}
+
+Result<Entry> LookupOps::lookup_here(KernelCoherence::Lookup& request, Ino parent,
+                                     std::string_view name) {
   LookupBody::Unlocked unlocked;
   const auto resolve = [&](Attempt& a) -> Result<Entry> {
     ETCFS_TRY(const LookupBody::Found found, d_.body.find(a, {parent, name}));

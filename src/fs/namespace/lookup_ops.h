@@ -26,6 +26,7 @@ class LookupOps {
   Result<Entry> lookup_parent(Ino directory);
 
  private:
+  Result<Entry> lookup_here(KernelCoherence::Lookup& request, Ino parent, std::string_view name);
   const Deps d_;
 };
 

@@ -199,7 +199,8 @@ void Attempt::complete_need(cluster::LockNeed& need) {
 }
 
 Result<void> Attempt::satisfy() {
-  if (auto* request = RequestContext::current()) request->clear_timeouts();
+  RequestContext* const request = RequestContext::current();
+  if (request) request->clear_timeouts();
   if (task_) return task_();
   if (!needs_.empty()) {
     for (auto& n : needs_) complete_need(n);
@@ -220,7 +221,9 @@ Result<void> Attempt::satisfy() {
         d_.locks.note_unserved(f);
     }
     if (queries_) needs_.front().answer = &query_->answer;
+    bool* const dismissed = needs_.front().dismissed = request ? request->dismissed() : nullptr;
     ETCFS_CHECK(d_.locks.acquire(needs_));
+    if (dismissed && *dismissed) return Reason::kTooLate;
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};
   const auto kept = d_.locks.reserve(used_);
@@ -240,6 +243,7 @@ Result<void> Attempt::satisfy() {
 }
 
 void Attempt::served(Time begin) {
+  if (auto* request = RequestContext::current()) request->set_dismissed(nullptr);
   for (Family f : used_) {
     d_.locks.note_served(f);
     d_.hints.note_served(f, begin);
