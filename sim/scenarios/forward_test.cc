@@ -141,21 +141,23 @@ TEST(Forwarding, AFencedServerDoesNotRepeatAForwardedWriteWithItsOwn) {
 }
 
 TEST(Forwarding, NothingBuildsOnAWriteOfUnknownOutcome) {
-  with_service([](Served& s) {
-    s.cluster.network().set_blocked(s.sender->host().name(), s.server->host().name(), true);
-    s.sender->host().set_partition(Partition::kBoth);
-    rt::Group faults(rt::Runtime::current(), "fault");
-    faults.spawn([&] {
-      while (!s.sender->host().fenced()) rt::sleep_for(10ms);
-      s.sender->host().set_partition(Partition::kNone);
-      s.cluster.network().heal();
+  for (const bool restart : {false, true})
+    with_service([restart](Served& s) {
+      s.cluster.network().set_blocked(s.sender->host().name(), s.server->host().name(), true);
+      s.sender->host().set_partition(Partition::kBoth);
+      rt::Group faults(rt::Runtime::current(), "fault");
+      faults.spawn([&] {
+        while (!s.sender->host().fenced()) rt::sleep_for(10ms);
+        s.sender->host().set_partition(Partition::kNone);
+        s.cluster.network().heal();
+        if (restart) s.sender->restart();
+      });
+      EXPECT_EQ(s.append("first\n"), EIO);
+      faults.wait();
+      EXPECT_EQ(s.append("second\n"), EIO);
+      EXPECT_EQ(s.sender->rename("log", "published"), EIO);
+      EXPECT_EQ(s.server->get("log"), "start\n");
     });
-    EXPECT_EQ(s.append("first\n"), EIO);
-    faults.wait();
-    EXPECT_EQ(s.append("second\n"), EIO);
-    EXPECT_EQ(s.sender->rename("log", "published"), EIO);
-    EXPECT_EQ(s.server->get("log"), "start\n");
-  });
 }
 
 // One of the delays makes the read of the receipt the first request that outlasts the epoch.

@@ -47,10 +47,12 @@ Result<InodeRef> WriteOp::lock(KernelCoherence::Write& request, Ino ino, bool ma
     if (!file && file.error() == Reason::kRetry && !request.may_wait_for_lock()) return InodeRef{};
     return file;
   };
-  for (;;) {
+  RequestContext* const context = RequestContext::current();
+  for (bool* const dismissed = context ? context->dismissed() : nullptr;;) {
     ETCFS_TRY(InodeRef file,
               d_.runner.run(mapped ? Access::kWriteback : Access::kChange, try_lock));
     if (request.is_ready(file)) return file;
+    if (!file && context) context->set_dismissed(dismissed);  // the wait is still to come
   }
 }
 
