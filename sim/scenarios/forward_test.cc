@@ -287,6 +287,16 @@ TEST(Forwarding, ALocalProgramSeesAnAppendOnlyOnceItHasCommitted) {
   });
 }
 
+TEST(Forwarding, TheServerStoresAClosedFileBeforeAnotherNodeAsks) {
+  with_service([](Served& s) {
+    s.server->put("new", "data");
+    const Ino file = s.server->stat("new").ino;
+    rt::sleep_for(100ms);  // much less than the age at which dirty data is written back
+    ASSERT_TRUE(s.has_inode(file));
+    EXPECT_EQ(committed_inode(s, file).size, 4U);
+  });
+}
+
 TEST(Forwarding, ALocalProgramSeesANameOnlyOnceItHasCommitted) {
   with_service([](Served& s) {
     observe_change(

@@ -5,6 +5,7 @@
 #include "block/space/arena_releaser.h"
 #include "block/space/evacuation.h"
 #include "block/space/space_requester.h"
+#include "block/space/watch_throttle.h"
 #include "tests/fixtures/space_test_bed.h"
 
 namespace etcfs::block::test {
@@ -295,6 +296,25 @@ TEST(ArenaReleaser, WaitsForBufferedOverwritesAndThenForTheDevice) {
     ASSERT_TRUE(b.queue.load());
     EXPECT_TRUE(b.queue.replies().contains("a"));
   });
+}
+
+// --- WatchThrottle
+
+TEST(WatchThrottle, PausesOnlyWhileFreesAreFrequentAndNoNodeIsShortOfSpace) {
+  WatchThrottle throttle;
+  Time now = Time{} + 1s;
+  const auto free_every = [&](Nanos interval) {
+    for (int i = 0; i < 8; ++i) throttle.note_freed(now += interval);
+    return throttle.is_busy(now);
+  };
+  EXPECT_FALSE(free_every(50ms));
+  now += 1s;
+  EXPECT_TRUE(free_every(1ms));
+  EXPECT_FALSE(throttle.is_busy(now + WatchThrottle::kPause));
+  throttle.note_shortage(now += 1s);
+  EXPECT_FALSE(free_every(1ms));
+  now += 10s;
+  EXPECT_TRUE(free_every(1ms));
 }
 
 // --- Evacuation

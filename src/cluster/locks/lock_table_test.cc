@@ -44,6 +44,21 @@ TEST_F(LockTableTest, DirectTransactionsWaitUntilEveryReleaseHasCommitted) {
     EXPECT_TRUE(lock->can_begin(state));
 }
 
+TEST_F(LockTableTest, DismissalEndsOnlyUnsatisfiedWaitsThatAllowIt) {
+  WaitQueue queue;
+  bool reader_dismissed = false, writer_dismissed = false;
+  const WaitQueue::Waiter reader(queue, {.modes = kReadDirectory, .dismissed = &reader_dismissed});
+  const WaitQueue::Waiter writer(queue, {.modes = kEverything, .dismissed = &writer_dismissed});
+  const WaitQueue::Waiter other(queue, {.modes = kEverything});
+  queue.satisfy(kReadDirectory);
+  queue.dismiss();
+  EXPECT_TRUE(reader.satisfied());
+  EXPECT_FALSE(reader_dismissed);
+  EXPECT_TRUE(writer.satisfied());
+  EXPECT_TRUE(writer_dismissed);
+  EXPECT_FALSE(other.satisfied());
+}
+
 TEST_F(LockTableDeathTest, AReleaseThatWasNotClosedAborts) {
   const LockTable::Pin lock(table_, kFamily);
   table_.adopt(kFamily);
