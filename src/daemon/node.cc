@@ -371,7 +371,7 @@ struct Node::Impl {
     if (!config.scrub) return;
     const auto reclaim_orphan = [this](Ino ino) { fs->reclaim_orphan(ino); };
     scrubber.emplace(cluster::scrub::Deps{kv, keys, *guard, *stream, *membership, *space, device,
-                                          reclaim_orphan, config.fs.mover.paused},
+                                          reclaim_orphan, config.fs.read_only},
                      *config.scrub);
   }
 

@@ -214,7 +214,7 @@ struct Components : private FileHost {
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
-               cache, runner, options.mover}};
+               cache, runner, options.mover, options.read_only}};
   Syncer syncer{
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, forwarding}};

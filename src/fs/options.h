@@ -14,7 +14,6 @@ struct MoverOptions {
   Nanos look = std::chrono::seconds(10);   // interval between searches for work
   std::size_t many_pieces = 8;             // files with fewer extents are skipped
   std::uint64_t free_arenas = 8;           // evacuation starts if fewer than one in so many is free
-  std::function<bool()> paused;            // true while the mount is read-only; may be empty
 };
 
 enum class Forwarding : std::uint8_t {
@@ -38,6 +37,7 @@ struct FsOptions {
   std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
   // Reading this much of a page cache again costs about as much as answering a query.
   std::uint64_t bytes_per_answer = 64 * kKiB;
+  std::function<bool()> read_only = [] { return false; };  // a remount changes it
   MoverOptions mover;
   Forwarding forwarding = Forwarding::kAutomatic;
   Nanos in_place_grace{0};       // see cluster::LockService::Options

@@ -29,9 +29,7 @@ struct VolumeComponents {
 
   Components& c;
   const Filesystem::Deps& d = c.d;
-  const std::function<bool()> read_only = [this] {
-    return c.options.mover.paused && c.options.mover.paused();
-  };
+  const std::function<bool()> read_only = c.options.read_only;
 
   // jobs/
   const volume::Catalog catalog{d.kv, d.keys, [this] { return c.reader.may_wait(); }};

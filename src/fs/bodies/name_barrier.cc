@@ -1,7 +1,6 @@
 #include "fs/bodies/name_barrier.h"
 
 #include <algorithm>
-#include <deque>
 
 namespace etcfs::fs {
 namespace {
@@ -16,7 +15,7 @@ Result<void> NameBarrier::require(Attempt& attempt, const InodeRef& inode) {
     if (!tree_known_ || !dirty_.empty() || d_.opens.discarded().any_incomplete())
       return Reason::kWouldBlock;
   }
-  if (inode->is_regular() && d_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
+  if (d_.io.is_dirty(*inode) && flushed_.insert(inode->ino).second) {
     attempt.need_flush(inode);
     return Reason::kRetry;
   }
@@ -35,8 +34,7 @@ bool NameBarrier::find_dirty_files(Ino directory) {
     for (const auto& [name, entry] : family->names.entries()) {
       if (entry.ino.is_directory()) {
         todo.push_back(entry.ino);
-      } else if (InodeRef file = d_.cache.find_file(entry.ino);
-                 file && file->is_regular() && d_.io.is_dirty(*file)) {
+      } else if (InodeRef file = d_.cache.find_file(entry.ino); file && d_.io.is_dirty(*file)) {
         dirty_.push_back(std::move(file));
       }
     }
@@ -81,8 +79,7 @@ Result<void> NameBarrier::flush_tree() {
   };
   Result<void> written;
   if (tree_known_ && std::all_of(dirty_.begin(), dirty_.end(), held)) {
-    std::deque<Pin> pins;
-    for (const InodeRef& file : dirty_) pins.emplace_back(d_.cache, file);
+    const auto pins = pin_all(d_.cache, dirty_);
     written = d_.io.flush_many(dirty_);
   } else {
     written = d_.writeback.run();

@@ -2,7 +2,9 @@
 // Inodes enter and leave only through this class, which counts them. No member blocks.
 #pragma once
 
+#include <deque>
 #include <memory>
+#include <span>
 #include <unordered_map>
 #include <utility>
 
@@ -99,5 +101,11 @@ class Pin {
   FamilyState& family_;
   For what_;
 };
+
+inline std::deque<Pin> pin_all(MetadataCache& cache, std::span<const InodeRef> inodes) {
+  std::deque<Pin> pins;
+  for (const InodeRef& inode : inodes) pins.emplace_back(cache, inode);
+  return pins;
+}
 
 }  // namespace etcfs::fs

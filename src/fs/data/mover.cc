@@ -32,8 +32,6 @@ bool parse(std::string_view text, std::initializer_list<std::uint64_t*> numbers)
   return at == end;
 }
 
-bool paused(const MoverOptions& options) { return options.paused && options.paused(); }
-
 }  // namespace
 
 // --- one file
@@ -90,7 +88,7 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
                               const FileIo::Which& which) {
   unsigned tries = 0;
   for (std::uint64_t block = first; block < end && !d_.lifecycle.stopping();) {
-    if (paused(d_.options)) return Reason::kReadOnly;
+    if (d_.read_only()) return Reason::kReadOnly;
     // Idle nodes keep their locks, so an operator's request must revoke them.
     if (!job_ && d_.cache.file_lock(ino) != LockMode::kExclusive) {
       ETCFS_TRY(const bool used, used_elsewhere(ino));
@@ -127,7 +125,7 @@ void Mover::run() {
       job_.reset();
       continue;
     }
-    if (o.rate == 0 || d_.lease.suspended() || paused(o)) continue;
+    if (o.rate == 0 || d_.lease.suspended() || d_.read_only()) continue;
     join_noted();
     if (rt::now() < next_emptying || !d_.space.pieces_scarce(o.free_arenas)) continue;
     empty_arenas({kSparsePercent, o.rate});

@@ -42,6 +42,7 @@ class Mover {
     MetadataCache& cache;
     OperationRunner& runner;
     MoverOptions options;
+    std::function<bool()> read_only;
   };
   explicit Mover(const Deps& deps) : d_(deps) {}
   void run();  // the fiber that works in the background, until the filesystem stops

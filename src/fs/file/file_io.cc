@@ -158,7 +158,9 @@ Result<void> FileIo::flush_many(std::span<const InodeRef> inodes) {
 }
 void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite(inode); }
 Result<void> FileIo::sync_all() { return impl_->scheduler.sync_all(); }
-bool FileIo::is_dirty(const InodeState& inode) const { return needs_flush(inode); }
+bool FileIo::is_dirty(const InodeState& inode) const {
+  return inode.is_regular() && needs_flush(inode);
+}
 std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
 
 void FileIo::wait_for_writeback() {

@@ -148,7 +148,7 @@ class FileIo {
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   // st_blocks, counting dirty blocks that have no place yet.
   std::uint64_t blocks512(const InodeState& inode) const;
-  // Anything to flush (dirty blocks, pending cut, times)? Does not block.
+  // A regular file with anything to flush (dirty blocks, pending cut, times)? Does not block.
   bool is_dirty(const InodeState& inode) const;
   std::uint64_t dirty_bytes() const;
   // Something else about the inode has changed than its bytes: brings the memory file up to date.

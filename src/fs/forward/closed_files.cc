@@ -1,6 +1,5 @@
 #include "fs/forward/closed_files.h"
 
-#include <deque>
 #include <utility>
 #include <vector>
 
@@ -16,8 +15,7 @@ InodeRef ClosedFiles::find_dirty(Ino file) const {
       d_.cache.file_lock(file) != LockMode::kExclusive)
     return nullptr;
   const InodeRef inode = d_.cache.find_file(file);
-  return inode && inode->is_regular() && inode->rec().nlink > 0 && d_.io.is_dirty(*inode) ? inode
-                                                                                          : nullptr;
+  return inode && inode->rec().nlink > 0 && d_.io.is_dirty(*inode) ? inode : nullptr;
 }
 
 void ClosedFiles::add(Ino file) {
@@ -36,8 +34,7 @@ void ClosedFiles::store() {
     if (InodeRef inode = find_dirty(file)) dirty.push_back(std::move(inode));
   const GatePass pass = d_.lifecycle.enter();
   if (dirty.empty() || !pass) return;
-  std::deque<Pin> pins;
-  for (const InodeRef& inode : dirty) pins.emplace_back(d_.cache, inode);
+  auto pins = pin_all(d_.cache, dirty);
   (void)d_.io.flush_many(dirty);
   pins.clear();
   (void)d_.stream.sync();

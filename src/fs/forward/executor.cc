@@ -106,7 +106,7 @@ Result<void> Executor::flush(const InodeRef& pinned) {
 }
 
 Result<Reply> Executor::show(const InodeRef& inode, Reply reply, StepNo step) {
-  if (inode->is_regular() && d_.io.is_dirty(*inode)) {
+  if (d_.io.is_dirty(*inode)) {
     const Pin pin = d_.runner.pin(inode);
     ETCFS_CHECK(flush(inode));
   }
@@ -308,8 +308,7 @@ Result<void> Executor::prepare_removal(Attempt& a, const FamilyState& dir, std::
   if (KernelCoherence::may_cache_names(dir)) return kNeedsLock;
   ETCFS_TRY(const InodeRef file, a.named_inode(*entry, LockMode::kExclusive));
   // A deletion would drop this data, which a rejoin needs if it skips the removal.
-  if (file->is_regular() && file->rec().nlink == 1 && d_.io.is_dirty(*file) &&
-      !d_.cache.has_unknown_users(dir))
+  if (file->rec().nlink == 1 && d_.io.is_dirty(*file) && !d_.cache.has_unknown_users(dir))
     return kNeedsLock;
   d_.kernel.before_forwarded_removal(entry->ino);
   change_.files.push_back(entry->ino);

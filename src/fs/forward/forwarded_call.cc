@@ -250,7 +250,7 @@ bool ForwardedCall::store_borrowed_files() {
   if (!fam || !d_.cache.borrows(ino_.family())) return true;
   std::vector<Ino> dirty;
   for (const auto& [index, file] : fam->files.all())
-    if (file->is_regular() && d_.io.is_dirty(*file)) dirty.push_back(file->ino);
+    if (d_.io.is_dirty(*file)) dirty.push_back(file->ino);
   std::ranges::sort(dirty);
   return std::ranges::all_of(dirty, [this](Ino ino) {
     const Result<InodeRef> file = d_.runner.regular_for_change(ino);

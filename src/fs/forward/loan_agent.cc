@@ -42,7 +42,7 @@ LoanAgent::Use LoanAgent::use_of(Ino file) const {
 std::string LoanAgent::describe(Ino ino) const {
   const InodeRef file = d_.cache.find_file(ino);
   if (!file || file->rec().external_extents || file->has_unstored_times() ||
-      (file->is_regular() && d_.io.is_dirty(*file)) || !d_.opens.discarded().empty())
+      d_.io.is_dirty(*file) || !d_.opens.discarded().empty())
     return {};
   const OpenInfo* open = d_.opens.info(ino);
   if ((open && (open->published || open->witnessed)) || d_.advisory.may_have_key(ino) ||

@@ -30,7 +30,6 @@ bool Services::may_serve(Family family) const {
 }
 
 // Reads the mount table, so it is asked once per window.
-bool Services::is_read_only() const { return d_.options.mover.paused && d_.options.mover.paused(); }
 
 // A large file that no other node has wanted since it was opened. A service would take its lock.
 bool Services::has_private_file(Family family) const {
@@ -61,7 +60,7 @@ bool Services::note_handoff(Family family) {
   const bool promising = d_.policy.should_offer(usage, rt::now()) ||
                          d_.policy.should_try(usage, pauses ? waiters : 0, rt::now());
   if (d_.routes.find(family) || !promising || d_.opens.is_open(Ino(family, 0)) ||
-      has_private_file(family) || reachable_peers().empty() || is_read_only())
+      has_private_file(family) || reachable_peers().empty() || d_.options.read_only())
     return false;
   starting_.insert(family);
   return true;
@@ -160,7 +159,7 @@ void Services::review(Service& service) {
   if (review != Review::kContinue) return end(service, review);
   if (now < service.load.window + kPolicyWindow) return;
   service.load = {.window = now};
-  if (is_read_only()) end(service, Review::kUnneeded);
+  if (d_.options.read_only()) end(service, Review::kUnneeded);
 }
 
 void Services::end(Service& service, Review why) {

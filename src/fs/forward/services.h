@@ -79,7 +79,6 @@ class Services {
 
   bool may_forward() const;
   bool may_serve(Family family) const;
-  bool is_read_only() const;
   bool has_private_file(Family family) const;
   std::vector<peer::PeerId> reachable_peers() const;
   std::vector<Verdict> broadcast(const Request& request);

@@ -31,7 +31,7 @@ void FileRevoker::write_back(const LeavingFiles& files) {
   std::vector<InodeRef> dirty;
   for (const auto* list : {&files.released, &files.downgraded})
     for (const InodeRef& inode : *list)
-      if (inode->is_regular() && d_.io.is_dirty(*inode)) dirty.push_back(inode);
+      if (d_.io.is_dirty(*inode)) dirty.push_back(inode);
   // One device flush covers all files. The calls for single files then collect their errors.
   (void)d_.io.flush_many(dirty);
   for (auto& inode : dirty)
@@ -44,7 +44,7 @@ std::vector<Ino> FileRevoker::drop_unwritten(const LeavingFiles& files) {
   std::vector<Ino> lost;
   for (const auto* list : {&files.released, &files.downgraded})
     for (const InodeRef& inode : *list) {
-      if (!inode->is_regular() || !d_.io.is_dirty(*inode)) continue;
+      if (!d_.io.is_dirty(*inode)) continue;
       d_.io.discard_unwritten(*inode);
       if (d_.stream.fenced()) continue;  // the next epoch writes the data or reports its loss
       d_.opens.note_loss(inode->ino);

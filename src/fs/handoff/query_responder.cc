@@ -22,7 +22,7 @@ std::string QueryResponder::answer(Family f, const FileModes& files) {
   for (const InodeRef& file : inodes) {
     if (file->gone() || file->rec().nlink == 0) continue;
     meta::Inode& record = answer.files[file->ino] = describe(*file);
-    if (!file->is_regular() || !d_.io.is_dirty(*file)) continue;
+    if (!d_.io.is_dirty(*file)) continue;
     const Pin pin(d_.cache, file);
     if (!d_.io.flush(file)) {
       d_.opens.note_failed_writeback(file->ino);
@@ -57,7 +57,7 @@ bool QueryResponder::take_answer(const InodeState& file) {
 meta::Inode QueryResponder::describe(const InodeState& file) const {
   meta::Inode record = file.rec();
   record.size = file.size();
-  if (file.is_regular() && d_.io.is_dirty(file)) {  // the reader then estimates st_blocks
+  if (d_.io.is_dirty(file)) {  // the reader then estimates st_blocks
     record.extents.clear();
     record.external_extents = true;
   }

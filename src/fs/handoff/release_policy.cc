@@ -108,7 +108,7 @@ void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) c
   for (const auto& [index, inode] : fam.files.all()) {
     if (has_writer(*inode))
       written.push_back(index);
-    else if (inode->is_regular() && d_.io.is_dirty(*inode))
+    else if (d_.io.is_dirty(*inode))
       ++dirty;
   }
   if (dirty > kMaxDirtyFiles) return;
@@ -141,7 +141,7 @@ bool ReleasePolicy::busy(const InodeState& inode) const {
 }
 
 bool ReleasePolicy::is_active(const InodeState& inode) const {
-  return inode.pins.any() || (inode.is_regular() && d_.io.is_dirty(inode)) ||
+  return inode.pins.any() || d_.io.is_dirty(inode) ||
          (inode.used_within(kBusyFor) && d_.opens.open_by_user(inode.ino));
 }
 

@@ -53,7 +53,7 @@ std::vector<InodeRef> Recovery::dirty_files() const {
   std::vector<InodeRef> files;
   for (const auto& [f, fam] : d_.cache.families())
     for (const auto& [index, inode] : fam->files.all())
-      if (inode->is_regular() && d_.io.is_dirty(*inode)) files.push_back(inode);
+      if (d_.io.is_dirty(*inode)) files.push_back(inode);
   std::ranges::sort(files, {}, [](const InodeRef& file) { return file->ino; });
   return files;
 }

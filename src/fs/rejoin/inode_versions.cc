@@ -11,13 +11,12 @@ namespace {
 constexpr std::size_t kInodesAtOnce = 64;
 constexpr Nanos kHistoryTimeout = 20s;
 
-// A grant changes only the bound of a directory's inode numbers.
+}  // namespace
+
 bool same_version(meta::Inode a, const meta::Inode& b) {
   a.birth_bound = b.birth_bound;
   return meta::encode(a) == meta::encode(b);
 }
-
-}  // namespace
 
 bool ends_rejoin(Reason reason) {
   return reason == Reason::kFenced || reason == Reason::kShutdown || reason == Reason::kTimeout ||

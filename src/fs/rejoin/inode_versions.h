@@ -13,6 +13,8 @@
 
 namespace etcfs::fs {
 
+// Ignores the bound of a directory's inode numbers, which a grant changes.
+bool same_version(meta::Inode a, const meta::Inode& b);
 // True if the error says nothing about one file: the node must start the rejoin again.
 bool ends_rejoin(Reason reason);
 // Runs `body` for many inodes at a time, and returns the first error. Blocks.

@@ -28,10 +28,9 @@ bool is_forwarded(const UncommittedWrite& write) {
 
 // Whether programs cannot tell the two records apart.
 bool differs_only_in_layout(meta::Inode a, const meta::Inode& b) {
-  a.birth_bound = b.birth_bound;
   a.extents = b.extents;
   a.external_extents = b.external_extents;
-  return meta::encode(a) == meta::encode(b);
+  return same_version(std::move(a), b);
 }
 
 // Removes the steps that only reserve inode numbers or rearrange extents. Those of a forwarded
