@@ -1,4 +1,6 @@
-// Every activity makes progress while another node keeps using the same file.
+// Every activity makes progress while another node keeps using the same file or directories.
+#include "daemon/node.h"
+#include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/contention.h"
 #include "sim/scenarios/fixture.h"
 
@@ -12,6 +14,35 @@ void run_every_activity_against(Activity other) {
       scenario({}, [&](Cluster& cluster) {
         run_contention(cluster, {{other}, {static_cast<Activity>(n)}}, latency);
       });
+  }
+}
+
+// A delivery to a maildir. The last rename needs three families: two directories and the file's.
+void deliver_and_collect(Mount& mount, const std::string& name) {
+  mount.put("tmp/" + name, "message");
+  EXPECT_EQ(mount.link("tmp/" + name, "new/" + name), 0);
+  EXPECT_EQ(mount.unlink("tmp/" + name), 0);
+  EXPECT_EQ(mount.rename("new/" + name, "cur/" + name), 0);
+}
+
+// The scenario fails if one call exceeds its time limit.
+TEST(Progress, OfOperationsWithSeveralLocksWhileEtcdIsSlow) {
+  for (const auto forwarding : {fs::Forwarding::kOff, fs::Forwarding::kAutomatic}) {
+    const auto configure = [=](daemon::NodeConfig& config) { config.fs.forwarding = forwarding; };
+    scenario({.configure = configure}, [](Cluster& cluster) {
+      Mount* nodes[] = {&cluster.mount("a"), &cluster.mount("b"), &cluster.mount("c")};
+      for (const char* directory : {"tmp", "new", "cur"}) ASSERT_EQ(nodes[0]->mkdir(directory), 0);
+      int running = 0;
+      for (Mount* node : nodes) {
+        node->kv().set_options({.latency_min = 30ms, .latency_max = 40ms});
+        node->spawn([&, node, prefix = std::to_string(running++)] {
+          for (int i = 0; i < 6; ++i) deliver_and_collect(*node, prefix + std::to_string(i));
+          --running;
+        });
+      }
+      while (running > 0) rt::sleep_for(100ms);
+      EXPECT_EQ(nodes[0]->list("cur").size(), 18U);
+    });
   }
 }
 

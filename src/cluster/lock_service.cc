@@ -180,7 +180,7 @@ const LockModes& LockService::usable(Family family) const {
   return lock && !lifecycle_->fenced() ? lock->usable() : kNothing;
 }
 
-Result<void> LockService::acquire(std::span<const LockNeed> needs) {
+Result<void> LockService::acquire(std::span<const LockNeed> needs, unsigned setbacks) {
   rt::assert_in_fiber();
   const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   ++counters_.acquires;
@@ -196,7 +196,7 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs) {
            merge(sum.expected, need.expected), std::min(sum.deadline, need.deadline)};
   }
   // Without this, two nodes that need the same families could take them from each other forever.
-  Reservation reserved(*this);
+  Reservation reserved(*this, setbacks);
   for (const auto& [family, need] : ordered) {
     ETCFS_CHECK(acquirer_->acquire(need));
     reserved.add(family);
@@ -217,7 +217,7 @@ Result<void> LockService::acquire_ahead(std::span<const Family> families, const 
 
 void LockService::Reservation::add(Family family) {
   if (FamilyLock* lock = service_.table_->find_held(family)) {
-    lock->turn().reserve(Turn::Purpose::kOperation);
+    lock->turn().reserve(Turn::Purpose::kOperation, setbacks_);
     operations_.push_back(lock);
   }
 }
@@ -244,8 +244,9 @@ LockService::Reservation::~Reservation() {
   for (FamilyLock* lock : operations_) end(*lock, Turn::Purpose::kOperation);
 }
 
-std::unique_ptr<LockService::Reservation> LockService::reserve(std::span<const Family> families) {
-  auto out = std::make_unique<Reservation>(*this);
+std::unique_ptr<LockService::Reservation> LockService::reserve(std::span<const Family> families,
+                                                               unsigned setbacks) {
+  auto out = std::make_unique<Reservation>(*this, setbacks);
   for (Family family : families) out->add(family);
   return out;
 }

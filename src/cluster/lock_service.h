@@ -48,9 +48,11 @@ class LockService {
   using Counters = LockCounters;
 
   // Delays the revocation of held families while an operation waits for something else.
+  // `setbacks` counts how often that operation has lost a lock before it could use it.
   class Reservation {
    public:
-    explicit Reservation(LockService& service) : service_(service) {}
+    explicit Reservation(LockService& service, unsigned setbacks = 0)
+        : service_(service), setbacks_(setbacks) {}
     ~Reservation();
     Reservation(const Reservation&) = delete;
     // Both do nothing if the family is not held.
@@ -59,6 +61,7 @@ class LockService {
 
    private:
     LockService& service_;
+    const unsigned setbacks_;
     std::vector<locks::FamilyLock*> operations_, loads_;
   };
 
@@ -83,14 +86,14 @@ class LockService {
   // Blocks until each need has been usable at some moment since the call, or a sole need has its
   // LockNeed::answer. The caller must check usable() again. Families are acquired in increasing
   // order. Concurrent calls share transactions. Errors: kFenced, kShutdown, kTimeout.
-  Result<void> acquire(std::span<const LockNeed> needs);
+  Result<void> acquire(std::span<const LockNeed> needs, unsigned setbacks = 0);
   // The operations that allow it stop waiting for the family, because they have a faster way.
   void dismiss_waiters(Family family);
   // Acquires those of `families` that no node holds or requests, many per transaction. Blocks.
   Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
 
-  // Extends the turn to Options::maximum_hold.
-  std::unique_ptr<Reservation> reserve(std::span<const Family> families);
+  // Extends the turn to Options::maximum_hold, which each setback doubles.
+  std::unique_ptr<Reservation> reserve(std::span<const Family> families, unsigned setbacks = 0);
   // The same for loading a whole directory. The limit doubles after each interrupted load.
   std::unique_ptr<Reservation> reserve_to_load(Family family);
   // An operation has run under the lock.

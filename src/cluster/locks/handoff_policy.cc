@@ -221,23 +221,23 @@ bool Turn::stop_awaiting() {
   return true;
 }
 
-void Turn::reserve(Purpose purpose) {
+void Turn::reserve(Purpose purpose, unsigned setbacks) {
+  setbacks_ = std::max(setbacks_, setbacks);
   ++reservations_;
   if (purpose == Purpose::kDirectoryLoad) ++loads_;
 }
 
 void Turn::unreserve(Purpose purpose) {
   ETCFS_ASSERT(purpose == Purpose::kDirectoryLoad ? loads_ > 0 : reservations_ > loads_);
-  --reservations_;
+  if (--reservations_ == 0) setbacks_ = 0;
   if (purpose == Purpose::kDirectoryLoad) --loads_;
 }
 
 Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads,
                Pace pace) const {
-  // An interrupted load starts over, so it would never finish in turns of a fixed length.
-  if (loading())
-    return began_ + options.maximum_hold * (1 << std::min(interrupted_loads, kMaxTurnDoublings));
-  const Time latest = began_ + options.maximum_hold;
+  // An interrupted load or operation starts over, and might never finish in turns of one length.
+  const unsigned doublings = std::max(setbacks_, loading() ? interrupted_loads : 0);
+  const Time latest = began_ + options.maximum_hold * (1 << std::min(doublings, kMaxTurnDoublings));
   if (reserved()) return latest;
   if (phase_ == Phase::kUnused) return began_;
 

@@ -119,7 +119,8 @@ class Turn {
   bool stop_awaiting();
   // Gives the awaited operations their full time again.
   void restart_awaiting(Time now) { awaited_since_ = now; }
-  void reserve(Purpose purpose);
+  // Each of the operation's `setbacks` doubles the limit of the turn, until all reservations end.
+  void reserve(Purpose purpose, unsigned setbacks = 0);
   void unreserve(Purpose purpose);
 
   // The earliest time to release the lock to `demand`. Later operations may move it.
@@ -137,6 +138,7 @@ class Turn {
   Phase phase_ = Phase::kUnused;
   std::uint32_t served_ = 0;
   std::uint32_t reservations_ = 0, loads_ = 0;  // the first includes the second
+  unsigned setbacks_ = 0;
   Time began_{}, awaited_since_{}, first_served_{}, last_served_{};
   Nanos cost_{};
 };

@@ -240,7 +240,19 @@ TEST(LockHandoffHistory, NamesAreContendedUnlessABusyNodeHasQuietTenures) {
   EXPECT_FALSE(history.names_contended(family, idle, kStart + 4s));
 }
 
-TEST(LockTurn, OnlyInterruptedLoadsExceedTheMaximum) {
+TEST(LockTurn, SetbacksDoubleTheMaximumUntilTheReservationsEnd) {
+  Turn turn;
+  turn.begin(Turn::Phase::kUnused, 1ms, kStart);
+  turn.reserve(Turn::Purpose::kOperation, 3);
+  turn.reserve(Turn::Purpose::kOperation);
+  EXPECT_EQ(turn.end({}, {}, 0), kStart + 1600ms);
+  turn.unreserve(Turn::Purpose::kOperation);
+  turn.unreserve(Turn::Purpose::kOperation);
+  turn.reserve(Turn::Purpose::kOperation);
+  EXPECT_EQ(turn.end({}, {}, 0), kStart + 200ms);
+}
+
+TEST(LockTurn, InterruptedLoadsExceedTheMaximum) {
   Turn turn;
   turn.begin(Turn::Phase::kUnused, 1ms, kStart);
   turn.reserve(Turn::Purpose::kOperation);

@@ -198,10 +198,22 @@ void Attempt::complete_need(cluster::LockNeed& need) {
   if (is_alone(d_.membership)) need.hint = {LockMode::kExclusive, LockMode::kExclusive};
 }
 
+unsigned Attempt::count_setbacks() {
+  if (!progress_) return 0;
+  bool again = false;
+  for (const cluster::LockNeed& need : needs_) {
+    LockModes& requested = progress_->requested[need.family];
+    again = again || requested.covers(need.modes);
+    requested = merge(requested, need.modes);
+  }
+  return progress_->setbacks += again ? 1 : 0;
+}
+
 Result<void> Attempt::satisfy() {
   RequestContext* const request = RequestContext::current();
   if (request) request->clear_timeouts();
   if (task_) return task_();
+  const unsigned setbacks = count_setbacks();
   if (!needs_.empty()) {
     for (auto& n : needs_) complete_need(n);
     std::sort(needs_.begin(), needs_.end(),
@@ -209,7 +221,7 @@ Result<void> Attempt::satisfy() {
     // Locks are acquired in ascending order, also across attempts: only families below the first
     // missing one stay reserved. Otherwise two nodes could take two families from each other for
     // ever. For the same reason, both parts of a family are requested together.
-    const auto kept = d_.locks.reserve({});
+    const auto kept = d_.locks.reserve({}, setbacks);
     for (Family f : used_) {
       const auto need =
           std::find_if(needs_.begin(), needs_.end(), [&](const auto& n) { return n.family == f; });
@@ -222,11 +234,11 @@ Result<void> Attempt::satisfy() {
     }
     if (queries_) needs_.front().answer = &query_->answer;
     bool* const dismissed = needs_.front().dismissed = request ? request->dismissed() : nullptr;
-    ETCFS_CHECK(d_.locks.acquire(needs_));
+    ETCFS_CHECK(d_.locks.acquire(needs_, setbacks));
     if (dismissed && *dismissed) return Reason::kTooLate;
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};
-  const auto kept = d_.locks.reserve(used_);
+  const auto kept = d_.locks.reserve(used_, setbacks);
   std::unique_ptr<cluster::LockService::Reservation> load;
   if (complete_ || entry_)
     load = d_.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());

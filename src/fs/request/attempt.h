@@ -3,6 +3,7 @@
 #pragma once
 
 #include <boost/container/small_vector.hpp>
+#include <map>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -48,7 +49,13 @@ class Attempt {
     std::string answer;
     bool failed = false;
   };
-  explicit Attempt(const Deps& deps, Query* query = nullptr) : d_(deps), query_(query) {}
+  // The locks that its earlier attempts have requested, and how often it has needed one again.
+  struct Progress {
+    std::map<Family, LockModes> requested;
+    unsigned setbacks = 0;
+  };
+  explicit Attempt(const Deps& deps, Query* query = nullptr, Progress* progress = nullptr)
+      : d_(deps), query_(query), progress_(progress) {}
 
   const LockModes& usable(Family family) const { return d_.locks.usable(family); }
   // The family, with its directory loaded and locked in at least this mode.
@@ -124,10 +131,12 @@ class Attempt {
   template <class... What>
   bool awaits_forwarded(Family family, const What&... what);
   void complete_need(cluster::LockNeed& need);
+  unsigned count_setbacks();
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
   Query* const query_;
+  Progress* const progress_;
   bool queries_ = false, sees_forwarded_ = false;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
