@@ -23,6 +23,12 @@ class CommitCounter {
   std::set<Revision> revisions_;
 };
 
+// Forwarding would replace the handoffs that these tests examine.
+ClusterOptions with_handoffs() {
+  return {
+      .configure = [](daemon::NodeConfig& config) { config.fs.forwarding = fs::Forwarding::kOff; }};
+}
+
 std::string numbered(const std::string& prefix, int number) {
   return prefix + std::to_string(number);
 }
@@ -47,7 +53,7 @@ void fix_latency(Mount& mount) {
 }
 
 TEST(Handoff, TreeOfAnotherNodeIsReadAndRemovedInBatches) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     constexpr int kDirectories = 300;
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     make_tree(a, kDirectories);
@@ -71,7 +77,7 @@ TEST(Handoff, TreeOfAnotherNodeIsReadAndRemovedInBatches) {
 }
 
 TEST(Handoff, RemovingSomeSiblingsLeavesTheOthersLocked) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     make_tree(a, 20);
     for (int i = 0; i < 4; ++i) {
@@ -88,7 +94,7 @@ TEST(Handoff, RemovingSomeSiblingsLeavesTheOthersLocked) {
 }
 
 TEST(Handoff, AlternatingCreatesCostOneRequestAndOneRelease) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     Mount* nodes[] = {&cluster.mount("a"), &cluster.mount("b")};
     const auto alternate = [&](const std::string& prefix) {
       for (int i = 0; i < 20; ++i) ASSERT_EQ(nodes[i % 2]->create(numbered(prefix, i)), 0);
@@ -102,7 +108,7 @@ TEST(Handoff, AlternatingCreatesCostOneRequestAndOneRelease) {
 }
 
 TEST(Handoff, IndexOfALostCreateIsNotReused) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     ASSERT_EQ(a.create("first"), 0);
     Ino lost;
@@ -120,7 +126,7 @@ TEST(Handoff, IndexOfALostCreateIsNotReused) {
 }
 
 TEST(Handoff, HotFilesMoveWithTheirDirectory) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     constexpr int kFiles = 50, kReplacements = 300;
     Mount* nodes[] = {&cluster.mount("a"), &cluster.mount("b"), &cluster.mount("c")};
     for (int i = 0; i < kFiles; ++i) nodes[0]->put(numbered("s", i), "data");
@@ -152,7 +158,7 @@ TEST(Handoff, HotFilesMoveWithTheirDirectory) {
 TEST(Handoff, LargeDirectoryIsCurrentWhateverHappenedToItsHistory) {
   for (const std::string_view event : {"nothing", "unmount", "crash", "long turn", "many turns"}) {
     SCOPED_TRACE(event);
-    scenario({}, [&](Cluster& cluster) {
+    scenario(with_handoffs(), [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b"), &c = cluster.mount("c");
       for (int i = 0; i < 600; i++) ASSERT_EQ(a.create(numbered("f", i)), 0);
       ASSERT_EQ(b.create("by b"), 0);
@@ -189,7 +195,7 @@ void race_under_kernel_lock(Mount& a, Mount& b, const std::function<void(Mount&)
 }
 
 TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
-  scenario({}, [](Cluster& cluster) {
+  scenario(with_handoffs(), [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     int done = 0;
     race_under_kernel_lock(a, b, [&](Mount& node) {
@@ -206,7 +212,7 @@ TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
 TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
   for (const std::string_view call : {"getattr", "rename", "rename here"}) {
     SCOPED_TRACE(call);
-    scenario({}, [&](Cluster& cluster) {
+    scenario(with_handoffs(), [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b");
       ASSERT_EQ(a.mkdir("d"), 0);
       Mount* winner = nullptr;
