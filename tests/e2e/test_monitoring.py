@@ -176,6 +176,16 @@ class Top(MonitoringCase):
             if name == "before":
                 self.bed.kill_serving("plain")
 
+    def test_the_first_report_after_a_hang_omits_earlier_work(self):
+        point = self.mount("hung")
+        (point / "earlier").mkdir()
+        with self.stopped("node-hung"):
+            top = self.start(*self.top_argv(point, "--json", "--count", "0"), stdout=subprocess.PIPE)
+            reports = map(json.loads, top.stdout)
+            self.assertEqual("unreachable", next(reports)["state"])
+        report = next(report for report in reports if report["state"] != "unreachable")
+        self.assertEqual(0, report["operations"].get("mkdir", {"count": 0})["count"])
+
     def test_names_the_file_that_waits_for_another_node(self):
         name = os.fsdecode(b"odd\n\x1b\xff")
         holder = self.mount("holder", "--ttl", "30")

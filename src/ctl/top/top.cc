@@ -168,7 +168,8 @@ std::string summary_text(const Value& report) {
 std::string peers_text(const Value& report) {
   if (!report.contains("peers")) return {};
   const Value& peers = report.at("peers");
-  if (!peers.value("listening", false)) return "Peers     the channel is off\n";
+  if (!peers.value("listening", false))
+    return "Peers     the channel is off, or cannot listen (see the log)\n";
   return fmt::format("Peers     {} connected, {} unreachable, {} requests served, {} failed\n",
                      number(peers, "connected"), number(peers, "unreachable"),
                      number(peers, "served"), number(peers, "not_sent") + number(peers, "unknown"));
@@ -249,11 +250,13 @@ int top(const Common& common, const TopOptions& options, std::ostream& out, std:
   const std::uint64_t count = options.count == TopOptions::kUnset ? default_count : options.count;
   Value page;
   Value report = next_report(common, *mount, page);
-  for (std::uint64_t done = 0; count == 0 || done < count; ++done) {
+  for (std::uint64_t done = 0; count == 0 || done < count;) {
     std::this_thread::sleep_for(options.interval);  // layout: top has no runtime
     const auto current = input::mount_of_device(mount->device);
     if (!current || current->source != mount->source) return fail(path + " was unmounted");
+    const bool had_page = !page.is_null();
     report = next_report(common, *mount, page);
+    if (!had_page && !page.is_null()) continue;  // the first page only begins an interval
     if (common.json)
       out << report.dump() << '\n';
     else if (terminal && count == 0)
@@ -261,6 +264,7 @@ int top(const Common& common, const TopOptions& options, std::ostream& out, std:
     else
       out << (done > 0 ? "\n" : "") << report_text(report, SIZE_MAX);
     if (!out.flush()) return fail("cannot write to standard output");
+    ++done;
   }
   return report.contains("error") ? fail(report.value("error", "")) : 0;
 }
