@@ -72,6 +72,7 @@ bool is_ignored(std::string_view option) {
 std::string setting_name(std::string_view name) {
   if (name == "username") return "user";
   if (name == "hard") return "soft";
+  if (const auto negated = input::negated_switch(name)) return *negated;
   return std::string(name.starts_with("no") && name != "node" ? name.substr(2) : name);
 }
 

@@ -70,8 +70,9 @@ void resolve_alias(ConfigEntry& entry) {
   if (entry.key.starts_with("--")) entry.key.erase(0, 2);
   if (entry.key == "o" || entry.key == "-o") entry.key = "options";
   if (entry.key == "f" || entry.key == "-f") entry.key = "foreground";
-  if (!is_negated_switch(entry.key)) return;
-  entry.key.erase(0, 2);
+  const auto negated = negated_switch(entry.key);
+  if (!negated) return;
+  entry.key = *negated;
   for (std::string& value : entry.values)
     if (const auto on = parse_switch(value)) value = *on ? "false" : "true";
 }

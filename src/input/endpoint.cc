@@ -122,6 +122,9 @@ std::optional<std::string> parse_ip_address(std::string_view text) {
       IN6_IS_ADDR_UNSPECIFIED(&bytes) ||
       (family == AF_INET6 && (IN6_IS_ADDR_LINKLOCAL(&bytes) || IN6_IS_ADDR_V4MAPPED(&bytes))))
     return std::nullopt;
+  // No node can connect to a multicast or broadcast address, although one could listen there.
+  if (bytes.s6_addr[0] >= (family == AF_INET ? 224 : 255) || text == "127.255.255.255")
+    return std::nullopt;
   char canonical[INET6_ADDRSTRLEN] = {};
   ::inet_ntop(family, &bytes, canonical, sizeof canonical);
   return canonical;

@@ -125,8 +125,12 @@ std::optional<bool> parse_switch(std::string_view text) {
   return number > 0;
 }
 
-bool is_negated_switch(std::string_view name) {
-  return name == "nodiscard" || name == "noscrub" || name == "norejoin" || name == "nopeer-channel";
+std::optional<std::string> negated_switch(std::string_view name) {
+  if (!name.starts_with("no")) return std::nullopt;
+  name.remove_prefix(name.starts_with("no-") ? 3 : 2);
+  if (name != "discard" && name != "scrub" && name != "rejoin" && name != "peer-channel")
+    return std::nullopt;
+  return std::string(name);
 }
 
 // Returns the first item and moves `rest` behind it. libmount would drop everything after an

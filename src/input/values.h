@@ -22,8 +22,8 @@ std::optional<Nanos> parse_duration(std::string_view text);
 std::optional<std::uint64_t> parse_count(std::string_view text);
 // true/false, yes/no, on/off, 1/0.
 std::optional<bool> parse_switch(std::string_view text);
-// Whether `name` turns off the option that follows its "no".
-bool is_negated_switch(std::string_view name);
+// The option that `name` turns off, if it is a switch with "no" or "no-" in front.
+std::optional<std::string> negated_switch(std::string_view name);
 
 // The trimmed, non-empty items of a comma-separated list. The commas in a quoted value
 // (context="a,b") do not separate.

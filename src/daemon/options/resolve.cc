@@ -16,8 +16,8 @@ Result<void> add_long_option(const std::string& option, const input::Setting& li
                              input::Settings& settings) {
   const std::size_t equals = option.find('=');
   const bool has_value = equals != std::string::npos;
-  const bool negated = input::is_negated_switch(option);
-  const std::string name = negated ? option.substr(2) : option.substr(0, equals);
+  const auto negated = input::negated_switch(option);
+  const std::string name = negated.value_or(option.substr(0, equals));
   const std::string subject = "mount option " + in_quotes(option);
   const OptionSpec* const spec = find_long_option(name);
   if (name == "user") return invalid("unknown " + subject + " (the etcd user is username=NAME)");

@@ -75,9 +75,11 @@ TEST(Options, OfThePeerChannel) {
   EXPECT_EQ(config.peer_address, "2001:db8::1");
   EXPECT_EQ(config.peer_ports.text(), "7000");
   EXPECT_EQ(from_file("peer-ports = '1 - 65535'").config.peer_ports.text(), "1-65535");
-  for (const char* off : {"--no-peer-channel", "--peer-channel=no", "--options=nopeer-channel"})
+  for (const char* off : {"--no-peer-channel", "--peer-channel=no", "--options=nopeer-channel",
+                          "--options=no-peer-channel"})
     EXPECT_FALSE(accepted({"etcfs", "e/t", "/m", "--device=/d", off}).peer_channel) << off;
-  for (const char* address : {"0.0.0.0", "::", "fe80::1", "host", "10.0.0.1:7000"})
+  for (const char* address : {"0.0.0.0", "::", "fe80::1", "host", "10.0.0.1:7000", "224.0.0.1",
+                              "255.255.255.255", "127.255.255.255", "ff02::1"})
     EXPECT_FALSE(from_file(std::string("peer-address = '") + address + "'").valid) << address;
   for (const char* ports : {"", "0", "2-1", "1-", "-1", "1-65536", "1-2-3"})
     EXPECT_FALSE(from_file(std::string("peer-ports = '") + ports + "'").valid) << ports;
