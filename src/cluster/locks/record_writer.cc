@@ -64,8 +64,10 @@ void RecordWriter::repair(FamilyLock& lock) {
     if (lock.is_stray(id)) stray_keys.push_back(key);
   }
   if (stray_keys.empty() && main == lock.records().main()) return;
-  ETCFS_LOG_INFO("a lock record in etcd differs from the held lock; rewriting it",
-                 log::field("family", lock.family().v), log::field("node", store_.self().node));
+  // Stray keys alone are usual: a grant may arrive while its request is being withdrawn.
+  if (main != lock.records().main())
+    ETCFS_LOG_INFO("a lock record in etcd differs from the held lock; rewriting it",
+                   log::field("family", lock.family().v), log::field("node", store_.self().node));
   // A late claim may have deleted accepted grants, so the new record covers all that is held.
   rewrite(lock, lock.held(), std::move(stray_keys));
 }
