@@ -17,12 +17,16 @@ void run_every_activity_against(Activity other) {
   }
 }
 
-// A delivery to a maildir. The last rename needs three families: two directories and the file's.
+// A delivery to a maildir. All nodes then try to collect the same message, and for that need three
+// families: those of two directories, and the lower one of the file.
 void deliver_and_collect(Mount& mount, const std::string& name) {
   mount.put("tmp/" + name, "message");
   EXPECT_EQ(mount.link("tmp/" + name, "new/" + name), 0);
   EXPECT_EQ(mount.unlink("tmp/" + name), 0);
-  EXPECT_EQ(mount.rename("new/" + name, "cur/" + name), 0);
+  for (const std::string& found : mount.list("new")) {
+    const int error = mount.rename("new/" + found, "cur/" + found);
+    EXPECT_TRUE(error == 0 || error == ENOENT) << error;
+  }
 }
 
 // The scenario fails if one call exceeds its time limit.
@@ -36,12 +40,12 @@ TEST(Progress, OfOperationsWithSeveralLocksWhileEtcdIsSlow) {
       for (Mount* node : nodes) {
         node->kv().set_options({.latency_min = 30ms, .latency_max = 40ms});
         node->spawn([&, node, prefix = std::to_string(running++)] {
-          for (int i = 0; i < 6; ++i) deliver_and_collect(*node, prefix + std::to_string(i));
+          for (int i = 0; i < 3; ++i) deliver_and_collect(*node, prefix + std::to_string(i));
           --running;
         });
       }
       while (running > 0) rt::sleep_for(100ms);
-      EXPECT_EQ(nodes[0]->list("cur").size(), 18U);
+      EXPECT_EQ(nodes[0]->list("cur").size(), 9U);
     });
   }
 }

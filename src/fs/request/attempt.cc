@@ -209,6 +209,13 @@ unsigned Attempt::count_setbacks() {
   return progress_->setbacks += again ? 1 : 0;
 }
 
+// A body that lacks a directory does not get as far as the file that it had asked for before.
+void Attempt::reserve_earlier(cluster::LockService::Reservation& kept, Family below) const {
+  if (!progress_) return;
+  for (const auto& [family, modes] : progress_->requested)
+    if (family < below) kept.add(family);
+}
+
 Result<void> Attempt::satisfy() {
   RequestContext* const request = RequestContext::current();
   if (request) request->clear_timeouts();
@@ -232,6 +239,7 @@ Result<void> Attempt::satisfy() {
       else
         d_.locks.note_unserved(f);
     }
+    reserve_earlier(*kept, needs_.front().family);
     if (queries_) needs_.front().answer = &query_->answer;
     bool* const dismissed = needs_.front().dismissed = request ? request->dismissed() : nullptr;
     ETCFS_CHECK(d_.locks.acquire(needs_, setbacks));
@@ -239,6 +247,7 @@ Result<void> Attempt::satisfy() {
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};
   const auto kept = d_.locks.reserve(used_, setbacks);
+  reserve_earlier(*kept, Family{UINT64_MAX});
   std::unique_ptr<cluster::LockService::Reservation> load;
   if (complete_ || entry_)
     load = d_.locks.reserve_to_load(complete_ ? *complete_ : entry_->first.family());

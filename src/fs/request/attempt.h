@@ -132,6 +132,7 @@ class Attempt {
   bool awaits_forwarded(Family family, const What&... what);
   void complete_need(cluster::LockNeed& need);
   unsigned count_setbacks();
+  void reserve_earlier(cluster::LockService::Reservation& kept, Family below) const;
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
