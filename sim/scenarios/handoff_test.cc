@@ -142,6 +142,7 @@ TEST(Handoff, HotFilesMoveWithTheirDirectory) {
           EXPECT_EQ(node->stat(any()).size, 4U);
           node->put(temporary, "data");
           EXPECT_EQ(node->rename(temporary, any()), 0);
+          rt::sleep_for(2ms);  // longer than the idle gap, so that a turn serves few replacements
         }
         --running;
       });
