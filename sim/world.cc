@@ -712,8 +712,12 @@ void World::check_late_write(const std::string& life, std::uint64_t block, std::
         return !slot->up || slot->node().locks().usable(ino.family()).files.at(ino.index()) ==
                                 meta::LockMode::kNone;
       };
-      if (cluster::FileModes::of(lock.record.files).all(meta::LockMode::kExclusive) &&
-          std::ranges::any_of(slots_, lacks_file))
+      cluster::FileModes recorded;  // a lender may have the family in a record and in grants
+      for (const auto& other : image.locks)
+        if (other.key.family == ino.family() &&
+            std::pair(other.key.node, other.key.epoch) == holder)
+          recorded = merge(recorded, cluster::FileModes::of(other.record.files));
+      if (recorded.all(meta::LockMode::kExclusive) && std::ranges::any_of(slots_, lacks_file))
         continue;
       for (const meta::FileRange& r : lock.record.files)
         if (r.first <= ino.index() && ino.index() <= r.last)
