@@ -385,6 +385,8 @@ class Space(Sharing):
 class HandOvers(Sharing):
     """How often a lock is asked for. A want is put for each hand-over."""
 
+    mount_args = ("-o", "nopeer-channel")  # starting and ending a forwarding service would add requests
+
     def setUp(self):
         super().setUp()
         self.since = self.bed.etcd_revision()
