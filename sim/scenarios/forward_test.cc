@@ -333,6 +333,8 @@ TEST(Forwarding, ASendersEarlierChangesCommitFirst) {
     };
     ASSERT_EQ(mkdir("first"), 0);
     ASSERT_EQ(s.sender->syncfs(), 0);
+    s.sender->kv().set_options(
+        {.latency_min = 10ms, .latency_max = 10ms});  // slower than the server
     ASSERT_EQ(mkdir("second"), 0);
     const StepNo earlier = s.sender->node().stream().last_appended();
     const std::uint64_t before = forwarded();
