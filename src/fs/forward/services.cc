@@ -29,8 +29,6 @@ bool Services::may_serve(Family family) const {
          WriteReceipts::limit(d_.stream.limits().txn_ops) > 0;
 }
 
-// Reads the mount table, so it is asked once per window.
-
 // A large file that no other node has wanted since it was opened. A service would take its lock.
 bool Services::has_private_file(Family family) const {
   return std::ranges::any_of(d_.opens.in_family(family), [this](Ino ino) {
@@ -159,6 +157,7 @@ void Services::review(Service& service) {
   if (review != Review::kContinue) return end(service, review);
   if (now < service.load.window + kPolicyWindow) return;
   service.load = {.window = now};
+  // This reads the mount table, so it is asked once per window.
   if (d_.options.read_only()) end(service, Review::kUnneeded);
 }
 
