@@ -23,7 +23,7 @@ class CommitCounter {
   std::set<Revision> revisions_;
 };
 
-// Forwarding would replace the handoffs that these tests examine.
+// Forwarding would replace the handoffs that a test counts.
 ClusterOptions with_handoffs() {
   return {
       .configure = [](daemon::NodeConfig& config) { config.fs.forwarding = fs::Forwarding::kOff; }};
@@ -53,7 +53,7 @@ void fix_latency(Mount& mount) {
 }
 
 TEST(Handoff, TreeOfAnotherNodeIsReadAndRemovedInBatches) {
-  scenario(with_handoffs(), [](Cluster& cluster) {
+  scenario({}, [](Cluster& cluster) {
     constexpr int kDirectories = 300;
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     make_tree(a, kDirectories);
@@ -77,7 +77,7 @@ TEST(Handoff, TreeOfAnotherNodeIsReadAndRemovedInBatches) {
 }
 
 TEST(Handoff, RemovingSomeSiblingsLeavesTheOthersLocked) {
-  scenario(with_handoffs(), [](Cluster& cluster) {
+  scenario({}, [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     make_tree(a, 20);
     for (int i = 0; i < 4; ++i) {
@@ -108,7 +108,7 @@ TEST(Handoff, AlternatingCreatesCostOneRequestAndOneRelease) {
 }
 
 TEST(Handoff, IndexOfALostCreateIsNotReused) {
-  scenario(with_handoffs(), [](Cluster& cluster) {
+  scenario({}, [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     ASSERT_EQ(a.create("first"), 0);
     Ino lost;
@@ -159,7 +159,7 @@ TEST(Handoff, HotFilesMoveWithTheirDirectory) {
 TEST(Handoff, LargeDirectoryIsCurrentWhateverHappenedToItsHistory) {
   for (const std::string_view event : {"nothing", "unmount", "crash", "long turn", "many turns"}) {
     SCOPED_TRACE(event);
-    scenario(with_handoffs(), [&](Cluster& cluster) {
+    scenario({}, [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b"), &c = cluster.mount("c");
       for (int i = 0; i < 600; i++) ASSERT_EQ(a.create(numbered("f", i)), 0);
       ASSERT_EQ(b.create("by b"), 0);
@@ -196,7 +196,7 @@ void race_under_kernel_lock(Mount& a, Mount& b, const std::function<void(Mount&)
 }
 
 TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
-  scenario(with_handoffs(), [](Cluster& cluster) {
+  scenario({}, [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     int done = 0;
     race_under_kernel_lock(a, b, [&](Mount& node) {
@@ -213,7 +213,7 @@ TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
 TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
   for (const std::string_view call : {"getattr", "rename", "rename here"}) {
     SCOPED_TRACE(call);
-    scenario(with_handoffs(), [&](Cluster& cluster) {
+    scenario({}, [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b");
       ASSERT_EQ(a.mkdir("d"), 0);
       Mount* winner = nullptr;

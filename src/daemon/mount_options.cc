@@ -72,8 +72,8 @@ bool is_ignored(std::string_view option) {
 std::string setting_name(std::string_view name) {
   if (name == "username") return "user";
   if (name == "hard") return "soft";
-  if (const auto negated = input::negated_switch(name)) return *negated;
-  return std::string(name.starts_with("no") && name != "node" ? name.substr(2) : name);
+  if (name == "nofuseblk") return "fuseblk";
+  return input::negated_switch(name).value_or(std::string(name));
 }
 
 // Those that have a value and are no long option of the same name.

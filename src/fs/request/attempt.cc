@@ -145,12 +145,12 @@ Result<InodeRef> Attempt::owned_inode(Ino ino) {
 
 // The kernel may have pages of an open file, which a reply with an outdated size would truncate.
 InodeRef Attempt::reported(Ino ino) {
-  if (!query_ || query_->failed || ino.is_directory() || Damage::is_placeholder(ino) ||
+  if (!progress_ || progress_->query_failed || ino.is_directory() || Damage::is_placeholder(ino) ||
       d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino) || !d_.hints.may_query())
     return nullptr;
-  queries_ = query_->answer.empty();
+  queries_ = progress_->answer.empty();
   if (queries_) return nullptr;
-  if (auto answer = meta::decode_query_answer(query_->answer);
+  if (auto answer = meta::decode_query_answer(progress_->answer);
       answer && answer->files.contains(ino))
     return std::make_shared<InodeState>(ino, std::move(answer->files.at(ino)),
                                         InodeState::Origin::kDetached);
@@ -166,8 +166,9 @@ Result<InodeRef> Attempt::inode_to_inspect(Ino ino) {
 }
 
 bool Attempt::discard_answer() {
-  if (!query_ || query_->answer.empty()) return false;
-  *query_ = {.failed = true};
+  if (!progress_ || progress_->answer.empty()) return false;
+  progress_->answer.clear();
+  progress_->query_failed = true;
   return true;
 }
 
@@ -240,7 +241,7 @@ Result<void> Attempt::satisfy() {
         d_.locks.note_unserved(f);
     }
     reserve_earlier(*kept, needs_.front().family);
-    if (queries_) needs_.front().answer = &query_->answer;
+    if (queries_) needs_.front().answer = &progress_->answer;
     bool* const dismissed = needs_.front().dismissed = request ? request->dismissed() : nullptr;
     ETCFS_CHECK(d_.locks.acquire(needs_, setbacks));
     if (dismissed && *dismissed) return Reason::kTooLate;

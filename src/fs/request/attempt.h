@@ -44,18 +44,15 @@ class Attempt {
     DirectoryPrefetcher& prefetcher;
     QuotaEscrow& escrow;
   };
-  // What an operation keeps between its attempts for reported().
-  struct Query {
-    std::string answer;
-    bool failed = false;
-  };
-  // The locks that its earlier attempts have requested, and how often it has needed one again.
+  // What an operation keeps between its attempts.
   struct Progress {
+    std::string answer;  // to the query of reported()
+    bool query_failed = false;
     std::map<Family, LockModes> requested;
-    unsigned setbacks = 0;
+    unsigned setbacks = 0;  // how often it has needed a requested lock again
   };
-  explicit Attempt(const Deps& deps, Query* query = nullptr, Progress* progress = nullptr)
-      : d_(deps), query_(query), progress_(progress) {}
+  explicit Attempt(const Deps& deps, Progress* progress = nullptr)
+      : d_(deps), progress_(progress) {}
 
   const LockModes& usable(Family family) const { return d_.locks.usable(family); }
   // The family, with its directory loaded and locked in at least this mode.
@@ -136,7 +133,6 @@ class Attempt {
   cluster::LockNeed& needed(Family family);
 
   const Deps& d_;
-  Query* const query_;
   Progress* const progress_;
   bool queries_ = false, sees_forwarded_ = false;
   std::vector<cluster::LockNeed> needs_;

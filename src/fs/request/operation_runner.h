@@ -44,11 +44,10 @@ class OperationRunner {
     operations_++;
     const Time begin = rt::now();
     if (access == Access::kChange) ETCFS_CHECK(d_.stream.wait_room());
-    Attempt::Progress progress;
-    for (Attempt::Query query;;) {
+    for (Attempt::Progress progress;;) {
       if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
       if (rt::cancelled()) return Reason::kInterrupted;
-      Attempt attempt(d_.attempts, &query, &progress);
+      Attempt attempt(d_.attempts, &progress);
       if (access == Access::kWriteback) attempt.see_forwarded_changes();
       auto result = [&] {
         const rt::NoBlockScope atomic;
