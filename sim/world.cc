@@ -161,6 +161,8 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
   config.txn_ops_most = closely(options_.seed) ? 24 : 512;
   config.membership.ttl = slot.ttl;
   config.locks.in_place_grace = kInPlaceGrace;
+  config.discard = options_.seed % 3 == 2;
+  config.discard_bytes = 4 * kBlockBytes;
   // In half the runs a directory of four names is a large one, known in part.
   if (options_.seed % 2 == 1) {
     config.locks.load_limit = 2;

@@ -57,6 +57,11 @@ void SimDisk::write_block(std::uint64_t block, const std::byte* bytes, bool dura
   }
 }
 
+void SimDisk::erase_blocks(std::uint64_t first, std::uint64_t end) {
+  stable_.erase(stable_.lower_bound(first), stable_.lower_bound(end));
+  cache_.erase(cache_.lower_bound(first), cache_.lower_bound(end));
+}
+
 void SimDisk::flush_up_to(std::uint64_t seq) {
   for (auto it = cache_.begin(); it != cache_.end();) {
     auto& versions = it->second;
@@ -101,7 +106,7 @@ struct SimDevice::Shared {
 struct SimDevice::Request {
   enum class Kind { kRead, kWrite, kFlush } kind = Kind::kRead;
   std::uint64_t block = 0, blocks = 0;
-  std::vector<std::byte> bytes;
+  std::vector<std::byte> bytes;  // a write without them is a discard
   bool fails = false, durable = false;
   std::uint64_t power_cycle = 0;
   SimDeviceOptions options;
@@ -185,7 +190,8 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
     };
     const auto write = [&](std::uint64_t from, std::uint64_t to) {
       if (gone() || from == to || refused()) return;
-      for (std::uint64_t i = from; i < to; ++i)
+      if (r->bytes.empty()) disk->erase_blocks(r->block + from, r->block + to);
+      for (std::uint64_t i = from; i < to && !r->bytes.empty(); ++i)
         disk->write_block(r->block + i, r->bytes.data() + i * kBlockBytes, r->durable);
       disk->observe(node, r->block + from, to - from);
     };
@@ -269,7 +275,15 @@ Result<void> SimDevice::flush() {
   return run(std::move(request));
 }
 
-Result<void> SimDevice::discard(std::uint64_t, std::uint64_t) { return Reason::kNotSupported; }
+Result<void> SimDevice::discard(std::uint64_t offset, std::uint64_t length) {
+  ETCFS_ASSERT(aligned(offset) && aligned(length));
+  if (length > size_bytes_ || offset > size_bytes_ - length) return Reason::kInvalid;
+  auto request = std::make_shared<Request>();
+  request->kind = Request::Kind::kWrite;
+  request->block = offset >> kBlockShift;
+  request->blocks = length >> kBlockShift;
+  return run(std::move(request));
+}
 
 Result<std::uint64_t> SimDevice::poll_size() {
   size_bytes_ = disk_.size_bytes();

@@ -63,6 +63,7 @@ class SimDisk {
     Block bytes;
   };
   void write_block(std::uint64_t block, const std::byte* bytes, bool durable);
+  void erase_blocks(std::uint64_t first, std::uint64_t end);
   void flush_up_to(std::uint64_t seq);
   void observe(const std::string& node, std::uint64_t block, std::uint64_t blocks);
 
@@ -102,7 +103,7 @@ class SimDevice final : public block::Device {
                      const block::WriteOptions& options = {}) override;
   Result<void> flush() override;
   std::uint64_t failed_flushes() const override;
-  Result<void> discard(std::uint64_t offset, std::uint64_t length) override;  // kNotSupported
+  Result<void> discard(std::uint64_t offset, std::uint64_t length) override;  // as a write of zeros
   std::uint64_t size_bytes() const override { return size_bytes_; }
   Result<std::uint64_t> poll_size() override;
   std::size_t requests_in_flight() const override { return in_flight_; }

@@ -144,9 +144,8 @@ DeviceRange ArenaMap::take(std::uint64_t at, std::uint64_t length) {
   return {span_.block + at, length};
 }
 
-DeviceRange ArenaMap::take_at(std::uint64_t block, std::uint64_t most) {
+std::uint64_t ArenaMap::free_run(std::uint64_t block, std::uint64_t most) const {
   const std::uint64_t at = block - span_.block;
-  ETCFS_ASSERT(most > 0 && is_free(block));
   std::uint64_t length = 0;
   while (length < most) {
     const std::uint64_t i = at + length;
@@ -158,7 +157,12 @@ DeviceRange ArenaMap::take_at(std::uint64_t block, std::uint64_t most) {
     length += zeros;
     if (zeros < left) break;
   }
-  length = std::min(length, most);
+  return std::min(length, most);
+}
+
+DeviceRange ArenaMap::take_at(std::uint64_t block, std::uint64_t most) {
+  ETCFS_ASSERT(most > 0 && is_free(block));
+  const std::uint64_t at = block - span_.block, length = free_run(block, most);
   // The cursor moves only when it stood here: an append to an old file is no reason to go there.
   if (cursor_ >= at && cursor_ < at + length) move_cursor(at + length);
   return take(at, length);

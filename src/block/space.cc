@@ -49,8 +49,9 @@ struct Space::Impl {
   ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
   SpaceRequester requester{session, wakeup, geometry,  allocator, directory,
                            inbox,   queue,  ownership, writer};
-  ArenaReleaser releaser{session, wakeup, geometry, allocator, directory,
-                         frees,   inbox,  queue,    ownership, writer};
+  Discarder discarder{session, geometry, allocator};
+  ArenaReleaser releaser{session, wakeup, geometry,  allocator, directory, frees,
+                         inbox,   queue,  ownership, writer,    discarder};
 
   PinKeeper pins{session, geometry, allocator, directory, maps, ownership};
 
@@ -97,6 +98,8 @@ void Space::Impl::background() {
     if (inbox.expire_held_keys()) wakeup.signal();
     if (restoring) continue;
     const auto locked = ownership.lock();
+    (void)discarder.discard_due(
+        [this] { return requester.awaited_blocks() > 0 || queue.head() || !session.usable(); });
     releaser.release_idle(requester.awaited_blocks());
   }
 }
@@ -161,8 +164,9 @@ void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRan
                        std::function<bool()> truncating) {
   impl_->writer.attach({std::move(hurry), std::move(overwriting), std::move(truncating)});
 }
-void Space::set_discard(std::function<Result<void>(DeviceRange)> discard) {
-  impl_->releaser.set_discard(std::move(discard));
+void Space::set_discard(std::function<Result<void>(DeviceRange)> discard,
+                        std::uint64_t unit_blocks) {
+  impl_->discarder.enable(std::move(discard), unit_blocks);
 }
 
 void Space::continue_epoch(std::uint64_t generation, bool rejoins) {
@@ -396,7 +400,7 @@ std::uint64_t Space::allocated_unpublished_blocks() const {
 std::uint64_t Space::fs_blocks() const { return impl_->geometry.fs_blocks(); }
 std::size_t Space::owned_arenas() const { return impl_->allocator.arenas().size(); }
 std::uint64_t Space::device_changes() const {
-  return impl_->allocator.completed_writes() + impl_->releaser.completed_discards();
+  return impl_->allocator.completed_writes() + impl_->discarder.completed();
 }
 
 // --- GuardedDevice

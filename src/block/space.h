@@ -58,10 +58,9 @@ class Space {
   // block; null: nobody.
   void set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
                   std::function<bool()> truncating = {});
-  // Before start(): then arenas that lie idle and wholly free are discarded before they are given
-  // back.
-  void set_discard(std::function<Result<void>(DeviceRange)> discard);
-  // Discards what lies in wholly free arenas now, ours and nobody's, and gives them back. Answers
+  // Before start(): each aligned unit that becomes wholly free is discarded soon afterwards.
+  void set_discard(std::function<Result<void>(DeviceRange)> discard, std::uint64_t unit_blocks);
+  // Discards all free units in this node's arenas and in unowned ones. Answers
   // how many blocks that were; kNotSupported where the device cannot, or set_discard() was not
   // called. Blocks.
   Result<std::uint64_t> trim();

@@ -266,9 +266,11 @@ struct Node::Impl {
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });
     if (config.discard)
-      space->set_discard([this](block::DeviceRange range) {
-        return device.discard(range.block << kBlockShift, range.blocks << kBlockShift);
-      });
+      space->set_discard(
+          [this](block::DeviceRange range) {
+            return device.discard(range.block << kBlockShift, range.blocks << kBlockShift);
+          },
+          config.discard_bytes >> kBlockShift);
     ETCFS_CHECK(space->start(proven_dead));
     growth = std::make_unique<block::Growth>(kv, keys, *guard, device, *space, super);
     growth->start();

@@ -56,12 +56,13 @@ struct NodeConfig {
   fs::FsOptions fs;
   std::optional<cluster::scrub::Options> scrub;  // none: this node never scrubs
   Nanos start_timeout = std::chrono::seconds(30);
-  bool read_only = false;            // when the node starts
-  bool discard = false;              // what has become free, in whole arenas
-  std::size_t txn_ops_most = 4096;   // upper bound for the probe of etcd's limit
-  MemoryFile* memory = nullptr;      // for a successor of this process; may be null
-  fs::LossLedger* losses = nullptr;  // outlives the node; may be null
-  bool metrics = false;              // keeps the free-space gauge up to date
+  bool read_only = false;                  // when the node starts
+  bool discard = false;                    // what has become free
+  std::uint64_t discard_bytes = 4 * kMiB;  // the unit of that
+  std::size_t txn_ops_most = 4096;         // upper bound for the probe of etcd's limit
+  MemoryFile* memory = nullptr;            // for a successor of this process; may be null
+  fs::LossLedger* losses = nullptr;        // outlives the node; may be null
+  bool metrics = false;                    // keeps the free-space gauge up to date
   std::shared_ptr<const Predecessor> predecessor;
 };
 

@@ -58,6 +58,21 @@ class Defrag(testbed.Case):
         testbed.run([testbed.bin_dir() / "etcfsctl", "trim", self.a])
         self.bed.ctl("check", "--device", self.bed.device)
 
+    def test_holes_reach_a_thin_device(self):
+        def allocated():
+            return (self.bed.dir / "disk.img").stat().st_blocks * 512
+
+        data = bytearray(os.urandom(64 * MB))
+        (self.a / "image").write_bytes(data)
+        testbed.syncfs(self.a)
+        for node, offset in ((self.a, 1 * MB), (self.b, 33 * MB)):  # b frees blocks in the arenas of a
+            before = allocated()
+            testbed.run(["fallocate", "--punch-hole", "--offset", offset, "--length", 30 * MB, node / "image"])
+            data[offset:offset + 30 * MB] = bytes(30 * MB)
+            testbed.wait_for("the discards", lambda: allocated() <= before - 16 * MB)
+        self.assertTrue(data == (self.b / "image").read_bytes())
+        (self.a / "image").unlink()
+
     def test_programs_do_not_notice(self):
         """Nor when the process that moves their data is killed, at any moment."""
         jobs = []

@@ -4,9 +4,6 @@
 #include <tuple>
 #include <vector>
 
-#include "base/assert.h"
-#include "base/log.h"
-
 namespace etcfs::block {
 namespace {
 
@@ -146,7 +143,7 @@ void ArenaReleaser::release_idle(std::uint64_t awaited_blocks) {
   if (session_.stream().fenced()) return;
   for (const OwnedArena* arena : drained) {  // an arena can become busy during any discard
     if (!drain(*arena)) continue;
-    (void)discard(arena->number);
+    (void)discarder_.discard_arena(arena->number);
     if (drain(*arena)) ownership_.release(arena->number);
   }
 }
@@ -154,30 +151,15 @@ void ArenaReleaser::release_idle(std::uint64_t awaited_blocks) {
 void ArenaReleaser::release_all() {
   while (!allocator_.arenas().empty()) {
     const ArenaNo n = allocator_.arenas().begin()->first;
-    (void)discard(n);
+    (void)discarder_.discard_arena(n);
     ownership_.release(n);
   }
 }
 
-// --- Discard
-
-Result<void> ArenaReleaser::discard(ArenaNo n) {
-  if (!discard_) return Reason::kNotSupported;
-  if (session_.stream().fenced()) return Reason::kFenced;
-  if (geometry_.wrong_device()) return Reason::kWrongDevice;
-  const auto range = allocator_.discardable(n);
-  if (!range) return allocator_.find(n)->damaged ? Reason::kCorrupt : Reason::kBusy;
-  ETCFS_ASSERT(allocator_.find(n)->writes == 0);
-  const Result<void> done = discard_(*range);
-  ++completed_discards_;
-  if (done) return done;
-  ETCFS_LOG_WARN("device discard failed", log::field("reason", reason_name(done.error())));
-  if (done.error() == Reason::kNotSupported) discard_ = nullptr;
-  return done;
-}
+// --- Trim
 
 Result<std::uint64_t> ArenaReleaser::trim() {
-  if (!discard_) return Reason::kNotSupported;
+  if (!discarder_.enabled()) return Reason::kNotSupported;
   {
     const auto locked = ownership_.lock();
     ETCFS_CHECK(directory_.refresh());
@@ -193,23 +175,17 @@ Result<std::uint64_t> ArenaReleaser::trim() {
 Result<std::uint64_t> ArenaReleaser::trim(ArenaNo n) {
   const auto locked = ownership_.lock();
   ETCFS_CHECK(session_.usable());
-  if (!queue_.may_claim()) return 0;
-  if (ownership_.claimable(n) && directory_.free_blocks(n) == geometry_.capacity(n))
+  const bool foreign = !allocator_.find(n);
+  if (queue_.may_claim() && ownership_.claimable(n) &&
+      directory_.free_blocks(n) >= discarder_.unit_blocks())
     ETCFS_CHECK(ownership_.claim(n));
-  if (!allocator_.discardable(n)) return 0;
-  const OwnedArena& arena = *allocator_.find(n);
-  const std::uint64_t blocks = arena.map.free_blocks();
-  if (!arena.closed()) {
-    if (!allocator_.has_spare(blocks)) return 0;
+  const OwnedArena* arena = allocator_.find(n);
+  if (!arena) return 0;
+  if (foreign && !arena->closed() && allocator_.has_spare(arena->map.free_blocks()))
     allocator_.close(n);
-  }
-  const Time deadline = rt::now() + kDrainTimeout;
-  for (; !drain(arena); rt::sleep_for(kDrainPollInterval)) {
-    ETCFS_CHECK(session_.usable());
-    if (rt::now() >= deadline) return 0;
-  }
-  ETCFS_CHECK(discard(n));
-  ownership_.release(n);
+  discarder_.note_free(arena->map.span());
+  ETCFS_TRY(const std::uint64_t blocks, discarder_.discard_arena(n));
+  if (foreign && drain(*arena)) ownership_.release(n);  // or else release_idle() does that
   return blocks;
 }
 

@@ -1,28 +1,22 @@
 // ArenaReleaser decides which arenas this node releases, and when that is safe. It closes an arena,
-// waits for everything that uses it, and may discard it before the release.
-//
-// A node discards only while it owns the arena. If the node dies, fencing therefore covers a
-// discard in flight as it covers a write.
+// waits for everything that uses it, and completes its discards before the release.
 #pragma once
 
 #include <cstdint>
-#include <functional>
-#include <utility>
 
 #include "block/space/arena_ownership.h"
 #include "block/space/deferred_free.h"
+#include "block/space/discarder.h"
 #include "block/space/local_writer.h"
 
 namespace etcfs::block {
 
 class ArenaReleaser {
  public:
-  using Discard = std::function<Result<void>(DeviceRange)>;
-
   ArenaReleaser(const SpaceSession& session, Wakeup& wakeup, const Geometry& geometry,
                 BlockAllocator& allocator, ArenaDirectory& directory, const DeferredFree& frees,
                 const FreedInbox& inbox, RequestQueue& queue, ArenaOwnership& ownership,
-                const LocalWriter& writer)
+                const LocalWriter& writer, Discarder& discarder)
       : session_(session),
         wakeup_(wakeup),
         geometry_(geometry),
@@ -32,10 +26,9 @@ class ArenaReleaser {
         inbox_(inbox),
         queue_(queue),
         ownership_(ownership),
-        writer_(writer) {}
+        writer_(writer),
+        discarder_(discarder) {}
 
-  void set_discard(Discard discard) { discard_ = std::move(discard); }
-  std::uint64_t completed_discards() const { return completed_discards_; }
   bool handing_over() const;  // see Space
 
   // These functions take the ownership lock.
@@ -57,7 +50,6 @@ class ArenaReleaser {
   bool serve_blocks(std::uint64_t blocks);
   bool serve_arena(ArenaNo n);
   Result<std::uint64_t> trim(ArenaNo n);
-  Result<void> discard(ArenaNo n);
 
   const SpaceSession& session_;
   Wakeup& wakeup_;
@@ -69,8 +61,7 @@ class ArenaReleaser {
   RequestQueue& queue_;
   ArenaOwnership& ownership_;
   const LocalWriter& writer_;
-  Discard discard_;
-  std::uint64_t completed_discards_ = 0;
+  Discarder& discarder_;
   SpaceRequest serving_, replied_;
   Time serving_since_{};
   std::uint64_t served_blocks_ = 0;

@@ -82,7 +82,8 @@ std::uint64_t BlockAllocator::stop_evacuating() {
 
 void BlockAllocator::set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bool partial) {
   OwnedArena& arena = at(n);
-  if (!arena.closed()) free_ -= arena.map.free_blocks();
+  const std::uint64_t before = arena.map.free_blocks();
+  if (!arena.closed()) free_ -= before;
   arena.withholds = partial;
   if (partial) {
     for (const DeviceRange range : ranges) arena.map.pin(range);
@@ -90,6 +91,7 @@ void BlockAllocator::set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bo
     arena.map.set_pins(ranges);
   }
   if (!arena.closed()) free_ += arena.map.free_blocks();
+  if (on_free_ && arena.map.free_blocks() > before) on_free_(arena.map.span());
 }
 
 // --- Blocks
@@ -204,6 +206,11 @@ bool BlockAllocator::unpublish(DeviceRange part) {
 }
 
 void BlockAllocator::reclaim(DeviceRange part) {
+  leave_pending(part);
+  if (on_free_) on_free_(part);
+}
+
+void BlockAllocator::leave_pending(DeviceRange part) {
   OwnedArena& arena = at(geometry_.arena_of(part.block));
   ETCFS_ASSERT(arena.pending >= part.blocks);
   arena.pending -= part.blocks;
@@ -248,11 +255,19 @@ bool BlockAllocator::is_damaged(DeviceRange range) const {
   return any;
 }
 
-std::optional<DeviceRange> BlockAllocator::discardable(ArenaNo n) const {
-  const OwnedArena* arena = find(n);
-  if (!arena || arena->damaged || !arena->map.wholly_free()) return std::nullopt;
-  const std::uint64_t first = std::max(arena->map.span().block, kIdentityBlocks);
-  return DeviceRange{first, arena->map.span().end() - first};
+bool BlockAllocator::is_discardable(DeviceRange part) const {
+  const OwnedArena* arena = find(geometry_.arena_of(part.block));
+  return arena && !arena->damaged && arena->map.free_run(part.block, part.blocks) == part.blocks;
+}
+
+// The arena does not count as used, so that it still becomes idle.
+void BlockAllocator::begin_discard(DeviceRange part) {
+  OwnedArena& arena = at(geometry_.arena_of(part.block));
+  ETCFS_ASSERT(is_discardable(part) && (arena.closed() || has_spare(part.blocks)));
+  arena.map.withdraw(part);
+  if (!arena.closed()) free_ -= part.blocks;
+  arena.pending += part.blocks;
+  pending_ += part.blocks;
 }
 
 void BlockAllocator::begin_write(DeviceRange range) {

@@ -9,8 +9,8 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <map>
-#include <optional>
 #include <span>
 #include <utility>
 #include <vector>
@@ -120,8 +120,12 @@ class BlockAllocator {
   bool may_overwrite(DeviceRange range, Data data) const;
   bool is_published(DeviceRange range) const;
   bool is_damaged(DeviceRange range) const;  // any part of it
-  // The blocks of the arena that may be discarded: all of them or none.
-  std::optional<DeviceRange> discardable(ArenaNo n) const;
+  // Receives each part in which blocks may have become free after holding data. It must not block.
+  void on_free(std::function<void(DeviceRange)> handler) { on_free_ = std::move(handler); }
+  bool is_discardable(DeviceRange part) const;  // wholly free, in an owned and intact arena
+  // Such a part is pending during its discard. No reservation may depend on it.
+  void begin_discard(DeviceRange part);
+  void end_discard(DeviceRange part) { leave_pending(part); }
   // Keeps the arenas busy during a device write. Asserts that this node owns them (I5).
   void begin_write(DeviceRange range);
   void end_write(DeviceRange range);
@@ -138,12 +142,14 @@ class BlockAllocator {
   DeviceRange take_anywhere(std::uint64_t blocks);
   OwnedArena& leave_unpublished(DeviceRange part);
   void enter_pending(OwnedArena& arena, std::uint64_t blocks);
+  void leave_pending(DeviceRange part);
   void make_free(OwnedArena& arena, DeviceRange part);
   void reopen(OwnedArena& arena);
 
   const Geometry& geometry_;
   std::map<ArenaNo, OwnedArena> arenas_;
   std::vector<OwnedArena*> by_number_;
+  std::function<void(DeviceRange)> on_free_;
   OwnedArena* current_ = nullptr;
   std::uint64_t free_ = 0, reserved_ = 0, unpublished_ = 0, pending_ = 0;
   std::uint64_t completed_writes_ = 0;

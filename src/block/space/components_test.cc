@@ -35,15 +35,26 @@ TEST_F(BlockAllocatorTest, FreedBlocksAreUnavailableUntilReclaimed) {
   ASSERT_TRUE(allocator.unpublish(all));
   EXPECT_FALSE(allocator.unpublish(all));
   EXPECT_FALSE(allocator.try_reserve(1));
-  EXPECT_FALSE(allocator.discardable(kOne));
+  EXPECT_FALSE(allocator.is_discardable(all));
   allocator.reclaim(all);
-  EXPECT_EQ(allocator.discardable(kOne), all);
+  EXPECT_TRUE(allocator.is_discardable(all));
   EXPECT_EQ(take(kArena), all);
 }
 
 TEST_F(BlockAllocatorTest, DiscardSparesTheIdentityBlock) {
   add(ArenaNo{0});
-  EXPECT_EQ(allocator.discardable(ArenaNo{0}), (DeviceRange{1, kArena - 1}));
+  EXPECT_FALSE(allocator.is_discardable({0, kArena}));
+  EXPECT_TRUE(allocator.is_discardable({1, kArena - 1}));
+}
+
+TEST_F(BlockAllocatorTest, BlocksAreUnavailableDuringTheirDiscard) {
+  const DeviceRange most{kArena, kArena - 8};
+  allocator.begin_discard(most);
+  EXPECT_TRUE(allocator.find(kOne)->busy());
+  EXPECT_FALSE(allocator.try_reserve(9));
+  EXPECT_EQ(take(8), (DeviceRange{most.end(), 8}));
+  allocator.end_discard(most);
+  EXPECT_EQ(take(most.blocks), most);
 }
 
 TEST_F(BlockAllocatorTest, ClosingArenaTakesOnlyBufferedOverwrites) {
@@ -71,7 +82,7 @@ TEST_F(BlockAllocatorTest, QuarantineLeavesReservationsUnbacked) {
   allocator.mark_damaged(kOne);
   allocator.reopen_all();
   EXPECT_EQ(allocator.shortfall(0), 10u);
-  EXPECT_FALSE(allocator.discardable(kOne));
+  EXPECT_FALSE(allocator.is_discardable({kArena, 1}));
   add(kTwo);
   EXPECT_EQ(allocator.allocate(10, kArena), (Ranges{{2 * kArena, 10}}));
 }
@@ -277,8 +288,9 @@ TEST(SpaceRequester, ClaimsOnlyAsManyArenasAsItNeeds) {
 
 TEST(ArenaReleaser, WaitsForBufferedOverwritesAndThenForTheDevice) {
   on_two_nodes([](Components& a, Components& b) {
+    Discarder discarder(a.session, a.geometry, a.allocator);
     ArenaReleaser releaser(a.session, a.wakeup, a.geometry, a.allocator, a.directory, a.frees,
-                           a.inbox, a.queue, a.ownership, a.writer);
+                           a.inbox, a.queue, a.ownership, a.writer, discarder);
     a.publish();
     rt::sleep_for(1s);
     b.put_request(1);

@@ -203,7 +203,7 @@ std::vector<OptionSpec> service_options() {
        "mount"},
       {"rejoin", on_off(&Config::rejoin),
        "Join again after a fence (the default); otherwise fail all calls until the next mount"},
-      {"discard", on_off(&Config::discard), "Discard arenas on the device when they become free"},
+      {"discard", on_off(&Config::discard), "Discard free space on the device, in units of 4 MiB"},
       {"scrub", on_off(&Config::scrub), "Take part in scrubbing (the default)"},
       {"scrub-interval", duration(&Config::scrub_interval, 0s, 366 * kDay),
        "Time between scrub passes; 0: only on request"},
