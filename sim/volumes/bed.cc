@@ -207,6 +207,13 @@ int VolumeBed::resize(Host& host, TestVolume& volume, meta::Amount limit) {
   return control(host, "resize " + volume.name, request, reply);
 }
 
+int VolumeBed::set_overwrite(Host& host, TestVolume& volume, meta::Overwrite mode) {
+  meta::ControlRequest request{
+      .operation = Operation::kSetVolume, .volume = volume.id, .overwrite = mode};
+  meta::ControlReply reply;
+  return control(host, "set the overwrite mode of " + volume.name, request, reply);
+}
+
 int VolumeBed::remove(Host& host, TestVolume& volume, Snapshots snapshots) {
   volume.doomed = true;
   for (FileHistory& file : volume.files) file.begin({.end = UINT64_MAX, .begun = ++clock_});

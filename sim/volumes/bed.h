@@ -82,6 +82,7 @@ class VolumeBed {
   int clone(Host& host, TestVolume& volume, TestSnapshot& origin);  // which has been read
   int restore(Host& host, TestVolume& volume);
   int resize(Host& host, TestVolume& volume, meta::Amount limit);
+  int set_overwrite(Host& host, TestVolume& volume, meta::Overwrite mode);
   enum class Snapshots { kKeep, kRemove, kRefuse };
   int remove(Host& host, TestVolume& volume, Snapshots snapshots = Snapshots::kKeep);
   // A temporary snapshot is doomed, because its session ends with the request.

@@ -115,7 +115,8 @@ TEST(RemovalRace, OnlyOneOfTwoRemovalsOfASnapshotSucceeds) {
 TEST(RemovalRace, AResizeOverlapsTheRemoval) {
   for (const auto& [kind, expected] : {std::pair{"volume", ENOENT}, {"recall", 0}})
     play({}, [kind = kind, expected = expected](Scene& s) {
-      const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all(kind));
+      // The first recall goes with the record.
+      const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all(kind), expected == 0 ? 1 : 0);
       const auto resize = s.begin([&] { return s.resize(s.b, s.volume, {.blocks = 99}); });
       barrier.await(s);
       s.ok(s.remove(s.a, s.volume));

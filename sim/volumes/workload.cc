@@ -219,6 +219,10 @@ class Workload {
     const auto snapshots = live_snapshots();
     TestVolume& volume = one_of(volumes);
     const std::uint64_t choice = below(100);
+    if (choice < 4 && volume.id != VolumeId{}) {
+      const auto mode = below(2) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
+      return judge("set the mode", bed_.set_overwrite(host, volume, mode), volume.doomed, {});
+    }
     if (choice < 56) return change(host, volume);
     if (choice < 62) return judge("read", bed_.verify(host, volume), volume.doomed, {});
     if (choice < 70 && snapshots.size() < 4) return create_snapshot(host, volume);
@@ -400,6 +404,8 @@ SimReport simulate_volumes(const SimOptions& options) {
       .in_place = random.below(2) == 0,
       .verbose = options.verbose,
       .configure = [&](daemon::NodeConfig& config) {
+        config.discard = options.seed % 2 == 0;
+        config.discard_bytes = 4 * kBlockBytes;
         if (small_steps) config.txn_ops_most = 24;
         if (small_steps) config.fs.step_changes = 2;
         if (!background) return;

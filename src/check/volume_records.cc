@@ -51,6 +51,7 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       ETCFS_TRY(meta::Volume volume, meta::decode_volume(value));
       if (volume.metadata_limit != meta::MetadataLimit::kUncounted)
         image.features_used |= meta::kFeatureMetadataQuota;
+      if (volume.overwrite) image.features_used |= meta::kFeatureVolumeOverwrite;
       records.volumes[key.volume] = std::move(volume);
       break;
     }

@@ -220,13 +220,17 @@ Finding usage_finding(const meta::VolumeKeys& keys, VolumeId id, meta::Amount st
 
 void check_volumes(const Image& image, Findings& out) {
   if ((image.features_used & meta::kFeatureVolumes) == 0) return;
-  if (image.super && (image.super->incompatible_features & meta::kFeatureVolumes) == 0)
+  const std::uint64_t missing =
+      image.super ? image.features_used & ~image.super->incompatible_features : 0;
+  if (missing & meta::kFeatureVolumes)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "there are volumes or snapshots, but the feature 'volumes' is off"});
-  else if (image.super && (image.features_used & ~image.super->incompatible_features &
-                           meta::kFeatureMetadataQuota) != 0)
+  else if (missing & meta::kFeatureMetadataQuota)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "a volume's metadata is counted, but the feature 'metadata-quota' is off"});
+  else if (missing & meta::kFeatureVolumeOverwrite)
+    out.push_back({Code::kFeatureMissing, image.keys.super(),
+                   "a volume has an overwrite mode, but the feature 'volume-overwrite' is off"});
   VolumeCheck(image, out).check();
 }
 

@@ -306,6 +306,10 @@ Result<void> LockService::mark_in_place(std::span<const Ino> files) {
   return writer_->mark_in_place(files);
 }
 
+Result<void> LockService::remove_marks(const std::function<bool(Family)>& chosen) {
+  return writer_->remove_marks(chosen);
+}
+
 const LockRelease* LockService::release_of(Family family) const {
   const FamilyLock* lock = table_->find(family);
   return lock ? lock->release() : nullptr;

@@ -118,6 +118,8 @@ class LockService {
   // Records that these exclusively held files will be overwritten in place. Blocks for a commit
   // unless they are already marked. After an error they must not be overwritten.
   Result<void> mark_in_place(std::span<const Ino> files);
+  // Removes the marks in the chosen families, whose writes in place must be durable. Blocks.
+  Result<void> remove_marks(const std::function<bool(Family)>& chosen);
 
   // Handles another node's message about loans. Blocks.
   meta::LoanReply on_loan_request(const peer::PeerId& from, const meta::LoanRequest& request);

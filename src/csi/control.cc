@@ -7,6 +7,7 @@
 #include <cerrno>
 #include <charconv>
 
+#include "base/log.h"
 #include "base/text.h"
 #include "base/units.h"
 
@@ -99,6 +100,9 @@ std::int64_t bytes_of(std::int64_t blocks) {
 
 Outcome<meta::ControlReply> Control::call(const meta::ControlRequest& request) {
   meta::ControlReply reply = client_.call(request);
+  if (reply.error == 0 && !reply.message.empty())
+    ETCFS_LOG_WARN("the daemon has a warning", log::field("volume", in_quotes(request.name)),
+                   log::field("warning", reply.message));
   if (reply.error == 0) return reply;
   const std::string path = in_quotes(path_of(root_));
   if (const std::size_t at = reply.message.find(path); at != std::string::npos)
@@ -113,13 +117,16 @@ Outcome<meta::ControlReply> Control::query(const meta::ControlRequest& request) 
   return reply;
 }
 
-Outcome<bool> Control::has_volumes() {
-  // No volume has this number, so the reply is short.
-  const auto reply = call({.operation = Operation::kListVolumes, .volume = kRootFamily});
+Outcome<bool> Control::supports(Operation operation) {
+  // No volume has this number, so the reply is short and nothing changes.
+  const auto reply = call({.operation = operation, .volume = kRootFamily});
   if (reply.failed_with(Code::kUnimplemented)) return false;
   if (!reply.failed_with(Code::kNotFound)) CSI_CHECK(reply);
   return true;
 }
+
+Outcome<bool> Control::has_volumes() { return supports(Operation::kListVolumes); }
+Outcome<bool> Control::has_overwrite_modes() { return supports(Operation::kSetVolume); }
 
 Outcome<std::optional<meta::VolumeInfo>> Control::volume_at(const Fd& directory) {
   struct statx status {};
@@ -152,7 +159,8 @@ Status Control::create_volume(const std::string& name, const NewVolume& wanted) 
                   .mode = owner.mode,
                   .uid = owner.uid,
                   .gid = owner.gid,
-                  .label = volume_label_for(wanted)}));
+                  .label = volume_label_for(wanted),
+                  .overwrite = wanted.parameters.overwrite}));
   return {};
 }
 
@@ -167,7 +175,8 @@ Status Control::clone(const std::string& name, const NewVolume& wanted,
                   .snapshot = source.id,
                   .max_blocks = blocks,
                   .max_inodes = wanted.parameters.inodes,
-                  .label = volume_label_for(wanted)}));
+                  .label = volume_label_for(wanted),
+                  .overwrite = wanted.parameters.overwrite}));
   return {};
 }
 

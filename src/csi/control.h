@@ -22,6 +22,7 @@ class Control {
   explicit Control(const Fd& root) : root_(root), client_(path_of(root)) {}
 
   Outcome<bool> has_volumes();
+  Outcome<bool> has_overwrite_modes();  // a daemon of release 0.2 ignores the mode in a request
   // The volume whose root is `directory`, if any. kNotFound if that volume has been removed.
   Outcome<std::optional<meta::VolumeInfo>> volume_at(const Fd& directory);
   // The volumes in the root directory, by name.
@@ -46,6 +47,7 @@ class Control {
  private:
   // kUnimplemented if the filesystem or its daemon lacks the feature.
   Outcome<meta::ControlReply> call(const meta::ControlRequest& request);
+  Outcome<bool> supports(meta::ControlOperation operation);
   Outcome<meta::ControlReply> query(const meta::ControlRequest& request);
   Outcome<meta::SnapshotInfo> take_snapshot(meta::ControlRequest request);
   Outcome<std::vector<meta::SnapshotInfo>> snapshots(const std::string& id,

@@ -89,7 +89,7 @@ Status check_supported(const v1::ValidateRequest& request,
     CSI_CHECK(parse_capability(capability));
   CSI_CHECK(parse_attributes(request.volume_context()));
   CSI_TRY(const Parameters parameters, parse_parameters(request.parameters()));
-  if (record && !request.parameters().empty() && parameters != record->parameters)
+  if (record && !request.parameters().empty() && !record->parameters.satisfies(parameters))
     return Failure{Code::kInvalidArgument, "the volume was created with other parameters"};
   return {};
 }
@@ -132,7 +132,7 @@ Outcome<v1::CreateReply> Controller::create(const v1::CreateRequest& request, Ti
   if (!wanted.size.contains(record.capacity_bytes))
     return Failure{Code::kAlreadyExists,
                    fmt::format("{} exists with {} bytes", in_quotes(id), record.capacity_bytes)};
-  if (record.parameters != wanted.parameters)
+  if (!record.parameters.satisfies(wanted.parameters))
     return Failure{Code::kAlreadyExists, in_quotes(id) + " exists with other parameters"};
   if (record.source != wanted.source)
     return Failure{Code::kAlreadyExists, in_quotes(id) + " exists with another content source"};

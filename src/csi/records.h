@@ -6,6 +6,8 @@
 #include <optional>
 #include <string>
 
+#include "meta/schema/records.h"
+
 namespace etcfs::csi {
 
 inline constexpr std::size_t kMaxIdBytes = 128;  // CSI's limit for a string
@@ -20,7 +22,14 @@ struct Ownership {
 struct Parameters {
   Ownership ownership;
   unsigned inodes = 0;  // 0: no limit
+  std::optional<meta::Overwrite>
+      overwrite;  // absent in a request: any, and the filesystem's for a new volume
+
   friend bool operator==(const Parameters&, const Parameters&) = default;
+  bool satisfies(const Parameters& wanted) const {
+    return ownership == wanted.ownership && inodes == wanted.inodes &&
+           (!wanted.overwrite || overwrite == wanted.overwrite);
+  }
 };
 
 // What a volume contained at first.

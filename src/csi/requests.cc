@@ -4,6 +4,7 @@
 
 #include "base/text.h"
 #include "input/values.h"
+#include "meta/schema/overwrite.h"
 
 namespace etcfs::csi {
 namespace {
@@ -69,9 +70,14 @@ Outcome<Parameters> parse_parameters(const StringMap& parameters) {
     } else if (key == "inodes") {
       if (!parse_number(value, 10, UINT32_MAX, parsed.inodes) || parsed.inodes == 0)
         return invalid("inodes must be a number from 1 to 4294967295, not " + in_quotes(value));
+    } else if (key == "overwrite") {
+      parsed.overwrite = meta::parse_overwrite(value);
+      if (!parsed.overwrite)
+        return invalid("overwrite must be redirect or in-place, not " + in_quotes(value));
     } else if (!is_from_kubernetes(key)) {
-      return invalid("unknown parameter " + in_quotes(key) +
-                     "; known are mode, uid, gid, inodes and, for a static volume, create");
+      return invalid(
+          "unknown parameter " + in_quotes(key) +
+          "; known are mode, uid, gid, inodes, overwrite and, for a static volume, create");
     }
   }
   return parsed;
@@ -95,6 +101,7 @@ Outcome<std::optional<Ownership>> parse_attributes(const StringMap& attributes) 
   rest.erase("create");
   CSI_TRY(const Parameters parameters, parse_parameters(rest));
   if (parameters.inodes != 0) return invalid("inodes is a parameter of a StorageClass only");
+  if (parameters.overwrite) return invalid("overwrite is a parameter of a StorageClass only");
   return *create ? std::optional(parameters.ownership) : std::nullopt;
 }
 

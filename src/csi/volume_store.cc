@@ -98,7 +98,10 @@ Outcome<std::optional<VolumeRecord>> read_record(const Fd& directory, const std:
   if (!record) {
     CSI_TRY(record, read_attribute(directory, id));
   }
-  if (record && volume) record->capacity_bytes = bytes_of(volume->record.limit.blocks);
+  if (record && volume) {
+    record->capacity_bytes = bytes_of(volume->record.limit.blocks);
+    record->parameters.overwrite = volume->overwrite;
+  }
   return record;
 }
 
@@ -189,6 +192,13 @@ Status create_empty(const Fd& root, const std::string& id, const NewVolume& want
 }
 
 Status create_from_source(const Fd& root, const std::string& id, const NewVolume& wanted) {
+  if (wanted.parameters.overwrite) {
+    CSI_TRY(const bool known, Control(root).has_overwrite_modes());
+    if (!known)
+      return Failure{
+          Code::kFailedPrecondition,
+          "the parameter overwrite needs release 0.3 on all nodes, and then 'etcfsctl upgrade'"};
+  }
   const Source& source = wanted.source;
   if (source.kind == Source::kNone) return create_empty(root, id, wanted);
   if (source.kind == Source::kSnapshot) return Control(root).clone_snapshot(id, wanted);

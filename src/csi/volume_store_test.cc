@@ -9,7 +9,7 @@
 namespace etcfs::csi {
 namespace {
 
-using namespace std::string_literals;
+using std::string_literals::operator""s;  // NOLINT(misc-unused-using-decls)
 
 template <class T>
 Code code_of(const Outcome<T>& outcome) {

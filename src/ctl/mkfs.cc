@@ -19,6 +19,7 @@
 #include "ctl/output.h"
 #include "input/advice.h"
 #include "meta/schema/features.h"
+#include "meta/schema/overwrite.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -213,7 +214,6 @@ class Mkfs {
   }
 
   void report() const {
-    const bool in_place = super_.overwrite == meta::Overwrite::kInPlace;
     if (c_.common.json) {
       Json json;
       c_.out << json.begin_object()
@@ -223,7 +223,7 @@ class Mkfs {
                     .field("device_bytes", super_.device_blocks * kBlockBytes)
                     .field("arena_bytes", super_.arena_blocks * kBlockBytes)
                     .field("arenas", std::uint64_t{super_.arenas()})
-                    .field("overwrite", in_place ? "in-place" : "redirect")
+                    .field("overwrite", overwrite_name(super_.overwrite))
                     .field("reservations", reservations_.unusable.empty())
                     .end()
                     .text();
@@ -233,8 +233,8 @@ class Mkfs {
                   "filesystem '{}' made on {}: {} in {} arenas of {}, overwrite {}, uuid {}\n",
                   c_.common.fs_name, escape_controls(o_.device),
                   human_bytes(super_.device_blocks * kBlockBytes), super_.arenas(),
-                  human_bytes(super_.arena_blocks * kBlockBytes),
-                  in_place ? "in-place" : "redirect", uuid_text(super_.uuid))
+                  human_bytes(super_.arena_blocks * kBlockBytes), overwrite_name(super_.overwrite),
+                  uuid_text(super_.uuid))
            << fmt::format("mount it with: etcfs{} --device {}{}\n",
                           c_.common.settings.empty() ? input::connection_options(c_.common)
                                                      : c_.common.given_options,

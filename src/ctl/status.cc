@@ -8,16 +8,13 @@
 #include "ctl/output.h"
 #include "ctl/overview.h"
 #include "meta/schema/features.h"
+#include "meta/schema/overwrite.h"
 #include "meta/schema/repair_mark.h"
 
 namespace etcfs::ctl {
 namespace {
 
 constexpr Nanos kStatusPollInterval = 1200ms;  // nodes beat twice a second
-
-std::string_view overwrite_name(meta::Overwrite overwrite) {
-  return overwrite == meta::Overwrite::kInPlace ? "in-place" : "redirect";
-}
 
 // Here and below, `etcd` is an error if the user may not read etcd's status.
 std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& etcd) {

@@ -106,8 +106,8 @@ struct Components : private FileHost {
   StoreLimits limits{{d.keys, d.etcd, reader, d.super.incompatible_features}};
 
   // quota/
-  QuotaEscrow escrow{
-      {d.kv, d.keys, d.guard, d.stream, d.space, lifecycle, reader, guarded, limits, quota}};
+  QuotaEscrow escrow{{d.kv, d.keys, d.guard, d.stream, d.space, lifecycle, reader, guarded, limits,
+                      quota, d.super.overwrite}};
 
   // damage/
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
@@ -194,11 +194,10 @@ struct Components : private FileHost {
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
                               lifecycle, hints, cache, opens, forward_policy, activity, routes,
                               registrations, orphan_poll, options}};
-  const forward::Executor::Deps executors{coherence,  d.keys,      d.guard,     d.stream,
-                                          d.locks,    io,          lease,       limits,
-                                          cache,      opens,       open_refs,   runner,
-                                          reaper,     barriers,    lookup_body, data_body,
-                                          entry_body, rename_body, services,    d.super.overwrite};
+  const forward::Executor::Deps executors{coherence, d.keys,     d.guard,     d.stream, d.locks,
+                                          io,        lease,      limits,      cache,    opens,
+                                          open_refs, runner,     reaper,      barriers, lookup_body,
+                                          data_body, entry_body, rename_body, services};
   forward::LoanAgent loans{
       {d.keys, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
   forward::InheritedReceipts inherited_receipts{
@@ -261,6 +260,7 @@ struct Components : private FileHost {
   Result<void> mark_in_place(std::span<const Ino> files) override {
     return d.locks.mark_in_place(files);
   }
+  void learn_overwrite_mode(VolumeId id) override { escrow.learn_overwrite_mode(id, lease_end()); }
   Result<void> obtain_quota(VolumeId id, Amount more) override { return escrow.obtain(id, more); }
 
   // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.

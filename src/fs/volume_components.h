@@ -9,6 +9,7 @@
 #include "fs/volumes/control_sessions.h"
 #include "fs/volumes/job_runner.h"
 #include "fs/volumes/lock_budget.h"
+#include "fs/volumes/overwrite_switcher.h"
 
 namespace etcfs::fs {
 
@@ -24,6 +25,7 @@ struct VolumeComponents {
     c.lifecycle.spawn([this] { board.run(); });
     c.lifecycle.spawn([this] { runner.run(); });
     c.lifecycle.spawn([this] { c.escrow.run(); });
+    c.lifecycle.spawn([this] { switcher.run(); });
     return {};
   }
 
@@ -47,13 +49,15 @@ struct VolumeComponents {
 
   // volumes/
   VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
-  VolumeLoader loader{{d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
+  VolumeLoader loader{{d.super, d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, entries,
                        StagedFiles::Deps{c.io, c.cache, c.runner}}};
   VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
                          c.deleter, c.reaper, board, snapshots, entries}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
                     snapshots, loader, remover, read_only}};
+  OverwriteSwitcher switcher{
+      {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, c.runner, waits,
                          creator, snapshots, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};

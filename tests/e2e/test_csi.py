@@ -286,7 +286,7 @@ class Controller(AnyVolume, CsiCase):
                          for other in (BLOCK, {"mount": {}}, capability(fs_type="ext4"), capability(mode=99))),
                        *({"parameters": dict([item])} for item in
                          (("mode", "8"), ("mode", "17777"), ("uid", "-1"), ("gid", "4294967295"), ("path", "/"),
-                          ("inodes", "0"), ("inodes", "1M")))):
+                          ("inodes", "0"), ("inodes", "1M"), ("overwrite", "yes")))):
             with self.subTest(fields), self.fails("INVALID_ARGUMENT"):
                 self.create(**fields)
         with self.fails("OUT_OF_RANGE"):
@@ -441,6 +441,14 @@ class Limits(CsiCase):
         (target / "first").write_bytes(bytes(MIB))
         testbed.syncfs(other)
         wait_for("the usage", lambda: usage() == [(2 * MIB, 2 * MIB), (3, 3)])
+
+    def test_a_storage_class_chooses_the_overwrite_mode(self):
+        for _ in range(2):
+            self.create(parameters={"overwrite": "in-place"})
+        listed = testbed.run([testbed.bin_dir() / "etcfsctl", "volume", "list", self.b, self.name]).stdout
+        self.assertIn("(overwrite in-place)", listed)
+        with self.fails("ALREADY_EXISTS"):
+            self.create(parameters={"overwrite": "redirect"})
 
     def test_sizes_are_whole_blocks(self):
         for wanted, expected in ((size(1), KIB4), (size(0, 2 * KIB4 - 1), KIB4), (size(2**61), 2**61), (None, 0)):
@@ -662,7 +670,7 @@ class Node(CsiCase):
         volume = f"{self.name}/team ü"
         with self.fails("NOT_FOUND"):
             self.publish(volume)
-        for attributes in ({"path": ".."}, {"create": "maybe"}, {"inodes": "9"},
+        for attributes in ({"path": ".."}, {"create": "maybe"}, {"inodes": "9"}, {"overwrite": "redirect"},
                            {"csi.storage.k8s.io/ephemeral": "true"}):
             with self.fails("INVALID_ARGUMENT"):
                 self.publish(volume, volume_context=attributes)

@@ -291,6 +291,51 @@ class Commands(VolumeCase):
         os.close(terminal)
 
 
+class OverwriteMode(VolumeCase):
+    def moves(self, path):
+        """Whether an overwrite gives the file other blocks."""
+        before = self.report("extents", path)
+        overwrite(path, data := os.urandom(4 * BLOCK))
+        testbed.syncfs(path.parent)
+        self.assertEqual(data, (self.c / path.relative_to(self.a)).read_bytes())
+        return self.report("extents", path) != before
+
+    def test_each_volume_has_its_own_mode_which_changes_online(self):
+        created = self.ctl("volume", "create", self.a / "db", "--overwrite", "in-place")
+        self.assertIn("warning: no node has a fence agent", created.stderr)
+        self.create("plain")
+        for name in ("db", "plain"):
+            overwrite(self.a / name / "file", os.urandom(4 * BLOCK))
+        self.assertEqual([False, True], [self.moves(self.a / name / "file") for name in ("db", "plain")])
+        self.assertIn("io-timeouts", self.doctor(self.a))
+        self.assertIn("/db (overwrite in-place)", self.ctl("volume", "list", self.b).stdout)
+
+        with opened(self.a / "db/file", os.O_RDWR):
+            self.assertEqual("", self.ctl("volume", "set", self.b / "db", "--overwrite", "redirect").stderr)
+            self.assertTrue(self.moves(self.a / "db/file"))
+        self.assertNotIn("io-timeouts", self.doctor(self.a))
+        self.ctl("volume", "set", self.b, "plain", "--overwrite", "in-place")
+        self.assertFalse(self.moves(self.a / "plain/file"))
+
+        self.ctl("snapshot", "create", self.a / "plain", "s")
+        self.ctl("volume", "clone", self.a / "plain/.snapshots/s", "default")
+        self.ctl("volume", "clone", self.a / "plain/.snapshots/s", "chosen", "--overwrite", "in-place")
+        self.ctl("volume", "dump", self.a / "db", "-f", self.bed.dir / "db.tar")
+        self.ctl("volume", "restore", self.a, "restored", "-f", self.bed.dir / "db.tar", "--overwrite", "in-place")
+        self.assertEqual({"db": "redirect", "plain": "in-place", "default": "redirect", "chosen": "in-place",
+                          "restored": "in-place"}, {volume["name"]: volume["overwrite"] for volume in self.volumes()})
+
+    def test_bad_requests_change_nothing(self):
+        volume, *_ = self.create("v")
+        self.assertIn("--overwrite is required", self.ctl("volume", "set", volume, status=2).stderr)
+        self.assertIn("neither", self.ctl("volume", "set", volume, "--overwrite", "yes", status=2).stderr)
+        self.refused("volume", "volume", "set", self.a, "--overwrite", "in-place")
+        unprivileged = run(["setpriv", "--bounding-set", "-sys_admin", testbed.bin_dir() / "etcfsctl", "volume", "set",
+                            volume, "--overwrite", "in-place"], check=False)
+        self.assertIn("CAP_SYS_ADMIN", unprivileged.stdout)
+        self.assertEqual(["redirect"], [volume["overwrite"] for volume in self.volumes()])
+
+
 class Quotas(VolumeCase):
     def test_the_exceeding_call_fails(self):
         on_a, on_b, on_c = self.create("v", "--size", "1M", "--inodes", "4")

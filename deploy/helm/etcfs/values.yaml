@@ -114,7 +114,7 @@ storageClass:
   name: "" # default: the release's name
   default: false
   reclaimPolicy: Delete # Retain keeps the files of a deleted claim
-  parameters: {} # as strings: mode, uid and gid of a new volume's directory, and inodes, a limit for each volume
+  parameters: {} # as strings: mode, uid and gid of a new volume's directory; inodes, a limit for each volume; overwrite
   mountOptions: [] # such as ro, nosuid, nodev or noexec
 
 # Created only with controller.snapshotter.enabled.

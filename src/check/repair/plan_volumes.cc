@@ -99,7 +99,8 @@ class FamilyPass {
                                 .created = root ? root->btime.sec : 0};
         if (image_.super->incompatible_features & meta::kFeatureMetadataQuota)
           records_.volumes[id].metadata_limit = meta::MetadataLimit::kAutomatic;
-        report("limit-lost", id, "rebuild the volume's record, without its limits and label");
+        report("limit-lost", id,
+               "rebuild the volume's record, without its limits, label and overwrite mode");
       }
     }
   }

@@ -6,6 +6,7 @@
 
 #include "check/repair/draft.h"
 #include "meta/schema/features.h"
+#include "meta/schema/overwrite.h"
 #include "meta/schema/repair_mark.h"
 
 namespace etcfs::repair {
@@ -78,9 +79,10 @@ class SuperPass {
       ETCFS_CHECK(fix_stamp());
       ETCFS_CHECK(fix_size());
     }
-    const std::uint64_t missing = image_.features_used & ~state_.super.incompatible_features &
-                                  (meta::kFeatureVolumes | meta::kFeatureExtentRanges |
-                                   meta::kFeatureFullChunks | meta::kFeatureMetadataQuota);
+    const std::uint64_t missing =
+        image_.features_used & ~state_.super.incompatible_features &
+        (meta::kFeatureVolumes | meta::kFeatureExtentRanges | meta::kFeatureFullChunks |
+         meta::kFeatureMetadataQuota | meta::kFeatureVolumeOverwrite);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));
@@ -124,7 +126,7 @@ class SuperPass {
         stamped || state_.record ? meta::kKnownFeatures : image_.features_used;
     report(fmt::format("rebuild super: {} blocks, arenas of {} MiB, overwrite {}",
                        super.device_blocks, super.arena_blocks * kBlockBytes / kMiB,
-                       super.overwrite == meta::Overwrite::kInPlace ? "in-place" : "redirect"));
+                       overwrite_name(super.overwrite)));
     if (consent_.rebuild_super ||
         (stamped && state_.record && state_.verdict() == DeviceVerdict::kMatches))
       return {};

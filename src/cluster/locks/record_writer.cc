@@ -105,6 +105,25 @@ Result<void> RecordWriter::mark_in_place(std::span<const Ino> files) {
   return stream_.wait_committed(last);
 }
 
+// Reads the marks from etcd, because the table lacks those of a previous process.
+Result<void> RecordWriter::remove_marks(const std::function<bool(Family)>& chosen) {
+  ETCFS_CHECK(stream_.sync());
+  for (meta::PagedRange scan = store_.begin_scan(); !scan.done();) {
+    ETCFS_TRY(const auto page, store_.read_page(scan));
+    for (const auto& [key, id, record] : page) {
+      if (!record || id.holder != store_.self() || record->in_place.none()) continue;
+      const Family family = store_.family_of(key);
+      if (!chosen(family)) continue;
+      ETCFS_CHECK(stream_.wait_room());
+      if (FamilyLock* lock = table_.find(family)) lock->marks().restrict_to({});
+      meta::Step step;
+      store_.stage_marks(step, family, {});
+      (void)stream_.append(std::move(step));
+    }
+  }
+  return stream_.sync();
+}
+
 Request RecordWriter::issue_request(FamilyLock& lock, const LockModes& modes, Revision basis) {
   if (!lock.requesting()) ++counters_.waits;
   Request request{.modes = modes, .serial = ++last_serial_, .basis = basis};

@@ -2,6 +2,7 @@
 // The stream applies each change exactly once, after all that was done under the lock.
 #pragma once
 
+#include <functional>
 #include <span>
 #include <string>
 #include <vector>
@@ -33,6 +34,7 @@ class RecordWriter {
   FamilyLock& adopt(meta::Step& step, Family family);
   void abandon(meta::Step& step, Family family);
   Result<void> mark_in_place(std::span<const Ino> files);
+  Result<void> remove_marks(const std::function<bool(Family)>& chosen);
 
   // Numbers a request and makes it pending. The caller stores it.
   Request issue_request(FamilyLock& lock, const LockModes& modes, Revision basis = {});

@@ -257,6 +257,7 @@ class RestoreCommand {
         path_(common.operands[0] + (common.operands[0].ends_with('/') ? "" : "/") +
               common.operands[1]) {
     request_.name = common.operands[1];
+    request_.overwrite = options.limits.overwrite;
   }
 
   // `etcd` is needed only for --base.
@@ -318,8 +319,11 @@ class RestoreCommand {
     struct stat status {};
     if (::lstat(path_.c_str(), &status) == 0) return invalid(path_ + " exists already");
     // No volume has this number, so the request only tests for the feature and the privilege.
-    ETCFS_CHECK(
-        call(client, {.operation = Operation::kListVolumes, .volume = kRootFamily}, progress_));
+    ETCFS_CHECK(call(client,
+                     {.operation = Operation::kListVolumes,
+                      .volume = kRootFamily,
+                      .overwrite = request_.overwrite},
+                     progress_));
     struct stat above {};
     for (std::string at = common_.operands[0];
          ::stat(at.c_str(), &above) == 0 && Ino(above.st_ino) != kRootIno && at.size() < PATH_MAX;
@@ -440,6 +444,7 @@ Verb volume_restore_verb() {
                                      "any volume",
                              .selects_mount = true},
                             {"NAME", "Name of the new volume"}}};
+  verb.options.push_back(overwrite_option(options->limits));
   verb.options.push_back(
       {.name = "-f,--file",
        .value_name = "FILE",

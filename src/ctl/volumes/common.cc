@@ -11,6 +11,7 @@
 #include "ctl/session.h"
 #include "input/mounts.h"
 #include "input/values.h"
+#include "meta/schema/overwrite.h"
 #include "volume/control_ioctl.h"
 
 namespace etcfs::ctl {
@@ -199,6 +200,18 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
            set_metadata}};
 }
 
+Option overwrite_option(Limits& limits, const std::string& default_text) {
+  return {"--overwrite", "MODE",
+          "Where overwritten data goes: 'redirect' to new blocks, or 'in-place', which is faster "
+          "and needs a fence agent or bounded device timeouts (default: " +
+              default_text + ")",
+          [&limits](const std::string& text) -> Result<void> {
+            limits.overwrite = meta::parse_overwrite(lower_case(trimmed(text)));
+            if (limits.overwrite) return {};
+            return invalid(in_quotes(text) + " is neither 'redirect' nor 'in-place'");
+          }};
+}
+
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume) {
   const meta::Amount usage = volume.usage, limit = volume.record.limit;
   if (!usage.within({.blocks = limit.blocks}))
@@ -213,6 +226,8 @@ void warn_about_limits(std::ostream& err, const Limits& limits, const meta::Volu
         usage.inodes, limit.inodes);
   if (limits.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
     err << "etcfsctl: warning: the daemon is of an older release, and has ignored --metadata\n";
+  if (limits.overwrite && !volume.overwrite)
+    err << "etcfsctl: warning: the daemon is of an older release, and has ignored --overwrite\n";
   if (!usage.within({.metadata = limit.metadata}))
     err << fmt::format(
         "etcfsctl: warning: the volume has {} of metadata, which is above its limit of {}; new "
@@ -243,6 +258,8 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
       ? json.null_field("limit_metadata_bytes")
       : json.field("limit_metadata_bytes", non_negative(record.limit.metadata));
   json.field("automatic_metadata_limit", record.metadata_limit == meta::MetadataLimit::kAutomatic);
+  volume.overwrite ? json.field("overwrite", overwrite_name(*volume.overwrite))
+                   : json.null_field("overwrite");
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("label", record.label).field("removing", volume.removing);
   add_wait(json, volume.waiting_for);

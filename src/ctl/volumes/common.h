@@ -75,10 +75,12 @@ meta::ControlReply call_with_progress(volume::Client& client, const meta::Contro
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err);
 
-// The values of --size, --inodes and --metadata, as in meta::ControlRequest.
+// The values of --size, --inodes, --metadata and --overwrite, as in meta::ControlRequest.
 struct Limits {
   std::optional<std::uint64_t> max_blocks, max_inodes, max_metadata;
+  std::optional<meta::Overwrite> overwrite;
 };
+Option overwrite_option(Limits& limits, const std::string& default_text = "as set by mkfs");
 // `limits` must live as long as the verb. The defaults appear in the help.
 std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
                                   const std::string& metadata_default = "auto");

@@ -8,6 +8,7 @@
 #include "base/text.h"
 #include "ctl/dump/verbs.h"
 #include "ctl/volumes/inventory.h"
+#include "meta/schema/overwrite.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -72,6 +73,17 @@ class VolumeCommand {
     if (!found) return kFailed;
     return change(found->mountpoint, "resized",
                   {.operation = Operation::kResizeVolume, .volume = found->volume.id});
+  }
+
+  int set() {
+    if (!arguments_.limits.overwrite) {
+      fail(err_, "--overwrite is required (see etcfsctl volume set --help)");
+      return kUsage;
+    }
+    const auto found = find();
+    if (!found) return kFailed;
+    return change(found->mountpoint, "changed",
+                  {.operation = Operation::kSetVolume, .volume = found->volume.id});
   }
 
   int list() {
@@ -187,6 +199,7 @@ class VolumeCommand {
     request.max_blocks = arguments_.limits.max_blocks;
     request.max_inodes = arguments_.limits.max_inodes;
     request.max_metadata = arguments_.limits.max_metadata;
+    request.overwrite = arguments_.limits.overwrite;
     volume::Client client(mountpoint);
     const auto reply = send(client, request, err_);
     if (reply.error != 0) return kFailed;
@@ -198,16 +211,18 @@ class VolumeCommand {
       out_ << describe(json.begin_object(), where, volume).end().text();
     } else {
       const meta::Amount limit = volume.record.limit;
-      std::string metadata;
+      std::string settings;
       if (request.max_metadata)
-        metadata = limit.metadata == 0
+        settings = limit.metadata == 0
                        ? ", without a metadata limit"
                        : ", with a metadata limit of " +
                              human_bytes(static_cast<std::uint64_t>(limit.metadata));
+      if (request.overwrite && volume.overwrite)
+        settings += fmt::format(", with the overwrite mode {}", overwrite_name(*volume.overwrite));
       out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {}){}\n", action,
                           escape_controls(where.empty() ? name() : where),
                           limit.blocks == 0 ? "none" : size_text(limit.blocks),
-                          limit.inodes == 0 ? "none" : std::to_string(limit.inodes), metadata);
+                          limit.inodes == 0 ? "none" : std::to_string(limit.inodes), settings);
     }
     return 0;
   }
@@ -269,6 +284,8 @@ class VolumeCommand {
         where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
       else if (record.origin.v != 0)
         where += fmt::format(" (clone of {})", origins.at(record.origin));
+      if (record.overwrite)
+        where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
       table.row({size_text(volume.usage.blocks),
                  record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
                  std::to_string(volume.usage.inodes),
@@ -343,10 +360,12 @@ Verb with_method(Verb verb, std::shared_ptr<Arguments> arguments, int (VolumeCom
 
 Verb create_verb() {
   const auto arguments = std::make_shared<Arguments>();
+  std::vector<Option> options = limit_options(arguments->limits, "none");
+  options.push_back(overwrite_option(arguments->limits));
   return with_method(
       {.name = "create",
        .help = "Create an empty volume",
-       .options = limit_options(arguments->limits, "none"),
+       .options = std::move(options),
        .positionals = {{"PATH", "The new volume; or, with NAME, a directory outside any volume"},
                        {"NAME", "Name of the new volume", /*optional=*/true}}},
       arguments, &VolumeCommand::create);
@@ -369,6 +388,15 @@ Verb resize_verb() {
                      arguments, &VolumeCommand::resize);
 }
 
+Verb set_verb() {
+  const auto arguments = std::make_shared<Arguments>();
+  return with_method({.name = "set",
+                      .help = "Change the overwrite mode of a volume while it is in use",
+                      .options = {overwrite_option(arguments->limits, "unchanged")},
+                      .positionals = existing_volume_operands()},
+                     arguments, &VolumeCommand::set);
+}
+
 Verb remove_verb() {
   const auto arguments = std::make_shared<Arguments>();
   return with_method(
@@ -385,6 +413,7 @@ Verb clone_verb() {
   const auto arguments = std::make_shared<Arguments>();
   std::vector<Option> options =
       limit_options(arguments->limits, "as in the snapshot", "as in the snapshot");
+  options.push_back(overwrite_option(arguments->limits));
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
                                 "Create the clone here (default: beside the snapshot's volume)"));
   return with_method({.name = "clone",
@@ -401,6 +430,7 @@ Verb volume_verb() {
   Verb verb{.name = "volume", .help = "Manage volumes: directories with quotas and snapshots"};
   verb.sub_verbs.push_back(create_verb());
   verb.sub_verbs.push_back(resize_verb());
+  verb.sub_verbs.push_back(set_verb());
   verb.sub_verbs.push_back(remove_verb());
   verb.sub_verbs.push_back(clone_verb());
   verb.sub_verbs.push_back(list_verb());

@@ -25,9 +25,10 @@ class FileHost {
   virtual void unpin(InodeState& inode) = 0;
   virtual void report_damaged_extents(const std::string& key, Ino ino) = 0;
 
-  // These two block.
+  // These block.
   virtual Result<void> mark_in_place(std::span<const Ino> files) = 0;  // before a write in place
   virtual Result<void> obtain_quota(VolumeId volume, meta::Amount more) = 0;  // see QuotaEscrow
+  virtual void learn_overwrite_mode(VolumeId) {}                              // likewise
 };
 
 }  // namespace etcfs::fs

@@ -39,7 +39,7 @@ struct FileIo::Impl {
   BlockIo io{d.space, d.device, stream, d.host, fibers};
   ReadCache cache{d.host, io, options.dirty_bytes / 2};
   FileReader reader{extents, io, cache};
-  OverwritePolicy policy{d.space, options.overwrite};
+  OverwritePolicy policy{d.space, options.overwrite, d.quota};
   ReservationLedger ledger{d.space, d.host, d.quota,
                            [this](const SpaceAdmission::Writers& writers) {
                              return scheduler.flush_for_space(writers);
@@ -103,6 +103,10 @@ Result<std::uint64_t> FileIo::write(const InodeRef& inode, std::uint64_t offset,
   return impl_->writer.write(inode, offset, data, append, buffer, mapped, admit);
 }
 
+bool FileIo::always_redirects(const InodeState& inode) const {
+  return impl_->policy.mode_of(inode).always_redirects();
+}
+
 void FileIo::add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receipt) {
   inode.data->receipts.add(std::move(receipt), inode.data->truncate.next_round());
 }
@@ -157,7 +161,9 @@ Result<void> FileIo::flush_many(std::span<const InodeRef> inodes) {
   return impl_->writeback.flush_many(inodes);
 }
 void FileIo::begin_write_back(const InodeRef& inode) { impl_->scheduler.expedite(inode); }
-Result<void> FileIo::sync_all() { return impl_->scheduler.sync_all(); }
+Result<void> FileIo::sync_all(std::optional<VolumeId> only) {
+  return impl_->scheduler.sync_all(only);
+}
 bool FileIo::is_dirty(const InodeState& inode) const {
   return inode.is_regular() && needs_flush(inode);
 }

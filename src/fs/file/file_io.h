@@ -79,6 +79,8 @@ class FileIo {
                               std::span<const std::byte> data, bool append,
                               block::Buffer* buffer = nullptr, bool mapped = false,
                               const std::function<bool(std::uint64_t)>& admit = {});
+  // True if an overwrite that is accepted now will not be written in place.
+  bool always_redirects(const InodeState& inode) const;
   // Directly after the write() of a forwarded request; see WriteReceipts. Neither blocks.
   static void add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receipt);
   static std::size_t pending_receipts(const InodeState& inode);
@@ -118,7 +120,8 @@ class FileIo {
   void begin_write_back(const InodeRef& inode);
   // flush() of many files with one flush of the device; an error of one does not keep the others.
   Result<void> flush_many(std::span<const InodeRef> inodes);
-  Result<void> sync_all();  // flush() of every file that has something to flush
+  // flush() of every file that has something to flush, or only of those in this volume.
+  Result<void> sync_all(std::optional<VolumeId> only = {});
   // What could not be written, and no longer may be: the file is what is published. No write-back
   // is under way. After a fence, take_uncommitted() returns the data. Does not block.
   void discard_unwritten(InodeState& inode);

@@ -227,7 +227,7 @@ Result<InodeRef> Executor::lock_for_write(KernelCoherence::Write& request) {
 
 bool Executor::may_write_at(const InodeState& file, std::uint64_t offset) const {
   // Bytes that are overwritten in place would be visible without the receipt.
-  if (d_.overwrite == meta::Overwrite::kInPlace && offset < file.size()) return false;
+  if (offset < file.size() && !d_.io.always_redirects(file)) return false;
   // The kernel may have split a local append; see SplitAppends.
   if (request_.append && d_.opens.has_cached_writers(file.ino)) return false;
   return admit() &&

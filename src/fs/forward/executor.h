@@ -40,7 +40,6 @@ class Executor {
     EntryBody& entries;
     RenameBody& renames;
     Services& services;
-    meta::Overwrite overwrite;
   };
 
   // Blocks.

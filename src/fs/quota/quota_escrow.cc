@@ -17,7 +17,7 @@ constexpr std::int64_t kShare = 16;    // a raise takes this fraction of what is
 constexpr Nanos kScarceTime = 200ms;   // after a recall, a raise takes only what it needs
 constexpr std::size_t kMaxFolded = 4;  // ended epochs per transaction
 constexpr std::size_t kAdoptedAtOnce = 32;
-constexpr Nanos kRepeatInterval = 2s, kAnnouncementTimeout = 1s;
+constexpr Nanos kRepeatInterval = 2s, kAnnouncementTimeout = 1s, kModeTimeout = 500ms;
 constexpr Nanos kReadTimeout = 5s, kReadPause = 50ms, kFirstPoll = 1ms, kLastPoll = 50ms;
 
 meta::RangeOp prefix_range(const std::string& prefix) { return {prefix, meta::prefix_end(prefix)}; }
@@ -30,13 +30,16 @@ struct QuotaEscrow::State {
     Amount usage, allowance, loosened;
     Revision first_seen{INT64_MAX}, allowance_modified;
     bool ended = false;
+    std::optional<meta::Overwrite> overwrite;  // absent without an allowance
   };
 
   Revision revision, volume_modified, recall, folded_modified;
   Amount limit, folded;
+  meta::Overwrite overwrite = meta::Overwrite::kRedirect;
   std::map<std::pair<NodeName, Epoch>, Share> shares;
 
-  Result<void> add(const meta::VolumeKey& key, const meta::KeyValue& stored) {
+  Result<void> add(const meta::VolumeKey& key, const meta::KeyValue& stored,
+                   meta::Overwrite default_mode) {
     if (key.kind == Kind::kFoldedUsage) {
       ETCFS_TRY(folded, meta::decode_amount(stored.value));
       folded_modified = stored.mod_revision;
@@ -52,6 +55,7 @@ struct QuotaEscrow::State {
     share.allowance = allowance.ceiling;
     share.loosened = allowance.loosened;
     share.allowance_modified = stored.mod_revision;
+    share.overwrite = allowance.overwrite.value_or(default_mode);
     return {};
   }
 
@@ -108,11 +112,12 @@ Result<QuotaEscrow::State> QuotaEscrow::read_once(VolumeId volume, Time deadline
   State state{.revision = outcome.reply.revision,
               .volume_modified = records(0)[0].mod_revision,
               .recall = records(1).empty() ? Revision{} : records(1)[0].mod_revision,
-              .limit = record.limit};
+              .limit = record.limit,
+              .overwrite = record.overwrite.value_or(d_.overwrite)};
   for (const meta::KeyValue& stored : records(2)) {
     const auto key = keys_.parse(stored.key);
     if (!key) return Reason::kCorrupt;
-    ETCFS_CHECK(state.add(*key, stored));
+    ETCFS_CHECK(state.add(*key, stored, d_.overwrite));
   }
   for (const meta::KeyValue& stored : records(3)) {
     const auto node = d_.keys.parse_node("epoch", stored.key);
@@ -162,14 +167,18 @@ Result<void> QuotaEscrow::resume() {
 }
 
 // A lowering of the previous process may still arrive, so the allowance is stored again as it is.
+// That process has accepted its data under the overwrite mode in the allowance.
 Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account) {
   for (std::optional<Revision> stored; !stored;) {
     Result<State> state = read(volume);
     if (!state) return d_.reader.may_wait();  // the volume is gone or damaged
     account.ceiling = state->shares[self()].allowance;
     account.mapped_ceiling = state->mapped_ceiling(self(), account.usage.metadata);
-    const meta::Txn txn = store_allowance(volume, *state, account.ceiling, kAllResources);
+    const meta::Overwrite mode = state->shares[self()].overwrite.value_or(state->overwrite);
+    const meta::Txn txn = store_allowance(volume, *state, account.ceiling, kAllResources, mode);
     ETCFS_TRY(stored, d_.writer.attempt(txn));
+    if (stored) account.overwrite.mode = mode;
+    if (mode != state->overwrite) outdated_modes_.insert(volume);
   }
   account.tight = {};
   return {};
@@ -218,8 +227,9 @@ QuotaEscrow::Room QuotaEscrow::room_for(const State& state, const QuotaAccount& 
 
 // The compare of recall/ keeps `state.revision` from being older than any recall before this put.
 meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amount ceiling,
-                                       Amount loosened) const {
+                                       Amount loosened, meta::Overwrite mode) const {
   meta::Allowance allowance{ceiling};
+  if (mode != d_.overwrite) allowance.overwrite = mode;
   if (const auto own = state.shares.find(self()); own != state.shares.end())
     allowance.loosened = own->second.loosened;
   for (const meta::Resource part : meta::kResources)
@@ -265,20 +275,28 @@ Result<QuotaEscrow::Room> QuotaEscrow::update(VolumeId volume, Amount more) {
   const std::shared_ptr<QuotaAccount> account = d_.ledger.account(volume);
   const std::lock_guard one_at_a_time(account->updating);
   for (;;) {
-    if (more != Amount{} && account->fits(more)) return Room::kEnough;
+    VolumeOverwrite& overwrite = account->overwrite;
+    if (more != Amount{} && account->fits(more) && overwrite.mode) return Room::kEnough;
     ETCFS_TRY(const State state, read(volume));
     account->mapped_ceiling = state.mapped_ceiling(self(), account->usage.metadata);
     if (state.recall > account->answered) ETCFS_CHECK(lower_ceiling(*account, state.recall));
     const Amount ceiling =
         more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);
     const Amount loosened = account->unannounced() + (ceiling - account->ceiling);
-    if (loosened == Amount{} && !account->unstored) return room_for(state, *account, more);
+    const bool sets_mode = overwrite.awaits_allowance();
+    const meta::Overwrite mode = sets_mode ? state.overwrite : *overwrite.mode;
+    if (mode != state.overwrite && overwrite.phase == VolumeOverwrite::Phase::kSteady &&
+        outdated_modes_.insert(volume).second)
+      d_.lifecycle.wake_workers();
+    if (loosened == Amount{} && !account->unstored && !sets_mode)
+      return room_for(state, *account, more);
     ETCFS_TRY(const auto stored,
-              d_.writer.attempt(store_allowance(volume, state, ceiling, loosened)));
+              d_.writer.attempt(store_allowance(volume, state, ceiling, loosened, mode)));
     // After an unknown outcome etcd may hold more than this node uses, until the next recall.
     if (!stored) continue;
     account->ceiling = ceiling;
     account->unstored = false;
+    if (sets_mode) overwrite = {.mode = mode};
     for (const meta::Resource part : meta::kResources)
       if (loosened.*part != 0) account->tight.*part = account->freeing.*part = 0;
     if (more == Amount{}) return Room::kEnough;
@@ -334,8 +352,13 @@ Result<void> QuotaEscrow::recall(VolumeId volume) {
   return {};
 }
 
+Result<void> QuotaEscrow::await_overwrite_mode(VolumeId volume, const GoOn& go_on) {
+  ETCFS_CHECK(run_recall(volume, go_on));
+  return {};
+}
+
 // The recall is repeated now and then, for a node whose watch has missed it.
-Result<Revision> QuotaEscrow::run_recall(VolumeId volume) {
+Result<Revision> QuotaEscrow::run_recall(VolumeId volume, const GoOn& awaiting_mode) {
   const meta::Txn put{.compares = {exists(keys_.volume(volume))},
                       .success = {meta::PutOp{keys_.recall(volume)}}};
   std::optional<Revision> recalled;
@@ -344,14 +367,17 @@ Result<Revision> QuotaEscrow::run_recall(VolumeId volume) {
     if (!recalled) ETCFS_CHECK(read(volume));
   }
   Time repeat_at = rt::now() + kRepeatInterval;
-  const auto due = [&recalled](const auto& item) {
-    const State::Share& share = item.second;
-    return !share.ended && share.first_seen < *recalled && share.allowance_modified < *recalled;
-  };
   for (Nanos pause = kFirstPoll;; pause = std::min(kLastPoll, pause + pause / 2)) {
     rt::sleep_for(pause);
     ETCFS_TRY(const State state, read(volume));
-    if (std::none_of(state.shares.begin(), state.shares.end(), due)) return *recalled;
+    const auto due = std::ranges::find_if(state.shares, [&](const auto& item) {
+      const State::Share& share = item.second;
+      const bool outdated = awaiting_mode && share.overwrite && share.overwrite != state.overwrite;
+      return !share.ended &&
+             (outdated || (share.first_seen < *recalled && share.allowance_modified < *recalled));
+    });
+    if (due == state.shares.end()) return *recalled;
+    if (awaiting_mode) ETCFS_CHECK(awaiting_mode(due->first.first));
     if (rt::now() < repeat_at) continue;
     ETCFS_CHECK(d_.writer.attempt(put));
     repeat_at = rt::now() + kRepeatInterval;
@@ -364,6 +390,17 @@ void QuotaEscrow::on_recall(const meta::WatchEvent& event) {
   if (d_.ledger.accounts().contains(key->volume))
     d_.ledger.account(key->volume)->recalled_at = rt::now();
   recalled_.insert(key->volume);
+}
+
+void QuotaEscrow::learn_overwrite_mode(VolumeId volume, Time deadline) {
+  // Data that has been accepted before may lack the space for a redirect.
+  if (d_.space.restoring()) return (void)update(volume, {});
+  const std::shared_ptr<QuotaAccount> account = d_.ledger.account(volume);
+  if (account->mode_awaited_until == Time{}) account->mode_awaited_until = rt::now() + kModeTimeout;
+  if (recalled_.insert(volume).second) d_.lifecycle.wake_workers();
+  announced_.wait_until(std::min(deadline, account->mode_awaited_until), [&] {
+    return account->overwrite.mode || !d_.ledger.accounts().contains(volume);
+  });
 }
 
 // An allowance without an account is a raise of the previous process that has arrived late.
@@ -389,6 +426,7 @@ void QuotaEscrow::run() {
       const VolumeId volume = recalled_.extract(recalled_.begin()).value();
       const Result<void> answered = answer(volume);
       if (!answered && answered.error() == Reason::kStale) d_.ledger.close(volume);
+      announced_.notify_all();
     }
     for (const VolumeId volume : std::set(freed_)) announce(volume);
     d_.lifecycle.wait_for_work(

@@ -25,12 +25,15 @@ class QuotaEscrow {
     const GuardedWriter& writer;
     StoreLimits& limits;
     QuotaLedger& ledger;
+    meta::Overwrite overwrite = meta::Overwrite::kRedirect;  // of the filesystem
   };
   explicit QuotaEscrow(const Deps& deps);
 
   QuotaLedger& ledger() { return d_.ledger; }
   // Changes whenever this node frees something that other nodes have yet to learn of.
   std::uint64_t frees() const { return frees_; }
+  // The volumes whose record has another overwrite mode than this node applies.
+  std::set<VolumeId>& outdated_modes() { return outdated_modes_; }
 
   // All other functions block.
 
@@ -39,11 +42,18 @@ class QuotaEscrow {
   // The background fiber, which answers recalls and announces frees.
   void run();
 
-  // Returns once the ledger has room for `more`, which lasts until the caller blocks. kQuota if the
-  // volume has none. kStale if it no longer exists.
+  // Returns once the ledger has room for `more`, which lasts until the caller blocks, and knows the
+  // overwrite mode. kQuota if the volume has no room. kStale if it no longer exists.
   Result<void> obtain(VolumeId volume, Amount more);
+  // Has the allowance stored, and waits for that briefly and at most until `deadline`, so that
+  // overwrites do not depend on etcd.
+  void learn_overwrite_mode(VolumeId volume, Time deadline);
   // Makes all nodes return the allowance that they do not use.
   Result<void> recall(VolumeId volume);
+  // The same, and also waits until they apply the overwrite mode of the volume's record. While one
+  // does not, `go_on` gets its name, and may end the wait with an error.
+  using GoOn = std::function<Result<void>(const NodeName&)>;
+  Result<void> await_overwrite_mode(VolumeId volume, const GoOn& go_on);
   // Waits until no node refuses a call for lack of what this node has freed since frees() returned
   // `mark`. It gives up after a second, so that deleting does not depend on etcd.
   void await_announcements(std::uint64_t mark);
@@ -67,9 +77,9 @@ class QuotaEscrow {
   Room room_for(const State& state, const QuotaAccount& account, Amount more) const;
   Result<void> adopt_allowance(VolumeId volume, QuotaAccount& account);
   Amount raised_ceiling(const State& state, const QuotaAccount& account, Amount more) const;
-  meta::Txn store_allowance(VolumeId volume, const State& state, Amount ceiling,
-                            Amount loosened) const;
-  Result<Revision> run_recall(VolumeId volume);
+  meta::Txn store_allowance(VolumeId volume, const State& state, Amount ceiling, Amount loosened,
+                            meta::Overwrite mode) const;
+  Result<Revision> run_recall(VolumeId volume, const GoOn& awaiting_mode = {});
   void on_recall(const meta::WatchEvent& event);
   Result<void> answer(VolumeId volume);
   void announce(VolumeId volume);
@@ -82,6 +92,7 @@ class QuotaEscrow {
   meta::RecoveringWatch watch_;
   std::set<VolumeId> recalled_;
   std::set<VolumeId> freed_;  // they may have an unannounced free
+  std::set<VolumeId> outdated_modes_;
   std::uint64_t frees_ = 0;
   rt::Condition announced_;
 };

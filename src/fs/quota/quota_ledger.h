@@ -9,6 +9,7 @@
 #include <memory>
 #include <set>
 
+#include "fs/quota/volume_overwrite.h"
 #include "fs/store/transaction.h"
 #include "meta/guard.h"
 #include "meta/schema/volume_keys.h"
@@ -28,6 +29,7 @@ struct QuotaAccount {
   std::int64_t delayed = 0;  // accepted blocks that have no extent yet; an upper bound
   Amount ceiling;            // never above the allowance in etcd, or the usage of metadata
   std::int64_t mapped_ceiling = kMappedCredit;  // of the metadata, for mapped overwrites
+  VolumeOverwrite overwrite;
 
   // Two sets of resources. Other nodes may rely on this one having none to spare of those that are
   // `tight`. Of these, `freeing` has the ones that a truncate or deletion is about to free.
@@ -37,7 +39,7 @@ struct QuotaAccount {
   rt::Mutex updating;
   Revision answered;      // the last recall for which the ceiling was lowered
   bool unstored = false;  // the allowance must be stored again, as the reply to that recall
-  Time recalled_at{};
+  Time recalled_at{}, mode_awaited_until{};
   Revision drained;  // the first recall of the last round that has ended in a refusal
 
   Amount charged() const { return usage + Amount{.blocks = delayed}; }
@@ -83,6 +85,10 @@ class QuotaLedger final : public RecordObserver {
   bool admits_mapped_overwrite(VolumeId volume) {
     const QuotaAccount& of_volume = *account(volume);
     return of_volume.usage.metadata < of_volume.mapped_ceiling;
+  }
+  VolumeOverwrite overwrite(VolumeId volume) const {
+    const auto found = accounts_.find(volume);
+    return found == accounts_.end() ? VolumeOverwrite{} : found->second->overwrite;
   }
   void add_delayed(VolumeId volume, std::int64_t blocks);
   // A truncate or deletion will free some of each resource in the set, in a later step.

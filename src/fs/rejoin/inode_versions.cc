@@ -4,6 +4,7 @@
 
 #include "cluster/fencing/lock_history.h"
 #include "fs/lifecycle/fanout.h"
+#include "meta/schema/volume_keys.h"
 
 namespace etcfs::fs {
 namespace {
@@ -65,7 +66,8 @@ Result<bool> InodeVersions::data_unchanged(const InodeState& file) {
   }
   // An overwrite in place commits the times at the latest when the writer releases
   // its lock. A writer that died has not done so.
-  if (d_.overwrite == meta::Overwrite::kInPlace) {
+  ETCFS_TRY(const bool in_place, was_ever_in_place(file.rec().volume));
+  if (in_place) {
     ETCFS_TRY(const bool ended, another_epoch_has_ended());
     ETCFS_TRY(const bool locked, ended ? others_may_have_locked(file.ino) : false);
     if (locked) return false;
@@ -91,6 +93,15 @@ Result<bool> InodeVersions::others_may_have_locked(Ino ino) {
                                                     epoch_end_, rt::now() + kHistoryTimeout);
   ETCFS_CHECK(d_.reader.may_wait());
   return !others || others->at(ino.index()) == meta::LockMode::kExclusive;
+}
+
+Result<bool> InodeVersions::was_ever_in_place(VolumeId volume) {
+  if (d_.overwrite == meta::Overwrite::kInPlace) return true;
+  if (volume == VolumeId{}) return false;
+  ETCFS_TRY(const auto stored, d_.reader.range({.key = meta::VolumeKeys(d_.keys).volume(volume)}));
+  if (stored.kvs.empty()) return true;
+  const auto record = meta::decode_volume(stored.kvs[0].value);
+  return !record || record->overwrite.has_value();
 }
 
 Result<bool> InodeVersions::another_epoch_has_ended() {

@@ -28,7 +28,7 @@ class InodeVersions {
     const meta::Keys& keys;
     const meta::Guard& guard;
     const RecordReader& reader;
-    meta::Overwrite overwrite;
+    meta::Overwrite overwrite;  // of the filesystem
   };
   // Without the revision (0), every inode counts as changed.
   InodeVersions(const Deps& deps, Revision epoch_end) : d_(deps), epoch_end_(epoch_end) {}
@@ -61,6 +61,7 @@ class InodeVersions {
     bool data_checked = false;
   };
 
+  Result<bool> was_ever_in_place(VolumeId volume);
   Result<bool> another_epoch_has_ended();
 
   const Deps d_;

@@ -1,6 +1,7 @@
 #include "fs/snapshots/snapshot_creator.h"
 
 #include <mutex>
+#include <set>
 
 #include "base/log.h"
 #include "base/text.h"
@@ -110,22 +111,49 @@ Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) 
   });
 }
 
-// A dead node writes in place only within its arenas.
+// A dead node writes in place only within its arenas, and only to the files that it has marked.
 Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& task) const {
-  if (d_.super.overwrite != meta::Overwrite::kInPlace) return {};
   ETCFS_TRY(const auto arenas, catalog_.list(catalog_.tree_keys().all("arena")));
   ETCFS_TRY(auto epochs, catalog_.epochs());
+  std::set<std::pair<NodeName, Epoch>> dead;
   for (const meta::KeyValue& stored : arenas) {
     const meta::Arena arena = meta::decode_arena(stored.value).value_or({});
-    if (arena.owner.empty() || arena.owner_epoch >= epochs[arena.owner]) continue;
-    while (rt::now() <
-           d_.membership.writes_over_at(arena.owner, arena.owner_epoch, d_.in_place_grace)) {
-      ETCFS_CHECK(task.wait_for(fencing_of(arena.owner)));
+    if (!arena.owner.empty() && arena.owner_epoch < epochs[arena.owner])
+      dead.emplace(arena.owner, arena.owner_epoch);
+  }
+  for (const auto& writer : dead) {
+    const auto may_write = [&] {
+      return rt::now() <
+             d_.membership.writes_over_at(writer.first, writer.second, d_.in_place_grace);
+    };
+    if (!may_write()) continue;
+    ETCFS_TRY(const bool marked,
+              has_marks(writer.first, writer.second, intent.record.volume.value_or(VolumeId{})));
+    while (marked && may_write()) {
+      ETCFS_CHECK(task.wait_for(fencing_of(writer.first)));
       ETCFS_CHECK(reread(intent));
       rt::sleep_for(kPollInterval);
     }
   }
   return d_.services.device.flush();  // its late writes must not be lost after the snapshot
+}
+
+Result<bool> SnapshotCreator::has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const {
+  ETCFS_TRY(const auto families, catalog_.families(volume));
+  const meta::Keys& keys = catalog_.tree_keys();
+  bool found = false;
+  const Result<void> scanned =
+      catalog_.scan(keys.all("lock"), {}, [&](const meta::KeyValue& stored) {
+        const auto key = keys.parse_lock(stored.key);
+        if (key && key->node == node && key->epoch == epoch &&
+            (volume == VolumeId{} || volume::contains(families, key->family))) {
+          const auto record = meta::decode_lock(stored.value);
+          found = found || !record || !record->in_place.empty();
+        }
+        return Result<void>();
+      });
+  if (!scanned && scanned.error() != Reason::kCompacted) return scanned.failure();
+  return found || !scanned;
 }
 
 Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {

@@ -37,6 +37,8 @@ class SnapshotCreator {
   Result<StoredJob> reread(const StoredJob& intent) const;
   Result<void> await_freeze(const StoredJob& intent, Task& task) const;
   Result<void> await_dead_writers(const StoredJob& intent, Task& task) const;
+  // Whether that epoch has in-place marks in the volume. Volume 0 is the whole filesystem.
+  Result<bool> has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const;
   Result<StoredJob> fix_revision(StoredJob intent) const;
   Result<void> put_pins(const StoredJob& intent, const block::BlockSet& blocks) const;
   Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info) const;

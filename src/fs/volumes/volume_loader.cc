@@ -61,6 +61,7 @@ class VolumeLoader::Load {
                     .limit = requested_limit(request_, {}),
                     .created = wall_now().sec,
                     .label = request_.label};
+    if (request_.overwrite != d_.super.overwrite) info_.record.overwrite = request_.overwrite;
     ETCFS_CHECK(d_.entries.check_free(info_.record));
     if (request_.operation != ControlOperation::kCreateVolume) ETCFS_CHECK(open_source());
     ETCFS_CHECK(reserve());

@@ -15,6 +15,7 @@ namespace etcfs::fs {
 class VolumeLoader {
  public:
   struct Deps {
+    const meta::Super& super;
     meta::Kv& kv;
     const meta::Guard& guard;
     const meta::CommitStream& stream;

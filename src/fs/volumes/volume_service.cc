@@ -45,13 +45,19 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Tas
   return {ENOENT, snapshot ? "the snapshot does not exist" : "the volume does not exist"};
 }
 
+Result<void> VolumeService::require(std::uint64_t feature) const {
+  const Result<void> supported = d_.limits.require_feature(feature);
+  if (supported || supported.error() != Reason::kNotSupported) return supported;
+  return Err(Reason::kNotSupported,
+             fmt::format("the filesystem lacks the feature '{}'; run etcfsctl upgrade",
+                         meta::feature_names(feature).at(0)));
+}
+
 Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   const Op op = request.operation;
-  const Result<void> supported = d_.limits.require_feature(meta::kFeatureVolumes);
-  if (!supported && supported.error() == Reason::kNotSupported)
-    return Err(Reason::kNotSupported,
-               "the filesystem lacks the feature 'volumes'; run etcfsctl upgrade");
-  ETCFS_CHECK(supported);
+  ETCFS_CHECK(require(meta::kFeatureVolumes));
+  if (request.overwrite.value_or(d_.super.overwrite) != d_.super.overwrite)
+    ETCFS_CHECK(require(meta::kFeatureVolumeOverwrite));
   if (op == Op::kListVolumes || op == Op::kListSnapshots) return {};
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (creates_volume(op) || op == Op::kCreateSnapshot)
@@ -67,11 +73,7 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
     if (request.max_metadata != meta::kAutomaticLimit &&
         *request.max_metadata >= static_cast<std::uint64_t>(meta::kMaxLimit))
       return invalid("a metadata limit must be below 1 PiB");
-    const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
-    if (!counted && counted.error() == Reason::kNotSupported)
-      return Err(Reason::kNotSupported,
-                 "the filesystem lacks the feature 'metadata-quota'; run etcfsctl upgrade");
-    ETCFS_CHECK(counted);
+    ETCFS_CHECK(require(meta::kFeatureMetadataQuota));
   }
   if (!creates_volume(op)) return {};
   // A lock on a family that does not exist yet would collide with the mkdir that creates it.
@@ -94,6 +96,11 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
     }
     case Op::kResizeVolume: {
       ETCFS_TRY(meta::VolumeInfo info, resize(request, task));
+      reply.volumes.push_back(std::move(info));
+      return {};
+    }
+    case Op::kSetVolume: {
+      ETCFS_TRY(meta::VolumeInfo info, set(request, task));
       reply.volumes.push_back(std::move(info));
       return {};
     }
@@ -142,33 +149,68 @@ Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlReq
   return std::move(created->info);
 }
 
-// The reply has the limits that this request has set, whatever other requests have done since.
-Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& request,
-                                               Task& task) const {
-  const VolumeId id = request.volume;
+// With the recall in the same transaction, the nodes follow even if this one dies.
+Result<meta::Volume> VolumeService::change_record(
+    VolumeId id, const std::function<Result<void>(meta::Volume&)>& change) const {
   const meta::VolumeKeys& keys = d_.catalog.keys();
-  meta::VolumeInfo info{.id = id};
-  for (std::optional<Revision> stored; !stored;) {
-    ETCFS_TRY(const auto volume, d_.catalog.volume(id));
+  for (;;) {
+    ETCFS_TRY(auto volume, d_.catalog.volume(id));
     ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(id));
     if (removed) return Reason::kNotFound;
-    if (request.max_metadata && volume.record.metadata_limit == meta::MetadataLimit::kUncounted)
+    ETCFS_CHECK(change(volume.record));
+    const meta::PutOp put{keys.volume(id), meta::encode(volume.record)};
+    ETCFS_TRY(const auto stored,
+              d_.writer.attempt({.compares = {unchanged(put.key, volume.modified)},
+                                 .success = {put, meta::PutOp{keys.recall(id)}}}));
+    if (stored) return std::move(volume.record);
+  }
+}
+
+// The reply has the record that this request has stored, whatever other requests have done since.
+Result<meta::VolumeInfo> VolumeService::with_usage(VolumeId id, meta::Volume record) const {
+  ETCFS_CHECK(d_.stream.sync());
+  ETCFS_TRY(const meta::Amount usage, read_newest([&] { return d_.catalog.usage(id); }));
+  return meta::VolumeInfo{id, std::move(record), usage};
+}
+
+Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& request,
+                                               Task& task) const {
+  const auto set_limits = [&](meta::Volume& record) -> Result<void> {
+    if (request.max_metadata && record.metadata_limit == meta::MetadataLimit::kUncounted)
       return Err(Reason::kNotSupported,
                  "the volume's metadata has not been counted yet; run etcfsctl upgrade");
-    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
-    info.record = volume.record;
-    info.record.limit = requested_limit(request, volume.record.limit);
-    set_metadata_limit(info.record, request, usage.metadata, d_.limits.etcd_quota());
-    const meta::PutOp put{keys.volume(id), meta::encode(info.record)};
-    ETCFS_TRY(stored, d_.writer.attempt(
-                          {.compares = {unchanged(put.key, volume.modified)}, .success = {put}}));
-  }
+    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(request.volume));
+    record.limit = requested_limit(request, record.limit);
+    set_metadata_limit(record, request, usage.metadata, d_.limits.etcd_quota());
+    return {};
+  };
+  ETCFS_TRY(meta::Volume record, change_record(request.volume, set_limits));
   ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
-  const Result<void> recalled = d_.escrow.recall(id);
+  const Result<void> recalled = d_.escrow.recall(request.volume);
   if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
-  ETCFS_CHECK(d_.stream.sync());
-  ETCFS_TRY(info.usage, read_newest([&] { return d_.catalog.usage(id); }));
-  return info;
+  return with_usage(request.volume, std::move(record));
+}
+
+Result<meta::VolumeInfo> VolumeService::set(const meta::ControlRequest& request, Task& task) const {
+  const auto set_mode = [&](meta::Volume& record) {
+    if (request.overwrite && request.overwrite != record.overwrite.value_or(d_.super.overwrite))
+      record.overwrite = request.overwrite;
+    return Result<void>();
+  };
+  ETCFS_TRY(meta::Volume record, change_record(request.volume, set_mode));
+  const Result<void> applied =
+      d_.escrow.await_overwrite_mode(request.volume, [&](const NodeName& node) {
+        return task.wait_for("node " + in_quotes(node) + " to write back its data");
+      });
+  if (!applied && applied.error() != Reason::kStale) return applied.failure();
+  return with_usage(request.volume, std::move(record));
+}
+
+bool VolumeService::lacks_fence_agent() const {
+  const auto nodes = d_.catalog.list(d_.catalog.tree_keys().all("live"));
+  return nodes && std::ranges::all_of(*nodes, [](const meta::KeyValue& stored) {
+           return meta::decode_live(stored.value).value_or({}).fence_agent.empty();
+         });
 }
 
 Result<std::vector<meta::VolumeInfo>> VolumeService::all_volumes(Revision at) const {
@@ -214,8 +256,15 @@ void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlR
     reply.message = fmt::format(
         "the metadata limit is above etcd's quota of {} MiB, so this volume can fill etcd",
         quota / kMiB);
+  if (request.overwrite == meta::Overwrite::kInPlace && lacks_fence_agent())
+    reply.message += std::string(reply.message.empty() ? "" : "; ") +
+                     "no node has a fence agent, so a file that a dead node was overwriting stays "
+                     "locked for the "
+                     "grace period, and is safe only if the device's timeouts fit within it: run "
+                     "etcfsctl doctor";
   DirectoryPaths paths(d_.runner);
   for (meta::VolumeInfo& volume : reply.volumes) {
+    volume.overwrite = volume.record.overwrite.value_or(d_.super.overwrite);
     if (volume.removing)
       volume.waiting_for = d_.waits.of_volume(volume.id).value_or("");
     else

@@ -42,6 +42,14 @@ class VolumeService {
   Result<meta::SnapshotInfo> create_snapshot(const meta::ControlRequest& request, Task& task,
                                              Temporaries& temporaries) const;
   Result<meta::VolumeInfo> resize(const meta::ControlRequest& request, Task& task) const;
+  Result<meta::VolumeInfo> set(const meta::ControlRequest& request, Task& task) const;
+  // Applies `change` to the record by compare-and-swap, and tells the nodes. Returns the new
+  // record.
+  Result<meta::Volume> change_record(
+      VolumeId id, const std::function<Result<void>(meta::Volume&)>& change) const;
+  Result<meta::VolumeInfo> with_usage(VolumeId id, meta::Volume record) const;
+  Result<void> require(std::uint64_t feature) const;
+  bool lacks_fence_agent() const;
   Result<std::vector<meta::VolumeInfo>> all_volumes(Revision at) const;
   Result<meta::VolumeInfo> one_volume(const meta::ControlRequest& request, Revision at) const;
   Result<std::vector<meta::VolumeInfo>> list_volumes(const meta::ControlRequest& request) const;

@@ -13,7 +13,7 @@ namespace etcfs::meta {
 
 // Each operation lists the fields that it reads, and what its reply contains.
 enum class ControlOperation : std::uint32_t {
-  // parent, name, label; optional limits, mode, uid and gid -> the volume
+  // parent, name, label; optional limits, overwrite, mode, uid and gid -> the volume
   kCreateVolume = 1,
   // The same and snapshot. Limits and attributes default to those in the snapshot.
   kCloneVolume = 2,
@@ -34,6 +34,7 @@ enum class ControlOperation : std::uint32_t {
   kRemoveSnapshot = 9,  // snapshot. The space returns in the background.
   // optional snapshot, volume and name; live_only, with_space -> the matching ones
   kListSnapshots = 10,
+  kSetVolume = 11,  // volume, overwrite -> the volume, once all nodes apply the change
 };
 
 struct ControlRequest {
@@ -53,7 +54,8 @@ struct ControlRequest {
   bool with_space = false;   // computes SnapshotInfo::exclusive_blocks, which reads all pins
   bool use_reserve = false;  // a snapshot's manifest may take the overwrite reserve
   Ino data_file, manifest_file;
-  std::string label;  // any bytes, at most kMaxLabelBytes
+  std::string label;                   // any bytes, at most kMaxLabelBytes
+  std::optional<Overwrite> overwrite;  // a new volume has the filesystem's by default
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
@@ -65,7 +67,8 @@ struct VolumeInfo {
   bool removing = false;  // it has no name any more, and disappears once its space has returned
   // Of record.parent, from the filesystem's root; empty if unknown. Absent from release 0.2.
   std::optional<std::string> parent_path;
-  std::string waiting_for;  // what delays its removal, if that is known
+  std::string waiting_for;             // what delays its removal, if that is known
+  std::optional<Overwrite> overwrite;  // its own or the filesystem's. Absent from release 0.2.
 };
 
 struct SnapshotInfo {

@@ -16,9 +16,10 @@ inline constexpr std::uint64_t kFeatureExtentRanges = 16;
 inline constexpr std::uint64_t kFeatureFullChunks = 32;
 inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
 inline constexpr std::uint64_t kFeaturePeerChannel = 128;
+inline constexpr std::uint64_t kFeatureVolumeOverwrite = 256;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
-    kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel;
+    kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -30,6 +31,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureFullChunks) names.emplace_back("full-chunks");
   if (bits & kFeatureMetadataQuota) names.emplace_back("metadata-quota");
   if (bits & kFeaturePeerChannel) names.emplace_back("peer-channel");
+  if (bits & kFeatureVolumeOverwrite) names.emplace_back("volume-overwrite");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

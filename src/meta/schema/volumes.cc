@@ -38,6 +38,15 @@ Result<MetadataLimit> load_metadata_limit(std::uint32_t value) {
   return static_cast<MetadataLimit>(value);
 }
 
+std::uint32_t overwrite_number(std::optional<Overwrite> mode) {
+  return mode ? static_cast<std::uint32_t>(*mode) : 0;
+}
+
+Result<std::optional<Overwrite>> load_overwrite(std::uint32_t number) {
+  if (number > static_cast<std::uint32_t>(Overwrite::kRedirect)) return Reason::kCorrupt;
+  return number == 0 ? std::nullopt : std::optional(static_cast<Overwrite>(number));
+}
+
 void store(pb::Volume& out, const Volume& volume) {
   out.set_name(volume.name);
   out.set_parent(volume.parent.v);
@@ -46,14 +55,16 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_created(volume.created);
   out.set_label(volume.label);
   out.set_metadata_limit(static_cast<std::uint32_t>(volume.metadata_limit));
+  out.set_overwrite(overwrite_number(volume.overwrite));
 }
 
 Result<Volume> load(const pb::Volume& in) {
   if (in.name().empty() || !is_family(in.origin())) return Reason::kCorrupt;
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
   ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
+  ETCFS_TRY(const auto overwrite, load_overwrite(in.overwrite()));
   return Volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
-                in.created(), in.label(),       kind};
+                in.created(), in.label(),       kind,  overwrite};
 }
 
 void store(pb::Snapshot& out, const Snapshot& snapshot) {
@@ -125,6 +136,7 @@ std::string encode(const Allowance& allowance) {
   message.set_inodes(allowance.ceiling.inodes);
   message.set_metadata(allowance.ceiling.metadata);
   store(*message.mutable_loosened(), allowance.loosened);
+  message.set_overwrite(overwrite_number(allowance.overwrite));
   return message.SerializeAsString();
 }
 
@@ -132,7 +144,8 @@ Result<Allowance> decode_allowance(std::string_view bytes) {
   ETCFS_TRY(const Amount ceiling, decode_amount(bytes));
   ETCFS_TRY(const pb::Allowance in, parse<pb::Allowance>(bytes));
   ETCFS_TRY(const Amount loosened, load(in.loosened(), 0));
-  return Allowance{ceiling, loosened};
+  ETCFS_TRY(const auto overwrite, load_overwrite(in.overwrite()));
+  return Allowance{ceiling, loosened, overwrite};
 }
 
 std::string encode(const Job& job) {
@@ -242,6 +255,7 @@ std::string encode(const ControlRequest& request) {
   out.set_data_file(request.data_file.v);
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
+  out.set_overwrite(overwrite_number(request.overwrite));
   return out.SerializeAsString();
 }
 
@@ -268,6 +282,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.has_mode()) request.mode = in.mode();
   if (in.has_uid()) request.uid = in.uid();
   if (in.has_gid()) request.gid = in.gid();
+  ETCFS_TRY(request.overwrite, load_overwrite(in.overwrite()));
   return request;
 }
 
@@ -283,6 +298,7 @@ std::string encode(const ControlReply& reply) {
     item.set_removing(info.removing);
     if (info.parent_path) item.set_parent_path(*info.parent_path);
     item.set_waiting_for(info.waiting_for);
+    item.set_overwrite(overwrite_number(info.overwrite));
   }
   for (const SnapshotInfo& info : reply.snapshots) {
     pb::ControlReply::SnapshotInfo& item = *out.add_snapshots();
@@ -305,6 +321,7 @@ Result<ControlReply> decode_control_reply(std::string_view bytes) {
     reply.volumes.push_back({VolumeId{item.id()}, std::move(record), usage, item.removing()});
     if (item.has_parent_path()) reply.volumes.back().parent_path = item.parent_path();
     reply.volumes.back().waiting_for = item.waiting_for();
+    ETCFS_TRY(reply.volumes.back().overwrite, load_overwrite(item.overwrite()));
   }
   for (const auto& item : in.snapshots()) {
     ETCFS_TRY(Snapshot record, load(item.record()));

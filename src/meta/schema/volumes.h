@@ -49,6 +49,7 @@ inline constexpr std::array<Resource, 3> kResources{&Amount::blocks, &Amount::in
 struct Allowance {
   Amount ceiling;
   Amount loosened;  // the revision at which the node last said that it may have room to spare
+  std::optional<Overwrite> overwrite;  // that the node applies; absent: the filesystem's
 };
 
 enum class MetadataLimit {
@@ -65,6 +66,8 @@ struct Volume {
   std::int64_t created = 0;
   std::string label;
   MetadataLimit metadata_limit = MetadataLimit::kUncounted;
+  // Absent only if the volume has always had the filesystem's mode.
+  std::optional<Overwrite> overwrite;
 
   // Whether the usage keys, whose sum is `stored`, are right for what the records contain.
   bool usage_matches(Amount stored, Amount counted) const {

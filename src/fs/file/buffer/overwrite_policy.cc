@@ -6,19 +6,21 @@ namespace etcfs::fs {
 
 // Preallocated blocks take their first write in place in both modes, because nobody reads them
 // before the commit.
-bool OverwritePolicy::allows_in_place(const MapRun& run) const {
+bool OverwritePolicy::allows_in_place(const InodeState& inode, const MapRun& run,
+                                      bool unreserved) const {
   if (run.borrowed) return false;
   return run.kind == MapRun::Kind::kUnwritten ||
-         (run.kind == MapRun::Kind::kData && mode_ == meta::Overwrite::kInPlace);
+         (run.kind == MapRun::Kind::kData && mode_of(inode).allows_in_place(unreserved));
 }
 
 MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std::uint64_t end,
-                               bool buffered) const {
-  if (mode_ != meta::Overwrite::kInPlace) {  // joins holes and data into one run
+                               const Segment* buffered) const {
+  const bool unreserved = buffered && !buffered->reserved;
+  if (!mode_of(inode).allows_in_place(unreserved)) {  // joins holes and data into one run
     std::uint64_t b = block;
     while (b < end) {
       const MapRun run = published_at(inode, b, end);
-      if (allows_in_place(run)) break;
+      if (allows_in_place(inode, run, unreserved)) break;
       b += run.blocks;
     }
     if (b > block) return {MapRun::Kind::kHole, b - block, 0};
@@ -26,13 +28,15 @@ MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std
   // A writeback in flight is about to replace the extent, or to mark it as written.
   const bool changing = inode.data && inode.data->buffered.moving(block, end);
   MapRun run = published_at(inode, block, end);
-  if (changing || !allows_in_place(run)) return {MapRun::Kind::kHole, run.blocks, 0};
+  if (changing || !allows_in_place(inode, run, unreserved))
+    return {MapRun::Kind::kHole, run.blocks, 0};
   // Arenas consist of whole map chunks, so one chunk has one owner.
   const std::uint64_t chunk_end = (run.device_block | (meta::kArenaChunkBlocks - 1)) + 1;
   run.blocks = std::min(run.blocks, chunk_end - run.device_block);
   block::DeviceRange range{run.device_block, run.blocks};
   const bool owned = buffered ? space_.may_write(range) : space_.owns(range);
-  if (!owned || space_.snapshot_protects(range, buffered)) run.kind = MapRun::Kind::kHole;
+  if (!owned || space_.snapshot_protects(range, buffered != nullptr))
+    run.kind = MapRun::Kind::kHole;
   run.blocks = range.blocks;
   return run;
 }
@@ -40,7 +44,7 @@ MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std
 MapRun OverwritePolicy::target(const InodeState& inode, const Segment& segment,
                                std::uint64_t block) const {
   if (segment.relocated) return {MapRun::Kind::kHole, segment.end() - block, 0};
-  return decide(inode, block, segment.end(), true);
+  return decide(inode, block, segment.end(), &segment);
 }
 
 bool OverwritePolicy::lacks_reservation(const InodeState& inode, const Segment& segment) const {
@@ -58,7 +62,7 @@ bool OverwritePolicy::relies_on(const InodeState& inode, const Segment& segment,
   if (segment.reserved) return false;
   for (std::uint64_t b = segment.first; b < segment.end();) {
     const MapRun run = published_at(inode, b, segment.end());
-    if (allows_in_place(run) && run.device_block < range.end() &&
+    if (allows_in_place(inode, run) && run.device_block < range.end() &&
         range.block < run.device_block + run.blocks)
       return true;
     b += run.blocks;
@@ -73,7 +77,7 @@ std::vector<block::DeviceRange> OverwritePolicy::writable_by_owner(const InodeSt
   for (std::uint64_t b = first; b < end;) {
     const MapRun run = published_at(inode, b, end);
     const block::DeviceRange range{run.device_block, run.blocks};
-    if (allows_in_place(run) && !space_.owns(range)) ranges.push_back(range);
+    if (allows_in_place(inode, run) && !space_.owns(range)) ranges.push_back(range);
     b += run.blocks;
   }
   return ranges;

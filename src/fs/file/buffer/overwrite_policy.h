@@ -10,16 +10,25 @@
 
 #include "block/space.h"
 #include "fs/file/file_data.h"
+#include "fs/quota/quota_ledger.h"
 
 namespace etcfs::fs {
 
 class OverwritePolicy {
  public:
-  OverwritePolicy(const block::Space& space, meta::Overwrite mode) : space_(space), mode_(mode) {}
+  // `mode` is the filesystem's. Without `volumes`, it applies to all files.
+  OverwritePolicy(const block::Space& space, meta::Overwrite mode,
+                  const QuotaLedger* volumes = nullptr)
+      : space_(space), mode_(mode), volumes_(volumes) {}
+
+  VolumeOverwrite mode_of(const InodeState& inode) const {
+    const VolumeId volume = inode.rec().volume;
+    return volumes_ && volume != VolumeId{} ? volumes_->overwrite(volume) : VolumeOverwrite{mode_};
+  }
 
   // The target of new data from `block` on, for as long as it is uniform and at most up to `end`.
   MapRun target(const InodeState& inode, std::uint64_t block, std::uint64_t end) const {
-    return decide(inode, block, end, false);
+    return decide(inode, block, end, nullptr);
   }
   // The same for buffered data, which may still go to an arena that is closing.
   MapRun target(const InodeState& inode, const Segment& segment, std::uint64_t block) const;
@@ -33,12 +42,13 @@ class OverwritePolicy {
                                                     std::uint64_t end) const;
 
  private:
-  bool allows_in_place(const MapRun& run) const;
+  bool allows_in_place(const InodeState& inode, const MapRun& run, bool unreserved = true) const;
   MapRun decide(const InodeState& inode, std::uint64_t block, std::uint64_t end,
-                bool buffered) const;
+                const Segment* buffered) const;
 
   const block::Space& space_;
   const meta::Overwrite mode_;
+  const QuotaLedger* const volumes_;
 };
 
 }  // namespace etcfs::fs

@@ -196,6 +196,8 @@ Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t 
 
 // Writeback changes the file while this blocks, so it repeats until nothing is missing.
 Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
+  // While the mode stays unknown, overwrites are redirected.
+  if (!d_.policy.mode_of(*inode).mode) d_.host.learn_overwrite_mode(inode->rec().volume);
   while (true) {
     plan.old_tail = plan.find_old_tail();
     std::vector<std::pair<std::uint64_t, std::byte*>> missing;

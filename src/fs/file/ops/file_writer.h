@@ -21,7 +21,7 @@ class FileWriter {
  public:
   struct Deps {
     block::Space& space;
-    const FileHost& host;
+    FileHost& host;
     ExtentStore& extents;
     const OverwritePolicy& policy;
     ReservationLedger& ledger;

@@ -168,17 +168,20 @@ Result<void> WritebackScheduler::flush_for_space(const SpaceAdmission::Writers& 
 
 // --- Sync
 
-Result<void> WritebackScheduler::sync_all() {
-  const auto& dirty = d_.buffer.dirty_files();
+Result<void> WritebackScheduler::sync_all(std::optional<VolumeId> only) {
+  const auto dirty = [&](bool failed) {
+    std::vector<InodeRef> files;
+    for (const InodeRef& inode : d_.buffer.dirty_files())
+      if ((!only || inode->rec().volume == only) && (!failed || inode->data->errors.total() > 0))
+        files.push_back(inode);
+    return files;
+  };
   const std::uint64_t round = d_.writeback.next_round();
   const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-  const Result<void> first = sync_files({dirty.begin(), dirty.end()});
+  const Result<void> first = sync_files(dirty(/*failed=*/false));
   d_.writeback.wait_for_rounds_before(round);
   // The data of a failed round is dirty again, even if a later round of its file has succeeded.
-  std::vector<InodeRef> failed;
-  for (const InodeRef& inode : dirty)
-    if (inode->data->errors.total() > 0) failed.push_back(inode);
-  const Result<void> second = sync_files(failed);
+  const Result<void> second = sync_files(dirty(/*failed=*/true));
   const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace;
   return retried ? second : first;
 }

@@ -37,7 +37,7 @@ class WritebackScheduler {
     return d_.buffer.has_room(bytes) ? Result<void>() : wait_for_room(inode, bytes);
   }
   Result<void> flush_for_space(const SpaceAdmission::Writers& writers);
-  Result<void> sync_all();
+  Result<void> sync_all(std::optional<VolumeId> only = {});
 
  private:
   using Jobs = std::vector<Writeback::Job>;
