@@ -28,14 +28,13 @@ std::string plain_block(std::string_view token) {
 
 // The header of an external ext4 journal that no program can open (docs/decisions). The offsets are
 // those of struct ext2_super_block.
-void add_signature(std::string& block, std::string_view uuid) {
-  constexpr std::string_view kLabel = "EtcFS";
+void add_signature(std::string& block, std::string_view uuid, std::string_view label = "EtcFS") {
   store_le(block, kSignatureAt + 24, 2, 4);           // s_log_block_size: 4 KiB
   store_le(block, kSignatureAt + 56, 0xef53, 2);      // s_magic
   store_le(block, kSignatureAt + 76, 9999, 4);        // s_rev_level: none that exists
   store_le(block, kSignatureAt + 96, 0x80000008, 4);  // s_feature_incompat: journal, and unassigned
   block.replace(kSignatureAt + 104, kUuidBytes, uuid);
-  block.replace(kSignatureAt + 120, kLabel.size(), kLabel);
+  block.replace(kSignatureAt + 120, label.size(), label);
 }
 
 // Depends only on fields that never change, so the block and `super` can each restore the other.
@@ -152,6 +151,13 @@ std::string erased_identity(std::string_view block, const meta::Super& super) {
   std::string erased(kStampOffset, '\0');
   erased.replace(kErasedUuidAt, super.uuid.size(), super.uuid);
   return erased.append(block.substr(kStampOffset));
+}
+
+std::string mount_signature(std::string_view filesystem_uuid) {
+  std::string block(kBlockBytes, '\0');
+  add_signature(block, sha256(std::string("mount").append(filesystem_uuid)).substr(0, kUuidBytes),
+                "EtcFS-mount");
+  return block;
 }
 
 Result<void> verify_device(Device& device, const meta::Super& super) {

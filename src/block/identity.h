@@ -51,6 +51,11 @@ std::string repaired_identity(std::string_view block, const meta::Super& super);
 // restore recognizes the device of its backup.
 std::string erased_identity(std::string_view block, const meta::Super& super);
 
+// The first block of the loop device behind a mount. blkid finds a UUID in it that is the same on
+// all nodes, from which NFS servers make their file handles. It is not the shared device's UUID, so
+// that /dev/disk/by-uuid keeps leading there.
+std::string mount_signature(std::string_view filesystem_uuid);
+
 // kWrongDevice: no token, another one, or fewer blocks than `super` says. Blocks.
 Result<void> verify_device(Device& device, const meta::Super& super);
 

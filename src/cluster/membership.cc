@@ -156,6 +156,7 @@ void Membership::Impl::put_live(Time limit) {
   live.peer_key = peer_key;
   live.version = options.version;
   live.mountpoint = options.mountpoint;
+  live.source = options.source;
   live.fence_agent = options.fence_agent;
   if (!live_since) live_since = rt::Runtime::current().wall_now();
   live.started = *live_since;

@@ -36,7 +36,7 @@ struct MembershipOptions {
   // Asked before another node is fenced; may block. An outage of the device that all share keeps
   // the others from giving beats: they are not to be blamed for it.
   std::function<bool()> device_answers = [] { return true; };
-  std::string version, host, mountpoint;
+  std::string version, host, mountpoint, source;
   // What this node fences others with, as live/<node> says; empty: nothing, and it leaves no
   // intents.
   std::string fence_agent;

@@ -17,7 +17,8 @@ Result<std::string> resolve_mountpoint(const std::string& path);
 // Returns a duplicate of `fuse_fd`, which is a descriptor of /dev/fuse, or -1 if that could not be
 // opened. With `fuseblk` it tries that type first.
 Result<int> mount_fuse(int fuse_fd, const std::string& mountpoint, const std::string& source,
-                       unsigned long flags, bool fuseblk, const std::string& more_data);
+                       unsigned long flags, bool fuseblk, const std::string& more_data,
+                       const std::string& filesystem_uuid);
 
 // "major:minor" of the topmost mount at this path when it is one of ours; empty otherwise. Reads
 // /proc/self/mountinfo, so it asks nothing of the mount.

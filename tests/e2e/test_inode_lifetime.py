@@ -175,6 +175,16 @@ class InodeLifetime(testbed.Case):
         replace(self.here / "r/f", b"two")
         self.assertEqual(["ESTALE"] * 2, [outcome(read_by_handle, top, file) for top in (self.a, self.b)])
 
+    @testbed.etcfs_only
+    def test_each_mount_has_the_same_uuid(self):
+        """NFS servers make their file handles from it. /dev/disk/by-uuid must still lead to the shared device."""
+        def uuid(device):
+            return testbed.run(["blkid", "-p", "-o", "value", "-s", "UUID", device]).stdout.strip()
+
+        a, b = (uuid(f"/dev/loop{os.minor(mount.stat().st_dev)}") for mount in (self.a, self.b))
+        self.assertEqual((36, a), (len(a), b))
+        self.assertNotEqual(uuid(self.bed.device), a)
+
     def test_a_handle_of_a_future_directory_is_stale(self):
         number = self.here.stat().st_ino + (1 << 24)
         handle = handle_of(self.here)[:8] + struct.pack("III", number >> 32, number & 0xffffffff, 0)

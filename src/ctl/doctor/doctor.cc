@@ -16,6 +16,7 @@
 #include "block/uring_device.h"
 #include "ctl/check_device.h"
 #include "ctl/doctor/checks.h"
+#include "ctl/doctor/server_checks.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
@@ -25,6 +26,7 @@
 #include "input/mounts.h"
 #include "input/values.h"
 #include "meta/schema/features.h"
+#include "volume/catalog.h"
 
 namespace etcfs::ctl {
 namespace doctor {
@@ -170,7 +172,20 @@ Check check_nodes(const Common& common, const Overview& overview) {
           "Once a host is off or detached, run '" + common.command("fenced NODE") + "'."};
 }
 
-void check_filesystem(const Context& context, const std::string& device, Checks& checks) {
+bool has_in_place_volume(const Context& context) {
+  const Time deadline = context.deadline();
+  const volume::Catalog catalog(context.kv, context.keys, [deadline] {
+    return rt::now() < deadline ? Result<void>() : Reason::kTimeout;
+  });
+  const auto volumes = catalog.volumes();
+  return !volumes || std::ranges::any_of(*volumes, [](const auto& item) {
+    return item.second.overwrite == meta::Overwrite::kInPlace;
+  });
+}
+
+// Adds the source of each live node's mount to `sources`.
+void check_filesystem(const Context& context, const std::string& device, Checks& checks,
+                      std::map<NodeName, std::string>& sources) {
   const auto overview = load_overview(context.kv, context.keys, kHeartbeatWait, context.deadline());
   if (!overview && overview.error() == Reason::kNotFound)
     return check_before_mkfs(context, device, checks);
@@ -198,10 +213,12 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
       checks.push_back(
           {"suspended-node", kWarning, node.name + " has its etcd lease but sends no heartbeats",
            "Check etcd's alarms and the node's log. Do not stop it: it may hold unsynced data."});
+  for (const NodeInfo& node : overview->nodes)
+    if (node.live && !node.live->source.empty()) sources[node.name] = node.live->source;
   check_peer_channel(*overview, checks);
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
-  if (super.overwrite == meta::Overwrite::kInPlace)
+  if (super.overwrite == meta::Overwrite::kInPlace || has_in_place_volume(context))
     checks.push_back(check_timeouts(context.common, device));
 }
 
@@ -252,8 +269,12 @@ int examine(const Common& common, std::string device, std::ostream& out) {
   } else if (!check_device(common, device, checks)) {
     device.clear();
   }
-  check_etcd(common, checks,
-             [&](const Context& context) { check_filesystem(context, device, checks); });
+  const auto mount = input::mount_of_path(common.mountpoint);
+  ServedMount served = mount ? describe_mount(*mount, common) : ServedMount{};
+  check_etcd(common, checks, [&](const Context& context) {
+    check_filesystem(context, device, checks, served.sources);
+  });
+  if (mount && !common.mountpoint.empty()) check_servers(read_server_settings(), served, checks);
   return report(checks, common.json, out);
 }
 

@@ -38,9 +38,9 @@ class Mounter {
   Mounter& operator=(const Mounter&) = delete;
 
   Result<void> mount(std::string source, const std::string& mountpoint, unsigned long flags,
-                     const std::string& data) {
+                     const std::string& data, const std::string& signature) {
     if (!enter_private_directory()) return system_failure("private tmpfs");
-    if (!attach_loop_device()) return system_failure("loop device");
+    if (!attach_loop_device(signature)) return system_failure("loop device");
     if (!make_node(source)) {
       ETCFS_LOG_WARN("the source is not usable as a path: the mount table shows a loop device",
                      log::field("source", source));
@@ -72,11 +72,12 @@ class Mounter {
     return root >= 0 && ::unshare(CLONE_FS) == 0 && ::fchdir(root) == 0;
   }
 
-  bool attach_loop_device() {
+  bool attach_loop_device(const std::string& signature) {
     const int control = own(::open("/dev/loop-control", O_RDWR | O_CLOEXEC));
     if (control < 0) return false;
     const int backing = own(::open(kBackingFile, O_RDWR | O_CREAT | O_CLOEXEC, 0600));
     if (backing < 0 || ::unlink(kBackingFile) != 0) return false;
+    if (::write(backing, signature.data(), signature.size()) != std::ssize(signature)) return false;
     loop_config config{.fd = static_cast<unsigned>(backing)};
     config.info.lo_flags = LO_FLAGS_AUTOCLEAR;
     for (int i = 0; i < kMaxLoopTries; i++) {
@@ -122,9 +123,10 @@ class Mounter {
 }  // namespace
 
 Result<void> mount_fuseblk(const std::string& source, const std::string& mountpoint,
-                           unsigned long flags, const std::string& data) {
+                           unsigned long flags, const std::string& data,
+                           const std::string& signature) {
   Result<void> mounted;
-  const auto mount = [&] { mounted = Mounter().mount(source, mountpoint, flags, data); };
+  const auto mount = [&] { mounted = Mounter().mount(source, mountpoint, flags, data, signature); };
   std::thread(mount).join();  // layout: needs a root and working directory of its own
   return mounted;
 }

@@ -24,6 +24,7 @@ NodeConfig node_settings(const Config& config) {
   node.membership.beat_interval = std::min<Nanos>(500ms, config.ttl / 6);
   node.membership.version = kVersion;
   node.membership.mountpoint = config.mountpoint;
+  node.membership.source = config.source;
   node.fs.soft = node.locks.soft = config.soft();
   node.etcd.quota_bytes = config.etcd_quota;
   node.etcd.use_reported_quota = !config.given.contains("etcd-quota");

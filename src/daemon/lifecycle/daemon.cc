@@ -60,7 +60,7 @@ Result<void> Daemon::start() {
 Result<void> Daemon::start_session() {
   Node& node = *member_.node();
   const bool resumed = d_.supervised.goes_on;
-  ETCFS_CHECK(d_.frontend.mount(node.fs()));
+  ETCFS_CHECK(d_.frontend.mount(node.fs(), node.super().uuid));
   inherited_pages_.hand_over();
   // The kernel has pages of an epoch that has ended.
   const bool stale =

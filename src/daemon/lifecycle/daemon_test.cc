@@ -55,7 +55,7 @@ struct Host final : Backend, Frontend, Process {
   Err etcd_failure(Reason) const override { return {Reason::kUnavailable, "no etcd"}; }
 
   Result<void> prepare() override { return {}; }
-  Result<void> mount(fs::Filesystem& filesystem) override {
+  Result<void> mount(fs::Filesystem& filesystem, const std::string&) override {
     ETCFS_CHECK(mount_result);
     served = &filesystem;
     calls.push_back("mount");

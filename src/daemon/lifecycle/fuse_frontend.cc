@@ -63,13 +63,13 @@ void FuseFrontend::invalidate_inherited_pages() {
   kernel_.invalidate_all(before->fs.pages);
 }
 
-Result<int> FuseFrontend::mount_anew() {
+Result<int> FuseFrontend::mount_anew(const std::string& uuid) {
   const Config& config = d_.config;
   warn_about_confinement();
   detach_dead_mounts(config.mountpoint);
   ETCFS_TRY(const int fd, mount_fuse(d_.supervised.fuse_fd, config.mountpoint, config.source,
                                      config.mount.kernel_flags(), config.mount.fuseblk,
-                                     config.mount.kernel_data()));
+                                     config.mount.kernel_data(), uuid));
   device_ = mounted_device(config.mountpoint);
   record_.make(device_);
   d_.monitor.listen_locally(device_);
@@ -85,14 +85,14 @@ void FuseFrontend::record_settings(bool local_locks) const {
     ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
 }
 
-Result<void> FuseFrontend::mount(fs::Filesystem& fs) {
+Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
   const Config& config = d_.config;
   Handover& handover = d_.handover;
   if (resumed()) {
     session_fd_ = ::fcntl(d_.supervised.fuse_fd, F_DUPFD_CLOEXEC, 3);
     if (session_fd_ < 0) return system_failure("mount point " + config.mountpoint);
   } else {
-    ETCFS_TRY(session_fd_, mount_anew().context("mount point " + config.mountpoint));
+    ETCFS_TRY(session_fd_, mount_anew(uuid).context("mount point " + config.mountpoint));
   }
   if (!config.handover_dir.empty() && is_connected()) record_.adopt(device_);
   const bool local_locks = handover.choose_local_locks(config.local_locks);

@@ -29,7 +29,7 @@ class FuseFrontend final : public Frontend {
   explicit FuseFrontend(Deps deps) : d_(deps) {}
 
   Result<void> prepare() override;
-  Result<void> mount(fs::Filesystem& fs) override;
+  Result<void> mount(fs::Filesystem& fs, const std::string& uuid) override;
   Result<void> serve() override;
   void invalidate_inherited_pages() override;
 
@@ -55,7 +55,7 @@ class FuseFrontend final : public Frontend {
  private:
   bool resumed() const { return d_.supervised.goes_on; }
   bool is_connected() const;
-  Result<int> mount_anew();
+  Result<int> mount_anew(const std::string& uuid);
   void record_settings(bool local_locks) const;
 
   const Deps d_;

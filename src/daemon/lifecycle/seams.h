@@ -36,8 +36,9 @@ class Frontend {
 
   // The steps of a start. prepare() needs only the open Handover, and does not block.
   virtual Result<void> prepare() = 0;
-  virtual Result<void> mount(fs::Filesystem& fs) = 0;  // or continues the previous process's mount
-  virtual Result<void> serve() = 0;                    // blocks until the kernel has sent INIT
+  // Mounts, or continues the previous process's mount. `uuid` is the filesystem's.
+  virtual Result<void> mount(fs::Filesystem& fs, const std::string& uuid) = 0;
+  virtual Result<void> serve() = 0;  // blocks until the kernel has sent INIT
   // Before mount(): drops the pages that the previous process has left in the kernel. Blocks.
   virtual void invalidate_inherited_pages() = 0;
 

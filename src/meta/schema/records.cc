@@ -178,14 +178,15 @@ std::string encode(const Live& v) {
   m.set_mountpoint(v.mountpoint);
   m.set_fence_agent(v.fence_agent);
   m.set_peer_key(v.peer_key);
+  m.set_source(v.source);
   set_time(m.mutable_started(), v.started);
   return serialize(m);
 }
 Result<Live> decode_live(std::string_view bytes) {
   pb::Live m;
   if (!parse(m, bytes)) return Reason::kCorrupt;
-  Live v{Epoch{m.epoch()}, m.host(),   m.address(),     m.version(),
-         m.mountpoint(),   WallTime{}, m.fence_agent(), m.peer_key()};
+  Live v{Epoch{m.epoch()}, m.host(),        m.address(),  m.version(), m.mountpoint(),
+         WallTime{},       m.fence_agent(), m.peer_key(), m.source()};
   if (!get_time(m.started(), v.started)) return Reason::kCorrupt;
   return v;
 }

@@ -65,6 +65,7 @@ struct Live {
   WallTime started;
   std::string fence_agent;
   std::string peer_key;  // with `address`, of its peer channel
+  std::string source;    // of its mount
 };
 struct Fence {
   Epoch epoch;

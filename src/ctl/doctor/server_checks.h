@@ -1,0 +1,32 @@
+// Checks the settings of the NFS and Samba servers that export a mount (docs/nfs.md,
+// docs/samba.md).
+#pragma once
+
+#include <map>
+#include <string>
+
+#include "ctl/doctor/checks.h"
+#include "input/mounts.h"
+
+namespace etcfs::ctl::doctor {
+
+// Each text is empty if this host lacks the server.
+struct ServerSettings {
+  std::string kernel_exports;  // /var/lib/nfs/etab
+  std::string ganesha;         // ganesha.conf
+  std::string samba;           // the output of testparm
+  bool leases = false;         // fs.leases-enable
+};
+ServerSettings read_server_settings();  // blocks the thread
+
+struct ServedMount {
+  std::string mountpoint, source;
+  bool has_uuid = false, rejoins = true;
+  std::map<NodeName, std::string> sources;  // of the nodes that report theirs
+};
+ServedMount describe_mount(const input::Mount& mount, const Common& common);
+
+// Adds nothing for a server that exports no part of the mount.
+void check_servers(const ServerSettings& servers, const ServedMount& mount, Checks& checks);
+
+}  // namespace etcfs::ctl::doctor
