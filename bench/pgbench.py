@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures synced overwrites on ext4 and on EtcFS in both overwrite modes, each on a loop device. Needs root.
+"""Measures synced overwrites on ext4 and on EtcFS volumes of both overwrite modes, each on a loop device. Needs root.
 
 1. pgbench's default transaction against PostgreSQL, which listens only on a Unix socket.
 2. A random 4 KiB write and fsync in a 256 MiB file, after more and more random overwrites have fragmented it.
@@ -25,7 +25,7 @@ from typing import Any
 
 import cpu_state
 import testbed
-from comparison.filesystems import mount_ext4
+from comparison.filesystems import mount_ext4, mount_volume
 
 FILESYSTEMS = ("ext4", "redirect", "in-place")
 BLOCK = 4096
@@ -64,13 +64,8 @@ def postgres_programs() -> pathlib.Path:
 def mount(bed: testbed.Testbed, filesystem: str, scale: int) -> pathlib.Path:
     size = f"{4 + scale // 20}G"
     if filesystem == "ext4":
-        mount_ext4(bed, size, "a")
-    else:
-        bed.make_device(size)
-        bed.start_etcd()
-        bed.mkfs("--overwrite", filesystem)
-        bed.mount("a")
-    return pathlib.Path(bed.mountpoint("a"))
+        return mount_ext4(bed, size, "a")[1]
+    return mount_volume(bed, size, filesystem)
 
 
 def etcd_bytes(bed: testbed.Testbed) -> float:
@@ -132,7 +127,7 @@ def run_synced_writes(bed: testbed.Testbed, top: pathlib.Path, writes: int) -> I
             for _ in range(overwrites - done):
                 os.pwrite(file.fileno(), data, chance.randrange(FILE_BLOCKS) * BLOCK)
             os.fsync(file)
-            extents = bed.ctl("extents", "/file").stdout.count("written") if bed.ports else None
+            extents = bed.ctl("extents", f"/{top.name}/file").stdout.count("written") if bed.ports else None
             before, seconds = etcd_bytes(bed), []
             for _ in range(writes):
                 start = time.perf_counter()

@@ -40,6 +40,16 @@ def mount_ext4(bed: testbed.Testbed, size: str, node: str = "ext4") -> tuple[str
     return device, point
 
 
+def mount_volume(bed: testbed.Testbed, size: str, overwrite: str) -> pathlib.Path:
+    """Returns a volume with this overwrite mode on node a of a new filesystem with default options."""
+    bed.make_device(size)
+    bed.start_etcd()
+    bed.mkfs()
+    volume = pathlib.Path(bed.mount("a")) / "volume"
+    output(testbed.bin_dir() / "etcfsctl", "volume", "create", volume, "--overwrite", overwrite)
+    return volume
+
+
 class Filesystem:
     packages: tuple[str, ...] = ()  # the first one gives the version
     groups: tuple[str, ...] = tuple(GROUPS)
