@@ -10,6 +10,7 @@
  * fails:  NO_ERASE        B locks in memory and leaves the witness
  * fails:  NO_WAIT         B grants the lock before the witness's deletion has committed
  * fails:  KEEP_ENTRY      B locks through the key and leaves A's conflicting entry
+ * fails:  SILENT_TEST     B finds the lock free by F_GETLK and leaves A's entry
  * fails:  HISTORY_FIRST   A reads the history before it takes the lock
  * fails:  TRUST_COMPACTED a compacted history counts as empty
  * fails:  NO_RELEASED     a released lock needs no proof
@@ -43,6 +44,11 @@ proctype B() {
   :: atomic { in_key && holder == none -> holder = b; b_had_lock = true }
 #else
   :: atomic { in_key && holder == none -> holder = b; b_had_lock = true; entry = false }
+#endif
+#ifdef SILENT_TEST
+  :: atomic { in_key && holder == none -> b_had_lock = true }
+#else
+  :: atomic { in_key && holder == none -> b_had_lock = true; entry = false }  /* a test */
 #endif
   :: atomic { holder == b -> holder = none }
   :: atomic { x == b && holder != b && !erase_pending -> x = none }

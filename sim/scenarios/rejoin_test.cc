@@ -130,6 +130,33 @@ TEST(Rejoin, ALockInTheKeySurvivesOnlyCompatibleLocks) {
   }
 }
 
+// QEMU takes only shared locks, and tests whether another process has one.
+TEST(Rejoin, ALockThatAnotherNodeHasFoundFreeIsLost) {
+  for (const LockRequest& test : {kShared, kExclusive}) {
+    with_pair([test](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, kShared), 0);
+      p.lock_on_b(kShared);
+      p.cut();
+      rt::sleep_for(4s);
+      EXPECT_EQ(p.b.fs().getlk(p.lock.ino, test)->type, LockRequest::Type::kUnlock);
+      p.heal();
+      EXPECT_EQ(p.a.holds_lost_lock(p.lock), test.type == LockRequest::Type::kWrite);
+    });
+  }
+}
+
+TEST(Rejoin, ATestSeesALockThatTheWatchHasNotDelivered) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.lock(p.lock, kShared), 0);
+    p.lock_on_b(kShared);
+    EXPECT_EQ(p.a.lock(p.lock, kUnlock), 0);
+    EXPECT_EQ(p.b.fs().getlk(p.lock.ino, kExclusive)->type, LockRequest::Type::kUnlock);
+    p.b.kv().set_options({.latency_min = 50ms, .latency_max = 50ms});
+    EXPECT_EQ(p.a.lock(p.lock, kShared), 0);
+    EXPECT_EQ(p.b.fs().getlk(p.lock.ino, kExclusive)->type, LockRequest::Type::kRead);
+  });
+}
+
 TEST(Rejoin, AChangeUnderAReleasedLockNeedsThatLockToo) {
   for (const bool conflict : {false, true}) {
     with_pair([conflict](Pair& p) {

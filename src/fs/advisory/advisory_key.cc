@@ -34,12 +34,14 @@ Result<LockOutcome> Advisory::change_key(File& file, const Edit& edit, Refusal r
         orphans > 0)
       grant(next);
     const LockOutcome outcome = edit(next);
-    keep_uncontested(next, file.list, [this](const AdvisoryLock& l) { return of_fenced_node(l); });
+    keep_uncontested(
+        next, file.list, [this](const AdvisoryLock& l) { return of_fenced_node(l); },
+        outcome.found_free);
     file.last_used = rt::now();
     if (next == file.list && file.revision != doubtful) {
       const bool refused = outcome.result == Locked::kRefused || outcome.result == Locked::kNoRoom;
       follow_in_background(file);
-      if (certain || !refused) return outcome;
+      if (certain || !(refused || outcome.found_free)) return outcome;
       ETCFS_CHECK(make_current(file));
       certain = true;
       continue;

@@ -178,15 +178,20 @@ bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Ep
 }
 
 void keep_uncontested(AdvisoryLocks& list, const AdvisoryLocks& before,
-                      const std::function<bool(const AdvisoryLock&)>& ended) {
+                      const std::function<bool(const AdvisoryLock&)>& ended,
+                      const std::optional<AdvisoryLock>& found_free) {
+  const auto place_of = [&](const AdvisoryLock& l) {
+    return std::ranges::lower_bound(list.held, l);
+  };
+  if (found_free) list.held.insert(place_of(*found_free), *found_free);
   for (const AdvisoryLock& lock : before.held) {
-    if (list.held.size() + list.waiting.size() >= kMostAdvisoryLocks / 2) return;
-    if (is_placeholder(lock)) continue;
-    if (ended(lock) && !find_conflict(list, lock))
-      list.held.insert(std::ranges::upper_bound(list.held, lock), lock);
+    if (list.held.size() + list.waiting.size() >= kMostAdvisoryLocks / 2) break;
+    if (!is_placeholder(lock) && ended(lock) && !find_conflict(list, lock))
+      list.held.insert(place_of(lock), lock);
   }
   for (const AdvisoryLock& lock : before.held)
     if (is_placeholder(lock) && ended(lock)) add_placeholder(list, lock);
+  if (found_free) list.held.erase(place_of(*found_free));
 }
 
 Locked request_lock(AdvisoryLocks& list, const AdvisoryLock& lock) {

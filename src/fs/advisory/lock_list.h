@@ -8,6 +8,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 
 #include "meta/schema/records.h"
 
@@ -59,9 +60,11 @@ void grant(AdvisoryLocks& list);
 // Removes placeholders and what is of epochs that are over. True: there was something.
 bool drop_dead(AdvisoryLocks& list, const std::function<bool(const NodeName&, Epoch)>& is_current);
 // Puts the `ended` locks of `before` back into `list` unless a held lock conflicts with them. They
-// exclude nobody, but prove to their node that it may take them again.
+// exclude nobody, but prove to their node that it may take them again. A lock that a test has
+// `found_free` counts as held: QEMU excludes others with shared locks and such tests alone.
 void keep_uncontested(AdvisoryLocks& list, const AdvisoryLocks& before,
-                      const std::function<bool(const AdvisoryLock&)>& ended);
+                      const std::function<bool(const AdvisoryLock&)>& ended,
+                      const std::optional<AdvisoryLock>& found_free = {});
 
 // What came of a request.
 enum class Locked { kYes, kWaits, kRefused, kNoRoom };

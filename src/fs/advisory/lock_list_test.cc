@@ -46,6 +46,11 @@ TEST(LockList, APlaceholderShrinksByWhatOthersHold) {
   keep_uncontested(next, list, is_placeholder);
   EXPECT_EQ(ranges(next, all.owner, true), (Ranges{{0, 9}, {25, UINT64_MAX}}));
   EXPECT_EQ(ranges(next, all.owner, false), (Ranges{{10, 14}}));
+
+  AdvisoryLocks tested;
+  keep_uncontested(tested, {.held = {all}}, is_placeholder, lock(2, true, 5, 6));
+  EXPECT_EQ(ranges(tested, all.owner, true), (Ranges{{0, 4}, {7, UINT64_MAX}}));
+  EXPECT_EQ(tested.held.size(), 2U);
 }
 
 TEST(LockList, UnlockingSplits) {

@@ -42,7 +42,7 @@ LockOutcome apply(AdvisoryLocks& list, const LockOp& op) {
       break;
     case LockOp::Kind::kTest:
       if (const AdvisoryLock* held = find_conflict(list, lock)) return {Locked::kRefused, *held};
-      break;
+      return {.found_free = lock};
     case LockOp::Kind::kRefresh:
       break;
   }

@@ -30,7 +30,8 @@ struct LockOp {
 
 struct LockOutcome {
   Locked result = Locked::kYes;
-  std::optional<AdvisoryLock> conflict;  // of kTest
+  std::optional<AdvisoryLock> conflict;    // of kTest
+  std::optional<AdvisoryLock> found_free;  // what a kTest without a conflict has asked for
 };
 
 // To apply an operation again after it has taken effect changes nothing.
