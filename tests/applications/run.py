@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from hosts import Settings
-from rig.host import TOP, Failure, say
+from rig.host import TOP, Failure, leave_interrupts_to_parent, say
 
 # Each is MODULE.FUNCTION of a `Settings`, and runs in a process of its own. The longest come first.
 SCENARIOS = {
@@ -50,7 +50,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def run_scenario(job: tuple[str, Settings]) -> dict[str, Any]:
     name, settings = job
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends this process with SIGTERM.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # The parent ends this process, which cleans up.
     shutil.rmtree(settings.directory, ignore_errors=True)
     settings.directory.mkdir()
     say(f"{name} begins")
@@ -78,7 +78,7 @@ def main() -> int:
     jobs = [(name, Settings(deb, arguments.rounds, output / name))
             for name in SCENARIOS if name in arguments.names or not arguments.names]
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with multiprocessing.get_context("fork").Pool(arguments.jobs, maxtasksperchild=1) as pool:
+    with multiprocessing.get_context("fork").Pool(arguments.jobs, leave_interrupts_to_parent, (), 1) as pool:
         results = list(pool.imap(run_scenario, jobs))
     (output / "results.json").write_text(json.dumps(results, indent=2) + "\n")
     for result in results:

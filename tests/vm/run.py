@@ -22,7 +22,7 @@ from typing import Callable, Iterator
 from cluster import Cluster, Settings
 from rig import images, storage
 from rig.debian import KERNEL_SUITES
-from rig.host import TOP, Failure, prune, say
+from rig.host import TOP, Failure, leave_interrupts_to_parent, prune, say
 from scenarios import SCENARIOS, Scenario
 
 DAY = 24 * 3600
@@ -126,11 +126,6 @@ def run_each(run: Callable[[Scenario], Result], scenarios: list[Scenario], jobs:
     with multiprocessing.get_context("fork").Pool(jobs, leave_interrupts_to_parent) as pool:
         yield from pool.imap(run, [scenario for scenario in scenarios if not scenario.alone])
     yield from map(run, [scenario for scenario in scenarios if scenario.alone])
-
-
-def leave_interrupts_to_parent() -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def print_table(results: list[Result]) -> None:

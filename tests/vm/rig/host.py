@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import os
 import shutil
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -35,6 +36,12 @@ def spawn(command: list[str], log: Path) -> subprocess.Popen[bytes]:
     with log.open("ab") as output:
         return subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], cwd=log.parent, start_new_session=True,
                                 stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+
+
+def leave_interrupts_to_parent() -> None:
+    """Initializes a worker of a process pool."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def wait_for(what: str, probe: Callable[[], T | None], timeout: float = 60, interval: float = 0.2) -> T:
