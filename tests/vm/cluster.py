@@ -65,7 +65,9 @@ def etcd_has(key: str) -> bool:
 
 
 class Cluster:
-    def __init__(self, settings: Settings, directory: Path, device: str, kernels: tuple[str, str]) -> None:
+    def __init__(self, settings: Settings, directory: Path, device: str, kernels: tuple[str, str],
+                 setup: str = "") -> None:
+        """The nodes run the script `setup` before their state is saved, so its effects outlast a power-off."""
         self.settings = settings
         self.takeovers: list[float] = []
         self.directory = directory
@@ -75,8 +77,8 @@ class Cluster:
         network = Network()
         self.target = storage.make_target(network, directory, settings.target_root)
         self.disk = storage.DISKS[device](self.target, directory)
-        self.a = Guest(network, directory, "a", NUMBERS["a"], kernels[0], settings.node_root, NODE_SETUP)
-        self.b = Guest(network, directory, "b", NUMBERS["b"], kernels[1], settings.node_root, NODE_SETUP)
+        self.a = Guest(network, directory, "a", NUMBERS["a"], kernels[0], settings.node_root, NODE_SETUP + setup)
+        self.b = Guest(network, directory, "b", NUMBERS["b"], kernels[1], settings.node_root, NODE_SETUP + setup)
         self.nodes = (self.a, self.b)
         self._etcd = spawn(etcd_command("etcd", f"http://{ETCD}", "http://127.0.0.1:2380"), directory / "etcd.log")
 
