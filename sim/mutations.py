@@ -443,7 +443,7 @@ VOLUME_MUTATIONS = [
     ("removal: the job keeps the snapshots", "src/fs/volumes/volume_remover.cc",
      "  job.with_snapshots = request.remove_snapshots;\n", "", "AnotherNodeRemoves"),
     ("removal: no recall", "src/fs/volumes/volume_remover.cc",
-     "recalled = d_.escrow.recall(request.volume);", "recalled;", "ANodeThatLags"),
+     "recalled = d_.escrow.recall(id);", "recalled;", "ANodeThatLags"),
     ("removal: the deletion is not paced", "src/fs/volumes/volume_remover.cc",
      "ETCFS_CHECK(d_.limits.pace_background_deletion(", "((void)(", "DeletingAVolumeThat"),
     ("volumes: a listing fails after a compaction", "src/fs/volumes/volume_service.cc",
