@@ -308,7 +308,7 @@ VOLUME_MUTATIONS = [
     ("snapshot: R without acknowledgements", CREATOR,
      "  ETCFS_CHECK(await_freeze(intent, task));\n", "", "ContainsTheDirty"),
     ("snapshot: dead writers not awaited", CREATOR,
-     "  ETCFS_CHECK(await_dead_writers(intent, task));\n", "", "TheLateWriteOf"),
+     "  ETCFS_CHECK(await_dead_writers(request.volume, &intent, task));\n", "", "TheLateWriteOf"),
     ("snapshot: no writeback before the freeze", FOLLOWER,
      "wanted() && !d_.syncer.sync();", "false;", "AChangeDuringTheBacklog"),
     ("snapshot: data that cannot be written is left out", FOLLOWER,

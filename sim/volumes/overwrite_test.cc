@@ -84,8 +84,11 @@ TEST(OverwriteMode, ASnapshotWaitsOnlyForADeadWriterOfItsVolume) {
     s.a.crash_for(30s);
     const Time crashed = rt::now();
     s.ok(s.create(s.b, s.new_snapshot(other)));
+    const auto waiting = s.begin([&] { return s.create(s.b, s.new_snapshot(s.volume)); });
+    rt::sleep_for(100ms);
+    s.ok(s.create(s.b, s.new_snapshot(other)));
     EXPECT_LT(rt::now() - crashed, 5s);
-    s.ok(s.create(s.b, s.new_snapshot(s.volume)));
+    s.ok(s.join(waiting));
     EXPECT_GT(rt::now() - crashed, 6s);
   });
 }

@@ -1,10 +1,12 @@
 #include "ctl/doctor/server_checks.h"
 
 #include <fmt/format.h>
+#include <sys/wait.h>
 
 #include <algorithm>
 #include <array>
 #include <cstdio>
+#include <filesystem>
 #include <fstream>
 #include <sstream>
 
@@ -22,14 +24,16 @@ std::string contents_of(const std::string& path) {
   return text.str();
 }
 
-std::string samba_settings() {
+std::optional<std::string> samba_settings() {
+  constexpr int kNotInstalled = 127;
   std::string text;
   FILE* const output = ::popen("timeout 10 testparm -s 2>/dev/null", "re");  // NOLINT(cert-env33-c)
-  if (!output) return text;
+  if (!output) return std::nullopt;
   std::array<char, 4096> piece{};
   while (const std::size_t bytes = std::fread(piece.data(), 1, piece.size(), output))
     text.append(piece.data(), bytes);
-  ::pclose(output);
+  const int status = ::pclose(output);
+  if (status != 0 && WEXITSTATUS(status) != kNotInstalled) return std::nullopt;
   return text;
 }
 
@@ -53,8 +57,35 @@ std::pair<std::string, std::string> assignment(std::string_view line) {
   return {lower_case(trimmed(line.substr(0, equals))), value};
 }
 
+std::string with_included_files(const std::filesystem::path& file, int depth = 0) {
+  constexpr std::string_view kInclude = "%include";
+  constexpr int kMaxDepth = 8;
+  std::string text = contents_of(file);
+  for (std::string line : pieces_of(text, "\n")) {
+    std::erase(line, '"');
+    if (line.starts_with(kInclude) && depth < kMaxDepth)
+      text += '\n' + with_included_files(file.parent_path() / trimmed(line.substr(kInclude.size())),
+                                         depth + 1);
+  }
+  return text;
+}
+
+// Follows links only until the path has reached the mount, which may not answer.
 bool is_on(const ServedMount& mount, const std::string& path) {
-  return (path + '/').starts_with(mount.mountpoint + '/');
+  std::filesystem::path resolved;
+  for (const std::filesystem::path& part : std::filesystem::path(path)) {
+    resolved = (resolved / part).lexically_normal();
+    std::error_code error;
+    if (resolved != mount.mountpoint)
+      if (auto target = std::filesystem::canonical(resolved, error); !error) resolved = target;
+    if ((resolved.string() + '/').starts_with(mount.mountpoint + '/')) return true;
+  }
+  return false;
+}
+
+// An SMB share also shows the mounts below its directory.
+bool contains_mount(const ServedMount& mount, const std::string& path) {
+  return !path.empty() && mount.mountpoint.starts_with(path.ends_with('/') ? path : path + '/');
 }
 
 // Both NFS functions return whether the server exports a part of the mount.
@@ -103,26 +134,28 @@ std::multimap<std::string, Section> ganesha_blocks(const std::string& text) {
 
 bool check_ganesha(const ServerSettings& servers, const ServedMount& mount, Checks& checks) {
   auto blocks = ganesha_blocks(servers.ganesha);
-  bool exported = false, uncached = true, delegates = false;
+  bool exported = false, uncached = true, lists_afresh = false, delegates = false;
   const auto defaults = blocks.find("export_defaults");
   for (auto [name, settings] : blocks) {
     delegates =
         delegates || (name == "nfsv4" && input::parse_switch(settings["delegations"]) == true);
+    lists_afresh = lists_afresh || (name == "mdcache" && settings["dir_chunk"] == "0");
     if (name != "export" || !is_on(mount, settings["path"])) continue;
     if (defaults != blocks.end()) settings.insert(defaults->second.begin(), defaults->second.end());
     exported = true;
     uncached = uncached && settings["attr_expiration_time"] == "0";
   }
   if (!exported) return false;
+  const bool off = uncached && lists_afresh && !delegates;
   checks.push_back(verdict("ganesha-handles", mount.has_uuid, Level::kWarning,
                            mount.has_uuid
                                ? "they do not depend on this node"
                                : "the mount has no UUID, so they are stale on other nodes",
                            "Unmount, and mount again with this release and without nofuseblk."));
-  checks.push_back(
-      verdict("ganesha-caches", uncached && !delegates, Level::kError,
-              uncached && !delegates ? "off" : "they hide the changes of other nodes",
-              "Set Attr_Expiration_Time = 0 in each export, and turn Delegations off."));
+  checks.push_back(verdict("ganesha-caches", off, Level::kError,
+                           off ? "off" : "they hide the changes of other nodes",
+                           "Set Attr_Expiration_Time = 0 in each export and Dir_Chunk = 0 in "
+                           "MDCACHE, and turn Delegations off."));
   return true;
 }
 
@@ -141,13 +174,17 @@ std::map<std::string, Section> clustered_shares(const std::string& text, const S
   for (auto& [share, settings] : sections) settings.insert(global.begin(), global.end());
   std::erase_if(sections, [&](const auto& item) {
     const auto path = item.second.find("path");
-    return path == item.second.end() || !is_on(mount, path->second);
+    return path == item.second.end() ||
+           !(is_on(mount, path->second) || contains_mount(mount, path->second));
   });
   return sections;
 }
 
 bool check_samba(const ServerSettings& servers, const ServedMount& mount, Checks& checks) {
-  auto shares = clustered_shares(servers.samba, mount);
+  if (!servers.samba)
+    checks.push_back(
+        {"samba", Level::kSkipped, "testparm has failed", "Run it, and correct smb.conf."});
+  auto shares = clustered_shares(servers.samba.value_or(""), mount);
   if (shares.empty()) return false;
   std::vector<std::string> unsafe, differing;
   for (auto& [name, settings] : shares) {
@@ -176,7 +213,7 @@ bool check_samba(const ServerSettings& servers, const ServedMount& mount, Checks
 
 ServerSettings read_server_settings() {
   return {.kernel_exports = contents_of("/var/lib/nfs/etab"),
-          .ganesha = contents_of("/etc/ganesha/ganesha.conf"),
+          .ganesha = with_included_files("/etc/ganesha/ganesha.conf"),
           .samba = samba_settings(),
           .leases = contents_of("/proc/sys/fs/leases-enable").starts_with('1')};
 }
@@ -187,19 +224,24 @@ ServedMount describe_mount(const input::Mount& mount, const Common& common) {
   return {.mountpoint = mount.mountpoint,
           .source = mount.source,
           .has_uuid = !sectors.empty() && !sectors.starts_with('0'),
-          .rejoins = input::parse_switch(common.setting("rejoin")).value_or(true)};
+          .rejoins = input::parse_switch(common.setting("rejoin")).value_or(true),
+          .syncs_names = mount.sync || input::parse_switch(common.setting("dirsync")) == true};
 }
 
 void check_servers(const ServerSettings& servers, const ServedMount& mount, Checks& checks) {
   bool served = false;
   for (const auto check : {check_kernel_nfs, check_ganesha, check_samba})
     served = check(servers, mount, checks) || served;
-  if (served)
-    checks.push_back(
-        verdict("server-fencing", !mount.rejoins, Level::kWarning,
-                mount.rejoins ? "after a fence, this node would execute its clients' old requests"
-                              : "the mount fails after a fence",
-                "Mount with norejoin if clients can move to another node."));
+  if (!served) return;
+  checks.push_back(
+      verdict("server-dirsync", mount.syncs_names, Level::kWarning,
+              mount.syncs_names ? "on" : "a failover can lose acknowledged changes of names",
+              "Mount with dirsync."));
+  checks.push_back(verdict("server-fencing", !mount.rejoins, Level::kWarning,
+                           mount.rejoins
+                               ? "after a fence, this node would execute its clients' old requests"
+                               : "the mount fails after a fence",
+                           "Mount with norejoin if clients can move to another node."));
 }
 
 }  // namespace etcfs::ctl::doctor

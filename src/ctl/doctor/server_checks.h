@@ -3,6 +3,7 @@
 #pragma once
 
 #include <map>
+#include <optional>
 #include <string>
 
 #include "ctl/doctor/checks.h"
@@ -12,16 +13,16 @@ namespace etcfs::ctl::doctor {
 
 // Each text is empty if this host lacks the server.
 struct ServerSettings {
-  std::string kernel_exports;  // /var/lib/nfs/etab
-  std::string ganesha;         // ganesha.conf
-  std::string samba;           // the output of testparm
-  bool leases = false;         // fs.leases-enable
+  std::string kernel_exports;             // /var/lib/nfs/etab
+  std::string ganesha;                    // ganesha.conf, followed by the files that it includes
+  std::optional<std::string> samba = "";  // the output of testparm; absent if that has failed
+  bool leases = false;                    // fs.leases-enable
 };
 ServerSettings read_server_settings();  // blocks the thread
 
 struct ServedMount {
   std::string mountpoint, source;
-  bool has_uuid = false, rejoins = true;
+  bool has_uuid = false, rejoins = true, syncs_names = false;
   std::map<NodeName, std::string> sources;  // of the nodes that report theirs
 };
 ServedMount describe_mount(const input::Mount& mount, const Common& common);

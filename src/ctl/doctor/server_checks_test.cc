@@ -9,7 +9,11 @@ using Levels = std::map<std::string, Level>;
 using enum Level;
 
 ServedMount sound_mount() {
-  return {.mountpoint = "/mnt/my data", .source = "e1/data", .has_uuid = true, .rejoins = false};
+  return {.mountpoint = "/mnt/my data",
+          .source = "e1/data",
+          .has_uuid = true,
+          .rejoins = false,
+          .syncs_names = true};
 }
 
 Levels levels_of(const ServerSettings& servers, const ServedMount& mount = sound_mount()) {
@@ -23,27 +27,31 @@ Levels levels_of(const ServerSettings& servers, const ServedMount& mount = sound
 TEST(ServerChecks, ExportsOfOtherFilesystemsAreIgnored) {
   EXPECT_EQ(levels_of({.kernel_exports = "/mnt/my\\040data2\t*(rw)\n",
                        .ganesha = "# Path = \"/mnt/my data\";\nEXPORT { Path = /srv; }\n",
-                       .samba = "[global]\n\tclustering = Yes\n[s]\n\tpath = /mnt\n",
+                       .samba = "[global]\n\tclustering = Yes\n[s]\n\tpath = /mnt/my\n",
                        .leases = true}),
             Levels{});
 }
 
 TEST(ServerChecks, TheKernelServerNeedsAUuidOrAnFsidAndNoLeases) {
   ServerSettings servers{.kernel_exports = "/mnt/my\\040data/x\t*(rw,sync)\n"};
-  EXPECT_EQ(levels_of(servers),
-            (Levels{{"nfs-handles", kOk}, {"nfs-delegations", kOk}, {"server-fencing", kOk}}));
+  EXPECT_EQ(levels_of(servers), (Levels{{"nfs-handles", kOk},
+                                        {"nfs-delegations", kOk},
+                                        {"server-fencing", kOk},
+                                        {"server-dirsync", kOk}}));
   const ServedMount plain{.mountpoint = "/mnt/my data"};
   servers.leases = true;
   EXPECT_EQ(levels_of(servers, plain), (Levels{{"nfs-handles", kWarning},
                                                {"nfs-delegations", kError},
-                                               {"server-fencing", kWarning}}));
+                                               {"server-fencing", kWarning},
+                                               {"server-dirsync", kWarning}}));
   servers.kernel_exports = "/mnt/my\\040data\t*(rw,fsid=7)\n";
   EXPECT_EQ(levels_of(servers, plain).at("nfs-handles"), kOk);
 }
 
 TEST(ServerChecks, GaneshaMustNotCacheOrDelegate) {
   const auto caches = [](const std::string& settings) {
-    return levels_of({.ganesha = "EXPORT{PATH=\"/mnt/my data\";" + settings + "}"})
+    return levels_of({.ganesha = "MDCACHE { Dir_Chunk = 0; } EXPORT{PATH=\"/mnt/my data\";" +
+                                 settings + "}"})
         .at("ganesha-caches");
   };
   EXPECT_EQ(caches("Attr_Expiration_Time = 0;"), kOk);
@@ -52,6 +60,22 @@ TEST(ServerChecks, GaneshaMustNotCacheOrDelegate) {
   EXPECT_EQ(caches("} EXPORT { Path = /srv; Attr_Expiration_Time = 0;"), kError);
   EXPECT_EQ(caches("FSAL { Name = VFS; } } EXPORT_DEFAULTS { Attr_Expiration_Time = 0;"), kOk);
   EXPECT_EQ(caches("Attr_Expiration_Time = 0; } NFSv4 { Delegations = True;"), kError);
+}
+
+TEST(ServerChecks, GaneshaCachesDirectoriesByDefault) {
+  EXPECT_EQ(levels_of({.ganesha = "EXPORT { Path = \"/mnt/my data\"; Attr_Expiration_Time = 0; }"})
+                .at("ganesha-caches"),
+            kError);
+}
+
+TEST(ServerChecks, AShareMayContainTheMountOrLinkToIt) {
+  const auto share = [](const std::string& path) {
+    return ServerSettings{.samba = "[global]\nclustering = Yes\n[s]\npath = " + path};
+  };
+  EXPECT_EQ(levels_of(share("/mnt")).at("samba-file-ids"), kError);
+  EXPECT_EQ(levels_of(share("/proc/self/root/usr/x"), {.mountpoint = "/usr"}).at("samba-file-ids"),
+            kError);
+  EXPECT_EQ(levels_of({.samba = std::nullopt}), (Levels{{"samba", kSkipped}}));
 }
 
 TEST(ServerChecks, ASharesOwnModulesReplaceTheGlobalOnes) {

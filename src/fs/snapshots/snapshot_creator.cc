@@ -25,13 +25,16 @@ Err aborted() {
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
                                                          Task& task) {
+  // With the intent, this wait would hold up all other snapshots and all writes in place.
+  ETCFS_CHECK(await_dead_writers(request.volume, nullptr, task));
   ETCFS_CHECK(task.wait_for("another snapshot that this node is creating"));
   const std::lock_guard one_at_a_time(creating_);
   ETCFS_CHECK(task.report("starting"));
   std::optional<JobBoard::Claim> claim;
   ETCFS_TRY(StoredJob intent, put_intent(request, claim, task));
   ETCFS_CHECK(await_freeze(intent, task));
-  ETCFS_CHECK(await_dead_writers(intent, task));
+  ETCFS_CHECK(await_dead_writers(request.volume, &intent, task));
+  ETCFS_CHECK(d_.services.device.flush());  // their late writes must not be lost after the snapshot
   ETCFS_TRY(intent, fix_revision(intent));
 
   ETCFS_CHECK(task.report("reading records"));
@@ -112,7 +115,8 @@ Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) 
 }
 
 // A dead node writes in place only within its arenas, and only to the files that it has marked.
-Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& task) const {
+Result<void> SnapshotCreator::await_dead_writers(VolumeId volume, const StoredJob* intent,
+                                                 Task& task) const {
   ETCFS_TRY(const auto arenas, catalog_.list(catalog_.tree_keys().all("arena")));
   ETCFS_TRY(auto epochs, catalog_.epochs());
   std::set<std::pair<NodeName, Epoch>> dead;
@@ -127,15 +131,15 @@ Result<void> SnapshotCreator::await_dead_writers(const StoredJob& intent, Task& 
              d_.membership.writes_over_at(writer.first, writer.second, d_.in_place_grace);
     };
     if (!may_write()) continue;
-    ETCFS_TRY(const bool marked,
-              has_marks(writer.first, writer.second, intent.record.volume.value_or(VolumeId{})));
+    ETCFS_TRY(const bool marked, has_marks(writer.first, writer.second, volume));
     while (marked && may_write()) {
       ETCFS_CHECK(task.wait_for(fencing_of(writer.first)));
-      ETCFS_CHECK(reread(intent));
+      ETCFS_CHECK(d_.reader.may_wait());
+      if (intent) ETCFS_CHECK(reread(*intent));
       rt::sleep_for(kPollInterval);
     }
   }
-  return d_.services.device.flush();  // its late writes must not be lost after the snapshot
+  return {};
 }
 
 Result<bool> SnapshotCreator::has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const {

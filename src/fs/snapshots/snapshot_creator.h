@@ -36,7 +36,7 @@ class SnapshotCreator {
   // The intent as it is now. Fails if it has been aborted.
   Result<StoredJob> reread(const StoredJob& intent) const;
   Result<void> await_freeze(const StoredJob& intent, Task& task) const;
-  Result<void> await_dead_writers(const StoredJob& intent, Task& task) const;
+  Result<void> await_dead_writers(VolumeId volume, const StoredJob* intent, Task& task) const;
   // Whether that epoch has in-place marks in the volume. Volume 0 is the whole filesystem.
   Result<bool> has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const;
   Result<StoredJob> fix_revision(StoredJob intent) const;
