@@ -306,7 +306,7 @@ class LostChanges(Fenced):
         holder = self.program("os.mkdir('lock.d'); fd = os.open('lock.d/lock', RW); fcntl.flock(fd, EX); os.fsync(fd)")
         program = self.program()
         self.partition()
-        self.heal(until=KILLED)
+        self.heal(until=FAILED_ON_FENCE)
         self.assertEqual(-signal.SIGKILL, holder.process.wait(30))
         self.assert_failed_until_remounted(program)
 

@@ -121,7 +121,10 @@ Result<void> Daemon::serve() {
     state.enter(Phase::kRejoining);
     d_.frontend.pause();
     member_.node()->fs().abandon();
-    if (!d_.config.rejoin) fail_mount();
+    if (!d_.config.rejoin) {
+      kill_lock_holders();  // before they can act on an error
+      fail_mount();
+    }
     if (state.must_fail()) break;
     ETCFS_CHECK(rejoin());
   }
@@ -155,6 +158,11 @@ void Daemon::fail_mount() {
   d_.frontend.fail();
 }
 
+void Daemon::kill_lock_holders() {
+  if (d_.config.lost_locks == fuse::LostLocks::kKill && !std::exchange(holders_killed_, true))
+    d_.frontend.kill_lock_holders(member_.node()->fs());
+}
+
 // The node leaves the cluster, which frees its locks. The mount stays, so that programs do not
 // write into the directory below it.
 void Daemon::stay_failed() {
@@ -165,8 +173,7 @@ void Daemon::stay_failed() {
             "(on-loss=fail)"
           : "this node was fenced, and fails all calls until it is mounted again (norejoin)",
       log::field("mountpoint", d_.config.mountpoint));
-  if (d_.config.lost_locks == fuse::LostLocks::kKill)
-    d_.frontend.kill_lock_holders(member_.node()->fs());
+  kill_lock_holders();
   d_.frontend.skip_page_waits(member_.fenced());
   (void)member_.stop();
   d_.frontend.pause();

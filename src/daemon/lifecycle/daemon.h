@@ -39,6 +39,7 @@ class Daemon {
   void resume_session();
   void note_loss();
   void fail_mount();
+  void kill_lock_holders();
   void stay_failed();
 
   Result<void> stop();
@@ -48,6 +49,7 @@ class Daemon {
   const Deps d_;
   ClusterMember member_;
   InheritedPages inherited_pages_;
+  bool holders_killed_ = false;
   rt::Group background_;
 };
 

@@ -414,7 +414,7 @@ TEST_F(Lifecycle, WithoutRejoinAFencedMountFailsUntilItIsUnmounted) {
         a.await_phase(Phase::kFailed);
         rt::sleep_for(10s);
         EXPECT_EQ(a.shown(), Monitor::Phase::kFailed);
-        EXPECT_EQ(a.calls, (Lines{"mount", "ready", "pause", "fail", "kill holders", "pause"}));
+        EXPECT_EQ(a.calls, (Lines{"mount", "ready", "pause", "kill holders", "fail", "pause"}));
         EXPECT_EQ(a.daemon->monitored().node, nullptr);
         a.state.note_unmounted();
         EXPECT_EQ(a.await_exit(), kWasFenced);
