@@ -6,7 +6,7 @@ from rig.host import TOP, Failure
 
 
 def step(guide: str, name: str, replacements: dict[str, str] | None = None) -> str:
-    """The shell block that follows `<!-- step: NAME -->` in docs/GUIDE.md, with its example values replaced."""
+    """The shell block that follows `<!-- step: NAME -->` in a guide, with its example values replaced."""
     found = re.search(rf"<!-- step: {name} -->\n```sh\n(.*?)```", (TOP / f"docs/{guide}.md").read_text(), re.S)
     if not found:
         raise Failure(f"docs/{guide}.md has no step '{name}'")

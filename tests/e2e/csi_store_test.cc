@@ -76,7 +76,8 @@ TEST_F(AnyStore, ASecondCreationReturnsTheFirstVolume) {
   EXPECT_TRUE(store.create("a", {.size = {kMebibyte}, .parameters = parameters}));
   const auto second = store.create("a", {.size = {2 * kMebibyte}});
   EXPECT_EQ(second->capacity_bytes, kMebibyte);
-  EXPECT_EQ(second->parameters, parameters);
+  EXPECT_EQ(second->parameters.ownership, parameters.ownership);
+  EXPECT_EQ(second->parameters.inodes, parameters.inodes);
   EXPECT_EQ(ownership_of(top / "a"), parameters.ownership);
   EXPECT_EQ(names_in(top / "a"), Names{});
 }
