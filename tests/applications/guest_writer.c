@@ -62,7 +62,7 @@ int main(int argc, char** argv) {
   const int disk = open(argv[1], O_RDWR | O_DIRECT);
   if (disk < 0) err(1, "%s", argv[1]);
   const struct sockaddr_in test = {.sin_family = AF_INET,
-                                   .sin_port = htons(atoi(argv[3])),
+                                   .sin_port = htons(strtol(argv[3], NULL, 10)),
                                    .sin_addr = {inet_addr(argv[2])}};
   struct pollfd peer = {.fd = socket(AF_INET, SOCK_DGRAM, 0), .events = POLLIN};
   if (connect(peer.fd, (const struct sockaddr*)&test, sizeof test) != 0) err(1, "connect");
