@@ -32,8 +32,9 @@ std::string padded_line(const std::string& text) {
 
 struct Member {
   Mount* mount = nullptr;
-  bool doomed = false;  // it is being fenced, so any call may fail
-  unsigned epochs = 0;  // that have ended
+  bool doomed = false;   // it is being fenced, so any call may fail
+  unsigned epochs = 0;   // that have ended
+  unsigned renames = 0;  // in progress
 };
 
 // A file whose number is changed only under an exclusive flock.
@@ -165,9 +166,12 @@ class Worker {
     return done;
   }
   bool rename(const std::string& from, const std::string& to) {
-    return call("rename " + from, [&](const fs::Caller& caller) {
+    member_.renames++;
+    const bool done = call("rename " + from, [&](const fs::Caller& caller) {
       return fs().rename(caller, w_.directory, from, w_.directory, to, fs::RenameMode::kReplace);
     });
+    member_.renames--;
+    return done;
   }
   bool unlink(const std::string& name) {
     return call("unlink " + name,
@@ -337,6 +341,9 @@ void Workload::restart(Member& member) {
 
 void Workload::end_fence(Member& member) {
   Mount& mount = *member.mount;
+  // A rename that has waited for the rejoin must fail if its file lost data. After accept-loss it
+  // would succeed, and publish that file.
+  while (member.renames > 0) rt::sleep_for(1ms);
   // As an administrator would, so that the node forwards again.
   (void)request(mount, "accept-loss", [&](const fs::Caller&) -> Result<void> {
     ETCFS_CHECK(mount.fs().getxattr(kRootIno, fs::kAcceptLossRequest));
