@@ -35,7 +35,7 @@ def parse_arguments() -> argparse.Namespace:
     add("names", nargs="*", metavar="NAME", help=f"{', '.join(SCENARIOS)} (default: all)")
     add("--rounds", type=int, default=10, metavar="N", help="migrations and failovers of each service (default: 10)")
     add("--deb", type=Path, metavar="FILE", help="the package to test (default: build one)")
-    add("--jobs", type=int, default=2, metavar="N", help="scenarios at a time (default: 2)")
+    add("--jobs", type=int, default=3, metavar="N", help="scenarios at a time (default: 3)")
     add("--output", type=Path, default=TOP / "build/applications", metavar="DIRECTORY",
         help="for logs and results.json")
     arguments = parser.parse_intermixed_args()
