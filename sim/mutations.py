@@ -615,6 +615,8 @@ add_directed([("extents: a deleted record is kept", "src/fs/file/extents/extent_
 
 # Forwarded operations. The fifth field is as above.
 FORWARD_MUTATIONS = [
+    ("forwarding: ENOSPC ignores a deletion that is passed on", "src/block/space/space_requester.cc",
+     "!others.empty() && rt::now() < overdue", "rt::now() < Time{} && rt::now() < overdue", "ARequestForSpaceWaits"),
     ("forwarding: the receipt is ignored", "src/fs/forward/forwarder.cc",
      "if (stored.kvs.empty()) return Outcome();", "if (true) return Outcome();", "AChangeTakesEffectOnceIfTheConn"),
     ("forwarding: a successor forgets what was sent", "src/fs/forward/forwarder.cc",

@@ -375,6 +375,20 @@ TEST(Forwarding, RemovingANameThatTheServerHasMovedInTakesTheLock) {
   });
 }
 
+TEST(Forwarding, ARequestForSpaceWaitsForAnOrphanThatASenderPassesOn) {
+  const auto script = [](Served& s) {
+    const File file = s.sender->open("old", O_WRONLY);
+    ASSERT_EQ(s.server->unlink("old"), 0);
+    for (int i = 0; i < 10; ++i, rt::sleep_for(30ms)) ASSERT_EQ(s.append("line\n"), 0);
+    ASSERT_TRUE(s.has_inode(file.ino));
+    s.sender->close(file);
+    block::Space& space = s.sender->node().space();
+    EXPECT_EQ(request(*s.sender, "space", [&](auto&) { return space.commit_pending_frees(); }), 0);
+    EXPECT_FALSE(s.has_inode(file.ino));
+  };
+  for (std::uint64_t seed = 1; seed <= 10; ++seed) with_service(script, seed);
+}
+
 TEST(Forwarding, AnOpenFileOutlivesItsNameAndThenGoes) {
   enum class Server { kAnswers, kIsCutOff, kDies };
   for (const Server server : {Server::kAnswers, Server::kIsCutOff, Server::kDies})

@@ -138,6 +138,15 @@ Result<void> SpaceRequester::commit_pending_frees() {
   const std::uint64_t covered = calls_;
   Members others = members_ ? members_() : Members();
   others.erase(session_.node());
+  const Time overdue = rt::now() + kLocalWriterTimeout;
+  ETCFS_CHECK(await_frees(others));
+  // A node may have forwarded a deletion to one that had replied. A timeout is not repeated.
+  if (!others.empty() && rt::now() < overdue) ETCFS_CHECK(await_frees(others));
+  frees_committed_through_ = covered;
+  return {};
+}
+
+Result<void> SpaceRequester::await_frees(const Members& others) {
   if (!others.empty()) {
     const Result<void> replied = submit_and_wait(SpaceRequest::kCommitFrees, others, kPeerTimeout);
     queue_.withdraw();
@@ -149,9 +158,7 @@ Result<void> SpaceRequester::commit_pending_frees() {
     writer_.request_writeback();
     rt::sleep_for(kReplyPollInterval);
   }
-  ETCFS_CHECK(session_.stream().sync());
-  frees_committed_through_ = covered;
-  return {};
+  return session_.stream().sync();
 }
 
 Result<void> SpaceRequester::request_arenas(std::span<const DeviceRange> ranges, Urgency urgency) {

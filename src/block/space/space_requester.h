@@ -51,6 +51,7 @@ class SpaceRequester {
   Result<Progress> await_progress(std::uint64_t blocks, Revision request, Time deadline);
   bool owners_replied(Revision request, const RequestQueue::Replies& replies) const;
   Result<void> submit_and_wait(std::uint64_t amount, const Members& nodes, Nanos timeout);
+  Result<void> await_frees(const Members& others);
 
   const SpaceSession& session_;
   Wakeup& wakeup_;
