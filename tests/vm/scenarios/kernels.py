@@ -3,25 +3,27 @@
 import json
 import os
 
-from cluster import MOUNT, expect
+from cluster import MOUNT, System, expect
+from rig import images
+from rig.guest import NO_SECURITY
 
 from . import ops
 from .common import replace_server, write_synced
 
-# Debian's current 5.10, 6.1 and 6.12 all have the fix that asynchronous direct I/O needs.
+# Debian's 6.1 and 6.12 have the fix that asynchronous direct I/O needs. Its 5.10.223 is older than that fix.
 MISSING = {
-    "5.10": ["name-expiry", "killpriv", "direct-mmap", "inode-eviction", "tmpfile", "birth-time"],
+    "5.10": ["name-expiry", "killpriv", "direct-mmap", "async-direct-io", "inode-eviction", "tmpfile", "birth-time"],
     "6.1": ["direct-mmap", "inode-eviction", "birth-time"],
     "6.12": ["inode-eviction"],
     "recent": [],
 }
-FEATURES = {"sync", "async-direct-io", *MISSING["5.10"]}
+FEATURES = {"sync", *MISSING["5.10"]}
 
 
-def expect_features(node):
+def expect_features(node, sync="ok"):
     checks = json.loads(node.attempt(f"etcfsctl doctor --json {MOUNT}")[1])["checks"]
     found = [(check["name"], check["result"]) for check in checks if check["name"] in FEATURES]
-    expect(found, [("sync", "ok"), *((name, "warning") for name in MISSING[node.kernel])], f"doctor on {node.kernel}")
+    expect(found, [("sync", sync), *((name, "warning") for name in MISSING[node.kernel])], f"doctor on {node.kernel}")
 
 
 def power_off_after(cluster, node, barrier):
@@ -41,6 +43,7 @@ def power_off_after(cluster, node, barrier):
 
 
 def sync_then_power_off(cluster, both=False):
+    cluster.allow_log("process has died; another")
     cluster.mkfs_and_mount()
     for node in cluster.nodes if both else [cluster.b]:
         expect_features(node)
@@ -50,3 +53,15 @@ def sync_then_power_off(cluster, both=False):
         cluster.unmount(node)
         expect(node.run("dmesg | grep -i 'error.*loop[0-9]' || true"), "", "the kernel's log after an unmount")
         cluster.mount(node)
+
+
+def without_writers_of_mounted_devices(deb):
+    return System(images.root_image([deb]), security=f"{NO_SECURITY} bdev_allow_write_mounted=0")
+
+
+def no_barrier(cluster):
+    """Node a cannot write to its loop device. It still mounts as fuseblk, and `doctor` names the limit."""
+    cluster.mkfs_and_mount()
+    expect(cluster.a.run(f"findmnt -no FSTYPE {MOUNT}").strip(), "fuseblk.etcfs", "the type of the mount")
+    expect_features(cluster.a, sync="warning")
+    power_off_after(cluster, cluster.a, f"etcfsctl sync {MOUNT}")
