@@ -170,7 +170,9 @@ class Service:
 
 
 def waiting_calls(node: Guest) -> int:
-    return int(node.run("cat /sys/fs/fuse/connections/*/waiting"))
+    """On the mount's connection. The sync barrier has another one."""
+    major, minor = map(int, node.run(f"awk '$5 == \"{MOUNT}\" {{print $3}}' /proc/self/mountinfo").split(":"))
+    return int(node.run(f"cat /sys/fs/fuse/connections/{major << 20 | minor}/waiting"))
 
 
 def failovers(settings: Settings, server: str) -> dict[str, float]:
