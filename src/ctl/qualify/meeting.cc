@@ -6,6 +6,7 @@
 
 #include "block/identity.h"
 #include "block/little_endian.h"
+#include "ctl/progress/waiting.h"
 
 namespace etcfs::ctl::qualify {
 namespace {
@@ -56,6 +57,7 @@ Result<void> Meeting::put(const std::string& key, const std::string& value) cons
 
 Result<void> Meeting::poll(Nanos limit, bool interruptible,
                            const std::function<Result<bool>(const Room&)>& done) const {
+  const Waiting waiting(paired_ ? "the other host" : "this command to be run on a second host");
   const Time end = rt::now() + limit;
   for (Nanos pause = kFirstPoll;; pause = std::min(pause * 3 / 2, kSlowestPoll)) {
     if (interruptible && interrupted_()) return Reason::kInterrupted;
