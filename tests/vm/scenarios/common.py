@@ -30,5 +30,5 @@ def write_synced(node, path, data):
 def replace_server(cluster, node, script):
     """Runs `script` with the serving process's id in $pid, and waits for its successor."""
     before = wait_for("the serving process", lambda: cluster.serving_pid(node))
-    node.run(f"pid={before}; {script}")
+    node.run(f"pid={before}; {script}", timeout=600)  # dpkg is slow on an emulated arm64 CPU
     wait_for("a new serving process", lambda: cluster.serving_pid(node) not in (None, before), interval=0.5)
