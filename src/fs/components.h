@@ -137,8 +137,8 @@ struct Components : private FileHost {
   const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
                                hints,    cache,        damage,  opens, family_numbers,
                                loader,   prefetcher,   escrow};
-  SnapshotCut cut{{d.stream, io, cache, opens}};
-  OperationRunner runner{{d.stream, lifecycle, lease, attempts, cut, options.sync}};
+  ForcedSync forced_sync{{d.stream, io, cache, opens}};
+  OperationRunner runner{{d.stream, lifecycle, lease, attempts, forced_sync, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
   InodeWriter writer{{d.locks, store, io, hints}};
 
@@ -170,7 +170,7 @@ struct Components : private FileHost {
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, writeback, opens, runner};
   AttributeBody attribute_body{{limits, writer}};
-  DataBody data_body{{d.stream, io, lease, cache, opens, cut, runner, writer}};
+  DataBody data_body{{d.stream, io, lease, cache, opens, forced_sync, runner, writer}};
   EntryBody entry_body{{limits, opens, walks, writer, allocator, deleter, reaper}};
   RenameBody rename_body{{opens, writer, allocator, deleter, reaper}};
   LookupBody lookup_body{{d.keys, d.membership, reader, removed, hints, cache, damage, prefetcher}};

@@ -125,8 +125,8 @@ const Effect* Filesystem::effect_of(std::uint64_t request) const {
 
 void Filesystem::asked_again(std::uint64_t request) { impl_->reply_cache.note_replayed(request); }
 
-void Filesystem::commit_for_snapshot() { impl_->cut.commit_all(); }
-void Filesystem::set_synchronous(bool on) { impl_->cut.cover_all(on); }
+void Filesystem::commit_if_forced() { impl_->forced_sync.commit_all(); }
+void Filesystem::set_synchronous(bool on) { impl_->forced_sync.cover_all(on); }
 
 void Filesystem::kernel_asks_again() { impl_->reply_cache.start_replay(); }
 

@@ -111,8 +111,8 @@ class Filesystem {
   // until answered().
   const Effect* effect_of(std::uint64_t request) const;
   void asked_again(std::uint64_t request);  // such a one; it is remembered until answered()
-  // Precedes the reply to such a request. Blocks only while a snapshot is being created.
-  void commit_for_snapshot();
+  // Precedes the reply to such a request. Blocks only while ForcedSync applies.
+  void commit_if_forced();
   void set_synchronous(bool on);  // while on, each change commits before it returns
   // That begins now: of what others had done, all that it does not ask for within a minute is
   // forgotten.

@@ -40,7 +40,7 @@ struct VolumeComponents {
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
   SnapshotFollower follower{
-      {d.space, c.device, c.io, c.lifecycle, c.reader, c.cut, c.syncer, board, views}};
+      {d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync, c.syncer, board, views}};
   SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,
                            ManifestServices{catalog, d.stream, d.space, c.device}, board,
                            c.options.in_place_grace}};

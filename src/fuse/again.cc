@@ -153,7 +153,7 @@ bool answer_again(fs::Filesystem& fs, MemoryFile* memory, int fd, const fuse_in_
   fs.asked_again(request);
   ETCFS_LOG_INFO("replying to a request that the previous serving process had completed",
                  log::field("opcode", header.opcode), log::field("ino", effect.ino.v));
-  fs.commit_for_snapshot();
+  fs.commit_if_forced();
   answer_done(fs, {fd, memory}, header, effect);
   fs.answered(request);
   return true;

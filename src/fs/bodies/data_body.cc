@@ -46,7 +46,7 @@ Result<DataBody::Changed> DataBody::write(const Identity& who, const InodeRef& f
 }
 
 void DataBody::finish_write(const InodeRef& file, const WriteRequest& request) {
-  if (!request.mapped || d_.cut.covers_all()) d_.cut.commit(file);
+  if (!request.mapped || d_.forced_sync.covers_all()) d_.forced_sync.commit(file);
 }
 
 Result<DataBody::Changed> DataBody::allocate(const Identity& who, const InodeRef& file,
@@ -59,7 +59,7 @@ Result<DataBody::Changed> DataBody::allocate(const Identity& who, const InodeRef
 
 Result<void> DataBody::finish_allocate(const InodeRef& file, const Changed& changed) {
   d_.runner.quota().await_announcements(changed.frees);
-  d_.cut.commit(file);
+  d_.forced_sync.commit(file);
   return d_.lease.wait();
 }
 

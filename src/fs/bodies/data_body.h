@@ -8,9 +8,9 @@
 
 #include "fs/file/file_io.h"
 #include "fs/lifecycle/lease_monitor.h"
+#include "fs/request/forced_sync.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
-#include "fs/request/snapshot_cut.h"
 
 namespace etcfs::fs {
 
@@ -22,7 +22,7 @@ class DataBody {
     const LeaseMonitor& lease;
     const MetadataCache& cache;
     OpenFileTable& opens;
-    SnapshotCut& cut;
+    ForcedSync& forced_sync;
     OperationRunner& runner;
     InodeWriter& writer;
   };

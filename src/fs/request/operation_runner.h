@@ -11,7 +11,7 @@
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/request/attempt.h"
-#include "fs/request/snapshot_cut.h"
+#include "fs/request/forced_sync.h"
 #include "meta/commit_stream.h"
 #include "rt/cancel.h"
 
@@ -30,7 +30,7 @@ class OperationRunner {
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     const Attempt::Deps& attempts;
-    const SnapshotCut& cut;
+    const ForcedSync& forced_sync;
     bool sync_mount;
   };
   explicit OperationRunner(const Deps& deps) : d_(deps) {}
@@ -90,9 +90,9 @@ class OperationRunner {
     return Pin(d_.attempts.cache, std::move(inode), what);
   }
 
-  bool is_sync_mount() const { return d_.sync_mount || d_.cut.covers_all(); }
+  bool is_sync_mount() const { return d_.sync_mount || d_.forced_sync.covers_all(); }
   // True if a change of this file or directory has to commit before its reply.
-  bool is_synchronous(Ino changed) const { return d_.sync_mount || d_.cut.covers(changed); }
+  bool is_synchronous(Ino changed) const { return d_.sync_mount || d_.forced_sync.covers(changed); }
   // In that case, waits until the step has committed; step 0 is none. The lock may be released
   // during that wait, so the reply loses its timeouts.
   Result<void> finish(Ino changed, StepNo step) const;

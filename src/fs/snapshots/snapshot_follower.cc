@@ -43,7 +43,7 @@ Result<void> SnapshotFollower::follow() {
       reload = reload || job.modified > reloaded_;
   }
 
-  if (!cutting) d_.cut.end();
+  if (!cutting) d_.forced_sync.end();
   if (std::exchange(intent_, intent) != intent && intent != Revision{}) {
     if (d_.space.in_place() == InPlace::kAllowed) d_.space.set_in_place(InPlace::kEnding);
     d_.lifecycle.spawn([this, intent] { freeze(intent); });
@@ -62,7 +62,7 @@ void SnapshotFollower::begin_cut(Revision intent) {
   const StoredJob* job = d_.board.intent();
   if (!job || job->created != intent || job->record.reading) return;
   cut_for_ = intent;
-  d_.cut.begin(job->record.volume.value_or(VolumeId{}));
+  d_.forced_sync.begin(job->record.volume.value_or(VolumeId{}));
 }
 
 void SnapshotFollower::freeze(Revision intent) {

@@ -4,7 +4,7 @@
 
 #include "fs/data/syncer.h"
 #include "fs/jobs/job_board.h"
-#include "fs/request/snapshot_cut.h"
+#include "fs/request/forced_sync.h"
 #include "fs/snapshots/snapshot_views.h"
 
 namespace etcfs::fs {
@@ -17,7 +17,7 @@ class SnapshotFollower {
     FileIo& io;
     Lifecycle& lifecycle;
     const RecordReader& reader;
-    SnapshotCut& cut;
+    ForcedSync& forced_sync;
     Syncer& syncer;
     JobBoard& board;
     SnapshotViews& views;

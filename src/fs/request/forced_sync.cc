@@ -1,8 +1,8 @@
-#include "fs/request/snapshot_cut.h"
+#include "fs/request/forced_sync.h"
 
 namespace etcfs::fs {
 
-void SnapshotCut::commit(const InodeRef& pinned_file) {
+void ForcedSync::commit(const InodeRef& pinned_file) {
   if (!covers(pinned_file->ino)) return;
   if (d_.io.flush(pinned_file))
     (void)d_.stream.sync();
@@ -10,7 +10,7 @@ void SnapshotCut::commit(const InodeRef& pinned_file) {
     d_.opens.note_failed_writeback(pinned_file->ino);
 }
 
-void SnapshotCut::commit_all() {
+void ForcedSync::commit_all() {
   if ((volume_ || all_) && d_.io.sync_all()) (void)d_.stream.sync();
 }
 

@@ -1,11 +1,14 @@
-// SnapshotCut: makes the changes of a volume synchronous while the revision of its snapshot is
-// being chosen. A change that returns before that revision is then in the snapshot, so the snapshot
-// has no later change without it, on whichever nodes they were made (docs/architecture/volumes.md).
+// ForcedSync: commits changes before their reply although the caller has not asked for durability.
+// Unlike on a mount with `-o sync`, a failed writeback is reported later. It is needed in two
+// cases:
 //
-// An operation asks after it has made its change. SnapshotFollower writes back the changes that
-// precede begin().
+// - In a volume, while the revision of its snapshot is being chosen. A change that returns before
+//   that revision is then in the snapshot, so the snapshot has no later change without it, on
+//   whichever nodes they were made (docs/architecture/volumes.md). SnapshotFollower writes back the
+//   changes that precede begin().
+// - In the whole mount, while sync(2) cannot wait (docs/architecture/sync-barrier.md).
 //
-// A mount on which sync(2) cannot wait needs the same for all its changes: see cover_all().
+// An operation asks after it has made its change.
 #pragma once
 
 #include <optional>
@@ -17,7 +20,7 @@
 
 namespace etcfs::fs {
 
-class SnapshotCut {
+class ForcedSync {
  public:
   struct Deps {
     meta::CommitStream& stream;
@@ -25,7 +28,7 @@ class SnapshotCut {
     const MetadataCache& cache;
     OpenFileTable& opens;
   };
-  explicit SnapshotCut(const Deps& deps) : d_(deps) {}
+  explicit ForcedSync(const Deps& deps) : d_(deps) {}
 
   void begin(VolumeId volume) { volume_ = volume; }  // volume 0: the whole filesystem
   void end() { volume_.reset(); }
