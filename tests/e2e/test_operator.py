@@ -163,6 +163,11 @@ class Operator(CtlCase):
         os.truncate(device, 0)
         os.truncate(device, 64 * MIB)
         self.assertEqual(["identity-missing"], [f["code"] for f in self.report("check", *config, status=1)["findings"]])
+        self.assertIn("--adopt-device", self.ctl("doctor", *config, status=1).stdout)
+        testbed.run(["mkfs.ext4", "-q", device])
+        advice = self.ctl("doctor", *config, status=1).stdout
+        self.assertIn("holds other data (ext4 filesystem", advice)
+        self.assertNotIn("--adopt-device", advice)
         self.ctl("check", *config, "--device", "")
         self.etcdctl("del", "--prefix", "/etcfs/copy/")
 

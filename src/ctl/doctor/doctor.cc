@@ -125,6 +125,10 @@ Check check_identity(const Context& context, const std::string& path) {
   };
   const auto state = inspect_device(context, path);
   if (!state) return error(state.message());
+  if (state->verdict() == block::DeviceVerdict::kIdentityMissing)
+    if (const auto found = find_signature(path); found && !found->what.empty())
+      return error(fmt::format("{} holds other data ({}) and no EtcFS identity; check the path",
+                               path, found->what));
   if (state->verdict() != block::DeviceVerdict::kMatches)
     return error(path + " " +
                  state->explain(context.common.fs_name, context.common.offline_options(path)));
