@@ -49,4 +49,4 @@ def arm64(cluster, page_bytes):
     with undisturbed(cluster, b, pause=0.5) as progress:
         replace_server(cluster, b, "kill -KILL $pid")
         progress()
-        replace_server(cluster, b, "dpkg -i /rig/*.deb")
+        replace_server(cluster, b, "dpkg -i /rig/*.deb", timeout=600)  # dpkg is slow on an emulated arm64 CPU

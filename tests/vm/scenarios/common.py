@@ -27,8 +27,8 @@ def write_synced(node, path, data):
         process(ops.write, path, data)
 
 
-def replace_server(cluster, node, script):
+def replace_server(cluster, node, script, **options):
     """Runs `script` with the serving process's id in $pid, and waits for its successor."""
     before = wait_for("the serving process", lambda: cluster.serving_pid(node))
-    node.run(f"pid={before}; {script}", timeout=600)  # dpkg is slow on an emulated arm64 CPU
+    node.run(f"pid={before}; {script}", **options)
     wait_for("a new serving process", lambda: cluster.serving_pid(node) not in (None, before), interval=0.5)
