@@ -19,6 +19,10 @@ constexpr Definition kGauges[] = {
 #define ETCFS_GAUGE(id, name, label, help) {name, label, help},
 #include "base/metrics.def"
 };
+constexpr Definition kGaugeSets[] = {
+#define ETCFS_GAUGE_SET(id, name, help) {name, "", help},
+#include "base/metrics.def"
+};
 constexpr Definition kHistograms[] = {
 #define ETCFS_HISTOGRAM(id, name, label, help) {name, label, help},
 #include "base/metrics.def"
@@ -30,6 +34,7 @@ constexpr std::size_t kFirstExportedBucket = 4;  // and every second one after i
 // need. The values are converted to its data model for each scrape.
 std::array<std::uint64_t, std::size(kCounters)> counters;
 std::array<std::uint64_t, std::size(kGauges)> gauges;
+std::array<std::vector<Sample>, std::size(kGaugeSets)> gauge_sets;
 std::array<Distribution, std::size(kHistograms)> histograms;
 
 double seconds(Nanos duration) { return std::chrono::duration<double>(duration).count(); }
@@ -60,6 +65,10 @@ void set(Counter counter, std::uint64_t value) {
 }
 
 void set(Gauge gauge, std::uint64_t value) { gauges[static_cast<std::size_t>(gauge)] = value; }
+
+void set(GaugeSet set, std::vector<Sample> samples) {
+  gauge_sets[static_cast<std::size_t>(set)] = std::move(samples);
+}
 
 void observe(Histogram histogram, Nanos took) {
   Distribution& d = histograms[static_cast<std::size_t>(histogram)];
@@ -116,10 +125,13 @@ const Definition& definition(Histogram histogram) {
 std::string text(const std::string& fs, const std::string& node) {
   using prometheus::MetricType;
   std::vector<prometheus::MetricFamily> families;
-  const auto add_series = [&](const Definition& metric, MetricType type) -> auto& {
+  const auto declare = [&](const Definition& metric, MetricType type) {
     const std::string name = "etcfs_" + std::string(metric.name);
     if (families.empty() || families.back().name != name)
       families.push_back({name, std::string(metric.help), type});
+  };
+  const auto add_series = [&](const Definition& metric, MetricType type) -> auto& {
+    declare(metric, type);
     prometheus::ClientMetric& series = families.back().metric.emplace_back();
     series.label = {{"fs", fs}, {"node", node}};
     if (!metric.label.empty())
@@ -131,6 +143,14 @@ std::string text(const std::string& fs, const std::string& node) {
         exported(kCounters[i], counters[i]);
   for (std::size_t i = 0; i < std::size(kGauges); ++i)
     add_series(kGauges[i], MetricType::Gauge).gauge.value = exported(kGauges[i], gauges[i]);
+  for (std::size_t i = 0; i < std::size(kGaugeSets); ++i) {
+    declare(kGaugeSets[i], MetricType::Gauge);
+    for (const Sample& sample : gauge_sets[i]) {
+      prometheus::ClientMetric& series = add_series(kGaugeSets[i], MetricType::Gauge);
+      for (const auto& [name, value] : sample.labels) series.label.push_back({name, value});
+      series.gauge.value = sample.value;
+    }
+  }
   for (std::size_t i = 0; i < std::size(kHistograms); ++i)
     add_series(kHistograms[i], MetricType::Histogram).histogram = exported(histograms[i]);
   return prometheus::TextSerializer().Serialize(families);

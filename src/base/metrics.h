@@ -7,6 +7,8 @@
 #include <cstdint>
 #include <string>
 #include <string_view>
+#include <utility>
+#include <vector>
 
 #include "base/units.h"
 
@@ -22,6 +24,11 @@ enum class Gauge {
 #include "base/metrics.def"
   kEnd
 };
+enum class GaugeSet {
+#define ETCFS_GAUGE_SET(id, name, help) id,
+#include "base/metrics.def"
+  kEnd
+};
 enum class Histogram {
 #define ETCFS_HISTOGRAM(id, name, label, help) id,
 #include "base/metrics.def"
@@ -32,6 +39,12 @@ void add(Counter counter, std::uint64_t n = 1);
 void set(Counter counter, std::uint64_t value);  // of one that somebody else counts
 void set(Gauge gauge, std::uint64_t value);
 void observe(Histogram histogram, Nanos took);
+
+struct Sample {
+  std::vector<std::pair<std::string, std::string>> labels;  // the values are valid UTF-8
+  double value = 0;
+};
+void set(GaugeSet set, std::vector<Sample> samples);  // replaces all of its series
 
 struct Distribution {
   static constexpr std::size_t kBounds = 25;  // 1 µs, 2 µs, 4 µs, … 17 s

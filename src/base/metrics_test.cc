@@ -23,6 +23,17 @@ TEST(Metrics, CountersAndGauges) {
   EXPECT_EQ(lines("# TYPE etcfs_dirty_bytes"), "# TYPE etcfs_dirty_bytes gauge\n");
 }
 
+TEST(Metrics, AGaugeSetHasOnlyItsLatestSeries) {
+  set(GaugeSet::kVolumeUsed, {{{{"volume", "old"}}, 1}});
+  set(GaugeSet::kVolumeUsed, {{{{"volume", "a\"b\\"}}, 2}});
+  EXPECT_EQ(lines("etcfs_volume_used_bytes"),
+            R"(etcfs_volume_used_bytes{fs="f",node="a",volume="a\"b\\"} 2)"
+            "\n");
+  set(GaugeSet::kVolumeUsed, {});
+  EXPECT_EQ(lines("etcfs_volume_used_bytes"), "");
+  EXPECT_EQ(lines("# TYPE etcfs_volume_used_bytes"), "# TYPE etcfs_volume_used_bytes gauge\n");
+}
+
 TEST(Metrics, DurationsAreExportedInSeconds) {
   set(Gauge::kOldestRequest, 1'500'000'000);
   EXPECT_EQ(lines("etcfs_oldest_request"),

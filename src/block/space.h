@@ -31,6 +31,7 @@ struct SpaceTotals {
   std::uint64_t total_blocks = 0;
   std::uint64_t free_blocks = 0;       // all arenas, less this node's reservations
   std::uint64_t available_blocks = 0;  // for new data: less the reserve and quarantined arenas
+  std::uint64_t retained_blocks = 0;   // that only snapshots and clones keep; an estimate
 };
 
 class Space {

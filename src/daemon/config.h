@@ -63,6 +63,7 @@ struct Config {
   std::size_t cached_inodes = 400'000;
   std::uint64_t mover_rate = 16 * kMiB;  // bytes a second
   std::string metrics;                   // where they are served; empty: nowhere
+  std::size_t metrics_volumes = 100;     // that get series of their own
   bool peer_channel = true;
   std::string peer_address;  // empty: the one from which etcd is reached
   input::PortRange peer_ports = peer::kDefaultPorts;

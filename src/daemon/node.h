@@ -63,6 +63,7 @@ struct NodeConfig {
   MemoryFile* memory = nullptr;            // for a successor of this process; may be null
   fs::LossLedger* losses = nullptr;        // outlives the node; may be null
   bool metrics = false;                    // keeps the free-space gauge up to date
+  std::size_t metrics_volumes = 0;         // with `metrics`: the volumes that get their own series
   std::shared_ptr<const Predecessor> predecessor;
 };
 

@@ -67,6 +67,8 @@ ssize_t Session::Impl::write_reply(int fd, iovec* iov, int count, void* userdata
   const auto& header = *static_cast<const fuse_out_header*>(iov[0].iov_base);
   if (self.swallow) return header.len;
   if (header.error == -EIO) metrics::add(metrics::Counter::kIoErrors);
+  if (header.error == -EDQUOT) metrics::add(metrics::Counter::kRefusedByQuota);
+  if (header.error == -ENOSPC) metrics::add(metrics::Counter::kRefusedForSpace);
   if (self.options.memory) self.options.memory->commit();  // all that has led to this answer
   if (self.options.die_one_in && self.runtime.random_below(self.options.die_one_in) == 0)
     ::raise(SIGKILL);

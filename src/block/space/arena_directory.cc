@@ -84,7 +84,8 @@ Result<SpaceTotals> ArenaDirectory::cached_totals() const {
   free -= std::min(free, allocator_.reserved_blocks());
   return SpaceTotals{.total_blocks = geometry_.fs_blocks() - kIdentityBlocks,
                      .free_blocks = free,
-                     .available_blocks = free - std::min(free, withheld)};
+                     .available_blocks = free - std::min(free, withheld),
+                     .retained_blocks = retained_blocks()};
 }
 
 std::uint64_t ArenaDirectory::retained_blocks() const {

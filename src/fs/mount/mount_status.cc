@@ -47,6 +47,7 @@ void MountStatus::publish_metrics() const {
   if (const auto space = d_.space.cached_totals()) {
     metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
     metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);
+    metrics::set(Gauge::kRetainedBytes, space->retained_blocks << kBlockShift);
   }
 }
 
