@@ -115,6 +115,9 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       reply.snapshots.push_back(std::move(info));
       return {};
     }
+    case Op::kSetOwnerLimit:
+    case Op::kListOwners:
+      break;
     case Op::kKeepSnapshot:
       return d_.snapshots.keep(request.snapshot);
     case Op::kRemoveSnapshot:

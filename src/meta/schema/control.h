@@ -35,6 +35,9 @@ enum class ControlOperation : std::uint32_t {
   // optional snapshot, volume and name; live_only, with_space -> the matching ones
   kListSnapshots = 10,
   kSetVolume = 11,  // volume, overwrite -> the volume, once all nodes apply the change
+  // volume, either uid or gid; optional max_blocks and max_inodes -> that owner
+  kSetOwnerLimit = 40,
+  kListOwners = 41,  // volume -> the owners that have files or a limit
 };
 
 struct ControlRequest {
@@ -80,11 +83,17 @@ struct SnapshotInfo {
   std::string waiting_for;  // what delays its release; only with `snapshot` or with_space
 };
 
+struct OwnerInfo {
+  Owner owner;
+  Amount usage, limit;  // without metadata
+};
+
 struct ControlReply {
   int error = 0;        // an errno
   std::string message;  // for the user: the cause of the error, or else a warning
   std::vector<VolumeInfo> volumes;
   std::vector<SnapshotInfo> snapshots;
+  std::vector<OwnerInfo> owners;
 };
 
 std::string encode(const ControlRequest& request);

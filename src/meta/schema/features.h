@@ -17,6 +17,7 @@ inline constexpr std::uint64_t kFeatureFullChunks = 32;
 inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
 inline constexpr std::uint64_t kFeaturePeerChannel = 128;
 inline constexpr std::uint64_t kFeatureVolumeOverwrite = 256;
+inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite;

@@ -16,8 +16,8 @@ using Kind = VolumeKey::Kind;
 
 constexpr std::size_t kPartDigits = 8;
 // In the order of JobKind.
-constexpr std::array<std::string_view, 6> kJobNames{"create", "temporary", "release",
-                                                    "settle", "load",      "reclaim"};
+constexpr std::array<std::string_view, 7> kJobNames{"create", "temporary", "release", "settle",
+                                                    "load",   "reclaim",   "owners"};
 
 std::string with_hex(std::string text, std::uint64_t value, std::size_t digits) {
   key_syntax::append_hex(text, value, digits);

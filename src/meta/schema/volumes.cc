@@ -100,6 +100,19 @@ Result<Snapshot> load(const pb::Snapshot& in) {
                   kind};
 }
 
+void store(pb::ControlReply::OwnerInfo& out, const OwnerInfo& info) {
+  out.set_group(info.owner.kind == Owner::Kind::kGroup);
+  out.set_id(info.owner.id);
+  store(*out.mutable_usage(), info.usage);
+  store(*out.mutable_limit(), info.limit);
+}
+
+Result<OwnerInfo> load(const pb::ControlReply::OwnerInfo& in) {
+  ETCFS_TRY(const Amount usage, load(in.usage()));
+  ETCFS_TRY(const Amount limit, load(in.limit(), 0));
+  return OwnerInfo{{in.group() ? Owner::Kind::kGroup : Owner::Kind::kUser, in.id()}, usage, limit};
+}
+
 template <class Message, class Record>
 std::string encode_as(const Record& record) {
   Message message;
@@ -158,6 +171,7 @@ std::string encode(const Job& job) {
   message.set_since(job.since.v);
   if (job.volume) message.set_volume(job.volume->v);
   message.set_with_snapshots(job.with_snapshots);
+  message.set_owners(static_cast<std::uint32_t>(job.owners));
   return message.SerializeAsString();
 }
 
@@ -165,6 +179,7 @@ Result<Job> decode_job(std::string_view bytes) {
   ETCFS_TRY(const pb::Job in, parse<pb::Job>(bytes));
   if (!valid_node_name(in.owner()) || !is_family(in.snapshot()) || !is_family(in.families()))
     return Reason::kCorrupt;
+  if (in.owners() > static_cast<std::uint32_t>(OwnerCounting::kStop)) return Reason::kCorrupt;
   return Job{in.owner(),
              Epoch{in.owner_epoch()},
              SnapshotId{in.snapshot()},
@@ -172,7 +187,8 @@ Result<Job> decode_job(std::string_view bytes) {
              in.families(),
              Revision{in.since()},
              in.has_volume() ? std::optional(VolumeId{in.volume()}) : std::nullopt,
-             in.with_snapshots()};
+             in.with_snapshots(),
+             static_cast<OwnerCounting>(in.owners())};
 }
 
 std::string encode(const JobAck& ack) {
@@ -290,6 +306,7 @@ std::string encode(const ControlReply& reply) {
   pb::ControlReply out;
   out.set_error(reply.error);
   out.set_message(reply.message);
+  for (const OwnerInfo& info : reply.owners) store(*out.add_owners(), info);
   for (const VolumeInfo& info : reply.volumes) {
     pb::ControlReply::VolumeInfo& item = *out.add_volumes();
     item.set_id(info.id.v);
@@ -315,6 +332,10 @@ std::string encode(const ControlReply& reply) {
 Result<ControlReply> decode_control_reply(std::string_view bytes) {
   ETCFS_TRY(const pb::ControlReply in, parse<pb::ControlReply>(bytes));
   ControlReply reply{.error = in.error(), .message = in.message()};
+  for (const auto& item : in.owners()) {
+    ETCFS_TRY(const OwnerInfo info, load(item));
+    reply.owners.push_back(info);
+  }
   for (const auto& item : in.volumes()) {
     ETCFS_TRY(Volume record, load(item.record()));
     ETCFS_TRY(const Amount usage, load(item.usage()));

@@ -46,6 +46,17 @@ using Resource = std::int64_t Amount::*;
 inline constexpr std::array<Resource, 3> kResources{&Amount::blocks, &Amount::inodes,
                                                     &Amount::metadata};
 
+// Whom an inode and its blocks are charged to within a volume.
+struct Owner {
+  enum class Kind : std::uint8_t { kUser, kGroup };
+  Kind kind = Kind::kUser;
+  std::uint32_t id = 0;
+  friend auto operator<=>(Owner, Owner) = default;
+};
+inline std::array<Owner, 2> owners_of(std::uint32_t uid, std::uint32_t gid) {
+  return {Owner{Owner::Kind::kUser, uid}, Owner{Owner::Kind::kGroup, gid}};
+}
+
 struct Allowance {
   Amount ceiling;
   Amount loosened;  // the revision at which the node last said that it may have room to spare
@@ -96,7 +107,10 @@ enum class JobKind {
   kSettle,     // the pins of a snapshot have changed, and the arena summaries must follow
   kLoad,       // a volume that is being filled, and has no entry yet
   kReclaim,    // a removed volume that still has inodes
+  kOwners,     // the nodes start or stop counting the usage of a volume's owners
 };
+
+enum class OwnerCounting { kUnchanged, kStart, kStop };
 
 struct Job {
   NodeName owner;
@@ -107,6 +121,7 @@ struct Job {
   Revision since;
   std::optional<VolumeId> volume;
   bool with_snapshots = false;
+  OwnerCounting owners = OwnerCounting::kUnchanged;
 };
 
 struct JobAck {
