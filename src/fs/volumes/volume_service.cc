@@ -127,6 +127,8 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       ETCFS_TRY(reply.snapshots, read_newest(list));
       return {};
     }
+    default:
+      break;
   }
   return Err(Reason::kNotSupported, "the daemon does not know this request; upgrade it");
 }

@@ -38,6 +38,20 @@ enum class ControlOperation : std::uint32_t {
   // volume, either uid or gid; optional max_blocks and max_inodes -> that owner
   kSetOwnerLimit = 40,
   kListOwners = 41,  // volume -> the owners that have files or a limit
+  // parent, name, replica (its link) -> the copy, which is empty
+  kCreateCopy = 30,
+  kBeginSending = 31,  // volume, name, replica -> a new snapshot in the state kSending
+  kEndSending = 32,    // snapshot: it enters the state kSent
+  // volume, name, replica, data_file, changes_bytes, newest; optional snapshot (the base) and
+  // limits
+  // -> the snapshot that results from the changes in data_file (volume/changes.h)
+  kReceiveSnapshot = 33,
+  kDropReplica = 34,  // snapshot: removes it, although its link may need it
+  kPromoteCopy = 35,  // volume -> the volume, which is writable
+  // volume, replica (its link); name or discard -> the volume, which is a copy, and the snapshot
+  // `name`, which has the previous state
+  kDemoteVolume = 36,
+  kDescribeReplicas = 37,  // optional volume -> filesystem, and the live snapshots with a mark
 };
 
 struct ControlRequest {
@@ -59,6 +73,9 @@ struct ControlRequest {
   Ino data_file, manifest_file;
   std::string label;                   // any bytes, at most kMaxLabelBytes
   std::optional<Overwrite> overwrite;  // a new volume has the filesystem's by default
+  std::optional<ReplicaMark> replica;
+  std::uint64_t changes_bytes = 0;
+  SnapshotId newest;  // the link's newest snapshot in the volume, or 0; a newer one is a conflict
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
@@ -94,6 +111,7 @@ struct ControlReply {
   std::vector<VolumeInfo> volumes;
   std::vector<SnapshotInfo> snapshots;
   std::vector<OwnerInfo> owners;
+  std::string filesystem;  // its UUID, as text
 };
 
 std::string encode(const ControlRequest& request);

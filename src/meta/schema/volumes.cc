@@ -47,6 +47,23 @@ Result<std::optional<Overwrite>> load_overwrite(std::uint32_t number) {
   return number == 0 ? std::nullopt : std::optional(static_cast<Overwrite>(number));
 }
 
+void store(pb::ReplicaMark& out, const ReplicaMark& mark) {
+  out.set_link(mark.link);
+  out.set_id(mark.id);
+  out.set_state(static_cast<std::uint32_t>(mark.state));
+  out.set_taken(mark.taken);
+  out.set_generation(mark.generation);
+  out.set_peer(mark.peer);
+}
+
+Result<ReplicaMark> load(const pb::ReplicaMark& in) {
+  if (in.link() == 0 || in.state() == 0 ||
+      in.state() > static_cast<std::uint32_t>(ReplicaState::kReceived))
+    return Reason::kCorrupt;
+  return ReplicaMark{in.link(),  in.id(),         static_cast<ReplicaState>(in.state()),
+                     in.taken(), in.generation(), in.peer()};
+}
+
 void store(pb::Volume& out, const Volume& volume) {
   out.set_name(volume.name);
   out.set_parent(volume.parent.v);
@@ -54,6 +71,8 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_origin(volume.origin.v);
   out.set_created(volume.created);
   out.set_label(volume.label);
+  out.set_copy_of(volume.replica.copy_of);
+  out.set_generation(volume.replica.generation);
   out.set_metadata_limit(static_cast<std::uint32_t>(volume.metadata_limit));
   out.set_overwrite(overwrite_number(volume.overwrite));
 }
@@ -63,8 +82,10 @@ Result<Volume> load(const pb::Volume& in) {
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
   ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
   ETCFS_TRY(const auto overwrite, load_overwrite(in.overwrite()));
-  return Volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
+  Volume volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
                 in.created(), in.label(),       kind,  overwrite};
+  volume.replica = {in.copy_of(), in.generation()};
+  return volume;
 }
 
 void store(pb::Snapshot& out, const Snapshot& snapshot) {
@@ -78,6 +99,7 @@ void store(pb::Snapshot& out, const Snapshot& snapshot) {
   out.set_token_hash(snapshot.token_hash);
   out.set_removed(snapshot.removed);
   out.set_label(snapshot.label);
+  if (snapshot.replica) store(*out.mutable_replica(), *snapshot.replica);
   out.set_metadata_limit(static_cast<std::uint32_t>(snapshot.metadata_limit));
 }
 
@@ -87,17 +109,21 @@ Result<Snapshot> load(const pb::Snapshot& in) {
   ETCFS_TRY(const Amount usage, load(in.usage(), 0));
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
   ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
-  return Snapshot{in.name(),
-                  VolumeId{in.volume()},
-                  in.created(),
-                  in.families(),
-                  in.manifest_bytes(),
-                  usage,
-                  limit,
-                  in.token_hash(),
-                  in.removed(),
-                  in.label(),
-                  kind};
+  Snapshot snapshot{in.name(),
+                    VolumeId{in.volume()},
+                    in.created(),
+                    in.families(),
+                    in.manifest_bytes(),
+                    usage,
+                    limit,
+                    in.token_hash(),
+                    in.removed(),
+                    in.label(),
+                    kind};
+  if (in.has_replica()) {
+    ETCFS_TRY(snapshot.replica, load(in.replica()));
+  }
+  return snapshot;
 }
 
 void store(pb::ControlReply::OwnerInfo& out, const OwnerInfo& info) {
@@ -269,6 +295,9 @@ std::string encode(const ControlRequest& request) {
   out.set_with_space(request.with_space);
   out.set_use_reserve(request.use_reserve);
   out.set_data_file(request.data_file.v);
+  if (request.replica) store(*out.mutable_replica(), *request.replica);
+  out.set_changes_bytes(request.changes_bytes);
+  out.set_newest(request.newest.v);
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
   out.set_overwrite(overwrite_number(request.overwrite));
@@ -295,6 +324,11 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.has_max_blocks()) request.max_blocks = in.max_blocks();
   if (in.has_max_inodes()) request.max_inodes = in.max_inodes();
   if (in.has_max_metadata()) request.max_metadata = in.max_metadata();
+  if (in.has_replica()) {
+    ETCFS_TRY(request.replica, load(in.replica()));
+  }
+  request.changes_bytes = in.changes_bytes();
+  request.newest = SnapshotId{in.newest()};
   if (in.has_mode()) request.mode = in.mode();
   if (in.has_uid()) request.uid = in.uid();
   if (in.has_gid()) request.gid = in.gid();
@@ -305,6 +339,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
 std::string encode(const ControlReply& reply) {
   pb::ControlReply out;
   out.set_error(reply.error);
+  out.set_filesystem(reply.filesystem);
   out.set_message(reply.message);
   for (const OwnerInfo& info : reply.owners) store(*out.add_owners(), info);
   for (const VolumeInfo& info : reply.volumes) {
@@ -332,6 +367,7 @@ std::string encode(const ControlReply& reply) {
 Result<ControlReply> decode_control_reply(std::string_view bytes) {
   ETCFS_TRY(const pb::ControlReply in, parse<pb::ControlReply>(bytes));
   ControlReply reply{.error = in.error(), .message = in.message()};
+  reply.filesystem = in.filesystem();
   for (const auto& item : in.owners()) {
     ETCFS_TRY(const OwnerInfo info, load(item));
     reply.owners.push_back(info);

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "meta/schema/records.h"
+#include "meta/schema/replica.h"
 
 namespace etcfs::meta {
 
@@ -79,6 +80,7 @@ struct Volume {
   MetadataLimit metadata_limit = MetadataLimit::kUncounted;
   // Absent only if the volume has always had the filesystem's mode.
   std::optional<Overwrite> overwrite;
+  ReplicaRole replica;
 
   // Whether the usage keys, whose sum is `stored`, are right for what the records contain.
   bool usage_matches(Amount stored, Amount counted) const {
@@ -97,6 +99,12 @@ struct Snapshot {
   bool removed = false;
   std::string label;
   MetadataLimit metadata_limit = MetadataLimit::kUncounted;
+  std::optional<ReplicaMark> replica;
+
+  // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
+  // second set of numbers.
+  std::uint64_t numbers() const { return is_received() ? 2 * families : families; }
+  bool is_received() const { return replica && replica->state == ReplicaState::kReceived; }
 };
 
 // Work that outlives the node that began it.
