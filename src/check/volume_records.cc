@@ -55,6 +55,11 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       records.volumes[key.volume] = std::move(volume);
       break;
     }
+    case Kind::kLineage: {
+      ETCFS_TRY(const std::uint64_t id, meta::decode_number(value));
+      records.lineages[key.volume] = VolumeId{id};
+      break;
+    }
     case Kind::kFamilies: {
       ETCFS_TRY(const std::uint64_t count, meta::decode_number(value));
       if (count == 0 || key.number + count > meta::kFirstViewFamily.v) return Reason::kCorrupt;

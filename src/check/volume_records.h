@@ -27,6 +27,7 @@ struct PinRecord {
 
 struct VolumeRecords {
   std::map<VolumeId, meta::Volume> volumes;
+  std::map<VolumeId, VolumeId> lineages;             // the volume in which each one continues
   std::multimap<Family, FamilyBlock> family_blocks;  // by their first family
   std::map<VolumeId, std::vector<QuotaRecord>> quotas;
 

@@ -10,6 +10,7 @@
 #include "fs/volumes/job_runner.h"
 #include "fs/volumes/lock_budget.h"
 #include "fs/volumes/overwrite_switcher.h"
+#include "fs/volumes/volume_editor.h"
 
 namespace etcfs::fs {
 
@@ -47,6 +48,7 @@ struct VolumeComponents {
   SnapshotRemover snapshots{{d.stream, d.space, c.device, c.limits, catalog, c.guarded, board}};
 
   // volumes/
+  VolumeEditor editor{{c.guarded, catalog, board}};
   VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.super, d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, entries,
@@ -57,7 +59,7 @@ struct VolumeComponents {
                     snapshots, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
-  VolumeService service{{d.super, d.stream, c.limits, c.guarded, catalog, c.escrow, c.runner, waits,
+  VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, c.runner, waits,
                          creator, snapshots, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};

@@ -120,6 +120,21 @@ Result<Stored<meta::Snapshot>> Catalog::snapshot(SnapshotId id, Revision at) con
   return decoded(get(keys_.snapshot(id), at), meta::decode_snapshot);
 }
 
+Result<VolumeId> Catalog::current_number(VolumeId lineage, Revision at) const {
+  ETCFS_TRY(const auto stored, get(keys_.lineage(lineage), at));
+  if (!stored) return lineage;
+  ETCFS_TRY(const std::uint64_t id, meta::decode_number(stored->value));
+  return VolumeId{id};
+}
+
+Result<VolumeId> Catalog::lineage(VolumeId id, Revision at) const {
+  if (id == VolumeId{}) return id;
+  const auto stored = volume(id, at);
+  if (stored) return stored->record.lineage_of(id);
+  if (stored.error() == Reason::kNotFound) return id;
+  return stored.error();
+}
+
 Result<VolumeId> Catalog::volume_named(Ino parent, std::string_view name, Revision at) const {
   ETCFS_TRY(const auto entry,
             decoded(get(tree_keys_.dirent(parent, name), at), meta::decode_dirent));
@@ -129,7 +144,7 @@ Result<VolumeId> Catalog::volume_named(Ino parent, std::string_view name, Revisi
   return id;
 }
 
-Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId volume, std::string_view name,
+Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId lineage, std::string_view name,
                                                         Revision at) const {
   std::vector<SnapshotId> ids;
   const auto take = [&](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
@@ -139,7 +154,7 @@ Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId volume, std::st
     return {};
   };
   const std::string prefix =
-      volume == VolumeId{} ? tree_keys_.all("snapname") : keys_.snapshot_name(volume, name);
+      lineage == VolumeId{} ? tree_keys_.all("snapname") : keys_.snapshot_name(lineage, name);
   ETCFS_CHECK(scan_parsed(*this, prefix, at, take));
   return ids;
 }
@@ -149,10 +164,10 @@ Result<bool> Catalog::is_being_reclaimed(VolumeId id, Revision at) const {
   return job.has_value();
 }
 
-Result<SnapshotId> Catalog::snapshot_named(VolumeId volume, std::string_view name,
+Result<SnapshotId> Catalog::snapshot_named(VolumeId lineage, std::string_view name,
                                            Revision at) const {
   ETCFS_TRY(const auto id,
-            decoded(get(keys_.snapshot_name(volume, name), at), meta::decode_number));
+            decoded(get(keys_.snapshot_name(lineage, name), at), meta::decode_number));
   return SnapshotId{id.record};
 }
 

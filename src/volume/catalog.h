@@ -56,13 +56,18 @@ class Catalog {
   // kNotFound if there is none.
   Result<Stored<meta::Volume>> volume(VolumeId id, Revision at = {}) const;
   Result<Stored<meta::Snapshot>> snapshot(SnapshotId id, Revision at = {}) const;
+  // The number that a lineage has now. Any other number is returned unchanged.
+  Result<VolumeId> current_number(VolumeId lineage, Revision at = {}) const;
+  // The lineage of a volume. A number without a record is returned unchanged.
+  Result<VolumeId> lineage(VolumeId id, Revision at = {}) const;
   Result<VolumeId> volume_named(Ino parent, std::string_view name, Revision at = {}) const;
-  Result<SnapshotId> snapshot_named(VolumeId volume, std::string_view name, Revision at = {}) const;
+  Result<SnapshotId> snapshot_named(VolumeId lineage, std::string_view name,
+                                    Revision at = {}) const;
 
   Result<std::map<VolumeId, meta::Volume>> volumes(Revision at = {}) const;
   Result<std::map<SnapshotId, meta::Snapshot>> snapshots(Revision at = {}) const;
-  // The snapshots that are not removed. A `volume` other than 0 and a `name` restrict the result.
-  Result<std::vector<SnapshotId>> live_snapshots(VolumeId volume, std::string_view name = {},
+  // The snapshots that are not removed. A `lineage` other than 0 and a `name` restrict the result.
+  Result<std::vector<SnapshotId>> live_snapshots(VolumeId lineage, std::string_view name = {},
                                                  Revision at = {}) const;
   Result<bool> is_being_reclaimed(VolumeId id, Revision at = {}) const;
   Result<std::vector<StoredJob>> jobs(Revision at = {}) const;

@@ -154,23 +154,6 @@ Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlReq
   return std::move(created->info);
 }
 
-// With the recall in the same transaction, the nodes follow even if this one dies.
-Result<meta::Volume> VolumeService::change_record(
-    VolumeId id, const std::function<Result<void>(meta::Volume&)>& change) const {
-  const meta::VolumeKeys& keys = d_.catalog.keys();
-  for (;;) {
-    ETCFS_TRY(auto volume, d_.catalog.volume(id));
-    ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(id));
-    if (removed) return Reason::kNotFound;
-    ETCFS_CHECK(change(volume.record));
-    const meta::PutOp put{keys.volume(id), meta::encode(volume.record)};
-    ETCFS_TRY(const auto stored,
-              d_.writer.attempt({.compares = {unchanged(put.key, volume.modified)},
-                                 .success = {put, meta::PutOp{keys.recall(id)}}}));
-    if (stored) return std::move(volume.record);
-  }
-}
-
 // The reply has the record that this request has stored, whatever other requests have done since.
 Result<meta::VolumeInfo> VolumeService::with_usage(VolumeId id, meta::Volume record) const {
   ETCFS_CHECK(d_.stream.sync());
@@ -180,35 +163,37 @@ Result<meta::VolumeInfo> VolumeService::with_usage(VolumeId id, meta::Volume rec
 
 Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& request,
                                                Task& task) const {
-  const auto set_limits = [&](meta::Volume& record) -> Result<void> {
+  const auto set_limits = [&](VolumeId id, meta::Volume& record, meta::Txn& txn) -> Result<void> {
     if (request.max_metadata && record.metadata_limit == meta::MetadataLimit::kUncounted)
       return Err(Reason::kNotSupported,
                  "the volume's metadata has not been counted yet; run etcfsctl upgrade");
-    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(request.volume));
+    ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
     record.limit = requested_limit(request, record.limit);
     set_metadata_limit(record, request, usage.metadata, d_.limits.etcd_quota());
+    // With the recall in the same transaction, the nodes follow even if this one dies.
+    txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});
     return {};
   };
-  ETCFS_TRY(meta::Volume record, change_record(request.volume, set_limits));
+  ETCFS_TRY(auto edited, d_.editor.edit(request.volume, task, set_limits));
   ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
-  const Result<void> recalled = d_.escrow.recall(request.volume);
+  const Result<void> recalled = d_.escrow.recall(edited.id);
   if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
-  return with_usage(request.volume, std::move(record));
+  return with_usage(edited.id, std::move(edited.record));
 }
 
 Result<meta::VolumeInfo> VolumeService::set(const meta::ControlRequest& request, Task& task) const {
-  const auto set_mode = [&](meta::Volume& record) {
+  const auto set_mode = [&](VolumeId id, meta::Volume& record, meta::Txn& txn) {
     if (request.overwrite && request.overwrite != record.overwrite.value_or(d_.super.overwrite))
       record.overwrite = request.overwrite;
+    txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});
     return Result<void>();
   };
-  ETCFS_TRY(meta::Volume record, change_record(request.volume, set_mode));
-  const Result<void> applied =
-      d_.escrow.await_overwrite_mode(request.volume, [&](const NodeName& node) {
-        return task.wait_for("node " + in_quotes(node) + " to write back its data");
-      });
+  ETCFS_TRY(auto edited, d_.editor.edit(request.volume, task, set_mode));
+  const Result<void> applied = d_.escrow.await_overwrite_mode(edited.id, [&](const NodeName& node) {
+    return task.wait_for("node " + in_quotes(node) + " to write back its data");
+  });
   if (!applied && applied.error() != Reason::kStale) return applied.failure();
-  return with_usage(request.volume, std::move(record));
+  return with_usage(edited.id, std::move(edited.record));
 }
 
 bool VolumeService::lacks_fence_agent() const {

@@ -4,6 +4,7 @@
 #include "fs/jobs/job_waits.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
+#include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_loader.h"
 #include "fs/volumes/volume_remover.h"
 
@@ -15,7 +16,7 @@ class VolumeService {
     const meta::Super& super;
     meta::CommitStream& stream;
     StoreLimits& limits;
-    const GuardedWriter& writer;
+    const VolumeEditor& editor;
     const volume::Catalog& catalog;
     QuotaEscrow& escrow;
     OperationRunner& runner;
@@ -43,10 +44,6 @@ class VolumeService {
                                              Temporaries& temporaries) const;
   Result<meta::VolumeInfo> resize(const meta::ControlRequest& request, Task& task) const;
   Result<meta::VolumeInfo> set(const meta::ControlRequest& request, Task& task) const;
-  // Applies `change` to the record by compare-and-swap, and tells the nodes. Returns the new
-  // record.
-  Result<meta::Volume> change_record(
-      VolumeId id, const std::function<Result<void>(meta::Volume&)>& change) const;
   Result<meta::VolumeInfo> with_usage(VolumeId id, meta::Volume record) const;
   Result<void> require(std::uint64_t feature) const;
   bool lacks_fence_agent() const;

@@ -11,9 +11,10 @@
 
 namespace etcfs::meta {
 
-// Each operation lists the fields that it reads, and what its reply contains.
+// Each operation lists the fields that it reads, and what its reply contains. `volume` is a
+// volume's current number, or its lineage.
 enum class ControlOperation : std::uint32_t {
-  // parent, name, label; optional limits, overwrite, mode, uid and gid -> the volume
+  // parent, name, label; optional limits, overwrite, read_only, mode, uid and gid -> the volume
   kCreateVolume = 1,
   // The same and snapshot. Limits and attributes default to those in the snapshot.
   kCloneVolume = 2,
@@ -34,7 +35,15 @@ enum class ControlOperation : std::uint32_t {
   kRemoveSnapshot = 9,  // snapshot. The space returns in the background.
   // optional snapshot, volume and name; live_only, with_space -> the matching ones
   kListSnapshots = 10,
-  kSetVolume = 11,  // volume, overwrite -> the volume, once all nodes apply the change
+  kSetVolume = 11,  // volume, overwrite, read_only -> the volume, once all nodes apply the change
+  // volume, snapshot (of that volume); name or discard; optional read_only -> the volume with its
+  // new number, and the snapshot `name`, which has the previous state. It works on a read-only
+  // volume too. The volume keeps its record, even if the new tree exceeds its limits.
+  kRollbackVolume = 12,
+  // The same, with a tree as in kRestoreVolume. `snapshot` may be 0, or of any volume.
+  kReplaceVolume = 13,
+  kRenameVolume = 14,   // volume, parent, name -> the volume
+  kFlattenVolume = 15,  // volume -> the volume, once it has no origin
   // volume, either uid or gid; optional max_blocks and max_inodes -> that owner
   kSetOwnerLimit = 40,
   kListOwners = 41,  // volume -> the owners that have files or a limit
@@ -76,6 +85,8 @@ struct ControlRequest {
   std::optional<ReplicaMark> replica;
   std::uint64_t changes_bytes = 0;
   SnapshotId newest;  // the link's newest snapshot in the volume, or 0; a newer one is a conflict
+  std::optional<bool> read_only;
+  bool discard = false;  // a rollback keeps no snapshot of the previous state
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;

@@ -17,6 +17,7 @@ inline constexpr std::uint64_t kFeatureFullChunks = 32;
 inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
 inline constexpr std::uint64_t kFeaturePeerChannel = 128;
 inline constexpr std::uint64_t kFeatureVolumeOverwrite = 256;
+inline constexpr std::uint64_t kFeatureVolumeChanges = 512;
 inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kKnownFeatures =
@@ -34,6 +35,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureMetadataQuota) names.emplace_back("metadata-quota");
   if (bits & kFeaturePeerChannel) names.emplace_back("peer-channel");
   if (bits & kFeatureVolumeOverwrite) names.emplace_back("volume-overwrite");
+  if (bits & kFeatureVolumeChanges) names.emplace_back("volume-changes");
   if (bits & kFeatureReplication) names.emplace_back("replication");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;

@@ -16,8 +16,8 @@ using Kind = VolumeKey::Kind;
 
 constexpr std::size_t kPartDigits = 8;
 // In the order of JobKind.
-constexpr std::array<std::string_view, 7> kJobNames{"create", "temporary", "release", "settle",
-                                                    "load",   "reclaim",   "owners"};
+constexpr std::array<std::string_view, 8> kJobNames{"create", "temporary", "release", "settle",
+                                                    "load",   "reclaim",   "owners",  "change"};
 
 std::string with_hex(std::string text, std::uint64_t value, std::size_t digits) {
   key_syntax::append_hex(text, value, digits);
@@ -57,6 +57,7 @@ VolumeKey parse_job(Cursor& c) {
 // The members of a braced list are evaluated from left to right.
 VolumeKey parse_kind(std::string_view kind, Cursor& c) {
   if (kind == "volume") return {.kind = Kind::kVolume, .volume = family(c)};
+  if (kind == "lineage") return {.kind = Kind::kLineage, .volume = family(c)};
   if (kind == "vfam")
     return {.kind = Kind::kFamilies, .volume = family(c), .number = family(slash(c)).v};
   if (kind == "quota") return parse_quota(c);
@@ -92,6 +93,7 @@ std::string VolumeKeys::numbered(std::string_view kind, Family number) const {
 }
 
 std::string VolumeKeys::volume(VolumeId id) const { return numbered("volume", id); }
+std::string VolumeKeys::lineage(VolumeId lineage) const { return numbered("lineage", lineage); }
 std::string VolumeKeys::family_blocks(VolumeId id) const { return numbered("vfam", id) + '/'; }
 std::string VolumeKeys::family_block(VolumeId id, Family first) const {
   return with_hex(family_blocks(id), first.v, kFamilyDigits);

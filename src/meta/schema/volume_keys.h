@@ -28,6 +28,7 @@ struct VolumeKey {
     kBackup,           // snapshot
     kJob,              // job, number (a volume, a snapshot, or 0)
     kAck,              // node
+    kLineage,          // volume (the lineage)
   };
   Kind kind = Kind::kVolume;
   VolumeId volume;
@@ -46,6 +47,7 @@ class VolumeKeys {
   explicit VolumeKeys(const Keys& keys) : prefix_(keys.prefix()) {}
 
   std::string volume(VolumeId id) const;
+  std::string lineage(VolumeId lineage) const;
   std::string family_block(VolumeId id, Family first) const;
   std::string family_blocks(VolumeId id) const;
 

@@ -75,16 +75,23 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_generation(volume.replica.generation);
   out.set_metadata_limit(static_cast<std::uint32_t>(volume.metadata_limit));
   out.set_overwrite(overwrite_number(volume.overwrite));
+  out.set_lineage(volume.lineage.v);
+  out.set_read_only(volume.read_only);
+  out.set_replaced(volume.replaced);
 }
 
 Result<Volume> load(const pb::Volume& in) {
-  if (in.name().empty() || !is_family(in.origin())) return Reason::kCorrupt;
+  if (in.name().empty() || !is_family(in.origin()) || !is_family(in.lineage()))
+    return Reason::kCorrupt;
   ETCFS_TRY(const Amount limit, load(in.limit(), 0));
   ETCFS_TRY(const MetadataLimit kind, load_metadata_limit(in.metadata_limit()));
   ETCFS_TRY(const auto overwrite, load_overwrite(in.overwrite()));
   Volume volume{in.name(),    Ino{in.parent()}, limit, SnapshotId{in.origin()},
                 in.created(), in.label(),       kind,  overwrite};
   volume.replica = {in.copy_of(), in.generation()};
+  volume.lineage = VolumeId{in.lineage()};
+  volume.read_only = in.read_only();
+  volume.replaced = in.replaced();
   return volume;
 }
 
@@ -198,6 +205,8 @@ std::string encode(const Job& job) {
   if (job.volume) message.set_volume(job.volume->v);
   message.set_with_snapshots(job.with_snapshots);
   message.set_owners(static_cast<std::uint32_t>(job.owners));
+  message.set_read_only(job.read_only);
+  message.set_replaced(job.replaced);
   return message.SerializeAsString();
 }
 
@@ -214,7 +223,9 @@ Result<Job> decode_job(std::string_view bytes) {
              Revision{in.since()},
              in.has_volume() ? std::optional(VolumeId{in.volume()}) : std::nullopt,
              in.with_snapshots(),
-             static_cast<OwnerCounting>(in.owners())};
+             static_cast<OwnerCounting>(in.owners()),
+             in.read_only(),
+             in.replaced()};
 }
 
 std::string encode(const JobAck& ack) {
@@ -301,6 +312,8 @@ std::string encode(const ControlRequest& request) {
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
   out.set_overwrite(overwrite_number(request.overwrite));
+  if (request.read_only) out.set_read_only(*request.read_only);
+  out.set_discard(request.discard);
   return out.SerializeAsString();
 }
 
@@ -332,6 +345,8 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.has_mode()) request.mode = in.mode();
   if (in.has_uid()) request.uid = in.uid();
   if (in.has_gid()) request.gid = in.gid();
+  if (in.has_read_only()) request.read_only = in.read_only();
+  request.discard = in.discard();
   ETCFS_TRY(request.overwrite, load_overwrite(in.overwrite()));
   return request;
 }

@@ -81,6 +81,17 @@ struct Volume {
   // Absent only if the volume has always had the filesystem's mode.
   std::optional<Overwrite> overwrite;
   ReplicaRole replica;
+  // A rollback puts a new volume, with a new number, in the place of the old one. It copies this
+  // whole record except `origin`, so any setting that is stored here survives. `lineage` is the
+  // number before the first rollback, and 0 until then. Use lineage_of().
+  VolumeId lineage;
+  bool read_only = false;  // its files cannot change; rollbacks, snapshots and flattening work
+  bool replaced = false;   // a rollback has left it behind; its lineage continues in another
+
+  // The identity of the volume with this record and number, which rollback and rename keep. It is
+  // the key of snapshot names, and of all other records that belong to the volume as users see it.
+  // Remove those only with a volume that is not `replaced`.
+  VolumeId lineage_of(VolumeId id) const { return lineage == VolumeId{} ? id : lineage; }
 
   // Whether the usage keys, whose sum is `stored`, are right for what the records contain.
   bool usage_matches(Amount stored, Amount counted) const {
@@ -91,7 +102,7 @@ struct Volume {
 
 struct Snapshot {
   std::string name;
-  VolumeId volume;
+  VolumeId volume;  // its lineage; 0: the whole filesystem
   std::int64_t created = 0;
   std::uint64_t families = 0, manifest_bytes = 0;
   Amount usage, limit;
@@ -116,6 +127,7 @@ enum class JobKind {
   kLoad,       // a volume that is being filled, and has no entry yet
   kReclaim,    // a removed volume that still has inodes
   kOwners,     // the nodes start or stop counting the usage of a volume's owners
+  kChange,     // a volume's record is locked, and the nodes apply the job's `read_only`
 };
 
 enum class OwnerCounting { kUnchanged, kStart, kStop };
@@ -130,6 +142,7 @@ struct Job {
   std::optional<VolumeId> volume;
   bool with_snapshots = false;
   OwnerCounting owners = OwnerCounting::kUnchanged;
+  bool read_only = false, replaced = false;
 };
 
 struct JobAck {
