@@ -6,109 +6,16 @@
 #include <sys/stat.h>
 
 #include "base/text.h"
-#include "block/stamps/device_check.h"
-#include "block/uring_device.h"
 #include "ctl/dump/dumper.h"
 #include "ctl/dump/files.h"
 #include "ctl/dump/restorer.h"
+#include "ctl/dump/snapshot_reader.h"
 #include "ctl/volumes/inventory.h"
-#include "volume/catalog.h"
-#include "volume/stored_manifest.h"
 
 namespace etcfs::ctl::dump {
 namespace {
 
 using Operation = meta::ControlOperation;
-
-struct OpenSnapshot {
-  SnapshotId id;
-  meta::Snapshot record;
-  bool temporary = false;
-  SnapshotName name;
-  std::unique_ptr<volume::Manifest> manifest;
-};
-
-// Reads snapshots from etcd and the device. It must outlive their manifests.
-class SnapshotReader {
- public:
-  explicit SnapshotReader(const Context& context) : context_(context) {}
-
-  // An empty path means the mount's device.
-  Result<void> open_device(std::string path) {
-    if (path.empty()) path = context_.common.setting("device");
-    if (path.empty()) return invalid("the mount does not name its device: pass --device");
-    auto device = block::UringDevice::open(path, {.allow_file = true, .read_only = true});
-    if (!device)
-      return invalid(fmt::format("cannot open the device {}: {}; --device names another path", path,
-                                 reason_text(device.error())));
-    device_ = std::move(*device);
-    ETCFS_TRY(const block::DeviceState state,
-              block::read_device_state(context_.kv, context_.keys, *device_, context_.deadline()));
-    if (state.verdict() != block::DeviceVerdict::kMatches)
-      return invalid(fmt::format(
-          "device {} {}", path,
-          state.explain(context_.common.fs_name, context_.common.offline_options(path))));
-    uuid_ = uuid_text(state.super.uuid);
-    return {};
-  }
-
-  Result<const OpenSnapshot*> open(const meta::SnapshotInfo& info) {
-    OpenSnapshot& snapshot =
-        snapshots_.emplace_back(OpenSnapshot{info.id, info.record, info.temporary});
-    ETCFS_CHECK(check_not_removed());
-    // A filesystem that was restored from a backup may use a snapshot's number again.
-    snapshot.name = {fmt::format("{}/{:010x}/{}", uuid_, info.id.v, info.record.created),
-                     info.record.name};
-    ETCFS_TRY(auto blocks, catalog().manifest_blocks(info.id));
-    ETCFS_TRY(snapshot.manifest,
-              volume::Manifest::open(volume::manifest_source(*device_, std::move(blocks)),
-                                     info.record.manifest_bytes));
-    return &snapshot;
-  }
-
-  // Success means that everything read so far is valid.
-  Result<void> check_not_removed() {
-    for (const OpenSnapshot& snapshot : snapshots_) {
-      const auto stored = catalog().snapshot(snapshot.id);
-      if (!stored && stored.error() != Reason::kNotFound) return stored.error();
-      if (stored && !stored->record.removed) continue;
-      return invalid(snapshot.temporary
-                         ? "the temporary snapshot has ended, as it does when its node is "
-                           "fenced, restarted, reloaded or "
-                           "unmounted; run the command again"
-                         : fmt::format("snapshot {} was removed while it was being read",
-                                       in_quotes(snapshot.record.name)));
-    }
-    return {};
-  }
-
-  // Prints the cause of an error and returns the exit status.
-  int report(const Err& failure) {
-    if (failure.has_message()) return context_.fail(failure.message());
-    if (failure.reason() == Reason::kIo)
-      return context_.fail("cannot read the device: input/output error");
-    if (failure.reason() == Reason::kCorrupt && !snapshots_.empty()) {
-      const Result<void> present = check_not_removed();
-      if (present) return context_.fail("the snapshot's manifest is damaged; run etcfsctl fsck");
-      if (present.failure().has_message()) return context_.fail(present.message());
-    }
-    return context_.fail_etcd(failure.reason());
-  }
-
-  block::Device& device() { return *device_; }
-
- private:
-  volume::Catalog catalog() const {
-    return {context_.kv, context_.keys, [deadline = context_.deadline()]() -> Result<void> {
-              return rt::now() < deadline ? Result<void>() : Reason::kTimeout;
-            }};
-  }
-
-  const Context& context_;
-  std::unique_ptr<block::UringDevice> device_;
-  std::string uuid_;
-  std::deque<OpenSnapshot> snapshots_;
-};
 
 Result<meta::ControlReply> call(volume::Client& client, const meta::ControlRequest& request,
                                 Progress& progress) {
@@ -407,10 +314,6 @@ class RestoreCommand {
                      rt::Runtime::current().wall_now(),
                      warnings_};
 };
-
-Option device_option(std::string& path) {
-  return text_option("--device", "PATH", path, "Read snapshots from here (default: the mount's)");
-}
 
 }  // namespace
 }  // namespace etcfs::ctl::dump
