@@ -115,7 +115,7 @@ class Editor(Worker):
         for _ in range(1 if operation in (self.hold, self.verify_cells) else pick.choice([1, 1, 2, 6])):
             self.attempt(operation, *args, expected=RACES if operation == self.shuffle else ())
         if pick.random() < 0.25:
-            time.sleep(pick.expovariate(0.25 / self.state.pause_s))
+            time.sleep(self.state.pause_s * pick.expovariate(0.25))
 
     def review(self):
         for verify, files in ((self.verify_cells, self.cells), (self.verify_own, self.own_files)):
