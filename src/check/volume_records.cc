@@ -99,6 +99,10 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
     case Kind::kPins:
       records.pins[key.snapshot].push_back({key, value});
       break;
+    case Kind::kChainMember:
+      if (!value.empty() || !records.chains.add(key.volume, key.snapshot)) return Reason::kCorrupt;
+      image.features_used |= meta::kFeatureRetention;
+      break;
     case Kind::kClone:
       records.clones.insert({key.snapshot, key.volume});
       break;
@@ -166,6 +170,23 @@ std::vector<meta::DeviceRange> VolumeRecords::manifest_blocks(SnapshotId id) con
     for (const auto& [part, ranges] : parts->second)
       all.insert(all.end(), ranges.begin(), ranges.end());
   return all;
+}
+
+block::BlockSet pinned_blocks(const VolumeRecords& records, SnapshotId id,
+                              const meta::Super& super) {
+  std::map<std::pair<ArenaNo, std::uint64_t>, std::vector<meta::DeviceRange>> parts;
+  for (const SnapshotId source : records.chains.sources(id)) {
+    const auto pins = records.pins.find(source);
+    if (pins == records.pins.end()) continue;
+    for (const PinRecord& record : pins->second) {
+      auto& part = parts[{record.key.arena, record.key.number}];
+      part = volume::toggled(part, pinned_by(record, super).value_or({}));
+    }
+  }
+  block::BlockSet blocks;
+  for (const auto& [part, ranges] : parts)
+    for (const meta::DeviceRange range : ranges) blocks.add(range);
+  return blocks;
 }
 
 std::string key_of(const meta::VolumeKeys& keys, const QuotaRecord& record) {

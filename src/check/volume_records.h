@@ -8,7 +8,9 @@
 #include <utility>
 #include <vector>
 
+#include "block/block_set.h"
 #include "meta/schema/volume_keys.h"
+#include "volume/pin_chains.h"
 
 namespace etcfs::check {
 
@@ -36,6 +38,7 @@ struct VolumeRecords {
   std::map<std::pair<VolumeId, std::string>, SnapshotId> snapshot_names;
   std::map<SnapshotId, std::map<std::uint64_t, std::vector<meta::DeviceRange>>> manifests;
   std::map<SnapshotId, std::vector<PinRecord>> pins;
+  volume::PinChains chains;
   std::set<std::pair<SnapshotId, VolumeId>> clones;
   std::set<SnapshotId> backups;
 
@@ -59,6 +62,10 @@ struct Image;
 
 // Part of Image::add(). Returns false if the key is of another kind.
 bool add_volume_record(Image& image, const std::string& key, const std::string& value);
+
+// The blocks that a snapshot pins, given its chain. Records that do not decode count as absent.
+block::BlockSet pinned_blocks(const VolumeRecords& records, SnapshotId id,
+                              const meta::Super& super);
 
 std::string key_of(const meta::VolumeKeys& keys, const QuotaRecord& record);
 std::string key_of(const meta::VolumeKeys& keys, const PinRecord& record);

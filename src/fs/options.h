@@ -38,6 +38,7 @@ struct FsOptions {
   // Reading this much of a page cache again costs about as much as answering a query.
   std::uint64_t bytes_per_answer = 64 * kKiB;
   std::function<bool()> read_only = [] { return false; };  // a remount changes it
+  std::chrono::seconds schedule_hour{3600};                // tests shorten it
   MoverOptions mover;
   Forwarding forwarding = Forwarding::kAutomatic;
   Nanos in_place_grace{0};       // see cluster::LockService::Options

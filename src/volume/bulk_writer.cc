@@ -25,11 +25,24 @@ BulkWriter::~BulkWriter() {
   if (senders_.size() > 0) senders_.kill();
 }
 
-Result<void> BulkWriter::put(std::string key, std::string value) {
-  const std::size_t bytes = key.size() + value.size();
-  if (batch_.size() == width_ * width_ || batch_bytes_ + bytes > kMaxBytes) ETCFS_CHECK(send());
+Result<void> BulkWriter::make_room(std::size_t ops, std::size_t bytes) {
+  if (batch_.size() + ops > width_ * width_ || batch_bytes_ + bytes > kMaxBytes)
+    ETCFS_CHECK(send());
   batch_bytes_ += bytes;
-  batch_.push_back({std::move(key), std::move(value)});
+  return {};
+}
+
+Result<void> BulkWriter::put(std::string key, std::string value) {
+  ETCFS_CHECK(make_room(1, key.size() + value.size()));
+  batch_.emplace_back(meta::PutOp{std::move(key), std::move(value)});
+  return {};
+}
+
+Result<void> BulkWriter::change_together(std::vector<meta::PutOp> changes) {
+  std::size_t bytes = 0;
+  for (const meta::PutOp& change : changes) bytes += change.key.size() + change.value.size();
+  ETCFS_CHECK(make_room(changes.size(), bytes));
+  for (meta::PutOp& change : changes) batch_.push_back(put_or_delete(std::move(change)));
   return {};
 }
 
@@ -44,12 +57,12 @@ Result<void> BulkWriter::send() {
   if (!result_ || batch_.empty()) return result_;
   const auto txn = std::make_shared<meta::Txn>(meta::Txn{.compares = guards_});
   std::shared_ptr<meta::Txn> inner;
-  for (meta::PutOp& put : batch_) {
+  for (meta::KvOp& op : batch_) {
     if (!inner || inner->success.size() == width_) {
       inner = std::make_shared<meta::Txn>();
       txn->success.emplace_back(meta::TxnOp{inner});
     }
-    inner->success.emplace_back(std::move(put));
+    inner->success.push_back(std::move(op));
   }
   batch_.clear();
   batch_bytes_ = 0;
@@ -71,6 +84,11 @@ Result<void> BulkWriter::commit(const meta::Txn& txn) const {
     if (outcome.kind == meta::TxnOutcome::Kind::kRefused || outcome.reason == Reason::kMetadataFull)
       return outcome.reason;
   }
+}
+
+meta::KvOp put_or_delete(meta::PutOp change) {
+  if (change.value.empty()) return meta::DeleteOp{std::move(change.key)};
+  return change;
 }
 
 }  // namespace etcfs::volume

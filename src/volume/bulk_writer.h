@@ -22,11 +22,14 @@ class BulkWriter {
   BulkWriter(const BulkWriter&) = delete;
   BulkWriter& operator=(const BulkWriter&) = delete;
 
-  // Both block, and return the first error of any transaction. kConflict: a guard has failed.
+  // These block, and return the first error of any transaction. kConflict: a guard has failed.
   Result<void> put(std::string key, std::string value);
+  // Changes a few keys in the same transaction. An empty value deletes its key.
+  Result<void> change_together(std::vector<meta::PutOp> changes);
   Result<void> finish();
 
  private:
+  Result<void> make_room(std::size_t ops, std::size_t bytes);
   Result<void> send();
   Result<void> commit(const meta::Txn& txn) const;
 
@@ -34,12 +37,15 @@ class BulkWriter {
   const std::size_t width_;  // of each of the two levels
   const std::vector<meta::Compare> guards_;
   const GoOn go_on_;
-  std::vector<meta::PutOp> batch_;
+  std::vector<meta::KvOp> batch_;
   std::size_t batch_bytes_ = 0;
   unsigned in_flight_ = 0;
   Result<void> result_;
   rt::Condition committed_;
   rt::Group senders_;
 };
+
+// Deletes the key if the value is empty.
+meta::KvOp put_or_delete(meta::PutOp change);
 
 }  // namespace etcfs::volume

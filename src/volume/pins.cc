@@ -1,6 +1,16 @@
 #include "volume/pins.h"
 
+#include <algorithm>
+
 namespace etcfs::volume {
+namespace {
+
+Result<std::vector<meta::DeviceRange>> blocks_in_part(std::string_view value) {
+  if (value.empty()) return std::vector<meta::DeviceRange>();
+  return meta::decode_pins(value, 0);
+}
+
+}  // namespace
 
 std::vector<meta::PutOp> pin_records(const meta::VolumeKeys& keys, std::uint64_t arena_blocks,
                                      SnapshotId id, const block::BlockSet& blocks) {
@@ -28,6 +38,33 @@ Result<std::vector<meta::DeviceRange>> pinned_blocks(const meta::VolumeKey& key,
   ETCFS_TRY(auto ranges, meta::decode_pins(value, arena + key.number * meta::kPinPartBlocks));
   if (ranges.back().end() > arena + arena_blocks) return Reason::kCorrupt;
   return ranges;
+}
+
+// Each end of a range switches between inside and outside, so two equal ones cancel.
+std::vector<meta::DeviceRange> toggled(std::span<const meta::DeviceRange> a,
+                                       std::span<const meta::DeviceRange> b) {
+  std::vector<std::uint64_t> edges;
+  edges.reserve(2 * (a.size() + b.size()));
+  for (const auto list : {a, b})
+    for (const meta::DeviceRange range : list)
+      edges.insert(edges.end(), {range.block, range.end()});
+  std::inplace_merge(edges.begin(), edges.begin() + 2 * std::ssize(a), edges.end());
+  std::vector<meta::DeviceRange> ranges;
+  for (std::size_t i = 0; i < edges.size(); i += 2) {
+    const std::uint64_t blocks = edges[i + 1] - edges[i];
+    if (!ranges.empty() && ranges.back().end() == edges[i])
+      ranges.back().blocks += blocks;
+    else if (blocks > 0)
+      ranges.push_back({edges[i], blocks});
+  }
+  return ranges;
+}
+
+Result<std::string> toggled_pins(std::string_view a, std::string_view b) {
+  ETCFS_TRY(const auto first, blocks_in_part(a));
+  ETCFS_TRY(const auto second, blocks_in_part(b));
+  const std::vector<meta::DeviceRange> ranges = toggled(first, second);
+  return ranges.empty() ? std::string() : meta::encode_pins(ranges);
 }
 
 }  // namespace etcfs::volume

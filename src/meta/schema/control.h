@@ -44,6 +44,14 @@ enum class ControlOperation : std::uint32_t {
   kReplaceVolume = 13,
   kRenameVolume = 14,   // volume, parent, name -> the volume
   kFlattenVolume = 15,  // volume -> the volume, once it has no origin
+  // hold, and snapshot or else volume -> that one. Placing a hold twice changes nothing, and a
+  // temporary snapshot becomes permanent. Releasing a hold that is not there gives ENOENT.
+  // kCreateSnapshot also takes `hold`, and kRemoveSnapshot releases it as it removes the snapshot.
+  kPlaceHold = 20,
+  kReleaseHold = 21,
+  // volume; optional hourly, daily and weekly -> the volume, and the snapshots that applying the
+  // schedule has created or removed
+  kSetSchedule = 22,
   // volume, either uid or gid; optional max_blocks and max_inodes -> that owner
   kSetOwnerLimit = 40,
   kListOwners = 41,  // volume -> the owners that have files or a limit
@@ -87,6 +95,8 @@ struct ControlRequest {
   SnapshotId newest;  // the link's newest snapshot in the volume, or 0; a newer one is a conflict
   std::optional<bool> read_only;
   bool discard = false;  // a rollback keeps no snapshot of the previous state
+  std::string hold;      // a tag
+  std::optional<std::uint32_t> hourly, daily, weekly;
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;

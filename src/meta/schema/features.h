@@ -18,6 +18,7 @@ inline constexpr std::uint64_t kFeatureMetadataQuota = 64;
 inline constexpr std::uint64_t kFeaturePeerChannel = 128;
 inline constexpr std::uint64_t kFeatureVolumeOverwrite = 256;
 inline constexpr std::uint64_t kFeatureVolumeChanges = 512;
+inline constexpr std::uint64_t kFeatureRetention = 1024;
 inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kKnownFeatures =
@@ -36,6 +37,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeaturePeerChannel) names.emplace_back("peer-channel");
   if (bits & kFeatureVolumeOverwrite) names.emplace_back("volume-overwrite");
   if (bits & kFeatureVolumeChanges) names.emplace_back("volume-changes");
+  if (bits & kFeatureRetention) names.emplace_back("retention");
   if (bits & kFeatureReplication) names.emplace_back("replication");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;

@@ -16,8 +16,8 @@ using Kind = VolumeKey::Kind;
 
 constexpr std::size_t kPartDigits = 8;
 // In the order of JobKind.
-constexpr std::array<std::string_view, 8> kJobNames{"create", "temporary", "release", "settle",
-                                                    "load",   "reclaim",   "owners",  "change"};
+constexpr std::array<std::string_view, 9> kJobNames{
+    "create", "temporary", "release", "settle", "load", "reclaim", "owners", "change", "schedule"};
 
 std::string with_hex(std::string text, std::uint64_t value, std::size_t digits) {
   key_syntax::append_hex(text, value, digits);
@@ -79,6 +79,8 @@ VolumeKey parse_kind(std::string_view kind, Cursor& c) {
             .arena = arena,
             .number = slash(c).hex(kPartDigits)};
   }
+  if (kind == "chain")
+    return {.kind = Kind::kChainMember, .volume = family(c), .snapshot = family(slash(c))};
   if (kind == "backup") return {.kind = Kind::kBackup, .snapshot = family(c)};
   if (kind == "job") return parse_job(c);
   if (kind == "ack") return {.kind = Kind::kAck, .node = NodeName(c.rest())};
@@ -132,6 +134,10 @@ std::string VolumeKeys::pins(ArenaNo arena) const {
 }
 std::string VolumeKeys::pin(ArenaNo arena, SnapshotId id, std::uint64_t part) const {
   return with_hex(with_hex(pins(arena), id.v, kFamilyDigits) + '/', part, kPartDigits);
+}
+std::string VolumeKeys::chain(VolumeId lineage) const { return numbered("chain", lineage) + '/'; }
+std::string VolumeKeys::chain_member(VolumeId lineage, SnapshotId id) const {
+  return with_hex(chain(lineage), id.v, kFamilyDigits);
 }
 std::string VolumeKeys::snapshot_counter() const { return prefix_ + "counter/snapshot"; }
 std::string VolumeKeys::backup(SnapshotId id) const { return numbered("backup", id); }

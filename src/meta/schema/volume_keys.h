@@ -29,6 +29,7 @@ struct VolumeKey {
     kJob,              // job, number (a volume, a snapshot, or 0)
     kAck,              // node
     kLineage,          // volume (the lineage)
+    kChainMember,      // volume (the lineage), snapshot
   };
   Kind kind = Kind::kVolume;
   VolumeId volume;
@@ -67,6 +68,8 @@ class VolumeKeys {
   std::string clones(SnapshotId origin) const;
   std::string pin(ArenaNo arena, SnapshotId id, std::uint64_t part) const;
   std::string pins(ArenaNo arena) const;
+  std::string chain(VolumeId lineage) const;  // the prefix of its members
+  std::string chain_member(VolumeId lineage, SnapshotId id) const;
   std::string snapshot_counter() const;
   std::string backup(SnapshotId id) const;
 

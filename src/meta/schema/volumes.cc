@@ -64,6 +64,12 @@ Result<ReplicaMark> load(const pb::ReplicaMark& in) {
                      in.taken(), in.generation(), in.peer()};
 }
 
+void store(pb::Schedule& out, Schedule schedule) {
+  out.set_hourly(schedule.hourly);
+  out.set_daily(schedule.daily);
+  out.set_weekly(schedule.weekly);
+}
+
 void store(pb::Volume& out, const Volume& volume) {
   out.set_name(volume.name);
   out.set_parent(volume.parent.v);
@@ -78,6 +84,8 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_lineage(volume.lineage.v);
   out.set_read_only(volume.read_only);
   out.set_replaced(volume.replaced);
+  for (const std::string& tag : volume.holds) out.add_holds(tag);
+  if (volume.schedule.active()) store(*out.mutable_schedule(), volume.schedule);
 }
 
 Result<Volume> load(const pb::Volume& in) {
@@ -92,6 +100,8 @@ Result<Volume> load(const pb::Volume& in) {
   volume.lineage = VolumeId{in.lineage()};
   volume.read_only = in.read_only();
   volume.replaced = in.replaced();
+  volume.holds.insert(in.holds().begin(), in.holds().end());
+  volume.schedule = {in.schedule().hourly(), in.schedule().daily(), in.schedule().weekly()};
   return volume;
 }
 
@@ -107,6 +117,8 @@ void store(pb::Snapshot& out, const Snapshot& snapshot) {
   out.set_removed(snapshot.removed);
   out.set_label(snapshot.label);
   if (snapshot.replica) store(*out.mutable_replica(), *snapshot.replica);
+  for (const std::string& tag : snapshot.holds) out.add_holds(tag);
+  out.set_scheduled_hour(snapshot.scheduled_hour);
   out.set_metadata_limit(static_cast<std::uint32_t>(snapshot.metadata_limit));
 }
 
@@ -130,6 +142,8 @@ Result<Snapshot> load(const pb::Snapshot& in) {
   if (in.has_replica()) {
     ETCFS_TRY(snapshot.replica, load(in.replica()));
   }
+  snapshot.holds.insert(in.holds().begin(), in.holds().end());
+  snapshot.scheduled_hour = in.scheduled_hour();
   return snapshot;
 }
 
@@ -314,6 +328,10 @@ std::string encode(const ControlRequest& request) {
   out.set_overwrite(overwrite_number(request.overwrite));
   if (request.read_only) out.set_read_only(*request.read_only);
   out.set_discard(request.discard);
+  out.set_hold(request.hold);
+  if (request.hourly) out.mutable_schedule()->set_hourly(*request.hourly);
+  if (request.daily) out.mutable_schedule()->set_daily(*request.daily);
+  if (request.weekly) out.mutable_schedule()->set_weekly(*request.weekly);
   return out.SerializeAsString();
 }
 
@@ -347,6 +365,10 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.has_gid()) request.gid = in.gid();
   if (in.has_read_only()) request.read_only = in.read_only();
   request.discard = in.discard();
+  request.hold = in.hold();
+  if (in.schedule().has_hourly()) request.hourly = in.schedule().hourly();
+  if (in.schedule().has_daily()) request.daily = in.schedule().daily();
+  if (in.schedule().has_weekly()) request.weekly = in.schedule().weekly();
   ETCFS_TRY(request.overwrite, load_overwrite(in.overwrite()));
   return request;
 }

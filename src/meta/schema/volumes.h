@@ -12,6 +12,7 @@
 
 #include "meta/schema/records.h"
 #include "meta/schema/replica.h"
+#include "meta/schema/retention.h"
 
 namespace etcfs::meta {
 
@@ -87,6 +88,8 @@ struct Volume {
   VolumeId lineage;
   bool read_only = false;  // its files cannot change; rollbacks, snapshots and flattening work
   bool replaced = false;   // a rollback has left it behind; its lineage continues in another
+  Holds holds;             // refuse its removal, and a rollback that keeps no snapshot
+  Schedule schedule;
 
   // The identity of the volume with this record and number, which rollback and rename keep. It is
   // the key of snapshot names, and of all other records that belong to the volume as users see it.
@@ -111,6 +114,10 @@ struct Snapshot {
   std::string label;
   MetadataLimit metadata_limit = MetadataLimit::kUncounted;
   std::optional<ReplicaMark> replica;
+  Holds holds;  // SnapshotRemover refuses it with kHeld
+  // Not 0 if the volume's schedule has made it, and may remove it: the hour since 1970 that it
+  // stands for. Its age follows from `created`.
+  std::uint64_t scheduled_hour = 0;
 
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
@@ -128,6 +135,7 @@ enum class JobKind {
   kReclaim,    // a removed volume that still has inodes
   kOwners,     // the nodes start or stop counting the usage of a volume's owners
   kChange,     // a volume's record is locked, and the nodes apply the job's `read_only`
+  kSchedule,   // a round of the volumes' schedules; the key's number is 0
 };
 
 enum class OwnerCounting { kUnchanged, kStart, kStop };
