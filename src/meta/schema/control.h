@@ -54,7 +54,8 @@ enum class ControlOperation : std::uint32_t {
   kSetSchedule = 22,
   // volume, either uid or gid; optional max_blocks and max_inodes -> that owner
   kSetOwnerLimit = 40,
-  kListOwners = 41,  // volume -> the owners that have files or a limit
+  kListOwners = 41,     // volume -> the owners that have files or a limit
+  kRecountOwners = 42,  // volume -> the same, once their stored usage has been corrected
   // parent, name, replica (its link) -> the copy, which is empty
   kCreateCopy = 30,
   kBeginSending = 31,  // volume, name, replica -> a new snapshot in the state kSending
