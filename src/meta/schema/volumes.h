@@ -18,6 +18,9 @@ namespace etcfs::meta {
 
 // The directory in a volume's root that lists its snapshots.
 inline constexpr std::string_view kSnapshotsName = ".snapshots";
+// The directory in the filesystem's root that lists the backups' snapshots, unless a file has the
+// name.
+inline constexpr std::string_view kBackupsName = ".etcfs-backups";
 
 // Families from here on belong to snapshots. The lowest ones number the `.snapshots` directories.
 inline constexpr Family kFirstViewFamily{std::uint64_t{1} << 38};
