@@ -21,12 +21,13 @@ VERSIONS = ("v3", "v4")
 CHECKS = {"nfs-server": ("nfs-handles", "nfs-delegations", "server-fencing"),
           "nfs-ganesha": ("ganesha-handles", "ganesha-caches", "server-fencing")}
 NEGOTIATED = {"nfs-server": ["3", "4.2"], "nfs-ganesha": ["3", "4.1"]}  # The guide says why.
-# The image masks systemd's generators, but NFS needs this one. Node b's mounts get another loop device than a's.
+# The image masks systemd's generators, but NFS needs this one. Node b's mounts get another loop device than a's,
+# even if a mounts again before the kernel has released its previous one.
 NODE_SETUP = """
 rm /etc/systemd/system-generators/rpc-pipefs-generator
 modprobe -a loop fuse nfsd
 mountpoint -q /sys/fs/fuse/connections || mount -t fusectl none /sys/fs/fuse/connections
-if [ $(hostname) = b ]; then truncate -s 1M /run/spare; losetup /dev/loop0 /run/spare; fi
+if [ $(hostname) = b ]; then truncate -s 1M /run/spare; for n in 0 1 2 3; do losetup /dev/loop$n /run/spare; done; fi
 """
 
 
@@ -165,6 +166,8 @@ class Service:
             program.close()
         self.site.target.run("umount /mnt/v3 /mnt/v4")
         self.stop(self.active)
+        for node in self.site.nodes:
+            expect(node.run("losetup -nO BACK-FILE | grep -vc spare").strip(), "1", f"loop devices of {node.name}")
         self.site.verify()
         return measured
 
