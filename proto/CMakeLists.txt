@@ -11,7 +11,7 @@ add_custom_command(
           -I ${CMAKE_CURRENT_SOURCE_DIR} etcd_rpc.proto
   DEPENDS etcfs.proto etcd_rpc.proto)
 add_library(etcfs_proto STATIC ${gen}/etcfs.pb.cc ${gen}/etcd_rpc.pb.cc ${gen}/etcd_rpc.grpc.pb.cc)
-foreach(name forwarding loans lock_master queries scrub volumes)
+foreach(name forwarding loans lock_master queries replication scrub volumes)
   add_custom_command(
     OUTPUT ${gen}/${name}.pb.cc ${gen}/${name}.pb.h
     COMMAND protobuf::protoc --cpp_out=${gen} -I ${CMAKE_CURRENT_SOURCE_DIR} ${name}.proto

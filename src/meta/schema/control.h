@@ -60,13 +60,12 @@ enum class ControlOperation : std::uint32_t {
   kCreateCopy = 30,
   kBeginSending = 31,  // volume, name, replica -> a new snapshot in the state kSending
   kEndSending = 32,    // snapshot: it enters the state kSent
-  // volume, name, replica, data_file, changes_bytes, newest; optional snapshot (the base) and
-  // limits
-  // -> the snapshot that results from the changes in data_file (volume/changes.h)
+  // volume, role, name, replica, newest, data_file, changes_bytes; optional limits and snapshot
+  // (the base) -> the snapshot that results from the stream in data_file
   kReceiveSnapshot = 33,
-  kDropReplica = 34,  // snapshot: removes it, although its link may need it
-  kPromoteCopy = 35,  // volume -> the volume, which is writable
-  // volume, replica (its link); name or discard -> the volume, which is a copy, and the snapshot
+  kPromoteCopy = 35,  // volume -> the volume, which is writable, and its origin
+  // volume, role, replica (its link); name or discard -> the volume, which is a copy, and the
+  // snapshot
   // `name`, which has the previous state
   kDemoteVolume = 36,
   kDescribeReplicas = 37,  // optional volume -> filesystem, and the live snapshots with a mark
@@ -92,6 +91,7 @@ struct ControlRequest {
   std::string label;                   // any bytes, at most kMaxLabelBytes
   std::optional<Overwrite> overwrite;  // a new volume has the filesystem's by default
   std::optional<ReplicaMark> replica;
+  ReplicaRole role;  // that the volume must still have
   std::uint64_t changes_bytes = 0;
   SnapshotId newest;  // the link's newest snapshot in the volume, or 0; a newer one is a conflict
   std::optional<bool> read_only;
@@ -133,7 +133,7 @@ struct ControlReply {
   std::vector<VolumeInfo> volumes;
   std::vector<SnapshotInfo> snapshots;
   std::vector<OwnerInfo> owners;
-  std::string filesystem;  // its UUID, as text
+  std::string filesystem;  // its UUID
 };
 
 std::string encode(const ControlRequest& request);

@@ -322,6 +322,8 @@ std::string encode(const ControlRequest& request) {
   out.set_data_file(request.data_file.v);
   if (request.replica) store(*out.mutable_replica(), *request.replica);
   out.set_changes_bytes(request.changes_bytes);
+  out.set_copy_of(request.role.copy_of);
+  out.set_generation(request.role.generation);
   out.set_newest(request.newest.v);
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
@@ -359,6 +361,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
     ETCFS_TRY(request.replica, load(in.replica()));
   }
   request.changes_bytes = in.changes_bytes();
+  request.role = {in.copy_of(), in.generation()};
   request.newest = SnapshotId{in.newest()};
   if (in.has_mode()) request.mode = in.mode();
   if (in.has_uid()) request.uid = in.uid();

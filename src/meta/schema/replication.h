@@ -1,0 +1,62 @@
+// The messages between `volume replicate` and `volume receive`, in the order in which they are sent
+// (docs/format/replication.md). A snapshot is named by ReplicaMark::id, and 0 is none.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "base/result.h"
+
+namespace etcfs::meta::replication {
+
+struct Open {
+  std::string destination;  // a path on the receiving host
+  std::string source;       // as in ReplicaMark::peer
+  std::uint64_t generation = 0;
+  bool from_copy = false;
+  std::vector<std::uint64_t> snapshots;  // all that the source has
+  std::uint64_t keep = 0;                // this and the rest are options of `volume replicate`
+  bool reverse = false, force = false, full = false, discard = false;
+};
+
+struct Ready {
+  std::uint64_t link = 0;
+  std::string destination;  // as in ReplicaMark::peer
+  std::uint64_t base = 0;
+  std::uint64_t partial = 0, offset = 0;  // so many bytes of this snapshot's stream have arrived
+};
+
+// Each transfer has the next three. Its base is that of Ready, or the previous transfer's snapshot.
+struct Begin {
+  std::uint64_t id = 0;
+  std::string name;
+  std::int64_t taken = 0;
+  std::uint64_t generation = 0, max_blocks = 0, max_inodes = 0;
+  std::uint64_t offset = 0;  // of the data that follows
+};
+
+struct Commit {
+  std::uint64_t changes_bytes = 0, stream_bytes = 0;
+};
+
+struct Done {
+  std::string kept;  // the snapshot with the destination's state before a reversal
+  std::vector<std::string> warnings;
+};
+
+std::string encode(const Open& open);
+std::string encode(const Ready& ready);
+std::string encode(const Begin& begin);
+std::string encode(const Commit& commit);
+std::string encode(const Done& done);
+
+// kCorrupt for bytes that are not such a message.
+Result<Open> decode_open(std::string_view bytes);
+Result<Ready> decode_ready(std::string_view bytes);
+Result<Begin> decode_begin(std::string_view bytes);
+Result<Commit> decode_commit(std::string_view bytes);
+Result<Done> decode_done(std::string_view bytes);
+
+}  // namespace etcfs::meta::replication
