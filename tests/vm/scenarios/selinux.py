@@ -156,13 +156,16 @@ def reservations(cluster):
     expect_no_denial(cluster.a, "a fence by reservations, and the stop")
 
 
+def install_agent(node, script="#!/bin/sh\n"):
+    node.put(AGENT, script.encode())
+    node.run(f"chmod +x {AGENT}")
+
+
 def by_fstab(cluster):
     """systemd and the administrator start mount(8) in different domains."""
     node, agent = cluster.a, f"command:{AGENT}"
-    for host in cluster.nodes:
-        script = AGENT_SCRIPT.format(device=cluster.disk.path, etcd=ETCD.replace(":", " "))
-        host.put(AGENT, (script if host is node else "#!/bin/sh\n").encode())
-        host.run(f"chmod +x {AGENT}")
+    install_agent(node, AGENT_SCRIPT.format(device=cluster.disk.path, etcd=ETCD.replace(":", " ")))
+    install_agent(cluster.b)
     cluster.mount(cluster.b, agent)
     write_fstab(cluster, f"{cluster.mount_options(agent)},context={WEB_CONTENT}")
     node.run(f"mount {MOUNT}; mount -o remount,ro {MOUNT}; mount -o remount,rw {MOUNT}")
@@ -198,6 +201,7 @@ def fence_command(cluster):
     cluster.a.run(f"systemctl stop {MOUNT}")
     expect_no_denial(cluster.a, "a fence by command, and the unmount")
     cluster.power_on(cluster.b)
+    install_agent(cluster.b)  # The guest has resumed from its saved state.
 
 
 def removal(cluster):
