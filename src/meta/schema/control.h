@@ -40,8 +40,6 @@ enum class ControlOperation : std::uint32_t {
   // new number, and the snapshot `name`, which has the previous state. It works on a read-only
   // volume too. The volume keeps its record, even if the new tree exceeds its limits.
   kRollbackVolume = 12,
-  // The same, with a tree as in kRestoreVolume. `snapshot` may be 0, or of any volume.
-  kReplaceVolume = 13,
   kRenameVolume = 14,   // volume, parent, name -> the volume
   kFlattenVolume = 15,  // volume -> the volume, once it has no origin
   // hold, and snapshot or else volume -> that one. Placing a hold twice changes nothing, and a
