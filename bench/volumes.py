@@ -6,6 +6,8 @@ on loop devices. Node a runs the commands, while a writer on node b records its 
 
 With --meta, the script also runs fsbench's group meta outside any volume, and inside a volume
 with a quota and ten snapshots.
+
+With --schedules, it instead measures one round of hourly schedules on 1,000 volumes of ten files.
 """
 
 import argparse
@@ -26,6 +28,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import testbed
+import volume_schedules
 from comparison.filesystems import mount_ext4
 from comparison.options import FSBENCH
 from fsbench.results import speed
@@ -282,6 +285,9 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--meta", action="store_const", const=FSBENCH, dest="fsbench", help="also run fsbench's meta")
     parser.add_argument("--repeat", type=int, choices=range(1, 100), metavar="N", default=5,
                         help="runs of fsbench in each place (default: 5)")
+    parser.add_argument("--schedules", action="store_true", help="measure a round of snapshot schedules instead")
+    parser.add_argument("--keep", type=int, choices=range(1, 1001), metavar="N", default=3,
+                        help="hourly snapshots of each volume with --schedules (default: 3)")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the results here")
     args = parser.parse_args()
     if not 0 < args.scale <= 100:
@@ -295,11 +301,14 @@ def main() -> None:
     args = arguments()
     with testbed.Testbed.temporary(deadline_s=6 * 3600, fs="bench") as bed:
         try:
-            result = measure(bed, args)
+            if args.schedules:
+                result = volume_schedules.measure(bed, Cluster, args.scale, args.keep, args.overwrite)
+            else:
+                result = measure(bed, args)
         except (subprocess.SubprocessError, EOFError):
             testbed.show_logs(bed.dir)
             raise
-    show(result)
+    (volume_schedules.show if args.schedules else show)(result)
     if args.json:
         args.json.write_text(json.dumps(result, indent=1) + "\n")
 

@@ -342,9 +342,9 @@ VOLUME_MUTATIONS = [
     ("snapshot: written in place before the pins are known", "src/block/space.cc",
      "if (arena.withholds) return true;", "", "ASuccessorLoads"),
     ("snapshot: pins are not reloaded", FOLLOWER,
-     "    ETCFS_CHECK(d_.space.reload_pins());\n", "", "NoChangeTouches"),
-    ("snapshot: pins without the intent's compare", CREATOR,
-     "{d_.guard.compare(), unchanged(d_.board.key(intent), intent.modified)}",
+     "d_.space.reload_pins(!released)", "Result<void>()", "NoChangeTouches"),
+    ("snapshot: pins without the intent's compare", "src/fs/snapshots/pin_store.cc",
+     "{d_.guard.compare(), unchanged(keys_.intent(), intent.modified)}",
      "{d_.guard.compare()}", "PinsOfAnAborted"),
     ("snapshot: stored without the intent's compare", CREATOR,
      "      .compares = {unchanged(keys.intent(), intent.modified)},\n", "", "AnAbortAtEach"),
@@ -368,8 +368,8 @@ VOLUME_MUTATIONS = [
      "  ETCFS_CHECK(d_.lease.wait());\n  return view", "  return view", "AReadOfANodeThatIsF"),
     ("snapshot: the token is not zeroed durably", REMOVER,
      "{.durable = true}", "{.durable = false}", "TheTokenIs"),
-    ("snapshot: unpinned during an intent", REMOVER,
-     "meta::Txn txn{.compares = {unchanged(keys_.intent(), {})}};", "meta::Txn txn;", "TheOriginIs"),
+    ("snapshot: unpinned during an intent", "src/fs/snapshots/pin_store.cc",
+     "unchanged(keys_.intent(), {}), ", "", "TheOriginIs"),
     ("snapshot: settled without acknowledgements", REMOVER,
      "  ETCFS_CHECK(d_.board.await_acks(job.modified));\n"
      "  ETCFS_CHECK(d_.space",
@@ -461,6 +461,43 @@ def add_directed(mutations: list[tuple[str, str, str, str, str]], suite: str) ->
 
 
 add_directed(VOLUME_MUTATIONS, "volume_scenario_test *")
+
+# Holds, schedules and pin chains. The fifth field is as above.
+PIN_STORE = "src/fs/snapshots/pin_store.cc"
+HOLD_KEEPER, SCHEDULER = "src/fs/volumes/hold_keeper.cc", "src/fs/volumes/snapshot_scheduler.cc"
+RETENTION_MUTATIONS = [
+    ("hold: a held snapshot is removed", REMOVER,
+     "check_not_held(snapshot.record.holds,", "check_not_held({},", "AHoldBetweenTheCheck"),
+    ("hold: a snapshot is held while its volume is locked", HOLD_KEEPER,
+     "    txn.compares.push_back(unchanged(lock, {}));\n", "", "AHoldThatWasDelayed"),
+    ("hold: a snapshot is held after its volume's removal", HOLD_KEEPER,
+     "if (removal && meta::", "if (false && meta::", "AHoldAndAForcedRemoval"),
+    ("hold: a late hold ignores the removal", HOLD_KEEPER,
+     "    txn.compares.push_back(unchanged(reclaim, removal ? removal->mod_revision : Revision{}));\n", "",
+     "AHoldThatWasDelayed"),
+    ("schedule: it removes other snapshots", SCHEDULER,
+     "known.at(id).scheduled_hour) state.snapshots[id] = hour;",
+     "known.at(id).scheduled_hour; true) state.snapshots[id] = hour;", "TwoNodesTakeOne"),
+    ("schedule: an old count removes", REMOVER,
+     "  txn.compares.push_back(condition);\n", "  (void)condition;\n", "ARoundRemovesNothing"),
+    ("schedule: a failure waits for the next hour", SCHEDULER,
+     "if (failures > 0) retry_at_", "if (false) retry_at_", "AFailedSnapshotRemoves"),
+    ("pins: the previous snapshot keeps its records", PIN_STORE,
+     "if (!previous.empty()) part", "if (false) part", "AnUnchangedVolume"),
+    ("pins: the heir gets nothing", PIN_STORE,
+     "return Place{members[0], members[1]};", "return Place{members[0]};", "EachRemovalFrees"),
+    ("pins: an aborted snapshot is in no chain", PIN_STORE,
+     "if (!chains.members().contains(id)) return", "if (true) return", "AnAbortedSnapshotGives"),
+    ("pins: a merge compares no version", PIN_STORE,
+     "    txn.compares.push_back(unchanged(member->key, member->version));\n", "", "ANeighbourIsRemoved"),
+    ("pins: a creation changes no version", PIN_STORE,
+     "if (!newest->empty()) txn.success", "if (false) txn.success", "ASnapshotIsCreatedBetweenARead"),
+    ("pins: a release keeps the known pins", FOLLOWER,
+     "reload_pins(!released)", "reload_pins(true)", "EachRemovalFrees"),
+    ("pins: a merge reads during a creation", PIN_STORE,
+     "} else if (intent.kvs.empty()) {", "} else if (true) {", "TheNewestIsRemoved"),
+]
+add_directed(RETENTION_MUTATIONS, "volume_scenario_test *")
 
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"

@@ -496,6 +496,17 @@ TEST(Scrub, SnapshotsClonesAndUnfinishedJobsAreNoFinding) {
   });
 }
 
+TEST(Scrub, AChainMemberWithoutASnapshotIsAFinding) {
+  scrub_scenario([](Bed& b) {
+    const VolumeBed volumes(b);
+    b.put(volumes.keys.chain_member({}, VolumeBed::kSnapshot), "");
+    b.c.mount("a");
+    EXPECT_EQ(codes_of(b.scrub({})), Codes{});
+    b.put(volumes.keys.chain_member({}, SnapshotId{VolumeBed::kSnapshot.v - 1}), "");
+    EXPECT_EQ(codes_of(b.scrub({})), Codes{"snapshot-missing"});
+  });
+}
+
 // The scan sees neither the old owner of the block nor, among its families, the new one.
 TEST(Scrub, BlocksThatARestoreTakesOverDuringTheScanAreNoLeak) {
   for (const bool load_first : {false, true})

@@ -248,6 +248,23 @@ int VolumeBed::remove(Host& host, TestSnapshot& snapshot) {
   return control(host, "remove " + snapshot.name, request, reply);
 }
 
+int VolumeBed::hold(Host& host, VolumeId volume, SnapshotId snapshot, bool place) {
+  meta::ControlRequest request{.operation = place ? Operation::kPlaceHold : Operation::kReleaseHold,
+                               .volume = volume,
+                               .snapshot = snapshot,
+                               .hold = kTestHold};
+  meta::ControlReply reply;
+  const char* const verb = place ? "hold" : "release";
+  return control(host, fmt::format("{} {:x}@{:x}", verb, volume.v, snapshot.v), request, reply);
+}
+
+int VolumeBed::schedule(Host& host, TestVolume& volume, std::uint32_t hourly) {
+  meta::ControlRequest request{
+      .operation = Operation::kSetSchedule, .volume = volume.id, .hourly = hourly};
+  meta::ControlReply reply;
+  return control(host, fmt::format("keep {} of {}", hourly, volume.name), request, reply);
+}
+
 int VolumeBed::list_snapshots(Host& host) {
   meta::ControlRequest request{.operation = Operation::kListSnapshots, .with_space = true};
   meta::ControlReply reply;
@@ -348,9 +365,29 @@ void VolumeBed::finish() {
   for (TestSnapshot& snapshot : snapshots_)
     expect(verify(host(turn++ % hosts()), snapshot), snapshot.doomed || snapshot.volume->doomed,
            snapshot.name);
+  end_holds_and_schedules();
   remove_everything();
   check_space_returned();
   for (Host& host : hosts_) host.unmount();
+}
+
+void VolumeBed::end_holds_and_schedules() {
+  for (const meta::KeyValue& stored : monitor_.list(cluster_.keys().all("volume"))) {
+    const VolumeId id = meta::VolumeKeys(cluster_.keys()).parse(stored.key)->volume;
+    const meta::Volume volume = *meta::decode_volume(stored.value);
+    TestVolume subject{.name = volume.name, .id = id};
+    const int stopped = volume.schedule.active() ? schedule(host(0), subject, 0) : 0;
+    const int released = volume.holds.contains(kTestHold) ? hold(host(0), id, {}, false) : 0;
+    for (const int error : {stopped, released})  // the volume may be removed
+      if (error != ENOENT) cluster_.require(error, "ending the retention of " + volume.name);
+  }
+  await("the last round",
+        [this] { return monitor_.list(cluster_.keys().all("job/schedule")).empty(); });
+  for (const meta::KeyValue& stored : monitor_.list(cluster_.keys().all("snapshot")))
+    if (meta::decode_snapshot(stored.value)->holds.contains(kTestHold))
+      cluster_.require(
+          hold(host(0), {}, meta::VolumeKeys(cluster_.keys()).parse(stored.key)->snapshot, false),
+          "releasing a hold");
 }
 
 void VolumeBed::remove_everything() {

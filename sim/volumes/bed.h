@@ -89,6 +89,10 @@ class VolumeBed {
   int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
   int remove(Host& host, TestSnapshot& snapshot);
 
+  // Places or releases kTestHold on the snapshot, or on the volume if `snapshot` is 0.
+  int hold(Host& host, VolumeId volume, SnapshotId snapshot, bool place);
+  int schedule(Host& host, TestVolume& volume, std::uint32_t hourly);
+
   int list_snapshots(Host& host);
   meta::ControlReply query(Host& host, meta::ControlRequest request);  // which must succeed
 
@@ -119,6 +123,7 @@ class VolumeBed {
   std::shared_ptr<Life> life(const Host& host);
   void epoch_changed(const std::string& node);
   void fill_device(std::uint64_t free_per_arena);
+  void end_holds_and_schedules();
   void remove_everything();
   void check_space_returned();
 

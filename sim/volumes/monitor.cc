@@ -37,8 +37,8 @@ std::vector<meta::KeyValue> Monitor::list(const std::string& prefix) const {
 }
 
 std::string Monitor::leftover_key() const {
-  for (const char* kind : {"job", "snapshot", "snapname", "snapmap", "pin", "clone", "volume",
-                           "vfam", "quota", "recall", "orphan"})
+  for (const char* kind : {"job", "snapshot", "snapname", "snapmap", "pin", "chain", "clone",
+                           "volume", "vfam", "quota", "recall", "orphan"})
     if (const auto keys = list(cluster_.keys().all(kind)); !keys.empty()) return keys[0].key;
   return "";
 }
@@ -90,7 +90,10 @@ void Monitor::observe(const meta::WatchEvent& event) {
   if (event.kv.key == keys_.intent()) intent_changed(event);
   if (key->kind == KeyKind::kSnapshot && put && event.kv.version == 1)
     snapshot_stored(key->snapshot, *meta::decode_snapshot(event.kv.value));
-  if (key->kind == KeyKind::kPins && !put) pin_deleted(key->snapshot);
+  if ((key->kind == KeyKind::kPins || key->kind == KeyKind::kChainMember) &&
+      std::exchange(pins_checked_, event.kv.mod_revision) != event.kv.mod_revision)
+    check_pins();
+  if (put) check_holds(*key, event.kv);
   if (put && (key->kind == KeyKind::kVolume || key->kind == KeyKind::kUsage ||
               key->kind == KeyKind::kAllowance))
     check_quota(key->volume);
@@ -117,13 +120,7 @@ void Monitor::intent_changed(const meta::WatchEvent& event) {
 void Monitor::snapshot_stored(SnapshotId id, const meta::Snapshot& record) {
   if (record.removed) return;
   Stored& stored = snapshots_[id];
-  const meta::Super super = *meta::decode_super(list(cluster_.keys().super()).at(0).value);
-  for (const meta::KeyValue& pin : list(cluster_.keys().all("pin"))) {
-    const meta::VolumeKey key = *keys_.parse(pin.key);
-    if (key.snapshot != id) continue;
-    const auto ranges = volume::pinned_blocks(key, pin.value, super.arena_blocks);
-    for (const meta::DeviceRange range : *ranges) stored.pinned.add(range);
-  }
+  stored.pinned = pins_of(id, stored_pins());
   block::BlockSet manifest;
   for (const meta::KeyValue& part : list(keys_.manifest_parts(id))) {
     const std::vector<meta::DeviceRange> ranges = *meta::decode_freed(part.value);
@@ -136,9 +133,59 @@ void Monitor::snapshot_stored(SnapshotId id, const meta::Snapshot& record) {
   require_stable(manifest, "a new manifest");
 }
 
-void Monitor::pin_deleted(SnapshotId id) {
+check::VolumeRecords Monitor::stored_pins() const {
+  check::VolumeRecords records;
+  for (const meta::KeyValue& pin : list(cluster_.keys().all("pin"))) {
+    const meta::VolumeKey key = *keys_.parse(pin.key);
+    records.pins[key.snapshot].push_back({key, pin.value});
+  }
+  for (const meta::KeyValue& member : list(cluster_.keys().all("chain")))
+    records.chains.add(keys_.parse(member.key)->volume, keys_.parse(member.key)->snapshot);
+  return records;
+}
+
+block::BlockSet Monitor::pins_of(SnapshotId id, const check::VolumeRecords& records) const {
+  return check::pinned_blocks(records, id,
+                              *meta::decode_super(list(cluster_.keys().super()).at(0).value));
+}
+
+void Monitor::check_pins() {
+  const check::VolumeRecords records = stored_pins();
+  std::vector<SnapshotId> changed;
+  for (const auto& [id, stored] : snapshots_)
+    if (!volume::toggled(stored.pinned.inside(block::BlockSet::kAll),
+                         pins_of(id, records).inside(block::BlockSet::kAll))
+             .empty())
+      changed.push_back(id);
+  for (const SnapshotId id : changed) pins_changed(id);
+}
+
+// A change of the record that a hold has not seen would drop it, so the previous version counts.
+void Monitor::check_holds(const meta::VolumeKey& key, const meta::KeyValue& stored) {
+  if (key.kind == KeyKind::kSnapshot) {
+    const meta::Snapshot snapshot = *meta::decode_snapshot(stored.value);
+    if (held_.erase(key.snapshot) > 0 && snapshot.removed) fail("a held snapshot is removed");
+    if (snapshot.holds.contains(kTestHold)) held_[key.snapshot] = snapshot.volume;
+  } else if (key.kind != KeyKind::kVolume && key.kind != KeyKind::kJob) {
+    return;
+  }
+  for (const meta::KeyValue& job : list(keys_.jobs(meta::JobKind::kReclaim))) {
+    const VolumeId id{keys_.parse(job.key)->number};
+    const auto record = list(keys_.volume(id));
+    const meta::Volume volume =
+        record.empty() ? meta::Volume{} : *meta::decode_volume(record[0].value);
+    if (!volume.replaced && !volume.holds.empty()) fail("a held volume is removed");
+    if (!meta::decode_job(job.value)->with_snapshots) continue;
+    for (const auto& [snapshot, lineage] : held_)
+      if (lineage == volume.lineage_of(id)) fail("a volume is removed with a held snapshot");
+  }
+}
+
+void Monitor::pins_changed(SnapshotId id) {
+  const auto record = list(keys_.snapshot(id));
+  if (!record.empty() && !meta::decode_snapshot(record[0].value)->removed)
+    fail(fmt::format("the pins of snapshot {:x} change", id.v));
   const auto stored = snapshots_.extract(id);
-  if (!stored) return;
   const SimDisk::Block token = cluster_.disk().peek_stable(stored.mapped().token_block);
   if (block::sha256({reinterpret_cast<const char*>(token.data()), token.size()}) ==
       stored.mapped().token_hash)

@@ -8,12 +8,15 @@
 #include <vector>
 
 #include "block/block_set.h"
+#include "check/volume_records.h"
 #include "meta/kv.h"
 #include "meta/schema/volume_keys.h"
 
 namespace etcfs::sim {
 
 class Cluster;
+
+inline constexpr const char* kTestHold = "test";
 
 class Monitor {
  public:
@@ -41,7 +44,11 @@ class Monitor {
   void observe(const meta::WatchEvent& event);
   void intent_changed(const meta::WatchEvent& event);
   void snapshot_stored(SnapshotId id, const meta::Snapshot& record);
-  void pin_deleted(SnapshotId id);
+  check::VolumeRecords stored_pins() const;
+  block::BlockSet pins_of(SnapshotId id, const check::VolumeRecords& records) const;
+  void check_pins();
+  void pins_changed(SnapshotId id);
+  void check_holds(const meta::VolumeKey& key, const meta::KeyValue& stored);
   void check_quota(VolumeId volume);
   void check_write(const std::string& node, std::uint64_t block, std::uint64_t blocks);
   void require_stable(const block::BlockSet& blocks, const std::string& what);
@@ -50,8 +57,9 @@ class Monitor {
   Cluster& cluster_;
   const meta::VolumeKeys keys_;
   const unsigned sample_;
-  Revision checked_;
-  block::BlockSet written_at_r_;  // while the intent has `reading`
+  Revision checked_, pins_checked_;
+  std::map<SnapshotId, VolumeId> held_;  // with kTestHold, and their lineages
+  block::BlockSet written_at_r_;         // while the intent has `reading`
   std::map<SnapshotId, Stored> snapshots_;
   std::map<VolumeId, meta::Amount> highest_limits_;
 };

@@ -223,6 +223,7 @@ class Workload {
       const auto mode = below(2) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
       return judge("set the mode", bed_.set_overwrite(host, volume, mode), volume.doomed, {});
     }
+    if (choice < 8 && volume.id != VolumeId{}) return retain(host, volume, snapshots);
     if (choice < 56) return change(host, volume);
     if (choice < 62) return judge("read", bed_.verify(host, volume), volume.doomed, {});
     if (choice < 70 && snapshots.size() < 4) return create_snapshot(host, volume);
@@ -241,7 +242,33 @@ class Workload {
     const Snapshots snapshots = below(2) == 0 ? Snapshots::kKeep : Snapshots::kRemove;
     for (TestSnapshot& snapshot : bed_.snapshots())
       if (snapshot.volume == &volume && snapshots == Snapshots::kRemove) snapshot.doomed = true;
-    judge("remove a volume", bed_.remove(host, volume, snapshots), false, {});
+    const int error = bed_.remove(host, volume, snapshots);
+    judge("remove a volume", error, false, {EPERM});
+    if (error != EPERM) return;
+    // Its schedule would otherwise run on, and a held snapshot may still refuse the removal.
+    judge("schedule", bed_.schedule(host, volume, 0), false, {});
+    judge("release", bed_.hold(host, volume.id, {}, false), false, {ENOENT});
+    judge("remove a volume", bed_.remove(host, volume, Snapshots::kKeep), false, {EPERM});
+  }
+
+  void retain(Host& host, TestVolume& volume, const std::vector<TestSnapshot*>& snapshots) {
+    const std::uint64_t choice = below(3);
+    if (choice == 0) {
+      const int error = bed_.schedule(host, volume, static_cast<std::uint32_t>(below(4)));
+      return judge("schedule", error, volume.doomed, {});
+    }
+    const SnapshotId id = choice == 1 && !snapshots.empty() ? one_of(snapshots).id : SnapshotId{};
+    const bool place = below(3) > 0;
+    judge(place ? "hold" : "release", bed_.hold(host, volume.id, id, place), false, {ENOENT});
+  }
+
+  void remove_snapshot(Host& host, TestSnapshot& snapshot) {
+    int error = bed_.remove(host, snapshot);
+    if (error == EPERM) {
+      judge("release", bed_.hold(host, {}, snapshot.id, false), false, {ENOENT});
+      error = bed_.remove(host, snapshot);
+    }
+    judge("remove a snapshot", error, snapshot.volume->doomed, {EPERM});
   }
 
   static meta::Amount random_limit() {
@@ -275,8 +302,7 @@ class Workload {
 
   void use_snapshot(Host& host, TestSnapshot& snapshot, bool may_clone) {
     const std::uint64_t choice = below(10);
-    if (choice < 3)
-      return judge("remove a snapshot", bed_.remove(host, snapshot), snapshot.volume->doomed, {});
+    if (choice < 3) return remove_snapshot(host, snapshot);
     if (choice < 7 && may_clone && snapshot.contents) {
       // The snapshot may be larger than a limit that had been lowered.
       const int error = bed_.clone(host, bed_.new_volume(), snapshot);
@@ -405,6 +431,7 @@ SimReport simulate_volumes(const SimOptions& options) {
       .verbose = options.verbose,
       .configure = [&](daemon::NodeConfig& config) {
         config.discard = options.seed % 2 == 0;
+        config.fs.schedule_hour = 5s;
         config.discard_bytes = 4 * kBlockBytes;
         if (small_steps) config.txn_ops_most = 24;
         if (small_steps) config.fs.step_changes = 2;

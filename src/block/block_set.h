@@ -58,6 +58,7 @@ class BlockSet {
     for (const Range& part : inside(range)) blocks += part.blocks;
     return blocks;
   }
+  std::size_t runs() const { return runs_.size(); }
   bool empty() const { return runs_.empty(); }
 
  private:

@@ -374,7 +374,7 @@ bool Space::snapshot_protects(DeviceRange& range, bool buffered) const {
 }
 
 void Space::withhold_frees() { impl_->pins.withhold_frees(); }
-Result<void> Space::reload_pins() { return impl_->pins.reload(); }
+Result<void> Space::reload_pins(bool only_added) { return impl_->pins.reload(only_added); }
 Result<void> Space::recount_retained(Revision since) { return impl_->pins.recount_unowned(since); }
 Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
   return impl_->pins.any_pinned(ranges);

@@ -182,7 +182,8 @@ class Space {
 
   // These functions block.
   void withhold_frees();  // until reload_pins() finds that the snapshot has its revision
-  Result<void> reload_pins();
+  // `only_added`: no snapshot has been released since the last call, which makes this one cheap.
+  Result<void> reload_pins(bool only_added = false);
   // Corrects the summaries of the arenas without a live owner that have changed after `since`.
   Result<void> recount_retained(Revision since);
   Result<bool> any_pinned(std::span<const DeviceRange> ranges);  // in any node's arenas

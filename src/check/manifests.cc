@@ -57,23 +57,30 @@ BlockSet without(const BlockSet& blocks, const BlockSet& others) {
   return rest;
 }
 
-// The image of one volume has few pins. Pins do not change until their snapshot is removed.
-Result<std::vector<PinRecord>> read_pins(meta::Kv& kv, const Image& image, SnapshotId id,
-                                         const BlockSet& blocks, Nanos timeout) {
-  const meta::VolumeKeys keys(image.keys);
+// The image of one volume has few pins. A snapshot's records change with its chain, but together
+// they stand for the same blocks until it is removed.
+Result<BlockSet> read_pins(meta::Kv& kv, const Image& image, SnapshotId id, const BlockSet& blocks,
+                           Nanos timeout) {
   const std::uint64_t arena_blocks = image.super->arena_blocks;
-  std::vector<PinRecord> pins;
-  std::uint64_t n = 0;
+  std::set<ArenaNo> arenas;
   for (const DeviceRange run : blocks.inside(BlockSet::kAll))
-    for (n = std::max(n, run.block / arena_blocks); n * arena_blocks < run.end(); ++n) {
-      const ArenaNo arena{static_cast<std::uint32_t>(n)};
-      ETCFS_TRY(const meta::RangeReply reply,
-                kv.range({keys.pin(arena, id, 0), keys.pin(arena, id, UINT32_MAX)}, {},
-                         rt::now() + timeout));
-      for (const meta::KeyValue& stored : reply.kvs)
-        if (const auto key = keys.parse(stored.key)) pins.push_back({*key, stored.value});
-    }
-  return pins;
+    for (std::uint64_t n = run.block / arena_blocks; n * arena_blocks < run.end(); ++n)
+      arenas.insert(ArenaNo{static_cast<std::uint32_t>(n)});
+  BlockSet pinned;
+  if (arenas.empty()) return pinned;
+  const volume::RangeReader read = [&](const meta::RangeOp& op, Revision at) {
+    return kv.range(op, at, rt::now() + timeout);
+  };
+  const VolumeId lineage = image.volume_records.snapshots.at(id).volume;
+  auto records = volume::read_whole_pins(read, image.keys, lineage, id, arenas, {});
+  while (!records && records.error() == Reason::kCompacted)
+    records = volume::read_whole_pins(read, image.keys, lineage, id, arenas, {});
+  ETCFS_CHECK(records);
+  for (const meta::KeyValue& stored : *records) {
+    const PinRecord record{meta::VolumeKeys(image.keys).parse(stored.key).value(), stored.value};
+    for (const DeviceRange range : pinned_by(record, *image.super).value_or({})) pinned.add(range);
+  }
+  return pinned;
 }
 
 Result<bool> is_removed(meta::Kv& kv, const std::string& key, Nanos timeout) {
@@ -86,8 +93,7 @@ Result<void> check_manifest(meta::Kv& kv, const Image& image, block::Device& dev
   const std::string key = meta::VolumeKeys(image.keys).snapshot(id);
   const ManifestState state = inspect_manifest(image, device, id);
   ETCFS_TRY(const auto pins, read_pins(kv, image, id, state.unpinned, timeout));
-  const std::uint64_t unpinned =
-      without(state.unpinned, pinned_blocks(image, pins)).count(BlockSet::kAll);
+  const std::uint64_t unpinned = without(state.unpinned, pins).count(BlockSet::kAll);
   if (state.damage.empty() && unpinned == 0) return {};
   ETCFS_TRY(const bool removed, is_removed(kv, key, timeout));
   const auto known = [&key](const Finding& finding) {
@@ -103,22 +109,13 @@ Result<void> check_manifest(meta::Kv& kv, const Image& image, block::Device& dev
 
 }  // namespace
 
-BlockSet pinned_blocks(const Image& image, const std::vector<PinRecord>& pins) {
-  BlockSet blocks;
-  for (const PinRecord& record : pins)
-    for (const DeviceRange range : pinned_by(record, *image.super).value_or({})) blocks.add(range);
-  return blocks;
-}
-
 ManifestState inspect_manifest(const Image& image, block::Device& device, SnapshotId id) {
   Result<BlockSet> blocks = file_blocks(image, device, id);
   if (!blocks && blocks.error() == Reason::kCorrupt)
     return {.damage = "the manifest does not match its checksums or its record"};
   if (!blocks)
     return {.damage = fmt::format("reading the manifest: {}", reason_text(blocks.error()))};
-  const auto pins = image.volume_records.pins.find(id);
-  if (pins == image.volume_records.pins.end()) return {.unpinned = std::move(*blocks)};
-  return {.unpinned = without(*blocks, pinned_blocks(image, pins->second))};
+  return {.unpinned = without(*blocks, pinned_blocks(image.volume_records, id, *image.super))};
 }
 
 Result<void> check_manifests(meta::Kv& kv, const Image& image, block::Device& device, Nanos timeout,

@@ -15,9 +15,6 @@ struct ManifestState {
 };
 using ManifestStates = std::map<SnapshotId, ManifestState>;
 
-// The snapshot's pins, without the records that do not decode. `image.super` must be set.
-block::BlockSet pinned_blocks(const Image& image, const std::vector<PinRecord>& pins);
-
 // The snapshot must have a record. The result means nothing if the snapshot has been released
 // since the image was read. Blocks.
 ManifestState inspect_manifest(const Image& image, block::Device& device, SnapshotId id);

@@ -99,6 +99,8 @@ class SnapshotCheck {
     for (const auto& [id, parts] : records_.manifests)
       require_holder(id, keys_.manifest_part(id, parts.begin()->first));
     for (const auto& [id, pins] : records_.pins) require_holder(id, key_of(keys_, pins.front()));
+    for (const auto& [id, chain] : records_.chains.members())
+      require_holder(id, keys_.chain_member(chain, id));
     for (const SnapshotId id : records_.backups) require_record(id, keys_.backup(id));
     if (const meta::Job* intent = records_.job(JobKind::kCreate);
         intent != nullptr && records_.snapshots.contains(intent->snapshot))
@@ -126,21 +128,17 @@ class SnapshotCheck {
   }
 
   void check_pins() {
-    for (const auto& [id, volume] : records_.volumes)
-      if (volume.origin != SnapshotId{}) origin_pins_[volume.origin];
-    for (const auto& [id, pins] : records_.pins) {
-      const auto origin = origin_pins_.find(id);
+    for (const auto& [id, pins] : records_.pins)
       for (const PinRecord& record : pins) {
-        const auto ranges = pinned_by(record, *image_.super);
-        if (!ranges) {
-          damaged_pins_.insert(id);
-          report(Code::kRecordCorrupt, key_of(keys_, record),
-                 "the pins do not decode, or lie outside their arena");
-        } else if (origin != origin_pins_.end()) {
-          for (const meta::DeviceRange range : *ranges) origin->second.add(range);
-        }
+        if (pinned_by(record, *image_.super)) continue;
+        for (std::optional<SnapshotId> at = id; at; at = records_.chains.heir(*at))
+          damaged_pins_.insert(*at);
+        report(Code::kRecordCorrupt, key_of(keys_, record),
+               "the pins do not decode, or lie outside their arena");
       }
-    }
+    for (const auto& [id, volume] : records_.volumes)
+      if (volume.origin != SnapshotId{} && !origin_pins_.contains(volume.origin))
+        origin_pins_[volume.origin] = pinned_blocks(records_, volume.origin, *image_.super);
   }
 
   void check_borrowed() {

@@ -136,8 +136,15 @@ class VolumeLoader {
       ETCFS_CHECK(add_prefix(image_.keys.arena_freed(n)));
     }
     if (origin_ == SnapshotId{}) return {};
-    for (const ArenaNo n : pinned)
-      ETCFS_CHECK(add({keys_.pin(n, origin_, 0), keys_.pin(n, origin_, UINT32_MAX)}));
+    // The image has no other member of the origin's chain.
+    const volume::RangeReader read = [this](const meta::RangeOp& op, Revision at) {
+      return kv_.range(op, at, rt::now() + timeout_);
+    };
+    const auto origin = records_.snapshots.find(origin_);
+    const VolumeId lineage = origin == records_.snapshots.end() ? id_ : origin->second.volume;
+    ETCFS_TRY(const auto pins, volume::read_whole_pins(read, image_.keys, lineage, origin_, pinned,
+                                                       image_.revision));
+    for (const meta::KeyValue& record : pins) image_.add(record);
     return {};
   }
 

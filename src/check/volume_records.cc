@@ -52,6 +52,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       if (volume.metadata_limit != meta::MetadataLimit::kUncounted)
         image.features_used |= meta::kFeatureMetadataQuota;
       if (volume.overwrite) image.features_used |= meta::kFeatureVolumeOverwrite;
+      if (!volume.holds.empty() || volume.schedule.active())
+        image.features_used |= meta::kFeatureRetention;
       records.volumes[key.volume] = std::move(volume);
       break;
     }
@@ -83,6 +85,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
     }
     case Kind::kSnapshot: {
       ETCFS_TRY(meta::Snapshot snapshot, meta::decode_snapshot(value));
+      if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0)
+        image.features_used |= meta::kFeatureRetention;
       records.snapshots[key.snapshot] = std::move(snapshot);
       break;
     }

@@ -231,6 +231,10 @@ void check_volumes(const Image& image, Findings& out) {
   else if (missing & meta::kFeatureVolumeOverwrite)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "a volume has an overwrite mode, but the feature 'volume-overwrite' is off"});
+  else if (missing & meta::kFeatureRetention)
+    out.push_back(
+        {Code::kFeatureMissing, image.keys.super(),
+         "there are holds, schedules or shared pins, but the feature 'retention' is off"});
   VolumeCheck(image, out).check();
 }
 

@@ -26,6 +26,7 @@ struct VolumeComponents {
     c.lifecycle.spawn([this] { runner.run(); });
     c.lifecycle.spawn([this] { c.escrow.run(); });
     c.lifecycle.spawn([this] { switcher.run(); });
+    c.lifecycle.spawn([this] { scheduler.run(); });
     return {};
   }
 
@@ -42,10 +43,12 @@ struct VolumeComponents {
   SnapshotViews views{{catalog, d.device, c.lease}};
   SnapshotFollower follower{
       {d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync, c.syncer, board, views}};
-  SnapshotCreator creator{{d.kv, d.guard, d.membership, d.super, c.reader, c.guarded,
+  PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
+  SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded,
                            ManifestServices{catalog, d.stream, d.space, c.device}, board,
                            c.options.in_place_grace}};
-  SnapshotRemover snapshots{{d.stream, d.space, c.device, c.limits, catalog, c.guarded, board}};
+  SnapshotRemover snapshots{
+      {d.stream, d.space, c.device, c.limits, catalog, c.guarded, board, pins}};
 
   // volumes/
   VolumeEditor editor{{c.guarded, catalog, board}};
@@ -55,12 +58,15 @@ struct VolumeComponents {
                        StagedFiles::Deps{c.io, c.cache, c.runner}}};
   VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
                          c.deleter, c.reaper, board, snapshots, entries}};
+  HoldKeeper holds{{catalog, c.guarded, editor}};
+  SnapshotScheduler scheduler{{c.lifecycle, c.reader, c.limits, catalog, c.guarded, board, creator,
+                               snapshots, editor, read_only, c.options.schedule_hour}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
-                    snapshots, loader, remover, read_only}};
+                    snapshots, scheduler, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, c.runner, waits,
-                         creator, snapshots, loader, remover, read_only}};
+                         creator, snapshots, holds, scheduler, loader, remover, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status}};

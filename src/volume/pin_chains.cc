@@ -10,16 +10,31 @@ namespace {
 
 constexpr std::int64_t kChainPinsPerPage = 128, kMembersPerPage = 4000;
 
+// Sets `at` if it is 0.
+Result<PinChains> read_members(const RangeReader& read, const meta::VolumeKeys& keys,
+                               const std::string& prefix, Revision& at) {
+  PinChains chains;
+  meta::PagedRange pages({prefix, meta::prefix_end(prefix), kMembersPerPage});
+  while (!pages.done()) {
+    ETCFS_TRY(const meta::RangeReply page, read(pages.request(), at));
+    if (at == Revision{}) at = page.revision;
+    pages.advance(page);
+    for (const meta::KeyValue& stored : page.kvs)
+      if (const auto key = keys.parse(stored.key)) chains.add(key->volume, key->snapshot);
+  }
+  return chains;
+}
+
 // Folds the records of `sources` in one arena into one value for each part.
-Result<std::map<std::uint64_t, std::string>> fold_arena(const Catalog& catalog, ArenaNo arena,
+Result<std::map<std::uint64_t, std::string>> fold_arena(const RangeReader& read,
+                                                        const meta::VolumeKeys& keys, ArenaNo arena,
                                                         const std::vector<SnapshotId>& sources,
                                                         Revision at) {
-  const meta::VolumeKeys& keys = catalog.keys();
   std::map<std::uint64_t, std::string> parts, damaged;
   meta::PagedRange pages({keys.pin(arena, sources.front(), 0),
                           keys.pin(arena, sources.back(), UINT32_MAX), kChainPinsPerPage});
   while (!pages.done()) {
-    ETCFS_TRY(const meta::RangeReply page, catalog.read(pages.request(), at));
+    ETCFS_TRY(const meta::RangeReply page, read(pages.request(), at));
     pages.advance(page);
     for (const meta::KeyValue& stored : page.kvs) {
       const auto key = keys.parse(stored.key);
@@ -62,36 +77,23 @@ std::optional<SnapshotId> PinChains::heir(SnapshotId id) const {
   return older == chain.end() ? std::nullopt : std::optional(*older);
 }
 
-SnapshotId PinChains::oldest(SnapshotId id) const {
-  const auto member = chain_of_.find(id);
-  return member == chain_of_.end() ? id : *chains_.at(member->second).rbegin();
+Result<PinChains> read_chains(const Catalog& catalog, Revision at) {
+  return read_members(std::bind_front(&Catalog::read, &catalog), catalog.keys(),
+                      catalog.tree_keys().all("chain"), at);
 }
 
-Result<PinChains> read_chains(const Catalog& catalog, std::optional<VolumeId> only, Revision at) {
-  const std::string prefix = only ? catalog.keys().chain(*only) : catalog.tree_keys().all("chain");
-  PinChains chains;
-  for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), kMembersPerPage});
-       !pages.done();) {
-    ETCFS_TRY(const meta::RangeReply page, catalog.read(pages.request(), at));
-    if (at == Revision{}) at = page.revision;
-    pages.advance(page);
-    for (const meta::KeyValue& stored : page.kvs)
-      if (const auto key = catalog.keys().parse(stored.key)) chains.add(key->volume, key->snapshot);
-  }
-  return chains;
-}
-
-Result<std::vector<meta::KeyValue>> read_whole_pins(const Catalog& catalog, VolumeId volume,
-                                                    SnapshotId id, const std::set<ArenaNo>& arenas,
-                                                    Revision at) {
+Result<std::vector<meta::KeyValue>> read_whole_pins(const RangeReader& read, const meta::Keys& keys,
+                                                    VolumeId lineage, SnapshotId id,
+                                                    const std::set<ArenaNo>& arenas, Revision at) {
+  const meta::VolumeKeys volume_keys(keys);
   std::vector<meta::KeyValue> records;
   if (arenas.empty()) return records;
-  ETCFS_TRY(const PinChains chain, read_chains(catalog, volume, at));
+  ETCFS_TRY(const PinChains chain, read_members(read, volume_keys, volume_keys.chain(lineage), at));
   const std::vector<SnapshotId> sources = chain.sources(id);
   for (const ArenaNo arena : arenas) {
-    ETCFS_TRY(auto parts, fold_arena(catalog, arena, sources, at));
+    ETCFS_TRY(auto parts, fold_arena(read, volume_keys, arena, sources, at));
     for (auto& [part, value] : parts)
-      records.push_back({.key = catalog.keys().pin(arena, id, part), .value = std::move(value)});
+      records.push_back({.key = volume_keys.pin(arena, id, part), .value = std::move(value)});
   }
   return records;
 }

@@ -23,21 +23,21 @@ class PinChains {
   std::vector<SnapshotId> sources(SnapshotId id) const;
   // The next older member, whose records are relative to this one.
   std::optional<SnapshotId> heir(SnapshotId id) const;
-  // The oldest member of the snapshot's chain, or the snapshot itself if it is in none.
-  SnapshotId oldest(SnapshotId id) const;
 
  private:
   std::map<SnapshotId, VolumeId> chain_of_;
   std::map<VolumeId, std::set<SnapshotId>> chains_;
 };
 
-// Reads the chain of one volume, or all. Blocks.
-Result<PinChains> read_chains(const Catalog& catalog, std::optional<VolumeId> only, Revision at);
+using RangeReader = std::function<Result<meta::RangeReply>(const meta::RangeOp&, Revision at)>;
 
-// Reads the pin/ records that a snapshot of this volume would have in these arenas if it were in no
-// chain. A value that does not decode takes the place of its part. `at` is not 0. Blocks.
-Result<std::vector<meta::KeyValue>> read_whole_pins(const Catalog& catalog, VolumeId volume,
-                                                    SnapshotId id, const std::set<ArenaNo>& arenas,
-                                                    Revision at);
+// Reads all chains at one revision, which is the newest if `at` is 0. Blocks.
+Result<PinChains> read_chains(const Catalog& catalog, Revision at);
+
+// In the same way, reads the pin/ records that a snapshot would have in these arenas if it were in
+// no chain. A value that does not decode takes the place of its part.
+Result<std::vector<meta::KeyValue>> read_whole_pins(const RangeReader& read, const meta::Keys& keys,
+                                                    VolumeId lineage, SnapshotId id,
+                                                    const std::set<ArenaNo>& arenas, Revision at);
 
 }  // namespace etcfs::volume

@@ -153,6 +153,17 @@ TEST(Pins, DescribeExactlyTheirBlocks) {
   EXPECT_TRUE(pin_records(kKeys, 4096, kSnapshot, {}).empty());
 }
 
+TEST(Pins, TogglingKeepsTheBlocksOfExactlyOneSide) {
+  using Ranges = std::vector<meta::DeviceRange>;
+  const Ranges a{{0, 4}, {6, 2}, {20, 5}}, b{{2, 4}, {8, 1}, {20, 5}, {30, 1}};
+  EXPECT_EQ(toggled(a, b), (Ranges{{0, 2}, {4, 5}, {30, 1}}));
+  EXPECT_EQ(toggled(toggled(a, b), b), a);
+  const std::string value = meta::encode_pins(a);
+  EXPECT_EQ(*toggled_pins(value, value), "");
+  EXPECT_EQ(*toggled_pins("", value), value);
+  EXPECT_EQ(toggled_pins(value, "\xff").error(), Reason::kCorrupt);
+}
+
 TEST(Pins, NeverLeaveTheirArena) {
   const meta::VolumeKey key = *kKeys.parse(kKeys.pin(ArenaNo{1}, kSnapshot, 0));
   EXPECT_FALSE(pinned_blocks(key, meta::encode_pins({{{4095, 2}}}), 4096));

@@ -16,6 +16,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
   list(APPEND work fsck containment forwarding shared_files)
   list(APPEND idle snapshot_views csi_store shared_work peer_channel qualify)
+  list(APPEND idle retention)
   foreach(kind wait idle work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}

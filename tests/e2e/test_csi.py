@@ -497,6 +497,22 @@ class Snapshots(CsiCase):
         self.assertEqual(self.data, (self.b / clone.volume_id / "file").read_bytes())
         self.assertEqual((0o750, 12, 0), ownership(self.b / clone.volume_id))
 
+    def test_a_hold_refuses_the_deletion(self):
+        snapshot = self.snapshot()
+        volume = self.a / self.name
+        for path in (volume, volume / ".snapshots" / self.name):
+            self.ctl("hold", "place", path, "audit")
+        with self.fails("FAILED_PRECONDITION", "is protected by the hold 'audit'"):
+            self.delete(self.name)
+        with self.fails("FAILED_PRECONDITION", "is protected by the hold 'audit'"):
+            self.csi.call("DeleteSnapshot", snapshot_id=snapshot.snapshot_id)
+        for path in (volume, volume / ".snapshots" / self.name):
+            self.assertEqual(self.data, (path / "file").read_bytes())
+            self.ctl("hold", "release", path, "audit")
+        self.csi.call("DeleteSnapshot", snapshot_id=snapshot.snapshot_id)
+        self.delete(self.name)
+        self.assertEqual(([], False), (self.snapshots(snapshot_id=snapshot.snapshot_id), volume.exists()))
+
     def test_clone_of_a_volume(self):
         clone = self.clone(from_volume(self.name))
         self.assertEqual((2 * MIB, self.name), (clone.capacity_bytes, clone.content_source.volume.volume_id))

@@ -133,6 +133,9 @@ class Redirect2(Redirect1):
     def modify(self):
         self.assert_listing(self.a, "volume")
         self.assert_listing(self.b, "snapshot")
+        for words in (("hold", "place", self.b / MONDAY, "audit"),
+                      ("snapshot", "schedule", self.b / "volumes/home", "--hourly", "1")):
+            self.refused("lacks the feature 'retention'; run etcfsctl upgrade", *words)
         self.assert_snapshots(self.a)
         for name in ("home", "full"):
             self.assert_room(name)
@@ -152,7 +155,19 @@ class Redirect2(Redirect1):
             self.ctl("volume", "restore", self.b, name, *sources)
             self.assert_tree(trees[TUESDAY], self.b / name, stored_filesystem.dumped_part)
 
+    def schedule_beside_old_snapshots(self):
+        """New snapshots share their pins. Those of the release keep their own."""
+        home = self.b / "volumes/home"
+        self.ctl("hold", "place", self.b / MONDAY, "audit")
+        self.ctl("snapshot", "schedule", home, "--weekly", "1")
+        self.ctl("snapshot", "create", home, "new")
+        self.ctl("snapshot", "remove", home, "new", "--wait")
+        self.assertIn("hold 'audit'", self.ctl("volume", "remove", home, "--yes", "--force", status=1).stderr)
+        self.ctl("hold", "release", self.b / MONDAY, "audit")
+        self.assert_snapshots(self.b)
+
     def remove_everything(self):
+        self.schedule_beside_old_snapshots()
         if self.mkfs_args[1] == "redirect":  # dumps do not depend on the mode
             self.build_on_snapshots()
         for volume in stored_filesystem.listing(self.b, "volume").values():

@@ -7,7 +7,7 @@
 namespace etcfs::block {
 namespace {
 
-constexpr std::int64_t kPinsPerPage = 128;
+constexpr std::int64_t kPinsPerPage = 512;
 constexpr Nanos kReleaseTimeout = 10s, kPollInterval = 10ms;
 // A freeze may be waiting for a lock release, which in turn waits for the writer.
 constexpr Nanos kFreezePatience = 5s, kReadPatience = 60s;
@@ -35,24 +35,42 @@ Result<void> append_map(const SpaceSession& session, DeviceRange span, ArenaNo n
   return {};
 }
 
-Result<ArenaPins> read_once(const SpaceSession& session, DeviceRange span, ArenaNo n) {
+// `unfinished` is the snapshot that is being created, or 0.
+Result<void> add_records(const SpaceSession& session, DeviceRange span, ArenaNo n, Revision at,
+                         SnapshotId unfinished, KnownPins& known) {
   const meta::VolumeKeys keys(session.keys());
-  ArenaPins pins;
-  ETCFS_TRY(const meta::RangeReply intent, session.read({.key = keys.intent()}));
-  for (meta::PagedRange pages(prefix_range(keys.pins(n), kPinsPerPage)); !pages.done();) {
-    ETCFS_TRY(const meta::RangeReply page, session.read(pages.request(), intent.revision));
+  meta::RangeOp range = prefix_range(keys.pins(n), kPinsPerPage);
+  if (known.newest) range.end = keys.pin(n, *known.newest, 0);
+  std::optional<SnapshotId> newest;
+  for (meta::PagedRange pages(range); !pages.done();) {
+    ETCFS_TRY(const meta::RangeReply page, session.read(pages.request(), at));
     pages.advance(page);
     for (const meta::KeyValue& stored : page.kvs) {
       const auto key = keys.parse(stored.key);
       if (!key) return Reason::kCorrupt;
       ETCFS_TRY(const auto part,
                 meta::decode_pins(stored.value, span.block + key->number * meta::kPinPartBlocks));
-      pins.ranges.insert(pins.ranges.end(), part.begin(), part.end());
+      for (const DeviceRange blocks : part) known.blocks.add(blocks);
+      ++known.records;
+      if (!newest && key->snapshot != unfinished) newest = key->snapshot;
     }
   }
+  if (newest) known.newest = newest;
+  return {};
+}
+
+Result<ArenaPins> read_once(const SpaceSession& session, DeviceRange span, ArenaNo n,
+                            KnownPins& known) {
+  ETCFS_TRY(const meta::RangeReply intent,
+            session.read({.key = meta::VolumeKeys(session.keys()).intent()}));
+  meta::Job job;
+  if (!intent.kvs.empty()) {
+    ETCFS_TRY(job, meta::decode_job(intent.kvs[0].value));
+  }
+  ETCFS_CHECK(add_records(session, span, n, intent.revision, job.snapshot, known));
+  ArenaPins pins{known.blocks.inside(BlockSet::kAll)};
   if (intent.kvs.empty()) return pins;
   const Revision modified = intent.kvs[0].mod_revision;
-  ETCFS_TRY(const meta::Job job, meta::decode_job(intent.kvs[0].value));
   pins.partial = !job.reading;
   if (pins.partial) return pins;
   const Result<void> appended = append_map(session, span, n, modified, pins.ranges);
@@ -64,9 +82,12 @@ Result<ArenaPins> read_once(const SpaceSession& session, DeviceRange span, Arena
 
 }  // namespace
 
-Result<ArenaPins> read_pins(const SpaceSession& session, DeviceRange span, ArenaNo n) {
-  Result<ArenaPins> pins = read_once(session, span, n);
-  while (!pins && pins.error() == Reason::kCompacted) pins = read_once(session, span, n);
+Result<ArenaPins> read_pins(const SpaceSession& session, DeviceRange span, ArenaNo n,
+                            KnownPins* known) {
+  KnownPins own;
+  if (known == nullptr) known = &own;
+  Result<ArenaPins> pins = read_once(session, span, n, *known);
+  while (!pins && pins.error() == Reason::kCompacted) pins = read_once(session, span, n, *known);
   if (!pins) return pins;
   for (const DeviceRange range : pins->ranges)
     if (range.block < kIdentityBlocks || range.end() > span.end()) return Reason::kCorrupt;

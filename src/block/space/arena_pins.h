@@ -3,6 +3,7 @@
 
 #include <vector>
 
+#include "block/block_set.h"
 #include "block/space/geometry.h"
 #include "block/space/session.h"
 #include "meta/schema/volume_keys.h"
@@ -16,9 +17,18 @@ struct ArenaPins {
   bool partial = false;
 };
 
+// What earlier reads have found in an arena's pin/ records. Until a snapshot is released, pins are
+// only added, and those of a new snapshot are all in its own records and in newer ones.
+struct KnownPins {
+  BlockSet blocks;
+  std::optional<SnapshotId> newest;  // with a record that was complete
+  std::uint64_t records = 0;         // that have been read
+};
+
 // The pins and the intent come from one revision. Aborts a snapshot whose revision has been
-// compacted. Blocks.
-Result<ArenaPins> read_pins(const SpaceSession& session, DeviceRange span, ArenaNo n);
+// compacted. With `known`, it reads only the records of newer snapshots, and adds them. Blocks.
+Result<ArenaPins> read_pins(const SpaceSession& session, DeviceRange span, ArenaNo n,
+                            KnownPins* known = nullptr);
 
 // Replaces the intent with a release job, unless it has changed. Any node may send this.
 meta::Txn abort_intent(const meta::VolumeKeys& keys, const meta::Job& intent, Revision modified);

@@ -73,8 +73,8 @@ void FreeMapStore::compact() {
   }
 }
 
-Result<ArenaPins> FreeMapStore::load_pins(ArenaNo n) const {
-  return read_pins(session_, geometry_.visible_span(n), n);
+Result<ArenaPins> FreeMapStore::load_pins(ArenaNo n, KnownPins* known) const {
+  return read_pins(session_, geometry_.visible_span(n), n, known);
 }
 
 void FreeMapStore::set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained) {

@@ -34,7 +34,7 @@ class FreeMapStore {
 
   // These two block, and return kCorrupt if a record does not decode.
   Result<ArenaMap> load(ArenaNo n);
-  Result<ArenaPins> load_pins(ArenaNo n) const;
+  Result<ArenaPins> load_pins(ArenaNo n, KnownPins* known = nullptr) const;
 
   // Applies them to an owned arena, and appends a step if its summary no longer counts `retained`.
   void set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained);

@@ -1,8 +1,15 @@
 #include "block/space/pin_keeper.h"
 
 #include <algorithm>
+#include <mutex>
 
 namespace etcfs::block {
+namespace {
+
+// Beyond this, reading the records again costs little for the memory that it saves.
+constexpr std::uint64_t kKnownRunsPerRecord = 16;
+
+}  // namespace
 
 // The lock waits for a claim that read its pins before the intent existed.
 void PinKeeper::withhold_frees() {
@@ -12,7 +19,9 @@ void PinKeeper::withhold_frees() {
 }
 
 // An arena that is claimed meanwhile reads its own pins.
-Result<void> PinKeeper::reload() {
+Result<void> PinKeeper::reload(bool only_added) {
+  auto before = std::exchange(known_, {});
+  if (!only_added) before.clear();
   ++reloads_;
   pins_exist_.reset();
   for (ArenaNo n{0};; ++n.v) {
@@ -20,9 +29,13 @@ Result<void> PinKeeper::reload() {
     const auto next = allocator_.arenas().lower_bound(n);
     if (next == allocator_.arenas().end()) return {};
     n = next->first;
-    const Result<ArenaPins> pins = maps_.load_pins(n);
+    const std::pair claim(n, next->second.claimed_at);
+    KnownPins known = std::move(before[claim]);
+    const Result<ArenaPins> pins = maps_.load_pins(n, &known);
     ETCFS_CHECK(session_.usable());
     if (pins) {
+      if (known.blocks.runs() <= kKnownRunsPerRecord * known.records)
+        known_[claim] = std::move(known);
       maps_.set_pins(n, *pins, next->second.map.retained_blocks());
       continue;
     }
@@ -33,7 +46,18 @@ Result<void> PinKeeper::reload() {
   }
 }
 
+// A recount of all arenas also serves those that were waiting when it began.
 Result<void> PinKeeper::recount_unowned(Revision since) {
+  const std::uint64_t earlier = recounts_begun_;
+  const std::lock_guard one_at_a_time(recounting_);
+  if (last_full_recount_ > earlier) return {};
+  const std::uint64_t number = ++recounts_begun_;
+  ETCFS_CHECK(recount_changed(since));
+  if (since == Revision{}) last_full_recount_ = number;
+  return {};
+}
+
+Result<void> PinKeeper::recount_changed(Revision since) {
   ETCFS_TRY(const auto epochs, read_epochs());
   ETCFS_CHECK(directory_.refresh());
   for (ArenaNo n{0}; geometry_.exists(n); ++n.v) {

@@ -37,6 +37,7 @@ std::map<std::string, std::string> encode_all(const meta::VolumeKeys& keys,
       all[keys.manifest_part(id, part)] = meta::encode_freed(ranges);
   for (const auto& [id, pins] : records.pins)
     for (const check::PinRecord& record : pins) all[key_of(keys, record)] = record.value;
+  for (const auto& [id, chain] : records.chains.members()) all[keys.chain_member(chain, id)];
   for (const auto& [origin, id] : records.clones) all[keys.clone(origin, id)];
   for (const SnapshotId id : records.backups) all[keys.backup(id)];
   for (const auto& [name, job] : records.jobs) all[keys.job(name.first, name.second)] = encode(job);

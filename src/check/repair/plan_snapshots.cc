@@ -34,6 +34,7 @@ class SnapshotPass {
     if (image_.has_borrowed_extents)
       draft_.for_each_inode([this](Ino ino, meta::Inode& inode) { fix_borrowed(ino, inode); });
     replace_lost_records();
+    fix_chains();
     for (auto& [id, snapshot] : records_.snapshots) fix_state(id, snapshot);
     fix_names();
     fix_counter();
@@ -60,8 +61,7 @@ class SnapshotPass {
     return snapshot != records_.snapshots.end() && !snapshot->second.removed;
   }
   BlockSet pins_of(SnapshotId id) const {
-    const auto pins = records_.pins.find(id);
-    return pins == records_.pins.end() ? BlockSet() : check::pinned_blocks(image_, pins->second);
+    return check::pinned_blocks(records_, id, *image_.super);
   }
   // Only the manifest can tell what a snapshot that is in use has lost.
   void require_manifest(SnapshotId id) {
@@ -84,20 +84,36 @@ class SnapshotPass {
     records_.jobs.erase({JobKind::kCreate, {}});
   }
 
+  // Changes the records of one snapshot, and with them the pins of all older ones in its chain.
+  void toggle_pins(SnapshotId id, const BlockSet& blocks) {
+    std::map<std::string, std::string> values;
+    for (check::PinRecord& pin : std::exchange(records_.pins[id], {}))
+      values[key_of(keys_, pin)] = std::move(pin.value);
+    for (const meta::PutOp& op : volume::pin_records(keys_, image_.super->arena_blocks, id, blocks))
+      values[op.key] = volume::toggled_pins(values[op.key], op.value).value_or("");
+    for (auto& [key, value] : values)
+      if (!value.empty()) records_.pins[id].push_back({keys_.parse(key).value(), std::move(value)});
+  }
+
+  // A member without pins does not affect the others.
+  void fix_chains() {
+    for (const auto& [id, chain] : stored_.chains.members())
+      if (!records_.may_hold_blocks(id) && dangling(keys_.chain_member(chain, id)))
+        records_.chains.erase(id);
+  }
+
   void fix_pins() {
     for (auto& [id, pins] : records_.pins) {
       const auto damaged = [this](const auto& pin) { return !pinned_by(pin, *image_.super); };
       if (std::erase_if(pins, damaged) == 0) continue;
-      require_manifest(id);
+      for (std::optional<SnapshotId> at = id; at; at = records_.chains.heir(*at))
+        require_manifest(*at);
       report("removed", id, "remove the undecodable pins");
     }
     for (const auto& [id, state] : manifests_) {
       if (state.unpinned.empty() || !is_possible(id)) continue;
-      BlockSet blocks = pins_of(id);
-      for (const DeviceRange run : state.unpinned.inside(BlockSet::kAll)) blocks.add(run);
-      std::vector<check::PinRecord>& pins = records_.pins[id] = {};
-      for (meta::PutOp& op : volume::pin_records(keys_, image_.super->arena_blocks, id, blocks))
-        pins.push_back({keys_.parse(op.key).value(), std::move(op.value)});
+      toggle_pins(id, state.unpinned);
+      if (const auto heir = records_.chains.heir(id)) toggle_pins(*heir, state.unpinned);
       report("suspect", id,
              fmt::format("pin {} blocks again; if they were reused meanwhile, the snapshot and its "
                          "clones hold other bytes",
@@ -194,6 +210,8 @@ class SnapshotPass {
       records_.snapshots[id] = {.name = fmt::format("#{}", id.v),
                                 .token_hash = std::string(kHashBytes, '\0'),
                                 .removed = true};
+      if (const auto& members = records_.chains.members(); members.contains(id))
+        records_.snapshots[id].volume = members.at(id);
       if (const meta::Job* intent = records_.job(JobKind::kCreate);
           intent && intent->snapshot == id)
         records_.jobs.erase({JobKind::kCreate, {}});
@@ -207,12 +225,15 @@ class SnapshotPass {
     const bool named = name != stored_.snapshot_names.end() && name->second == id;
     if (is_released(records_, id) &&
         (named || !snapshot.removed || records_.has_clones(id) || records_.pins.contains(id) ||
-         records_.manifests.contains(id))) {
+         records_.chains.members().contains(id) || records_.manifests.contains(id))) {
       records_.jobs.erase({JobKind::kSettle, id});
       report("removed", id, "remove the job that would delete its record");
     }
     const bool releasing = records_.job(JobKind::kRelease, id) != nullptr;
-    if (named && (snapshot.removed != releasing)) {
+    if (releasing && !snapshot.removed && !snapshot.holds.empty()) {
+      records_.jobs.erase({JobKind::kRelease, id});
+      report("corrected", id, "keep the snapshot, because it has a hold");
+    } else if (named && (snapshot.removed != releasing)) {
       snapshot.removed = false;
       records_.jobs.erase({JobKind::kRelease, id});
       report("corrected", id, "keep the snapshot, because it still has its name");
@@ -275,7 +296,10 @@ class SnapshotPass {
   // keeps blocks that are also in use elsewhere only if its checksums prove them to be its own.
   void claim_manifests() {
     BlockSet in_use;
-    for (const auto& [id, pins] : records_.pins)
+    std::set<SnapshotId> pinning;
+    for (const auto& [id, pins] : records_.pins) pinning.insert(id);
+    for (const auto& [id, chain] : records_.chains.members()) pinning.insert(id);
+    for (const SnapshotId id : pinning)
       for (const DeviceRange run : pins_of(id).inside(BlockSet::kAll)) {
         blocks_.pinned.add(run);
         if (is_live(id) || records_.has_clones(id)) in_use.add(run);

@@ -44,7 +44,7 @@ struct Unmounted : check::VolumeTestImage {
         state.damage = "moved";
       else
         for (const auto range :
-             pinned_blocks(now, now.volume_records.pins[kSnapshot]).outside(kSnapshotData))
+             pinned_blocks(now.volume_records, kSnapshot, *now.super).outside(kSnapshotData))
           state.unpinned.add(range);
     }
     return make_plan(now, manifests, {}, {});
@@ -67,6 +67,23 @@ struct Unmounted : check::VolumeTestImage {
     const check::Image now = image();
     return check::Paths(now).of(ino);
   }
+  // Puts two newer snapshots into the chain of kSnapshot. They are removed, and being released.
+  void add_chain() {
+    meta::Super super = *meta::decode_super(kvs[keys.super()]);
+    super.incompatible_features |= meta::kFeatureRetention;
+    kvs[keys.super()] = encode(super);
+    kvs[v.snapshot_counter()] = meta::encode_number(kNewest.v - 1);
+    for (const SnapshotId id : {kSnapshot, kMiddle, kNewest}) kvs[v.chain_member(kVolume, id)] = "";
+    for (const SnapshotId id : {kMiddle, kNewest}) {
+      kvs[v.snapshot(id)] = encode(meta::Snapshot{.name = "n", .volume = kVolume, .removed = true});
+      put_job(JobKind::kRelease, id);
+    }
+    put_pins(kNewest, {8300, 4});
+    put_pins(kMiddle, {8304, 2});
+    put_pins(kSnapshot, {8306, 2});
+  }
+  static constexpr SnapshotId kMiddle{kSnapshot.v - 2}, kNewest{kSnapshot.v - 3};
+
   meta::Volume volume(VolumeId id) const { return *meta::decode_volume(kvs.at(v.volume(id))); }
   meta::Arena arena() const { return *meta::decode_arena(kvs.at(keys.arena(ArenaNo{1}))); }
   // The keys that differ from those of a good image, besides the records of space.
@@ -159,6 +176,44 @@ TEST_F(RepairVolumes, RemovesJobsThatWouldDeleteWhatIsInUse) {
   EXPECT_EQ(differences(), List{});
 }
 
+TEST_F(RepairVolumes, AHoldOutweighsAReleaseJob) {
+  add_chain();
+  change_snapshot([](meta::Snapshot& s) { s.holds = {"audit"}; });
+  const auto before = kvs;
+  put_job(JobKind::kRelease, kSnapshot);
+  kvs.erase(v.snapshot_name(kVolume, "snap"));
+  repair();
+  EXPECT_EQ(kvs.at(v.snapshot(kSnapshot)), before.at(v.snapshot(kSnapshot)));
+  EXPECT_FALSE(kvs.contains(v.job(JobKind::kRelease, kSnapshot)));
+}
+
+TEST_F(RepairVolumes, ASnapshotGetsItsPinsBackWhateverItsChainHasLost) {
+  add_chain();
+  EXPECT_EQ(findings(), List{});
+  for (const SnapshotId id : {kNewest, kMiddle, kSnapshot})
+    for (const std::string& key : {v.pin(ArenaNo{1}, id, 0), v.chain_member(kVolume, id)})
+      for (const bool lost : {true, false}) {
+        Unmounted fs;
+        fs.add_chain();
+        fs.apply({{{key, lost ? std::nullopt : std::optional<std::string>("\xff\xff")}}});
+        EXPECT_NE(fs.findings(), List{}) << key;
+        fs.repair();
+        const check::Image now = fs.image();
+        EXPECT_EQ(pinned_blocks(now.volume_records, kSnapshot, *now.super).count(kSnapshotData), 8U)
+            << key;
+        EXPECT_EQ(fs.kvs.at(keys.inode(clone_file)), kvs.at(keys.inode(clone_file))) << key;
+      }
+}
+
+TEST_F(RepairVolumes, AChainMemberWithoutASnapshotIsRemoved) {
+  add_chain();
+  const std::string key = v.chain_member(kVolume, SnapshotId{kSnapshot.v - 1});
+  kvs[key] = "";
+  EXPECT_EQ(findings(), List{"snapshot-missing " + key});
+  repair();
+  EXPECT_FALSE(kvs.contains(key));
+}
+
 TEST_F(RepairVolumes, ASnapshotWithoutARecordStaysForItsClonesAndIsThenReleased) {
   kvs.erase(v.snapshot(kSnapshot));
   const SnapshotId other{kSnapshot.v - 2};
@@ -229,9 +284,9 @@ void damage_and_repair(std::uint64_t seed) {
     EXPECT_EQ(fs.kvs.at(fs.v.snapshot(fs.kSnapshot)), original.at(fs.v.snapshot(fs.kSnapshot)));
     EXPECT_EQ(repaired.volume_records.manifests.at(fs.kSnapshot),
               good.volume_records.manifests.at(fs.kSnapshot));
-    EXPECT_EQ(
-        pinned_blocks(repaired, repaired.volume_records.pins[fs.kSnapshot]).count(fs.kSnapshotData),
-        8U);
+    EXPECT_EQ(pinned_blocks(repaired.volume_records, fs.kSnapshot, *repaired.super)
+                  .count(fs.kSnapshotData),
+              8U);
   }
   for (const Ino file : {fs.volume_file, fs.clone_file}) {
     if (hit(fs.keys.inode(file))) continue;

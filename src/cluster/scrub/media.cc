@@ -118,7 +118,8 @@ Result<void> MediaScan::report_bad_snapshot(const std::string& key, std::uint64_
   const meta::Snapshot snapshot = meta::decode_snapshot(now.kvs[1].value).value_or({});
   report_.add(
       "media-error", key,
-      fmt::format("cannot read device block {} of snapshot '{}', which its clones may use too",
+      fmt::format("cannot read device block {} of snapshot '{}' or of the next newer one; older "
+                  "snapshots and clones may use it too",
                   block, check::printable(snapshot.name)),
       snapshot.volume == VolumeId{} ? kRootIno : Ino(snapshot.volume, 0));
   return {};

@@ -111,9 +111,26 @@ Result<void> VolumeAudit::audit(Revision base, bool counted) {
     return audit_volumes(std::exchange(batch, {}), counted_at);
   }));
   if (!batch.empty()) ETCFS_CHECK(audit_volumes(batch, counted_at));
-  return sweep("snapshot", [this](const VolumeKey& key, const KeyValue& kv) {
+  std::set<SnapshotId> recorded;
+  ETCFS_CHECK(sweep("snapshot", [&](const VolumeKey& key, const KeyValue& kv) {
+    recorded.insert(key.snapshot);
     return audit_snapshot(key.snapshot, kv);
+  }));
+  return sweep("chain", [&](const VolumeKey& key, const KeyValue& kv) {
+    return recorded.contains(key.snapshot) ? Result<void>() : audit_chain_member(key.snapshot, kv);
   });
+}
+
+// Nothing would ever release the pins of a member that has neither a record nor a job.
+Result<void> VolumeAudit::audit_chain_member(SnapshotId id, const KeyValue& member) {
+  ETCFS_TRY(const meta::RangeReply now, job_.snapshot({{member.key},
+                                                       {keys_.snapshot(id)},
+                                                       {keys_.intent()},
+                                                       {keys_.job(meta::JobKind::kRelease, id)}}));
+  for (const check::Finding& finding :
+       check_records(job_.keys(), now.kvs, {Code::kSnapshotMissing}))
+    report_.add(finding);
+  return job_.pace();
 }
 
 // One request reads the records of several volumes. Most kinds of them sort by volume.

@@ -47,6 +47,7 @@ class VolumeAudit {
   Result<void> audit_volume(const Subject& subject, const Records& now,
                             std::optional<Revision> base);
   Result<void> audit_snapshot(SnapshotId id, const meta::KeyValue& record);
+  Result<void> audit_chain_member(SnapshotId id, const meta::KeyValue& member);
   Result<void> recount(VolumeId id, const meta::Volume& volume);
   Result<void> read_at(meta::PagedRange pages, Revision at,
                        const std::function<void(const meta::KeyValue&)>& visit);

@@ -230,7 +230,6 @@ class BackupCommand {
     ETCFS_TRY(auto snapshot, catalog_.snapshot(header_.id, at));
     if (snapshot.record.removed) return Reason::kNotFound;
     header_.snapshot = std::move(snapshot.record);
-    snapshot_revision_ = snapshot.modified;
     ETCFS_TRY(header_.super, read(c_.keys.super(), meta::decode_super, at));
     ETCFS_TRY(header_.blocks, catalog_.manifest_blocks(header_.id, at));
     ETCFS_TRY(header_.epochs, catalog_.epochs(at));
@@ -248,8 +247,7 @@ class BackupCommand {
 
   // Only then may the snapshot borrow from the overwrite reserve.
   bool will_remove_a_backup() {
-    return options_.keep > 0 && retention_.load() == 0 &&
-           retention_.complete_count() >= options_.keep &&
+    return options_.keep > 0 && retention_.load() == 0 && retention_.would_remove(options_.keep) &&
            backup::examine(c_, nullptr, on_progress_).problem.empty();
   }
 
@@ -333,11 +331,20 @@ class BackupCommand {
     while (!file_.try_lock_directory()) rt::sleep_for(100ms);
   }
 
+  // A backup is useless without its file. In doubt, the file stays.
+  bool is_held(const backup::Header& old) {
+    deadline_ = c_.deadline();
+    const auto stored = catalog_.snapshot(old.id);
+    if (!stored) return stored.error() != Reason::kNotFound;
+    return stored->record.token_hash == old.snapshot.token_hash && !stored->record.holds.empty();
+  }
+
   // The snapshot is kept before the file gets its name: the file that it replaces may be the only
   // valid backup.
   int publish() {
     lock_directory();
-    if (!health_.problem.empty() && backup::header_of(path_))
+    if (const auto old = backup::header_of(path_);
+        old && (!health_.problem.empty() || is_held(*old)))
       path_.replace_filename(default_name());
     const IgnoreInterrupts until_published;
     int status = 0;
@@ -357,7 +364,8 @@ class BackupCommand {
   int record_completion() {
     const auto now = static_cast<std::uint64_t>(rt::Runtime::current().wall_now().sec);
     const meta::Txn txn{
-        .compares = {{.key = catalog_.keys().snapshot(header_.id), .number = snapshot_revision_.v}},
+        .compares = {{.op = meta::Compare::Op::kGreater,
+                      .key = catalog_.keys().snapshot_name({}, name_)}},
         .success = {meta::PutOp{catalog_.keys().backup(header_.id), meta::encode_number(now)}}};
     for (deadline_ = c_.deadline();; rt::sleep_for(100ms)) {
       const meta::TxnOutcome outcome = c_.kv.txn(txn, deadline_);
@@ -389,6 +397,8 @@ class BackupCommand {
       health_.problem.empty() ? json.null_field("problem") : json.field("problem", health_.problem);
       json.begin_array("removed_snapshots");
       for (const auto& [id, snapshot] : retention_.removed_snapshots()) json.item(snapshot.name);
+      json.end().begin_array("held_snapshots");
+      for (const std::string& name : retention_.held_snapshots()) json.item(name);
       json.end().begin_array("removed_files");
       for (const std::string& path : retention_.removed_files()) json.item(path);
       c_.out << json.end().end().text();
@@ -401,6 +411,8 @@ class BackupCommand {
       c_.out << "removed snapshot " << escape_controls(snapshot.name) << '\n';
     for (const std::string& path : retention_.removed_files())
       c_.out << "removed " << escape_controls(path) << '\n';
+    for (const std::string& name : retention_.held_snapshots())
+      c_.out << "kept snapshot " << escape_controls(name) << ", which has a hold\n";
     if (options_.keep == 0 && retention_.count() > 1)
       c_.out << retention_.count()
              << " backups now hold space on the device; --keep N removes older ones\n";
@@ -423,7 +435,6 @@ class BackupCommand {
   Path path_;
   NewFile file_;
   backup::Header header_;
-  Revision snapshot_revision_;
   backup::Health health_;
   std::uint64_t file_bytes_ = 0;
 };

@@ -30,22 +30,35 @@ int Retention::load() {
   return 0;
 }
 
+bool Retention::would_remove(std::uint64_t keep) const {
+  std::uint64_t position = 1;
+  for (const SnapshotId id : complete_)
+    if (++position > keep && backups_.at(id).holds.empty()) return true;
+  return false;
+}
+
 int Retention::remove_snapshots(std::uint64_t keep, SnapshotId newest) {
   auto older = backups_.lower_bound(newest);
   for (; older != backups_.end() && keep > 0; ++older) keep -= complete_.count(older->first);
-  for (; older != backups_.end(); older = backups_.erase(older)) {
+  while (older != backups_.end()) {
     const auto& [id, snapshot] = *older;
     const meta::ControlRequest request{.operation = meta::ControlOperation::kRemoveSnapshot,
                                        .snapshot = id};
     Progress progress(c_.err);
     const auto reply = call_with_progress(client_, request, progress);
     progress.clear();
+    if (reply.error == reason_errno(Reason::kHeld)) {
+      held_.insert(snapshot.name);
+      ++older;
+      continue;
+    }
     if (reply.error != 0 && reply.error != ENOENT)
       return c_.fail(
           fmt::format("cannot remove snapshot {}: {}", snapshot.name, error_text(request, reply)));
     existing_.erase(id);
     complete_.erase(id);
     removed_.insert(*older);
+    older = backups_.erase(older);
   }
   return 0;
 }

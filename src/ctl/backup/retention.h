@@ -19,17 +19,19 @@ class Retention {
 
   // Reads which backups exist. The other functions work on that state.
   int load();
-  // A complete backup has a backup/ key. The others were killed, or showed damage.
-  std::uint64_t complete_count() const { return complete_.size(); }
+  // Whether one more backup would make remove_snapshots() remove a complete one. That has a
+  // backup/ key. The others were killed, or showed damage.
+  bool would_remove(std::uint64_t keep) const;
   bool has(SnapshotId id) const { return backups_.contains(id); }
   std::uint64_t count() const { return backups_.size(); }
 
-  // Counts `keep` complete backups from `newest` on, and removes all backups that are older.
+  // Counts `keep` complete backups from `newest` on, and removes all older ones without a hold.
   int remove_snapshots(std::uint64_t keep, SnapshotId newest = {});
   // Removes the files in `directory` that are older than `newest` and have lost their snapshot.
   int remove_files(const std::filesystem::path& directory, const Header& newest);
 
   const std::map<SnapshotId, meta::Snapshot>& removed_snapshots() const { return removed_; }
+  const std::set<std::string>& held_snapshots() const { return held_; }  // that would have gone
   const std::set<std::string>& removed_files() const { return removed_files_; }
 
  private:
@@ -39,7 +41,7 @@ class Retention {
   volume::Client& client_;
   std::map<SnapshotId, meta::Snapshot> backups_, removed_;  // the numbers descend with time
   std::set<SnapshotId> existing_, complete_;
-  std::set<std::string> removed_files_;
+  std::set<std::string> held_, removed_files_;
 };
 
 }  // namespace etcfs::ctl::backup

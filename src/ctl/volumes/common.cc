@@ -37,6 +37,12 @@ void add_wait(Json& json, const std::string& what) {
   what.empty() ? json.null_field("waiting_for") : json.field("waiting_for", what);
 }
 
+void add_holds(Json& json, const meta::Holds& holds) {
+  json.begin_array("holds");
+  for (const std::string& tag : holds) json.item(tag);
+  json.end();
+}
+
 // Stores the value in units of `unit`, rounded up. A sign is refused, because other programs take
 // +1G as an increment.
 auto limit_setter(std::optional<std::uint64_t>& limit,
@@ -64,6 +70,9 @@ const char* next_step(const meta::ControlRequest& request) {
     return "run the command again";
   if (operation == Operation::kCreateSnapshot || operation == Operation::kRemoveSnapshot)
     return "check with etcfsctl snapshot list";
+  if (operation == Operation::kPlaceHold || operation == Operation::kReleaseHold)
+    return "check with etcfsctl hold list";
+  if (operation == Operation::kSetSchedule) return "run the command again";
   return "check with etcfsctl volume list";
 }
 
@@ -263,6 +272,11 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("label", record.label).field("removing", volume.removing);
   add_wait(json, volume.waiting_for);
+  add_holds(json, record.holds);
+  json.begin_object("schedule");
+  for (const meta::SchedulePeriod& period : meta::kSchedulePeriods)
+    json.field(period.name, std::uint64_t{record.schedule.*period.count});
+  json.end();
 }
 
 void add_fields(Json& json, const meta::SnapshotInfo& snapshot) {
@@ -273,6 +287,8 @@ void add_fields(Json& json, const meta::SnapshotInfo& snapshot) {
   json.field("clones", snapshot.clones).field("label", record.label);
   json.field("temporary", snapshot.temporary).field("removed", record.removed);
   add_wait(json, snapshot.waiting_for);
+  add_holds(json, record.holds);
+  json.field("scheduled", record.scheduled_hour != 0);
 }
 
 }  // namespace etcfs::ctl

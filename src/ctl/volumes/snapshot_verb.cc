@@ -7,6 +7,7 @@
 
 #include "base/text.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/schedule_verb.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -95,6 +96,8 @@ int create(const Common& common, std::ostream& out, std::ostream& err) {
 
 std::string state_text(const meta::SnapshotInfo& snapshot) {
   if (snapshot.record.removed) return snapshot.clones > 0 ? "kept for clones" : "being removed";
+  if (!snapshot.record.holds.empty()) return "held";
+  if (snapshot.record.scheduled_hour != 0) return "scheduled";
   return snapshot.temporary ? "temporary" : "ready";
 }
 
@@ -269,6 +272,7 @@ Verb snapshot_verb() {
                        {"NAME", "Show only snapshots of this name", /*optional=*/true}},
        .run_without_etcd = list});
   verb.sub_verbs.push_back(remove_snapshot_verb());
+  verb.sub_verbs.push_back(snapshot_schedule_verb());
   return verb;
 }
 

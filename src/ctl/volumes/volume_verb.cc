@@ -114,6 +114,7 @@ class VolumeCommand {
     volume::Client client(found->mountpoint);
     auto snapshots = list_snapshots(client, err_, {.volume = volume.id, .live_only = true});
     if (!snapshots) return kFailed;
+    if (const auto free = check_holds(volume, *snapshots); !free) return fail(err_, free.message());
     if (!snapshots->empty() && !arguments_.force)
       return fail(err_, fmt::format("volume {} has {}: remove them first, or pass --force",
                                     in_quotes(name()), snapshot_count(snapshots->size())));
@@ -165,6 +166,15 @@ class VolumeCommand {
     if (!volumes->empty()) return MountedVolume{parent->mountpoint, volumes->front()};
     fail(err_, fmt::format("{} has no volume {}", path(), in_quotes(name())));
     return std::nullopt;
+  }
+
+  // The daemon checks this too, but only after the question.
+  Result<void> check_holds(const meta::VolumeInfo& volume,
+                           const std::vector<meta::SnapshotInfo>& snapshots) const {
+    ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(name())));
+    for (const meta::SnapshotInfo& it : snapshots)
+      ETCFS_CHECK(meta::check_not_held(it.record.holds, "snapshot " + in_quotes(it.record.name)));
+    return {};
   }
 
   // A daemon of release 0.2 keeps the snapshots, and does not return the volume.
@@ -284,6 +294,7 @@ class VolumeCommand {
         where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
       else if (record.origin.v != 0)
         where += fmt::format(" (clone of {})", origins.at(record.origin));
+      if (!record.holds.empty() && !volume.removing) where += " (held)";
       if (record.overwrite)
         where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
       table.row({size_text(volume.usage.blocks),

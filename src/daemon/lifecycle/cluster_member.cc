@@ -41,6 +41,8 @@ NodeConfig node_settings(const Config& config) {
   node.discard = config.discard;
   node.fs.cached_inodes = config.cached_inodes;
   node.fs.mover.rate = config.mover_rate;
+  if (const char* text = std::getenv("ETCFS_TEST_SCHEDULE_HOUR"))
+    node.fs.schedule_hour = std::chrono::seconds(std::max(std::strtol(text, nullptr, 10), 1L));
   node.start_timeout = config.start_timeout;
   node.metrics = !config.metrics.empty();
   return node;

@@ -6,8 +6,6 @@
 #include "base/log.h"
 #include "base/text.h"
 #include "fs/jobs/job_waits.h"
-#include "volume/bulk_writer.h"
-#include "volume/pins.h"
 
 namespace etcfs::fs {
 namespace {
@@ -24,7 +22,7 @@ Err aborted() {
 }  // namespace
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
-                                                         Task& task) {
+                                                         Task& task, std::uint64_t scheduled_hour) {
   // With the intent, this wait would hold up all other snapshots and all writes in place.
   ETCFS_CHECK(await_dead_writers(request.volume, nullptr, task));
   ETCFS_CHECK(task.wait_for("another snapshot that this node is creating"));
@@ -45,9 +43,12 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
                                       .label = request.label},
                            .temporary = request.temporary}};
   meta::SnapshotInfo& info = created.info;
+  info.record.scheduled_hour = scheduled_hour;
   const Result<block::BlockSet> blocks =
       build_manifest(d_.services, info.id, intent.modified, info.record, request.use_reserve, task);
-  const Result<void> pinned = blocks ? put_pins(intent, *blocks) : blocks.failure();
+  const Result<void> pinned =
+      blocks ? d_.pins.add(intent, info.record.volume, d_.super.arena_blocks, *blocks)
+             : blocks.failure();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
     return aborted();
   ETCFS_CHECK(pinned);
@@ -170,17 +171,6 @@ Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {
     ETCFS_TRY(intent, reread(intent));
   }
   return intent;
-}
-
-Result<void> SnapshotCreator::put_pins(const StoredJob& intent,
-                                       const block::BlockSet& blocks) const {
-  volume::BulkWriter writer(d_.kv, d_.services.stream.limits().txn_ops,
-                            {d_.guard.compare(), unchanged(d_.board.key(intent), intent.modified)},
-                            [this] { return d_.reader.may_wait(); });
-  for (meta::PutOp& put :
-       volume::pin_records(catalog_.keys(), d_.super.arena_blocks, intent.record.snapshot, blocks))
-    ETCFS_CHECK(writer.put(std::move(put.key), std::move(put.value)));
-  return writer.finish();
 }
 
 Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,

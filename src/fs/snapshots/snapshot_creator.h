@@ -4,6 +4,7 @@
 #include "cluster/membership.h"
 #include "fs/jobs/job_board.h"
 #include "fs/snapshots/manifest_builder.h"
+#include "fs/snapshots/pin_store.h"
 #include "meta/schema/control.h"
 
 namespace etcfs::fs {
@@ -11,8 +12,7 @@ namespace etcfs::fs {
 class SnapshotCreator {
  public:
   struct Deps {
-    meta::Kv& kv;
-    const meta::Guard& guard;
+    const PinStore& pins;
     const cluster::Membership& membership;
     const meta::Super& super;
     const RecordReader& reader;
@@ -28,7 +28,8 @@ class SnapshotCreator {
     std::unique_ptr<JobBoard::Claim> temporary;  // keeps a temporary snapshot
   };
   // After a failure the intent is abandoned, and JobRunner aborts it. Blocks.
-  Result<Created> create(const meta::ControlRequest& request, Task& task);
+  Result<Created> create(const meta::ControlRequest& request, Task& task,
+                         std::uint64_t scheduled_hour = 0);
 
  private:
   Result<StoredJob> put_intent(const meta::ControlRequest& request,
@@ -40,7 +41,6 @@ class SnapshotCreator {
   // Whether that epoch has in-place marks in the volume. Volume 0 is the whole filesystem.
   Result<bool> has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const;
   Result<StoredJob> fix_revision(StoredJob intent) const;
-  Result<void> put_pins(const StoredJob& intent, const block::BlockSet& blocks) const;
   Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info) const;
 
   const Deps d_;

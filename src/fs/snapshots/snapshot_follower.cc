@@ -30,7 +30,7 @@ Result<void> SnapshotFollower::follow() {
   freeze_ended_ = false;
 
   Revision intent, newest;  // `newest`: of the changes that need an acknowledgement
-  bool reload = false, ready = true, cutting = false;
+  bool reload = false, released = false, ready = true, cutting = false;
   for (const StoredJob& job : jobs) {
     const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
     if (job.kind == JobKind::kCreate) intent = job.created;
@@ -41,6 +41,8 @@ Result<void> SnapshotFollower::follow() {
     if (job.kind == JobKind::kRelease && job.modified > previous) d_.views.close(job.number);
     if (job.kind == JobKind::kSettle || (job.kind == JobKind::kCreate && job.record.reading))
       reload = reload || job.modified > reloaded_;
+    if (job.kind == JobKind::kSettle && job.record.since == Revision{})
+      released = released || job.modified > reloaded_;
   }
 
   if (!cutting) d_.forced_sync.end();
@@ -50,7 +52,7 @@ Result<void> SnapshotFollower::follow() {
   }
   const bool thaw = intent == Revision{} && d_.space.in_place() != InPlace::kAllowed;
   if (reload || thaw) {
-    ETCFS_CHECK(d_.space.reload_pins());
+    ETCFS_CHECK(d_.space.reload_pins(!released));
     reloaded_ = seen_;
   }
   if (thaw) d_.space.set_in_place(InPlace::kAllowed);

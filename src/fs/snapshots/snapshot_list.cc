@@ -2,6 +2,7 @@
 
 #include "meta/schema/free_map.h"
 #include "rt/rt.h"
+#include "volume/pin_chains.h"
 #include "volume/pins.h"
 #include "volume/stored_manifest.h"
 
@@ -19,6 +20,7 @@ class ExclusiveSpace {
       : catalog_(catalog), arena_blocks_(arena_blocks), at_(at), snapshots_(snapshots) {}
 
   Result<void> count() {
+    ETCFS_TRY(chains_, volume::read_chains(catalog_, at_));
     ETCFS_CHECK(catalog_.scan(catalog_.tree_keys().all("pin"), at_,
                               [this](const meta::KeyValue& stored) { return add(stored); }));
     return end_arena();
@@ -30,14 +32,29 @@ class ExclusiveSpace {
     if (!key) return Reason::kCorrupt;
     if (key->arena != arena_) ETCFS_CHECK(end_arena());
     arena_ = key->arena;
-    ETCFS_TRY(auto ranges, volume::pinned_blocks(*key, stored.value, arena_blocks_));
-    for (const DeviceRange range : ranges) {
-      for (const DeviceRange again : pinned_.inside(range)) shared_.add(again);
-      pinned_.add(range);
-    }
-    if (snapshots_.contains(key->snapshot)) listed_.emplace_back(key->snapshot, std::move(ranges));
-    rt::yield_to_all();
+    ETCFS_TRY(const auto ranges, volume::pinned_blocks(*key, stored.value, arena_blocks_));
+    std::ranges::copy(ranges, std::back_inserter(stored_[key->snapshot]));
     return {};
+  }
+
+  // The members of a chain that follow each other without a record have the same blocks.
+  void add_chain(SnapshotId newest) {
+    std::vector<DeviceRange> ranges;
+    unsigned repeats = 0;
+    for (std::optional<SnapshotId> id = newest; id; id = chains_.heir(*id)) {
+      if (const auto record = stored_.extract(*id)) {
+        ranges = volume::toggled(ranges, record.mapped());
+        repeats = 0;
+      } else if (++repeats > 1) {
+        continue;
+      }
+      for (const DeviceRange range : ranges) {
+        for (const DeviceRange again : pinned_.inside(range)) shared_.add(again);
+        pinned_.add(range);
+      }
+      if (repeats == 0 && snapshots_.contains(*id)) listed_.emplace_back(*id, ranges);
+      rt::yield_to_all();
+    }
   }
 
   Result<void> add_live(const meta::KeyValue& chunk) {
@@ -50,6 +67,7 @@ class ExclusiveSpace {
   }
 
   Result<void> end_arena() {
+    while (!stored_.empty()) add_chain(stored_.begin()->first);
     if (!listed_.empty())
       ETCFS_CHECK(catalog_.scan(catalog_.tree_keys().arena_map(arena_), at_,
                                 [this](const meta::KeyValue& chunk) { return add_live(chunk); }));
@@ -65,7 +83,9 @@ class ExclusiveSpace {
   const std::uint64_t arena_blocks_;
   const Revision at_;
   Snapshots& snapshots_;
+  volume::PinChains chains_;
   ArenaNo arena_;
+  std::map<SnapshotId, std::vector<DeviceRange>> stored_;
   block::BlockSet pinned_, shared_;
   std::vector<std::pair<SnapshotId, std::vector<DeviceRange>>> listed_;
 };

@@ -3,12 +3,11 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "base/text.h"
 
 namespace etcfs::fs {
 namespace {
 
-constexpr std::size_t kMaxArenasPerTxn = 64;
-constexpr Nanos kRemovalPollInterval = 50ms;
 constexpr std::size_t kPiecesPerStep = 5;  // each changes up to three keys of the free map
 
 // Removes as much from the end of the ranges as one step can free, and returns it.
@@ -27,14 +26,19 @@ std::vector<meta::DeviceRange> take_step(std::vector<meta::DeviceRange>& ranges)
 
 }  // namespace
 
-meta::Txn SnapshotRemover::removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const {
+// Every removal passes here, and the compare covers the check of the holds.
+Result<meta::Txn> SnapshotRemover::removal(SnapshotId id,
+                                           volume::Stored<meta::Snapshot> snapshot) const {
+  ETCFS_CHECK(
+      meta::check_not_held(snapshot.record.holds, "snapshot " + in_quotes(snapshot.record.name)));
   snapshot.record.removed = true;
-  return {.compares = {unchanged(keys_.snapshot(id), snapshot.modified)},
-          .success = {
-              meta::PutOp{keys_.snapshot(id), meta::encode(snapshot.record)},
-              meta::DeleteOp{keys_.snapshot_name(snapshot.record.volume, snapshot.record.name)},
-              meta::DeleteOp{keys_.backup(id)}, meta::DeleteOp{keys_.job(JobKind::kTemporary, id)},
-              meta::PutOp{keys_.job(JobKind::kRelease, id), meta::encode(d_.board.new_job())}}};
+  return meta::Txn{
+      .compares = {unchanged(keys_.snapshot(id), snapshot.modified)},
+      .success = {meta::PutOp{keys_.snapshot(id), meta::encode(snapshot.record)},
+                  meta::DeleteOp{keys_.snapshot_name(snapshot.record.volume, snapshot.record.name)},
+                  meta::DeleteOp{keys_.backup(id)},
+                  meta::DeleteOp{keys_.job(JobKind::kTemporary, id)},
+                  meta::PutOp{keys_.job(JobKind::kRelease, id), meta::encode(d_.board.new_job())}}};
 }
 
 Result<void> SnapshotRemover::remove(SnapshotId id) const {
@@ -43,9 +47,19 @@ Result<void> SnapshotRemover::remove(SnapshotId id) const {
     if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
       return maybe_done ? Result<void>() : Reason::kNotFound;
     if (!snapshot) return snapshot.error();
-    ETCFS_TRY(const auto stored, d_.writer.attempt(removal(id, *snapshot), &maybe_done));
+    ETCFS_TRY(meta::Txn txn, removal(id, *snapshot));
+    ETCFS_TRY(const auto stored, d_.writer.attempt(std::move(txn), &maybe_done));
     if (stored) return {};
   }
+}
+
+Result<void> SnapshotRemover::remove_if(SnapshotId id, const meta::Compare& condition) const {
+  ETCFS_TRY(const auto snapshot, d_.catalog.snapshot(id));
+  if (snapshot.record.removed) return Reason::kNotFound;
+  ETCFS_TRY(meta::Txn txn, removal(id, snapshot));
+  txn.compares.push_back(condition);
+  ETCFS_TRY(const auto stored, d_.writer.attempt(std::move(txn)));
+  return stored ? Result<void>() : Reason::kConflict;
 }
 
 Result<void> SnapshotRemover::keep(SnapshotId id) const {
@@ -63,7 +77,8 @@ Result<void> SnapshotRemover::expire(const StoredJob& temporary) const {
   const auto snapshot = d_.catalog.snapshot(temporary.number);
   if (!snapshot && snapshot.error() != Reason::kNotFound) return snapshot.error();
   if (snapshot && !snapshot->record.removed)
-    return d_.board.commit(temporary, removal(temporary.number, *snapshot));
+    if (Result<meta::Txn> txn = removal(temporary.number, *snapshot))
+      return d_.board.commit(temporary, std::move(*txn));
   return d_.board.commit(temporary, {.success = {meta::DeleteOp{d_.board.key(temporary)}}});
 }
 
@@ -94,7 +109,8 @@ Result<void> SnapshotRemover::release(const StoredJob& job) const {
   const auto snapshot = d_.catalog.snapshot(id);
   if (!snapshot && snapshot.error() != Reason::kNotFound) return snapshot.error();
   ETCFS_CHECK(free_manifest(id, snapshot && !snapshot->record.token_hash.empty()));
-  ETCFS_CHECK(unpin(job));
+  ETCFS_CHECK(
+      d_.pins.remove(job, snapshot ? std::optional(snapshot->record.volume) : std::nullopt));
   return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)},
                                            meta::PutOp{keys_.job(JobKind::kSettle, id),
                                                        meta::encode(d_.board.new_job())}}});
@@ -135,25 +151,6 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
     }
   }
   return d_.stream.sync();
-}
-
-Result<void> SnapshotRemover::unpin(const StoredJob& job) const {
-  ETCFS_TRY(const auto stored, d_.catalog.get(d_.catalog.tree_keys().super()));
-  ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
-  const std::size_t batch = std::min(kMaxArenasPerTxn, d_.stream.limits().txn_ops);
-  for (ArenaNo n{0}; n.v < super.arenas();) {
-    meta::Txn txn{.compares = {unchanged(keys_.intent(), {})}};
-    for (; n.v < super.arenas() && txn.success.size() < batch; ++n.v)
-      txn.success.emplace_back(
-          meta::DeleteOp{keys_.pin(n, job.number, 0), keys_.pin(n, job.number, UINT32_MAX)});
-    ETCFS_CHECK(d_.limits.pace_background_deletion(1));
-    for (Result<void> done; !(done = d_.board.commit(job, txn));
-         rt::sleep_for(kRemovalPollInterval)) {
-      ETCFS_TRY(const auto intent, d_.catalog.get(keys_.intent()));
-      if (!intent || done.error() != Reason::kConflict) return done;
-    }
-  }
-  return {};
 }
 
 Result<void> SnapshotRemover::settle(const StoredJob& job) const {

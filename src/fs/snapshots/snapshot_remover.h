@@ -4,7 +4,7 @@
 
 #include "block/space.h"
 #include "fs/jobs/job_board.h"
-#include "fs/store/store_limits.h"
+#include "fs/snapshots/pin_store.h"
 
 namespace etcfs::fs {
 
@@ -18,11 +18,15 @@ class SnapshotRemover {
     const volume::Catalog& catalog;
     const GuardedWriter& writer;
     JobBoard& board;
+    const PinStore& pins;
   };
   explicit SnapshotRemover(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
 
-  // Both return kNotFound if the snapshot does not exist, or has been removed before.
+  // These return kNotFound if the snapshot does not exist, or has been removed before.
+  // kHeld: it has a hold.
   Result<void> remove(SnapshotId id) const;
+  // Makes one attempt. kConflict: it has failed, or its outcome is unknown.
+  Result<void> remove_if(SnapshotId id, const meta::Compare& condition) const;
   Result<void> keep(SnapshotId id) const;  // a temporary one
 
   // One attempt at a job that this node owns. kConflict: its state has changed; try again.
@@ -34,10 +38,9 @@ class SnapshotRemover {
   Result<void> drop_clone(SnapshotId origin, VolumeId volume, meta::Txn& txn) const;
 
  private:
-  meta::Txn removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const;
+  Result<meta::Txn> removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const;
   Result<void> erase_token(std::uint64_t block) const;
   Result<void> free_manifest(SnapshotId id, bool has_token) const;
-  Result<void> unpin(const StoredJob& job) const;
 
   const Deps d_;
   const meta::VolumeKeys& keys_;

@@ -11,8 +11,10 @@ TEST(SnapshotRemover, FreesAManifestPartThatExceedsOneTransaction) {
     const volume::Catalog catalog(fs.kv, fs.keys, [] { return Result<void>(); });
     JobBoard board(
         {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog});
+    const PinStore pins(
+        {fs.kv, fs.guard, fs.stream, fs.reader, fs.limits, catalog, fs.guarded, board});
     const SnapshotRemover remover(
-        {fs.stream, fs.space, fs.device, fs.limits, catalog, fs.guarded, board});
+        {fs.stream, fs.space, fs.device, fs.limits, catalog, fs.guarded, board, pins});
     const std::uint64_t free = fs.space.totals()->free_blocks;
     std::vector<meta::DeviceRange> blocks;
     for (int i = 0; i < 100; ++i) {

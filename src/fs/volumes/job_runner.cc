@@ -95,6 +95,8 @@ Result<void> JobRunner::attempt(const StoredJob& job) {
       return d_.snapshots.release(job);
     case JobKind::kSettle:
       return d_.snapshots.settle(job);
+    case JobKind::kSchedule:
+      return d_.scheduler.run_round(job);
     case JobKind::kLoad:
       return d_.loader.purge(job);
     default:

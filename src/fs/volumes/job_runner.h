@@ -3,6 +3,7 @@
 #pragma once
 
 #include "cluster/membership.h"
+#include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_loader.h"
 #include "fs/volumes/volume_remover.h"
 
@@ -20,6 +21,7 @@ class JobRunner {
     QuotaLedger& quota;
     JobBoard& board;
     const SnapshotRemover& snapshots;
+    SnapshotScheduler& scheduler;
     const VolumeLoader& loader;
     const VolumeRemover& remover;
     std::function<bool()> read_only;  // then this node takes no job over

@@ -40,8 +40,9 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Tas
     return {ECONNRESET, "the node was fenced or unmounted, and the request may or may not be done"};
   if (reason != Reason::kNotFound || done.failure().has_message())
     return {reason_errno(reason), done.message()};
-  const bool snapshot =
-      request.operation == Op::kKeepSnapshot || request.operation == Op::kRemoveSnapshot;
+  const bool snapshot = request.operation == Op::kKeepSnapshot ||
+                        request.operation == Op::kRemoveSnapshot ||
+                        (!request.hold.empty() && request.snapshot != SnapshotId{});
   return {ENOENT, snapshot ? "the snapshot does not exist" : "the volume does not exist"};
 }
 
@@ -65,6 +66,11 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
       return Err(valid.error(), in_quotes(request.name) +
                                     " is not a valid name: use 1 to 255 bytes without a "
                                     "slash, other than '.' and '..'");
+  if (op == Op::kSetSchedule) ETCFS_CHECK(require(meta::kFeatureRetention));
+  if (op == Op::kPlaceHold || op == Op::kReleaseHold) {
+    ETCFS_CHECK(require(meta::kFeatureRetention));
+    ETCFS_CHECK(check_hold_tag(request.hold));
+  }
   if (request.label.size() > meta::kMaxLabelBytes) return invalid("the label is too long");
   for (const auto& limit : {request.max_blocks, request.max_inodes})
     if (limit.value_or(0) >= static_cast<std::uint64_t>(meta::kMaxLimit))
@@ -122,6 +128,10 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       return d_.snapshots.keep(request.snapshot);
     case Op::kRemoveSnapshot:
       return d_.snapshots.remove(request.snapshot);
+    case Op::kPlaceHold:
+    case Op::kReleaseHold:
+    case Op::kSetSchedule:
+      return change_retention(request, task, reply);
     case Op::kListSnapshots: {
       const auto list = [&] { return list_snapshots(d_.catalog, d_.super.arena_blocks, request); };
       ETCFS_TRY(reply.snapshots, read_newest(list));
@@ -152,6 +162,19 @@ Result<meta::SnapshotInfo> VolumeService::create_snapshot(const meta::ControlReq
   }
   if (created->temporary) temporaries.push_back(std::move(created->temporary));
   return std::move(created->info);
+}
+
+Result<void> VolumeService::change_retention(const meta::ControlRequest& request, Task& task,
+                                             meta::ControlReply& reply) const {
+  const bool schedule = request.operation == Op::kSetSchedule;
+  if (!schedule && request.snapshot != SnapshotId{}) {
+    ETCFS_TRY(reply.snapshots.emplace_back(), d_.holds.change_snapshot(request, task));
+    return {};
+  }
+  ETCFS_TRY(auto edited, schedule ? d_.scheduler.set(request, task, reply)
+                                  : d_.holds.change_volume(request, task));
+  ETCFS_TRY(reply.volumes.emplace_back(), with_usage(edited.id, std::move(edited.record)));
+  return {};
 }
 
 // The reply has the record that this request has stored, whatever other requests have done since.

@@ -4,6 +4,8 @@
 #include "fs/jobs/job_waits.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
+#include "fs/volumes/hold_keeper.h"
+#include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_loader.h"
 #include "fs/volumes/volume_remover.h"
@@ -23,6 +25,8 @@ class VolumeService {
     const JobWaits& waits;
     SnapshotCreator& creator;
     const SnapshotRemover& snapshots;
+    const HoldKeeper& holds;
+    const SnapshotScheduler& scheduler;
     const VolumeLoader& loader;
     const VolumeRemover& remover;
     std::function<bool()> read_only;
@@ -42,6 +46,8 @@ class VolumeService {
                         meta::ControlReply& reply) const;
   Result<meta::SnapshotInfo> create_snapshot(const meta::ControlRequest& request, Task& task,
                                              Temporaries& temporaries) const;
+  Result<void> change_retention(const meta::ControlRequest& request, Task& task,
+                                meta::ControlReply& reply) const;
   Result<meta::VolumeInfo> resize(const meta::ControlRequest& request, Task& task) const;
   Result<meta::VolumeInfo> set(const meta::ControlRequest& request, Task& task) const;
   Result<meta::VolumeInfo> with_usage(VolumeId id, meta::Volume record) const;

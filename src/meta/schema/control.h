@@ -44,7 +44,6 @@ enum class ControlOperation : std::uint32_t {
   kFlattenVolume = 15,  // volume -> the volume, once it has no origin
   // hold, and snapshot or else volume -> that one. Placing a hold twice changes nothing, and a
   // temporary snapshot becomes permanent. Releasing a hold that is not there gives ENOENT.
-  // kCreateSnapshot also takes `hold`, and kRemoveSnapshot releases it as it removes the snapshot.
   kPlaceHold = 20,
   kReleaseHold = 21,
   // volume; optional hourly, daily and weekly -> the volume, and the snapshots that applying the

@@ -23,7 +23,8 @@ inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
-    kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite;
+    kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
+    kFeatureRetention;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;

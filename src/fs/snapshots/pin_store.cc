@@ -1,0 +1,213 @@
+#include "fs/snapshots/pin_store.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+#include "meta/schema/features.h"
+#include "volume/bulk_writer.h"
+#include "volume/pin_chains.h"
+#include "volume/pins.h"
+
+namespace etcfs::fs {
+namespace {
+
+// A record has up to 32 KiB.
+constexpr std::size_t kPartsPerRead = 64, kPartsPerMerge = 16;
+constexpr std::size_t kMaxArenasPerTxn = 64;
+constexpr std::size_t kChainOpsPerTxn = 2;
+constexpr Nanos kIntentPause = 15ms, kPinReadPause = 50ms, kPinReadTimeout = 10s;
+
+}  // namespace
+
+Result<std::vector<meta::KeyValue>> PinStore::read_each(std::vector<meta::KvOp> ranges) const {
+  const meta::Txn txn{.success = std::move(ranges)};
+  for (;; rt::sleep_for(kPinReadPause)) {
+    ETCFS_CHECK(d_.reader.may_wait());
+    meta::TxnOutcome outcome = d_.kv.txn(txn, rt::now() + kPinReadTimeout);
+    if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
+    if (!outcome.done()) continue;
+    std::vector<meta::KeyValue> found;
+    for (meta::OpReply& reply : outcome.reply.ops)
+      std::ranges::move(std::get<meta::RangeReply>(reply.v).kvs, std::back_inserter(found));
+    return found;
+  }
+}
+
+Result<std::vector<PinStore::Member>> PinStore::read_members(VolumeId chain,
+                                                             const std::string& from,
+                                                             std::int64_t count,
+                                                             Revision at) const {
+  ETCFS_TRY(const meta::RangeReply reply,
+            d_.catalog.read({from, meta::prefix_end(keys_.chain(chain)), count}, at));
+  std::vector<Member> members;
+  for (const meta::KeyValue& stored : reply.kvs) {
+    const auto key = keys_.parse(stored.key);
+    if (!key) return Reason::kCorrupt;
+    members.push_back({key->snapshot, stored.key, stored.mod_revision});
+  }
+  return members;
+}
+
+Result<std::vector<meta::PutOp>> PinStore::toggle(SnapshotId member,
+                                                  std::span<const meta::PutOp> records) const {
+  const std::size_t batch = std::min(kPartsPerRead, d_.stream.limits().txn_ops);
+  std::vector<meta::PutOp> changed;
+  while (changed.size() < records.size()) {
+    std::size_t at = changed.size();
+    std::vector<meta::KvOp> reads;
+    for (const meta::PutOp& record : records.subspan(at, std::min(batch, records.size() - at))) {
+      const auto key = keys_.parse(record.key);
+      if (!key) return Reason::kCorrupt;
+      changed.push_back({keys_.pin(key->arena, member, key->number)});
+      reads.emplace_back(meta::RangeOp{changed.back().key});
+    }
+    ETCFS_TRY(const auto found, read_each(std::move(reads)));
+    for (auto old = found.begin(); at < changed.size(); ++at) {
+      std::string_view before;
+      if (old != found.end() && old->key == changed[at].key) before = (old++)->value;
+      ETCFS_TRY(changed[at].value, volume::toggled_pins(before, records[at].value));
+    }
+  }
+  return changed;
+}
+
+// No pin changes while the intent exists, except through its owner.
+Result<std::vector<meta::PutOp>> PinStore::join_chain(const StoredJob& intent, VolumeId lineage,
+                                                      std::span<const meta::PutOp> records) const {
+  using Records = std::vector<meta::PutOp>;
+  if (const Result<void> enabled = d_.limits.require_feature(meta::kFeatureRetention); !enabled)
+    return enabled.error() == Reason::kNotSupported ? Result<Records>(Records()) : enabled.error();
+  const auto newest = read_members(lineage, keys_.chain(lineage), 1);
+  Result<Records> previous = newest ? Result<Records>(Records()) : newest.error();
+  if (newest && !newest->empty()) previous = toggle(newest->front().id, records);
+  if (!previous && previous.error() == Reason::kCorrupt) {
+    ETCFS_LOG_WARN("the pins of an older snapshot are damaged; run etcfsctl check",
+                   log::field("volume", lineage.v));
+    return Records();
+  }
+  ETCFS_CHECK(previous);
+  meta::Txn txn{.compares = {unchanged(keys_.intent(), intent.modified)},
+                .success = {meta::PutOp{keys_.chain_member(lineage, intent.record.snapshot)}}};
+  if (!newest->empty()) txn.success.emplace_back(meta::PutOp{newest->front().key});
+  for (bool unknown = true; std::exchange(unknown, false);) {
+    ETCFS_TRY(const auto stored, d_.writer.attempt(txn, &unknown));
+    if (stored) return previous;
+  }
+  return Reason::kConflict;
+}
+
+Result<void> PinStore::add(const StoredJob& intent, VolumeId lineage, std::uint64_t arena_blocks,
+                           const block::BlockSet& blocks) const {
+  std::vector<meta::PutOp> records =
+      volume::pin_records(keys_, arena_blocks, intent.record.snapshot, blocks);
+  ETCFS_TRY(std::vector<meta::PutOp> previous, join_chain(intent, lineage, records));
+  volume::BulkWriter writer(d_.kv, d_.stream.limits().txn_ops,
+                            {d_.guard.compare(), unchanged(keys_.intent(), intent.modified)},
+                            [this] { return d_.reader.may_wait(); });
+  for (std::size_t n = 0; n < records.size(); ++n) {
+    std::vector<meta::PutOp> part{std::move(records[n])};
+    if (!previous.empty()) part.push_back(std::move(previous[n]));
+    ETCFS_CHECK(writer.change_together(std::move(part)));
+  }
+  return writer.finish();
+}
+
+// A creation changes the version of a member before it changes its pins. The versions therefore
+// cover pins that are read later only if there is no intent at their revision.
+Result<PinStore::Place> PinStore::find_place(SnapshotId id, std::optional<VolumeId> lineage) const {
+  for (bool searched = false;;) {
+    ETCFS_TRY(const meta::RangeReply intent, d_.catalog.read({.key = keys_.intent()}));
+    std::vector<Member> members;
+    if (lineage) {
+      ETCFS_TRY(members,
+                read_members(*lineage, keys_.chain_member(*lineage, id), 2, intent.revision));
+    }
+    if (members.empty() || members[0].id != id) {
+      // The snapshot was aborted, is older than the feature, or fsck has replaced its record.
+      if (std::exchange(searched, true)) return Place{};
+      ETCFS_TRY(const auto chains, volume::read_chains(d_.catalog, intent.revision));
+      if (!chains.members().contains(id)) return Place{};
+      lineage = chains.members().at(id);
+    } else if (members.size() == 1) {
+      return Place{members[0]};
+    } else if (intent.kvs.empty()) {
+      return Place{members[0], members[1]};
+    } else {
+      rt::sleep_for(kIntentPause);
+    }
+  }
+}
+
+// The compare of the intent is there because the new snapshot may borrow the blocks.
+Result<void> PinStore::commit(const StoredJob& job, Place& place, std::vector<meta::KvOp> changes,
+                              bool leave) const {
+  ETCFS_CHECK(d_.limits.pace_background_deletion(1));
+  meta::Txn txn{
+      .compares = {unchanged(keys_.intent(), {}), unchanged(d_.board.key(job), job.modified)},
+      .success = std::move(changes)};
+  for (const std::optional<Member>& member : {place.own, place.heir}) {
+    if (!member) continue;
+    txn.compares.push_back(unchanged(member->key, member->version));
+    if (leave && member->id == job.number)
+      txn.success.emplace_back(meta::DeleteOp{member->key});
+    else
+      txn.success.emplace_back(meta::PutOp{member->key});
+  }
+  for (;;) {
+    ETCFS_TRY(const auto stored, d_.writer.attempt(txn));
+    if (stored) {
+      if (place.own) place.own->version = *stored;
+      if (place.heir) place.heir->version = *stored;
+      return {};
+    }
+    for (bool waited = false;; waited = true, rt::sleep_for(kIntentPause)) {
+      ETCFS_TRY(const auto intent, d_.catalog.get(keys_.intent()));
+      if (intent) continue;
+      if (!waited) return Reason::kConflict;
+      break;
+    }
+  }
+}
+
+Result<void> PinStore::pass_to_heir(const StoredJob& job, Place& place,
+                                    std::vector<meta::KvOp> ranges) const {
+  const std::size_t batch =
+      std::min(kPartsPerMerge, (d_.stream.limits().txn_ops - kChainOpsPerTxn) / 2);
+  ETCFS_TRY(auto found, read_each(std::move(ranges)));
+  for (auto next = found.begin(); next != found.end();) {
+    std::vector<meta::PutOp> own;
+    for (; next != found.end() && own.size() < batch; ++next)
+      own.push_back({std::move(next->key), std::move(next->value)});
+    ETCFS_TRY(auto inherited, toggle(place.heir->id, own));
+    std::vector<meta::KvOp> changes;
+    for (const meta::PutOp& record : own) changes.emplace_back(meta::DeleteOp{record.key});
+    for (meta::PutOp& record : inherited)
+      changes.push_back(volume::put_or_delete(std::move(record)));
+    ETCFS_CHECK(commit(job, place, std::move(changes)));
+  }
+  return {};
+}
+
+Result<void> PinStore::remove(const StoredJob& job, std::optional<VolumeId> lineage) const {
+  ETCFS_TRY(const auto stored, d_.catalog.get(d_.catalog.tree_keys().super()));
+  ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
+  ETCFS_TRY(Place place, find_place(job.number, lineage));
+  const std::size_t parts = std::max<std::size_t>(super.arena_blocks / meta::kPinPartBlocks, 1);
+  const std::size_t batch =
+      std::min(place.heir ? std::max<std::size_t>(kPartsPerRead / parts, 1) : kMaxArenasPerTxn,
+               d_.stream.limits().txn_ops - kChainOpsPerTxn);
+  for (ArenaNo n{0}; n.v < super.arenas();) {
+    std::vector<meta::KvOp> ops;
+    for (; n.v < super.arenas() && ops.size() < batch; ++n.v) {
+      const std::string first = keys_.pin(n, job.number, 0);
+      const std::string end = keys_.pin(n, job.number, UINT32_MAX);
+      ops.push_back(place.heir ? meta::KvOp(meta::RangeOp{first, end})
+                               : meta::KvOp(meta::DeleteOp{first, end}));
+    }
+    ETCFS_CHECK(place.heir ? pass_to_heir(job, place, std::move(ops))
+                           : commit(job, place, std::move(ops), n.v == super.arenas()));
+  }
+  return place.heir ? commit(job, place, {}, true) : Result<void>();
+}
+
+}  // namespace etcfs::fs

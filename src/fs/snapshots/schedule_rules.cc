@@ -1,0 +1,46 @@
+#include "fs/snapshots/schedule_rules.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <ctime>
+#include <set>
+
+namespace etcfs::fs {
+
+bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
+                     std::uint64_t hour) {
+  return std::ranges::any_of(meta::kSchedulePeriods, [&](const meta::SchedulePeriod& period) {
+    return schedule.*period.count > 0 && std::ranges::none_of(snapshots, [&](const auto& taken) {
+             return period.of(taken.second) == period.of(hour);
+           });
+  });
+}
+
+// Only periods with a snapshot count, so an outage removes nothing.
+std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
+                                          const ScheduledSnapshots& snapshots) {
+  if (!schedule.active()) return {};
+  std::set<SnapshotId> kept;
+  for (const meta::SchedulePeriod& period : meta::kSchedulePeriods) {
+    std::map<std::uint64_t, SnapshotId> first_in;
+    for (const auto& [id, hour] : snapshots)
+      if (first_in.size() < schedule.*period.count || first_in.contains(period.of(hour)))
+        first_in[period.of(hour)] = id;
+    for (const auto& [number, id] : first_in) kept.insert(id);
+  }
+  std::vector<SnapshotId> expired;
+  for (auto it = snapshots.rbegin(); it != snapshots.rend(); ++it)
+    if (!kept.contains(it->first)) expired.push_back(it->first);
+  return expired;
+}
+
+std::string scheduled_name(std::uint64_t hour) {
+  const auto seconds = static_cast<std::time_t>(hour * 3600);
+  std::tm parts{};
+  if (::gmtime_r(&seconds, &parts) == nullptr) return fmt::format("auto-{}", hour);
+  return fmt::format("auto-{:04}{:02}{:02}T{:02}Z", parts.tm_year + 1900, parts.tm_mon + 1,
+                     parts.tm_mday, parts.tm_hour);
+}
+
+}  // namespace etcfs::fs

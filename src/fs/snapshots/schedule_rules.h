@@ -1,0 +1,28 @@
+// What a volume's schedule asks for (docs/retention.md). Hours are counted from 1970.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "base/ids.h"
+#include "meta/schema/retention.h"
+
+namespace etcfs::fs {
+
+// The hour of each snapshot that the schedule has made. The numbers descend with time, which a
+// wrong clock does not change.
+using ScheduledSnapshots = std::map<SnapshotId, std::uint64_t>;
+
+// Whether a period that contains `hour` has a count, and no snapshot yet.
+bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
+                     std::uint64_t hour);
+
+// Those that no count keeps, oldest first. A schedule that is off keeps all.
+std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
+                                          const ScheduledSnapshots& snapshots);
+
+std::string scheduled_name(std::uint64_t hour);  // auto-20261130T20Z
+
+}  // namespace etcfs::fs

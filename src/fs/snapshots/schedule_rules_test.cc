@@ -1,0 +1,80 @@
+#include "fs/snapshots/schedule_rules.h"
+
+#include <gtest/gtest.h>
+
+#include "meta/schema/volumes.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::uint64_t kMonday = 498'888;  // 2026-11-30T00Z
+
+// Follows a schedule as the daemon does.
+struct ScheduledVolume {
+  void tick(std::uint64_t hour) {
+    if (is_snapshot_due(schedule, snapshots, hour)) snapshots[SnapshotId{next--}] = hour;
+    for (const SnapshotId id : expired_snapshots(schedule, snapshots)) snapshots.erase(id);
+  }
+  void run(std::uint64_t first, std::uint64_t last) {
+    for (std::uint64_t hour = first; hour <= last; ++hour) tick(kMonday + hour);
+  }
+  std::vector<std::uint64_t> hours() const {
+    std::vector<std::uint64_t> all;
+    for (const auto& [id, hour] : snapshots) all.insert(all.begin(), hour - kMonday);
+    return all;
+  }
+
+  meta::Schedule schedule;
+  ScheduledSnapshots snapshots;
+  std::uint64_t next = meta::kFirstSnapshot.v;
+};
+using Hours = std::vector<std::uint64_t>;
+
+TEST(ScheduleRules, TheNameIsTheHourInUtc) {
+  EXPECT_EQ(scheduled_name(kMonday + 20), "auto-20261130T20Z");
+  EXPECT_EQ(scheduled_name(kMonday + 24), "auto-20261201T00Z");
+}
+
+TEST(ScheduleRules, EachCountKeepsTheFirstSnapshotOfItsLastPeriods) {
+  ScheduledVolume volume{{.hourly = 3, .daily = 2, .weekly = 3}};
+  volume.run(5, 5);
+  EXPECT_EQ(volume.hours(), Hours{5});
+  volume.run(5, 400);
+  EXPECT_EQ(volume.hours(), (Hours{5, 168, 336, 360, 384, 398, 399, 400}));
+  volume.run(401, 504);
+  EXPECT_EQ(volume.hours(), (Hours{168, 336, 480, 502, 503, 504}));
+}
+
+TEST(ScheduleRules, OnlyTheShortestPeriodTakesSnapshots) {
+  ScheduledVolume volume{{.weekly = 9}};
+  volume.run(100, 400);
+  EXPECT_EQ(volume.hours(), (Hours{100, 168, 336}));
+  EXPECT_EQ(volume.next, meta::kFirstSnapshot.v - 3);
+}
+
+TEST(ScheduleRules, AnOutageCostsOneSnapshot) {
+  ScheduledVolume volume{{.hourly = 3}};
+  volume.run(0, 5);
+  volume.run(9000, 9000);
+  EXPECT_EQ(volume.hours(), (Hours{4, 5, 9000}));
+}
+
+TEST(ScheduleRules, ASnapshotFromTheFutureNeitherBlocksOthersNorStays) {
+  ScheduledVolume volume{{.hourly = 3}};
+  volume.run(9000, 9000);
+  volume.run(1, 2);
+  EXPECT_EQ(volume.hours(), (Hours{9000, 1, 2}));
+  volume.run(3, 3);
+  EXPECT_EQ(volume.hours(), (Hours{1, 2, 3}));
+}
+
+TEST(ScheduleRules, AScheduleThatIsOffKeepsEverything) {
+  ScheduledVolume volume{{.hourly = 2}};
+  volume.run(0, 5);
+  volume.schedule = {};
+  volume.run(6, 9);
+  EXPECT_EQ(volume.hours(), (Hours{4, 5}));
+}
+
+}  // namespace
+}  // namespace etcfs::fs

@@ -1,0 +1,223 @@
+#include "fs/volumes/snapshot_scheduler.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+#include "base/metrics.h"
+#include "base/text.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr int kRetriesPerHour = 12;
+constexpr Nanos kClockCheckInterval = 60s;  // the clock may be set, or the host suspended
+// Longer than the intervals at which other requests and release jobs look for the end of an intent.
+constexpr Nanos kPauseBetweenVolumes = 25ms;
+constexpr std::size_t kVolumesPerBatch = 64;
+constexpr std::ptrdiff_t kReleaseBacklog = 4;
+constexpr Nanos kReleasePatience = 2s;
+
+}  // namespace
+
+std::uint64_t SnapshotScheduler::current_hour() const {
+  return static_cast<std::uint64_t>(std::max<std::int64_t>(wall_now().sec / d_.hour.count(), 1));
+}
+
+void SnapshotScheduler::run() {
+  while (d_.reader.may_wait() && !d_.lifecycle.stopping()) {
+    if (!d_.read_only() && (offered_ != current_hour() || rt::now() >= retry_at_)) {
+      offered_ = current_hour();
+      retry_at_ = Time::max();
+      if (const Result<void> offered = offer_round(); !offered && d_.reader.may_wait()) {
+        ETCFS_LOG_WARN("the snapshot schedules cannot run", log::field("cause", offered.message()));
+        retry_at_ = rt::now() + Nanos(d_.hour) / kRetriesPerHour;
+      }
+    }
+    const Nanos into_hour = std::chrono::seconds(wall_now().sec % d_.hour.count());
+    Nanos pause = std::min(kClockCheckInterval, d_.hour - into_hour);
+    if (offered_ != current_hour() && !d_.read_only()) continue;
+    if (!d_.read_only() && retry_at_ != Time::max()) pause = std::min(pause, retry_at_ - rt::now());
+    d_.lifecycle.wait_for_work(pause, [this, seen = retry_at_] { return retry_at_ != seen; });
+  }
+}
+
+// The owner of a job that exists already makes another round if the hour has changed meanwhile.
+Result<void> SnapshotScheduler::offer_round() const {
+  const std::string key = d_.catalog.keys().job(JobKind::kSchedule, {});
+  const auto& jobs = d_.board.jobs();
+  if (std::ranges::count(jobs, JobKind::kSchedule, &StoredJob::kind) > 0) return {};
+  Known known;
+  ETCFS_TRY(const std::vector<VolumeId> work, find_work(known));
+  for (bool unknown = !work.empty(); std::exchange(unknown, false);)
+    ETCFS_CHECK(d_.writer.attempt({.compares = {unchanged(key, {})},
+                                   .success = {meta::PutOp{key, meta::encode(d_.board.new_job())}}},
+                                  &unknown));
+  return {};
+}
+
+Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
+  ETCFS_TRY(auto volumes, d_.catalog.volumes());
+  std::erase_if(volumes, [](const auto& item) {
+    return !item.second.schedule.active() || item.second.replaced;
+  });
+  std::vector<VolumeId> work;
+  if (volumes.empty()) return work;
+  ETCFS_TRY(known, d_.catalog.snapshots());
+  std::map<VolumeId, ScheduledSnapshots> taken;
+  for (const auto& [id, snapshot] : known)
+    if (snapshot.scheduled_hour != 0 && !snapshot.removed)
+      taken[snapshot.volume][id] = snapshot.scheduled_hour;
+  const auto is_free = [&known](SnapshotId id) { return known.at(id).holds.empty(); };
+  for (const auto& [id, volume] : volumes) {
+    const ScheduledSnapshots& snapshots = taken[volume.lineage_of(id)];
+    if (is_snapshot_due(volume.schedule, snapshots, current_hour()) ||
+        std::ranges::any_of(expired_snapshots(volume.schedule, snapshots), is_free))
+      work.push_back(volume.lineage_of(id));
+  }
+  return work;
+}
+
+// Each release makes all nodes read all pins, once for those that come together. The removals
+// therefore follow the creations, during which they would wait anyway.
+Result<std::size_t> SnapshotScheduler::apply_all(std::span<const VolumeId> lineages,
+                                                 Known& known) const {
+  std::set<VolumeId> failed;
+  for (const auto action : {&SnapshotScheduler::take, &SnapshotScheduler::prune})
+    for (const VolumeId lineage : lineages) {
+      if (d_.read_only()) break;
+      Task task;
+      std::vector<meta::SnapshotInfo> changes;
+      const Result<void> done = (this->*action)(lineage, known, task, changes);
+      ETCFS_CHECK(d_.reader.may_wait());
+      if (!done && done.error() != Reason::kNotFound && failed.insert(lineage).second)
+        ETCFS_LOG_WARN("a snapshot schedule has failed", log::field("volume", lineage.v),
+                       log::field("cause", done.message()));
+      if (action == &SnapshotScheduler::take) d_.lifecycle.sleep_for(kPauseBetweenVolumes);
+    }
+  d_.lifecycle.wait_for_work(kReleasePatience, [&] {
+    const auto releases = std::ranges::count(d_.board.jobs(), JobKind::kRelease, &StoredJob::kind);
+    return releases <= kReleaseBacklog;
+  });
+  return failed.size();
+}
+
+Result<void> SnapshotScheduler::run_round(const StoredJob& job) {
+  const std::uint64_t hour = current_hour();
+  const Time begun = rt::now();
+  Known known;
+  ETCFS_TRY(const std::vector<VolumeId> work, find_work(known));
+  std::size_t failures = 0;
+  for (std::size_t at = 0; at < work.size(); at += kVolumesPerBatch) {
+    const auto batch = std::span(work).subspan(at, std::min(kVolumesPerBatch, work.size() - at));
+    ETCFS_TRY(const std::size_t failed, apply_all(batch, known));
+    failures += failed;
+  }
+  if (failures > 0) retry_at_ = rt::now() + Nanos(d_.hour) / kRetriesPerHour;
+  if (!work.empty())
+    ETCFS_LOG_INFO("snapshot schedules applied", log::field("volumes", work.size()),
+                   log::field("failed", failures),
+                   log::field("milliseconds", (rt::now() - begun) / 1ms));
+  d_.lifecycle.wake_workers();
+  if (hour != current_hour() && !d_.read_only()) return {};  // JobRunner calls again
+  return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)}}});
+}
+
+Result<VolumeEditor::Edited> SnapshotScheduler::set(const meta::ControlRequest& request, Task& task,
+                                                    meta::ControlReply& reply) const {
+  for (const auto& count : {request.hourly, request.daily, request.weekly})
+    if (count.value_or(0) > meta::kMaxScheduleCount)
+      return invalid("a schedule keeps at most " + std::to_string(meta::kMaxScheduleCount) +
+                     " snapshots for each period");
+  const auto set_counts = [&request](VolumeId, meta::Volume& record, meta::Txn&) {
+    meta::Schedule& schedule = record.schedule;
+    schedule = {request.hourly.value_or(schedule.hourly), request.daily.value_or(schedule.daily),
+                request.weekly.value_or(schedule.weekly)};
+    return Result<void>();
+  };
+  ETCFS_TRY(VolumeEditor::Edited edited, d_.editor.edit(request.volume, task, set_counts));
+  Known known;
+  const VolumeId lineage = edited.record.lineage_of(edited.id);
+  Result<void> applied = take(lineage, known, task, reply.snapshots);
+  // Even without the new snapshot, each count keeps as many as it says.
+  if (const Result<void> pruned = prune(lineage, known, task, reply.snapshots); applied)
+    applied = pruned;
+  ETCFS_CHECK(d_.reader.may_wait());
+  if (!applied && applied.error() != Reason::kNotFound)
+    reply.message = "the schedule is stored, but could not be applied now: " + applied.message();
+  return edited;
+}
+
+Result<SnapshotScheduler::State> SnapshotScheduler::read_state(VolumeId lineage,
+                                                               Known& known) const {
+  State state;
+  ETCFS_TRY(state.id, d_.catalog.current_number(lineage));
+  ETCFS_TRY(state.volume, d_.catalog.volume(state.id));
+  ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(state.id));
+  if (removed) {
+    ETCFS_TRY(const VolumeId successor, d_.catalog.current_number(lineage));
+    return successor == state.id ? Result<State>(Reason::kNotFound) : read_state(lineage, known);
+  }
+  if (!state.volume.record.schedule.active()) return state;
+  ETCFS_TRY(const std::vector<SnapshotId> ids, d_.catalog.live_snapshots(lineage));
+  for (const SnapshotId id : ids) {
+    if (!known.contains(id)) {
+      auto stored = d_.catalog.snapshot(id);
+      if (!stored && stored.error() == Reason::kNotFound) continue;
+      ETCFS_CHECK(stored);
+      known[id] = std::move(stored->record);
+    }
+    if (const std::uint64_t hour = known.at(id).scheduled_hour) state.snapshots[id] = hour;
+  }
+  return state;
+}
+
+// The name keeps a round and a request from both taking the snapshot of an hour.
+Result<void> SnapshotScheduler::take(VolumeId lineage, Known& known, Task& task,
+                                     std::vector<meta::SnapshotInfo>& changes) const {
+  const std::uint64_t hour = current_hour();
+  VolumeId tried;  // a rollback meanwhile is a reason to try again
+  for (Result<void> refusal;;) {
+    ETCFS_TRY(const State state, read_state(lineage, known));
+    if (!is_snapshot_due(state.volume.record.schedule, state.snapshots, hour)) return {};
+    if (std::exchange(tried, state.id) == state.id) {
+      metrics::add(metrics::Counter::kScheduleFailures);
+      return refusal;
+    }
+    const meta::ControlRequest request{.name = scheduled_name(hour), .volume = state.id};
+    const auto created =
+        d_.limits.full() ? Reason::kMetadataFull : d_.creator.create(request, task, hour);
+    if (created) {
+      metrics::add(metrics::Counter::kScheduledSnapshots);
+      known[created->info.id] = created->info.record;
+      changes.push_back(created->info);
+      return {};
+    }
+    refusal = created.failure();
+  }
+}
+
+// The compare keeps an old schedule from removing what a new one would keep.
+Result<void> SnapshotScheduler::prune(VolumeId lineage, Known& known, Task& task,
+                                      std::vector<meta::SnapshotInfo>& changes) const {
+  for (bool again = true; std::exchange(again, false);) {
+    ETCFS_TRY(const State state, read_state(lineage, known));
+    const meta::Compare same_schedule =
+        unchanged(d_.catalog.keys().volume(state.id), state.volume.modified);
+    const auto expired = expired_snapshots(state.volume.record.schedule, state.snapshots);
+    for (std::size_t n = 0; n < expired.size() && !again; ++n) {
+      ETCFS_CHECK(task.report("removing snapshots", n, expired.size()));
+      const Result<void> removed = d_.snapshots.remove_if(expired[n], same_schedule);
+      if (removed) {
+        changes.push_back({.id = expired[n], .record = known.at(expired[n])});
+        changes.back().record.removed = true;
+      } else if (removed.error() == Reason::kConflict) {
+        again = true;
+      } else if (removed.error() != Reason::kHeld && removed.error() != Reason::kNotFound) {
+        return removed;
+      }
+    }
+  }
+  return {};
+}
+
+}  // namespace etcfs::fs
