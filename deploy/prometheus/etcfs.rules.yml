@@ -100,3 +100,37 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.node }} cannot connect to {{ $value }} nodes of {{ $labels.fs }}, so shared work is slow: see etcfsctl doctor"
+      - alert: EtcfsWritesRefused
+        expr: increase(etcfs_refused_writes_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.node }} has refused writes to {{ $labels.fs }} for lack of {{ $labels.cause }}"
+      - alert: EtcfsSnapshotsRetainSpace
+        expr: max by (fs) (etcfs_retained_bytes > etcfs_free_bytes and etcfs_retained_bytes > etcfs_size_bytes / 4)
+        for: 15m
+        annotations:
+          summary: "Snapshots and backups keep {{ $value | humanize1024 }}B of {{ $labels.fs }}, more than is free"
+      # In the next three rules, the part after `or on (fs)` covers the volumes that have no series.
+      - alert: EtcfsVolumeNearlyFull
+        expr: >
+          max by (fs, volume, volume_id) (
+            etcfs_volume_used_bytes / etcfs_volume_limit_bytes > 0.9
+            or etcfs_volume_used_inodes / etcfs_volume_limit_inodes > 0.9
+            or etcfs_volume_used_metadata_bytes / etcfs_volume_limit_metadata_bytes > 0.9)
+          or on (fs) max by (fs) (etcfs_fullest_volume_ratio) > 0.9
+        for: 5m
+        annotations:
+          summary: '{{ or $labels.volume "A volume" }} on {{ $labels.fs }} has reached {{ $value | humanizePercentage }} of a limit'
+      - alert: EtcfsSnapshotOverdue
+        expr: >
+          time() - max by (fs, volume, volume_id) (etcfs_volume_snapshot_due_timestamp_seconds) > 1800
+          or on (fs) time() - max by (fs) (etcfs_earliest_snapshot_due_timestamp_seconds) > 1800
+        for: 15m
+        annotations:
+          summary: '{{ or $labels.volume "A volume" }} on {{ $labels.fs }} has missed a scheduled snapshot'
+      - alert: EtcfsReplicaStale
+        expr: >
+          time() - max by (fs, volume, volume_id) (etcfs_volume_replica_timestamp_seconds) > 2 * 3600
+          or on (fs) time() - max by (fs) (etcfs_stalest_replica_timestamp_seconds) > 2 * 3600
+        for: 15m
+        annotations:
+          summary: '{{ or $labels.volume "A volume" }} on {{ $labels.fs }} has not been replicated for {{ $value | humanizeDuration }}'

@@ -8,10 +8,10 @@
 #include "block/identity.h"
 #include "block/space.h"
 #include "block/stamps/stamper.h"
-#include "cluster/backup_monitor.h"
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/monitored_device.h"
+#include "cluster/monitoring/storage_monitor.h"
 #include "cluster/scrub/scrubber.h"
 #include "daemon/loss_report.h"
 #include "fs/durability/loss_ledger.h"
@@ -74,7 +74,7 @@ struct Node::Impl {
   std::unique_ptr<fs::Filesystem> fs;
   std::optional<cluster::scrub::Scrubber> scrubber;
   std::optional<rt::Periodic> gauge_refresh;
-  std::optional<cluster::BackupMonitor> backups;
+  std::optional<cluster::StorageMonitor> storage_monitor;
   fs::RejoinLosses losses;
   std::function<void()> fenced_fn;
   std::uint64_t generation = 0;  // processes that had this epoch before this one
@@ -320,7 +320,8 @@ struct Node::Impl {
     space->restored();
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
-    backups.emplace(kv, keys);
+    storage_monitor.emplace(kv, keys,
+                            config.metrics ? std::optional(config.metrics_volumes) : std::nullopt);
     start_scrubber();
     started = true;
     ETCFS_LOG_INFO("node started", log::field("node", config.name),
@@ -385,7 +386,7 @@ struct Node::Impl {
     if (gauge_refresh) gauge_refresh->stop();
     if (care) care->stop();
     dead_space.reset();
-    backups.reset();
+    storage_monitor.reset();
     if (growth) growth->stop();
     if (locks && !fenced) locks->release_all();
     if (space && !fenced) space->give_back();
@@ -426,7 +427,7 @@ Node::~Node() {
   impl_->fs.reset();
   impl_->care.reset();
   impl_->dead_space.reset();
-  impl_->backups.reset();
+  impl_->storage_monitor.reset();
   impl_->growth.reset();
   impl_->stamper.reset();
   impl_->fencing.reset();

@@ -9,6 +9,6 @@ set_tests_properties(deploy.help_texts PROPERTIES TIMEOUT 120 ENVIRONMENT ETCFS_
 # ./dev setup unpacks promtool into .cache/ unless it is installed.
 add_test(NAME deploy.alerts
          COMMAND ${CMAKE_COMMAND} -E env --modify PATH=path_list_append:${CMAKE_SOURCE_DIR}/.cache/prometheus/usr/bin
-                 promtool test rules alerts_test.yml alerts_weekly_test.yml
+                 promtool test rules alerts_test.yml alerts_weekly_test.yml alerts_volumes_test.yml
          WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 set_tests_properties(deploy.alerts PROPERTIES TIMEOUT 120)

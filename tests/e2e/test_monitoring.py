@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 import urllib.parse
+from datetime import datetime
 
 import testbed
 
@@ -241,6 +242,47 @@ class Top(MonitoringCase):
             done = testbed.run(self.top_argv(*args), check=False)
             self.assertEqual(2, done.returncode, done.stdout)
             self.assertIn(message, done.stdout)
+
+
+class Volumes(MonitoringCase):
+    nodes = ("a",)
+    device_size = "128M"
+
+    def samples(self, node, name):
+        """By the labels after `node`, without `volume_id`."""
+        found = re.findall(rf'^etcfs_{name}{{fs="test",node="[^"]*",?(.*?)(?:,volume_id="\d+")?}} (.*)$',
+                           get(self.port(node), "/metrics")[1], re.M)
+        return {labels: float(value) for labels, value in found}
+
+    def ctl(self, *args):
+        return testbed.run([testbed.bin_dir() / "etcfsctl", *args]).stdout
+
+    def test_a_full_volume_its_snapshot_and_its_refusals(self):
+        full, roomy = self.a / os.fsdecode(b'"full\n\xff'), self.a / "roomy"
+        for volume in (roomy, full):
+            self.ctl("volume", "create", volume, "--size", "1M")
+        (full / "f").write_bytes(bytes(1 << 20))
+        (roomy / "f").write_bytes(bytes(8192))
+        for volume in (roomy, full):
+            created = json.loads(self.ctl("snapshot", "create", volume, "--json"))["created"]
+        (roomy / "f").unlink()
+        for path, size in ((full / "g", 1), (self.a / "huge", 1 << 30)):
+            with open(path, "w") as file, self.assertRaises(OSError):
+                os.posix_fallocate(file.fileno(), 0, size)
+        self.assertEqual({'cause="quota"': 1, 'cause="space"': 1}, self.samples("a", "refused_writes_total"))
+        self.eventually({"": 8192}, lambda: self.samples("a", "retained_bytes"))
+
+        self.mount("one", "--metrics-volumes", "1")
+        label = r'volume="\"full\\x0a\\xff"'
+        self.eventually({label: 1 << 20}, lambda: self.samples("one", "volume_used_bytes"))
+        for name, expected in (
+                ("volume_limit_bytes", {label: 1 << 20}), ("volume_used_inodes", {label: 3}),
+                ("volume_last_snapshot_timestamp_seconds", {label: datetime.fromisoformat(created).timestamp()}),
+                ("volumes", {"": 2}), ("omitted_volumes", {"": 1}), ("snapshots", {"": 2}),
+                ("fullest_volume_ratio", {"": 1})):
+            self.assertEqual(expected, self.samples("one", name), name)
+        subprocess.run([program("promtool"), "check", "metrics"], input=get(self.port("one"), "/metrics")[1],
+                       text=True, check=True)
 
 
 class Dashboard(MonitoringCase):

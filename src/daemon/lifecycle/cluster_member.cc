@@ -45,6 +45,7 @@ NodeConfig node_settings(const Config& config) {
     node.fs.schedule_hour = std::chrono::seconds(std::max(std::strtol(text, nullptr, 10), 1L));
   node.start_timeout = config.start_timeout;
   node.metrics = !config.metrics.empty();
+  node.metrics_volumes = config.metrics_volumes;
   return node;
 }
 

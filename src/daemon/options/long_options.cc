@@ -187,6 +187,8 @@ std::vector<OptionSpec> service_options() {
       {"metrics", metrics_address(),
        "Serve /metrics, /healthz and /readyz on PORT (loopback), :PORT (all addresses) or "
        "HOST:PORT"},
+      {"metrics-volumes", count(&Config::metrics_volumes),
+       "Limit on the volumes that get their own series in /metrics; the fullest and stalest do"},
       {"slow-threshold", duration(&Config::slow_threshold, 0s),
        "Log operations that take at least this long; 0: off"},
       {"power-saving", on_off(&Config::power_saving),
