@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "base/text.h"
+#include "ctl/backup/backup_age.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
@@ -31,7 +32,7 @@ std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& et
 }
 
 std::string status_json(const Context& context, const Overview& o,
-                        const Result<meta::Kv::Status>& etcd) {
+                        const Result<meta::Kv::Status>& etcd, const backup::BackupAge& backup) {
   Json json;
   json.begin_object()
       .field("fs", context.common.fs_name)
@@ -50,6 +51,8 @@ std::string status_json(const Context& context, const Overview& o,
       .field("retained_bytes", o.space.retained_blocks * kBlockBytes)
       .field("inodes", o.inodes)
       .field("revision", static_cast<std::uint64_t>(o.revision.v));
+  backup.written ? json.field("last_backup", utc(*backup.written)) : json.null_field("last_backup");
+  json.field("recent_backup", backup.recent);
   json.begin_array("features");
   for (const auto name : meta::feature_names(o.super.incompatible_features)) json.item(name);
   json.end();
@@ -84,8 +87,10 @@ int status(const Context& context) {
   if (!overview) return context.fail_etcd(overview.error());
   auto etcd = context.kv.status(context.deadline());
   if (!etcd && etcd.error() != Reason::kAccess) return context.fail_etcd(etcd.error());
+  const auto backup = backup::backup_age(context);
+  if (!backup) return context.fail_etcd(backup.error());
   if (context.common.json) {
-    context.out << status_json(context, *overview, etcd);
+    context.out << status_json(context, *overview, etcd, *backup);
     return report_damage(context, *overview);
   }
   const Overview& o = *overview;
@@ -98,7 +103,7 @@ int status(const Context& context) {
                              uuid_text(o.super.uuid), utc(o.super.created))
               << fmt::format("features    {}{}\n", fmt::join(features, ", "),
                              features.empty() ? "none" : "")
-              << etcd_line(context, etcd)
+              << etcd_line(context, etcd) << fmt::format("backup      {}\n", backup->text)
               << fmt::format("device      {} in {} arenas of {}, {} owned; overwrite {}\n",
                              human_bytes(o.super.device_blocks * kBlockBytes), o.space.arenas,
                              human_bytes(o.super.arena_blocks * kBlockBytes), o.space.owned_arenas,

@@ -179,7 +179,10 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
     ETCFS_TRY(const std::optional<Entry> entry, lookup_snapshots(parent));
     if (entry) return *entry;
   }
-  return tree_of(parent).lookup(caller, parent, name);
+  const Result<Entry> found = tree_of(parent).lookup(caller, parent, name);
+  if (parent != kRootIno || name != meta::kBackupsName) return found;
+  const bool absent = found ? found->ino == Ino{} : found.error() == Reason::kNotFound;
+  return absent ? volumes_->snapshot_tree.enter_backups() : found;
 }
 
 Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {

@@ -10,7 +10,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   target_link_libraries(e2e_csi_store PRIVATE etcfs_csi GTest::gtest_main)
   set(wait barriers chaos crash successor heirs etcd_troubles cut_off rejoin etcd_full fencing join_leave)
   set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup requests)
-  list(APPEND idle scrub monitoring operator volumes dump capacity extent_records)
+  list(APPEND idle scrub monitoring recovery operator volumes dump capacity extent_records)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)

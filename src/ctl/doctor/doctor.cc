@@ -14,6 +14,7 @@
 #include "block/reservations/operations.h"
 #include "block/reservations/topology.h"
 #include "block/uring_device.h"
+#include "ctl/backup/backup_age.h"
 #include "ctl/check_device.h"
 #include "ctl/doctor/checks.h"
 #include "ctl/doctor/kernel_checks.h"
@@ -181,6 +182,14 @@ Check check_nodes(const Common& common, const Overview& overview) {
           "Once a host is off or detached, run '" + common.command("fenced NODE") + "'."};
 }
 
+Check check_backup(const Context& context) {
+  const auto age = backup::backup_age(context);
+  if (!age) return {"backup", kSkipped, std::string(reason_text(age.error()))};
+  return verdict("backup", age->recent, kWarning, age->text,
+                 "The files cannot be read without etcd's data. Run 'etcfsctl backup' daily, "
+                 "for example with etcfs-backup@.timer.");
+}
+
 bool has_in_place_volume(const Context& context) {
   const Time deadline = context.deadline();
   const volume::Catalog catalog(context.kv, context.keys, [deadline] {
@@ -216,6 +225,7 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
                           human_bytes(space.total_blocks * kBlockBytes), retained_text(space)),
               fmt::format("Delete files{}, grow the device or free the space of dead nodes.",
                           space.retained_blocks > 0 ? " or snapshots" : "")));
+  checks.push_back(check_backup(context));
   checks.push_back(check_nodes(context.common, *overview));
   for (const NodeInfo& node : overview->nodes)
     if (node.suspended())

@@ -232,6 +232,7 @@ class Dumper {
     Header header = source_.header;
     std::uint64_t bytes = 0;
     ETCFS_CHECK(snapshot_.for_each_inode([&](Ino, meta::Inode inode) -> Result<void> {
+      if (source_.volume != VolumeId{} && inode.volume != source_.volume) return {};
       if (S_ISSOCK(inode.mode)) return ++totals_.skipped_sockets, Result<void>();
       keep_written(inode);
       header.usage.inodes += 1;
@@ -307,7 +308,8 @@ class Dumper {
       Entry entry;
     };
     std::string path;
-    std::vector<Pending> stack{{0, {.dirent = {.ino = manifest.root()}, .in_base = true}}};
+    const Ino root = source_.volume == VolumeId{} ? manifest.root() : Ino(source_.volume, 0);
+    std::vector<Pending> stack{{0, {.dirent = {.ino = root}, .in_base = true}}};
     while (!stack.empty()) {
       const Entry directory = std::move(stack.back().entry);
       path.resize(stack.back().prefix_bytes);

@@ -11,7 +11,8 @@ struct DumpSource {
   block::Device& device;
   volume::Manifest& snapshot;
   volume::Manifest* base = nullptr;  // for an incremental dump
-  Header header;                     // write_dump() computes the usage
+  VolumeId volume;  // not 0: the snapshots are backups, and only this volume is dumped
+  Header header;    // write_dump() computes the usage
   // Called often, with the bytes of data and headers that have been handled and their estimated
   // total. Its error ends the dump.
   std::function<Result<void>(std::uint64_t done, std::uint64_t total)> on_progress;

@@ -23,7 +23,9 @@ Result<void> narrow_to_volume(OpenSnapshot& backup, std::string_view path) {
             backup.manifest->table().find(meta::VolumeKeys(volume::manifest_keys()).volume(id)));
   if (!stored) return no_volume;
   ETCFS_TRY(const meta::Volume volume, meta::decode_volume(*stored));
-  backup.record.volume = id;
+  if (volume.replica.copy_of != 0)
+    return invalid(in_quotes(path) + " is a replica, whose files are not part of a backup");
+  backup.record.volume = volume.lineage_of(id);
   backup.record.limit = volume.limit;
   backup.name.id += fmt::format("/{:010x}", id.v);
   return {};

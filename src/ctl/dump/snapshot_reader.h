@@ -40,10 +40,9 @@ class SnapshotReader {
   int report(const Err& failure);
 
   block::Device& device() { return *device_; }
-
- private:
   volume::Catalog catalog() const;
 
+ private:
   const Context& context_;
   std::unique_ptr<block::UringDevice> device_;
   std::string uuid_;

@@ -10,7 +10,9 @@
 #include "ctl/dump/files.h"
 #include "ctl/dump/restorer.h"
 #include "ctl/dump/snapshot_reader.h"
+#include "ctl/dump/stream_check.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/snapshot_place.h"
 
 namespace etcfs::ctl::dump {
 namespace {
@@ -50,11 +52,10 @@ class DumpCommand {
       ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
       snapshot_.record.volume = found.volume.id;
     } else {
-      ETCFS_TRY(const MountedSnapshot found, resolve_snapshot(path_));
+      ETCFS_TRY(const SnapshotPlace found, resolve_place(path_));
       snapshot_ = found.snapshot;
+      volume_path_ = found.volume_path;
     }
-    if (snapshot_.record.volume == VolumeId{})
-      return invalid(path_ + " is a snapshot of the whole filesystem, not of a volume");
     ETCFS_CHECK(find_base(directory.mountpoint));
     ETCFS_CHECK(reader_.open_device(options_.device));
     ETCFS_CHECK(output_.open(options_.file));
@@ -78,27 +79,29 @@ class DumpCommand {
   Result<void> find_base(const std::string& mountpoint) {
     const std::string& since = options_.since;
     if (since.empty()) return {};
-    const std::string siblings = path_ + (live_ ? "/.snapshots/" : "/../");
-    const bool is_name = since.find('/') == std::string::npos;
-    const auto found = resolve_snapshot(is_name ? siblings + since : since);
-    if (!found)
-      return invalid(is_name ? "--since: the volume has no snapshot " + in_quotes(since)
-                             : "--since: " + found.message());
+    const auto found = resolve_related(path_, since);
+    if (!found) return invalid("--since: " + found.message());
     if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
       return invalid("--since: " + since + " belongs to another volume or mount");
     if (found->snapshot.id < snapshot_.id)
       return invalid("--since: " + since + " is newer than " + path_);
     base_ = found->snapshot;
+    base_volume_path_ = found->volume_path;
     return {};
   }
 
   Result<DumpTotals> write_members() {
-    ETCFS_TRY(const OpenSnapshot* snapshot, reader_.open(snapshot_));
+    const bool snapshot_is_backup = snapshot_.record.volume == VolumeId{};
+    ETCFS_TRY(const OpenSnapshot* snapshot, reader_.open(snapshot_, volume_path_));
+    snapshot_.record.volume = snapshot->record.volume;
     DumpSource source{.device = reader_.device(),
                       .snapshot = *snapshot->manifest,
                       .header = {.snapshot = snapshot->name, .limit = snapshot->record.limit}};
+    if (!volume_path_.empty()) source.volume = snapshot->root.family();
     if (base_) {
-      ETCFS_TRY(const OpenSnapshot* base, reader_.open(*base_));
+      ETCFS_TRY(const OpenSnapshot* base, reader_.open(*base_, base_volume_path_));
+      if (snapshot_is_backup && base->root != snapshot->root)
+        return invalid("--since: that backup has another volume, or it was rolled back since");
       source.base = base->manifest.get();
       source.header.base = base->name;
     }
@@ -145,12 +148,14 @@ class DumpCommand {
   bool live_ = false;
   meta::SnapshotInfo snapshot_;
   std::optional<meta::SnapshotInfo> base_;
+  std::string volume_path_, base_volume_path_;  // within backups
 };
 
 struct RestoreOptions {
   std::vector<std::string> files;
   std::string base, device;
   Limits limits;
+  bool check = false;
 };
 
 class RestoreCommand {
@@ -241,6 +246,8 @@ class RestoreCommand {
 
   Result<void> load_base(const std::string& mountpoint) {
     ETCFS_TRY(const MountedSnapshot found, resolve_snapshot(options_.base));
+    if (found.snapshot.record.volume == VolumeId{})
+      return invalid("--base must be a snapshot of a volume, not a backup");
     if (found.mountpoint != mountpoint)
       return invalid("--base must be on the same mount as the new volume");
     ETCFS_CHECK(reader_->open_device(options_.device));
@@ -315,6 +322,14 @@ class RestoreCommand {
                      warnings_};
 };
 
+const char* misuse(const RestoreOptions& options, const Common& common) {
+  const std::size_t given = common.operands.size();
+  if (!options.check)
+    return given == 0 ? "MOUNTPOINT is required" : given == 1 ? "NAME is required" : nullptr;
+  if (given > 0) return "--check takes no MOUNTPOINT and NAME; name the input with --file";
+  return options.base.empty() ? nullptr : "--check cannot be combined with --base";
+}
+
 }  // namespace
 }  // namespace etcfs::ctl::dump
 
@@ -330,7 +345,8 @@ Verb volume_dump_verb() {
                                   "Write to this file (default: standard output)"),
                       dump::device_option(options->device)},
           .positionals = {{.name = "PATH",
-                           .help = "A volume, or VOLUME_PATH/.snapshots/SNAPSHOT",
+                           .help = "A volume, VOLUME_PATH/.snapshots/SNAPSHOT, or "
+                                   "MOUNTPOINT/.etcfs-backups/BACKUP or a volume in it",
                            .selects_mount = true}},
           .run = [options](const Context& context) {
             return dump::DumpCommand(*options, context).run();
@@ -345,8 +361,11 @@ Verb volume_restore_verb() {
             .positionals = {{.name = "MOUNTPOINT",
                              .help = "The mount point, or a directory below it that is outside "
                                      "any volume",
+                             .optional = true,
                              .selects_mount = true},
-                            {"NAME", "Name of the new volume"}}};
+                            {"NAME", "Name of the new volume", /*optional=*/true}}};
+  verb.options.push_back(flag_option("--check", options->check,
+                                     "Only verify the input; takes no MOUNTPOINT and NAME"));
   verb.options.push_back(overwrite_option(options->limits));
   verb.options.push_back(
       {.name = "-f,--file",
@@ -362,6 +381,14 @@ Verb volume_restore_verb() {
                                      "Apply incremental dumps to a clone of this snapshot"));
   verb.options.push_back(dump::device_option(options->device));
   verb.run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
+    if (const char* why = dump::misuse(*options, common)) {
+      fail(err, std::string(why) + " (see etcfsctl volume restore --help)");
+      return kUsage;
+    }
+    if (options->check)
+      return in_runtime([&] {
+        return dump::check_files(options->files, options->limits, common.json, out, err);
+      });
     const auto run = [&](const Context* etcd) {
       return dump::RestoreCommand(*options, common, out, err).run(etcd);
     };

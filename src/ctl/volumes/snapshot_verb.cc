@@ -6,6 +6,7 @@
 #include <functional>
 
 #include "base/text.h"
+#include "ctl/diff/diff_verb.h"
 #include "ctl/volumes/inventory.h"
 #include "ctl/volumes/schedule_verb.h"
 
@@ -271,6 +272,7 @@ Verb snapshot_verb() {
        .positionals = {{"VOLUME_PATH", "The volume; or the mount point, for all snapshots"},
                        {"NAME", "Show only snapshots of this name", /*optional=*/true}},
        .run_without_etcd = list});
+  verb.sub_verbs.push_back(snapshot_diff_verb());
   verb.sub_verbs.push_back(remove_snapshot_verb());
   verb.sub_verbs.push_back(snapshot_schedule_verb());
   return verb;

@@ -16,7 +16,7 @@ constexpr Handle kViewHandle = UINT64_MAX;
 constexpr std::uint64_t kFirstOffset = 2;  // of a listing, after "." and ".."
 constexpr std::uint64_t kIndexBase = Ino(meta::kFirstViewFamily, 0).v;
 
-// The `.snapshots` directory of a volume.
+// The `.snapshots` directory of a volume. That of volume 0 is `.etcfs-backups`.
 Ino index_of(VolumeId volume) { return Ino{kIndexBase + volume.v}; }
 bool is_index(Ino ino) { return ino.family() < meta::kLastSnapshot; }
 VolumeId volume_of(Ino index) { return VolumeId{index.v - kIndexBase}; }
@@ -61,8 +61,18 @@ Result<std::optional<Entry>> SnapshotTree::enter(Ino directory) {
   return std::optional(entry);
 }
 
+Result<Entry> SnapshotTree::enter_backups() {
+  const std::string names = d_.catalog.keys().snapshot_names({});
+  ETCFS_TRY(const meta::RangeReply found,
+            d_.catalog.read({.key = names, .end = meta::prefix_end(names), .count_only = true}));
+  return found.count == 0 ? Entry{} : lookup_handle(index_of({}));
+}
+
 Result<std::shared_ptr<const meta::Inode>> SnapshotTree::record(Ino ino) {
   if (!is_index(ino)) return with_view(ino, [ino](SnapshotView& view) { return view.inode(ino); });
+  // Only root may enter: a backup has the files of all volumes, with their former permissions.
+  if (ino == index_of({}))
+    return std::make_shared<const meta::Inode>(meta::Inode{.mode = S_IFDIR | 0500, .nlink = 1});
   if (last_index_.ino == ino && rt::now() < last_index_.expiry) return last_index_.record;
   const auto volume = d_.catalog.volume(volume_of(ino));
   if (!volume) return volume.error() == Reason::kNotFound ? Reason::kStale : volume.error();
@@ -109,6 +119,7 @@ Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view n
 }
 
 Result<Ino> SnapshotTree::parent_of(Ino directory) {
+  if (directory == index_of({})) return kRootIno;
   if (is_index(directory)) return Ino(volume_of(directory), 0);
   return with_view(directory, [directory](SnapshotView& view) -> Result<Ino> {
     if (directory == view.root()) return index_of(view.record().volume);

@@ -1,4 +1,5 @@
-// SnapshotTree: the `.snapshots` directories and everything below them. It takes no family locks.
+// SnapshotTree: the `.snapshots` directories, `.etcfs-backups`, and everything below them. It takes
+// no family locks.
 #pragma once
 
 #include "fs/open/open_file_table.h"
@@ -25,6 +26,9 @@ class SnapshotTree final : public Tree {
 
   // The `.snapshots` of a directory. Empty unless that is the root of a live volume.
   Result<std::optional<Entry>> enter(Ino directory);
+  // The root's `.etcfs-backups`, for a lookup that found no such file. It exists only while the
+  // whole filesystem has a snapshot. The kernel must cache neither answer.
+  Result<Entry> enter_backups();
 
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name) override;
   Result<Entry> lookup_handle(Ino ino) override;

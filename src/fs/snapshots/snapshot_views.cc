@@ -67,9 +67,7 @@ Result<ViewRef> SnapshotViews::load(Family family) const {
   const auto key = keys.parse(found.kvs[0].key);
   if (!key) return Reason::kCorrupt;
   ETCFS_TRY(meta::Snapshot record, meta::decode_snapshot(found.kvs[0].value));
-  if (record.removed || record.volume == VolumeId{} ||
-      key->snapshot.v - family.v >= record.families)
-    return Reason::kStale;
+  if (record.removed || key->snapshot.v - family.v >= record.families) return Reason::kStale;
   ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(key->snapshot, found.revision));
   ETCFS_TRY(auto manifest,
             volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
