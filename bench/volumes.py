@@ -4,6 +4,8 @@
 The tree has 193,141 files with 1.88 GiB, 17 to a directory, with exponentially distributed sizes. Both filesystems are
 on loop devices. Node a runs the commands, while a writer on node b records its slowest call. Needs root and a build.
 
+A rollback is compared with the clone of the same run, both with and without a snapshot of the previous state.
+
 With --meta, the script also runs fsbench's group meta outside any volume, and inside a volume
 with a quota and ten snapshots.
 
@@ -39,7 +41,7 @@ BLOCK, MIB = 4096, 1 << 20
 WRITER_PAUSE_S = 0.01
 SNAPSHOTS = 10
 
-# Operation: its equivalent on ext4, and the highest ratio of their times that is the aim.
+# Operation: its equivalent on ext4 or EtcFS, and the highest ratio of their times that is the aim.
 BASELINES = {
     "restore": ("tar x + sync", 1.5),
     "snapshot": ("cp -al", 1.0),
@@ -47,6 +49,8 @@ BASELINES = {
     "remove clone": ("rm -rf of links", 0.1),
     "remove snapshot": ("rm -rf of links", 0.1),
     "remove volume": ("rm -rf", 0.1),
+    "rollback": ("clone (EtcFS)", 1.0),
+    "rollback, discard": ("clone (EtcFS)", 1.0),
 }
 STALL_AIM_MS, MEMORY_AIM_MIB, META_AIM = 200, 512, 0.95
 
@@ -165,7 +169,7 @@ class Cluster:
         print("etcfsctl", *words, file=sys.stderr, flush=True)
         with self.observed(writer_directory) as figures:
             figures.update(timed([self.etcfsctl, *words], stdin))
-            if words[1] == "remove":
+            if words[1] in ("remove", "rollback"):
                 begin = time.monotonic()
                 testbed.wait_for("the removal", lambda: not self.removal_is_running(), 6 * 3600, 0.1)
                 figures["background_s"] = time.monotonic() - begin
@@ -188,6 +192,13 @@ def measure_volumes(cluster: Cluster, archive: pathlib.Path, inodes: int) -> dic
     rows["clone"] = cluster.operation(inside, "volume", "clone", top / "tree/.snapshots/s", "clone")
     rows["remove clone"] = cluster.operation(inside, "volume", "remove", top, "clone", "--yes")
     rows["remove snapshot"] = cluster.operation(inside, "snapshot", "remove", top / "tree", "s")
+    cluster.report("snapshot", "create", top / "tree", "s")
+    rows["rollback"] = cluster.operation(outside, "volume", "rollback", top / "tree", "s", "--keep-as", "kept")
+    rows["rollback, discard"] = cluster.operation(outside, "volume", "rollback", top / "tree", "s", "--discard",
+                                                  "--yes")
+    rows["flatten"] = cluster.operation(inside, "volume", "flatten", top / "tree")
+    for name in "s", "kept":
+        cluster.report("snapshot", "remove", top / "tree", name, "--wait")
     rows["remove volume"] = cluster.operation(outside, "volume", "remove", top, "tree", "--yes")
     return rows
 
@@ -232,11 +243,11 @@ def show(result: dict[str, Any]) -> None:
     print(f"{result['files']:,} files, {result['bytes'] / (1 << 30):.2f} GiB, --overwrite {result['overwrite']}")
     columns = {"seconds": ".3f", "ext4_s": ".3f", "ratio": ".2f", "aim": ".1f", "background_s": ".1f",
                "stall_ms": ".0f", "fsync_ms": ".0f", "daemon_mib": ".0f", "command_mib": ".0f"}
-    print(f"{'operation':<17}{'on ext4':<16}" + "".join(f"  {column:>7}" for column in columns))
+    print(f"{'operation':<19}{'on ext4':<16}" + "".join(f"  {column:>7}" for column in columns))
     for name, row in result["operations"].items():
         cells = (f"  {format(row[column], style) if column in row else '':>{max(7, len(column))}}"
                  for column, style in columns.items())
-        print(f"{name:<17}{BASELINES[name][0] if name in BASELINES else '':<16}" + "".join(cells))
+        print(f"{name:<19}{BASELINES[name][0] if name in BASELINES else '':<16}" + "".join(cells))
     if "meta" in result:
         print(f"\nSpeed inside a volume with a quota and {SNAPSHOTS} snapshots, relative to outside:")
         for name, ratio in {**result["meta"], "geometric mean": result["meta_mean"]}.items():
@@ -261,6 +272,7 @@ def measure(bed: testbed.Testbed, args: argparse.Namespace) -> dict[str, Any]:
     bed.mkfs("--overwrite", args.overwrite)
     cluster = Cluster(bed)
     rows = measure_volumes(cluster, archive, 1 + files + -(-files // FILES_PER_DIRECTORY))
+    baselines["clone (EtcFS)"] = rows["clone"]["seconds"]
     missed = []
     for name, (baseline, aim) in BASELINES.items():
         rows[name].update(ext4_s=baselines[baseline], ratio=rows[name]["seconds"] / baselines[baseline], aim=aim)

@@ -306,6 +306,8 @@ CREATOR, FOLLOWER, REMOVER, VIEWS = (f"src/fs/snapshots/snapshot_{part}.cc"
                                      for part in ("creator", "follower", "remover", "views"))
 ESCROW = "src/fs/quota/quota_escrow.cc"
 SWITCHER = "src/fs/volumes/overwrite_switcher.cc"
+EDITOR, REPLACER = "src/fs/volumes/volume_editor.cc", "src/fs/volumes/volume_replacer.cc"
+ACCESS = "src/fs/jobs/access_follower.cc"
 VOLUME_MUTATIONS = [
     ("snapshot: R without acknowledgements", CREATOR,
      "  ETCFS_CHECK(await_freeze(intent, task));\n", "", "ContainsTheDirty"),
@@ -431,6 +433,28 @@ VOLUME_MUTATIONS = [
     ("overwrite: the record changes without a recall", "src/fs/volumes/volume_service.cc",
      "request.overwrite;\n    txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});\n",
      "request.overwrite;\n    (void)id, (void)txn;\n", "TheNodesFollow"),
+    ("rollback: changes go on beside the kept snapshot", REPLACER,
+     "Nodes::kRefuseChanges", "Nodes::kUnchanged", "AChangeIsRefusedOrKept"),
+    ("rollback: the kept snapshot stays temporary", REPLACER,
+     "      if (kept) txn.step().erase(keys_.job(JobKind::kTemporary, kept->id));\n", "", "RepeatedOnesKeep"),
+    ("rollback: an edit ignores the lock", EDITOR,
+     " unchanged(lock, {}),", "", "AResizeWaitsAndReaches"),
+    ("rollback: a failed one leaves the volume closed", EDITOR,
+     "if (volume && volume->record.read_only != job.record.read_only)", "if (false)", "ItsNodeDiesAtEachWrite"),
+    ("rollback: the old state is deleted before the replies", "src/fs/volumes/volume_remover.cc",
+     "if (root && job.record.replaced)", "if (false)", "ANodeThatLagsSees"),
+    ("rollback: a removal ignores a snapshot of the old state", "src/fs/volumes/volume_remover.cc",
+     " || lineage == id) return", " || lineage.v != 0) return", "ARemovalWaitsForThe"),
+    ("read-only: the nodes are not awaited", EDITOR,
+     "    ETCFS_CHECK(await_nodes(job.modified, task));\n", "    (void)task;\n", "TheCommandWaitsForANode"),
+    ("read-only: a write in progress is not awaited", ACCESS,
+     " || d_.access.is_changing(volume)", " && volume.v != 0", "TheCommandWaitsForAWrite"),
+    ("read-only: accepted data stays dirty", ACCESS,
+     "  (void)d_.io.sync_all(volume);\n", "", "AcceptedDataIsDurable"),
+    ("read-only: a new process does not read the records", ACCESS,
+     "  ETCFS_CHECK(load_read_only());\n", "", "AcceptedDataIsDurable"),
+    ("flatten: the origin goes before the copy", "src/fs/volumes/volume_flattener.cc",
+     "if (borrowed->total == 0) return {};", "if (borrowed->total != 1) return {};", "ItEndsTheDependence"),
     ("discard: pinned blocks count as free", "src/block/arena.cc",
      "mark_free(w, mask & ~pinned);", "mark_free(w, mask);", "TheBlocksOfASnapshotStay"),
     ("quota: splitting extents needs no room", "src/fs/file/extents/extent_store.cc",
@@ -440,7 +464,7 @@ VOLUME_MUTATIONS = [
     ("quota: a resize without a recall", "src/fs/volumes/volume_service.cc",
      "recalled = d_.escrow.recall(edited.id);", "recalled;", "NoNodeExceeds"),
     ("removal: a snapshot in progress is ignored", "src/fs/volumes/volume_remover.cc",
-     "if (intent.volume.value_or(id) == id)", "if (false)", "ARemovalAtEach"),
+     "      if (own) {", "      if (own && false) {", "ARemovalAtEach"),
     ("removal: the check outlives an acknowledgement", "src/fs/volumes/volume_remover.cc",
      " || d_.board.acknowledged() > checked", "", "ASnapshotIsCreatedBetween"),
     ("removal: the job keeps the snapshots", "src/fs/volumes/volume_remover.cc",

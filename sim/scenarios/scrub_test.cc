@@ -540,6 +540,12 @@ TEST(Scrub, FindsDamageOfVolumesAndFreesNothing) {
        }},
       {{"clone-key"},
        [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.clone(v.kSnapshot, id)); }},
+      {{"volume-lineage"},
+       [](const VolumeBed& v, VolumeId id) {
+         meta::Volume record = *meta::decode_volume(v.b.get(v.keys.volume(id)).value);
+         record.lineage = VolumeId{id.v - 1};
+         v.b.put(v.keys.volume(id), encode(record));
+       }},
       {{"volume-root", "inode-without-entry"},
        [](const VolumeBed& v, VolumeId id) { v.b.erase(v.keys.job(meta::JobKind::kReclaim, id)); }},
       {{"snapshot-damaged", "map-leak"},

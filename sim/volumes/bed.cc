@@ -271,6 +271,12 @@ int VolumeBed::list_snapshots(Host& host) {
   return control(host, "list snapshots", request, reply);
 }
 
+int VolumeBed::send(Host& host, meta::ControlRequest request) {
+  meta::ControlReply reply;
+  return control(host, fmt::format("request {}", static_cast<int>(request.operation)), request,
+                 reply);
+}
+
 meta::ControlReply VolumeBed::query(Host& host, meta::ControlRequest request) {
   meta::ControlReply reply;
   cluster_.require(control(host, "query", request, reply), "a query");
@@ -328,8 +334,9 @@ int VolumeBed::verify(Host& host, TestSnapshot& snapshot) {
   Contents contents;
   const FileVisitor check = [&](std::size_t file, const std::string& bytes) {
     const std::string where = fmt::format("{}/{} on {}", path, kFileNames[file], host.name());
-    if (const auto wrong = snapshot.volume->files[file].check(bytes, snapshot.begun, snapshot.done))
-      cluster_.fail(where + ": " + *wrong);
+    // A rollback starts a new history, so only the first read is compared with it.
+    const auto wrong = snapshot.volume->files[file].check(bytes, snapshot.begun, snapshot.done);
+    if (wrong && !snapshot.contents) cluster_.fail(where + ": " + *wrong);
     if (snapshot.contents && (*snapshot.contents)[file] != bytes)
       cluster_.fail(where + " has changed");
     contents[file] = bytes;

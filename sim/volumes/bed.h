@@ -94,6 +94,7 @@ class VolumeBed {
   int schedule(Host& host, TestVolume& volume, std::uint32_t hourly);
 
   int list_snapshots(Host& host);
+  int send(Host& host, meta::ControlRequest request);
   meta::ControlReply query(Host& host, meta::ControlRequest request);  // which must succeed
 
   int change(Host& host, TestVolume& volume, const FileChange& change);

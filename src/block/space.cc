@@ -239,10 +239,11 @@ Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t h
 
 bool Space::reserve_spare(std::uint64_t blocks) {
   BlockAllocator& allocator = impl_->allocator;
-  return !impl_->geometry.wrong_device() &&
-         allocator.has_spare(allocator.low_watermark() / 2 + blocks) &&
+  return !impl_->geometry.wrong_device() && allocator.has_spare(spare_headroom() + blocks) &&
          allocator.try_reserve(blocks);
 }
+
+std::uint64_t Space::spare_headroom() const { return impl_->allocator.low_watermark() / 2; }
 
 void Space::unreserve(std::uint64_t blocks) { impl_->allocator.unreserve(blocks); }
 std::uint64_t Space::overwrite_reserve() const {

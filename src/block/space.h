@@ -88,6 +88,7 @@ class Space {
   Result<void> reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom);
   // The same, out of what is at hand and is not short; does not block.
   bool reserve_spare(std::uint64_t blocks);
+  std::uint64_t spare_headroom() const;  // the blocks that this leaves at hand
   void unreserve(std::uint64_t blocks);
   // The arenas of these blocks become ours where they are nobody's; true: one did. Blocks.
   Result<bool> take_over(std::span<const DeviceRange> ranges);

@@ -37,7 +37,10 @@ std::string Paths::of(Ino directory, std::string_view name) const {
 }
 
 std::string Paths::of_snapshot(const meta::Snapshot& snapshot) const {
-  const Ino root = snapshot.volume == VolumeId{} ? kRootIno : Ino(snapshot.volume, 0);
+  const auto& lineages = image_.volume_records.lineages;
+  const auto current = lineages.find(snapshot.volume);
+  const VolumeId volume = current == lineages.end() ? snapshot.volume : current->second;
+  const Ino root = volume == VolumeId{} ? kRootIno : Ino(volume, 0);
   return of(root, meta::kSnapshotsName) + '/' + snapshot.name;
 }
 

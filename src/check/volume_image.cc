@@ -59,11 +59,16 @@ class VolumeLoader {
   Result<void> read_records() {
     ETCFS_CHECK(add_keys({image_.keys.super(), image_.keys.family_counter(), keys_.volume(id_),
                           keys_.job(JobKind::kReclaim, id_), keys_.snapshot_counter()}));
-    for (const std::string& prefix : {image_.keys.all("epoch"), keys_.family_blocks(id_),
-                                      keys_.quota_records(id_), keys_.snapshot_names(id_)})
+    for (const std::string& prefix :
+         {image_.keys.all("epoch"), keys_.family_blocks(id_), keys_.quota_records(id_)})
       ETCFS_CHECK(add_prefix(prefix));
     const auto volume = records_.volumes.find(id_);
-    if (volume == records_.volumes.end()) return {};
+    if (volume == records_.volumes.end()) return add_prefix(keys_.snapshot_names(id_));
+    if (!volume->second.replaced) {
+      const VolumeId lineage = volume->second.lineage_of(id_);
+      ETCFS_CHECK(add_prefix(keys_.snapshot_names(lineage)));
+      if (lineage != id_) ETCFS_CHECK(add_keys({keys_.lineage(lineage)}));
+    }
     origin_ = volume->second.origin;
     // A removed volume's name may belong to another directory by now.
     if (records_.job(JobKind::kReclaim, id_) != nullptr) return {};

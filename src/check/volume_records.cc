@@ -54,6 +54,8 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       if (volume.overwrite) image.features_used |= meta::kFeatureVolumeOverwrite;
       if (!volume.holds.empty() || volume.schedule.active())
         image.features_used |= meta::kFeatureRetention;
+      if (volume.lineage != VolumeId{} || volume.read_only || volume.replaced)
+        image.features_used |= meta::kFeatureVolumeChanges;
       records.volumes[key.volume] = std::move(volume);
       break;
     }

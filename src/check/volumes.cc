@@ -32,7 +32,9 @@ class VolumeCheck {
       }
       check_root(id, volume);
       check_usage(id, volume);
+      check_lineage(id, volume);
     }
+    check_lineage_keys();
   }
 
  private:
@@ -158,6 +160,35 @@ class VolumeCheck {
       report(Code::kVolumeRange, keys_.volume(id), "no range of the volume contains its root");
   }
 
+  void check_lineage(VolumeId id, const meta::Volume& volume) {
+    const VolumeId lineage = volume.lineage;
+    if (volume.replaced) {
+      if (records_.job(JobKind::kReclaim, id) == nullptr &&
+          !image_.broken.contains(keys_.job(JobKind::kReclaim, id)))
+        report(Code::kVolumeLineage, keys_.volume(id),
+               "the volume is replaced, and no job deletes it");
+      return;
+    }
+    const auto current = records_.lineages.find(volume.lineage_of(id));
+    if (current != records_.lineages.end()
+            ? current->second != id
+            : lineage != VolumeId{} && !image_.broken.contains(keys_.lineage(lineage)))
+      report(
+          Code::kVolumeLineage, keys_.volume(id),
+          fmt::format("its lineage {:010x} does not lead to the volume", volume.lineage_of(id).v));
+  }
+
+  void check_lineage_keys() {
+    for (const auto& [lineage, id] : records_.lineages) {
+      const auto volume = records_.volumes.find(id);
+      if (volume == records_.volumes.end())
+        require_record(id, keys_.lineage(lineage));
+      else if (volume->second.replaced || volume->second.lineage != lineage)
+        report(Code::kVolumeLineage, keys_.lineage(lineage),
+               fmt::format("volume {:010x} is replaced, or of another lineage", id.v));
+    }
+  }
+
   bool has_broken_records(VolumeId id) const {
     for (const std::string& key : image_.broken) {
       const auto chunk = image_.keys.parse_extents(key);
@@ -235,6 +266,10 @@ void check_volumes(const Image& image, Findings& out) {
     out.push_back(
         {Code::kFeatureMissing, image.keys.super(),
          "there are holds, schedules or shared pins, but the feature 'retention' is off"});
+  else if (missing & meta::kFeatureVolumeChanges)
+    out.push_back(
+        {Code::kFeatureMissing, image.keys.super(),
+         "a volume is read-only or rolled back, but the feature 'volume-changes' is off"});
   VolumeCheck(image, out).check();
 }
 

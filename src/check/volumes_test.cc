@@ -140,6 +140,18 @@ TEST_F(CheckVolumes, Allowance) {
   expect({with("volume-allowance", v.usage(kVolume, "a", Epoch{2}))});
 }
 
+TEST_F(CheckVolumes, TheRecordsOfARollbackMustAgree) {
+  add_rollbacks();
+  expect({});
+  kvs.erase(v.lineage(kLineage));
+  expect({with("volume-lineage", v.volume(kClone))});
+  kvs[v.lineage(kLineage)] = meta::encode_number(kVolume.v);
+  expect({with("volume-lineage", v.lineage(kLineage)), with("volume-lineage", v.volume(kClone))});
+  add_rollbacks();
+  change_volume(kVolume, [](meta::Volume& volume) { volume.replaced = true; });
+  expect({with("volume-lineage", v.volume(kVolume))});
+}
+
 TEST_F(CheckVolumes, JobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, kVolume, {}, 1);
   put_job(JobKind::kLoad, Family{2}, {}, 2);

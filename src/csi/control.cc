@@ -276,7 +276,7 @@ Outcome<std::vector<SnapshotRecord>> Control::list_snapshots(const std::string& 
   // A snapshot that the driver did not create does not record the id of its volume.
   CSI_TRY(const auto volumes, top_level_volumes(id.empty() ? VolumeId() : found[0].record.volume));
   std::map<VolumeId, std::string> names;
-  for (const auto& [name, volume] : volumes) names[volume.id] = name;
+  for (const auto& [name, volume] : volumes) names[volume.record.lineage_of(volume.id)] = name;
   for (std::size_t i = 0; i < found.size(); ++i) {
     const VolumeId volume = found[i].record.volume;
     if (records[i].volume.empty())

@@ -134,9 +134,10 @@ struct Components : private FileHost {
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
+  VolumeAccess access;
   const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
                                hints,    cache,        damage,  opens, family_numbers,
-                               loader,   prefetcher,   escrow};
+                               loader,   prefetcher,   escrow,  access};
   ForcedSync forced_sync{{d.stream, io, cache, opens}};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, forced_sync, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};

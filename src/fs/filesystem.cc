@@ -171,6 +171,7 @@ Tree& Filesystem::tree_of(Ino ino) const {
 
 Result<Components*> Filesystem::for_change(Ino ino) const {
   if (&tree_of(ino) != &volumes_->live_tree) return Reason::kReadOnly;
+  ETCFS_CHECK(impl_->access.may_use(ino));
   return impl_.get();
 }
 
@@ -186,6 +187,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
 }
 
 Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {
+  ETCFS_CHECK(impl_->access.may_use(directory));
   return volumes_->snapshot_tree.enter(directory);
 }
 
@@ -338,7 +340,10 @@ Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
   return tree_of(ino).releasedir(handle);
 }
 
-Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) { return tree_of(ino).fsyncdir(handle); }
+Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) {
+  ETCFS_CHECK(impl_->access.may_use(ino));
+  return tree_of(ino).fsyncdir(handle);
+}
 
 Result<StatFs> Filesystem::statfs(Ino ino) { return tree_of(ino).statfs(ino); }
 
@@ -373,6 +378,7 @@ Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
 
 Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
+  if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->access.may_use(ino));
   ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }

@@ -1,4 +1,5 @@
-// LiveTree connects Tree to the operation classes in Components.
+// LiveTree connects Tree to the operation classes in Components. It refuses the inodes of a
+// volume that a rollback has replaced.
 #pragma once
 
 #include "fs/components.h"
@@ -12,19 +13,37 @@ class LiveTree final : public Tree {
   LiveTree(Components& components, VolumeUsage& usage) : c_(components), usage_(usage) {}
 
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name) override {
+    ETCFS_CHECK(c_.access.may_use(parent));
     return c_.lookup_ops.lookup(caller, parent, name);
   }
-  Result<Entry> lookup_handle(Ino ino) override { return c_.lookup_ops.lookup_handle(ino); }
-  Result<Entry> lookup_parent(Ino ino) override { return c_.lookup_ops.lookup_parent(ino); }
+  Result<Entry> lookup_handle(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.lookup_ops.lookup_handle(ino);
+  }
+  Result<Entry> lookup_parent(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.lookup_ops.lookup_parent(ino);
+  }
   void add_reference(Ino ino, Ino parent) override { c_.coherence.add_reference(ino, parent); }
 
-  Result<AttrReply> getattr(Ino ino) override { return c_.attribute_ops.getattr(ino); }
-  Result<std::uint32_t> flags(Ino ino) override { return c_.attribute_ops.flags(ino); }
-  Result<std::string> readlink(Ino ino) override { return c_.attribute_ops.readlink(ino); }
+  Result<AttrReply> getattr(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.attribute_ops.getattr(ino);
+  }
+  Result<std::uint32_t> flags(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.attribute_ops.flags(ino);
+  }
+  Result<std::string> readlink(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.attribute_ops.readlink(ino);
+  }
   Result<std::string> getxattr(Ino ino, std::string_view name) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
     return c_.xattr_ops.getxattr(ino, name);
   }
   Result<std::string> listxattr(const Caller& caller, Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
     return c_.xattr_ops.listxattr(caller, ino);
   }
   Result<StatFs> statfs(Ino ino) override {
@@ -33,20 +52,29 @@ class LiveTree final : public Tree {
   }
 
   Result<OpenReply> open(const Caller& caller, Ino ino, int open_flags) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
     return c_.handle_ops.open(caller, ino, open_flags);
   }
   Result<ReadReply> read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                          bool direct) override {
-    return c_.read_op.read(ino, handle, offset, size, direct);
+    ETCFS_CHECK(c_.access.may_use(ino));
+    Result<ReadReply> data = c_.read_op.read(ino, handle, offset, size, direct);
+    ETCFS_CHECK(c_.access.may_use(ino));  // or the kernel would cache it after the invalidation
+    return data;
   }
   Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
     return c_.range_ops.lseek(ino, offset, what);
   }
   Result<void> fsync(Ino ino, Handle handle, bool data_only) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
     return c_.syncer.fsync(ino, handle, data_only);
   }
 
-  Result<OpenReply> opendir(Ino ino) override { return c_.listing_ops.opendir(ino); }
+  Result<OpenReply> opendir(Ino ino) override {
+    ETCFS_CHECK(c_.access.may_use(ino));
+    return c_.listing_ops.opendir(ino);
+  }
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) override {
     return c_.listing_ops.readdir(ino, offset, plus, fill);
   }

@@ -21,6 +21,7 @@ struct VolumeComponents {
   // Before the first change of a file. Blocks.
   Result<void> start() {
     ETCFS_CHECK(board.load());
+    ETCFS_CHECK(access.start());
     follower.start();
     c.lifecycle.spawn([this] { board.run(); });
     c.lifecycle.spawn([this] { runner.run(); });
@@ -38,11 +39,13 @@ struct VolumeComponents {
   const volume::Catalog catalog{d.kv, d.keys, [this] { return c.reader.may_wait(); }};
   JobBoard board{{d.kv, d.keys, d.guard, d.stream, c.lifecycle, c.reader, c.guarded, catalog}};
   JobWaits waits{{d.super, c.limits, catalog, board}};
+  AccessFollower access{
+      {c.coherence, d.stream, d.space, c.io, c.lifecycle, c.reader, c.access, catalog, board}};
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
-  SnapshotFollower follower{
-      {d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync, c.syncer, board, views}};
+  SnapshotFollower follower{{d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync,
+                             c.syncer, board, views, access}};
   PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
   SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded,
                            ManifestServices{catalog, d.stream, d.space, c.device}, board,
@@ -51,22 +54,27 @@ struct VolumeComponents {
       {d.stream, d.space, c.device, c.limits, catalog, c.guarded, board, pins}};
 
   // volumes/
-  VolumeEditor editor{{c.guarded, catalog, board}};
+  VolumeEditor editor{{d.stream, c.guarded, catalog, board}};
   VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.super, d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
-                       c.family_numbers, board, snapshots, entries,
+                       c.family_numbers, board, snapshots, editor, entries,
                        StagedFiles::Deps{c.io, c.cache, c.runner}}};
   VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
-                         c.deleter, c.reaper, board, snapshots, entries}};
+                         c.deleter, c.reaper, board, snapshots, editor, entries}};
+  VolumeReplacer replacer{{c.lifecycle, catalog, board, creator, editor, entries, loader}};
+  VolumeFlattener flattener{
+      {d.stream, d.space, c.io, c.lifecycle, c.limits, catalog, c.runner, snapshots, editor}};
+  VolumeChanges changes{{catalog, editor, entries, replacer, flattener}};
   HoldKeeper holds{{catalog, c.guarded, editor}};
   SnapshotScheduler scheduler{{c.lifecycle, c.reader, c.limits, catalog, c.guarded, board, creator,
                                snapshots, editor, read_only, c.options.schedule_hour}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
-                    snapshots, scheduler, loader, remover, read_only}};
+                    snapshots, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, c.runner, waits,
-                         creator, snapshots, holds, scheduler, loader, remover, read_only}};
+                         creator, snapshots, holds, scheduler, loader, remover, changes,
+                         read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status}};

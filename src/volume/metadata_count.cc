@@ -42,6 +42,7 @@ Result<void> count_metadata(meta::Kv& kv, const Catalog& catalog, VolumeId id,
     // The recall takes back the allowances that the nodes got while there was no limit.
     const meta::TxnOutcome outcome =
         kv.txn({.compares = {{.key = keys.volume(id), .number = volume->modified.v},
+                             {.key = keys.job(meta::JobKind::kChange, id)},
                              {.key = keys.folded_usage(id),
                               .number = stored ? stored->mod_revision.v : 0}},
                 .success = {meta::PutOp{keys.volume(id), meta::encode(record)},
@@ -50,6 +51,7 @@ Result<void> count_metadata(meta::Kv& kv, const Catalog& catalog, VolumeId id,
                rt::now() + timeout);
     if (!outcome.done()) return outcome.reason;
     if (outcome.reply.succeeded) return {};
+    rt::sleep_for(20ms);  // a rollback may have locked the record
   }
 }
 

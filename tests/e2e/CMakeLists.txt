@@ -14,6 +14,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
       space full_device fuse_layer fuzz device growth)
   list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
+  list(APPEND idle volume_changes)
   list(APPEND work fsck containment forwarding shared_files)
   list(APPEND idle snapshot_views csi_store shared_work peer_channel qualify)
   list(APPEND idle retention)

@@ -513,6 +513,21 @@ class Snapshots(CsiCase):
         self.delete(self.name)
         self.assertEqual(([], False), (self.snapshots(snapshot_id=snapshot.snapshot_id), volume.exists()))
 
+    def test_the_handles_survive_a_rollback(self):
+        snapshot, target = self.snapshot(), self.publish(self.name)
+        (target / "file").write_text("later")
+        self.ctl("volume", "rollback", self.b / self.name, self.name, "--keep-as", "kept")
+        self.assertRaisesRegex(OSError, "Stale file handle", (target / "file").read_bytes)
+        self.assert_abnormal(target, "")
+        self.publish(self.name, target)
+        self.assertEqual(self.data, (target / "file").read_bytes())
+        self.assertEqual([self.name] * 2, [s.source_volume_id for s in self.snapshots(source_volume_id=self.name)])
+        self.assertEqual((snapshot, 4 * MIB), (self.snapshot(), self.expand(4 * MIB)))
+        self.ctl("snapshot", "remove", self.a / self.name, "kept")
+        self.unpublish(target)
+        self.delete(self.name)
+        self.assertFalse((self.b / self.name).exists())
+
     def test_clone_of_a_volume(self):
         clone = self.clone(from_volume(self.name))
         self.assertEqual((2 * MIB, self.name), (clone.capacity_bytes, clone.content_source.volume.volume_id))

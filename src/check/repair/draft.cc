@@ -24,6 +24,8 @@ std::map<std::string, std::string> encode_all(const meta::VolumeKeys& keys,
                                               const check::VolumeRecords& records) {
   std::map<std::string, std::string> all;
   for (const auto& [id, volume] : records.volumes) all[keys.volume(id)] = encode(volume);
+  for (const auto& [lineage, id] : records.lineages)
+    all[keys.lineage(lineage)] = meta::encode_number(id.v);
   for (const auto& [first, block] : records.family_blocks)
     all[keys.family_block(block.volume, first)] = meta::encode_number(block.end.v - first.v);
   for (const auto& [id, list] : records.quotas)

@@ -34,6 +34,8 @@ class FamilyPass {
     fix_ranges(elect_owners());
     draft_.for_each_inode([this](Ino ino, meta::Inode& inode) { fix_inode(ino, inode); });
     fix_reclaim_jobs();
+    fix_replaced();
+    fix_lineages();
   }
 
  private:
@@ -210,6 +212,41 @@ class FamilyPass {
           (entry == nullptr || entry->dirent.ino != Ino(id, 0)))
         draft_.put_job(JobKind::kReclaim, id);
     }
+  }
+
+  // The state before a rollback is deleted, unless it has the volume's name.
+  void fix_replaced() {
+    for (auto& [id, volume] : records_.volumes) {
+      if (!volume.replaced || records_.job(JobKind::kReclaim, id) != nullptr) continue;
+      const check::Entry* const entry = image_.find_entry(volume.parent, volume.name);
+      if (entry != nullptr && entry->dirent.ino.is_directory() && entry->dirent.ino != Ino(id, 0) &&
+          records_.volumes.contains(entry->dirent.ino.family())) {
+        draft_.put_job(JobKind::kReclaim, id);
+        report("corrected", id, "let the next mount delete the state before a rollback");
+      } else {
+        volume.replaced = false;
+        report("corrected", id, "keep a volume that is marked as replaced");
+      }
+    }
+  }
+
+  // The records decide. Of several volumes with one lineage, the oldest keeps its snapshots.
+  void fix_lineages() {
+    for (const auto& [lineage, id] : std::exchange(records_.lineages, {}))
+      if (records_.volumes.contains(id) && !stored_.volumes.contains(id))  // it has been rebuilt
+        records_.volumes.at(id).lineage = lineage;
+    std::set<VolumeId> taken;
+    for (auto& [id, volume] : records_.volumes) {
+      if (volume.replaced) continue;
+      if (volume.lineage >= id || !taken.insert(volume.lineage_of(id)).second) {
+        taken.insert(id);
+        volume.lineage = {};
+        report("corrected", id, "separate the volume from the snapshots before its last rollback");
+      }
+      if (volume.lineage != VolumeId{}) records_.lineages[volume.lineage] = id;
+    }
+    if (records_.lineages != stored_.lineages)
+      draft_.report("rebuilt", {}, "rebuild the index of volumes that have been rolled back");
   }
 
   Draft& draft_;

@@ -166,6 +166,26 @@ TEST_F(RepairVolumes, AVolumeWhoseNameIsTakenGoesToLostAndFound) {
   EXPECT_EQ(path_of(volume_root), "/vol");
 }
 
+TEST_F(RepairVolumes, RebuildsTheRecordsOfARollback) {
+  add_rollbacks();
+  kvs.erase(v.lineage(kLineage));
+  kvs[v.lineage(VolumeId{18})] = meta::encode_number(kVolume.v);
+  kvs.erase(v.job(JobKind::kReclaim, kReclaimed));
+  change_volume(kVolume, [](meta::Volume& record) { record.replaced = true; });
+  repair();
+  EXPECT_EQ(image().volume_records.lineages, (std::map<VolumeId, VolumeId>{{kLineage, kClone}}));
+  EXPECT_TRUE(kvs.contains(v.job(JobKind::kReclaim, kReclaimed)));
+  EXPECT_FALSE(volume(kVolume).replaced);
+  EXPECT_EQ(path_of(volume_root), "/vol");
+}
+
+TEST_F(RepairVolumes, ALostRecordKeepsItsLineage) {
+  add_rollbacks();
+  kvs.erase(v.volume(kClone));
+  repair();
+  EXPECT_EQ(volume(kClone).lineage, kLineage);
+}
+
 TEST_F(RepairVolumes, RemovesJobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, kVolume, {}, 1);
   put_job(JobKind::kReclaim, kClone);

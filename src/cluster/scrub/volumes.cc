@@ -104,9 +104,9 @@ Result<void> VolumeAudit::audit(Revision base, bool counted) {
   ETCFS_CHECK(sweep("volume", [&](const VolumeKey& key, const KeyValue& kv) -> Result<void> {
     auto volume = meta::decode_volume(kv.value);
     if (!volume) return {};
-    reads += volume->origin == SnapshotId{} ? 1 : 2;
+    reads += 1 + (volume->origin != SnapshotId{}) + (volume->lineage != VolumeId{});
     batch.push_back({key.volume, std::move(*volume), kv});
-    if (kSharedReads + reads + 2 <= kBatch) return {};
+    if (kSharedReads + reads + 3 <= kBatch) return {};
     reads = 0;
     return audit_volumes(std::exchange(batch, {}), counted_at);
   }));
@@ -148,6 +148,8 @@ Result<void> VolumeAudit::audit_volumes(const std::vector<Subject>& batch,
     const meta::Volume& volume = subject.volume;
     ops.push_back({job_.keys().dirent(volume.parent, volume.name)});
     if (volume.origin != SnapshotId{}) ops.push_back({keys_.clone(volume.origin, subject.id)});
+    if (volume.lineage != VolumeId{} && !volume.replaced)
+      ops.push_back({keys_.lineage(volume.lineage)});
   };
   std::vector<meta::RangeOp> ops = shared(batch.front().id, batch.back().id);
   for (const Subject& subject : batch) add_own(subject, ops);
@@ -170,9 +172,10 @@ Result<void> VolumeAudit::audit_volume(const Subject& subject, const Records& no
                                        std::optional<Revision> base) {
   const VolumeId id = subject.id;
   if (!has_unchanged(now, subject.record)) return {};
-  for (const check::Finding& finding : check_records(
-           job_.keys(), now,
-           {Code::kVolumeRoot, Code::kVolumeAllowance, Code::kJobInvalid, Code::kCloneKey}))
+  for (const check::Finding& finding :
+       check_records(job_.keys(), now,
+                     {Code::kVolumeRoot, Code::kVolumeAllowance, Code::kJobInvalid, Code::kCloneKey,
+                      Code::kVolumeLineage}))
     report_.add(finding, Ino(id, 0));
   if (!base || is_new(id)) return {};
   Amount stored;

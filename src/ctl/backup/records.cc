@@ -167,6 +167,8 @@ class Converter {
       else
         volume.record.origin = {};
       ETCFS_CHECK(put_(volume_keys_.volume(id), meta::encode(volume.record)));
+      if (const VolumeId lineage = volume.record.lineage; lineage != VolumeId{})
+        ETCFS_CHECK(put_(volume_keys_.lineage(lineage), meta::encode_number(id.v)));
       ETCFS_CHECK(put_(volume_keys_.folded_usage(id), meta::encode(volume.usage)));
     }
     for (auto& [id, runs] : borrowed_) {

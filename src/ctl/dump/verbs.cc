@@ -50,7 +50,7 @@ class DumpCommand {
     live_ = !meta::in_snapshots(directory.ino);
     if (live_) {
       ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
-      snapshot_.record.volume = found.volume.id;
+      snapshot_.record.volume = found.volume.record.lineage_of(found.volume.id);
     } else {
       ETCFS_TRY(const SnapshotPlace found, resolve_place(path_));
       snapshot_ = found.snapshot;

@@ -58,6 +58,17 @@ std::string path_of(const std::string& mountpoint, const meta::VolumeInfo& volum
   return parent / volume.record.name;
 }
 
+Json& describe(Json& json, const std::string& path, const meta::VolumeInfo& volume) {
+  add_fields(json, volume);
+  return path.empty() ? json.null_field("path") : json.field("path", path);
+}
+
+std::string name_from_clock() {
+  std::string name = utc(rt::Runtime::current().wall_now());
+  std::erase_if(name, [](char c) { return c == '-' || c == ':'; });
+  return name;
+}
+
 std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot) {
   if (volume_path.empty() || snapshot.record.removed) return {};
   return fmt::format("{}/{}/{}", volume_path, meta::kSnapshotsName, snapshot.record.name);
@@ -79,8 +90,11 @@ std::optional<VolumesById> live_volumes(volume::Client& client, std::ostream& er
   if (ids.empty()) return found;
   const auto volumes = list_volumes(client, err, ids.size() == 1 ? *ids.begin() : VolumeId{});
   if (!volumes) return std::nullopt;
-  for (const meta::VolumeInfo& volume : *volumes)
-    if (ids.contains(volume.id) && !volume.removing) found[volume.id] = volume;
+  for (const meta::VolumeInfo& volume : *volumes) {
+    const VolumeId lineage = volume.record.lineage_of(volume.id);
+    if ((ids.contains(volume.id) || ids.contains(lineage)) && !volume.removing)
+      found[volume.id] = found[lineage] = volume;
+  }
   return found;
 }
 
@@ -120,8 +134,11 @@ int await_reclaimed(volume::Client& client, std::ostream& err, VolumeId volume) 
   std::int64_t total = 0;
   meta::Amount left;
   for (Nanos pause = kFirstPollPause;; rt::sleep_for(pause = longer(pause))) {
-    const auto found = list_volumes(client, err, volume);
+    auto found = list_volumes(client, err, volume);
+    // After its first rollback, a volume's old number also stands for its successor.
+    if (found && !found->empty() && found->front().id != volume) found = list_volumes(client, err);
     if (!found) return kFailed;
+    std::erase_if(*found, [volume](const meta::VolumeInfo& other) { return other.id != volume; });
     if (found->empty()) return 0;
     const meta::VolumeInfo& info = found->front();
     if (std::exchange(left, info.usage) != info.usage) waiting.note_progress();

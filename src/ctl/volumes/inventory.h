@@ -15,6 +15,12 @@ namespace etcfs::ctl {
 // The volume's path below `mountpoint`. Empty if it has none, or if it is unknown.
 std::string path_of(const std::string& mountpoint, const meta::VolumeInfo& volume);
 
+// Adds the fields of `volume list --json`, with this path, to the open object.
+Json& describe(Json& json, const std::string& path, const meta::VolumeInfo& volume);
+
+// The time in UTC, such as 20261130T204716Z.
+std::string name_from_clock();
+
 // Empty if the snapshot cannot be browsed.
 std::string snapshot_path(const std::string& volume_path, const meta::SnapshotInfo& snapshot);
 
@@ -22,7 +28,7 @@ std::string snapshot_path(const std::string& volume_path, const meta::SnapshotIn
 // `volume` and `snapshot` restrict the result unless they are 0.
 std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client, std::ostream& err,
                                                           VolumeId volume = {});
-// Those of these volumes that exist and are not removed.
+// Those of these volumes that exist and are not removed, each under its number and its lineage.
 using VolumesById = std::map<VolumeId, meta::VolumeInfo>;
 std::optional<VolumesById> live_volumes(volume::Client& client, std::ostream& err,
                                         std::set<VolumeId> ids);

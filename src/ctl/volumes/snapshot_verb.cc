@@ -46,7 +46,9 @@ std::optional<Selection> select(const std::string& path, SnapshotFilter filter, 
   if (!snapshots) return std::nullopt;
   selection.snapshots = std::move(*snapshots);
   std::set<VolumeId> ids{filter.volume};
-  for (const meta::SnapshotInfo& snapshot : selection.snapshots) ids.insert(snapshot.record.volume);
+  if (selection.whole_filesystem)
+    for (const meta::SnapshotInfo& snapshot : selection.snapshots)
+      ids.insert(snapshot.record.volume);
   auto volumes = live_volumes(client, err, std::move(ids));
   if (!volumes) return std::nullopt;
   selection.volumes = std::move(*volumes);
@@ -58,13 +60,6 @@ std::optional<Selection> select(const std::string& path, SnapshotFilter filter, 
 Json& describe(Json& json, const std::string& path, const meta::SnapshotInfo& snapshot) {
   add_fields(json, snapshot);
   return path.empty() ? json.null_field("path") : json.field("path", path);
-}
-
-// 20261130T204716Z
-std::string name_from_clock() {
-  std::string name = utc(rt::Runtime::current().wall_now());
-  std::erase_if(name, [](char c) { return c == '-' || c == ':'; });
-  return name;
 }
 
 int create(const Common& common, std::ostream& out, std::ostream& err) {

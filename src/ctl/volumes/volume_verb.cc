@@ -7,6 +7,7 @@
 
 #include "base/text.h"
 #include "ctl/dump/verbs.h"
+#include "ctl/volumes/change_verbs.h"
 #include "ctl/volumes/inventory.h"
 #include "meta/schema/overwrite.h"
 
@@ -18,6 +19,7 @@ using Operation = meta::ControlOperation;
 struct Arguments {
   Limits limits;
   std::string parent;
+  bool read_only = false, read_write = false;
   bool yes = false, force = false, wait = false;
 };
 
@@ -76,8 +78,13 @@ class VolumeCommand {
   }
 
   int set() {
-    if (!arguments_.limits.overwrite) {
-      fail(err_, "--overwrite is required (see etcfsctl volume set --help)");
+    if (!arguments_.limits.overwrite && !arguments_.read_only && !arguments_.read_write) {
+      fail(err_,
+           "--read-only, --read-write or --overwrite is required (see etcfsctl volume set --help)");
+      return kUsage;
+    }
+    if (arguments_.read_only && arguments_.read_write) {
+      fail(err_, "pass either --read-only or --read-write (see etcfsctl volume set --help)");
       return kUsage;
     }
     const auto found = find();
@@ -210,12 +217,17 @@ class VolumeCommand {
     request.max_inodes = arguments_.limits.max_inodes;
     request.max_metadata = arguments_.limits.max_metadata;
     request.overwrite = arguments_.limits.overwrite;
+    if (arguments_.read_only || arguments_.read_write) request.read_only = arguments_.read_only;
     volume::Client client(mountpoint);
     const auto reply = send(client, request, err_);
     if (reply.error != 0) return kFailed;
     const meta::VolumeInfo& volume = reply.volumes.at(0);
     const std::string where = path_of(mountpoint, volume);
     warn_about_limits(err_, arguments_.limits, volume);
+    if (arguments_.read_only && !volume.record.read_only)
+      return fail(
+          err_,
+          "the volume is writable: the daemon is of an older release, and has ignored --read-only");
     if (common_.json) {
       Json json;
       out_ << describe(json.begin_object(), where, volume).end().text();
@@ -229,17 +241,13 @@ class VolumeCommand {
                              human_bytes(static_cast<std::uint64_t>(limit.metadata));
       if (request.overwrite && volume.overwrite)
         settings += fmt::format(", with the overwrite mode {}", overwrite_name(*volume.overwrite));
+      if (request.read_only) settings += *request.read_only ? ", read-only" : ", writable";
       out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {}){}\n", action,
                           escape_controls(where.empty() ? name() : where),
                           limit.blocks == 0 ? "none" : size_text(limit.blocks),
                           limit.inodes == 0 ? "none" : std::to_string(limit.inodes), settings);
     }
     return 0;
-  }
-
-  static Json& describe(Json& json, const std::string& where, const meta::VolumeInfo& volume) {
-    add_fields(json, volume);
-    return where.empty() ? json.null_field("path") : json.field("path", where);
   }
 
   static std::string json_list(const std::string& mountpoint,
@@ -288,12 +296,16 @@ class VolumeCommand {
       const meta::Volume& record = volume.record;
       std::string where = path_of(mountpoint, volume);
       if (volume.removing)
-        where = record.name + " (being removed)" +
-                (volume.waiting_for.empty() ? "" : ", waiting for " + volume.waiting_for);
+        where =
+            record.name +
+            (record.replaced ? " (state before a rollback, being removed)" : " (being removed)") +
+            (volume.waiting_for.empty() ? "" : ", waiting for " + volume.waiting_for);
       else if (where.empty())
         where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
       else if (record.origin.v != 0)
-        where += fmt::format(" (clone of {})", origins.at(record.origin));
+        where += fmt::format(" ({} {})", record.lineage.v == 0 ? "clone of" : "rolled back to",
+                             origins.at(record.origin));
+      if (record.read_only) where += " (read-only)";
       if (!record.holds.empty() && !volume.removing) where += " (held)";
       if (record.overwrite)
         where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
@@ -401,11 +413,15 @@ Verb resize_verb() {
 
 Verb set_verb() {
   const auto arguments = std::make_shared<Arguments>();
-  return with_method({.name = "set",
-                      .help = "Change the overwrite mode of a volume while it is in use",
-                      .options = {overwrite_option(arguments->limits, "unchanged")},
-                      .positionals = existing_volume_operands()},
-                     arguments, &VolumeCommand::set);
+  return with_method(
+      {.name = "set",
+       .help = "Make a volume read-only or writable, or change its overwrite mode",
+       .options = {flag_option("--read-only", arguments->read_only,
+                               "Refuse all changes of its files"),
+                   flag_option("--read-write", arguments->read_write, "Accept changes again"),
+                   overwrite_option(arguments->limits, "unchanged")},
+       .positionals = existing_volume_operands()},
+      arguments, &VolumeCommand::set);
 }
 
 Verb remove_verb() {
@@ -425,6 +441,8 @@ Verb clone_verb() {
   std::vector<Option> options =
       limit_options(arguments->limits, "as in the snapshot", "as in the snapshot");
   options.push_back(overwrite_option(arguments->limits));
+  options.push_back(
+      flag_option("--read-only", arguments->read_only, "Refuse all changes of its files"));
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
                                 "Create the clone here (default: beside the snapshot's volume)"));
   return with_method({.name = "clone",
@@ -444,6 +462,9 @@ Verb volume_verb() {
   verb.sub_verbs.push_back(set_verb());
   verb.sub_verbs.push_back(remove_verb());
   verb.sub_verbs.push_back(clone_verb());
+  verb.sub_verbs.push_back(volume_rollback_verb());
+  verb.sub_verbs.push_back(volume_rename_verb());
+  verb.sub_verbs.push_back(volume_flatten_verb());
   verb.sub_verbs.push_back(list_verb());
   verb.sub_verbs.push_back(volume_dump_verb());
   verb.sub_verbs.push_back(volume_restore_verb());

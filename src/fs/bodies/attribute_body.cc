@@ -38,6 +38,7 @@ Result<InodeRef> AttributeBody::find(Attempt& a, Ino ino) {
 Result<InodeRef> AttributeBody::lock_to_set(Attempt& a, const Identity& who, Ino ino,
                                             const SetAttr& set, bool open_for_writing) {
   ETCFS_TRY(InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+  ETCFS_CHECK(a.may_change(*inode));
   if (!permissions::may_set_attributes(who, inode->rec(), set, open_for_writing))
     return Reason::kPermission;
   if (set.size && !inode->is_regular())
@@ -62,6 +63,7 @@ Result<void> AttributeBody::prepare_flags(std::uint32_t flags) {
 Result<StepNo> AttributeBody::set_flags(Attempt& a, const Identity& who, Ino ino,
                                         std::uint32_t flags) {
   ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+  ETCFS_CHECK(a.may_change(*inode));
   if (!permissions::may_set_flags(who, inode->rec(), flags)) return Reason::kPermission;
   return d_.writer.commit(*inode, [flags](meta::Inode& rec) {
     rec.flags = flags;
@@ -90,6 +92,7 @@ Result<void> AttributeBody::prepare_xattr(const XattrChange& change) {
 Result<StepNo> AttributeBody::change_xattr(Attempt& a, const Identity& who, Ino ino,
                                            const XattrChange& change) {
   ETCFS_TRY(const InodeRef inode, a.inode_or_removed(ino, LockMode::kExclusive));
+  ETCFS_CHECK(a.may_change(*inode));
   if (!permissions::may_change_xattr(who, inode->rec(), change.name)) return Reason::kPermission;
   meta::Inode edited = inode->rec();
   ETCFS_CHECK(edit_xattr(who, edited, change));

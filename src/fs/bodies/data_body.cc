@@ -39,6 +39,8 @@ bool DataBody::prefetch_if_shared(const InodeRef& file) {
 
 Result<DataBody::Changed> DataBody::write(const Identity& who, const InodeRef& file,
                                           const WriteRequest& request, block::Buffer* buffer) {
+  ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume, request.mapped));
+  const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
   ETCFS_TRY(const std::uint64_t at, d_.io.write(file, request.offset, request.data, request.append,
                                                 buffer, request.mapped, request.admit));
   if (request.sync_follows) d_.io.begin_write_back(file);
@@ -51,6 +53,8 @@ void DataBody::finish_write(const InodeRef& file, const WriteRequest& request) {
 
 Result<DataBody::Changed> DataBody::allocate(const Identity& who, const InodeRef& file,
                                              const Allocation& asked) {
+  ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume));
+  const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
   const std::uint64_t frees = d_.runner.quota().frees();
   if (const auto r = d_.io.allocate(file, asked); !r) return d_.lease.failure(r.error());
   if (file->gone()) return Reason::kStale;
@@ -64,6 +68,8 @@ Result<void> DataBody::finish_allocate(const InodeRef& file, const Changed& chan
 }
 
 Result<DataBody::Changed> DataBody::truncate(const InodeRef& file, std::uint64_t size) {
+  ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume));
+  const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
   const std::uint64_t frees = d_.runner.quota().frees();
   if (const auto r = d_.io.truncate(file, size); !r) return d_.lease.failure(r.error());
   if (size == 0) d_.opens.accept_loss(file->ino);

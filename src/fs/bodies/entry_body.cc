@@ -15,6 +15,7 @@ Result<NamedInode> EntryBody::create(Attempt& a, const Identity& who, Place plac
   if (is_snapshots_name(*dir->dir(), place.name)) return Reason::kExists;
   const bool named = !place.name.empty();
   if (named) ETCFS_CHECK(a.require_absent(*dir, place.name));
+  ETCFS_CHECK(a.may_change(*dir->dir()));
   if (named) what.entry_usage = meta::entry_usage(place.name);
   Transaction txn = d_.writer.begin();
   ETCFS_TRY(const InodeRef inode, d_.allocator.create(a, who, *dir, what, txn));
@@ -38,6 +39,7 @@ Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier
   if (!dir->dir()) return Reason::kNotFound;
   if (is_snapshots_name(*dir->dir(), place.name)) return Reason::kExists;
   ETCFS_CHECK(a.require_absent(*dir, place.name));
+  ETCFS_CHECK(a.may_change(*dir->dir()));
   if (file->rec().volume != dir->dir()->rec().volume) return Reason::kCrossVolume;
   if (d_.limits.full()) return Reason::kMetadataFull;
   if (permissions::is_immutable(dir->dir()->rec()) || permissions::is_protected(file->rec()))
@@ -68,6 +70,7 @@ Result<StepNo> EntryBody::unlink(Attempt& a, const Identity& who, Place place) {
     a.foresee_change(place.parent.family(), place.name);
   }
   ETCFS_TRY(FamilyState* const dir, locked);
+  ETCFS_CHECK(a.may_change(*dir->dir()));
   ETCFS_TRY(const DirEntry* entry, a.existing(*dir, place.name));
   if (entry->is_directory()) return Reason::kIsDirectory;
   ETCFS_TRY(const InodeRef inode,
@@ -83,6 +86,7 @@ Result<StepNo> EntryBody::unlink(Attempt& a, const Identity& who, Place place) {
 
 Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
   ETCFS_TRY(FamilyState* const dir, a.directory(place.parent, LockMode::kExclusive));
+  ETCFS_CHECK(a.may_change(*dir->dir()));
   if (is_snapshots_name(*dir->dir(), place.name)) return Reason::kBusy;
   ETCFS_TRY(const DirEntry* entry, a.existing(*dir, place.name));
   if (!entry->is_directory()) return Reason::kNotDirectory;
@@ -118,6 +122,7 @@ Result<InodeRef> EntryBody::lock_to_open(Attempt& a, const Identity& who, const 
                                          int open_flags) {
   const LockMode mode = writes(open_flags) ? LockMode::kExclusive : LockMode::kShared;
   ETCFS_TRY(InodeRef file, a.named_inode(*found.entry, mode));
+  if (writes(open_flags)) ETCFS_CHECK(a.may_change(*file));
   if (!permissions::flags_allow_open(file->rec(), open_flags)) return Reason::kPermission;
   if (!permissions::certainly_may_open(who, found.dir->dir()->rec(), file->rec(), open_flags))
     return Reason::kStale;

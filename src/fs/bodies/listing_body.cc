@@ -21,6 +21,7 @@ Result<FamilyState*> ListingBody::open(Attempt& a, Ino ino) {
 Result<FamilyState*> ListingBody::load(Attempt& a, Listing& listing) {
   FamilyState* const removed = nullptr;
   const Family family = listing.ino.family();
+  ETCFS_CHECK(a.may_use(listing.ino));
   if (a.is_removed(listing.ino)) return removed;
   FamilyState* dir = a.names(family, LockMode::kShared);
   if (!dir) {

@@ -7,6 +7,7 @@
 namespace etcfs::fs {
 
 Result<LookupBody::Found> LookupBody::find(Attempt& a, Place place) const {
+  ETCFS_CHECK(a.may_use(place.parent));
   if (a.is_removed(place.parent)) return Reason::kNotFound;
   FamilyState* dir = a.names(place.parent.family(), LockMode::kShared);
   if (!dir) {

@@ -48,6 +48,7 @@ class Rename {
     }
     if (!from_.dir->dir() || !to_.dir->dir()) return Reason::kNotFound;
     if (from_.dir->dir()->rec().volume != to_.dir->dir()->rec().volume) return Reason::kCrossVolume;
+    ETCFS_CHECK(a_.may_change(*to_.dir->dir()));
     ETCFS_CHECK(a_.require_quota(to_.dir->dir()->rec().volume, {}));  // it may have been removed
     for (const Side* side : {&from_, &to_})
       if (is_snapshots_name(*side->dir->dir(), side->name)) return Reason::kBusy;

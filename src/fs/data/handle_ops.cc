@@ -36,6 +36,7 @@ Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_f
                 return a.inode(ino, d_.kernel.lock_to_open(ino, remaining));
               }));
     if (target->is_dir()) return Reason::kIsDirectory;
+    if (writes(open_flags)) ETCFS_CHECK(d_.runner.access().may_change(target->rec().volume));
     if (!permissions::flags_allow_open(target->rec(), open_flags)) return Reason::kPermission;
     if (std::exchange(may_prefetch, false) && d_.body.prefetch_if_shared(target)) continue;
     if (!truncate || !target->is_regular()) {

@@ -173,6 +173,7 @@ Result<Reply> Executor::getxattr() {
 Result<Reply> Executor::open() {
   ETCFS_TRY(const InodeRef file, lock_inode());
   const meta::Inode& rec = file->rec();
+  ETCFS_CHECK(d_.runner.access().may_change(rec.volume));  // only writers forward their open
 
   // The senders may have been asked about an orphan already, and a program may be running.
   if (!file->is_regular() || rec.nlink == 0 || (rec.mode & (S_IXUSR | S_IXGRP | S_IXOTH)) != 0 ||

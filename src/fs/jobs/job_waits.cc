@@ -37,6 +37,10 @@ Result<std::string> JobWaits::of_volume(VolumeId id) const {
   if (ownerless) return takeover_from(job->record.owner);
   ETCFS_TRY(const auto root, d_.catalog.get(d_.catalog.tree_keys().inode(Ino(id, 0))));
   if (!root) return std::string("the last close of its files, on any node");
+  if (job->record.replaced) {
+    ETCFS_TRY(const auto silent, d_.board.find_silent(job->modified));
+    if (silent) return "a reply from node " + in_quotes(*silent);
+  }
   return std::string(d_.limits.paces_deletion() ? kCompaction : "");
 }
 

@@ -112,6 +112,19 @@ void KernelCoherence::expire_name(Ino directory, std::string_view name, Time cac
     rt::sleep_until(cached_until);
 }
 
+// Without its attributes, a directory's cached names are of no use: each step of a path checks the
+// permissions.
+void KernelCoherence::invalidate_families(const std::function<bool(Family)>& chosen) {
+  std::set<Ino> files, directories;
+  const auto add = [&](Ino ino) {
+    if (chosen(ino.family())) (ino.is_directory() ? directories : files).insert(ino);
+  };
+  for (const auto& [family, state] : k_.d.cache.families()) add(Ino(family, 0));
+  for (const auto& [handle, file] : k_.d.opens.handles()) add(file.ino);
+  k_.d.kernel.invalidate_all({directories.begin(), directories.end()});
+  if (!files.empty()) k_.pages.invalidate({files.begin(), files.end()});
+}
+
 // --- Open files
 
 // A descriptor that can be mapped writable needs the exclusive lock if the kernel has pages, since

@@ -77,6 +77,9 @@ class KernelCoherence {
   // blocks until the kernel knows of the change.
   Time entry_changed(FamilyState& dir, std::string_view name);
   void expire_name(Ino directory, std::string_view name, Time cached_until);
+  // Requests for the chosen families fail from now on. Blocks until the kernel has dropped what it
+  // has of their directories and open files. Other files cannot be reached or opened then.
+  void invalidate_families(const std::function<bool(Family)>& chosen);
 
   // Open files.
   LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks

@@ -18,10 +18,10 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
                                        std::span<const std::byte> data, Reason cause) {
   if (d_.stream.fenced()) return cause;  // rejoining invalidates all pages
   // Any user can exceed the limit of a volume or a file, so that is no loss of the whole mount.
-  const bool beyond_limit =
-      cause == Reason::kQuota || cause == Reason::kVolumeRemoved || cause == Reason::kFileTooBig;
+  const bool beyond_limit = cause == Reason::kQuota || cause == Reason::kVolumeReadOnly ||
+                            cause == Reason::kVolumeRemoved || cause == Reason::kFileTooBig;
   if (beyond_limit || cause == Reason::kNoSpace || cause == Reason::kMetadataFull) {
-    d_.io.write_allocated(inode, offset, data);
+    if (cause != Reason::kVolumeReadOnly) d_.io.write_allocated(inode, offset, data);
     causes_[inode->ino] = cause;
   }
   // One line and one count up to the next report, by a descriptor or by syncfs.
@@ -29,7 +29,8 @@ Result<std::size_t> RefusedPages::lose(const InodeRef& inode, std::uint64_t offs
   if (beyond_limit) {
     if (!noted) {
       ETCFS_LOG_WARN(
-          "writeback of mapped pages refused, so their changes are lost; check the volume's limits",
+          "writeback of mapped pages refused, so their changes are lost; check whether the volume "
+          "is full or read-only",
           log::field("ino", inode->ino.v), log::field("volume", inode->rec().volume.v),
           log::field("reason", reason_name(cause)));
       metrics::add(metrics::Counter::kRefusedMappings);

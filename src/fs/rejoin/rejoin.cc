@@ -195,6 +195,8 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   // The program may have copied or moved that data with the change that is lost.
   if (!lost_.empty() && only_destroys(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
+  ETCFS_CHECK(d_.steps.runner.access().may_change(file->rec().volume));
+  const VolumeAccess::Change change(d_.steps.runner.access(), file->rec().volume);
   const Pin pin(d_.steps.cache, file);
   if (!versions_.unchanged(file)) return Reason::kExists;
   ETCFS_TRY(const bool unchanged, versions_.data_unchanged(*file));

@@ -118,6 +118,7 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
   for (std::size_t i = 0; i < inodes.size(); ++i) {
     const auto& [ino, record, created] = change.inodes[i];
     const InodeRef& inode = inodes[i];
+    if (inode) ETCFS_CHECK(a.may_change(*inode));
     // Any node may delete a file that has no name and is closed.
     const bool unused = !ino.is_directory() && change.entries.empty() &&
                         (!record || record->nlink == 0) && !d_.opens.is_open(ino);

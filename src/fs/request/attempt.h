@@ -22,6 +22,7 @@
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_file_table.h"
 #include "fs/quota/quota_escrow.h"
+#include "fs/request/volume_access.h"
 #include "fs/store/transaction.h"
 #include "meta/commit_stream.h"
 
@@ -43,6 +44,7 @@ class Attempt {
     MetadataLoader& loader;
     DirectoryPrefetcher& prefetcher;
     QuotaEscrow& escrow;
+    VolumeAccess& access;
   };
   // What an operation keeps between its attempts.
   struct Progress {
@@ -101,6 +103,12 @@ class Attempt {
 
   // Runs without any lock reserved, because it may wait for other nodes.
   void need_task(std::function<Result<void>()> task) { task_ = std::move(task); }
+
+  // For the requests of programs. EROFS in a read-only volume, and ESTALE in a replaced one.
+  Result<void> may_change(const InodeState& inode) const {
+    return d_.access.may_change(inode.rec().volume);
+  }
+  Result<void> may_use(Ino ino) const { return d_.access.may_use(ino); }
 
   // kRetry unless the volume has room for `more`, which the body must then use at once.
   Result<void> require_quota(VolumeId volume, Amount more) {

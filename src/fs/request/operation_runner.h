@@ -76,6 +76,7 @@ class OperationRunner {
     return result;
   }
   QuotaEscrow& quota() const { return d_.attempts.escrow; }
+  VolumeAccess& access() const { return d_.attempts.access; }
   // The inode, whose lock is held until the caller blocks.
   Result<InodeRef> lock_inode(Access access, Ino ino, LockMode mode) {
     return run(access, [&](Attempt& a) { return a.inode(ino, mode); });

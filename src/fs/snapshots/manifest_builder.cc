@@ -118,6 +118,7 @@ class Builder {
     ETCFS_TRY(families_, catalog_.families(id, at_));
     if (removed || families_.empty()) return Err(Reason::kNotFound, "the volume has been removed");
     ETCFS_TRY(const auto volume, catalog_.volume(id, at_));
+    snapshot_.volume = volume.record.lineage_of(id);
     snapshot_.limit = volume.record.limit;
     snapshot_.metadata_limit = volume.record.metadata_limit;
     ETCFS_TRY(const meta::Amount usage, catalog_.usage(id, at_));

@@ -67,12 +67,13 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
 Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& request,
                                               std::optional<JobBoard::Claim>& claim, Task& task) {
   const meta::VolumeKeys& keys = catalog_.keys();
+  ETCFS_TRY(const VolumeId lineage, catalog_.lineage(request.volume));
   for (meta::Job job = d_.board.new_job();;) {
     ETCFS_TRY(const auto counter, catalog_.get(keys.snapshot_counter()));
     ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
     if (intent && d_.board.is_own(intent->record) && intent->record.snapshot == job.snapshot)
       return *intent;
-    ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(request.volume, request.name)));
+    ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(lineage, request.name)));
     if (taken)
       return Err(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
     if (intent) {

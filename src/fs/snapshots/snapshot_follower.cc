@@ -21,13 +21,17 @@ void SnapshotFollower::start() {
 
 void SnapshotFollower::run() {
   while (d_.reader.may_wait() && follow())
-    d_.lifecycle.wait_for_work([this] { return d_.board.revision() != seen_ || freeze_ended_; });
+    d_.lifecycle.wait_for_work([this] {
+      return d_.board.revision() != seen_ || freeze_ended_ ||
+             (awaited_access_ && d_.access.applied() >= *awaited_access_);
+    });
 }
 
 Result<void> SnapshotFollower::follow() {
   const std::vector<StoredJob> jobs = d_.board.jobs();
   const Revision previous = std::exchange(seen_, d_.board.revision());
   freeze_ended_ = false;
+  awaited_access_.reset();
 
   Revision intent, newest;  // `newest`: of the changes that need an acknowledgement
   bool reload = false, released = false, ready = true, cutting = false;
@@ -38,6 +42,10 @@ Result<void> SnapshotFollower::follow() {
     if (awaits_freeze && frozen_for_ != intent) ready = false;
     if (awaits_freeze || job.kind == JobKind::kRelease || job.kind == JobKind::kSettle)
       newest = std::max(newest, job.modified);
+    if (AccessFollower::is_awaited(job)) {
+      newest = std::max(newest, job.modified);
+      if (d_.access.applied() < job.modified) awaited_access_ = seen_;
+    }
     if (job.kind == JobKind::kRelease && job.modified > previous) d_.views.close(job.number);
     if (job.kind == JobKind::kSettle || (job.kind == JobKind::kCreate && job.record.reading))
       reload = reload || job.modified > reloaded_;
@@ -56,7 +64,7 @@ Result<void> SnapshotFollower::follow() {
     reloaded_ = seen_;
   }
   if (thaw) d_.space.set_in_place(InPlace::kAllowed);
-  if (!ready || newest <= d_.board.acknowledged()) return {};
+  if (!ready || awaited_access_ || newest <= d_.board.acknowledged()) return {};
   return d_.board.acknowledge(seen_);
 }
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "fs/data/syncer.h"
+#include "fs/jobs/access_follower.h"
 #include "fs/jobs/job_board.h"
 #include "fs/request/forced_sync.h"
 #include "fs/snapshots/snapshot_views.h"
@@ -21,6 +22,7 @@ class SnapshotFollower {
     Syncer& syncer;
     JobBoard& board;
     SnapshotViews& views;
+    const AccessFollower& access;
   };
   explicit SnapshotFollower(const Deps& deps) : d_(deps) {}
 
@@ -38,7 +40,8 @@ class SnapshotFollower {
   const Deps d_;
   // Intents are identified by the revision that created them. 0: none.
   Revision intent_, frozen_for_, cut_for_;
-  Revision seen_, reloaded_;  // revisions of the board
+  Revision seen_, reloaded_;                // revisions of the board
+  std::optional<Revision> awaited_access_;  // that AccessFollower has yet to apply
   bool freeze_ended_ = false;
 };
 

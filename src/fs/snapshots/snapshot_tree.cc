@@ -84,8 +84,14 @@ Result<std::shared_ptr<const meta::Inode>> SnapshotTree::record(Ino ino) {
                           .mtime = created,
                           .ctime = created,
                           .btime = created};
-  last_index_ = {ino, std::make_shared<const meta::Inode>(index), rt::now() + kTimeout};
+  last_index_ = {ino, std::make_shared<const meta::Inode>(index), rt::now() + kTimeout,
+                 volume->record.lineage_of(volume_of(ino))};
   return last_index_.record;
+}
+
+Result<VolumeId> SnapshotTree::lineage_of(Ino index) {
+  if (last_index_.ino == index) return last_index_.lineage;
+  return d_.catalog.lineage(volume_of(index));
 }
 
 Result<AttrReply> SnapshotTree::getattr(Ino ino) {
@@ -106,7 +112,8 @@ Result<Entry> SnapshotTree::lookup_handle(Ino ino) {
 Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view name) {
   if (name.size() > 255) return Reason::kNameTooLong;
   if (is_index(parent)) {
-    ETCFS_TRY(const SnapshotId id, d_.catalog.snapshot_named(volume_of(parent), name));
+    ETCFS_TRY(const VolumeId lineage, lineage_of(parent));
+    ETCFS_TRY(const SnapshotId id, d_.catalog.snapshot_named(lineage, name));
     const Result<Entry> entry = lookup_handle(Ino(id, 0));
     return !entry && entry.error() == Reason::kStale ? Reason::kNotFound : entry;
   }
@@ -121,8 +128,11 @@ Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view n
 Result<Ino> SnapshotTree::parent_of(Ino directory) {
   if (directory == index_of({})) return kRootIno;
   if (is_index(directory)) return Ino(volume_of(directory), 0);
-  return with_view(directory, [directory](SnapshotView& view) -> Result<Ino> {
-    if (directory == view.root()) return index_of(view.record().volume);
+  return with_view(directory, [this, directory](SnapshotView& view) -> Result<Ino> {
+    if (directory == view.root()) {
+      ETCFS_TRY(const VolumeId volume, d_.catalog.current_number(view.record().volume));
+      return index_of(volume);
+    }
     ETCFS_TRY(const auto inode, view.inode(directory));
     return view.shown(inode->parent);
   });
@@ -201,9 +211,9 @@ Result<std::uint64_t> SnapshotTree::lseek(Ino ino, std::uint64_t offset, SeekWha
 }
 
 // The offset behind a snapshot grows with its age, so a listing survives creations and removals.
-Result<void> SnapshotTree::list_snapshots(VolumeId volume, std::uint64_t offset,
-                                          const DirFiller& fill) {
-  ETCFS_TRY(const auto names, d_.catalog.list(d_.catalog.keys().snapshot_names(volume)));
+Result<void> SnapshotTree::list_snapshots(Ino index, std::uint64_t offset, const DirFiller& fill) {
+  ETCFS_TRY(const VolumeId lineage, lineage_of(index));
+  ETCFS_TRY(const auto names, d_.catalog.list(d_.catalog.keys().snapshot_names(lineage)));
   std::map<std::uint64_t, std::pair<std::string, SnapshotId>> by_offset;
   for (const meta::KeyValue& stored : names) {
     const auto key = d_.catalog.keys().parse(stored.key);
@@ -224,7 +234,7 @@ Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
     ETCFS_TRY(const Ino parent, parent_of(ino));
     if (!fill({"..", parent, FileType::kDirectory, kFirstOffset})) return {};
   }
-  if (is_index(ino)) return list_snapshots(volume_of(ino), offset, fill);
+  if (is_index(ino)) return list_snapshots(ino, offset, fill);
   return with_view(ino, [&](SnapshotView& view) {
     const auto add = [&](const volume::Manifest::Entry& stored) -> Result<bool> {
       DirItem item{.name = stored.name,

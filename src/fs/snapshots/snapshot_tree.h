@@ -57,14 +57,16 @@ class SnapshotTree final : public Tree {
   template <class Body>
   auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>()));
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
+  Result<VolumeId> lineage_of(Ino index);
   Result<Ino> parent_of(Ino directory);
-  Result<void> list_snapshots(VolumeId volume, std::uint64_t offset, const DirFiller& fill);
+  Result<void> list_snapshots(Ino index, std::uint64_t offset, const DirFiller& fill);
 
   // Saves a read from etcd in each path walk through `.snapshots`.
   struct CachedIndex {
     Ino ino;
     std::shared_ptr<const meta::Inode> record;
     Time expiry{};
+    VolumeId lineage;
   };
 
   const Deps d_;

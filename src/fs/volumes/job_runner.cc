@@ -97,6 +97,10 @@ Result<void> JobRunner::attempt(const StoredJob& job) {
       return d_.snapshots.settle(job);
     case JobKind::kSchedule:
       return d_.scheduler.run_round(job);
+    case JobKind::kChange: {
+      Task task;
+      return d_.editor.finish(job, task);
+    }
     case JobKind::kLoad:
       return d_.loader.purge(job);
     default:

@@ -22,6 +22,7 @@ class JobRunner {
     JobBoard& board;
     const SnapshotRemover& snapshots;
     SnapshotScheduler& scheduler;
+    const VolumeEditor& editor;
     const VolumeLoader& loader;
     const VolumeRemover& remover;
     std::function<bool()> read_only;  // then this node takes no job over

@@ -54,7 +54,7 @@ VolumeId LockBudget::volume_of(Ino ino, Time deadline) {
   if (!meta::in_snapshots(ino))
     volume = d_.usage.volume_of(ino, deadline);
   else if (const Result<ViewRef> view = d_.views.open(ino.family()))
-    volume = (*view)->record().volume;
+    volume = d_.usage.current_number((*view)->record().volume, deadline);
   if (volume) volumes_[ino.family()] = *volume;
   return volume.value_or(VolumeId{});
 }

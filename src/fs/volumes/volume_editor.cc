@@ -1,5 +1,7 @@
 #include "fs/volumes/volume_editor.h"
 
+#include "base/text.h"
+
 namespace etcfs::fs {
 namespace {
 
@@ -7,32 +9,98 @@ constexpr Nanos kLockedRecordPause = 20ms;
 
 }  // namespace
 
-Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
-                                                const Edit& edit) const {
-  for (VolumeId lineage = volume;;) {
+Result<VolumeEditor::Edited> VolumeEditor::read(VolumeId& lineage, Task& task,
+                                                meta::Txn& txn) const {
+  for (;;) {
     ETCFS_TRY(const VolumeId id, d_.catalog.current_number(lineage));
     auto stored = d_.catalog.volume(id);
     if (stored) lineage = stored->record.lineage_of(id);
-    const std::string lock = keys_.job(JobKind::kChange, id);
     ETCFS_TRY(const bool removed, d_.catalog.is_being_reclaimed(id));
     if (removed || !stored) {
       ETCFS_TRY(const VolumeId successor, d_.catalog.current_number(lineage));
       if (successor != id) continue;
       return stored ? Reason::kNotFound : stored.error();
     }
+    const std::string lock = keys_.job(JobKind::kChange, id);
     ETCFS_TRY(const auto locked, d_.catalog.get(lock));
-    if (locked) {
-      ETCFS_CHECK(task.wait_for("another command on the volume"));
-      rt::sleep_for(kLockedRecordPause);
-      continue;
+    if (!locked) {
+      txn.compares = {unchanged(keys_.volume(id), stored->modified), unchanged(lock, {}),
+                      unchanged(keys_.job(JobKind::kReclaim, id), {})};
+      return Edited{id, std::move(stored->record)};
     }
-    meta::Txn txn{.compares = {unchanged(keys_.volume(id), stored->modified), unchanged(lock, {}),
-                               unchanged(keys_.job(JobKind::kReclaim, id), {})}};
-    ETCFS_CHECK(edit(id, stored->record, txn));
-    txn.success.emplace_back(meta::PutOp{keys_.volume(id), meta::encode(stored->record)});
-    ETCFS_TRY(const auto at, d_.writer.attempt(std::move(txn)));
-    if (at) return Edited{id, std::move(stored->record), *at};
+    ETCFS_CHECK(task.wait_for("another command on the volume"));
+    rt::sleep_for(kLockedRecordPause);
   }
+}
+
+Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
+                                                const Edit& edit) const {
+  for (;;) {
+    meta::Txn txn;
+    ETCFS_TRY(Edited edited, read(volume, task, txn));
+    ETCFS_CHECK(edit(edited.id, edited.record, txn));
+    txn.success.emplace_back(meta::PutOp{keys_.volume(edited.id), meta::encode(edited.record)});
+    ETCFS_TRY(const auto at, d_.writer.attempt(std::move(txn)));
+    if (!at) continue;
+    edited.at = *at;
+    return edited;
+  }
+}
+
+// After a lost reply the claim ends, so JobRunner removes the job before the next attempt.
+Result<VolumeEditor::Lock> VolumeEditor::lock(VolumeId volume, Task& task, const Edit& edit,
+                                              Nodes nodes) const {
+  for (;;) {
+    meta::Txn txn;
+    ETCFS_TRY(Edited edited, read(volume, task, txn));
+    const VolumeId id = edited.id;
+    const std::string before = meta::encode(edited.record);
+    if (edit) ETCFS_CHECK(edit(id, edited.record, txn));
+    if (std::string after = meta::encode(edited.record); after != before)
+      txn.success.emplace_back(meta::PutOp{keys_.volume(id), std::move(after)});
+    meta::Job job = d_.board.new_job();
+    if (nodes != Nodes::kUnchanged) job.volume = id;
+    job.read_only = edited.record.read_only || nodes == Nodes::kRefuseChanges;
+    txn.success.emplace_back(meta::PutOp{keys_.job(JobKind::kChange, id), meta::encode(job)});
+    auto claim = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kChange, id);
+    ETCFS_TRY(const auto at, d_.writer.attempt(std::move(txn)));
+    if (!at) continue;
+    edited.at = *at;
+    return Lock{std::move(edited), std::move(claim)};
+  }
+}
+
+Result<void> VolumeEditor::await_nodes(Revision revision, Task& task) const {
+  return d_.board.await_acks(revision, [&task](const NodeName& node) {
+    return task.wait_for("a reply from node " + in_quotes(node));
+  });
+}
+
+Result<void> VolumeEditor::unlock(const Lock& lock, Task& task) const {
+  ETCFS_CHECK(d_.stream.sync());  // a step may have released it
+  for (;;) {
+    ETCFS_TRY(const auto job, d_.board.read(JobKind::kChange, lock.id));
+    if (!job || job->created != lock.at) return {};
+    const Result<void> done = finish(*job, task);
+    if (done || done.error() != Reason::kConflict) return done;
+  }
+}
+
+// A node may miss a job that ends without its acknowledgement.
+Result<void> VolumeEditor::finish(const StoredJob& job, Task& task) const {
+  if (job.record.volume) {
+    const auto volume = d_.catalog.volume(job.number);
+    if (!volume && volume.error() != Reason::kNotFound) return volume.error();
+    if (volume && volume->record.read_only != job.record.read_only) {
+      meta::Job corrected = job.record;
+      corrected.read_only = volume->record.read_only;
+      ETCFS_CHECK(d_.board.commit(
+          job, {.success = {meta::PutOp{d_.board.key(job), meta::encode(corrected)}}}));
+      return Reason::kConflict;
+    }
+    ETCFS_CHECK(await_nodes(job.modified, task));
+  }
+  return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)}}});
 }
 
 }  // namespace etcfs::fs

@@ -1,6 +1,6 @@
 // VolumeEditor: changes the records of existing volumes. Every such change must go through it,
 // because rename and rollback store a record in a step, which has no compares. They lock the record
-// first, with a `change` job (docs/architecture/volumes.md). All functions block.
+// first, with a `change` job (docs/architecture/volume-changes.md). All functions block.
 #pragma once
 
 #include "fs/jobs/job_board.h"
@@ -11,6 +11,7 @@ namespace etcfs::fs {
 class VolumeEditor {
  public:
   struct Deps {
+    meta::CommitStream& stream;
     const GuardedWriter& writer;
     const volume::Catalog& catalog;
     JobBoard& board;
@@ -30,7 +31,36 @@ class VolumeEditor {
   // a lineage. kNotFound if the volume has been removed.
   Result<Edited> edit(VolumeId volume, Task& task, const Edit& edit) const;
 
+  // JobRunner ends a lock that is dropped without unlock() or release().
+  struct Lock : Edited {
+    std::unique_ptr<JobBoard::Claim> claim;
+  };
+  // Whether the nodes refuse changes of the files while the record is locked.
+  enum class Nodes {
+    kUnchanged,
+    kAsInRecord,  // as its `read_only` says, once it has been edited
+    kRefuseChanges,
+  };
+  // The same as edit(), and locks the record in that transaction. `edit` may be null.
+  Result<Lock> lock(VolumeId volume, Task& task, const Edit& edit,
+                    Nodes nodes = Nodes::kUnchanged) const;
+  // Waits until all nodes act on the jobs of this revision.
+  Result<void> await_nodes(Revision revision, Task& task) const;
+  // Returns once the nodes apply the record's `read_only`. The lock may have been released.
+  Result<void> unlock(const Lock& lock, Task& task) const;
+  // Ends the lock in a step, without waiting for the nodes. It must have Nodes::kUnchanged, unless
+  // the step takes the volume out of use. Does not block.
+  void release(const Lock& lock, meta::Step& step) const {
+    step.erase(keys_.job(JobKind::kChange, lock.id));
+  }
+  // One attempt at a job that this node owns. kConflict: try again.
+  Result<void> finish(const StoredJob& job, Task& task) const;
+
  private:
+  // The record while it is not locked, and the compares that keep both true. `lineage` may be a
+  // number at first.
+  Result<Edited> read(VolumeId& lineage, Task& task, meta::Txn& txn) const;
+
   const Deps d_;
   const meta::VolumeKeys& keys_;
 };

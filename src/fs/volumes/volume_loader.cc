@@ -48,34 +48,51 @@ void set_metadata_limit(meta::Volume& volume, const meta::ControlRequest& reques
 // One request.
 class VolumeLoader::Load {
  public:
-  Load(const Deps& deps, const meta::ControlRequest& request, Task& task)
+  Load(const Deps& deps, const meta::ControlRequest& request, Task& task,
+       const Replacement* replacement)
       : d_(deps),
         keys_(deps.catalog.keys()),
         tree_keys_(deps.catalog.tree_keys()),
         request_(request),
-        task_(task) {}
+        task_(task),
+        replacement_(replacement) {}
 
   Result<meta::VolumeInfo> run() {
-    info_.record = {.name = request_.name,
-                    .parent = request_.parent,
-                    .limit = requested_limit(request_, {}),
-                    .created = wall_now().sec,
-                    .label = request_.label};
-    if (request_.overwrite != d_.super.overwrite) info_.record.overwrite = request_.overwrite;
-    ETCFS_CHECK(d_.entries.check_free(info_.record));
+    ETCFS_CHECK(choose_record());
     if (request_.operation != ControlOperation::kCreateVolume) ETCFS_CHECK(open_source());
     ETCFS_CHECK(reserve());
     if (request_.operation == ControlOperation::kCloneVolume) ETCFS_CHECK(open_origin());
     ETCFS_CHECK(write_records());
+    if (info_.record.read_only) ETCFS_CHECK(d_.editor.await_nodes(reserved_.revision, task_));
     ETCFS_CHECK(task_.report("finishing"));
-    ETCFS_CHECK(d_.entries.add(info_.id, info_.record,
-                               [this](Attempt& a, Transaction& txn) { return publish(a, txn); }));
+    const auto extend = [this](Attempt& a, Transaction& txn) { return publish(a, txn); };
+    if (replacement_) {
+      ETCFS_CHECK(replacement_->place(info_.id, extend));
+      return info_;
+    }
+    ETCFS_CHECK(d_.entries.add(info_.id, info_.record, extend));
     ETCFS_LOG_INFO("volume created", log::field("name", in_quotes(request_.name)),
                    log::field("volume", info_.id.v), log::field("inodes", info_.usage.inodes));
     return info_;
   }
 
  private:
+  Result<void> choose_record() {
+    if (replacement_) {
+      info_.record = replacement_->record;
+      info_.record.origin = {};
+      return {};
+    }
+    info_.record = {.name = request_.name,
+                    .parent = request_.parent,
+                    .limit = requested_limit(request_, {}),
+                    .created = wall_now().sec,
+                    .label = request_.label};
+    if (request_.overwrite != d_.super.overwrite) info_.record.overwrite = request_.overwrite;
+    info_.record.read_only = request_.read_only.value_or(false);
+    return d_.entries.check_free(info_.record);
+  }
+
   // --- The source
 
   Result<Revision> read_origin() {
@@ -93,7 +110,7 @@ class VolumeLoader::Load {
     info_.record.origin = request_.snapshot;
     if (request_.operation == ControlOperation::kCloneVolume) {
       ETCFS_CHECK(read_origin());
-      info_.record.limit = requested_limit(request_, origin_.limit);
+      if (!replacement_) info_.record.limit = requested_limit(request_, origin_.limit);
       families_ = origin_.families;
       ETCFS_CHECK(check_limit(origin_.usage));  // the metadata is counted during the copy
       return check_room(static_cast<std::uint64_t>(origin_.usage.inodes));
@@ -115,7 +132,7 @@ class VolumeLoader::Load {
 
   Result<void> check_limit(Amount usage) {
     const Amount limit = info_.record.limit;
-    if (usage.within(limit)) return {};
+    if (replacement_ || usage.within(limit)) return {};
     if (!usage.within({.metadata = limit.metadata}))
       return Err(Reason::kQuota,
                  fmt::format("the volume needs {} bytes of metadata, which exceeds its "
@@ -135,6 +152,11 @@ class VolumeLoader::Load {
   // New extents may have taken the origin beyond the limit that a clone inherits.
   Result<void> limit_metadata() {
     meta::Volume& record = info_.record;
+    if (replacement_) {
+      if (!info_.usage.within({.metadata = record.limit.metadata}))
+        set_metadata_limit(record, {}, info_.usage.metadata, d_.limits.etcd_quota());
+      return {};
+    }
     const std::int64_t inherited = std::exchange(record.limit.metadata, 0);
     const Result<void> counted = d_.limits.require_feature(meta::kFeatureMetadataQuota);
     if (!counted) return counted.error() == Reason::kNotSupported ? Result<void>() : counted;
@@ -159,6 +181,7 @@ class VolumeLoader::Load {
       claim_.emplace(d_.board, JobKind::kLoad, range.first);
       meta::Job job = d_.board.new_job();
       job.snapshot = info_.record.origin;
+      job.read_only = info_.record.read_only;
       job.families = range.end.v - range.first.v;
       txn.success.emplace_back(
           meta::PutOp{keys_.job(JobKind::kLoad, range.first), meta::encode(job)});
@@ -192,7 +215,7 @@ class VolumeLoader::Load {
   Result<void> put_inode(Ino ino, meta::Inode inode) {
     inode.volume = info_.id;
     if (ino == Ino(info_.id, 0)) {
-      inode.parent = request_.parent;
+      inode.parent = info_.record.parent;
       if (request_.mode || request_.uid || request_.gid)
         permissions::set_mode_and_owner(Caller{}, inode,
                                         {request_.mode, request_.uid, request_.gid});
@@ -291,6 +314,7 @@ class VolumeLoader::Load {
   const meta::Keys& tree_keys_;
   const meta::ControlRequest& request_;
   Task& task_;
+  const Replacement* const replacement_;  // may be null
   meta::VolumeInfo info_;
   meta::Snapshot origin_;
   std::optional<JobBoard::Claim> claim_;
@@ -302,12 +326,13 @@ class VolumeLoader::Load {
   bool has_root_ = false;
 };
 
-Result<meta::VolumeInfo> VolumeLoader::load(const meta::ControlRequest& request, Task& task) const {
+Result<meta::VolumeInfo> VolumeLoader::load(const meta::ControlRequest& request, Task& task,
+                                            const Replacement* replacement) const {
   ETCFS_CHECK(task.wait_for("etcd to compact its history"));
   d_.limits.settle();
   if (d_.limits.full()) return Reason::kMetadataFull;
   ETCFS_CHECK(task.report("starting"));
-  return Load(d_, request, task).run();
+  return Load(d_, request, task, replacement).run();
 }
 
 Result<void> VolumeLoader::purge(const StoredJob& job) const {

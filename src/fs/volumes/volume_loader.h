@@ -7,6 +7,7 @@
 #include "fs/snapshots/snapshot_views.h"
 #include "fs/store/store_limits.h"
 #include "fs/volumes/staged_files.h"
+#include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_entries.h"
 #include "meta/schema/control.h"
 
@@ -26,13 +27,23 @@ class VolumeLoader {
     FamilyAllocator& family_numbers;
     JobBoard& board;
     const SnapshotRemover& snapshots;
+    const VolumeEditor& editor;
     const VolumeEntries& entries;
     const StagedFiles::Deps staging;
   };
   explicit VolumeLoader(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
 
+  // For a volume that takes the place of another. It has this record, with the request's snapshot
+  // as its origin, and may exceed the limits. `place` must run `extend` in the step that stores
+  // the entry.
+  struct Replacement {
+    meta::Volume record;
+    std::function<Result<void>(VolumeId id, const VolumeEntries::Extend& extend)> place;
+  };
+
   // After a failure the load job is abandoned, and JobRunner calls purge(). Both block.
-  Result<meta::VolumeInfo> load(const meta::ControlRequest& request, Task& task) const;
+  Result<meta::VolumeInfo> load(const meta::ControlRequest& request, Task& task,
+                                const Replacement* replacement = nullptr) const;
   // One attempt at a job that this node owns. kConflict: try again.
   Result<void> purge(const StoredJob& job) const;
 

@@ -3,6 +3,7 @@
 #include "base/log.h"
 #include "base/text.h"
 #include "fs/jobs/job_waits.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::fs {
 namespace {
@@ -21,32 +22,70 @@ Result<FamilyState*> lock_whole(Attempt& a, Ino directory) {
 
 }  // namespace
 
-Result<VolumeRemover::Snapshots> VolumeRemover::settled_snapshots(VolumeId id, Task& task) const {
+// The snapshot of a state that a rollback has replaced since may still succeed.
+Result<bool> VolumeRemover::is_of_lineage(const meta::Job& intent, VolumeId id,
+                                          VolumeId lineage) const {
+  const VolumeId of = intent.volume.value_or(id);
+  if (of == id || of == VolumeId{} || lineage == id) return of == id;
+  const auto volume = d_.catalog.volume(of);
+  if (!volume && volume.error() != Reason::kNotFound) return volume.error();
+  return !volume || volume->record.lineage_of(of) == lineage;
+}
+
+Result<VolumeRemover::Snapshots> VolumeRemover::settled_snapshots(VolumeId id, VolumeId lineage,
+                                                                  Task& task) const {
   for (;; rt::sleep_for(kIntentPollInterval)) {
     ETCFS_TRY(const meta::RangeReply stored, d_.catalog.read({.key = keys_.intent()}));
     if (!stored.kvs.empty()) {
       ETCFS_TRY(const meta::Job intent, meta::decode_job(stored.kvs[0].value));
-      if (intent.volume.value_or(id) == id) {
+      ETCFS_TRY(const bool own, is_of_lineage(intent, id, lineage));
+      if (own) {
         ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent)));
         continue;
       }
     }
-    auto ids = d_.catalog.live_snapshots(id, {}, stored.revision);
+    auto ids = d_.catalog.live_snapshots(lineage, {}, stored.revision);
     if (ids) return Snapshots{stored.revision, std::move(*ids)};
     if (ids.error() != Reason::kCompacted) return ids.error();
   }
 }
 
+// Without the feature, nothing renames or holds a volume, and older nodes do not know the lock.
+Result<VolumeEditor::Lock> VolumeRemover::lock(VolumeId volume, Task& task) const {
+  const Result<void> known = d_.limits.require_feature(meta::kFeatureVolumeChanges);
+  if (known) return d_.editor.lock(volume, task, {});
+  if (known.error() != Reason::kNotSupported) return known.error();
+  ETCFS_TRY(auto stored, d_.catalog.volume(volume));
+  return VolumeEditor::Lock{{volume, std::move(stored.record)}};
+}
+
+Result<void> VolumeRemover::check_holds(const meta::ControlRequest& request,
+                                        const VolumeEditor::Lock& volume, Task& task) const {
+  ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(volume.record.name)));
+  if (!request.remove_snapshots) return {};
+  ETCFS_TRY(const auto ids, d_.catalog.live_snapshots(volume.record.lineage_of(volume.id)));
+  for (const SnapshotId id : ids) {
+    ETCFS_CHECK(task.report("checking snapshots"));
+    const auto stored = d_.catalog.snapshot(id);
+    if (!stored && stored.error() != Reason::kNotFound) return stored.error();
+    if (stored)
+      ETCFS_CHECK(
+          meta::check_not_held(stored->record.holds, "snapshot " + in_quotes(stored->record.name)));
+  }
+  return {};
+}
+
 // A step has no compare. But a snapshot that begins after the check needs this node's
 // acknowledgement. If the step precedes that in the commit stream, the snapshot finds the job.
 Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
-                                         const meta::Volume& volume, Task& task) const {
-  const VolumeId id = request.volume;
+                                         const VolumeEditor::Lock& volume, Task& task) const {
+  const VolumeId id = volume.id, lineage = volume.record.lineage_of(id);
+  ETCFS_CHECK(check_holds(request, volume, task));
   Revision checked;
   const auto check = [&]() -> Result<void> {
-    ETCFS_TRY(auto ids, d_.catalog.live_snapshots(id));
+    ETCFS_TRY(auto ids, d_.catalog.live_snapshots(lineage));
     if (ids.empty()) {
-      ETCFS_TRY(Snapshots settled, settled_snapshots(id, task));
+      ETCFS_TRY(Snapshots settled, settled_snapshots(id, lineage, task));
       checked = settled.at;
       ids = std::move(settled.ids);
     }
@@ -62,15 +101,17 @@ Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
     meta::Job job = d_.board.new_job();
     job.with_snapshots = request.remove_snapshots;
     txn.step().put(keys_.job(JobKind::kReclaim, id), meta::encode(job));
+    if (volume.claim) d_.editor.release(volume, txn.step());
     return {};
   };
-  return d_.entries.remove(id, volume, put_job);
+  return d_.entries.remove(id, volume.record, put_job);
 }
 
 // The job is committed, so no further snapshot of the volume can succeed.
 Result<std::vector<meta::SnapshotInfo>> VolumeRemover::remove_snapshots(VolumeId id,
+                                                                        VolumeId lineage,
                                                                         Task& task) const {
-  ETCFS_TRY(const Snapshots settled, settled_snapshots(id, task));
+  ETCFS_TRY(const Snapshots settled, settled_snapshots(id, lineage, task));
   std::vector<meta::SnapshotInfo> removed;
   for (const SnapshotId snapshot : settled.ids) {
     ETCFS_CHECK(task.report("removing snapshots", removed.size(), settled.ids.size()));
@@ -84,15 +125,18 @@ Result<std::vector<meta::SnapshotInfo>> VolumeRemover::remove_snapshots(VolumeId
 
 Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& task,
                                    meta::ControlReply& reply) const {
-  const VolumeId id = request.volume;
-  ETCFS_TRY(const auto volume, d_.catalog.volume(id));
+  ETCFS_TRY(const VolumeEditor::Lock volume, lock(request.volume, task));
+  const VolumeId id = volume.id;
   const JobBoard::Claim claim(d_.board, JobKind::kReclaim, id);
-  ETCFS_CHECK(remove_entry(request, volume.record, task));
+  if (const Result<void> removed = remove_entry(request, volume, task); !removed) {
+    if (volume.claim) (void)d_.editor.unlock(volume, task);
+    return removed;
+  }
   ETCFS_LOG_INFO("volume removed", log::field("name", in_quotes(volume.record.name)),
                  log::field("volume", id.v));
   reply.volumes.push_back({.id = id, .record = volume.record});
   if (request.remove_snapshots) {
-    ETCFS_TRY(reply.snapshots, remove_snapshots(id, task));
+    ETCFS_TRY(reply.snapshots, remove_snapshots(id, volume.record.lineage_of(id), task));
   }
   // Each node that may add to the volume learns of the removal before it answers.
   ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
@@ -151,8 +195,13 @@ Result<void> VolumeRemover::delete_tree(VolumeId id) const {
 
 Result<void> VolumeRemover::reclaim(const StoredJob& job) const {
   const VolumeId id = job.number;
-  if (Task task; job.record.with_snapshots) ETCFS_CHECK(remove_snapshots(id, task));
+  if (Task task; job.record.with_snapshots) {
+    ETCFS_TRY(const VolumeId lineage, d_.catalog.lineage(id));
+    ETCFS_CHECK(remove_snapshots(id, lineage, task));
+  }
   ETCFS_TRY(const auto root, d_.catalog.get(d_.catalog.tree_keys().inode(Ino(id, 0))));
+  // A node that still shows the replaced state would show a part of it.
+  if (root && job.record.replaced) ETCFS_CHECK(d_.board.await_acks(job.modified));
   if (root) ETCFS_CHECK(delete_tree(id));
   ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
   if (usage.inodes > 0) return Reason::kWouldBlock;
@@ -160,6 +209,8 @@ Result<void> VolumeRemover::reclaim(const StoredJob& job) const {
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}, meta::DeleteOp{keys_.volume(id)},
                             meta::DeleteOp{keys_.recall(id)}, erase_prefix(keys_.quota_records(id)),
                             erase_prefix(keys_.family_blocks(id))}};
+  if (volume.record.lineage != VolumeId{} && !volume.record.replaced)
+    txn.success.emplace_back(meta::DeleteOp{keys_.lineage(volume.record.lineage)});
   ETCFS_CHECK(d_.snapshots.drop_clone(volume.record.origin, id, txn));
   return d_.board.commit(job, std::move(txn));
 }

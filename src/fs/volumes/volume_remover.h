@@ -6,6 +6,7 @@
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_remover.h"
+#include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_entries.h"
 #include "meta/schema/control.h"
 
@@ -17,7 +18,7 @@ class VolumeRemover {
     meta::CommitStream& stream;
     const RecordStore& store;
     const RecordReader& reader;
-    const StoreLimits& limits;
+    StoreLimits& limits;
     const volume::Catalog& catalog;
     QuotaEscrow& escrow;
     OperationRunner& runner;
@@ -25,6 +26,7 @@ class VolumeRemover {
     OrphanReaper& reaper;
     JobBoard& board;
     const SnapshotRemover& snapshots;
+    const VolumeEditor& editor;
     const VolumeEntries& entries;
   };
   explicit VolumeRemover(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
@@ -40,10 +42,15 @@ class VolumeRemover {
     Revision at;
     std::vector<SnapshotId> ids;
   };
-  Result<Snapshots> settled_snapshots(VolumeId id, Task& task) const;
-  Result<void> remove_entry(const meta::ControlRequest& request, const meta::Volume& volume,
+  Result<Snapshots> settled_snapshots(VolumeId id, VolumeId lineage, Task& task) const;
+  Result<bool> is_of_lineage(const meta::Job& intent, VolumeId id, VolumeId lineage) const;
+  Result<VolumeEditor::Lock> lock(VolumeId volume, Task& task) const;
+  Result<void> check_holds(const meta::ControlRequest& request, const VolumeEditor::Lock& volume,
+                           Task& task) const;
+  Result<void> remove_entry(const meta::ControlRequest& request, const VolumeEditor::Lock& volume,
                             Task& task) const;
-  Result<std::vector<meta::SnapshotInfo>> remove_snapshots(VolumeId id, Task& task) const;
+  Result<std::vector<meta::SnapshotInfo>> remove_snapshots(VolumeId id, VolumeId lineage,
+                                                           Task& task) const;
   // Deletes one inode at or below the last directory of `path`, or changes the path. Returns the
   // size of the inode record that it has stored again, if any.
   Result<std::int64_t> delete_next(Attempt& a, std::vector<Ino>& path) const;

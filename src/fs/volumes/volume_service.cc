@@ -17,6 +17,19 @@ bool creates_volume(Op op) {
   return op == Op::kCreateVolume || op == Op::kCloneVolume || op == Op::kRestoreVolume;
 }
 
+bool needs_changes(const meta::ControlRequest& request) {
+  const Op op = request.operation;
+  return request.read_only || op == Op::kRollbackVolume || op == Op::kRenameVolume ||
+         op == Op::kFlattenVolume;
+}
+
+bool names_volume(Op op) { return creates_volume(op) || op == Op::kRenameVolume; }
+
+bool takes_snapshot(const meta::ControlRequest& request) {
+  const Op op = request.operation;
+  return op == Op::kCreateSnapshot || (op == Op::kRollbackVolume && !request.discard);
+}
+
 // Repeats a read at the newest revision if etcd compacts that revision meanwhile.
 template <class Read>
 auto read_newest(Read read) {
@@ -26,10 +39,12 @@ auto read_newest(Read read) {
 
 }  // namespace
 
-meta::ControlReply VolumeService::serve(const meta::ControlRequest& request, Task& task,
+meta::ControlReply VolumeService::serve(const meta::ControlRequest& asked, Task& task,
                                         Temporaries& temporaries) const {
   meta::ControlReply reply;
+  meta::ControlRequest request = asked;
   Result<void> done = check(request);
+  if (done) done = resolve(request);
   if (done) done = dispatch(request, task, temporaries, reply);
   if (done) {
     annotate(request, reply);
@@ -59,9 +74,10 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   ETCFS_CHECK(require(meta::kFeatureVolumes));
   if (request.overwrite.value_or(d_.super.overwrite) != d_.super.overwrite)
     ETCFS_CHECK(require(meta::kFeatureVolumeOverwrite));
+  if (needs_changes(request)) ETCFS_CHECK(require(meta::kFeatureVolumeChanges));
   if (op == Op::kListVolumes || op == Op::kListSnapshots) return {};
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
-  if (creates_volume(op) || op == Op::kCreateSnapshot)
+  if (names_volume(op) || takes_snapshot(request))
     if (const Result<void> valid = check_name(request.name); !valid)
       return Err(valid.error(), in_quotes(request.name) +
                                     " is not a valid name: use 1 to 255 bytes without a "
@@ -81,12 +97,28 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
       return invalid("a metadata limit must be below 1 PiB");
     ETCFS_CHECK(require(meta::kFeatureMetadataQuota));
   }
-  if (!creates_volume(op)) return {};
+  if (!names_volume(op)) return {};
   // A lock on a family that does not exist yet would collide with the mkdir that creates it.
   ETCFS_CHECK(d_.stream.sync());
   ETCFS_TRY(const auto parent, d_.catalog.get(d_.catalog.tree_keys().inode(request.parent)));
   if (!parent || !request.parent.is_directory())
     return Err(Reason::kNotFound, "the parent is no directory of the live filesystem");
+  return {};
+}
+
+Result<void> VolumeService::resolve(meta::ControlRequest& request) const {
+  if (request.volume == VolumeId{}) return {};
+  ETCFS_TRY(request.volume, request.operation == Op::kListSnapshots
+                                ? d_.catalog.lineage(request.volume)
+                                : d_.catalog.current_number(request.volume));
+  return {};
+}
+
+Result<void> VolumeService::add_volume(Result<VolumeEditor::Edited> edited,
+                                       meta::ControlReply& reply) const {
+  if (!edited) return edited.failure();
+  ETCFS_TRY(meta::VolumeInfo info, with_usage(edited->id, std::move(edited->record)));
+  reply.volumes.push_back(std::move(info));
   return {};
 }
 
@@ -114,6 +146,12 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       ETCFS_TRY(reply.volumes, read_newest([&] { return list_volumes(request); }));
       return {};
     }
+    case Op::kRollbackVolume:
+      return d_.changes.roll_back(request, task, reply);
+    case Op::kRenameVolume:
+      return add_volume(d_.changes.rename(request, task), reply);
+    case Op::kFlattenVolume:
+      return add_volume(d_.changes.flatten(request.volume, task), reply);
     case Op::kRemoveVolume:
       return d_.remover.remove(request, task, reply);
     case Op::kCreateSnapshot: {
@@ -211,7 +249,9 @@ Result<meta::VolumeInfo> VolumeService::set(const meta::ControlRequest& request,
     txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});
     return Result<void>();
   };
-  ETCFS_TRY(auto edited, d_.editor.edit(request.volume, task, set_mode));
+  ETCFS_TRY(auto edited, request.read_only ? d_.changes.set_read_only(
+                                                 request.volume, *request.read_only, set_mode, task)
+                                           : d_.editor.edit(request.volume, task, set_mode));
   const Result<void> applied = d_.escrow.await_overwrite_mode(edited.id, [&](const NodeName& node) {
     return task.wait_for("node " + in_quotes(node) + " to write back its data");
   });

@@ -6,6 +6,7 @@
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/volumes/hold_keeper.h"
 #include "fs/volumes/snapshot_scheduler.h"
+#include "fs/volumes/volume_changes.h"
 #include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_loader.h"
 #include "fs/volumes/volume_remover.h"
@@ -29,6 +30,7 @@ class VolumeService {
     const SnapshotScheduler& scheduler;
     const VolumeLoader& loader;
     const VolumeRemover& remover;
+    const VolumeChanges& changes;
     std::function<bool()> read_only;
   };
   explicit VolumeService(Deps deps) : d_(std::move(deps)) {}
@@ -42,6 +44,9 @@ class VolumeService {
 
  private:
   Result<void> check(const meta::ControlRequest& request) const;
+  // Replaces a lineage with its number, and the reverse for a list of snapshots.
+  Result<void> resolve(meta::ControlRequest& request) const;
+  Result<void> add_volume(Result<VolumeEditor::Edited> edited, meta::ControlReply& reply) const;
   Result<void> dispatch(const meta::ControlRequest& request, Task& task, Temporaries& temporaries,
                         meta::ControlReply& reply) const;
   Result<meta::SnapshotInfo> create_snapshot(const meta::ControlRequest& request, Task& task,

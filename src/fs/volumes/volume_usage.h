@@ -33,6 +33,16 @@ class VolumeUsage {
     return meta::decode_inode(stored->kvs[0].value).value_or({}).volume;
   }
 
+  // The number that a lineage has now. Empty if it is not known.
+  std::optional<VolumeId> current_number(VolumeId lineage, Time deadline) const {
+    if (!d_.lease.serving()) return std::nullopt;
+    const auto stored =
+        d_.kv.range({.key = meta::VolumeKeys(d_.keys).lineage(lineage)}, {}, deadline);
+    if (!stored) return std::nullopt;
+    if (stored->kvs.empty()) return lineage;
+    return VolumeId{meta::decode_number(stored->kvs[0].value).value_or(lineage.v)};
+  }
+
   QuotaEscrow::Usage of(VolumeId volume, Time deadline) {
     if (volume == VolumeId{}) return {};
     if (known_.size() > kMaxKnown) known_.clear();

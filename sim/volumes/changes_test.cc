@@ -1,0 +1,320 @@
+// Directed scenarios for rollback, rename, flatten and read-only volumes (models/rollback.pml).
+#include <fcntl.h>
+#include <fmt/format.h>
+
+#include "fs/filesystem.h"
+#include "sim/volumes/file_ops.h"
+#include "sim/volumes/scene.h"
+
+namespace etcfs::sim {
+namespace {
+
+using ChangeOp = meta::ControlOperation;
+
+meta::VolumeInfo volume_now(Scene& s, const std::string& name) {
+  return s.query(s.b, {.parent = kRootIno, .name = name}).volumes.at(0);
+}
+
+int set_read_only(Scene& s, Host& host, bool read_only) {
+  meta::ControlRequest request{.operation = ChangeOp::kSetVolume, .volume = s.volume.id};
+  request.read_only = read_only;
+  return s.send(host, request);
+}
+
+int rename_volume(Scene& s, Host& host, const std::string& name) {
+  return s.send(host, {.operation = ChangeOp::kRenameVolume,
+                       .parent = kRootIno,
+                       .name = name,
+                       .volume = s.volume.id});
+}
+
+int flatten(Scene& s, Host& host, const TestVolume& volume) {
+  return s.send(host, {.operation = ChangeOp::kFlattenVolume, .volume = volume.id});
+}
+
+// Whether the volume accepts a change on this host, which alters no file's bytes.
+int probe(Scene& s, Host& host) {
+  const Result<void> done = host.run("probe", [&](fs::Filesystem& fs) -> Result<void> {
+    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, s.volume.name));
+    return fs.setxattr({}, root, "user.probe", "x", fs::XattrMode::kAny);
+  });
+  return done ? 0 : reason_errno(done.error());
+}
+
+// Keeps a host from learning of new jobs.
+class Lag {
+ public:
+  Lag(Scene& s, Host& host) {
+    host.after_read = [lagging = lagging_, jobs = s.all("job")](const meta::RangeOp& op) {
+      while (op.key == jobs && *lagging) rt::sleep_for(1ms);
+    };
+  }
+  void end() const { *lagging_ = false; }
+
+ private:
+  const std::shared_ptr<bool> lagging_ = std::make_shared<bool>(true);
+};
+
+// One rollback of the scene's volume to a snapshot that has been read.
+class Rollback {
+ public:
+  Rollback(Scene& s, const TestSnapshot& target, bool keeps = true)
+      : s_(s), target_(target), name_(keeps ? fmt::format("kept{}", s.operations()) : "") {}
+
+  int send(Host& host) const {
+    meta::ControlRequest request{.operation = ChangeOp::kRollbackVolume,
+                                 .name = name_,
+                                 .volume = s_.volume.id,
+                                 .snapshot = target_.id};
+    request.discard = name_.empty();
+    return s_.send(host, request);
+  }
+
+  // Whether it has happened. The kept snapshot then has every change that has returned.
+  bool conclude() const {
+    s_.settle();
+    const VolumeId id = volume_now(s_, s_.volume.name).id;
+    const bool happened = std::exchange(s_.volume.id, id) != id;
+    if (!name_.empty()) {
+      EXPECT_EQ(s_.has(s_.keys.snapshot_name(volume_now(s_, s_.volume.name).record.lineage_of(id),
+                                             name_)),
+                happened);
+    }
+    if (happened && !name_.empty()) {
+      TestSnapshot kept{
+          .name = name_, .volume = &s_.volume, .begun = kNever - 2, .done = kNever - 1};
+      s_.ok(s_.verify(s_.b, kept));
+    }
+    for (std::size_t file = 0; happened && file < kFileNames.size(); file++)
+      s_.volume.files[file] = FileHistory((*target_.contents)[file]);
+    for (Host* host : {&s_.a, &s_.b}) {
+      s_.ok(s_.verify(*host, s_.volume));
+      EXPECT_EQ(probe(s_, *host), 0);
+    }
+    return happened;
+  }
+
+ private:
+  Scene& s_;
+  const TestSnapshot& target_;
+  const std::string name_;
+};
+
+TEST(Rollback, RepeatedOnesKeepTheSettingsAndOneOrigin) {
+  play({.limit = {.blocks = 99, .inodes = 20}}, [](Scene& s) {
+    const VolumeId first = s.volume.id;
+    for (int round = 0; round < 3; round++) {
+      TestSnapshot& target = s.snapshot(s.a, s.volume);
+      s.write(s.b, s.volume, round, 3, /*sync=*/false);
+      const Rollback rollback(s, target, round != 1);
+      s.ok(rollback.send(s.host(round % 2)));
+      EXPECT_TRUE(rollback.conclude());
+      s.ok(s.remove(s.a, target));
+      s.settle();
+      s.reuse_free_blocks(s.b);
+      EXPECT_EQ(s.monitor().list(s.all("clone")).size(), 1U);
+      EXPECT_EQ(s.monitor().list(s.all("volume")).size(), 1U);
+    }
+    const meta::VolumeInfo now = s.query(s.a, {.volume = first}).volumes.at(0);
+    EXPECT_EQ(std::tuple(now.id, now.record.lineage, now.record.limit.blocks),
+              std::tuple(s.volume.id, first, 99));
+  });
+}
+
+TEST(Rollback, ItsNodeDiesAtEachWrite) {
+  for (const auto& [kind, skip] : {std::pair{"job/change", 0},
+                                   {"i", 0},
+                                   {"job/create", 1},
+                                   {"snapname", 0},
+                                   {"lineage", 0},
+                                   {"job/reclaim", 1}})
+    play({}, [kind = kind, skip = skip](Scene& s) {
+      const Rollback rollback(s, s.snapshot(s.a, s.volume));
+      s.write(s.b, s.volume, 1, 2);
+      const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all(kind), skip);
+      const auto request = s.begin([&] { return rollback.send(s.a); });
+      barrier.await(s);
+      s.a.crash_for(10s);
+      s.join(request);
+      EXPECT_EQ(rollback.conclude(), kind == std::string_view("job/reclaim")) << kind;
+    });
+}
+
+TEST(Rollback, ItsProcessRestartsWhileAWriteIsOnItsWay) {
+  for (const char* kind : {"job/change", "snapname", "lineage"})
+    play({}, [kind](Scene& s) {
+      const Rollback rollback(s, s.snapshot(s.a, s.volume));
+      s.write(s.b, s.volume, 1, 2);
+      s.interrupt(s.a, s.all(kind), [&] { return rollback.send(s.a); });
+      EXPECT_EQ(rollback.conclude(), kind == std::string_view("lineage")) << kind;
+    });
+}
+
+TEST(Rollback, AChangeIsRefusedOrKept) {
+  play({}, [](Scene& s) {
+    const Rollback rollback(s, s.snapshot(s.a, s.volume));
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("snapname"));
+    const auto request = s.begin([&] { return rollback.send(s.a); });
+    barrier.await(s);
+    EXPECT_EQ(probe(s, s.b), EROFS);
+    barrier.open();
+    s.ok(s.join(request));
+    EXPECT_TRUE(rollback.conclude());
+  });
+}
+
+TEST(Rollback, AResizeWaitsAndReachesTheNewVolume) {
+  play({}, [](Scene& s) {
+    const Rollback rollback(s, s.snapshot(s.a, s.volume), /*keeps=*/false);
+    const Barrier resizing(s.b, Barrier::kBeforeWrite, s.all("volume"));
+    const Barrier loading(s.a, Barrier::kBeforeWrite, s.all("i"));
+    const auto resize = s.begin([&] { return s.resize(s.b, s.volume, {.blocks = 99}); });
+    resizing.await(s);
+    const auto request = s.begin([&] { return rollback.send(s.a); });
+    loading.await(s);
+    resizing.open();
+    rt::sleep_for(1s);
+    loading.open();
+    s.ok(s.join(request));
+    s.ok(s.join(resize));
+    EXPECT_TRUE(rollback.conclude());
+    EXPECT_EQ(volume_now(s, s.volume.name).record.limit.blocks, 99);
+  });
+}
+
+TEST(Rollback, ANodeThatLagsSeesAllOfTheOldStateAndThenNothing) {
+  play({}, [](Scene& s) {
+    const Rollback rollback(s, s.snapshot(s.a, s.volume), /*keeps=*/false);
+    const Ino root(s.volume.id, 0);
+    const auto look = [&](fs::Filesystem& fs) -> Result<void> {
+      ETCFS_CHECK(resolve(fs, root, "a"));
+      return {};
+    };
+    const Lag lag(s, s.b);
+    const auto request = s.begin([&] { return rollback.send(s.a); });
+    s.await("the step", [&] { return s.has(s.all("lineage")); });
+    // The request's end leaves the old volume to the job.
+    s.a.restart_process();
+    s.join(request);
+    rt::sleep_for(2s);
+    EXPECT_TRUE(s.b.run("look", look));
+    lag.end();
+    EXPECT_TRUE(rollback.conclude());
+    EXPECT_EQ(s.b.run("look", look).error(), Reason::kVolumeRemoved);
+  });
+}
+
+TEST(Rollback, ARemovalWaitsForTheSnapshotOfTheOldState) {
+  play({}, [](Scene& s) {
+    TestSnapshot& target = s.snapshot(s.a, s.volume);
+    TestSnapshot& late = s.new_snapshot(s.volume);
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("snapname"));
+    const auto creation = s.begin([&] { return s.create(s.a, late); });
+    barrier.await(s);
+    s.ok(Rollback(s, target, /*keeps=*/false).send(s.b));
+    const auto removal =
+        s.begin([&] { return s.remove(s.b, s.volume, Scene::Snapshots::kRemove); });
+    rt::sleep_for(2s);
+    barrier.open();
+    s.ok(s.join(creation));
+    s.ok(s.join(removal));
+    s.settle();
+    EXPECT_FALSE(s.has(s.all("snapname")));
+  });
+}
+
+TEST(Rename, ItsNodeDiesOrAResizeOverlaps) {
+  for (const bool dies : {false, true})
+    play({}, [dies](Scene& s) {
+      const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("volume"));
+      const auto rename = s.begin([&] { return rename_volume(s, s.a, "other"); });
+      barrier.await(s);
+      const auto resize = s.begin([&] { return s.resize(s.b, s.volume, {.blocks = 99}); });
+      rt::sleep_for(200ms);
+      dies ? s.a.crash_for(10s) : barrier.open();
+      EXPECT_EQ(s.join(rename), dies ? kInterrupted : 0);
+      s.ok(s.join(resize));
+      if (!dies) s.volume.name = "other";
+      EXPECT_EQ(volume_now(s, s.volume.name).record.limit.blocks, 99);
+    });
+}
+
+TEST(ReadOnly, TheCommandWaitsForANodeThatLags) {
+  play({}, [](Scene& s) {
+    for (const bool read_only : {true, false}) {
+      const Lag lag(s, s.b);
+      bool returned = false;
+      const auto request = s.begin([&] {
+        const int error = set_read_only(s, s.a, read_only);
+        returned = true;
+        return error;
+      });
+      rt::sleep_for(1s);
+      EXPECT_FALSE(returned);
+      lag.end();
+      s.ok(s.join(request));
+      EXPECT_EQ(probe(s, s.b), read_only ? EROFS : 0);
+    }
+  });
+}
+
+TEST(ReadOnly, AcceptedDataIsDurableAndNewProcessesRefuseMore) {
+  play({}, [](Scene& s) {
+    s.ok(s.change(s.b, s.volume, {.file = 1, .sectors = 2 * kBlock}));
+    s.ok(set_read_only(s, s.a, true));
+    EXPECT_EQ(s.monitor().usage(s.volume.id).blocks, 10);
+    s.a.restart_process();
+    s.b.crash_for(1s);
+    rt::sleep_for(10s);
+    for (Host* host : {&s.a, &s.b}) EXPECT_EQ(probe(s, *host), EROFS);
+  });
+}
+
+TEST(ReadOnly, TheCommandWaitsForAWriteThatHasBegun) {
+  play({.limit = {.blocks = 99}}, [](Scene& s) {
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.keys.allowances(s.volume.id));
+    const auto write =
+        s.begin([&] { return s.change(s.b, s.volume, {.first = 8 * kBlock, .sectors = kBlock}); });
+    barrier.await(s);
+    const auto request = s.begin([&] {
+      const int error = set_read_only(s, s.a, true);
+      EXPECT_EQ(s.monitor().usage(s.volume.id).blocks, 9);
+      return error;
+    });
+    rt::sleep_for(2s);
+    barrier.open();
+    s.ok(s.join(request));
+    s.ok(s.join(write));
+  });
+}
+
+TEST(Flatten, ItEndsTheDependenceWhileAnotherNodeWrites) {
+  for (const bool dies : {false, true})
+    play({}, [dies](Scene& s) {
+      s.write(s.a, s.volume, 3, 5);
+      TestSnapshot& origin = s.snapshot(s.a, s.volume);
+      TestVolume& clone = s.new_volume();
+      s.ok(s.clone(s.a, clone, origin));
+      s.ok(s.remove(s.a, origin));
+      s.ok(s.remove(s.a, s.volume));
+      s.settle();
+      s.write(s.b, clone, 0, 2, /*sync=*/false);
+      if (dies) {
+        const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("i"));
+        const auto request = s.begin([&] { return flatten(s, s.a, clone); });
+        barrier.await(s);
+        s.a.crash_for(10s);
+        EXPECT_EQ(s.join(request), kInterrupted);
+        EXPECT_TRUE(s.has(s.all("clone")));
+      }
+      const auto request = s.begin([&] { return flatten(s, s.a, clone); });
+      s.ok(s.change(s.b, clone, {.file = 3, .first = 3, .sectors = 9}));
+      s.ok(s.join(request));
+      s.settle();
+      EXPECT_FALSE(s.has(s.all("snapshot")));
+      s.reuse_free_blocks(s.b);
+    });
+}
+
+}  // namespace
+}  // namespace etcfs::sim
