@@ -28,4 +28,20 @@ ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange>
   };
 }
 
+ByteSource with_read_ahead(ByteSource source, std::uint64_t size) {
+  constexpr std::uint64_t kReadAheadBytes = 256 * kKiB;
+  return [source = std::move(source), size, window = std::string(), start = std::uint64_t{0},
+          next = std::uint64_t{0}](std::uint64_t offset,
+                                   std::size_t length) mutable -> Result<std::string> {
+    const bool sequential = std::exchange(next, offset + length) == offset;
+    if (offset < start || offset + length > start + window.size()) {
+      if (!sequential || offset + length >= size || length >= kReadAheadBytes)
+        return source(offset, length);
+      ETCFS_TRY(window, source(offset, std::min(size - offset, std::uint64_t{kReadAheadBytes})));
+      start = offset;
+    }
+    return window.substr(offset - start, length);
+  };
+}
+
 }  // namespace etcfs::volume

@@ -13,4 +13,7 @@ inline constexpr std::uint64_t kTokenBlocks = 1;
 // snapshot is still not removed after the read. The device must outlive the source.
 ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange> blocks);
 
+// Makes sequential reads of a table with so many bytes larger. For one fiber at a time.
+ByteSource with_read_ahead(ByteSource source, std::uint64_t size);
+
 }  // namespace etcfs::volume

@@ -1,0 +1,25 @@
+// Finds the snapshots that replication has made (meta/schema/replica.h).
+#pragma once
+
+#include "meta/schema/control.h"
+#include "volume/catalog.h"
+
+namespace etcfs::volume {
+
+// Each such snapshot has this hold.
+inline constexpr const char* kReplicationHold = "replication";
+
+// The attribute of a staging file that describes its stream. It begins with ReplicaMark::id.
+inline constexpr const char* kCheckpointAttribute = "user.checkpoint";
+
+using FoundSnapshot = std::optional<meta::SnapshotInfo>;
+
+// The newest live snapshot of a link in a lineage. `at` is not 0. Blocks.
+Result<FoundSnapshot> newest_of_link(const Catalog& catalog, VolumeId lineage, std::uint64_t link,
+                                     Revision at);
+// The snapshot that has the files of a copy. There is none before its first transfer ends, or if
+// the volume is no copy. If `at` is 0, it reads the newest state. Blocks.
+Result<FoundSnapshot> shown_snapshot(const Catalog& catalog, VolumeId id, const meta::Volume& copy,
+                                     Revision at = {});
+
+}  // namespace etcfs::volume
