@@ -523,6 +523,27 @@ RETENTION_MUTATIONS = [
 ]
 add_directed(RETENTION_MUTATIONS, "volume_scenario_test *")
 
+# Replicated copies. The fifth field is as above.
+COPY_TREE, DERIVED = "src/fs/snapshots/copy_tree.cc", "src/fs/snapshots/derived_manifest.cc"
+REPLICA_SERVICE = "src/fs/volumes/replica_service.cc"
+REPLICATION_MUTATIONS = [
+    ("copy: a node trusts its view during a switch", COPY_TREE,
+     "return stored && stored->created == intent &&", "return", "ANodeThatHasNot"),
+    ("copy: a node ignores changed jobs", COPY_TREE,
+     "return copy.board == d_.board.revision();", "return copy.board != Revision{};", "ANodeThatHasNot"),
+    ("copy: a removed base is used", DERIVED, "!base || base->record.removed ||", "!base ||", "ARemovedBase"),
+    ("copy: a late request is applied", DERIVED,
+     "== request_.newest) return {};", "!= SnapshotId{1}) return {};", "ALateRequest"),
+    ("copy: another transfer's stream is applied", DERIVED,
+     "block::load_le(*checkpoint, 0) != request_.replica->id", "false", "ALateRequest"),
+    ("copy: a promoted volume is switched", DERIVED, "if (volume.replica != request_.role)", "if (false)",
+     "NoSwitchFollows"),
+    ("copy: a switch ignores the lock", DERIVED, "if (lock) return", "if (false) return", "NoSwitchFollows"),
+    ("copy: a promotion ignores the intent", REPLICA_SERVICE,
+     "if (!intent || intent->record.volume != id) break;", "break;", "APromotionTakes"),
+]
+add_directed(REPLICATION_MUTATIONS, "volume_scenario_test Replication")
+
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"
 FULL_CHUNK_MUTATIONS = [

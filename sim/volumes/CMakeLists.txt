@@ -3,7 +3,8 @@ add_library(etcfs_sim_volumes STATIC bed.cc file_history.cc file_ops.cc host.cc 
 target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios)
 etcfs_unity(etcfs_sim_volumes 20)
 
-add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test.cc overwrite_test.cc retention_test.cc volumes_test.cc)
+add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test.cc overwrite_test.cc replication_test.cc
+               retention_test.cc volumes_test.cc)
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)
-etcfs_test_group(. changes commands faults overwrite retention volumes)
+etcfs_test_group(. changes commands faults overwrite replication retention volumes)
 etcfs_tests(volume_scenario_test 300)

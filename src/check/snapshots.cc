@@ -43,11 +43,11 @@ class SnapshotCheck {
   }
 
   void check_counter(SnapshotId id, const meta::Snapshot& snapshot) {
-    if (id.v < records_.next_snapshot.v + std::max<std::uint64_t>(snapshot.families, 1) &&
+    if (id.v < records_.next_snapshot.v + std::max<std::uint64_t>(snapshot.numbers(), 1) &&
         !broken(keys_.snapshot_counter()))
       report(Code::kSnapshotCounter, keys_.snapshot(id),
              fmt::format("the snapshot has {} families, the counter is at {:010x}",
-                         snapshot.families, records_.next_snapshot.v));
+                         snapshot.numbers(), records_.next_snapshot.v));
   }
 
   void check_removed(SnapshotId id) {

@@ -51,6 +51,7 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       ETCFS_TRY(meta::Volume volume, meta::decode_volume(value));
       if (volume.metadata_limit != meta::MetadataLimit::kUncounted)
         image.features_used |= meta::kFeatureMetadataQuota;
+      if (volume.replica != meta::ReplicaRole{}) image.features_used |= meta::kFeatureReplication;
       if (volume.overwrite) image.features_used |= meta::kFeatureVolumeOverwrite;
       if (!volume.holds.empty() || volume.schedule.active())
         image.features_used |= meta::kFeatureRetention;
@@ -87,6 +88,7 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
     }
     case Kind::kSnapshot: {
       ETCFS_TRY(meta::Snapshot snapshot, meta::decode_snapshot(value));
+      if (snapshot.replica) image.features_used |= meta::kFeatureReplication;
       if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0)
         image.features_used |= meta::kFeatureRetention;
       records.snapshots[key.snapshot] = std::move(snapshot);

@@ -32,6 +32,7 @@ class VolumeCheck {
       }
       check_root(id, volume);
       check_usage(id, volume);
+      if (volume.replica.copy_of != 0) check_copy(id, volume);
       check_lineage(id, volume);
     }
     check_lineage_keys();
@@ -189,6 +190,13 @@ class VolumeCheck {
     }
   }
 
+  void check_copy(VolumeId id, const meta::Volume& volume) {
+    if (!volume.read_only)
+      report(Code::kVolumeCopy, keys_.volume(id), "the copy is not read-only");
+    else if (counted_[id].inodes > 1)
+      report(Code::kVolumeCopy, keys_.volume(id), "the copy hides files of its own");
+  }
+
   bool has_broken_records(VolumeId id) const {
     for (const std::string& key : image_.broken) {
       const auto chunk = image_.keys.parse_extents(key);
@@ -270,6 +278,9 @@ void check_volumes(const Image& image, Findings& out) {
     out.push_back(
         {Code::kFeatureMissing, image.keys.super(),
          "a volume is read-only or rolled back, but the feature 'volume-changes' is off"});
+  else if (missing & meta::kFeatureReplication)
+    out.push_back({Code::kFeatureMissing, image.keys.super(),
+                   "a volume is replicated, but the feature 'replication' is off"});
   VolumeCheck(image, out).check();
 }
 

@@ -152,6 +152,19 @@ TEST_F(CheckVolumes, TheRecordsOfARollbackMustAgree) {
   expect({with("volume-lineage", v.volume(kVolume))});
 }
 
+TEST_F(CheckVolumes, TheRecordsOfReplicationMustAgree) {
+  add_rollbacks();
+  change_volume(kVolume, [](meta::Volume& volume) { volume.replica.copy_of = 1; });
+  expect({with("feature-missing", keys.super()), with("volume-copy", v.volume(kVolume))});
+  make_copy(kVolume);
+  expect({with("volume-copy", v.volume(kVolume))});
+  change_volume(kVolume, [](meta::Volume& volume) { volume.replica = {}; });
+  change_snapshot([](meta::Snapshot& snapshot) {
+    snapshot.replica = {.link = 1, .id = 1, .state = meta::ReplicaState::kReceived};
+  });
+  expect({with("snapshot-counter", v.snapshot(kSnapshot))});
+}
+
 TEST_F(CheckVolumes, JobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, kVolume, {}, 1);
   put_job(JobKind::kLoad, Family{2}, {}, 2);

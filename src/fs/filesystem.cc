@@ -180,7 +180,9 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
     ETCFS_TRY(const std::optional<Entry> entry, lookup_snapshots(parent));
     if (entry) return *entry;
   }
-  const Result<Entry> found = tree_of(parent).lookup(caller, parent, name);
+  CopyTree& copies = volumes_->copy_tree;
+  if (copies.may_be_copy(parent)) return copies.lookup(caller, parent, name);
+  const Result<Entry> found = copies.corrected(tree_of(parent).lookup(caller, parent, name));
   if (parent != kRootIno || name != meta::kBackupsName) return found;
   const bool absent = found ? found->ino == Ino{} : found.error() == Reason::kNotFound;
   return absent ? volumes_->snapshot_tree.enter_backups() : found;
@@ -191,20 +193,27 @@ Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {
   return volumes_->snapshot_tree.enter(directory);
 }
 
-Result<Entry> Filesystem::lookup_handle(Ino ino) { return tree_of(ino).lookup_handle(ino); }
+Result<Entry> Filesystem::lookup_handle(Ino ino) {
+  return volumes_->copy_tree.corrected(tree_of(ino).lookup_handle(ino));
+}
 
 Result<Entry> Filesystem::lookup_parent(Ino directory) {
-  return tree_of(directory).lookup_parent(directory);
+  return volumes_->copy_tree.corrected(tree_of(directory).lookup_parent(directory));
 }
 
 void Filesystem::add_reference(Ino ino, Ino parent) { tree_of(ino).add_reference(ino, parent); }
 
 void Filesystem::forget(Ino ino, std::uint64_t lookups) { impl_->coherence.forget(ino, lookups); }
 
-Result<AttrReply> Filesystem::getattr(Ino ino) { return tree_of(ino).getattr(ino); }
+Result<AttrReply> Filesystem::getattr(Ino ino) {
+  if (volumes_->copy_tree.may_be_copy(ino)) return volumes_->copy_tree.getattr(ino);
+  return tree_of(ino).getattr(ino);
+}
 
 Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
-  return impl_->coherence.reply_last_known(ino);
+  Result<AttrReply> reply = impl_->coherence.reply_last_known(ino);
+  if (reply) volumes_->copy_tree.correct(ino, reply->attr, reply->attr_timeout);
+  return reply;
 }
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
@@ -212,7 +221,10 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
   return live->attribute_ops.setattr(caller, ino, set);
 }
 
-Result<std::uint32_t> Filesystem::flags(Ino ino) { return tree_of(ino).flags(ino); }
+Result<std::uint32_t> Filesystem::flags(Ino ino) {
+  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
+  return tree_of(ino).flags(ino);
+}
 
 Result<void> Filesystem::set_flags(const Caller& caller, Ino ino, std::uint32_t flags) {
   ETCFS_TRY(const auto live, for_change(ino));
@@ -327,12 +339,15 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   const forward::Activity::Scope listing(impl_->activity, ino.family(), forward::Use::kLocal);
+  if (volumes_->copy_tree.may_be_copy(ino)) return volumes_->copy_tree.opendir(ino);
   return tree_of(ino).opendir(ino);
 }
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {
-  return tree_of(ino).readdir(ino, offset, plus, fill);
+  CopyTree& copies = volumes_->copy_tree;
+  if (copies.may_be_copy(ino)) return copies.readdir(ino, offset, plus, fill);
+  return tree_of(ino).readdir(ino, offset, plus, copies.corrected(fill));
 }
 
 Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
@@ -353,10 +368,12 @@ void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
 
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   if (auto reply = impl_->control.get(name)) return std::move(*reply);
+  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
   return tree_of(ino).getxattr(ino, name);
 }
 
 Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
+  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
   return tree_of(ino).listxattr(caller, ino);
 }
 

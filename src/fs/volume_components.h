@@ -4,6 +4,7 @@
 
 #include "fs/components.h"
 #include "fs/live_tree.h"
+#include "fs/snapshots/copy_tree.h"
 #include "fs/snapshots/snapshot_follower.h"
 #include "fs/snapshots/snapshot_tree.h"
 #include "fs/volumes/control_sessions.h"
@@ -48,7 +49,7 @@ struct VolumeComponents {
                              c.syncer, board, views, access}};
   PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
   SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded,
-                           ManifestServices{catalog, d.stream, d.space, c.device}, board,
+                           ManifestServices{catalog, d.stream, d.space, c.device, d.device}, board,
                            c.options.in_place_grace}};
   SnapshotRemover snapshots{
       {d.stream, d.space, c.device, c.limits, catalog, c.guarded, board, pins}};
@@ -68,12 +69,14 @@ struct VolumeComponents {
   HoldKeeper holds{{catalog, c.guarded, editor}};
   SnapshotScheduler scheduler{{c.lifecycle, c.reader, c.limits, catalog, c.guarded, board, creator,
                                snapshots, editor, read_only, c.options.schedule_hour}};
+  ReplicaService replicas{
+      {d.super, c.limits, c.guarded, catalog, board, creator, loader, replacer}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
                     snapshots, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, c.runner, waits,
-                         creator, snapshots, holds, scheduler, loader, remover, changes,
+                         creator, snapshots, holds, scheduler, loader, remover, changes, replicas,
                          read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
@@ -82,6 +85,7 @@ struct VolumeComponents {
   LiveTree live_tree{c, usage};
   SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.lifecycle, c.opens, c.reply_cache,
                               c.runner, views, live_tree}};
+  CopyTree copy_tree{{catalog, c.lease, c.access, board, views, live_tree, snapshot_tree}};
 };
 
 }  // namespace etcfs::fs

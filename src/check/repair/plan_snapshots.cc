@@ -278,11 +278,11 @@ class SnapshotPass {
   void fix_counter() {
     SnapshotId& next = records_.next_snapshot;
     for (auto& [id, snapshot] : records_.snapshots) {
-      if (snapshot.families > id.v - meta::kFirstViewFamily.v) {
+      if (snapshot.numbers() > id.v - meta::kFirstViewFamily.v) {
         snapshot.families = 1;
         report("corrected", id, "reset the impossible number of families");
       }
-      next.v = std::min(next.v, id.v - std::max<std::uint64_t>(snapshot.families, 1));
+      next.v = std::min(next.v, id.v - std::max<std::uint64_t>(snapshot.numbers(), 1));
     }
     if (next == stored_.next_snapshot) return;
     // An aborted snapshot has no record.

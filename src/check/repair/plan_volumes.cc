@@ -267,6 +267,17 @@ bool has_usage(const check::Image& image, const std::vector<check::QuotaRecord>&
   return volume.usage_matches(sum, counted);
 }
 
+// Files of its own must not stay hidden. The received ones remain in `.snapshots`.
+void fix_copy(Draft& draft, VolumeId id, meta::Volume& copy, meta::Amount usage) {
+  const std::string path = draft.paths().of(Ino(id, 0));
+  if (usage.inodes > 1) {
+    copy.replica.copy_of = 0;
+    draft.report("corrected", path, "turn a copy that has files of its own into a volume");
+  } else if (!std::exchange(copy.read_only, true)) {
+    draft.report("corrected", path, "make the copy read-only");
+  }
+}
+
 }  // namespace
 
 void plan_families(Draft& draft) {
@@ -289,8 +300,9 @@ void plan_usage(Draft& draft) {
   draft.for_each_entry([&](Ino directory, std::string_view name) {
     counted[records.owner_of(directory.family())].metadata += meta::entry_usage(name);
   });
-  for (const auto& [id, volume] : records.volumes) {
+  for (auto& [id, volume] : records.volumes) {
     const meta::Amount usage = counted[id];
+    if (volume.replica.copy_of != 0) fix_copy(draft, id, volume, usage);
     if (has_usage(draft.image(), records.quotas[id], volume, usage)) continue;
     records.quotas[id] = {{{.kind = Kind::kFoldedUsage, .volume = id}, usage}};
     draft.report("rebuilt", draft.paths().of(Ino(id, 0)),

@@ -82,8 +82,8 @@ class SuperPass {
     const std::uint64_t missing =
         image_.features_used & ~state_.super.incompatible_features &
         (meta::kFeatureVolumes | meta::kFeatureExtentRanges | meta::kFeatureFullChunks |
-         meta::kFeatureMetadataQuota | meta::kFeatureRetention | meta::kFeatureVolumeOverwrite |
-         meta::kFeatureVolumeChanges);
+         meta::kFeatureMetadataQuota | meta::kFeatureRetention | meta::kFeatureReplication |
+         meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));

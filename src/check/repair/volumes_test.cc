@@ -186,6 +186,16 @@ TEST_F(RepairVolumes, ALostRecordKeepsItsLineage) {
   EXPECT_EQ(volume(kClone).lineage, kLineage);
 }
 
+TEST_F(RepairVolumes, ACopyHidesNoFilesAndKeepsItsInodeNumbers) {
+  make_copy(kVolume);
+  change_snapshot([](meta::Snapshot& snapshot) {
+    snapshot.replica = {.link = 1, .id = 1, .state = meta::ReplicaState::kReceived};
+  });
+  repair();
+  EXPECT_EQ(volume(kVolume).replica.copy_of, 0U);
+  EXPECT_EQ(image().volume_records.next_snapshot.v, kSnapshot.v - 4);
+}
+
 TEST_F(RepairVolumes, RemovesJobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, kVolume, {}, 1);
   put_job(JobKind::kReclaim, kClone);

@@ -175,7 +175,7 @@ Result<void> VolumeAudit::audit_volume(const Subject& subject, const Records& no
   for (const check::Finding& finding :
        check_records(job_.keys(), now,
                      {Code::kVolumeRoot, Code::kVolumeAllowance, Code::kJobInvalid, Code::kCloneKey,
-                      Code::kVolumeLineage}))
+                      Code::kVolumeLineage, Code::kVolumeCopy}))
     report_.add(finding, Ino(id, 0));
   if (!base || is_new(id)) return {};
   Amount stored;

@@ -60,9 +60,10 @@ Result<const OpenSnapshot*> SnapshotReader::open(const meta::SnapshotInfo& info,
   snapshot.name = {fmt::format("{}/{:010x}/{}", uuid_, info.id.v, info.record.created),
                    info.record.name};
   ETCFS_TRY(auto blocks, catalog().manifest_blocks(info.id));
-  ETCFS_TRY(snapshot.manifest,
-            volume::Manifest::open(volume::manifest_source(*device_, std::move(blocks)),
-                                   info.record.manifest_bytes));
+  const std::uint64_t bytes = info.record.manifest_bytes;
+  auto source =
+      volume::with_read_ahead(volume::manifest_source(*device_, std::move(blocks)), bytes);
+  ETCFS_TRY(snapshot.manifest, volume::Manifest::open(std::move(source), bytes));
   snapshot.root = snapshot.manifest->root();
   if (!volume_path.empty()) ETCFS_CHECK(narrow_to_volume(snapshot, volume_path));
   return &snapshot;
@@ -80,6 +81,10 @@ Result<void> SnapshotReader::check_not_removed() {
                                      in_quotes(snapshot.record.name)));
   }
   return {};
+}
+
+void SnapshotReader::close_all_but_last() {
+  while (snapshots_.size() > 1) snapshots_.pop_front();
 }
 
 int SnapshotReader::report(const Err& failure) {

@@ -36,6 +36,7 @@ class SnapshotReader {
                                    std::string_view volume_path = {});
   // Success means that everything read so far is valid.
   Result<void> check_not_removed();
+  void close_all_but_last();
   // Prints the cause of an error and returns the exit status.
   int report(const Err& failure);
 

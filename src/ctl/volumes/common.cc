@@ -271,6 +271,7 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
                    : json.null_field("overwrite");
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("lineage", record.lineage_of(volume.id).v).field("read_only", record.read_only);
+  json.field("copy", record.replica.copy_of != 0);
   json.field("label", record.label).field("removing", volume.removing);
   add_wait(json, volume.waiting_for);
   add_holds(json, record.holds);

@@ -7,6 +7,8 @@
 
 #include "base/text.h"
 #include "ctl/dump/verbs.h"
+#include "ctl/replication/staging_file.h"
+#include "ctl/replication/verbs.h"
 #include "ctl/volumes/change_verbs.h"
 #include "ctl/volumes/inventory.h"
 #include "meta/schema/overwrite.h"
@@ -142,6 +144,7 @@ class VolumeCommand {
     const std::string where =
         path_of(found->mountpoint, reply.volumes.empty() ? volume : reply.volumes[0]);
     forget_path(path() + '/' + name());
+    replication::discard_staged(found->mountpoint, volume.record.lineage_of(volume.id));
     if (arguments_.wait && !await_space(client, volume, *snapshots)) return kFailed;
     report_removal(where, volume, snapshots->size());
     return 0;
@@ -305,7 +308,7 @@ class VolumeCommand {
       else if (record.origin.v != 0)
         where += fmt::format(" ({} {})", record.lineage.v == 0 ? "clone of" : "rolled back to",
                              origins.at(record.origin));
-      if (record.read_only) where += " (read-only)";
+      if (record.read_only) where += record.replica.copy_of != 0 ? " (copy)" : " (read-only)";
       if (!record.holds.empty() && !volume.removing) where += " (held)";
       if (record.overwrite)
         where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
@@ -468,6 +471,9 @@ Verb volume_verb() {
   verb.sub_verbs.push_back(list_verb());
   verb.sub_verbs.push_back(volume_dump_verb());
   verb.sub_verbs.push_back(volume_restore_verb());
+  for (const auto make : {volume_replicate_verb, volume_receive_verb, volume_replicas_verb,
+                          volume_promote_verb, volume_unreplicate_verb})
+    verb.sub_verbs.push_back(make());
   return verb;
 }
 

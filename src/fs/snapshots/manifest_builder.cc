@@ -7,6 +7,7 @@
 #include "base/text.h"
 #include "block/identity.h"
 #include "block/little_endian.h"
+#include "fs/snapshots/derived_manifest.h"
 #include "volume/manifest.h"
 
 namespace etcfs::fs {
@@ -87,22 +88,24 @@ class BlockAppender {
 class Builder {
  public:
   Builder(const ManifestServices& services, SnapshotId id, Revision at, meta::Snapshot& snapshot,
-          bool use_reserve, Task& task)
+          const meta::ControlRequest& request, Task& task)
       : catalog_(services.catalog),
         keys_(catalog_.tree_keys()),
         at_(at),
         snapshot_(snapshot),
         task_(task),
-        blocks_(services, id, use_reserve),
+        derived_(catalog_, services.source, request, at),
+        blocks_(services, id, request.use_reserve),
         manifest_([this](std::string_view bytes) { return blocks_.append(bytes); }) {}
 
   Result<block::BlockSet> build() {
     ETCFS_CHECK(whole() ? select_filesystem() : select_volume());
     ETCFS_CHECK(blocks_.append(make_token()));
-    ETCFS_CHECK(scan("d", &Builder::copy));
-    ETCFS_CHECK(scan("i", &Builder::add_inode));
-    if (whole()) ETCFS_CHECK(add_volumes());
-    if (any_external_) ETCFS_CHECK(scan("x", &Builder::add_extents));
+    if (is_derived_) {
+      ETCFS_TRY(pinned_, derived_.write(manifest_, snapshot_, task_));
+    } else {
+      ETCFS_CHECK(add_tree());
+    }
     ETCFS_TRY(snapshot_.manifest_bytes, manifest_.finish());
     snapshot_.families = manifest_.families();
     ETCFS_CHECK(blocks_.finish());
@@ -111,6 +114,13 @@ class Builder {
 
  private:
   bool whole() const { return snapshot_.volume == VolumeId{}; }
+
+  Result<void> add_tree() {
+    ETCFS_CHECK(scan("d", &Builder::copy));
+    ETCFS_CHECK(scan("i", &Builder::add_inode));
+    if (whole()) ETCFS_CHECK(add_volumes());
+    return any_external_ ? scan("x", &Builder::add_extents) : Result<void>();
+  }
 
   Result<void> select_volume() {
     const VolumeId id = snapshot_.volume;
@@ -121,6 +131,7 @@ class Builder {
     snapshot_.volume = volume.record.lineage_of(id);
     snapshot_.limit = volume.record.limit;
     snapshot_.metadata_limit = volume.record.metadata_limit;
+    ETCFS_TRY(is_derived_, derived_.open(volume.record));
     ETCFS_TRY(const meta::Amount usage, catalog_.usage(id, at_));
     expected_records_ = 2 * static_cast<std::uint64_t>(usage.inodes);
     return {};
@@ -229,13 +240,14 @@ class Builder {
   const Revision at_;
   meta::Snapshot& snapshot_;
   Task& task_;
+  DerivedManifest derived_;
   BlockAppender blocks_;
   volume::ManifestWriter manifest_;
   std::vector<FamilyRange> families_;
   std::unordered_set<VolumeId> reclaimed_;
   std::unordered_set<Ino> orphans_;
   block::BlockSet pinned_;
-  bool any_external_ = false;
+  bool is_derived_ = false, any_external_ = false;
   std::uint64_t records_ = 0, expected_records_ = 0;
   std::string key_;  // a buffer
 };
@@ -243,8 +255,9 @@ class Builder {
 }  // namespace
 
 Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
-                                       meta::Snapshot& snapshot, bool use_reserve, Task& task) {
-  return Builder(services, id, at, snapshot, use_reserve, task).build();
+                                       meta::Snapshot& snapshot,
+                                       const meta::ControlRequest& request, Task& task) {
+  return Builder(services, id, at, snapshot, request, task).build();
 }
 
 }  // namespace etcfs::fs

@@ -4,6 +4,7 @@
 #include "block/block_set.h"
 #include "block/space.h"
 #include "fs/jobs/task.h"
+#include "meta/schema/control.h"
 #include "volume/catalog.h"
 
 namespace etcfs::fs {
@@ -13,11 +14,13 @@ struct ManifestServices {
   meta::CommitStream& stream;
   block::Space& space;
   block::GuardedDevice& device;
+  block::Device& source;  // the same, for reading manifests
 };
 
 // Completes `snapshot`, of which the volume must be set, and returns the blocks to pin. The
 // snapmap/ keys have committed on success; after a failure the release job frees them. Blocks.
 Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
-                                       meta::Snapshot& snapshot, bool use_reserve, Task& task);
+                                       meta::Snapshot& snapshot,
+                                       const meta::ControlRequest& request, Task& task);
 
 }  // namespace etcfs::fs

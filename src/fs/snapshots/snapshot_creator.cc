@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/text.h"
 #include "fs/jobs/job_waits.h"
+#include "volume/replicas.h"
 
 namespace etcfs::fs {
 namespace {
@@ -43,9 +44,13 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
                                       .label = request.label},
                            .temporary = request.temporary}};
   meta::SnapshotInfo& info = created.info;
+  if (request.replica && request.operation != meta::ControlOperation::kCreateSnapshot) {
+    info.record.replica = request.replica;
+    info.record.holds = {volume::kReplicationHold};
+  }
   info.record.scheduled_hour = scheduled_hour;
   const Result<block::BlockSet> blocks =
-      build_manifest(d_.services, info.id, intent.modified, info.record, request.use_reserve, task);
+      build_manifest(d_.services, info.id, intent.modified, info.record, request, task);
   const Result<void> pinned =
       blocks ? d_.pins.add(intent, info.record.volume, d_.super.arena_blocks, *blocks)
              : blocks.failure();
@@ -177,7 +182,7 @@ Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {
 Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,
                                          const meta::SnapshotInfo& info) const {
   const meta::VolumeKeys& keys = catalog_.keys();
-  if (info.id.v < meta::kLastSnapshot.v + info.record.families)
+  if (info.id.v < meta::kLastSnapshot.v + info.record.numbers())
     return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");
   meta::Job settle = d_.board.new_job();
   settle.since = intent.created;
@@ -188,7 +193,7 @@ Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,
                   meta::PutOp{keys.snapshot_name(info.record.volume, info.record.name),
                               meta::encode_number(info.id.v)},
                   meta::PutOp{keys.snapshot_counter(),
-                              meta::encode_number(info.id.v - info.record.families)},
+                              meta::encode_number(info.id.v - info.record.numbers())},
                   meta::PutOp{keys.job(JobKind::kSettle, info.id), meta::encode(settle)}}};
   if (info.temporary)
     txn.success.emplace_back(

@@ -134,13 +134,17 @@ Result<Ino> SnapshotTree::parent_of(Ino directory) {
       return index_of(volume);
     }
     ETCFS_TRY(const auto inode, view.inode(directory));
+    if (view.is_in_copy() && inode->parent == view.manifest().root()) {
+      ETCFS_TRY(const VolumeId copy, d_.catalog.current_number(view.record().volume));
+      return Ino(copy, 0);
+    }
     return view.shown(inode->parent);
   });
 }
 
 Result<Entry> SnapshotTree::lookup_parent(Ino directory) {
   ETCFS_TRY(const Ino parent, parent_of(directory));
-  return is_index(directory) ? d_.live.lookup_handle(parent) : lookup_handle(parent);
+  return meta::in_snapshots(parent) ? lookup_handle(parent) : d_.live.lookup_handle(parent);
 }
 
 Result<std::uint32_t> SnapshotTree::flags(Ino ino) {

@@ -26,11 +26,11 @@ constexpr std::uint64_t mix_version(std::uint64_t hash, std::uint64_t value) {
 
 Result<Ino> SnapshotView::shown(Ino stored) const {
   ETCFS_TRY(const std::uint64_t rank, manifest_->rank(stored.family()));
-  return Ino(Family{id_.v - rank}, stored.index());
+  return Ino(Family{top_.v - rank}, stored.index());
 }
 
 Ino SnapshotView::stored(Ino shown) const {
-  return {manifest_->families().at(id_.v - shown.family().v), shown.index()};
+  return {manifest_->families().at(top_.v - shown.family().v), shown.index()};
 }
 
 // All snapshots have the st_dev of the mount, and diff(1) does not compare files with equal
@@ -67,13 +67,15 @@ Result<ViewRef> SnapshotViews::load(Family family) const {
   const auto key = keys.parse(found.kvs[0].key);
   if (!key) return Reason::kCorrupt;
   ETCFS_TRY(meta::Snapshot record, meta::decode_snapshot(found.kvs[0].value));
-  if (record.removed || key->snapshot.v - family.v >= record.families) return Reason::kStale;
+  const std::uint64_t rank = key->snapshot.v - family.v;
+  if (record.removed || rank >= record.numbers()) return Reason::kStale;
+  const Family top{key->snapshot.v - (rank < record.families ? 0 : record.families)};
   ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(key->snapshot, found.revision));
   ETCFS_TRY(auto manifest,
             volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
                                    record.manifest_bytes));
   if (manifest->families().size() != record.families) return Reason::kCorrupt;
-  return std::make_shared<SnapshotView>(key->snapshot, std::move(record), std::move(manifest));
+  return std::make_shared<SnapshotView>(key->snapshot, top, std::move(record), std::move(manifest));
 }
 
 Result<ViewRef> SnapshotViews::open(Family family) {

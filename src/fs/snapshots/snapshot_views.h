@@ -14,15 +14,20 @@ namespace etcfs::fs {
 
 class SnapshotView {
  public:
-  SnapshotView(SnapshotId id, meta::Snapshot record, std::unique_ptr<volume::Manifest> manifest)
-      : id_(id), record_(std::move(record)), manifest_(std::move(manifest)) {}
+  // `top` is the family of its root: the snapshot's number, or that of its second set of families.
+  SnapshotView(SnapshotId id, Family top, meta::Snapshot record,
+               std::unique_ptr<volume::Manifest> manifest)
+      : id_(id), top_(top), record_(std::move(record)), manifest_(std::move(manifest)) {}
 
   SnapshotId id() const { return id_; }
   const meta::Snapshot& record() const { return record_; }
   volume::Manifest& manifest() { return *manifest_; }
 
-  Ino root() const { return {id_, 0}; }
-  bool contains(Family family) const { return family <= id_ && id_.v - family.v < families(); }
+  Ino root() const { return {top_, 0}; }
+  // It appears in the root of a replicated copy instead of `.snapshots`. The kernel allows only one
+  // path to a directory, so the two places have different inode numbers.
+  bool is_in_copy() const { return top_ != id_; }
+  bool contains(Family family) const { return family <= top_ && top_.v - family.v < families(); }
   // Convert between the inode numbers in the manifest and those that the kernel sees.
   Result<Ino> shown(Ino stored) const;
   Ino stored(Ino shown) const;
@@ -40,6 +45,7 @@ class SnapshotView {
   std::size_t families() const { return manifest_->families().size(); }
 
   const SnapshotId id_;
+  const Family top_;
   const meta::Snapshot record_;
   const std::unique_ptr<volume::Manifest> manifest_;
   std::unordered_map<Ino, std::shared_ptr<const meta::Inode>> inodes_;  // a cache

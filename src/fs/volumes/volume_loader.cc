@@ -90,6 +90,8 @@ class VolumeLoader::Load {
                     .label = request_.label};
     if (request_.overwrite != d_.super.overwrite) info_.record.overwrite = request_.overwrite;
     info_.record.read_only = request_.read_only.value_or(false);
+    if (request_.replica && request_.operation == ControlOperation::kCreateVolume)
+      info_.record.replica.copy_of = request_.replica->link;
     return d_.entries.check_free(info_.record);
   }
 

@@ -73,6 +73,7 @@ Result<void> VolumeReplacer::roll_back(const meta::ControlRequest& request, Task
 
 Result<void> VolumeReplacer::check(const meta::ControlRequest& request, VolumeId id,
                                    const meta::Volume& record) const {
+  if (record.replica.copy_of != 0 && request.discard) return {};  // its files are in snapshots
   if (request.discard)
     return meta::check_not_held(record.holds, "volume " + in_quotes(record.name));
   ETCFS_TRY(const auto taken,

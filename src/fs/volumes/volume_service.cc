@@ -23,11 +23,14 @@ bool needs_changes(const meta::ControlRequest& request) {
          op == Op::kFlattenVolume;
 }
 
-bool names_volume(Op op) { return creates_volume(op) || op == Op::kRenameVolume; }
+bool names_volume(Op op) {
+  return creates_volume(op) || op == Op::kRenameVolume || op == Op::kCreateCopy;
+}
 
 bool takes_snapshot(const meta::ControlRequest& request) {
   const Op op = request.operation;
-  return op == Op::kCreateSnapshot || (op == Op::kRollbackVolume && !request.discard);
+  return op == Op::kCreateSnapshot || op == Op::kBeginSending || op == Op::kReceiveSnapshot ||
+         ((op == Op::kRollbackVolume || op == Op::kDemoteVolume) && !request.discard);
 }
 
 // Repeats a read at the newest revision if etcd compacts that revision meanwhile.
@@ -75,7 +78,9 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   if (request.overwrite.value_or(d_.super.overwrite) != d_.super.overwrite)
     ETCFS_CHECK(require(meta::kFeatureVolumeOverwrite));
   if (needs_changes(request)) ETCFS_CHECK(require(meta::kFeatureVolumeChanges));
-  if (op == Op::kListVolumes || op == Op::kListSnapshots) return {};
+  if (request.replica || ReplicaService::serves(op))
+    for (const std::uint64_t feature : ReplicaService::kFeatures) ETCFS_CHECK(require(feature));
+  if (op == Op::kListVolumes || op == Op::kListSnapshots || op == Op::kDescribeReplicas) return {};
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (names_volume(op) || takes_snapshot(request))
     if (const Result<void> valid = check_name(request.name); !valid)
@@ -124,6 +129,7 @@ Result<void> VolumeService::add_volume(Result<VolumeEditor::Edited> edited,
 
 Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& task,
                                      Temporaries& temporaries, meta::ControlReply& reply) const {
+  if (ReplicaService::serves(request.operation)) return d_.replicas.serve(request, task, reply);
   switch (request.operation) {
     case Op::kCreateVolume:
     case Op::kCloneVolume:
@@ -318,6 +324,7 @@ void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlR
   DirectoryPaths paths(d_.runner);
   for (meta::VolumeInfo& volume : reply.volumes) {
     volume.overwrite = volume.record.overwrite.value_or(d_.super.overwrite);
+    d_.replicas.annotate(volume);
     if (volume.removing)
       volume.waiting_for = d_.waits.of_volume(volume.id).value_or("");
     else

@@ -5,6 +5,7 @@
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/volumes/hold_keeper.h"
+#include "fs/volumes/replica_service.h"
 #include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_changes.h"
 #include "fs/volumes/volume_editor.h"
@@ -31,6 +32,7 @@ class VolumeService {
     const VolumeLoader& loader;
     const VolumeRemover& remover;
     const VolumeChanges& changes;
+    const ReplicaService& replicas;
     std::function<bool()> read_only;
   };
   explicit VolumeService(Deps deps) : d_(std::move(deps)) {}

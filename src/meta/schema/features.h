@@ -24,7 +24,7 @@ inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
-    kFeatureVolumeChanges | kFeatureRetention;
+    kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;

@@ -1,0 +1,259 @@
+// Directed scenarios for replicated copies (models/replication.pml).
+#include <fcntl.h>
+
+#include "block/extent_reader.h"
+#include "block/little_endian.h"
+#include "fs/filesystem.h"
+#include "sim/volumes/file_ops.h"
+#include "sim/volumes/scene.h"
+#include "volume/changes/writer.h"
+#include "volume/replicas.h"
+#include "volume/stored_manifest.h"
+
+namespace etcfs::sim {
+namespace {
+
+// Does what `etcfsctl volume replicate` does, from the scene's volume to a copy beside it.
+class ReplicaLink {
+ public:
+  using Operation = meta::ControlOperation;
+
+  explicit ReplicaLink(Scene& s) : s_(s) {
+    meta::ControlRequest request{
+        .operation = Operation::kCreateCopy, .parent = kRootIno, .name = "copy"};
+    request.replica = {.link = kLink};
+    copy_ = s.query(s.a, request).volumes.at(0).id;
+    s.ok(receive(s.a, stage()));
+  }
+  ~ReplicaLink() {
+    for (const auto& held : s_.query(s_.b, {.operation = Operation::kDescribeReplicas}).snapshots)
+      drop(s_.b, held.id);
+  }
+  ReplicaLink(const ReplicaLink&) = delete;
+
+  // Changes the volume, and writes the stream into a file.
+  meta::ControlRequest stage() {
+    s_.write(s_.a, s_.volume, 1 + transfers_ % 4, 2);
+    const TestSnapshot& taken = s_.snapshot(s_.a, s_.volume);
+    staged = *taken.contents;
+    meta::ControlRequest request{.operation = Operation::kReceiveSnapshot,
+                                 .name = taken.name,
+                                 .volume = copy_,
+                                 .snapshot = newest()};
+    request.replica = {.link = kLink, .id = ++transfers_};
+    request.role = {.copy_of = kLink};
+    request.newest = request.snapshot;
+    run(s_.a, [&](fs::Filesystem& fs) -> Result<void> {
+      ETCFS_TRY(const std::string stream, stream_of(taken.id, request.changes_bytes));
+      (void)fs.unlink({}, kRootIno, "staged");
+      ETCFS_TRY(const fs::Created file, fs.create({}, kRootIno, "staged", 0600, O_RDWR));
+      request.data_file = file.entry.ino;
+      ETCFS_CHECK(
+          fs.write({}, file.entry.ino, file.open.handle, 0, std::as_bytes(std::span(stream)), {}));
+      std::string checkpoint(8, '\0');
+      block::store_le(checkpoint, 0, transfers_);
+      ETCFS_CHECK(fs.setxattr({}, file.entry.ino, volume::kCheckpointAttribute, checkpoint, {}));
+      ETCFS_CHECK(fs.fsync(file.entry.ino, file.open.handle, false));
+      return fs.release(file.entry.ino, file.open.handle, 0);
+    });
+    base_ = taken.id;
+    return request;
+  }
+  void unstage(Host& host) {
+    run(host, [](fs::Filesystem& fs) { return fs.unlink({}, kRootIno, "staged"); });
+  }
+
+  int receive(Host& host, const meta::ControlRequest& request) {
+    meta::ControlReply reply;
+    const Result<void> done = host.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
+      ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
+      reply = fs.control(session.handle, request);
+      return fs.releasedir(kRootIno, session.handle);
+    });
+    return done ? reply.error : kInterrupted;
+  }
+  int promote(Host& host) {
+    return receive(host, {.operation = Operation::kPromoteCopy, .volume = copy_});
+  }
+  void drop(Host& host, SnapshotId id) {
+    s_.query(
+        host,
+        {.operation = Operation::kReleaseHold, .snapshot = id, .hold = volume::kReplicationHold});
+    s_.query(host, {.operation = Operation::kRemoveSnapshot, .snapshot = id});
+  }
+
+  Contents shown(Host& host) {
+    Contents contents;
+    run(host, [&](fs::Filesystem& fs) -> Result<void> {
+      ETCFS_TRY(const Ino root, resolve(fs, kRootIno, "copy"));
+      return read_files(fs, root, [&](std::size_t file, auto bytes) { contents[file] = bytes; });
+    });
+    return contents;
+  }
+
+  Contents staged;  // the files of the latest stream
+
+ private:
+  static constexpr std::uint64_t kLink = 7;
+
+  void run(Host& host, const std::function<Result<void>(fs::Filesystem&)>& body) {
+    const Result<void> done = host.run("use the copy", body);
+    if (!done) s_.cluster().fail("using the copy: " + done.message());
+  }
+
+  SnapshotId newest() {
+    const auto all = s_.query(s_.b, {.operation = Operation::kDescribeReplicas}).snapshots;
+    return all.empty() ? SnapshotId{} : std::ranges::min(all, {}, &meta::SnapshotInfo::id).id;
+  }
+
+  Result<std::unique_ptr<volume::Manifest>> manifest(SnapshotId id) {
+    if (id == SnapshotId{}) return std::unique_ptr<volume::Manifest>();
+    const volume::Catalog catalog(s_.a.kv(), s_.cluster().keys(), [] { return Result<void>(); });
+    ETCFS_TRY(const auto snapshot, catalog.snapshot(id));
+    ETCFS_TRY(auto blocks, catalog.manifest_blocks(id));
+    return volume::Manifest::open(volume::manifest_source(s_.a.device(), std::move(blocks)),
+                                  snapshot.record.manifest_bytes);
+  }
+
+  Result<std::string> stream_of(SnapshotId id, std::uint64_t& changes_bytes) {
+    ETCFS_TRY(const auto base, manifest(base_));
+    ETCFS_TRY(const auto now, manifest(id));
+    std::string stream;
+    ETCFS_TRY(const auto written, volume::write_changes(base.get(), *now, [&](auto bytes) {
+                stream += bytes;
+                return Result<void>();
+              }));
+    changes_bytes = written.bytes;
+    stream.resize(blocks_of(stream.size()) * kBlockBytes);
+    for (const meta::DeviceRange range : written.data) {
+      block::Buffer buffer = block::Buffer::scratch(range.blocks * kBlockBytes);
+      const auto into = buffer.span().first(range.blocks * kBlockBytes);
+      ETCFS_CHECK(block::ExtentReader(s_.a.device()).read_raw(range, into));
+      stream.append(reinterpret_cast<const char*>(into.data()), into.size());
+    }
+    return stream;
+  }
+
+  Scene& s_;
+  VolumeId copy_;
+  SnapshotId base_;  // of the scene's volume
+  std::uint64_t transfers_ = 0;
+};
+
+void play_replica(const std::function<void(Scene&, ReplicaLink&)>& script) {
+  play({}, [&](Scene& s) {
+    ReplicaLink link(s);
+    script(s, link);
+    link.unstage(s.b);
+  });
+}
+
+TEST(Replication, ANodeThatHasNotHeardOfASwitchShowsIt) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    const Contents before = link.staged;
+    const meta::ControlRequest request = link.stage();
+    const Barrier last_write(s.a, Barrier::kBeforeWrite, s.all("snapname"));
+    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    last_write.await(s);
+    rt::sleep_for(100ms);
+    EXPECT_EQ(link.shown(s.b), before);
+    const Barrier news(s.b, Barrier::kAfterRead, s.all("job"));
+    last_write.open();
+    s.ok(s.join(transfer));
+    news.await(s);
+    EXPECT_EQ(link.shown(s.b), link.staged);
+    news.open();
+    s.settle();
+    EXPECT_EQ(link.shown(s.b), link.staged);
+    s.ok(link.receive(s.a, link.stage()));
+    EXPECT_EQ(link.shown(s.b), link.staged);
+  });
+}
+
+TEST(Replication, ACrashAtEachStepLeavesTheOldOrTheNewFiles) {
+  for (const char* kind : {"job", "snapmap", "pin", "snapname"})
+    play_replica([kind](Scene& s, ReplicaLink& link) {
+      const Contents before = link.staged;
+      const meta::ControlRequest request = link.stage();
+      EXPECT_EQ(s.interrupt(s.a, s.all(kind), [&] { return link.receive(s.a, request); }),
+                kInterrupted);
+      s.settle();
+      if (link.shown(s.b) == before) s.ok(link.receive(s.b, request));
+      EXPECT_EQ(link.shown(s.a), link.staged) << kind;
+    });
+}
+
+TEST(Replication, TheBaseAndTheStreamAreDeletedDuringTheSwitch) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    const meta::ControlRequest request = link.stage();
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("pin"));
+    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    barrier.await(s);
+    link.drop(s.b, request.snapshot);
+    link.unstage(s.b);
+    s.write(s.b, s.volumes().front(), 0, 16);
+    rt::sleep_for(1s);
+    barrier.open();
+    s.ok(s.join(transfer));
+    s.settle();
+    s.reuse_free_blocks(s.b);
+    EXPECT_EQ(link.shown(s.b), link.staged);
+    const meta::ControlRequest next = link.stage();
+    s.ok(link.receive(s.b, next));
+  });
+}
+
+TEST(Replication, ARemovedBaseIsRefused) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    meta::ControlRequest request = link.stage();
+    const Barrier release(s.b, Barrier::kAfterRead, s.all("clone"));
+    link.drop(s.b, std::exchange(request.newest, {}));
+    EXPECT_EQ(link.receive(s.a, request), ENOENT);
+    release.open();
+  });
+}
+
+TEST(Replication, ALateRequestDoesNotTurnTheCopyBack) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    meta::ControlRequest request = link.stage();
+    s.ok(link.receive(s.a, request));
+    request.name = "late";
+    EXPECT_EQ(link.receive(s.b, request), EBUSY);
+    request = link.stage();
+    --request.replica->id;  // its stream has been replaced
+    EXPECT_EQ(link.receive(s.b, request), EBUSY);
+  });
+}
+
+TEST(Replication, APromotionTakesASwitchThatHasBegun) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    const meta::ControlRequest request = link.stage();
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("snapname"));
+    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    barrier.await(s);
+    const auto promotion = s.begin([&] { return link.promote(s.b); });
+    rt::sleep_for(1s);
+    barrier.open();
+    s.ok(s.join(transfer));
+    s.ok(s.join(promotion));
+    EXPECT_EQ(link.shown(s.a), link.staged);
+  });
+}
+
+TEST(Replication, NoSwitchFollowsTheStartOfAPromotion) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    const Contents before = link.staged;
+    const meta::ControlRequest request = link.stage();
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("clone"));
+    const auto promotion = s.begin([&] { return link.promote(s.b); });
+    barrier.await(s);
+    EXPECT_EQ(link.receive(s.a, request), EBUSY);
+    barrier.open();
+    s.ok(s.join(promotion));
+    EXPECT_EQ(link.receive(s.a, request), EBUSY);
+    EXPECT_EQ(link.shown(s.a), before);
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::sim

@@ -1,0 +1,18 @@
+// Decides whether a source may change a destination, and from which snapshot on.
+#pragma once
+
+#include "ctl/replication/site.h"
+#include "meta/schema/replication.h"
+
+namespace etcfs::ctl::replication {
+
+struct Admission {
+  std::uint64_t link = 0;
+  std::uint64_t base = 0;  // 0: everything is sent
+};
+
+// The error explains the refusal.
+Result<Admission> admit(const meta::replication::Open& source, const meta::Volume& destination,
+                        const Snapshots& snapshots);
+
+}  // namespace etcfs::ctl::replication

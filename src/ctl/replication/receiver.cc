@@ -1,0 +1,152 @@
+#include "ctl/replication/receiver.h"
+
+#include <filesystem>
+
+#include "base/text.h"
+
+namespace etcfs::ctl::replication {
+
+namespace wire = meta::replication;
+using meta::ControlOperation;
+
+Result<void> Receiver::run() {
+  ETCFS_TRY(source_, channel_.expect(FrameKind::kOpen, wire::decode_open));
+  ETCFS_CHECK(open());
+  for (;;) {
+    ETCFS_TRY(const Frame frame, channel_.read());
+    if (frame.kind == FrameKind::kEnd) return {};
+    if (frame.kind != FrameKind::kBegin) return channel_.unexpected(frame.kind);
+    ETCFS_TRY(const wire::Begin begin, wire::decode_begin(frame.payload).context("a message"));
+    Result<void> done = transfer(begin);
+    if (done) continue;
+    // A stream that does not fit would keep the device full, and a damaged one would fail again.
+    if (done.error() == Reason::kNoSpace || done.error() == Reason::kCorrupt)
+      (void)staging_->clear();
+    return done;
+  }
+}
+
+Result<void> Receiver::open() {
+  const std::string& path = source_.destination;
+  if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
+  const auto [directory, name] = split_name(std::filesystem::path(directory_) / path);
+  ETCFS_TRY(const MountedDirectory parent, resolve_directory(directory));
+  if (!directory_.empty()) {
+    ETCFS_TRY(const MountedDirectory allowed, resolve_directory(directory_));
+    if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)
+      return invalid("it accepts only volumes in " + directory_);
+  }
+  site_.emplace(parent.mountpoint, progress_);
+  ETCFS_TRY(meta::VolumeInfo volume, find_or_create(parent.ino, name).context(path));
+  discard_abandoned();
+  staging_.emplace(parent.mountpoint, volume.record.lineage_of(volume.id));
+  ETCFS_CHECK(staging_->lock().context(path));
+
+  // The previous holder of the lock may have changed it.
+  ETCFS_TRY(const meta::ControlReply now,
+            site_->call({.operation = ControlOperation::kListVolumes,
+                         .volume = volume.record.lineage_of(volume.id)}));
+  if (now.volumes.empty() || now.volumes[0].removing) return invalid(path + " has been removed");
+  ETCFS_CHECK(site_->select(now.volumes[0]));
+  if (site_->address() == source_.source) return invalid(path + " is the volume itself");
+  ETCFS_TRY(admitted_, admit(source_, site_->volume().record, site_->snapshots()).context(path));
+  wire::Ready ready{admitted_.link, site_->address(), admitted_.base};
+  if (const StagingFile::Checkpoint& saved = staging_->checkpoint(); saved.base == admitted_.base) {
+    ready.partial = saved.snapshot;
+    ready.offset = saved.offset;
+  }
+  return channel_.write(FrameKind::kReady, wire::encode(ready));
+}
+
+Result<meta::VolumeInfo> Receiver::find_or_create(Ino parent, const std::string& name) {
+  meta::ControlRequest request{
+      .operation = ControlOperation::kListVolumes, .parent = parent, .name = name};
+  if (name.empty()) return invalid("that is not a valid name for a volume");
+  ETCFS_TRY(meta::ControlReply reply, site_->call(request));
+  for (const meta::VolumeInfo& found : reply.volumes)
+    if (found.record.parent == parent && found.record.name == name && !found.removing) return found;
+  if (source_.reverse) return invalid("there is no such volume to reverse");
+  request.operation = ControlOperation::kCreateCopy;
+  request.replica = {.link = rt::Runtime::current().random() | 1};
+  ETCFS_TRY(reply, site_->call(request));
+  return reply.volumes.at(0);
+}
+
+void Receiver::discard_abandoned() {
+  discard_staged(site_->mountpoint(), [this](VolumeId lineage) {
+    const auto reply =
+        site_->call({.operation = ControlOperation::kListVolumes, .volume = lineage});
+    return reply && reply->volumes.empty();
+  });
+}
+
+Result<void> Receiver::transfer(const wire::Begin& begin) {
+  ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
+  ETCFS_TRY(const wire::Commit commit, store_stream());
+  ETCFS_CHECK(apply(begin, commit.changes_bytes));
+  admitted_.base = begin.id;
+  ETCFS_CHECK(staging_->clear());
+  wire::Done done;
+  if (site_->volume().record.replica.copy_of == 0) {
+    ETCFS_TRY(done.kept, demote());
+  }
+  ETCFS_TRY(done.warnings, prune());
+  return channel_.write(FrameKind::kDone, wire::encode(done));
+}
+
+Result<wire::Commit> Receiver::store_stream() {
+  Result<Frame> frame = channel_.read();
+  for (; frame && frame->kind == FrameKind::kData; frame = channel_.read())
+    ETCFS_CHECK(staging_->append(frame->payload));
+  ETCFS_CHECK(staging_->save());
+  if (!frame) return frame.failure();
+  if (frame->kind != FrameKind::kCommit) return channel_.unexpected(frame->kind);
+  Result<wire::Commit> commit = wire::decode_commit(frame->payload);
+  if (commit && commit->stream_bytes == staging_->checkpoint().offset) return commit;
+  return Err(Reason::kCorrupt, "a part of the changes has not arrived");
+}
+
+Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_bytes) {
+  meta::ControlRequest request{.operation = ControlOperation::kReceiveSnapshot,
+                               .name = begin.name,
+                               .volume = site_->volume().id,
+                               .max_blocks = begin.max_blocks,
+                               .max_inodes = begin.max_inodes,
+                               .data_file = staging_->ino()};
+  request.replica = {admitted_.link, begin.id,         meta::ReplicaState::kReceived,
+                     begin.taken,    begin.generation, source_.source};
+  request.role = site_->volume().record.replica;
+  request.changes_bytes = changes_bytes;
+  if (const auto* base = find_snapshot(site_->snapshots(), admitted_.base))
+    request.snapshot = base->id;
+  if (const auto* newest = newest_snapshot(site_->snapshots(), admitted_.link))
+    request.newest = newest->id;
+  ETCFS_CHECK(site_->add(request));
+  return {};
+}
+
+// The volume has the new snapshot already, so its files change in one step.
+Result<std::string> Receiver::demote() {
+  meta::ControlRequest request{.operation = ControlOperation::kDemoteVolume,
+                               .volume = site_->volume().id};
+  request.replica = {.link = admitted_.link};
+  request.role = site_->volume().record.replica;
+  request.discard = source_.discard;
+  if (!request.discard)
+    request.name = fmt::format("{}-{:08x}",
+                               timed_name("before-reversal", rt::Runtime::current().wall_now().sec),
+                               admitted_.base >> 32);
+  ETCFS_TRY(const meta::ControlReply reply, site_->call(request));
+  ETCFS_CHECK(site_->select(reply.volumes.at(0)));
+  return request.name;
+}
+
+Result<std::vector<std::string>> Receiver::prune() {
+  std::uint64_t received = 0;
+  return site_->drop([&](const meta::SnapshotInfo& snapshot) {
+    return snapshot.record.replica->link == admitted_.link &&
+           (!snapshot.record.is_received() || ++received > source_.keep);
+  });
+}
+
+}  // namespace etcfs::ctl::replication

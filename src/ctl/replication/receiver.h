@@ -1,0 +1,38 @@
+// Receiver: the destination's side of `volume replicate` (docs/architecture/replication.md).
+#pragma once
+
+#include "ctl/replication/admission.h"
+#include "ctl/replication/channel.h"
+#include "ctl/replication/staging_file.h"
+
+namespace etcfs::ctl::replication {
+
+class Receiver {
+ public:
+  // Unless `directory` is empty, the destination must be directly in it.
+  Receiver(Channel& channel, std::string directory, Progress& progress)
+      : channel_(channel), directory_(std::move(directory)), progress_(progress) {}
+
+  // Serves transfers until the sender closes the channel. Blocks.
+  Result<void> run();
+
+ private:
+  Result<void> open();
+  Result<meta::VolumeInfo> find_or_create(Ino parent, const std::string& name);
+  void discard_abandoned();
+  Result<void> transfer(const meta::replication::Begin& begin);
+  Result<meta::replication::Commit> store_stream();
+  Result<void> apply(const meta::replication::Begin& begin, std::uint64_t changes_bytes);
+  Result<std::string> demote();
+  Result<std::vector<std::string>> prune();
+
+  Channel& channel_;
+  const std::string directory_;
+  Progress& progress_;
+  meta::replication::Open source_;
+  Admission admitted_;
+  std::optional<Site> site_;
+  std::optional<StagingFile> staging_;
+};
+
+}  // namespace etcfs::ctl::replication

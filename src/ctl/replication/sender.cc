@@ -1,0 +1,121 @@
+#include "ctl/replication/sender.h"
+
+#include <fmt/format.h>
+
+#include "ctl/replication/stream_sender.h"
+
+namespace etcfs::ctl::replication {
+
+namespace wire = meta::replication;
+using meta::ControlOperation;
+using meta::ReplicaState;
+
+// The snapshots were listed before the receiver took its lock. So this process never removes one
+// that a later transfer has created.
+Result<SendReport> Sender::run(wire::Open open) {
+  const meta::Volume& volume = site_.volume().record;
+  const meta::SnapshotInfo* shown = shown_snapshot(site_.snapshots(), volume);
+  open.from_copy = volume.replica.copy_of != 0;
+  if (open.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
+  open.source = site_.address();
+  open.generation = shown ? shown->record.replica->generation : volume.replica.generation;
+  for (const meta::SnapshotInfo& snapshot : site_.snapshots())
+    open.snapshots.push_back(snapshot.record.replica->id);
+  ETCFS_CHECK(channel_.write(FrameKind::kOpen, wire::encode(open)));
+  ETCFS_TRY(ready_, channel_.expect(FrameKind::kReady, wire::decode_ready));
+  if (ready_.link == volume.replica.copy_of)
+    return invalid("both volumes are copies of each other; promote one of them");
+  report_.destination = ready_.destination;
+  ETCFS_CHECK(adopt_base());
+
+  if (const auto* partial = find_snapshot(site_.snapshots(), ready_.partial)) {
+    report_.resumed_bytes = ready_.offset;
+    ETCFS_CHECK(transfer(meta::SnapshotInfo(*partial), ready_.offset));
+  }
+  ETCFS_TRY(const meta::SnapshotInfo snapshot, take_snapshot(open.generation));
+  ETCFS_CHECK(transfer(snapshot, 0));
+  return std::move(report_);
+}
+
+// Completes what an interrupted run has left undone.
+Result<void> Sender::adopt_base() {
+  if (ready_.base != 0) {
+    const meta::SnapshotInfo* base = find_snapshot(site_.snapshots(), ready_.base);
+    if (!base) return channel_.unexpected(FrameKind::kReady);
+    ETCFS_CHECK(confirm(*base));
+    report_.base = base->record.name;
+    ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(*base));
+    base_ = opened->manifest.get();
+  }
+  return drop([this](const meta::SnapshotInfo& snapshot) {
+    const meta::ReplicaMark& mark = *snapshot.record.replica;
+    if (mark.state == ReplicaState::kReceived) return false;
+    // With another link, its copy was removed, and a new one has taken its place.
+    if (mark.link != ready_.link) return mark.peer == ready_.destination;
+    return mark.id != ready_.base && mark.id != ready_.partial &&
+           (mark.state == ReplicaState::kSending || ready_.base != 0);
+  });
+}
+
+Result<meta::SnapshotInfo> Sender::take_snapshot(std::uint64_t generation) {
+  const meta::SnapshotInfo* shown = shown_snapshot(site_.snapshots(), site_.volume().record);
+  const std::int64_t now = rt::Runtime::current().wall_now().sec;
+  const meta::ReplicaMark mark{.link = ready_.link,
+                               .id = rt::Runtime::current().random() | 1,
+                               .taken = shown ? shown->record.replica->taken : now,
+                               .generation = generation,
+                               .peer = ready_.destination};
+  meta::ControlRequest request{
+      .operation = ControlOperation::kBeginSending,
+      .name = fmt::format("{}-{:08x}", timed_name("replica", now), mark.id >> 32),
+      .volume = site_.volume().id};
+  request.replica = mark;
+  return site_.add(request);
+}
+
+Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset) {
+  const meta::Snapshot& record = snapshot.record;
+  const meta::ReplicaMark& mark = *record.replica;
+  ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(snapshot));
+  const wire::Begin begin{.id = mark.id,
+                          .name = record.name,
+                          .taken = mark.taken,
+                          .generation = mark.generation,
+                          .max_blocks = static_cast<std::uint64_t>(record.limit.blocks),
+                          .max_inodes = static_cast<std::uint64_t>(record.limit.inodes),
+                          .offset = offset};
+  ETCFS_CHECK(channel_.write(FrameKind::kBegin, wire::encode(begin)));
+  ETCFS_TRY(const SentStream sent,
+            send_stream({reader_.device(), base_, *opened->manifest, offset}, channel_, progress_));
+  ETCFS_CHECK(reader_.check_not_removed());
+  ETCFS_CHECK(channel_.write(FrameKind::kCommit, wire::encode(sent.commit)));
+  progress_.show("switching the copy", 0, 0);
+  ETCFS_TRY(const wire::Done done, channel_.expect(FrameKind::kDone, wire::decode_done));
+
+  report_.snapshot = record.name;
+  report_.changed_inodes += sent.changed_inodes;
+  report_.data_bytes += sent.data_bytes;
+  if (!done.kept.empty()) report_.kept = done.kept;
+  for (const std::string& warning : done.warnings)
+    report_.warnings.push_back("the destination: " + warning);
+  base_ = opened->manifest.get();
+  reader_.close_all_but_last();
+  ETCFS_CHECK(confirm(snapshot));
+  return drop([&](const meta::SnapshotInfo& other) {
+    return other.record.replica->link == mark.link && other.id != snapshot.id;
+  });
+}
+
+Result<void> Sender::confirm(const meta::SnapshotInfo& snapshot) {
+  if (snapshot.record.replica->state != ReplicaState::kSending) return {};
+  ETCFS_CHECK(site_.call({.operation = ControlOperation::kEndSending, .snapshot = snapshot.id}));
+  return {};
+}
+
+Result<void> Sender::drop(const std::function<bool(const meta::SnapshotInfo&)>& unwanted) {
+  ETCFS_TRY(const auto warnings, site_.drop(unwanted));
+  report_.warnings.insert(report_.warnings.end(), warnings.begin(), warnings.end());
+  return {};
+}
+
+}  // namespace etcfs::ctl::replication

@@ -1,0 +1,45 @@
+// Sender: the source's side of `volume replicate` (docs/architecture/replication.md).
+#pragma once
+
+#include "ctl/dump/snapshot_reader.h"
+#include "ctl/replication/channel.h"
+#include "ctl/replication/site.h"
+#include "meta/schema/replication.h"
+
+namespace etcfs::ctl::replication {
+
+struct SendReport {
+  std::string destination;  // as in ReplicaMark::peer
+  std::string snapshot;     // that the copy shows now
+  std::string base;         // of the first transfer; empty if everything was sent
+  std::string kept;         // see Done
+  std::uint64_t changed_inodes = 0, data_bytes = 0, resumed_bytes = 0;
+  std::vector<std::string> warnings;
+};
+
+class Sender {
+ public:
+  // The site's volume is selected, and the reader has its device.
+  Sender(Site& site, dump::SnapshotReader& reader, Channel& channel, Progress& progress)
+      : site_(site), reader_(reader), channel_(channel), progress_(progress) {}
+
+  // `open` has the destination and the options. Blocks.
+  Result<SendReport> run(meta::replication::Open open);
+
+ private:
+  Result<void> adopt_base();
+  Result<meta::SnapshotInfo> take_snapshot(std::uint64_t generation);
+  Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
+  Result<void> confirm(const meta::SnapshotInfo& snapshot);
+  Result<void> drop(const std::function<bool(const meta::SnapshotInfo&)>& unwanted);
+
+  Site& site_;
+  dump::SnapshotReader& reader_;
+  Channel& channel_;
+  Progress& progress_;
+  meta::replication::Ready ready_;
+  volume::Manifest* base_ = nullptr;
+  SendReport report_;
+};
+
+}  // namespace etcfs::ctl::replication

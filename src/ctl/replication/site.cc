@@ -1,0 +1,102 @@
+#include "ctl/replication/site.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+#include "ctl/volumes/inventory.h"
+#include "volume/replicas.h"
+
+namespace etcfs::ctl::replication {
+namespace {
+
+const meta::SnapshotInfo* first_with(const Snapshots& snapshots,
+                                     const std::function<bool(const meta::ReplicaMark&)>& wanted) {
+  for (const meta::SnapshotInfo& snapshot : snapshots)
+    if (wanted(*snapshot.record.replica)) return &snapshot;
+  return nullptr;
+}
+
+}  // namespace
+
+const meta::SnapshotInfo* find_snapshot(const Snapshots& snapshots, std::uint64_t id) {
+  return first_with(snapshots, [id](const auto& mark) { return mark.id == id; });
+}
+
+const meta::SnapshotInfo* newest_snapshot(const Snapshots& snapshots, std::uint64_t link) {
+  return first_with(snapshots, [link](const auto& mark) { return mark.link == link; });
+}
+
+const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta::Volume& copy) {
+  return first_with(snapshots, [&copy](const auto& mark) {
+    return mark.link == copy.replica.copy_of && mark.state == meta::ReplicaState::kReceived;
+  });
+}
+
+std::string timed_name(std::string_view prefix, std::int64_t seconds) {
+  std::string time = utc({.sec = seconds});
+  std::erase_if(time, [](char c) { return c == '-' || c == ':'; });
+  return fmt::format("{}-{}", prefix, time);
+}
+
+Result<meta::ControlReply> Site::call(const meta::ControlRequest& request) {
+  meta::ControlReply reply = call_with_progress(client_, request, progress_);
+  if (reply.error == 0) return reply;
+  if (reply.error == ECONNRESET) return invalid(reply.message + "; run the command again");
+  if (is_device_full(reply))
+    return Err(Reason::kNoSpace,
+               "the shared device has no room for a snapshot; older snapshots and backups may hold "
+               "space (see etcfsctl snapshot list)");
+  for (const Reason reason : {Reason::kCorrupt, Reason::kNotFound, Reason::kHeld})
+    if (reply.error == reason_errno(reason)) return Err(reason, reply.message);
+  return invalid(reply.message);
+}
+
+Result<void> Site::select(meta::VolumeInfo volume) {
+  volume_ = std::move(volume);
+  ETCFS_TRY(meta::ControlReply reply,
+            call({.operation = meta::ControlOperation::kDescribeReplicas, .volume = lineage()}));
+  filesystem_ = uuid_text(reply.filesystem);
+  snapshots_ = std::move(reply.snapshots);
+  std::ranges::sort(snapshots_, {}, &meta::SnapshotInfo::id);
+  return {};
+}
+
+std::string Site::address() const {
+  const std::string path = path_of("/", volume_);
+  return filesystem_ + ':' + (path.empty() ? volume_.record.name : path);
+}
+
+Result<meta::SnapshotInfo> Site::add(const meta::ControlRequest& request) {
+  ETCFS_TRY(const meta::ControlReply reply, call(request));
+  return *snapshots_.insert(snapshots_.begin(), reply.snapshots.at(0));
+}
+
+Result<void> Site::release(const meta::SnapshotInfo& snapshot) {
+  const auto released = call({.operation = meta::ControlOperation::kReleaseHold,
+                              .snapshot = snapshot.id,
+                              .hold = volume::kReplicationHold});
+  return released || released.error() == Reason::kNotFound ? Result<void>() : released.failure();
+}
+
+Result<std::vector<std::string>> Site::drop(
+    const std::function<bool(const meta::SnapshotInfo&)>& unwanted) {
+  std::vector<std::string> warnings;
+  for (auto snapshot = snapshots_.begin(); snapshot != snapshots_.end();) {
+    if (!unwanted(*snapshot)) {
+      ++snapshot;
+      continue;
+    }
+    ETCFS_CHECK(release(*snapshot));
+    const auto removed =
+        call({.operation = meta::ControlOperation::kRemoveSnapshot, .snapshot = snapshot->id});
+    if (!removed && removed.error() == Reason::kHeld)
+      warnings.push_back(removed.message());
+    else if (!removed && removed.error() != Reason::kNotFound)
+      return removed.failure();
+    snapshot = snapshots_.erase(snapshot);
+  }
+  return warnings;
+}
+
+}  // namespace etcfs::ctl::replication

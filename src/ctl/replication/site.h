@@ -1,0 +1,52 @@
+// Site: one side of a replication, which is a volume on a local mount. Its functions block, and
+// each error has a message.
+#pragma once
+
+#include "ctl/volumes/common.h"
+
+namespace etcfs::ctl::replication {
+
+using Snapshots = std::vector<meta::SnapshotInfo>;  // each has a ReplicaMark; the newest is first
+
+// Null if there is none.
+const meta::SnapshotInfo* find_snapshot(const Snapshots& snapshots, std::uint64_t id);
+const meta::SnapshotInfo* newest_snapshot(const Snapshots& snapshots, std::uint64_t link);
+const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta::Volume& copy);
+
+// A name with the time, such as "replica-20261130T204716Z".
+std::string timed_name(std::string_view prefix, std::int64_t seconds);
+
+class Site {
+ public:
+  Site(const std::string& mountpoint, Progress& progress)
+      : client_(mountpoint), progress_(progress) {}
+
+  // The reasons kNoSpace (of the device), kCorrupt, kNotFound and kHeld are kept.
+  Result<meta::ControlReply> call(const meta::ControlRequest& request);
+
+  // Makes this the volume that the remaining functions work on, and reads its snapshots. Volume 0
+  // selects those of all volumes.
+  Result<void> select(meta::VolumeInfo volume);
+  const meta::VolumeInfo& volume() const { return volume_; }
+  VolumeId lineage() const { return volume_.record.lineage_of(volume_.id); }
+  const Snapshots& snapshots() const { return snapshots_; }
+  std::string address() const;  // for ReplicaMark::peer
+  const std::string& mountpoint() const { return client_.mountpoint(); }
+
+  // Sends a request that creates a snapshot, and adds that to snapshots().
+  Result<meta::SnapshotInfo> add(const meta::ControlRequest& request);
+  Result<void> release(const meta::SnapshotInfo& snapshot);  // the hold of replication
+  // Removes the snapshots that `unwanted` accepts; it sees the newest first. Returns a warning for
+  // each one that stays because someone else holds it.
+  Result<std::vector<std::string>> drop(
+      const std::function<bool(const meta::SnapshotInfo&)>& unwanted);
+
+ private:
+  volume::Client client_;
+  Progress& progress_;
+  meta::VolumeInfo volume_;
+  Snapshots snapshots_;
+  std::string filesystem_;
+};
+
+}  // namespace etcfs::ctl::replication

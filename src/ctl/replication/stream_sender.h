@@ -1,0 +1,27 @@
+// Sends the stream of one transfer: a table of changes, and then the blocks that it refers to.
+#pragma once
+
+#include "block/device.h"
+#include "ctl/replication/channel.h"
+#include "ctl/volumes/common.h"
+#include "meta/schema/replication.h"
+#include "volume/manifest.h"
+
+namespace etcfs::ctl::replication {
+
+struct StreamSource {
+  block::Device& device;
+  volume::Manifest* base = nullptr;
+  volume::Manifest& snapshot;
+  std::uint64_t offset = 0;  // the receiver has the bytes before it
+};
+
+struct SentStream {
+  meta::replication::Commit commit;
+  std::uint64_t changed_inodes = 0, data_bytes = 0;
+};
+
+// The caller must check that the snapshots still exist before it sends the commit. Blocks.
+Result<SentStream> send_stream(const StreamSource& source, Channel& channel, Progress& progress);
+
+}  // namespace etcfs::ctl::replication

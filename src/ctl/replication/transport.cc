@@ -1,0 +1,79 @@
+#include "ctl/replication/transport.h"
+
+#include <fcntl.h>
+#include <fmt/format.h>
+#include <spawn.h>
+#include <sys/wait.h>
+
+#include <array>
+#include <csignal>
+
+#include "rt/rt.h"
+
+namespace etcfs::ctl::replication {
+namespace {
+
+constexpr int kTransportPipeBytes = 1 << 20;
+constexpr Nanos kExitTime = 10s, kExitPoll = 2ms;
+
+// The end to read from comes first.
+Result<std::array<block::Fd, 2>> make_pipe() {
+  std::array<int, 2> ends{};
+  if (::pipe2(ends.data(), O_CLOEXEC) != 0) return system_failure("cannot create a pipe");
+  ::fcntl(ends[0], F_SETPIPE_SZ, kTransportPipeBytes);
+  return std::array{block::Fd(ends[0]), block::Fd(ends[1])};
+}
+
+}  // namespace
+
+Result<void> Transport::start(std::vector<std::string> arguments) {
+  ETCFS_TRY(auto down, make_pipe());
+  ETCFS_TRY(auto up, make_pipe());
+  std::vector<char*> words;
+  words.reserve(arguments.size() + 1);
+  for (std::string& argument : arguments) words.push_back(argument.data());
+  words.push_back(nullptr);
+
+  posix_spawn_file_actions_t actions;
+  ::posix_spawn_file_actions_init(&actions);
+  ::posix_spawn_file_actions_adddup2(&actions, down[0].get(), STDIN_FILENO);
+  ::posix_spawn_file_actions_adddup2(&actions, up[1].get(), STDOUT_FILENO);
+  // This process ignores these signals, but the programs of a pipeline rely on them.
+  sigset_t defaults;
+  ::sigemptyset(&defaults);
+  for (const int number : {SIGPIPE, SIGXFSZ}) ::sigaddset(&defaults, number);
+  posix_spawnattr_t attributes;
+  ::posix_spawnattr_init(&attributes);
+  ::posix_spawnattr_setsigdefault(&attributes, &defaults);
+  ::posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGDEF);
+  const int error = ::posix_spawn(&child_, words[0], &actions, &attributes, words.data(), environ);
+  ::posix_spawnattr_destroy(&attributes);
+  ::posix_spawn_file_actions_destroy(&actions);
+  if (error != 0) {
+    child_ = 0;
+    errno = error;
+    return system_failure("cannot run " + arguments[0]);
+  }
+  output_ = std::move(down[1]);
+  input_ = std::move(up[0]);
+  ::fcntl(output_.get(), F_SETFL, O_NONBLOCK);
+  return {};
+}
+
+std::string Transport::close() {
+  output_ = block::Fd();
+  input_ = block::Fd();
+  const pid_t child = std::exchange(child_, 0);
+  if (child == 0) return {};
+  int status = 0;
+  for (const Time deadline = rt::now() + kExitTime; ::waitpid(child, &status, WNOHANG) == 0;
+       rt::sleep_for(kExitPoll))
+    if (rt::now() > deadline) {
+      ::kill(child, SIGKILL);
+      return "did not end";
+    }
+  if (WIFSIGNALED(status)) return fmt::format("was killed by signal {}", WTERMSIG(status));
+  return WEXITSTATUS(status) == 0 ? "" : fmt::format("exited with status {}", WEXITSTATUS(status));
+}
+
+}  // namespace etcfs::ctl::replication

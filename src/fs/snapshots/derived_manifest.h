@@ -1,0 +1,41 @@
+// Fills the manifests that come from an older snapshot instead of etcd: that of a received
+// snapshot, and that of a snapshot of a copy (docs/architecture/replication.md).
+#pragma once
+
+#include "fs/jobs/task.h"
+#include "volume/catalog.h"
+#include "volume/changes/applier.h"
+#include "volume/replicas.h"
+
+namespace etcfs::fs {
+
+// The intent of the new snapshot must exist throughout, and `at` is its revision. Every block that
+// was in use or pinned then keeps its content until the new snapshot has pinned it.
+class DerivedManifest {
+ public:
+  DerivedManifest(const volume::Catalog& catalog, block::Device& device,
+                  const meta::ControlRequest& request, Revision at)
+      : catalog_(catalog), device_(device), request_(request), at_(at) {}
+
+  // Returns false if the snapshot is an ordinary one. `volume` is the request's. Blocks.
+  Result<bool> open(const meta::Volume& volume);
+  // Sets the snapshot's usage and limits, and returns the blocks to pin. Blocks.
+  Result<block::BlockSet> write(volume::ManifestWriter& out, meta::Snapshot& snapshot, Task& task);
+
+ private:
+  Result<void> check_unchanged(const meta::Volume& volume) const;
+  Result<void> open_base(const meta::SnapshotInfo& base);
+  Result<std::vector<meta::Extent>> staged_extents() const;
+  Result<void> open_changes();
+
+  const volume::Catalog& catalog_;
+  block::Device& device_;
+  const meta::ControlRequest& request_;
+  const Revision at_;
+  std::unique_ptr<volume::Manifest> base_;
+  std::unique_ptr<volume::TableReader> changes_;
+  std::vector<meta::Extent> data_;
+  meta::Amount limit_;
+};
+
+}  // namespace etcfs::fs

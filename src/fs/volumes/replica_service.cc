@@ -1,0 +1,154 @@
+#include "fs/volumes/replica_service.h"
+
+#include "base/log.h"
+#include "base/text.h"
+#include "fs/jobs/job_waits.h"
+#include "fs/snapshots/snapshot_list.h"
+#include "volume/replicas.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kSwitchPollInterval = 20ms;
+
+// Makes the request one for the live tree of a copy. CopyTree relies on the mode.
+void ask_for_empty_root(meta::ControlRequest& request) {
+  request.operation = meta::ControlOperation::kCreateVolume;
+  request.read_only = true;
+  request.mode = 0700;
+}
+
+}  // namespace
+
+bool ReplicaService::serves(meta::ControlOperation operation) {
+  return operation >= meta::ControlOperation::kCreateCopy &&
+         operation <= meta::ControlOperation::kDescribeReplicas;
+}
+
+Result<void> ReplicaService::serve(meta::ControlRequest request, Task& task,
+                                   meta::ControlReply& reply) const {
+  using enum meta::ControlOperation;
+  if (request.operation == kDescribeReplicas) return describe(request.volume, reply);
+  if (request.operation == kEndSending) return end_sending(request.snapshot);
+  if (request.operation == kPromoteCopy) return promote(request.volume, task, reply);
+  if (!request.replica || request.replica->peer.size() > 16 * kKiB)
+    return invalid("the request has no valid link");
+  if (request.operation == kDemoteVolume) return demote(std::move(request), task, reply);
+  if (request.operation == kBeginSending || request.operation == kReceiveSnapshot)
+    return add_snapshot(std::move(request), task, reply);
+  if (request.operation != kCreateCopy) return Reason::kNotSupported;
+  ask_for_empty_root(request);
+  ETCFS_TRY(reply.volumes.emplace_back(), d_.loader.load(request, task));
+  return {};
+}
+
+void ReplicaService::annotate(meta::VolumeInfo& volume) const {
+  const auto shown = volume::shown_snapshot(d_.catalog, volume.id, volume.record);
+  if (volume.removing || !shown || !*shown) return;
+  volume.usage.blocks = (*shown)->record.usage.blocks;
+  volume.usage.inodes = (*shown)->record.usage.inodes;
+}
+
+Result<void> ReplicaService::describe(VolumeId volume, meta::ControlReply& reply) const {
+  meta::ControlRequest filter{.live_only = true};
+  if (volume != VolumeId{}) {
+    ETCFS_TRY(filter.volume, d_.catalog.lineage(volume));
+  }
+  Result<std::vector<meta::SnapshotInfo>> all = Reason::kCompacted;
+  while (!all && all.error() == Reason::kCompacted)
+    all = list_snapshots(d_.catalog, d_.super.arena_blocks, filter);
+  ETCFS_TRY(reply.snapshots, std::move(all));
+  std::erase_if(reply.snapshots, [](const auto& snapshot) { return !snapshot.record.replica; });
+  reply.filesystem = d_.super.uuid;
+  return {};
+}
+
+Result<void> ReplicaService::add_snapshot(meta::ControlRequest request, Task& task,
+                                          meta::ControlReply& reply) const {
+  const bool receives = request.operation == meta::ControlOperation::kReceiveSnapshot;
+  request.replica->state = receives ? meta::ReplicaState::kReceived : meta::ReplicaState::kSending;
+  request.temporary = false;
+  ETCFS_CHECK(d_.catalog.volume(request.volume));
+  if (d_.limits.full()) return Reason::kMetadataFull;
+  ETCFS_TRY(SnapshotCreator::Created created, d_.creator.create(request, task));
+  reply.snapshots.push_back(std::move(created.info));
+  return {};
+}
+
+Result<void> ReplicaService::end_sending(SnapshotId id) const {
+  for (const std::string key = d_.catalog.keys().snapshot(id);;) {
+    auto stored = d_.catalog.snapshot(id);
+    if (stored ? stored->record.removed : stored.error() == Reason::kNotFound)
+      return Err(Reason::kNotFound, "the snapshot that was sent has been removed");
+    if (!stored) return stored.error();
+    std::optional<meta::ReplicaMark>& mark = stored->record.replica;
+    if (!mark || mark->state != meta::ReplicaState::kSending) return {};
+    mark->state = meta::ReplicaState::kSent;
+    ETCFS_TRY(const auto done,
+              d_.writer.attempt({.compares = {unchanged(key, stored->modified)},
+                                 .success = {meta::PutOp{key, meta::encode(stored->record)}}}));
+    if (done) return {};
+  }
+}
+
+// While the record is locked, a transfer can only end if its intent exists already.
+Result<meta::SnapshotInfo> ReplicaService::settled_content(VolumeId id, const meta::Volume& record,
+                                                           Task& task) const {
+  if (record.replica.copy_of == 0) return invalid("the volume is not a copy");
+  for (;; rt::sleep_for(kSwitchPollInterval)) {
+    ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
+    if (!intent || intent->record.volume != id) break;
+    ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
+  }
+  ETCFS_TRY(auto shown, volume::shown_snapshot(d_.catalog, id, record));
+  if (!shown) return invalid("the copy has no files, because no transfer to it has ended");
+  return std::move(*shown);
+}
+
+Result<void> ReplicaService::promote(VolumeId id, Task& task, meta::ControlReply& reply) const {
+  for (;;) {
+    ETCFS_TRY(const auto copy, d_.catalog.volume(id));
+    ETCFS_TRY(const meta::SnapshotInfo origin, settled_content(id, copy.record, task));
+    bool switched = false;
+    const auto adjust = [&](VolumeId now, meta::Volume& record) -> Result<void> {
+      ETCFS_TRY(const meta::SnapshotInfo shown, settled_content(now, record, task));
+      switched = shown.id != origin.id;
+      if (switched) return Reason::kBusy;
+      const std::uint64_t source = origin.record.replica->generation;
+      record.replica = {.generation = std::max(record.replica.generation, source) + 1};
+      record.limit.blocks = origin.record.limit.blocks;
+      record.limit.inodes = origin.record.limit.inodes;
+      set_metadata_limit(record, {}, 0, d_.limits.etcd_quota());
+      return {};
+    };
+    const Result<void> done =
+        d_.replacer.replace({.operation = meta::ControlOperation::kCloneVolume,
+                             .volume = id,
+                             .snapshot = origin.id,
+                             .read_only = false,
+                             .discard = true},
+                            adjust, task, reply);
+    if (switched) continue;
+    ETCFS_CHECK(done);
+    ETCFS_LOG_INFO("copy promoted", log::field("name", in_quotes(copy.record.name)),
+                   log::field("snapshot", in_quotes(origin.record.name)));
+    reply.snapshots = {origin};
+    return {};
+  }
+}
+
+Result<void> ReplicaService::demote(meta::ControlRequest request, Task& task,
+                                    meta::ControlReply& reply) const {
+  const auto adjust = [&](VolumeId id, meta::Volume& record) -> Result<void> {
+    if (record.replica != request.role || record.replica.copy_of != 0)
+      return Err(Reason::kBusy, "the volume was promoted or reversed during the transfer");
+    record.replica.copy_of = request.replica->link;
+    ETCFS_TRY(const auto shown, volume::shown_snapshot(d_.catalog, id, record));
+    return shown ? Result<void>()
+                 : invalid("the volume has received no snapshot that it could show");
+  };
+  ask_for_empty_root(request);
+  return d_.replacer.replace(request, adjust, task, reply);
+}
+
+}  // namespace etcfs::fs
