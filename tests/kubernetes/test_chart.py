@@ -17,6 +17,8 @@ from testbed import REPO, bin_dir, etcd_command, free_port
 
 CHART = REPO / "deploy/helm/etcfs"
 DISK = {"device": {"hostPath": "/dev/disk"}}
+REPLICATION = {"volumes": [{"name": "web", "path": "volumes/a $(b)", "destination": "/mnt/standby/web"}],
+               "ssh": {"host": "root@standby", "existingSecret": "key"}}
 EVERYTHING = {"device": {"claim": {"size": "1Ti", "storageClassName": "io2"}}, "mkfs": {"enabled": True},
               "controller": {"snapshotter": {"enabled": True}}, "backup": {"enabled": True, "existingClaim": "nfs"},
               "monitoring": {"port": 9555, "serviceMonitor": True, "rules": True, "dashboard": True}}
@@ -147,6 +149,9 @@ class Templates(ChartTest):
                 ({"storageClass": {"parameters": {"inodes": "1M"}}}, "inodes"),
                 ({"backup": {"enabled": True}}, "backup.existingClaim"),
                 ({"backup": {"keep": 0}}, "keep"),
+                ({"replication": {"volumes": REPLICATION["volumes"]}}, "replication.ssh.host"),
+                ({"replication": REPLICATION | {"volumes": REPLICATION["volumes"] * 2}}, "the name web twice"),
+                ({"replication": {"ssh": {"host": "a b"}}}, "host"),
                 ({"backup": {"schedule": "daily"}}, "schedule"),
                 ({"backup": {"existingClaim": "c", "restore": "../f"}}, "restore"),
                 (RESTORE | {"mkfs": {"enabled": True}}, "mkfs.enabled=false"),
@@ -184,6 +189,20 @@ class Templates(ChartTest):
     def test_values_of_a_chart_without_snapshots_and_backups(self):
         reused = self.render({"controller": {"snapshotter": None}, "volumeSnapshotClass": None, "backup": None})
         self.assertEqual(reused.keys(), self.render({}).keys())
+
+    def test_each_replicated_volume_has_a_cronjob(self):
+        for device in (DISK, {"device": EVERYTHING["device"]}):
+            objects = self.render(device | {"replication": REPLICATION})
+            self.assertEqual(objects["CronJob/a-replicate-web"]["spec"]["schedule"], "*/5 * * * *")
+            pod = pods(objects)["replication"]
+            self.assertIn(f"ServiceAccount/{pod['serviceAccountName']}", objects)
+            container = pod["containers"][0]
+            self.assertLessEqual({m["name"] for m in container["volumeMounts"]}, {v["name"] for v in pod["volumes"]})
+            *command, via, source, destination = map(expand, container["command"])
+            self.assertEqual(command, ["etcfsctl", "volume", "replicate", "--keep=2"])
+            self.assertRegex(via, r"^--via=ssh -i /ssh/ssh-privatekey .* -p 22 'root@standby'$")
+            self.assertEqual((source.partition("/mnt/")[2], destination), ("volumes/a $(b)", "/mnt/standby/web"))
+        self.assertEqual(self.render({"replication": None}).keys(), self.render({}).keys())
 
     def test_uninstall_keeps_the_disk_and_certificates(self):
         kept = {name for name, o in self.render(EVERYTHING).items()

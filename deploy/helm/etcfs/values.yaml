@@ -143,6 +143,20 @@ backup:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
+# One CronJob for each volume, which keeps a copy on another EtcFS filesystem current.
+replication:
+  # Each has `name` (of the CronJob), `path` (below the filesystem's root), `destination`, and optionally `schedule`.
+  volumes: []
+  ssh:
+    host: "" # such as root@standby; it has the other filesystem mounted
+    port: 22
+    existingSecret: "" # with the keys ssh-privatekey and known_hosts
+  schedule: "*/5 * * * *"
+  keep: 2 # received snapshots of each copy
+  deadlineSeconds: 21600 # ends a stuck Job; the next one continues its transfer
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
 monitoring:
   port: 0 # such as 9555: serve metrics on this port of each node. Each release needs its own.
   serviceMonitor: false # needs the Prometheus Operator

@@ -1,7 +1,8 @@
 {{- /* Each workload's ServiceAccount, and what a platform needs before it admits the pods. */}}
 {{- $bundled := empty .Values.etcd.endpoints }}
 {{- $runs := dict "mount" true "csi" true "controller" .Values.controller.enabled "etcd" $bundled "unmount" $bundled
-                  "mkfs" .Values.mkfs.enabled "backup" (or (.Values.backup).enabled (.Values.backup).restore) }}
+                  "mkfs" .Values.mkfs.enabled "backup" (or (.Values.backup).enabled (.Values.backup).restore)
+                  "replication" (.Values.replication).volumes }}
 {{- $subjects := list }}
 {{- range $component, $enabled := $runs }}
 {{- if $enabled }}

@@ -53,6 +53,22 @@
   {{- end }}
 {{- end }}
 
+{{- with .Values.replication }}
+  {{- if and .volumes (not (and .ssh.host .ssh.existingSecret)) }}
+    {{- fail "replication.volumes needs replication.ssh.host and replication.ssh.existingSecret" }}
+  {{- end }}
+  {{- $names := dict }}
+  {{- range .volumes }}
+    {{- if hasKey $names .name }}
+      {{- fail (printf "replication.volumes has the name %s twice" .name) }}
+    {{- end }}
+    {{- $_ := set $names .name true }}
+    {{- if gt (len (print $.Release.Name "-replicate-" .name)) 52 }}
+      {{- fail (printf "the name %s in replication.volumes is too long for a CronJob" .name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- $ttl := toString .Values.mount.ttl }}
 {{- $milliseconds := mulf (regexFind "[0-9.]+" $ttl) (get (dict "ms" 1 "m" 60000 "min" 60000) (regexFind "[a-z]+" $ttl) | default 1000) }}
 {{- if or (lt $milliseconds 500.0) (gt $milliseconds 600000.0) }}
