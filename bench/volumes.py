@@ -7,7 +7,8 @@ on loop devices. Node a runs the commands, while a writer on node b records its 
 A rollback is compared with the clone of the same run, both with and without a snapshot of the previous state.
 
 With --meta, the script also runs fsbench's group meta outside any volume, and inside a volume
-with a quota and ten snapshots.
+with a quota and ten snapshots. With --owner-limits, the tree gets a limit for its user and its group after the restore,
+and meta runs in a volume without and in one with such limits.
 
 With --schedules, it instead measures one round of hourly schedules on 1,000 volumes of ten files.
 """
@@ -40,6 +41,7 @@ TINY_MEAN_BYTES = 100
 BLOCK, MIB = 4096, 1 << 20
 WRITER_PAUSE_S = 0.01
 SNAPSHOTS = 10
+LIMITS = ("--size", "100G", "--inodes", "10000000")
 
 # Operation: its equivalent on ext4 or EtcFS, and the highest ratio of their times that is the aim.
 BASELINES = {
@@ -180,7 +182,7 @@ class Cluster:
                 or any(snapshot["removed"] for snapshot in self.report("snapshot", "list", self.a)["snapshots"]))
 
 
-def measure_volumes(cluster: Cluster, archive: pathlib.Path, inodes: int) -> dict[str, Figures]:
+def measure_volumes(cluster: Cluster, archive: pathlib.Path, inodes: int, owner_limits: bool) -> dict[str, Figures]:
     top, outside, inside = cluster.a, "writer", "tree/writer"
     with cluster.observed(outside) as idle:
         time.sleep(2)
@@ -188,6 +190,11 @@ def measure_volumes(cluster: Cluster, archive: pathlib.Path, inodes: int) -> dic
     restored = cluster.report("volume", "list", top, "tree")["volumes"][0]["used_inodes"]
     if restored != inodes:
         sys.exit(f"volumes: the restored volume has {restored} inodes instead of {inodes}")
+    if owner_limits:
+        rows["scanning report"] = cluster.operation(inside, "quota", "report", top / "tree")
+        rows["first limit"] = cluster.operation(inside, "quota", "set", top / "tree", "--user", "0", *LIMITS)
+        rows["next limit"] = cluster.operation(inside, "quota", "set", top / "tree", "--group", "0", *LIMITS)
+        rows["report"] = cluster.operation(inside, "quota", "report", top / "tree")
     rows["snapshot"] = cluster.operation(inside, "snapshot", "create", top / "tree", "s")
     rows["clone"] = cluster.operation(inside, "volume", "clone", top / "tree/.snapshots/s", "clone")
     rows["remove clone"] = cluster.operation(inside, "volume", "remove", top, "clone", "--yes")
@@ -203,15 +210,24 @@ def measure_volumes(cluster: Cluster, archive: pathlib.Path, inodes: int) -> dic
     return rows
 
 
-def measure_meta(cluster: Cluster, args: argparse.Namespace) -> Figures:
-    """Returns each workload's speed inside the volume relative to outside, from the medians of alternating runs."""
-    bed, places = cluster.bed, {"outside": cluster.a / "plain", "inside": cluster.a / "limited"}
+def prepare_places(cluster: Cluster, owner_limits: bool) -> dict[str, pathlib.Path]:
+    places = {"outside": cluster.a / "plain", "inside": cluster.a / "limited"}
+    cluster.report("volume", "create", places["inside"], *LIMITS)
+    if owner_limits:
+        cluster.report("volume", "create", places["outside"], *LIMITS)
+        cluster.report("quota", "set", places["inside"], "--user", "0", "--group", "0", *LIMITS)
+        return places
     places["outside"].mkdir()
-    cluster.report("volume", "create", cluster.a, "limited", "--size", "100G", "--inodes", "10000000")
     for number in range(SNAPSHOTS):
         for place in places.values():
             (place / "changing").write_bytes(os.urandom(MIB))
         cluster.report("snapshot", "create", places["inside"], f"s{number}")
+    return places
+
+
+def measure_meta(cluster: Cluster, args: argparse.Namespace) -> Figures:
+    """Returns each workload's speed inside the volume relative to outside, from the medians of alternating runs."""
+    bed, places = cluster.bed, prepare_places(cluster, args.owner_limits)
     remount = bed.remount_command("a")
     runs: dict[str, list[Any]] = {label: [] for label in places}
     for run in range(args.repeat):
@@ -249,7 +265,9 @@ def show(result: dict[str, Any]) -> None:
                  for column, style in columns.items())
         print(f"{name:<19}{BASELINES[name][0] if name in BASELINES else '':<16}" + "".join(cells))
     if "meta" in result:
-        print(f"\nSpeed inside a volume with a quota and {SNAPSHOTS} snapshots, relative to outside:")
+        print("\nSpeed in a volume that limits the user and the group, relative to one that does not:"
+              if result["owner_limits"] else
+              f"\nSpeed inside a volume with a quota and {SNAPSHOTS} snapshots, relative to outside:")
         for name, ratio in {**result["meta"], "geometric mean": result["meta_mean"]}.items():
             print(f"{name:<26}{ratio:.2f}")
     print("\n" + (f"Missed aims: {', '.join(result['missed'])}" if result["missed"] else "All aims are reached."))
@@ -271,13 +289,14 @@ def measure(bed: testbed.Testbed, args: argparse.Namespace) -> dict[str, Any]:
     bed.make_device(device_size)
     bed.mkfs("--overwrite", args.overwrite)
     cluster = Cluster(bed)
-    rows = measure_volumes(cluster, archive, 1 + files + -(-files // FILES_PER_DIRECTORY))
+    rows = measure_volumes(cluster, archive, 1 + files + -(-files // FILES_PER_DIRECTORY), args.owner_limits)
     baselines["clone (EtcFS)"] = rows["clone"]["seconds"]
     missed = []
     for name, (baseline, aim) in BASELINES.items():
         rows[name].update(ext4_s=baselines[baseline], ratio=rows[name]["seconds"] / baselines[baseline], aim=aim)
         missed += missed_aims(name, rows[name])
-    result = {"files": files, "bytes": total, "overwrite": args.overwrite, "operations": rows, "missed": missed}
+    result = {"files": files, "bytes": total, "overwrite": args.overwrite, "operations": rows, "missed": missed,
+              "owner_limits": args.owner_limits}
     if args.fsbench:
         speeds = measure_meta(cluster, args)
         mean = statistics.geometric_mean(speeds.values())
@@ -295,6 +314,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--fsbench", default=os.environ.get("FSBENCH"), metavar="PATH",
                         help="like --meta, with another fsbench (default: $FSBENCH)")
     parser.add_argument("--meta", action="store_const", const=FSBENCH, dest="fsbench", help="also run fsbench's meta")
+    parser.add_argument("--owner-limits", action="store_true", help="measure user and group quotas; implies --meta")
     parser.add_argument("--repeat", type=int, choices=range(1, 100), metavar="N", default=5,
                         help="runs of fsbench in each place (default: 5)")
     parser.add_argument("--schedules", action="store_true", help="measure a round of snapshot schedules instead")
@@ -302,6 +322,8 @@ def arguments() -> argparse.Namespace:
                         help="hourly snapshots of each volume with --schedules (default: 3)")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the results here")
     args = parser.parse_args()
+    if args.owner_limits and not args.fsbench:
+        args.fsbench = FSBENCH
     if not 0 < args.scale <= 100:
         parser.error("--scale must be above 0 and at most 100")
     if args.fsbench and not os.path.exists(args.fsbench):

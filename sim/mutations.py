@@ -305,6 +305,8 @@ DIRECTED = {
 CREATOR, FOLLOWER, REMOVER, VIEWS = (f"src/fs/snapshots/snapshot_{part}.cc"
                                      for part in ("creator", "follower", "remover", "views"))
 ESCROW = "src/fs/quota/quota_escrow.cc"
+QUOTA_STATE, LEDGER = "src/fs/quota/quota_state.cc", "src/fs/quota/quota_ledger.cc"
+OWNER_COUNTER = "src/fs/volumes/owner_counter.cc"
 SWITCHER = "src/fs/volumes/overwrite_switcher.cc"
 EDITOR, REPLACER = "src/fs/volumes/volume_editor.cc", "src/fs/volumes/volume_replacer.cc"
 ACCESS = "src/fs/jobs/access_follower.cc"
@@ -402,12 +404,12 @@ VOLUME_MUTATIONS = [
     ("quota: a raise ignores other raises", ESCROW,
      ".number = state.revision.v + 1}", ".number = INT64_MAX}", "TwoRaises"),
     ("quota: a raise ignores a resize", ESCROW,
-     "unchanged(keys_.volume(volume), state.volume_modified),\n"
-     "                             unchanged(keys_.recall(volume), state.recall),",
+     "unchanged(keys_.anchor(id), state.anchor_modified),\n"
+     "                             unchanged(keys_.recall(id), state.recall),",
      "", "ARaiseThatWas"),
-    ("quota: a raise counts only usage", ESCROW,
+    ("quota: a raise counts only usage", QUOTA_STATE,
      "std::max(share.usage.*part, share.allowance.*part)", "share.usage.*part", "ThreeNodes"),
-    ("quota: a raise ignores ended epochs", ESCROW,
+    ("quota: a raise ignores ended epochs", QUOTA_STATE,
      "share.ended ? share.usage.*part :", "share.ended ? 0 :", "TheUsageOfAn"),
     ("quota: a successor trusts its allowance", ESCROW,
      "ETCFS_TRY(stored, d_.writer.attempt(txn));", "stored = state->revision;", "ALoweringOf"),
@@ -422,8 +424,27 @@ VOLUME_MUTATIONS = [
     ("quota: only the first free is announced", ESCROW,
      "  account.tight = kAllResources;\n", "", "RoomThatAppears"),
     ("quota: a raise is not announced", ESCROW,
-     "store_allowance(volume, state, ceiling, loosened, mode)",
-     "store_allowance(volume, state, ceiling, account->unannounced(), mode)", "AnotherNodeTakes"),
+     "store_allowance(id, state, ceiling, loosened, mode)",
+     "store_allowance(id, state, ceiling, account->unannounced(), mode)", "AnotherNodeTakes"),
+    ("owners: counted before all nodes store their changes", OWNER_COUNTER,
+     "d_.board.await_acks(job.created,", "d_.board.await_acks(Revision{},", "ANodeThatOnlyDeletes"),
+    ("owners: files and keys are read at two revisions", OWNER_COUNTER,
+     "stored_owner_usage(d_.catalog, id, at)", "stored_owner_usage(d_.catalog, id, {})", "FilesChangeDuring"),
+    ("owners: keys are folded during the count", ESCROW, " || !state.complete", "", "AnEpochEndsDuring"),
+    ("owners: older dirty data has no allowance", ESCROW,
+     "      if (!id.owner) ETCFS_CHECK(cover_owners(id.volume));\n", "", "DirtyDataFromBefore"),
+    ("owners: older dirty data is not charged", LEDGER,
+     "account(id)->delayed += file.blocks;", "(void)id;", "DirtyDataFromBefore"),
+    ("owners: chown needs no room", "src/fs/request/attempt.cc",
+     "ledger.owner_fits(id, charge)", "true", "ChownNeedsRoom"),
+    ("owners: chown leaves dirty data behind", LEDGER,
+     "    add_delayed(receivers.at(i), delayed);\n", "", "ChownMovesDirty"),
+    ("owners: a new process misses the marks", "src/fs/filesystem.cc",
+     "  ETCFS_CHECK(c.escrow.load_marks());\n", "", "ANewProcessContinues"),
+    ("owners: a successor forgets its usage", ESCROW,
+     "if (d_.ledger.counts_any_owners())", "if (false)", "ANewProcessContinues"),
+    ("owners: a clone appears before the nodes count", "src/fs/volumes/inherited_owners.cc",
+     "board.await_acks(announced,", "board.await_acks(Revision{announced.v * 0},", "ACloneIsCounted"),
     ("overwrite: the old mode's data is not written back", SWITCHER,
      "synced = d_.io.sync_all(volume);", "synced;", "DataThatWasAccepted"),
     ("overwrite: the marks stay", SWITCHER,

@@ -8,3 +8,4 @@ add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)
 etcfs_test_group(. changes commands faults overwrite replication retention volumes)
 etcfs_tests(volume_scenario_test 300)
+target_sources(volume_scenario_test PRIVATE owners_test.cc)

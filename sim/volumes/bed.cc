@@ -207,6 +207,22 @@ int VolumeBed::resize(Host& host, TestVolume& volume, meta::Amount limit) {
   return control(host, "resize " + volume.name, request, reply);
 }
 
+int VolumeBed::limit_owner(Host& host, TestVolume& volume, meta::Owner owner, meta::Amount limit) {
+  meta::ControlRequest request{.operation = Operation::kSetOwnerLimit,
+                               .volume = volume.id,
+                               .max_blocks = limit.blocks,
+                               .max_inodes = limit.inodes};
+  (owner.kind == meta::Owner::Kind::kUser ? request.uid : request.gid) = owner.id;
+  meta::ControlReply reply;
+  return control(host, "limit an owner in " + volume.name, request, reply);
+}
+
+int VolumeBed::recount_owners(Host& host, TestVolume& volume) {
+  meta::ControlRequest request{.operation = Operation::kRecountOwners, .volume = volume.id};
+  meta::ControlReply reply;
+  return control(host, "recount the owners in " + volume.name, request, reply);
+}
+
 int VolumeBed::set_overwrite(Host& host, TestVolume& volume, meta::Overwrite mode) {
   meta::ControlRequest request{
       .operation = Operation::kSetVolume, .volume = volume.id, .overwrite = mode};

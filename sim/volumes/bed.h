@@ -50,6 +50,7 @@ struct FileChange {
   std::uint64_t first = 0, sectors = 0;  // a truncate keeps `first` sectors
   bool sync = false;
   bool mapped = false;  // a write arrives as the writeback of mapped pages
+  std::optional<std::uint32_t> uid, gid;  // the file gets these first
 };
 
 class VolumeBed {
@@ -82,6 +83,8 @@ class VolumeBed {
   int clone(Host& host, TestVolume& volume, TestSnapshot& origin);  // which has been read
   int restore(Host& host, TestVolume& volume);
   int resize(Host& host, TestVolume& volume, meta::Amount limit);
+  int limit_owner(Host& host, TestVolume& volume, meta::Owner owner, meta::Amount limit);
+  int recount_owners(Host& host, TestVolume& volume);
   int set_overwrite(Host& host, TestVolume& volume, meta::Overwrite mode);
   enum class Snapshots { kKeep, kRemove, kRefuse };
   int remove(Host& host, TestVolume& volume, Snapshots snapshots = Snapshots::kKeep);

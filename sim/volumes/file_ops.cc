@@ -131,6 +131,8 @@ Result<void> apply_change(fs::Filesystem& fs, Ino directory, std::string_view pa
   }
   ETCFS_TRY(const fs::Created file, fs.create({}, directory, path, 0644, O_RDWR));
   const auto apply = [&]() -> Result<void> {
+    if (change.uid || change.gid)
+      ETCFS_CHECK(fs.setattr({}, file.entry.ino, {.uid = change.uid, .gid = change.gid}));
     if (change.kind == Kind::kUnlink) return fs.unlink({}, directory, path);
     if (change.kind != Kind::kAnnotate) return change_open_file(fs, file, change, tag);
     return annotate(fs, directory, file.entry.ino, change);

@@ -37,8 +37,9 @@ std::vector<meta::KeyValue> Monitor::list(const std::string& prefix) const {
 }
 
 std::string Monitor::leftover_key() const {
-  for (const char* kind : {"job", "snapshot", "snapname", "snapmap", "pin", "chain", "clone",
-                           "volume", "vfam", "quota", "recall", "lineage", "orphan"})
+  for (const char* kind :
+       {"job", "snapshot", "snapname", "snapmap", "pin", "chain", "clone", "volume", "vfam",
+        "quota", "ownmark", "ownlimit", "ownquota", "recall", "lineage", "orphan"})
     if (const auto keys = list(cluster_.keys().all(kind)); !keys.empty()) return keys[0].key;
   return "";
 }

@@ -224,6 +224,7 @@ class Workload {
       return judge("set the mode", bed_.set_overwrite(host, volume, mode), volume.doomed, {});
     }
     if (choice < 8 && volume.id != VolumeId{}) return retain(host, volume, snapshots);
+    if (choice < 12 && volume.id != VolumeId{}) return limit_owner(host, volume);
     if (choice < 56) return change(host, volume);
     if (choice < 62) return judge("read", bed_.verify(host, volume), volume.doomed, {});
     if (choice < 70 && snapshots.size() < 4) return create_snapshot(host, volume);
@@ -271,6 +272,15 @@ class Workload {
     judge("remove a snapshot", error, snapshot.volume->doomed, {EPERM});
   }
 
+  // With few owners, the counting starts and stops often.
+  void limit_owner(Host& host, TestVolume& volume) {
+    if (below(8) == 0)
+      return judge("recount", bed_.recount_owners(host, volume), volume.doomed, {});
+    const meta::Owner owner = meta::owners_of(1, 0).at(below(2));
+    const meta::Amount limit = below(3) == 0 ? meta::Amount{} : random_limit();
+    judge("limit an owner", bed_.limit_owner(host, volume, owner, limit), volume.doomed, {});
+  }
+
   static meta::Amount random_limit() {
     return {static_cast<std::int64_t>(8 + below(60)), static_cast<std::int64_t>(4 + below(6)),
             static_cast<std::int64_t>(below(2) == 0 ? 0 : 1000 + below(3000))};
@@ -282,6 +292,8 @@ class Workload {
       change.kind = Kind::kAnnotate;
       change.sync = false;
     }
+    if (below(4) == 0) change.uid = below(3);
+    if (below(4) == 0) change.gid = below(2);
     if (volume.busy[change.file]) return;
     const int error = bed_.change(host, volume, change);
     judge("change", error, volume.doomed, {volume.id == VolumeId{} ? 0 : EDQUOT});

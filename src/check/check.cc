@@ -74,6 +74,7 @@ Findings check_all(const Image& image) {
   check_space(image, out);
   check_holders(image, out);
   check_volumes(image, out);
+  check_owners(image, out);
   check_snapshots(image, out);
   return out;
 }

@@ -30,6 +30,8 @@ void check_space(const Image& image, Findings& out);
 void check_holders(const Image& image, Findings& out);
 // The family ranges, roots, usage and jobs of volumes.
 void check_volumes(const Image& image, Findings& out);
+// The limits and usage of users and groups.
+void check_owners(const Image& image, Findings& out);
 // The names, jobs and pins of snapshots, and what clones borrow. It does not read manifests.
 void check_snapshots(const Image& image, Findings& out);
 

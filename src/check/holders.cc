@@ -56,6 +56,9 @@ class Holders {
       for (const QuotaRecord& record : list)
         if (!record.key.node.empty())
           check_epoch(key_of(keys, record), record.key.node, record.key.epoch);
+    for (const auto& [id, records] : image_.owner_records)
+      for (const auto& [key, share] : records.shares)
+        if (!share.key.node.empty()) check_epoch(key, share.key.node, share.key.epoch);
   }
 
   void report(Code code, std::string key, std::string message) {

@@ -217,7 +217,8 @@ Result<Image> load_once(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout
 void Image::add(const meta::KeyValue& kv) {
   ++key_count;
   if (!add_tree(*this, kv) && !add_space(*this, kv) && !add_holder(*this, kv) &&
-      !add_node(*this, kv) && !add_single(*this, kv) && !add_volume_record(*this, kv.key, kv.value))
+      !add_node(*this, kv) && !add_single(*this, kv) &&
+      !add_owner_record(*this, kv.key, kv.value) && !add_volume_record(*this, kv.key, kv.value))
     findings.push_back({Code::kKeyUnknown, kv.key, "no key of this format looks like this"});
 }
 

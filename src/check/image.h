@@ -15,6 +15,7 @@
 #include "base/result.h"
 #include "check/finding.h"
 #include "check/inode_table.h"
+#include "check/owner_records.h"
 #include "check/volume_records.h"
 #include "meta/kv.h"
 #include "meta/schema/extent_records.h"
@@ -86,6 +87,7 @@ struct Image {
   std::map<NodeName, meta::Live> lives;
   std::set<NodeName> fences;
   VolumeRecords volume_records;
+  std::map<VolumeId, OwnerRecords> owner_records;
   // If set, the image has only this volume and the records that it depends on.
   std::optional<VolumeId> only_volume;
 

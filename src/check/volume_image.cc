@@ -21,6 +21,7 @@ class VolumeLoader {
 
   Result<Image> load() && {
     ETCFS_CHECK(read_records());
+    ETCFS_CHECK(read_owners());
     ETCFS_CHECK(read_tree());
     const auto root = image_.inodes.find(Ino(id_, 0));
     if (!records_.volumes.contains(id_) && records_.family_blocks.empty() &&
@@ -73,6 +74,15 @@ class VolumeLoader {
     // A removed volume's name may belong to another directory by now.
     if (records_.job(JobKind::kReclaim, id_) != nullptr) return {};
     return add_keys({image_.keys.dirent(volume->second.parent, volume->second.name)});
+  }
+
+  Result<void> read_owners() {
+    const meta::QuotaKeys keys(image_.keys);
+    ETCFS_CHECK(add_keys({keys.mark(id_)}));
+    ETCFS_CHECK(add_prefix(keys.limits(id_)));
+    if (image_.owner_records.empty()) return {};
+    ETCFS_CHECK(add_keys({keys_.job(JobKind::kOwners, id_)}));
+    return add_prefix(keys.owner_records(id_));
   }
 
   // Ascending and disjoint. The root's family is included even if its vfam/ record is lost.

@@ -81,7 +81,7 @@ struct Components : private FileHost {
   const FsOptions options;
 
   // file/ comes first, because it must outlive the cached inodes.
-  QuotaLedger quota{d.keys, d.guard, d.observer};
+  QuotaLedger quota{d.keys, d.guard, d.observer, FileIo::mapped_blocks};
   block::GuardedDevice device{d.device, d.space};
   const RecordStore store{d.keys, d.stream, &quota};
   FileIo io{{d.kv, store, d.space, device, *this, d.memory, &quota},
@@ -262,7 +262,9 @@ struct Components : private FileHost {
     return d.locks.mark_in_place(files);
   }
   void learn_overwrite_mode(VolumeId id) override { escrow.learn_overwrite_mode(id, lease_end()); }
-  Result<void> obtain_quota(VolumeId id, Amount more) override { return escrow.obtain(id, more); }
+  Result<void> obtain_quota(const QuotaScope& scope, Amount more) override {
+    return escrow.obtain_all(scope, more);
+  }
 
   // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.
   InodeRetainer::Files retainer_files() {

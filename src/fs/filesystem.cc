@@ -70,6 +70,7 @@ Result<void> Filesystem::start() {
     c.coherence.on_fenced();
     c.lease.wake();
   });
+  ETCFS_CHECK(c.escrow.load_marks());
   // Before any worker starts: the deletion of an inherited orphan stores the epoch's usage.
   if (c.options.generation != 0) ETCFS_CHECK(c.escrow.resume());
   c.io.start();

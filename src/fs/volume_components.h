@@ -46,7 +46,7 @@ struct VolumeComponents {
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
   SnapshotFollower follower{{d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync,
-                             c.syncer, board, views, access}};
+                             c.syncer, board, views, access, c.quota}};
   PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
   SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded,
                            ManifestServices{catalog, d.stream, d.space, c.device, d.device}, board,
@@ -71,13 +71,15 @@ struct VolumeComponents {
                                snapshots, editor, read_only, c.options.schedule_hour}};
   ReplicaService replicas{
       {d.super, c.limits, c.guarded, catalog, board, creator, loader, replacer}};
+  OwnerCounter counter{{d.kv, d.guard, d.stream, c.reader, catalog, board, c.escrow}};
+  OwnerLimits owners{{d.stream, c.limits, catalog, board, editor, c.escrow, counter}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
-                    snapshots, scheduler, editor, loader, remover, read_only}};
+                    counter, snapshots, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
-  VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, c.runner, waits,
-                         creator, snapshots, holds, scheduler, loader, remover, changes, replicas,
-                         read_only}};
+  VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, owners, c.runner,
+                         waits, creator, snapshots, holds, scheduler, loader, remover, changes,
+                         replicas, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status}};

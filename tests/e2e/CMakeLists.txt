@@ -19,6 +19,7 @@ if(TARGET etcfs AND TARGET etcfsctl)
   list(APPEND idle snapshot_views csi_store shared_work peer_channel qualify)
   list(APPEND idle retention)
   list(APPEND idle replication)
+  list(APPEND idle quotas)
   foreach(kind wait idle work)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}

@@ -225,6 +225,7 @@ Plan make_plan(const check::Image& image, const check::ManifestStates& manifests
   const SnapshotBlocks snapshots = plan_snapshots(draft, manifests);
   plan_tree(draft, plan_space(draft, std::move(arenas), detached, snapshots));
   plan_usage(draft);
+  plan_owners(draft);
   return std::move(draft).finish();
 }
 

@@ -100,6 +100,8 @@ SalvageNames plan_space(Draft& draft, Arenas arenas, const DetachedExtents& deta
 void plan_tree(Draft& draft, const SalvageNames& salvage);
 // Recounts the usage of each volume.
 void plan_usage(Draft& draft);
+// The same for the users and groups of the volumes that limit them.
+void plan_owners(Draft& draft);
 
 // The blocks that the stored free maps show as used, if an arena has `arena_blocks`.
 BlockSet mapped_blocks(const check::Image& image, std::uint64_t arena_blocks);

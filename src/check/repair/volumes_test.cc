@@ -112,6 +112,81 @@ TEST_F(RepairVolumes, LeavesSnapshotsClonesAndJobsAlone) {
   EXPECT_EQ(arena().retained_blocks, 4U);
 }
 
+// The volume limits its only user, whose usage is in two keys.
+struct RepairOwners : RepairVolumes {
+  const meta::QuotaKeys q{keys};
+  const meta::Inode sample = image().inodes.at(volume_file);
+  const meta::QuotaId user{kVolume, meta::owners_of(sample.uid, sample.gid)[0]},
+      group{kVolume, meta::owners_of(sample.uid, sample.gid)[1]};
+  const std::string mark = q.mark(kVolume), limit = q.limit(kVolume, *user.owner);
+
+  RepairOwners() {
+    meta::Super super = *image().super;
+    super.incompatible_features |= meta::kFeatureOwnerQuota;
+    kvs[keys.super()] = encode(super);
+    kvs[mark] = meta::encode_owner_mark(true);
+    kvs[limit] = encode(meta::Amount{.blocks = 2});
+    kvs[q.folded_usage(user)] = encode(meta::Amount{6, 2});
+    kvs[q.usage(user, "a", Epoch{2})] = encode(meta::Amount{-2, 1});
+    kvs[q.allowance(user, "a", Epoch{2})] = encode(meta::Allowance{{5, 5}});
+    kvs[q.folded_usage(group)] = encode(meta::Amount{4, 3});
+    kvs[q.recall(user)] = "";
+  }
+  void expect_repair(std::string_view code, const std::string& key) {
+    EXPECT_EQ(findings(), List{std::string(code) + " " + key});
+    repair();
+  }
+  void expect_recounted() {
+    const check::OwnerRecords records = image().owner_records.at(kVolume);
+    EXPECT_EQ(records.counted, true);
+    EXPECT_EQ(records.limits, (volume::OwnerAmounts{{*user.owner, {.blocks = 2}}}));
+    EXPECT_EQ(records.usage(),
+              (volume::OwnerAmounts{{*user.owner, {4, 3}}, {*group.owner, {4, 3}}}));
+  }
+};
+
+TEST_F(RepairOwners, LeavesRightSumsAndARunningCountAlone) {
+  const auto expect_unchanged = [this] {
+    EXPECT_EQ(findings(), List{});
+    for (const Change& change : plan().changes) EXPECT_FALSE(q.parse(change.key)) << change.key;
+  };
+  expect_unchanged();
+  kvs.erase(q.folded_usage(group));
+  kvs[mark] = meta::encode_owner_mark(false);
+  kvs[v.job(JobKind::kOwners, kVolume)] = encode(
+      meta::Job{.owner = "c", .owner_epoch = Epoch{1}, .owners = meta::OwnerCounting::kStart});
+  expect_unchanged();
+}
+
+TEST_F(RepairOwners, RecountsAfterEachLostOrUndecodableKey) {
+  const KeyValues good = kvs;
+  for (const std::string& key : {q.folded_usage(group), q.usage(user, "a", Epoch{2}), mark}) {
+    kvs = good;
+    kvs.erase(key);
+    expect_repair(key == mark ? "owner-mark" : "owner-usage", mark);
+    expect_recounted();
+    kvs = good;
+    kvs[key] = "\xff\xff\xff";
+    expect_repair("record-corrupt", key);
+    expect_recounted();
+  }
+  kvs[mark] = meta::encode_owner_mark(false);
+  expect_repair("owner-mark", mark);
+  expect_recounted();
+}
+
+TEST_F(RepairOwners, TheCountingEndsWithTheLastLimit) {
+  kvs[limit] = "\xff\xff\xff";
+  expect_repair("record-corrupt", limit);
+  EXPECT_TRUE(image().owner_records.empty());
+}
+
+TEST_F(RepairOwners, RemovesTheKeysOfAMissingVolume) {
+  kvs[q.limit(VolumeId{25}, *user.owner)] = kvs[limit];
+  expect_repair("volume-missing", q.mark(VolumeId{25}));
+  EXPECT_EQ(image().owner_records.size(), 1U);
+}
+
 TEST_F(RepairVolumes, RestoresEachLostKeyThatOthersImply) {
   for (const std::string& key :
        {v.family_block(kClone, kClone), v.folded_usage(kClone), v.clone(kSnapshot, kClone),

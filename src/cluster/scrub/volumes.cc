@@ -111,6 +111,7 @@ Result<void> VolumeAudit::audit(Revision base, bool counted) {
     return audit_volumes(std::exchange(batch, {}), counted_at);
   }));
   if (!batch.empty()) ETCFS_CHECK(audit_volumes(batch, counted_at));
+  if (counted) ETCFS_CHECK(audit_owners());
   std::set<SnapshotId> recorded;
   ETCFS_CHECK(sweep("snapshot", [&](const VolumeKey& key, const KeyValue& kv) {
     recorded.insert(key.snapshot);
@@ -222,6 +223,47 @@ Result<void> VolumeAudit::recount(VolumeId id, const meta::Volume& volume) {
   }
   if (!volume.usage_matches(stored, counted))
     report_.add(check::usage_finding(keys_, id, stored, counted), Ino(id, 0));
+  return {};
+}
+
+Result<void> VolumeAudit::audit_owners() {
+  const meta::QuotaKeys keys(job_.keys());
+  meta::RangeOp op = under(keys.marks());
+  op.limit = job_.page_keys();
+  return job_.sweep(meta::PagedRange(op), [&](const Records& page) -> Result<void> {
+    for (const KeyValue& kv : page) {
+      const auto key = keys.parse(kv.key);
+      const Result<void> recounted = key ? recount_owners(key->id.volume) : Result<void>();
+      if (!recounted && recounted.error() != Reason::kCompacted) return recounted;
+    }
+    return {};
+  });
+}
+
+// Reads the volume's files at one revision. A volume that is being loaded has no family ranges.
+Result<void> VolumeAudit::recount_owners(VolumeId id) {
+  const meta::QuotaKeys keys(job_.keys());
+  ETCFS_TRY(const meta::RangeReply head,
+            job_.snapshot({{keys.mark(id)}, under(keys_.family_blocks(id))}));
+  check::Image image(job_.keys());
+  for (const KeyValue& kv : head.kvs) image.add(kv);
+  const auto& ranges = image.volume_records.family_blocks;
+  if (image.owner_records[id].counted != true || ranges.empty()) return job_.pace();
+  meta::RangeOp shares = under(keys.owner_records(id));
+  shares.limit = job_.page_keys();
+  ETCFS_CHECK(read_at(meta::PagedRange(shares), head.revision,
+                      [&image](const KeyValue& kv) { image.add(kv); }));
+  volume::OwnerTally tally;
+  for (const auto& [first, block] : ranges)
+    for (const std::string_view kind : {"i", "x"}) {
+      const meta::RangeOp from{.key = family_bound(job_.keys(), kind, first),
+                               .limit = kind == "x" ? kExtentPage : 0};
+      ETCFS_CHECK(read_at(job_.families(kind, block.end, from), head.revision,
+                          [&](const KeyValue& kv) { tally.add_record(job_.keys(), kv); }));
+    }
+  if (const auto finding =
+          check::owner_usage_finding(keys, id, image.owner_records[id].usage(), tally.sums()))
+    report_.add(*finding, Ino(id, 0));
   return {};
 }
 

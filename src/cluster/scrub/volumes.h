@@ -49,6 +49,8 @@ class VolumeAudit {
   Result<void> audit_snapshot(SnapshotId id, const meta::KeyValue& record);
   Result<void> audit_chain_member(SnapshotId id, const meta::KeyValue& member);
   Result<void> recount(VolumeId id, const meta::Volume& volume);
+  Result<void> audit_owners();
+  Result<void> recount_owners(VolumeId id);
   Result<void> read_at(meta::PagedRange pages, Revision at,
                        const std::function<void(const meta::KeyValue&)>& visit);
 

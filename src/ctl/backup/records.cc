@@ -6,6 +6,7 @@
 #include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
 #include "meta/schema/usage.h"
+#include "volume/owner_usage.h"
 #include "volume/pins.h"
 
 namespace etcfs::ctl::backup {
@@ -109,6 +110,8 @@ class Converter {
     meta::Volume record;
     meta::Amount usage;
     bool borrows = false;
+    volume::OwnerAmounts owner_limits;
+    volume::OwnerTally owners;  // only with such limits
   };
 
   Result<void> take_record(std::string_view key, std::string_view value) {
@@ -117,6 +120,7 @@ class Converter {
     const std::string_view rest = key.substr(source.prefix().size());
     const std::string_view kind = rest.substr(0, rest.find('/'));
     if (kind == "i" || kind == "x" || kind == "super" || kind == "~families") return {};
+    if (kind == "ownlimit") return take_owner_limit(key, value);
     if (kind == "d") {
       const auto entry = source.parse_dirent(key);
       if (!entry || !meta::decode_dirent(value)) return Reason::kCorrupt;
@@ -129,6 +133,21 @@ class Converter {
       return Reason::kCorrupt;
     }
     return put_(keys_.prefix() + std::string(rest), std::string(value));
+  }
+
+  Result<void> take_owner_limit(std::string_view key, std::string_view value) {
+    const auto parsed = meta::QuotaKeys(volume::manifest_keys()).parse(key);
+    if (!parsed) return Reason::kCorrupt;
+    ETCFS_TRY(volumes_[parsed->id.volume].owner_limits[*parsed->id.owner],
+              meta::decode_owner_limit(value));
+    return {};
+  }
+
+  Result<void> put_owners(VolumeId id, const Volume& of) {
+    if (of.owner_limits.empty()) return {};
+    const meta::QuotaKeys keys(keys_);
+    ETCFS_CHECK(put_(keys.mark(id), meta::encode_owner_mark(true)));
+    return volume::put_owner_records(keys, id, of.owner_limits, of.owners.sums(), put_);
   }
 
   // The manifest has dropped unwritten extents, so the rest may now fit into the inode.
@@ -147,6 +166,7 @@ class Converter {
     Volume& volume = found == volumes_.end() ? none : found->second;
     volume.usage = volume.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);
     if (volume.usage.blocks >= meta::kMaxLimit) return Reason::kCorrupt;
+    if (!volume.owner_limits.empty()) volume.owners.add(inode);
     if (const auto entries = entry_usage_.extract(ino)) volume.usage.metadata += entries.mapped();
     for (const meta::Extent& extent : inode.extents) {
       const DeviceRange range{extent.device_block, extent.blocks};
@@ -162,6 +182,8 @@ class Converter {
   // An origin keeps its number, but only the pins of the blocks that its clones still borrow.
   Result<void> put_volumes() {
     for (auto& [id, volume] : volumes_) {
+      if (volume.record.name.empty()) return Reason::kCorrupt;  // it has only limits of owners
+      ETCFS_CHECK(put_owners(id, volume));
       if (volume.borrows)
         ETCFS_CHECK(put_(volume_keys_.clone(volume.record.origin, id), {}));
       else

@@ -26,6 +26,9 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   InodeRef resized;
   StepNo done;
   AttrReply reply;
+  QuotaEscrow& quota = d_.runner.quota();
+  std::uint64_t frees = 0;
+  bool freed_quota = false;  // by a change of the owner
   const auto change = [&](InodeState& file) {
     done = d_.body.set(caller, file, set);
     if (!file.gone()) d_.reply_cache.record(caller, ino);
@@ -40,10 +43,14 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   if (set.mtime && !set.mtime->now && !set.size) d_.kernel.write_back_mappings(ino);
   ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
     ETCFS_TRY(InodeRef inode, AttributeBody::lock_to_set(a, caller, ino, set, open_for_writing));
-    if (set.size)
+    frees = quota.frees();
+    if (set.size) {
+      d_.body.set_owner_early(caller, *inode, set, quota.ledger());
       resized = std::move(inode);
-    else
+    } else {
       change(*inode);
+    }
+    freed_quota = quota.frees() != frees;
     return {};
   }));
   if (resized) {
@@ -64,7 +71,11 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
       reply.attr_timeout = Nanos{0};
     }
   }
-  if (d_.runner.is_synchronous(ino)) reply.attr_timeout = Nanos{0};
+  if (freed_quota) {  // the lock may be released during this wait
+    if (auto* request = RequestContext::current()) request->clear_timeouts();
+    quota.await_announcements(frees);
+  }
+  if (freed_quota || d_.runner.is_synchronous(ino)) reply.attr_timeout = Nanos{0};
   ETCFS_CHECK(d_.runner.finish(ino, done));
   return reply;
 }

@@ -43,6 +43,8 @@ Result<InodeRef> AttributeBody::lock_to_set(Attempt& a, const Identity& who, Ino
     return Reason::kPermission;
   if (set.size && !inode->is_regular())
     return inode->is_dir() ? Reason::kIsDirectory : Reason::kInvalid;
+  const meta::Inode& rec = inode->rec();
+  ETCFS_CHECK(a.require_transfer(inode, set.uid.value_or(rec.uid), set.gid.value_or(rec.gid)));
   return inode;
 }
 

@@ -24,6 +24,13 @@ class AttributeBody {
   // For a new size, DataBody::truncate() comes between these two.
   static Result<InodeRef> lock_to_set(Attempt& a, const Identity& who, Ino ino, const SetAttr& set,
                                       bool open_for_writing);
+  // The room of the new owner lasts only until the caller blocks. So where owners are counted, this
+  // changes the owner before the truncate.
+  void set_owner_early(const Identity& who, InodeState& inode, const SetAttr& set,
+                       const QuotaLedger& ledger) {
+    if ((set.uid || set.gid) && ledger.counts_owners(inode.rec().volume))
+      this->set(who, inode, {.uid = set.uid, .gid = set.gid});
+  }
   StepNo set(const Identity& who, InodeState& inode, const SetAttr& set);
 
   Result<void> prepare_flags(std::uint32_t flags);

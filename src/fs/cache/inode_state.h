@@ -53,6 +53,7 @@ class InodeState {
   ~InodeState();
 
   const meta::Inode& rec() const { return record_; }
+  const std::optional<InodeSummary>& stored() const { return stored_; }
   std::uint64_t size() const { return size_; }  // includes data that is not published yet
   StepNo stored_by() const { return stored_by_; }  // the last step of this process with the record
   bool has_unstored_times() const { return unstored_times_; }

@@ -6,7 +6,7 @@
 
 #include "base/result.h"
 #include "fs/cache/inode_state.h"
-#include "meta/schema/volumes.h"
+#include "fs/quota/quota_ledger.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -27,8 +27,8 @@ class FileHost {
 
   // These block.
   virtual Result<void> mark_in_place(std::span<const Ino> files) = 0;  // before a write in place
-  virtual Result<void> obtain_quota(VolumeId volume, meta::Amount more) = 0;  // see QuotaEscrow
-  virtual void learn_overwrite_mode(VolumeId) {}                              // likewise
+  virtual Result<void> obtain_quota(const QuotaScope& scope, Amount more) = 0;  // see QuotaEscrow
+  virtual void learn_overwrite_mode(VolumeId) {}                                // likewise
 };
 
 }  // namespace etcfs::fs

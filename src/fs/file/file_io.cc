@@ -93,6 +93,11 @@ Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, 
 std::uint64_t FileIo::blocks512(const InodeState& inode) const {
   return FileReader::used_blocks(inode) * (kBlockBytes / 512);
 }
+std::uint64_t FileIo::mapped_blocks(const InodeState& inode) {
+  ETCFS_ASSERT(inode.extents_loaded() || !inode.rec().external_extents);
+  return fs::mapped_blocks(published(inode), UINT64_MAX);
+}
+Result<void> FileIo::load_extents(const InodeRef& inode) { return impl_->extents.load(inode); }
 
 // --- Writing
 

@@ -151,6 +151,10 @@ class FileIo {
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   // st_blocks, counting dirty blocks that have no place yet.
   std::uint64_t blocks512(const InodeState& inode) const;
+  // The blocks in its extents, even beyond a pending truncate. It needs load_extents(), and does
+  // not block.
+  static std::uint64_t mapped_blocks(const InodeState& inode);
+  Result<void> load_extents(const InodeRef& inode);
   // A regular file with anything to flush (dirty blocks, pending cut, times)? Does not block.
   bool is_dirty(const InodeState& inode) const;
   std::uint64_t dirty_bytes() const;

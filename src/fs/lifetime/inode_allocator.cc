@@ -28,8 +28,8 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, Fami
   ETCFS_TRY(meta::Inode initial, permissions::new_inode(caller, parent.rec(), what.mode));
   const VolumeId volume = initial.volume = parent.rec().volume;
   initial.symlink = what.symlink;
-  ETCFS_CHECK(
-      a.require_quota(volume, meta::inode_usage(initial) + Amount{.metadata = what.entry_usage}));
+  ETCFS_CHECK(a.require_quota(QuotaScope::of(initial),
+                              meta::inode_usage(initial) + Amount{.metadata = what.entry_usage}));
   ETCFS_TRY(FamilyState* const home,
             is_dir ? new_family(a, volume, txn) : allocation_family(a, dir, txn));
 

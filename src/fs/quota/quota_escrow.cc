@@ -11,72 +11,30 @@
 namespace etcfs::fs {
 namespace {
 
-using Kind = meta::VolumeKey::Kind;
-
 constexpr std::int64_t kShare = 16;    // a raise takes this fraction of what is left
 constexpr Nanos kScarceTime = 200ms;   // after a recall, a raise takes only what it needs
 constexpr std::size_t kMaxFolded = 4;  // ended epochs per transaction
 constexpr std::size_t kAdoptedAtOnce = 32;
+// A node has keys for so many owners in any volume, or for one per so much of its metadata limit.
+constexpr std::int64_t kLeastOwners = 4096, kMetadataPerOwner = 256;
 constexpr Nanos kRepeatInterval = 2s, kAnnouncementTimeout = 1s, kModeTimeout = 500ms;
 constexpr Nanos kReadTimeout = 5s, kReadPause = 50ms, kFirstPoll = 1ms, kLastPoll = 50ms;
 
 meta::RangeOp prefix_range(const std::string& prefix) { return {prefix, meta::prefix_end(prefix)}; }
 
+Result<void> scan_quota_keys(const QuotaEscrow::Deps& d, const std::string& prefix,
+                             const std::function<void(const meta::KeyValue&)>& visit) {
+  const volume::Catalog catalog(d.kv, d.keys, [&d] { return d.reader.may_wait(); });
+  Result<void> scanned = Reason::kCompacted;
+  while (!scanned && scanned.error() == Reason::kCompacted)
+    scanned = catalog.scan(prefix, {}, [&visit](const meta::KeyValue& stored) {
+      visit(stored);
+      return Result<void>();
+    });
+  return scanned;
+}
+
 }  // namespace
-
-// A volume's quota at one revision.
-struct QuotaEscrow::State {
-  struct Share {
-    Amount usage, allowance, loosened;
-    Revision first_seen{INT64_MAX}, allowance_modified;
-    bool ended = false;
-    std::optional<meta::Overwrite> overwrite;  // absent without an allowance
-  };
-
-  Revision revision, volume_modified, recall, folded_modified;
-  Amount limit, folded;
-  meta::Overwrite overwrite = meta::Overwrite::kRedirect;
-  std::map<std::pair<NodeName, Epoch>, Share> shares;
-
-  Result<void> add(const meta::VolumeKey& key, const meta::KeyValue& stored,
-                   meta::Overwrite default_mode) {
-    if (key.kind == Kind::kFoldedUsage) {
-      ETCFS_TRY(folded, meta::decode_amount(stored.value));
-      folded_modified = stored.mod_revision;
-      return {};
-    }
-    Share& share = shares[{key.node, key.epoch}];
-    share.first_seen = std::min(share.first_seen, stored.create_revision);
-    if (key.kind == Kind::kUsage) {
-      ETCFS_TRY(share.usage, meta::decode_amount(stored.value));
-      return {};
-    }
-    ETCFS_TRY(const meta::Allowance allowance, meta::decode_allowance(stored.value));
-    share.allowance = allowance.ceiling;
-    share.loosened = allowance.loosened;
-    share.allowance_modified = stored.mod_revision;
-    share.overwrite = allowance.overwrite.value_or(default_mode);
-    return {};
-  }
-
-  // What the limit leaves for one holder. New extents can take a usage beyond its allowance.
-  std::int64_t left_for(const std::pair<NodeName, Epoch>& one, meta::Resource part) const {
-    std::int64_t left = limit.*part - folded.*part;
-    for (const auto& [holder, share] : shares) {
-      if (holder == one) continue;
-      left -= share.ended ? share.usage.*part : std::max(share.usage.*part, share.allowance.*part);
-    }
-    return left;
-  }
-
-  std::int64_t mapped_ceiling(const std::pair<NodeName, Epoch>& one, std::int64_t own) const {
-    if (limit.metadata == 0) return own + kMappedCredit;
-    std::int64_t ceiling = 2 * limit.metadata + kMappedCredit - folded.metadata;
-    for (const auto& [holder, share] : shares)
-      if (holder != one) ceiling -= share.usage.metadata;
-    return std::min(ceiling, own + kMappedCredit);
-  }
-};
 
 QuotaEscrow::QuotaEscrow(const Deps& deps)
     : d_(deps),
@@ -88,32 +46,36 @@ QuotaEscrow::QuotaEscrow(const Deps& deps)
             if (!batch.events.empty()) d_.lifecycle.wake_workers();
           },
           [this] { d_.lifecycle.wake_workers(); }) {
-  d_.ledger.on_free([this](VolumeId volume) {
+  d_.ledger.on_free([this](const QuotaId& id) {
     ++frees_;
-    if (freed_.insert(volume).second) d_.lifecycle.wake_workers();
+    if (freed_.insert(id).second) d_.lifecycle.wake_workers();
   });
 }
 
 // --- Reading
 
-Result<QuotaEscrow::State> QuotaEscrow::read_once(VolumeId volume, Time deadline) const {
-  const meta::TxnOutcome outcome = d_.kv.txn(
-      {.success = {meta::RangeOp{keys_.volume(volume)}, meta::RangeOp{keys_.recall(volume)},
-                   prefix_range(keys_.quota_records(volume)), prefix_range(d_.keys.all("epoch")),
-                   meta::RangeOp{keys_.job(meta::JobKind::kReclaim, volume)}}},
-      deadline);
+Result<QuotaEscrow::State> QuotaEscrow::read_once(const QuotaId& id, Time deadline) const {
+  const std::string removal = meta::VolumeKeys(d_.keys).job(meta::JobKind::kReclaim, id.volume);
+  meta::Txn txn{.success = {meta::RangeOp{keys_.anchor(id)}, meta::RangeOp{keys_.recall(id)},
+                            prefix_range(keys_.records(id)), prefix_range(d_.keys.all("epoch")),
+                            meta::RangeOp{removal}}};
+  if (id.owner) txn.success.emplace_back(meta::RangeOp{keys_.limit(id.volume, *id.owner)});
+  const meta::TxnOutcome outcome = d_.kv.txn(txn, deadline);
   if (!outcome.done()) return Reason::kUnavailable;
   const auto records = [&outcome](std::size_t op) -> const std::vector<meta::KeyValue>& {
     return std::get<meta::RangeReply>(outcome.reply.ops.at(op).v).kvs;
   };
-  if (records(0).empty()) return Reason::kStale;
-  if (!records(4).empty()) d_.ledger.mark_removed(volume);
-  ETCFS_TRY(const meta::Volume record, meta::decode_volume(records(0)[0].value));
+  if (records(0).empty()) {
+    if (id.owner) d_.ledger.count_owners(id.volume, false, outcome.reply.revision);
+    return Reason::kStale;
+  }
+  if (!records(4).empty()) d_.ledger.mark_removed(id.volume);
   State state{.revision = outcome.reply.revision,
-              .volume_modified = records(0)[0].mod_revision,
+              .anchor_modified = records(0)[0].mod_revision,
               .recall = records(1).empty() ? Revision{} : records(1)[0].mod_revision,
-              .limit = record.limit,
-              .overwrite = record.overwrite.value_or(d_.overwrite)};
+              .overwrite = d_.overwrite};
+  ETCFS_CHECK(id.owner ? state.set_owner(records(0)[0], records(5))
+                       : state.set_volume(records(0)[0]));
   for (const meta::KeyValue& stored : records(2)) {
     const auto key = keys_.parse(stored.key);
     if (!key) return Reason::kCorrupt;
@@ -128,37 +90,42 @@ Result<QuotaEscrow::State> QuotaEscrow::read_once(VolumeId volume, Time deadline
   return state;
 }
 
-Result<QuotaEscrow::State> QuotaEscrow::read(VolumeId volume) const {
+Result<QuotaEscrow::State> QuotaEscrow::read(const QuotaId& id) const {
   for (;; rt::sleep_for(kReadPause)) {
     ETCFS_CHECK(d_.reader.may_wait());
-    Result<State> state = read_once(volume, rt::now() + kReadTimeout);
+    Result<State> state = read_once(id, rt::now() + kReadTimeout);
     if (state || state.error() != Reason::kUnavailable) return state;
   }
 }
 
-Result<QuotaEscrow::Usage> QuotaEscrow::usage(VolumeId volume, Time deadline) const {
-  ETCFS_TRY(State state, read_once(volume, deadline));
-  if (const auto own = d_.ledger.accounts().find(volume); own != d_.ledger.accounts().end())
-    state.shares[self()].usage = own->second->charged();
+Result<QuotaEscrow::Usage> QuotaEscrow::usage(const QuotaId& id, Time deadline) const {
+  ETCFS_TRY(State state, read_once(id, deadline));
+  if (const auto own = d_.ledger.find(id)) state.shares[self()].usage = own->charged();
   Amount used = state.folded;
   for (const auto& [holder, share] : state.shares) used = used + share.usage;
   return Usage{used, state.limit};
 }
 
+// A mark that comes or goes after this read has a job, which waits for this node.
+Result<void> QuotaEscrow::load_marks() {
+  return scan_quota_keys(d_, keys_.marks(), [this](const meta::KeyValue& stored) {
+    if (const auto key = keys_.parse(stored.key))
+      d_.ledger.count_owners(key->id.volume, true, stored.mod_revision);
+  });
+}
+
 Result<void> QuotaEscrow::resume() {
-  const volume::Catalog catalog(d_.kv, d_.keys, [this] { return d_.reader.may_wait(); });
-  const auto take = [this](const meta::KeyValue& stored) -> Result<void> {
+  const auto take = [this](const meta::KeyValue& stored) {
     const auto key = keys_.parse(stored.key);
-    if (!key || key->node != d_.guard.node() || key->epoch != d_.guard.epoch()) return {};
-    QuotaAccount& account = *d_.ledger.account(key->volume);
-    if (key->kind == Kind::kUsage)
+    if (!key || key->node != d_.guard.node() || key->epoch != d_.guard.epoch()) return;
+    if (key->id.owner && !d_.ledger.counts_owners(key->id.volume)) return;
+    QuotaAccount& account = *d_.ledger.account(key->id);
+    if (key->kind == meta::QuotaKey::Kind::kUsage)
       account.usage = account.appended = meta::decode_amount(stored.value).value_or({});
-    return {};
   };
-  Result<void> scanned = Reason::kCompacted;
-  while (!scanned && scanned.error() == Reason::kCompacted)
-    scanned = catalog.scan(d_.keys.all("quota"), {}, take);
-  ETCFS_CHECK(scanned);
+  ETCFS_CHECK(scan_quota_keys(d_, d_.keys.all("quota"), take));
+  if (d_.ledger.counts_any_owners())
+    ETCFS_CHECK(scan_quota_keys(d_, d_.keys.all("ownquota"), take));
   const std::vector<QuotaLedger::Accounts::value_type> accounts(d_.ledger.accounts().begin(),
                                                                 d_.ledger.accounts().end());
   return try_fan_out(d_.lifecycle.fibers(), accounts.size(), kAdoptedAtOnce, [&](std::size_t i) {
@@ -168,17 +135,17 @@ Result<void> QuotaEscrow::resume() {
 
 // A lowering of the previous process may still arrive, so the allowance is stored again as it is.
 // That process has accepted its data under the overwrite mode in the allowance.
-Result<void> QuotaEscrow::adopt_allowance(VolumeId volume, QuotaAccount& account) {
+Result<void> QuotaEscrow::adopt_allowance(const QuotaId& id, QuotaAccount& account) {
   for (std::optional<Revision> stored; !stored;) {
-    Result<State> state = read(volume);
+    Result<State> state = read(id);
     if (!state) return d_.reader.may_wait();  // the volume is gone or damaged
     account.ceiling = state->shares[self()].allowance;
     account.mapped_ceiling = state->mapped_ceiling(self(), account.usage.metadata);
     const meta::Overwrite mode = state->shares[self()].overwrite.value_or(state->overwrite);
-    const meta::Txn txn = store_allowance(volume, *state, account.ceiling, kAllResources, mode);
+    const meta::Txn txn = store_allowance(id, *state, account.ceiling, kAllResources, mode);
     ETCFS_TRY(stored, d_.writer.attempt(txn));
     if (stored) account.overwrite.mode = mode;
-    if (mode != state->overwrite) outdated_modes_.insert(volume);
+    if (mode != state->overwrite) outdated_modes_.insert(id.volume);
   }
   account.tight = {};
   return {};
@@ -226,7 +193,7 @@ QuotaEscrow::Room QuotaEscrow::room_for(const State& state, const QuotaAccount& 
 }
 
 // The compare of recall/ keeps `state.revision` from being older than any recall before this put.
-meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amount ceiling,
+meta::Txn QuotaEscrow::store_allowance(const QuotaId& id, const State& state, Amount ceiling,
                                        Amount loosened, meta::Overwrite mode) const {
   meta::Allowance allowance{ceiling};
   if (mode != d_.overwrite) allowance.overwrite = mode;
@@ -234,27 +201,27 @@ meta::Txn QuotaEscrow::store_allowance(VolumeId volume, const State& state, Amou
     allowance.loosened = own->second.loosened;
   for (const meta::Resource part : meta::kResources)
     if (loosened.*part != 0) allowance.loosened.*part = state.revision.v;
-  const std::string allowances = keys_.allowances(volume);
-  meta::Txn txn{.compares = {unchanged(keys_.volume(volume), state.volume_modified),
-                             unchanged(keys_.recall(volume), state.recall),
-                             unchanged(keys_.folded_usage(volume), state.folded_modified),
+  const std::string allowances = keys_.allowances(id);
+  meta::Txn txn{.compares = {unchanged(keys_.anchor(id), state.anchor_modified),
+                             unchanged(keys_.recall(id), state.recall),
+                             unchanged(keys_.folded_usage(id), state.folded_modified),
                              {.op = meta::Compare::Op::kLess,
                               .key = allowances,
                               .end = meta::prefix_end(allowances),
                               .number = state.revision.v + 1}},
-                .success = {meta::PutOp{keys_.allowance(volume, d_.guard.node(), d_.guard.epoch()),
+                .success = {meta::PutOp{keys_.allowance(id, d_.guard.node(), d_.guard.epoch()),
                                         meta::encode(allowance)}}};
   Amount folded = state.folded;
   std::size_t count = 0;
   for (const auto& [holder, share] : state.shares) {
-    if (!share.ended || holder == self()) continue;
+    if (!share.ended || holder == self() || !state.complete) continue;
     if (count++ == kMaxFolded) break;
     folded = folded + share.usage;
-    txn.success.emplace_back(meta::DeleteOp{keys_.usage(volume, holder.first, holder.second)});
-    txn.success.emplace_back(meta::DeleteOp{keys_.allowance(volume, holder.first, holder.second)});
+    txn.success.emplace_back(meta::DeleteOp{keys_.usage(id, holder.first, holder.second)});
+    txn.success.emplace_back(meta::DeleteOp{keys_.allowance(id, holder.first, holder.second)});
   }
   if (count > 0)
-    txn.success.emplace_back(meta::PutOp{keys_.folded_usage(volume), meta::encode(folded)});
+    txn.success.emplace_back(meta::PutOp{keys_.folded_usage(id), meta::encode(folded)});
   return txn;
 }
 
@@ -271,27 +238,42 @@ Result<void> QuotaEscrow::lower_ceiling(QuotaAccount& account, Revision recall) 
   return {};
 }
 
-Result<QuotaEscrow::Room> QuotaEscrow::update(VolumeId volume, Amount more) {
-  const std::shared_ptr<QuotaAccount> account = d_.ledger.account(volume);
+// Data that was accepted before the owners were counted has no allowance, so other nodes would
+// overlook it. The count recalls the volume before any limit applies.
+Result<void> QuotaEscrow::cover_owners(VolumeId volume) {
+  std::vector<QuotaId> uncovered;
+  for (const auto& [id, account] : d_.ledger.owner_accounts(volume))
+    if (account->charged().blocks > account->ceiling.blocks) uncovered.push_back(id);
+  for (const QuotaId& id : uncovered)
+    if (d_.ledger.find(id) && !update(id, {.blocks = 1})) ETCFS_CHECK(d_.reader.may_wait());
+  return {};
+}
+
+Result<QuotaEscrow::Room> QuotaEscrow::update(const QuotaId& id, Amount more) {
+  const std::shared_ptr<QuotaAccount> account = d_.ledger.account(id);
   const std::lock_guard one_at_a_time(account->updating);
   for (;;) {
     VolumeOverwrite& overwrite = account->overwrite;
     if (more != Amount{} && account->fits(more) && overwrite.mode) return Room::kEnough;
-    ETCFS_TRY(const State state, read(volume));
+    ETCFS_TRY(const State state, read(id));
+    if (id.owner && d_.ledger.find(id) != account) return Reason::kStale;  // the counting has ended
     account->mapped_ceiling = state.mapped_ceiling(self(), account->usage.metadata);
-    if (state.recall > account->answered) ETCFS_CHECK(lower_ceiling(*account, state.recall));
+    if (state.recall > account->answered) {
+      if (!id.owner) ETCFS_CHECK(cover_owners(id.volume));
+      ETCFS_CHECK(lower_ceiling(*account, state.recall));
+    }
     const Amount ceiling =
         more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);
     const Amount loosened = account->unannounced() + (ceiling - account->ceiling);
     const bool sets_mode = overwrite.awaits_allowance();
     const meta::Overwrite mode = sets_mode ? state.overwrite : *overwrite.mode;
     if (mode != state.overwrite && overwrite.phase == VolumeOverwrite::Phase::kSteady &&
-        outdated_modes_.insert(volume).second)
+        outdated_modes_.insert(id.volume).second)
       d_.lifecycle.wake_workers();
     if (loosened == Amount{} && !account->unstored && !sets_mode)
       return room_for(state, *account, more);
     ETCFS_TRY(const auto stored,
-              d_.writer.attempt(store_allowance(volume, state, ceiling, loosened, mode)));
+              d_.writer.attempt(store_allowance(id, state, ceiling, loosened, mode)));
     // After an unknown outcome etcd may hold more than this node uses, until the next recall.
     if (!stored) continue;
     account->ceiling = ceiling;
@@ -303,39 +285,71 @@ Result<QuotaEscrow::Room> QuotaEscrow::update(VolumeId volume, Amount more) {
   }
 }
 
-Result<void> QuotaEscrow::obtain(VolumeId volume, Amount more) {
+// The keys of owners are not charged as metadata, and a loop of chown calls could fill etcd.
+Result<void> QuotaEscrow::admit_owner(const QuotaId& id) const {
+  if (d_.ledger.find(id) || rejoining()) return {};
+  const std::int64_t owners = std::ranges::distance(d_.ledger.owner_accounts(id.volume));
+  if (owners < kLeastOwners) return {};
+  ETCFS_TRY(const State state, read(id.volume));
+  if (state.limit.metadata != 0 && owners >= state.limit.metadata / kMetadataPerOwner)
+    return Reason::kQuota;
+  return d_.limits.full() ? Reason::kMetadataFull : Result<void>();
+}
+
+Result<void> QuotaEscrow::obtain(const QuotaId& id, Amount more) {
   const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
+  if (!id.owner) return obtain_one(id, more);
+  ETCFS_CHECK(admit_owner(id));
+  while (!d_.ledger.owner_fits(id, more)) {
+    const Result<void> obtained = obtain_one(id, owner_part(more));
+    if (!obtained && obtained.error() != Reason::kStale) return obtained;
+  }
+  return {};
+}
+
+Result<void> QuotaEscrow::obtain_all(const QuotaScope& scope, Amount more) {
+  for (std::optional id = d_.ledger.lacking(scope, more); id; id = d_.ledger.lacking(scope, more))
+    ETCFS_CHECK(obtain(*id, more));
+  return {};
+}
+
+Result<void> QuotaEscrow::obtain_one(const QuotaId& id, Amount more) {
   Revision first_recall;
   for (unsigned recalls = 0;; ++recalls) {
-    ETCFS_TRY(const Room room, update(volume, more));
-    if (d_.ledger.is_removed(volume)) return Reason::kVolumeRemoved;
+    ETCFS_TRY(const Room room, update(id, more));
+    if (d_.ledger.is_removed(id.volume)) return Reason::kVolumeRemoved;
     if (room == Room::kEnough) return {};
     if (room == Room::kNone) return Reason::kQuota;
     if (recalls == 2) break;
     if (recalls == 1) ETCFS_CHECK(d_.space.commit_pending_frees());
-    ETCFS_TRY(const Revision recalled, run_recall(volume));
+    ETCFS_TRY(const Revision recalled, run_recall(id));
     if (recalls == 0) first_recall = recalled;
   }
   // Without the feature, there may be nodes that do not announce their frees.
   if (d_.limits.require_feature(meta::kFeatureMetadataQuota))
-    d_.ledger.account(volume)->drained = first_recall;
+    if (const auto account = d_.ledger.find(id)) account->drained = first_recall;
   return Reason::kQuota;
 }
 
 // --- Announcements
 
-void QuotaEscrow::announce(VolumeId volume) {
+// The read that misses a mark has closed the accounts of its owners.
+void QuotaEscrow::close_if_gone(const QuotaId& id, Reason error) {
+  if (error == Reason::kStale && !id.owner) d_.ledger.close(id.volume);
+}
+
+void QuotaEscrow::announce(const QuotaId& id) {
   const auto due = [&] {
-    const auto found = d_.ledger.accounts().find(volume);
-    return found != d_.ledger.accounts().end() && found->second->unannounced() != Amount{};
+    const auto account = d_.ledger.find(id);
+    return account && account->unannounced() != Amount{};
   };
   while (due()) {
-    const Result<Room> stored = update(volume, {});
+    const Result<Room> stored = update(id, {});
     if (stored) continue;
-    if (stored.error() == Reason::kStale) d_.ledger.close(volume);
+    close_if_gone(id, stored.error());
     break;
   }
-  freed_.erase(volume);
+  freed_.erase(id);
   announced_.notify_all();
 }
 
@@ -347,8 +361,8 @@ void QuotaEscrow::await_announcements(std::uint64_t mark) {
 
 // --- Recalls
 
-Result<void> QuotaEscrow::recall(VolumeId volume) {
-  ETCFS_CHECK(run_recall(volume));
+Result<void> QuotaEscrow::recall(const QuotaId& id) {
+  ETCFS_CHECK(run_recall(id));
   return {};
 }
 
@@ -358,18 +372,18 @@ Result<void> QuotaEscrow::await_overwrite_mode(VolumeId volume, const GoOn& go_o
 }
 
 // The recall is repeated now and then, for a node whose watch has missed it.
-Result<Revision> QuotaEscrow::run_recall(VolumeId volume, const GoOn& awaiting_mode) {
-  const meta::Txn put{.compares = {exists(keys_.volume(volume))},
-                      .success = {meta::PutOp{keys_.recall(volume)}}};
+Result<Revision> QuotaEscrow::run_recall(const QuotaId& id, const GoOn& awaiting_mode) {
+  const meta::Txn put{.compares = {exists(keys_.anchor(id))},
+                      .success = {meta::PutOp{keys_.recall(id)}}};
   std::optional<Revision> recalled;
   while (!recalled) {
     ETCFS_TRY(recalled, d_.writer.attempt(put));
-    if (!recalled) ETCFS_CHECK(read(volume));
+    if (!recalled) ETCFS_CHECK(read(id));
   }
   Time repeat_at = rt::now() + kRepeatInterval;
   for (Nanos pause = kFirstPoll;; pause = std::min(kLastPoll, pause + pause / 2)) {
     rt::sleep_for(pause);
-    ETCFS_TRY(const State state, read(volume));
+    ETCFS_TRY(const State state, read(id));
     const auto due = std::ranges::find_if(state.shares, [&](const auto& item) {
       const State::Share& share = item.second;
       const bool outdated = awaiting_mode && share.overwrite && share.overwrite != state.overwrite;
@@ -387,9 +401,10 @@ Result<Revision> QuotaEscrow::run_recall(VolumeId volume, const GoOn& awaiting_m
 void QuotaEscrow::on_recall(const meta::WatchEvent& event) {
   const auto key = keys_.parse(event.kv.key);
   if (!key) return;
-  if (d_.ledger.accounts().contains(key->volume))
-    d_.ledger.account(key->volume)->recalled_at = rt::now();
-  recalled_.insert(key->volume);
+  const auto account = d_.ledger.find(key->id);
+  if (account) account->recalled_at = rt::now();
+  if (account || !key->id.owner || d_.ledger.counts_owners(key->id.volume))
+    recalled_.insert(key->id);
 }
 
 void QuotaEscrow::learn_overwrite_mode(VolumeId volume, Time deadline) {
@@ -404,12 +419,12 @@ void QuotaEscrow::learn_overwrite_mode(VolumeId volume, Time deadline) {
 }
 
 // An allowance without an account is a raise of the previous process that has arrived late.
-Result<void> QuotaEscrow::answer(VolumeId volume) {
-  if (!d_.ledger.accounts().contains(volume)) {
-    ETCFS_TRY(const State state, read(volume));
+Result<void> QuotaEscrow::answer(const QuotaId& id) {
+  if (!d_.ledger.accounts().contains(id)) {
+    ETCFS_TRY(const State state, read(id));
     if (!state.shares.contains(self())) return {};
   }
-  ETCFS_CHECK(update(volume, {}));
+  ETCFS_CHECK(update(id, {}));
   return {};
 }
 
@@ -420,15 +435,14 @@ void QuotaEscrow::run() {
   while (d_.reader.may_wait()) {
     if (watch_.stale()) {
       if (!watch_.ensure_patiently([this] { return d_.reader.may_wait(); })) return;
-      for (const auto& [volume, account] : d_.ledger.accounts()) recalled_.insert(volume);
+      for (const auto& [id, account] : d_.ledger.accounts()) recalled_.insert(id);
     }
     while (!recalled_.empty()) {
-      const VolumeId volume = recalled_.extract(recalled_.begin()).value();
-      const Result<void> answered = answer(volume);
-      if (!answered && answered.error() == Reason::kStale) d_.ledger.close(volume);
+      const QuotaId id = recalled_.extract(recalled_.begin()).value();
+      if (const Result<void> answered = answer(id); !answered) close_if_gone(id, answered.error());
       announced_.notify_all();
     }
-    for (const VolumeId volume : std::set(freed_)) announce(volume);
+    for (const QuotaId& id : std::set(freed_)) announce(id);
     d_.lifecycle.wait_for_work(
         [this] { return watch_.stale() || !recalled_.empty() || !freed_.empty(); });
   }

@@ -130,6 +130,7 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
     if (inode && inode->is_dir() && record && record->parent != inode->rec().parent)
       ETCFS_CHECK(check_loop(a, ino, record->parent));
     if (!record || (!inode && !created)) continue;
+    if (inode) ETCFS_CHECK(a.require_transfer(inode, record->uid, record->gid));
     volume = record->volume;
     growth =
         growth + meta::inode_usage(*record) - (inode ? meta::inode_usage(inode->rec()) : Amount{});

@@ -190,6 +190,32 @@ std::optional<Family> Attempt::new_family(VolumeId volume) {
   return std::nullopt;
 }
 
+Result<void> Attempt::require_transfer(const InodeRef& inode, std::uint32_t uid,
+                                       std::uint32_t gid) {
+  const QuotaLedger& ledger = d_.escrow.ledger();
+  const QuotaScope from = QuotaScope::of(*inode), to{from.volume, uid, gid};
+  if (inode->gone() || !ledger.counts_owners(from.volume)) return {};
+  const auto givers = from.owners(), receivers = to.owners();
+  if (givers == receivers) return {};
+  if (!inode->extents_loaded()) {
+    extents_ = inode;
+    return Reason::kRetry;
+  }
+  const Amount charge = ledger.charge_of(*inode);
+  for (std::size_t i = 0; i < receivers.size(); ++i) {
+    const QuotaId id = receivers.at(i);
+    if (id == givers.at(i) || ledger.owner_fits(id, charge)) continue;
+    // Until the writeback, the charge includes the blocks that a truncate has dropped.
+    if (progress_ && inode->is_regular() && d_.io.is_dirty(*inode) &&
+        !std::exchange(progress_->flushed_for_transfer, true))
+      need_flush(inode);
+    else
+      need_task([this, id, charge] { return d_.escrow.obtain(id, charge); });
+    return Reason::kRetry;
+  }
+  return {};
+}
+
 // The files that the operation has are part of the need, in case they are released while it waits.
 void Attempt::complete_need(cluster::LockNeed& need) {
   for (const auto& [ino, mode] : used_files_)
@@ -246,7 +272,8 @@ Result<void> Attempt::satisfy() {
     ETCFS_CHECK(d_.locks.acquire(needs_, setbacks));
     if (dismissed && *dismissed) return Reason::kTooLate;
   }
-  if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_) return {};
+  if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_ && !extents_)
+    return {};
   const auto kept = d_.locks.reserve(used_, setbacks);
   reserve_earlier(*kept, Family{UINT64_MAX});
   std::unique_ptr<cluster::LockService::Reservation> load;
@@ -260,6 +287,10 @@ Result<void> Attempt::satisfy() {
   if (flush_ && !flush_->gone()) {
     Pin pin(d_.cache, flush_);
     ETCFS_CHECK(d_.io.flush(flush_));
+  }
+  if (extents_ && !extents_->gone()) {
+    const Pin pin(d_.cache, extents_);
+    ETCFS_CHECK(d_.io.load_extents(extents_));
   }
   return {};
 }

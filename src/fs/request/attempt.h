@@ -49,7 +49,7 @@ class Attempt {
   // What an operation keeps between its attempts.
   struct Progress {
     std::string answer;  // to the query of reported()
-    bool query_failed = false;
+    bool query_failed = false, flushed_for_transfer = false;
     std::map<Family, LockModes> requested;
     unsigned setbacks = 0;  // how often it has needed a requested lock again
   };
@@ -117,6 +117,15 @@ class Attempt {
     return Reason::kRetry;
   }
 
+  // The same for the volume, the user and the group.
+  Result<void> require_quota(const QuotaScope& scope, Amount more) {
+    if (!d_.escrow.ledger().lacking(scope, more)) return {};
+    need_task([this, scope, more] { return d_.escrow.obtain_all(scope, more); });
+    return Reason::kRetry;
+  }
+  // kRetry unless this user and group have room for the inode, which the body then gives to them.
+  Result<void> require_transfer(const InodeRef& inode, std::uint32_t uid, std::uint32_t gid);
+
   // By default, an operation waits for the commit of the forwarded changes that it would see.
   void see_forwarded_changes() { sees_forwarded_ = true; }
   // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the
@@ -153,7 +162,7 @@ class Attempt {
   std::function<Result<void>()> task_;
   std::function<void(meta::Step&, Ino)> receipt_;
   StepNo commit_;
-  InodeRef flush_;
+  InodeRef flush_, extents_;
 };
 
 }  // namespace etcfs::fs

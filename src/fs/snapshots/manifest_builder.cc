@@ -8,6 +8,7 @@
 #include "block/identity.h"
 #include "block/little_endian.h"
 #include "fs/snapshots/derived_manifest.h"
+#include "meta/schema/quota_keys.h"
 #include "volume/manifest.h"
 
 namespace etcfs::fs {
@@ -221,7 +222,18 @@ class Builder {
     return extents->empty() ? Result<void>() : add(stored.key, meta::encode_extents(*extents));
   }
 
+  Result<void> add_owner_limits() {
+    const meta::QuotaKeys keys(keys_);
+    return catalog_.scan(keys_.all("ownlimit"), at_, [&](const KeyValue& stored) -> Result<void> {
+      const auto key = keys.parse(stored.key);
+      if (!key) return damaged(stored.key);
+      const auto has_volume = [&](FamilyRange range) { return range.contains(key->id.volume); };
+      return std::ranges::any_of(families_, has_volume) ? copy(stored) : Result<void>();
+    });
+  }
+
   Result<void> add_volumes() {
+    ETCFS_CHECK(add_owner_limits());
     ETCFS_TRY(const auto super, catalog_.get(keys_.super(), at_));
     if (!super) return damaged(keys_.super());
     ETCFS_CHECK(copy(*super));

@@ -37,6 +37,11 @@ Result<void> SnapshotFollower::follow() {
   bool reload = false, released = false, ready = true, cutting = false;
   for (const StoredJob& job : jobs) {
     const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
+    if (job.record.owners != meta::OwnerCounting::kUnchanged) {
+      d_.quota.count_owners(job.number, job.record.owners == meta::OwnerCounting::kStart,
+                            job.modified);
+      newest = std::max(newest, job.modified);
+    }
     if (job.kind == JobKind::kCreate) intent = job.created;
     if (awaits_freeze && cut_for_ == intent) cutting = true;
     if (awaits_freeze && frozen_for_ != intent) ready = false;

@@ -23,6 +23,7 @@ class SnapshotFollower {
     JobBoard& board;
     SnapshotViews& views;
     const AccessFollower& access;
+    QuotaLedger& quota;
   };
   explicit SnapshotFollower(const Deps& deps) : d_(deps) {}
 

@@ -9,6 +9,9 @@
 namespace etcfs::fs {
 
 void Transaction::set_stored(InodeState& inode, const std::optional<InodeSummary>& value) const {
+  const std::optional<InodeSummary>& old = inode.stored_;
+  if (store_.observer && old && value && (old->uid != value->uid || old->gid != value->gid))
+    store_.observer->owner_changed(inode);
   if (store_.observer) store_.observer->inode_changed(inode.ino, {inode.stored_, value});
   inode.stored_ = value;
 }

@@ -37,6 +37,8 @@ class RecordObserver {
  public:
   virtual ~RecordObserver() = default;
   virtual void inode_changed(Ino ino, const Change<InodeSummary>& change) = 0;
+  // Precedes inode_changed() if rec() has another user or group than stored().
+  virtual void owner_changed(const InodeState& /*inode*/) {}
   virtual void entry_changed(Ino directory, std::string_view name, const Change<Ino>& target) = 0;
   virtual void blocks_changed(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) = 0;
   // The change of a volume's metadata usage through entries and extents.

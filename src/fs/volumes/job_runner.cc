@@ -89,6 +89,8 @@ Result<void> JobRunner::attempt(const StoredJob& job) {
   if (!d_.board.is_own(job.record) || (job.kind == JobKind::kLoad && job.modified == job.created))
     return d_.board.commit(job, {.success = {meta::PutOp{d_.board.key(job), meta::encode(own)}}});
   switch (job.kind) {
+    case JobKind::kOwners:
+      return d_.owners.work(job);
     case JobKind::kTemporary:
       return d_.snapshots.expire(job);
     case JobKind::kRelease:

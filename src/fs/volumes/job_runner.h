@@ -3,6 +3,7 @@
 #pragma once
 
 #include "cluster/membership.h"
+#include "fs/volumes/owner_counter.h"
 #include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_loader.h"
 #include "fs/volumes/volume_remover.h"
@@ -20,6 +21,7 @@ class JobRunner {
     const RecordReader& reader;
     QuotaLedger& quota;
     JobBoard& board;
+    OwnerCounter& owners;
     const SnapshotRemover& snapshots;
     SnapshotScheduler& scheduler;
     const VolumeEditor& editor;

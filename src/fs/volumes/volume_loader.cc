@@ -8,6 +8,7 @@
 #include "fs/file/extents/extent_store.h"
 #include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
+#include "fs/volumes/inherited_owners.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 #include "meta/schema/usage.h"
@@ -60,6 +61,8 @@ class VolumeLoader::Load {
   Result<meta::VolumeInfo> run() {
     ETCFS_CHECK(choose_record());
     if (request_.operation != ControlOperation::kCreateVolume) ETCFS_CHECK(open_source());
+    if (replacement_ || request_.operation == ControlOperation::kCloneVolume)
+      ETCFS_CHECK(owners_.read(replacement_ ? info_.record.lineage : origin_.volume));
     ETCFS_CHECK(reserve());
     if (request_.operation == ControlOperation::kCloneVolume) ETCFS_CHECK(open_origin());
     ETCFS_CHECK(write_records());
@@ -185,6 +188,7 @@ class VolumeLoader::Load {
       job.snapshot = info_.record.origin;
       job.read_only = info_.record.read_only;
       job.families = range.end.v - range.first.v;
+      owners_.announce(range.first, job, txn);
       txn.success.emplace_back(
           meta::PutOp{keys_.job(JobKind::kLoad, range.first), meta::encode(job)});
       if (job.snapshot == SnapshotId{}) return {};
@@ -230,6 +234,7 @@ class VolumeLoader::Load {
           Reason::kFileTooBig,
           fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
     info_.usage = info_.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);
+    owners_.add(inode);
     for (auto& [start, value] : volume::split_extents(inode, d_.limits.known_features()))
       ETCFS_CHECK(put(meta::extents_key(tree_keys_, ino, start), std::move(value)));
     return put(tree_keys_.inode(ino), meta::encode(inode));
@@ -295,6 +300,7 @@ class VolumeLoader::Load {
     if (!has_root_) return Reason::kCorrupt;
     ETCFS_CHECK(limit_metadata());
     ETCFS_CHECK(check_limit(info_.usage));
+    ETCFS_CHECK(owners_.finish(info_.id, d_.board, reserved_.revision, task_, *writer_));
     return writer_->finish();
   }
 
@@ -319,6 +325,7 @@ class VolumeLoader::Load {
   const Replacement* const replacement_;  // may be null
   meta::VolumeInfo info_;
   meta::Snapshot origin_;
+  InheritedOwners owners_{d_.catalog};
   std::optional<JobBoard::Claim> claim_;
   std::optional<StagedFiles> staged_;
   std::unique_ptr<volume::Manifest> manifest_;  // null for an empty volume
@@ -354,6 +361,7 @@ Result<void> VolumeLoader::purge(const StoredJob& job) const {
     }
   }
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
+  volume::erase_owner_records(meta::QuotaKeys(keys), job.number, txn);
   ETCFS_CHECK(d_.snapshots.drop_clone(job.record.snapshot, job.number, txn));
   return d_.board.commit(job, std::move(txn));
 }

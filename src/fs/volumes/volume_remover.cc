@@ -4,6 +4,7 @@
 #include "base/text.h"
 #include "fs/jobs/job_waits.h"
 #include "meta/schema/features.h"
+#include "volume/owner_usage.h"
 
 namespace etcfs::fs {
 namespace {
@@ -211,6 +212,7 @@ Result<void> VolumeRemover::reclaim(const StoredJob& job) const {
                             erase_prefix(keys_.family_blocks(id))}};
   if (volume.record.lineage != VolumeId{} && !volume.record.replaced)
     txn.success.emplace_back(meta::DeleteOp{keys_.lineage(volume.record.lineage)});
+  volume::erase_owner_records(meta::QuotaKeys(d_.catalog.tree_keys()), id, txn);
   ETCFS_CHECK(d_.snapshots.drop_clone(volume.record.origin, id, txn));
   return d_.board.commit(job, std::move(txn));
 }

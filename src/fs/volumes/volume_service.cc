@@ -81,6 +81,8 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   if (request.replica || ReplicaService::serves(op))
     for (const std::uint64_t feature : ReplicaService::kFeatures) ETCFS_CHECK(require(feature));
   if (op == Op::kListVolumes || op == Op::kListSnapshots || op == Op::kDescribeReplicas) return {};
+  if (op == Op::kListOwners) return {};
+  if (op == Op::kSetOwnerLimit) ETCFS_CHECK(require(meta::kFeatureOwnerQuota));
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (names_volume(op) || takes_snapshot(request))
     if (const Result<void> valid = check_name(request.name); !valid)
@@ -167,7 +169,8 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
     }
     case Op::kSetOwnerLimit:
     case Op::kListOwners:
-      break;
+    case Op::kRecountOwners:
+      return d_.owners.serve(request, task, reply);
     case Op::kKeepSnapshot:
       return d_.snapshots.keep(request.snapshot);
     case Op::kRemoveSnapshot:

@@ -5,6 +5,7 @@
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/volumes/hold_keeper.h"
+#include "fs/volumes/owner_limits.h"
 #include "fs/volumes/replica_service.h"
 #include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_changes.h"
@@ -23,6 +24,7 @@ class VolumeService {
     const VolumeEditor& editor;
     const volume::Catalog& catalog;
     QuotaEscrow& escrow;
+    const OwnerLimits& owners;
     OperationRunner& runner;
     const JobWaits& waits;
     SnapshotCreator& creator;

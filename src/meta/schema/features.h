@@ -24,7 +24,7 @@ inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
-    kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention;
+    kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -40,6 +40,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureVolumeChanges) names.emplace_back("volume-changes");
   if (bits & kFeatureRetention) names.emplace_back("retention");
   if (bits & kFeatureReplication) names.emplace_back("replication");
+  if (bits & kFeatureOwnerQuota) names.emplace_back("owner-quota");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -59,26 +59,26 @@ class ReservationLedger {
     return {.blocks = static_cast<std::int64_t>(blocks),
             .metadata = ((blocks > 0 ? 1 : 0) + splits) * meta::kExtentUsage};
   }
-  // Whether the file's volume has room. The caller charges the blocks before it waits again. The
+  // Whether the file's quotas have room. The caller charges the blocks before it waits again. The
   // data of a previous process has been admitted already, and a removed volume accepts overwrites.
   bool within_quota(const InodeState& inode, Amount more) const {
     if (!quota_ || more == Amount{}) return true;
-    return quota_->fits(inode.rec().volume, more) || space_.resuming() ||
+    return !quota_->lacking(QuotaScope::of(inode), more) || space_.resuming() ||
            (more.blocks == 0 && quota_->is_removed(inode.rec().volume));
   }
   bool admits_mapped_overwrite(const InodeState& inode) const {
     return !quota_ || quota_->admits_mapped_overwrite(inode.rec().volume);
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
-    return host_.obtain_quota(inode.rec().volume, more);
+    return host_.obtain_quota(QuotaScope::of(inode), more);
   }
   // The file's next writeback will free blocks and extents.
   void expect_truncate(const InodeState& inode) const {
-    if (quota_) quota_->expect_free(inode.rec().volume, {.blocks = 1, .metadata = 1});
+    if (quota_) quota_->expect_free(inode, {.blocks = 1, .metadata = 1});
   }
   // Counts blocks that the file has accepted and that have no extent yet, or takes them back.
   void charge_quota(const InodeState& inode, std::int64_t blocks) const {
-    if (quota_) quota_->add_delayed(inode.rec().volume, blocks);
+    if (quota_) quota_->add_delayed(inode, blocks);
   }
 
   // For a write or fallocate, the only operations that grow a file. Replaces the reservation: two

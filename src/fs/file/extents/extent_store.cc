@@ -99,7 +99,7 @@ void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
 // erase() may use half of the caller's transaction. Returns how many leading file blocks it can
 // free within that limit, or nothing if it can free them all.
 std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inode) const {
-  const std::size_t max_ops = (d_.records.stream.limits().txn_ops - kStreamOps) / 2;
+  const std::size_t max_ops = (d_.records.stream.limits().txn_ops - reserved_ops(inode)) / 2;
   const std::size_t max_extents = d_.records.stream.limits().txn_bytes / 2 / kFreedRangeBytes;
   std::size_t ops = 1, extents = 0;
   std::uint64_t prefix = 0;
@@ -134,11 +134,11 @@ void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   for (const meta::Extent& e : published(inode))
     (e.borrowed() ? borrowed : owned).push_back({e.device_block, e.blocks});
   txn.count_extents(inode, -std::ssize(published(inode)));
-  txn.erase_inode(inode);
   if (inode.data)
     for (const meta::RecordStart record : inode.data->extents.records_)
       txn.erase_extents(inode.ino, record);
   update_free_map(txn, d_.space, inode, {}, owned, borrowed);
+  txn.erase_inode(inode);  // until here, its stored owner is charged
   clear(inode);
 }
 

@@ -50,7 +50,7 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
       pace_(pace),
       max_changes_(max_changes),
       max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
-      max_ops_(records.stream.limits().txn_ops - kStreamOps),
+      max_ops_(records.stream.limits().txn_ops - reserved_ops(inode)),
       balances_((space.features() & meta::kFeatureExtentRanges) != 0),
       counted_extents_(std::ssize(extents())) {
   start_batch();

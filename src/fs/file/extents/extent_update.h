@@ -21,6 +21,11 @@ namespace etcfs::fs {
 inline constexpr std::size_t kStreamOps = 4;         // kept free for what the commit stream adds
 inline constexpr std::size_t kFreedRangeBytes = 24;  // upper bound in a freed/ record
 
+// A step in a volume may also store the usage of the file's user and group.
+inline std::size_t reserved_ops(const InodeState& file) {
+  return kStreamOps + (file.rec().volume == VolumeId{} ? 0 : 2);
+}
+
 // Every block that a file gains or loses reaches the free map through this function. The borrowed
 // blocks that it has `returned` are only counted.
 void update_free_map(Transaction& txn, block::Space& space, const InodeState& file,

@@ -1,0 +1,142 @@
+#include "fs/volumes/owner_limits.h"
+
+#include "fs/volumes/volume_loader.h"
+#include "volume/owner_usage.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::uint64_t kListedPerYield = 512;
+constexpr Nanos kOwnerUsageTimeout = 5s;
+
+}  // namespace
+
+Result<void> OwnerLimits::serve(const meta::ControlRequest& request, Task& task,
+                                meta::ControlReply& reply) const {
+  using enum meta::ControlOperation;
+  ETCFS_TRY(reply.owners, request.operation == kSetOwnerLimit ? set(request, task)
+                          : request.operation == kListOwners  ? list(request.volume, task)
+                                                              : recount(request.volume, task));
+  return {};
+}
+
+void OwnerLimits::put_job(VolumeId volume, meta::OwnerCounting what, meta::Txn& txn) const {
+  meta::Job job = d_.board.new_job();
+  job.owners = what;
+  txn.success.emplace_back(
+      meta::PutOp{d_.catalog.keys().job(JobKind::kOwners, volume), meta::encode(job)});
+}
+
+Result<bool> OwnerLimits::has_other_limit(const QuotaId& id) const {
+  const std::string prefix = keys_.limits(id.volume), own = keys_.limit(id.volume, *id.owner);
+  ETCFS_TRY(const meta::RangeReply two,
+            d_.catalog.read({.key = prefix, .end = meta::prefix_end(prefix), .limit = 2}));
+  return std::ranges::any_of(two.kvs, [&own](const auto& stored) { return stored.key != own; });
+}
+
+// Every change of a limit stores the volume's record, so the editor's compare covers these reads.
+// With the recall or the job in the same transaction, the nodes follow even if this one dies.
+Result<Amount> OwnerLimits::change(const QuotaId& id, const meta::ControlRequest& request,
+                                   Task& task, meta::Txn& txn) const {
+  ETCFS_CHECK(d_.counter.await(id.volume, task));
+  const std::string mark_key = keys_.mark(id.volume), limit_key = keys_.limit(id.volume, *id.owner);
+  ETCFS_TRY(const auto mark, d_.catalog.get(mark_key));
+  ETCFS_TRY(const bool counted, mark ? meta::decode_owner_mark(mark->value) : Result<bool>(false));
+  ETCFS_TRY(const auto stored, d_.catalog.get(limit_key));
+  ETCFS_TRY(const Amount old, stored ? meta::decode_owner_limit(stored->value) : Amount{});
+  const Amount limit = requested_limit(request, old);
+  ETCFS_TRY(const bool others, has_other_limit(id));
+  const bool needed = others || limit != Amount{};
+  if (needed && !counted && d_.limits.full()) return Reason::kMetadataFull;
+
+  if (limit == Amount{})
+    txn.success.emplace_back(meta::DeleteOp{limit_key});
+  else
+    txn.success.emplace_back(meta::PutOp{limit_key, meta::encode(limit)});
+  if (needed) {
+    txn.success.emplace_back(meta::PutOp{mark_key, meta::encode_owner_mark(counted)});
+    txn.success.emplace_back(meta::PutOp{keys_.recall(id)});
+  } else {
+    txn.success.emplace_back(meta::DeleteOp{mark_key});
+  }
+  if (needed && !counted) put_job(id.volume, meta::OwnerCounting::kStart, txn);
+  if (!needed && mark) put_job(id.volume, meta::OwnerCounting::kStop, txn);
+  return limit;
+}
+
+Result<std::vector<meta::OwnerInfo>> OwnerLimits::set(const meta::ControlRequest& request,
+                                                      Task& task) const {
+  if (request.uid.has_value() == request.gid.has_value())
+    return invalid("name either a user or a group");
+  meta::OwnerInfo info{request.uid ? meta::Owner{meta::Owner::Kind::kUser, *request.uid}
+                                   : meta::Owner{meta::Owner::Kind::kGroup, *request.gid}};
+  const auto edit = [&](VolumeId volume, meta::Volume&, meta::Txn& txn) -> Result<void> {
+    ETCFS_TRY(info.limit, change({volume, info.owner}, request, task, txn));
+    return {};
+  };
+  ETCFS_TRY(const auto edited, d_.editor.edit(request.volume, task, edit));
+  const QuotaId id(edited.id, info.owner);
+  ETCFS_CHECK(d_.counter.await(id.volume, task));
+  if (info.limit == Amount{}) return std::vector{info};
+  ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
+  // kStale: a later request has lifted all limits, or has replaced the volume.
+  const Result<void> recalled = d_.escrow.recall(id);
+  if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
+  for (;;) {
+    const auto usage = d_.escrow.usage(id, rt::now() + kOwnerUsageTimeout);
+    if (usage) info.usage = usage->used;
+    if (usage || usage.error() != Reason::kUnavailable) return std::vector{info};
+    ETCFS_CHECK(d_.catalog.revision());  // waits for etcd
+  }
+}
+
+Result<std::vector<meta::OwnerInfo>> OwnerLimits::recount(VolumeId volume, Task& task) const {
+  const auto edit = [&](VolumeId id, meta::Volume&, meta::Txn& txn) -> Result<void> {
+    ETCFS_CHECK(d_.counter.await(id, task));
+    ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id)));
+    if (!mark) return {};  // nothing is stored
+    txn.success.emplace_back(meta::PutOp{keys_.mark(id), meta::encode_owner_mark(false)});
+    put_job(id, meta::OwnerCounting::kStart, txn);
+    return {};
+  };
+  ETCFS_TRY(const auto edited, d_.editor.edit(volume, task, edit));
+  ETCFS_CHECK(d_.counter.await(edited.id, task));
+  return list(volume, task);
+}
+
+// A volume that does not count its owners is read in full.
+Result<std::vector<meta::OwnerInfo>> OwnerLimits::list_at(VolumeId volume, Revision at,
+                                                          Task& task) const {
+  ETCFS_TRY(const VolumeId id, d_.catalog.current_number(volume, at));
+  ETCFS_CHECK(d_.catalog.volume(id, at));
+  ETCFS_TRY(auto limits, volume::owner_limits(d_.catalog, id, at));
+  ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id), at));
+  volume::OwnerAmounts usage;
+  if (mark && meta::decode_owner_mark(mark->value).value_or(false)) {
+    ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
+    usage = std::move(stored.all);
+  } else {
+    ETCFS_TRY(const Amount total, d_.catalog.usage(id, at));
+    ETCFS_TRY(usage, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
+                if (inodes % kListedPerYield == 0) rt::yield_to_all();
+                return task.report("counting files", inodes,
+                                   static_cast<std::uint64_t>(total.inodes));
+              }));
+  }
+  for (const auto& [owner, limit] : limits) usage.try_emplace(owner);
+  std::vector<meta::OwnerInfo> owners;
+  for (const auto& [owner, used] : usage)
+    if (used != Amount{} || limits.contains(owner)) owners.push_back({owner, used, limits[owner]});
+  return owners;
+}
+
+Result<std::vector<meta::OwnerInfo>> OwnerLimits::list(VolumeId volume, Task& task) const {
+  ETCFS_CHECK(d_.stream.sync());
+  for (;;) {
+    ETCFS_TRY(const Revision at, d_.catalog.revision());
+    auto owners = list_at(volume, at, task);
+    if (owners || owners.error() != Reason::kCompacted) return owners;
+  }
+}
+
+}  // namespace etcfs::fs
