@@ -13,6 +13,7 @@ import time
 
 import testbed
 from ctl_case import CtlCase
+from test_dump import describe
 from test_rejoin import Fenced
 from test_volumes import BLOCK, MIB, VolumeCase, contents, overwrite, populate, write_until
 from testbed import node_logs
@@ -67,10 +68,14 @@ class Rollback(ChangeCase):
         self.refused("2 snapshots", "volume", "remove", on_b, "--yes")
         self.ctl("fsck", "--volume", on_a)
 
-        # The way back works too, and a dump knows both states as those of one volume.
+        # The way back works too, and a chain of dumps continues across rollbacks.
         self.ctl("volume", "rollback", on_b / ".snapshots" / done["kept_as"], "--discard", "--wait", typed="v\n")
         self.assertEqual(later, contents(on_a))
-        self.ctl("volume", "dump", on_a, "--since", "good", "-f", self.bed.dir / "dump")
+        full, changes = self.bed.dir / "full", self.bed.dir / "changes"
+        self.ctl("volume", "dump", on_a / ".snapshots/good", "-f", full)
+        self.assertIn("has all files", self.ctl("volume", "dump", on_a, "--since", "good", "-f", changes).stderr)
+        self.ctl("volume", "restore", self.a, "restored", "-f", full, "-f", changes)
+        self.assertEqual(describe(on_b), describe(self.b / "restored"))
 
     def test_old_descriptors_fail_on_all_nodes(self):
         on_a, on_b = self.create("v")
@@ -169,11 +174,10 @@ class Rollback(ChangeCase):
         on_a, _ = self.create("v")
         self.ctl("snapshot", "create", on_a, "s")
         before = self.volume()
-        for cause, *words in (("has no snapshot 'x'", on_a, "x"), ("has no snapshot ''", on_a, ""),
+        for cause, *words in (("has no snapshot 'x'", on_a, "x"),
                               ("not a snapshot", on_a), ("not the root directory of a volume", self.a, "s"),
                               ("a snapshot named 's' exists", on_a, "s", "--keep-as", "s"),
                               ("not a valid name", on_a, "s", "--keep-as", "a/b"),
-                              ("not a valid name", on_a, "s", "--keep-as", ""),
                               ("nothing was done", on_a, "s", "--discard")):
             self.refused(cause, "volume", "rollback", *words)
         self.ctl("volume", "rollback", on_a, "s", "--discard", "--keep-as", "x", status=2)

@@ -364,6 +364,9 @@ class Dumper {
     return output_.add(Change{Change::kHold, place.path()});
   }
 
+  // A rollback gives all inodes new numbers. Only the root then has a counterpart in the base.
+  Ino in_base(Ino ino) const { return ino == snapshot_.root() ? base_->root() : ino; }
+
   // Gives an inode of the base its new entry, if it has one here. Returns the base's inode.
   Result<std::optional<meta::Inode>> link_to_base(const Place& place, const Entry& entry) {
     if (!base_) return std::optional<meta::Inode>();
@@ -373,7 +376,7 @@ class Dumper {
       if (moved->number == kNotHeld) return Reason::kCorrupt;
       ETCFS_CHECK(output_.add(Change{Change::kLink, place.path(), moved->number}));
     }
-    ETCFS_TRY(meta::Inode before, load(*base_, entry.dirent.ino));
+    ETCFS_TRY(meta::Inode before, load(*base_, in_base(entry.dirent.ino)));
     return std::optional(std::move(before));
   }
 
@@ -398,7 +401,7 @@ class Dumper {
       ETCFS_CHECK(add_member({.path = path, .inode = std::move(inode)}));
     if (!before) return {};
     const std::string prefix = path.empty() ? path : path + '/';
-    return base_->list(entry.dirent.ino, [&](const Manifest::Entry& old) -> Result<bool> {
+    return base_->list(in_base(entry.dirent.ino), [&](const Manifest::Entry& old) -> Result<bool> {
       ETCFS_TRY(const bool remains, has_entry(snapshot_, old));
       if (!remains && old.dirent.type != DT_SOCK)
         ETCFS_CHECK(output_.add(Change{Change::kRemove, prefix + std::string(old.name)}));

@@ -102,6 +102,9 @@ class DumpCommand {
       ETCFS_TRY(const OpenSnapshot* base, reader_.open(*base_, base_volume_path_));
       if (snapshot_is_backup && base->root != snapshot->root)
         return invalid("--since: that backup has another volume, or it was rolled back since");
+      if (base->root != snapshot->root)
+        context_.err << "etcfsctl: warning: the volume was rolled back since that snapshot, so "
+                        "this dump has all files\n";
       source.base = base->manifest.get();
       source.header.base = base->name;
     }

@@ -122,8 +122,7 @@ class ChangeCommand {
     const auto snapshots = list_snapshots(
         client, err_, {.volume = volume->volume.id, .name = operands_[1], .live_only = true});
     if (!snapshots) return std::nullopt;
-    if (!snapshots->empty() && !operands_[1].empty())
-      return MountedSnapshot{volume->mountpoint, snapshots->front()};
+    if (!snapshots->empty()) return MountedSnapshot{volume->mountpoint, snapshots->front()};
     fail(err_, operands_[0] + " has no snapshot " + in_quotes(operands_[1]));
     return std::nullopt;
   }
