@@ -16,6 +16,17 @@ byte version;  /* of the snapshot's record */
 
 bool promised;
 
+#ifdef NO_LOCK_COMPARE
+#define no_lock true
+#else
+#define no_lock (!locked)
+#endif
+#ifdef NO_JOB_COMPARE
+#define no_job true
+#else
+#define no_job (!reclaim)
+#endif
+
 proctype Hold() {
   byte seen;
 end:
@@ -23,14 +34,7 @@ end:
   :: d_step { !removed && !locked && !reclaim -> seen = version };
      atomic {
        if
-       :: version == seen
-#ifndef NO_LOCK_COMPARE
-          && !locked
-#endif
-#ifndef NO_JOB_COMPARE
-          && !reclaim
-#endif
-          -> held = true; version++; promised = true; break
+       :: version == seen && no_lock && no_job -> held = true; version++; promised = true; break
        :: else
        fi }
   od

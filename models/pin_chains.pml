@@ -23,8 +23,8 @@ byte version[N];
 bit has[N];
 bool live[N];
 
-inline find_heir(of, found) {
-  found = of;
+inline find_heir(newer, found) {
+  found = newer;
   do
   :: found == 0 -> found = NONE; break
   :: else -> found--; if :: member[found] -> break :: else fi
