@@ -123,6 +123,32 @@ TEST(Holds, AHoldThatWasDelayedAcrossAForcedRemovalFails) {
     });
 }
 
+// Replication does that.
+TEST(Holds, ASnapshotThatIsCreatedWithAHoldRefusesAForcedRemovalMeanwhile) {
+  play({}, [](Scene& s) {
+    using Operation = meta::ControlOperation;
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("snapname"));
+    meta::SnapshotInfo sent;
+    const auto creation = s.begin([&] {
+      const meta::ControlRequest request{.operation = Operation::kBeginSending,
+                                         .name = "sent",
+                                         .volume = s.volume.id,
+                                         .replica = meta::ReplicaMark{.link = 1, .id = 1}};
+      sent = s.query(s.a, request).snapshots.at(0);
+      return 0;
+    });
+    barrier.await(s);
+    const auto removal =
+        s.begin([&] { return s.remove(s.b, s.volume, Scene::Snapshots::kRemove); });
+    rt::sleep_for(1s);
+    barrier.open();
+    EXPECT_EQ(std::pair(s.join(creation), s.join(removal)), std::pair(0, EPERM));
+    s.ok(s.verify(s.a, s.volume));
+    for (const std::string& tag : sent.record.holds)
+      s.query(s.a, {.operation = Operation::kReleaseHold, .snapshot = sent.id, .hold = tag});
+  });
+}
+
 TEST(Holds, AReleaseWhoseReplyIsLostSucceeds) {
   play({}, [](Scene& s) {
     for (const SnapshotId id : {SnapshotId{}, s.snapshot(s.a, s.volume).id}) {
@@ -158,6 +184,21 @@ TEST(Schedules, TwoNodesTakeOneSnapshotAnHourAndRemoveOnlyThose) {
     s.ok(s.schedule(s.b, s.volume, 0));
     sleep_until_hour(first + 7);
     EXPECT_EQ(hours_since(s, first), (HourList{-1, 4, 5}));
+  });
+}
+
+TEST(Schedules, ThatOfACopyPauses) {
+  play_with_short_hours([](Scene& s) {
+    const meta::ControlReply copy = s.query(s.a, {.operation = meta::ControlOperation::kCreateCopy,
+                                                  .parent = kRootIno,
+                                                  .name = "copy",
+                                                  .replica = meta::ReplicaMark{.link = 1}});
+    const meta::ControlReply set = s.query(s.a, {.operation = meta::ControlOperation::kSetSchedule,
+                                                 .volume = copy.volumes.at(0).id,
+                                                 .hourly = 1});
+    EXPECT_EQ(set.message, "the volume is a copy, so its schedule pauses until it is promoted");
+    sleep_until_hour(hour_now() + 1);
+    EXPECT_FALSE(s.has(s.all("snapshot")));
   });
 }
 
@@ -221,7 +262,7 @@ TEST(PinChains, AnUnchangedVolumeHasOneSetOfPins) {
 }
 
 TEST(PinChains, ANewSnapshotMakesNoNodeReadTheOlderPins) {
-  play({}, [](Scene& s) {
+  play({.device_bytes = 48 * kMiB}, [](Scene& s) {
     take_series(s, 6);
     std::size_t most = 0;
     s.a.after_read = [&](const meta::RangeOp& op) {

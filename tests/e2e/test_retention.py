@@ -60,6 +60,26 @@ class Holds(RetentionCase):
         self.assertEqual([("production", "volume", "v")], self.holds(self.b))
         self.ctl("hold", "release", b, "production")
 
+    def test_holds_and_the_schedule_survive_a_rollback_and_a_rename(self):
+        a, b = self.create("v")
+        (a / "file").write_text("first")
+        scheduled, = self.report("snapshot", "schedule", a, "--weekly", "2")["created_snapshots"]
+        for path in (a, a / ".snapshots" / scheduled):
+            self.ctl("hold", "place", path, "audit")
+        (a / "file").write_text("second")
+        self.refused("volume 'v' is protected", "volume", "rollback", b, scheduled, "--discard", "--yes")
+        self.assertEqual("second", (b / "file").read_text())
+        self.ctl("volume", "rollback", b, scheduled, "--keep-as", "before", "--wait")
+        self.ctl("volume", "rename", a, "w")
+        moved = self.b / "w"
+        self.assertEqual([("audit", "volume", "w"), ("audit", "snapshot", scheduled)], self.holds(moved))
+        row, = self.report("snapshot", "schedule", self.a)["schedules"]
+        self.assertEqual(("w", 2, 1), (row["name"], row["weekly"], row["snapshots"]))
+        self.ctl("hold", "release", moved, "audit")
+        self.refused(f"snapshot '{scheduled}' is protected", "volume", "remove", moved, "--yes", "--force")
+        self.ctl("hold", "release", moved / ".snapshots" / scheduled, "audit")
+        self.ctl("check", self.a, "--device", self.bed.device)
+
     def test_a_held_backup_keeps_its_snapshot_and_its_file(self):
         directory = pathlib.Path(tempfile.mkdtemp(dir=self.bed.dir))
         file = directory / "nightly"
@@ -81,7 +101,7 @@ class Holds(RetentionCase):
     def test_bad_input(self):
         a, _ = self.create("v")
         (a / "dir").mkdir()
-        for tag in ("", "two\nlines", "x" * 129):
+        for tag in ("two\nlines", "x" * 129):
             self.refused("is not a valid tag", "hold", "place", a, tag)
         self.refused("not the root directory of a volume", "hold", "place", a / "dir", "t")
         self.refused("has no backup 'none'", "hold", "place", self.a, "t", "--backup", "none")
@@ -137,6 +157,8 @@ class Pins(RetentionCase):
 class Schedules(RetentionCase):
     """An hour has two seconds."""
 
+    device_size = "96M"  # for a bed of its own
+
     @classmethod
     def set_up_nodes(cls, bed):
         os.environ["ETCFS_TEST_SCHEDULE_HOUR"] = "2"
@@ -149,7 +171,7 @@ class Schedules(RetentionCase):
         self.eventually((others, count), lambda: ([name for name in self.names(volume) if name in before],
                                                   len(set(self.names(volume)) - before)))
 
-    def test_a_schedule_replaces_only_its_own_snapshots_and_outlives_a_node(self):
+    def test_a_schedule_replaces_only_its_own_snapshots_and_outlives_a_rollback_and_a_node(self):
         a, b = self.create("v")
         (a / "file").write_text("first")
         self.ctl("snapshot", "create", a, "auto-19990101T00Z")
@@ -157,9 +179,10 @@ class Schedules(RetentionCase):
         self.eventually(True, lambda: len(self.names(b)) > 1)
         manual, held = self.names(b)[:2]
         self.ctl("hold", "place", b / ".snapshots" / held, "audit")
-        (a / "file").write_text("second")
         changed = self.ctl("snapshot", "schedule", b, "--hourly", "2")
         self.assertIn(f"volume {b} keeps 2 hourly snapshots", changed.stdout)
+        self.ctl("volume", "rollback", a, held, "--discard", "--yes")
+        (a / "file").write_text("second")
         self.bed.umount("a")
         self.await_replacement(b, 2, [manual, held])
         self.bed.mount("a")

@@ -17,6 +17,11 @@ constexpr std::size_t kVolumesPerBatch = 64;
 constexpr std::ptrdiff_t kReleaseBacklog = 4;
 constexpr Nanos kReleasePatience = 2s;
 
+// The live tree of a copy is empty, so its snapshots would replace useful ones with nothing.
+bool follows_schedule(const meta::Volume& volume) {
+  return volume.schedule.active() && !volume.replaced && volume.replica.copy_of == 0;
+}
+
 }  // namespace
 
 std::uint64_t SnapshotScheduler::current_hour() const {
@@ -57,9 +62,7 @@ Result<void> SnapshotScheduler::offer_round() const {
 
 Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
   ETCFS_TRY(auto volumes, d_.catalog.volumes());
-  std::erase_if(volumes, [](const auto& item) {
-    return !item.second.schedule.active() || item.second.replaced;
-  });
+  std::erase_if(volumes, [](const auto& item) { return !follows_schedule(item.second); });
   std::vector<VolumeId> work;
   if (volumes.empty()) return work;
   ETCFS_TRY(known, d_.catalog.snapshots());
@@ -144,6 +147,8 @@ Result<VolumeEditor::Edited> SnapshotScheduler::set(const meta::ControlRequest& 
   ETCFS_CHECK(d_.reader.may_wait());
   if (!applied && applied.error() != Reason::kNotFound)
     reply.message = "the schedule is stored, but could not be applied now: " + applied.message();
+  else if (edited.record.schedule.active() && !follows_schedule(edited.record))
+    reply.message = "the volume is a copy, so its schedule pauses until it is promoted";
   return edited;
 }
 
@@ -157,7 +162,10 @@ Result<SnapshotScheduler::State> SnapshotScheduler::read_state(VolumeId lineage,
     ETCFS_TRY(const VolumeId successor, d_.catalog.current_number(lineage));
     return successor == state.id ? Result<State>(Reason::kNotFound) : read_state(lineage, known);
   }
-  if (!state.volume.record.schedule.active()) return state;
+  if (!follows_schedule(state.volume.record)) {
+    state.volume.record.schedule = {};
+    return state;
+  }
   ETCFS_TRY(const std::vector<SnapshotId> ids, d_.catalog.live_snapshots(lineage));
   for (const SnapshotId id : ids) {
     if (!known.contains(id)) {

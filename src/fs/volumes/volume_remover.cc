@@ -60,20 +60,19 @@ Result<VolumeEditor::Lock> VolumeRemover::lock(VolumeId volume, Task& task) cons
   return VolumeEditor::Lock{{volume, std::move(stored.record)}};
 }
 
-Result<void> VolumeRemover::check_holds(const meta::ControlRequest& request,
-                                        const VolumeEditor::Lock& volume, Task& task) const {
-  ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(volume.record.name)));
-  if (!request.remove_snapshots) return {};
-  ETCFS_TRY(const auto ids, d_.catalog.live_snapshots(volume.record.lineage_of(volume.id)));
+// While the volume is locked, only a new snapshot can have a hold that `free` has missed.
+Result<void> VolumeRemover::check_holds(const std::vector<SnapshotId>& ids,
+                                        std::set<SnapshotId>& free, Task& task) const {
   for (const SnapshotId id : ids) {
-    ETCFS_CHECK(task.report("checking snapshots"));
+    if (!free.insert(id).second) continue;
+    ETCFS_CHECK(task.report("checking snapshots", free.size(), ids.size()));
     const auto stored = d_.catalog.snapshot(id);
     if (!stored && stored.error() != Reason::kNotFound) return stored.error();
     if (stored)
       ETCFS_CHECK(
           meta::check_not_held(stored->record.holds, "snapshot " + in_quotes(stored->record.name)));
   }
-  return {};
+  return task.report("removing");
 }
 
 // A step has no compare. But a snapshot that begins after the check needs this node's
@@ -81,9 +80,15 @@ Result<void> VolumeRemover::check_holds(const meta::ControlRequest& request,
 Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
                                          const VolumeEditor::Lock& volume, Task& task) const {
   const VolumeId id = volume.id, lineage = volume.record.lineage_of(id);
-  ETCFS_CHECK(check_holds(request, volume, task));
+  ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(volume.record.name)));
   Revision checked;
+  std::set<SnapshotId> free;
   const auto check = [&]() -> Result<void> {
+    if (request.remove_snapshots) {
+      ETCFS_TRY(const Snapshots settled, settled_snapshots(id, lineage, task));
+      checked = settled.at;
+      return check_holds(settled.ids, free, task);
+    }
     ETCFS_TRY(auto ids, d_.catalog.live_snapshots(lineage));
     if (ids.empty()) {
       ETCFS_TRY(Snapshots settled, settled_snapshots(id, lineage, task));
@@ -94,8 +99,8 @@ Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
                        : Err(Reason::kNotEmpty, "the volume has snapshots");
   };
   const auto put_job = [&](Attempt& a, Transaction& txn) -> Result<void> {
-    const bool forced = request.keep_snapshots || request.remove_snapshots;
-    if (!forced && (checked == Revision{} || d_.board.acknowledged() > checked)) {
+    const bool needs_check = request.remove_snapshots || !request.keep_snapshots;
+    if (needs_check && (checked == Revision{} || d_.board.acknowledged() > checked)) {
       a.need_task(check);
       return Reason::kRetry;
     }
