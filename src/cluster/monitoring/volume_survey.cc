@@ -13,6 +13,7 @@ constexpr Nanos kSurveyReadTimeout = 10s;
 
 // The start of the next period. A schedule that has made no snapshot is due since the beginning.
 std::optional<std::int64_t> next_scheduled(const meta::Volume& volume, std::uint64_t last_hour) {
+  if (volume.replica.copy_of != 0) return std::nullopt;  // its schedule pauses
   for (const meta::SchedulePeriod& period : meta::kSchedulePeriods) {
     if (volume.schedule.*period.count == 0) continue;
     if (last_hour == 0) return volume.created;
