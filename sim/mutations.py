@@ -620,6 +620,8 @@ REJOIN_MUTATIONS = [
      "ALoweredQuota"),
     ("rejoin: repeated data has no allowance", "src/fs/quota/quota_escrow.cc", "needed && rejoining()", "false",
      "NamesAreRepeated"),
+    ("rejoin: a chown is repeated without its extents", "src/fs/rejoin/step_replayer.cc",
+     "    if (inode) ETCFS_CHECK(a.require_transfer(inode, record->uid, record->gid));\n", "", "AChownIsRepeated"),
     ("rejoin: a snapshot's flush reports a loss", OPEN_FILES, "!d_.stream->fenced()", "true", "AWriteThatWaits"),
     ("rejoin: a handoff's flush reports a loss", "src/fs/handoff/file_revoker.cc", "note_failed_writeback",
      "note_write_error", "AHandoffThat"),

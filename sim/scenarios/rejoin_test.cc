@@ -349,6 +349,35 @@ TEST(Rejoin, NamesAreRepeatedInAVolumeThatAnotherNodeHasFilled) {
   });
 }
 
+TEST(Rejoin, AChownIsRepeatedForAUserThatHasGotALimitMeanwhile) {
+  with_pair([](Pair& p) {
+    const VolumeId volume = p.a.create_volume("v");
+    const File file = p.a.open("v/file", O_RDWR | O_CREAT);
+    for (std::uint64_t block = 0; block < 140; block += 2)  // more extents than an inode holds
+      EXPECT_EQ(p.a.write(file, block * kBlockBytes, "old"), 0);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    EXPECT_EQ(p.a.write(file, kBlockBytes, "new"), 0);
+    const auto chown = [&]() -> Result<void> {
+      ETCFS_CHECK(p.a.fs().setattr({}, file.ino, {.uid = 7}));
+      return {};
+    };
+    EXPECT_EQ(p.a.call("chown", chown), 0);
+    p.b.control({.operation = meta::ControlOperation::kSetOwnerLimit,
+                 .volume = volume,
+                 .max_blocks = 1,
+                 .uid = 7});
+    p.heal();
+    EXPECT_EQ(p.a.fsync(file), 0);
+    const auto owners =
+        p.b.control({.operation = meta::ControlOperation::kListOwners, .volume = volume}).owners;
+    EXPECT_EQ(owners.at(1).owner.id, 7U);
+    EXPECT_EQ(owners.at(1).usage, (meta::Amount{71, 1}));
+    EXPECT_EQ(p.a.write(file, 3 * kBlockBytes, "more"), EDQUOT);
+    p.cluster.check_image();
+  });
+}
+
 TEST(Rejoin, AWriteThatWaitsForASnapshotIsNoLoss) {
   with_pair([](Pair& p) {
     const VolumeId volume = p.a.create_volume("v");

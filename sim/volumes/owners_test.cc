@@ -159,21 +159,6 @@ TEST(OwnerQuota, ANewProcessContinuesTheCounting) {
     });
 }
 
-TEST(OwnerQuota, AFencedNodeRepeatsItsChown) {
-  play(kRoomy, [](Scene& s) {
-    s.ok(s.limit_owner(s.a, s.volume, kUser, {.blocks = 30}));
-    s.ok(s.change(s.b, s.volume, {.file = 1, .sectors = kBlock, .sync = true, .uid = 7}));
-    s.write(s.b, s.volume, 2, 1);
-    const Epoch fenced = s.b.epoch();
-    s.b.set_partition(Partition::kBoth);
-    s.ok(s.change(s.b, s.volume, chown_of(1, 0)));
-    s.b.partition(8s);
-    s.await("the rejoin", [&] { return s.b.up() && s.b.epoch() > fenced; });
-    EXPECT_EQ(usage_of(s, kUser), meta::Amount{});
-    EXPECT_EQ(usage_of(s, kRoot), (meta::Amount{10, 4}));
-  });
-}
-
 TEST(OwnerQuota, AnotherNodeCompletesAChangeWhoseNodeDies) {
   for (const meta::Amount limit : {meta::Amount{.blocks = 10}, meta::Amount{}})
     for (const char* kind : {"ownlimit", "ownquota"})

@@ -210,7 +210,7 @@ class Quotas(QuotaCase):
     def test_a_full_device(self):
         size = as_user(ANN, write_until, errno.ENOSPC, self.on_a / "filler", bytes(MIB))
         self.limit("user", ANN, "--size", "1G", volume=self.on_b)
-        self.assertEqual("ENOSPC", as_user(ANN, overwrite, self.on_b / "more", bytes(8 * MIB)))
+        self.assertLess(as_user(ANN, write_until, errno.ENOSPC, self.on_b / "more", bytes(MIB)), 8 * MIB)
         self.limit("user", BOB, "--size", str(size))
         os.chown(self.on_b / "filler", BOB, -1)
         self.assert_exact()
@@ -233,7 +233,7 @@ class Quotas(QuotaCase):
         self.limit("user", ANN, "--size", "2M")
         os.chown(self.on_b / "old", BOB, STAFF)
         self.assertEqual(2 * MIB, fill(ANN, self.on_b / "new", 16 * BLOCK))
-        self.ctl("volume", "rollback", self.on_a / ".snapshots/s", "--keep-as", "full", "--yes")
+        self.ctl("volume", "rollback", self.on_a / ".snapshots/s", "--keep-as", "full")
         self.assertEqual(MIB, fill(ANN, self.on_b / "new", 16 * BLOCK))
         self.assert_exact()
 
@@ -281,7 +281,7 @@ class Quotas(QuotaCase):
 
 
 class Upgrade(QuotaCase):
-    device_size = "48M"  # a bed of its own
+    device_size = "80M"  # a bed of its own
 
     def test_limits_need_the_feature_and_survive_the_loss_of_etcd(self):
         self.create()
@@ -305,9 +305,10 @@ class Upgrade(QuotaCase):
         self.bed.stop_member(0)
         shutil.rmtree(self.bed.dir / "etcd-0")
         self.bed.start_etcd()
-        self.ctl("restore", backup["file"], "--etcd", self.bed.endpoints, "--device", self.bed.device, "--yes")
+        self.ctl("restore", backup["file"], "--etcd", self.bed.endpoints, "--device", self.bed.device, "--yes",
+                 "--ttl", "0.5s")
         for node in self.nodes:
-            self.bed.remount(node)
+            self.bed.mount(node)
         self.assert_exact()
         self.assertEqual(MIB, fill(ANN, self.on_b / "rest", 16 * BLOCK))
 
