@@ -284,6 +284,24 @@ class Volumes(MonitoringCase):
         subprocess.run([program("promtool"), "check", "metrics"], input=get(self.port("one"), "/metrics")[1],
                        text=True, check=True)
 
+    def test_schedules_and_replicas_across_a_rollback(self):
+        source, copy = self.a / "source", self.a / "copy"
+        volume = json.loads(self.ctl("volume", "create", source, "--json"))
+        self.ctl("snapshot", "create", source, "s")
+        self.ctl("snapshot", "schedule", source, "--weekly", "1")
+        self.ctl("volume", "replicate", source, copy)
+        self.ctl("volume", "rollback", source, "s", "--discard", "--yes")
+        taken = {snapshot["name"].partition("-")[0]: datetime.fromisoformat(snapshot["created"]).timestamp()
+                 for snapshot in json.loads(self.ctl("snapshot", "list", source, "--json"))["snapshots"]}
+        week, monday = 7 * 86400, 4 * 86400
+
+        self.mount("late")
+        self.eventually({'volume="source"': taken["auto"] - (taken["auto"] - monday) % week + week},
+                        lambda: self.samples("late", "volume_snapshot_due_timestamp_seconds"))
+        self.assertEqual({'volume="source"': taken["replica"], 'volume="copy"': taken["replica"]},
+                         self.samples("late", "volume_replica_timestamp_seconds"))
+        self.assertIn(f'volume="source",volume_id="{volume["id"]}"', get(self.port("late"), "/metrics")[1])
+
 
 class Dashboard(MonitoringCase):
     def setUp(self):

@@ -103,6 +103,16 @@ class Diff(RecoveryCase):
             (other / "fifo").rename(other / "pipe")
             self.assertEqual(["- fifo", "+ pipe"], self.diff(one, other))
 
+    def test_across_a_rollback_and_a_rename(self):
+        v = self.create("v", files=("same", "dir/f"))
+        self.snapshot(v, "one")
+        (v / "dir/f").unlink()
+        two, backup = self.snapshot(v, "two"), self.a / BACKUPS / self.backup()
+        self.ctl("volume", "rollback", v, "one")
+        self.assertEqual(([], ["+ dir/f"], ["+ v/dir/f"]), (self.diff(v, "one"), self.diff(two), self.diff(backup)))
+        self.ctl("volume", "rename", v, "w")
+        self.assertEqual(["+ dir/f"], self.diff(backup / "v"))
+
     def test_bad_arguments(self):
         v = self.create("v", files=("dir/f",))
         one = self.snapshot(v, "one")

@@ -183,7 +183,7 @@ def accepts_metrics_option(argv):
     """Whether the command starts etcfs, and leaves the metrics address to the bed."""
     configs = [pathlib.Path(path) for option, path in zip(argv, argv[1:]) if option == "--config"]
     texts = [*argv, *(path.read_text(errors="replace") for path in configs if path.is_file())]
-    return "--foreground" in argv and not any(re.search(r"--metrics|\bmetrics\W*=", text) for text in texts)
+    return "--foreground" in argv and not any(re.search(r"--metrics(?!-)|\bmetrics\W*=", text) for text in texts)
 
 
 def parse_size(text):
