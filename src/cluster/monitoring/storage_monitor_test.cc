@@ -130,14 +130,26 @@ TEST_F(StorageGauges, AVolumeIsAsStaleAsItsStalestLink) {
   add_snapshot(10, {.replica = mark(1, kSending, 400)});
   add_snapshot(10, {.replica = mark(2, kSent, 300)});
   add_volume(20, {.name = "copy", .replica = {.copy_of = 3}});
-  add_snapshot(20, {.replica = mark(3, kReceived, 500)});
+  add_snapshot(20, {.usage = {7, 3}, .replica = mark(3, kReceived, 500)});
+  add_volume(21, {.name = "empty", .created = 210, .replica = {.copy_of = 6}});
+  add_volume(22, {.name = "relay", .replica = {.copy_of = 7}});
+  add_snapshot(22, {.replica = mark(7, kReceived, 900)});
+  add_snapshot(22, {.replica = mark(8, kSent, 220)});
+  add_volume(23, {.name = "reversing", .replica = {.generation = 1}});
+  add_snapshot(23, {.replica = mark(9, kReceived, 230)});
+  add_snapshot(23, {.replica = mark(9, kSending, 900)});
   add_volume(30, {.name = "promoted", .replica = {.generation = 1}});
   add_snapshot(30, {.replica = mark(4, kReceived, 50)});
-  add_volume(40, {.name = "unfinished"});
+  add_volume(40, {.name = "unfinished", .created = 400});
   add_snapshot(40, {.replica = mark(5, kSending, 600)});
   monitor(100, [] {
-    EXPECT_EQ(gauge("volume_replica_timestamp_seconds"),
-              (Series{{"source", 200}, {"copy", 500}, {"unfinished", 600}}));
+    EXPECT_EQ(gauge("volume_replica_timestamp_seconds"), (Series{{"source", 200},
+                                                                 {"copy", 500},
+                                                                 {"empty", 210},
+                                                                 {"relay", 220},
+                                                                 {"reversing", 230},
+                                                                 {"unfinished", 400}}));
+    EXPECT_EQ(gauge("volume_used_bytes").at("copy"), 7 * 4096);
     EXPECT_EQ(gauge("stalest_replica_timestamp_seconds"), (Series{{"", 200}}));
   });
 }

@@ -23,27 +23,6 @@ std::optional<std::int64_t> next_scheduled(const meta::Volume& volume, std::uint
   return std::nullopt;
 }
 
-// The newest confirmed transfer counts. A link that has none is as old as its first attempt.
-bool supersedes(const meta::ReplicaMark& mark, const meta::ReplicaMark& other) {
-  const bool confirmed = mark.state != meta::ReplicaState::kSending;
-  if (confirmed != (other.state != meta::ReplicaState::kSending)) return confirmed;
-  return confirmed
-             ? std::pair(mark.generation, mark.taken) > std::pair(other.generation, other.taken)
-             : mark.taken < other.taken;
-}
-
-// A promoted copy keeps its received snapshots, but nothing is replicated to it any more.
-std::optional<std::int64_t> stalest_link(const meta::Volume& volume,
-                                         const std::map<std::uint64_t, meta::ReplicaMark>& links) {
-  std::optional<std::int64_t> stalest;
-  for (const auto& [link, mark] : links) {
-    const bool in_use = volume.replica.copy_of != 0 ? link == volume.replica.copy_of
-                                                    : mark.state != meta::ReplicaState::kReceived;
-    if (in_use) stalest = std::min(stalest.value_or(mark.taken), mark.taken);
-  }
-  return stalest;
-}
-
 }  // namespace
 
 void VolumeSurvey::History::add(const meta::Snapshot& snapshot) {
@@ -51,9 +30,30 @@ void VolumeSurvey::History::add(const meta::Snapshot& snapshot) {
   newest = std::max(newest.value_or(snapshot.created), snapshot.created);
   scheduled_hour = std::max(scheduled_hour, snapshot.scheduled_hour);
   if (!snapshot.replica) return;
-  meta::ReplicaMark& known =
-      links.try_emplace(snapshot.replica->link, *snapshot.replica).first->second;
-  if (supersedes(*snapshot.replica, known)) known = *snapshot.replica;
+  const meta::ReplicaMark& mark = *snapshot.replica;
+  Link& link = links[mark.link];
+  if (mark.state == meta::ReplicaState::kSending) {
+    link.sending = true;
+  } else if (!link.confirmed || std::pair(mark.generation, mark.taken) >
+                                    std::pair(link.confirmed->generation, link.confirmed->taken)) {
+    link.confirmed = mark;
+    link.usage = snapshot.usage;
+  }
+}
+
+// A link that has completed no transfer counts from the volume's creation, because each failed
+// attempt replaces its snapshot. A promoted copy keeps the snapshots of a link that has ended.
+std::optional<std::int64_t> VolumeSurvey::History::stalest_link(const meta::Volume& volume) const {
+  const std::uint64_t incoming = volume.replica.copy_of;
+  std::optional<std::int64_t> stalest;
+  if (incoming != 0 && !links.contains(incoming)) stalest = volume.created;
+  for (const auto& [id, link] : links) {
+    if (id != incoming && !link.sending && link.confirmed->state == meta::ReplicaState::kReceived)
+      continue;
+    const std::int64_t taken = link.confirmed ? link.confirmed->taken : volume.created;
+    stalest = std::min(stalest.value_or(taken), taken);
+  }
+  return stalest;
 }
 
 Result<Nanos> VolumeSurvey::scan(std::string_view kind, const Visitor& visit,
@@ -148,7 +148,13 @@ std::vector<VolumeState> VolumeSurvey::volumes() const {
                       .snapshots = history.count,
                       .last_snapshot = history.newest,
                       .snapshot_due = next_scheduled(record, history.scheduled_hour),
-                      .replicated = stalest_link(record, history.links)});
+                      .replicated = history.stalest_link(record)});
+    // The files of a copy are those of its newest received snapshot.
+    if (const auto shown = history.links.find(record.replica.copy_of);
+        shown != history.links.end()) {
+      states.back().usage.blocks = shown->second.usage.blocks;
+      states.back().usage.inodes = shown->second.usage.inodes;
+    }
   }
   return states;
 }

@@ -42,13 +42,19 @@ class VolumeSurvey {
     meta::Volume record;
     meta::Amount usage;
   };
+  struct Link {
+    std::optional<meta::ReplicaMark> confirmed;  // of the newest complete transfer
+    meta::Amount usage;                          // in its snapshot
+    bool sending = false;
+  };
   struct History {
     void add(const meta::Snapshot& snapshot);
+    std::optional<std::int64_t> stalest_link(const meta::Volume& volume) const;
 
     std::uint64_t count = 0;
     std::optional<std::int64_t> newest;
     std::uint64_t scheduled_hour = 0;
-    std::map<std::uint64_t, meta::ReplicaMark> links;  // the mark that gives each link's lag
+    std::map<std::uint64_t, Link> links;
   };
   using Visitor = std::function<void(const meta::VolumeKey&, std::string_view value)>;
 
