@@ -74,8 +74,9 @@ class DiffCommand {
       if (done % 256 == 0) progress_.show("comparing", done, done <= total ? total : 0);
       return Result<void>();
     };
-    ETCFS_TRY(auto changes, compare_trees(reader_.device(), {*before_->manifest, before_->root},
-                                          {*after_->manifest, after_->root}, show));
+    ETCFS_TRY(auto changes,
+              compare_trees(reader_.device(), {*before_->manifest, before_->root, before_->record},
+                            {*after_->manifest, after_->root, after_->record}, show));
     ETCFS_CHECK(reader_.check_not_removed());
     return changes;
   }

@@ -21,6 +21,15 @@ struct Child {
   meta::Dirent dirent;
 };
 
+// A clone, a rollback and a restore number the inodes anew. A received snapshot has the numbers of
+// another filesystem, which may happen to be in use here. Then only paths can be compared.
+bool have_same_numbering(const Side& a, const Side& b) {
+  if (a.root != b.root || a.record.is_received() != b.record.is_received()) return false;
+  if (!a.record.is_received()) return true;
+  const meta::ReplicaMark &of_a = *a.record.replica, &of_b = *b.record.replica;
+  return of_a.link == of_b.link && of_a.generation == of_b.generation;
+}
+
 class TreeDiff {
  public:
   TreeDiff(block::Device& device, Side before, Side after, const OnEntries& on_entries)
@@ -48,9 +57,6 @@ class TreeDiff {
     std::uint32_t type = 0;
     std::string path;
   };
-
-  // A clone, a rollback and a restore number the inodes anew. Then only paths can be compared.
-  bool share_inodes() const { return before_.root == after_.root; }
 
   // The next part of a directory, in the order of the inodes' records. `position` is 0 after the
   // last part.
@@ -98,7 +104,7 @@ class TreeDiff {
   }
 
   Result<Ino> note_if_vanished(const Child& child, const std::string& prefix, Ino) {
-    if (share_inodes()) {
+    if (share_inodes_) {
       ETCFS_TRY(const auto now, after_.manifest.entry(child.directory, child.name));
       if (now && now->ino == child.dirent.ino) return Ino{};
     }
@@ -109,9 +115,9 @@ class TreeDiff {
 
   // Whether `old`, which had the child's place, is the same file or has been replaced by it.
   Result<bool> continues(const meta::Dirent& old, const Child& child, bool moved_here) {
-    if (old.ino == child.dirent.ino) return true;
-    if (moved_here || old.type != child.dirent.type) return false;
-    if (!share_inodes()) return true;
+    if (old.type != child.dirent.type) return false;
+    if (!share_inodes_ || old.ino == child.dirent.ino) return true;
+    if (moved_here) return false;
     // A file that still exists may have been renamed, and that takes its vanished entry.
     ETCFS_TRY(const auto survivor, after_.manifest.inode(old.ino));
     return !survivor;
@@ -121,7 +127,7 @@ class TreeDiff {
     const auto [ino, type, cookie] = child.dirent;
     const auto source = vanished_.lower_bound({ino, Ino{}, ""});
     const bool moved =
-        share_inodes() && source != vanished_.end() && std::get<0>(source->first) == ino;
+        share_inodes_ && source != vanished_.end() && std::get<0>(source->first) == ino;
     std::optional<meta::Dirent> old;
     if (former != Ino{}) {
       ETCFS_TRY(old, before_.manifest.entry(former, child.name));
@@ -155,6 +161,7 @@ class TreeDiff {
 
   const block::ExtentReader reader_;
   const Side before_, after_;
+  const bool share_inodes_ = have_same_numbering(before_, after_);
   const OnEntries& on_entries_;
   std::uint64_t done_ = 0;
   std::map<Key, Vanished> vanished_;

@@ -13,6 +13,7 @@ namespace etcfs::ctl::diff {
 struct Side {
   volume::Manifest& manifest;
   Ino root;
+  const meta::Snapshot& record;
 };
 
 // Paths are relative to the root, whose own path is ".".
