@@ -413,12 +413,13 @@ std::string take_path(Parsed& p) {
 
 int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
   const Verb& verb = *p.verb;
-  if (verb.run_without_etcd)
-    return in_runtime([&] { return verb.run_without_etcd(p.common, out, err); });
-  const std::string path = take_path(p);
   const auto refuse = [&](const std::string& why) {
     return usage_error(app, why, err, verb.usage_status);
   };
+  if (const char* why = verb.misuse ? verb.misuse(p.common) : nullptr) return refuse(why);
+  if (verb.run_without_etcd)
+    return in_runtime([&] { return verb.run_without_etcd(p.common, out, err); });
+  const std::string path = take_path(p);
   if (const auto applied = apply_target(chosen_command(app), p, err); !applied)
     return refuse(applied.message());
   auto& operands = p.common.operands;

@@ -61,6 +61,10 @@ struct Verb {
   Operands operands = Operands::kNone;
   std::vector<Positional> positionals;  // instead of `operands`; they arrive in Common::operands
 
+  // Says what is wrong with the combination of arguments, or returns null. It runs before a
+  // positional selects the mount.
+  std::function<const char*(const Common&)> misuse;
+
   std::string exit_help;  // replaces the standard "Exit status: ..." line of --help
   int usage_status = kUsage;
   int failed_status = kFailed;  // when the etcd client cannot be set up

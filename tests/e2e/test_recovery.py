@@ -234,7 +234,7 @@ class Check(RecoveryCase):
         with tarfile.open(bad, "w") as archive:
             archive.add(v / "f", "f")
         self.assertIn("has no checksum", self.ctl(*check(bad)).stderr)
-        for cause, *args in (("takes no MOUNTPOINT", *check(one), self.a, "new"), ("--base", *check(one), "--base", v),
+        for cause, *args in (("name the input with --file", *check(), one), ("--base", *check(one), "--base", v),
                              ("NAME is required", "volume", "restore", self.a)):
             self.assertIn(cause, self.ctl(*args, status=2).stderr)
 

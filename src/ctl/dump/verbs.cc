@@ -383,11 +383,8 @@ Verb volume_restore_verb() {
   verb.options.push_back(text_option("--base", "SNAPSHOT_PATH", options->base,
                                      "Apply incremental dumps to a clone of this snapshot"));
   verb.options.push_back(dump::device_option(options->device));
+  verb.misuse = [options](const Common& common) { return dump::misuse(*options, common); };
   verb.run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
-    if (const char* why = dump::misuse(*options, common)) {
-      fail(err, std::string(why) + " (see etcfsctl volume restore --help)");
-      return kUsage;
-    }
     if (options->check)
       return in_runtime([&] {
         return dump::check_files(options->files, options->limits, common.json, out, err);
