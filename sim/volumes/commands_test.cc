@@ -80,7 +80,7 @@ TEST(RemovalRace, ASnapshotIsCreatedBetweenTheCheckAndTheStep) {
     const auto removal =
         s.begin([&] { return s.remove(s.b, s.volume, Scene::Snapshots::kRefuse); });
     barrier.await(s);
-    s.snapshot(s.a, s.volume);
+    s.ok(s.create(s.a, s.new_snapshot(s.volume)));  // the removal's lock is a job, and stays
     barrier.open();
     EXPECT_EQ(s.join(removal), ENOTEMPTY);
   });

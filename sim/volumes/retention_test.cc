@@ -123,6 +123,28 @@ TEST(Holds, AHoldThatWasDelayedAcrossAForcedRemovalFails) {
     });
 }
 
+TEST(Holds, AHoldThatBeganBeforeARollbackDoesNotPassALaterRemoval) {
+  play({}, [](Scene& s) {
+    const SnapshotId id = s.snapshot(s.a, s.volume).id;
+    const Barrier read(s.a, Barrier::kAfterRead, s.all("lineage"));
+    const auto hold = s.begin([&] { return s.hold(s.a, {}, id, true); });
+    read.await(s);
+    s.query(s.b, {.operation = meta::ControlOperation::kRollbackVolume,
+                  .volume = s.volume.id,
+                  .snapshot = id,
+                  .discard = true});
+    s.settle();
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("job/reclaim"));
+    const auto removal =
+        s.begin([&] { return s.remove(s.b, s.volume, Scene::Snapshots::kRemove); });
+    barrier.await(s);
+    read.open();
+    rt::sleep_for(500ms);
+    barrier.open();
+    EXPECT_EQ(std::pair(s.join(removal), s.join(hold)), std::pair(0, ENOENT));
+  });
+}
+
 // Replication does that.
 TEST(Holds, ASnapshotThatIsCreatedWithAHoldRefusesAForcedRemovalMeanwhile) {
   play({}, [](Scene& s) {
@@ -238,6 +260,22 @@ TEST(Schedules, AFailedSnapshotRemovesNothingAndIsTriedAgain) {
     for (Host* host : {&s.a, &s.b}) host->fail_device({});
     rt::sleep_for(5s);
     EXPECT_EQ(hours_since(s, first), HourList{1});
+  });
+}
+
+TEST(Schedules, AnotherNodeTakesTheSnapshotThatOneKeepsFailingAt) {
+  play_with_short_hours([](Scene& s) {
+    const std::uint64_t first = begin_schedule(s, 1);
+    const Barrier offer(s.a, Barrier::kBeforeWrite, s.all("job/schedule"));
+    const Barrier round(s.b, Barrier::kBeforeWrite, s.all("job/create"));
+    round.await(s);
+    offer.open();
+    rt::sleep_for(100ms);
+    s.b.fail_device({.writes = 1'000'000});
+    round.open();
+    sleep_until_hour(first + 1, 7s);
+    EXPECT_EQ(hours_since(s, first), HourList{1});
+    s.b.fail_device({});
   });
 }
 

@@ -65,7 +65,11 @@ Result<VolumeEditor::Edited> HoldKeeper::change_volume(const meta::ControlReques
 // A removal locks the volume's record from before its check until it has put its job.
 Result<void> HoldKeeper::exclude_removal(VolumeId lineage, Task& task, meta::Txn& txn) const {
   for (;; rt::sleep_for(kHoldPollInterval)) {
-    ETCFS_TRY(const VolumeId id, d_.catalog.current_number(lineage));
+    ETCFS_TRY(const auto successor, d_.catalog.get(keys_.lineage(lineage)));
+    VolumeId id = lineage;
+    if (successor) {
+      ETCFS_TRY(id.v, meta::decode_number(successor->value));
+    }
     const std::string lock = keys_.job(JobKind::kChange, id);
     const std::string reclaim = keys_.job(JobKind::kReclaim, id);
     ETCFS_TRY(const auto locked, d_.catalog.get(lock));
@@ -76,6 +80,8 @@ Result<void> HoldKeeper::exclude_removal(VolumeId lineage, Task& task, meta::Txn
     ETCFS_TRY(const auto removal, d_.catalog.get(reclaim));
     if (removal && meta::decode_job(removal->value).value_or({}).with_snapshots)
       return Err(Reason::kNotFound, "the snapshot is being removed with its volume");
+    const Revision rolled_back = successor ? successor->mod_revision : Revision{};
+    txn.compares.push_back(unchanged(keys_.lineage(lineage), rolled_back));
     txn.compares.push_back(unchanged(lock, {}));
     txn.compares.push_back(unchanged(reclaim, removal ? removal->mod_revision : Revision{}));
     return {};

@@ -28,36 +28,36 @@ std::uint64_t SnapshotScheduler::current_hour() const {
   return static_cast<std::uint64_t>(std::max<std::int64_t>(wall_now().sec / d_.hour.count(), 1));
 }
 
+// A node looks again until it finds nothing to do, whatever has become of the round and its owner.
 void SnapshotScheduler::run() {
+  std::uint64_t finished = 0;  // the last hour in which there was nothing to do
   while (d_.reader.may_wait() && !d_.lifecycle.stopping()) {
-    if (!d_.read_only() && (offered_ != current_hour() || rt::now() >= retry_at_)) {
-      offered_ = current_hour();
-      retry_at_ = Time::max();
-      if (const Result<void> offered = offer_round(); !offered && d_.reader.may_wait()) {
-        ETCFS_LOG_WARN("the snapshot schedules cannot run", log::field("cause", offered.message()));
-        retry_at_ = rt::now() + Nanos(d_.hour) / kRetriesPerHour;
-      }
+    const std::uint64_t hour = current_hour();
+    Nanos pause = kClockCheckInterval;
+    if (!d_.read_only() && finished != hour) {
+      const Result<bool> busy = offer_round();
+      if (!busy && d_.reader.may_wait())
+        ETCFS_LOG_WARN("the snapshot schedules cannot run", log::field("cause", busy.message()));
+      if (busy.value_or(true))
+        pause = Nanos(d_.hour) / kRetriesPerHour;
+      else
+        finished = hour;
     }
     const Nanos into_hour = std::chrono::seconds(wall_now().sec % d_.hour.count());
-    Nanos pause = std::min(kClockCheckInterval, d_.hour - into_hour);
-    if (offered_ != current_hour() && !d_.read_only()) continue;
-    if (!d_.read_only() && retry_at_ != Time::max()) pause = std::min(pause, retry_at_ - rt::now());
-    d_.lifecycle.wait_for_work(pause, [this, seen = retry_at_] { return retry_at_ != seen; });
+    if (hour == current_hour()) d_.lifecycle.sleep_for(std::min(pause, d_.hour - into_hour));
   }
 }
 
-// The owner of a job that exists already makes another round if the hour has changed meanwhile.
-Result<void> SnapshotScheduler::offer_round() const {
+Result<bool> SnapshotScheduler::offer_round() const {
   const std::string key = d_.catalog.keys().job(JobKind::kSchedule, {});
-  const auto& jobs = d_.board.jobs();
-  if (std::ranges::count(jobs, JobKind::kSchedule, &StoredJob::kind) > 0) return {};
+  if (std::ranges::count(d_.board.jobs(), JobKind::kSchedule, &StoredJob::kind) > 0) return true;
   Known known;
   ETCFS_TRY(const std::vector<VolumeId> work, find_work(known));
   for (bool unknown = !work.empty(); std::exchange(unknown, false);)
     ETCFS_CHECK(d_.writer.attempt({.compares = {unchanged(key, {})},
                                    .success = {meta::PutOp{key, meta::encode(d_.board.new_job())}}},
                                   &unknown));
-  return {};
+  return !work.empty();
 }
 
 Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
@@ -115,12 +115,10 @@ Result<void> SnapshotScheduler::run_round(const StoredJob& job) {
     ETCFS_TRY(const std::size_t failed, apply_all(batch, known));
     failures += failed;
   }
-  if (failures > 0) retry_at_ = rt::now() + Nanos(d_.hour) / kRetriesPerHour;
   if (!work.empty())
     ETCFS_LOG_INFO("snapshot schedules applied", log::field("volumes", work.size()),
                    log::field("failed", failures),
                    log::field("milliseconds", (rt::now() - begun) / 1ms));
-  d_.lifecycle.wake_workers();
   if (hour != current_hour() && !d_.read_only()) return {};  // JobRunner calls again
   return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)}}});
 }

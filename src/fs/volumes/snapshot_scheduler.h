@@ -44,7 +44,7 @@ class SnapshotScheduler {
   };
 
   std::uint64_t current_hour() const;
-  Result<void> offer_round() const;
+  Result<bool> offer_round() const;  // returns whether there is a round, or work for one
   // The lineages of the volumes with a snapshot to take or to remove.
   Result<std::vector<VolumeId>> find_work(Known& known) const;
   // Returns how many of them have failed.
@@ -57,8 +57,6 @@ class SnapshotScheduler {
                      std::vector<meta::SnapshotInfo>& changes) const;
 
   const Deps d_;
-  std::uint64_t offered_ = 0;  // the hour of the last offer
-  Time retry_at_ = Time::max();
 };
 
 }  // namespace etcfs::fs

@@ -124,7 +124,9 @@ Result<std::vector<meta::SnapshotInfo>> VolumeRemover::remove_snapshots(VolumeId
     const auto stored = d_.catalog.snapshot(snapshot);
     const Result<void> done = stored ? d_.snapshots.remove(snapshot) : stored.error();
     if (done) removed.push_back({.id = snapshot, .record = stored->record});
-    if (!done && done.error() != Reason::kNotFound) return done.error();
+    // Only damage leaves a hold here. Its snapshot stays, and must not keep the volume's files.
+    if (!done && done.error() != Reason::kNotFound && done.error() != Reason::kHeld)
+      return done.error();
   }
   return removed;
 }
