@@ -78,7 +78,7 @@ class ReplicaLink {
   void drop(Host& host, SnapshotId id) {
     s_.query(
         host,
-        {.operation = Operation::kReleaseHold, .snapshot = id, .hold = volume::kReplicationHold});
+        {.operation = Operation::kReleaseHold, .snapshot = id, .hold = meta::kReplicationHold});
     s_.query(host, {.operation = Operation::kRemoveSnapshot, .snapshot = id});
   }
 

@@ -2,12 +2,10 @@
 #pragma once
 
 #include "meta/schema/control.h"
+#include "meta/schema/replication.h"
 #include "volume/catalog.h"
 
 namespace etcfs::volume {
-
-// Each such snapshot has this hold.
-inline constexpr const char* kReplicationHold = "replication";
 
 // The attribute of a staging file that describes its stream. It begins with ReplicaMark::id.
 inline constexpr const char* kCheckpointAttribute = "user.checkpoint";

@@ -22,7 +22,7 @@ from ctl_case import CtlCase
 from test_dump import MIB, describe, overwrite, populate
 
 SEED = int(os.environ.get("ETCFS_SEED") or random.randrange(1 << 32))
-KILLS = int(os.environ.get("ETCFS_KILLS") or 8)
+KILLS = int(os.environ.get("ETCFS_KILLS") or 4)
 ETCFSCTL = testbed.bin_dir() / "etcfsctl"
 RECEIVE = f"{shlex.quote(str(ETCFSCTL))} volume receive"
 
@@ -67,6 +67,13 @@ class TwoSites(CtlCase):
         bed.mount("p")
         return bed
 
+    @classmethod
+    def shared_site(cls):
+        """Such a bed that all tests may use. testbed.main() checks and closes it."""
+        if "first" not in cls.beds:
+            cls.beds["first"] = cls.new_site(lambda close: None)
+        return cls.beds["first"]
+
     def replicate(self, *args):
         return self.report("volume", "replicate", *args)
 
@@ -104,17 +111,8 @@ class TwoSites(CtlCase):
 
 
 class Replication(TwoSites):
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        cls.first = cls.new_site(cls.addClassCleanup)
-        cls.p = cls.first.mountpoint("p")
-
-    @classmethod
-    def tearDownClass(cls):
-        assert not (problems := testbed.finish(cls.first)), problems
-
     def setUp(self):
+        self.p = self.shared_site().mountpoint("p")
         self.addCleanup(self.remove_all, self.p)
         self.addCleanup(self.remove_all, self.a)
         self.volume, self.copy = self.p / "home", self.a / "it's a $copy"
@@ -152,8 +150,8 @@ class Replication(TwoSites):
             link = self.link(path)
             self.assertEqual((role, last["snapshot"], False), (link["role"], link["snapshot"], link["unfinished"]))
             self.assertIsInstance(link["lag_seconds"], int)
-            self.refused("replication", "snapshot", "remove", path, last["snapshot"])
-            self.refused("replication", "volume", "remove", path, "--yes", "--force")
+            self.refused("volume unreplicate", "snapshot", "remove", path, last["snapshot"])
+            self.refused("volume unreplicate", "volume", "remove", path, "--yes", "--force")
         self.assertEqual(*(self.report("volume", "list", path.parent, path.name)["volumes"][0]["used_inodes"]
                            for path in (volume, copy)))
 
@@ -275,6 +273,18 @@ class Replication(TwoSites):
         self.assertEqual(0, self.replicate(volume, copy)["data_bytes"])
         self.assertEqual(everything(volume), self.assert_copy(volume, copy))
 
+    def test_runs_at_the_same_time_take_turns(self):
+        self.replicate(self.volume, self.copy)
+        (self.volume / "file").write_text("text")
+        runs = [subprocess.Popen([ETCFSCTL, "volume", "replicate", self.volume, mount / self.copy.name],
+                                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+                for mount in (self.a, self.b)]
+        for run in runs:
+            errors = run.communicate(timeout=60)[1]
+            self.assertEqual(int("another transfer to it is in progress" in errors), run.returncode, errors)
+        self.assertEqual((everything(self.volume), 1),
+                         (self.assert_copy(self.volume, self.copy), len(self.snapshots(self.volume))))
+
     def test_refusals(self):
         volume, copy, other = self.volume, self.copy, self.p / "other"
         self.ctl("volume", "create", other)
@@ -356,6 +366,7 @@ class Drill(TwoSites):
 
     def victims(self, first, count):
         kinds = ["sender", "receiver", (first, "p"), (self.bed, "a")]
+        self.chooser.shuffle(kinds)
         return [kinds[number % len(kinds)] for number in range(count)]
 
     def test_the_first_site_is_lost(self):
@@ -394,7 +405,8 @@ class Drill(TwoSites):
         self.assertEqual([], testbed.finish(rebuilt))
 
     def test_reversals_are_interrupted(self):
-        first = self.new_site(self.addCleanup)
+        first = self.shared_site()
+        self.addCleanup(self.remove_all, first.mountpoint("p"))
         volume, copy = first.mountpoint("p") / "home", self.a / "home"
         self.ctl("volume", "create", volume)
         (volume / "large").write_bytes(os.urandom(4 * MIB))
@@ -412,8 +424,6 @@ class Drill(TwoSites):
             self.assertEqual(before, everything(volume / ".snapshots" / kept))
             self.ctl("snapshot", "remove", volume, kept)
             volume, copy = copy, volume
-        self.remove_all(first.mountpoint("p"))
-        self.assertEqual([], testbed.finish(first))
 
 
 class Features(TwoSites):

@@ -7,10 +7,11 @@
 namespace etcfs::ctl::replication {
 namespace {
 
+using meta::replication::Offer;
 using meta::replication::Open;
 
 // The newest snapshot that both sides have. Link 0 matches all.
-const meta::ReplicaMark* common_mark(const Open& source, const Snapshots& snapshots,
+const meta::ReplicaMark* common_mark(const Offer& source, const Snapshots& snapshots,
                                      std::uint64_t link) {
   for (const meta::SnapshotInfo& snapshot : snapshots)
     if (const meta::ReplicaMark& mark = *snapshot.record.replica;
@@ -19,41 +20,41 @@ const meta::ReplicaMark* common_mark(const Open& source, const Snapshots& snapsh
   return nullptr;
 }
 
-Result<Admission> admit_to_copy(const Open& source, const meta::Volume& copy,
+Result<Admission> admit_to_copy(const Open& options, const Offer& source, const meta::Volume& copy,
                                 const Snapshots& snapshots) {
   const std::uint64_t link = copy.replica.copy_of;
   const meta::SnapshotInfo* shown = shown_snapshot(snapshots, copy);
   const meta::ReplicaMark* common = common_mark(source, snapshots, link);
-  if (source.full) return Admission{link, 0};
+  if (options.full) return Admission{link, 0};
   if (shown && !common)
     return invalid("it is a copy of " + in_quotes(shown->record.replica->peer) +
                    ", and has no snapshot in common with this volume; --full replaces its files");
   return Admission{link, common ? common->id : 0};
 }
 
-Result<Admission> admit_reversal(const Open& source, const meta::Volume& volume,
-                                 const Snapshots& snapshots) {
+Result<Admission> admit_reversal(const Open& options, const Offer& source,
+                                 const meta::Volume& volume, const Snapshots& snapshots) {
   const meta::ReplicaMark* common = common_mark(source, snapshots, 0);
   if (!common)
     return invalid(
         "it is no copy, and has no snapshot in common with this volume; choose another name");
   if (source.from_copy)
     return invalid("it is no copy, but this volume is; to reverse the direction, promote this one");
-  if (source.generation <= volume.replica.generation && !(source.reverse && source.force))
+  if (source.generation <= volume.replica.generation && !(options.reverse && options.force))
     return invalid(
         "it has been promoted, so it is not overwritten. To keep its changes, run volume replicate "
         "--reverse from there; to give them up, pass --reverse --force here");
-  if (!source.reverse)
+  if (!options.reverse)
     return invalid("it is the former source of this volume; --reverse makes it the copy");
-  return Admission{common->link, source.full ? 0 : common->id};
+  return Admission{common->link, options.full ? 0 : common->id};
 }
 
 }  // namespace
 
-Result<Admission> admit(const Open& source, const meta::Volume& destination,
+Result<Admission> admit(const Open& options, const Offer& source, const meta::Volume& destination,
                         const Snapshots& snapshots) {
-  return destination.replica.copy_of != 0 ? admit_to_copy(source, destination, snapshots)
-                                          : admit_reversal(source, destination, snapshots);
+  return destination.replica.copy_of != 0 ? admit_to_copy(options, source, destination, snapshots)
+                                          : admit_reversal(options, source, destination, snapshots);
 }
 
 }  // namespace etcfs::ctl::replication

@@ -12,7 +12,8 @@ struct Admission {
 };
 
 // The error explains the refusal.
-Result<Admission> admit(const meta::replication::Open& source, const meta::Volume& destination,
+Result<Admission> admit(const meta::replication::Open& options,
+                        const meta::replication::Offer& source, const meta::Volume& destination,
                         const Snapshots& snapshots);
 
 }  // namespace etcfs::ctl::replication

@@ -14,6 +14,8 @@ enum class FrameKind : std::uint8_t {
   kEnd,  // the other side has closed the channel between two frames; never sent
   kError,
   kOpen,
+  kLocked,
+  kOffer,
   kReady,
   kBegin,
   kData,

@@ -10,8 +10,11 @@ namespace wire = meta::replication;
 using meta::ControlOperation;
 
 Result<void> Receiver::run() {
-  ETCFS_TRY(source_, channel_.expect(FrameKind::kOpen, wire::decode_open));
-  ETCFS_CHECK(open());
+  ETCFS_TRY(options_, channel_.expect(FrameKind::kOpen, wire::decode_open));
+  ETCFS_CHECK(lock_destination());
+  ETCFS_CHECK(channel_.write(FrameKind::kLocked, {}));
+  ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
+  ETCFS_CHECK(admit_source());
   for (;;) {
     ETCFS_TRY(const Frame frame, channel_.read());
     if (frame.kind == FrameKind::kEnd) return {};
@@ -26,8 +29,8 @@ Result<void> Receiver::run() {
   }
 }
 
-Result<void> Receiver::open() {
-  const std::string& path = source_.destination;
+Result<void> Receiver::lock_destination() {
+  const std::string& path = options_.destination;
   if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
   const auto [directory, name] = split_name(std::filesystem::path(directory_) / path);
   ETCFS_TRY(const MountedDirectory parent, resolve_directory(directory));
@@ -47,9 +50,14 @@ Result<void> Receiver::open() {
             site_->call({.operation = ControlOperation::kListVolumes,
                          .volume = volume.record.lineage_of(volume.id)}));
   if (now.volumes.empty() || now.volumes[0].removing) return invalid(path + " has been removed");
-  ETCFS_CHECK(site_->select(now.volumes[0]));
+  return site_->select(now.volumes[0]);
+}
+
+Result<void> Receiver::admit_source() {
+  const std::string& path = options_.destination;
   if (site_->address() == source_.source) return invalid(path + " is the volume itself");
-  ETCFS_TRY(admitted_, admit(source_, site_->volume().record, site_->snapshots()).context(path));
+  ETCFS_TRY(admitted_,
+            admit(options_, source_, site_->volume().record, site_->snapshots()).context(path));
   wire::Ready ready{admitted_.link, site_->address(), admitted_.base};
   if (const StagingFile::Checkpoint& saved = staging_->checkpoint(); saved.base == admitted_.base) {
     ready.partial = saved.snapshot;
@@ -65,7 +73,7 @@ Result<meta::VolumeInfo> Receiver::find_or_create(Ino parent, const std::string&
   ETCFS_TRY(meta::ControlReply reply, site_->call(request));
   for (const meta::VolumeInfo& found : reply.volumes)
     if (found.record.parent == parent && found.record.name == name && !found.removing) return found;
-  if (source_.reverse) return invalid("there is no such volume to reverse");
+  if (options_.reverse) return invalid("there is no such volume to reverse");
   request.operation = ControlOperation::kCreateCopy;
   request.replica = {.link = rt::Runtime::current().random() | 1};
   ETCFS_TRY(reply, site_->call(request));
@@ -131,7 +139,7 @@ Result<std::string> Receiver::demote() {
                                .volume = site_->volume().id};
   request.replica = {.link = admitted_.link};
   request.role = site_->volume().record.replica;
-  request.discard = source_.discard;
+  request.discard = options_.discard;
   if (!request.discard)
     request.name = fmt::format("{}-{:08x}",
                                timed_name("before-reversal", rt::Runtime::current().wall_now().sec),
@@ -145,7 +153,7 @@ Result<std::vector<std::string>> Receiver::prune() {
   std::uint64_t received = 0;
   return site_->drop([&](const meta::SnapshotInfo& snapshot) {
     return snapshot.record.replica->link == admitted_.link &&
-           (!snapshot.record.is_received() || ++received > source_.keep);
+           (!snapshot.record.is_received() || ++received > options_.keep);
   });
 }
 

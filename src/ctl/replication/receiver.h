@@ -17,7 +17,8 @@ class Receiver {
   Result<void> run();
 
  private:
-  Result<void> open();
+  Result<void> lock_destination();
+  Result<void> admit_source();
   Result<meta::VolumeInfo> find_or_create(Ino parent, const std::string& name);
   void discard_abandoned();
   Result<void> transfer(const meta::replication::Begin& begin);
@@ -29,7 +30,8 @@ class Receiver {
   Channel& channel_;
   const std::string directory_;
   Progress& progress_;
-  meta::replication::Open source_;
+  meta::replication::Open options_;
+  meta::replication::Offer source_;
   Admission admitted_;
   std::optional<Site> site_;
   std::optional<StagingFile> staging_;

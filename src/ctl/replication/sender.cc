@@ -10,20 +10,30 @@ namespace wire = meta::replication;
 using meta::ControlOperation;
 using meta::ReplicaState;
 
-// The snapshots were listed before the receiver took its lock. So this process never removes one
-// that a later transfer has created.
-Result<SendReport> Sender::run(wire::Open open) {
+Result<wire::Offer> Sender::make_offer() const {
   const meta::Volume& volume = site_.volume().record;
   const meta::SnapshotInfo* shown = shown_snapshot(site_.snapshots(), volume);
-  open.from_copy = volume.replica.copy_of != 0;
-  if (open.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
-  open.source = site_.address();
-  open.generation = shown ? shown->record.replica->generation : volume.replica.generation;
+  wire::Offer offer{
+      .source = site_.address(),
+      .generation = shown ? shown->record.replica->generation : volume.replica.generation,
+      .from_copy = volume.replica.copy_of != 0};
+  if (offer.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
   for (const meta::SnapshotInfo& snapshot : site_.snapshots())
-    open.snapshots.push_back(snapshot.record.replica->id);
+    offer.snapshots.push_back(snapshot.record.replica->id);
+  return offer;
+}
+
+Result<SendReport> Sender::run(const wire::Open& open) {
+  ETCFS_CHECK(make_offer());  // before the receiver creates a copy
   ETCFS_CHECK(channel_.write(FrameKind::kOpen, wire::encode(open)));
+  ETCFS_CHECK(channel_.expect(FrameKind::kLocked));
+  // The reply proves that the receiver had its lock during this listing. So this process knows the
+  // snapshots of all earlier runs, and cannot remove one of a later run.
+  ETCFS_CHECK(site_.select(site_.volume()));
+  ETCFS_TRY(const wire::Offer offer, make_offer());
+  ETCFS_CHECK(channel_.write(FrameKind::kOffer, wire::encode(offer)));
   ETCFS_TRY(ready_, channel_.expect(FrameKind::kReady, wire::decode_ready));
-  if (ready_.link == volume.replica.copy_of)
+  if (ready_.link == site_.volume().record.replica.copy_of)
     return invalid("both volumes are copies of each other; promote one of them");
   report_.destination = ready_.destination;
   ETCFS_CHECK(adopt_base());
@@ -32,7 +42,7 @@ Result<SendReport> Sender::run(wire::Open open) {
     report_.resumed_bytes = ready_.offset;
     ETCFS_CHECK(transfer(meta::SnapshotInfo(*partial), ready_.offset));
   }
-  ETCFS_TRY(const meta::SnapshotInfo snapshot, take_snapshot(open.generation));
+  ETCFS_TRY(const meta::SnapshotInfo snapshot, take_snapshot(offer.generation));
   ETCFS_CHECK(transfer(snapshot, 0));
   return std::move(report_);
 }

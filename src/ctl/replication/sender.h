@@ -23,10 +23,11 @@ class Sender {
   Sender(Site& site, dump::SnapshotReader& reader, Channel& channel, Progress& progress)
       : site_(site), reader_(reader), channel_(channel), progress_(progress) {}
 
-  // `open` has the destination and the options. Blocks.
-  Result<SendReport> run(meta::replication::Open open);
+  // Blocks.
+  Result<SendReport> run(const meta::replication::Open& open);
 
  private:
+  Result<meta::replication::Offer> make_offer() const;
   Result<void> adopt_base();
   Result<meta::SnapshotInfo> take_snapshot(std::uint64_t generation);
   Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);

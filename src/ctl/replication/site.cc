@@ -75,7 +75,7 @@ Result<meta::SnapshotInfo> Site::add(const meta::ControlRequest& request) {
 Result<void> Site::release(const meta::SnapshotInfo& snapshot) {
   const auto released = call({.operation = meta::ControlOperation::kReleaseHold,
                               .snapshot = snapshot.id,
-                              .hold = volume::kReplicationHold});
+                              .hold = meta::kReplicationHold});
   return released || released.error() == Reason::kNotFound ? Result<void>() : released.failure();
 }
 

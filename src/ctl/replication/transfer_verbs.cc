@@ -67,7 +67,7 @@ class ReplicateCommand {
                      options_.idle_timeout);
     meta::replication::Open open = options_.open;
     open.destination = context_.common.operands[1];
-    return Sender(site, reader_, *channel_, progress_).run(std::move(open));
+    return Sender(site, reader_, *channel_, progress_).run(open);
   }
 
   void report(const SendReport& sent) {

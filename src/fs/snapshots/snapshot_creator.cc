@@ -46,7 +46,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   meta::SnapshotInfo& info = created.info;
   if (request.replica && request.operation != meta::ControlOperation::kCreateSnapshot) {
     info.record.replica = request.replica;
-    info.record.holds = {volume::kReplicationHold};
+    info.record.holds = {meta::kReplicationHold};
   }
   info.record.scheduled_hour = scheduled_hour;
   const Result<block::BlockSet> blocks =

@@ -15,10 +15,6 @@ bool read_message(google::protobuf::MessageLite& message, std::string_view bytes
 std::string encode(const Open& open) {
   pb::ReplicationOpen out;
   out.set_destination(open.destination);
-  out.set_source(open.source);
-  out.set_generation(open.generation);
-  out.set_from_copy(open.from_copy);
-  for (const std::uint64_t id : open.snapshots) out.add_snapshots(id);
   out.set_keep(open.keep);
   out.set_reverse(open.reverse);
   out.set_force(open.force);
@@ -31,15 +27,27 @@ Result<Open> decode_open(std::string_view bytes) {
   pb::ReplicationOpen in;
   if (!read_message(in, bytes) || in.keep() == 0) return Reason::kCorrupt;
   return Open{.destination = in.destination(),
-              .source = in.source(),
-              .generation = in.generation(),
-              .from_copy = in.from_copy(),
-              .snapshots = {in.snapshots().begin(), in.snapshots().end()},
               .keep = in.keep(),
               .reverse = in.reverse(),
               .force = in.force(),
               .full = in.full(),
               .discard = in.discard()};
+}
+
+std::string encode(const Offer& offer) {
+  pb::ReplicationOffer out;
+  out.set_source(offer.source);
+  out.set_generation(offer.generation);
+  out.set_from_copy(offer.from_copy);
+  for (const std::uint64_t id : offer.snapshots) out.add_snapshots(id);
+  return out.SerializeAsString();
+}
+
+Result<Offer> decode_offer(std::string_view bytes) {
+  pb::ReplicationOffer in;
+  if (!read_message(in, bytes)) return Reason::kCorrupt;
+  return Offer{
+      in.source(), in.generation(), in.from_copy(), {in.snapshots().begin(), in.snapshots().end()}};
 }
 
 std::string encode(const Ready& ready) {

@@ -9,16 +9,27 @@
 
 #include "base/result.h"
 
+namespace etcfs::meta {
+
+// Each snapshot that replication makes has this hold.
+inline constexpr const char* kReplicationHold = "replication";
+
+}  // namespace etcfs::meta
+
 namespace etcfs::meta::replication {
 
 struct Open {
   std::string destination;  // a path on the receiving host
-  std::string source;       // as in ReplicaMark::peer
+  std::uint64_t keep = 0;   // this and the rest are options of `volume replicate`
+  bool reverse = false, force = false, full = false, discard = false;
+};
+
+// Once the receiver has locked the destination.
+struct Offer {
+  std::string source;  // as in ReplicaMark::peer
   std::uint64_t generation = 0;
   bool from_copy = false;
   std::vector<std::uint64_t> snapshots;  // all that the source has
-  std::uint64_t keep = 0;                // this and the rest are options of `volume replicate`
-  bool reverse = false, force = false, full = false, discard = false;
 };
 
 struct Ready {
@@ -47,6 +58,7 @@ struct Done {
 };
 
 std::string encode(const Open& open);
+std::string encode(const Offer& offer);
 std::string encode(const Ready& ready);
 std::string encode(const Begin& begin);
 std::string encode(const Commit& commit);
@@ -54,6 +66,7 @@ std::string encode(const Done& done);
 
 // kCorrupt for bytes that are not such a message.
 Result<Open> decode_open(std::string_view bytes);
+Result<Offer> decode_offer(std::string_view bytes);
 Result<Ready> decode_ready(std::string_view bytes);
 Result<Begin> decode_begin(std::string_view bytes);
 Result<Commit> decode_commit(std::string_view bytes);
