@@ -377,6 +377,22 @@ TEST(Dump, RestoresChainsOfRandomChanges) {
   }
 }
 
+// The base may have been received from another filesystem.
+TEST(Dump, ContinuesAChainWhoseNumbersMeanOtherInodes) {
+  for (unsigned seed = 1; seed <= 10; ++seed) {
+    SCOPED_TRACE(fmt::format("seed {}", seed));
+    Model first(seed), second(100 + seed);
+    first.change(80);
+    second.device.bytes = first.device.bytes;
+    second.change(80);
+    const auto base = first.snapshot(), snapshot = second.snapshot();
+    const Restored restored =
+        restore(dump(first, *base, 1) + dump(second, *snapshot, 2, base.get()));
+    ASSERT_EQ(restored.error, "");
+    ASSERT_EQ(difference(restored.listing, list(*snapshot, second.device.bytes, "")), Listing());
+  }
+}
+
 TEST(Dump, FailsForAVolumeThatHasLostAnEntry) {
   Sample sample(1);
   sample.model.lose_an_entry();

@@ -247,7 +247,7 @@ class Dumper {
       return source_.on_progress(output_.data_bytes + totals_.members * kMemberBytes, bytes);
     };
     ETCFS_CHECK(writer_.begin(header));
-    if (base_) ETCFS_CHECK(hold_moved_inodes());
+    if (base_ && !renumbered()) ETCFS_CHECK(hold_moved_inodes());
     ETCFS_CHECK(walk(snapshot_, &Dumper::dump_directory, &Dumper::dump_file));
     ETCFS_CHECK(output_.flush());
     // A restore would refuse the stream, so it must not replace an earlier dump.
@@ -276,9 +276,22 @@ class Dumper {
     std::uint32_t links_left = 0;
   };
 
-  static Result<bool> has_entry(Manifest& manifest, const Manifest::Entry& entry) {
+  // A received snapshot has the numbers of another filesystem, so one number may mean two inodes.
+  // That only makes the dump larger, if an update can turn the one into the other.
+  Result<bool> can_update(Ino ino) const {
+    ETCFS_TRY(const auto before, base_->inode(ino));
+    ETCFS_TRY(const auto after, snapshot_.inode(ino));
+    return before && after && (before->mode & S_IFMT) == (after->mode & S_IFMT) &&
+           before->symlink == after->symlink && before->rdev == after->rdev;
+  }
+  bool renumbered() const { return base_->root() != snapshot_.root(); }
+
+  Result<bool> has_entry(Manifest& manifest, const Manifest::Entry& entry) const {
+    if (renumbered()) return false;
+    const meta::Dirent& own = entry.dirent;
     ETCFS_TRY(const auto found, manifest.entry(entry.directory, entry.name));
-    return found && found->ino == entry.dirent.ino;
+    if (!found || found->ino != own.ino || found->type != own.type) return false;
+    return own.type == DT_REG || own.type == DT_DIR ? Result<bool>(true) : can_update(own.ino);
   }
 
   // Returns the next part of a directory, and advances `position`, which is 0 after the last part.
@@ -346,8 +359,8 @@ class Dumper {
     std::ranges::sort(added);
     added.erase(std::unique(added.begin(), added.end()), added.end());
     for (const Ino ino : added) {
-      ETCFS_TRY(const auto before, base_->inode(ino));
-      if (before) moved_.push_back({ino});
+      ETCFS_TRY(const bool in_base, can_update(ino));
+      if (in_base) moved_.push_back({ino});
     }
     return moved_.empty() ? Result<void>() : walk(*base_, &Dumper::hold, &Dumper::hold);
   }
