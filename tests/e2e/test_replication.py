@@ -291,7 +291,7 @@ class Replication(TwoSites):
         self.replicate(other, copy)
         (volume / "file").touch()
         for cause, *args in (
-                ("no snapshot in common", copy), ("is the volume itself", volume, "--reverse", "--force"),
+                ("lacks the snapshot that it shows", copy), ("is the volume itself", volume, "--reverse", "--force"),
                 ("choose another name", other, "--reverse", "--force"), ("No such file", self.a / "no/copy"),
                 ("inside another volume", other / "copy"), ("no such volume", self.a / "new", "--reverse"),
                 ("exited with status 3", copy, "--command", "exit 3"),
@@ -305,7 +305,44 @@ class Replication(TwoSites):
             self.ctl("volume", "replicate", volume, copy, *options, status=2)
         self.refused("protocol", "volume", "receive", typed="something else entirely")
         self.replicate(volume, copy, "--full")
+        self.refused("lacks the snapshot that it shows", "volume", "replicate", other, copy)
         self.assertEqual(["file"], os.listdir(copy))
+
+    def test_only_the_base_of_a_removed_copy_is_given_up(self):
+        volume, copy, moved = self.volume, self.copy, self.a / "moved"
+        first = self.replicate(volume, copy)["snapshot"]
+        self.ctl("volume", "promote", copy)
+        self.ctl("volume", "rename", copy, moved)
+        self.replicate(volume, copy)
+        self.ctl("volume", "unreplicate", copy)
+        self.ctl("volume", "remove", copy, "--yes", "--force")
+        last = self.replicate(volume, copy)["snapshot"]
+        self.assertEqual(sorted([first, last]), self.snapshots(volume))
+        self.assertEqual(first, self.replicate(moved, volume, "--reverse")["since"])
+
+    def test_what_a_killed_command_has_staged_is_not_kept(self):
+        volume, copy, staging = self.volume, self.copy, self.a / ".etcfs-replication"
+
+        def interrupt(*options):
+            (volume / "file").write_bytes(os.urandom(2 * MIB))
+            self.refused("closed the connection", "volume", "replicate", volume, copy, *options, *cut_after(1_500_000))
+
+        def leave_staged_across(step):
+            shutil.copytree(staging, self.a / "saved")
+            step()
+            shutil.rmtree(staging, ignore_errors=True)
+            (self.a / "saved").rename(staging)
+
+        interrupt()
+        self.ctl("volume", "unreplicate", copy)
+        self.assertFalse(staging.exists())
+        interrupt()
+        leave_staged_across(lambda: interrupt("--full"))  # the receiver dies just after its switch
+        self.assertEqual(0, self.replicate(volume, copy, "--full")["resumed_bytes"])
+        interrupt()
+        leave_staged_across(lambda: self.ctl("volume", "promote", copy))
+        self.refused("has been promoted", "volume", "replicate", volume, copy)
+        self.assertFalse(staging.exists())
 
     def test_a_full_device_keeps_the_copy(self):
         volume, copy = self.volume, self.copy

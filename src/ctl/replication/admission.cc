@@ -26,9 +26,10 @@ Result<Admission> admit_to_copy(const Open& options, const Offer& source, const 
   const meta::SnapshotInfo* shown = shown_snapshot(snapshots, copy);
   const meta::ReplicaMark* common = common_mark(source, snapshots, link);
   if (options.full) return Admission{link, 0};
-  if (shown && !common)
+  // An older snapshot may be that of a source which the copy has left.
+  if (shown && common != &*shown->record.replica)
     return invalid("it is a copy of " + in_quotes(shown->record.replica->peer) +
-                   ", and has no snapshot in common with this volume; --full replaces its files");
+                   ", and this volume lacks the snapshot that it shows; --full replaces its files");
   return Admission{link, common ? common->id : 0};
 }
 

@@ -139,6 +139,7 @@ class LinkCommand {
     for (const meta::SnapshotInfo& snapshot : site.snapshots())
       if (const auto& mark = *snapshot.record.replica; peer_.empty() || mark.peer == peer_)
         links.insert(mark.link);
+    if (copy_of != 0 && peer_.empty()) links.insert(copy_of);  // it may have no snapshot yet
     if (links.empty())
       return invalid(path_ + (peer_.empty() ? " is not replicated" : " has no such peer") +
                      "; see etcfsctl volume replicas");

@@ -1,5 +1,6 @@
 #include "ctl/replication/receiver.h"
 
+#include <algorithm>
 #include <filesystem>
 
 #include "base/text.h"
@@ -12,7 +13,7 @@ using meta::ControlOperation;
 Result<void> Receiver::run() {
   ETCFS_TRY(options_, channel_.expect(FrameKind::kOpen, wire::decode_open));
   ETCFS_CHECK(lock_destination());
-  ETCFS_CHECK(channel_.write(FrameKind::kLocked, {}));
+  ETCFS_CHECK(channel_.write(FrameKind::kLocked, site_->address()));
   ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
   ETCFS_CHECK(admit_source());
   for (;;) {
@@ -56,14 +57,35 @@ Result<void> Receiver::lock_destination() {
 Result<void> Receiver::admit_source() {
   const std::string& path = options_.destination;
   if (site_->address() == source_.source) return invalid(path + " is the volume itself");
-  ETCFS_TRY(admitted_,
-            admit(options_, source_, site_->volume().record, site_->snapshots()).context(path));
-  wire::Ready ready{admitted_.link, site_->address(), admitted_.base};
-  if (const StagingFile::Checkpoint& saved = staging_->checkpoint(); saved.base == admitted_.base) {
+  const meta::Volume& volume = site_->volume().record;
+  const StagingFile::Checkpoint& saved = staging_->checkpoint();
+  const Result<Admission> admitted = admit(options_, source_, volume, site_->snapshots());
+  // A promotion that was interrupted has left this behind.
+  if (!admitted && volume.replica.copy_of == 0 && source_.generation < volume.replica.generation &&
+      std::ranges::count(source_.snapshots, saved.snapshot) > 0)
+    (void)staging_->clear();
+  if (!admitted) return admitted.failure().context(path);
+  admitted_ = *admitted;
+  wire::Ready ready{.link = admitted_.link, .base = admitted_.base};
+  ETCFS_TRY(ready.ended, ended_links());
+  if (saved.base == admitted_.base && !find_snapshot(site_->snapshots(), saved.snapshot)) {
     ready.partial = saved.snapshot;
     ready.offset = saved.offset;
   }
   return channel_.write(FrameKind::kReady, wire::encode(ready));
+}
+
+// The earlier copy at this path may have been removed, or only renamed.
+Result<std::vector<std::uint64_t>> Receiver::ended_links() {
+  std::vector<std::uint64_t> links = source_.links;
+  std::erase(links, admitted_.link);
+  if (links.empty()) return links;
+  ETCFS_TRY(const meta::ControlReply all,
+            site_->call({.operation = ControlOperation::kDescribeReplicas}));
+  std::erase_if(links, [&all](std::uint64_t link) {
+    return newest_snapshot(all.snapshots, link) != nullptr;
+  });
+  return links;
 }
 
 Result<meta::VolumeInfo> Receiver::find_or_create(Ino parent, const std::string& name) {
@@ -129,8 +151,10 @@ Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_byt
     request.snapshot = base->id;
   if (const auto* newest = newest_snapshot(site_->snapshots(), admitted_.link))
     request.newest = newest->id;
-  ETCFS_CHECK(site_->add(request));
-  return {};
+  const auto added = site_->add(request);
+  if (added) return {};
+  return added.error() == Reason::kInvalid ? Err(Reason::kCorrupt, added.message())
+                                           : added.failure();
 }
 
 // The volume has the new snapshot already, so its files change in one step.

@@ -19,6 +19,7 @@ class Receiver {
  private:
   Result<void> lock_destination();
   Result<void> admit_source();
+  Result<std::vector<std::uint64_t>> ended_links();
   Result<meta::VolumeInfo> find_or_create(Ino parent, const std::string& name);
   void discard_abandoned();
   Result<void> transfer(const meta::replication::Begin& begin);

@@ -2,6 +2,8 @@
 
 #include <fmt/format.h>
 
+#include <algorithm>
+
 #include "ctl/replication/stream_sender.h"
 
 namespace etcfs::ctl::replication {
@@ -18,15 +20,18 @@ Result<wire::Offer> Sender::make_offer() const {
       .generation = shown ? shown->record.replica->generation : volume.replica.generation,
       .from_copy = volume.replica.copy_of != 0};
   if (offer.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
-  for (const meta::SnapshotInfo& snapshot : site_.snapshots())
-    offer.snapshots.push_back(snapshot.record.replica->id);
+  for (const meta::SnapshotInfo& snapshot : site_.snapshots()) {
+    const meta::ReplicaMark& mark = *snapshot.record.replica;
+    offer.snapshots.push_back(mark.id);
+    if (mark.peer == report_.destination) offer.links.push_back(mark.link);
+  }
   return offer;
 }
 
 Result<SendReport> Sender::run(const wire::Open& open) {
   ETCFS_CHECK(make_offer());  // before the receiver creates a copy
   ETCFS_CHECK(channel_.write(FrameKind::kOpen, wire::encode(open)));
-  ETCFS_CHECK(channel_.expect(FrameKind::kLocked));
+  ETCFS_TRY(report_.destination, channel_.expect(FrameKind::kLocked));
   // The reply proves that the receiver had its lock during this listing. So this process knows the
   // snapshots of all earlier runs, and cannot remove one of a later run.
   ETCFS_CHECK(site_.select(site_.volume()));
@@ -35,7 +40,6 @@ Result<SendReport> Sender::run(const wire::Open& open) {
   ETCFS_TRY(ready_, channel_.expect(FrameKind::kReady, wire::decode_ready));
   if (ready_.link == site_.volume().record.replica.copy_of)
     return invalid("both volumes are copies of each other; promote one of them");
-  report_.destination = ready_.destination;
   ETCFS_CHECK(adopt_base());
 
   if (const auto* partial = find_snapshot(site_.snapshots(), ready_.partial)) {
@@ -56,12 +60,12 @@ Result<void> Sender::adopt_base() {
     report_.base = base->record.name;
     ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(*base));
     base_ = opened->manifest.get();
+    base_is_received_ = base->record.is_received();
   }
   return drop([this](const meta::SnapshotInfo& snapshot) {
     const meta::ReplicaMark& mark = *snapshot.record.replica;
     if (mark.state == ReplicaState::kReceived) return false;
-    // With another link, its copy was removed, and a new one has taken its place.
-    if (mark.link != ready_.link) return mark.peer == ready_.destination;
+    if (mark.link != ready_.link) return std::ranges::count(ready_.ended, mark.link) > 0;
     return mark.id != ready_.base && mark.id != ready_.partial &&
            (mark.state == ReplicaState::kSending || ready_.base != 0);
   });
@@ -74,7 +78,7 @@ Result<meta::SnapshotInfo> Sender::take_snapshot(std::uint64_t generation) {
                                .id = rt::Runtime::current().random() | 1,
                                .taken = shown ? shown->record.replica->taken : now,
                                .generation = generation,
-                               .peer = ready_.destination};
+                               .peer = report_.destination};
   meta::ControlRequest request{
       .operation = ControlOperation::kBeginSending,
       .name = fmt::format("{}-{:08x}", timed_name("replica", now), mark.id >> 32),
@@ -95,8 +99,9 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
                           .max_inodes = static_cast<std::uint64_t>(record.limit.inodes),
                           .offset = offset};
   ETCFS_CHECK(channel_.write(FrameKind::kBegin, wire::encode(begin)));
-  ETCFS_TRY(const SentStream sent,
-            send_stream({reader_.device(), base_, *opened->manifest, offset}, channel_, progress_));
+  ETCFS_TRY(const SentStream sent, send_stream({reader_.device(), base_, *opened->manifest,
+                                                std::exchange(base_is_received_, false), offset},
+                                               channel_, progress_));
   ETCFS_CHECK(reader_.check_not_removed());
   ETCFS_CHECK(channel_.write(FrameKind::kCommit, wire::encode(sent.commit)));
   progress_.show("switching the copy", 0, 0);

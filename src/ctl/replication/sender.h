@@ -40,6 +40,7 @@ class Sender {
   Progress& progress_;
   meta::replication::Ready ready_;
   volume::Manifest* base_ = nullptr;
+  bool base_is_received_ = false;  // so the volume has been promoted since
   SendReport report_;
 };
 

@@ -42,14 +42,15 @@ std::string timed_name(std::string_view prefix, std::int64_t seconds) {
 Result<meta::ControlReply> Site::call(const meta::ControlRequest& request) {
   meta::ControlReply reply = call_with_progress(client_, request, progress_);
   if (reply.error == 0) return reply;
-  if (reply.error == ECONNRESET) return invalid(reply.message + "; run the command again");
+  if (reply.error == ECONNRESET)
+    return Err(Reason::kBusy, reply.message + "; run the command again");
   if (is_device_full(reply))
     return Err(Reason::kNoSpace,
                "the shared device has no room for a snapshot; older snapshots and backups may hold "
                "space (see etcfsctl snapshot list)");
-  for (const Reason reason : {Reason::kCorrupt, Reason::kNotFound, Reason::kHeld})
+  for (const Reason reason : {Reason::kInvalid, Reason::kNotFound, Reason::kHeld})
     if (reply.error == reason_errno(reason)) return Err(reason, reply.message);
-  return invalid(reply.message);
+  return Err(Reason::kBusy, reply.message);
 }
 
 Result<void> Site::select(meta::VolumeInfo volume) {

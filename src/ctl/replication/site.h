@@ -21,7 +21,8 @@ class Site {
   Site(const std::string& mountpoint, Progress& progress)
       : client_(mountpoint), progress_(progress) {}
 
-  // The reasons kNoSpace (of the device), kCorrupt, kNotFound and kHeld are kept.
+  // The reasons kNoSpace (of the device), kInvalid, kNotFound and kHeld are kept. Any other is
+  // kBusy.
   Result<meta::ControlReply> call(const meta::ControlRequest& request);
 
   // Makes this the volume that the remaining functions work on, and reads its snapshots. Volume 0

@@ -14,11 +14,12 @@ class StreamSender {
       : source_(source), reader_(source.device), channel_(channel), progress_(progress) {}
 
   Result<SentStream> run() {
+    const auto sink = [this](std::string_view bytes) {
+      progress_.show("comparing snapshots", 0, 0);
+      return send(bytes);
+    };
     ETCFS_TRY(const volume::WrittenChanges changes,
-              volume::write_changes(source_.base, source_.snapshot, [this](std::string_view bytes) {
-                progress_.show("comparing snapshots", 0, 0);
-                return send(bytes);
-              }));
+              volume::write_changes(source_.base, source_.snapshot, sink, source_.cloned));
     ETCFS_CHECK(send(std::string(-position_ % kBlockBytes, '\0')));
     total_ = position_ + changes.data_blocks * kBlockBytes;
     for (const meta::DeviceRange range : changes.data) ETCFS_CHECK(add_blocks(range));

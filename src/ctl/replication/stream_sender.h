@@ -13,6 +13,7 @@ struct StreamSource {
   block::Device& device;
   volume::Manifest* base = nullptr;
   volume::Manifest& snapshot;
+  bool cloned = false;       // see volume::write_changes()
   std::uint64_t offset = 0;  // the receiver has the bytes before it
 };
 

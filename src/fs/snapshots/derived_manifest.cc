@@ -91,8 +91,9 @@ Result<void> DerivedManifest::open_changes() {
   }
   auto source = volume::with_read_ahead(volume::manifest_source(device_, std::move(table)),
                                         request_.changes_bytes);
-  ETCFS_TRY(changes_, volume::TableReader::open(std::move(source), request_.changes_bytes)
-                          .context("the changes cannot be read"));
+  auto opened = volume::TableReader::open(std::move(source), request_.changes_bytes);
+  if (!opened && opened.error() == Reason::kCorrupt) return invalid("the changes are damaged");
+  ETCFS_TRY(changes_, std::move(opened));
   return {};
 }
 
@@ -106,8 +107,8 @@ Result<block::BlockSet> DerivedManifest::write(volume::ManifestWriter& out,
   };
   auto applied = volume::apply_changes({base_.get(), changes_.get(), data_, on_progress}, out);
   if (!applied && applied.error() == Reason::kCorrupt)
-    return Err(Reason::kCorrupt, "the resulting files are inconsistent (" + applied.message() +
-                                     "); run etcfsctl check on both sides");
+    return invalid("the resulting files are inconsistent (" + applied.message() +
+                   "); run etcfsctl check on both sides");
   if (!applied) return applied.failure();
   snapshot.usage = applied->usage;
   snapshot.limit = limit_;

@@ -11,6 +11,7 @@ namespace etcfs::fs {
 
 // The intent of the new snapshot must exist throughout, and `at` is its revision. Every block that
 // was in use or pinned then keeps its content until the new snapshot has pinned it.
+// kInvalid means that the stream is of no use.
 class DerivedManifest {
  public:
   DerivedManifest(const volume::Catalog& catalog, block::Device& device,

@@ -40,20 +40,24 @@ std::string encode(const Offer& offer) {
   out.set_generation(offer.generation);
   out.set_from_copy(offer.from_copy);
   for (const std::uint64_t id : offer.snapshots) out.add_snapshots(id);
+  for (const std::uint64_t link : offer.links) out.add_links(link);
   return out.SerializeAsString();
 }
 
 Result<Offer> decode_offer(std::string_view bytes) {
   pb::ReplicationOffer in;
   if (!read_message(in, bytes)) return Reason::kCorrupt;
-  return Offer{
-      in.source(), in.generation(), in.from_copy(), {in.snapshots().begin(), in.snapshots().end()}};
+  return Offer{in.source(),
+               in.generation(),
+               in.from_copy(),
+               {in.snapshots().begin(), in.snapshots().end()},
+               {in.links().begin(), in.links().end()}};
 }
 
 std::string encode(const Ready& ready) {
   pb::ReplicationReady out;
   out.set_link(ready.link);
-  out.set_destination(ready.destination);
+  for (const std::uint64_t link : ready.ended) out.add_ended(link);
   out.set_base(ready.base);
   out.set_partial(ready.partial);
   out.set_offset(ready.offset);
@@ -63,7 +67,8 @@ std::string encode(const Ready& ready) {
 Result<Ready> decode_ready(std::string_view bytes) {
   pb::ReplicationReady in;
   if (!read_message(in, bytes) || in.link() == 0) return Reason::kCorrupt;
-  return Ready{in.link(), in.destination(), in.base(), in.partial(), in.offset()};
+  return Ready{
+      in.link(), {in.ended().begin(), in.ended().end()}, in.base(), in.partial(), in.offset()};
 }
 
 std::string encode(const Begin& begin) {

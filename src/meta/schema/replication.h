@@ -24,17 +24,18 @@ struct Open {
   bool reverse = false, force = false, full = false, discard = false;
 };
 
-// Once the receiver has locked the destination.
+// Once the receiver has locked the destination, and has sent its address.
 struct Offer {
   std::string source;  // as in ReplicaMark::peer
   std::uint64_t generation = 0;
   bool from_copy = false;
   std::vector<std::uint64_t> snapshots;  // all that the source has
+  std::vector<std::uint64_t> links;      // those whose copy was at that address
 };
 
 struct Ready {
   std::uint64_t link = 0;
-  std::string destination;  // as in ReplicaMark::peer
+  std::vector<std::uint64_t> ended;  // the offered links of which this filesystem has nothing
   std::uint64_t base = 0;
   std::uint64_t partial = 0, offset = 0;  // so many bytes of this snapshot's stream have arrived
 };

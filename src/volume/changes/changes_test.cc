@@ -118,12 +118,13 @@ struct Replica {
   std::vector<std::uint64_t> device;
   std::string changes;
   std::vector<meta::Extent> data;
+  bool cloned = false;
 
   WrittenChanges send(const std::string& manifest) {
     changes.clear();
     data.clear();
     WrittenChanges written = *write_changes(open_manifest(base).get(), *open_manifest(manifest),
-                                            tables::sink_to(changes));
+                                            tables::sink_to(changes), cloned);
     std::uint64_t count = 0;
     for (const meta::DeviceRange range : written.data)
       for (std::uint64_t block = range.block; block < range.end(); ++block) {
@@ -186,6 +187,18 @@ TEST(Changes, NewNumbersAndUntouchedExtentsAreNotSent) {
   EXPECT_EQ(written.data, (std::vector<meta::DeviceRange>{{4, 1}}));
   EXPECT_EQ(written.inodes, 1U);
   EXPECT_LT(written.bytes, 300U);
+}
+
+TEST(Changes, ACloneMayHaveTheNumberOfItsSource) {
+  SourceTree tree;
+  tree.directories[30][1].blocks[0] = 1;
+  Replica replica;
+  replica.update(tree);
+  tree.next_family = tree.root - 10;
+  tree.renumber();
+  ASSERT_EQ(tree.root, SourceTree().root);
+  replica.cloned = true;
+  EXPECT_EQ(replica.update(tree).inodes, 0U);
 }
 
 TEST(Changes, AnInconsistentResultIsRefused) {

@@ -55,14 +55,17 @@ std::string without_extents(meta::Inode inode) {
   return meta::encode(inode);
 }
 
-VolumeId renumbering(const Manifest* base, const Manifest& manifest) {
-  return base && base->root() != manifest.root() ? manifest.root().family() : VolumeId{};
+VolumeId renumbering(const Manifest* base, const Manifest& manifest, bool cloned) {
+  return base && (cloned || base->root() != manifest.root()) ? manifest.root().family()
+                                                             : VolumeId{};
 }
 
 class ChangeWriter {
  public:
-  ChangeWriter(Manifest* base, Manifest& manifest, ByteSink sink)
-      : base_{base, renumbering(base, manifest)}, manifest_(manifest), table_(std::move(sink)) {}
+  ChangeWriter(Manifest* base, Manifest& manifest, ByteSink sink, bool cloned)
+      : base_{base, renumbering(base, manifest, cloned)},
+        manifest_(manifest),
+        table_(std::move(sink)) {}
 
   Result<WrittenChanges> run() {
     // With the same numbers, a block can only be in the same inode.
@@ -203,8 +206,9 @@ class ChangeWriter {
 
 }  // namespace
 
-Result<WrittenChanges> write_changes(Manifest* base, Manifest& manifest, ByteSink sink) {
-  return ChangeWriter(base, manifest, std::move(sink)).run();
+Result<WrittenChanges> write_changes(Manifest* base, Manifest& manifest, ByteSink sink,
+                                     bool cloned) {
+  return ChangeWriter(base, manifest, std::move(sink), cloned).run();
 }
 
 }  // namespace etcfs::volume

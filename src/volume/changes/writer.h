@@ -19,7 +19,9 @@ struct WrittenChanges {
   std::uint64_t inodes = 0;  // added, changed or deleted
 };
 
-// `base` may be null. Both snapshots must exist throughout. Blocks.
-Result<WrittenChanges> write_changes(Manifest* base, Manifest& manifest, ByteSink sink);
+// `base` may be null. `cloned` says that the volume was loaded after the base, which is also
+// assumed if their roots differ. Both snapshots must exist throughout. Blocks.
+Result<WrittenChanges> write_changes(Manifest* base, Manifest& manifest, ByteSink sink,
+                                     bool cloned = false);
 
 }  // namespace etcfs::volume
