@@ -305,6 +305,7 @@ std::string dump(Model& model, volume::Manifest& snapshot, int number,
   const DumpSource source{model.device,
                           snapshot,
                           base,
+                          {},
                           {name(number), base ? name(number - 1) : SnapshotName()},
                           [](auto, auto) { return Result<void>(); }};
   Result<void> done;
