@@ -163,6 +163,20 @@ TEST(Rollback, AChangeIsRefusedOrKept) {
   });
 }
 
+TEST(Rollback, TheKeptSnapshotCannotBeRemovedBeforeTheStep) {
+  play({}, [](Scene& s) {
+    const Rollback rollback(s, s.snapshot(s.a, s.volume));
+    const Barrier loading(s.a, Barrier::kBeforeWrite, s.all("i"));
+    const auto request = s.begin([&] { return rollback.send(s.a); });
+    s.await("the snapshot", [&] { return s.has(s.all("job/temporary")); });
+    const auto kept = s.query(s.b, {.operation = ChangeOp::kListSnapshots}).snapshots.at(1);
+    EXPECT_EQ(s.send(s.b, {.operation = ChangeOp::kRemoveSnapshot, .snapshot = kept.id}), EBUSY);
+    loading.open();
+    s.ok(s.join(request));
+    EXPECT_TRUE(rollback.conclude());
+  });
+}
+
 TEST(Rollback, AResizeWaitsAndReachesTheNewVolume) {
   play({}, [](Scene& s) {
     const Rollback rollback(s, s.snapshot(s.a, s.volume), /*keeps=*/false);
@@ -306,6 +320,7 @@ TEST(Flatten, ItEndsTheDependenceWhileAnotherNodeWrites) {
         s.a.crash_for(10s);
         EXPECT_EQ(s.join(request), kInterrupted);
         EXPECT_TRUE(s.has(s.all("clone")));
+        s.a.wait_until_up();  // it has the only arena
       }
       const auto request = s.begin([&] { return flatten(s, s.a, clone); });
       s.ok(s.change(s.b, clone, {.file = 3, .first = 3, .sectors = 9}));
@@ -313,6 +328,52 @@ TEST(Flatten, ItEndsTheDependenceWhileAnotherNodeWrites) {
       s.settle();
       EXPECT_FALSE(s.has(s.all("snapshot")));
       s.reuse_free_blocks(s.b);
+    });
+}
+
+// Node A is fenced while its background work has an uncommitted step, and a program changes names.
+TEST(VolumeRejoin, BackgroundWorkCostsNoChangeOfAProgram) {
+  for (const bool flattens : {true, false})
+    scenario({.rejoin = true, .operation_limit = 60s}, [flattens](Cluster& cluster) {
+      Mount &a = cluster.mount("a"), &b = cluster.mount("b");
+      meta::ControlRequest request{
+          .operation = ChangeOp::kCreateVolume, .parent = kRootIno, .name = "v"};
+      request.volume = a.control(request).volumes.at(0).id;
+      a.put("v/file", "data");
+      request.operation = ChangeOp::kCreateSnapshot;
+      request.snapshot = a.control(request).snapshots.at(0).id;
+      request.operation = ChangeOp::kRollbackVolume;
+      request.read_only = request.discard = true;
+      if (flattens) {
+        ASSERT_EQ(a.control(request).error, 0);
+        request = {.operation = ChangeOp::kFlattenVolume, .volume = request.volume};
+      }
+      ASSERT_EQ(a.mkdir("d"), 0);
+      a.put("d/old", "old");
+      rt::sleep_for(1s);
+      const auto cut = std::make_shared<bool>();
+      a.host().before_write = [&a, cut, usage = cluster.keys().all("quota"),
+                               tree = cluster.keys().all("i"), jobs = cluster.keys().all("job"),
+                               flattens](const meta::Txn& txn) {
+        const bool due =
+            changes(txn, tree) && (flattens || (changes(txn, usage) && !changes(txn, jobs)));
+        if (due && !std::exchange(*cut, true)) a.kv().set_partitioned(true);
+      };
+      a.spawn([&a, request] {
+        (void)a.call("control", [&]() -> Result<void> {
+          ETCFS_TRY(const fs::OpenReply session, a.fs().opendir(kRootIno));
+          return a.fs().submit_control(session.handle, meta::encode(request));
+        });
+      });
+      while (!*cut) rt::sleep_for(1ms);
+      EXPECT_EQ(a.rename("d/old", "d/new"), 0);
+      rt::sleep_for(5s);
+      a.kv().set_partitioned(false);
+      a.await_rejoin(1);
+      EXPECT_EQ(a.syncfs(), 0) << flattens;
+      EXPECT_EQ(std::pair(b.get("d/new"), b.get("v/file")),
+                (std::pair<std::string, std::string>("old", "data")));
+      rt::sleep_for(5s);
     });
 }
 

@@ -146,7 +146,7 @@ TEST_F(CheckVolumes, TheRecordsOfARollbackMustAgree) {
   kvs.erase(v.lineage(kLineage));
   expect({with("volume-lineage", v.volume(kClone))});
   kvs[v.lineage(kLineage)] = meta::encode_number(kVolume.v);
-  expect({with("volume-lineage", v.lineage(kLineage)), with("volume-lineage", v.volume(kClone))});
+  expect({with("volume-lineage", v.volume(kClone)), with("volume-lineage", v.lineage(kLineage))});
   add_rollbacks();
   change_volume(kVolume, [](meta::Volume& volume) { volume.replaced = true; });
   expect({with("volume-lineage", v.volume(kVolume))});

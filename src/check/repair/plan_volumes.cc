@@ -214,13 +214,18 @@ class FamilyPass {
     }
   }
 
-  // The state before a rollback is deleted, unless it has the volume's name.
+  // The state before a rollback is deleted if another volume has taken its place.
   void fix_replaced() {
     for (auto& [id, volume] : records_.volumes) {
       if (!volume.replaced || records_.job(JobKind::kReclaim, id) != nullptr) continue;
       const check::Entry* const entry = image_.find_entry(volume.parent, volume.name);
-      if (entry != nullptr && entry->dirent.ino.is_directory() && entry->dirent.ino != Ino(id, 0) &&
-          records_.volumes.contains(entry->dirent.ino.family())) {
+      const auto continues = [lineage = volume.lineage_of(id)](const auto& other) {
+        return !other.second.replaced && other.second.lineage == lineage;
+      };
+      const Ino named = entry != nullptr ? entry->dirent.ino : Ino{};
+      if (named != Ino(id, 0) &&
+          (std::ranges::any_of(records_.volumes, continues) ||
+           (named.is_directory() && records_.volumes.contains(named.family())))) {
         draft_.put_job(JobKind::kReclaim, id);
         report("corrected", id, "let the next mount delete the state before a rollback");
       } else {

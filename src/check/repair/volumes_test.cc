@@ -254,6 +254,18 @@ TEST_F(RepairVolumes, RebuildsTheRecordsOfARollback) {
   EXPECT_EQ(path_of(volume_root), "/vol");
 }
 
+TEST_F(RepairVolumes, AReplacedVolumeIsDeletedAfterItsSuccessorWasRenamed) {
+  add_rollbacks();
+  change_volume(kReclaimed, [](meta::Volume& record) {
+    record.name = "old";
+    record.lineage = kLineage;
+  });
+  kvs.erase(v.job(JobKind::kReclaim, kReclaimed));
+  repair();
+  EXPECT_TRUE(kvs.contains(v.job(JobKind::kReclaim, kReclaimed)));
+  EXPECT_EQ(image().volume_records.lineages.at(kLineage), kClone);
+}
+
 TEST_F(RepairVolumes, ALostRecordKeepsItsLineage) {
   add_rollbacks();
   kvs.erase(v.volume(kClone));

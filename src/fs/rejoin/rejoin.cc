@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "meta/schema/volume_keys.h"
 
 namespace etcfs::fs {
 namespace {
@@ -93,7 +94,27 @@ Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
     if (write.step > committed) writes_.push_back(&write);
 }
 
+// The job that deletes a removed or replaced volume repeats its own steps, and nothing builds on
+// them. Other changes there count as lost, because a program may have moved data with them.
+Result<void> Rejoin::erase_reclaiming() {
+  std::map<VolumeId, bool> reclaimed;
+  const meta::VolumeKeys keys(d_.versions.keys);
+  for (const TreeChange& change : changes_) {
+    const VolumeId id = change.volume;
+    if (id == VolumeId{} || !change.only_deletes() || reclaimed.contains(id)) continue;
+    ETCFS_TRY(const auto job,
+              d_.versions.reader.range({.key = keys.job(meta::JobKind::kReclaim, id)}));
+    ETCFS_TRY(const auto record, d_.versions.reader.range({.key = keys.volume(id)}));
+    reclaimed[id] = !job.kvs.empty() || record.kvs.empty();
+  }
+  std::erase_if(changes_, [&reclaimed](const TreeChange& change) {
+    return change.repeatable && change.only_deletes() && reclaimed[change.volume];
+  });
+  return {};
+}
+
 Result<RejoinLosses> Rejoin::run() {
+  ETCFS_CHECK(erase_reclaiming());
   std::set<Ino> changed;
   for (const TreeChange& change : changes_)
     for (const TreeChange::InodeChange& inode : change.inodes) changed.insert(inode.ino);

@@ -32,6 +32,7 @@ class Rejoin {
   Result<RejoinLosses> run();
 
  private:
+  Result<void> erase_reclaiming();
   Result<void> replay();
   Result<void> replay_change(const TreeChange& change);
   Result<void> replay_writes(StepNo before);  // 0: all

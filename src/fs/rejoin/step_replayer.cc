@@ -47,6 +47,7 @@ TreeChange TreeChange::of(const meta::Keys& keys, const meta::KeptStep& kept) {
       change.forwarded = true;
     } else if (const auto key = volume_keys.parse(mutation.key)) {
       change.repeatable = change.repeatable && key->kind == meta::VolumeKey::Kind::kUsage;
+      change.volume = key->volume;
     }
   }
   // A new inode has its birth time as its ctime, and the step also stores its directory.
@@ -67,6 +68,15 @@ bool TreeChange::publishes() const {
              return inode.created && inode.ino == entry.record->ino;
            });
   });
+}
+
+bool TreeChange::only_deletes() const {
+  const auto adds = [](const EntryChange& entry) { return entry.record.has_value(); };
+  const auto stays = [](const InodeChange& inode) {
+    return inode.record && inode.record->nlink > 0;
+  };
+  return entries.empty() ? std::ranges::none_of(inodes, stays)
+                         : std::ranges::none_of(entries, adds);
 }
 
 Result<void> StepReplayer::replay(const TreeChange& change) {
@@ -118,10 +128,10 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
   for (std::size_t i = 0; i < inodes.size(); ++i) {
     const auto& [ino, record, created] = change.inodes[i];
     const InodeRef& inode = inodes[i];
-    if (inode) ETCFS_CHECK(a.may_change(*inode));
     // Any node may delete a file that has no name and is closed.
     const bool unused = !ino.is_directory() && change.entries.empty() &&
                         (!record || record->nlink == 0) && !d_.opens.is_open(ino);
+    if (inode && !unused) ETCFS_CHECK(a.may_change(*inode));
     if (inode ? !versions_.unchanged(inode) : !created && !unused) return Reason::kExists;
     if (inode && inode->is_dir() && record && record->birth_family != inode->rec().birth_family)
       return Reason::kNotSupported;

@@ -32,11 +32,13 @@ struct TreeChange {
   static TreeChange of(const meta::Keys& keys, const meta::KeptStep& kept);
   // Whether an inode that existed before gets a name, as by a rename or link.
   bool publishes() const;
+  bool only_deletes() const;  // names, and inodes that have none
   bool concerns_one_file() const { return inodes.size() == 1 && !inodes[0].ino.is_directory(); }
 
   StepNo step;
   std::vector<InodeChange> inodes;
   std::vector<EntryChange> entries;
+  VolumeId volume;         // whose usage it changes, if any
   bool repeatable = true;  // false: it also changes a volume or a snapshot
   bool forwarded = false;  // its sender has had no reply, and repeats it
 };

@@ -24,6 +24,18 @@ std::vector<meta::DeviceRange> take_step(std::vector<meta::DeviceRange>& ranges)
   return pieces;
 }
 
+// A rollback's step relies on its temporary snapshot, and ends both jobs.
+Result<void> check_not_rolling_back(const volume::Catalog& catalog, const JobBoard& board,
+                                    SnapshotId id, VolumeId lineage) {
+  if (lineage == VolumeId{}) return {};
+  ETCFS_TRY(const auto temporary, catalog.get(catalog.keys().job(JobKind::kTemporary, id)));
+  if (!temporary) return {};
+  ETCFS_TRY(const VolumeId volume, catalog.current_number(lineage));
+  ETCFS_TRY(const auto lock, board.read(JobKind::kChange, volume));
+  if (!lock || !lock->record.volume) return {};
+  return Err(Reason::kBusy, "a command that is changing the volume may need this snapshot");
+}
+
 }  // namespace
 
 // Every removal passes here, and the compare covers the check of the holds.
@@ -47,6 +59,7 @@ Result<void> SnapshotRemover::remove(SnapshotId id) const {
     if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
       return maybe_done ? Result<void>() : Reason::kNotFound;
     if (!snapshot) return snapshot.error();
+    ETCFS_CHECK(check_not_rolling_back(d_.catalog, d_.board, id, snapshot->record.volume));
     ETCFS_TRY(meta::Txn txn, removal(id, *snapshot));
     ETCFS_TRY(const auto stored, d_.writer.attempt(std::move(txn), &maybe_done));
     if (stored) return {};

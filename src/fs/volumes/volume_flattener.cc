@@ -63,9 +63,13 @@ Result<void> VolumeFlattener::check_room(std::uint64_t blocks) const {
 }
 
 // A relocation takes only the blocks that this node has at hand.
-Result<void> VolumeFlattener::gather_space() const {
-  const std::uint64_t blocks = d_.space.spare_headroom() + kSegmentBlocks;
-  ETCFS_CHECK(d_.space.reserve(blocks));
+Result<void> VolumeFlattener::gather_space(std::uint64_t blocks) const {
+  blocks = std::min<std::uint64_t>(blocks, kSegmentBlocks) + d_.space.spare_headroom();
+  const Result<void> reserved = d_.space.reserve(blocks);
+  if (!reserved && reserved.error() == Reason::kNoSpace)
+    return Err(Reason::kNoSpace,
+               "the shared device has filled up; free some space, and run the command again");
+  ETCFS_CHECK(reserved);
   d_.space.unreserve(blocks);
   return {};
 }
@@ -99,8 +103,7 @@ Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest,
     if (copied) continue;
     if (copied.error() == Reason::kStale) break;  // it has been deleted
     if (copied.error() == Reason::kNoSpace) {
-      ETCFS_CHECK(check_room(borrowed.total - std::min(borrowed.total, borrowed.copied)));
-      ETCFS_CHECK(gather_space());
+      ETCFS_CHECK(gather_space(std::min(rest.end - rest.first, borrowed.total)));
     } else if (copied.error() == Reason::kWouldBlock) {  // others write much, or take a snapshot
       rt::sleep_for(kFlattenPause);
     } else {

@@ -41,7 +41,7 @@ class VolumeFlattener {
 
   Result<Borrowed> find_borrowed(VolumeId id, Task& task) const;
   Result<void> check_room(std::uint64_t blocks) const;
-  Result<void> gather_space() const;
+  Result<void> gather_space(std::uint64_t blocks) const;
   // Copies some blocks from `first` on, and advances that once a part has none left.
   Result<void> copy_part(Borrowed& borrowed, Borrowed::File& rest) const;
   Result<void> copy_file(Borrowed& borrowed, Borrowed::File rest, Task& task) const;

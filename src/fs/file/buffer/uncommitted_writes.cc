@@ -1,5 +1,6 @@
 #include "fs/file/buffer/uncommitted_writes.h"
 
+#include <algorithm>
 #include <utility>
 
 namespace etcfs::fs {
@@ -57,6 +58,11 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,
                              UncommittedWrite write) {
+  // The old extents still have the bytes of a relocation, so nothing is lost without it.
+  const auto relocated = [](const auto& item) { return item.second.relocated; };
+  if (write.since == Time::max() && write.file.cut == UINT64_MAX && !segments.empty() &&
+      std::ranges::all_of(segments, relocated))
+    return;
   write.step = step;
   write.unnamed = inode.rec().nlink == 0;
   write.file.ino = inode.ino;
