@@ -263,7 +263,7 @@ TEST(Schedules, AFailedSnapshotRemovesNothingAndIsTriedAgain) {
   });
 }
 
-TEST(Schedules, AnotherNodeTakesTheSnapshotThatOneKeepsFailingAt) {
+TEST(Schedules, AnotherNodeTriesAgainAfterTheOwnerOfAFailedRoundHasDied) {
   play_with_short_hours([](Scene& s) {
     const std::uint64_t first = begin_schedule(s, 1);
     const Barrier offer(s.a, Barrier::kBeforeWrite, s.all("job/schedule"));
@@ -273,9 +273,12 @@ TEST(Schedules, AnotherNodeTakesTheSnapshotThatOneKeepsFailingAt) {
     rt::sleep_for(100ms);
     s.b.fail_device({.writes = 1'000'000});
     round.open();
-    sleep_until_hour(first + 1, 7s);
-    EXPECT_EQ(hours_since(s, first), HourList{1});
+    s.await("the round to fail", [&] { return !s.has(s.all("job/schedule")); });
+    EXPECT_EQ(s.monitor().list(s.all("snapname")).size(), 1U);
     s.b.fail_device({});
+    s.b.crash_for(30s);
+    s.await("a new snapshot", [&] { return hours_since(s, first) != HourList{0}; });
+    EXPECT_EQ(hours_since(s, first).back(), 1);
   });
 }
 

@@ -38,8 +38,10 @@ void SnapshotScheduler::run() {
       const Result<bool> busy = offer_round();
       if (!busy && d_.reader.may_wait())
         ETCFS_LOG_WARN("the snapshot schedules cannot run", log::field("cause", busy.message()));
+      // The random part keeps a node whose rounds fail from always being the first.
+      const Nanos retry = Nanos(d_.hour) / kRetriesPerHour;
       if (busy.value_or(true))
-        pause = Nanos(d_.hour) / kRetriesPerHour;
+        pause = retry - Nanos(rt::Runtime::current().random_below(retry.count() / 2));
       else
         finished = hour;
     }
