@@ -443,6 +443,8 @@ VOLUME_MUTATIONS = [
      "  ETCFS_CHECK(c.escrow.load_marks());\n", "", "ANewProcessContinues"),
     ("owners: a successor forgets its usage", ESCROW,
      "if (d_.ledger.counts_any_owners())", "if (false)", "ANewProcessContinues"),
+    ("owners: a volume whose step is late counts as gone", ESCROW,
+     "    if (!id.owner && !records(5).empty()) return Reason::kUnavailable;\n", "", "AVolumeIsUsedBefore"),
     ("owners: a clone appears before the nodes count", "src/fs/volumes/inherited_owners.cc",
      "board.await_acks(announced,", "board.await_acks(Revision{announced.v * 0},", "ACloneIsCounted"),
     ("overwrite: the old mode's data is not written back", SWITCHER,

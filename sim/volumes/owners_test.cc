@@ -199,6 +199,23 @@ TEST(OwnerQuota, ACloneIsCountedByAllNodesFromTheStart) {
   });
 }
 
+TEST(OwnerQuota, AVolumeIsUsedBeforeItsRecordHasCommitted) {
+  play(kRoomy, [](Scene& s) {
+    s.ok(s.limit_owner(s.a, s.volume, kRoot, {.blocks = 10}));
+    TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+    TestVolume& clone = s.new_volume();
+    const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("vfam"));
+    const auto cloning = s.begin([&] { return s.clone(s.a, clone, snapshot); });
+    barrier.await(s);
+    const auto write = s.begin([&] { return s.change(s.a, clone, {.sectors = 9 * kBlock}); });
+    rt::sleep_for(1s);
+    barrier.open();
+    s.ok(s.join(cloning));
+    EXPECT_EQ(s.join(write), 0);
+    EXPECT_EQ(blocks_until_refusal(s, s.a, clone, 1), 1U);
+  });
+}
+
 // The requests of node b that concern quotas, while it fills files and gives each to a new owner.
 std::size_t quota_requests(Scene& s, bool with_owners) {
   const meta::QuotaKeys keys(s.cluster().keys());

@@ -55,17 +55,21 @@ QuotaEscrow::QuotaEscrow(const Deps& deps)
 // --- Reading
 
 Result<QuotaEscrow::State> QuotaEscrow::read_once(const QuotaId& id, Time deadline) const {
-  const std::string removal = meta::VolumeKeys(d_.keys).job(meta::JobKind::kReclaim, id.volume);
-  meta::Txn txn{.success = {meta::RangeOp{keys_.anchor(id)}, meta::RangeOp{keys_.recall(id)},
-                            prefix_range(keys_.records(id)), prefix_range(d_.keys.all("epoch")),
-                            meta::RangeOp{removal}}};
-  if (id.owner) txn.success.emplace_back(meta::RangeOp{keys_.limit(id.volume, *id.owner)});
+  const meta::VolumeKeys volumes(d_.keys);
+  const meta::Txn txn{
+      .success = {meta::RangeOp{keys_.anchor(id)}, meta::RangeOp{keys_.recall(id)},
+                  prefix_range(keys_.records(id)), prefix_range(d_.keys.all("epoch")),
+                  meta::RangeOp{volumes.job(meta::JobKind::kReclaim, id.volume)},
+                  meta::RangeOp{id.owner ? keys_.limit(id.volume, *id.owner)
+                                         : volumes.job(meta::JobKind::kLoad, id.volume)}}};
   const meta::TxnOutcome outcome = d_.kv.txn(txn, deadline);
   if (!outcome.done()) return Reason::kUnavailable;
   const auto records = [&outcome](std::size_t op) -> const std::vector<meta::KeyValue>& {
     return std::get<meta::RangeReply>(outcome.reply.ops.at(op).v).kvs;
   };
   if (records(0).empty()) {
+    // The node that adds a volume can use it before that step has committed.
+    if (!id.owner && !records(5).empty()) return Reason::kUnavailable;
     if (id.owner) d_.ledger.count_owners(id.volume, false, outcome.reply.revision);
     return Reason::kStale;
   }
