@@ -49,7 +49,7 @@ struct FileChange {
   std::size_t file = 0;
   std::uint64_t first = 0, sectors = 0;  // a truncate keeps `first` sectors
   bool sync = false;
-  bool mapped = false;  // a write arrives as the writeback of mapped pages
+  bool mapped = false;                    // a write arrives as the writeback of mapped pages
   std::optional<std::uint32_t> uid, gid;  // the file gets these first
 };
 

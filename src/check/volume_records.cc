@@ -43,20 +43,31 @@ Result<void> add_job(Image& image, const meta::VolumeKey& key, const std::string
   return {};
 }
 
+std::uint64_t features_of(const meta::Volume& volume) {
+  std::uint64_t bits = 0;
+  if (volume.metadata_limit != meta::MetadataLimit::kUncounted) bits |= meta::kFeatureMetadataQuota;
+  if (volume.replica != meta::ReplicaRole{}) bits |= meta::kFeatureReplication;
+  if (volume.overwrite) bits |= meta::kFeatureVolumeOverwrite;
+  if (!volume.holds.empty() || volume.schedule.active()) bits |= meta::kFeatureRetention;
+  if (volume.lineage != VolumeId{} || volume.read_only || volume.replaced)
+    bits |= meta::kFeatureVolumeChanges;
+  return bits;
+}
+
+std::uint64_t features_of(const meta::Snapshot& snapshot) {
+  std::uint64_t bits = 0;
+  if (snapshot.replica) bits |= meta::kFeatureReplication;
+  if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0) bits |= meta::kFeatureRetention;
+  return bits;
+}
+
 Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::string& value) {
   VolumeRecords& records = image.volume_records;
   const bool is_marker = key.kind == Kind::kRecall || key.kind == Kind::kClone;
   switch (key.kind) {
     case Kind::kVolume: {
       ETCFS_TRY(meta::Volume volume, meta::decode_volume(value));
-      if (volume.metadata_limit != meta::MetadataLimit::kUncounted)
-        image.features_used |= meta::kFeatureMetadataQuota;
-      if (volume.replica != meta::ReplicaRole{}) image.features_used |= meta::kFeatureReplication;
-      if (volume.overwrite) image.features_used |= meta::kFeatureVolumeOverwrite;
-      if (!volume.holds.empty() || volume.schedule.active())
-        image.features_used |= meta::kFeatureRetention;
-      if (volume.lineage != VolumeId{} || volume.read_only || volume.replaced)
-        image.features_used |= meta::kFeatureVolumeChanges;
+      image.features_used |= features_of(volume);
       records.volumes[key.volume] = std::move(volume);
       break;
     }
@@ -88,9 +99,7 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
     }
     case Kind::kSnapshot: {
       ETCFS_TRY(meta::Snapshot snapshot, meta::decode_snapshot(value));
-      if (snapshot.replica) image.features_used |= meta::kFeatureReplication;
-      if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0)
-        image.features_used |= meta::kFeatureRetention;
+      image.features_used |= features_of(snapshot);
       records.snapshots[key.snapshot] = std::move(snapshot);
       break;
     }
