@@ -48,19 +48,19 @@ def await_round(bed: testbed.Testbed) -> None:
 
 
 def prepare(bed: testbed.Testbed, volumes: list[pathlib.Path], keep: int) -> None:
-    """Gives each volume snapshots for the hours from `keep` down to 1, with a change after each."""
-    for hour in range(keep, 0, -1):
-        print(f"earlier round {keep - hour + 1} of {keep}", file=sys.stderr, flush=True)
+    """Gives each volume `keep` snapshots, with a change after each. The last is of hour 1, and none of hour 2."""
+    for done, hour in enumerate([*range(3, keep + 2), 1]):
+        print(f"earlier round {done + 1} of {keep}", file=sys.stderr, flush=True)
         set_hour(2 * int(time.time()) // (2 * hour + 1))
         bed.mount("a")
-        if hour == keep:
+        if done == 0:
             for volume in volumes:
                 ctl("volume", "create", volume)
                 change([volume], range(FILES))
                 ctl("snapshot", "schedule", volume, "--hourly", str(keep))
         else:
             await_round(bed)
-        change(volumes, range(hour, hour + 1))
+        change(volumes, range(done, done + 1))
         bed.umount("a")
 
 
