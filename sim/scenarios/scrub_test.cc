@@ -502,8 +502,11 @@ TEST(Scrub, AChainMemberWithoutASnapshotIsAFinding) {
     b.put(volumes.keys.chain_member({}, VolumeBed::kSnapshot), "");
     b.c.mount("a");
     EXPECT_EQ(codes_of(b.scrub({})), Codes{});
-    b.put(volumes.keys.chain_member({}, SnapshotId{VolumeBed::kSnapshot.v - 1}), "");
+    const std::string stray = volumes.keys.chain_member({}, SnapshotId{VolumeBed::kSnapshot.v - 1});
+    b.put(stray, "");
+    b.c.errors().expect(kDamage);
     EXPECT_EQ(codes_of(b.scrub({})), Codes{"snapshot-missing"});
+    b.erase(stray);
   });
 }
 
