@@ -136,6 +136,9 @@ class Redirect2(Redirect1):
         for words in (("hold", "place", self.b / MONDAY, "audit"),
                       ("snapshot", "schedule", self.b / "volumes/home", "--hourly", "1")):
             self.refused("lacks the feature 'retention'; run etcfsctl upgrade", *words)
+        for words in (("rollback", self.b / MONDAY), ("rename", self.b / "volumes/home", "other"),
+                      ("flatten", self.b / "volumes/clone"), ("set", self.b / "volumes/home", "--read-only")):
+            self.refused("lacks the feature 'volume-changes'; run etcfsctl upgrade", "volume", *words)
         self.assert_snapshots(self.a)
         for name in ("home", "full"):
             self.assert_room(name)
@@ -166,10 +169,18 @@ class Redirect2(Redirect1):
         self.ctl("hold", "release", self.b / MONDAY, "audit")
         self.assert_snapshots(self.b)
 
+    def roll_back_to_an_old_snapshot(self):
+        self.ctl("volume", "rollback", self.b / MONDAY, "--discard", "--yes", "--wait")
+        self.ctl("volume", "flatten", self.b / "volumes/home")
+        self.assert_tree(self.stored("trees")[MONDAY], self.b / "volumes/home", stored_filesystem.dumped_part)
+        self.assert_snapshots(self.b)
+
     def remove_everything(self):
         self.schedule_beside_old_snapshots()
         if self.mkfs_args[1] == "redirect":  # dumps do not depend on the mode
             self.build_on_snapshots()
+        else:
+            self.roll_back_to_an_old_snapshot()
         for volume in stored_filesystem.listing(self.b, "volume").values():
             self.ctl("volume", "remove", self.b / volume["path"], "--yes", "--force")
         backup, = (row for row in self.stored("snapshots").values() if row["name"].startswith("backup-"))

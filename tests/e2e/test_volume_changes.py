@@ -6,6 +6,7 @@ import fcntl
 import mmap
 import os
 import random
+import shutil
 import signal
 import subprocess
 import threading
@@ -14,7 +15,7 @@ import time
 import testbed
 from ctl_case import CtlCase
 from test_dump import describe
-from test_rejoin import Fenced
+from test_rejoin import Fenced, Program
 from test_volumes import BLOCK, MIB, VolumeCase, contents, overwrite, populate, write_until
 from testbed import node_logs
 from testbed.workers import new_seed, opened, rounds
@@ -100,9 +101,13 @@ class Rollback(ChangeCase):
                          (lambda: os.stat("read", dir_fd=directory),), (lambda: os.mkdir("x", dir_fd=directory),)]
                 self.assertEqual(["ESTALE"] * len(calls), [refusal(*call) for call in calls])
 
+        mapper = Program(on_b)
+        self.addCleanup(mapper.end)
+        self.assertEqual("ok", mapper("m = mmap.mmap(os.open('dir/read', os.O_RDONLY), 0, prot=mmap.PROT_READ); m[0]"))
         try:
             self.ctl("volume", "rollback", on_a, "s")
             assert_stale()
+            self.assertEqual(("dead", -signal.SIGBUS), (mapper("m[0]"), mapper.process.wait()))
             self.eventually(True, lambda: "waiting for the last close" in self.ctl("volume", "list", self.a).stdout)
             self.bed.kill_serving("b")
             assert_stale()
@@ -302,6 +307,33 @@ class ReadOnly(ChangeCase):
         self.ctl("volume", "set", on_a, "--read-only", "--read-write", status=2)
         self.assertFalse(self.report("volume", "set", on_a, "--read-write")["read_only"])
         (on_b / "new").touch()
+
+
+class Backup(ChangeCase):
+    device_size = "80M"  # a bed of its own
+
+    def test_a_restore_keeps_the_lineage_and_the_read_only_setting(self):
+        on_a, on_b = self.create("v")
+        (on_a / "file").write_bytes(b"data")
+        self.ctl("snapshot", "create", on_a, "s")
+        self.ctl("volume", "rollback", on_a, "s", "--wait")
+        self.ctl("volume", "set", on_a, "--read-only")
+        before, backup = self.volume(), self.report("backup", self.a, self.bed.dir / "backup")
+        for node in self.nodes:
+            self.bed.kill(node)
+        self.bed.stop_member(0)
+        shutil.rmtree(self.bed.dir / "etcd-0")
+        self.bed.start_etcd()
+        self.ctl("restore", backup["file"], "--etcd", self.bed.endpoints, "--device", self.bed.device, "--yes",
+                 "--ttl", "0.5s")
+        for node in self.nodes:
+            self.bed.mount(node)
+        self.ctl("check", self.a)
+        self.assertEqual((before, "EROFS"), (self.volume(), refusal(os.mkdir, on_b / "new")))
+        self.ctl("snapshot", "create", on_b, "new")
+        self.ctl("volume", "rollback", on_a, "new", "--discard", "--yes")
+        self.assertEqual((b"data", before["lineage"]), ((on_b / "file").read_bytes(), self.volume()["lineage"]))
+        self.ctl("snapshot", "remove", self.a, backup["snapshot"])
 
 
 class Rejoin(Fenced, CtlCase):
