@@ -68,12 +68,12 @@ Result<void> OwnerCounter::count(const StoredJob& job, Revision marked, Task& ta
   const VolumeId id = job.number;
   ETCFS_TRY(const Revision at, d_.catalog.revision());
   ETCFS_TRY(const meta::Amount total, d_.catalog.usage(id, at));
-  ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
   ETCFS_TRY(auto counted, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
               if (inodes % kCountedPerYield == 0) rt::yield_to_all();
               return task.report("counting files", inodes,
                                  static_cast<std::uint64_t>(total.inodes));
             }));
+  ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
   const meta::Compare unchanged_mark = unchanged(keys_.mark(id), marked);
   volume::BulkWriter writer(
       d_.kv, d_.stream.limits().txn_ops,
