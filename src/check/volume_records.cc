@@ -43,6 +43,22 @@ Result<void> add_job(Image& image, const meta::VolumeKey& key, const std::string
   return {};
 }
 
+Result<void> add_families(VolumeRecords& records, const meta::VolumeKey& key,
+                          const std::string& value) {
+  ETCFS_TRY(const std::uint64_t count, meta::decode_number(value));
+  if (count == 0 || key.number + count > meta::kFirstViewFamily.v) return Reason::kCorrupt;
+  records.family_blocks.insert({Family{key.number}, {key.volume, Family{key.number + count}}});
+  return {};
+}
+
+Result<void> add_quota(VolumeRecords& records, const meta::VolumeKey& key,
+                       const std::string& value) {
+  if (key.kind == Kind::kAllowance) ETCFS_CHECK(meta::decode_allowance(value));
+  ETCFS_TRY(const meta::Amount amount, meta::decode_amount(value));
+  records.quotas[key.volume].push_back({key, amount});
+  return {};
+}
+
 std::uint64_t features_of(const meta::Volume& volume) {
   std::uint64_t bits = 0;
   if (volume.metadata_limit != meta::MetadataLimit::kUncounted) bits |= meta::kFeatureMetadataQuota;
@@ -76,21 +92,12 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       records.lineages[key.volume] = VolumeId{id};
       break;
     }
-    case Kind::kFamilies: {
-      ETCFS_TRY(const std::uint64_t count, meta::decode_number(value));
-      if (count == 0 || key.number + count > meta::kFirstViewFamily.v) return Reason::kCorrupt;
-      records.family_blocks.insert({Family{key.number}, {key.volume, Family{key.number + count}}});
-      break;
-    }
+    case Kind::kFamilies:
+      return add_families(records, key, value);
     case Kind::kAllowance:
-      ETCFS_CHECK(meta::decode_allowance(value));
-      [[fallthrough]];
     case Kind::kUsage:
-    case Kind::kFoldedUsage: {
-      ETCFS_TRY(const meta::Amount amount, meta::decode_amount(value));
-      records.quotas[key.volume].push_back({key, amount});
-      break;
-    }
+    case Kind::kFoldedUsage:
+      return add_quota(records, key, value);
     case Kind::kSnapshotCounter: {
       ETCFS_TRY(const std::uint64_t next, meta::decode_number(value));
       if (next < meta::kFirstViewFamily.v) return Reason::kCorrupt;
