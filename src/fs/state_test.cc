@@ -267,6 +267,17 @@ TEST(OpenFileTable, TheNextHandleReportsALossOfAClosedFile) {
   });
 }
 
+TEST(OpenFileTable, AReaderDoesNotHideALossFromTheNextHandle) {
+  with_fs([](Fs& fs) {
+    OpenFileTable table({fs.memory.get(), nullptr, 0});
+    const Ino ino(Family{7}, 1);
+    table.open(ino, O_RDONLY, false, false);
+    table.note_loss(ino);
+    EXPECT_EQ(error_of(table.take_write_error(table.open(ino, O_RDWR, false, false))), Reason::kIo);
+    EXPECT_TRUE(table.take_write_error(table.open(ino, O_RDWR, false, false)));
+  });
+}
+
 TEST(OpenReferences, PublishesOnceAndOnlyWhenTheLockEnds) {
   with_fs([](Fs& fs) {
     const Ino ino(Family{7}, 1);

@@ -151,7 +151,7 @@ void OpenFileTable::note_loss(Ino ino) {
   ETCFS_LOG_WARN("lost changes", log::field("ino", ino.v));
   if (d_.losses) d_.losses->record(1);
   note_write_error(ino);
-  if (!open_by_user(ino)) note_unreported(ino);
+  note_unreported(ino);
 }
 
 void OpenFileTable::note_unreported(Ino ino) {

@@ -138,7 +138,7 @@ class OpenFileTable {
   void note_write_error(Ino ino);
   // A write error, unless the node is fenced: the rejoin then repeats the data or reports its loss.
   void note_failed_writeback(Ino ino);
-  // The same for lost data. If no user has the file open, later handles report it.
+  // The same for lost data. Later handles report it too, until one handle has.
   void note_loss(Ino ino);
   // Handles that are opened from now on report an error, until one of them has.
   void note_unreported(Ino ino);
