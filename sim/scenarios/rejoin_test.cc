@@ -429,6 +429,25 @@ TEST(Rejoin, TheFileOfAKilledHolderIsRefusedToItsParentButNotToItsSuccessor) {
   }
 }
 
+// The PostgreSQL unit in docs/failover-pairs.md relies on this.
+TEST(Rejoin, AnUnseenLossOutlastsAnotherNodesWritesAndIsReportedOnce) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+    p.cut();
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.lock_on_b(kExclusive);
+    p.heal();
+    p.a.fs().note_stopped({});
+    const auto on_b = p.b.open("d/data", O_RDWR);
+    EXPECT_EQ(p.b.write(on_b, 0, "wal"), 0);
+    EXPECT_EQ(p.b.fsync(on_b), 0);
+    EXPECT_EQ(p.a.fsync(p.a.open("d/data", O_RDONLY)), EIO);
+    const auto server = p.a.open("d/data", O_RDWR);
+    EXPECT_EQ(p.a.write(server, 0, "end"), 0);
+    EXPECT_EQ(p.a.fsync(server), 0);
+  });
+}
+
 TEST(Rejoin, AFileWhoseMappedPagesWereRefusedGetsNoNewName) {
   const int fd = ::memfd_create("memory", MFD_CLOEXEC);
   const auto memory = MemoryFile::create(fd, 1);
