@@ -123,7 +123,7 @@ Result<void> ReservationAgent::reserve(const ReservationState& state) {
 
 // False if either key is missing. Callers read the state again.
 Result<bool> ReservationAgent::preempt(ReservationKey victim) {
-  ETCFS_TRY(const block::Preemption done, block::preempt(device_, own_, victim));
+  ETCFS_TRY(const block::Preemption done, block::preempt(device_, own_, victim, can_abort_));
   if (done.removed || !done.aborts) knows_abort_ = true;
   if (!done.aborts && std::exchange(can_abort_, false))
     ETCFS_LOG_WARN("the target has no PREEMPT AND ABORT, so each fence waits for longest-request",

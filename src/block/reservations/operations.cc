@@ -53,8 +53,10 @@ Result<void> register_path(Reservations& device, const std::string& path, Reserv
   return done;
 }
 
-Result<Preemption> preempt(Reservations& device, ReservationKey own, ReservationKey victim) {
-  Result<void> done = send_on_any_path(device, {kPreempt, own, victim});
+Result<Preemption> preempt(Reservations& device, ReservationKey own, ReservationKey victim,
+                           bool try_abort) {
+  Result<void> done = Reason::kNotSupported;
+  if (try_abort) done = send_on_any_path(device, {kPreempt, own, victim});
   const bool aborts = done || done.error() != Reason::kNotSupported;
   if (!aborts) done = send_on_any_path(device, {kPreemptWithoutAbort, own, victim});
   if (!done && done.error() != Reason::kConflict) return done.error();

@@ -20,8 +20,10 @@ struct Preemption {
   bool removed = false;  // false after a conflict: either key is not registered
   bool aborts = false;   // false: the target has no PREEMPT AND ABORT, and got a PREEMPT
 };
-// Removes the victim's key. kNotSupported if the target has neither command.
-Result<Preemption> preempt(Reservations& device, ReservationKey own, ReservationKey victim);
+// Removes the victim's key. kNotSupported if the target has neither command. Clear `try_abort` once
+// it has rejected PREEMPT AND ABORT, because a rejected command goes on to paths that may hang.
+Result<Preemption> preempt(Reservations& device, ReservationKey own, ReservationKey victim,
+                           bool try_abort = true);
 
 // Removes all keys and the reservation, and reads the result back.
 Result<void> clear_reservations(Reservations& device);

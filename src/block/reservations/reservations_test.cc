@@ -118,6 +118,7 @@ class PreemptingTarget final : public Reservations {
   Texts paths() override { return {"unregistered", "registered"}; }
   Result<ReservationState> read(const std::string&) override { return Reason::kIo; }
   Result<void> send(const std::string& path, const ReservationCommand& command) override {
+    aborts_sent += command.action == ReservationAction::kPreempt;
     if (path == "unregistered") return Reason::kConflict;
     const Ioctl as_scsi = scsi([&](sg_io_hdr_t& io, std::uint8_t* data) {
       if ((io.cmdp[1] == 4 && has_preempt) || (io.cmdp[1] == 5 && has_abort)) {
@@ -143,6 +144,7 @@ class PreemptingTarget final : public Reservations {
 
   static constexpr ReservationKey kVictim = 2;
   bool has_preempt = true, has_abort = true;
+  int aborts_sent = 0;
 
  private:
   const Protocol protocol_;
@@ -160,6 +162,16 @@ TEST(ReservationCommands, AnUnsupportedPreemptIsNoConflict) {
     EXPECT_EQ(target.outcome(2), "not supported");
     EXPECT_EQ(target.outcome(3), "not supported");
   }
+}
+
+TEST(ReservationCommands, ARejectedAbortIsNotSentAgain) {
+  PreemptingTarget target(Protocol::kScsi);
+  target.has_abort = false;
+  const Result<Preemption> done = preempt(target, 1, PreemptingTarget::kVictim, false);
+  ASSERT_TRUE(done);
+  EXPECT_TRUE(done->removed);
+  EXPECT_FALSE(done->aborts);
+  EXPECT_EQ(target.aborts_sent, 0);
 }
 
 class DeviceTopology : public testing::Test {
