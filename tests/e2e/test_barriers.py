@@ -334,6 +334,20 @@ class WithoutSyncfs(Base):
         checks = json.loads(run([bin_dir() / "etcfsctl", "doctor", "--json", self.point], check=False).stdout)["checks"]
         self.assertEqual(["ok"], [check["result"] for check in checks if check["name"] == "sync"])
 
+    def test_changes_are_synchronous_while_the_page_stays_clean(self):
+        self.mount()
+        self.assert_syncfs_commits()
+        thread, = (int(name.parent.name) for name in pathlib.Path(f"/proc/{self.bed.serving(self.node)}").glob(
+            "task/*/comm") if name.read_text() == "sync-page\n")
+        seize, interrupt, detach = 0x4206, 0x4207, 17
+        self.assertEqual([0, 0], [libc.ptrace(request, thread, None, None) for request in (seize, interrupt)])
+        os.waitpid(thread, 0)
+        try:
+            self.assert_syncfs_commits()
+        finally:
+            libc.ptrace(detach, thread, None, None)
+        self.assert_syncfs_commits()
+
     def test_a_killed_node_ends_a_waiting_call(self):
         self.mount()
         fd = self.open(self.f, os.O_WRONLY)

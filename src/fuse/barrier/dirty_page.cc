@@ -40,18 +40,19 @@ struct DirtyPage::Shared {
     next = step;
     const std::uint64_t number = ++requested;
     changed.notify_all();
-    changed.wait_for(lock, patience, [&] { return done >= number; });
+    if (!changed.wait_for(lock, patience, [&] { return done >= number; })) writable = false;
   }
 
-  void perform(Step step, int device) {
+  // Returns whether it has made the page dirty.
+  bool perform(Step step, int device) const {
     if (step == Step::kWriteBack) {
       ::sync_file_range(device, 0, 0, SYNC_FILE_RANGE_WRITE_AND_WAIT);
-      return;
+      return false;
     }
-    writable = ::pwrite(device, content.data(), content.size(), 0) >= 0;
-    if (!writable)
-      ETCFS_LOG_ERROR("cannot write to the loop device, so each change waits for its commit",
-                      log::field("error", std::strerror(errno)));
+    if (::pwrite(device, content.data(), content.size(), 0) >= 0) return true;
+    ETCFS_LOG_ERROR("cannot write to the loop device, so each change waits for its commit",
+                    log::field("error", std::strerror(errno)));
+    return false;
   }
 
   void run(dev_t device_number) {
@@ -68,8 +69,9 @@ struct DirtyPage::Shared {
       const Step step = std::exchange(next, Step::kNone);
       const std::uint64_t number = requested;
       lock.unlock();
-      if (device) perform(step, device->get());
+      const bool dirty = device && perform(step, device->get());
       lock.lock();
+      if (number == requested) writable = dirty;
       done = number;
       changed.notify_all();
     }

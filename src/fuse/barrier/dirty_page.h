@@ -23,7 +23,7 @@ class DirtyPage {
   // Each blocks the thread until the step has ended or the time is over. The step continues.
   void make_dirty(std::chrono::milliseconds patience);
   void write_back(std::chrono::milliseconds patience);
-  bool can_be_made_dirty() const;  // the last attempt that has ended was successful
+  bool can_be_made_dirty() const;  // the last attempt has neither failed nor is it overdue
 
  private:
   struct Shared;
