@@ -528,6 +528,14 @@ class Snapshots(CsiCase):
         self.delete(self.name)
         self.assertFalse((self.b / self.name).exists())
 
+    def test_only_force_renames_the_volume_of_a_claim(self):
+        refused = run([testbed.bin_dir() / "etcfsctl", "volume", "rename", self.b / self.name, "moved"], check=False)
+        self.assertEqual((1, False), (refused.returncode, (self.b / "moved").exists()))
+        self.assertIn("Kubernetes has created this volume", refused.stderr)
+        self.ctl("volume", "rename", self.b / self.name, "moved", "--force")
+        self.ctl("volume", "rename", self.b / "moved", self.name, "--force")
+        self.assertEqual(self.data, (self.publish(self.name) / "file").read_bytes())
+
     def test_clone_of_a_volume(self):
         clone = self.clone(from_volume(self.name))
         self.assertEqual((2 * MIB, self.name), (clone.capacity_bytes, clone.content_source.volume.volume_id))

@@ -13,7 +13,7 @@ namespace {
 
 struct ChangeArguments {
   std::optional<std::string> keep_as;
-  bool discard = false, yes = false, wait = false;
+  bool discard = false, yes = false, wait = false, force = false;
 };
 
 // One run of a sub-verb. Each public method returns the exit status.
@@ -50,6 +50,10 @@ class ChangeCommand {
   int rename() {
     const auto found = resolve_volume(operands_[0]);
     if (!found) return fail(err_, found.message());
+    if (!found->volume.record.label.empty() && !arguments_.force)
+      return fail(err_,
+                  "Kubernetes has created this volume, and can use or delete it only at its first "
+                  "path; --force renames it anyway");
     meta::ControlRequest request{.operation = meta::ControlOperation::kRenameVolume,
                                  .parent = found->volume.record.parent,
                                  .name = operands_[1],
@@ -70,9 +74,6 @@ class ChangeCommand {
     const std::string where = path_of(found->mountpoint, volume);
     // The kernel then moves its entry, with the working directories and mounts below it.
     forget_path(where);
-    if (!volume.record.label.empty())
-      err_ << "etcfsctl: warning: a program has made this volume, and may know it by its old "
-              "path; a Kubernetes volume cannot be used or deleted until it has that path again\n";
     return report(
         where, volume,
         fmt::format("renamed volume {} to {}", shown(before, found->volume), shown(where, volume)));
@@ -226,11 +227,14 @@ Verb volume_rollback_verb() {
 }
 
 Verb volume_rename_verb() {
+  const auto arguments = std::make_shared<ChangeArguments>();
   return with_change(
       {.name = "rename",
        .help = "Give a volume another name or parent while it is in use",
+       .options = {flag_option("--force", arguments->force,
+                               "Also rename the volume of a Kubernetes claim")},
        .positionals = {{"VOLUME_PATH", "The volume"}, {"NAME", "Its new name, or its new path"}}},
-      std::make_shared<ChangeArguments>(), &ChangeCommand::rename);
+      arguments, &ChangeCommand::rename);
 }
 
 Verb volume_flatten_verb() {
