@@ -15,6 +15,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 
 import testbed
@@ -25,6 +26,16 @@ SEED = int(os.environ.get("ETCFS_SEED") or random.randrange(1 << 32))
 KILLS = int(os.environ.get("ETCFS_KILLS") or 4)
 ETCFSCTL = testbed.bin_dir() / "etcfsctl"
 RECEIVE = f"{shlex.quote(str(ETCFSCTL))} volume receive"
+# Passes the receiver's greeting and its frames on, up to the one that ends a transfer.
+WITHOUT_CONFIRMATION = "exec " + shlex.join([sys.executable, "-c", """
+import os, subprocess, sys
+receiver = subprocess.Popen([sys.argv[1], "volume", "receive"], stdout=subprocess.PIPE)
+os.write(1, receiver.stdout.readline())
+while (header := receiver.stdout.read(16))[0] != 9:
+    os.write(1, header + receiver.stdout.read(int.from_bytes(header[1:8], "little")))
+os.close(1)
+receiver.wait()
+""", str(ETCFSCTL)])
 
 
 def everything(root):
@@ -360,6 +371,37 @@ class Replication(TwoSites):
         self.replicate(volume, copy)
         self.assertEqual(everything(volume), self.assert_copy(volume, copy))
 
+    def test_a_lower_keep_frees_space_before_the_transfer(self):
+        names = [self.replicate(self.volume, self.copy, "--keep=3")["snapshot"] for _ in range(3)]
+        (self.volume / "file").write_bytes(os.urandom(2 * MIB))
+        self.refused("closed the", "volume", "replicate", self.volume, self.copy, "--keep=1", *cut_after(MIB))
+        self.assertEqual(names[2:], self.snapshots(self.copy))
+
+    def test_an_unreadable_snapshot_is_not_continued_for_ever(self):
+        name = os.urandom(20).hex()
+        (self.volume / name).write_bytes(os.urandom(3 * MIB))
+        self.refused("closed the", "volume", "replicate", self.volume, self.copy, *cut_after(2 * MIB))
+        with open(self.shared_site().device, "r+b", buffering=0) as device:
+            os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            os.pwrite(device.fileno(), b"!", device.read().index(name.encode()))  # in the manifest
+            os.fsync(device)
+        self.refused("the next run starts a new one", "volume", "replicate", self.volume, self.copy)
+        self.replicate(self.volume, self.copy)
+        self.assertEqual(everything(self.volume), self.assert_copy(self.volume, self.copy))
+
+    def test_a_full_transfer_keeps_a_snapshot_whose_confirmation_was_lost(self):
+        volume, copy = self.volume, self.copy
+        (volume / "file").write_bytes(os.urandom(2 * MIB))
+        self.refused("closed the", "volume", "replicate", volume, copy, "--command", WITHOUT_CONFIRMATION)
+        (shown,) = self.snapshots(copy)
+        self.refused("closed the", "volume", "replicate", volume, copy, "--full", *cut_after(MIB))
+        self.assertEqual(shown, self.replicate(volume, copy)["since"])
+
+    def test_local_locks_are_refused(self):
+        local = self.bed.mount("local", "--localflocks")
+        self.addCleanup(self.bed.umount, "local")
+        self.refused("mounted with localflocks", "volume", "replicate", self.volume, local / "copy")
+
 
 class Drill(TwoSites):
     def setUp(self):
@@ -464,6 +506,28 @@ class Drill(TwoSites):
 
 
 class Features(TwoSites):
+    def test_a_promoted_volume_has_the_number_of_its_source(self):
+        first, second = self.new_site(self.addCleanup), self.new_site(self.addCleanup)
+        volume, third = first.mountpoint("p") / "home", first.mountpoint("p") / "third"
+        copy = second.mountpoint("p") / "home"
+        self.ctl("volume", "create", volume.parent / "other")  # takes the numbers that the copy has
+        number = self.report("volume", "create", volume)["id"]
+        for name in ("gone", "a", "b"):
+            (volume / name).mkdir()
+            (volume / name / "file").write_text(name)
+        shutil.rmtree(volume / "gone")
+        early = self.replicate(volume, copy)["snapshot"]
+        (volume / "b").rename(volume / "c")
+        self.replicate(volume, copy)
+        self.assertEqual("R\tb/\tc/\n", self.ctl("snapshot", "diff", copy / ".snapshots" / early).stdout)
+        self.ctl("snapshot", "create", copy, "own")
+        self.replicate(copy, third)
+        self.assertEqual(number, self.report("volume", "promote", copy)["id"])
+        self.assertEqual("", self.ctl("snapshot", "diff", copy / ".snapshots/own").stdout)
+        self.assertEqual(0, self.replicate(copy, third)["data_bytes"])
+        self.assertEqual(everything(copy), everything(third))
+        self.assertEqual([], testbed.finish(first) + testbed.finish(second))
+
     def test_upgrade_backup_and_restore(self):
         first = self.new_site(self.addCleanup, mkfs=["--no-features"])
         self.addCleanup(self.remove_all, self.a)

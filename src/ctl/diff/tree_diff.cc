@@ -24,10 +24,7 @@ struct Child {
 // A clone, a rollback and a restore number the inodes anew. A received snapshot has the numbers of
 // another filesystem, which may happen to be in use here. Then only paths can be compared.
 bool have_same_numbering(const Side& a, const Side& b) {
-  if (a.root != b.root || a.record.is_received() != b.record.is_received()) return false;
-  if (!a.record.is_received()) return true;
-  const meta::ReplicaMark &of_a = *a.record.replica, &of_b = *b.record.replica;
-  return of_a.link == of_b.link && of_a.generation == of_b.generation;
+  return a.root == b.root && a.record.numbering == b.record.numbering;
 }
 
 class TreeDiff {

@@ -65,7 +65,7 @@ Result<void> Channel::write_all(std::string_view bytes) {
       if (!await_events(wanted, idle_timeout_)) return silence();
       if (wanted[1].revents == 0) continue;
     } else if (errno != EPIPE && errno != ECONNRESET) {
-      return system_failure("cannot write to " + peer_);
+      return invalid(system_failure("cannot write to " + peer_).message());
     }
     // The two sides take turns, so only an error or the end can arrive now.
     ETCFS_TRY(const Frame frame, read());
@@ -88,7 +88,7 @@ Result<void> Channel::fill(std::size_t bytes) {
       buffer_.resize(done);
       break;
     } else if (errno != EINTR && errno != EAGAIN) {
-      return system_failure("cannot read from " + peer_);
+      return invalid(system_failure("cannot read from " + peer_).message());
     }
   }
   return {};

@@ -4,11 +4,24 @@
 #include <filesystem>
 
 #include "base/text.h"
+#include "input/mounts.h"
 
 namespace etcfs::ctl::replication {
 
 namespace wire = meta::replication;
 using meta::ControlOperation;
+
+namespace {
+
+// Only the staging file's lock keeps two receivers from mixing their streams.
+Result<void> check_shared_locks(const std::string& mountpoint) {
+  ETCFS_TRY(input::MountSettings settings, input::read_mount_settings(mountpoint));
+  if (settings["localflocks"] != "true") return {};
+  return invalid(mountpoint +
+                 " is mounted with localflocks, so two transfers could mix; use another mount");
+}
+
+}  // namespace
 
 Result<void> Receiver::run() {
   ETCFS_TRY(options_, channel_.expect(FrameKind::kOpen, wire::decode_open));
@@ -40,6 +53,7 @@ Result<void> Receiver::lock_destination() {
     if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)
       return invalid("it accepts only volumes in " + directory_);
   }
+  ETCFS_CHECK(check_shared_locks(parent.mountpoint));
   site_.emplace(parent.mountpoint, progress_);
   ETCFS_TRY(meta::VolumeInfo volume, find_or_create(parent.ino, name).context(path));
   discard_abandoned();
@@ -66,7 +80,11 @@ Result<void> Receiver::admit_source() {
     (void)staging_->clear();
   if (!admitted) return admitted.failure().context(path);
   admitted_ = *admitted;
+  // An interrupted run or a higher --keep may have left snapshots whose space this run needs.
+  ETCFS_CHECK(prune(source_.snapshots));
   wire::Ready ready{.link = admitted_.link, .base = admitted_.base};
+  if (const auto* shown = shown_snapshot(site_->snapshots(), volume))
+    ready.shown = shown->record.replica->id;
   ETCFS_TRY(ready.ended, ended_links());
   if (saved.base == admitted_.base && !find_snapshot(site_->snapshots(), saved.snapshot)) {
     ready.partial = saved.snapshot;
@@ -173,11 +191,12 @@ Result<std::string> Receiver::demote() {
   return request.name;
 }
 
-Result<std::vector<std::string>> Receiver::prune() {
+Result<std::vector<std::string>> Receiver::prune(const std::vector<std::uint64_t>& spared) {
   std::uint64_t received = 0;
   return site_->drop([&](const meta::SnapshotInfo& snapshot) {
     return snapshot.record.replica->link == admitted_.link &&
-           (!snapshot.record.is_received() || ++received > options_.keep);
+           (!snapshot.record.is_received() || ++received > options_.keep) &&
+           std::ranges::count(spared, snapshot.record.replica->id) == 0;
   });
 }
 

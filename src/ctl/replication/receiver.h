@@ -26,7 +26,7 @@ class Receiver {
   Result<meta::replication::Commit> store_stream();
   Result<void> apply(const meta::replication::Begin& begin, std::uint64_t changes_bytes);
   Result<std::string> demote();
-  Result<std::vector<std::string>> prune();
+  Result<std::vector<std::string>> prune(const std::vector<std::uint64_t>& spared = {});
 
   Channel& channel_;
   const std::string directory_;

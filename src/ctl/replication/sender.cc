@@ -4,8 +4,6 @@
 
 #include <algorithm>
 
-#include "ctl/replication/stream_sender.h"
-
 namespace etcfs::ctl::replication {
 
 namespace wire = meta::replication;
@@ -58,15 +56,13 @@ Result<void> Sender::adopt_base() {
     if (!base) return channel_.unexpected(FrameKind::kReady);
     ETCFS_CHECK(confirm(*base));
     report_.base = base->record.name;
-    ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(*base));
-    base_ = opened->manifest.get();
-    base_is_received_ = base->record.is_received();
+    ETCFS_TRY(base_, reader_.open(*base));
   }
   return drop([this](const meta::SnapshotInfo& snapshot) {
     const meta::ReplicaMark& mark = *snapshot.record.replica;
     if (mark.state == ReplicaState::kReceived) return false;
     if (mark.link != ready_.link) return std::ranges::count(ready_.ended, mark.link) > 0;
-    return mark.id != ready_.base && mark.id != ready_.partial &&
+    return mark.id != ready_.base && mark.id != ready_.partial && mark.id != ready_.shown &&
            (mark.state == ReplicaState::kSending || ready_.base != 0);
   });
 }
@@ -87,7 +83,8 @@ Result<meta::SnapshotInfo> Sender::take_snapshot(std::uint64_t generation) {
   return site_.add(request);
 }
 
-Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset) {
+// The snapshot becomes the base of the next call.
+Result<SentStream> Sender::send(const meta::SnapshotInfo& snapshot, std::uint64_t offset) {
   const meta::Snapshot& record = snapshot.record;
   const meta::ReplicaMark& mark = *record.replica;
   ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(snapshot));
@@ -99,25 +96,39 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
                           .max_inodes = static_cast<std::uint64_t>(record.limit.inodes),
                           .offset = offset};
   ETCFS_CHECK(channel_.write(FrameKind::kBegin, wire::encode(begin)));
-  ETCFS_TRY(const SentStream sent, send_stream({reader_.device(), base_, *opened->manifest,
-                                                std::exchange(base_is_received_, false), offset},
-                                               channel_, progress_));
+  const StreamSource source{reader_.device(), base_ ? base_->manifest.get() : nullptr,
+                            *opened->manifest, base_ && base_->record.numbering != record.numbering,
+                            offset};
+  base_ = opened;
+  return send_stream(source, channel_, progress_);
+}
+
+Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset) {
+  const Result<SentStream> stream = send(snapshot, offset);
+  // Otherwise each run would stop at the same block, even after its file has been deleted.
+  if (!stream && offset != 0 &&
+      (stream.error() == Reason::kIo || stream.error() == Reason::kCorrupt)) {
+    ETCFS_CHECK(reader_.check_not_removed());
+    ETCFS_CHECK(drop([&](const meta::SnapshotInfo& other) { return other.id == snapshot.id; }));
+    return invalid("cannot read the snapshots of the interrupted transfer (" + stream.message() +
+                   "); the next run starts a new one");
+  }
+  ETCFS_TRY(const SentStream sent, stream);
   ETCFS_CHECK(reader_.check_not_removed());
   ETCFS_CHECK(channel_.write(FrameKind::kCommit, wire::encode(sent.commit)));
   progress_.show("switching the copy", 0, 0);
   ETCFS_TRY(const wire::Done done, channel_.expect(FrameKind::kDone, wire::decode_done));
 
-  report_.snapshot = record.name;
+  report_.snapshot = snapshot.record.name;
   report_.changed_inodes += sent.changed_inodes;
   report_.data_bytes += sent.data_bytes;
   if (!done.kept.empty()) report_.kept = done.kept;
   for (const std::string& warning : done.warnings)
     report_.warnings.push_back("the destination: " + warning);
-  base_ = opened->manifest.get();
   reader_.close_all_but_last();
   ETCFS_CHECK(confirm(snapshot));
   return drop([&](const meta::SnapshotInfo& other) {
-    return other.record.replica->link == mark.link && other.id != snapshot.id;
+    return other.record.replica->link == snapshot.record.replica->link && other.id != snapshot.id;
   });
 }
 

@@ -4,6 +4,7 @@
 #include "ctl/dump/snapshot_reader.h"
 #include "ctl/replication/channel.h"
 #include "ctl/replication/site.h"
+#include "ctl/replication/stream_sender.h"
 #include "meta/schema/replication.h"
 
 namespace etcfs::ctl::replication {
@@ -30,6 +31,7 @@ class Sender {
   Result<meta::replication::Offer> make_offer() const;
   Result<void> adopt_base();
   Result<meta::SnapshotInfo> take_snapshot(std::uint64_t generation);
+  Result<SentStream> send(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
   Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);
   Result<void> drop(const std::function<bool(const meta::SnapshotInfo&)>& unwanted);
@@ -39,8 +41,7 @@ class Sender {
   Channel& channel_;
   Progress& progress_;
   meta::replication::Ready ready_;
-  volume::Manifest* base_ = nullptr;
-  bool base_is_received_ = false;  // so the volume has been promoted since
+  const dump::OpenSnapshot* base_ = nullptr;
   SendReport report_;
 };
 

@@ -68,8 +68,8 @@ class StreamSender {
         const auto into =
             buffer_.span().subspan(extent.file_block * kBlockBytes, extent.blocks * kBlockBytes);
         if (const Result<void> read = reader_.read(extent, into); !read)
-          result = invalid(fmt::format("cannot read block {} of the device: {}",
-                                       extent.device_block, reason_text(read.error())));
+          result = Err(Reason::kIo, fmt::format("cannot read block {} of the device: {}",
+                                                extent.device_block, reason_text(read.error())));
       }
     };
     rt::Group readers{rt::Runtime::current(), "replicate"};

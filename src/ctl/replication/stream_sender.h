@@ -22,7 +22,8 @@ struct SentStream {
   std::uint64_t changed_inodes = 0, data_bytes = 0;
 };
 
-// The caller must check that the snapshots still exist before it sends the commit. Blocks.
+// The caller must check that the snapshots still exist before it sends the commit. kIo and
+// kCorrupt mean that one of them cannot be read. Blocks.
 Result<SentStream> send_stream(const StreamSource& source, Channel& channel, Progress& progress);
 
 }  // namespace etcfs::ctl::replication

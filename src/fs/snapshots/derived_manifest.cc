@@ -5,6 +5,7 @@
 #include "block/little_endian.h"
 #include "meta/schema/xattrs.h"
 #include "rt/rt.h"
+#include "volume/changes/writer.h"
 #include "volume/stored_manifest.h"
 
 namespace etcfs::fs {
@@ -28,6 +29,9 @@ Result<bool> DerivedManifest::open(const meta::Volume& volume) {
     ETCFS_CHECK(open_base({request_.snapshot, base->record}));
   }
   ETCFS_CHECK(open_changes());
+  // write() reports a table that cannot be read.
+  const auto renumbered = changes_->find(volume::kRenumberKey);
+  if (numbering_ == 0 || !renumbered || *renumbered) numbering_ = request_.replica->id;
   return true;
 }
 
@@ -45,6 +49,7 @@ Result<void> DerivedManifest::check_unchanged(const meta::Volume& volume) const 
 }
 
 Result<void> DerivedManifest::open_base(const meta::SnapshotInfo& base) {
+  numbering_ = base.record.numbering;
   ETCFS_TRY(auto blocks, catalog_.manifest_blocks(base.id, at_));
   const std::uint64_t bytes = base.record.manifest_bytes;
   auto source = volume::with_read_ahead(volume::manifest_source(device_, std::move(blocks)), bytes);
@@ -112,6 +117,7 @@ Result<block::BlockSet> DerivedManifest::write(volume::ManifestWriter& out,
   if (!applied) return applied.failure();
   snapshot.usage = applied->usage;
   snapshot.limit = limit_;
+  snapshot.numbering = numbering_;
   if (snapshot.metadata_limit == meta::MetadataLimit::kFixed)
     snapshot.metadata_limit = meta::MetadataLimit::kAutomatic;
   return std::move(applied->blocks);

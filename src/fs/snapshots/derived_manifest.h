@@ -20,7 +20,7 @@ class DerivedManifest {
 
   // Returns false if the snapshot is an ordinary one. `volume` is the request's. Blocks.
   Result<bool> open(const meta::Volume& volume);
-  // Sets the snapshot's usage and limits, and returns the blocks to pin. Blocks.
+  // Sets the snapshot's usage, limits and numbering, and returns the blocks to pin. Blocks.
   Result<block::BlockSet> write(volume::ManifestWriter& out, meta::Snapshot& snapshot, Task& task);
 
  private:
@@ -37,6 +37,7 @@ class DerivedManifest {
   std::unique_ptr<volume::TableReader> changes_;
   std::vector<meta::Extent> data_;
   meta::Amount limit_;
+  std::uint64_t numbering_ = 0;
 };
 
 }  // namespace etcfs::fs

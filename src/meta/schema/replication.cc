@@ -61,14 +61,16 @@ std::string encode(const Ready& ready) {
   out.set_base(ready.base);
   out.set_partial(ready.partial);
   out.set_offset(ready.offset);
+  out.set_shown(ready.shown);
   return out.SerializeAsString();
 }
 
 Result<Ready> decode_ready(std::string_view bytes) {
   pb::ReplicationReady in;
   if (!read_message(in, bytes) || in.link() == 0) return Reason::kCorrupt;
-  return Ready{
-      in.link(), {in.ended().begin(), in.ended().end()}, in.base(), in.partial(), in.offset()};
+  return Ready{in.link(),   {in.ended().begin(), in.ended().end()},
+               in.base(),   in.partial(),
+               in.offset(), in.shown()};
 }
 
 std::string encode(const Begin& begin) {

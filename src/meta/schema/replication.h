@@ -38,6 +38,7 @@ struct Ready {
   std::vector<std::uint64_t> ended;  // the offered links of which this filesystem has nothing
   std::uint64_t base = 0;
   std::uint64_t partial = 0, offset = 0;  // so many bytes of this snapshot's stream have arrived
+  std::uint64_t shown = 0;                // by the copy, even if everything is sent
 };
 
 // Each transfer has the next three. Its base is that of Ready, or the previous transfer's snapshot.

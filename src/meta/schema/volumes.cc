@@ -119,6 +119,7 @@ void store(pb::Snapshot& out, const Snapshot& snapshot) {
   if (snapshot.replica) store(*out.mutable_replica(), *snapshot.replica);
   for (const std::string& tag : snapshot.holds) out.add_holds(tag);
   out.set_scheduled_hour(snapshot.scheduled_hour);
+  out.set_numbering(snapshot.numbering);
   out.set_metadata_limit(static_cast<std::uint32_t>(snapshot.metadata_limit));
 }
 
@@ -144,6 +145,7 @@ Result<Snapshot> load(const pb::Snapshot& in) {
   }
   snapshot.holds.insert(in.holds().begin(), in.holds().end());
   snapshot.scheduled_hour = in.scheduled_hour();
+  snapshot.numbering = in.numbering();
   return snapshot;
 }
 

@@ -121,6 +121,9 @@ struct Snapshot {
   // Not 0 if the volume's schedule has made it, and may remove it: the hour since 1970 that it
   // stands for. Its age follows from `created`.
   std::uint64_t scheduled_hour = 0;
+  // Equal inode numbers in two manifests mean the same file only if this is equal too. It is 0 for
+  // this filesystem's numbers, and otherwise the ReplicaMark::id of the transfer that brought them.
+  std::uint64_t numbering = 0;
 
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
