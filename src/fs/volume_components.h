@@ -72,7 +72,7 @@ struct VolumeComponents {
   ReplicaService replicas{
       {d.super, c.limits, c.guarded, catalog, board, creator, loader, replacer}};
   OwnerCounter counter{{d.kv, d.guard, d.stream, c.reader, catalog, board, c.escrow}};
-  OwnerLimits owners{{d.stream, c.limits, catalog, board, editor, c.escrow, counter}};
+  OwnerLimits owners{{d.stream, d.device, c.limits, catalog, board, editor, c.escrow, counter}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
                     counter, snapshots, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{

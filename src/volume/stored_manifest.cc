@@ -44,4 +44,12 @@ ByteSource with_read_ahead(ByteSource source, std::uint64_t size) {
   };
 }
 
+Result<std::unique_ptr<Manifest>> open_for_scan(const Catalog& catalog, block::Device& device,
+                                                SnapshotId id, const meta::Snapshot& snapshot,
+                                                Revision at) {
+  ETCFS_TRY(auto blocks, catalog.manifest_blocks(id, at));
+  const std::uint64_t bytes = snapshot.manifest_bytes;
+  return Manifest::open(with_read_ahead(manifest_source(device, std::move(blocks)), bytes), bytes);
+}
+
 }  // namespace etcfs::volume

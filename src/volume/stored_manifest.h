@@ -3,7 +3,8 @@
 
 #include "block/device.h"
 #include "meta/schema/records.h"
-#include "volume/table.h"
+#include "volume/catalog.h"
+#include "volume/manifest.h"
 
 namespace etcfs::volume {
 
@@ -15,5 +16,10 @@ ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange>
 
 // Makes sequential reads of a table with so many bytes larger. For one fiber at a time.
 ByteSource with_read_ahead(ByteSource source, std::uint64_t size);
+
+// Opens a snapshot's manifest through both of the above. Blocks.
+Result<std::unique_ptr<Manifest>> open_for_scan(const Catalog& catalog, block::Device& device,
+                                                SnapshotId id, const meta::Snapshot& snapshot,
+                                                Revision at = {});
 
 }  // namespace etcfs::volume

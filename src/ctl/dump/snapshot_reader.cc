@@ -59,11 +59,7 @@ Result<const OpenSnapshot*> SnapshotReader::open(const meta::SnapshotInfo& info,
   // A filesystem that was restored from a backup may use a snapshot's number again.
   snapshot.name = {fmt::format("{}/{:010x}/{}", uuid_, info.id.v, info.record.created),
                    info.record.name};
-  ETCFS_TRY(auto blocks, catalog().manifest_blocks(info.id));
-  const std::uint64_t bytes = info.record.manifest_bytes;
-  auto source =
-      volume::with_read_ahead(volume::manifest_source(*device_, std::move(blocks)), bytes);
-  ETCFS_TRY(snapshot.manifest, volume::Manifest::open(std::move(source), bytes));
+  ETCFS_TRY(snapshot.manifest, volume::open_for_scan(catalog(), *device_, info.id, info.record));
   snapshot.root = snapshot.manifest->root();
   if (!volume_path.empty()) ETCFS_CHECK(narrow_to_volume(snapshot, volume_path));
   return &snapshot;

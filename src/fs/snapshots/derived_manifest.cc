@@ -50,10 +50,7 @@ Result<void> DerivedManifest::check_unchanged(const meta::Volume& volume) const 
 
 Result<void> DerivedManifest::open_base(const meta::SnapshotInfo& base) {
   numbering_ = base.record.numbering;
-  ETCFS_TRY(auto blocks, catalog_.manifest_blocks(base.id, at_));
-  const std::uint64_t bytes = base.record.manifest_bytes;
-  auto source = volume::with_read_ahead(volume::manifest_source(device_, std::move(blocks)), bytes);
-  ETCFS_TRY(base_, volume::Manifest::open(std::move(source), bytes));
+  ETCFS_TRY(base_, volume::open_for_scan(catalog_, device_, base.id, base.record, at_));
   return {};
 }
 

@@ -2,12 +2,33 @@
 
 #include "fs/volumes/volume_loader.h"
 #include "volume/owner_usage.h"
+#include "volume/replicas.h"
+#include "volume/stored_manifest.h"
 
 namespace etcfs::fs {
 namespace {
 
 constexpr std::uint64_t kListedPerYield = 512;
 constexpr Nanos kOwnerUsageTimeout = 5s;
+
+Result<void> note_counted(Task& task, std::uint64_t inodes, Amount total) {
+  if (inodes % kListedPerYield == 0) rt::yield_to_all();
+  return task.report("counting files", inodes, static_cast<std::uint64_t>(total.inodes));
+}
+
+Result<volume::OwnerAmounts> count_snapshot_owners(const OwnerLimits::Deps& d,
+                                                   const meta::SnapshotInfo& snapshot, Revision at,
+                                                   Task& task) {
+  ETCFS_TRY(const auto manifest,
+            volume::open_for_scan(d.catalog, d.device, snapshot.id, snapshot.record, at));
+  volume::OwnerTally tally;
+  std::uint64_t inodes = 0;
+  ETCFS_CHECK(manifest->for_each_inode([&](Ino, const meta::Inode& inode) {
+    tally.add(inode);
+    return note_counted(task, ++inodes, snapshot.record.usage);
+  }));
+  return tally.sums();
+}
 
 }  // namespace
 
@@ -82,6 +103,11 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::set(const meta::ControlRequest
   // kStale: a later request has lifted all limits, or has replaced the volume.
   const Result<void> recalled = d_.escrow.recall(id);
   if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
+  if (edited.record.replica.copy_of != 0) {
+    ETCFS_TRY(const auto owners, list(request.volume, task));
+    const auto found = std::ranges::find(owners, info.owner, &meta::OwnerInfo::owner);
+    return std::vector{found == owners.end() ? info : *found};
+  }
   for (;;) {
     const auto usage = d_.escrow.usage(id, rt::now() + kOwnerUsageTimeout);
     if (usage) info.usage = usage->used;
@@ -104,23 +130,29 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::recount(VolumeId volume, Task&
   return list(volume, task);
 }
 
-// A volume that does not count its owners is read in full.
+// A copy, and a volume that does not count its owners, is read in full. kCompacted: `at` is too
+// old.
 Result<std::vector<meta::OwnerInfo>> OwnerLimits::list_at(VolumeId volume, Revision at,
                                                           Task& task) const {
   ETCFS_TRY(const VolumeId id, d_.catalog.current_number(volume, at));
-  ETCFS_CHECK(d_.catalog.volume(id, at));
+  ETCFS_TRY(const auto found, d_.catalog.volume(id, at));
+  ETCFS_TRY(const auto shown, volume::shown_snapshot(d_.catalog, id, found.record, at));
   ETCFS_TRY(auto limits, volume::owner_limits(d_.catalog, id, at));
   ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id), at));
   volume::OwnerAmounts usage;
-  if (mark && meta::decode_owner_mark(mark->value).value_or(false)) {
+  if (shown) {
+    auto counted = count_snapshot_owners(d_, *shown, at, task);
+    const auto still = d_.catalog.snapshot(shown->id);
+    if (!still && still.error() != Reason::kNotFound) return still.error();
+    if (!still || still->record.removed) return Reason::kCompacted;  // its blocks may be reused
+    ETCFS_TRY(usage, std::move(counted));
+  } else if (mark && meta::decode_owner_mark(mark->value).value_or(false)) {
     ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
     usage = std::move(stored.all);
   } else {
     ETCFS_TRY(const Amount total, d_.catalog.usage(id, at));
     ETCFS_TRY(usage, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
-                if (inodes % kListedPerYield == 0) rt::yield_to_all();
-                return task.report("counting files", inodes,
-                                   static_cast<std::uint64_t>(total.inodes));
+                return note_counted(task, inodes, total);
               }));
   }
   for (const auto& [owner, limit] : limits) usage.try_emplace(owner);

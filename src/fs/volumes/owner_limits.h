@@ -1,6 +1,7 @@
 // OwnerLimits: the requests that set and list the limits of users and groups (docs/quotas.md).
 #pragma once
 
+#include "block/device.h"
 #include "fs/volumes/owner_counter.h"
 #include "fs/volumes/volume_editor.h"
 #include "meta/schema/control.h"
@@ -11,6 +12,7 @@ class OwnerLimits {
  public:
   struct Deps {
     meta::CommitStream& stream;
+    block::Device& device;
     const StoreLimits& limits;
     const volume::Catalog& catalog;
     const JobBoard& board;

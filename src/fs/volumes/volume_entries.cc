@@ -10,7 +10,7 @@ Result<FamilyState*> VolumeEntries::free_parent(Attempt& a, const meta::Volume& 
   if (!dir) return Reason::kRetry;
   if (!dir->dir()) return Err(Reason::kNotFound, "the parent directory does not exist");
   if (dir->dir()->rec().volume != VolumeId{})
-    return invalid("a volume cannot be created inside another volume");
+    return invalid("a volume cannot be inside another volume");
   if (permissions::is_immutable(dir->dir()->rec()))
     return Err(Reason::kPermission, "the parent directory is immutable");
   const Result<void> absent = a.require_absent(*dir, volume.name);

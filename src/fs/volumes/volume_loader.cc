@@ -128,10 +128,8 @@ class VolumeLoader::Load {
 
   // The clone/ key keeps the manifest, even if the snapshot is removed now.
   Result<void> open_origin() {
-    ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(info_.record.origin));
     ETCFS_TRY(manifest_,
-              volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
-                                     origin_.manifest_bytes));
+              volume::open_for_scan(d_.catalog, d_.device, info_.record.origin, origin_));
     return manifest_->families().size() == families_ ? Result<void>() : Reason::kCorrupt;
   }
 
