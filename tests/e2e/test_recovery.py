@@ -71,7 +71,7 @@ class Diff(RecoveryCase):
         for old, new in (("tmp", "saved"), ("dir", "moved"), ("x", "t"), ("y", "x"), ("t", "y"), ("log", "log.1")):
             (w / old).rename(w / new)
         (w / "becomes-dir").mkdir()
-        for name in ("log", "becomes-dir/f", os.fsdecode(b"odd\n\xff")):
+        for name in ("log", "becomes-dir/f", r"z\x0a", os.fsdecode(b"odd\n\xff")):
             (w / name).touch()
         for name, data in (("stealthy", b"!"), ("rewritten", (w / "rewritten").read_bytes())):
             before = (w / name).stat()
@@ -80,7 +80,8 @@ class Diff(RecoveryCase):
         w.chmod(0o700)
         expected = ["M ./", "- becomes-dir", "+ becomes-dir/", "+ becomes-dir/f", "- dir/lost", "M edited", "- gone/",
                     "- gone/f", "M linked", "M linked2", "+ log", "R log log.1", "M log.1", "M mode", "R dir/ moved/",
-                    "M moved/edited", r"+ odd\x0a\xff", "M saved", "M stealthy", "R y x", "M xattr", "R x y"]
+                    "M moved/edited", r"+ odd\x0a\xff", "M saved", "M stealthy", "R y x", "M xattr", "R x y",
+                    r"+ z\x5cx0a"]
         self.assertEqual(expected, self.diff(one))
         two = self.snapshot(v, "two")
         for args in ((one, "two"), (one, two), (one, v), (w, "one", "two"), (v, "one")):

@@ -222,6 +222,7 @@ class Replication(TwoSites):
             self.refused("closed the connection", "volume", "replicate", volume, copy, *cut_after(5 * MIB))
             self.assertEqual(([], 1), (os.listdir(copy), len(self.snapshots(volume))))
         self.assertEqual((None, True), (self.link(volume)["lag_seconds"], self.link(volume)["unfinished"]))
+        self.assertTrue(self.link(copy)["unfinished"])
         self.refused("no files", "volume", "promote", copy)
         (volume / "later").write_text("later")
         sent = self.replicate(volume, copy)
@@ -396,6 +397,16 @@ class Replication(TwoSites):
         (shown,) = self.snapshots(copy)
         self.refused("closed the", "volume", "replicate", volume, copy, "--full", *cut_after(MIB))
         self.assertEqual(shown, self.replicate(volume, copy)["since"])
+
+    def test_the_owners_of_a_copy_have_its_files(self):
+        (self.volume / "file").write_bytes(bytes(2 * MIB))
+        os.chown(self.volume / "file", 5, 6)
+        self.replicate(self.volume, self.copy)
+        self.assertEqual(self.report("quota", "report", self.volume), self.report("quota", "report", self.copy))
+        self.assertIn("uses 2.0 MiB", self.ctl("quota", "set", self.copy, "--user=5", "--size=1M").stderr)
+        before = self.report("quota", "report", self.copy)
+        self.ctl("volume", "promote", self.copy)
+        self.assertEqual(before, self.report("quota", "report", self.copy))
 
     def test_local_locks_are_refused(self):
         local = self.bed.mount("local", "--localflocks")

@@ -31,12 +31,19 @@ const char* file_type_name(std::uint32_t type) {
   }
 }
 
+// No two paths look the same.
+std::string printed_path(std::string_view path) {
+  std::string text;
+  for (const char c : path) text += c == '\\' ? std::string("\\x5c") : std::string(1, c);
+  return escape_controls(text);
+}
+
 void print_changes(const std::vector<PathChange>& changes, std::ostream& out) {
   for (const PathChange& change : changes) {
     const char* const end = change.type == DT_DIR ? "/" : "";
-    const std::string path = escape_controls(change.path) + end;
+    const std::string path = printed_path(change.path) + end;
     if (change.kind == PathChange::kRenamed)
-      out << "R\t" << escape_controls(change.old_path) << end << '\t' << path << '\n';
+      out << "R\t" << printed_path(change.old_path) << end << '\t' << path << '\n';
     else if (change.kind != PathChange::kModified)
       out << (change.kind == PathChange::kAdded ? "+\t" : "-\t") << path << '\n';
     if (change.modified) out << "M\t" << path << '\n';

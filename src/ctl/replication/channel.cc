@@ -36,7 +36,8 @@ Err Channel::silence() const {
 }
 
 Err Channel::unexpected(FrameKind kind) const {
-  if (kind == FrameKind::kEnd) return Err(Reason::kShutdown, peer_ + " has closed the connection");
+  if (kind == FrameKind::kEnd)
+    return Err(Reason::kShutdown, peer_ + " or the pipe has closed the connection");
   return invalid(peer_ + " has sent an unexpected message");
 }
 

@@ -18,11 +18,12 @@ struct Link {
   bool unfinished = false;
 };
 
-std::vector<Link> links_of(const std::string& path, const meta::VolumeInfo& volume,
+std::vector<Link> links_of(const std::string& mountpoint, const meta::VolumeInfo& volume,
                            const Snapshots& snapshots) {
   const std::uint64_t copy_of = volume.record.replica.copy_of;
   std::map<std::uint64_t, Link> found;
-  if (copy_of != 0) found[copy_of];
+  if (copy_of != 0)
+    found[copy_of].unfinished = has_staged(mountpoint, volume.record.lineage_of(volume.id));
   for (const meta::SnapshotInfo& snapshot : snapshots) {
     if (snapshot.record.volume != volume.record.lineage_of(volume.id)) continue;
     const meta::ReplicaMark& mark = *snapshot.record.replica;
@@ -37,7 +38,7 @@ std::vector<Link> links_of(const std::string& path, const meta::VolumeInfo& volu
   std::vector<Link> links;
   for (auto& [id, link] : found) {
     const bool received = link.current && link.current->is_received();
-    link.path = path;
+    link.path = path_of(mountpoint, volume);
     link.role = id == copy_of ? "copy" : received ? "promoted" : "source";
     links.push_back(std::move(link));
   }
@@ -104,7 +105,7 @@ class LinkCommand {
     std::vector<Link> links;
     for (const meta::VolumeInfo& volume : volumes)
       if (!volume.removing)
-        std::ranges::move(links_of(path_of(directory.mountpoint, volume), volume, site.snapshots()),
+        std::ranges::move(links_of(directory.mountpoint, volume, site.snapshots()),
                           std::back_inserter(links));
     std::ranges::stable_sort(links, {}, &Link::path);
     return json_ ? links_as_json(links) : links_as_table(links);

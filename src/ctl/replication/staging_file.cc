@@ -158,6 +158,11 @@ Result<void> StagingFile::save() {
   return {};
 }
 
+bool has_staged(const std::string& mountpoint, VolumeId lineage) {
+  std::error_code ignored;
+  return std::filesystem::exists(staging_path(mountpoint) + '/' + staged_name(lineage), ignored);
+}
+
 void discard_staged(const std::string& mountpoint, const std::function<bool(VolumeId)>& unwanted) {
   const std::string path = staging_path(mountpoint);
   const Result<block::Fd> directory = open_staging_directory(path);

@@ -49,6 +49,9 @@ class StagingFile {
   std::size_t buffered_ = 0;
 };
 
+// Whether a transfer to this volume is running, or has left a part of its stream.
+bool has_staged(const std::string& mountpoint, VolumeId lineage);
+
 // Deletes what an interrupted transfer has left for each volume that `unwanted` accepts. A failure
 // is ignored, because the next transfer tries again.
 void discard_staged(const std::string& mountpoint, const std::function<bool(VolumeId)>& unwanted);

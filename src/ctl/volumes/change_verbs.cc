@@ -111,7 +111,9 @@ class ChangeCommand {
     if (operands_.size() == 1) {
       auto found = resolve_snapshot(operands_[0]);
       if (found) return std::move(*found);
-      fail(err_, found.message());
+      fail(err_, resolve_volume(operands_[0])
+                     ? operands_[0] + ": a volume, not a snapshot; add the snapshot's name"
+                     : found.message());
       return std::nullopt;
     }
     const auto volume = resolve_volume(operands_[0]);

@@ -121,6 +121,9 @@ Result<MountedSnapshot> resolve_snapshot(const std::string& path) {
   for (const meta::SnapshotInfo& snapshot : reply.snapshots)
     if (snapshot.id == id && !snapshot.record.removed)
       return MountedSnapshot{directory.mountpoint, snapshot};
+  if (path.find(meta::kBackupsName) != std::string::npos)
+    return invalid(
+        path + ": not a snapshot; volume dump and volume restore copy a volume out of a backup");
   return invalid(path + ": not a snapshot; its path is VOLUME_PATH/.snapshots/NAME");
 }
 
