@@ -350,6 +350,7 @@ TEST(VolumeRejoin, BackgroundWorkCostsNoChangeOfAProgram) {
       }
       ASSERT_EQ(a.mkdir("d"), 0);
       a.put("d/old", "old");
+      ASSERT_EQ(a.syncfs(), 0);  // or its writeback would be taken for the background work
       rt::sleep_for(1s);
       const auto cut = std::make_shared<bool>();
       a.host().before_write = [&a, cut, usage = cluster.keys().all("quota"),
