@@ -1,5 +1,6 @@
 # Workloads and scenarios for volumes, quotas, snapshots and clones.
-add_library(etcfs_sim_volumes STATIC bed.cc file_history.cc file_ops.cc host.cc monitor.cc workload.cc)
+add_library(etcfs_sim_volumes STATIC bed.cc bed_changes.cc file_history.cc file_ops.cc host.cc
+            monitor.cc workload.cc)
 target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios)
 etcfs_unity(etcfs_sim_volumes 20)
 

@@ -169,7 +169,7 @@ int VolumeBed::load(Host& host, TestVolume& volume, meta::ControlRequest& reques
                             request, reply, prepare, conclude);
   volume.created = error == 0;
   volume.doomed = error != 0;
-  if (error == 0) volume.id = reply.volumes.at(0).id;
+  if (error == 0) volume.id = volume.states[0].id = reply.volumes.at(0).id;
   return error;
 }
 
@@ -182,7 +182,7 @@ int VolumeBed::create(Host& host, TestVolume& volume, meta::Amount limit) {
 int VolumeBed::clone(Host& host, TestVolume& volume, TestSnapshot& origin) {
   ETCFS_ASSERT(origin.contents.has_value());
   for (std::size_t file = 0; file < kFileNames.size(); file++)
-    volume.files[file] = FileHistory((*origin.contents)[file]);
+    volume.states[0].files[file] = FileHistory((*origin.contents)[file]);
   meta::ControlRequest request{.operation = Operation::kCloneVolume, .snapshot = origin.id};
   return load(host, volume, request);
 }
@@ -191,7 +191,7 @@ int VolumeBed::restore(Host& host, TestVolume& volume) {
   Contents contents;
   for (std::size_t file = 0; file < contents.size(); file++) {
     contents[file] = FileHistory::bytes(++tags_, 1 + rt::Runtime::current().random_below(40));
-    volume.files[file] = FileHistory(contents[file]);
+    volume.states[0].files[file] = FileHistory(contents[file]);
   }
   RestoreFiles files;
   meta::ControlRequest request{.operation = Operation::kRestoreVolume};
@@ -232,7 +232,8 @@ int VolumeBed::set_overwrite(Host& host, TestVolume& volume, meta::Overwrite mod
 
 int VolumeBed::remove(Host& host, TestVolume& volume, Snapshots snapshots) {
   volume.doomed = true;
-  for (FileHistory& file : volume.files) file.begin({.end = UINT64_MAX, .begun = ++clock_});
+  for (VolumeState& state : volume.states)
+    for (FileHistory& file : state.files) file.begin({.end = UINT64_MAX, .begun = ++clock_});
   meta::ControlRequest request{.operation = Operation::kRemoveVolume,
                                .volume = volume.id,
                                .keep_snapshots = snapshots == Snapshots::kKeep,
@@ -304,27 +305,32 @@ meta::ControlReply VolumeBed::query(Host& host, meta::ControlRequest request) {
 int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) {
   using Kind = FileChange::Kind;
   ETCFS_ASSERT(!std::exchange(volume.busy[change.file], true));
-  FileHistory& history = volume.files[change.file];
   FileHistory::Change entry{change.first, change.first + change.sectors, 0, ++clock_};
   if (change.kind == Kind::kWrite) entry.tag = ++tags_;
   if (change.kind == Kind::kPreallocate || change.kind == Kind::kAnnotate) entry.end = 0;
   if (change.kind == Kind::kTruncate || change.kind == Kind::kUnlink) entry.end = UINT64_MAX;
   if (change.kind == Kind::kUnlink) entry.first = 0;
-  const std::size_t index = history.begin(entry);
   constexpr std::array kNames{"write", "truncate", "preallocate", "zero",
                               "punch", "unlink",   "annotate"};
   const std::string what =
       fmt::format("{} {}/{} {}+{} tag {}{}", kNames[static_cast<std::size_t>(change.kind)],
                   volume.name, kFileNames[change.file], change.first, change.sectors, entry.tag,
                   change.sync ? " and fsync" : "");
+  const Time begun = rt::now();
+  Ino root;
   const int error = run(host, what, [&](fs::Filesystem& fs) -> Status {
-    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, volume.name));
+    ETCFS_TRY(root, find_root(fs, volume));
+    FileHistory& history = state_of(volume, root.family(), entry.begun).files[change.file];
+    const std::size_t index = history.begin(entry);
     ETCFS_CHECK(apply_change(fs, root, kFileNames[change.file], change, entry.tag));
     history.complete(index, ++clock_, life(host));
     if (change.sync && change.kind != Kind::kUnlink) history.sync(*life(host));
     return {};
   });
   volume.busy[change.file] = false;
+  if (error == EROFS && volume.last_rollback != 0 && monitor_.closed_since(root.family(), begun))
+    return kRolledBack;
+  if (error == ESTALE) return blame_rollback(error, volume, entry.begun);
   if (error != EIO && !(error == 0 && change.sync && change.kind != Kind::kUnlink)) return error;
   // The next call that flushes the file reports a failed writeback, even if a retry has succeeded.
   const Time since = std::exchange(volume.last_report[{host.name(), change.file}], rt::now());
@@ -333,37 +339,52 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
 
 int VolumeBed::verify(Host& host, TestVolume& volume) {
   const Tick begun = ++clock_;
+  const VolumeState* state = nullptr;
   const FileVisitor check = [&](std::size_t file, const std::string& bytes) {
-    if (const auto wrong = volume.files[file].check(bytes, begun, ++clock_))
+    if (const auto wrong = state->files[file].check(bytes, begun, ++clock_))
       cluster_.fail(
           fmt::format("{}/{} on {}: {}", volume.name, kFileNames[file], host.name(), *wrong));
   };
-  return run(host, "read " + volume.name, [&](fs::Filesystem& fs) -> Status {
-    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, volume.name));
+  const int error = run(host, "read " + volume.name, [&](fs::Filesystem& fs) -> Status {
+    ETCFS_TRY(const Ino root, find_root(fs, volume));
+    state = &state_of(volume, root.family(), begun);
     return read_files(fs, root, check);
   });
+  return blame_rollback(error, volume, begun);
 }
 
 int VolumeBed::verify(Host& host, TestSnapshot& snapshot) {
   if (snapshot.volume->name.empty()) return 0;  // no mount shows that of the whole filesystem
   const std::string path = snapshot.volume->name + "/.snapshots/" + snapshot.name;
+  const Tick begun = ++clock_;
+  std::vector<const VolumeState*> sources;  // one of them must explain all files
+  for (const VolumeState& state : snapshot.volume->states)
+    if (snapshot.state ? snapshot.state == &state
+                       : state.begun < snapshot.done && state.ended > snapshot.begun)
+      sources.push_back(&state);
   Contents contents;
   const FileVisitor check = [&](std::size_t file, const std::string& bytes) {
     const std::string where = fmt::format("{}/{} on {}", path, kFileNames[file], host.name());
-    // A rollback starts a new history, so only the first read is compared with it.
-    const auto wrong = snapshot.volume->files[file].check(bytes, snapshot.begun, snapshot.done);
-    if (wrong && !snapshot.contents) cluster_.fail(where + ": " + *wrong);
+    std::optional<std::string> wrong;
+    std::erase_if(sources, [&](const VolumeState* state) {
+      wrong = state->files[file].check(bytes, snapshot.begun, snapshot.done);
+      return wrong.has_value();
+    });
+    // A scenario may replace the history, so only the first read is compared with it.
+    if (sources.empty() && !snapshot.contents) cluster_.fail(where + ": " + wrong.value_or(""));
     if (snapshot.contents && (*snapshot.contents)[file] != bytes)
       cluster_.fail(where + " has changed");
     contents[file] = bytes;
   };
-  return run(host, "read " + path, [&](fs::Filesystem& fs) -> Status {
-    ETCFS_TRY(const Ino root, resolve(fs, kRootIno, path));
+  const int error = run(host, "read " + path, [&](fs::Filesystem& fs) -> Status {
+    ETCFS_TRY(const Ino volume, find_root(fs, *snapshot.volume));
+    ETCFS_TRY(const Ino root, resolve(fs, volume, ".snapshots/" + snapshot.name));
     ETCFS_CHECK(read_files(fs, root, check));
     if (snapshot.contents && *snapshot.contents != contents) cluster_.fail(path + " has changed");
     snapshot.contents = std::move(contents);
     return {};
   });
+  return blame_rollback(error, *snapshot.volume, begun);
 }
 
 // --- The end

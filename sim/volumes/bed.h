@@ -2,7 +2,7 @@
 // result against the files' histories, and ends the scenario at the first violation.
 //
 // Operations block, and any number may run at once. Those that return int return 0, an errno value,
-// kInterrupted or kDeviceError. The caller judges the error.
+// or one of the three constants below. The caller judges the error.
 #pragma once
 
 #include <array>
@@ -17,17 +17,29 @@ namespace etcfs::sim {
 
 inline constexpr int kInterrupted = -1;  // the node died or was fenced, and the outcome is unknown
 inline constexpr int kDeviceError = -2;  // EIO that errors of the host's device explain
+inline constexpr int kRolledBack = -3;   // an error that a concurrent roll_back() explains
+inline bool is_explained(int error) { return error < 0; }
 
 // The files that each volume may have.
 inline constexpr std::array<std::string_view, 5> kFileNames{"a", "b", "c", "d/a", "d/b"};
 using Contents = std::array<std::string, kFileNames.size()>;
 
-struct TestVolume {
-  std::string name;  // "" for volume 0
-  VolumeId id;
-  bool created = false;  // its creation has returned
-  bool doomed = false;   // it may be absent, because it was not created or its removal has begun
+// The files of a volume from its creation or a rollback until the next rollback.
+struct VolumeState {
+  VolumeId id;                     // 0 until it is known
+  Tick begun = 0, ended = kNever;  // no path leads to it outside these
   std::array<FileHistory, kFileNames.size()> files;
+};
+
+struct TestVolume {
+  std::string name;       // its path; "" for volume 0
+  VolumeId id;            // roll_back() leaves it, so it is the lineage
+  bool created = false;   // its creation has returned
+  bool doomed = false;    // it may be absent, because it was not created or its removal has begun
+  bool changing = false;  // a rollback or a rename is in progress
+  std::deque<VolumeState> states{1};   // a further one for each roll_back(), even if that fails
+  Tick last_rollback = 0;              // when it ended; kNever while it runs
+  std::vector<std::string> new_names;  // one for each rename(), even if that fails
   // By host and file: when an fsync has last succeeded, or a late EIO was returned.
   std::map<std::pair<std::string, std::size_t>, Time> last_report;
   std::array<bool, kFileNames.size()> busy{};  // a change is in progress
@@ -36,6 +48,7 @@ struct TestVolume {
 struct TestSnapshot {
   std::string name;
   TestVolume* volume = nullptr;
+  const VolumeState* state = nullptr;  // null: any that the volume had during the creation
   SnapshotId id;
   Tick begun = 0, done = kNever;
   bool doomed = false;
@@ -92,6 +105,12 @@ class VolumeBed {
   int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
   int remove(Host& host, TestSnapshot& snapshot);
 
+  // These two need a volume that is not `changing`. After an interruption they wait for the
+  // outcome.
+  int roll_back(Host& host, TestSnapshot& target, bool keep);  // which has been read
+  int rename(Host& host, TestVolume& volume, bool into_directory);
+  int flatten(Host& host, TestVolume& volume);
+
   // Places or releases kTestHold on the snapshot, or on the volume if `snapshot` is 0.
   int hold(Host& host, VolumeId volume, SnapshotId snapshot, bool place);
   int schedule(Host& host, TestVolume& volume, std::uint32_t hourly);
@@ -124,6 +143,14 @@ class VolumeBed {
               meta::ControlReply& reply, const Body& prepare = {}, const Body& conclude = {});
   int load(Host& host, TestVolume& volume, meta::ControlRequest& request, const Body& prepare = {},
            const Body& conclude = {});
+  static Result<Ino> find_root(fs::Filesystem& fs, const TestVolume& volume);
+  // The state whose root an operation has found, which began at `begun`.
+  VolumeState& state_of(TestVolume& volume, VolumeId id, Tick begun);
+  static int blame_rollback(int error, const TestVolume& volume, Tick begun);
+  std::optional<meta::VolumeInfo> stored(const TestVolume& volume) const;
+  std::optional<meta::VolumeInfo> await_outcome(const TestVolume& volume, int error);
+  void check_outcome(const std::string& what, int error, bool happened);
+  void adopt_kept(TestSnapshot& kept, bool happened);
   std::shared_ptr<Life> life(const Host& host);
   void epoch_changed(const std::string& node);
   void fill_device(std::uint64_t free_per_arena);

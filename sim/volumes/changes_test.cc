@@ -86,7 +86,7 @@ class Rollback {
       s_.ok(s_.verify(s_.b, kept));
     }
     for (std::size_t file = 0; happened && file < kFileNames.size(); file++)
-      s_.volume.files[file] = FileHistory((*target_.contents)[file]);
+      s_.volume.states[0].files[file] = FileHistory((*target_.contents)[file]);
     for (Host* host : {&s_.a, &s_.b}) {
       s_.ok(s_.verify(*host, s_.volume));
       EXPECT_EQ(probe(s_, *host), 0);
@@ -148,6 +148,27 @@ TEST(Rollback, ItsProcessRestartsWhileAWriteIsOnItsWay) {
       s.interrupt(s.a, s.all(kind), [&] { return rollback.send(s.a); });
       EXPECT_EQ(rollback.conclude(), kind == std::string_view("lineage")) << kind;
     });
+}
+
+TEST(Rollback, EtcdIsAwayAtEachWrite) {
+  for (const Nanos outage : {1s, 8s})  // the TTL is 3 s
+    for (const bool applied : {false, true}) {
+      bool reached = true;
+      for (unsigned nth = 1; std::exchange(reached, false); nth++)
+        scenario({.seed = 1, .device_bytes = 32 * kMiB}, [&](Cluster& cluster) {
+          SCOPED_TRACE(fmt::format("{} s at write {}, applied: {}", outage / 1s, nth, applied));
+          Scene s(cluster, 2, {});
+          TestSnapshot& target = s.snapshot(s.a, s.volume);
+          s.write(s.b, s.volume, 1, 2, /*sync=*/false);
+          reached = s.with_outage(nth, applied, outage, [&] {
+            EXPECT_EQ(s.roll_back(s.a, target, /*keep=*/true), 0) << s.last_message();
+            s.settle();
+          });
+          for (Host* host : {&s.a, &s.b})
+            EXPECT_EQ(std::pair(probe(s, *host), host->exits()), std::pair(0, 0U));
+          s.finish();
+        });
+    }
 }
 
 TEST(Rollback, AChangeIsRefusedOrKept) {

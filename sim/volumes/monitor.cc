@@ -89,6 +89,8 @@ void Monitor::observe(const meta::WatchEvent& event) {
     cluster_.check_image();
   if (!key) return;
   if (event.kv.key == keys_.intent()) intent_changed(event);
+  if (event.kv.key.starts_with(keys_.jobs(meta::JobKind::kChange)))
+    lock_changed(VolumeId{key->number}, event);
   if (key->kind == KeyKind::kSnapshot && put && event.kv.version == 1)
     snapshot_stored(key->snapshot, *meta::decode_snapshot(event.kv.value));
   if ((key->kind == KeyKind::kPins || key->kind == KeyKind::kChainMember) &&
@@ -98,6 +100,19 @@ void Monitor::observe(const meta::WatchEvent& event) {
   if (put && (key->kind == KeyKind::kVolume || key->kind == KeyKind::kUsage ||
               key->kind == KeyKind::kAllowance))
     check_quota(key->volume);
+}
+
+void Monitor::lock_changed(VolumeId volume, const meta::WatchEvent& event) {
+  if (event.type != meta::WatchEvent::Type::kPut) {
+    if (closed_since(volume, Time::max())) closed_until_[volume] = rt::now();
+  } else if (meta::decode_job(event.kv.value)->read_only) {
+    closed_until_[volume] = Time::max();
+  }
+}
+
+bool Monitor::closed_since(VolumeId volume, Time time) const {
+  const auto until = closed_until_.find(volume);
+  return until != closed_until_.end() && until->second >= time;
 }
 
 void Monitor::intent_changed(const meta::WatchEvent& event) {
@@ -198,8 +213,9 @@ void Monitor::pins_changed(SnapshotId id) {
 void Monitor::check_quota(VolumeId volume) {
   const auto record = list(keys_.volume(volume));
   if (record.empty()) return fail("a quota key is put for a volume that is gone");
-  const meta::Amount limit = meta::decode_volume(record[0].value)->limit;
-  meta::Amount& highest = highest_limits_[volume];
+  const meta::Volume settings = *meta::decode_volume(record[0].value);
+  const meta::Amount limit = settings.limit;
+  meta::Amount& highest = highest_limits_[settings.lineage_of(volume)];
   // Each epoch counts with the most that it may leave behind.
   std::map<std::pair<NodeName, Epoch>, meta::Amount> usages, allowances;
   for (const meta::KeyValue& stored : list(keys_.quota_records(volume))) {

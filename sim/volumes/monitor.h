@@ -11,6 +11,7 @@
 #include "check/volume_records.h"
 #include "meta/kv.h"
 #include "meta/schema/volume_keys.h"
+#include "rt/rt.h"
 
 namespace etcfs::sim {
 
@@ -34,6 +35,8 @@ class Monitor {
   std::uint64_t unavailable_blocks() const;  // used or retained, by the arenas' summaries
   std::uint64_t unmerged_blocks() const;     // in freed/ keys
   meta::Amount usage(VolumeId volume) const;
+  // Whether a `change` job may have made the nodes refuse changes at that time or later.
+  bool closed_since(VolumeId volume, Time time) const;
 
  private:
   struct Stored {  // a snapshot that has been created, until its first pin is deleted
@@ -43,6 +46,7 @@ class Monitor {
   };
   void observe(const meta::WatchEvent& event);
   void intent_changed(const meta::WatchEvent& event);
+  void lock_changed(VolumeId volume, const meta::WatchEvent& event);
   void snapshot_stored(SnapshotId id, const meta::Snapshot& record);
   check::VolumeRecords stored_pins() const;
   block::BlockSet pins_of(SnapshotId id, const check::VolumeRecords& records) const;
@@ -61,7 +65,8 @@ class Monitor {
   std::map<SnapshotId, VolumeId> held_;  // with kTestHold, and their lineages
   block::BlockSet written_at_r_;         // while the intent has `reading`
   std::map<SnapshotId, Stored> snapshots_;
-  std::map<VolumeId, meta::Amount> highest_limits_;
+  std::map<VolumeId, meta::Amount> highest_limits_;  // by lineage
+  std::map<VolumeId, Time> closed_until_;
 };
 
 }  // namespace etcfs::sim

@@ -1,6 +1,8 @@
 // Directed scenarios for holds, schedules and pin chains (models/holds.pml, models/pin_chains.pml).
 // Monitor checks at every revision that no held object is removed, and that no snapshot's pins
 // change.
+#include <fmt/format.h>
+
 #include "daemon/node.h"
 #include "sim/volumes/scene.h"
 
@@ -234,6 +236,46 @@ TEST(Schedules, AnotherNodeFinishesTheRoundOfADeadOne) {
     s.b.crash_for(30s);
     sleep_until_hour(first + 1, 7s);
     EXPECT_EQ(hours_since(s, first), (HourList{0, 1}));
+  });
+}
+
+// The round takes one snapshot and removes one. The longer outage exceeds the TTL of 3 s.
+TEST(Schedules, EtcdIsAwayAtEachWriteOfARound) {
+  constexpr std::chrono::seconds kHour = 3 * kShortHour;
+  const auto configure = [kHour](daemon::NodeConfig& config) { config.fs.schedule_hour = kHour; };
+  for (const Nanos outage : {1s, 8s})
+    for (const bool applied : {false, true}) {
+      bool reached = true;
+      for (unsigned nth = 1; std::exchange(reached, false); nth++)
+        scenario({.device_bytes = 32 * kMiB, .configure = configure}, [&](Cluster& cluster) {
+          SCOPED_TRACE(fmt::format("{} s at write {}, applied: {}", outage / 1s, nth, applied));
+          Scene s(cluster, 2, {});
+          const std::uint64_t first = (hour_now() + 1) / 3;
+          sleep_until_hour(3 * first + 2, 0s);
+          s.ok(s.schedule(s.a, s.volume, 1));
+          rt::sleep_for(8s);
+          reached = s.with_outage(nth, applied, outage, [&] { sleep_until_hour(3 * first + 5); });
+          EXPECT_EQ(hours_since(s, first), HourList{1});
+          EXPECT_FALSE(s.has(s.all("job")));
+          EXPECT_EQ(s.a.exits() + s.b.exits(), 0U);
+          s.finish();
+        });
+    }
+}
+
+TEST(Schedules, HoursThatPassWithoutEtcdGetNoSnapshot) {
+  play_with_short_hours([](Scene& s) {
+    const std::uint64_t first = begin_schedule(s, 5);
+    const Barrier offer(s.a, Barrier::kBeforeWrite, s.all("job/schedule"));
+    const Barrier finish(s.b, Barrier::kBeforeWrite, s.all("snapname"));
+    finish.await(s);
+    s.cluster().etcd().set_available(false);
+    offer.open();
+    finish.open();
+    sleep_until_hour(first + 3, 0s);
+    s.cluster().etcd().set_available(true);
+    rt::sleep_for(9s);
+    EXPECT_EQ(hours_since(s, first), (HourList{0, 1, 3}));
   });
 }
 

@@ -101,6 +101,35 @@ class Scene : public VolumeBed {
     rt::sleep_for(40s);
     return join(interrupted);
   }
+  // etcd loses its quorum at the nth next write of any host: before that write, or before its
+  // reply. Returns once `activity` and the outage have ended, and whether there was such a write.
+  bool with_outage(unsigned nth, bool applied, Nanos duration,
+                   const std::function<void()>& activity) {
+    SimKvServer& etcd = cluster().etcd();
+    for (Host* host : {&a, &b}) {
+      const auto stop = [this, &etcd, duration] {
+        etcd.set_available(false);
+        background_.spawn([&etcd, duration] {
+          rt::sleep_for(duration);
+          etcd.set_available(true);
+        });
+      };
+      host->before_write = [this, &nth, host, applied, stop](const meta::Txn&) {
+        if (nth == 0 || --nth > 0) return;
+        if (!applied) return stop();
+        host->kv().fail_txn(1, SimFault::kLoseReply);
+        background_.spawn([stop] {
+          rt::sleep_for(2 * SimKvOptions{}.latency_max);
+          stop();
+        });
+      };
+    }
+    activity();
+    a.before_write = b.before_write = {};
+    rt::sleep_for(10ms);
+    await("etcd", [&] { return etcd.available(); });
+    return nth == 0;
+  }
   bool has(const std::string& prefix) { return !monitor().list(prefix).empty(); }
   void settle() {
     await("all jobs to end", [this] { return !has(cluster().keys().all("job")); });
