@@ -480,6 +480,8 @@ VOLUME_MUTATIONS = [
      "if (!lock || !lock->record.volume)", "if (true)", "TheKeptSnapshotCannot"),
     ("rollback: the deletion of the old state is repeated", "src/fs/rejoin/rejoin.cc",
      "  ETCFS_CHECK(erase_reclaiming());\n", "", "BackgroundWorkCostsNo"),
+    ("rollback: a request stays with the old volume", "src/fs/volumes/volume_service.cc",
+     "if (!replaced.value_or(false)) break;", "break;", "ARequestThatItOvertakes"),
     ("flatten: a relocation is repeated", "src/fs/file/buffer/uncommitted_writes.cc",
      "write.since == Time::max() &&", "false &&", "BackgroundWorkCostsNo"),
     ("flatten: the origin goes before the copy", "src/fs/volumes/volume_flattener.cc",

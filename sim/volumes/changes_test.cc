@@ -217,6 +217,26 @@ TEST(Rollback, AResizeWaitsAndReachesTheNewVolume) {
   });
 }
 
+// The node has read the volume's number, and the rollback then replaces and deletes that volume.
+TEST(Rollback, ARequestThatItOvertakesReachesTheNewVolume) {
+  for (const ChangeOp operation :
+       {ChangeOp::kCreateSnapshot, ChangeOp::kFlattenVolume, ChangeOp::kResizeVolume})
+    play({}, [operation](Scene& s) {
+      TestSnapshot& target = s.snapshot(s.a, s.volume);
+      s.ok(s.roll_back(s.a, target, /*keep=*/false));
+      s.settle();
+      const Barrier barrier(s.b, Barrier::kAfterRead, s.all("lineage"));
+      const auto request = s.begin([&] {
+        return s.send(s.b, {.operation = operation, .name = "late", .volume = s.volume.id});
+      });
+      barrier.await(s);
+      s.ok(s.roll_back(s.a, target, /*keep=*/false));
+      s.settle();
+      barrier.open();
+      EXPECT_EQ(s.join(request), 0) << s.last_message();
+    });
+}
+
 TEST(Rollback, ANodeThatLagsSeesAllOfTheOldStateAndThenNothing) {
   play({}, [](Scene& s) {
     const Rollback rollback(s, s.snapshot(s.a, s.volume), /*keeps=*/false);

@@ -40,6 +40,17 @@ auto read_newest(Read read) {
     if (auto result = read(); result || result.error() != Reason::kCompacted) return result;
 }
 
+// Returns whether a rollback has replaced the request's volume. It then names the new one.
+Result<bool> follow_rollback(const volume::Catalog& catalog, VolumeId asked,
+                             meta::ControlRequest& request) {
+  if (asked == VolumeId{} || request.operation == Op::kListSnapshots ||
+      ReplicaService::serves(request.operation))
+    return false;
+  ETCFS_TRY(const VolumeId lineage, catalog.lineage(asked));
+  ETCFS_TRY(const VolumeId now, catalog.current_number(lineage));
+  return std::exchange(request.volume, now) != now;
+}
+
 }  // namespace
 
 meta::ControlReply VolumeService::serve(const meta::ControlRequest& asked, Task& task,
@@ -49,6 +60,14 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& asked, Task&
   Result<void> done = check(request);
   if (done) done = resolve(request);
   if (done) done = dispatch(request, task, temporaries, reply);
+  while (!done && done.error() == Reason::kNotFound) {
+    const Result<bool> replaced = follow_rollback(d_.catalog, asked.volume, request);
+    if (!replaced) done = replaced.failure();
+    if (!replaced.value_or(false)) break;
+    reply = {};
+    done = check(request);
+    if (done) done = dispatch(request, task, temporaries, reply);
+  }
   if (done) {
     annotate(request, reply);
     return reply;
