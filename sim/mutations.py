@@ -482,6 +482,8 @@ VOLUME_MUTATIONS = [
      "  ETCFS_CHECK(erase_reclaiming());\n", "", "BackgroundWorkCostsNo"),
     ("rollback: a request stays with the old volume", "src/fs/volumes/volume_service.cc",
      "if (!replaced.value_or(false)) break;", "break;", "ARequestThatItOvertakes"),
+    ("rollback: an old directory counts as removed", "src/fs/request/attempt.cc",
+     "  ETCFS_CHECK(may_use(ino));\n", "", "AChangeThatGetsItsLock"),
     ("flatten: a relocation is repeated", "src/fs/file/buffer/uncommitted_writes.cc",
      "write.since == Time::max() &&", "false &&", "BackgroundWorkCostsNo"),
     ("flatten: the origin goes before the copy", "src/fs/volumes/volume_flattener.cc",

@@ -237,6 +237,27 @@ TEST(Rollback, ARequestThatItOvertakesReachesTheNewVolume) {
     });
 }
 
+// After ESTALE the kernel resolves the path again, whereas ENOENT reaches the program.
+TEST(Rollback, AChangeThatGetsItsLockAfterTheDeletionIsStale) {
+  for (const bool renames : {false, true})
+    play({}, [renames](Scene& s) {
+      TestSnapshot& target = s.snapshot(s.a, s.volume);
+      rt::sleep_for(1s);
+      const auto change = [renames, old = Ino(s.volume.id, 0)](fs::Filesystem& fs) -> Result<void> {
+        if (renames) return fs.rename({}, old, "a", old, "b", fs::RenameMode::kReplace, false);
+        ETCFS_CHECK(fs.mkdir({}, old, "new", 0755));
+        return {};
+      };
+      const Barrier locking(s.b, Barrier::kBeforeWrite, "");
+      const auto request = s.begin([&] { return reason_errno(s.b.run("change", change).error()); });
+      locking.await(s);
+      s.ok(s.roll_back(s.a, target, /*keep=*/false));
+      s.settle();
+      locking.open();
+      EXPECT_EQ(s.join(request), ESTALE) << renames;
+    });
+}
+
 TEST(Rollback, ANodeThatLagsSeesAllOfTheOldStateAndThenNothing) {
   play({}, [](Scene& s) {
     const Rollback rollback(s, s.snapshot(s.a, s.volume), /*keeps=*/false);

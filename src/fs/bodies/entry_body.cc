@@ -31,6 +31,7 @@ Result<NamedInode> EntryBody::create(Attempt& a, const Identity& who, Place plac
 
 Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier& barrier) {
   constexpr std::uint32_t kMaxLinks = 65000;
+  ETCFS_CHECK(a.may_use(place.parent));
   if (a.is_removed(place.parent)) return Reason::kNotFound;
   FamilyState* dir = a.names(place.parent.family(), LockMode::kExclusive);
   const auto locked = a.inode(ino, LockMode::kExclusive);
@@ -108,6 +109,7 @@ Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
 }
 
 Result<NamedInode> EntryBody::find_regular(Attempt& a, Place place) {
+  ETCFS_CHECK(a.may_use(place.parent));
   FamilyState* dir = a.names(place.parent.family(), LockMode::kShared);
   if (!dir) return Reason::kRetry;
   if (!dir->dir()) return Reason::kNotFound;

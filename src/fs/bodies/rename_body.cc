@@ -39,6 +39,7 @@ class Rename {
         barrier_(barrier) {}
 
   Result<Renamed> run() {
+    for (const Side* side : {&from_, &to_}) ETCFS_CHECK(a_.may_use(side->parent));
     if (a_.is_removed(from_.parent) || a_.is_removed(to_.parent)) return Reason::kNotFound;
     from_.dir = a_.names(from_.parent.family(), LockMode::kExclusive);
     to_.dir = a_.names(to_.parent.family(), LockMode::kExclusive);

@@ -34,6 +34,7 @@ FamilyState* Attempt::names(Family family, LockMode mode) {
 }
 
 Result<FamilyState*> Attempt::directory(Ino ino, LockMode mode) {
+  ETCFS_CHECK(may_use(ino));
   if (is_removed(ino)) return Reason::kNotFound;
   FamilyState* dir = names(ino.family(), mode);
   if (!dir) return Reason::kRetry;
