@@ -3,133 +3,18 @@
 #include <algorithm>
 #include <cstring>
 
-#include "base/log.h"
 #include "daemon/node.h"
 #include "rt/random.h"
-#include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/cluster.h"
 #include "sim/volumes/bed.h"
+#include "sim/volumes/trap.h"
 
 namespace etcfs::sim {
 namespace {
 
 using Kind = FileChange::Kind;
 
-std::uint64_t below(std::uint64_t n) { return rt::Runtime::current().random_below(n); }
-Nanos up_to(Nanos limit) { return Nanos(below(static_cast<std::uint64_t>(limit.count()))); }
-
-// --- Faults at a transaction
-
-enum class Fault {
-  kCrashBefore,
-  kCrashAfter,
-  kRestartAfter,
-  kRestartWithLateRequest,
-  kLostReply,
-  kLateRequest,
-  kPause,
-  kPartition,
-  kCompaction,
-  kPeerCrash,
-  kPowerCut,
-  kReadErrors,
-  kWriteErrors,
-  kFlushError,
-};
-constexpr std::array kFaultNames{
-    "crash before", "crash after",     "restart after", "restart with a late request",
-    "lost reply",   "late request",    "pause",         "partition",
-    "compaction",   "crash of a peer", "power cut",     "read errors",
-    "write errors", "a flush error"};
-
-bool is_device_fault(Fault fault) { return fault >= Fault::kReadErrors; }
-
-// Too few to lose data: a lock release gives up after two rounds of three tries.
-DeviceErrors device_errors(Fault fault) {
-  const auto times = 1 + static_cast<unsigned>(below(5));
-  if (fault == Fault::kReadErrors) return {.reads = times};
-  return fault == Fault::kWriteErrors ? DeviceErrors{.writes = times} : DeviceErrors{.flushes = 1};
-}
-
-// Injects one fault at a later transaction of a host.
-class Trap {
- public:
-  Trap(VolumeBed& bed, Host& host, Host& peer, Fault fault, unsigned transaction)
-      : bed_(bed),
-        host_(host),
-        peer_(peer),
-        fault_(fault),
-        left_(transaction),
-        outside_(rt::Runtime::current(), "fault") {
-    const bool after =
-        fault == Fault::kCrashAfter || fault == Fault::kRestartAfter || fault == Fault::kPowerCut;
-    (after ? host.after_write : host.before_write) = [this](const meta::Txn&) {
-      if (left_ > 0 && --left_ == 0) inject();
-    };
-  }
-  ~Trap() {
-    host_.before_write = host_.after_write = {};
-    outside_.kill();
-  }
-  Trap(const Trap&) = delete;
-  Trap& operator=(const Trap&) = delete;
-
-  // Disarms the trap, and waits for the end of its fault. Returns whether there was one.
-  bool finish() {
-    const bool injected = std::exchange(left_, 0) == 0;
-    outside_.wait();
-    if (failing_ != nullptr) failing_->fail_device({});
-    return injected;
-  }
-
- private:
-  // Runs in the node's fiber that sends the transaction.
-  void inject() {
-    ETCFS_LOG_INFO("sim: fault", log::field("node", host_.name()),
-                   log::field("kind", kFaultNames[static_cast<std::size_t>(fault_)]));
-    if (is_device_fault(fault_)) {
-      failing_ = below(3) == 0 ? &peer_ : &host_;
-      return failing_->fail_device(device_errors(fault_));
-    }
-    if (fault_ == Fault::kLostReply) return host_.kv().fail_txn(1, SimFault::kLoseReply);
-    if (fault_ == Fault::kLateRequest) return host_.kv().fail_txn(1, SimFault::kLate);
-    outside_.spawn([this] { inject_from_outside(); });
-    if (fault_ == Fault::kRestartWithLateRequest) return host_.kv().fail_txn(1, SimFault::kLate);
-    rt::sleep_for(2us);
-  }
-  void inject_from_outside() {
-    rt::sleep_for(1us);
-    SimKvServer& etcd = bed_.cluster().etcd();
-    const Nanos duration = below(3) == 0 ? up_to(2s) : 4s + up_to(6s);  // the TTL is 3 s
-    switch (fault_) {
-      case Fault::kCrashBefore:
-      case Fault::kCrashAfter:
-        return host_.crash_for(duration);
-      case Fault::kPeerCrash:
-        return peer_.crash_for(duration);
-      case Fault::kPowerCut:
-        return bed_.cut_power(duration);
-      case Fault::kPause:
-        if (host_.up()) host_.pause(duration);
-        return rt::sleep_for(duration);
-      case Fault::kPartition:
-        if (host_.up()) host_.partition(duration);
-        return;
-      case Fault::kCompaction:
-        (void)etcd.compact(etcd.revision());
-        return;
-      default:
-        return host_.restart_process();
-    }
-  }
-
-  VolumeBed& bed_;
-  Host &host_, &peer_;
-  const Fault fault_;
-  Host* failing_ = nullptr;  // has device errors
-  unsigned left_;
-  rt::Group outside_;
-};
+std::uint64_t below(std::uint64_t n) { return random_below(n); }
 
 // --- The random workload
 
@@ -225,6 +110,7 @@ class Workload {
     }
     if (choice < 8 && volume.id != VolumeId{}) return retain(host, volume, snapshots);
     if (choice < 12 && volume.id != VolumeId{}) return limit_owner(host, volume);
+    if (choice < 20 && volume.id != VolumeId{}) return reshape(host, volume, snapshots);
     if (choice < 56) return change(host, volume);
     if (choice < 62) return judge("read", bed_.verify(host, volume), volume.doomed, {});
     if (choice < 70 && snapshots.size() < 4) return create_snapshot(host, volume);
@@ -236,6 +122,29 @@ class Workload {
       judge("resize", bed_.resize(host, volume, random_limit()), volume.doomed, {EDQUOT, EINVAL});
     else
       remove_volume(host, volume);
+  }
+
+  void reshape(Host& host, TestVolume& volume, std::vector<TestSnapshot*> targets) {
+    const bool may_keep = targets.size() < 6;
+    std::erase_if(targets, [](const TestSnapshot* it) {
+      return it->volume->id == VolumeId{} || it->volume->doomed;
+    });
+    const std::uint64_t choice = below(4);
+    if (choice == 0) return judge("flatten", bed_.flatten(host, volume), volume.doomed, {});
+    if (choice == 1 && !volume.changing)
+      return judge("rename", bed_.rename(host, volume, below(2) == 0), volume.doomed, {});
+    if (!targets.empty()) return roll_back(host, one_of(targets), may_keep && below(3) > 0);
+    if (may_keep) create_snapshot(host, volume);
+  }
+
+  void roll_back(Host& host, TestSnapshot& target, bool keep) {
+    if (!target.contents) read(host, target);
+    const TestVolume& volume = *target.volume;
+    if (!target.contents || volume.doomed || volume.changing) return;
+    const int error = bed_.roll_back(host, target, keep);
+    // The kept snapshot may be aborted like any other, and a hold refuses to discard the files.
+    const int aborted = faulty_ || scarce_ ? EBUSY : 0;
+    judge("roll back", error, target.doomed || volume.doomed, {keep ? aborted : EPERM});
   }
 
   void remove_volume(Host& host, TestVolume& volume) {
@@ -331,7 +240,8 @@ class Workload {
   void judge(const std::string& what, int error, const bool& doomed,
              std::initializer_list<int> allowed) {
     if (error == kDeviceError) report_.faults["EIO"]++;
-    if (error == kInterrupted || error == kDeviceError) return;
+    if (error == kRolledBack) report_.faults["refused by a rollback"]++;
+    if (is_explained(error)) return;
     report_.faults[error == 0 ? what : strerrorname_np(error)]++;
     if (error == 0 || (error == ENOSPC && scarce_) || std::ranges::count(allowed, error) > 0 ||
         (doomed && (error == ENOENT || error == ESTALE)))
@@ -349,10 +259,53 @@ class Workload {
 
 // --- The systematic workload
 
-enum class Request { kSnapshot, kRemoveSnapshot, kClone, kRemoveClone, kRestore, kResize };
-constexpr std::array kRequestNames{"create a snapshot", "remove a snapshot", "clone",
-                                   "remove a clone",    "restore",           "resize"};
+enum class Request {
+  kSnapshot,
+  kRemoveSnapshot,
+  kClone,
+  kRemoveClone,
+  kRestore,
+  kResize,
+  kRollBack,
+  kRename,
+  kFlatten
+};
+constexpr std::array kRequestNames{"create a snapshot",
+                                   "remove a snapshot",
+                                   "clone",
+                                   "remove a clone",
+                                   "restore",
+                                   "resize",
+                                   "roll back",
+                                   "rename",
+                                   "flatten"};
 static_assert(kVolumeStepCases == kRequestNames.size() * kFaultNames.size());
+
+int send_request(VolumeBed& bed, Request request, TestVolume& volume, TestSnapshot& snapshot,
+                 TestVolume* clone) {
+  Host& actor = bed.host(0);
+  switch (request) {
+    case Request::kSnapshot:
+      return bed.create(actor, bed.new_snapshot(volume));
+    case Request::kRemoveSnapshot:
+      return bed.remove(actor, snapshot);
+    case Request::kClone:
+      return bed.clone(actor, bed.new_volume(), snapshot);
+    case Request::kRemoveClone:
+      return bed.remove(actor, *clone);
+    case Request::kRestore:
+      return bed.restore(actor, bed.new_volume());
+    case Request::kResize:
+      return bed.resize(actor, volume, {.blocks = 90});
+    case Request::kRollBack:
+      return bed.roll_back(actor, snapshot, /*keep=*/true);
+    case Request::kRename:
+      return bed.rename(actor, volume, below(2) == 0);
+    case Request::kFlatten:
+      return bed.flatten(actor, *clone);
+  }
+  return EINVAL;
+}
 
 // Returns whether the request had as many transactions.
 bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction) {
@@ -368,7 +321,9 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   TestSnapshot& snapshot = bed.new_snapshot(whole ? bed.volumes().front() : volume);
   cluster.require(bed.create(peer, snapshot), "creating a snapshot");
   cluster.require(bed.verify(peer, snapshot), "reading the snapshot");
-  TestVolume* clone = request == Request::kRemoveClone ? &bed.new_volume() : nullptr;
+  TestVolume* clone = request == Request::kRemoveClone || request == Request::kFlatten
+                          ? &bed.new_volume()
+                          : nullptr;
   if (clone != nullptr) {
     cluster.require(bed.clone(peer, *clone, snapshot), "cloning");
     cluster.require(bed.change(peer, *clone, {.first = 3, .sectors = 9}), "write");
@@ -377,40 +332,21 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   bed.await("the jobs of the set-up", no_jobs);
 
   // The peer overwrites the volume meanwhile. Its first write is dirty when the request begins.
+  TestVolume& written = request == Request::kFlatten ? *clone : volume;
   bool writing = true;
   rt::Group writer(rt::Runtime::current(), "writer");
-  cluster.require(bed.change(peer, volume, {.file = 1, .sectors = 16}), "write");
+  cluster.require(bed.change(peer, written, {.file = 1, .sectors = 16}), "write");
   writer.spawn([&] {
     for (Nanos pause = 2ms; writing; rt::sleep_for(pause), pause = std::min<Nanos>(2 * pause, 1s))
-      if (const int error = bed.change(peer, volume, random_change());
-          error != kInterrupted && error != kDeviceError && error != EDQUOT && error != ENOSPC)
+      if (const int error = bed.change(peer, written, random_change());
+          !is_explained(error) && error != EDQUOT && error != ENOSPC)
         cluster.require(error, "a change beside the request");
   });
   Trap trap(bed, actor, peer, fault, transaction);
-  int error = 0;
-  switch (request) {
-    case Request::kSnapshot:
-      error = bed.create(actor, bed.new_snapshot(volume));
-      break;
-    case Request::kRemoveSnapshot:
-      error = bed.remove(actor, snapshot);
-      break;
-    case Request::kClone:
-      error = bed.clone(actor, bed.new_volume(), snapshot);
-      break;
-    case Request::kRemoveClone:
-      error = bed.remove(actor, *clone);
-      break;
-    case Request::kRestore:
-      error = bed.restore(actor, bed.new_volume());
-      break;
-    case Request::kResize:
-      error = bed.resize(actor, volume, {.blocks = 90});
-      break;
-  }
+  const int error = send_request(bed, request, volume, snapshot, clone);
+  const bool takes_snapshot = request == Request::kSnapshot || request == Request::kRollBack;
   // The dead peer may own the only arena.
-  const bool excused = error == kInterrupted || error == kDeviceError ||
-                       (request == Request::kSnapshot && error == EBUSY) ||
+  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY) ||
                        (fault == Fault::kPeerCrash && error == ENOSPC);
   if (!excused) cluster.require(error, "the request (" + bed.last_message() + ")");
   bed.await("the jobs of the request", no_jobs);
