@@ -20,7 +20,7 @@ MOUNT = "/mnt/data"
 # One root serves all scenarios. No service starts until a scenario starts it.
 PACKAGES = ("dbus", "libvirt-daemon-system", "libvirt-clients", "qemu-system-x86", "qemu-utils",
             "samba", "samba-vfs-modules", "smbclient", "ctdb", "ethtool",
-            "postgresql-15", "activemq", "default-jdk-headless", "dovecot-imapd")
+            "postgresql-15", "activemq", "default-jdk-headless", "dovecot-imapd", "openssh-server")
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
 
 

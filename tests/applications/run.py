@@ -26,6 +26,7 @@ SCENARIOS = {
     "activemq": "activemq.failovers",
     "postgresql": "postgresql.failovers",
     "dovecot": "dovecot.failovers",
+    "replication": "replication.timer",
 }
 
 
