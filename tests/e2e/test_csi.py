@@ -531,7 +531,7 @@ class Snapshots(CsiCase):
     def test_only_force_renames_the_volume_of_a_claim(self):
         refused = run([testbed.bin_dir() / "etcfsctl", "volume", "rename", self.b / self.name, "moved"], check=False)
         self.assertEqual((1, False), (refused.returncode, (self.b / "moved").exists()))
-        self.assertIn("Kubernetes has created this volume", refused.stderr)
+        self.assertIn("Kubernetes has created this volume", refused.stdout)
         self.ctl("volume", "rename", self.b / self.name, "moved", "--force")
         self.ctl("volume", "rename", self.b / "moved", self.name, "--force")
         self.assertEqual(self.data, (self.publish(self.name) / "file").read_bytes())

@@ -47,14 +47,13 @@ TEST(CompareTrees, InodeNumbersOfAnotherFilesystemMeanNothing) {
         .value()
         .size();
   };
-  const auto received = [](std::uint64_t generation) {
-    return meta::Snapshot{
-        .replica = {{.link = 1, .state = meta::ReplicaState::kReceived, .generation = generation}}};
+  const auto received = [](std::uint64_t transfer) {
+    return meta::Snapshot{.numbering = transfer};
   };
   EXPECT_EQ(changes({}, {}), 2U);
-  EXPECT_EQ(changes(received(0), received(0)), 2U);
-  EXPECT_EQ(changes(received(0), {}), 0U);
-  EXPECT_EQ(changes(received(0), received(2)), 0U);
+  EXPECT_EQ(changes(received(1), received(1)), 2U);
+  EXPECT_EQ(changes(received(1), {}), 0U);
+  EXPECT_EQ(changes(received(1), received(2)), 0U);
 }
 
 }  // namespace
