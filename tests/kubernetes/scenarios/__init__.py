@@ -5,7 +5,7 @@ from typing import Any, Callable
 
 from releases import BUNDLED, EXTERNAL, Release
 
-from . import backups, benchmark, claims, installation, outages, restarts, volumes
+from . import backups, benchmark, claims, installation, outages, replication, restarts, volumes
 
 
 @dataclass(frozen=True)
@@ -24,6 +24,7 @@ SCENARIOS = {
     "etcd-restart": Scenario(BUNDLED, outages.etcd_restart),
     "reinstall": Scenario(BUNDLED, installation.reinstall),
     "upgrade": Scenario(BUNDLED, installation.upgrade),
+    "replication": Scenario(BUNDLED, replication.cron_job),
     "backup": Scenario(BUNDLED, backups.loss_of_etcd),
     "benchmark": Scenario(EXTERNAL, benchmark.compare),
     "many-volumes": Scenario(EXTERNAL, volumes.many),
