@@ -30,7 +30,7 @@ etcfs_tests(sim_test 600)
 # New seeds each time. A violation or an inconclusive run fails the test and prints its replay command.
 add_test(NAME sim_new_seeds COMMAND etcfs_sim --new-seeds --runs 150)
 set_tests_properties(sim_new_seeds PROPERTIES TIMEOUT 600)
-foreach(workload contention fences preallocation sharing)
+foreach(workload contention damage fences preallocation sharing)
   add_test(NAME sim_${workload} COMMAND etcfs_sim --workload ${workload} --new-seeds --runs 50)
   set_tests_properties(sim_${workload} PROPERTIES TIMEOUT 600)
 endforeach()

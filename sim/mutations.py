@@ -152,7 +152,7 @@ MUTATIONS = [
      "    if (expires <= now) continue;\n",
      "    continue;\n"),
     ("overwritten without a mark", "src/fs/file/writeback/writeback.cc",
-     "!overwritten.empty() && !d_.host", "false && !d_.host"),
+     "d_.host.mark_in_place(overwritten) && ", ""),
     ("moved blocks free before they are published", "src/fs/file/writeback/writeback.cc",
      "    for (auto& [first, segment] : job.set->segments) {\n",
      "    for (auto& [first, segment] : job.set->segments) {\n"
@@ -383,9 +383,9 @@ VOLUME_MUTATIONS = [
     ("jobs: no takeover", "src/fs/volumes/job_runner.cc",
      "return kind == JobKind::kCreate || !d_.read_only();", "return false;", "AnotherNodeFinishes"),
     ("clone: borrowed blocks not pinned", "src/fs/snapshots/manifest_builder.cc",
-     "      pinned_.add(", "      if (!e.borrowed()) pinned_.add(", "ASnapshotOfAClone"),
+     "      pinned_.add({", "      if (!e.borrowed()) pinned_.add({", "ASnapshotOfAClone"),
     ("clone: borrowed blocks are freed", "src/fs/file/extents/extent_store.cc",
-     "(e.borrowed() ? borrowed : owned)", "owned", "ACloneOutlives"),
+     "(e.borrowed() ? blocks.returned : blocks.unmapped)", "blocks.unmapped", "ACloneOutlives"),
     ("clone: its snapshot is released", REMOVER,
      "if (!clone.kvs.empty())", "if (false)", "ACloneOutlives"),
     ("clone: registered without a compare", "src/fs/volumes/volume_loader.cc",
@@ -805,6 +805,28 @@ LOAN_MUTATIONS = [
      "d_.inherited_loans.files(family, /*borrowed=*/true)", "FileModes{}", "ARestart"),
 ]
 add_directed(LOAN_MUTATIONS, "scenario_test Loans")
+
+CHECKSUMMER = "src/fs/file/writeback/checksummer.cc"
+add_directed([
+    ("checksums: data is not verified", "src/block/extent_reader.cc",
+     "if (good == extent.blocks)", "if (true)", "NoUpdateOrMove"),
+    ("checksums: no second read", "src/block/extent_reader.cc",
+     "ETCFS_CHECK(read_raw({extent.device_block, extent.blocks}, data));", "", "AMismatchIsReported"),
+    ("checksums: a report without a lease", "src/fs/file/device/block_io.cc",
+     "&& !host_.lease_expired() ", "", "AMismatchIsReported"),
+    ("checksums: a write in place before their removal", "src/fs/file/writeback/writeback.cc",
+     "sums_removed_by_ = d_.stream.last_appended();", "", "SumsLeaveEtcd"),
+    ("checksums: a shared sum block is freed", "src/fs/file/extents/extent_update.cc",
+     "return e.sum_range() == range;", "return e.sum_range() == range && false;", "ASumBlockIsFreed"),
+    ("checksums: an extent takes unknown sums", CHECKSUMMER,
+     "!run.borrowed &&", "!run.borrowed) if (true ||", "NoUpdateOrMove"),
+    ("checksums: sum blocks use the reserve", "src/block/space.cc",
+     "unreserved_blocks() <= overwrite_reserve()", "false", "AFullDevice"),
+], "fs_test Checksums")
+add_directed([
+    ("checksums: the scrubber trusts an old record", "src/cluster/scrub/media.cc",
+     "if (!confirmed) continue;", "(void)confirmed;", "BlocksThatChangeOwner"),
+], "scenario_test Scrub")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

@@ -3,6 +3,7 @@
 #include "base/metrics.h"
 #include "rt/random.h"
 #include "sim/scenarios/contention.h"
+#include "sim/scenarios/damage.h"
 #include "sim/scenarios/fences.h"
 #include "sim/scenarios/forwarding.h"
 #include "sim/scenarios/lockers.h"
@@ -33,6 +34,7 @@ SimReport run_workload(const SimOptions& options) {
       run_preallocation(cluster, nodes);
   };
   const ScenarioReport report = [&] {
+    if (options.workload == "damage") return run_damage(options.seed, options.verbose);
     if (options.workload == "fences") return run_fences(options.seed, options.verbose);
     if (options.workload == "locks") return run_lockers(options.seed, options.verbose);
     if (options.workload == "forwarding") return run_forwarding(options.seed, options.verbose);

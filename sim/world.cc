@@ -91,6 +91,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
   super_.created = runtime_.wall_now();
   if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
+  if (options_.seed % 5 > 1) super_.incompatible_features |= meta::kFeatureChecksums;
   if (options_.seed % 6 != 5 || forwards(options_))
     super_.incompatible_features |= meta::kFeaturePeerChannel;
   fence_agents_ = below(2) == 0;
@@ -688,7 +689,10 @@ std::set<Ino> World::files_at(const check::Image& image, std::uint64_t block,
   // (Blocks that are only reserved read as zeros whatever arrives there.)
   const auto over = [&](const std::vector<meta::Extent>& extents) {
     return std::any_of(extents.begin(), extents.end(), [&](const meta::Extent& e) {
-      return !e.unwritten() && e.device_block < block + blocks && block < e.device_block + e.blocks;
+      const auto hit = [&](meta::DeviceRange r) {
+        return r.block < block + blocks && block < r.end();
+      };
+      return !e.unwritten() && (hit({e.device_block, e.blocks}) || hit(e.sum_range()));
     });
   };
   std::set<Ino> files;

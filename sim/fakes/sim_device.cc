@@ -45,7 +45,20 @@ SimDisk::Block SimDisk::peek(std::uint64_t block) const {
   return it == cache_.end() ? peek_stable(block) : it->second.back().bytes;
 }
 
+void SimDisk::flip_bit(std::uint64_t block, std::size_t bit) {
+  stable_[block] = peek(block);
+  stable_[block].at(bit / 8) ^= std::byte{1} << bit % 8;
+  cache_.erase(block);
+  damaged_.insert(block);
+}
+
 void SimDisk::write_block(std::uint64_t block, const std::byte* bytes, bool durable) {
+  damaged_.erase(block);
+  if (const std::uint64_t target = route_ ? route_(block) : block; target != block) {
+    damaged_.insert({block, target});
+    if (target == kLost) return;
+    block = target;
+  }
   Version v;
   v.seq = ++seq_;
   std::memcpy(v.bytes.data(), bytes, kBlockBytes);

@@ -49,6 +49,14 @@ class SimDisk {
   void power_cut();  // requests under way vanish; see above for what is left
   void on_write(WriteObserver observer) { observer_ = std::move(observer); }
 
+  // Faults that no request reports. `route` gets each block that is written, and returns where it
+  // arrives instead, or kLost.
+  static constexpr std::uint64_t kLost = UINT64_MAX;
+  void misdirect(std::function<std::uint64_t(std::uint64_t)> route) { route_ = std::move(route); }
+  void flip_bit(std::uint64_t block, std::size_t bit);
+  // Whether such a fault has hit the block since its last good write.
+  bool is_damaged(std::uint64_t block) const { return damaged_.contains(block); }
+
   // For oracles and tests: what a read would see now; what a power cut could not take.
   Block peek(std::uint64_t block) const;
   Block peek_stable(std::uint64_t block) const;
@@ -75,6 +83,8 @@ class SimDisk {
   std::uint64_t seq_ = 0;                                // of the last block written
   std::uint64_t power_cycles_ = 0;                       // requests of an earlier one vanish
   WriteObserver observer_;
+  std::function<std::uint64_t(std::uint64_t)> route_;
+  std::set<std::uint64_t> damaged_;
   rt::Group group_;
 };
 

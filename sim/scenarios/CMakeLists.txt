@@ -1,5 +1,5 @@
 # Scripted scenarios and fault-free workloads on complete nodes.
-add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc fences.cc forwarding.cc
+add_library(etcfs_sim_scenarios STATIC cluster.cc mount.cc contention.cc damage.cc fences.cc forwarding.cc
                                        lockers.cc preallocation.cc private_tree.cc sharing.cc)
 target_link_libraries(etcfs_sim_scenarios PUBLIC etcfs_simmodel etcfs_sim_host)
 etcfs_unity(etcfs_sim_scenarios 20)

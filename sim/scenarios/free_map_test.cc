@@ -133,7 +133,7 @@ TEST(FullChunks, PreallocatedSpaceCostsUnder5000BytesPerGib) {
   });
 }
 
-TEST(FullChunks, WrittenSpaceCostsUnder5000BytesPerGib) {
+TEST(FullChunks, WrittenSpaceWithChecksumsCostsUnder16MibPerTib) {
   scenario(kLarge, [](Cluster& c) {
     Mount& a = c.mount("a");
     const File file = a.open("f", O_CREAT | O_RDWR);
@@ -145,7 +145,7 @@ TEST(FullChunks, WrittenSpaceCostsUnder5000BytesPerGib) {
       return stored_bytes(c);
     };
     const std::uint64_t before = write(0, 17);
-    EXPECT_LT(write(17, 17 + 32), before + kBytesPerGib / 32);
+    EXPECT_LT(write(17, 17 + 32), before + 16 * kKiB / 32);
     a.close(file);
   });
 }

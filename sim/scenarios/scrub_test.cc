@@ -17,6 +17,7 @@ using Codes = std::set<std::string>;
 constexpr const char* kDamage = "the scrubber found damage";
 constexpr const char* kQuarantined =
     "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
+constexpr Nanos kDataInterval = 100s;
 constexpr const char* kFreed = "the scrubber freed leaked blocks";
 
 std::string blocks(std::size_t count, char fill) { return std::string(count * kBlockBytes, fill); }
@@ -110,8 +111,11 @@ struct Bed {
 void scrub_scenario(const std::function<void(Bed&)>& script, std::uint64_t seed = 1,
                     Nanos interval = 0s) {
   const auto configure = [interval](daemon::NodeConfig& config) {
-    config.scrub = cluster::scrub::Options{
-        .interval = interval, .key_rate = 2000, .page_keys = 4, .checkpoint_interval = 100ms};
+    config.scrub = cluster::scrub::Options{.interval = interval,
+                                           .key_rate = 2000,
+                                           .page_keys = 4,
+                                           .checkpoint_interval = 100ms,
+                                           .data_interval = kDataInterval};
   };
   scenario({.seed = seed, .configure = configure}, [&](Cluster& cluster) {
     Bed bed(cluster);
@@ -488,11 +492,9 @@ TEST(Scrub, SnapshotsClonesAndUnfinishedJobsAreNoFinding) {
     const VolumeId loading = volumes.load(b.inode(b.g).extents);
     b.erase(b.keys.inode(Ino(loading, 0)));
     b.c.mount("a");
-    const ScrubPass pass = b.scrub({.read_data = true});
+    const ScrubPass pass = b.scrub();
     EXPECT_EQ(codes_of(pass), Codes{});
     EXPECT_EQ(pass.reclaimed_bytes, 0U);
-    // The files, the manifest, the retained block, and d/g again for the loading volume.
-    EXPECT_EQ(pass.read_bytes, (6 + 30 + 80 + 3 + 1 + 3) * kBlockBytes);
   });
 }
 
@@ -579,13 +581,82 @@ TEST(Scrub, FindsDamageOfVolumesAndFreesNothing) {
 
 TEST(Scrub, NamesTheSnapshotOnBadMedia) {
   scrub_scenario([](Bed& b) {
-    const VolumeBed volumes(b);
-    b.c.mount("a").device().make_unreadable(volumes.retained());
+    Mount& a = b.c.mount("a");
+    const SnapshotId id =
+        a.control({.operation = meta::ControlOperation::kCreateSnapshot, .name = "snap"})
+            .snapshots.at(0)
+            .id;
+    a.device().make_unreadable(b.block_of(b.g));
+    b.c.require(a.unlink("d/g"), "unlink");
+    b.c.require(a.syncfs(), "syncfs");
     b.c.errors().expect(kDamage);
-    const ScrubPass pass = b.scrub({.read_data = true});
-    ASSERT_EQ(pass.finding_count, 1U);
-    EXPECT_NE(pass.findings[0].message.find("of snapshot 'snap'"), std::string::npos);
+    const auto only_path = [&b] {
+      const ScrubPass pass = b.scrub({.read_data = true});
+      EXPECT_EQ(pass.finding_count, 1U);
+      return pass.findings.at(0).path;
+    };
+    EXPECT_EQ(only_path(), "/.etcfs-backups/snap/d/g");
+    const auto place =
+        meta::decode_freed(b.get(meta::VolumeKeys(b.keys).manifest_part(id, 0)).value);
+    b.c.disk().flip_bit(place->at(0).block + 1, 100);
+    EXPECT_EQ(only_path(), "/.etcfs-backups/snap");
   });
+}
+
+// As in a replica, no live file is read that has the damaged block.
+TEST(Scrub, ContinuesWithinASnapshotOnAnotherNodeAndInItsSuccessor) {
+  scrub_scenario([](Bed& b) {
+    using Operation = meta::ControlOperation;
+    Mount& a = b.c.mount("a");
+    const auto old =
+        a.control({.operation = Operation::kCreateSnapshot, .name = "old"}).snapshots.at(0);
+    b.request(ScrubPass{.read_data = true,
+                        .data_rate = 16 * kKiB,
+                        .stage = meta::ScrubStage::kData,
+                        .cursor = "~"});
+    while (b.current().cursor_block == 0) rt::sleep_for(10ms);  // within d/big
+    b.c.require(a.control({.operation = Operation::kCreateSnapshot, .name = "new"}).error,
+                "create");
+    b.c.require(a.control({.operation = Operation::kRemoveSnapshot, .snapshot = old.id}).error,
+                "remove");
+    b.c.require(a.unmount(), "unmount");
+    b.c.disk().flip_bit(b.block_of(b.f), 0);  // behind the cursor
+    b.c.disk().flip_bit(meta::decode_extents(b.get(b.extent_key(1)).value)->back().device_block, 0);
+    b.c.errors().expect(kDamage);
+    b.c.mount("b");
+    const ScrubPass pass = b.finish();
+    ASSERT_EQ(pass.finding_count, 1U);
+    EXPECT_EQ(pass.findings[0].path, "/.etcfs-backups/new/d/big");
+  });
+}
+
+TEST(Scrub, BlocksThatChangeOwnerDuringThePassAreNoFinding) {
+  scrub_scenario([](Bed& b) {
+    Mount& a = b.c.mount("a");
+    b.request(ScrubPass{.read_data = true, .data_rate = 4 * kKiB});
+    while (b.current().read_bytes == 0) rt::sleep_for(10ms);
+    const std::uint64_t freed = b.block_of(b.g);
+    a.put("d/g", "new");
+    b.c.require(a.syncfs(), "syncfs");
+    b.c.disk().flip_bit(freed + 1, 0);
+    EXPECT_EQ(codes_of(b.finish()), Codes{});
+  });
+}
+
+TEST(Scrub, VerifiesDataOnItsOwnScheduleAndKeepsTheResult) {
+  scrub_scenario(
+      [](Bed& b) {
+        b.c.disk().flip_bit(b.block_of(b.g), 0);
+        b.c.mount("a");
+        rt::sleep_for(kDataInterval);
+        EXPECT_FALSE(b.state().last_data);
+        b.c.errors().expect(kDamage);
+        rt::sleep_for(70s);
+        EXPECT_FALSE(b.finish().read_data);
+        EXPECT_EQ(codes_of(b.state().last_data.value_or(ScrubPass{})), Codes{"checksum-error"});
+        EXPECT_EQ(metrics::value(metrics::Gauge::kScrubDamagedFiles), 1U);
+      },
+      1, 20s);
 }
 
 TEST(Scrub, KeepsToItsIntervalAndRates) {

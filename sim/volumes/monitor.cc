@@ -122,7 +122,8 @@ void Monitor::intent_changed(const meta::WatchEvent& event) {
   const auto add = [this](const std::vector<meta::Extent>& extents) {
     for (const meta::Extent& extent : extents)
       if (!extent.unwritten() && !extent.borrowed())
-        written_at_r_.add({extent.device_block, extent.blocks});
+        for (const auto range : {{extent.device_block, extent.blocks}, extent.sum_range()})
+          written_at_r_.add(range);
   };
   // The extents of a volume that is being restored are also those of its data file.
   if (!list(keys_.jobs(meta::JobKind::kLoad)).empty()) return;

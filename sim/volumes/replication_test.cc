@@ -125,10 +125,10 @@ class ReplicaLink {
               }));
     changes_bytes = written.bytes;
     stream.resize(blocks_of(stream.size()) * kBlockBytes);
-    for (const meta::DeviceRange range : written.data) {
-      block::Buffer buffer = block::Buffer::scratch(range.blocks * kBlockBytes);
-      const auto into = buffer.span().first(range.blocks * kBlockBytes);
-      ETCFS_CHECK(block::ExtentReader(s_.a.device()).read_raw(range, into));
+    for (const auto& [ino, extent] : written.data) {
+      block::Buffer buffer = block::Buffer::scratch(extent.blocks * kBlockBytes);
+      const auto into = buffer.span().first(extent.blocks * kBlockBytes);
+      ETCFS_CHECK(block::ExtentReader(s_.a.device()).read(extent, into));
       stream.append(reinterpret_cast<const char*>(into.data()), into.size());
     }
     return stream;

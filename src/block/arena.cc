@@ -160,6 +160,15 @@ std::uint64_t ArenaMap::free_run(std::uint64_t block, std::uint64_t most) const 
   return std::min(length, most);
 }
 
+std::uint64_t ArenaMap::last_free_block() const {
+  ETCFS_ASSERT(free_ > 0);
+  std::uint64_t chunks = used_.chunks();
+  while (used_.ones(chunks - 1) == kArenaChunkBlocks) --chunks;
+  std::uint64_t word = chunks * kChunkWords - 1;
+  while (used_[word] == ~0ull) --word;
+  return span_.block + word * kWordBits + std::bit_width(~used_[word]) - 1;
+}
+
 DeviceRange ArenaMap::take_at(std::uint64_t block, std::uint64_t most) {
   ETCFS_ASSERT(most > 0 && is_free(block));
   const std::uint64_t at = block - span_.block, length = free_run(block, most);

@@ -52,6 +52,7 @@ class ArenaMap {
   // --- giving out: marks blocks used
   bool is_free(std::uint64_t block) const { return !used_.test(block - span_.block); }
   std::uint64_t free_run(std::uint64_t block, std::uint64_t most) const;  // its length; may be 0
+  std::uint64_t last_free_block() const;                                  // free_blocks() > 0
   void withdraw(DeviceRange range) { take(range.block - span_.block, range.blocks); }  // all free
   // The free run that begins at `block` (which is free), at most `most` blocks.
   DeviceRange take_at(std::uint64_t block, std::uint64_t most);

@@ -36,8 +36,8 @@ TEST(ExtentReader, ReturnsTheBlocksOfEachExtentOrTheDevicesError) {
     EXPECT_TRUE(device.write(10 * kBlockBytes, {&written, 1}));
 
     const ExtentReader reader(device);
-    const auto read = reader.read_group({10, 4});
-    EXPECT_TRUE(read && std::ranges::equal(read->data_of({7, 11, 2}),
+    auto read = reader.read_group({10, 4});
+    EXPECT_TRUE(read && std::ranges::equal(*reader.data_of(*read, {7, 11, 2}),
                                            written.subspan(kBlockBytes, 2 * kBlockBytes)));
     EXPECT_TRUE(reader.read({7, 13, 1}, buffer.span()));
     EXPECT_EQ(buffer.data()[kBlockBytes - 1], std::byte{4});
@@ -50,6 +50,41 @@ TEST(ExtentReader, ReturnsTheBlocksOfEachExtentOrTheDevicesError) {
   });
   runtime.run();
   EXPECT_EQ(group.size(), 0u);
+}
+
+// The stored format depends on these values. The expected CRC comes from its definition.
+TEST(SumTable, HasStandardCrc32cValuesThatDependOnTheWholeTable) {
+  std::array<std::byte, kBlockBytes> bytes{};
+  std::uint32_t expected = ~0U;
+  for (std::size_t i = 0; i < bytes.size(); ++i) {
+    bytes[i] = static_cast<std::byte>(i * i / 7);
+    expected ^= static_cast<std::uint32_t>(bytes[i]);
+    for (int bit = 0; bit < 8; ++bit) expected = expected >> 1 ^ (expected & 1 ? 0x82f63b78 : 0);
+  }
+  EXPECT_EQ(block_crc(bytes.data()), ~expected);
+
+  const SumTable table{1, 2, 3};
+  SumTable read{};
+  const std::uint32_t other_crc = encode_sum_table({1, 2, 4}, bytes.data());
+  const std::uint32_t crc = encode_sum_table(table, bytes.data());
+  EXPECT_EQ(bytes[4], static_cast<std::byte>(2 ^ crc));
+  EXPECT_TRUE(decode_sum_table(bytes.data(), crc, read));
+  EXPECT_EQ(read, table);
+  EXPECT_FALSE(decode_sum_table(bytes.data(), other_crc, read));
+  EXPECT_NE(read[0], 1U);
+}
+
+TEST(SumCache, KeepsTheTablesThatWereUsedLast) {
+  SumCache cache(2);
+  cache.insert({1, 10}, {1});
+  cache.insert({2, 20}, {2});
+  EXPECT_EQ(cache.find({2, 21}), nullptr);
+  EXPECT_NE(cache.find({1, 10}), nullptr);
+  cache.insert({3, 30}, {3});
+  EXPECT_EQ(cache.find({2, 20}), nullptr);
+  cache.insert({3, 31}, {4});
+  EXPECT_EQ(cache.find({3, 30}), nullptr);
+  EXPECT_NE(cache.find({1, 10}), nullptr);
 }
 
 }  // namespace

@@ -268,6 +268,13 @@ std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t nea
   return ranges;
 }
 
+std::uint64_t Space::allocate_sum_block(std::uint64_t near) {
+  if (impl_->restoring || unreserved_blocks() <= overwrite_reserve() ||
+      !impl_->allocator.try_reserve(1))
+    return 0;
+  return allocate(1, impl_->allocator.last_free_block(near)).front().block;
+}
+
 void Space::abandon(std::span<const DeviceRange> ranges) { impl_->frees.abandon(ranges); }
 void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.unallocate(ranges); }
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {

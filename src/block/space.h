@@ -124,6 +124,9 @@ class Space {
   // A quarantine can take reserved blocks away. Unless unreserved_blocks() is positive, the caller
   // must first replace them with reserve(0), and must not block between that call and this one.
   std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
+  // Allocates one block without a reservation, out of the way of the data at device block `near`.
+  // Returns 0 if only the overwrite reserve is left. Does not block.
+  std::uint64_t allocate_sum_block(std::uint64_t near);
   // Allocated blocks that were never published and whose device writes have ended.
   void abandon(std::span<const DeviceRange> ranges);
   // The same of blocks whose contents are to be written again: as many stay reserved.
@@ -226,15 +229,18 @@ class Space {
 class GuardedDevice {
  public:
   GuardedDevice(Device& device, Space& space) : device_(device), space_(space) {}
-  ExtentReader reader() const { return ExtentReader(device_, &space_); }
+  const ExtentReader& reader() const { return reader_; }
   Result<void> write(std::uint64_t block, std::span<const std::span<const std::byte>> pieces,
                      const WriteOptions& options = {});
   Result<void> flush() { return device_.flush(); }
   std::uint64_t failed_flushes() const { return device_.failed_flushes(); }
 
  private:
+  static constexpr std::size_t kCachedSumBlocks = 8192;  // 32 MiB, for 32 GiB of data
+
   Device& device_;
   Space& space_;
+  const ExtentReader reader_{device_, &space_, kCachedSumBlocks};
 };
 
 }  // namespace etcfs::block

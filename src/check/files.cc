@@ -17,6 +17,10 @@ class Files {
                          meta::kFeatureExtentRanges) != 0)
       report(Code::kFeatureMissing, keys_.super(),
              "range records need the feature 'extent-ranges'");
+    if (image_.super && (image_.features_used & ~image_.super->incompatible_features &
+                         meta::kFeatureChecksums) != 0)
+      report(Code::kFeatureMissing, keys_.super(),
+             "extents with sums need the feature 'checksums'");
     for (const auto& [ino, inode] : image_.inodes)
       if (!inode.extents.empty() || inode.external_extents) check_file(ino, inode);
     for (const auto& [ino, chunks] : image_.external) {

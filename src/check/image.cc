@@ -43,21 +43,24 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
   return true;
 }
 
-void note_borrowed(Image& image, const std::vector<meta::Extent>& extents) {
+void note_features(Image& image, const std::vector<meta::Extent>& extents) {
+  if (!std::ranges::all_of(extents, &meta::Checksums::empty, &meta::Extent::sums))
+    image.features_used |= meta::kFeatureChecksums;
   if (std::ranges::none_of(extents, &meta::Extent::borrowed)) return;
   image.has_borrowed_extents = true;
   image.features_used |= meta::kFeatureVolumes;
 }
 
-void add_extents(Image& image, Ino ino, meta::RecordStart start, std::vector<meta::Extent> extents) {
+void add_extents(Image& image, Ino ino, meta::RecordStart start,
+                 std::vector<meta::Extent> extents) {
   if (start.is_range) image.features_used |= meta::kFeatureExtentRanges;
   if (image.volume_records.is_loading(ino.family())) return;
-  note_borrowed(image, extents);
+  note_features(image, extents);
   image.external[ino][start] = std::move(extents);
 }
 
 void add_inode(Image& image, Ino ino, meta::Inode inode) {
-  note_borrowed(image, inode.extents);
+  note_features(image, inode.extents);
   if (inode.volume != VolumeId{}) image.features_used |= meta::kFeatureVolumes;
   if (inode.flags != 0) image.features_used |= meta::kFeatureInodeFlags;
   for (const auto& [name, value] : inode.xattrs)
@@ -82,8 +85,9 @@ bool add_tree(Image& image, const meta::KeyValue& kv) {
       add_entry(image, d->directory, {image.names.copy(d->name), v, kv.mod_revision});
     });
   } else if (auto x = keys.parse_extents(kv.key)) {
-    decoded(image, kv, meta::decode_extents(kv.value),
-            [&](std::vector<meta::Extent> v) { add_extents(image, x->ino, meta::record_start(kv.key), std::move(v)); });
+    decoded(image, kv, meta::decode_extents(kv.value), [&](std::vector<meta::Extent> v) {
+      add_extents(image, x->ino, meta::record_start(kv.key), std::move(v));
+    });
   } else if (auto orphan = keys.parse_orphan(kv.key)) {
     image.orphans.insert(*orphan);
     if (!kv.value.empty())

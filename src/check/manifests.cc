@@ -43,7 +43,9 @@ Result<BlockSet> file_blocks(const Image& image, block::Device& device, Snapshot
   ETCFS_CHECK(manifest->for_each_inode([&](Ino, const meta::Inode& inode) -> Result<void> {
     for (const meta::Extent& e : inode.extents) {
       if (!readable({e.device_block, e.blocks})) return Reason::kCorrupt;
+      if (e.sums.in_block() && !readable(e.sum_range())) return Reason::kCorrupt;
       blocks.add({e.device_block, e.blocks});
+      blocks.add(e.sum_range());
     }
     return {};
   }));

@@ -160,9 +160,8 @@ class SnapshotCheck {
     std::uint64_t unpinned = 0;
     for (const meta::Extent& e : extents)
       if (e.borrowed())
-        unpinned +=
-            e.blocks -
-            (pins == origin_pins_.end() ? 0 : pins->second.count({e.device_block, e.blocks}));
+        for (const meta::DeviceRange range : {{e.device_block, e.blocks}, e.sum_range()})
+          unpinned += range.blocks - (pins == origin_pins_.end() ? 0 : pins->second.count(range));
     if (unpinned == 0 || damaged_pins_.contains(origin)) return;
     // check_volumes() reports a lost record or range.
     if (id != image_.inodes.at(ino).volume ||

@@ -79,6 +79,11 @@ class SpaceCheck {
   }
   void add_extent(Ino ino, const meta::Extent& e) {
     if (!e.borrowed()) add({e.device_block, e.device_block + e.blocks, ino, e.file_block});
+    if (!e.owns_sum_block()) return;
+    if (std::exchange(file_, ino) != ino) sum_blocks_.clear();
+    if (const meta::DeviceRange sums = e.sum_range();
+        sum_blocks_.emplace(sums.block, e.sum_end()).second)
+      add({sums.block, sums.end(), ino, e.file_block});
   }
   void add_freed(const Freed& freed, const meta::DeviceRange& range) {
     const std::uint64_t first = std::uint64_t{freed.key.arena.v} * super_.arena_blocks;
@@ -249,6 +254,8 @@ class SpaceCheck {
   const meta::Super& super_;
   const std::uint64_t arenas_;
   Findings& out_;
+  Ino file_;  // the last with a sum block, and those of its extents, each with its sum_end()
+  std::set<std::pair<std::uint64_t, std::uint64_t>> sum_blocks_;
   std::deque<Reference> references_;
   std::vector<std::string> other_keys_;
 };

@@ -139,7 +139,8 @@ class VolumeLoader {
     std::set<ArenaNo> mapped, pinned;
     const auto note = [&](const std::vector<meta::Extent>& extents) {
       for (const meta::Extent& e : extents)
-        note_arenas({e.device_block, e.blocks}, e.borrowed() ? pinned : mapped);
+        for (const meta::DeviceRange range : {{e.device_block, e.blocks}, e.sum_range()})
+          note_arenas(range, e.borrowed() ? pinned : mapped);
     };
     for (const auto& [ino, inode] : image_.inodes) note(inode.extents);
     for (const auto& [ino, chunks] : image_.external)

@@ -18,7 +18,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr const char* kVersion = "0.2.0";
+constexpr const char* kVersion = "0.3.0";
 constexpr const char* kExitStatus =
     "Exit status: 0 done, 1 failed (one line on standard error says why), 2 wrong usage.";
 constexpr const char* kCheckExitStatus =
@@ -107,9 +107,9 @@ void add_mkfs(CLI::App& app, Parsed& p) {
   sub->add_flag(
       "--force", p.mkfs.force,
       "Destroy what is on the device or under the name (never what is mounted or in use)");
-  sub->add_flag(
-      "--no-features", p.mkfs.no_features,
-      "Leave ACLs, inode flags, stamps and volumes off, so that release 0.1 can mount it");
+  sub->add_flag("--no-features", p.mkfs.no_features,
+                "Leave all features off, so that release 0.1 can mount it");
+  sub->add_flag("--no-checksums", p.mkfs.no_checksums, "Store no checksums of file data");
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");

@@ -17,6 +17,7 @@ struct MkfsOptions {
   std::optional<std::uint64_t> arena_bytes;
   meta::Overwrite overwrite = meta::Overwrite::kRedirect;
   bool no_features = false;  // nodes of release 0.1 can mount it
+  bool no_checksums = false;
   bool force = false;
   bool foreign = false;                 // also what this etcd does not know
   Nanos ttl = std::chrono::seconds(3);  // of the nodes: so long a living one may seem dead

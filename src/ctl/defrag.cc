@@ -8,12 +8,12 @@
 #include <cerrno>
 #include <cstdio>
 #include <cstring>
-#include <filesystem>
 
 #include "base/text.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/progress/waiting.h"
+#include "ctl/requests/file_walk.h"
 #include "ctl/requests/mount_request.h"
 #include "input/mounts.h"
 #include "input/values.h"
@@ -34,52 +34,42 @@ class Defrag {
       : options_(options), out_(out), err_(err) {}
 
   int run() {
-    for (const std::string& path : options_.paths)
-      if (!walk(path)) return kFailed;
+    for (const std::string& path : options_.paths) {
+      const Result<void> done = for_each_file(path, std::bind_front(&Defrag::file, this));
+      if (done) continue;
+      err_ << "etcfsctl: " << done.message() << "\n";
+      return kFailed;
+    }
     out_ << files_ << " files, " << human_bytes(moved_) << " moved";
     if (busy_ > 0) out_ << ", " << busy_ << " parts left alone: heavy write load";
     if (full_ > 0) out_ << ", " << full_ << " parts left alone: no space to spare";
     out_ << "\n";
-    return 0;
+    return unreadable_ ? kFailed : 0;
   }
 
  private:
-  bool walk(const std::string& path) {
-    namespace fs = std::filesystem;
-    struct stat top {};
-    if (::lstat(path.c_str(), &top) != 0) return fail(path, errno);
-    if (!S_ISDIR(top.st_mode)) return file(path, top);
-    std::error_code error;
-    fs::recursive_directory_iterator it(path, fs::directory_options::skip_permission_denied, error);
-    for (; !error && it != fs::recursive_directory_iterator(); it.increment(error)) {
-      struct stat st {};
-      if (::lstat(it->path().c_str(), &st) != 0) continue;  // gone meanwhile
-      if (st.st_dev != top.st_dev) {
-        it.disable_recursion_pending();
-      } else if (!file(it->path().string(), st)) {
-        return false;
-      }
-    }
-    return !error || fail(path, error.value());
-  }
-
-  bool file(const std::string& path, const struct stat& st) {
-    if (!S_ISREG(st.st_mode) || st.st_size == 0) return true;
+  Result<void> file(const std::string& path, const struct stat& st) {
     ++files_;
-    if (st.st_size <= static_cast<off_t>(kBlockBytes)) return true;  // cannot be fragmented
+    if (st.st_size <= static_cast<off_t>(kBlockBytes)) return {};  // cannot be fragmented
     const auto size = static_cast<std::uint64_t>(st.st_size);
     for (std::uint64_t at = 0; at < size; at += kPart) {
       const int error = ask(path, st.st_ino, at, std::min(kPart, size - at));
-      if (error == ENOENT || error == ESTALE) return true;
+      if (error == ENOENT || error == ESTALE) return {};
       if (error == EBUSY) {
         ++busy_;
       } else if (error == ENOSPC) {
         ++full_;
+      } else if (error == EIO) {
+        unreadable_ = true;
+        err_ << "etcfsctl: " << escape_controls(path) << ": " << std::strerror(EIO)
+             << "; the node's log has the cause\n";
+        return {};
       } else if (error != 0 && error != ENODATA) {
-        return fail(path, error);
+        return invalid(escape_controls(path) + ": " +
+                       (error == EOPNOTSUPP ? "not on an EtcFS mount" : request_error(error)));
       }
     }
-    return true;
+    return {};
   }
 
   int ask(const std::string& path, std::uint64_t ino, std::uint64_t at, std::uint64_t bytes) {
@@ -89,24 +79,18 @@ class Defrag {
       const int error = set_request(path, "system.etcfs.move", request, ::lsetxattr);
       if (error == 0) {
         moved_ += bytes;
-        rt::sleep_for(Nanos(static_cast<std::int64_t>(static_cast<double>(bytes) * 1e9 /
-                                                      static_cast<double>(options_.rate_bytes))));
+        pause_for(bytes, options_.rate_bytes);
       }
       if (error != EBUSY || tries == kTries) return error;
       rt::sleep_for(kPause);
     }
   }
 
-  bool fail(const std::string& path, int error) {
-    err_ << "etcfsctl: " << escape_controls(path) << ": "
-         << (error == EOPNOTSUPP ? "not on an EtcFS mount" : request_error(error)) << "\n";
-    return false;
-  }
-
   const DefragOptions& options_;
   std::ostream& out_;
   std::ostream& err_;
   std::uint64_t files_ = 0, moved_ = 0, busy_ = 0, full_ = 0;
+  bool unreadable_ = false;
 };
 
 // The daemon works, and says how far it is.
@@ -135,7 +119,9 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
       return fail(EPROTO);
   }
   out << arenas << " arenas emptied, " << human_bytes(bytes) << " moved";
-  if (left > 0) out << ", " << left << " files left alone: heavy write load, or no space to spare";
+  if (left > 0)
+    out << ", " << left
+        << " files left alone: heavy write load, no space to spare, or damaged data";
   out << "\n";
   return 0;
 }

@@ -59,6 +59,27 @@ const char* state_of(const meta::Extent& extent) {
   return extent.unwritten() ? "unwritten" : "written";
 }
 
+struct Run {
+  meta::Extent extent;  // without its sums
+  bool checksums = false;
+};
+
+// Joins the extents that only their checksums divide.
+std::vector<Run> runs_of(const meta::Inode& inode) {
+  std::vector<Run> runs;
+  for (const meta::Extent& e : inode.extents) {
+    const bool checksums = !e.sums.empty() && !e.unwritten();
+    meta::Extent* last =
+        checksums && !runs.empty() && runs.back().checksums ? &runs.back().extent : nullptr;
+    if (last && last->flags == e.flags && last->file_end() == e.file_block &&
+        last->device_block + last->blocks == e.device_block)
+      last->blocks += e.blocks;
+    else
+      runs.push_back({{e.file_block, e.device_block, e.blocks, e.flags}, checksums});
+  }
+  return runs;
+}
+
 }  // namespace
 
 int extents(const Context& context, const std::string& file, bool on_mount) {
@@ -73,17 +94,18 @@ int extents(const Context& context, const std::string& file, bool on_mount) {
   if (!inode) return context.fail_etcd(inode.error());
   Json json;
   json.begin_object().field("ino", ino->v).field("size", inode->size).begin_array("extents");
-  Table table({"FILE BLOCK", "DEVICE BLOCK", "BLOCKS", "STATE"});
-  for (const meta::Extent& e : inode->extents) {
+  Table table({"FILE BLOCK", "DEVICE BLOCK", "BLOCKS", "STATE", "CHECKSUMS"});
+  for (const auto& [e, checksums] : runs_of(*inode)) {
     json.begin_object()
         .field("file_block", e.file_block)
         .field("device_block", e.device_block)
         .field("blocks", e.blocks)
         .field("unwritten", e.unwritten())
         .field("borrowed", e.borrowed())
+        .field("checksums", checksums)
         .end();
     table.row({std::to_string(e.file_block), std::to_string(e.device_block),
-               std::to_string(e.blocks), state_of(e)});
+               std::to_string(e.blocks), state_of(e), checksums ? "yes" : "no"});
   }
   context.out << (context.common.json ? json.end().end().text() : table.text());
   return 0;

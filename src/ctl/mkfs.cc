@@ -189,6 +189,7 @@ class Mkfs {
       if (const auto wiped = wipe_signatures(o_.device); !wiped) return c_.fail(wiped.message());
     super_.overwrite = o_.overwrite;
     super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
+    if (o_.no_checksums) super_.incompatible_features &= ~meta::kFeatureChecksums;
     super_.created = rt::Runtime::current().wall_now();
     for (int i = 0; i < 2; ++i) {
       const std::uint64_t random = rt::Runtime::current().random();

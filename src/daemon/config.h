@@ -76,6 +76,7 @@ struct Config {
   bool discard = false;
   bool scrub = true, scrub_data = false;
   Nanos scrub_interval = cluster::scrub::Options().interval;
+  Nanos scrub_data_interval = cluster::scrub::Options().data_interval;
   std::size_t scrub_rate = cluster::scrub::Options().key_rate;
   std::uint64_t scrub_data_rate = cluster::scrub::Options().data_rate;
   std::string handover_dir, ready_file;

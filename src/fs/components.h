@@ -258,6 +258,9 @@ struct Components : private FileHost {
   void report_damaged_extents(const std::string& key, Ino ino) override {
     damage.report(key, "missing or invalid extents", ino);
   }
+  void report_damaged_data(Ino ino, const std::string& mismatch) override {
+    damage.report_data(ino, mismatch);
+  }
   Result<void> mark_in_place(std::span<const Ino> files) override {
     return d.locks.mark_in_place(files);
   }

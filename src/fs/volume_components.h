@@ -59,7 +59,7 @@ struct VolumeComponents {
   VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.super, d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, editor, entries,
-                       StagedFiles::Deps{c.io, c.cache, c.runner}}};
+                       StagedFiles::Deps{c.io, c.cache, c.runner, c.device.reader()}}};
   VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
                          c.deleter, c.reaper, board, snapshots, editor, entries}};
   VolumeReplacer replacer{{c.lifecycle, catalog, board, creator, editor, entries, loader}};
@@ -85,8 +85,8 @@ struct VolumeComponents {
   LockBudget lock_budget{{c.advisory, views, usage, c.status}};
 
   LiveTree live_tree{c, usage};
-  SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.lifecycle, c.opens, c.reply_cache,
-                              c.runner, views, live_tree}};
+  SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.damage, c.lifecycle, c.opens,
+                              c.reply_cache, c.runner, views, live_tree}};
   CopyTree copy_tree{{catalog, c.lease, c.access, board, views, live_tree, snapshot_tree}};
 };
 

@@ -120,6 +120,15 @@ Result<Stored<meta::Snapshot>> Catalog::snapshot(SnapshotId id, Revision at) con
   return decoded(get(keys_.snapshot(id), at), meta::decode_snapshot);
 }
 
+Result<std::pair<Ino, std::string>> Catalog::place_of(const meta::Snapshot& snapshot) const {
+  const auto below = [&](std::string_view index) {
+    return '/' + std::string(index) + '/' + snapshot.name;
+  };
+  if (snapshot.volume == VolumeId{}) return std::pair(kRootIno, below(meta::kBackupsName));
+  ETCFS_TRY(const VolumeId id, current_number(snapshot.volume));
+  return std::pair(Ino(id, 0), below(meta::kSnapshotsName));
+}
+
 Result<VolumeId> Catalog::current_number(VolumeId lineage, Revision at) const {
   ETCFS_TRY(const auto stored, get(keys_.lineage(lineage), at));
   if (!stored) return lineage;

@@ -79,6 +79,8 @@ class Catalog {
   // The families of volumes that are being loaded. Their records are no part of the filesystem:
   // they may be incomplete, and their extents do not own blocks.
   Result<std::vector<FamilyRange>> loading_families(Revision at = {}) const;
+  // Where a snapshot appears: a live directory, and the path below it.
+  Result<std::pair<Ino, std::string>> place_of(const meta::Snapshot& snapshot) const;
   // The token block and then the manifest, in order.
   Result<std::vector<meta::DeviceRange>> manifest_blocks(SnapshotId id, Revision at = {}) const;
 

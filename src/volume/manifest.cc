@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/text.h"
 #include "block/little_endian.h"
 #include "meta/schema/features.h"
 
@@ -126,6 +127,27 @@ Result<void> Manifest::list(Ino directory, const EntryVisitor& visit, std::uint6
 
 Result<void> Manifest::for_each_entry(const EntryVisitor& visit) {
   return scan_entries(manifest_keys().all("d"), visit, 0);
+}
+
+std::map<Ino, std::string> Manifest::paths_of(const std::set<Ino>& inodes) {
+  std::map<Ino, std::pair<Ino, std::string>> links;
+  (void)for_each_entry([&](const Entry& entry) -> Result<bool> {  // a part of a path also helps
+    if (entry.dirent.ino.is_directory() || inodes.contains(entry.dirent.ino))
+      links.try_emplace(entry.dirent.ino, entry.directory, entry.name);
+    return true;
+  });
+  std::map<Ino, std::string> paths;
+  for (Ino ino : inodes) {
+    std::string& path = paths[ino];
+    for (std::size_t depth = 0; ino != root() && depth < links.size(); ++depth) {
+      const auto link = links.find(ino);
+      if (link == links.end()) break;
+      path.insert(0, '/' + link->second.second);
+      ino = link->second.first;
+    }
+    if (ino != root()) path.insert(0, '/' + unknown_path(ino));
+  }
+  return paths;
 }
 
 std::vector<std::pair<meta::RecordStart, std::string>> split_extents(meta::Inode& inode,

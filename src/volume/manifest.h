@@ -2,6 +2,7 @@
 // records have the keys and values that they would have in etcd.
 #pragma once
 
+#include <map>
 #include <set>
 
 #include "meta/schema/extent_records.h"
@@ -61,6 +62,9 @@ class Manifest {
   // In the order of their names, without those before `position`.
   Result<void> list(Ino directory, const EntryVisitor& visit, std::uint64_t position = 0);
   Result<void> for_each_entry(const EntryVisitor& visit);
+  // One path of each of these inodes, such as "/a/b", for messages. Reads all entries.
+  std::map<Ino, std::string> paths_of(const std::set<Ino>& inodes);
+  std::string path_of(Ino ino) { return paths_of({ino}).at(ino); }
 
   TableReader& table() { return *table_; }
 

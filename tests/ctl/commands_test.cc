@@ -157,8 +157,9 @@ TEST_F(Ctl, MkfsMakesAFilesystemThatCheckFindsClean) {
       << check.out;
   Outcome df = ctl("df");
   EXPECT_EQ(df.status, 0);
-  EXPECT_EQ(df.out.substr(df.out.find('\n') + 1),
-            name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0      254.0 MiB  0 B   0 B\n");
+  EXPECT_EQ(
+      df.out.substr(df.out.find('\n') + 1),
+      name + "  256.0 MiB  0 B   256.0 MiB  0%    1       16      0      254.0 MiB  0 B   0 B\n");
   Outcome nodes = ctl("nodes");
   EXPECT_EQ(nodes.status, 0);
   EXPECT_EQ(nodes.out, "NODE  STATE  EPOCH  ARENAS  HOST  ADDRESS  VERSION  STARTED  MOUNTPOINT\n");
@@ -537,7 +538,7 @@ TEST_F(Ctl, HelpAndVersion) {
         EXPECT_NE(outcome.out.find(option), std::string::npos) << args[0] << " " << option;
     }
   }
-  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.2.0\n");
+  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.3.0\n");
 }
 
 TEST_F(Ctl, EndpointsComeFromTheEnvironment) {

@@ -120,6 +120,15 @@ std::vector<DeviceRange> BlockAllocator::allocate(std::uint64_t blocks, std::uin
   return ranges;
 }
 
+std::uint64_t BlockAllocator::last_free_block(std::uint64_t near) const {
+  if (near == 0) return 0;  // as for allocate(), this means anywhere
+  const OwnedArena* const current = current_;
+  for (const OwnedArena* arena : {find(geometry_.arena_of(near)), current})
+    if (arena && arena->takes_allocations() && arena->map.free_blocks() > 0)
+      return arena->map.last_free_block();
+  return 0;
+}
+
 DeviceRange BlockAllocator::take_near(std::uint64_t blocks, std::uint64_t near) {
   if (near == 0 || near >= geometry_.visible_blocks()) return {};
   OwnedArena* arena = lookup(geometry_.arena_of(near));

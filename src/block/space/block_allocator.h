@@ -103,6 +103,8 @@ class BlockAllocator {
   // --- Blocks. A `part` lies within one owned arena.
   // Consumes a reservation, and requires has_spare(0). Starts at `near` if that block is free.
   std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
+  // Of the arena of `near` if possible, or else of the current one. 0 if neither has one.
+  std::uint64_t last_free_block(std::uint64_t near) const;
   void unallocate(std::span<const DeviceRange> ranges);  // also restores the reservation
   void abandon(DeviceRange part);
   void publish(DeviceRange part);

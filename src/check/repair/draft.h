@@ -110,11 +110,8 @@ inline meta::DeviceRange blocks_in(const meta::Extent& extent) {
   return {extent.device_block, extent.blocks};
 }
 // The part of `extent` that lies in `part` of its device blocks.
-inline meta::Extent slice(meta::Extent extent, meta::DeviceRange part) {
-  extent.file_block += part.block - extent.device_block;
-  extent.device_block = part.block;
-  extent.blocks = part.blocks;
-  return extent;
+inline meta::Extent slice(const meta::Extent& extent, meta::DeviceRange part) {
+  return extent.slice(extent.file_block + (part.block - extent.device_block), part.blocks);
 }
 inline constexpr std::uint64_t kMaxFileBlocks = kMaxFileBytes / kBlockBytes;
 

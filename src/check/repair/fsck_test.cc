@@ -53,7 +53,7 @@ struct Bed {
                               .device_blocks = fs.kDeviceBlocks}};
     const bool old_format = seed % 4 == 0;
     state.super.identity_hash = *block::write_identity(device, old_format ? nullptr : &state.super);
-    state.super.incompatible_features = old_format ? 0 : meta::kKnownFeatures;
+    state.super.incompatible_features = old_format ? meta::kFeatureChecksums : meta::kKnownFeatures;
     state.block = bytes_at(0);
     const block::Restamp stamp = block::restamp(state);
     set_first_block(stamp.block);
@@ -393,7 +393,7 @@ TEST(Fsck, InfersTheArenaSizeOnAnOldDevice) {
     bed.options.consent.rebuild_super = true;
     ASSERT_EQ(bed.run(Mode::kRepair), "");
     EXPECT_EQ(image_of(bed.dump()).super->arena_blocks, bed.fs.kArenaBlocks);
-    EXPECT_EQ(image_of(bed.dump()).super->incompatible_features, 0u);
+    EXPECT_EQ(image_of(bed.dump()).super->incompatible_features, meta::kFeatureChecksums);
   });
 }
 

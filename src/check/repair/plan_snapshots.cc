@@ -177,8 +177,14 @@ class SnapshotPass {
     const auto [pins, first] = origin_pins_.try_emplace(origin);
     if (first) pins->second = pins_of(origin);
     std::uint64_t unpinned = 0;
-    for (const meta::Extent& e : std::exchange(inode.extents, {})) {
+    for (meta::Extent& e : std::exchange(inode.extents, {})) {
       const DeviceRange blocks = blocks_in(e);
+      // A file cannot take over a sum block, because other files may borrow it too.
+      if (e.borrowed() && e.sums.in_block()) {
+        const bool lost = pins->second.count(e.sum_range()) == 0;
+        unpinned += lost;
+        if (lost || pins->second.count(blocks) < blocks.blocks) e.sums = {};
+      }
       for (const DeviceRange part :
            e.borrowed() ? pins->second.inside(blocks) : std::vector{blocks})
         inode.extents.push_back(slice(e, part));

@@ -40,6 +40,8 @@ class Ownership {
   void run(const DetachedExtents& detached) {
     draft_.for_each_inode([&](Ino ino, meta::Inode& inode) { claim_written(ino, inode); });
     draft_.for_each_inode([&](Ino ino, meta::Inode& inode) { claim_unwritten(ino, inode); });
+    draft_.for_each_inode([&](Ino, meta::Inode& inode) { find_lost_sum_blocks(inode); });
+    draft_.for_each_inode([&](Ino ino, meta::Inode& inode) { claim_sum_blocks(ino, inode); });
     for (const auto& [ino, extents] : detached) salvage_detached(ino, extents);
     salvage_leaks();
     if (duplicates_.empty()) return;
@@ -81,6 +83,36 @@ class Ownership {
     inode.extents = std::move(kept);
     draft_.store(ino, inode);
     draft_.report("corrected", draft_.paths().of(ino), "release cross-linked preallocated blocks");
+  }
+
+  // Nothing tells whose sums a block with two claims has, so both lose it.
+  void find_lost_sum_blocks(const meta::Inode& inode) {
+    std::set<std::pair<std::uint64_t, std::uint64_t>> own;
+    for (const Extent& e : inode.extents) {
+      const DeviceRange sums = e.sum_range();
+      if (!e.owns_sum_block() || !own.emplace(sums.block, e.sum_end()).second) continue;
+      if (on_device(sums) != sums || used_.count(sums) + sum_blocks_.count(sums) != 0)
+        lost_sum_blocks_.add(sums);
+      sum_blocks_.add(sums);
+    }
+  }
+
+  // A file whose sum block is lost stays readable without those sums.
+  void claim_sum_blocks(Ino ino, meta::Inode& inode) {
+    std::uint64_t unverified = 0;
+    for (Extent& e : inode.extents) {
+      if (!e.owns_sum_block()) continue;
+      if (lost_sum_blocks_.count(e.sum_range()) == 0) {
+        used_.add(e.sum_range());
+      } else {
+        e.sums = {};
+        unverified += e.blocks;
+      }
+    }
+    if (unverified == 0) return;
+    draft_.store(ino, inode);
+    draft_.report("corrected", draft_.paths().of(ino),
+                  fmt::format("drop the lost checksums of {} blocks", unverified));
   }
 
   DeviceRange on_device(DeviceRange range) const {
@@ -128,14 +160,15 @@ class Ownership {
     return found;
   }
 
-  // The data keeps its offsets.
+  // The data keeps its offsets. It loses its sums, so that all of it can be inspected.
   void salvage_detached(Ino ino, const std::vector<Extent>& extents) {
     std::vector<Extent> saved;
     for (const Extent& e : extents) {
+      if (e.owns_sum_block()) sum_blocks_.add(e.sum_range());
       if (e.unwritten() || e.borrowed() || e.file_end() > kMaxFileBlocks) continue;
       if (!saved.empty() && e.file_block < saved.back().file_end()) continue;
       for (const DeviceRange& part : salvageable(e)) {
-        saved.push_back(slice(e, part));
+        saved.emplace_back(slice(e, part)).sums = {};
         used_.add(part);
       }
     }
@@ -145,7 +178,7 @@ class Ownership {
   // The data of a lost inode appears as a leak. It is no data if the arena's count sides with the
   // extents against the map.
   void salvage_leaks() {
-    BlockSet freed;
+    BlockSet freed = sum_blocks_;  // they hold no data
     for (const check::Freed& record : draft_.image().freed)
       for (const DeviceRange& range : record.ranges) freed.add(range);
     BlockSet data;
@@ -231,7 +264,7 @@ class Ownership {
   const BlockSet& pinned_;
   const BlockSet mapped_;
   std::map<ArenaNo, std::uint64_t> mapped_counts_;  // a cache
-  BlockSet used_, shared_;
+  BlockSet used_, shared_, sum_blocks_, lost_sum_blocks_;
   std::map<Ino, BlockSet> duplicates_;  // the file blocks that need a copy
   std::vector<DeviceRange> free_;
   std::uint64_t free_blocks_ = 0;

@@ -83,7 +83,8 @@ class SuperPass {
         image_.features_used & ~state_.super.incompatible_features &
         (meta::kFeatureVolumes | meta::kFeatureExtentRanges | meta::kFeatureFullChunks |
          meta::kFeatureMetadataQuota | meta::kFeatureRetention | meta::kFeatureReplication |
-         meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges | meta::kFeatureOwnerQuota);
+         meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges | meta::kFeatureOwnerQuota |
+         meta::kFeatureChecksums);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));

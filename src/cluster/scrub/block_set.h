@@ -60,6 +60,12 @@ class BlockSet {
     }
   }
 
+  bool contains(meta::DeviceRange range) const {
+    for (auto chunk = range.block / kChunkBlocks; chunk * kChunkBlocks < range.end(); ++chunk)
+      if ((bits_in(chunk, range) & ~get(chunk)).any()) return false;
+    return true;
+  }
+
   Bits get(std::uint64_t chunk) const {
     if (const auto found = partial_.find(chunk); found != partial_.end()) return found->second;
     const auto group = full_.find(chunk / kChunkBlocks);

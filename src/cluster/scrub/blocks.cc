@@ -15,7 +15,8 @@ constexpr std::uint64_t kChunksPerYield = 64;
 void keep_chunk(const meta::Keys& keys, std::uint64_t chunk, meta::KeyValue& kv) {
   std::vector<meta::Extent> extents = extents_in(keys, kv);
   const auto outside = [chunk](const meta::Extent& e) {
-    return bits_in(chunk, {e.device_block, e.blocks}).none();
+    return bits_in(chunk, {e.device_block, e.blocks}).none() &&
+           bits_in(chunk, e.sum_range()).none();
   };
   if (std::erase_if(extents, outside) == 0) return;
   if (keys.parse_inode(kv.key)) {
@@ -49,14 +50,6 @@ std::vector<meta::Extent> extents_in(const meta::Keys& keys, const meta::KeyValu
   if (keys.parse_inode(kv.key)) return meta::decode_inode(kv.value).value_or({}).extents;
   if (keys.parse_extents(kv.key)) return meta::decode_extents(kv.value).value_or({});
   return {};
-}
-
-Result<void> sweep_block_lists(Job& job, std::string_view kind, const std::string& from,
-                               const Job::Visitor& visit) {
-  meta::RangeOp op = under(job.keys().all(kind));
-  op.key = std::max(op.key, from);
-  op.limit = kPinPage;
-  return job.sweep(meta::PagedRange(op), visit);
 }
 
 Result<void> BlockAudit::load_super() {
@@ -119,8 +112,10 @@ Result<void> BlockAudit::audit(Revision base, Family end,
   ETCFS_CHECK(sweep_extents(job_, end, [&](const Records& page) -> Result<void> {
     for (const meta::KeyValue& kv : page) {
       if (!owns_blocks(owner_of(job_.keys(), kv.key).family())) continue;
-      for (const meta::Extent& e : extents_in(job_.keys(), kv))
+      for (const meta::Extent& e : extents_in(job_.keys(), kv)) {
         if (!e.borrowed()) note_owner(kv.key, {e.device_block, e.blocks});
+        if (e.owns_sum_block()) note_owner(kv.key, e.sum_range());
+      }
     }
     return {};
   }));

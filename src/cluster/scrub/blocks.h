@@ -12,10 +12,6 @@ std::vector<meta::Extent> extents_in(const meta::Keys& keys, const meta::KeyValu
 inline constexpr std::int64_t kExtentPage = 8;  // an x/ record can hold 16,384 extents
 inline constexpr std::int64_t kPinPage = 32;    // a pin/ record can have 32 KiB
 
-// Visits the keys of a kind from the key `from` on, in pages of kPinPage. Blocks.
-Result<void> sweep_block_lists(Job& job, std::string_view kind, const std::string& from,
-                               const Job::Visitor& visit);
-
 class BlockAudit {
  public:
   BlockAudit(Job& job, Report& report, MapHistory& history)

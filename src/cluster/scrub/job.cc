@@ -176,9 +176,8 @@ Result<std::uint64_t> Job::commit(std::vector<meta::KvOp> ops) {
 }
 
 Result<void> Job::complete() {
-  state_.idle_since_ms = pass_.completed_ms = meta::scrub_clock_ms();
-  state_.last = pass_;
-  state_.current.reset();
+  pass_.completed_ms = meta::scrub_clock_ms();
+  state_.complete(pass_);
   ETCFS_CHECK(commit({meta::delete_scrub_journal(keys_)}));
   return {};
 }

@@ -13,6 +13,8 @@ struct Options {
   std::uint64_t data_rate = 16 * kMiB;      // per second; 0: unlimited
   std::uint64_t page_keys = 500;
   Nanos checkpoint_interval = std::chrono::seconds(2);
+  // With checksums, the first scheduled pass after so long reads data; 0: none does.
+  Nanos data_interval = std::chrono::days(30);
 };
 
 }  // namespace etcfs::cluster::scrub

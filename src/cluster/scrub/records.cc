@@ -13,8 +13,10 @@ constexpr std::size_t kMostCleanups = 100'000;  // the next pass gets the rest
 Result<void> RecordSweep::run(Revision base) {
   const meta::Keys& keys = job_.keys();
   const auto visit = [&](const Records& page) { return check_page(page, base); };
+  meta::RangeOp pins = under(job_.keys().all("pin"));
+  pins.limit = kPinPage;
   ETCFS_CHECK(
-      sweep_block_lists(job_, "pin", {}, [this](const Records& page) { return check_pins(page); }));
+      job_.sweep(meta::PagedRange(pins), [this](const Records& page) { return check_pins(page); }));
   std::string from = keys.prefix();
   for (const char* skipped : {"ballast", "d", "i", "pin", "x"}) {
     ETCFS_CHECK(job_.sweep(meta::PagedRange({from, keys.all(skipped), job_.page_keys()}), visit));

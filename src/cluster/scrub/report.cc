@@ -109,12 +109,13 @@ check::Findings check_records(const meta::Keys& keys, const Records& records, Co
   return findings;
 }
 
-void Report::add(std::string_view code, const std::string& key, std::string message, Ino ino) {
-  std::string identity = std::string(code) + key;
+void Report::add(std::string_view code, const std::string& key, std::string message, Ino ino,
+                 std::string below) {
+  std::string identity = std::string(code) + key + below;
   if (seen_.contains(identity) || ++count_ > kMostLogged) return;
   seen_.insert(std::move(identity));
   findings_.push_back({std::string(code), key, std::move(message),
-                       ino == Ino{} ? owner_of(job_.keys(), key) : ino});
+                       ino == Ino{} ? owner_of(job_.keys(), key) : ino, std::move(below)});
 }
 
 void Report::add(const check::Finding& finding, Ino ino) {
@@ -142,7 +143,7 @@ Result<void> Report::publish() {
   for (meta::ScrubFinding& finding : findings_) {
     if (const auto path = paths.path(finding.ino)) {
       const auto entry = job_.keys().parse_dirent(finding.key);
-      finding.path = entry ? *path + '/' + entry->name : *path;
+      finding.path = entry ? *path + '/' + entry->name : *path + finding.path;
       if (finding.path.empty()) finding.path = "/";
     }
     ETCFS_LOG_ERROR("the scrubber found damage", log::field("code", finding.code),
@@ -152,6 +153,7 @@ Result<void> Report::publish() {
     rt::yield_to_all();
   }
   pass.finding_count += count_;
+  if (pass.stage == meta::ScrubStage::kData) pass.damaged_files += count_;
   clear();
   return {};
 }

@@ -24,8 +24,9 @@ class Report {
   explicit Report(Job& job) : job_(job) {}
 
   // A key has at most one finding of each code. `ino` defaults to the inode that the key belongs
-  // to.
-  void add(std::string_view code, const std::string& key, std::string message, Ino ino = {});
+  // to. A path `below` that inode makes a finding of its own.
+  void add(std::string_view code, const std::string& key, std::string message, Ino ino = {},
+           std::string below = {});
   void add(const check::Finding& finding, Ino ino = {});
   // Reads the ranges at one revision and adds what check_records() finds. Blocks.
   Result<void> verify(const std::vector<meta::RangeOp>& ops, Codes codes);

@@ -221,6 +221,7 @@ Result<void> Scan::check_inodes(const Records& page) {
 }
 
 Result<void> Scan::add_file(const meta::KeyValue& kv, const meta::Inode& inode) {
+  sum_blocks_.clear();
   return inode.external_extents ? check_large_file(owner_of(keys_, kv.key))
                                 : add_extents(kv.key, inode.volume, inode.extents);
 }
@@ -233,12 +234,18 @@ Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
   std::size_t added = 0;
   for (const meta::Extent& e : extents) {
     if (++added % kExtentsPerYield == 0) rt::yield_to_all();
-    ETCFS_CHECK(blocks_.check_place(key, {e.device_block, e.blocks}));
-    if (e.borrowed()) continue;
-    if (is_new)
-      blocks_.refer_again({e.device_block, e.blocks});
-    else
-      learn({meta::ScrubFact::kBlocks, {e.device_block, e.blocks}});
+    meta::DeviceRange sums = e.sum_range();
+    if (sums.blocks > 0 && !sum_blocks_.emplace(e.sum_end(), sums.block).second) sums = {};
+    sum_blocks_.erase(sum_blocks_.begin(), sum_blocks_.lower_bound({e.file_block, 0}));
+    for (const meta::DeviceRange range : {{e.device_block, e.blocks}, sums}) {
+      if (range.blocks == 0) continue;
+      ETCFS_CHECK(blocks_.check_place(key, range));
+      if (e.borrowed()) continue;
+      if (is_new)
+        blocks_.refer_again(range);
+      else
+        learn({meta::ScrubFact::kBlocks, {range.block, range.blocks}});
+    }
   }
   return {};
 }

@@ -63,6 +63,8 @@ class Scan {
   RecordSweep records_{job_, report_, links_, blocks_, volumes_};
 
   Records counter_, last_directory_;  // at most one each; context for a page of inodes
+  // Those that the current file may refer to again, each after its Extent::sum_end().
+  std::set<std::pair<std::uint64_t, std::uint64_t>> sum_blocks_;
   Ino cookie_directory_;
   std::map<std::uint64_t, std::bitset<64>> cookies_;
 };

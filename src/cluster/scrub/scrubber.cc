@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "cluster/scrub/pass.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::cluster::scrub {
 namespace {
@@ -95,6 +96,10 @@ Result<void> Scrubber::refresh() {
   metrics::set(metrics::Gauge::kScrubFindings, last.finding_count);
   metrics::set(metrics::Gauge::kScrubLastCompleted,
                static_cast<std::uint64_t>(last.completed_ms / 1000));
+  const meta::ScrubPass data = state_.last_data.value_or(meta::ScrubPass{});
+  metrics::set(metrics::Gauge::kScrubDamagedFiles, data.damaged_files);
+  metrics::set(metrics::Gauge::kScrubDataLastCompleted,
+               static_cast<std::uint64_t>(data.completed_ms / 1000));
   metrics::set(metrics::Gauge::kScrubProgress, state_.current.value_or(last).percent());
   return {};
 }
@@ -114,10 +119,18 @@ Time Scrubber::next_turn() const {
   return std::max(due, started_ + std::min(options_.interval, kWarmUp));
 }
 
+// A time far in the future came from a wrong clock, and must not postpone the pass.
+bool Scrubber::data_is_due() const {
+  const milliseconds age(std::abs(meta::scrub_clock_ms() - state_.data_since_ms));
+  return (deps_.space.features() & meta::kFeatureChecksums) != 0 && state_.data_since_ms != 0 &&
+         options_.data_interval != Nanos::zero() &&
+         age >= std::chrono::ceil<milliseconds>(options_.data_interval);
+}
+
 void Scrubber::take_turn() {
   if (deps_.read_only && deps_.read_only()) rt::sleep_for(kTick);  // prefer a node that can reclaim
   meta::ScrubState state = state_;
-  if (!state.current) state.begin({.read_data = options_.read_data});
+  if (!state.current) state.begin({.read_data = options_.read_data || data_is_due()});
   Job job(deps_.kv, deps_.keys, deps_.guard, options_, std::move(state));
   if (const auto claimed = job.commit(); !claimed) {
     retry_at_ = rt::now() + kTick / 10;

@@ -40,6 +40,7 @@ class Scrubber {
   Result<void> refresh();
   void record_changed(bool changed);
   Time next_turn() const;
+  bool data_is_due() const;
   void take_turn();
   void quarantine_loop();
 

@@ -174,7 +174,10 @@ class Converter {
         return Reason::kCorrupt;
       volume.borrows |= extent.borrowed();
       if (volume.borrows && volume.record.origin <= header_.id) return Reason::kCorrupt;
-      (extent.borrowed() ? borrowed_[volume.record.origin] : owned_).add(range);
+      Runs& blocks = extent.borrowed() ? borrowed_[volume.record.origin] : owned_;
+      blocks.add(range);
+      if (extent.sum_range().end() > header_.super.device_blocks) return Reason::kCorrupt;
+      if (extent.sums.in_block()) blocks.add(extent.sum_range());
     }
     return {};
   }

@@ -15,7 +15,7 @@ meta::Extent run_at(const meta::Inode& inode, std::uint64_t block) {
   const auto next = std::ranges::upper_bound(inode.extents, block, {}, &meta::Extent::file_end);
   if (next == inode.extents.end()) return {block, 0, UINT64_MAX - block};
   if (next->file_block > block) return {block, 0, next->file_block - block};
-  return {block, next->device_block + (block - next->file_block), next->file_end() - block};
+  return next->slice(block, next->file_end() - block);
 }
 
 Result<block::Buffer> read_run(const block::ExtentReader& reader, const meta::Extent& run) {
@@ -31,12 +31,12 @@ Result<bool> same_bytes(const block::ExtentReader& reader, const meta::Inode& a,
                         const meta::Inode& b) {
   const std::uint64_t end = blocks_of(a.size);
   for (std::uint64_t block = 0, blocks = 0; block < end; block += blocks) {
-    meta::Extent in_a = run_at(a, block), in_b = run_at(b, block);
+    const meta::Extent in_a = run_at(a, block), in_b = run_at(b, block);
     blocks = std::min({in_a.blocks, in_b.blocks, end - block});
     if (in_a.device_block == in_b.device_block) continue;
-    in_a.blocks = in_b.blocks = blocks = std::min(blocks, kComparedBlocks);
-    ETCFS_TRY(const block::Buffer of_a, read_run(reader, in_a));
-    ETCFS_TRY(const block::Buffer of_b, read_run(reader, in_b));
+    blocks = std::min(blocks, kComparedBlocks);
+    ETCFS_TRY(const block::Buffer of_a, read_run(reader, in_a.slice(block, blocks)));
+    ETCFS_TRY(const block::Buffer of_b, read_run(reader, in_b.slice(block, blocks)));
     const std::uint64_t bytes = std::min(blocks << kBlockShift, a.size - (block << kBlockShift));
     if (std::memcmp(of_a.data(), of_b.data(), bytes) != 0) return false;
   }

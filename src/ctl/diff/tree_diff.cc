@@ -152,8 +152,10 @@ class TreeDiff {
     ETCFS_TRY(const auto old_inode, before_.manifest.inode(old_ino));
     ETCFS_TRY(const auto new_inode, after_.manifest.inode(new_ino));
     if (!old_inode || !new_inode) return Reason::kCorrupt;
-    ETCFS_TRY(const bool same, same_file(reader_, *old_inode, *new_inode));
-    return !same;
+    const Result<bool> same = same_file(reader_, *old_inode, *new_inode);
+    if (same) return !*same;
+    // A damaged file differs from the copy that has replaced it.
+    return same.error() == Reason::kChecksum ? Result<bool>(true) : same;
   }
 
   const block::ExtentReader reader_;

@@ -123,7 +123,12 @@ Restored restore(std::string_view stream, const RestoreSetup& setup = {}) {
     return {};
   };
   Warnings warnings;
-  Restorer restorer({append, punch}, {}, warnings);
+  const auto skip = [&](std::uint64_t bytes) -> Result<void> {
+    data.resize(data.size() + bytes);
+    unused.resize(data.size() / kBlockBytes, 0);
+    return {};
+  };
+  Restorer restorer({append, punch, skip}, {}, warnings);
   if (setup.base && !restorer.load_base(*setup.base, {setup.base_id})) return {"bad base"};
   restorer.enforce(setup.limit);
   const auto source = [&stream](std::span<char> buffer) -> Result<std::size_t> {

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <deque>
+#include <set>
 #include <unordered_map>
 #include <variant>
 
@@ -46,8 +47,7 @@ class ReadAhead {
         const std::uint64_t offset = (extent.file_block + done) << kBlockShift;
         const std::uint64_t length =
             std::min(std::min(extent.blocks - done, kReadBlocks) << kBlockShift, size - offset);
-        const meta::Extent part{extent.file_block + done, extent.device_block + done,
-                                blocks_of(length)};
+        const meta::Extent part = extent.slice(extent.file_block + done, blocks_of(length));
         ETCFS_CHECK(add_item(Piece{part, length}, part.blocks << kBlockShift));
       }
     return {};
@@ -80,6 +80,7 @@ class ReadAhead {
     std::size_t bytes = 0;
     std::vector<meta::DeviceRange> requests;
     std::vector<block::ExtentGroup> groups;  // what each request has read
+    std::set<meta::SumBlock> sum_blocks;     // still to be loaded
     std::size_t next_read = 0;
     Result<void> result;
     rt::Group readers{rt::Runtime::current(), "dump"};
@@ -99,8 +100,10 @@ class ReadAhead {
     for (Item& item : batch.items)
       if (auto* piece = std::get_if<Piece>(&item)) pieces.push_back(piece);
     std::ranges::sort(pieces, {}, [](const Piece* piece) { return piece->extent.device_block; });
-    for (Piece* piece : pieces)
+    for (Piece* piece : pieces) {
       piece->request = block::ExtentGroup::plan(batch.requests, piece->extent, kLimits);
+      if (piece->extent.sums.in_block()) batch.sum_blocks.insert(piece->extent.sums.block());
+    }
     batch.groups.resize(batch.requests.size());
     for (std::size_t i = 0; i < std::min(kReaders, batch.requests.size()); ++i)
       batch.readers.spawn([this, &batch] { run_reads(batch); });
@@ -108,6 +111,8 @@ class ReadAhead {
   }
 
   void run_reads(Batch& batch) {
+    while (!batch.sum_blocks.empty())  // write_oldest() reports an error
+      (void)reader_.load_sums(batch.sum_blocks.extract(batch.sum_blocks.begin()).value());
     while (batch.result && batch.next_read < batch.requests.size()) {
       const std::size_t i = batch.next_read++;
       Result<block::ExtentGroup> done = reader_.read_group(batch.requests[i]);
@@ -128,11 +133,13 @@ class ReadAhead {
         ETCFS_CHECK(writer_.add(*change));
       } else if (const auto* member = std::get_if<Member>(&item)) {
         ETCFS_CHECK(writer_.add(*member));
+        path_ = member->path;
       } else {
         const auto& piece = std::get<Piece>(item);
-        const auto data = batch.groups[piece.request].data_of(piece.extent);
+        const auto data = reader_.data_of(batch.groups[piece.request], piece.extent);
+        if (!data) return data.failure().context("cannot read " + in_quotes(path_));
         ETCFS_CHECK(writer_.add_data(piece.extent.file_block << kBlockShift,
-                                     {reinterpret_cast<const char*>(data.data()), piece.length}));
+                                     {reinterpret_cast<const char*>(data->data()), piece.length}));
         data_bytes += piece.length;
       }
     }
@@ -142,6 +149,7 @@ class ReadAhead {
 
   const block::ExtentReader reader_;
   StreamWriter& writer_;
+  std::string path_;  // of the member that is being written
   std::unique_ptr<Batch> filling_ = std::make_unique<Batch>();
   std::deque<std::unique_ptr<Batch>> reading_;
 };
@@ -167,9 +175,9 @@ void keep_written(meta::Inode& inode) {
   std::erase_if(inode.extents, [end](const meta::Extent& extent) {
     return extent.unwritten() || extent.file_block >= end;
   });
-  if (!inode.extents.empty())
-    inode.extents.back().blocks =
-        std::min(inode.extents.back().blocks, end - inode.extents.back().file_block);
+  if (inode.extents.empty() || inode.extents.back().file_end() <= end) return;
+  meta::Extent& last = inode.extents.back();
+  last = last.slice(last.file_block, end - last.file_block);
 }
 
 bool same_attributes(const meta::Inode& a, const meta::Inode& b) {
@@ -195,9 +203,7 @@ Difference compare_data(const meta::Inode& before, const meta::Inode& after) {
   for (const meta::Extent& extent : after.extents) {
     std::uint64_t next = extent.file_block;
     const auto changed_up_to = [&](std::uint64_t end) {
-      if (next < end)
-        result.changed.push_back(
-            {next, extent.device_block + (next - extent.file_block), end - next});
+      if (next < end) result.changed.push_back(extent.slice(next, end - next));
     };
     auto old = std::ranges::upper_bound(before.extents, next, {}, &meta::Extent::file_end);
     for (; old != before.extents.end() && old->file_block < extent.file_end(); ++old) {

@@ -90,6 +90,11 @@ Result<void> File::write(std::string_view bytes) {
   return {};
 }
 
+Result<void> File::skip(std::uint64_t bytes) {
+  if (::lseek(fd(), static_cast<off_t>(bytes), SEEK_CUR) < 0) return file_failure("seek in", name_);
+  return {};
+}
+
 Result<void> File::punch(meta::DeviceRange blocks) {
   while (::fallocate(fd(), FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
                      static_cast<off_t>(blocks.block << kBlockShift),

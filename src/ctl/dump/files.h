@@ -20,6 +20,7 @@ class File {
 
   Result<std::size_t> read(std::span<char> buffer);
   Result<void> write(std::string_view bytes);
+  Result<void> skip(std::uint64_t bytes);
   Result<void> punch(meta::DeviceRange blocks);
   Result<void> sync();  // does nothing for a pipe
 

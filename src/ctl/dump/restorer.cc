@@ -197,7 +197,7 @@ Result<void> Restorer::change(const Change& change) {
 
 Result<void> Restorer::begin_member(const Member& member) {
   member_ = member;
-  member_end_ = 0;
+  member_end_ = member_blocks_ = 0;
   ++members_;
   ETCFS_TRY(place_, updating_ ? resolve_existing(member_.path) : resolve(member_.path, true));
   const std::uint32_t type = member.inode.mode & S_IFMT;
@@ -215,17 +215,41 @@ Result<void> Restorer::data(std::uint64_t offset, std::string_view bytes) {
   const std::uint64_t block = offset >> kBlockShift;
   if (extents.empty() || block > extents.back().file_end()) {
     ETCFS_CHECK(append_zeros(-member_end_ % kBlockBytes));
+    ETCFS_CHECK(align_for_sums(block));
+    if (!extents.empty()) member_blocks_ += extents.back().blocks;
     extents.push_back({.file_block = block, .device_block = (flushed_ + buffered_) >> kBlockShift});
     member_end_ = block << kBlockShift;
   }
   ETCFS_CHECK(append_zeros(offset - member_end_));
   member_end_ = offset + bytes.size();
   extents.back().blocks = blocks_of(member_end_) - extents.back().file_block;
-  const std::uint64_t run_start = extents.front().device_block;
   ETCFS_CHECK(append(bytes));
   // One file may exceed the limit by itself.
-  return check_limit(
-      {.blocks = static_cast<std::int64_t>(blocks_of(flushed_ + buffered_) - run_start)});
+  return check_limit({.blocks = static_cast<std::int64_t>(member_blocks_ + extents.back().blocks)});
+}
+
+// Precedes an extent that begins at this file block. Only one file can take over the sum block of
+// 4 MiB of the data file, so a large file gets such windows for itself, at its own offsets.
+Result<void> Restorer::align_for_sums(std::uint64_t block) {
+  using meta::kSumSlots;
+  const bool large = blocks_of(member_.inode.size) > meta::kRecordSums;
+  const bool after_large = std::exchange(window_is_private_, large);
+  if (!data_file_.skip || (!large && !after_large)) return {};
+  const std::vector<meta::Extent>& extents = member_.inode.extents;
+  const std::uint64_t next = (flushed_ + buffered_) >> kBlockShift;
+  if (!extents.empty() && (extents.back().file_end() - 1) / kSumSlots == block / kSumSlots)
+    return skip_to(next + block - extents.back().file_end());
+  return skip_to(next + -next % kSumSlots + block % kSumSlots);
+}
+
+Result<void> Restorer::skip_to(std::uint64_t block) {
+  if (block << kBlockShift == flushed_ + buffered_) return {};
+  ETCFS_CHECK(flush_data());
+  const std::uint64_t end = flushed_ >> kBlockShift;
+  if (end > allocated_end_) allocated_.push_back({allocated_end_, end - allocated_end_});
+  allocated_end_ = block;
+  flushed_ = block << kBlockShift;
+  return data_file_.skip((block - end) << kBlockShift);
 }
 
 Result<void> Restorer::add_hard_link() {
@@ -260,7 +284,7 @@ Result<void> Restorer::add_kept_extents() {
     for (; next < end; ++old) {
       if (old == before.end() || old->file_block > next) return bad_keep();
       const std::uint64_t blocks = std::min(end, old->file_end()) - next;
-      extents.push_back({next, old->device_block + (next - old->file_block), blocks, old->flags});
+      extents.push_back(old->slice(next, blocks));
       next += blocks;
     }
   }

@@ -10,6 +10,7 @@ namespace etcfs::ctl::dump {
 struct DataFile {
   std::function<Result<void>(std::string_view bytes)> append;
   std::function<Result<void>(meta::DeviceRange blocks)> punch;
+  std::function<Result<void>(std::uint64_t bytes)> skip;  // appends a hole; may be null
 };
 
 // After an error, the object can only be destroyed.
@@ -52,6 +53,8 @@ class Restorer final : public StreamVisitor {
   Result<void> add_kept_extents();
   Result<void> check_limit(meta::Amount usage);
   Result<void> check_growth();
+  Result<void> align_for_sums(std::uint64_t block);
+  Result<void> skip_to(std::uint64_t block);
   Result<void> append(std::string_view bytes);
   Result<void> append_zeros(std::size_t bytes);
   Result<void> flush_data();
@@ -74,12 +77,14 @@ class Restorer final : public StreamVisitor {
   bool updating_ = false;
   Member member_;
   Place place_;
-  std::uint64_t member_end_ = 0;  // the offset after its last data
+  std::uint64_t member_end_ = 0;     // the offset after its last data
+  std::uint64_t member_blocks_ = 0;  // of its extents but the last
+  bool window_is_private_ = false;   // the last data was that of a large file
 
   block::Buffer buffer_;
   std::size_t buffered_ = 0;
   std::uint64_t flushed_ = 0;
-  std::vector<meta::DeviceRange> allocated_;  // the data file's blocks, as of the last stream's end
+  std::vector<meta::DeviceRange> allocated_;  // the data file's blocks up to allocated_end_
   std::uint64_t allocated_end_ = 0;
 };
 

@@ -78,7 +78,8 @@ Result<void> Tree::update(Node node, const meta::Inode& inode) {
             .amount = S_ISDIR(inode.mode) ? stored.amount : amount,
             .rest = store_rest(inode)};
   for (const meta::Extent& extent : inode.extents)
-    runs_.push_back({extent.file_block, extent.device_block, extent.blocks, extent.borrowed()});
+    runs_.push_back(
+        {extent.file_block, extent.device_block, extent.blocks, extent.borrowed(), extent.sums});
   return {};
 }
 
@@ -100,8 +101,8 @@ std::vector<meta::Extent> Tree::extents(Node node) const {
   const Inode& inode = nodes_[node];
   for (std::uint32_t i = 0; i < inode.runs; ++i) {
     const Run& run = runs_[inode.first_run + i];
-    extents.push_back(
-        {run.file_block, run.device_block, run.blocks, run.borrowed ? meta::Extent::kBorrowed : 0});
+    extents.push_back({run.file_block, run.device_block, run.blocks,
+                       run.borrowed ? meta::Extent::kBorrowed : 0, run.sums});
   }
   return extents;
 }

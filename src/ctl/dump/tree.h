@@ -1,4 +1,4 @@
-// The tree of a volume that is being restored, in about 120 bytes per file plus its name.
+// The tree of a volume that is being restored, in about 140 bytes per file plus its name.
 //
 // Inodes and entries are never freed. Link counts and parents are derived from the entries that
 // the root can reach, so a change may leave a directory with two entries for a while.
@@ -66,6 +66,7 @@ class Tree {
   struct Run {
     std::uint64_t file_block = 0, device_block = 0;
     std::uint64_t blocks : 63 = 0, borrowed : 1 = 0;
+    meta::Checksums sums;
   };
   struct Entry {
     Node directory = kNone, node = kNone;

@@ -320,7 +320,8 @@ class RestoreCommand {
   std::optional<SnapshotReader> reader_;
   std::optional<File> data_;
   Restorer restorer_{{.append = [this](std::string_view bytes) { return data_->write(bytes); },
-                      .punch = [this](meta::DeviceRange blocks) { return data_->punch(blocks); }},
+                      .punch = [this](meta::DeviceRange blocks) { return data_->punch(blocks); },
+                      .skip = [this](std::uint64_t bytes) { return data_->skip(bytes); }},
                      rt::Runtime::current().wall_now(),
                      warnings_};
 };

@@ -106,6 +106,11 @@ Result<SentStream> Sender::send(const meta::SnapshotInfo& snapshot, std::uint64_
 Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset) {
   const Result<SentStream> stream = send(snapshot, offset);
   // Otherwise each run would stop at the same block, even after its file has been deleted.
+  if (!stream && stream.error() == Reason::kChecksum) {
+    ETCFS_CHECK(reader_.check_not_removed());
+    ETCFS_CHECK(drop([&](const meta::SnapshotInfo& other) { return other.id == snapshot.id; }));
+    return invalid(stream.message() + "; restore or delete the file, and replicate again");
+  }
   if (!stream && offset != 0 &&
       (stream.error() == Reason::kIo || stream.error() == Reason::kCorrupt)) {
     ETCFS_CHECK(reader_.check_not_removed());

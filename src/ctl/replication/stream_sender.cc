@@ -2,6 +2,7 @@
 
 #include <fmt/format.h>
 
+#include "base/text.h"
 #include "block/extent_reader.h"
 #include "volume/changes/writer.h"
 
@@ -22,7 +23,7 @@ class StreamSender {
               volume::write_changes(source_.base, source_.snapshot, sink, source_.cloned));
     ETCFS_CHECK(send(std::string(-position_ % kBlockBytes, '\0')));
     total_ = position_ + changes.data_blocks * kBlockBytes;
-    for (const meta::DeviceRange range : changes.data) ETCFS_CHECK(add_blocks(range));
+    for (const auto& [ino, extent] : changes.data) ETCFS_CHECK(add_blocks(ino, extent));
     ETCFS_CHECK(send_batch());
     return SentStream{{changes.bytes, total_}, changes.inodes, changes.data_blocks * kBlockBytes};
   }
@@ -31,6 +32,13 @@ class StreamSender {
   static constexpr std::uint64_t kRequestBlocks = kMiB / kBlockBytes;
   static constexpr std::uint64_t kBatchBlocks = 4 * kRequestBlocks;
   static constexpr std::size_t kReaders = 16;
+
+  struct Request {
+    std::uint64_t buffer_block = 0;
+    std::vector<meta::Extent> extents;  // adjacent on the device
+    std::vector<Ino> files;             // of each extent
+    std::uint64_t device_end() const { return extents.back().device_block + extents.back().blocks; }
+  };
 
   std::uint64_t unwanted_bytes() const {
     return source_.offset - std::min(source_.offset, position_);
@@ -44,14 +52,19 @@ class StreamSender {
     return {};
   }
 
-  Result<void> add_blocks(meta::DeviceRange range) {
+  Result<void> add_blocks(Ino ino, const meta::Extent& extent) {
     const std::uint64_t skipped =
-        batch_.empty() ? std::min(range.blocks, unwanted_bytes() / kBlockBytes) : 0;
+        batch_.empty() ? std::min(extent.blocks, unwanted_bytes() / kBlockBytes) : 0;
     position_ += skipped * kBlockBytes;
-    for (std::uint64_t block = range.block + skipped; block < range.end();) {
+    for (std::uint64_t block = extent.file_block + skipped; block < extent.file_end();) {
       const std::uint64_t blocks =
-          std::min({range.end() - block, kRequestBlocks, kBatchBlocks - batch_blocks_});
-      batch_.push_back({batch_blocks_, block, blocks});
+          std::min({extent.file_end() - block, kRequestBlocks, kBatchBlocks - batch_blocks_});
+      meta::Extent part = extent.slice(block, blocks);
+      if (batch_.empty() || batch_.back().device_end() != part.device_block ||
+          batch_blocks_ + blocks - batch_.back().buffer_block > kRequestBlocks)
+        batch_.push_back({batch_blocks_});
+      batch_.back().files.push_back(ino);
+      batch_.back().extents.push_back(std::move(part));
       batch_blocks_ += blocks;
       block += blocks;
       if (batch_blocks_ == kBatchBlocks) ETCFS_CHECK(send_batch());
@@ -59,23 +72,36 @@ class StreamSender {
     return {};
   }
 
+  // Reads the extents of a failed request one by one, so that the error names its file.
+  Result<void> read_singly(const Request& request) {
+    std::uint64_t block = request.buffer_block;
+    for (std::size_t i = 0; i < request.extents.size(); block += request.extents[i++].blocks) {
+      const Result<void> read =
+          reader_.read(request.extents[i], buffer_.span().subspan(block * kBlockBytes));
+      if (read) continue;
+      const std::string path = in_quotes(source_.snapshot.path_of(request.files[i]).substr(1));
+      if (read.error() == Reason::kChecksum) return read.context("cannot read " + path);
+      return Err(Reason::kIo, fmt::format("cannot read block {} of the device, which {} uses: {}",
+                                          request.extents[i].device_block, path, read.message()));
+    }
+    return {};
+  }
+
   Result<void> send_batch() {
-    Result<void> result;
+    std::vector<const Request*> failed;
     std::size_t next = 0;
     const auto read_some = [&] {
-      while (result && next < batch_.size()) {
-        const meta::Extent& extent = batch_[next++];
-        const auto into =
-            buffer_.span().subspan(extent.file_block * kBlockBytes, extent.blocks * kBlockBytes);
-        if (const Result<void> read = reader_.read(extent, into); !read)
-          result = Err(Reason::kIo, fmt::format("cannot read block {} of the device: {}",
-                                                extent.device_block, reason_text(read.error())));
+      while (next < batch_.size()) {
+        const Request& request = batch_[next++];
+        const auto into = buffer_.span().subspan(request.buffer_block * kBlockBytes);
+        if (!failed.empty() || !reader_.read_adjacent(request.extents, into))
+          failed.push_back(&request);
       }
     };
     rt::Group readers{rt::Runtime::current(), "replicate"};
     for (std::size_t i = 0; i < std::min(kReaders, batch_.size()); ++i) readers.spawn(read_some);
     readers.wait();
-    ETCFS_CHECK(result);
+    for (const Request* request : failed) ETCFS_CHECK(read_singly(*request));
     batch_.clear();
     progress_.show("sending (MiB)", position_ / kMiB, total_ / kMiB);
     return send({reinterpret_cast<const char*>(buffer_.data()),
@@ -88,7 +114,7 @@ class StreamSender {
   Progress& progress_;
   std::uint64_t position_ = 0, total_ = 0;  // in the stream
   block::Buffer buffer_ = block::Buffer::scratch(kBatchBlocks * kBlockBytes);
-  std::vector<meta::Extent> batch_;  // their file blocks are those of the buffer
+  std::vector<Request> batch_;
   std::uint64_t batch_blocks_ = 0;
 };
 

@@ -85,9 +85,10 @@ void print_totals(const Context& context, const ScrubPass& pass) {
     table.row({finding.code, finding.path.empty() ? finding.key : finding.path, finding.message});
   out << table.text();
   if (pass.finding_count > pass.findings.size()) out << "The node's log has further findings.\n";
-  const auto media = [](const meta::ScrubFinding& f) { return f.code == "media-error"; };
+  const auto media = [](const meta::ScrubFinding& f) { return f.is_about_data(); };
   if (std::any_of(pass.findings.begin(), pass.findings.end(), media))
-    out << "Restore the unreadable files from a backup and check the device.\n";
+    out << "Restore the unreadable files from a replica or a dump, and check the device.\n"
+           "'etcfsctl salvage FILE OUTPUT' copies the readable parts of a file.\n";
   if (!std::all_of(pass.findings.begin(), pass.findings.end(), media))
     out << "To repair the metadata, unmount all nodes and run etcfsctl fsck --repair "
         << context.common.offline_options() << '\n';
@@ -141,6 +142,8 @@ class ScrubCommand {
   Result<int> cancel() {
     ETCFS_TRY(const bool cancelled, change([this] {
                 state_.idle_since_ms = meta::scrub_clock_ms();
+                if (state_.current && state_.current->read_data)
+                  state_.data_since_ms = state_.idle_since_ms;
                 return std::exchange(state_.current, std::nullopt).has_value();
               }));
     if (c_.common.json)
@@ -221,6 +224,7 @@ class ScrubCommand {
           .field("state", state_.current ? active : "idle");
       add_pass(json, "current", state_.current);
       add_pass(json, "last", state_.last);
+      add_pass(json, "last_data", state_.last_data);
       c_.out << json.end().text();
       return 0;
     }
@@ -236,6 +240,11 @@ class ScrubCommand {
       print_totals(c_, *pass);
     } else {
       c_.out << "No pass has completed yet.\n";
+    }
+    if (const auto& pass = state_.last_data; pass && state_.last && !state_.last->read_data) {
+      c_.out << fmt::format("Pass {} was the last to read file data, and completed at {}\n",
+                            pass->number, time_text(pass->completed_ms));
+      if (pass->finding_count > 0) print_totals(c_, *pass);
     }
     return 0;
   }
@@ -271,7 +280,7 @@ Verb scrub_verb() {
       .help = "Start a pass on one of the mounted nodes",
       .options = {
           wait,
-          flag_option("--data", a->read_data, "Also read all file data and name unreadable files"),
+          flag_option("--data", a->read_data, "Also verify all file data and name damaged files"),
           count_option("--rate", a->key_rate,
                        "Keys per second; 0: unlimited (default: the node's scrub-rate)"),
           size_option("--data-rate", a->data_rate,

@@ -36,8 +36,11 @@ NodeConfig node_settings(const Config& config) {
   node.fs.direct_rdwr = config.direct_rdwr;
   node.fs.dirty_bytes = config.dirty_bytes;
   if (config.scrub)
-    node.scrub = cluster::scrub::Options{config.scrub_interval, config.scrub_rate,
-                                         config.scrub_data, config.scrub_data_rate};
+    node.scrub = cluster::scrub::Options{.interval = config.scrub_interval,
+                                         .key_rate = config.scrub_rate,
+                                         .read_data = config.scrub_data,
+                                         .data_rate = config.scrub_data_rate,
+                                         .data_interval = config.scrub_data_interval};
   node.discard = config.discard;
   node.fs.cached_inodes = config.cached_inodes;
   node.fs.mover.rate = config.mover_rate;

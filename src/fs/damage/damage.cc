@@ -13,6 +13,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxLogged = 1000;
+constexpr std::ptrdiff_t kMaxMismatchesOfFile = 16;
 constexpr unsigned kMaxPathDepth = 2048;  // damaged parent fields can form a cycle
 
 bool plausible(Ino ino, const meta::Inode& inode) {
@@ -74,6 +75,27 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
                         log::field("key", key), log::field("path", path),
                         log::field("problem", problem));
       });
+}
+
+void Damage::report_data(Ino ino, std::string mismatch, std::function<std::string()> find_path) {
+  metrics::add(metrics::Counter::kChecksumErrors);
+  if (rt::now() >= forget_mismatches_at_) {
+    mismatches_.clear();
+    forget_mismatches_at_ = rt::now() + std::chrono::hours(1);
+  }
+  // One damaged sum block has a thousand mismatches, which must not hide those of other files.
+  const auto of_file = std::distance(mismatches_.lower_bound({ino, {}}),
+                                     mismatches_.lower_bound({Ino{ino.v + 1}, {}}));
+  if (of_file == kMaxMismatchesOfFile || mismatches_.size() == kMaxLogged ||
+      d_.lifecycle.stopping() || !mismatches_.emplace(ino, mismatch).second)
+    return;
+  d_.lifecycle.spawn([this, ino, mismatch = std::move(mismatch), find_path = std::move(find_path)] {
+    const std::lock_guard one_at_a_time(resolving_);
+    const std::string path = find_path ? find_path() : path_of(ino);
+    ETCFS_LOG_ERROR("damaged file data; restore the file, or run etcfsctl salvage",
+                    log::field("path", path), log::field("ino", ino.v),
+                    log::field("problem", mismatch));
+  });
 }
 
 InodeRef Damage::substitute(const DirEntry& entry, Ino parent) {

@@ -1,7 +1,9 @@
 // Damage: confines a damaged or missing record to its own file (docs/architecture/containment.md).
-// The loader skips such an inode and lists a placeholder for such an entry. Nothing here blocks.
+// The loader skips such an inode and lists a placeholder for such an entry.
+// It also logs damaged file data. Only path_of() blocks.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <optional>
 #include <set>
@@ -38,6 +40,10 @@ class Damage {
   void note_unusable(Ino ino);
   // Logs the key with the path of `ino`, or of `name` in that directory. Once per key.
   void report(const std::string& key, std::string_view problem, Ino ino, std::string name = {});
+  // Counts a checksum mismatch, and logs it at most once an hour. `find_path` may block, and is for
+  // a file that is not in the live tree.
+  void report_data(Ino ino, std::string mismatch, std::function<std::string()> find_path = {});
+  std::string path_of(Ino ino);  // blocks
 
   static bool is_placeholder(Ino ino) { return ino.family() == kRenameFamily; }
   bool affects(Ino ino) const { return is_placeholder(ino) || inodes_.contains(ino); }
@@ -51,11 +57,12 @@ class Damage {
   };
   std::optional<Link> cached_link(Ino ino) const;
   Result<Link> stored_link(Ino ino);  // blocks
-  std::string path_of(Ino ino);       // blocks
 
   const Deps d_;
   std::set<Ino> inodes_;
-  std::map<std::string, bool> reported_;  // by key; false: its path was not found
+  std::map<std::string, bool> reported_;              // by key; false: its path was not found
+  std::set<std::pair<Ino, std::string>> mismatches_;  // logged in this hour
+  Time forget_mismatches_at_{};
   rt::Mutex resolving_;
 };
 

@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "meta/paged_range.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::fs {
 namespace {
@@ -54,19 +55,24 @@ Result<bool> Mover::used_elsewhere(Ino ino) const {
                      [&](const meta::KeyValue& kv) { return others(d_.keys.parse_want(kv.key)); });
 }
 
+Result<InodeRef> Mover::lock(Ino ino) const {
+  if (!d_.cache.find_family(ino.family())) {
+    ETCFS_TRY(const bool loading, d_.reader.is_loading(d_.keys, ino.family()));
+    if (loading) return Reason::kBusy;
+  }
+  ETCFS_TRY(InodeRef file, d_.runner.regular_for_change(ino));
+  // A file without links is temporary, and a restore relies on its blocks staying in place.
+  if (file->rec().nlink == 0) return Reason::kBusy;
+  return file;
+}
+
 // The next part from *block on that has data, and where it ends. Answers how many blocks were
 // moved; which null: all of it, if it is scattered.
 Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint64_t end,
                                        const FileIo::Which& which) {
   const GatePass pass = d_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
-  if (!d_.cache.find_family(ino.family())) {
-    ETCFS_TRY(const bool loading, d_.reader.is_loading(d_.keys, ino.family()));
-    if (loading) return Reason::kBusy;
-  }
-  ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(ino));
-  // A file without links is temporary, and a restore relies on its blocks staying in place.
-  if (file->rec().nlink == 0) return Reason::kBusy;
+  ETCFS_TRY(const InodeRef file, lock(ino));
   const Pin pin(d_.cache, file);
   const Result<std::uint64_t> data = d_.io.seek(file, *block << kBlockShift, SeekWhat::kData);
   if (!data && data.error() != Reason::kNoSuchOffset) return data;
@@ -178,7 +184,9 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
       }
       std::uint64_t first = UINT64_MAX, last = 0;
       for (const meta::Extent& e : extents) {
-        if (which({e.device_block, e.blocks}).blocks == 0) continue;
+        if (which({e.device_block, e.blocks}).blocks == 0 &&
+            (!e.owns_sum_block() || which(e.sum_range()).blocks == 0))
+          continue;
         first = std::min(first, e.file_block);
         last = std::max(last, e.file_end());
       }
@@ -198,17 +206,39 @@ Result<void> Mover::scan(const std::string& kind, const Job& job) {
 
 // --- requests
 
+Result<void> Mover::check_exists(Ino ino) const {
+  if (ino.is_directory()) return Reason::kInvalid;
+  if (!d_.cache.find_file(ino)) {  // any number may be asked for, also of families that are to come
+    ETCFS_TRY(const auto there, d_.reader.range({.key = d_.keys.inode(ino)}));
+    if (there.kvs.empty()) return Reason::kNotFound;
+  }
+  return {};
+}
+
+Result<std::string> Mover::add_checksums(std::string_view request) {
+  std::uint64_t number = 0, first = 0;
+  if (!parse(request, {&number, &first})) return Reason::kInvalid;
+  if ((d_.space.features() & meta::kFeatureChecksums) == 0) return Reason::kNotSupported;
+  if (d_.read_only()) return Reason::kReadOnly;
+  ETCFS_CHECK(check_exists(Ino{number}));
+  const GatePass pass = d_.lifecycle.enter();
+  if (!pass) return Reason::kShutdown;
+  // A sum block comes from the blocks that this node has at hand.
+  if (const std::uint64_t room = d_.space.overwrite_reserve() + 1; d_.space.reserve(room))
+    d_.space.unreserve(room);
+  ETCFS_TRY(const InodeRef file, lock(Ino{number}));
+  const Pin pin(d_.cache, file);
+  ETCFS_TRY(const AddedSums sums, d_.io.add_checksums(file, first));
+  return fmt::format("{} {} {} {}", sums.next, sums.added, sums.in_place, sums.borrowed);
+}
+
 Result<void> Mover::join(std::string_view request) {
   std::uint64_t number = 0, first = 0, bytes = 0;
   if (!parse(request, {&number, &first, &bytes}) || first > INT64_MAX ||
       bytes > kPartBlocks << kBlockShift)
     return Reason::kInvalid;
   const Ino ino{number};
-  if (ino.is_directory()) return Reason::kInvalid;
-  if (!d_.cache.find_file(ino)) {  // any number may be asked for, also of families that are to come
-    ETCFS_TRY(const auto there, d_.reader.range({.key = d_.keys.inode(ino)}));
-    if (there.kvs.empty()) return Reason::kNotFound;
-  }
+  ETCFS_CHECK(check_exists(ino));
   std::uint64_t block = first >> kBlockShift;
   const auto moved = move_part(ino, &block, blocks_of(first + bytes), {});
   if (!moved) return moved.error() == Reason::kWouldBlock ? Reason::kBusy : moved.error();

@@ -58,6 +58,8 @@ class Mover {
   // "RUNNING ARENAS BYTES LEFT": of the last one; arenas that are empty now, bytes that were moved,
   // files that were left alone for lack of space or after an error.
   std::string progress() const;
+  // "INO BLOCK", at the end of the attribute's name. Returns the fields of AddedSums. Blocks.
+  Result<std::string> add_checksums(std::string_view request);
 
  private:
   struct Job {
@@ -72,6 +74,8 @@ class Mover {
                                   const FileIo::Which& which);
   Result<void> move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                          const FileIo::Which& which);
+  Result<void> check_exists(Ino ino) const;
+  Result<InodeRef> lock(Ino ino) const;
   Result<bool> used_elsewhere(Ino ino) const;
   void join_noted();
   void empty_arenas(const Job& job);
@@ -84,6 +88,7 @@ class Mover {
 };
 
 inline constexpr std::string_view kMoveRequest = "system.etcfs.move";
+inline constexpr std::string_view kChecksumRequest = "system.etcfs.checksum.";
 inline constexpr std::string_view kEvacuateRequest = "system.etcfs.evacuate";
 
 }  // namespace etcfs::fs

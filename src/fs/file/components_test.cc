@@ -48,9 +48,20 @@ struct Components {
   WriteBuffer buffer{ledger, work, kMiB, nullptr};
   BlockPlacer placer{policy, ledger};
   UncommittedWrites uncommitted{node.stream, fibers, kGiB};
-  WriteSetCommitter committer{{node.space, extents, buffer, ledger, cache, uncommitted}};
-  Writeback writeback{
-      {node.stream, node.space, node, extents, policy, ledger, buffer, io, committer, {}}};
+  Checksummer checksummer{node.space, node, policy, io};
+  WriteSetCommitter committer{
+      {node.space, extents, buffer, ledger, cache, uncommitted, checksummer}};
+  Writeback writeback{{node.stream,
+                       node.space,
+                       node,
+                       extents,
+                       policy,
+                       ledger,
+                       buffer,
+                       io,
+                       checksummer,
+                       committer,
+                       {}}};
 };
 
 void with_components(const std::function<void(Components&)>& body) {

@@ -4,14 +4,13 @@
 
 #include "base/assert.h"
 #include "base/units.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::fs {
 namespace {
 
 void advance_front(meta::Extent& e, std::uint64_t blocks) {
-  e.file_block += blocks;
-  e.device_block += blocks;
-  e.blocks -= blocks;
+  e = e.slice(e.file_block + blocks, e.blocks - blocks);
 }
 
 // Appends to a vector, and merges a change with its direct neighbours where they are contiguous.
@@ -19,17 +18,17 @@ void advance_front(meta::Extent& e, std::uint64_t blocks) {
 class Appender {
  public:
   explicit Appender(Extents& out) : out_(out) {}
-  void push(const meta::Extent& e, bool touched) {
+  void push(meta::Extent e, bool touched) {
     if (!out_.empty() && (touched || last_touched_)) {
       meta::Extent& last = out_.back();
       if (last.file_end() == e.file_block && last.device_block + last.blocks == e.device_block &&
-          last.flags == e.flags) {
+          last.flags == e.flags && last.sums.append(last.blocks, e.sums)) {
         last.blocks += e.blocks;
         last_touched_ = touched;
         return;
       }
     }
-    out_.push_back(e);
+    out_.push_back(std::move(e));
     last_touched_ = touched;
   }
 
@@ -45,6 +44,21 @@ Extents::const_iterator find_extent(const Extents& extents, std::uint64_t block)
                           [](std::uint64_t b, const meta::Extent& e) { return b < e.file_end(); });
 }
 
+std::span<const meta::Extent> extents_in(const Extents& extents, std::uint64_t first,
+                                         std::uint64_t end) {
+  const auto from = find_extent(extents, first);
+  return {from, std::partition_point(from, extents.end(),
+                                     [end](const meta::Extent& e) { return e.file_block < end; })};
+}
+
+std::size_t count_fragments(std::span<const meta::Extent> extents, std::size_t most) {
+  std::size_t count = 0;
+  for (std::size_t i = 0; i < extents.size() && count < most; ++i)
+    count += i == 0 || extents[i - 1].file_end() != extents[i].file_block ||
+             extents[i - 1].device_block + extents[i - 1].blocks != extents[i].device_block;
+  return count;
+}
+
 MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end) {
   ETCFS_ASSERT(block < end);
   auto it = find_extent(extents, block);
@@ -53,7 +67,7 @@ MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end) {
     return {MapRun::Kind::kHole, std::min(end, it->file_block) - block, 0};
   return {it->unwritten() ? MapRun::Kind::kUnwritten : MapRun::Kind::kData,
           std::min(end, it->file_end()) - block, it->device_block + (block - it->file_block),
-          it->borrowed()};
+          it->borrowed(), &*it};
 }
 
 Result<std::uint64_t> seek_in(std::uint64_t size, std::uint64_t offset, SeekWhat what,
@@ -70,8 +84,8 @@ Result<std::uint64_t> seek_in(std::uint64_t size, std::uint64_t offset, SeekWhat
   return size;
 }
 
-void apply_changes(Extents& extents, std::span<const MapChange> changes) {
-  if (changes.empty()) return;
+std::int64_t apply_changes(Extents& extents, std::span<const MapChange> changes) {
+  if (changes.empty()) return 0;
   // With the neighbours, which may be merged.
   const std::uint64_t begin = changes.front().file_block, end = changes.back().end();
   const auto first =
@@ -86,10 +100,12 @@ void apply_changes(Extents& extents, std::span<const MapChange> changes) {
   const auto emit = [&](const MapChange& c) {
     ETCFS_ASSERT(c.file_block >= covered && c.blocks > 0);
     const std::uint32_t flags = c.unwritten ? meta::Extent::kUnwritten : 0;
-    if (!c.hole) append.push({c.file_block, c.device_block, c.blocks, flags}, true);
+    if (!c.hole) append.push({c.file_block, c.device_block, c.blocks, flags, c.sums}, true);
     covered = c.end();
   };
-  for (meta::Extent e : std::span(first, last)) {
+  std::int64_t growth = 0;
+  for (meta::Extent& e : std::span(first, last)) {
+    growth -= meta::extent_metadata(e);
     while (e.blocks > 0) {
       while (next < changes.size() && changes[next].file_block <= e.file_block)
         emit(changes[next++]);
@@ -98,27 +114,29 @@ void apply_changes(Extents& extents, std::span<const MapChange> changes) {
         continue;
       }
       if (next < changes.size() && changes[next].file_block < e.file_end()) {
-        meta::Extent head = e;
-        head.blocks = changes[next].file_block - e.file_block;
-        append.push(head, false);
-        advance_front(e, head.blocks);
+        const std::uint64_t head = changes[next].file_block - e.file_block;
+        append.push(e.slice(e.file_block, head), false);
+        advance_front(e, head);
         continue;
       }
-      append.push(e, false);
+      append.push(std::move(e), false);
       break;
     }
   }
   while (next < changes.size()) emit(changes[next++]);
+  for (const meta::Extent& e : out) growth += meta::extent_metadata(e);
   const auto same = std::min(last - first, std::ssize(out));
-  const auto rest = std::copy(out.begin(), out.begin() + same, first);
+  const auto rest = std::move(out.begin(), out.begin() + same, first);
   extents.erase(rest, last);
-  extents.insert(rest, out.begin() + same, out.end());
+  extents.insert(rest, std::move_iterator(out.begin() + same), std::move_iterator(out.end()));
+  return growth;
 }
 
 void cut_extents(Extents& extents, std::uint64_t block) {
   while (!extents.empty() && extents.back().file_block >= block) extents.pop_back();
-  if (!extents.empty() && extents.back().file_end() > block)
-    extents.back().blocks = block - extents.back().file_block;
+  if (extents.empty() || extents.back().file_end() <= block) return;
+  meta::Extent& last = extents.back();
+  last = last.slice(last.file_block, block - last.file_block);
 }
 
 std::uint64_t written_end(const Extents& extents) {

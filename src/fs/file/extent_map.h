@@ -20,8 +20,9 @@ using Extents = std::vector<meta::Extent>;
 struct MapRun {
   enum class Kind { kHole, kData, kUnwritten } kind = Kind::kHole;
   std::uint64_t blocks = 0;
-  std::uint64_t device_block = 0;  // not for kHole
-  bool borrowed = false;           // see meta::Extent
+  std::uint64_t device_block = 0;        // not for kHole
+  bool borrowed = false;                 // see meta::Extent
+  const meta::Extent* extent = nullptr;  // of which it is a part, until the map changes
 };
 
 // [file_block, file_block + blocks) gets this place, or becomes a hole.
@@ -29,11 +30,17 @@ struct MapChange {
   std::uint64_t file_block = 0, blocks = 0, device_block = 0;
   bool hole = false;
   bool unwritten = false;
+  meta::Checksums sums;
   std::uint64_t end() const { return file_block + blocks; }
 };
 
 // The first extent that ends behind `block`.
 Extents::const_iterator find_extent(const Extents& extents, std::uint64_t block);
+// The extents that overlap [first, end).
+std::span<const meta::Extent> extents_in(const Extents& extents, std::uint64_t first,
+                                         std::uint64_t end);
+// How many extents do not continue their predecessor, both in the file and on the device.
+std::size_t count_fragments(std::span<const meta::Extent> extents, std::size_t most = SIZE_MAX);
 // How `block` is mapped, and for how many blocks from there, at most up to `end` (> block).
 MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end);
 // SEEK_DATA and SEEK_HOLE in a file of `size` bytes. `run_at` works like map_at().
@@ -41,8 +48,9 @@ Result<std::uint64_t> seek_in(std::uint64_t size, std::uint64_t offset, SeekWhat
                               const std::function<MapRun(std::uint64_t, std::uint64_t)>& run_at);
 
 // Applies changes that are sorted and do not overlap; neighbours that a change has touched are
-// merged. Costs what lies between the first and the last change.
-void apply_changes(Extents& extents, std::span<const MapChange> changes);
+// merged. Costs what lies between the first and the last change. Returns by how much the metadata
+// usage of the extents has grown.
+std::int64_t apply_changes(Extents& extents, std::span<const MapChange> changes);
 // Drops everything from `block` on.
 void cut_extents(Extents& extents, std::uint64_t block);
 // The end of the last extent that holds data; what is only reserved may lie behind it.

@@ -24,6 +24,7 @@ class FileHost {
   virtual bool try_pin(InodeState& inode) = 0;
   virtual void unpin(InodeState& inode) = 0;
   virtual void report_damaged_extents(const std::string& key, Ino ino) = 0;
+  virtual void report_damaged_data(Ino ino, const std::string& mismatch) = 0;
 
   // These block.
   virtual Result<void> mark_in_place(std::span<const Ino> files) = 0;  // before a write in place

@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "fs/file/ops/fallocator.h"
 #include "fs/file/ops/relocator.h"
+#include "fs/file/ops/sum_adder.h"
 
 namespace etcfs::fs {
 namespace {
@@ -46,14 +47,16 @@ struct FileIo::Impl {
                            }};
   WriteBuffer buffer{ledger, work, options.dirty_bytes, d.memory};
   UncommittedWrites uncommitted{stream, fibers, options.dirty_bytes / 2};
-  WriteSetCommitter committer{{d.space, extents, buffer, ledger, cache, uncommitted}};
-  Writeback writeback{{stream, d.space, d.host, extents, policy, ledger, buffer, io, committer,
-                       (kTimesAgeFactor * options.dirty_age)}};
+  Checksummer checksummer{d.space, d.host, policy, io};
+  WriteSetCommitter committer{{d.space, extents, buffer, ledger, cache, uncommitted, checksummer}};
+  Writeback writeback{{stream, d.space, d.host, extents, policy, ledger, buffer, io, checksummer,
+                       committer, (kTimesAgeFactor * options.dirty_age)}};
   WritebackScheduler scheduler{{stream, d.host, buffer, writeback, work, options.dirty_age}};
   FileWriter writer{
       {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler}};
   Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer}};
   Relocator relocator{{d.space, extents, fragmented, ledger, buffer, io, reader, writeback}};
+  SumAdder sum_adder{{stream, d.host, extents, policy, io, checksummer, writeback}};
 };
 
 FileIo::FileIo(const Deps& deps, const Options& options)
@@ -202,7 +205,14 @@ void FileIo::surrender_blocks(InodeState& inode, Transaction& txn) {
 
 Result<std::uint64_t> FileIo::relocate(const InodeRef& inode, std::uint64_t first,
                                        std::uint64_t end, const Which& which) {
-  return impl_->relocator.relocate(inode, first, end, which);
+  ETCFS_TRY(const std::uint64_t moved, impl_->relocator.relocate(inode, first, end, which));
+  if (which && moved == 0) ETCFS_CHECK(impl_->sum_adder.relocate(inode, first, end, which));
+  return moved;
+}
+Result<AddedSums> FileIo::add_checksums(const InodeRef& inode, std::uint64_t first) {
+  if (!impl_->policy.mode_of(*inode).mode) impl_->d.host.learn_overwrite_mode(inode->rec().volume);
+  if (!impl_->policy.mode_of(*inode).mode) return Reason::kBusy;
+  return impl_->sum_adder.add(inode, first);
 }
 Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end) {
   return impl_->relocator.is_fragmented(inode, first, end);

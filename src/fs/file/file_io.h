@@ -36,6 +36,13 @@ struct LegacyFile;
 struct UncommittedWrite;
 struct WriteReceipt;
 
+// The result of FileIo::add_checksums(), in blocks.
+struct AddedSums {
+  std::uint64_t next = 0;  // where to continue; 0 at the end of the file
+  std::uint64_t added = 0;
+  std::uint64_t in_place = 0, borrowed = 0;  // skipped, because they cannot get any
+};
+
 class FileIo {
  public:
   struct Deps {
@@ -95,6 +102,9 @@ class FileIo {
   using Which = std::function<block::DeviceRange(block::DeviceRange)>;
   Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                                  const Which& which = {});
+  // Gives checksums to the next data from block `first` on that has none, at most 4 MiB. It
+  // requires the feature. kNoSpace: this node has no block for them.
+  Result<AddedSums> add_checksums(const InodeRef& inode, std::uint64_t first);
   // Do these blocks lie in more pieces than they need to?
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
   // Files that lay in many pieces when they were published last, which was before that time. Each

@@ -35,6 +35,9 @@ class History {
       : world_(seed, overwrite, 96 * kMiB), fate_(fate) {
     for (Tracked& t : files_) t.history.emplace_back();
     if (seed % 3 != 0) world_.step_changes = seed % 3;
+    if (seed % 2 == 0) world_.super.incompatible_features |= meta::kFeatureChecksums;
+    world_.put(world_.keys.super(), meta::encode(world_.super));
+    switches_mode_ = seed % 4 == 0;
   }
 
   void go(unsigned incarnations) {
@@ -48,7 +51,13 @@ class History {
   void incarnation(bool last) {
     std::vector<Epoch> dead;
     if (epoch_ > 1) dead.push_back(Epoch{epoch_ - 1});
+    if (switches_mode_ && epoch_ > 1) {
+      meta::Overwrite& mode = world_.super.overwrite;
+      mode = mode == meta::Overwrite::kInPlace ? meta::Overwrite::kRedirect
+                                               : meta::Overwrite::kInPlace;
+    }
     node_ = std::make_unique<Node>(world_, epoch_, dead, 256 * kKiB << world_.random(4));
+    ASSERT_TRUE(!switches_mode_ || node_->device.flush());  // as a change of the mode does
     sim::SimDeviceOptions options;
     options.late_writes = 0;
     if (fate_.errors)
@@ -75,6 +84,8 @@ class History {
           t.nudged = true;
           if (world_.random(3) == 0)
             (void)node_->io.relocate(t.inode, world_.random(20), world_.random(80), {});
+          else if (switches_mode_ && world_.random(3) == 0)
+            (void)node_->io.add_checksums(t.inode, 0);
           else
             (void)node_->io.flush(t.inode, world_.random(2) == 0);
           t.nudged = false;
@@ -91,6 +102,7 @@ class History {
       });
       leave();
     }
+    EXPECT_EQ(node_->mismatches, std::vector<std::string>());
     node_.reset();
     EXPECT_EQ(world_.findings(), "");
     for (unsigned i = 0; i < kFiles; ++i) check_survivor(i);
@@ -351,6 +363,7 @@ class History {
 
   World world_;
   const Fate fate_;
+  bool switches_mode_ = false;
   std::uint64_t epoch_ = 1;
   std::unique_ptr<Node> node_;
   std::array<Tracked, kFiles> files_;

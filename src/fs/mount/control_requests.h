@@ -32,6 +32,8 @@ class ControlRequests {
   // Both return nothing if the name is that of an ordinary attribute. They may block.
   std::optional<Result<std::string>> get(std::string_view name) {
     if (name == kEvacuateRequest) return d_.mover.progress();
+    if (name.starts_with(kChecksumRequest))
+      return d_.mover.add_checksums(name.substr(kChecksumRequest.size()));
     if (name == kAcceptLossRequest) return accept_loss();
     if (name.starts_with(kMasterListRequest))
       return d_.advisory.report_of_master(name.substr(kMasterListRequest.size()));

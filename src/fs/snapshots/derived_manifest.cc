@@ -88,8 +88,8 @@ Result<void> DerivedManifest::open_changes() {
         std::min(extent.blocks, table_blocks - std::min(table_blocks, extent.file_block));
     if (head > 0) table.push_back({extent.device_block, head});
     if (head < extent.blocks)
-      data_.push_back({extent.file_block + head - table_blocks, extent.device_block + head,
-                       extent.blocks - head});
+      data_.emplace_back(extent.slice(extent.file_block + head, extent.blocks - head)).file_block -=
+          table_blocks;
   }
   auto source = volume::with_read_ahead(volume::manifest_source(device_, std::move(table)),
                                         request_.changes_bytes);

@@ -194,6 +194,7 @@ class Builder {
     const bool dropped = std::erase_if(extents, [](const auto& e) { return e.unwritten(); }) > 0;
     for (const meta::Extent& e : extents) {
       pinned_.add({e.device_block, e.blocks});
+      pinned_.add(e.sum_range());
       snapshot_.usage.blocks += static_cast<std::int64_t>(e.blocks);
     }
     return dropped;

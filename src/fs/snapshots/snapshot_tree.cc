@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 
+#include "base/text.h"
 #include "fs/file/extent_map.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
@@ -184,7 +185,7 @@ Result<OpenReply> SnapshotTree::opendir(Ino ino) {
 
 Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std::size_t size,
                                      bool) {
-  return with_view(ino, [&](SnapshotView& view) -> Result<ReadReply> {
+  auto data = with_view(ino, [&](SnapshotView& view) -> Result<ReadReply> {
     ETCFS_TRY(const auto inode, view.inode(ino));
     ReadReply reply;
     if (offset >= inode->size || size == 0) return reply;
@@ -197,13 +198,25 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
       const auto into =
           buffer.span().subspan((b - first) << kBlockShift, run.blocks << kBlockShift);
       if (run.kind == MapRun::Kind::kData)
-        ETCFS_CHECK(d_.reader.read({b, run.device_block, run.blocks}, into));
+        ETCFS_CHECK(d_.reader.read(run.extent->slice(b, run.blocks), into));
       else
         std::fill(into.begin(), into.end(), std::byte{});
       b += run.blocks;
     }
     reply.pieces.emplace_back(buffer.data() + offset % kBlockBytes, bytes);
     return reply;
+  });
+  if (!data && data.error() == Reason::kChecksum)
+    d_.damage.report_data(ino, data.message(),
+                          [this, ino] { return path_of(ino).value_or(unknown_path(ino)); });
+  return data;
+}
+
+Result<std::string> SnapshotTree::path_of(Ino ino) {
+  return with_view(ino, [&](SnapshotView& view) -> Result<std::string> {
+    ETCFS_TRY(const auto place, d_.catalog.place_of(view.record()));
+    return d_.damage.path_of(place.first) + (view.is_in_copy() ? "" : place.second) +
+           view.manifest().path_of(view.stored(ino));
   });
 }
 

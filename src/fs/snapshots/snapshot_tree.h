@@ -2,6 +2,7 @@
 // no family locks.
 #pragma once
 
+#include "fs/damage/damage.h"
 #include "fs/open/open_file_table.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
@@ -14,7 +15,8 @@ class SnapshotTree final : public Tree {
  public:
   struct Deps {
     const volume::Catalog& catalog;
-    block::ExtentReader reader;
+    const block::ExtentReader& reader;
+    Damage& damage;
     Lifecycle& lifecycle;
     OpenFileTable& opens;
     ReplyCache& reply_cache;
@@ -58,6 +60,7 @@ class SnapshotTree final : public Tree {
   auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>()));
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
   Result<VolumeId> lineage_of(Ino index);
+  Result<std::string> path_of(Ino ino);
   Result<Ino> parent_of(Ino directory);
   Result<void> list_snapshots(Ino index, std::uint64_t offset, const DirFiller& fill);
 

@@ -44,8 +44,16 @@ Ino SnapshotView::st_ino(Ino shown, const meta::Inode& inode) const {
     ((hash = mix_version(hash, static_cast<std::uint64_t>(values))), ...);
   };
   add(stored(shown).v, inode.size, inode.ctime.sec, inode.ctime.nsec);
-  for (const meta::Extent& extent : inode.extents)
-    add(extent.file_block, extent.device_block, extent.blocks);
+  // Adding checksums divides the extents, but leaves the file as it is.
+  for (auto next = inode.extents.begin(); next != inode.extents.end();) {
+    meta::Extent run{next->file_block, next->device_block, next->blocks};
+    for (++next;
+         next != inode.extents.end() && !next->sums.empty() && next->file_block == run.file_end() &&
+         next->device_block == run.device_block + run.blocks;
+         ++next)
+      run.blocks += next->blocks;
+    add(run.file_block, run.device_block, run.blocks);
+  }
   return Ino{kVersionBase | hash >> 4};
 }
 

@@ -82,9 +82,8 @@ void Transaction::remap_blocks(const InodeState& file, BlockRanges mapped, Block
   if (store_.observer) store_.observer->blocks_changed(file, mapped, unmapped);
 }
 
-void Transaction::count_extents(const InodeState& file, std::int64_t change) {
-  if (store_.observer)
-    store_.observer->metadata_changed(file.rec().volume, change * meta::kExtentUsage);
+void Transaction::count_extents(const InodeState& file, std::int64_t bytes) {
+  if (store_.observer) store_.observer->metadata_changed(file.rec().volume, bytes);
 }
 
 void Transaction::finish() {

@@ -83,8 +83,8 @@ class Transaction {
   void erase_all_extents(Ino file);
   // Declares the difference between the file's old and new extents, inline or not.
   void remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped);
-  // Declares by how much their number has changed.
-  void count_extents(const InodeState& file, std::int64_t change);
+  // Declares by how much their metadata usage has changed.
+  void count_extents(const InodeState& file, std::int64_t bytes);
 
   void on_commit(std::function<void()> callback) { step_.on_commit = std::move(callback); }
   // For records of other services that commit atomically with these, such as locks and free maps.

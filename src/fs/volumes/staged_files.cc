@@ -35,7 +35,24 @@ Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
       file->size());
 }
 
-Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
+// The first file that needs a sum block takes it over. The others get their sums in the record.
+Result<void> StagedFiles::add_extent(Ino file, const meta::Extent& extent, Extents& out) {
+  const std::pair owner(file, extent.sum_end());
+  if (!extent.sums.in_block() ||
+      sum_owners_.try_emplace(extent.sum_range().block, owner).first->second == owner) {
+    out.push_back(extent);
+    return {};
+  }
+  ETCFS_CHECK(d_.reader.load_sums(extent.sums.block()));
+  for (std::uint64_t b = extent.file_block; b < extent.file_end(); b += meta::kRecordSums) {
+    meta::Extent& part =
+        out.emplace_back(extent.slice(b, std::min(meta::kRecordSums, extent.file_end() - b)));
+    part.sums = meta::Checksums(d_.reader.known_sums(part));
+  }
+  return {};
+}
+
+Result<void> StagedFiles::place(Ino file, const meta::Extent& staged, Extents& out) {
   const meta::DeviceRange range{staged.device_block, staged.blocks};
   if (used_.count(range) != 0) return invalid("a staged block is used twice");
   used_.add(range);
@@ -43,7 +60,9 @@ Result<void> StagedFiles::place(const meta::Extent& staged, Extents& out) {
     const MapRun run = map_at(extents_, b, range.end());
     if (run.kind != MapRun::Kind::kData)
       return invalid("an extent refers to data that is not staged");
-    out.push_back({staged.file_block + (b - range.block), run.device_block, run.blocks});
+    meta::Extent part = run.extent->slice(b, run.blocks);
+    part.file_block = staged.file_block + (b - range.block);
+    ETCFS_CHECK(add_extent(file, part, out));
     unused_ -= run.blocks;
     b += run.blocks;
   }

@@ -2,6 +2,8 @@
 // (ControlOperation::kRestoreVolume).
 #pragma once
 
+#include <map>
+
 #include "block/block_set.h"
 #include "fs/file/extent_map.h"
 #include "fs/request/operation_runner.h"
@@ -15,6 +17,7 @@ class StagedFiles {
     FileIo& io;
     MetadataCache& cache;
     OperationRunner& runner;
+    const block::ExtentReader& reader;
   };
   StagedFiles(const Deps& deps, Ino data, Ino manifest)
       : d_(deps), data_(data), manifest_(manifest) {}
@@ -23,12 +26,14 @@ class StagedFiles {
   Result<std::unique_ptr<volume::Manifest>> open();
 
   // Appends the extents that hold these blocks of the data file. Each may be used only once.
-  Result<void> place(const meta::Extent& staged, Extents& out);
+  // May block.
+  Result<void> place(Ino file, const meta::Extent& staged, Extents& out);
   // In the body of an operation: takes all blocks from the data file, which must be unchanged.
   Result<void> hand_over(Attempt& a, Transaction& txn);
 
  private:
   Result<InodeRef> lock(Ino ino) const;
+  Result<void> add_extent(Ino file, const meta::Extent& extent, Extents& out);
   Result<Extents> data_extents() const;
   Result<std::string> read_manifest(std::uint64_t offset, std::size_t length) const;
 
@@ -37,6 +42,8 @@ class StagedFiles {
   Extents extents_;
   block::BlockSet used_;  // blocks of the data file
   std::uint64_t unused_ = 0;
+  // By sum block: the file that takes it over, and the sum_end() of its extents.
+  std::map<std::uint64_t, std::pair<Ino, std::uint64_t>> sum_owners_;
 };
 
 }  // namespace etcfs::fs

@@ -106,6 +106,9 @@ Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest,
       ETCFS_CHECK(gather_space(std::min(rest.end - rest.first, borrowed.total)));
     } else if (copied.error() == Reason::kWouldBlock) {  // others write much, or take a snapshot
       rt::sleep_for(kFlattenPause);
+    } else if (copied.error() == Reason::kChecksum) {
+      return copied.context(
+          fmt::format("cannot copy inode {}, whose path is in the node's log", rest.ino.v));
     } else {
       return copied;
     }

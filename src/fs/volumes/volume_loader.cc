@@ -248,7 +248,7 @@ class VolumeLoader::Load {
     }
     for (meta::Extent e : std::exchange(inode.extents, {})) {
       if (staged_ && !e.borrowed()) {
-        ETCFS_CHECK(staged_->place(e, inode.extents));
+        ETCFS_CHECK(staged_->place(stored, e, inode.extents));
         continue;
       }
       if (info_.record.origin == SnapshotId{}) return Reason::kCorrupt;

@@ -11,7 +11,9 @@
 #include <google/protobuf/arena.h>
 
 #include <algorithm>
+#include <array>
 #include <bit>
+#include <cstring>
 
 #include "etcfs.pb.h"
 #include "meta/schema/keys.h"
@@ -47,6 +49,27 @@ void set_extent(pb::Extent* out, const Extent& e) {
   out->set_device_block(e.device_block);
   out->set_blocks(e.blocks);
   out->set_flags(e.flags);
+  if (e.sums.in_block()) {
+    out->set_sum_block(e.sums.block().device_block);
+    out->set_sum_crc(e.sums.block().crc);
+    out->set_sum_slot(static_cast<std::uint32_t>(e.sums.slot()));
+  } else if (const auto sums = e.sums.values(); !sums.empty()) {
+    static_assert(std::endian::native == std::endian::little);
+    ETCFS_ASSERT(sums.size() == e.blocks);
+    out->set_sums(sums.data(), sums.size_bytes());
+  }
+}
+bool get_sums(const pb::Extent& in, Checksums& out) {
+  if (in.sum_block() != 0) {
+    if (!in.sums().empty() || in.sum_slot() + in.blocks() > kSumSlots) return false;
+    out = Checksums({in.sum_block(), in.sum_crc()}, in.sum_slot());
+  } else if (!in.sums().empty()) {
+    std::array<std::uint32_t, kRecordSums> sums;
+    if (in.blocks() > sums.size() || in.sums().size() != in.blocks() * sizeof sums[0]) return false;
+    std::memcpy(sums.data(), in.sums().data(), in.sums().size());
+    out = Checksums(std::span(sums).first(in.blocks()));
+  }
+  return true;
 }
 template <class Repeated>
 bool get_extents(const Repeated& in, std::vector<Extent>& out) {
@@ -57,7 +80,7 @@ bool get_extents(const Repeated& in, std::vector<Extent>& out) {
     out.push_back({e.file_block(), e.device_block(), e.blocks(), e.flags()});
     const Extent& x = out.back();
     if (x.blocks == 0 || x.blocks > kMaxBlock || x.file_block > kMaxBlock ||
-        x.device_block > kMaxBlock)
+        x.device_block > kMaxBlock || e.sum_block() > kMaxBlock || !get_sums(e, out.back().sums))
       return false;
     if (x.flags != 0 && x.flags != Extent::kUnwritten && x.flags != Extent::kBorrowed) return false;
     if (x.file_block < end) return false;

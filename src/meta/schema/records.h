@@ -12,6 +12,7 @@
 #include "base/ids.h"
 #include "base/result.h"
 #include "base/units.h"
+#include "meta/schema/checksums.h"
 
 namespace etcfs::meta {
 
@@ -24,12 +25,26 @@ struct DeviceRange {  // blocks of the device
 struct Extent {
   std::uint64_t file_block = 0, device_block = 0, blocks = 0;
   std::uint32_t flags = 0;
+  Checksums sums;
   static constexpr std::uint32_t kUnwritten = 1;
   // The blocks belong to the snapshot that the volume was cloned from, not to the free map.
   static constexpr std::uint32_t kBorrowed = 2;
   bool unwritten() const { return flags & kUnwritten; }
   bool borrowed() const { return flags & kBorrowed; }
   std::uint64_t file_end() const { return file_block + blocks; }
+  // The part that has these file blocks.
+  Extent slice(std::uint64_t first, std::uint64_t count) const {
+    const std::uint64_t skip = first - file_block;
+    return {first, device_block + skip, count, flags, sums.slice(skip, count)};
+  }
+  // Its sum block, which is borrowed if the data is. The range is empty if it has none.
+  DeviceRange sum_range() const {
+    return sums.in_block() ? DeviceRange{sums.block().device_block, 1} : DeviceRange{};
+  }
+  bool owns_sum_block() const { return sums.in_block() && !borrowed(); }
+  // The file block after that of the last slot. The extents that own a sum block together are of
+  // one file, and agree on this number.
+  std::uint64_t sum_end() const { return file_block + kSumSlots - sums.slot(); }
   friend bool operator==(const Extent&, const Extent&) = default;
 };
 

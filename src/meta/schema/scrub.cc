@@ -32,6 +32,7 @@ void to_message(const ScrubPass& in, pb::ScrubPass& out) {
   out.set_reclaimed_orphans(in.reclaimed_orphans);
   out.set_reclaimed_records(in.reclaimed_records);
   out.set_finding_count(in.finding_count);
+  out.set_damaged_files(in.damaged_files);
   out.set_epoch(in.epoch.v);
   out.set_base(in.base.v);
   out.set_family_end(in.family_end.v);
@@ -68,6 +69,7 @@ ScrubPass from_message(const pb::ScrubPass& in) {
   out.reclaimed_orphans = in.reclaimed_orphans();
   out.reclaimed_records = in.reclaimed_records();
   out.finding_count = in.finding_count();
+  out.damaged_files = in.damaged_files();
   out.epoch = Epoch{in.epoch()};
   out.base = Revision{in.base()};
   out.family_end = Family{in.family_end()};
@@ -79,10 +81,21 @@ ScrubPass from_message(const pb::ScrubPass& in) {
   return out;
 }
 
+ScrubPass data_findings_of(ScrubPass pass) {
+  std::erase_if(pass.findings, [](const ScrubFinding& f) { return !f.is_about_data(); });
+  // Release 0.2 does not count them.
+  pass.finding_count = pass.damaged_files =
+      std::max<std::uint64_t>(pass.damaged_files, pass.findings.size());
+  return pass;
+}
+
 std::string encode_state(const ScrubState& state) {
   pb::ScrubState out;
   if (state.current) to_message(*state.current, *out.mutable_current());
   if (state.last) to_message(*state.last, *out.mutable_last());
+  if (state.last_data && !(state.last && state.last->read_data))
+    to_message(*state.last_data, *out.mutable_last_data());
+  out.set_data_since_ms(state.data_since_ms);
   out.set_passes(state.passes);
   out.set_idle_since_ms(state.idle_since_ms);
   out.set_nonce(state.nonce);
@@ -104,7 +117,17 @@ std::uint64_t ScrubPass::percent() const {
 void ScrubState::begin(ScrubPass request) {
   request.number = ++passes;
   request.started_ms = scrub_clock_ms();
+  if (data_since_ms == 0) data_since_ms = request.started_ms;
   current = std::move(request);
+}
+
+void ScrubState::complete(const ScrubPass& pass) {
+  idle_since_ms = pass.completed_ms;
+  last = pass;
+  current.reset();
+  if (!pass.read_data) return;
+  last_data = data_findings_of(pass);
+  data_since_ms = pass.completed_ms;
 }
 
 std::string scrub_key(const Keys& keys) { return keys.all("ballast") + "scrub"; }
@@ -131,6 +154,9 @@ ScrubState scrub_state_of(const RangeReply& reply) {
   if (!in.ParseFromString(reply.kvs[0].value)) return state;
   if (in.has_current()) state.current = from_message(in.current());
   if (in.has_last()) state.last = from_message(in.last());
+  if (in.has_last_data()) state.last_data = from_message(in.last_data());
+  if (state.last && state.last->read_data) state.last_data = data_findings_of(*state.last);
+  state.data_since_ms = std::max<std::int64_t>(0, in.data_since_ms());
   state.passes = in.passes();
   state.idle_since_ms = std::max<std::int64_t>(0, in.idle_since_ms());
   state.nonce = in.nonce();

@@ -13,10 +13,14 @@
 
 namespace etcfs::meta {
 
+inline constexpr std::string_view kMediaError = "media-error", kChecksumError = "checksum-error";
+
 struct ScrubFinding {
   std::string code, key, message;
   Ino ino;  // an affected file, or the directory of an affected entry; 0 if there is none
   std::string path;
+
+  bool is_about_data() const { return code == kMediaError || code == kChecksumError; }
 };
 
 enum class ScrubStage : std::uint32_t { kInodes, kEntries, kRecords, kVerifying, kData };
@@ -40,7 +44,7 @@ struct ScrubPass {
 
   std::uint64_t inodes = 0, used_bytes = 0, keys = 0, read_bytes = 0;
   std::uint64_t reclaimed_bytes = 0, reclaimed_orphans = 0, reclaimed_records = 0;
-  std::uint64_t finding_count = 0;
+  std::uint64_t finding_count = 0, damaged_files = 0;
   std::vector<ScrubFinding> findings;
 
   std::uint64_t percent() const;  // an estimate; 100 only when the pass has completed
@@ -51,8 +55,11 @@ struct ScrubState {
   std::uint64_t passes = 0;
   std::int64_t idle_since_ms = 0;
   std::uint64_t nonce = 0;
-  Revision revision;  // the key's mod_revision; not part of the value
+  Revision revision;                   // the key's mod_revision; not part of the value
+  std::optional<ScrubPass> last_data;  // even if it is `last`; with its findings about data
+  std::int64_t data_since_ms = 0;
 
+  void complete(const ScrubPass& pass);
   void begin(ScrubPass request);  // makes it the current pass
 };
 

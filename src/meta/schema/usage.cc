@@ -13,7 +13,7 @@ std::int64_t xattr_usage(const Inode& inode) {
 Amount extent_usage(std::span<const Extent> extents) {
   Amount sum;
   for (const Extent& e : extents)
-    add_usage(sum, {.blocks = static_cast<std::int64_t>(e.blocks), .metadata = kExtentUsage});
+    add_usage(sum, {.blocks = static_cast<std::int64_t>(e.blocks), .metadata = extent_metadata(e)});
   return sum;
 }
 

@@ -27,6 +27,11 @@ inline std::int64_t inode_metadata(const Inode& inode) {
 inline Amount inode_usage(const Inode& inode) {
   return {.inodes = 1, .metadata = inode_metadata(inode)};
 }
+// The fixed part covers one sum, so that no block ever takes more than kExtentUsage.
+inline std::int64_t extent_metadata(const Extent& extent) {
+  const std::int64_t sums = std::ssize(extent.sums.values());
+  return kExtentUsage + (sums > 1 ? 4 * (sums - 1) : 0);
+}
 Amount extent_usage(std::span<const Extent> extents);
 // Of an i/, d/ or x/ record. A value that does not decode counts as an empty one.
 Amount record_usage(const Keys& keys, const KeyValue& stored);

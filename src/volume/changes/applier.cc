@@ -25,7 +25,9 @@ Result<void> place_piece(const meta::Extent& piece, std::span<const meta::Extent
     if (next == from.end() || next->file_block > at)
       return bad_changes("a file refers to data that is missing");
     const std::uint64_t blocks = std::min(piece.blocks - done, next->file_end() - at);
-    out.push_back({piece.file_block + done, next->device_block + (at - next->file_block), blocks});
+    meta::Extent& placed = out.emplace_back(next->slice(at, blocks));
+    placed.file_block = piece.file_block + done;
+    placed.flags = 0;
     done += blocks;
   }
   return {};
@@ -150,6 +152,7 @@ class ChangeApplier {
       const meta::DeviceRange range{extent.device_block, extent.blocks};
       if (applied_.blocks.count(range) != 0) return bad_changes("a block is used twice");
       applied_.blocks.add(range);
+      applied_.blocks.add(extent.sum_range());
       applied_.usage.blocks += static_cast<std::int64_t>(extent.blocks);
     }
     if (!stored.empty()) return out_.add_inode(ino, inode, stored);

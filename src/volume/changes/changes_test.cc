@@ -126,8 +126,8 @@ struct Replica {
     WrittenChanges written = *write_changes(open_manifest(base).get(), *open_manifest(manifest),
                                             tables::sink_to(changes), cloned);
     std::uint64_t count = 0;
-    for (const meta::DeviceRange range : written.data)
-      for (std::uint64_t block = range.block; block < range.end(); ++block) {
+    for (const auto& [ino, e] : written.data)
+      for (std::uint64_t block = e.device_block; block < e.device_block + e.blocks; ++block) {
         if (count++ % 7 == 0) {
           device.push_back(0);
           data.push_back({count - 1, device.size()});
@@ -184,7 +184,8 @@ TEST(Changes, NewNumbersAndUntouchedExtentsAreNotSent) {
   EXPECT_EQ(replica.update(tree).inodes, 0U);
   tree.directories.begin()->second[1].blocks[5000] = 4;
   const WrittenChanges written = replica.update(tree);
-  EXPECT_EQ(written.data, (std::vector<meta::DeviceRange>{{4, 1}}));
+  EXPECT_EQ(written.data_blocks, 1U);
+  EXPECT_EQ(written.data.at(0).second.device_block, 4U);
   EXPECT_EQ(written.inodes, 1U);
   EXPECT_LT(written.bytes, 300U);
 }

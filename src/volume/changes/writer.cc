@@ -126,7 +126,7 @@ class ChangeWriter {
       blocks_.sort();
     }
     pieces_.clear();
-    for (const meta::Extent& extent : after.extents) split(extent);
+    for (const meta::Extent& extent : after.extents) split(now.stored_ino(), extent);
     const auto in_place = [old](const Piece& piece) {
       return piece.source == old->stored_ino() && piece.from == piece.file_block;
     };
@@ -139,7 +139,7 @@ class ChangeWriter {
     return write_pieces(now.key());
   }
 
-  void split(meta::Extent rest) {
+  void split(Ino ino, meta::Extent rest) {
     while (rest.blocks > 0) {
       const BaseBlocks::Run* run = blocks_.find(rest.device_block);
       Piece piece{rest.file_block, rest.blocks};
@@ -149,20 +149,12 @@ class ChangeWriter {
         piece.from = run->file_block + (rest.device_block - run->device_block);
       } else {
         if (run) piece.blocks = std::min(rest.blocks, run->device_block - rest.device_block);
-        piece.from = add_data({rest.device_block, piece.blocks});
+        written_.data.emplace_back(ino, rest.slice(rest.file_block, piece.blocks));
+        piece.from = std::exchange(written_.data_blocks, written_.data_blocks + piece.blocks);
       }
       add_piece(piece);
-      rest = {rest.file_block + piece.blocks, rest.device_block + piece.blocks,
-              rest.blocks - piece.blocks};
+      rest = rest.slice(rest.file_block + piece.blocks, rest.blocks - piece.blocks);
     }
-  }
-
-  std::uint64_t add_data(meta::DeviceRange range) {
-    if (!written_.data.empty() && written_.data.back().end() == range.block)
-      written_.data.back().blocks += range.blocks;
-    else
-      written_.data.push_back(range);
-    return std::exchange(written_.data_blocks, written_.data_blocks + range.blocks);
   }
 
   void add_piece(const Piece& piece) {

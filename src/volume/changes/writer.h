@@ -14,7 +14,7 @@ struct WrittenChanges {
   std::uint64_t bytes = 0;  // of the table
   // Those of the new manifest's blocks that the base lacks, in the order in which the table counts
   // them.
-  std::vector<meta::DeviceRange> data;
+  std::vector<std::pair<Ino, meta::Extent>> data;
   std::uint64_t data_blocks = 0;
   std::uint64_t inodes = 0;  // added, changed or deleted
 };

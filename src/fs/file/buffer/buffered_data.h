@@ -21,6 +21,7 @@
 
 #include "base/memory_file.h"
 #include "block/device.h"
+#include "block/sum_table.h"
 #include "fs/cache/inode_state.h"
 
 namespace etcfs::fs {
@@ -45,10 +46,11 @@ struct Segment {
   bool relocated = false;    // to a new place, wherever it has been
   bool moves = false;        // in a write set: some piece is not over published bytes
   block::Buffer buffer;
-  std::vector<Piece> pieces;  // in a write set: all that is written, cut or not
-  Kept kept;                  // so that a successor of this process finds the bytes
-  Ino ino;                    // with it …
-  std::uint64_t order = 0;    // … of two that have a block the higher one has the newer bytes
+  std::vector<Piece> pieces;        // in a write set: all that is written, cut or not
+  std::vector<std::uint32_t> sums;  // of the blocks of the pieces, or empty
+  Kept kept;                        // so that a successor of this process finds the bytes
+  Ino ino;                          // with it …
+  std::uint64_t order = 0;  // … of two that have a block the higher one has the newer bytes
 
   Segment() = default;
   Segment(Segment&&) = default;
@@ -74,6 +76,14 @@ inline Segment* find_segment(SegmentMap& map, std::uint64_t block) {
   return const_cast<Segment*>(find_segment(std::as_const(map), block));
 }
 
+// A sum block that is written together with a write set.
+struct NewSumBlock {
+  meta::SumBlock place;
+  block::SumTable table{};
+  block::Buffer bytes;
+  bool failed = false;
+};
+
 // What one write-back took of the file.
 struct WriteSet {
   std::uint64_t round = 0;
@@ -85,8 +95,10 @@ struct WriteSet {
   bool truncates = false;                // a cut was pending when it was taken
   Time changed_since = Time::max();      // see BufferedData
   SegmentMap segments;
+  std::map<std::uint64_t, NewSumBlock> sum_blocks;  // by the file block of slot 0
 
   void fail_all() {
+    for (auto& [first, sums] : sum_blocks) sums.failed = true;
     for (auto& [first, segment] : segments)
       for (Piece& piece : segment.pieces) piece.failed = true;
   }

@@ -85,4 +85,18 @@ std::vector<block::DeviceRange> OverwritePolicy::writable_by_owner(const InodeSt
   return ranges;
 }
 
+std::vector<MapChange> OverwritePolicy::sums_to_remove(const InodeState& inode) const {
+  std::vector<MapChange> changes;
+  if (!mode_of(inode).allows_in_place(/*unreserved=*/true)) return changes;
+  for (const auto& [first, segment] : inode.data->buffered.dirty())
+    for (std::uint64_t b = first; b < segment.end();) {
+      const MapRun run = target(inode, segment, b);
+      if (run.kind == MapRun::Kind::kData && !run.extent->sums.empty() &&
+          (changes.empty() || changes.back().end() <= b))
+        changes.push_back({run.extent->file_block, run.extent->blocks, run.extent->device_block});
+      b += run.blocks;
+    }
+  return changes;
+}
+
 }  // namespace etcfs::fs

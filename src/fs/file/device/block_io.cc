@@ -37,25 +37,40 @@ std::vector<std::span<const BlockIo::Write>> merge_adjacent(
 
 }  // namespace
 
-Result<void> BlockIo::read(std::vector<Read> reads) {
-  if (reads.size() == 1) return device_.reader().read(reads[0].extent, reads[0].into);
+Result<void> BlockIo::read_request(Ino file, const Read& read) {
+  Result<void> result =
+      reader().read_adjacent({read.extents.data(), read.extents.size()}, read.into);
+  // Without a lease, another node may have changed the file and reused the blocks.
+  if (!result && result.error() == Reason::kChecksum && !host_.lease_expired() && !stream_.fenced())
+    host_.report_damaged_data(file, result.message());
+  return result;
+}
+
+void BlockIo::load_sums(std::vector<meta::SumBlock> blocks) {
+  const std::size_t count = blocks.size();
+  fan_out(
+      fibers_.get(), count, kMaxRequestsInFlight,
+      [this, blocks = std::move(blocks)](std::size_t i) { (void)reader().load_sums(blocks[i]); });
+}
+
+Result<void> BlockIo::read(Ino file, std::vector<Read> reads) {
+  if (reads.size() == 1) return read_request(file, reads[0]);
   const auto result = std::make_shared<Result<void>>();
   const std::size_t count = reads.size();
   const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   fan_out(fibers_.get(), count, kMaxRequestsInFlight,
-          [this, result, reads = std::move(reads)](std::size_t i) {
-            if (const auto read = device_.reader().read(reads[i].extent, reads[i].into); !read)
-              *result = read;
+          [this, file, result, reads = std::move(reads)](std::size_t i) {
+            if (const auto read = read_request(file, reads[i]); !read) *result = read;
           });
   return *result;
 }
 
 void BlockIo::read_groups(std::vector<block::DeviceRange> requests,
-                          std::function<void(std::size_t, const block::ExtentGroup&)> on_data) {
+                          std::function<void(std::size_t, block::ExtentGroup&)> on_data) {
   const std::size_t count = requests.size();
   fan_out(fibers_.get(), count, kMaxRequestsInFlight,
           [this, requests = std::move(requests), on_data = std::move(on_data)](std::size_t i) {
-            if (const auto group = device_.reader().read_group(requests[i])) on_data(i, *group);
+            if (auto group = reader().read_group(requests[i])) on_data(i, *group);
           });
 }
 

@@ -2,6 +2,7 @@
 // parallel, retries failed writes and makes them durable.
 #pragma once
 
+#include <boost/container/small_vector.hpp>
 #include <cstdint>
 #include <functional>
 #include <span>
@@ -16,7 +17,7 @@ namespace etcfs::fs {
 class BlockIo {
  public:
   struct Read {
-    meta::Extent extent;
+    boost::container::small_vector<meta::Extent, 1> extents;  // adjacent on the device
     std::span<std::byte> into;
   };
   struct Write {
@@ -28,7 +29,7 @@ class BlockIo {
   enum class Durability { kDurable, kNeedsFlush };
 
   BlockIo(block::Space& space, block::GuardedDevice& device, const meta::CommitStream& stream,
-          const FileHost& host, LazyGroup& fibers)
+          FileHost& host, LazyGroup& fibers)
       : space_(space), device_(device), stream_(stream), host_(host), fibers_(fibers) {}
 
   // Keeps freed blocks from being reused. Hold it from the extent lookup to the end of the request.
@@ -37,24 +38,27 @@ class BlockIo {
   }
   unsigned consecutive_failures() const { return consecutive_failures_; }  // of write()
   std::uint64_t failed_flushes() const { return device_.failed_flushes(); }
+  const block::ExtentReader& reader() const { return device_.reader(); }
 
   // These functions block.
-  Result<void> read(std::vector<Read> reads);
+  Result<void> read(Ino file, std::vector<Read> reads);  // reports damaged data to the host
+  void load_sums(std::vector<meta::SumBlock> blocks);    // as many of them as possible
   // Calls on_data(index, group) for each request as soon as it is read. Skips those that fail.
   void read_groups(std::vector<block::DeviceRange> requests,
-                   std::function<void(std::size_t, const block::ExtentGroup&)> on_data);
+                   std::function<void(std::size_t, block::ExtentGroup&)> on_data);
   Durability write(std::vector<Write> writes);  // they must not overlap
   // Returns whether the writes are durable that began when failed_flushes() had this value. Any
   // failed flush since then may have lost them, even if this one succeeds.
   bool flush(std::uint64_t failed_flushes_before);
 
  private:
+  Result<void> read_request(Ino file, const Read& read);
   bool write_request(std::span<const Write> adjacent, bool durable);
 
   block::Space& space_;
   block::GuardedDevice& device_;
   const meta::CommitStream& stream_;
-  const FileHost& host_;
+  FileHost& host_;
   LazyGroup& fibers_;
   unsigned consecutive_failures_ = 0;
 };

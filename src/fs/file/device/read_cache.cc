@@ -31,7 +31,7 @@ std::optional<meta::Extent> only_extent(const InodeState& inode) {
       return {};
   const MapRun run = published_at(inode, 0, blocks);
   if (run.kind != MapRun::Kind::kData || run.blocks < blocks) return {};
-  return meta::Extent{0, run.device_block, blocks};
+  return run.extent->slice(0, blocks);
 }
 
 std::vector<block::DeviceRange> assign_requests(std::vector<SmallFile>& files) {
@@ -100,14 +100,16 @@ void ReadCache::read_ahead(const InodeRef& wanted, std::span<const InodeRef> nex
   for (const InodeRef& inode : next) add(inode);
   if (files->size() == 1) return;
   adapt_window(files->size());
-  io_.read_groups(assign_requests(*files),
-                  [this, files](std::size_t request, const block::ExtentGroup& group) {
-                    for (const SmallFile& file : *files) {
-                      if (file.request != request || file.inode->gone()) continue;
-                      if (file.data->copies.keep_whole(file.version, group.data_of(file.extent)))
-                        track(file.inode);
-                    }
-                  });
+  io_.read_groups(
+      assign_requests(*files), [this, files](std::size_t request, block::ExtentGroup& group) {
+        for (const SmallFile& file : *files) {
+          if (file.request != request) continue;
+          // The file's own read reports a mismatch, because it holds the lock.
+          const auto bytes = io_.reader().data_of(group, file.extent);
+          if (bytes && !file.inode->gone() && file.data->copies.keep_whole(file.version, *bytes))
+            track(file.inode);
+        }
+      });
 }
 
 // The window doubles if at least half of the last readahead was used, and halves otherwise.

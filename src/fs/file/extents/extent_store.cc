@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <mutex>
 
+#include "block/block_set.h"
 #include "fs/file/extents/extent_update.h"
 #include "meta/schema/free_map.h"
 
@@ -11,6 +12,8 @@ namespace etcfs::fs {
 void FragmentedFiles::note_commit(const InodeState& inode) {
   const std::size_t extents = published(inode).size();
   if (extents < min_extents_ || !is_fragmented(extents, blocks_of(inode.size()))) return;
+  // Checksums also divide contiguous data.
+  if (count_fragments(published(inode), min_extents_) < min_extents_) return;
   if (committed_at_.size() < kMaxFiles || committed_at_.contains(inode.ino))
     committed_at_[inode.ino] = rt::now();
 }
@@ -105,6 +108,7 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
   std::uint64_t prefix = 0;
   std::optional<std::uint64_t> previous_map;
   std::optional<meta::RecordStart> previous_record;
+  std::set<std::uint64_t> sum_maps;
   for (const meta::Extent& e : published(inode)) {
     const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
@@ -112,6 +116,11 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
     if (inode.rec().external_extents) {
       const meta::RecordStart record = meta::record_for(inode.data->extents.records_, e.file_block);
       if (std::exchange(previous_record, record) != record) ++ops;
+    }
+    if (e.owns_sum_block()) {
+      ++extents;
+      if (sum_maps.insert(e.sum_range().block >> meta::kArenaChunkShift).second)
+        ops += meta::kKeysPerMapChunk;
     }
     if (ops > max_ops || ++extents > max_extents) return prefix;
     previous_map = last_map;
@@ -130,14 +139,18 @@ void ExtentStore::shrink_for_erase(InodeState& inode) {
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
-  std::vector<block::DeviceRange> owned, borrowed;
-  for (const meta::Extent& e : published(inode))
-    (e.borrowed() ? borrowed : owned).push_back({e.device_block, e.blocks});
-  txn.count_extents(inode, -std::ssize(published(inode)));
+  BlockChanges blocks;
+  block::BlockSet sum_blocks;
+  for (const meta::Extent& e : published(inode)) {
+    (e.borrowed() ? blocks.returned : blocks.unmapped).push_back({e.device_block, e.blocks});
+    if (e.owns_sum_block()) sum_blocks.add(e.sum_range());
+  }
+  blocks.freed_sum_blocks = sum_blocks.inside(block::BlockSet::kAll);
+  txn.count_extents(inode, -meta::extent_usage(published(inode)).metadata);
   if (inode.data)
     for (const meta::RecordStart record : inode.data->extents.records_)
       txn.erase_extents(inode.ino, record);
-  update_free_map(txn, d_.space, inode, {}, owned, borrowed);
+  update_free_map(txn, d_.space, inode, std::move(blocks));
   txn.erase_inode(inode);  // until here, its stored owner is charged
   clear(inode);
 }

@@ -14,11 +14,12 @@ namespace {
 
 // Upper bounds of encoded sizes.
 constexpr std::size_t kExtentBytes = 40;
+constexpr std::size_t kSumBlockBytes = 17, kRecordSumBytes = 4 + 4 * meta::kRecordSums;
 constexpr std::size_t kMapChunkBytes = 1280;
 constexpr std::size_t kKeyBytes = 128;
 // The tail of a file with more small extents than this is truncated in device order.
 constexpr std::size_t kManyFragments = 256;
-constexpr std::size_t kMaxTailExtents = std::size_t{1} << meta::kExtentChunkShift;
+constexpr std::size_t kMaxTailBytes = kExtentBytes << meta::kExtentChunkShift;
 
 std::uint64_t map_chunk(std::uint64_t device_block) {
   return device_block >> meta::kArenaChunkShift;
@@ -31,13 +32,23 @@ std::uint64_t count_blocks(BlockRanges ranges) {
   for (const block::DeviceRange range : ranges) blocks += range.blocks;
   return blocks;
 }
+std::size_t encoded_bytes(std::span<const meta::Extent> extents) {
+  std::size_t bytes = extents.size() * kExtentBytes;
+  for (const meta::Extent& e : extents)
+    if (!e.sums.empty())
+      bytes += e.sums.in_block() ? kSumBlockBytes : 4 + e.sums.values().size_bytes();
+  return bytes;
+}
 
 }  // namespace
 
 void update_free_map(Transaction& txn, block::Space& space, const InodeState& file,
-                     BlockRanges mapped, BlockRanges unmapped, BlockRanges returned) {
+                     BlockChanges changes) {
+  auto& [mapped, unmapped, returned, new_sum_blocks, freed_sum_blocks] = changes;
   txn.remap_blocks(file, mapped, unmapped);
   if (!returned.empty()) txn.remap_blocks(file, {}, returned);
+  mapped.insert(mapped.end(), new_sum_blocks.begin(), new_sum_blocks.end());
+  unmapped.insert(unmapped.end(), freed_sum_blocks.begin(), freed_sum_blocks.end());
   if (!mapped.empty()) space.publish(txn.step(), mapped);
   if (!unmapped.empty()) space.release(txn.step(), unmapped);
 }
@@ -52,7 +63,8 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
       max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
       max_ops_(records.stream.limits().txn_ops - reserved_ops(inode)),
       balances_((space.features() & meta::kFeatureExtentRanges) != 0),
-      counted_extents_(std::ssize(extents())) {
+      new_extent_bytes_(kExtentBytes +
+                        (space.features() & meta::kFeatureChecksums ? kRecordSumBytes : 0)) {
   start_batch();
 }
 
@@ -82,23 +94,24 @@ std::size_t ExtentUpdate::record_keys(meta::RecordStart record) const {
 }
 
 std::size_t ExtentUpdate::record_bytes(meta::RecordStart record) const {
-  return kKeyBytes + layout().extents_of(record).size() * kExtentBytes;
+  return kKeyBytes + encoded_bytes(layout().extents_of(record));
 }
 
 // Whether the batch can take these as well. Each map chunk may add keys of its arena, and each
 // change up to two extents.
-bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
+bool ExtentUpdate::fits(std::initializer_list<block::DeviceRange> ranges,
                         const RecordStarts& records, std::size_t changes) const {
   if (batch_.unmapped.size() + batch_.changes.size() >= max_changes_) return !batch_.started;
   std::size_t maps = batch_.map_chunks.size();
-  if (mapped && !batch_.map_chunks.contains(map_chunk(mapped->block))) ++maps;
-  if (unmapped && !batch_.map_chunks.contains(map_chunk(unmapped->block))) ++maps;
+  for (const block::DeviceRange range : ranges)
+    if (range.blocks > 0 && !batch_.map_chunks.contains(map_chunk(range.block))) ++maps;
   std::size_t ops = 1 + meta::kKeysPerMapChunk * maps,
-              bytes = batch_.inode_bytes + maps * kMapChunkBytes;
+              bytes = batch_.inode_bytes + maps * kMapChunkBytes +
+                      batch_.old_sum_blocks.size() * kFreedRangeBytes;
   const std::size_t added = 2 * (batch_.changes.size() + changes);
   if (inode_.rec().external_extents) {
     ops += batch_.record_keys + (balances_ ? added / meta::kRecordExtents : 0);
-    bytes += batch_.record_bytes + added * kExtentBytes;
+    bytes += batch_.record_bytes + added * new_extent_bytes_;
     for (const meta::RecordStart record : records) {
       if (batch_.records.contains(record)) continue;
       ops += record_keys(record);
@@ -108,7 +121,7 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
     const std::size_t count = inode_.rec().extents.size() + added;
     // Without range records, each may move to its own chunk.
     if (count > meta::kInlineExtents) ops += balances_ ? 1 + count / meta::kRecordExtents : count;
-    bytes += count * (kExtentBytes + kKeyBytes);
+    bytes += count * (new_extent_bytes_ + kKeyBytes);
   }
   return ops <= max_ops_ && bytes <= max_bytes_;
 }
@@ -117,6 +130,13 @@ bool ExtentUpdate::fits(const block::DeviceRange* mapped, const block::DeviceRan
 void ExtentUpdate::add_range(std::vector<block::DeviceRange>& to, block::DeviceRange range) {
   batch_.map_chunks.insert({map_chunk(range.block), map_chunk(range.end() - 1)});
   block::append_range(to, range);
+}
+
+// A part of the extent goes, or gets other sums. Its sum block is freed with the last reference.
+void ExtentUpdate::drop_sums_of(const meta::Extent& extent) {
+  if (!extent.owns_sum_block()) return;
+  batch_.map_chunks.insert(map_chunk(extent.sum_range().block));
+  batch_.old_sum_blocks.emplace(extent.sum_range().block, extent.sum_end());
 }
 
 void ExtentUpdate::add_records(const RecordStarts& records) {
@@ -134,7 +154,8 @@ void ExtentUpdate::add_change(const MapChange& change) {
     MapChange& last = batch_.changes.back();
     if (last.end() == change.file_block && last.hole == change.hole &&
         last.unwritten == change.unwritten &&
-        (change.hole || last.device_block + last.blocks == change.device_block)) {
+        (change.hole || last.device_block + last.blocks == change.device_block) &&
+        last.sums.append(last.blocks, change.sums)) {
       last.blocks += change.blocks;
       return;
     }
@@ -157,18 +178,29 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       std::uint64_t n = old.blocks;  // limited to one map chunk on each side
       if (maps) n = std::min(n, blocks_to_chunk_end(target));
       if (unmaps) n = std::min(n, blocks_to_chunk_end(old.device_block));
-      const block::DeviceRange to{target, n}, from{old.device_block, n};
+      const block::DeviceRange none, to{target, n}, from{old.device_block, n};
+      const block::DeviceRange old_sums = was_mapped ? old.extent->sum_range() : none;
+      block::DeviceRange new_sums;
+      if (change.sums.in_block() && change.sums.block().device_block != last_sum_block_)
+        new_sums = {change.sums.block().device_block, 1};
       RecordStarts records;
       if (inode_.rec().external_extents) records = layout().touched_by(b, n);
-      if (batch_.started && !fits(maps ? &to : nullptr, unmaps ? &from : nullptr, records, 1)) {
+      if (batch_.started &&
+          !fits({maps ? to : none, unmaps ? from : none, old_sums, new_sums}, records, 1)) {
         commit(std::max(inode_.rec().size, std::min(final_size, b << kBlockShift)), false);
         continue;  // the extents may have become external
       }
       if (maps) add_range(batch_.mapped, to);
       if (unmaps) add_range(batch_.unmapped, from);
       if (old.borrowed) batch_.returned.push_back(from);
+      if (was_mapped) drop_sums_of(*old.extent);
+      if (new_sums != none) {
+        add_range(batch_.new_sum_blocks, new_sums);
+        last_sum_block_ = new_sums.block;
+      }
       add_records(records);
-      add_change({b, n, change.hole ? 0 : target, change.hole, change.unwritten});
+      add_change({b, n, change.hole ? 0 : target, change.hole, change.unwritten,
+                  change.sums.slice(b - change.file_block, n)});
       b += n;
     }
   }
@@ -193,14 +225,17 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
     const std::uint64_t blocks = std::min({last.blocks, last.file_end() - end, in_map_chunk});
     const block::DeviceRange tail{device_end - blocks, blocks};
     const RecordStarts records{meta::record_for(inode_.data->extents.records_, last.file_block)};
-    if (batch_.started && !fits(nullptr, &tail, records, 0)) {
+    if (batch_.started && !fits({tail, last.sum_range()}, records, 0)) {
       commit(truncated_size(new_size), false);
       continue;
     }
     if (!last.borrowed()) batch_.map_chunks.insert(map_chunk(tail.block));
     (last.borrowed() ? batch_.returned : batch_.unmapped).push_back(tail);
     add_records(records);
+    drop_sums_of(last);
     cut_extents(extents(), last.file_end() - blocks);
+    batch_.metadata -= meta::extent_metadata(last);
+    if (blocks < last.blocks) batch_.metadata += meta::extent_metadata(extents().back());
   }
   FileRecord(inode_).limit_stored_size(new_size);
   balances_ = balances;
@@ -211,11 +246,11 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
 std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
   const RecordStarts& records = inode_.data->extents.records_;
   auto first = records.find(meta::record_for(records, extents().back().file_block));
-  std::size_t count = layout().extents_of(*first).size();
+  std::size_t bytes = encoded_bytes(layout().extents_of(*first));
   for (; first != records.begin() && first->is_range; --first) {
     const meta::RecordStart previous = *std::prev(first);
-    count += layout().extents_of(previous).size();
-    if (!previous.is_range || previous.block < end || count > kMaxTailExtents) break;
+    bytes += encoded_bytes(layout().extents_of(previous));
+    if (!previous.is_range || previous.block < end || bytes > kMaxTailBytes) break;
   }
   return first->block;
 }
@@ -236,13 +271,16 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
     return e.file_block < std::max(tail_.first_block, blocks_of(new_size));
   });
   const std::size_t max_left = std::min(max_ops_ / meta::kKeysPerMapChunk - 4, max_changes_);
-  for (std::set<std::uint64_t> left; first != last && left.size() < max_left; ++first)
+  for (std::set<std::uint64_t> left; first != last && left.size() < max_left; ++first) {
     left.insert(map_chunk(first->device_block));
+    if (first->owns_sum_block()) left.insert(map_chunk(first->sum_range().block));
+  }
   std::vector<meta::Extent> fragments;
   std::copy_if(first, last, std::back_inserter(fragments),
                [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
-  // A borrowed extent cannot be marked unwritten.
+  // Checksums also divide contiguous data. A borrowed extent cannot be marked unwritten.
   if (fragments.size() <= std::min(kManyFragments, max_changes_) ||
+      2 * count_fragments(fragments) < fragments.size() ||
       std::any_of(first, last, [](const meta::Extent& e) { return e.borrowed(); })) {
     tail_.fragmented = false;
     return false;
@@ -275,7 +313,8 @@ void ExtentUpdate::merge_tail() {
   pause();
 }
 
-// Unlike apply_changes(), this merges no extents, which could change another record.
+// Unlike apply_changes(), this merges no extents, which could change another record. They keep
+// their sums, because one transaction might not be able to free all the sum blocks.
 void ExtentUpdate::mark_unwritten(std::uint64_t from) {
   for (auto e = extents().rbegin(); e != extents().rend() && e->file_block >= from; ++e) {
     if (e->unwritten()) continue;
@@ -290,12 +329,13 @@ void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
             [](const auto& a, const auto& b) { return a.device_block < b.device_block; });
   std::size_t bytes = batch_.inode_bytes + batch_.record_bytes;
   for (const meta::Extent& e : fragments) {
-    bytes += kFreedRangeBytes;
-    const std::size_t maps = batch_.map_chunks.size() + 2;
+    bytes += kFreedRangeBytes * (1 + e.sum_range().blocks);
+    const std::size_t maps = batch_.map_chunks.size() + 2 + e.sum_range().blocks;
     const bool full =
         3 + meta::kKeysPerMapChunk * maps > max_ops_ || bytes + maps * kMapChunkBytes > max_bytes_;
     if (full && !batch_.changes.empty()) break;
     add_range(batch_.unmapped, {e.device_block, e.blocks});
+    drop_sums_of(e);
     batch_.changes.push_back({.file_block = e.file_block, .blocks = e.blocks, .hole = true});
   }
   std::sort(batch_.changes.begin(), batch_.changes.end(),
@@ -311,7 +351,7 @@ bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
 }
 
 void ExtentUpdate::commit(std::uint64_t size, bool last) {
-  apply_changes(extents(), batch_.changes);
+  batch_.metadata += apply_changes(extents(), batch_.changes);
   if (auto& count = inode_.data->extents.blocks_; count && inode_.rec().external_extents) {
     *count += count_blocks(batch_.mapped);
     *count -= count_blocks(batch_.unmapped) + count_blocks(batch_.returned);
@@ -321,15 +361,16 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
   Transaction txn(records_);
   txn.edit(inode_).size = size;
-  const std::int64_t count = std::ssize(extents());
-  txn.count_extents(inode_, count - std::exchange(counted_extents_, count));
+  txn.count_extents(inode_, batch_.metadata);
   RecordStarts unfinished = put_extents(txn, last);
-  update_free_map(txn, space_, inode_, batch_.mapped, batch_.unmapped, batch_.returned);
+  update_free_map(txn, space_, inode_,
+                  {std::move(batch_.mapped), std::move(batch_.unmapped), std::move(batch_.returned),
+                   std::move(batch_.new_sum_blocks), unused_sum_blocks()});
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
   if (round_) inode_.data->receipts.stage(txn.step(), *round_, last && whole_ ? size : 0);
   txn.commit();
-  FileRecord(inode_).note_times_stored();
+  if (round_) FileRecord(inode_).note_times_stored();  // only writeback makes a file clean
   // These transactions only move extents between records, so a crash may end them at any point.
   // Like every change of a record they rewrite the inode, which the scrubber relies on.
   while (!unfinished.empty()) {
@@ -344,6 +385,17 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   }
   if (!last) pause();
   start_batch();
+}
+
+std::vector<block::DeviceRange> ExtentUpdate::unused_sum_blocks() const {
+  std::vector<block::DeviceRange> unused;
+  for (const auto& [block, end] : batch_.old_sum_blocks) {
+    const block::DeviceRange range{block, 1};
+    if (std::ranges::none_of(extents_in(extents(), end - std::min(end, meta::kSumSlots), end),
+                             [range](const meta::Extent& e) { return e.sum_range() == range; }))
+      block::append_range(unused, range);
+  }
+  return unused;
 }
 
 void ExtentUpdate::pause() const {

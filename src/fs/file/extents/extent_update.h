@@ -6,6 +6,8 @@
 #pragma once
 
 #include <cstdint>
+#include <initializer_list>
+#include <map>
 #include <optional>
 #include <set>
 #include <span>
@@ -26,10 +28,14 @@ inline std::size_t reserved_ops(const InodeState& file) {
   return kStreamOps + (file.rec().volume == VolumeId{} ? 0 : 2);
 }
 
-// Every block that a file gains or loses reaches the free map through this function. The borrowed
-// blocks that it has `returned` are only counted.
+struct BlockChanges {
+  std::vector<block::DeviceRange> mapped, unmapped;
+  std::vector<block::DeviceRange> returned;  // borrowed blocks, which only the quota counts
+  std::vector<block::DeviceRange> new_sum_blocks, freed_sum_blocks;  // which no quota counts
+};
+// Every block that a file gains or loses reaches the free map through this function.
 void update_free_map(Transaction& txn, block::Space& space, const InodeState& file,
-                     BlockRanges mapped, BlockRanges unmapped, BlockRanges returned);
+                     BlockChanges changes);
 
 class ExtentUpdate {
  public:
@@ -45,7 +51,8 @@ class ExtentUpdate {
   // The transactions publish a write set, and store the WriteReceipts that are due with it.
   void carry_receipts(std::uint64_t round, bool whole);
   void truncate(std::uint64_t new_size);
-  // `changes` are sorted and disjoint. A change to a block's present location only sets its flags.
+  // `changes` are sorted and disjoint. A change to a block's present location only sets its flags
+  // and sums. The sum blocks of the changes are allocated, and not published yet.
   void apply(std::span<const MapChange> changes, std::uint64_t final_size);
   // Commits the rest, and with `force` even an unchanged map. Returns whether it committed.
   bool finish(std::uint64_t final_size, bool force);
@@ -55,7 +62,10 @@ class ExtentUpdate {
     bool started = false;
     std::vector<MapChange> changes;
     std::vector<block::DeviceRange> mapped, unmapped, returned;
+    std::vector<block::DeviceRange> new_sum_blocks;
+    std::map<std::uint64_t, std::uint64_t> old_sum_blocks;  // each with its Extent::sum_end()
     std::set<std::uint64_t> map_chunks;
+    std::int64_t metadata = 0;  // the change of the usage, apart from `changes`
     RecordStarts records;
     std::size_t inode_bytes = 0, record_keys = 0, record_bytes = 0;
   };
@@ -68,8 +78,10 @@ class ExtentUpdate {
   Extents& extents() const;
   RecordLayout layout() const { return {extents(), inode_.data->extents.records_}; }
   void start_batch();
-  bool fits(const block::DeviceRange* mapped, const block::DeviceRange* unmapped,
-            const RecordStarts& records, std::size_t changes) const;
+  bool fits(std::initializer_list<block::DeviceRange> ranges, const RecordStarts& records,
+            std::size_t changes) const;
+  void drop_sums_of(const meta::Extent& extent);
+  std::vector<block::DeviceRange> unused_sum_blocks() const;
   void add_range(std::vector<block::DeviceRange>& to, block::DeviceRange range);
   void add_records(const RecordStarts& records);
   void add_change(const MapChange& change);
@@ -95,8 +107,9 @@ class ExtentUpdate {
   std::optional<std::uint64_t> round_;
   bool whole_ = false;
   Batch batch_;
-  bool balances_;                 // the filesystem has the feature `extent-ranges`
-  std::int64_t counted_extents_;  // as of the last transaction
+  bool balances_;  // the filesystem has the feature `extent-ranges`
+  const std::size_t new_extent_bytes_;
+  std::uint64_t last_sum_block_ = 0;  // that apply() has added; its changes are consecutive
   Tail tail_;
 };
 

@@ -18,19 +18,17 @@ void append_zeros(ReadReply& reply, std::size_t bytes) {
     reply.pieces.emplace_back(kHoleBytes.data(), std::min(bytes, kHoleBytes.size()));
 }
 
-// Extends the last read if the new one continues it, both on the device and in the file.
-void append_read(std::vector<BlockIo::Read>& reads, BlockIo::Read read) {
-  if (!reads.empty()) {
-    auto& [extent, into] = reads.back();
-    if (extent.device_block + extent.blocks == read.extent.device_block &&
-        extent.file_end() == read.extent.file_block &&
-        into.data() + into.size() == read.into.data()) {
-      extent.blocks += read.extent.blocks;
-      into = {into.data(), into.size() + read.into.size()};
-      return;
-    }
-  }
-  reads.push_back(read);
+// Extends the last read if the extent continues it, both on the device and in memory.
+void append_read(std::vector<BlockIo::Read>& reads, meta::Extent extent, std::byte* to) {
+  const auto continues = [&](const BlockIo::Read& read) {
+    const meta::Extent& last = read.extents.back();
+    return last.device_block + last.blocks == extent.device_block &&
+           read.into.data() + read.into.size() == to;
+  };
+  if (reads.empty() || !continues(reads.back())) reads.push_back({.into = {to, 0}});
+  BlockIo::Read& read = reads.back();
+  read.into = {read.into.data(), read.into.size() + (extent.blocks << kBlockShift)};
+  read.extents.push_back(std::move(extent));
 }
 
 }  // namespace
@@ -93,7 +91,7 @@ Result<void> FileReader::read_blocks(const InodeState& inode, std::uint64_t firs
   const auto guard = io_.prevent_reuse();
   std::vector<BlockIo::Read> reads;
   plan_reads(inode, first, end, into, reads);
-  return io_.read(std::move(reads));
+  return io_.read(inode.ino, std::move(reads));
 }
 
 Result<void> FileReader::read_each(const InodeState& inode,
@@ -101,7 +99,7 @@ Result<void> FileReader::read_each(const InodeState& inode,
   const auto guard = io_.prevent_reuse();
   std::vector<BlockIo::Read> reads;
   for (const auto& [block, into] : blocks) plan_reads(inode, block, block + 1, into, reads);
-  return io_.read(std::move(reads));
+  return io_.read(inode.ino, std::move(reads));
 }
 
 void FileReader::plan_reads(const InodeState& inode, std::uint64_t first, std::uint64_t end,
@@ -119,13 +117,13 @@ void FileReader::plan_reads(const InodeState& inode, std::uint64_t first, std::u
     if (run.kind != MapRun::Kind::kData) {
       std::memset(to, 0, run.blocks << kBlockShift);
     } else if (cached.empty()) {
-      append_read(reads, {{b, run.device_block, run.blocks}, {to, run.blocks << kBlockShift}});
+      append_read(reads, run.extent->slice(b, run.blocks), to);
     } else {
       for (std::uint64_t i = 0; i < run.blocks; ++i, to += kBlockBytes) {
         if (const std::byte* copy = cached.find(b + i))
           std::memcpy(to, copy, kBlockBytes);
         else
-          append_read(reads, {{b + i, run.device_block + i, 1}, {to, kBlockBytes}});
+          append_read(reads, run.extent->slice(b + i, 1), to);
       }
     }
     b += run.blocks;

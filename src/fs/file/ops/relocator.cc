@@ -64,15 +64,16 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
     if (shared) return 0;
   }
   std::uint64_t moved = 0;
+  Result<std::uint64_t> blocks = 0;
   for (std::uint64_t cursor = first; !d_.buffer.half_full();) {
-    const Result<std::uint64_t> blocks = buffer_next(inode, cursor, end, which);
+    blocks = buffer_next(inode, cursor, end, which);
     if (!blocks && moved == 0) return blocks;
     if (!blocks || *blocks == 0) break;
     moved += *blocks;
   }
   if (moved > 0) (void)d_.writeback.write_once(inode);  // background writeback retries a failure
   d_.fragmented.forget(inode->ino);  // if the free space is fragmented, another move would not help
-  return moved;
+  return !blocks && blocks.error() == Reason::kChecksum ? blocks : moved;
 }
 
 // Makes the next segment dirty, and returns its length, or 0 at the end.

@@ -117,6 +117,7 @@ WriteSetCommitter::Split WriteSetCommitter::split(InodeState& inode, const Write
   if (!truncated.empty()) d_.ledger.abandon(truncated);
   if (!retried.empty()) d_.ledger.unallocate(inode, retried);
   d_.ledger.release(inode, superseded);
+  result.changes = d_.checksummer.finish(inode, set, std::move(result.changes));
   return result;
 }
 

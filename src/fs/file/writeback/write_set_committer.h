@@ -9,6 +9,7 @@
 #include "fs/file/buffer/write_buffer.h"
 #include "fs/file/device/read_cache.h"
 #include "fs/file/extents/extent_store.h"
+#include "fs/file/writeback/checksummer.h"
 
 namespace etcfs::fs {
 
@@ -32,6 +33,7 @@ class WriteSetCommitter {
     ReservationLedger& ledger;
     ReadCache& cache;
     UncommittedWrites& uncommitted;
+    Checksummer& checksummer;
   };
   explicit WriteSetCommitter(const Deps& deps) : d_(deps) {}
 

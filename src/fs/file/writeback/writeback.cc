@@ -29,6 +29,7 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   running_rounds_.insert(running.round);
 
   for (Job& job : jobs) job.result = reserve_missing(job.inode);
+  for (Job& job : jobs) remove_sums(job);
   ensure_backed(jobs);
   const std::uint64_t failed_flushes = d_.io.failed_flushes();
   const BlockIo::Durability durability = write(jobs, max_file_bytes);
@@ -70,6 +71,16 @@ Result<void> Writeback::reserve_missing(const InodeRef& inode) {
   return {};
 }
 
+// A crash during a write in place would leave data that does not match its sums.
+void Writeback::remove_sums(Job& job) {
+  if (!job.result || d_.policy.sums_to_remove(*job.inode).empty()) return;
+  job.result = d_.stream.wait_room();
+  const auto no_commit = job.turn.exclude_commits();
+  if (!job.result || job.inode->gone()) return;
+  d_.extents.remap(*job.inode, d_.policy.sums_to_remove(*job.inode));
+  sums_removed_by_ = d_.stream.last_appended();
+}
+
 // If lost reservations cannot be replaced, the jobs that would allocate fail and stay dirty.
 void Writeback::ensure_backed(std::span<Job> jobs) {
   const auto allocates = [](const Job& job) {
@@ -97,7 +108,8 @@ void Writeback::ensure_backed(std::span<Job> jobs) {
 void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
   InodeState& inode = *job.inode;
   if (!job.result || inode.gone() || !needs_flush(inode)) return;
-  if (first_unreserved(inode)) {  // reserve_missing() has blocked for another job
+  // The file may have changed while the round has blocked for another job.
+  if (first_unreserved(inode) || !d_.policy.sums_to_remove(inode).empty()) {
     job.result = Reason::kRetry;
     return;
   }
@@ -126,8 +138,14 @@ BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file
     }
     if (in_place) overwritten.push_back(job.inode->ino);
   }
+  for (Job& job : jobs)
+    if (job.set) d_.checksummer.prepare(*job.inode, *job.set, writes);
+  const auto sums_are_gone = [this] {
+    return sums_removed_by_ <= d_.stream.last_committed() ||
+           d_.stream.wait_committed(sums_removed_by_);
+  };
   // If this node dies, the next holder of these files must know that writes may still arrive.
-  if (!overwritten.empty() && !d_.host.mark_in_place(overwritten)) {
+  if (!overwritten.empty() && !(d_.host.mark_in_place(overwritten) && sums_are_gone())) {
     for (const BlockIo::Write& write : writes) *write.failed = write.in_place;
     std::erase_if(writes, [](const BlockIo::Write& write) { return write.in_place; });
   }

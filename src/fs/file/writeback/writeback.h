@@ -35,6 +35,7 @@ class Writeback {
     ReservationLedger& ledger;
     WriteBuffer& buffer;
     BlockIo& io;
+    Checksummer& checksummer;
     WriteSetCommitter& committer;
     Nanos data_only_times_age;  // a data-only round commits timestamps from this age on
   };
@@ -56,6 +57,7 @@ class Writeback {
   Result<void> run_single(const InodeRef& inode, bool data_only);
   const Segment* first_unreserved(const InodeState& inode) const;
   Result<void> reserve_missing(const InodeRef& inode);
+  void remove_sums(Job& job);
   void ensure_backed(std::span<Job> jobs);
   void begin_write_set(Job& job, std::uint64_t max_bytes);
   BlockIo::Durability write(std::span<Job> jobs, std::uint64_t max_file_bytes);
@@ -65,6 +67,7 @@ class Writeback {
   BlockPlacer placer_;
   std::set<std::uint64_t> running_rounds_;
   std::uint64_t next_round_ = 1;
+  StepNo sums_removed_by_;  // no write in place may precede its commit
   rt::Condition round_ended_;
   unsigned space_failures_ = 0;  // consecutive
 };

@@ -21,6 +21,10 @@ class WritebackTurns {
    public:
     explicit Round(WritebackTurns& turns) : turns_(&turns), held_(turns.write_) {}  // may block
     void begin_commit() { held_ = std::unique_lock(turns_->commit_); }              // may block
+    // For a change of the extents before the round writes. May block.
+    [[nodiscard]] std::unique_lock<rt::Mutex> exclude_commits() {
+      return std::unique_lock(turns_->commit_);
+    }
     void end() { held_.unlock(); }
 
    private:

@@ -1,0 +1,149 @@
+#include "cluster/scrub/snapshot_scan.h"
+
+#include <fmt/format.h>
+
+#include <sstream>
+
+#include "volume/stored_manifest.h"
+
+namespace etcfs::cluster::scrub {
+namespace {
+
+constexpr std::size_t kMaxPendingFaults = 10'000;
+
+}  // namespace
+
+Result<void> SnapshotScan::run() {
+  if (const meta::ScrubPass& pass = job_.pass(); has_begun(pass)) {
+    std::istringstream(pass.cursor.substr(1)) >> lineage_.v >> snapshot_.v >> ino_.v;
+    block_ = pass.cursor_block;
+  }
+  meta::RangeOp next = under(job_.keys().all("snapname"));
+  next.limit = 1;
+  for (next.key = catalog_.keys().snapshot_names(lineage_);;) {
+    ETCFS_TRY(const meta::RangeReply found, job_.read(next));
+    if (found.kvs.empty()) return {};
+    next.key = found.kvs[0].key + '\0';
+    const auto key = catalog_.keys().parse(found.kvs[0].key);
+    if (!key) continue;
+    if (std::exchange(lineage_, key->volume) != key->volume) snapshot_ = {};
+    ETCFS_CHECK(read_volume());
+    next.key = meta::prefix_end(catalog_.keys().snapshot_names(lineage_));
+  }
+}
+
+// Snapshot numbers descend, so the newest comes first.
+Result<std::set<SnapshotId>> SnapshotScan::list_snapshots() {
+  std::set<SnapshotId> ids;
+  meta::RangeOp op = under(catalog_.keys().snapshot_names(lineage_));
+  op.limit = job_.page_keys();
+  ETCFS_CHECK(job_.sweep(meta::PagedRange(op), [&ids](const Records& page) -> Result<void> {
+    for (const meta::KeyValue& kv : page)
+      if (const auto id = meta::decode_number(kv.value); id && *id <= meta::kFirstSnapshot.v)
+        ids.insert(SnapshotId{*id});
+    return {};
+  }));
+  return ids;
+}
+
+Result<void> SnapshotScan::read_volume() {
+  has_read_one_ = false;
+  if (snapshot_ != SnapshotId{}) ETCFS_CHECK(read_snapshot_or_successor());
+  ETCFS_TRY(const std::set<SnapshotId> ids, list_snapshots());
+  for (auto next = ids.upper_bound(snapshot_); next != ids.end(); ++next) {
+    snapshot_ = *next;
+    ino_ = {};
+    block_ = 0;
+    ETCFS_CHECK(read_snapshot_or_successor());
+  }
+  return {};
+}
+
+Result<void> SnapshotScan::read_snapshot_or_successor() {
+  for (SnapshotId id = snapshot_;;) {
+    const Result<void> done = read_snapshot(id);
+    if (done) has_read_one_ = true;
+    if (done || done.error() != Reason::kStale) return done;
+    if (has_read_one_) return {};  // which was a newer one
+    ETCFS_TRY(const std::set<SnapshotId> ids, list_snapshots());
+    if (ids.empty() || *ids.begin() >= id) return {};
+    id = *ids.begin();
+  }
+}
+
+// A snapshot keeps its blocks for as long as it is not removed. The scan of the metadata reports a
+// damaged record.
+Result<meta::Snapshot> SnapshotScan::live_record(SnapshotId id) {
+  ETCFS_TRY(const meta::RangeReply now, job_.read({catalog_.keys().snapshot(id)}));
+  if (now.kvs.empty()) return Reason::kStale;
+  Result<meta::Snapshot> record = meta::decode_snapshot(now.kvs[0].value);
+  if (!record || record->removed) return Reason::kStale;
+  return record;
+}
+
+Result<void> SnapshotScan::read_snapshot(SnapshotId id) {
+  faults_.clear();
+  const Result<void> done = read_files(id);
+  if (!done && done.error() != Reason::kCorrupt) return done;
+  ETCFS_CHECK(report_faults(id));
+  if (done) return {};
+  return report(id, {{"", {meta::kMediaError, "the snapshot's list of files is damaged"}}});
+}
+
+Result<void> SnapshotScan::read_files(SnapshotId id) {
+  ETCFS_TRY(const meta::Snapshot record, live_record(id));
+  ETCFS_TRY(auto blocks, catalog_.manifest_blocks(id));
+  if (blocks.empty()) return Reason::kCorrupt;
+  ETCFS_TRY(const auto bad_token,
+            probe_.examine({0, blocks[0].block, volume::kTokenBlocks}, false));
+  if (bad_token) return Reason::kCorrupt;
+  const std::uint64_t bytes = record.manifest_bytes;
+  auto source = volume::with_read_ahead(probe_.manifest_source(std::move(blocks)), bytes);
+  ETCFS_TRY(manifest_, volume::Manifest::open(std::move(source), bytes));
+  ETCFS_CHECK(manifest_->for_each_entry([](const auto&) -> Result<bool> { return true; }));
+  return manifest_->for_each_inode([&](Ino ino, const meta::Inode& inode) {
+    return ino < ino_ ? Result<void>() : read_file(id, ino, inode);
+  });
+}
+
+Result<void> SnapshotScan::read_file(SnapshotId id, Ino ino, const meta::Inode& inode) {
+  const std::string cursor = fmt::format("~{} {} {}", lineage_.v, snapshot_.v, ino.v);
+  const std::uint64_t from = ino == ino_ ? block_ : 0;
+  for (const meta::Extent& e : inode.extents)
+    for (auto at = std::max(from, e.file_block); at < e.file_end(); at += DataProbe::kReadBlocks) {
+      if (report_.due() || faults_.size() == kMaxPendingFaults) ETCFS_CHECK(report_faults(id));
+      if (faults_.empty()) {
+        std::tie(ino_, block_) = std::pair(ino, at);
+        ETCFS_CHECK(report_.advance(cursor, at));
+      }
+      ETCFS_TRY(auto fault, probe_.examine(DataProbe::part_at(e, at), true));
+      if (!fault) continue;
+      ETCFS_CHECK(live_record(id));
+      probe_.note_confirmed(*fault);
+      faults_.emplace(ino, std::move(*fault));
+      return {};
+    }
+  return {};
+}
+
+Result<void> SnapshotScan::report_faults(SnapshotId id) {
+  if (faults_.empty()) return {};
+  std::set<Ino> inodes;
+  for (const auto& [ino, fault] : faults_) inodes.insert(ino);
+  std::map<std::string, DataFault> by_path;
+  for (auto& [ino, path] : manifest_->paths_of(inodes))
+    by_path.emplace(std::move(path), std::move(faults_.at(ino)));
+  faults_.clear();
+  return report(id, by_path);
+}
+
+// If the snapshot has been removed, its successor finds the faults again.
+Result<void> SnapshotScan::report(SnapshotId id, const std::map<std::string, DataFault>& by_path) {
+  ETCFS_TRY(const meta::Snapshot record, live_record(id));
+  const auto [directory, below] = catalog_.place_of(record).value_or({Ino{}, record.name});
+  for (const auto& [path, fault] : by_path)
+    report_.add(fault.code, catalog_.keys().snapshot(id), fault.message, directory, below + path);
+  return {};
+}
+
+}  // namespace etcfs::cluster::scrub
