@@ -307,7 +307,8 @@ class Volumes(FsckCase):
         self.assertEqual([("suspect", "/v/.snapshots/s"), ("reconnected", f"/v/lost+found/#{file}")],
                          [(action["code"], action["path"]) for action in report["actions"]
                           if action["code"] not in ("rebuilt", "corrected")])
-        self.assertEqual(len(old), json.loads(self.bed.ctl("df", "--json").stdout)["retained_bytes"])
+        self.assertEqual(len(old) + 4096,  # with its sum block
+                         json.loads(self.bed.ctl("df", "--json").stdout)["retained_bytes"])
 
         self.mount()
         with self.assertRaisesRegex(OSError, "No space"):

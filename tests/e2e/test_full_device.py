@@ -106,7 +106,7 @@ class Redirect(Base):
 
     def test_a_restarted_daemon_restores_dirty_data(self):
         store_buffered(self.a / "f", bytes(MIB))
-        preallocate(self.a / "filler", CAPACITY - 2 * MIB)
+        preallocate(self.a / "filler", CAPACITY - 2 * MIB - (0 if self.mkfs_args else BLOCK))  # the sum block of f
         data = os.urandom(2 * MIB)
         with open_raw(self.a / "f") as f:
             os.pwrite(f.fileno(), data[MIB:], MIB)  # takes the last available block

@@ -40,7 +40,7 @@ class Operator(CtlCase):
         self.assertEqual(1, self.report("fence", self.a, "node-d1")["fenced_epoch"])
         self.eventually(2, lambda: self.dead_gauges()[0])
         dead = [arena for arena in self.report("arenas", self.a)["arenas"] if arena["state"] == "dead"]
-        stuck = sum(16 * MIB - (4096 if arena["arena"] == 0 else 0) for arena in dead) - 2 * MIB
+        stuck = sum(16 * MIB - (4096 if arena["arena"] == 0 else 0) for arena in dead) - 2 * (MIB + 4096)
         df = self.report("df", self.a)
         self.assertEqual((stuck, df["free_bytes"] - stuck - 4 * MIB), (df["dead_node_bytes"], df["available_bytes"]))
         self.eventually(df["available_bytes"], lambda: os.statvfs(self.a).f_bavail * 4096)
@@ -50,7 +50,7 @@ class Operator(CtlCase):
         self.assertRegex(self.ctl("nodes", self.a).stdout, rf"node-d2 +fenced +2 +[1-9]\d* +{socket.gethostname()} ")
         self.bed.wait_for_log("a", "run 'etcfsctl fenced' node=node-d2 bytes=")
         (self.a / "d1").unlink()  # its blocks are stuck too
-        self.eventually([2, stuck + MIB], self.dead_gauges)
+        self.eventually([2, stuck + MIB + 4096], self.dead_gauges)
 
         self.refused("may still write", "forget", self.a, *names)
         self.refused("is mounted", "forget", self.a, "node-b")

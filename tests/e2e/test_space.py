@@ -65,7 +65,10 @@ class Space(testbed.Case):
         for t in threads:
             t.join()
         print(f"filled after {time.monotonic() - begin:.2f} s: {done}", file=sys.stderr)
-        self.assertEqual(size, sum(done.values()))
+        self.assertIn(size - sum(done.values()), range(2 * len(sums) * BLOCK))  # sum blocks, and their replacements
+        for top in tops:
+            testbed.syncfs(top)
+        fill(self.a / "a", "rest", sums)  # the replaced sum blocks
         for top in tops:
             testbed.syncfs(top)
             self.wait_free(top, 0)
@@ -76,7 +79,7 @@ class Space(testbed.Case):
 
         # What one node deletes another can use at once, wherever it lay.
         victim = max(sums, key=lambda p: p.stat().st_size)
-        room = victim.stat().st_size
+        room = victim.stat().st_size - 2 * BLOCK  # less its sum blocks
         writer = next(top for top in tops if top.name != victim.parent.name)
         victim.unlink()
         begin = time.monotonic()

@@ -294,11 +294,13 @@ class Commands(VolumeCase):
 class OverwriteMode(VolumeCase):
     def moves(self, path):
         """Whether an overwrite gives the file other blocks."""
-        before = self.report("extents", path)
+        def places():
+            return [(extent["device_block"], extent["blocks"]) for extent in self.report("extents", path)["extents"]]
+        before = places()
         overwrite(path, data := os.urandom(4 * BLOCK))
         testbed.syncfs(path.parent)
         self.assertEqual(data, (self.c / path.relative_to(self.a)).read_bytes())
-        return self.report("extents", path) != before
+        return places() != before
 
     def test_each_volume_has_its_own_mode_which_changes_online(self):
         created = self.ctl("volume", "create", self.a / "db", "--overwrite", "in-place")
@@ -640,12 +642,13 @@ class Snapshots(VolumeCase):
         metadata = self.snapshots(on_b)[0]["exclusive_bytes"]
         self.assertLess(metadata, MIB)
         overwrite(on_b / "file", os.urandom(3 * MIB))
-        self.eventually(metadata + 3 * MIB, lambda: self.snapshots(on_c)[0]["exclusive_bytes"])
+        # Each version of the file also has a sum block.
+        self.eventually(metadata + 3 * MIB + BLOCK, lambda: self.snapshots(on_c)[0]["exclusive_bytes"])
         self.assertTrue((on_c / ".snapshots/s/file").exists())
         self.ctl("snapshot", "remove", self.b, "--id", str(created["id"]), "--wait")
         self.assertEqual([], os.listdir(on_c / ".snapshots"))
         self.assertFalse((on_c / ".snapshots/s/file").exists())
-        self.eventually(4 * MIB // BLOCK, self.used_blocks)
+        self.eventually(4 * MIB // BLOCK + 1, self.used_blocks)
 
 
 @testbed.etcfs_only
