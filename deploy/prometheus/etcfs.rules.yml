@@ -67,8 +67,22 @@ groups:
         expr: max by (fs) (etcfs_scrub_findings) > 0
         annotations:
           summary: "The scrubber has {{ $value }} findings on {{ $labels.fs }}: see etcfsctl scrub status"
+      - alert: EtcfsDamagedFiles
+        expr: max by (fs) (etcfs_scrub_damaged_files) > 0
+        annotations:
+          summary: "{{ $value }} files of {{ $labels.fs }} have damaged data: see etcfsctl scrub status"
+      # The second part covers errors before the first scrape.
+      - alert: EtcfsChecksumErrors
+        expr: >
+          increase(etcfs_checksum_errors_total[1h]) > 0
+          or (etcfs_checksum_errors_total > 0 unless etcfs_checksum_errors_total offset 1h)
+        annotations:
+          summary: "{{ $labels.node }} has read damaged data in {{ $labels.fs }}: its log names the files"
+      # A pass that reads the data of a large filesystem can take longer.
       - alert: EtcfsScrubOverdue
-        expr: time() - (max by (fs) (etcfs_scrub_last_completed_timestamp_seconds) > 0) > 7 * 86400
+        expr: >
+          time() - (max by (fs) (etcfs_scrub_last_completed_timestamp_seconds) > 0) > 7 * 86400
+          unless sum by (fs) (increase(etcfs_scrub_read_bytes_total[3h])) > 0
         for: 1h
         annotations:
           summary: "No scrub of {{ $labels.fs }} has completed for a week"

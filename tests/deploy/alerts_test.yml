@@ -169,6 +169,29 @@ tests:
             exp_annotations: {summary: "The scrubber has 3 findings on f: see etcfsctl scrub status"}
   - interval: 1m
     input_series:
+      - {series: 'etcfs_scrub_damaged_files{fs="f",node="a"}', values: 0 3 0}
+      - {series: 'etcfs_checksum_errors_total{fs="f",node="a"}', values: 2x80}
+      - {series: 'etcfs_checksum_errors_total{fs="f",node="b"}', values: 0x70 1x10}
+    alert_rule_test:
+      - {alertname: EtcfsDamagedFiles, eval_time: 2m, exp_alerts: []}
+      - alertname: EtcfsDamagedFiles
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {fs: f}
+            exp_annotations: {summary: "3 files of f have damaged data: see etcfsctl scrub status"}
+      - {alertname: EtcfsChecksumErrors, eval_time: 65m, exp_alerts: []}
+      - alertname: EtcfsChecksumErrors
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {fs: f, node: a}
+            exp_annotations: {summary: "a has read damaged data in f: its log names the files"}
+      - alertname: EtcfsChecksumErrors
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {fs: f, node: b}
+            exp_annotations: {summary: "b has read damaged data in f: its log names the files"}
+  - interval: 1m
+    input_series:
       - {series: 'etcfs_damaged_records_total{fs="f",node="a"}', values: 1x90 0}
       - {series: 'etcfs_damaged_records_total{fs="f",node="b"}', values: 0x90}
     alert_rule_test:

@@ -6,6 +6,8 @@ tests:
     input_series:
       - {series: 'etcfs_scrub_last_completed_timestamp_seconds{fs="f",node="a"}', values: 60x171}
       - {series: 'etcfs_scrub_last_completed_timestamp_seconds{fs="new",node="a"}', values: 0x171}
+      - {series: 'etcfs_scrub_last_completed_timestamp_seconds{fs="reading",node="a"}', values: 60x171}
+      - {series: 'etcfs_scrub_read_bytes_total{fs="reading",node="a"}', values: 0+100x171}
     alert_rule_test:
       - {alertname: EtcfsScrubOverdue, eval_time: 7d, exp_alerts: []}
       - alertname: EtcfsScrubOverdue
