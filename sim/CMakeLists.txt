@@ -39,6 +39,8 @@ set_tests_properties(sim_locks PROPERTIES TIMEOUT 600)
 add_test(NAME sim_forwarding COMMAND etcfs_sim --workload forwarding --new-seeds --runs 20)
 # An fsync is under way at the fence, and must succeed after the rejoin.
 add_test(NAME sim_fsync_across_fence COMMAND etcfs_sim --workload fences --seed 4562474094591727821)
+# A write lacks space during a snapshot, while a rollback waits for that write.
+add_test(NAME sim_rollback_on_full_device COMMAND etcfs_sim --workload volumes --seed 1113)
 # CI takes a sample. docs/testing.md has the commands for more.
 add_test(NAME sim_volumes COMMAND etcfs_sim --workload volumes --new-seeds --runs 25)
 add_test(NAME sim_volume_steps COMMAND etcfs_sim --workload volume-steps --new-seeds --runs 18)

@@ -388,13 +388,13 @@ Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
   return impl_->pins.any_pinned(ranges);
 }
 
-Result<bool> Space::end_snapshot(std::uint64_t growth) {
+Result<bool> Space::end_snapshot(std::uint64_t growth, const std::function<bool()>& delays_jobs) {
   ETCFS_CHECK(impl_->directory.refresh());
   if (const std::uint64_t retained = impl_->directory.retained_blocks(); growth > retained) {
     ETCFS_TRY(const bool enough, cluster_has_free(growth - retained));
     if (!enough) return false;
   }
-  ETCFS_CHECK(end_snapshot_for_space(impl_->session, /*patient=*/growth > 0));
+  ETCFS_CHECK(end_snapshot_for_space(impl_->session, /*patient=*/growth > 0, delays_jobs));
   return true;
 }
 

@@ -194,7 +194,9 @@ class Space {
   // For a write that lacks space while a snapshot is being created, and fills `growth` blocks of
   // holes. An overwrite aborts the snapshot at once, and growth first waits a while for its end.
   // Returns false, and does neither, if the growth could not fit afterwards.
-  Result<bool> end_snapshot(std::uint64_t growth);
+  // While `delays_jobs()`, this node acknowledges nothing until the write ends. The write then
+  // waits for no job.
+  Result<bool> end_snapshot(std::uint64_t growth, const std::function<bool()>& delays_jobs = {});
 
   // Held by every device request that reads or overwrites published blocks, from before it looks up
   // the extents until it has ended: blocks released in the meantime are not allocated again before

@@ -253,6 +253,7 @@ struct Components : private FileHost {
   Time lease_end() const override { return d.membership.deadline(); }
   bool is_open(Ino ino) const override { return opens.is_open(ino); }
   bool metadata_is_full() const override { return limits.full(); }
+  Result<void> may_change(VolumeId id) const override { return access.may_change(id); }
   bool try_pin(InodeState& inode) override { return cache.try_pin(inode); }
   void unpin(InodeState& inode) override { cache.unpin(inode); }
   void report_damaged_extents(const std::string& key, Ino ino) override {

@@ -102,22 +102,26 @@ meta::Txn abort_intent(const meta::VolumeKeys& keys, const meta::Job& intent, Re
                                   meta::encode(release)}}};
 }
 
-Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient) {
+Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
+                                    const std::function<bool()>& delays_jobs) {
   const meta::VolumeKeys keys(session.keys());
   std::optional<Revision> first;  // a later intent is left to the caller's next attempt
   const Time begin = rt::now();
   for (Time until = begin + kReleaseTimeout; rt::now() < until;) {
     ETCFS_TRY(const auto jobs, session.read(prefix_range(session.keys().all("job"))));
     first = first.value_or(jobs.revision);
+    const bool hurried = delays_jobs && delays_jobs();
     bool waiting = false;
     for (const meta::KeyValue& stored : jobs.kvs) {
       if (stored.key == keys.intent() && stored.create_revision <= *first) {
         ETCFS_TRY(const meta::Job intent, meta::decode_job(stored.value));
-        if (!patient || rt::now() > begin + (intent.reading ? kReadPatience : kFreezePatience))
+        if (!patient || hurried ||
+            rt::now() > begin + (intent.reading ? kReadPatience : kFreezePatience))
           send_abort(session, intent, stored.mod_revision, "the device is full");
         until = std::min(rt::now(), begin + kReadPatience) + kReleaseTimeout;
         waiting = true;
       }
+      if (hurried) continue;
       waiting = waiting || stored.key.starts_with(keys.jobs(meta::JobKind::kRelease)) ||
                 stored.key.starts_with(keys.jobs(meta::JobKind::kSettle));
     }

@@ -35,6 +35,7 @@ meta::Txn abort_intent(const meta::VolumeKeys& keys, const meta::Job& intent, Re
 
 // Aborts the snapshot that is being created, and waits a limited time for its space. If `patient`,
 // the snapshot first gets some time to finish. Blocks.
-Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient);
+Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
+                                    const std::function<bool()>& delays_jobs);
 
 }  // namespace etcfs::block

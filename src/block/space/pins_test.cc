@@ -59,6 +59,12 @@ TEST(SpacePins, OnlyAWriteThatCouldFitEndsASnapshot) {
     rt::sleep_for(1s);
     EXPECT_FALSE(has_intent(w)) << "an overwrite does not";
     writer.wait();
+
+    put_intent(w, true);
+    const Time closing = rt::now();
+    EXPECT_TRUE(*a.space.end_snapshot(1, [] { return true; }));
+    EXPECT_FALSE(has_intent(w));
+    EXPECT_LT(rt::now() - closing, 1s) << "the release job waits for this write";
   });
 }
 

@@ -19,6 +19,8 @@ class FileHost {
   bool lease_expired() const { return rt::now() >= lease_end(); }
   virtual bool is_open(Ino ino) const = 0;    // on this node
   virtual bool metadata_is_full() const = 0;  // then no write may need another record
+  // Fails once the volume is becoming read-only, which waits for the writes in progress.
+  virtual Result<void> may_change(VolumeId) const { return {}; }
   // Keeps the file's lock on this node during background writeback. Fails while the lock is being
   // released; the release then flushes the file itself.
   virtual bool try_pin(InodeState& inode) = 0;

@@ -42,14 +42,18 @@ Result<void> SpaceAdmission::reserve(const InodeRef& inode, SpaceDemand demand) 
     return space_.in_place() != block::Space::InPlace::kAllowed;
   };
   const Time until = rt::now() + kMinWait;
+  const VolumeId volume = inode->rec().volume;
+  const auto closing = [&] { return !host_.may_change(volume); };
   const bool kept = demand.frees_nothing;
   for (unsigned attempt = 1;; ++attempt) {
     const bool before = snapshot_under_way();
     demand.frees_nothing = kept || before;
     const Result<void> reserved = try_reserve(inode, demand);
-    if (!no_space(reserved) || (!before && !snapshot_under_way())) return reserved;
-    if (attempt >= kMinAttempts && rt::now() >= until) return reserved;
-    ETCFS_TRY(const bool ended, space_.end_snapshot(demand.growth));
+    if (!no_space(reserved)) return reserved;
+    if ((!before && !snapshot_under_way()) ||
+        (attempt >= kMinAttempts && (closing() || rt::now() >= until)))
+      return closing() ? host_.may_change(volume) : reserved;
+    ETCFS_TRY(const bool ended, space_.end_snapshot(demand.growth, closing));
     if (!ended) return reserved;
     rt::sleep_for(kSpacePollInterval);
   }

@@ -10,6 +10,7 @@
 #include "base/result.h"
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
+#include "fs/file/file_host.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
@@ -27,7 +28,8 @@ class SpaceAdmission {
   // writers are waiting; the first is the caller's.
   using Flush = std::function<Result<void>(const Writers&)>;
 
-  SpaceAdmission(block::Space& space, Flush flush) : space_(space), flush_(std::move(flush)) {}
+  SpaceAdmission(block::Space& space, const FileHost& host, Flush flush)
+      : space_(space), host_(host), flush_(std::move(flush)) {}
 
   // Reserves demand.blocks. The caller pins the file and holds no other reservation. May block.
   // Before it returns kNoSpace, it ends the creation of a snapshot if that could help.
@@ -40,6 +42,7 @@ class SpaceAdmission {
   void wait_for_handover();
 
   block::Space& space_;
+  const FileHost& host_;
   Flush flush_;
   rt::Mutex turn_;   // first come, first served
   Writers waiting_;  // the holder of turn_, then its waiters

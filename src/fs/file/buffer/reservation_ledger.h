@@ -51,7 +51,7 @@ class ReservationLedger {
   // Without a quota, no volume has a limit.
   ReservationLedger(block::Space& space, FileHost& host, QuotaLedger* quota,
                     SpaceAdmission::Flush flush)
-      : space_(space), host_(host), quota_(quota), admission_(space, std::move(flush)) {}
+      : space_(space), host_(host), quota_(quota), admission_(space, host, std::move(flush)) {}
 
   // What a change needs that fills holes with so many blocks, and splits so many extents. Only the
   // writeback knows the number of new extents, so they are not charged before it.
