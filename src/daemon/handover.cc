@@ -102,11 +102,8 @@ Result<void> Handover::open(const Supervised& supervised) {
         "LimitFSIZE=)");
   if (!memory_) return system_failure("cannot create the shared-memory journal");
   mount_features_ = meta::kKnownFeatures;
-  // These need nothing from the kernel, so a reload is enough for them.
-  constexpr std::uint64_t kByReload = meta::kFeatureMetadataQuota | meta::kFeatureRetention |
-                                      meta::kFeatureReplication | meta::kFeaturePeerChannel |
-                                      meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges |
-                                      meta::kFeatureOwnerQuota;
+  // The features after release 0.2 need nothing from the kernel, so a reload is enough for them.
+  constexpr std::uint64_t kByReload = ~(meta::kFeatureMetadataQuota - 1);
   if (old_) mount_features_ &= old_->get(Word::kMountFeatures) | kByReload;
   memory_->set(Word::kMountFeatures, mount_features_);
   if (memory_->buffers().data()) block::Buffer::use_region(memory_->buffers());  // not if simulated

@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
 """A node of this build (a) and one of a release (b) in one cluster. `./dev suite mixed` runs this."""
 
+import concurrent.futures
 import errno
 import fcntl
 import itertools
 import json
 import os
+import random
 import shutil
 import signal
 import subprocess
 import sys
+import threading
 
 import testbed
 from ctl_case import CtlCase
@@ -165,6 +168,54 @@ class Volumes(CtlCase):
                 self.assertEqual(expected, manifest_of(copy.mount(node) / "v"))
             self.assertEqual([], testbed.finish(copy))
         shutil.rmtree(directory)
+
+
+class RollingUpgrade(CtlCase):
+    """Follows docs/runbooks/upgrade.md from release 0.2.0 on, while each node writes to an open file."""
+
+    nodes = ("a", "b")
+    device_size = "256M"
+
+    def install(self, node, programs):
+        path = self.bed.dir / f"bin-{node}/etcfs"
+        path.parent.mkdir(exist_ok=True)
+        os.rename(shutil.copy(programs / "etcfs", path.with_name("new")), path)
+        return path
+
+    def keep_writing(self, path, elsewhere, stop):
+        expected = bytearray(os.urandom(6 * MIB))
+        with opened(path, os.O_RDWR | os.O_CREAT) as fd:
+            os.write(fd, expected)
+            while not stop.wait(0.02):
+                at, data = random.randrange(3 * MIB), os.urandom(random.choice((100, BLOCK, 200_000)))
+                os.pwrite(fd, data, at)
+                expected[at:at + len(data)] = data
+                self.assertTrue(expected == elsewhere.read_bytes())
+
+    def test_no_node_unmounts(self):
+        for node in self.nodes:
+            program = self.install(node, testbed.release_bin_dir("b"))
+            self.bed.mount_by(node, [program, *self.bed.mount_argv(node, "--foreground")[1:]])
+        stop = threading.Event()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writers = [pool.submit(self.keep_writing, here / here.name, there / here.name, stop)
+                       for here, there in itertools.permutations((self.a, self.b))]
+            try:
+                for node in self.nodes:
+                    self.refused(f"node-{node}", "upgrade", self.a)
+                    self.install(node, testbed.bin_dir())
+                    logged = len(self.bed.log(f"node-{node}").read_text())
+                    self.bed.signal(node, signal.SIGUSR2)
+                    self.bed.wait_for_log(node, " mounted ", logged)
+                self.assertIn("checksums", self.report("upgrade", self.a)["features"])
+                self.assertGreater(self.report("checksum", "add", self.a, "--rate", "8M")["added_bytes"], 5 * MIB)
+                self.ctl("scrub", "start", self.a, "--wait", "--data")
+            finally:
+                stop.set()
+            for writer in writers:
+                writer.result()
+        for node in self.nodes:
+            self.assertEqual({True}, {e["checksums"] for e in self.report("extents", self.a / node)["extents"]})
 
 
 if __name__ == "__main__":
