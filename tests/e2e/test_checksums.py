@@ -172,7 +172,7 @@ class Checksums(Damage):
                          [(part["offset"], part["length"]) for part in report["damaged"]])
         for block in (0, 300, 301):
             data[block * BLOCK:(block + 1) * BLOCK] = bytes(BLOCK)
-        self.assertIn("File exists", self.ctl("salvage", path, output, status=3).stderr)
+        self.assertIn("exists already", self.ctl("salvage", path, output, status=3).stderr)
         self.assertEqual(data.ljust(9 * MIB + 200, b"\0"), output.read_bytes())
         self.assertLess(output.stat().st_blocks * 512, 3 * MIB)
         self.assertIn("not a regular file", self.ctl("salvage", self.volume, self.scratch("no"), status=3).stderr)

@@ -24,6 +24,8 @@ const char* why_no_checksums(int error) {
     case ENOSPC:
       return "the device or etcd has no room for the checksums; free some, and run the command "
              "again";
+    case EROFS:
+      return "the mount is read-only";
     case EBUSY:
       return "the file is busy; run the command again";
     default:
@@ -54,14 +56,15 @@ class ChecksumAdder {
   static constexpr unsigned kAttempts = 20;
 
   Result<void> add(const std::string& path, const struct stat& status) {
-    if (meta::in_snapshots(Ino{status.st_ino})) return ++read_only_, Result<void>();
     ++files_;
+    if (meta::in_snapshots(Ino{status.st_ino})) return ++in_snapshots_, Result<void>();
     std::uint64_t block = 0;
     do {
       std::string reply;
       const int error = ask(path, status.st_ino, block, reply);
       if (error == ENOENT || error == ESTALE) return {};
-      if (error == EROFS) return ++read_only_, Result<void>();
+      if (error == EROFS || error == EPERM || error == EOPNOTSUPP || error == ENODATA)
+        return invalid(why_no_checksums(error));  // no fault of this file
       if (error != 0) {
         const std::string message = escape_controls(path) + ": " + why_no_checksums(error);
         if (error != EIO && error != EBUSY) return invalid(message);
@@ -98,7 +101,7 @@ class ChecksumAdder {
         .field("added_bytes", added_)
         .field("in_place_bytes", in_place_)
         .field("borrowed_bytes", borrowed_)
-        .field("read_only_files", read_only_)
+        .field("snapshot_files", in_snapshots_)
         .field("failed_files", failed_)
         .end()
         .text();
@@ -114,14 +117,15 @@ class ChecksumAdder {
           "skipped {} that belongs to a snapshot; etcfsctl volume flatten copies it with "
           "checksums\n",
           human_bytes(borrowed_));
-    if (read_only_ > 0) lines += fmt::format("skipped read-only files: {}\n", read_only_);
+    if (in_snapshots_ > 0)
+      lines += fmt::format("skipped files of snapshots and replicas: {}\n", in_snapshots_);
     return lines;
   }
 
   const std::uint64_t rate_;
   std::ostream& err_;
   Progress progress_;
-  std::uint64_t files_ = 0, read_only_ = 0, failed_ = 0;
+  std::uint64_t files_ = 0, in_snapshots_ = 0, failed_ = 0;
   std::uint64_t added_ = 0, in_place_ = 0, borrowed_ = 0;  // bytes
 };
 

@@ -26,7 +26,6 @@ class Salvage {
     const Result<void> done = copy();
     progress_.clear();
     if (!done) {
-      if (output_) ::unlink(to_.c_str());
       fail(err, done.message());
       return kSalvageFailed;
     }
@@ -43,10 +42,9 @@ class Salvage {
     if (input_.get() < 0 || ::fstat(input_.get(), &status) != 0) return read_failure();
     size_ = status.st_size;
     direct_ = block::Fd(::open(from_.c_str(), O_RDONLY | O_DIRECT | O_CLOEXEC));
-    block::Fd output(::open(to_.c_str(), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600));
-    if (output.get() < 0) return system_failure("cannot create " + in_quotes(to_));
-    output_ = std::make_unique<dump::File>(std::move(output), in_quotes(to_));
-    return {};
+    if (to_.empty() || to_ == "-") return invalid("OUTPUT must be the name of a new file");
+    if (::lstat(to_.c_str(), &status) == 0) return invalid(in_quotes(to_) + " exists already");
+    return output_.open(to_);
   }
 
   Result<void> copy() {
@@ -56,16 +54,16 @@ class Salvage {
       if (data < 0 && errno == ENXIO) break;
       const off_t hole = data < 0 ? data : ::lseek(input_.get(), data, SEEK_HOLE);
       if (hole < 0) return read_failure();
-      ETCFS_CHECK(output_->skip(data - at));
+      ETCFS_CHECK(output_.file().skip(data - at));
       for (at = data; at < std::min(hole, size_);) {
         ETCFS_TRY(const off_t copied, copy_some(at, std::min(hole, size_) - at));
         at += copied;
         progress_.show("copying (MiB)", at / kMiB, size_ / kMiB);
       }
     }
-    if (::ftruncate(output_->fd(), size_) != 0)
+    if (::ftruncate(output_.file().fd(), size_) != 0)
       return system_failure("cannot write to " + in_quotes(to_));
-    return output_->sync();
+    return output_.commit();
   }
 
   // The page cache comes first, because it may still have what the device has lost. A direct read
@@ -76,7 +74,7 @@ class Salvage {
       got = std::min<off_t>(most, ::pread(direct_.get(), buffer_.data(), kBlockBytes, at));
     if (got == 0) return invalid(in_quotes(from_) + " has been truncated meanwhile");
     if (got > 0) {
-      ETCFS_CHECK(output_->write(
+      ETCFS_CHECK(output_.file().write(
           {reinterpret_cast<const char*>(buffer_.data()), static_cast<std::size_t>(got)}));
       return got;
     }
@@ -84,7 +82,7 @@ class Salvage {
     if (errno != EIO || ::lseek(input_.get(), at, SEEK_DATA) < 0) return read_failure();
     const auto lost = std::min<std::uint64_t>(most, kBlockBytes);
     damaged_.add({static_cast<std::uint64_t>(at), lost});
-    ETCFS_CHECK(output_->skip(lost));
+    ETCFS_CHECK(output_.file().skip(lost));
     return static_cast<off_t>(lost);
   }
 
@@ -115,7 +113,7 @@ class Salvage {
   const std::string from_, to_;
   Progress progress_;
   block::Fd input_, direct_;
-  std::unique_ptr<dump::File> output_;
+  dump::Output output_;
   off_t size_ = 0;
   block::Buffer buffer_ = block::Buffer::scratch(kMiB);
   block::BlockSet damaged_;  // in bytes

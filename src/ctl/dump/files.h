@@ -47,6 +47,7 @@ class Output {
   Result<void> write(std::string_view bytes);
   Result<void> commit();
 
+  File& file() { return file_.value(); }  // after open()
   bool is_standard_output() const { return standard_; }
   std::uint64_t bytes() const { return bytes_; }
 
