@@ -57,7 +57,7 @@ class Keeper(Worker):
         elif how == "scribble" and self.clones:
             self.do(self.scribble, pick.choice(sorted(self.clones)))
         elif how == "scrub" and pick.random() < 0.3:
-            self.state.bed.inspect("scrub", "start", "--rate", "500", "--restart")  # etcd may be away
+            self.state.bed.inspect("scrub", "start", "--rate", "500", "--data", "--restart")  # etcd may be away
         time.sleep(6 * self.state.pause_s)
 
     def review(self):
