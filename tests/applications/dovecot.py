@@ -23,8 +23,9 @@ MESSAGES_PER_HOST = 40
 PACE_S = 0.1
 # What Dovecot may log apart from information. systemctl stops it with SIGTERM.
 STOPPED = r"Warning: Killed with signal 15 "
-# A fenced mount returns EIO, and kills the holders of its locks.
-FENCED = r"Error: .*: Input/output error$|Fatal: .* killed with signal 9$"
+# A fenced mount returns EIO, and kills the holders of its locks. If the EIO hits the sync of a mailbox's directory,
+# Dovecot 2.3 crashes while it logs that: it calls mail_set_critical() with a null pointer.
+FENCED = r"Error: .*: Input/output error$|Fatal: .* killed with signal (9$|11 )"
 # mdbox's recovery from a process that has died between its commits to the map and to the mailbox.
 REBUILT = (r"Warning: mdbox \S+: (Inconsistency in map index|rebuilding indexes)"
            r"|Warning: fscking index file \S+map.index$|Error: .*/dovecot.index reset, view is now inconsistent$")
