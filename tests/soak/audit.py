@@ -10,13 +10,12 @@ from pathlib import Path
 
 import content
 import editor
+import growth
 from cluster import etcfsctl
 from content import differences, digest, read_tree
 from state import AREAS, NODES, STUCK_S, now
 from testbed import poll
 
-# A sample may exceed twice the first one by this much. A node keeps up to 100,000 cluster locks.
-SLACK = {"RSS in MiB": 200, "descriptors": 30, "keys": 2000, "lock keys": 300_000}
 KEYS_LEFT = 100  # of nodes, arenas and the scrubber, in an empty filesystem
 
 
@@ -97,7 +96,7 @@ class Audit:
         processes = [Path(f"/proc/{pid}") for node in NODES for pid in (self.bed.pid(node), self.bed.serving(node))]
         memory = max(int(re.search(r"VmRSS:\s*(\d+)", (path / "status").read_text())[1]) >> 10 for path in processes)
         descriptors = max(len(os.listdir(path / "fd")) for path in processes)
-        for name, value in zip(SLACK, (memory, descriptors, *self.key_counts())):
+        for name, value in zip(growth.MARGINS, (memory, descriptors, *self.key_counts())):
             self.samples[name].append(value)
 
     def at_end(self):
@@ -114,5 +113,5 @@ class Audit:
         if (keys := self.key_counts()[0]) > self.empty_keys + KEYS_LEFT:
             self.state.violation("growth", f"{keys} keys stay, after {self.empty_keys} at the start")
         for name, values in self.samples.items():
-            if values[-1] > 2 * values[0] + SLACK[name]:
+            if growth.grows(name, values):
                 self.state.violation("growth", f"{name}: {values}")

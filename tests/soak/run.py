@@ -19,6 +19,7 @@ import cluster
 import editor
 import failover
 import faults
+import growth
 import publishers
 import sharers
 import testbed
@@ -130,7 +131,7 @@ class Soak:
         def listed(counts):
             return ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "none"
 
-        samples = {name: f"{values[0]} at first, {values[-1]} at last, at most {max(values)}"
+        samples = {name: f"medians by quarter {growth.quarters(values)}, at most {max(values)}"
                    for name, values in (self.audit.samples if self.audit else {}).items()}
         lines = {"faults": listed(self.faults.counts), "packets cut between nodes": self.faults.cut_packets,
                  "logged": listed(self.watcher.counts), **samples, "violations": listed(self.state.violations())}
@@ -154,7 +155,7 @@ def parse_arguments():
     args = parser.parse_args()
     if unknown := set(args.faults) - set(faults.NAMES):
         parser.error(f"unknown faults: {', '.join(sorted(unknown))}")
-    if not (0 < args.seconds < 1e7 and 0 < args.pause < 10):
+    if not (0 < args.seconds < 1e7 and 0 <= args.pause < 10):
         parser.error("SECONDS must be between 0 and 10,000,000, and --pause between 0 and 10")
     if os.geteuid() != 0:
         parser.error("mounting needs root")
