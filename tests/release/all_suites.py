@@ -2,12 +2,13 @@
 """Runs every suite on the checked-out commit, one at a time, and prints one table.
 
 Results and logs are kept by commit. A second run skips the suites that have passed on that commit, so it resumes after
-an interruption. The exit status is 0 only if every selected suite has passed.
+an interruption. Several runs at once share the work. The exit status is 0 only if every selected suite has passed.
 """
 
 import argparse
 import contextlib
 import dataclasses
+import fcntl
 import json
 import os
 import shlex
@@ -15,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
@@ -32,6 +34,7 @@ def suites(checkouts: dict[str, Path | None]) -> dict[str, Command]:
     for name in ("etcd", "mixed", "package", "terraform", "openafs", "kubernetes", "applications", "sanitize", "vm",
                  "mutations"):
         found[name] = ["./dev", "suite", name]
+    found["package-extras"] = [*found["package"], "arm64", "workflow"]
     for name, checkout in checkouts.items():
         found[name] = [f"tests/external/{name}", str(checkout.resolve())] if checkout else None
     soak = ["./dev", "suite", "soak"]
@@ -47,7 +50,7 @@ class Attempt:
     command: list[str]
     started: str
     log: str
-    result: str = "interrupted"
+    result: str = "unfinished"
     seconds: int = 0
 
 
@@ -56,26 +59,35 @@ class Results:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._file = directory / "results.json"
-        try:
-            stored = json.loads(self._file.read_text()) if self._file.exists() else {}
-            self._attempts = {name: [Attempt(**item) for item in items] for name, items in stored.items()}
-        except (ValueError, TypeError, AttributeError) as error:
-            raise Refusal(f"{self._file} is damaged ({error}); remove it to start again") from error
 
     def of(self, name: str) -> list[Attempt]:
-        return self._attempts.setdefault(name, [])
+        file = self.directory / f"{name}.json"
+        try:
+            return [Attempt(**item) for item in json.loads(file.read_text())] if file.exists() else []
+        except (ValueError, TypeError) as error:
+            raise Refusal(f"{file} is damaged ({error}); remove it to start again") from error
 
     def passed(self, name: str) -> bool:
         return any(attempt.result == "passed" for attempt in self.of(name))
 
-    def save(self) -> None:
-        temporary = self._file.with_suffix(".tmp")
+    def save(self, name: str, attempts: list[Attempt]) -> None:
+        temporary = self.directory / f"{name}.tmp"
         with temporary.open("w") as file:
-            json.dump(self._attempts, file, indent=2, default=dataclasses.asdict)
+            json.dump(attempts, file, indent=2, default=dataclasses.asdict)
             file.flush()
             os.fsync(file.fileno())
-        temporary.replace(self._file)
+        temporary.replace(temporary.with_suffix(".json"))
+
+    @contextlib.contextmanager
+    def claim(self, name: str) -> Iterator[bool]:
+        """Yields False if another process is running that suite."""
+        self.directory.mkdir(parents=True, exist_ok=True)
+        with (self.directory / f"{name}.lock").open("w") as file:
+            claimed = False
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                claimed = True
+            yield claimed
 
     def table(self, names: list[str]) -> str:
         rows = [f"{'SUITE':17}{'RESULT':13}{'MINUTES':>7}  {'FAILURES':10}LOG"]
@@ -111,25 +123,28 @@ def execute(command: list[str], top: Path, log: Path) -> int:
             raise
 
 
-def run(selected: dict[str, Command], top: Path, commit: str, results: Results) -> None:
+def run_suite(name: str, command: list[str], commit: str, results: Results) -> None:
+    earlier = results.of(name)
+    attempt = Attempt(command, time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), f"{name}.{len(earlier) + 1}.log")
+    results.save(name, [*earlier, attempt])
+    print(f"{attempt.started} {shlex.join(command)}", flush=True)
+    start = time.monotonic()
+    status = execute(command, TOP, results.directory / attempt.log)
+    if clean_commit(TOP) != commit:
+        raise Refusal(f"another commit was checked out while {name} ran")
+    attempt.result, attempt.seconds = "failed" if status else "passed", round(time.monotonic() - start)
+    results.save(name, [*earlier, attempt])
+
+
+def run(selected: dict[str, Command], commit: str, results: Results) -> None:
     for name, command in selected.items():
-        if results.passed(name):
-            continue
-        if not command:
-            print(f"{name}: needs --{name} DIR", flush=True)
-            continue
-        results.directory.mkdir(parents=True, exist_ok=True)
-        attempt = Attempt(command, time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-                          f"{name}.{len(results.of(name)) + 1}.log")
-        results.of(name).append(attempt)
-        results.save()
-        print(f"{attempt.started} {shlex.join(command)}", flush=True)
-        start = time.monotonic()
-        status = execute(command, top, results.directory / attempt.log)
-        if clean_commit(top) != commit:
-            raise Refusal(f"another commit was checked out while {name} ran")
-        attempt.result, attempt.seconds = "failed" if status else "passed", round(time.monotonic() - start)
-        results.save()
+        with results.claim(name) as claimed:
+            if results.passed(name):
+                continue
+            if claimed and command:
+                run_suite(name, command, commit, results)
+            else:
+                print(f"{name}: needs --{name} DIR" if claimed else f"{name}: runs in another process", flush=True)
 
 
 def parse_arguments() -> tuple[argparse.Namespace, dict[str, Command]]:
@@ -159,7 +174,7 @@ def main() -> int:
     commit = clean_commit(TOP)
     results = Results(arguments.output.resolve() / commit)
     try:
-        run({} if arguments.table else selected, TOP, commit, results)
+        run({} if arguments.table else selected, commit, results)
     finally:
         print(f"\n{results.directory}\n{results.table(list(selected))}")
     return 0 if all(map(results.passed, selected)) else 1

@@ -66,14 +66,31 @@ class AllSuites(unittest.TestCase):
         with subprocess.Popen([*self.command, "lint", "test"], stdout=subprocess.PIPE, text=True) as process:
             wait_for("the suite to begin", (self.top / "build/began").exists)
             process.send_signal(signal.SIGTERM)
-            self.assertRegex(process.stdout.read(), r"\ntest +interrupted")
+            self.assertRegex(process.stdout.read(), r"\ntest +unfinished")
         self.assertEqual((130, True), (process.returncode, (self.top / "build/cleaned").exists()))
         (self.top / "build/test").unlink()
         self.assertEqual(["test"], self.start("lint", "test", status=0)[0])
 
+    def test_two_runs_share_the_suites_and_keep_both_results(self):
+        (self.top / "build/lint").write_text("touch build/began; while [ -f build/began ]; do sleep 0.1; done")
+        with subprocess.Popen([*self.command, "lint"], stdout=subprocess.DEVNULL):
+            wait_for("the suite to begin", (self.top / "build/began").exists)
+            try:
+                self.assertEqual((["test"], {"lint": ("unfinished", 0), "test": ("passed", 0)}),
+                                 self.start("lint", "test", status=1))
+            finally:
+                (self.top / "build/began").unlink()
+        self.assertEqual([], self.start("lint", "test", status=0)[0])
+
+    def test_the_soak_accepts_its_arguments(self):
+        for name, command in all_suites.suites({}).items():
+            if name.startswith("soak"):
+                subprocess.check_call([sys.executable, "-c", "import run; run.parse_arguments()", *command[3:]],
+                                      cwd=all_suites.TOP / "tests/soak")
+
     def test_a_changed_tree_gets_no_result(self):
         (self.top / "build/lint").write_text("touch new")
-        self.assertEqual((["lint"], {"lint": ("interrupted", 0)}), self.start("lint", status=2))
+        self.assertEqual((["lint"], {"lint": ("unfinished", 0)}), self.start("lint", status=2))
         self.assertEqual(([], {}), self.start("lint", status=2))
         self.assertIn("?? new", self.errors)
 
