@@ -84,10 +84,6 @@ void SnapshotReader::close_all_but_last() {
 }
 
 int SnapshotReader::report(const Err& failure) {
-  // The blocks of a removed snapshot may have been reused.
-  if (failure.reason() == Reason::kChecksum)
-    if (const Result<void> present = check_not_removed(); !present)
-      return report(present.failure());
   if (failure.has_message()) return context_.fail(failure.message());
   if (failure.reason() == Reason::kIo)
     return context_.fail("cannot read the device: input/output error");

@@ -69,8 +69,10 @@ class DumpCommand {
       ETCFS_TRY(const meta::ControlReply reply, call(client, request, progress_));
       snapshot_ = reply.snapshots.at(0);
     }
-    ETCFS_TRY(const DumpTotals totals, write_members());
-    ETCFS_CHECK(reader_.check_not_removed());
+    Result<DumpTotals> totals = write_members();
+    // The blocks of a removed snapshot may have been reused, so a mismatch is then no damage.
+    if (totals || totals.error() == Reason::kChecksum) ETCFS_CHECK(reader_.check_not_removed());
+    if (!totals) return totals;
     ETCFS_CHECK(writer_.finish());
     ETCFS_CHECK(output_.commit());
     return totals;
