@@ -36,6 +36,8 @@ class Defrag(testbed.Case):
                 os.write(fd, data[at:at + BLOCK])
                 os.fsync(fd)
         for fd in files:
+            os.pwrite(fd, data[BLOCK:2 * BLOCK], BLOCK)  # one file may have had a free run to itself
+            os.fsync(fd)
             os.close(fd)
         return paths, data
 
@@ -46,7 +48,7 @@ class Defrag(testbed.Case):
         before = [(p.stat().st_mtime_ns, p.stat().st_ctime_ns) for p in paths]
         (self.b / "scattered/one").read_bytes()  # b keeps these locks while it is idle
         os.close(os.open(self.b / "scattered/two", os.O_WRONLY))
-        self.assertEqual((2, "512.0 KiB"), self.defrag(top)[:2])
+        self.assertEqual("2 files, 512.0 KiB moved\n", self.defrag(top)[2])
         self.assertEqual((2, "0 B"), self.defrag(top)[:2])
         self.assertEqual(before, [(p.stat().st_mtime_ns, p.stat().st_ctime_ns) for p in paths])
         for path in paths:
