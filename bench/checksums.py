@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures the cost of data checksums against the same build with `mkfs --no-checksums`. Needs root.
 
-The two filesystems take turns, in alternating order. A cold workload follows a new mount.
+The two filesystems take turns on one device, in alternating order, because two images differ in speed.
+A cold workload follows a new mount.
 """
 
 import argparse
@@ -10,7 +11,6 @@ import json
 import mmap
 import os
 import random
-import shutil
 import statistics
 import subprocess
 import sys
@@ -22,7 +22,7 @@ import testbed
 from testbed.raw_records import Records
 
 BLOCK, MIB, TIB = 4096, 1 << 20, 1 << 40
-LARGE = 2048 * MIB
+LARGE = 1024 * MIB
 WINDOW = 4 * MIB  # of one sum block
 
 
@@ -71,7 +71,7 @@ def cached_reads(bed: testbed.Testbed) -> float:
                "--runtime=1")
 
 
-def small_files(bed: testbed.Testbed, count: int = 5000) -> float:
+def small_files(bed: testbed.Testbed, count: int = 3000) -> float:
     directory, data = bed.mountpoint("a") / "small", os.urandom(16 * 1024)
     directory.mkdir()
     start = time.monotonic()
@@ -84,8 +84,6 @@ def small_files(bed: testbed.Testbed, count: int = 5000) -> float:
     for i in range(count):
         (directory / str(i)).read_bytes()
     reading = time.monotonic() - start
-    shutil.rmtree(directory)
-    mount_again(bed)
     return count / (writing + reading)
 
 
@@ -122,11 +120,17 @@ def usage(bed: testbed.Testbed) -> tuple[int, int]:
     return (space.f_blocks - space.f_bfree) * space.f_frsize, sum(len(key) + len(value) for key, value in records)
 
 
-def compare(beds: list[testbed.Testbed], workload: Callable[[testbed.Testbed], float], runs: int) -> str:
-    rates: list[list[float]] = [[], []]
-    for run in range(runs):
-        for side in (run % 2, 1 - run % 2):
-            rates[side].append(workload(beds[side]))
+def take_turn(bed: testbed.Testbed, checksums: bool, names: list[str]) -> dict[str, float]:
+    bed.mkfs("--force", *(() if checksums else ("--no-checksums",)))
+    bed.mount("a")
+    results = {"write": sequential_write(bed)}
+    results["device"], results["etcd"] = usage(bed)
+    results |= {name: WORKLOADS[name][1](bed) for name in names if name != "write"}
+    bed.umount("a")
+    return results
+
+
+def compare(rates: list[list[float]]) -> str:
     low, ratio, high = statistics.quantiles(ours / theirs for ours, theirs in zip(*rates))
     return (f"{statistics.median(rates[0]):,.0f} | {statistics.median(rates[1]):,.0f} | "
             f"{ratio:.2f} ({low:.2f} to {high:.2f})")
@@ -140,25 +144,22 @@ def main() -> None:
     cpu_state.add_option(parser)
     args = parser.parse_args()
     testbed.isolate_mounts()
-    with cpu_state.hold(args), contextlib.ExitStack() as stack:
-        beds = []
-        for options in ((), ("--no-checksums",)):
-            bed = stack.enter_context(contextlib.closing(testbed.Testbed.temporary(600 + 120 * args.runs)))
-            bed.start_etcd()
-            bed.make_device("3G")
-            # The first write to a part of the image is slower than the later ones.
-            testbed.run(["dd", "if=/dev/zero", f"of={bed.device}", "bs=4M", "count=768", "oflag=direct"], 600)
-            bed.mkfs(*options)
-            bed.mount("a")
-            sequential_write(bed)
-            beds.append(bed)
-        device, etcd = (ours - theirs for ours, theirs in zip(*map(usage, beds)))
-        print(f"A large file takes {device / LARGE:.3%} more of the device, "
-              f"and {etcd * TIB / LARGE / MIB:.1f} MiB per TiB more of etcd.\n")
-        print("| Workload | With checksums | Without | Ratio (quartiles) |\n|---|---|---|---|")
-        for name in args.only:
-            title, workload = WORKLOADS[name]
-            print(f"| {title} | {compare(beds, workload, args.runs)} |", flush=True)
+    turns: dict[bool, list[dict[str, float]]] = {True: [], False: []}
+    with cpu_state.hold(args), contextlib.closing(testbed.Testbed.temporary(600 + 120 * args.runs)) as bed:
+        bed.start_etcd()
+        bed.make_device("2G")
+        # The first write to a part of the image is slower than the later ones.
+        testbed.run(["dd", "if=/dev/zero", f"of={bed.device}", "bs=4M", "count=512", "oflag=direct"], 600)
+        for turn in range(2 * args.runs):
+            checksums = turn % 4 in (0, 3)
+            turns[checksums].append(take_turn(bed, checksums, args.only))
+    values = {name: [[turn[name] for turn in side] for side in turns.values()] for name in turns[True][0]}
+    device, etcd = (statistics.median(a - b for a, b in zip(*values[name])) for name in ("device", "etcd"))
+    print(f"A large file takes {device / LARGE:.3%} more of the device, "
+          f"and {etcd * TIB / LARGE / MIB:.1f} MiB per TiB more of etcd.\n")
+    print("| Workload | With checksums | Without | Ratio (quartiles) |\n|---|---|---|---|")
+    for name in args.only:
+        print(f"| {WORKLOADS[name][0]} | {compare(values[name])} |")
 
 
 if __name__ == "__main__":
