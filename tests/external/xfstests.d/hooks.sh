@@ -48,7 +48,8 @@ _scratch_shutdown() {
   [[ " $* " != *" -f "* ]] || _etcfs_quietly sync "$SCRATCH_MNT"
   read -r supervisor _ <"/run/etcfs/$(findmnt -rno MAJ:MIN "$SCRATCH_MNT")" || _fail "the scratch node does not run"
   read -ra pids <<<"$supervisor $(<"/proc/$supervisor/task/$supervisor/children")"
-  kill -KILL "${pids[@]}" || _fail "cannot kill the scratch node"
+  kill -KILL "$supervisor" || _fail "cannot kill the scratch node"
+  kill -KILL "${pids[@]}" 2>/dev/null # a child may have ended with the supervisor already
   for pid in "${pids[@]}"; do
     while grep -qsE '^State:\s+[^Z]' "/proc/$pid"/task/*/status; do sleep 0.01; done
   done
