@@ -17,6 +17,8 @@ from afs import dump_format, server, workload
 
 SYNCED_APPENDS, UNSYNCED_APPENDS = 10, 20
 SERVER_LOCK = ("flock", "--nonblock", "/vicepa/server.lock")
+# Without a ticket, Debian's afsio can crash in the Kerberos library. An invalid path makes it anonymous before that.
+NO_KERBEROS = "KRB5_CONFIG=/dev/null/none"
 
 
 def can_lock(lock, path):
@@ -51,8 +53,8 @@ class Failover(testbed.Case):
 
     def afsio(self, verb, vnode, data=b""):
         fid = f"{self.live_id}.{vnode}.{self.original[vnode]['u']}"
-        return subprocess.run(self.client.argv("timeout", "15", "afsio", verb, fid, "-cell", server.CELL), input=data,
-                              capture_output=True, check=True).stdout
+        argv = self.client.argv("env", NO_KERBEROS, "timeout", "15", "afsio", verb, fid, "-cell", server.CELL)
+        return subprocess.run(argv, input=data, capture_output=True, check=True).stdout
 
     def append(self, vnode):
         """Appends to a file through the file server, and records its contents before and after."""
