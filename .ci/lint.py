@@ -58,24 +58,14 @@ def clang_tidy_batches(files: list[Path]) -> list[list[Path]]:
     return sorted(groups.values(), key=len, reverse=True)
 
 
-def clang_tidy_passes(batch: list[Path], header_filter: str) -> bool:
+def clang_tidy_command(batch: list[Path], header_filter: str) -> list[str]:
     """Checks the files as one translation unit, because most of the time goes into their common headers.
 
-    Private names of two files can collide there, so only a file that fails alone counts as a failure.
+    As in the unity build, private names must therefore be unique in a target.
     """
     # -w: compiler warnings are checked by the build, with the project's compiler.
-    command = ["clang-tidy-16", "-p", "build-lint", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}",
-               *(f"--extra-arg=-include{ROOT / path}" for path in batch[:-1]), str(batch[-1])]
-    if len(batch) == 1:
-        return passes(command)
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace")
-    if done.returncode == 0:
-        return True
-    suspects = [path for path in batch if re.search(rf"/{re.escape(str(path))}:\d+:\d+: error", done.stdout)]
-    if len(suspects) in (0, len(batch)):
-        suspects = batch[::2]
-    others = [path for path in batch if path not in suspects]
-    return all([clang_tidy_passes(suspects, header_filter), clang_tidy_passes(others, header_filter)])
+    return ["clang-tidy-16", "-p", "build-lint", "--quiet", "--extra-arg=-w", f"--header-filter={header_filter}",
+            *(f"--extra-arg=-include{ROOT / path}" for path in batch[:-1]), str(batch[-1])]
 
 
 def commands_for(files: list[Path]) -> list[list[str]]:
@@ -116,10 +106,9 @@ def main() -> int:
     files = [path for path in named or project_files() if str(path) not in exempt and language(path)]
     cxx = [path for path in files if language(path) == "c++"]
     header_filter = "|".join(f"/{re.escape(str(path))}$" for path in cxx)
+    commands = [clang_tidy_command(batch, header_filter) for batch in clang_tidy_batches(cxx)] + commands_for(files)
     with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
-        runs = [pool.submit(clang_tidy_passes, batch, header_filter) for batch in clang_tidy_batches(cxx)]
-        runs += [pool.submit(passes, command) for command in commands_for(files)]
-    results = [run.result() for run in runs]
+        results = list(pool.map(passes, commands))
     print(f"lint: {len(files)} files, {results.count(False)} of {len(results)} linter runs failed")
     return 0 if all(results) else 1
 

@@ -12,8 +12,6 @@
 namespace etcfs::sim {
 namespace {
 
-constexpr const char* kQuarantined =
-    "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
 constexpr const char* kDamaged = "damaged record; unmount all nodes and run etcfsctl fsck --repair";
 
 using Snapshot = std::map<std::string, std::string>;

@@ -12,6 +12,11 @@ namespace etcfs::sim {
 
 using NameList = std::vector<std::string>;
 
+// Errors in the log.
+constexpr const char* kDamage = "the scrubber found damage";
+constexpr const char* kQuarantined =
+    "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
+
 inline void scenario(const ClusterOptions& options, const std::function<void(Cluster&)>& script) {
   SCOPED_TRACE("seed " + std::to_string(options.seed));
   EXPECT_EQ(Cluster::run(options, script).failure, "");

@@ -19,9 +19,6 @@ namespace {
 constexpr std::uint64_t kChunkBytes = meta::kArenaChunkBlocks * kBlockBytes;
 constexpr std::uint64_t kBytesPerGib = 5000;  // the limit for fully allocated space
 constexpr std::uint64_t kBytesPerKey = 200;   // what etcd's database adds to a key and its value
-constexpr const char* kDamage = "the scrubber found damage";
-constexpr const char* kQuarantined =
-    "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
 
 const ClusterOptions kLarge{.device_bytes = 1024 * kGiB, .arena_bytes = kGiB};
 const ClusterOptions kSmall{

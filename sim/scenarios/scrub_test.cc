@@ -14,9 +14,6 @@ namespace {
 
 using meta::ScrubPass;
 using Codes = std::set<std::string>;
-constexpr const char* kDamage = "the scrubber found damage";
-constexpr const char* kQuarantined =
-    "arena quarantined; unmount all nodes and run etcfsctl fsck --repair";
 constexpr Nanos kDataInterval = 100s;
 constexpr const char* kFreed = "the scrubber freed leaked blocks";
 

@@ -130,12 +130,12 @@ std::string sample_manifest() {
   return bytes;
 }
 
-Result<std::unique_ptr<Manifest>> open_manifest(const std::string& bytes) {
+Result<std::unique_ptr<Manifest>> parse_manifest(const std::string& bytes) {
   return Manifest::open(tables::source_of(bytes), bytes.size());
 }
 
 TEST(Manifest, FindsInodesWithAllTheirExtents) {
-  const auto manifest = *open_manifest(sample_manifest());
+  const auto manifest = *parse_manifest(sample_manifest());
   EXPECT_EQ(manifest->root(), kTop);
   EXPECT_EQ(manifest->families(), (std::vector{Family{7}, Family{9}, Family{12}}));
   EXPECT_EQ(*manifest->rank(Family{12}), 2U);
@@ -154,7 +154,7 @@ TEST(Manifest, FindsInodesWithAllTheirExtents) {
 }
 
 TEST(Manifest, FindsEntriesAndResumesAListing) {
-  const auto manifest = *open_manifest(sample_manifest());
+  const auto manifest = *parse_manifest(sample_manifest());
   EXPECT_EQ(manifest->entry(kTop, "large")->value().ino, kLarge);
   EXPECT_FALSE(manifest->entry(kTop, "larg")->has_value());
   std::string names;
@@ -173,8 +173,8 @@ TEST(Manifest, StoresMoreFamiliesThanOneRecordHolds) {
   for (Family family{1}; family.v <= 5000; ++family.v)
     ASSERT_TRUE(writer.add_inode({family, 0}, {.mode = S_IFDIR, .birth_family = family}));
   ASSERT_TRUE(writer.finish());
-  EXPECT_EQ(*(*open_manifest(bytes))->rank(Family{5000}), 4999U);
-  EXPECT_EQ(open_manifest(tables::write({{"a", "b"}})).error(), Reason::kCorrupt);
+  EXPECT_EQ(*(*parse_manifest(bytes))->rank(Family{5000}), 4999U);
+  EXPECT_EQ(parse_manifest(tables::write({{"a", "b"}})).error(), Reason::kCorrupt);
 }
 
 TEST(Manifest, SplitsOnlyExtentsThatDoNotFitTheInode) {
@@ -193,7 +193,7 @@ TEST(Manifest, SplitsOnlyExtentsThatDoNotFitTheInode) {
 }
 
 Result<void> read_everything(const std::string& bytes) {
-  ETCFS_TRY(const auto manifest, open_manifest(bytes));
+  ETCFS_TRY(const auto manifest, parse_manifest(bytes));
   EXPECT_TRUE(std::ranges::is_sorted(manifest->families()));
   EXPECT_LT(manifest->families().back(), meta::kFirstViewFamily);
   ETCFS_CHECK(manifest->for_each_entry([&](const Manifest::Entry& entry) -> Result<bool> {

@@ -10,12 +10,12 @@ namespace etcfs::fs::test {
 namespace {
 
 using Kind = MapRun::Kind;
-constexpr Ino kFile{Family{1}, 1};
+constexpr Ino kPartsFile{Family{1}, 1};
 
 // A node and an empty file. The node's own FileIo stays idle.
-struct Components {
-  explicit Components(Node& on) : node(on) {}
-  ~Components() { fibers.kill(); }
+struct FileParts {
+  explicit FileParts(Node& on) : node(on) {}
+  ~FileParts() { fibers.kill(); }
   block::DeviceRange allocate(std::uint64_t blocks) {
     EXPECT_TRUE(node.space.reserve(blocks));
     return node.space.allocate(blocks, 0).at(0);
@@ -34,7 +34,7 @@ struct Components {
   }
 
   Node& node;
-  const InodeRef file = node.create(kFile);
+  const InodeRef file = node.create(kPartsFile);
   const DataUse data{file};
   const RecordStore records{node.world.keys, node.stream};
   LazyGroup fibers{"components"};
@@ -64,12 +64,12 @@ struct Components {
                        {}}};
 };
 
-void with_components(const std::function<void(Components&)>& body) {
+void with_components(const std::function<void(FileParts&)>& body) {
   World world(1, meta::Overwrite::kRedirect);
   world.run([&] {
     Node node(world, 1, {});
     node.in_node([&] {
-      Components components(node);
+      FileParts components(node);
       body(components);
     });
   });
@@ -79,14 +79,14 @@ void with_components(const std::function<void(Components&)>& body) {
 // --- ExtentStore
 
 TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     std::vector<MapChange> changes;
     for (std::uint64_t i = 0; i < 100; ++i) changes.push_back({2 * i, 1, c.allocate(1).block});
     const StepNo before = c.node.stream.last_appended();
     c.extents.commit(*c.file, {.changes = changes, .size = 200 * kBlockBytes});
     EXPECT_GE(c.node.stream.last_appended().v - before.v, 10u);
     ASSERT_TRUE(c.node.stream.sync());
-    EXPECT_EQ(c.fragmented.take(Time::max()), std::vector{kFile});
+    EXPECT_EQ(c.fragmented.take(Time::max()), std::vector{kPartsFile});
     ExtentStore::unload(*c.file);
     EXPECT_TRUE(published(*c.file).empty());
     ASSERT_TRUE(c.extents.load(c.file));
@@ -95,7 +95,7 @@ TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
     Transaction txn(c.records);
     c.extents.erase(*c.file, txn);
     ASSERT_TRUE(c.node.stream.wait_committed(txn.commit()));
-    EXPECT_TRUE(c.node.world.extents(kFile).empty());
+    EXPECT_TRUE(c.node.world.extents(kPartsFile).empty());
     EXPECT_EQ(c.node.space.totals()->free_blocks, c.node.space.totals()->total_blocks);
   });
 }
@@ -103,7 +103,7 @@ TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
 // --- BlockIo
 
 TEST(BlockIo, MergesAdjacentWritesAndRetries) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     const std::uint64_t at = c.allocate(3).block;
     const block::Buffer content = block::Buffer::allocate(kBlockBytes);
     bool failed = false;
@@ -122,7 +122,7 @@ TEST(BlockIo, MergesAdjacentWritesAndRetries) {
 }
 
 TEST(BlockIo, AnEarlierFailedFlushFailsALaterOne) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     const std::uint64_t before = c.io.failed_flushes();
     c.node.device.fail_flushes(1);
     EXPECT_FALSE(c.io.flush(before));
@@ -134,11 +134,11 @@ TEST(BlockIo, AnEarlierFailedFlushFailsALaterOne) {
 // --- ReadCache
 
 TEST(ReadCache, KeepsTheFirstAndThePartialLastBlock) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     c.make_dirty(0, 3);
     const WriteSet& set = c.place();
     FileRecord(*c.file).resize(2 * kBlockBytes + 1);
-    c.node.closed = {kFile};
+    c.node.closed = {kPartsFile};
     c.cache.keep_edges(c.file, set);
     EXPECT_TRUE(c.data->copies.empty());
     c.node.closed = {};
@@ -171,7 +171,7 @@ TEST(CachedBlocks, FilesShareOneBudgetAndLoseTheLeastRecentlyUsed) {
 // --- OverwritePolicy
 
 TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     const std::uint64_t own = c.allocate(2).block;
     block::DeviceRange foreign{1, 1};
     while (c.node.space.owns(foreign)) foreign.block += c.node.world.super.arena_blocks;
@@ -192,7 +192,7 @@ TEST(OverwritePolicy, DependsOnModeExtentAndOwner) {
 // --- ReservationLedger
 
 TEST(ReservationLedger, ChargesTheFileUntilAllocation) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     {
       SpaceReservation reservation(c.ledger, *c.file);
       ASSERT_TRUE(c.ledger.admit(reservation, c.file, {5, 5}));
@@ -212,7 +212,7 @@ TEST(ReservationLedger, ChargesTheFileUntilAllocation) {
 // --- WriteBuffer
 
 TEST(WriteBuffer, DroppedBlocksReturnMemoryAndReservations) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     c.make_dirty(0, 10);
     c.buffer.punch(*c.file, 2, 5);
     c.buffer.truncate(*c.file, 7 * kBlockBytes + 1);
@@ -227,7 +227,7 @@ TEST(WriteBuffer, DroppedBlocksReturnMemoryAndReservations) {
 }
 
 TEST(WriteBuffer, PartialWriteSetDoesNotCoverTheRemainingData) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     c.make_dirty(0, 2);
     c.make_dirty(5, 2);
     EXPECT_EQ(c.buffer.begin_write_set(c.file, kBlockBytes, [](WriteSet&) {}).size,
@@ -239,7 +239,7 @@ TEST(WriteBuffer, PartialWriteSetDoesNotCoverTheRemainingData) {
 // --- BlockPlacer
 
 TEST(BlockPlacer, ContinuesAWriteSetInFlight) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     c.make_dirty(0, 2);
     const Piece first = c.place().segments.at(0).pieces.at(0);
     const block::DeviceRange gap = c.allocate(2);
@@ -255,7 +255,7 @@ TEST(BlockPlacer, ContinuesAWriteSetInFlight) {
 // --- WriteSetCommitter
 
 TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     for (const std::uint64_t first : {0, 2, 4}) c.make_dirty(first, 1);
     WriteSet& set = c.place();
     set.segments.at(2).pieces.at(0).failed = true;
@@ -268,7 +268,7 @@ TEST(WriteSetCommitter, CommitsOnlyTheDataBeforeAFailedWrite) {
 }
 
 TEST(WriteSetCommitter, FileDoesNotGrowOverAFailedLastBlock) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     Transaction txn(c.records);
     txn.edit(*c.file).size = 100;
     txn.commit();
@@ -283,21 +283,22 @@ TEST(WriteSetCommitter, FileDoesNotGrowOverAFailedLastBlock) {
 // --- Writeback
 
 TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     c.make_dirty(0, kSegmentBlocks);
     c.make_dirty(kSegmentBlocks, 1);  // a second request, so the round needs a flush
     c.node.device.fail_flushes(1);
     EXPECT_EQ(c.writeback.flush(c.file, false).error(), Reason::kIo);
     EXPECT_TRUE(published(*c.file).empty());
     ASSERT_TRUE(c.writeback.flush(c.file, false) && c.node.stream.sync());
-    EXPECT_EQ(c.node.world.published(kFile).read(0, 2 * kMiB), Bytes(c.file->size(), std::byte{7}));
+    EXPECT_EQ(c.node.world.published(kPartsFile).read(0, 2 * kMiB),
+              Bytes(c.file->size(), std::byte{7}));
   });
 }
 
 // --- WritebackScheduler
 
 TEST(WritebackScheduler, WritesExpiredFilesThatItCanPin) {
-  with_components([](Components& c) {
+  with_components([](FileParts& c) {
     WritebackScheduler scheduler{{c.node.stream, c.node, c.buffer, c.writeback, c.work, 1s}};
     scheduler.start(c.fibers.get());
     c.make_dirty(0, 1);

@@ -6,7 +6,7 @@
 namespace etcfs::fs::test {
 namespace {
 
-constexpr Ino kFile{Family{1}, 1};
+constexpr Ino kLaidOutFile{Family{1}, 1};
 constexpr std::uint64_t kRangesSeed = 2, kChunksSeed = 1;  // World sets the feature for even seeds
 
 struct Records {
@@ -27,7 +27,7 @@ Records records_in(World& w) {
 
 // Preallocates single blocks with holes between them, which makes extents without device I/O.
 InodeRef scattered(Node& n, std::uint64_t extents, std::uint64_t stride = 2) {
-  InodeRef file = n.create(kFile);
+  InodeRef file = n.create(kLaidOutFile);
   for (std::uint64_t i = 0; i < extents; ++i)
     n.allocate(file, {.offset = i * stride * kBlockBytes, .length = kBlockBytes});
   EXPECT_TRUE(n.fsync(file));
@@ -58,7 +58,7 @@ TEST(ExtentRecords, ASyncedWriteStoresAtMost3500Bytes) {
         EXPECT_LE(bytes, 3500U) << extents << " extents, stride " << stride;
       }
       w.server.set_observer({});
-      EXPECT_LE(records_in(w).ranges, 1 + w.extents(kFile).size() / 16);
+      EXPECT_LE(records_in(w).ranges, 1 + w.extents(kLaidOutFile).size() / 16);
     });
   }
 }
@@ -71,7 +71,7 @@ TEST(ExtentRecords, SmallRecordsAreMerged) {
     for (std::uint64_t block = 2; block < 4000; block += 40)
       n.allocate(file, {Allocation::What::kPunch, block * kBlockBytes, 37 * kBlockBytes, true});
     ASSERT_TRUE(n.fsync(file));
-    EXPECT_EQ(w.extents(kFile).size(), 100U);
+    EXPECT_EQ(w.extents(kLaidOutFile).size(), 100U);
     EXPECT_LE(records_in(w).ranges, 8U);
   });
 }
@@ -87,14 +87,14 @@ TEST(ExtentRecords, AChunkIsConvertedByItsFirstChangeAfterAnUpgrade) {
     EXPECT_EQ(records_in(w).ranges, 0U);
 
     upgrade(w, n);
-    std::vector<meta::Extent> expected = w.extents(kFile);
+    std::vector<meta::Extent> expected = w.extents(kLaidOutFile);
     expected.erase(expected.begin() + 5);
     std::set<Revision> commits;  // a crash can leave any of them as the last
     w.server.set_observer([&](const meta::WatchEvent& e) {
       if (!e.kv.key.starts_with(w.keys.all("x")) || !commits.insert(e.kv.mod_revision).second)
         return;
       EXPECT_EQ(w.findings(), "");
-      EXPECT_TRUE(w.extents(kFile) == expected);
+      EXPECT_TRUE(w.extents(kLaidOutFile) == expected);
     });
     n.allocate(file, {Allocation::What::kPunch, 10 * kBlockBytes, kBlockBytes, true});
     ASSERT_TRUE(n.fsync(file));
@@ -104,7 +104,7 @@ TEST(ExtentRecords, AChunkIsConvertedByItsFirstChangeAfterAnUpgrade) {
     EXPECT_LE(records_in(w).largest_range, meta::kRecordExtents);
 
     n.io.drop(*file);
-    const InodeRef loaded = n.load(kFile);
+    const InodeRef loaded = n.load(kLaidOutFile);
     EXPECT_TRUE(n.io.committed_extents(loaded).value() == expected);
     ASSERT_TRUE(n.io.truncate(loaded, 0));
     ASSERT_TRUE(n.fsync(loaded));
@@ -128,12 +128,12 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
           ASSERT_TRUE(n.io.truncate(file, 2 * at));
         } else if (kind == 2) {
           n.io.drop(*file);
-          file = n.load(kFile);
+          file = n.load(kLaidOutFile);
         }
         for (std::uint64_t i = w.random(40); i > 0; --i)
           n.write(file, at + w.random(300) * kBlockBytes, Bytes(kBlockBytes));
         const Extents in_memory = n.io.committed_extents(file).value();
-        ASSERT_TRUE(in_memory == w.extents(kFile)) << "seed " << seed << ", round " << round;
+        ASSERT_TRUE(in_memory == w.extents(kLaidOutFile)) << "seed " << seed << ", round " << round;
         ASSERT_EQ(n.io.blocks512(*file), 8 * mapped_blocks(in_memory, UINT64_MAX));
       }
     });
@@ -142,8 +142,8 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
 
 // The loader stands for another node, which has the lock between this node's changes.
 ExtentRecords load_and_retain(ExtentLoader& loader) {
-  ExtentRecords map = loader.load(kFile, {}).value();
-  loader.retain(kFile, map);
+  ExtentRecords map = loader.load(kLaidOutFile, {}).value();
+  loader.retain(kLaidOutFile, map);
   return map;
 }
 
@@ -156,7 +156,7 @@ TEST(ExtentLoader, ReadsOnlyTheChangedRecords) {
       const std::uint64_t before = w.server.bytes_read();
       const ExtentRecords map = load_and_retain(loader);
       const std::uint64_t bytes = w.server.bytes_read() - before;
-      EXPECT_TRUE(map.extents == w.extents(kFile));
+      EXPECT_TRUE(map.extents == w.extents(kLaidOutFile));
       return bytes;
     };
     const std::uint64_t whole = bytes_to_load();
@@ -169,7 +169,7 @@ TEST(ExtentLoader, ReadsOnlyTheChangedRecords) {
     EXPECT_LT(bytes_to_load(), whole / 5) << "deleted records cost a listing of the keys";
 
     n.io.drop(*file);
-    file = n.load(kFile);
+    file = n.load(kLaidOutFile);
     const std::uint64_t before = w.server.bytes_read();
     ASSERT_TRUE(n.io.read(file, 0, 1));
     EXPECT_EQ(w.server.bytes_read(), before) << "the node's own changes are not read back";
@@ -197,7 +197,8 @@ TEST(ExtentLoader, FollowsRandomChanges) {
         if (!file->rec().external_extents || w.random(3) == 0) continue;
         const ExtentRecords map = load_and_retain(loader);
         const Records stored = records_in(w);
-        ASSERT_TRUE(map.extents == w.extents(kFile)) << "seed " << seed << ", round " << round;
+        ASSERT_TRUE(map.extents == w.extents(kLaidOutFile))
+            << "seed " << seed << ", round " << round;
         ASSERT_EQ(map.records.size(), stored.chunks + stored.ranges);
       }
     });
@@ -227,7 +228,7 @@ TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
             {b + 1, std::min<std::uint64_t>(r.end() - b - 1, b + 200 > r.end() ? 199 : 99)});
       }
     ASSERT_GE(free.size(), kExtents);
-    const InodeRef file = n.create(kFile);
+    const InodeRef file = n.create(kLaidOutFile);
     const DataUse data(file);
     FragmentedFiles fragmented(SIZE_MAX);
     ExtentStore store({n.kv, {w.keys, n.stream}, n.space, n, fragmented, SIZE_MAX});
@@ -248,7 +249,7 @@ TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
     ASSERT_TRUE(n.stream.sync());
     w.server.set_observer({});
     EXPECT_LT(n.stream.last_appended().v - before.v, 20U);
-    EXPECT_EQ(w.extents(kFile).size(), 100U);
+    EXPECT_EQ(w.extents(kLaidOutFile).size(), 100U);
     n.space.abandon(kept);
   });
 }
@@ -257,18 +258,18 @@ TEST(ExtentRecords, AnExtentInTheWrongRecordIsDamage) {
   World w(kRangesSeed, meta::Overwrite::kRedirect);
   on_node(w, [&](Node& n) {
     n.io.drop(*scattered(n, 96));
-    const std::vector<meta::Extent> all = w.extents(kFile);
+    const std::vector<meta::Extent> all = w.extents(kLaidOutFile);
     const auto store = [&](std::ptrdiff_t first_size) {
       const auto middle = all.begin() + first_size;
-      w.put(extents_key(w.keys, kFile, meta::RecordStart{0, true}),
+      w.put(extents_key(w.keys, kLaidOutFile, meta::RecordStart{0, true}),
             meta::encode_extents({all.begin(), middle}));
-      w.put(extents_key(w.keys, kFile, meta::RecordStart{95, true}),
+      w.put(extents_key(w.keys, kLaidOutFile, meta::RecordStart{95, true}),
             meta::encode_extents({middle, all.end()}));
     };
     for (const std::ptrdiff_t first_size : {47, 49}) {
       store(first_size);
       EXPECT_NE(w.findings().find("extents-shape"), std::string::npos);
-      const auto read = n.io.read(n.load(kFile), 0, 1);
+      const auto read = n.io.read(n.load(kLaidOutFile), 0, 1);
       EXPECT_TRUE(!read && read.error() == Reason::kCorrupt);
     }
     store(48);
