@@ -827,6 +827,12 @@ add_directed([
     ("checksums: the scrubber trusts an old record", "src/cluster/scrub/media.cc",
      "if (!confirmed) continue;", "(void)confirmed;", "BlocksThatChangeOwner"),
 ], "scenario_test Scrub")
+add_directed([
+    ("space: a claim does not wait for its merge", "src/block/space/arena_ownership.cc",
+     "!claimed || !inbox_.has_keys(n)", "true", "ClaimsOnlyAsMany"),
+    ("space: no search for unmerged arenas", "src/block/space.cc",
+     "(void)ownership.find_unmerged();", "", "FindsUnmerged"),
+], "block_test Space")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

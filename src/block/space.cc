@@ -99,6 +99,7 @@ void Space::Impl::background() {
     allocator.tick();
     if (inbox.expire_held_keys()) wakeup.signal();
     if (restoring) continue;
+    (void)ownership.find_unmerged();
     const auto locked = ownership.lock();
     (void)discarder.discard_due(
         [this] { return requester.awaited_blocks() > 0 || queue.head() || !session.usable(); });

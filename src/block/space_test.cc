@@ -205,6 +205,51 @@ TEST(Space, OwnerMergesWhatOthersFree) {
   });
 }
 
+// A node uses that many blocks of each arena, frees them, and leaves before any merge.
+void leave_unmerged(World& w, std::uint64_t used) {
+  Node a(w, "a");
+  a.start();
+  std::vector<DeviceRange> files;
+  a.take(w.super.device_blocks - kIdentityBlocks);
+  for (std::uint64_t start = 0; start < w.super.device_blocks; start += kArenaChunkBlocks) {
+    const std::uint64_t first = std::max<std::uint64_t>(start, kIdentityBlocks);
+    files.push_back({first, start + used - first});
+    a.create(first, {files.back()});
+  }
+  a.space.give_back();
+  for (const DeviceRange file : files) a.remove(file.block, {file});
+  ASSERT_TRUE(a.stream.sync());
+  ASSERT_EQ(w.freed_keys(), w.super.arenas());
+}
+
+TEST(Space, ClaimsOnlyAsManyUnmergedArenasAsAWriteNeeds) {
+  for (const std::uint64_t used : {kArenaChunkBlocks, kArenaChunkBlocks - 1}) {
+    World w(9, super_of(kArenaChunkBlocks, 64 * kArenaChunkBlocks));
+    w.run([&] {
+      leave_unmerged(w, used);
+      Node b(w, "b");
+      b.start();
+      ASSERT_TRUE(b.space.reserve(100));
+      EXPECT_LE(b.space.owned_arenas(), 5u);  // with the watermark
+    });
+  }
+}
+
+TEST(Space, FindsUnmergedArenasWithoutDelayingAWriter) {
+  World w(9, super_of(kArenaChunkBlocks, 64 * kArenaChunkBlocks));
+  w.run([&] {
+    leave_unmerged(w, kArenaChunkBlocks);
+    Node b(w, "b");
+    b.start();
+    for (int i = 0; i < 3000 && b.space.owned_arenas() < 8; ++i) rt::sleep_for(1ms);
+    ASSERT_TRUE(b.space.reserve(10 * kArenaChunkBlocks));
+    EXPECT_LE(b.space.owned_arenas(), 16u);
+    rt::sleep_for(3s);
+    EXPECT_EQ(w.freed_keys(), 0u);
+    w.check();
+  });
+}
+
 TEST(Space, OwnerWaitsForReadersOfTheNodeThatFreed) {
   World w(10);
   w.run([&] {

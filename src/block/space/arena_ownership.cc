@@ -12,6 +12,7 @@ namespace {
 
 constexpr Nanos kFailedSearchDelay = 1s;
 constexpr Nanos kMinRefreshInterval = 200ms;
+constexpr Nanos kUnmergedSearchInterval = 60s;
 
 meta::RangeOp first_key(std::string from, const std::string& prefix) {
   return {.key = std::move(from), .end = meta::prefix_end(prefix), .limit = 1, .keys_only = true};
@@ -153,6 +154,15 @@ Result<bool> ArenaOwnership::refresh_and_claim_any() {
   return claim_with_freed_keys(tried);
 }
 
+// Until the merge commits, the caller would see no new space and go on to claim every arena.
+Result<bool> ArenaOwnership::claim_and_merge(ArenaNo n) {
+  ETCFS_TRY(const bool claimed, claim(n));
+  if (!claimed || !inbox_.has_keys(n)) return claimed;
+  inbox_.merge_all();
+  ETCFS_CHECK(session_.stream().sync());
+  return true;
+}
+
 Result<bool> ArenaOwnership::claim_emptiest(std::set<ArenaNo>& tried) {
   const std::uint32_t count = geometry_.arena_count();
   while (queue_.may_claim()) {
@@ -168,22 +178,31 @@ Result<bool> ArenaOwnership::claim_emptiest(std::set<ArenaNo>& tried) {
     }
     if (!best) return false;
     tried.insert(*best);
-    ETCFS_TRY(const bool claimed, claim(*best));
+    ETCFS_TRY(const bool claimed, claim_and_merge(*best));
     if (claimed) return true;
   }
   return false;
 }
 
-// An arena with a full map gains free blocks when its freed/ keys are merged.
-Result<bool> ArenaOwnership::claim_with_freed_keys(std::set<ArenaNo>& tried) {
+// Advances `from` past that arena's keys.
+Result<std::optional<ArenaNo>> ArenaOwnership::next_with_freed_keys(std::string& from) const {
   const meta::Keys& keys = session_.keys();
-  for (std::string from = keys.all("freed"); queue_.may_claim();) {
+  while (true) {
     ETCFS_TRY(const meta::RangeReply reply, session_.read(first_key(from, keys.all("freed"))));
-    if (reply.kvs.empty()) return false;
+    if (reply.kvs.empty()) return std::optional<ArenaNo>();
     const auto key = keys.parse_freed(reply.kvs[0].key);
     from = key ? meta::prefix_end(keys.arena_freed(key->arena)) : reply.kvs[0].key + '\0';
-    if (!key || !claimable(key->arena) || !tried.insert(key->arena).second) continue;
-    ETCFS_TRY(const bool claimed, claim(key->arena));
+    if (key) return std::optional(key->arena);
+  }
+}
+
+// An arena with a full map gains free blocks when its freed/ keys are merged.
+Result<bool> ArenaOwnership::claim_with_freed_keys(std::set<ArenaNo>& tried) {
+  for (std::string from = session_.keys().all("freed"); queue_.may_claim();) {
+    ETCFS_TRY(const std::optional<ArenaNo> n, next_with_freed_keys(from));
+    if (!n) return false;
+    if (!claimable(*n) || !tried.insert(*n).second) continue;
+    ETCFS_TRY(const bool claimed, claim_and_merge(*n));
     if (claimed) return true;
   }
   return false;
@@ -238,14 +257,26 @@ void ArenaOwnership::claim_unmerged() {
     return wakeup_.signal_at(due);
   if (!check_released()) return;
   std::set<ArenaNo> todo = std::exchange(unmerged_, {});
-  const auto locked = lock();
-  if (session_.stream().sync() && directory_.refresh()) {
-    while (!todo.empty() && queue_.may_claim()) {
-      const ArenaNo n = todo.extract(todo.begin()).value();
-      if (claimable(n) && !claim(n) && !session_.usable()) return;
-    }
+  const bool current = session_.stream().sync() && directory_.refresh();
+  while (current && !todo.empty() && session_.usable()) {
+    const auto locked = lock();  // for one arena at a time, because writers wait for it
+    if (!queue_.may_claim()) break;
+    const ArenaNo n = todo.extract(todo.begin()).value();
+    if (claimable(n) && claim(n).value_or(false)) inbox_.merge_all();
   }
   unmerged_.merge(todo);
+}
+
+// A node may unmount or die before it has claimed the arenas in which it freed blocks.
+Result<void> ArenaOwnership::find_unmerged() {
+  if (rt::now() < next_unmerged_search_) return {};
+  next_unmerged_search_ = rt::now() + kUnmergedSearchInterval;
+  for (std::string from = session_.keys().all("freed"); queue_.may_claim();) {
+    ETCFS_TRY(const std::optional<ArenaNo> n, next_with_freed_keys(from));
+    if (!n) break;
+    if (!allocator_.find(*n)) note_freed_key(*n);
+  }
+  return {};
 }
 
 Result<void> ArenaOwnership::check_released() {

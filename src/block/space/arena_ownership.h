@@ -7,8 +7,10 @@
 
 #include <cstdint>
 #include <mutex>
+#include <optional>
 #include <set>
 #include <span>
+#include <string>
 
 #include "block/space/arena_directory.h"
 #include "block/space/block_allocator.h"
@@ -48,6 +50,9 @@ class ArenaOwnership {
   void claim_to_watermark();
   void claim_unmerged();  // unowned arenas whose freed/ keys wait for an owner
 
+  // Reads etcd at most once a minute, and notes such arenas for claim_unmerged().
+  Result<void> find_unmerged();
+
   // These functions do not block.
   bool claimable(ArenaNo n) const;  // according to the cached summary
   void note_freed_key(ArenaNo n);
@@ -58,7 +63,9 @@ class ArenaOwnership {
   Result<bool> owned_despite_failure(ArenaNo n, const meta::TxnReply& reply);
   Result<bool> confirm_fully_visible(ArenaNo n);
   Result<void> load(ArenaNo n, const meta::Arena& summary);
+  Result<bool> claim_and_merge(ArenaNo n);
   Result<bool> claim_emptiest(std::set<ArenaNo>& tried);
+  Result<std::optional<ArenaNo>> next_with_freed_keys(std::string& from) const;
   Result<bool> claim_with_freed_keys(std::set<ArenaNo>& tried);
   Result<void> check_released();
   void store_unowned(ArenaNo n, const meta::Arena& counts);
@@ -76,6 +83,7 @@ class ArenaOwnership {
   std::set<ArenaNo> released_;   // not checked for late freed/ keys yet
   std::set<ArenaNo> unmerged_;   // have freed/ keys, and perhaps no owner
   Time next_search_{};           // of claim_to_watermark()
+  Time next_unmerged_search_{};
 };
 
 }  // namespace etcfs::block
