@@ -11,6 +11,7 @@ import json
 import mmap
 import os
 import random
+import shutil
 import statistics
 import subprocess
 import sys
@@ -41,6 +42,7 @@ def mount_again(bed: testbed.Testbed) -> None:
 def sequential_write(bed: testbed.Testbed, *options: str) -> float:
     with contextlib.suppress(FileNotFoundError):
         os.truncate(bed.mountpoint("a") / "large", 0)
+    testbed.wait_for("the space to return", lambda: shutil.disk_usage(bed.mountpoint("a")).used < LARGE / 4)
     mount_again(bed)
     return fio(bed, "--rw=write", "--bs=1M", "--end_fsync=1", *options)
 
