@@ -828,10 +828,10 @@ add_directed([
      "if (!confirmed) continue;", "(void)confirmed;", "BlocksThatChangeOwner"),
 ], "scenario_test Scrub")
 add_directed([
-    ("space: a claim does not wait for its merge", "src/block/space/arena_ownership.cc",
-     "!claimed || !inbox_.has_keys(n)", "true", "ClaimsOnlyAsMany"),
+    ("space: a claim merges nothing", "src/block/space/arena_ownership.cc",
+     "claimed && inbox_.has_keys(n)", "false", "ClaimsOnlyAsMany"),
     ("space: no search for unmerged arenas", "src/block/space.cc",
-     "(void)ownership.find_unmerged();", "", "FindsUnmerged"),
+     "(void)ownership.find_unmerged();", "{}", "FindsUnmerged"),
 ], "block_test Space")
 
 TIMEOUT_S = 600

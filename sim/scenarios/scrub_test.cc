@@ -164,7 +164,7 @@ std::vector<Damage> space_damage() {
        [](Bed& b) { b.edit(b.f, [&](auto& i) { i.extents = b.inode(b.g).extents; }); }},
       {"blocks-shared",
        [](Bed& b) {
-         b.put(b.keys.freed(b.arena(), "x"), meta::encode_freed({{b.block_of(b.f), 1}}));
+         b.put(b.keys.freed(b.arena(), "x.r"), meta::encode_freed({{b.block_of(b.f), 1}}));
        }},
       {"map-missing", [](Bed& b) { b.erase(b.keys.amap(b.arena(), 0)); }},
       {"arena-free", [](Bed& b) { b.erase(b.keys.arena(b.arena())); }},

@@ -462,7 +462,7 @@ void VolumeBed::remove_everything() {
 
 void VolumeBed::check_space_returned() {
   await("all keys to go", [this] { return monitor_.leftover_key().empty(); });
-  // The freed/ keys of an arena that a fence has freed wait for its next owner.
+  // The freed/ keys of an arena that a fence has freed may wait a minute for an owner.
   await("the arenas to be empty", [this] {
     return monitor_.unavailable_blocks() == empty_used_blocks_ + monitor_.unmerged_blocks();
   });

@@ -57,6 +57,7 @@ struct Space::Impl {
 
   PinKeeper pins{session, geometry, allocator, directory, maps, ownership};
 
+  std::function<bool()> read_only = [] { return false; };
   InPlace in_place = InPlace::kAllowed;
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
   bool continues_epoch = false;
@@ -99,7 +100,7 @@ void Space::Impl::background() {
     allocator.tick();
     if (inbox.expire_held_keys()) wakeup.signal();
     if (restoring) continue;
-    (void)ownership.find_unmerged();
+    if (!read_only()) (void)ownership.find_unmerged();
     const auto locked = ownership.lock();
     (void)discarder.discard_due(
         [this] { return requester.awaited_blocks() > 0 || queue.head() || !session.usable(); });
@@ -162,6 +163,9 @@ void Space::set_nodes(std::function<bool(const NodeName&, Epoch)> is_current) {
 }
 void Space::set_members(std::function<std::map<NodeName, Epoch>()> members) {
   impl_->requester.set_members(std::move(members));
+}
+void Space::set_read_only(std::function<bool()> read_only) {
+  impl_->read_only = std::move(read_only);
 }
 void Space::set_writer(std::function<void()> hurry, std::function<bool(DeviceRange)> overwriting,
                        std::function<bool()> truncating) {

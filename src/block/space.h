@@ -53,6 +53,8 @@ class Space {
   void set_nodes(std::function<bool(const NodeName&, Epoch)> is_current);
   // Lists the live nodes for commit_pending_frees(). Null: there are no others.
   void set_members(std::function<std::map<NodeName, Epoch>()> members);
+  // A read-only mount does not look for blocks that other nodes have freed.
+  void set_read_only(std::function<bool()> read_only);
   // Who writes here. hurry: others are short of space, so reservations should become allocations,
   // and these be published; called again and again meanwhile. overwriting: bytes in memory are to
   // be written there in place. truncating: writeback will free the blocks of a truncate. None may

@@ -230,7 +230,7 @@ TEST(Space, ClaimsOnlyAsManyUnmergedArenasAsAWriteNeeds) {
       Node b(w, "b");
       b.start();
       ASSERT_TRUE(b.space.reserve(100));
-      EXPECT_LE(b.space.owned_arenas(), 5u);  // with the watermark
+      EXPECT_LE(b.space.owned_arenas(), 16u);  // claims go on until the first merge commits
     });
   }
 }
@@ -247,6 +247,43 @@ TEST(Space, FindsUnmergedArenasWithoutDelayingAWriter) {
     rt::sleep_for(3s);
     EXPECT_EQ(w.freed_keys(), 0u);
     w.check();
+  });
+}
+
+TEST(Space, RepeatsTheSearchForUnmergedArenasUnlessReadOnly) {
+  World w(9, super_of(kArenaChunkBlocks, 64 * kArenaChunkBlocks));
+  w.run([&] {
+    Node a(w, "a"), b(w, "b");
+    bool read_only = false;
+    b.space.set_read_only([&] { return read_only; });
+    a.start();
+    b.start();
+    rt::sleep_for(5s);
+    const auto file = a.take(100);
+    a.create(1, file);
+    a.space.give_back();
+    a.remove(1, file);
+    read_only = true;
+    rt::sleep_for(100s);
+    EXPECT_EQ(w.freed_keys(), 1u);
+    read_only = false;
+    rt::sleep_for(3s);
+    EXPECT_EQ(w.freed_keys(), 0u);
+  });
+}
+
+TEST(Space, ADamagedFreedKeyCausesNoEndlessClaims) {
+  World w(9, super_of(kArenaChunkBlocks, 64 * kArenaChunkBlocks));
+  w.run([&] {
+    Node a(w, "a");
+    a.start();
+    meta::Step step;
+    for (ArenaNo n{0}; n.v < 64; ++n.v) step.put(kKeys.freed(n, "x"), "\xff");
+    a.stream.append(std::move(step));
+    rt::sleep_for(100s);
+    const std::uint64_t sent = a.kv.txns_sent();
+    rt::sleep_for(100s);
+    EXPECT_EQ(a.kv.txns_sent(), sent);
   });
 }
 

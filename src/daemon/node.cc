@@ -265,6 +265,7 @@ struct Node::Impl {
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });
+    space->set_read_only(config.fs.read_only);
     if (config.discard)
       space->set_discard(
           [this](block::DeviceRange range) {

@@ -154,13 +154,11 @@ Result<bool> ArenaOwnership::refresh_and_claim_any() {
   return claim_with_freed_keys(tried);
 }
 
-// Until the merge commits, the caller would see no new space and go on to claim every arena.
+// Without the merge, the caller would see no new space and go on to claim every arena.
 Result<bool> ArenaOwnership::claim_and_merge(ArenaNo n) {
   ETCFS_TRY(const bool claimed, claim(n));
-  if (!claimed || !inbox_.has_keys(n)) return claimed;
-  inbox_.merge_all();
-  ETCFS_CHECK(session_.stream().sync());
-  return true;
+  if (claimed && inbox_.has_keys(n)) inbox_.merge_all();
+  return claimed;
 }
 
 Result<bool> ArenaOwnership::claim_emptiest(std::set<ArenaNo>& tried) {
@@ -258,22 +256,26 @@ void ArenaOwnership::claim_unmerged() {
   if (!check_released()) return;
   std::set<ArenaNo> todo = std::exchange(unmerged_, {});
   const bool current = session_.stream().sync() && directory_.refresh();
-  while (current && !todo.empty() && session_.usable()) {
+  const Time until = rt::now() + kMinRefreshInterval;  // the caller has other work
+  while (current && !todo.empty() && session_.usable() && rt::now() < until) {
     const auto locked = lock();  // for one arena at a time, because writers wait for it
     if (!queue_.may_claim()) break;
     const ArenaNo n = todo.extract(todo.begin()).value();
-    if (claimable(n) && claim(n).value_or(false)) inbox_.merge_all();
+    if (claimable(n) && !inbox_.had_damaged_key(n)) (void)claim_and_merge(n);
   }
+  if (current && !todo.empty()) wakeup_.signal();
   unmerged_.merge(todo);
 }
 
 // A node may unmount or die before it has claimed the arenas in which it freed blocks.
 Result<void> ArenaOwnership::find_unmerged() {
   if (rt::now() < next_unmerged_search_) return {};
-  next_unmerged_search_ = rt::now() + kUnmergedSearchInterval;
   for (std::string from = session_.keys().all("freed"); queue_.may_claim();) {
     ETCFS_TRY(const std::optional<ArenaNo> n, next_with_freed_keys(from));
-    if (!n) break;
+    if (!n) {
+      next_unmerged_search_ = rt::now() + kUnmergedSearchInterval;
+      break;
+    }
     if (!allocator_.find(*n)) note_freed_key(*n);
   }
   return {};

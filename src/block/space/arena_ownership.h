@@ -50,7 +50,7 @@ class ArenaOwnership {
   void claim_to_watermark();
   void claim_unmerged();  // unowned arenas whose freed/ keys wait for an owner
 
-  // Reads etcd at most once a minute, and notes such arenas for claim_unmerged().
+  // Once a minute, searches etcd for such arenas and notes them for claim_unmerged().
   Result<void> find_unmerged();
 
   // These functions do not block.

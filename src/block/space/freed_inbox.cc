@@ -104,6 +104,7 @@ bool FreedInbox::merge_one_step(const OwnedArena& arena, Box& box) {
     } else {
       ETCFS_LOG_ERROR("a record of freed blocks does not decode; run etcfsctl fsck",
                       log::field("key", it->first));
+      with_damaged_key_.insert(arena.number);
     }
     it = box.keys.erase(it);
   }

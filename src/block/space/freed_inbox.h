@@ -8,6 +8,7 @@
 
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -29,6 +30,7 @@ class FreedInbox {
   bool apply(ArenaNo n, const meta::WatchEvent& event);  // returns whether the event is relevant
   bool has_keys(ArenaNo n) const;
   bool merges_pending() const;
+  bool had_damaged_key(ArenaNo n) const { return with_damaged_key_.contains(n); }
 
   // These functions block.
   Result<void> load(ArenaNo n);
@@ -73,6 +75,7 @@ class FreedInbox {
   FreeMapStore& maps_;
   DeferredFree& frees_;
   std::map<ArenaNo, Box> boxes_;
+  std::set<ArenaNo> with_damaged_key_;  // such a key stays in etcd
 };
 
 }  // namespace etcfs::block
