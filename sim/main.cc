@@ -71,7 +71,7 @@ int main(int argc, char** argv) {
          "faults; damage: a disk that returns wrong bytes; preallocation: ENOSPC on a device "
          "filled by fallocate; sharing: reads, mappings and stat of one file; volumes: quotas, "
          "snapshots and clones, with faults; volume-steps: one fault at each transaction "
-         "of a volume request (84 runs cover all requests and faults)")
+         "of a volume request (126 runs cover all requests and faults)")
       ->check(CLI::IsMember({"mixed", "contention", "fences", "forwarding", "locks", "damage",
                              "preallocation", "sharing", "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
@@ -85,7 +85,7 @@ int main(int argc, char** argv) {
   app.add_flag("--forwarding", options.forwarding,
                "nodes forward operations whenever they can, in every run");
   app.add_flag("--lying-agents", options.lying_agents,
-               "fence agents do nothing and say that they have: the runs must go wrong");
+               "fence agents do nothing and say that they have: some runs must go wrong");
   app.add_flag("--keep-going", keep_going, "go on after a run that went wrong");
   app.add_flag("-v,--verbose", options.verbose, "print the log of each run with virtual times");
   CLI11_PARSE(app, argc, argv);

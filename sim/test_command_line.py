@@ -14,8 +14,9 @@ def run(arguments):
 
 class CommandLine(unittest.TestCase):
     def test_one_violation_fails_and_replays_exactly(self):
-        # The search ends at the first violation, so a seed that has one keeps the test short.
-        first = run("--seed 163 --lying-agents --nodes 3 --steps 200 --no-kernel-caches --runs 2000")
+        # The search ends at the first violation, which about one seed in twelve has.
+        first = run("--seed 1 --lying-agents --nodes 3 --steps 200 --no-kernel-caches --runs 200")
+        self.assertIn(" wrote to ", first.stdout)
         self.assertEqual(1, first.returncode)
         self.assertIn(" 1 wrong, 0 inconclusive", first.stdout)
         again = run(re.search(f"WRONG; replay with: {re.escape(PROGRAM)} (.*)", first.stdout).group(1))

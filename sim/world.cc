@@ -94,10 +94,13 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   if (options_.seed % 5 > 1) super_.incompatible_features |= meta::kFeatureChecksums;
   if (options_.seed % 6 != 5 || forwards(options_))
     super_.incompatible_features |= meta::kFeaturePeerChannel;
-  fence_agents_ = below(2) == 0;
+  fence_agents_ = below(2) == 0 || options_.lying_agents;
   if (fence_agents_ && !options_.lying_agents && options_.seed % 5 < 2)
     reserved_disk_.emplace(options_.seed % 5 == 0 ? SimTarget::kScsi : SimTarget::kNvme);
   if (super_.overwrite == meta::Overwrite::kInPlace) device_options_.late_writes = 10'000;
+  // A lie shows only if a crash leaves a write in flight, which lands after the fence.
+  if (options_.lying_agents)
+    device_options_ = {.latency_max = 5ms, .late_writes = 10'000, .late_max = 20s};
   disk_.on_write([this](const std::string& life, std::uint64_t block, std::uint64_t blocks) {
     check_write(life, block, blocks);
   });
@@ -340,11 +343,12 @@ void World::kill_somewhere(const std::vector<Slot*>& victims) {
   for (std::uint64_t n = below(200); n > 0; n--) rt::yield();
   if (below(2) == 0) rt::sleep_for(Nanos(below(5'000'000)));
   for (std::uint64_t n = below(20); n > 0; n--) rt::yield();
-  if (below(2) == 0) {  // with writes under way, which may arrive long after its death
-    const bool in_place = super_.overwrite == meta::Overwrite::kInPlace;
+  // With a write of file data under way, which may arrive long after its death.
+  if (below(2) == 0 || options_.lying_agents) {
+    const bool in_place = super_.overwrite == meta::Overwrite::kInPlace && !options_.lying_agents;
     const auto ready = [&] {
       return in_place ? overwriting(*victims.front())
-                      : victims.front()->device().requests_in_flight() > 0;
+                      : victims.front()->device().last_write().first != 0;
     };
     for (int n = 0; n < 20'000 && !ready(); n++) rt::sleep_for(100us);
   }
