@@ -882,7 +882,8 @@ def build(build_dir: pathlib.Path, file: str, text: str, out: pathlib.Path) -> N
     source.write_text(members.replace(include, f'#line 1 "{file}"\n{text}'))
     for option, path in {"-c": source, "-o": made, "-MT": made, "-MF": out.with_suffix(".d")}.items():
         compiler[compiler.index(option) + 1] = str(path)
-    must_run(["env", "CCACHE_DISABLE=1", *compiler, "-w", "-O0", "-g0"], build_dir)
+    compiler = [word for word in compiler if not word.endswith("/ccache")]
+    must_run([str(ROOT / ".ci/with-pch"), *compiler, "-w", "-O0", "-g0"], build_dir)
     linker = shlex.split(next(c for c in commands[-1].split(" && ") if " -o " in c))
     linker[linker.index("-o") + 1] = str(out)
     linker.insert(linker.index("-o"), str(made))
