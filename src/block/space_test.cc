@@ -229,6 +229,7 @@ TEST(Space, ClaimsOnlyAsManyUnmergedArenasAsAWriteNeeds) {
       leave_unmerged(w, used);
       Node b(w, "b");
       b.start();
+      rt::sleep_for(10us);  // the background fiber begins to claim too, and so merges nothing
       ASSERT_TRUE(b.space.reserve(100));
       EXPECT_LE(b.space.owned_arenas(), 16u);  // claims go on until the first merge commits
     });
