@@ -101,11 +101,15 @@ class MemoryFile {
   std::span<std::byte> steps() const;    // room for the commit stream
   std::span<std::byte> buffers() const;  // room for the bytes of files
   // Position of a byte in buffers(); nullopt where it is elsewhere.
-  bool has(const std::byte* at) const { return at >= buffers_ && at < buffers_ + buffer_bytes_; }
+  bool has(const std::byte* at) const { return position(at) < buffer_bytes_; }
+  // These use integers, because the simulator's buffers are the whole address space from null on.
   std::uint64_t position(const std::byte* at) const {
-    return static_cast<std::uint64_t>(at - buffers_);
+    return reinterpret_cast<std::uintptr_t>(at) - reinterpret_cast<std::uintptr_t>(buffers_);
   }
-  const std::byte* at(std::uint64_t position) const { return buffers_ + position; }
+  const std::byte* at(std::uint64_t position) const {
+    return reinterpret_cast<const std::byte*>(reinterpret_cast<std::uintptr_t>(buffers_) +
+                                              position);
+  }
 
  private:
   struct Change {
