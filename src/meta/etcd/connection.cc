@@ -159,7 +159,7 @@ void Connection::explain(const std::string& cause) const {
 }
 
 bool Connection::diagnose(const grpc::Status& status, Time deadline) {
-  constexpr Nanos kLimit = 2s, kInterval = 3s;
+  constexpr Nanos kLimit = 8s, kInterval = 3s;
   const Time now = runtime_.now();
   if (!options_.explain || now < next_diagnosis_ || ++failures_ < endpoints_.size() ||
       status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED ||
@@ -170,11 +170,11 @@ bool Connection::diagnose(const grpc::Status& status, Time deadline) {
     explain(status.error_message());
     return false;
   }
-  next_diagnosis_ = now + kInterval;
   std::vector<input::Endpoint> servers;
   for (const EndpointPtr& endpoint : endpoints_) servers.push_back(endpoint->server);
   const Diagnosis found =
       diagnose_tls(servers, credentials_.tls_files(), std::min<Nanos>(kLimit, deadline - now));
+  next_diagnosis_ = runtime_.now() + kInterval;
   if (!found.cause.empty()) explain(found.cause);
   return found.permanent;
 }

@@ -27,7 +27,7 @@ struct EtcdOptions {
 
   // Optional. Receives the cause, as a message for the user, when connect() or a login fails, and
   // an empty string when a later call succeeds. Until etcd first replies, failures to connect are
-  // diagnosed too, which blocks the thread for up to two seconds. If the TLS settings cannot work,
+  // diagnosed too, which blocks the thread for up to 8 seconds. If the TLS settings cannot work,
   // the call then ends at once with kAccess. Endpoints of different clusters are fatal too.
   std::function<void(const std::string&)> explain;
 

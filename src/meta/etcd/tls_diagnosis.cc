@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <array>
 #include <memory>
 #include <string_view>
@@ -124,7 +125,7 @@ class Socket {
     fd_ = -1;
   }
   int wait(short event) const {
-    const auto left = static_cast<int>((deadline_ - Clock::now()) / 1ms);
+    const auto left = static_cast<int>((deadline_ - Clock::now()) / 1ms) + 1;
     pollfd ready{fd_, event, 0};
     return left > 0 && ::poll(&ready, 1, left) > 0 ? ready.revents : 0;
   }
@@ -226,11 +227,15 @@ Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsF
   if (!local.empty()) return {local, true};
   Diagnosis diagnosis{.permanent = true};
   for (const input::Endpoint& endpoint : endpoints) {
-    const Nanos step = limit / static_cast<int>(2 * endpoints.size());
+    const Nanos share = limit / static_cast<int>(endpoints.size());
+    const Nanos step = std::min<Nanos>(limit / 2, 1s) / static_cast<int>(endpoints.size());
+    const auto begun = Clock::now();
     std::string cause;
-    if (!speaks_plain_http2(endpoint, Clock::now() + step)) {
-      cause =
-          explain(shake_hands(context.get(), endpoint, Clock::now() + step), endpoint.tls, files);
+    if (!speaks_plain_http2(endpoint, begun + step)) {
+      // A server that has reacted is alive, and a loaded host needs seconds for a handshake.
+      const bool reacted = Clock::now() < begun + step;
+      const auto deadline = reacted ? begun + share : Clock::now() + step;
+      cause = explain(shake_hands(context.get(), endpoint, deadline), endpoint.tls, files);
     } else if (endpoint.tls &&
                !shake_hands(context.get(), endpoint, Clock::now() + step).accepted) {
       cause = "the server does not use TLS: leave out https://, --ca, --cert and --key";

@@ -24,7 +24,7 @@ struct Diagnosis {
 };
 
 // Endpoint::tls says whether gRPC uses TLS there. Blocks the whole thread for up to `limit`, plus
-// the time to resolve names.
+// the time to resolve names. Silent endpoints take two seconds of it at most.
 Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsFiles& files,
                        Nanos limit);
 
