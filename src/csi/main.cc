@@ -6,6 +6,7 @@
 #include <iostream>
 #include <optional>
 
+#include "base/exit.h"
 #include "base/log.h"
 #include "base/text.h"
 #include "csi/server.h"
@@ -135,4 +136,4 @@ int run(int argc, char** argv) {
 }  // namespace
 }  // namespace etcfs::csi
 
-int main(int argc, char** argv) { return etcfs::csi::run(argc, argv); }
+int main(int argc, char** argv) { etcfs::exit_without_handlers(etcfs::csi::run(argc, argv)); }

@@ -1,8 +1,14 @@
 #!/usr/bin/env python3
 """Input as people type it: etcfsctl's arguments, configuration files, TLS settings and passwords."""
 
+import contextlib
 import json
 import os
+import select
+import socket
+import socketserver
+import threading
+import time
 
 import testbed
 from testbed import bin_dir, run
@@ -92,6 +98,18 @@ class Arguments(InputCase):
         self.bed.umount("old")
 
 
+class SlowHandshake(socketserver.BaseRequestHandler):
+    """Relays a connection to etcd, and holds back the first message of a TLS handshake."""
+
+    def handle(self):
+        with contextlib.suppress(ConnectionError), socket.create_connection(self.server.etcd) as etcd:
+            if self.request.recv(1, socket.MSG_PEEK) == b"\x16":
+                time.sleep(1.5)
+            other = {etcd: self.request, self.request: etcd}
+            while data := (ready := select.select(list(other), [], [])[0][0]).recv(65536):
+                other[ready].sendall(data)
+
+
 class SecureEtcd(InputCase):
     """A second etcd that requires a client certificate and a password."""
 
@@ -163,6 +181,23 @@ class SecureEtcd(InputCase):
                 self.both_refuse(self.flags(flags), cause)
         self.both_refuse(self.flags(self.TLS, self.etcd.replace("127.0.0.1", "localhost")), "hostname mismatch")
         self.both_refuse(self.flags(self.TLS, self.bed.endpoints), "the server does not use TLS")
+
+    def test_slow_handshake_is_diagnosed(self):
+        with socketserver.ThreadingTCPServer(("127.0.0.1", 0), SlowHandshake) as relay:
+            relay.etcd = tuple(self.etcd.split(":"))
+            threading.Thread(target=relay.serve_forever).start()
+            try:
+                self.both_refuse(self.flags("--ca other.pem", f"127.0.0.1:{relay.server_address[1]}"),
+                                 "certificate fails verification")
+            finally:
+                relay.shutdown()
+
+    def test_libraries_are_not_finalized_while_grpc_threads_run(self):
+        for program, *args in (["etcfsctl", "df", *self.flags("--ca ca.pem")],
+                               ["etcfs-csi", "--probe", "--endpoint", "absent.sock", "--timeout", "1s"]):
+            done = run(["env", "LD_DEBUG=libs", bin_dir().resolve() / program, *args], check=False, cwd=self.dir)
+            self.assertEqual((1, True, False),
+                             (done.returncode, "calling init" in done.stdout, "calling fini" in done.stdout), program)
 
     def test_password_files(self):
         login = f"{self.TLS} --user root --password-file "
