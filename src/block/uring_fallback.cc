@@ -30,6 +30,15 @@ int discard(const DeviceFile& file, std::uint64_t offset, std::uint64_t length) 
                      static_cast<off_t>(offset), static_cast<off_t>(length));
 }
 
+// qemu-user lacks pwritev2. The C library reports that as EOPNOTSUPP, like an error of the device,
+// after which it may be too late for a second write.
+ssize_t write_durably(int fd, const iovec* pieces, int count, off_t offset) {
+  ssize_t written = ::syscall(SYS_pwritev2, fd, pieces, long{count}, offset, 0L, RWF_DSYNC);
+  if (written >= 0 || errno != ENOSYS) return written;
+  written = ::pwritev(fd, pieces, count, offset);
+  return written < 0 || ::fdatasync(fd) < 0 ? -1 : written;
+}
+
 int execute(const DeviceFile& file, const DeviceOp& op) {
   const int fd = file.fd.get(), count = static_cast<int>(op.count);
   const auto offset = static_cast<off_t>(op.offset);
@@ -39,7 +48,8 @@ int execute(const DeviceFile& file, const DeviceOp& op) {
       result = ::preadv2(fd, op.pieces, count, offset, 0);
       break;
     case IORING_OP_WRITEV:
-      result = ::pwritev2(fd, op.pieces, count, offset, op.durable ? RWF_DSYNC : 0);
+      result = op.durable ? write_durably(fd, op.pieces, count, offset)
+                          : ::pwritev2(fd, op.pieces, count, offset, 0);
       break;
     case IORING_OP_FSYNC:
       result = ::fdatasync(fd);

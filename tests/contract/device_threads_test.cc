@@ -1,4 +1,5 @@
 // The device's worker threads: deadlines, killed fibers, the node lock and discards.
+#include <fcntl.h>
 #include <gtest/gtest.h>
 #include <liburing.h>
 #include <sys/socket.h>
@@ -56,6 +57,31 @@ TEST(DeviceThreads, AWriteThatExpiresInTheQueueIsNotStarted) {
   char written[4] = {};
   EXPECT_EQ(::recv(peer.get(), written, 3, MSG_DONTWAIT), 1);
   EXPECT_STREQ(written, "T");
+}
+
+TEST(DeviceThreads, ADurableWriteFlushesWherePwritev2IsMissing) {
+  const ImageFile image(kMiB);
+  block::DeviceFile file;
+  file.fd = block::Fd(::open(image.path().c_str(), O_RDWR | O_CLOEXEC));
+  const auto write_at = [&](std::uint64_t offset, char byte) {
+    const rt::Runtime runtime;
+    block::IoThreads threads(runtime, file, 1);
+    iovec piece{&byte, 1};
+    block::DeviceOp op{IORING_OP_WRITEV, offset, 1, &piece, 1};
+    op.durable = true;
+    threads.submit(op, Time::max());
+    threads.wait_for_completion();
+    return threads.take_completions().at(0).result;
+  };
+  EXPECT_EQ(write_at(7, 'a'), 1);
+  without_syscall(SYS_pwritev2, ENOSYS, [&] {
+    EXPECT_EQ(write_at(8, 'b'), 1);
+    without_syscall(SYS_fdatasync, EIO, [&] { EXPECT_EQ(write_at(0, 'c'), -EIO); });
+  });
+  without_syscall(SYS_pwritev2, EOPNOTSUPP, [&] { EXPECT_EQ(write_at(8, 'd'), -EOPNOTSUPP); });
+  char written[3] = {};
+  EXPECT_EQ(::pread(file.fd.get(), written, 2, 7), 2);
+  EXPECT_STREQ(written, "ab");
 }
 
 TEST(DeviceThreads, KilledFibersLeaveNoRequestAndClosingFreesTheLock) {
