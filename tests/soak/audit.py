@@ -91,12 +91,18 @@ class Audit:
             if done.returncode or re.search(r'"finding_count": ?[1-9]', done.stdout):
                 self.state.violation(args[0], " ".join((done.stdout + done.stderr).split())[:2000])
 
+    def clone_keys(self):
+        """The inodes and directory entries of the keeper's clones, whose number is random."""
+        volumes = json.loads(etcfsctl("volume", "list", self.state.path(NODES[0]), "--json").stdout)["volumes"]
+        return sum(2 * each["used_inodes"] for each in volumes if each["name"] != "vol" and not each["removing"])
+
     def sample(self):
         """Memory and descriptors are those of the largest supervisor or serving process."""
         processes = [Path(f"/proc/{pid}") for node in NODES for pid in (self.bed.pid(node), self.bed.serving(node))]
         memory = max(int(re.search(r"VmRSS:\s*(\d+)", (path / "status").read_text())[1]) >> 10 for path in processes)
         descriptors = max(len(os.listdir(path / "fd")) for path in processes)
-        for name, value in zip(growth.MARGINS, (memory, descriptors, *self.key_counts())):
+        keys, locks = self.key_counts()
+        for name, value in zip(growth.MARGINS, (memory, descriptors, keys - self.clone_keys(), locks)):
             self.samples[name].append(value)
 
     def at_end(self):
