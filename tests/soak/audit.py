@@ -72,14 +72,16 @@ class Audit:
             self.state.violation("counter", f"{area}: counted twice: {twice[:5]}; the file has {final}, "
                                             f"and {max(acknowledged)} was acknowledged")
 
+    def volumes(self, *names):
+        return json.loads(etcfsctl("volume", "list", self.state.path(NODES[0]), *names, "--json").stdout)["volumes"]
+
     def check_usage(self):
         inodes = {status.st_ino: status.st_blocks * 512 if stat.S_ISREG(status.st_mode) else 0
                   for status, _ in read_tree(self.state.path(NODES[1], "vol")).values()}
         counted = (sum(inodes.values()), len(inodes) + 1)
 
         def listed():
-            reply = etcfsctl("volume", "list", self.state.path(NODES[0]), "vol", "--json").stdout
-            volume, = json.loads(reply)["volumes"]
+            volume, = self.volumes("vol")
             return volume["used_bytes"], volume["used_inodes"]
 
         if not poll(lambda: listed() == counted, 30, 0.1):
@@ -93,8 +95,7 @@ class Audit:
 
     def clone_keys(self):
         """The inodes and directory entries of the keeper's clones, whose number is random."""
-        volumes = json.loads(etcfsctl("volume", "list", self.state.path(NODES[0]), "--json").stdout)["volumes"]
-        return sum(2 * each["used_inodes"] for each in volumes if each["name"] != "vol" and not each["removing"])
+        return sum(2 * each["used_inodes"] for each in self.volumes() if each["name"] != "vol" and not each["removing"])
 
     def sample(self):
         """Memory and descriptors are those of the largest supervisor or serving process."""
