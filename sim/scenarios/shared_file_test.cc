@@ -164,6 +164,14 @@ TEST(SharedFile, StatKeepsTheWritersPagesAndReportsOnlyDurableState) {
   });
 }
 
+TEST(SharedFile, AnswerToAQueryCountsTheBlocksOfASparseFile) {
+  with_cached_file([](Cluster&, Mount& a, Mount& b, const File& file) {
+    for (std::uint64_t i = 0; i < 100; ++i) ASSERT_EQ(a.write(file, (2 + i) * kMiB, "x"), 0);
+    EXPECT_EQ(b.stat("f").blocks512, (kMiB + 100 * kBlockBytes) / 512);
+    EXPECT_TRUE(a.kernel().has_pages(file.ino));
+  });
+}
+
 TEST(SharedFile, AnswerToAQueryIsNotCachedAndServesNoOpen) {
   with_cached_file([](Cluster&, Mount& a, Mount& b, const File& file) {
     const fs::Entry entry = *b.fs().lookup({}, kRootIno, "f");

@@ -322,6 +322,12 @@ TEST_F(Check, ExtentsMissing) {
   t.kvs[k.super()] = encode(super);
   expect({with("extents-missing", k.inode(t.h))});
 }
+TEST_F(Check, BlockCount) {
+  t.change(t.big, [](meta::Inode& v) { v.external_blocks = 20; });
+  expect({});
+  t.change(t.big, [](meta::Inode& v) { v.external_blocks = 21; });
+  expect({with("block-count", k.inode(t.big))});
+}
 TEST_F(Check, EmptyChunk) {
   t.kvs[k.extents(t.big, 7)] = meta::encode_extents({});
   expect({with("extents-shape", k.extents(t.big, 7))});

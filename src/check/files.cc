@@ -40,11 +40,12 @@ class Files {
     out_.push_back({code, std::move(key), std::move(message)});
   }
 
-  bool has_chunks(Ino ino) const {
+  bool has_chunks(Ino ino) const { return image_.external.contains(ino) || has_broken_chunk(ino); }
+
+  bool has_broken_chunk(Ino ino) const {
     const std::string prefix = keys_.extents_of(ino);
     const auto broken = image_.broken.lower_bound(prefix);
-    return image_.external.contains(ino) ||
-           (broken != image_.broken.end() && broken->starts_with(prefix));
+    return broken != image_.broken.end() && broken->starts_with(prefix);
   }
 
   void check_file(Ino ino, const meta::Inode& inode) {
@@ -64,9 +65,17 @@ class Files {
     std::uint64_t end = 0;
     bool beyond = false;
     for (const meta::Extent& e : inode.extents) check_extent(inode, key, e, end, beyond);
-    if (auto it = image_.external.find(ino); it != image_.external.end() && inode.external_extents)
-      for (const auto& [chunk, extents] : it->second)
-        check_chunk(ino, inode, chunk, extents, end, beyond);
+    const auto records = image_.external.find(ino);
+    if (records == image_.external.end() || !inode.external_extents) return;
+    std::uint64_t blocks = 0;
+    for (const auto& [chunk, extents] : records->second) {
+      check_chunk(ino, inode, chunk, extents, end, beyond);
+      blocks += meta::count_blocks(extents);
+    }
+    if (inode.external_blocks != 0 && inode.external_blocks != blocks && !has_broken_chunk(ino))
+      report(Code::kBlockCount, key,
+             fmt::format("the inode counts {} blocks, and its extents have {}",
+                         inode.external_blocks, blocks));
   }
 
   void check_chunk(Ino ino, const meta::Inode& inode, meta::RecordStart chunk,

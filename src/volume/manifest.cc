@@ -156,6 +156,7 @@ std::vector<std::pair<meta::RecordStart, std::string>> split_extents(meta::Inode
   inode.external_extents = inode.extents.size() > meta::kInlineExtents;
   if (!inode.external_extents) return records;
   const std::vector<meta::Extent> all = std::exchange(inode.extents, {});
+  inode.external_blocks = meta::count_blocks(all);
   for (auto first = all.begin(); first != all.end();) {
     auto start = meta::RecordStart::of_chunk(first->file_block);
     auto limit = all.end();

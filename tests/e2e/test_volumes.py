@@ -579,6 +579,20 @@ class SnapshotDataInPlace(SnapshotData):
 
 
 class Snapshots(VolumeCase):
+    def test_stat_counts_the_blocks_of_a_sparse_file_that_the_node_has_not_read(self):
+        on_a, on_b, on_c = self.create("v")
+        with opened(on_a / "image", os.O_WRONLY | os.O_CREAT) as fd:
+            for i in range(300):
+                os.pwrite(fd, b"x", i * MIB)
+            os.posix_fallocate(fd, 400 * MIB, 5 * BLOCK)  # which a snapshot omits
+        self.assertEqual(305 * 8, (on_b / "image").stat().st_blocks)
+        self.ctl("snapshot", "create", on_a, "s")
+        self.ctl("volume", "clone", on_a / ".snapshots/s", self.a / "clone")
+        os.truncate(on_b / "image", 200 * MIB)
+        self.assertEqual([200 * 8, 300 * 8, 300 * 8],
+                         [entry.stat().st_blocks for top in (on_c, on_c / ".snapshots/s", self.c / "clone")
+                          for entry in os.scandir(top)])
+
     def test_permissions_are_those_at_the_snapshot(self):
         on_a, on_b, _ = self.create("v")
         (on_a / "private").mkdir(0o700)

@@ -64,7 +64,7 @@ def describe(path: Path) -> dict[str, Any]:
             for start, end in [[0, status.st_size]] if status.st_size < READ_WHOLE_BELOW else entry["data"]:
                 digest.update(os.pread(file.fileno(), end - start, start))
         entry["sha256"] = digest.hexdigest()
-        if status.st_size:  # st_blocks of a fragmented file is an estimate until the node has loaded its extents
+        if status.st_size:  # for a fragmented file of release 0.1 or 0.2, st_blocks is exact only after a read
             entry["blocks"] = int(run(["stat", "--cached=never", "--format=%b", path]).stdout)
     return entry
 

@@ -182,6 +182,7 @@ void Draft::encode_file(Ino ino, std::optional<meta::Inode> inode) {
   std::map<meta::RecordStart, std::vector<meta::Extent>> chunks, stored;
   if (const auto it = image_.external.find(ino); it != image_.external.end()) stored = it->second;
   if (inode && (inode->external_extents || inode->extents.size() > meta::kInlineExtents)) {
+    inode->external_blocks = meta::count_blocks(inode->extents);
     for (const meta::Extent& e : std::exchange(inode->extents, {}))
       chunks[meta::record_for(stored, e.file_block)].push_back(e);
     inode->external_extents = !chunks.empty();

@@ -111,13 +111,18 @@ class InodePass {
           reencode = reencode || meta::record_for(it->second, e.file_block) != chunk;
         }
       }
+    const std::uint64_t blocks = meta::count_blocks(inode.extents);
+    const bool miscounted = inode.external_blocks != 0 && inode.external_blocks != blocks;
     if (detached_.contains(ino))
       report("data-lost", ino, "detach extents that do not fit the file or the device");
     else if (reencode && inode.extents.empty() && inode.size > 0 && space_is_damaged())
       report("data-lost", ino, "the extents are lost; the file reads as zeros");
     else if (reencode)
       report("corrected", ino, "store the extents in their proper form");
-    return reencode || detached_.contains(ino);
+    else if (miscounted)
+      report("corrected", ino,
+             fmt::format("change the block count from {} to {}", inode.external_blocks, blocks));
+    return reencode || miscounted || detached_.contains(ino);
   }
 
   // Release 0.1 can store a file without data as having external extents. A record that was really

@@ -57,9 +57,10 @@ bool QueryResponder::take_answer(const InodeState& file) {
 meta::Inode QueryResponder::describe(const InodeState& file) const {
   meta::Inode record = file.rec();
   record.size = file.size();
-  if (d_.io.is_dirty(file)) {  // the reader then estimates st_blocks
+  if (d_.io.is_dirty(file)) {  // st_blocks includes the buffered data
     record.extents.clear();
-    record.external_extents = true;
+    record.external_blocks = d_.io.blocks512(file) / (kBlockBytes / 512);
+    record.external_extents = record.external_blocks > 0;
   }
   return record;
 }

@@ -250,6 +250,7 @@ std::string encode(const Inode& v) {
   m.clear_extents();
   for (const Extent& e : v.extents) set_extent(m.add_extents(), e);
   m.set_external_extents(v.external_extents);
+  m.set_external_blocks(v.external_extents ? v.external_blocks : 0);
   m.set_parent(v.parent.v);
   m.set_birth_family(v.birth_family.v);
   m.set_birth_bound(v.birth_bound);
@@ -276,6 +277,7 @@ Result<Inode> decode_inode(std::string_view bytes) {
   v.rdev = m.rdev();
   v.symlink = m.symlink();
   v.external_extents = m.external_extents();
+  v.external_blocks = v.external_extents ? m.external_blocks() : 0;
   v.parent = Ino{m.parent()};
   v.birth_family = Family{m.birth_family()};
   v.birth_bound = m.birth_bound();

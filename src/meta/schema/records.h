@@ -90,6 +90,12 @@ struct Fence {
   NodeName last_worker;
 };
 
+inline std::uint64_t count_blocks(const std::vector<Extent>& extents) {
+  std::uint64_t blocks = 0;
+  for (const Extent& extent : extents) blocks += extent.blocks;
+  return blocks;
+}
+
 // Inode numbers' records. For regular files `extents` is complete unless external_extents.
 struct Inode {
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
@@ -106,6 +112,8 @@ struct Inode {
   std::uint64_t next_cookie = 0;
   std::uint32_t flags = 0;  // FS_*_FL, for regular files and directories
   VolumeId volume;          // never changes
+  // Only with external_extents: the sum of their lengths, for stat(2). 0 if it is unknown.
+  std::uint64_t external_blocks = 0;
 };
 inline constexpr std::size_t kInlineExtents = 64;  // more go to x/<ino>/<chunk>
 inline constexpr unsigned kExtentChunkShift = 14;  // file blocks per chunk: 64 MiB

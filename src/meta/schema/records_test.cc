@@ -39,6 +39,7 @@ void expect_same(const Inode& a, const Inode& b) {
   EXPECT_EQ(a.xattrs, b.xattrs);
   EXPECT_EQ(a.extents, b.extents);
   EXPECT_EQ(a.external_extents, b.external_extents);
+  EXPECT_EQ(a.external_blocks, b.external_blocks);
   EXPECT_EQ(a.parent, b.parent);
   EXPECT_EQ(a.birth_family, b.birth_family);
   EXPECT_EQ(a.birth_bound, b.birth_bound);
@@ -67,6 +68,7 @@ TEST(Records, InodeRoundTrips) {
   link.nlink = 1;
   link.symlink = std::string(4095, '\xff');
   link.external_extents = true;
+  link.external_blocks = 70;
   back = decode_inode(encode(link));
   ASSERT_TRUE(back);
   expect_same(link, *back);

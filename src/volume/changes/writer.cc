@@ -44,12 +44,6 @@ class BaseBlocks {
   std::vector<Run> runs_;
 };
 
-std::uint64_t blocks_in(const meta::Inode& inode) {
-  std::uint64_t blocks = 0;
-  for (const meta::Extent& extent : inode.extents) blocks += extent.blocks;
-  return blocks;
-}
-
 std::string without_extents(meta::Inode inode) {
   inode.extents = {};
   return meta::encode(inode);
@@ -130,8 +124,8 @@ class ChangeWriter {
     const auto in_place = [old](const Piece& piece) {
       return piece.source == old->stored_ino() && piece.from == piece.file_block;
     };
-    const bool same_data =
-        old && blocks_in(before) == blocks_in(after) && std::ranges::all_of(pieces_, in_place);
+    const bool same_data = old && count_blocks(before.extents) == count_blocks(after.extents) &&
+                           std::ranges::all_of(pieces_, in_place);
     const std::string attributes = without_extents(std::move(after));
     if (same_data && without_extents(std::move(before)) == attributes) return {};
     ++written_.inodes;

@@ -432,6 +432,7 @@ RecordStarts ExtentUpdate::put_extents(Transaction& txn, bool last) {
     rec.external_extents = false;
     return {};
   }
+  rec.external_blocks = stored.external_blocks();
   RecordLayout records = layout();
   RecordLayout::Writes writes = records.update(batch_.records);
   RecordStarts unfinished;

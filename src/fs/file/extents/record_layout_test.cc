@@ -127,8 +127,10 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
         } else if (kind == 1) {
           ASSERT_TRUE(n.io.truncate(file, 2 * at));
         } else if (kind == 2) {
+          const std::uint64_t blocks512 = n.io.blocks512(*file);
           n.io.drop(*file);
           file = n.load(kLaidOutFile);
+          ASSERT_EQ(n.io.blocks512(*file), blocks512);
         }
         for (std::uint64_t i = w.random(40); i > 0; --i)
           n.write(file, at + w.random(300) * kBlockBytes, Bytes(kBlockBytes));

@@ -140,8 +140,10 @@ Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offs
 std::uint64_t FileReader::used_blocks(const InodeState& inode) {
   const FileData* data = inode.data.get();
   const bool external = inode.rec().external_extents;
-  if (!inode.extents_loaded() || (external && !data))
-    return blocks_of(inode.size());  // an estimate
+  if (!inode.extents_loaded() || (external && !data)) {
+    const std::uint64_t stored = inode.rec().external_blocks;  // releases before 0.3 omit it
+    return stored != 0 ? stored : blocks_of(inode.size());
+  }
   const std::uint64_t end = void_block(inode), delayed = data ? data->buffered.fresh_blocks() : 0;
   if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
   return data->extents.external_blocks() + delayed;
