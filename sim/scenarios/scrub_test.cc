@@ -151,11 +151,18 @@ std::vector<Damage> tree_damage() {
   };
 }
 
+// Release 0.2 stores no block count that would reveal the loss.
+void erase_uncounted_extents(Bed& b, std::size_t record) {
+  b.edit(b.big, [](auto& i) { i.external_blocks = 0; });
+  b.erase(b.extent_key(record));
+}
+
 std::vector<Damage> space_damage() {
   return {
       {"record-corrupt", [](Bed& b) { b.put(b.extent_key(1), "\xff"); }},
-      {"map-leak", [](Bed& b) { b.erase(b.extent_key(0)); }},
-      {"map-leak", [](Bed& b) { b.erase(b.extent_key(1)); }},
+      {"block-count", [](Bed& b) { b.erase(b.extent_key(1)); }},
+      {"map-leak", [](Bed& b) { erase_uncounted_extents(b, 0); }},
+      {"map-leak", [](Bed& b) { erase_uncounted_extents(b, 1); }},
       {"extents-without-inode", [](Bed& b) { b.erase(b.keys.inode(b.big)); }},
       {"extent-beyond-size", [](Bed& b) { b.edit(b.big, [](auto& i) { i.size = 1; }); }},
       {"extent-past-device",

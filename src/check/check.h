@@ -45,4 +45,8 @@ Finding usage_finding(const meta::VolumeKeys& keys, VolumeId id, meta::Amount st
 std::optional<Finding> device_finding(const meta::Keys& keys, const block::DeviceState& state,
                                       std::string_view fsck_options);
 
+// `blocks` is the sum over all x/ records of the inode with this key.
+std::optional<Finding> check_block_count(const std::string& key, const meta::Inode& inode,
+                                         std::uint64_t blocks);
+
 }  // namespace etcfs::check

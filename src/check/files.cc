@@ -40,12 +40,8 @@ class Files {
     out_.push_back({code, std::move(key), std::move(message)});
   }
 
-  bool has_chunks(Ino ino) const { return image_.external.contains(ino) || has_broken_chunk(ino); }
-
-  bool has_broken_chunk(Ino ino) const {
-    const std::string prefix = keys_.extents_of(ino);
-    const auto broken = image_.broken.lower_bound(prefix);
-    return broken != image_.broken.end() && broken->starts_with(prefix);
+  bool has_chunks(Ino ino) const {
+    return image_.external.contains(ino) || image_.has_broken(keys_.extents_of(ino));
   }
 
   void check_file(Ino ino, const meta::Inode& inode) {
@@ -72,10 +68,8 @@ class Files {
       check_chunk(ino, inode, chunk, extents, end, beyond);
       blocks += meta::count_blocks(extents);
     }
-    if (inode.external_blocks != 0 && inode.external_blocks != blocks && !has_broken_chunk(ino))
-      report(Code::kBlockCount, key,
-             fmt::format("the inode counts {} blocks, and its extents have {}",
-                         inode.external_blocks, blocks));
+    if (image_.has_broken(keys_.extents_of(ino))) return;
+    if (const auto finding = check_block_count(key, inode, blocks)) out_.push_back(*finding);
   }
 
   void check_chunk(Ino ino, const meta::Inode& inode, meta::RecordStart chunk,
@@ -113,6 +107,14 @@ class Files {
 };
 
 }  // namespace
+
+std::optional<Finding> check_block_count(const std::string& key, const meta::Inode& inode,
+                                         std::uint64_t blocks) {
+  if (inode.external_blocks == 0 || inode.external_blocks == blocks) return std::nullopt;
+  return Finding{Code::kBlockCount, key,
+                 fmt::format("the inode counts {} blocks, and its extents have {}",
+                             inode.external_blocks, blocks)};
+}
 
 void check_files(const Image& image, Findings& out) { Files(image, out).check(); }
 

@@ -137,6 +137,11 @@ class Repair(FsckCase):
         self.records.write((key, None) for key in self.records.read("x/"))
         self.assertEqual(self.paths(self.repair(), "data-lost"), ["d/sparse"])
 
+    def test_one_deleted_extent_record_of_several_is_a_loss(self):
+        _, second, *_ = sorted(self.records.read(f"x/{self.ino['d/sparse']:016x}/"))
+        self.records.set(second, None)
+        self.assertEqual(self.paths(self.repair(), "data-lost"), ["d/sparse"])
+
     def lose_entry(self, value, directory):
         self.records.set(self.victim_entry, value)
         self.repair()

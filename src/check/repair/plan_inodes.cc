@@ -117,6 +117,11 @@ class InodePass {
       report("data-lost", ino, "detach extents that do not fit the file or the device");
     else if (reencode && inode.extents.empty() && inode.size > 0 && space_is_damaged())
       report("data-lost", ino, "the extents are lost; the file reads as zeros");
+    else if (blocks > 0 && blocks < inode.external_blocks &&
+             !image_.has_broken(image_.keys.extents_of(ino)))
+      report("data-lost", ino,
+             fmt::format("the extents of {} blocks are lost; those parts read as zeros",
+                         inode.external_blocks - blocks));
     else if (reencode)
       report("corrected", ino, "store the extents in their proper form");
     else if (miscounted)

@@ -2,6 +2,7 @@
 
 #include <fmt/format.h>
 
+#include "check/check.h"
 #include "meta/schema/extent_records.h"
 #include "meta/schema/usage.h"
 #include "rt/rt.h"
@@ -268,6 +269,8 @@ Result<void> Scan::check_large_file(Ino ino) {
   Revision at = head.revision;
   std::optional<meta::KeyValue> previous;
   GapFinder gaps;
+  std::uint64_t blocks = 0;
+  bool decoded = true;
   for (meta::PagedRange pages(op); !pages.done();) {
     const auto page = job_.read(pages.request(), at);
     if (!page) {
@@ -287,6 +290,8 @@ Result<void> Scan::check_large_file(Ino ino) {
                           Code::kExtentBeyondSize}))
         report_.add(finding);
       const std::vector<meta::Extent> extents = extents_in(keys_, kv);
+      blocks += meta::count_blocks(extents);
+      decoded = decoded && !extents.empty();
       gaps.add(meta::record_start(kv.key), extents);
       ETCFS_CHECK(add_extents(kv.key, inode->volume, extents));
       previous = kv;
@@ -294,6 +299,9 @@ Result<void> Scan::check_large_file(Ino ino) {
     ETCFS_CHECK(job_.pace());
   }
   if (gaps.found(inode->size)) gap_in_ = ino;
+  if (previous && decoded)
+    if (const auto wrong = check::check_block_count(record.key, *inode, blocks))
+      report_.add(*wrong);
   return previous ? Result<void>()
                   : report_.verify({{keys_.super()}, {record.key}, op}, {Code::kExtentsMissing});
 }

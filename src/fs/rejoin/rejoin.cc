@@ -31,7 +31,6 @@ bool is_forwarded(const UncommittedWrite& write) {
 bool differs_only_in_layout(meta::Inode a, const meta::Inode& b) {
   a.extents = b.extents;
   a.external_extents = b.external_extents;
-  a.external_blocks = b.external_blocks;
   return same_version(std::move(a), b);
 }
 
