@@ -58,6 +58,14 @@ def hang_up(*links: socket.socket) -> None:
             link.shutdown(socket.SHUT_RDWR)
 
 
+def refuse_login(initiator: socket.socket) -> None:
+    """Waits for the request. If a connection closes while iscsid is configuring it, that session never recovers:
+    https://github.com/open-iscsi/open-iscsi/issues/387
+    """
+    with initiator, contextlib.suppress(OSError):
+        initiator.recv(1)
+
+
 class DelayedWrite:
     """The first PDU that contains `marker`. What follows on its connection waits behind it."""
 
@@ -121,7 +129,7 @@ class Relay:
             while True:
                 initiator, (address, _) = self._listener.accept()
                 if address in self._cut:
-                    initiator.close()
+                    threading.Thread(target=refuse_login, args=(initiator,), daemon=True).start()
                 else:
                     threading.Thread(target=self._requests, args=(address, initiator), daemon=True).start()
 
