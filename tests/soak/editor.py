@@ -176,6 +176,7 @@ class Editor(Worker):
         in_doubt = any(len(history.allowed()) > 1 for history in model.values())
         with opened(self.path(name), os.O_RDONLY) as fd:
             if in_doubt:
+                os.utime(fd)  # a fenced node may repeat its changes after a read, but not after another change
                 os.fsync(fd)
             seen = list(content.cell_versions(name, content.read_all(fd)))
         self.log(f"verify {name} size={len(seen)} in_doubt={in_doubt}")
