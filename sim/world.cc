@@ -308,7 +308,7 @@ void World::replace(Slot& slot) {
     bury(slot);
     history_.crashed({crash});
     count("crash");
-    boot(slot);
+    if (boot(slot)) recheck();
     return;
   }
   count("successor");
