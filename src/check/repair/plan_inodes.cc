@@ -112,7 +112,7 @@ class InodePass {
         }
       }
     const std::uint64_t blocks = meta::count_blocks(inode.extents);
-    const bool miscounted = inode.external_blocks != 0 && inode.external_blocks != blocks;
+    const bool miscounted = check::check_block_count({}, inode, blocks).has_value();
     if (detached_.contains(ino))
       report("data-lost", ino, "detach extents that do not fit the file or the device");
     else if (reencode && inode.extents.empty() && inode.size > 0 && space_is_damaged())

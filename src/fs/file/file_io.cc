@@ -98,7 +98,7 @@ std::uint64_t FileIo::blocks512(const InodeState& inode) const {
 }
 std::uint64_t FileIo::mapped_blocks(const InodeState& inode) {
   ETCFS_ASSERT(inode.extents_loaded() || !inode.rec().external_extents);
-  return fs::mapped_blocks(published(inode), UINT64_MAX);
+  return meta::count_blocks(published(inode));
 }
 Result<void> FileIo::load_extents(const InodeRef& inode) { return impl_->extents.load(inode); }
 

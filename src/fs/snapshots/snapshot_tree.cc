@@ -24,7 +24,7 @@ VolumeId volume_of(Ino index) { return VolumeId{index.v - kIndexBase}; }
 
 Attr attr_of(Ino st_ino, const meta::Inode& rec) {
   const std::uint64_t size = S_ISDIR(rec.mode) ? kBlockBytes : rec.size + rec.symlink.size();
-  const std::uint64_t blocks512 = mapped_blocks(rec.extents, UINT64_MAX) * (kBlockBytes / 512);
+  const std::uint64_t blocks512 = meta::count_blocks(rec.extents) * (kBlockBytes / 512);
   return {st_ino,    rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
           blocks512, rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
 }

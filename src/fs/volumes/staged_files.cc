@@ -28,7 +28,7 @@ Result<std::string> StagedFiles::read_manifest(std::uint64_t offset, std::size_t
 
 Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
   ETCFS_TRY(extents_, data_extents());
-  unused_ = mapped_blocks(extents_, UINT64_MAX);
+  unused_ = meta::count_blocks(extents_);
   ETCFS_TRY(const InodeRef file, lock(manifest_));
   return volume::Manifest::open(
       [this](std::uint64_t offset, std::size_t length) { return read_manifest(offset, length); },

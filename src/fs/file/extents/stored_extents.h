@@ -16,7 +16,7 @@ class StoredExtents {
   // The extents of a file that keeps them in x/ records, once they are loaded.
   const Extents& external() const { return external_; }
   std::uint64_t external_blocks() const {
-    if (!blocks_) blocks_ = mapped_blocks(external_, UINT64_MAX);
+    if (!blocks_) blocks_ = meta::count_blocks(external_);
     return *blocks_;
   }
   // The committed size and extents are on their way to those of a write set.
