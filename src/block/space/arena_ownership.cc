@@ -41,8 +41,16 @@ bool ArenaOwnership::claimable(ArenaNo n) const {
 }
 
 Result<bool> ArenaOwnership::claim(ArenaNo n) {
-  ETCFS_TRY(const bool owned, swap_owner(n));
-  if (!owned) return false;
+  while (true) {
+    const ArenaDirectory::Record expected = directory_.record(n);
+    ETCFS_TRY(const bool owned, swap_owner(n));
+    if (owned) break;
+    // A node that removes a snapshot recounts the retained blocks of arenas that it does not own.
+    const ArenaDirectory::Record found = directory_.record(n);
+    if (!claimable(n) || found.modified == expected.modified ||
+        found.summary.used_blocks != expected.summary.used_blocks)
+      return false;
+  }
   const meta::Arena counts = directory_.record(n).summary;
   ETCFS_TRY(const bool visible, confirm_fully_visible(n));
   if (!visible) {

@@ -36,6 +36,26 @@ TEST(SpacePins, AnArenaLoadedBeforeThePinsTakesNoWriteInPlace) {
   });
 }
 
+TEST(Space, ARecountDoesNotKeepAReturningNodeFromItsArena) {
+  World w(3);
+  w.run([&] {
+    const auto put_arena = [&w](std::uint32_t n) {
+      const meta::PutOp put{kKeys.arena(ArenaNo{n}), meta::encode(meta::Arena{"a", Epoch{1}})};
+      ASSERT_TRUE(w.server.txn({.success = {put}}).done());
+    };
+    w.raise_epoch("a");
+    for (const std::uint32_t n : {1, 2, 3}) put_arena(n);
+    rt::Group recounter(w.runtime);
+    w.server.set_observer([&](const meta::WatchEvent& event) {
+      if (event.kv.key == kKeys.arena(ArenaNo{1})) recounter.spawn([&] { put_arena(3); });
+    });
+    Node a(w, "a");
+    a.start({Epoch{1}});
+    w.server.set_observer({});
+    EXPECT_EQ(w.arena(3).owner_epoch, Epoch{2});
+  });
+}
+
 TEST(SpacePins, OnlyAWriteThatCouldFitEndsASnapshot) {
   World w(2);
   w.run([&] {
