@@ -225,7 +225,7 @@ void KernelCoherence::write_back_mappings() {
 void KernelCoherence::write_back_mappings(Ino file) {
   if (!k_.d.opens.may_be_mapped_writable(file)) return;
   const InodeRef inode = k_.d.cache.find_file(file);
-  if (inode && (KernelCopies::has_pages(*inode) || k_.pages.busy())) k_.pages.launder({file});
+  if (inode && k_.copies.may_have_pages(*inode)) k_.pages.launder({file});
 }
 
 void KernelCoherence::write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length) {

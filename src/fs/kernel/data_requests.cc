@@ -159,9 +159,7 @@ void KernelCoherence::Write::prepare(InodeState& file) {
 }
 
 void KernelCoherence::Write::flush_page_cache(const InodeState& file) {
-  // A release clears the mark before the pages are gone.
-  if (!KernelCopies::has_pages_from(file, expected_) && !k_.d.cache.is_releasing(ino_.family()))
-    return;
+  if (!k_.copies.may_have_pages(file, expected_)) return;
   k_.pages.invalidate_touched(ino_, expected_, w_.data.size());
   k_.pending.wait([this] {
     return k_.d.stream.fenced() ||

@@ -59,7 +59,7 @@ void KernelCoherence::Write::complete_forwarded(std::uint64_t stored_at) {
 
 void KernelCoherence::before_forwarded_read(const InodeState& file, std::uint64_t offset,
                                             std::uint64_t length) {
-  if (length > 0 && k_.d.opens.may_be_mapped_writable(file.ino) && KernelCopies::has_pages(file))
+  if (length > 0 && k_.d.opens.may_be_mapped_writable(file.ino) && k_.copies.may_have_pages(file))
     k_.pages.invalidate_touched(file.ino, offset, length);
 }
 
@@ -83,7 +83,7 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteReque
 void KernelCoherence::Write::complete_for_sender(const InodeRef& file, std::uint64_t stored_at,
                                                  bool resized) {
   if (resized) k_.sizes.note_unknown(ino_);
-  if (!KernelCopies::has_pages(*file) && !k_.d.opens.has_cached_writers(ino_)) return;
+  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(ino_)) return;
   k_.pages.invalidate_touched(ino_, stored_at, w_.data.size());
   // Any page may lead its reader beyond the old end. Without pages, the next READ teaches the size.
   if (resized && !(k_.d.opens.is_open(ino_) && k_.sizes.refresh(file)))

@@ -18,8 +18,14 @@ std::uint32_t largest_page_of(std::uint64_t offset) {
 
 }  // namespace
 
-bool KernelCopies::has_pages_from(const InodeState& file, std::uint64_t offset) {
-  return has_pages(file) && largest_page_of(offset) < file.kernel.reach_;
+// Every invalidation clears the mark before the pages are gone.
+bool KernelCopies::may_have_unmarked_pages(Ino ino) const {
+  return is_inherited(ino) || d_.pages.is_invalidating(ino);
+}
+
+bool KernelCopies::may_have_pages(const InodeState& file, std::uint64_t offset) const {
+  return (has_pages(file) && largest_page_of(offset) < file.kernel.reach_) ||
+         may_have_unmarked_pages(file.ino);
 }
 
 void KernelCopies::note_pages(InodeState& inode) { note_pages(inode, UINT64_MAX, 0); }
@@ -39,7 +45,7 @@ void KernelCopies::note_read(InodeState& file, std::uint64_t offset, std::uint64
 }
 
 bool KernelCopies::is_without_pages(Ino ino, const InodeState* file) const {
-  return !(file && has_pages(*file)) && running_ == 0 && !is_inherited(ino) &&
+  return !(file && has_pages(*file)) && running_ == 0 && !may_have_unmarked_pages(ino) &&
          !d_.cache.is_releasing(ino.family());
 }
 
@@ -56,7 +62,7 @@ void KernelCopies::before_growth(InodeState& file, std::uint64_t size) {
 
 void KernelCopies::before_truncate(InodeState& file, std::uint64_t size) {
   before_growth(file, size);
-  if (size < file.size() && has_pages(file)) file.kernel.tail_ = true;
+  if (size < file.size() && may_have_pages(file)) file.kernel.tail_ = true;
 }
 
 bool KernelCopies::reuses_listing(FamilyState& dir) {

@@ -39,12 +39,13 @@ class KernelCopies {
   void note_read(InodeState& file, std::uint64_t offset, std::uint64_t end);  // into pages
   void note_acl(InodeState& inode);
   static bool has_pages(const InodeState& file) { return file.kernel.pages_; }
-  static bool has_pages_from(const InodeState& file, std::uint64_t offset);
+  // At or after `offset`. This includes pages that an invalidation in progress has yet to reach.
+  bool may_have_pages(const InodeState& file, std::uint64_t offset = 0) const;
   // An upper bound: the kernel evicts pages without notice.
   static std::uint64_t cached_bytes(const InodeState& file) {
     return std::min(std::uint64_t{file.kernel.blocks_} * kBlockBytes, file.size());
   }
-  // Stricter than !has_pages(): it also knows of invalidations in progress. The inode may be null.
+  // Stricter than !may_have_pages(): no release or suspension is under way. The inode may be null.
   bool is_without_pages(Ino ino, const InodeState* file) const;
   static bool has_copies(const InodeState& file) {
     return file.kernel.pages_ || file.kernel.attributes_;
@@ -85,6 +86,7 @@ class KernelCopies {
   void invalidate_in_background(Ino ino);
 
  private:
+  bool may_have_unmarked_pages(Ino ino) const;
   void journal(InodeState& inode);
 
   const Deps d_;

@@ -19,6 +19,9 @@ std::uint64_t page_of(std::uint64_t at) { return at & ~(kBlockBytes - 1); }
 
 void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
   const InvalidationScope in_progress(d_.pending, running_);
+  const auto listed = std::make_shared<const std::vector<Ino>>(inodes);
+  std::erase_if(files_, [](const auto& files) { return files.expired(); });
+  files_.push_back(listed);
   for (;;) {
     const LockedPages locked = locked_pages(inodes);
     TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
@@ -27,6 +30,13 @@ void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
     perhaps.wait_for(kUnlockedTimeout);
     if (wait_unless(tasks, [&] { return locked_pages(inodes) != locked; })) return;
   }
+}
+
+bool PageInvalidator::is_invalidating(Ino ino) const {
+  return std::ranges::any_of(files_, [ino](const auto& listed) {
+    const auto files = listed.lock();
+    return files && std::ranges::binary_search(*files, ino);
+  });
 }
 
 // One pass is enough. Only without a lease can it be stuck behind a READ, and must go around it.

@@ -11,6 +11,7 @@
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <memory>
 #include <vector>
 
 #include "fs/cache/metadata_cache.h"
@@ -41,6 +42,7 @@ class PageInvalidator {
   void invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size);
   void invalidate_tail(const InodeState& inode);  // the page in which the file ends
   bool busy() const { return running_ > 0; }      // invalidate() is in progress
+  bool is_invalidating(Ino ino) const;            // the same, for this file
 
  private:
   struct LockedRange {
@@ -64,6 +66,7 @@ class PageInvalidator {
 
   const Deps d_;
   std::size_t running_ = 0;
+  std::vector<std::weak_ptr<const std::vector<Ino>>> files_;  // of each invalidate() in progress
 };
 
 }  // namespace etcfs::fs
