@@ -138,11 +138,28 @@ void SimKernelCache::clean_pages(Ino ino, std::uint64_t offset, std::uint64_t le
         [&] { return under_writeback_.lower_bound(first) == under_writeback_.lower_bound(end); });
     const auto dirty = dirty_.lower_bound(first);
     if (dirty == dirty_.lower_bound(end)) return;
+    if (truncating_.contains(ino)) {
+      unlocked_.wait();
+      continue;
+    }
     const auto page = under_writeback_.insert(dirty_.extract(dirty)).position;
     send_page_(ino, page->second * kBlockBytes, std::string(*find_page(ino, page->second)));
     under_writeback_.erase(page);
     unlocked_.notify_all();
   }
+}
+
+void SimKernelCache::begin_truncate(Ino ino) {
+  truncating_.insert(ino);
+  unlocked_.wait([&] {
+    const auto page = under_writeback_.lower_bound({ino, 0});
+    return page == under_writeback_.end() || page->first != ino;
+  });
+}
+
+void SimKernelCache::end_truncate(Ino ino) {
+  truncating_.erase(truncating_.find(ino));
+  unlocked_.notify_all();
 }
 
 void SimKernelCache::invalidate_attributes(Ino ino) {
@@ -153,6 +170,7 @@ void SimKernelCache::invalidate_attributes(Ino ino) {
 
 bool SimKernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
   note({Call::Type::kTeachSize, ino, {}, size, 0});
+  if (!unlocked_.wait_until(deadline, [&] { return !truncating_.contains(ino); })) return false;
   while (answer_ && runtime_.now() < deadline) {
     const std::uint64_t asked = learned_;
     Result<fs::AttrReply> reply = Reason::kStale;

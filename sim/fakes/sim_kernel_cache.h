@@ -13,7 +13,7 @@
 // learned nothing else of the inode since it asked.
 //
 // A mapping stores into a cached page without any request. An invalidation writes such a page back
-// and waits for the reply before it drops the page.
+// and waits for the reply before it drops the page. No writeback starts during a truncate.
 #pragma once
 
 #include <cstdint>
@@ -142,6 +142,9 @@ class SimKernelCache final : public fs::KernelCache {
   bool store(Ino ino, std::uint64_t page, const std::string& bytes);
   // Blocks until no page of the range is dirty; length 0 = to the end.
   void clean_pages(Ino ino, std::uint64_t offset, std::uint64_t length);
+  // Around the SETATTR of a truncate, like fuse_set_nowrite(). Waits for writebacks in flight.
+  void begin_truncate(Ino ino);
+  void end_truncate(Ino ino);
 
   // Around a LOOKUP of a thread that will keep a reference to the inode.
   void begin_open(std::int32_t pid) { opening_.insert(pid); }
@@ -190,6 +193,7 @@ class SimKernelCache final : public fs::KernelCache {
   std::map<std::int32_t, RenameStep> renaming_;
   std::set<std::int32_t> opening_;
   std::set<std::pair<Ino, std::uint64_t>> dirty_, under_writeback_;  // by page
+  std::multiset<Ino> truncating_;
   SendPage send_page_;
   struct Pages {
     Ino ino;

@@ -151,8 +151,10 @@ class SharingProcess {
     const std::lock_guard alone(version.changing);
     const std::string bytes = page_with(++version.begun);
     if (resizes) {
+      mount_.kernel().begin_truncate(shared_.ino);
       cluster_.require(mount_.truncate(*file_, kSharedPages * kBlockBytes + version.begun),
                        "truncate");
+      mount_.kernel().end_truncate(shared_.ino);
     } else if ((flags_ & O_ACCMODE) == O_RDWR && random_below(2) == 0) {
       while (!mount_.kernel().store(shared_.ino, page, bytes)) fault(page);
     } else {

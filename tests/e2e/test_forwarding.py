@@ -95,6 +95,28 @@ class Forwarding(testbed.Case):
         self.assertEqual(expected, sorted((paths["b"] / "log").read_bytes().splitlines(True), key=lambda line: line[0]))
         self.assertEqual(["log"], os.listdir(paths["c"]))
 
+    def test_the_serving_node_truncates_a_mapped_file_beside_forwarded_writes(self):
+        def extend(path):
+            with open(os.open(path, os.O_WRONLY), "wb", buffering=0) as file:
+                for _ in range(100):
+                    os.pwrite(file.fileno(), b"line\n", size)
+                    time.sleep(PAUSE_S)
+
+        size, stores = 2 * mmap.PAGESIZE, 0
+        with self.shared_directory() as paths, concurrent.futures.ThreadPoolExecutor() as pool:
+            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            (paths[server] / "f").write_bytes(bytes(size))
+            with open(paths[server] / "f", "r+b", buffering=0) as file, mmap.mmap(file.fileno(), size) as mapping:
+                writer = pool.submit(extend, paths[sender] / "f")
+                while not writer.done():
+                    stores += 1
+                    mapping[:9] = b"%09d" % stores
+                    file.truncate(size)
+                    time.sleep(PAUSE_S / 10)
+                writer.result()
+            self.assertEqual(b"%09d" % stores, (paths[sender] / "f").read_bytes()[:9])
+            (paths[server] / "f").unlink()
+
     def test_every_node_sees_a_change_at_once(self):
         with self.shared_directory() as paths:
             before = self.counts()[0]

@@ -42,6 +42,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) d_.kernel.write_back_mappings(ino);
   ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
+    if (set.size) a.note_truncate();
     ETCFS_TRY(InodeRef inode, AttributeBody::lock_to_set(a, caller, ino, set, open_for_writing));
     frees = quota.frees();
     if (set.size) {

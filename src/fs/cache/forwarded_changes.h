@@ -32,6 +32,7 @@ class ForwardedChanges {
     std::vector<std::string> names;
     Times before{};  // of the directory, if there are names
     StepNo step{};   // the same
+    bool admits_truncate = false;
   };
 
   // Begins without blocking after the change, and lasts until it has committed.
@@ -45,6 +46,12 @@ class ForwardedChanges {
     }
     Scope(const Scope&) = delete;
 
+    // For a write that no longer waits for its commit, but still for the kernel.
+    void admit_truncate() {
+      change_->admits_truncate = true;
+      owner_.changed_.notify_all();
+    }
+
    private:
     ForwardedChanges& owner_;
     const std::list<Change>::iterator change_;
@@ -53,9 +60,10 @@ class ForwardedChanges {
   bool affect(Family family) const {
     return any_of(family, [](const Change&) { return true; });
   }
-  bool affect(Ino file) const {
-    return any_of(file.family(),
-                  [file](const Change& c) { return std::ranges::count(c.files, file) > 0; });
+  bool affect(Ino file, bool truncates) const {
+    return any_of(file.family(), [&](const Change& c) {
+      return !(truncates && c.admits_truncate) && std::ranges::count(c.files, file) > 0;
+    });
   }
   bool affect(Family directory, std::string_view name) const {
     return any_of(directory,

@@ -226,7 +226,10 @@ Result<InodeRef> Executor::lock_for_write(KernelCoherence::Write& request) {
   }
 }
 
-bool Executor::may_write_at(const InodeState& file, std::uint64_t offset) const {
+bool Executor::may_write_at(const InodeState& file, std::uint64_t offset,
+                            std::uint64_t expected) const {
+  // Only the expected range is free of dirty pages, whose writeback would undo this write.
+  if (offset != expected && d_.opens.may_be_mapped_writable(file.ino)) return false;
   // Bytes that are overwritten in place would be visible without the receipt.
   if (offset < file.size() && !d_.io.always_redirects(file)) return false;
   // The kernel may have split a local append; see SplitAppends.
@@ -259,30 +262,40 @@ Result<Reply> Executor::write() {
   std::optional<KernelCoherence::Write> request(std::in_place, d_.kernel, request_.ino, w);
   ETCFS_TRY(const InodeRef file, lock_for_write(*request));
   std::optional<Pin> pin(std::in_place, d_.cache, file);
+  const std::uint64_t expected = request_.append ? file->size() : request_.offset;
   if (FileIo::pending_receipts(*file) >= WriteReceipts::limit(d_.stream.limits().txn_ops))
     ETCFS_CHECK(flush(file));
   request->prepare(*file);
   bool resized = false;
   w.admit = [&](std::uint64_t offset) {
     resized = offset + w.data.size() > file->size();
-    return may_write_at(*file, offset);
+    return may_write_at(*file, offset, expected);
   };
   ETCFS_TRY(const DataBody::Changed written, d_.data.write(who_, file, w, nullptr));
   const std::shared_ptr<WriteReceipt> receipt = accept_write(*file, written.offset);
   change_.files = {file->ino};
   note_changed({});
-  request->complete_for_sender(file, written.offset, resized);
+  std::optional<StepNo> step;
+  request->complete_for_sender(file, written.offset, resized, [&] {
+    if (!step) step = store_write(file, *receipt);
+    if (step) (void)d_.stream.wait_committed(*step);
+    uncommitted_->admit_truncate();
+  });
   request.reset();
   d_.kernel.break_leases(file->ino, /*writes=*/true);
+  if (!step) step = store_write(file, *receipt);
   // The sender acquires the lock, whose release stores or discards the data.
-  if (!flush(file) && d_.io.is_dirty(*file)) return Reply{.verdict = Verdict::kUnknown};
-  if (d_.stream.fenced()) return Reply{.verdict = Verdict::kUnknown};
-  // A truncate may have removed the data before any transaction had all of it.
-  StepNo step = file->stored_by();
-  if (!std::exchange(receipt->completed, true))
-    step = d_.stream.append({.mutations = {{receipt->key, receipt->complete}}});
+  if (!step) return Reply{.verdict = Verdict::kUnknown};
   pin.reset();
-  return finish_change(step, {.offset = written.offset});
+  return finish_change(*step, {.offset = written.offset});
+}
+
+// Returns the step whose commit completes the write.
+std::optional<StepNo> Executor::store_write(const InodeRef& pinned, WriteReceipt& receipt) {
+  if ((!flush(pinned) && d_.io.is_dirty(*pinned)) || d_.stream.fenced()) return std::nullopt;
+  if (std::exchange(receipt.completed, true)) return pinned->stored_by();
+  // A truncate may have removed the data before any transaction had all of it.
+  return d_.stream.append({.mutations = {{receipt.key, receipt.complete}}});
 }
 
 // --- Names

@@ -71,8 +71,9 @@ class Executor {
   Result<void> flush(const InodeRef& pinned);
 
   Result<InodeRef> lock_for_write(KernelCoherence::Write& request);
-  bool may_write_at(const InodeState& file, std::uint64_t offset) const;
+  bool may_write_at(const InodeState& file, std::uint64_t offset, std::uint64_t expected) const;
   std::shared_ptr<WriteReceipt> accept_write(InodeState& file, std::uint64_t offset);
+  std::optional<StepNo> store_write(const InodeRef& pinned, WriteReceipt& receipt);
 
   // For the body of a change of names.
   Result<FamilyState*> begin_change(Attempt& a);

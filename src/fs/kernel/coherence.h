@@ -299,8 +299,10 @@ class KernelCoherence::Write {
   Result<void> complete(const InodeRef& file, std::uint64_t stored_at);
   // Returns the reply to a write that cannot be stored.
   Result<std::size_t> refuse(const InodeRef& file, Reason cause);
-  // Replaces complete() for a write that another node has forwarded.
-  void complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized);
+  // Replaces complete() for a write that another node has forwarded. The kernel writes no mapped
+  // page back during a truncate, so `on_stall` must let truncates of the file proceed.
+  void complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized,
+                           const std::function<void()>& on_stall);
 
   // If this node forwards the write, these replace all that follows begin(). The first may block.
   void prepare_forwarding();

@@ -50,8 +50,9 @@ void PageInvalidator::invalidate_covered(Ino ino, std::uint64_t offset, std::siz
   invalidate_range(ino, (offset + kBlockBytes - 1) & ~(kBlockBytes - 1), page_of(offset + size));
 }
 
-void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size) {
-  invalidate_range(ino, page_of(offset), page_of(offset + size + kBlockBytes - 1));
+void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size,
+                                         const std::function<void()>& on_stall) {
+  invalidate_range(ino, page_of(offset), page_of(offset + size + kBlockBytes - 1), on_stall);
 }
 
 void PageInvalidator::invalidate_tail(const InodeState& inode) {
@@ -131,7 +132,8 @@ bool PageInvalidator::wait_unless(TaskSet& tasks, const std::function<bool()>& c
 }
 
 // A pending READ may wait for the caller. Its pages are skipped, and it later gets the new bytes.
-void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64_t last) {
+void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64_t last,
+                                       std::function<void()> on_stall) {
   if (last <= first) return;
   const auto locked = [&] {
     std::vector<LockedRange> out;
@@ -143,7 +145,7 @@ void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64
       }
     return out;
   };
-  for (;;) {
+  for (const Time stalled_at = rt::now() + kUnlockedTimeout;;) {
     const std::vector<LockedRange> around = locked();
     TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
     const std::uint64_t at = start_gaps(ino, first, around, tasks);
@@ -151,7 +153,9 @@ void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64
     start_possibly_locked(ino, around, perhaps);
     perhaps.wait_for(kUnlockedTimeout);
     // A new READ may have locked a page first, and may wait for the caller.
-    d_.pending.wait([&] { return tasks.done() || locked() != around; });
+    const auto over = [&] { return tasks.done() || locked() != around; };
+    if (on_stall && !d_.pending.wait_until(stalled_at, over)) std::exchange(on_stall, nullptr)();
+    d_.pending.wait(over);
     if (tasks.done()) return;
   }
 }

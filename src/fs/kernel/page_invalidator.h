@@ -39,7 +39,9 @@ class PageInvalidator {
   void launder(const std::vector<Ino>& inodes);
   // The pages that a byte range covers completely. A WRITE makes those readable before its reply.
   void invalidate_covered(Ino ino, std::uint64_t offset, std::size_t size);
-  void invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size);
+  // Calls `on_stall`, which may block, at most once if the kernel takes long.
+  void invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size,
+                          const std::function<void()>& on_stall = {});
   void invalidate_tail(const InodeState& inode);  // the page in which the file ends
   bool busy() const { return running_ > 0; }      // invalidate() is in progress
   bool is_invalidating(Ino ino) const;            // the same, for this file
@@ -62,7 +64,8 @@ class PageInvalidator {
   void start_possibly_locked(Ino ino, const std::vector<LockedRange>& ranges, TaskSet& tasks);
   // False if `changed` became true before all tasks had ended.
   static bool wait_unless(TaskSet& tasks, const std::function<bool()>& changed);
-  void invalidate_range(Ino ino, std::uint64_t first, std::uint64_t last);
+  void invalidate_range(Ino ino, std::uint64_t first, std::uint64_t last,
+                        std::function<void()> on_stall = {});
 
   const Deps d_;
   std::size_t running_ = 0;

@@ -53,6 +53,10 @@ class PendingIo {
   void wait(Done done) {
     changed_.wait(done);
   }
+  template <class Done>
+  bool wait_until(Time deadline, Done done) {
+    return changed_.wait_until(deadline, done);
+  }
   TaskSet tasks(Lifecycle& lifecycle) {
     return TaskSet(lifecycle, &changed_);
   }  // notify at their end

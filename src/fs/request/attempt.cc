@@ -124,7 +124,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }
-  if (awaits_forwarded(ino.family(), ino)) return Reason::kRetry;
+  if (awaits_forwarded(ino.family(), ino, truncates_)) return Reason::kRetry;
   if (InodeRef found = fam->files.find(ino.index())) {
     // Its last close would delete a file that still has a name.
     if (found->rec().nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;

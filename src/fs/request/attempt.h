@@ -128,6 +128,8 @@ class Attempt {
 
   // By default, an operation waits for the commit of the forwarded changes that it would see.
   void see_forwarded_changes() { sees_forwarded_ = true; }
+  // A truncate does not wait for committed writes whose invalidation it may be blocking.
+  void note_truncate() { truncates_ = true; }
   // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the
   // inode that was created, if any.
   void set_receipt(std::function<void(meta::Step&, Ino)> receipt) { receipt_ = std::move(receipt); }
@@ -151,7 +153,7 @@ class Attempt {
 
   const Deps& d_;
   Progress* const progress_;
-  bool queries_ = false, sees_forwarded_ = false;
+  bool queries_ = false, sees_forwarded_ = false, truncates_ = false;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
   boost::container::small_vector<std::pair<Ino, LockMode>, 2> used_files_;
