@@ -47,7 +47,8 @@ class Cluster(netbed.NetBed):
             for member in MEMBERS:
                 self._link_ports[node, member] = testbed.free_port()
                 self._start_link(node, member)
-            argv = self.mount_argv(node, "--foreground", *(("-o", options) if options else ()))
+            argv = self.mount_argv(node, "--foreground", "--start-timeout", f"{STUCK_S}s",
+                                   *(("-o", options) if options else ()))
             argv[argv.index("--etcd") + 1] = ",".join(f"{self.subnet}.1:{self._link_ports[node, i]}" for i in MEMBERS)
             self.mount_by(node, argv)
 

@@ -74,6 +74,10 @@ Result<void> check_retryable(Reason reason, const std::string& fs_name) {
   }
 }
 
+bool is_outage(Reason reason) {
+  return reason == Reason::kTimeout || reason == Reason::kUnavailable || reason == Reason::kFenced;
+}
+
 }  // namespace
 
 NodeConfig ClusterMember::node_config() {
@@ -111,6 +115,26 @@ Result<void> ClusterMember::start_node() {
   return started;
 }
 
+// The requests after the join have deadlines far below start-timeout. If there is a predecessor,
+// the supervisor retries with a new process instead.
+Result<void> ClusterMember::start_first_node() {
+  const Time limit = rt::now() + d_.config.start_timeout;
+  const auto& agent = d_.backend.fence().agent;
+  for (;;) {
+    Result<void> started = start_node();
+    if (started || d_.handover.predecessor() || !is_outage(started.error()) ||
+        (agent && !agent->problem().empty()))
+      return started;
+    // The next join takes this as proof that the failed epoch's writes have ended.
+    do {
+      if (rt::now() >= limit || d_.state.ending()) return started;
+      rt::sleep_for(kShortPause);
+    } while (d_.backend.device().requests_in_flight() > 0);
+    ETCFS_LOG_WARN("the start was interrupted; joining again",
+                   log::field("why", reason_text(started.error())));
+  }
+}
+
 Result<void> ClusterMember::check_fence_agents() const {
   const auto& predecessor = d_.handover.predecessor();
   if (predecessor && !predecessor->give_up) return {};  // its epoch continues
@@ -125,7 +149,7 @@ Result<void> ClusterMember::join() {
   ETCFS_CHECK(d_.backend.lock_node_name(uuid));
   ETCFS_CHECK(d_.backend.choose_fence_agent());
   ETCFS_CHECK(check_fence_agents());
-  if (const Result<void> started = start_node(); !started) {
+  if (const Result<void> started = start_first_node(); !started) {
     const bool retryable = check_retryable(started.error(), d_.config.fs_name).has_value();
     return Err(retryable ? Reason::kUnavailable : kMountIsLost,
                explain_failed_start(started.error()).message());

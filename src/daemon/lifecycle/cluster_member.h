@@ -50,6 +50,7 @@ class ClusterMember {
 
   NodeConfig node_config();
   Result<void> start_node();
+  Result<void> start_first_node();
   Result<void> check_fence_agents() const;
   Err explain_failed_start(Reason reason) const;
   void retire_node();

@@ -287,6 +287,31 @@ TEST_F(Lifecycle, AFailedMountLeavesTheClusterAgain) {
   });
 }
 
+TEST_F(Lifecycle, ANewMountOutlastsAnOutageDuringItsStart) {
+  run([this] {
+    for (const bool is_fenced : {false, true}) {
+      if (is_fenced) mount("fencer");
+      std::vector<Host*> starting;
+      do {
+        starting.push_back(&start(fmt::format("n{}", hosts_.size())));
+        rt::sleep_for(4ms);
+      } while (starting.front()->state.phase() != Phase::kServing);
+      ASSERT_GT(starting.size(), 5U);
+      for (Host* host : starting) host->client.set_partitioned(true);
+      rt::sleep_for(15s);
+      for (Host* host : starting) host->client.set_partitioned(false);
+      rt::sleep_for(10s);
+      for (Host* host : starting) {
+        ASSERT_EQ(host->start_failure, "");
+        ASSERT_EQ(host->state.phase(), Phase::kServing);
+        host->mkdir(host->config.node);
+        host->signal();
+        EXPECT_EQ(host->await_exit(), kClean);
+      }
+    }
+  });
+}
+
 TEST_F(Lifecycle, AnIncompatibleFenceAgentIsRefused) {
   run([this] {
     mount("a");
