@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "block/identity.h"
+#include "cluster/outage.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -190,7 +191,9 @@ Result<void> ReservationAgent::enter(const FenceTarget& self) {
   ETCFS_CHECK(step("RESERVE", reserve(state)));
   // A target that cannot fence must fail now, and not at the first death of a node.
   ETCFS_CHECK(step("PREEMPT", probe_preempt()));
-  ETCFS_CHECK(step("removing this node's earlier keys", remove_earlier_keys(state)));
+  const Result<void> removed = remove_earlier_keys(state);
+  if (!step("removing this node's earlier keys", removed))
+    return is_outage(removed.error()) ? removed.error() : Reason::kIo;  // this step needs etcd
   ETCFS_CHECK(step("READ KEYS", read()));
   if (state.type != ReservationType::kAllRegistrants || !state.has(own_))
     return step("RESERVE", Reason::kConflict);

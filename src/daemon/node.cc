@@ -12,6 +12,7 @@
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/monitored_device.h"
 #include "cluster/monitoring/storage_monitor.h"
+#include "cluster/outage.h"
 #include "cluster/scrub/scrubber.h"
 #include "daemon/loss_report.h"
 #include "fs/durability/loss_ledger.h"
@@ -211,6 +212,9 @@ struct Node::Impl {
     channel->start();
   }
 
+  // The key proves to the next start that the writes of earlier epochs have ended.
+  bool keeps_heartbeat(Reason why) const { return config.predecessor || cluster::is_outage(why); }
+
   // Joins and starts the commit stream.
   Result<cluster::Membership::Joined> start_membership() {
     // Before the join: from then on the first beat must not be late.
@@ -249,7 +253,7 @@ struct Node::Impl {
     Result<void> same = load_super();
     if (same && super.uuid != uuid) same = Reason::kWrongDevice;
     if (!same) {
-      if (!config.predecessor) (void)membership->leave();
+      if (!keeps_heartbeat(same.error())) (void)membership->leave();
       return same.failure();
     }
     return joined;
@@ -365,7 +369,7 @@ struct Node::Impl {
     const Mount fresh = config.read_only ? Mount::kReadOnly : Mount::kReadWrite;
     const Result<void> verified =
         stamper->start(generation != 0 ? Mount::kResumed : fresh, rt::now() + config.start_timeout);
-    if (verified || config.predecessor) return verified;
+    if (verified || keeps_heartbeat(verified.error())) return verified;
     device.stop();
     if (membership->leave() && config.fence_agent) config.fence_agent->leave();
     return verified;
@@ -445,6 +449,7 @@ Result<void> Node::start() {
   if (!r && !impl_->config.predecessor) (void)impl_->stop();
   return r;
 }
+void Node::abort_start() { impl_->on_shut_out(); }
 const fs::RejoinLosses& Node::losses() const { return impl_->losses; }
 std::shared_ptr<fs::EndedEpoch> Node::retire() {
   auto ended = std::make_shared<fs::EndedEpoch>();

@@ -75,6 +75,7 @@ class Node {
   // Reads super, joins, starts everything top-down. Blocks. kNotFound: no such filesystem; kBusy: a
   // live process has this node name; kWrongDevice: another filesystem or device than it is to be.
   Result<void> start();
+  void abort_start();  // drops the commits for which start() waits, as a fence does
   // After start(): what could not be kept of the epoch that had ended.
   const fs::RejoinLosses& losses() const;
   // Flushes, releases locks, gives arenas back, leaves; in reverse order. Blocks. Also after

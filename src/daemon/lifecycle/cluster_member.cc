@@ -4,10 +4,12 @@
 
 #include "base/log.h"
 #include "cluster/margin.h"
+#include "cluster/outage.h"
 #include "daemon/loss_report.h"
 #include "daemon/version.h"
 #include "fs/rejoin/ended_epoch.h"
 #include "input/advice.h"
+#include "rt/periodic.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -46,7 +48,6 @@ NodeConfig node_settings(const Config& config) {
   node.fs.mover.rate = config.mover_rate;
   if (const char* text = std::getenv("ETCFS_TEST_SCHEDULE_HOUR"))
     node.fs.schedule_hour = std::chrono::seconds(std::max(std::strtol(text, nullptr, 10), 1L));
-  node.start_timeout = config.start_timeout;
   node.metrics = !config.metrics.empty();
   node.metrics_volumes = config.metrics_volumes;
   return node;
@@ -74,10 +75,6 @@ Result<void> check_retryable(Reason reason, const std::string& fs_name) {
   }
 }
 
-bool is_outage(Reason reason) {
-  return reason == Reason::kTimeout || reason == Reason::kUnavailable || reason == Reason::kFenced;
-}
-
 }  // namespace
 
 NodeConfig ClusterMember::node_config() {
@@ -100,10 +97,12 @@ NodeConfig ClusterMember::node_config() {
   return node;
 }
 
-Result<void> ClusterMember::start_node() {
+Result<void> ClusterMember::start_node(Nanos timeout) {
+  NodeConfig config = node_config();
+  config.start_timeout = timeout;
   const Standing before = std::exchange(standing_, Standing::kJoining);
   node_ = std::make_unique<Node>(d_.backend.kv(), d_.backend.device(), d_.frontend.kernel(),
-                                 node_config());
+                                 std::move(config));
   node_->on_fenced([this] { d_.state.note_fence(); });
   Result<void> started = node_->start();
   if (started) {
@@ -115,20 +114,25 @@ Result<void> ClusterMember::start_node() {
   return started;
 }
 
-// The requests after the join have deadlines far below start-timeout. If there is a predecessor,
-// the supervisor retries with a new process instead.
+// After the join, a read has a deadline far below start-timeout, and a commit has none.
 Result<void> ClusterMember::start_first_node() {
+  if (d_.handover.predecessor())
+    return start_node(d_.config.start_timeout);  // the supervisor retries
   const Time limit = rt::now() + d_.config.start_timeout;
-  const auto& agent = d_.backend.fence().agent;
+  bool expired = false;
+  const rt::Periodic watchdog(1s, [&] {
+    if (!node_ || rt::now() < std::max(limit, node_->proven_until())) return;
+    expired = true;
+    node_->abort_start();
+  });
   for (;;) {
-    Result<void> started = start_node();
-    if (started || d_.handover.predecessor() || !is_outage(started.error()) ||
-        (agent && !agent->problem().empty()))
-      return started;
+    Result<void> started = start_node(limit - rt::now());
+    if (started || !cluster::is_outage(started.error())) return started;
+    if (expired) return Reason::kTimeout;
     // The next join takes this as proof that the failed epoch's writes have ended.
     do {
-      if (rt::now() >= limit || d_.state.ending()) return started;
       rt::sleep_for(kShortPause);
+      if (rt::now() >= limit || d_.state.ending()) return started;
     } while (d_.backend.device().requests_in_flight() > 0);
     ETCFS_LOG_WARN("the start was interrupted; joining again",
                    log::field("why", reason_text(started.error())));
@@ -228,7 +232,8 @@ Result<void> ClusterMember::rejoin() {
   for (Nanos pause = kShortPause; wait_for_device(super);
        pause = std::min(2 * pause, kLongestPause)) {
     const Result<void> agreed = check_fence_agents();
-    const Result<void> started = agreed ? start_node() : Reason::kUnavailable;
+    const Result<void> started =
+        agreed ? start_node(d_.config.start_timeout) : Reason::kUnavailable;
     if (started) {
       ended_.reset();
       ended_journal_.clear();

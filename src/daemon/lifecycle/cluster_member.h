@@ -49,7 +49,7 @@ class ClusterMember {
   };
 
   NodeConfig node_config();
-  Result<void> start_node();
+  Result<void> start_node(Nanos timeout);
   Result<void> start_first_node();
   Result<void> check_fence_agents() const;
   Err explain_failed_start(Reason reason) const;

@@ -219,6 +219,17 @@ class Lifecycle : public ::testing::Test {
   Host& mount(const NodeName& node, const Config& config = {}) {
     return start(node, config).await_phase(Phase::kServing);
   }
+  // Starts many nodes, and cuts each off at another stage of its start.
+  std::vector<Host*> partition_during_start() {
+    std::vector<Host*> starting;
+    do {
+      starting.push_back(&start(fmt::format("n{}", hosts_.size())));
+      rt::sleep_for(4ms);
+    } while (starting.front()->state.phase() != Phase::kServing);
+    EXPECT_GT(starting.size(), 5U);
+    for (Host* host : starting) host->client.set_partitioned(true);
+    return starting;
+  }
   // Kills the serving process and starts the next one, as the supervisor does.
   Host& restart(Host& host) {
     host.group.kill();
@@ -291,13 +302,7 @@ TEST_F(Lifecycle, ANewMountOutlastsAnOutageDuringItsStart) {
   run([this] {
     for (const bool is_fenced : {false, true}) {
       if (is_fenced) mount("fencer");
-      std::vector<Host*> starting;
-      do {
-        starting.push_back(&start(fmt::format("n{}", hosts_.size())));
-        rt::sleep_for(4ms);
-      } while (starting.front()->state.phase() != Phase::kServing);
-      ASSERT_GT(starting.size(), 5U);
-      for (Host* host : starting) host->client.set_partitioned(true);
+      const std::vector<Host*> starting = partition_during_start();
       rt::sleep_for(15s);
       for (Host* host : starting) host->client.set_partitioned(false);
       rt::sleep_for(10s);
@@ -308,6 +313,19 @@ TEST_F(Lifecycle, ANewMountOutlastsAnOutageDuringItsStart) {
         host->signal();
         EXPECT_EQ(host->await_exit(), kClean);
       }
+    }
+  });
+}
+
+TEST_F(Lifecycle, ANewMountEndsAtItsTimeoutAndKeepsItsHeartbeatKey) {
+  run([this] {
+    std::vector<Host*> starting = partition_during_start();
+    rt::sleep_for(40s);  // start-timeout, and the deadlines of the last requests
+    std::erase_if(starting, [](Host* host) { return !host->calls.empty(); });
+    for (const Host* host : starting) {
+      const NodeName& node = host->config.node;
+      EXPECT_EQ(host->start_failure, "no etcd") << node;
+      EXPECT_EQ(stored(kKeys.beat(node)), stored(kKeys.epoch(node)));
     }
   });
 }
