@@ -262,14 +262,13 @@ Result<Reply> Executor::write() {
   std::optional<KernelCoherence::Write> request(std::in_place, d_.kernel, request_.ino, w);
   ETCFS_TRY(const InodeRef file, lock_for_write(*request));
   std::optional<Pin> pin(std::in_place, d_.cache, file);
-  const std::uint64_t expected = request_.append ? file->size() : request_.offset;
   if (FileIo::pending_receipts(*file) >= WriteReceipts::limit(d_.stream.limits().txn_ops))
     ETCFS_CHECK(flush(file));
   request->prepare(*file);
   bool resized = false;
   w.admit = [&](std::uint64_t offset) {
     resized = offset + w.data.size() > file->size();
-    return may_write_at(*file, offset, expected);
+    return may_write_at(*file, offset, request->expected_offset());
   };
   ETCFS_TRY(const DataBody::Changed written, d_.data.write(who_, file, w, nullptr));
   const std::shared_ptr<WriteReceipt> receipt = accept_write(*file, written.offset);

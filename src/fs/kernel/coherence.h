@@ -285,6 +285,7 @@ class KernelCoherence::Write {
   // A write that another node has forwarded. It bypasses this kernel as a direct one does.
   Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request);
   bool direct() const { return direct_; }
+  std::uint64_t expected_offset() const { return expected_; }  // valid after is_ready()
 
   Result<void> begin();  // may block
   // While the file is being locked. A request that an existing pin waits for uses that pin.

@@ -17,11 +17,23 @@ std::uint64_t page_of(std::uint64_t at) { return at & ~(kBlockBytes - 1); }
 
 }  // namespace
 
+struct PageInvalidator::Running {
+  Running(PageInvalidator& invalidator, const std::vector<Ino>& files)
+      : owner(invalidator), inodes(files) {
+    owner.running_.push_back(this);
+  }
+  ~Running() {
+    std::erase(owner.running_, this);
+    owner.d_.pending.notify();
+  }
+  Running(const Running&) = delete;
+
+  PageInvalidator& owner;
+  const std::vector<Ino>& inodes;
+};
+
 void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
-  const InvalidationScope in_progress(d_.pending, running_);
-  const auto listed = std::make_shared<const std::vector<Ino>>(inodes);
-  std::erase_if(files_, [](const auto& files) { return files.expired(); });
-  files_.push_back(listed);
+  const Running in_progress(*this, inodes);
   for (;;) {
     const LockedPages locked = locked_pages(inodes);
     TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
@@ -33,10 +45,8 @@ void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
 }
 
 bool PageInvalidator::is_invalidating(Ino ino) const {
-  return std::ranges::any_of(files_, [ino](const auto& listed) {
-    const auto files = listed.lock();
-    return files && std::ranges::binary_search(*files, ino);
-  });
+  return std::ranges::any_of(
+      running_, [ino](const Running* r) { return std::ranges::binary_search(r->inodes, ino); });
 }
 
 // One pass is enough. Only without a lease can it be stuck behind a READ, and must go around it.

@@ -11,7 +11,6 @@
 #include <cstdint>
 #include <functional>
 #include <map>
-#include <memory>
 #include <vector>
 
 #include "fs/cache/metadata_cache.h"
@@ -42,11 +41,12 @@ class PageInvalidator {
   // Calls `on_stall`, which may block, at most once if the kernel takes long.
   void invalidate_touched(Ino ino, std::uint64_t offset, std::size_t size,
                           const std::function<void()>& on_stall = {});
-  void invalidate_tail(const InodeState& inode);  // the page in which the file ends
-  bool busy() const { return running_ > 0; }      // invalidate() is in progress
-  bool is_invalidating(Ino ino) const;            // the same, for this file
+  void invalidate_tail(const InodeState& inode);   // the page in which the file ends
+  bool busy() const { return !running_.empty(); }  // invalidate() is in progress
+  bool is_invalidating(Ino ino) const;             // the same, for this file
 
  private:
+  struct Running;  // an invalidate() in progress
   struct LockedRange {
     std::uint64_t begin = 0, end = 0;
     bool perhaps = false;  // locked only if it was not cached
@@ -68,8 +68,7 @@ class PageInvalidator {
                         std::function<void()> on_stall = {});
 
   const Deps d_;
-  std::size_t running_ = 0;
-  std::vector<std::weak_ptr<const std::vector<Ino>>> files_;  // of each invalidate() in progress
+  std::vector<const Running*> running_;
 };
 
 }  // namespace etcfs::fs
