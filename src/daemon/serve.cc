@@ -86,8 +86,8 @@ Result<void> check_settings(const Config& config, const std::string& mounted_uui
   Handover handover(0);  // stays closed; it only receives the cluster's id
   HostBackend backend(config, handover, Occasion::kReloadCheck);
   ETCFS_CHECK(backend.open());
-  ETCFS_TRY(const std::string uuid, Preflight(config, backend).check_filesystem({}));
-  if (!uuid_in_hex(uuid).starts_with(mounted_uuid))
+  ETCFS_TRY(const meta::Super super, Preflight(config, backend).check_filesystem({}));
+  if (!uuid_in_hex(super.uuid).starts_with(mounted_uuid))
     return invalid("the settings name another filesystem than the mounted one");
   const auto mounted = input::read_mount_settings(config.mountpoint);
   if (mounted && mounted->contains("cluster-id") && mounted->at("cluster-id") != "0" &&

@@ -115,7 +115,7 @@ Result<void> ClusterMember::start_node(Nanos timeout) {
 }
 
 // After the join, a read has a deadline far below start-timeout, and a commit has none.
-Result<void> ClusterMember::start_first_node() {
+Result<void> ClusterMember::start_first_node(const meta::Super& super) {
   if (d_.handover.predecessor())
     return start_node(d_.config.start_timeout);  // the supervisor retries
   const Time limit = rt::now() + d_.config.start_timeout;
@@ -134,6 +134,7 @@ Result<void> ClusterMember::start_first_node() {
       rt::sleep_for(kShortPause);
       if (rt::now() >= limit || d_.state.ending()) return started;
     } while (d_.backend.device().requests_in_flight() > 0);
+    if (!wait_for_device(super, limit)) return Reason::kIo;  // a fence may have detached it
     ETCFS_LOG_WARN("the start was interrupted; joining again",
                    log::field("why", reason_text(started.error())));
   }
@@ -149,16 +150,16 @@ Result<void> ClusterMember::join() {
   if (d_.handover.predecessor()) uuid_ = d_.handover.predecessor()->uuid;
   ETCFS_CHECK(d_.backend.open());
   if (uuid_.empty()) ETCFS_CHECK(preflight_.check_vital_keys());
-  ETCFS_TRY(const std::string uuid, preflight_.check_filesystem(uuid_));
-  ETCFS_CHECK(d_.backend.lock_node_name(uuid));
+  ETCFS_TRY(const meta::Super super, preflight_.check_filesystem(uuid_));
+  uuid_ = super.uuid;
+  ETCFS_CHECK(d_.backend.lock_node_name(uuid_));
   ETCFS_CHECK(d_.backend.choose_fence_agent());
   ETCFS_CHECK(check_fence_agents());
-  if (const Result<void> started = start_first_node(); !started) {
+  if (const Result<void> started = start_first_node(super); !started) {
     const bool retryable = check_retryable(started.error(), d_.config.fs_name).has_value();
     return Err(retryable ? Reason::kUnavailable : kMountIsLost,
                explain_failed_start(started.error()).message());
   }
-  uuid_ = node_->super().uuid;
   if (node_->super().overwrite == meta::Overwrite::kInPlace) warn_about_io_timeouts(d_.config);
   return check_fence_agents();  // another node may have joined at the same moment
 }
@@ -183,6 +184,8 @@ Err ClusterMember::explain_failed_start(Reason reason) const {
     case Reason::kNotSupported:
       return {reason,
               "filesystem '" + config.fs_name + "' has features that this version does not know"};
+    case Reason::kIo:
+      return {reason, "device " + config.device + " cannot be read or written"};
     case Reason::kTimeout:
     case Reason::kUnavailable:
       return d_.backend.etcd_failure(reason);
@@ -209,8 +212,8 @@ void ClusterMember::wait_until_caches_expire(Time deadline) {
   }
 }
 
-bool ClusterMember::wait_for_device(const meta::Super& super) {
-  for (std::string logged; !d_.state.ending(); rt::sleep_for(kLongestPause)) {
+bool ClusterMember::wait_for_device(const meta::Super& super, Time limit) {
+  for (std::string logged; !d_.state.ending() && rt::now() < limit; rt::sleep_for(kLongestPause)) {
     const Result<void> usable = d_.backend.regain_device(super);
     if (usable) return true;
     if (std::exchange(logged, usable.message()) != usable.message())
@@ -229,7 +232,7 @@ Result<void> ClusterMember::rejoin() {
   // The next join takes this as proof that the old epoch's writes have ended.
   while (d_.backend.device().requests_in_flight() > 0) rt::sleep_for(kShortPause);
   wait_until_caches_expire(cached_until);
-  for (Nanos pause = kShortPause; wait_for_device(super);
+  for (Nanos pause = kShortPause; wait_for_device(super, Time::max());
        pause = std::min(2 * pause, kLongestPause)) {
     const Result<void> agreed = check_fence_agents();
     const Result<void> started =

@@ -50,18 +50,19 @@ class ClusterMember {
 
   NodeConfig node_config();
   Result<void> start_node(Nanos timeout);
-  Result<void> start_first_node();
+  Result<void> start_first_node(const meta::Super& super);
   Result<void> check_fence_agents() const;
   Err explain_failed_start(Reason reason) const;
   void retire_node();
   void discard_ended_epoch();
   void wait_until_caches_expire(Time deadline);
-  bool wait_for_device(const meta::Super& super);  // false: the daemon is ending
+  // False if the limit has passed or the daemon is ending.
+  bool wait_for_device(const meta::Super& super, Time limit);
 
   const Deps d_;
   const Preflight preflight_;
   Standing standing_ = Standing::kOutside;
-  std::string uuid_;  // of the filesystem; empty until a new mount has joined
+  std::string uuid_;  // of the filesystem; empty until join() has found it
   std::unique_ptr<Node> node_;
   std::shared_ptr<fs::EndedEpoch> ended_;  // until a later epoch has taken it over
   std::vector<Kept> ended_journal_;

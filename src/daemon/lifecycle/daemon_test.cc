@@ -164,14 +164,13 @@ class Lifecycle : public ::testing::Test {
     log::set_sink([this](log::Level level, const std::string& line) {
       if (level == log::Level::kError) errors_.push_back(line);
     });
-    meta::Super super;
-    super.uuid = std::string(16, 'u');
-    super.arena_blocks = 16 * kMiB / kBlockBytes;
-    super.device_blocks = kDeviceBytes / kBlockBytes;
-    super.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
-    super.overwrite = meta::Overwrite::kRedirect;
-    super.incompatible_features = meta::kKnownFeatures;
-    put(kKeys.super(), meta::encode(super));
+    super_.uuid = std::string(16, 'u');
+    super_.arena_blocks = 16 * kMiB / kBlockBytes;
+    super_.device_blocks = kDeviceBytes / kBlockBytes;
+    super_.identity_hash = block::sha256(std::string(kBlockBytes, '\0'));
+    super_.overwrite = meta::Overwrite::kRedirect;
+    super_.incompatible_features = meta::kKnownFeatures;
+    put(kKeys.super(), meta::encode(super_));
     put(kKeys.family_counter(), meta::encode_family_counter(Family{kRootFamily.v + 1}));
     put(kKeys.inode(kRootIno), meta::encode(meta::Inode{.mode = S_IFDIR | 0755,
                                                         .nlink = 2,
@@ -230,6 +229,20 @@ class Lifecycle : public ::testing::Test {
     for (Host* host : starting) host->client.set_partitioned(true);
     return starting;
   }
+  // Returns the nodes whose first attempt failed after the join. etcd is reachable again, but they
+  // wait for their device.
+  std::vector<Host*> interrupt_after_join() {
+    std::vector<Host*> hosts = partition_during_start();
+    for (Host* host : hosts) host->device_access = Reason::kIo;
+    rt::sleep_for(12s);
+    for (Host* host : hosts) host->client.set_partitioned(false);
+    rt::sleep_for(10s);
+    std::erase_if(hosts, [this](Host* host) {
+      return !host->calls.empty() || !stored(kKeys.epoch(host->config.node));
+    });
+    EXPECT_FALSE(hosts.empty());
+    return hosts;
+  }
   // Kills the serving process and starts the next one, as the supervisor does.
   Host& restart(Host& host) {
     host.group.kill();
@@ -251,6 +264,7 @@ class Lifecycle : public ::testing::Test {
   sim::SimKvServer etcd_{runtime_};
   sim::SimDisk disk_{runtime_, kDeviceBytes};
   std::list<Host> hosts_;
+  meta::Super super_;
   std::vector<int> descriptors_;
   Lines errors_;
 };
@@ -317,15 +331,54 @@ TEST_F(Lifecycle, ANewMountOutlastsAnOutageDuringItsStart) {
   });
 }
 
-TEST_F(Lifecycle, ANewMountEndsAtItsTimeoutAndKeepsItsHeartbeatKey) {
+TEST_F(Lifecycle, ANewMountEndsAtItsTimeout) {
   run([this] {
     std::vector<Host*> starting = partition_during_start();
     rt::sleep_for(40s);  // start-timeout, and the deadlines of the last requests
     std::erase_if(starting, [](Host* host) { return !host->calls.empty(); });
+    for (const Host* host : starting) EXPECT_EQ(host->start_failure, "no etcd");
+  });
+}
+
+TEST_F(Lifecycle, AnInterruptedStartKeepsItsHeartbeatKey) {
+  run([this] {
+    const std::vector<Host*> starting = partition_during_start();
+    rt::sleep_for(32s);  // just after start-timeout, so an attempt to leave would succeed
+    for (Host* host : starting) host->client.set_partitioned(false);
+    rt::sleep_for(15s);
     for (const Host* host : starting) {
       const NodeName& node = host->config.node;
-      EXPECT_EQ(host->start_failure, "no etcd") << node;
-      EXPECT_EQ(stored(kKeys.beat(node)), stored(kKeys.epoch(node)));
+      EXPECT_EQ(stored(kKeys.beat(node)), stored(kKeys.epoch(node))) << node;
+    }
+  });
+}
+
+TEST_F(Lifecycle, AnInterruptedStartWaitsForItsDevice) {
+  run([this] {
+    const std::vector<Host*> joined = interrupt_after_join();
+    for (Host* host : joined) host->device_access = {};
+    for (Host* host : joined) host->await_phase(Phase::kServing);
+  });
+}
+
+TEST_F(Lifecycle, AnInterruptedStartNamesADeviceThatStaysAway) {
+  run([this] {
+    for (Host* host : interrupt_after_join()) {
+      EXPECT_EQ(host->await_exit(), kFailedToStart);
+      EXPECT_TRUE(host->start_failure.ends_with("cannot be read or written"));
+    }
+  });
+}
+
+TEST_F(Lifecycle, AnInterruptedStartRefusesANewFilesystemOfTheSameName) {
+  run([this] {
+    const std::vector<Host*> joined = interrupt_after_join();
+    super_.uuid = std::string(16, 'v');
+    put(kKeys.super(), meta::encode(super_));
+    for (Host* host : joined) {
+      host->device_access = {};
+      EXPECT_EQ(host->await_exit(), kFailedToStart);
+      EXPECT_EQ(host->start_failure, "another filesystem has the name 'test' now");
     }
   });
 }

@@ -41,7 +41,7 @@ Err Preflight::unreadable_filesystem(Reason reason, bool mounted) const {
                       fmt::join(config_.endpoints, ","), config_.fs_name)};
 }
 
-Result<std::string> Preflight::check_filesystem(const std::string& mounted_uuid) const {
+Result<meta::Super> Preflight::check_filesystem(const std::string& mounted_uuid) const {
   const bool mounted = !mounted_uuid.empty();
   const auto state = block::read_device_state(backend_.kv(), meta::Keys(config_.fs_name),
                                               backend_.device(), rt::now() + config_.start_timeout);
@@ -57,14 +57,14 @@ Result<std::string> Preflight::check_filesystem(const std::string& mounted_uuid)
     return invalid("device " + config_.device + " is smaller than filesystem '" + config_.fs_name +
                    "': rescan the device if it has grown, or check the device path");
   const block::DeviceVerdict verdict = state->verdict();
-  if (verdict == block::DeviceVerdict::kStampDamaged && mounted) return super.uuid;
+  if (verdict == block::DeviceVerdict::kStampDamaged && mounted) return super;
   if (verdict != block::DeviceVerdict::kMatches)
     return invalid("device " + config_.device + " " +
                    state->explain(config_.fs_name, fsck_options()));
   if (!state->stamps_enabled())
     ETCFS_LOG_INFO(
         "run etcfsctl upgrade to enable the detection of a stale device or restored etcd");
-  return super.uuid;
+  return super;
 }
 
 Result<void> Preflight::check_fence_agents() const {

@@ -18,9 +18,9 @@ class Preflight {
   Preflight(const Config& config, Backend& backend) : config_(config), backend_(backend) {}
 
   Result<void> check_vital_keys() const;
-  // Checks that the device belongs to the filesystem, and returns its uuid. `mounted_uuid` is that
-  // of the existing mount, or empty for a new one.
-  Result<std::string> check_filesystem(const std::string& mounted_uuid) const;
+  // Checks that the device belongs to the filesystem, and returns its superblock. `mounted_uuid` is
+  // that of the existing mount, or empty for a new one.
+  Result<meta::Super> check_filesystem(const std::string& mounted_uuid) const;
   // Fails with kMountIsLost if a live node's fence agent is incompatible with ours.
   Result<void> check_fence_agents() const;
 
