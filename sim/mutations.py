@@ -692,8 +692,16 @@ TENANT_MUTATIONS = [
      "d_.ledger.admits_mapped_overwrite(inode)", "true", "MappedOverwrites"),
     ("tenant: snapshots have no lock budget", "src/fs/volumes/lock_budget.cc", "(*view)->record().volume", "VolumeId{}",
      "LocksInAVolume"),
+    ("tenant: each process adds a range of families", "src/fs/load/family_allocator.cc",
+     "families->spare >= meta::kFamilyBlock", "false", "RestartsLeave"),
 ]
 add_directed(TENANT_MUTATIONS, "scenario_test Tenant")
+add_directed([
+    ("families: two processes take one spare block", "src/fs/load/family_allocator.cc",
+     "{unchanged(stored.key, stored.mod_revision)}", "{}", "ConcurrentProcesses"),
+    ("families: a damaged record is trusted", "src/fs/load/family_allocator.cc",
+     "usable = found.kvs.empty();", "(void)found;", "ADamagedRange"),
+], "fs_test FamilyAllocator")
 
 # The channel between nodes. The fifth field is as above.
 CHANNEL_MUTATIONS = [

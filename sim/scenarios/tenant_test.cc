@@ -156,6 +156,19 @@ TEST(Tenant, MappedOverwritesStopAtTwiceTheMetadataLimit) {
   });
 }
 
+std::vector<std::string> family_ranges(Cluster& cluster, VolumeId volume) {
+  const std::string prefix = meta::VolumeKeys(cluster.keys()).family_blocks(volume);
+  const auto records = cluster.etcd().range({prefix, meta::prefix_end(prefix)}, {});
+  std::vector<std::string> values;
+  for (const meta::KeyValue& stored : records->kvs) values.push_back(stored.value);
+  return values;
+}
+
+std::string range_of(std::uint64_t blocks, std::uint64_t spare_blocks) {
+  return encode(
+      meta::VolumeFamilies{blocks * meta::kFamilyBlock, spare_blocks * meta::kFamilyBlock});
+}
+
 TEST(Tenant, RemovedDirectoriesLeaveFewRecords) {
   scenario({}, [](Cluster& cluster) {
     Mount& a = cluster.mount("a");
@@ -164,8 +177,25 @@ TEST(Tenant, RemovedDirectoriesLeaveFewRecords) {
       ASSERT_EQ(a.mkdir("tenant/d"), 0);
       ASSERT_EQ(a.rmdir("tenant/d"), 0);
     }
-    const std::string prefix = meta::VolumeKeys(cluster.keys()).family_blocks(volume);
-    EXPECT_EQ(cluster.etcd().range({prefix, meta::prefix_end(prefix)}, {})->kvs.size(), 4U);
+    EXPECT_EQ(family_ranges(cluster, volume),
+              (NameList{range_of(1, 0), range_of(1, 0), range_of(2, 0), range_of(4, 3)}));
+  });
+}
+
+TEST(Tenant, RestartsLeaveFewRecords) {
+  scenario({.journal = true}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    const VolumeId volume = a.create_volume("tenant", kMiB);
+    for (int n = 0; n < 10; ++n) {
+      Mount& b = cluster.mount("b");
+      a.restart();
+      ASSERT_EQ(a.mkdir(fmt::format("tenant/a{}", n)), 0);
+      ASSERT_EQ(b.mkdir(fmt::format("tenant/b{}", n)), 0);
+      ASSERT_EQ(b.unmount(), 0);
+    }
+    EXPECT_EQ(family_ranges(cluster, volume),
+              (NameList{range_of(1, 0), range_of(1, 0), range_of(2, 0), range_of(4, 0),
+                        range_of(8, 0), range_of(16, 11)}));
   });
 }
 

@@ -43,11 +43,13 @@ Result<void> add_job(Image& image, const meta::VolumeKey& key, const std::string
   return {};
 }
 
-Result<void> add_families(VolumeRecords& records, const meta::VolumeKey& key,
-                          const std::string& value) {
-  ETCFS_TRY(const std::uint64_t count, meta::decode_number(value));
-  if (count == 0 || key.number + count > meta::kFirstViewFamily.v) return Reason::kCorrupt;
-  records.family_blocks.insert({Family{key.number}, {key.volume, Family{key.number + count}}});
+Result<void> add_families(Image& image, const meta::VolumeKey& key, const std::string& value) {
+  ETCFS_TRY(const meta::VolumeFamilies families, meta::decode_volume_families(value));
+  const Family end{key.number + families.count};
+  if (end > meta::kFirstViewFamily) return Reason::kCorrupt;
+  if (families.spare > 0) image.features_used |= meta::kFeatureMetadataQuota;
+  image.volume_records.family_blocks.insert(
+      {Family{key.number}, {key.volume, end, families.spare}});
   return {};
 }
 
@@ -93,7 +95,7 @@ Result<void> add_record(Image& image, const meta::VolumeKey& key, const std::str
       break;
     }
     case Kind::kFamilies:
-      return add_families(records, key, value);
+      return add_families(image, key, value);
     case Kind::kAllowance:
     case Kind::kUsage:
     case Kind::kFoldedUsage:
@@ -161,6 +163,12 @@ VolumeId VolumeRecords::owner_of(Family family) const {
   auto block = family_blocks.upper_bound(family);
   if (block == family_blocks.begin() || (--block)->second.end <= family) return {};
   return block->second.volume;
+}
+
+std::optional<Family> VolumeRecords::range_with_spare(Family family) const {
+  if (owner_of(family) == VolumeId{}) return std::nullopt;
+  const auto& [first, block] = *std::prev(family_blocks.upper_bound(family));
+  return family.v + block.spare >= block.end.v ? std::optional(first) : std::nullopt;
 }
 
 bool VolumeRecords::is_loading(Family family) const {

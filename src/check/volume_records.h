@@ -17,6 +17,7 @@ namespace etcfs::check {
 struct FamilyBlock {  // a vfam/ record
   VolumeId volume;
   Family end;
+  std::uint64_t spare = 0;
 };
 struct QuotaRecord {
   meta::VolumeKey key;
@@ -47,6 +48,8 @@ struct VolumeRecords {
   std::map<VolumeId, Family> loading;
 
   VolumeId owner_of(Family family) const;  // according to vfam/
+  // The first family of the range that still offers this one to the nodes, if there is any.
+  std::optional<Family> range_with_spare(Family family) const;
   bool is_loading(Family family) const;
   const meta::Job* job(meta::JobKind kind, Family number = {}) const;
   // Whether this is the root of a removed volume, which has no entry.

@@ -79,10 +79,20 @@ class VolumeCheck {
                          image_.family_counter->v));
   }
 
+  // A node would give such a number to a second directory.
+  void check_spare(Family used) {
+    const auto first = records_.range_with_spare(used);
+    if (first && wrong_spares_.insert(*first).second)
+      report(Code::kVolumeRange, keys_.family_block(records_.owner_of(used), *first),
+             fmt::format("family {:010x} is in use, but the range lists it as spare", used.v));
+  }
+
   // A lost vfam/ record affects many inodes, and is reported once.
   void check_inodes() {
     std::set<std::pair<VolumeId, VolumeId>> reported;
     for (const auto& [ino, inode] : image_.inodes) {
+      check_spare(ino.family());
+      check_spare(inode.birth_family);
       const VolumeId owner = records_.owner_of(ino.family());
       if (inode.volume != owner) {
         miscounted_.insert({owner, inode.volume});
@@ -242,6 +252,7 @@ class VolumeCheck {
   std::map<VolumeId, meta::Amount> counted_;
   std::set<VolumeId> miscounted_;  // it is unclear which inodes they have
   std::set<VolumeId> missing_;
+  std::set<Family> wrong_spares_;
 };
 
 }  // namespace
@@ -266,7 +277,8 @@ void check_volumes(const Image& image, Findings& out) {
                    "there are volumes or snapshots, but the feature 'volumes' is off"});
   else if (missing & meta::kFeatureMetadataQuota)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
-                   "a volume's metadata is counted, but the feature 'metadata-quota' is off"});
+                   "a volume's metadata is counted or it has spare families, but the feature "
+                   "'metadata-quota' is off"});
   else if (missing & meta::kFeatureVolumeOverwrite)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "a volume has an overwrite mode, but the feature 'volume-overwrite' is off"});

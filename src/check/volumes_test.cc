@@ -94,6 +94,13 @@ TEST_F(CheckVolumes, RangesOverlapOrAreNotReserved) {
   expect({with("volume-range", v.family_block(kClone, Family{39})),
           with("family-beyond-counter", v.family_block(kClone, Family{39}))});
 }
+TEST_F(CheckVolumes, AUsedFamilyIsNotSpare) {
+  const std::string range = v.family_block(kVolume, sub.family());
+  kvs[range] = encode(meta::VolumeFamilies{10, 9});
+  expect({});
+  change(sub, [](meta::Inode& inode) { ++inode.birth_family.v; });
+  expect({with("volume-range", range)});
+}
 TEST_F(CheckVolumes, ALostRangeIsOneFinding) {
   kvs.erase(v.family_block(kClone, kClone));
   expect({with("inode-volume", keys.inode(clone_root))});

@@ -123,7 +123,7 @@ struct Components : private FileHost {
   KernelCoherence coherence{kernel_parts};
 
   // load/
-  FamilyAllocator family_numbers{{d.keys, reader, guarded, damage}};
+  FamilyAllocator family_numbers{{d.keys, reader, guarded, limits, damage}};
   RetainedDirectories retained{{d.grants, options.least_known_names}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
   MetadataLoader loader{{coherence, d.keys, d.locks, d.space, reader, removed, hints, cache, damage,

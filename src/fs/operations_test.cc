@@ -1,5 +1,8 @@
 // The classes of load/, request/, attributes/ and data/.
+#include <set>
+
 #include "meta/paged_range.h"
+#include "meta/schema/features.h"
 #include "tests/fixtures/fs_fixture.h"
 
 namespace etcfs::fs::test {
@@ -7,11 +10,96 @@ namespace {
 
 TEST(FamilyAllocator, TwoAllocatorsGetSeparateBlocks) {
   with_fs([](Fs& fs) {
-    FamilyAllocator other({fs.keys, fs.reader, fs.guarded, fs.damage});
+    FamilyAllocator other({fs.keys, fs.reader, fs.guarded, fs.limits, fs.damage});
     EXPECT_FALSE(other.take());
     ASSERT_TRUE(fs.family_numbers.refill());
     ASSERT_TRUE(other.refill());
     EXPECT_EQ(other.take().value().v, fs.family_numbers.take().value().v + meta::kFamilyBlock);
+  });
+}
+
+// A volume without any range, and processes that each take one number for it.
+struct VolumeNumbers {
+  static constexpr VolumeId kVolume{2};
+
+  VolumeNumbers(Fs& node, std::uint64_t features) : fs(node) {
+    meta::Super super = fs.world.super;
+    super.incompatible_features = meta::kFeatureVolumes | features;
+    fs.world.put(fs.keys.super(), encode(super));
+    fs.world.put(keys.volume(kVolume), encode(meta::Volume{.name = "v", .parent = kRootIno}));
+  }
+  Result<Family> take_in_new_process() {
+    StoreLimits limits({fs.keys, nullptr, fs.reader, 0});
+    FamilyAllocator numbers({fs.keys, fs.reader, fs.guarded, limits, fs.damage});
+    ETCFS_CHECK(numbers.refill(kVolume));
+    return numbers.take(kVolume).value();
+  }
+  std::vector<meta::KeyValue> records() const {
+    return catalog.list(keys.family_blocks(kVolume)).value();
+  }
+
+  Fs& fs;
+  const meta::VolumeKeys keys{fs.keys};
+  const volume::Catalog catalog{fs.kv, fs.keys, [] { return Result<void>(); }};
+};
+
+TEST(FamilyAllocator, ProcessesShareTheRangesOfAVolume) {
+  with_fs([](Fs& fs) {
+    VolumeNumbers volume(fs, meta::kFeatureMetadataQuota);
+    std::set<Family> taken;
+    for (const auto& [processes, records] : {std::pair{256U, 9U}, {512U, 10U}, {769U, 12U}}) {
+      while (taken.size() < processes)
+        ASSERT_TRUE(taken.insert(volume.take_in_new_process().value()).second);
+      EXPECT_EQ(volume.records().size(), records);
+    }
+    const std::string all = volume.keys.family_blocks(volume.kVolume);
+    ASSERT_TRUE(fs.guarded.attempt(
+        {.success = {erase_prefix(all), meta::DeleteOp{volume.keys.volume(volume.kVolume)}}}));
+    EXPECT_EQ(volume.take_in_new_process().error(), Reason::kStale);
+  });
+}
+
+TEST(FamilyAllocator, ConcurrentProcessesGetSeparateBlocksDespiteLostMessages) {
+  with_fs([](Fs& fs) {
+    VolumeNumbers volume(fs, meta::kFeatureMetadataQuota);
+    std::vector<Family> taken;
+    rt::Group processes(fs.world.runtime, "processes");
+    for (const auto fault :
+         {sim::SimFault::kLoseRequest, sim::SimFault::kLoseReply, sim::SimFault::kLate}) {
+      const std::size_t expected = taken.size() + 16;
+      fs.kv.fail_txn(1, fault);
+      for (int i = 0; i < 16; ++i)
+        processes.spawn([&] { taken.push_back(volume.take_in_new_process().value()); });
+      while (taken.size() < expected) rt::sleep_for(100ms);
+    }
+    EXPECT_EQ(std::set(taken.begin(), taken.end()).size(), 48U);
+    const auto owned = volume.catalog.families(volume.kVolume).value();
+    for (const Family family : taken) EXPECT_TRUE(volume::contains(owned, family)) << family.v;
+  });
+}
+
+TEST(FamilyAllocator, ADamagedRangeOffersNoNumbers) {
+  for (const bool beyond_counter : {false, true})
+    with_fs([beyond_counter](Fs& fs) {
+      VolumeNumbers volume(fs, meta::kFeatureMetadataQuota);
+      for (int i = 0; i < 3; ++i) ASSERT_TRUE(volume.take_in_new_process());
+      const Family used = volume.take_in_new_process().value();
+      fs.world.put(fs.keys.inode(Ino(used, 0)), encode(meta::Inode{.mode = S_IFDIR}));
+      const std::uint64_t count = (beyond_counter ? 9 : 2) * meta::kFamilyBlock;
+      fs.world.put(volume.records().back().key,
+                   encode(meta::VolumeFamilies{count, meta::kFamilyBlock}));
+      EXPECT_EQ(volume.take_in_new_process().value().v, used.v + meta::kFamilyBlock);
+      EXPECT_EQ(volume.records().at(2).value, encode(meta::VolumeFamilies{count, 0}));
+    });
+}
+
+TEST(FamilyAllocator, AFilesystemOfReleaseTwoGetsNoSpareNumbers) {
+  with_fs([](Fs& fs) {
+    VolumeNumbers volume(fs, 0);
+    for (int i = 0; i < 4; ++i) ASSERT_TRUE(volume.take_in_new_process());
+    ASSERT_EQ(volume.records().size(), 4U);
+    for (const meta::KeyValue& stored : volume.records())
+      EXPECT_EQ(stored.value, meta::encode_number(meta::kFamilyBlock));
   });
 }
 

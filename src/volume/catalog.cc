@@ -235,11 +235,11 @@ Result<std::map<VolumeId, meta::Amount>> Catalog::usage_of_all(Revision at) cons
 Result<std::vector<FamilyRange>> Catalog::families(VolumeId id, Revision at) const {
   std::vector<FamilyRange> ranges;
   const auto take = [&ranges](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
-    ETCFS_TRY(const std::uint64_t count, meta::decode_number(stored.value));
+    ETCFS_TRY(const auto families, meta::decode_volume_families(stored.value));
     const Family first{key.number};
-    if (first.v + count > meta::kFirstViewFamily.v) return Reason::kCorrupt;
+    if (first.v + families.count > meta::kFirstViewFamily.v) return Reason::kCorrupt;
     if (ranges.empty() || ranges.back().end != first) ranges.push_back({first, first});
-    ranges.back().end.v += count;
+    ranges.back().end.v += families.count;
     return {};
   };
   ETCFS_CHECK(scan_parsed(*this, keys_.family_blocks(id), at, take));

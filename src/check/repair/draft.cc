@@ -27,7 +27,8 @@ std::map<std::string, std::string> encode_all(const meta::VolumeKeys& keys,
   for (const auto& [lineage, id] : records.lineages)
     all[keys.lineage(lineage)] = meta::encode_number(id.v);
   for (const auto& [first, block] : records.family_blocks)
-    all[keys.family_block(block.volume, first)] = meta::encode_number(block.end.v - first.v);
+    all[keys.family_block(block.volume, first)] =
+        encode(meta::VolumeFamilies{block.end.v - first.v, block.spare});
   for (const auto& [id, list] : records.quotas)
     for (const check::QuotaRecord& record : list) all[key_of(keys, record)] = encode(record.amount);
   all[keys.snapshot_counter()] = meta::encode_number(records.next_snapshot.v);
@@ -96,11 +97,12 @@ void Draft::find_unused_families() {
   if (!image_.external.empty()) last = std::max(last, image_.external.rbegin()->first);
   next_family_ = image_.family_counter.value_or(Family{});
   if (next_family_ > family_limit_) next_family_ = {};
-  if (const auto& blocks = volume_records_.family_blocks; !blocks.empty())
-    last = std::max(last, Ino(blocks.rbegin()->first, 0));
-  for (const auto& [first, end] : volume_records_.loading)
+  const auto cover = [&](Family first, Family end) {
     if (next_family_ <= first)
       last = std::max(last, Ino(Family{std::min(end.v, first.v + kPlausibleFamilies) - 1}, 0));
+  };
+  for (const auto& [first, block] : volume_records_.family_blocks) cover(first, block.end);
+  for (const auto& [first, end] : volume_records_.loading) cover(first, end);
   if (next_family_ <= last.family()) {
     // The gap makes it unlikely that the number of a removed directory is used again.
     next_family_.v = std::min(family_limit_.v, last.family().v + meta::kFamilyBlock);

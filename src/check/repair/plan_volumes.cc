@@ -185,7 +185,17 @@ class FamilyPass {
     for (const VolumeId id : changed) report("rebuilt", id, "rebuild the volume's family ranges");
   }
 
+  void fix_spare(Family used) {
+    const auto first = records_.range_with_spare(used);
+    if (!first) return;
+    FamilyBlock& block = records_.family_blocks.find(*first)->second;
+    block.spare = 0;
+    report("corrected", block.volume, "give up the spare numbers of a family range");
+  }
+
   void fix_inode(Ino ino, meta::Inode& inode) {
+    fix_spare(ino.family());
+    fix_spare(inode.birth_family);
     const VolumeId owner = records_.owner_of(ino.family());
     if (std::exchange(inode.volume, owner) == owner) return;
     draft_.store(ino, inode);

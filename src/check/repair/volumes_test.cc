@@ -198,6 +198,28 @@ TEST_F(RepairVolumes, RestoresEachLostKeyThatOthersImply) {
   }
 }
 
+TEST_F(RepairVolumes, KeepsSpareFamiliesUnlessOneIsInUse) {
+  const std::string range = v.family_block(kVolume, Family{sub.family().v - 1});
+  kvs.erase(v.family_block(kVolume, sub.family()));
+  kvs[range] = encode(meta::VolumeFamilies{11, 9});
+  EXPECT_EQ(findings(), List{});
+  repair();
+  EXPECT_EQ(kvs.at(range), encode(meta::VolumeFamilies{11, 9}));
+  kvs[range] = encode(meta::VolumeFamilies{11, 10});
+  EXPECT_EQ(findings(), List{"volume-range " + range});
+  repair();
+  EXPECT_EQ(kvs.at(range), meta::encode_number(11));
+}
+
+TEST_F(RepairVolumes, ALostCounterIsRebuiltAboveTheLastRange) {
+  const std::string range = v.family_block(kVolume, Family{100});
+  const std::string record = kvs[range] = encode(meta::VolumeFamilies{1'000'000, 1'000});
+  kvs.erase(keys.family_counter());
+  repair();
+  EXPECT_EQ(image().family_counter, Family{1'000'099 + 8192});
+  EXPECT_EQ(kvs.at(range), record);
+}
+
 TEST_F(RepairVolumes, RebuildsTheRecordsOfAVolumeFromItsInodes) {
   kvs.erase(v.volume(kVolume));
   erase_prefix(v.family_blocks(kVolume));

@@ -22,6 +22,10 @@ Amount stored_usage(const meta::VolumeKeys& keys, const KeyValue& kv) {
   return is_usage ? meta::decode_amount(kv.value).value_or({}) : Amount{};
 }
 
+std::uint64_t family_count(const KeyValue& range) {
+  return meta::decode_volume_families(range.value).value_or({}).count;
+}
+
 bool covers(const meta::RangeOp& op, const std::string& key) {
   return op.end.empty() ? key == op.key : op.key <= key && key < op.end;
 }
@@ -59,7 +63,7 @@ Result<std::vector<FamilyRange>> VolumeAudit::find_new_volumes(Revision base) {
     ETCFS_TRY(const meta::RangeReply range,
               job_.read({keys_.family_block(key.volume, key.volume)}));
     if (range.kvs.empty()) return job_.pace();  // the volume is gone again
-    const Family end{key.volume.v + meta::decode_number(range.kvs[0].value).value_or(0)};
+    const Family end{key.volume.v + family_count(range.kvs[0])};
     new_families_[key.volume] = end;
     receivers.push_back({key.volume, end});
     return job_.pace();
@@ -214,7 +218,7 @@ Result<void> VolumeAudit::recount(VolumeId id, const meta::Volume& volume) {
     stored = stored + stored_usage(keys_, kv);
     const auto key = keys_.parse(kv.key);
     if (!key || key->kind != VolumeKey::Kind::kFamilies) continue;
-    const Family end{key->number + meta::decode_number(kv.value).value_or(0)};
+    const Family end{key->number + family_count(kv)};
     for (const std::string_view kind : {"d", "i", "x"}) {
       const meta::RangeOp from{.key = family_bound(keys, kind, Family{key->number}),
                                .limit = kind == "x" ? kExtentPage : 0};

@@ -129,7 +129,12 @@ class Converter {
                parsed && kind == "volume") {
       ETCFS_TRY(volumes_[parsed->volume].record, meta::decode_volume(value));
       return {};
-    } else if (!parsed || kind != "vfam" || !meta::decode_number(value)) {
+    } else if (parsed && kind == "vfam") {
+      ETCFS_TRY(meta::VolumeFamilies families, meta::decode_volume_families(value));
+      families.spare = 0;  // the lost history may have used these numbers
+      return put_(volume_keys_.family_block(parsed->volume, Family{parsed->number}),
+                  encode(families));
+    } else {
       return Reason::kCorrupt;
     }
     return put_(keys_.prefix() + std::string(rest), std::string(value));

@@ -69,7 +69,7 @@ std::string make_manifest(std::uint32_t empty_files, bool lose_an_inode = false)
     const std::string name = fmt::format("v{}", id.v);
     add(kRootIno, name, {id, 0});
     records[volume_keys.volume(id)] = meta::encode(meta::Volume{name, kRootIno, {}, kOrigin});
-    records[volume_keys.family_block(id, id)] = meta::encode_number(10);
+    records[volume_keys.family_block(id, id)] = encode(meta::VolumeFamilies{10, 5});
   }
   add({kClone, 0}, "f", {kClone, 1},
       {{0, 50, 20, meta::Extent::kBorrowed}, {20, kDeviceBlocks - 3, 3}});
@@ -321,6 +321,8 @@ TEST(Restore, EachRestoreOfAFileTakesNewNumbersAndEndsOtherBackups) {
       const std::uint64_t old_snapshot =
           std::exchange(snapshot, *meta::decode_number(bed.value(kVolumeKeys.snapshot_counter())));
       EXPECT_LT(snapshot, old_snapshot - 1'000'000'000);
+      EXPECT_EQ(bed.value(kVolumeKeys.family_block(kClone, kClone)),
+                encode(meta::VolumeFamilies{.count = 10, .spare = 0}));
     }
   });
 }

@@ -1,12 +1,14 @@
 // FamilyAllocator: hands out unused family numbers, from blocks that it reserves in etcd. Each
-// volume has blocks of its own.
+// volume has ranges of its own, and all nodes take their blocks from those.
 #pragma once
 
 #include <map>
 #include <optional>
 
 #include "fs/damage/damage.h"
+#include "fs/damage/vital_records.h"
 #include "fs/store/guarded_writer.h"
+#include "fs/store/store_limits.h"
 #include "volume/catalog.h"
 
 namespace etcfs::fs {
@@ -17,6 +19,7 @@ class FamilyAllocator {
     const meta::Keys& keys;
     const RecordReader& reader;
     const GuardedWriter& writer;
+    StoreLimits& limits;
     Damage& damage;
   };
   explicit FamilyAllocator(const Deps& deps) : d_(deps) {}
@@ -42,9 +45,18 @@ class FamilyAllocator {
   Result<Reserved> reserve(std::uint64_t count, const Extend& extend) const;
 
  private:
+  // The first number of a block. Each try_ function makes one attempt, and returns nothing after a
+  // conflict or an unknown outcome.
+  using Taken = Result<std::optional<Family>>;
+  Taken try_take_block(VolumeId volume) const;
+  Taken try_take_spare(const meta::KeyValue& stored, Family start,
+                       meta::VolumeFamilies families) const;
+  Taken try_add_range(VolumeId volume, std::uint64_t size) const;
+  Result<std::optional<Reserved>> try_reserve(std::uint64_t count, const Extend& extend) const;
+  Result<StoredCounter> load_counter() const;
+
   const Deps d_;
   std::map<VolumeId, volume::FamilyRange> unused_;
-  std::map<VolumeId, std::uint64_t> used_;  // how many numbers refill() has reserved
   rt::Mutex refilling_;
 };
 

@@ -307,7 +307,7 @@ class VolumeLoader::Load {
     const auto [first, end] = reserved_.range;
     meta::Step& step = txn.step();
     step.put(keys_.volume(first), meta::encode(info_.record));
-    step.put(keys_.family_block(first, first), meta::encode_number(end.v - first.v));
+    step.put(keys_.family_block(first, first), encode(meta::VolumeFamilies{end.v - first.v}));
     step.put(keys_.folded_usage(first), meta::encode(info_.usage));
     step.put(keys_.recall(first), {});  // its deletion tells the nodes that the volume is gone
     step.erase(keys_.job(JobKind::kLoad, first));

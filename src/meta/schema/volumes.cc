@@ -256,6 +256,19 @@ Result<JobAck> decode_job_ack(std::string_view bytes) {
   return JobAck{Epoch{in.epoch()}, Revision{in.revision()}};
 }
 
+std::string encode(VolumeFamilies families) {
+  pb::VolumeFamilies message;
+  message.set_count(families.count);
+  message.set_spare(families.spare);
+  return message.SerializeAsString();
+}
+
+Result<VolumeFamilies> decode_volume_families(std::string_view bytes) {
+  ETCFS_TRY(const pb::VolumeFamilies in, parse<pb::VolumeFamilies>(bytes));
+  if (!is_family(in.count()) || in.spare() >= in.count()) return Reason::kCorrupt;
+  return VolumeFamilies{in.count(), in.spare()};
+}
+
 std::string encode_number(std::uint64_t value) {
   pb::Number message;
   message.set_value(value);

@@ -164,6 +164,11 @@ struct JobAck {
   Revision revision;
 };
 
+// A range of family numbers that a volume owns. No node has taken its last `spare` numbers.
+struct VolumeFamilies {
+  std::uint64_t count = 0, spare = 0;
+};
+
 // One pin/ key covers at most this many blocks. Parts are counted from the start of their arena.
 inline constexpr std::uint64_t kPinPartBlocks = std::uint64_t{1} << 18;
 
@@ -173,6 +178,7 @@ std::string encode(const Volume& volume);
 std::string encode(const Snapshot& snapshot);
 std::string encode(const Job& job);
 std::string encode(const JobAck& ack);
+std::string encode(VolumeFamilies families);
 std::string encode_number(std::uint64_t value);
 // The ranges are sorted, disjoint, not adjacent, and relative to the start of the part.
 std::string encode_pins(std::span<const DeviceRange> ranges);
@@ -183,6 +189,7 @@ Result<Volume> decode_volume(std::string_view bytes);
 Result<Snapshot> decode_snapshot(std::string_view bytes);
 Result<Job> decode_job(std::string_view bytes);
 Result<JobAck> decode_job_ack(std::string_view bytes);
+Result<VolumeFamilies> decode_volume_families(std::string_view bytes);
 Result<std::uint64_t> decode_number(std::string_view bytes);
 // Returns device blocks, given the part's first one.
 Result<std::vector<DeviceRange>> decode_pins(std::string_view bytes, std::uint64_t first_block);
