@@ -14,9 +14,13 @@ import growth
 from cluster import etcfsctl
 from content import differences, digest, read_tree
 from state import AREAS, NODES, STUCK_S, now
-from testbed import poll
+from testbed import poll, wait_for
 
 KEYS_LEFT = 100  # of nodes, arenas and the scrubber, in an empty filesystem
+
+
+def without_locks(counts):
+    return counts.total() - counts["lock"]
 
 
 class Audit:
@@ -24,15 +28,17 @@ class Audit:
         """The filesystem must be empty."""
         self.state, self.bed = state, state.bed
         self.samples = collections.defaultdict(list)
-        self.empty_bytes, self.empty_keys = self.used_bytes(), self.key_counts()[0]
+        self.kind_samples = []
+        self.empty_bytes, self.empty_keys = self.used_bytes(), without_locks(self.key_counts())
 
     def used_bytes(self):
         return json.loads(self.bed.ctl("df", "--json").stdout)["used_bytes"]
 
     def key_counts(self):
-        """The numbers of other keys and of lock keys."""
-        everything, locks = (self.bed.first_key(prefix).get("count", 0) for prefix in ("", "lock/"))
-        return everything - locks, locks
+        """The number of keys of each kind."""
+        prefix = f"/etcfs/{self.bed.fs}/"
+        keys = wait_for("etcd's keys", lambda: self.bed.etcdctl("get", "--prefix", prefix, "--keys-only").stdout)
+        return collections.Counter(key.split("/")[3] for key in keys.splitlines() if key.startswith(prefix))
 
     def after_round(self):
         for node in NODES:
@@ -102,9 +108,12 @@ class Audit:
         processes = [Path(f"/proc/{pid}") for node in NODES for pid in (self.bed.pid(node), self.bed.serving(node))]
         memory = max(int(re.search(r"VmRSS:\s*(\d+)", (path / "status").read_text())[1]) >> 10 for path in processes)
         descriptors = max(len(os.listdir(path / "fd")) for path in processes)
-        keys, locks = self.key_counts()
-        for name, value in zip(growth.MARGINS, (memory, descriptors, keys - self.clone_keys(), locks)):
+        counts = self.key_counts()
+        keys = without_locks(counts) - self.clone_keys()
+        for name, value in zip(growth.MARGINS, (memory, descriptors, keys, counts["lock"])):
             self.samples[name].append(value)
+        del counts["lock"]  # these follow the nodes' caches
+        self.kind_samples.append(counts)
 
     def at_end(self):
         """Removes everything. All space and all keys must return."""
@@ -117,8 +126,10 @@ class Audit:
             self.bed.umount(node)
         self.check_metadata()
         self.state.note("keys", self.bed.etcdctl("get", "--prefix", "/", "--keys-only").stdout)
-        if (keys := self.key_counts()[0]) > self.empty_keys + KEYS_LEFT:
+        if (keys := without_locks(self.key_counts())) > self.empty_keys + KEYS_LEFT:
             self.state.violation("growth", f"{keys} keys stay, after {self.empty_keys} at the start")
         for name, values in self.samples.items():
             if growth.grows(name, values):
                 self.state.violation("growth", f"{name}: {values}")
+        for kind, (most, least) in growth.growing_kinds(self.kind_samples).items():
+            self.state.violation("growth", f"{kind}/ keys: at most {most} at first, and at least {least} in the end")

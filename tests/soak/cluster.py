@@ -106,7 +106,7 @@ class Cluster(netbed.NetBed):
         endpoints = self.endpoints if member is None else self.endpoints.split(",")[member]
         return command("etcdctl", "--endpoints", endpoints, *args)
 
-    def first_key(self, prefix=""):
-        """etcd's reply, with the revision and the number of all such keys. It is empty without a quorum."""
-        return json.loads(self.etcdctl("get", "--prefix", f"/etcfs/{self.fs}/{prefix}", "--limit", "1", "-w",
-                                       "json").stdout or "{}")
+    def revision(self):
+        """It is 1 without a quorum."""
+        reply = json.loads(self.etcdctl("get", "/", "-w", "json").stdout or "{}")
+        return reply.get("header", {}).get("revision", 1)

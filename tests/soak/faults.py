@@ -197,7 +197,7 @@ class Faults:
         self._restart_members(pick, pick.sample(MEMBERS, pick.choice([2, 3])))
 
     def compact(self, pick, node):
-        self.bed.etcdctl("compact", self.bed.first_key().get("header", {}).get("revision", 1))
+        self.bed.etcdctl("compact", self.bed.revision())
         self.bed.etcdctl("defrag", member=pick.choice(MEMBERS))
 
     # -- faults of space. Their commands may fail, because the other groups go on. --
