@@ -697,6 +697,10 @@ TENANT_MUTATIONS = [
 ]
 add_directed(TENANT_MUTATIONS, "scenario_test Tenant")
 add_directed([
+    ("rename: the kernel has moved the same directory", "src/fs/kernel/name_requests.cc",
+     "k_.references.note_misplaced(ino);", "(void)ino;", "ADirectoryThatWasReplaced"),
+], "scenario_test Rename")
+add_directed([
     ("families: two processes take one spare block", "src/fs/load/family_allocator.cc",
      "{unchanged(stored.key, stored.mod_revision)}", "{}", "ConcurrentProcesses"),
     ("families: a damaged record is trusted", "src/fs/load/family_allocator.cc",

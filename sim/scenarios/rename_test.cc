@@ -35,6 +35,64 @@ TEST(Rename, RaceInBothWalksStillReachesTheDaemon) {
   });
 }
 
+// Node a has the directory p/d in its kernel, and a thread that looks names up.
+struct MovedDirectory {
+  using Step = fs::KernelCache::RenameStep;
+
+  explicit MovedDirectory(Cluster& cluster) : a(cluster.mount("a")), b(cluster.mount("b")) {
+    for (const char* path : {"p", "p/d", "q"}) EXPECT_EQ(b.mkdir(path), 0);
+    p = a.stat("p").ino;
+    q = a.stat("q").ino;
+    a.fs().add_reference(a.stat("p/d").ino, p);
+  }
+  bool gets_stand_in(Step step, Ino parent, std::string_view name) {
+    a.kernel().begin_rename(caller.pid, step);
+    return a.fs().lookup(caller, parent, name).value().stand_in;
+  }
+
+  Mount &a, &b;
+  Ino p, q;
+  const fs::Caller caller{.pid = 7};
+};
+
+TEST(Rename, ADirectoryThatOnlyThisNodeMovesGetsNoStandIn) {
+  scenario({}, [](Cluster& cluster) {
+    MovedDirectory s(cluster);
+    ASSERT_TRUE(s.a.fs().rename(s.caller, s.p, "d", s.q, "d", fs::RenameMode::kReplace));
+    EXPECT_FALSE(s.gets_stand_in(MovedDirectory::Step::kLookup, s.q, "d"));
+  });
+}
+
+// The kernel moves its entry of the old p/d to q, and cannot move it back during the next rename.
+TEST(Rename, ADirectoryThatWasReplacedDuringARenameGetsAStandIn) {
+  scenario({}, [](Cluster& cluster) {
+    MovedDirectory s(cluster);
+    {
+      const SimKernelCache::DirectoryLock lock(s.a.kernel(), s.p, {});
+      ASSERT_FALSE(s.gets_stand_in(MovedDirectory::Step::kLookup, s.p, "d"));
+      ASSERT_EQ(s.b.rename("p/d", "p/old"), 0);
+      ASSERT_EQ(s.b.mkdir("p/d"), 0);
+      ASSERT_TRUE(s.a.fs().rename(s.caller, s.p, "d", s.q, "d", fs::RenameMode::kReplace));
+    }
+    rt::sleep_for(5s);
+    EXPECT_TRUE(s.gets_stand_in(MovedDirectory::Step::kLookup, s.p, "old"));
+    EXPECT_FALSE(s.gets_stand_in(MovedDirectory::Step::kRevalidation, s.p, "old"));
+  });
+}
+
+TEST(Rename, TheSecondWalkOfAStatGetsAStandInForAMovedDirectory) {
+  scenario({}, [](Cluster& cluster) {
+    MovedDirectory s(cluster);
+    constexpr auto kStat = MovedDirectory::Step::kInspection;
+    for (int walk = 0; walk < 2; ++walk) EXPECT_FALSE(s.gets_stand_in(kStat, s.p, "d"));
+    ASSERT_EQ(s.b.rename("p/d", "q/d"), 0);
+    for (const bool second : {false, true, false, true})
+      EXPECT_EQ(s.gets_stand_in(kStat, s.q, "d"), second);
+    for (int walk = 0; walk < 2; ++walk)
+      EXPECT_FALSE(s.gets_stand_in(MovedDirectory::Step::kNone, s.q, "d"));
+  });
+}
+
 TEST(Rename, MovesTheInodeAndUpdatesTimes) {
   on_one_and_two_nodes([](Mount& a, Mount& b) {
     ASSERT_EQ(a.mkdir("d"), 0);

@@ -68,7 +68,7 @@ struct Entry {
   Ino ino;
   Attr attr;
   Nanos attr_timeout{0}, entry_timeout{0};
-  // An inode that another node has moved, looked up by a rename. The kernel gets a node id for one
+  // An inode that has moved, looked up by a rename or a stat. The kernel gets a node id for one
   // use. It would otherwise fail to move a directory's cached entry, or find one inode under both
   // names and complete the rename by itself.
   bool stand_in = false;

@@ -118,7 +118,8 @@ constexpr bool follows_earlier_replies(const fuse_in_header& request) {
 }
 
 // The node id for fs::Entry::stand_in: this bit, the inode's family, and a serial as the index.
-// A rename checks permissions only on directories, so only their stand-ins are ever resolved.
+// A rename checks permissions only on directories, and other calls get no stand-in for a file, so
+// only those of directories are ever resolved.
 inline constexpr std::uint64_t kStandInBit = 1ull << 63;
 constexpr bool is_stand_in(std::uint64_t node) { return (node & kStandInBit) != 0; }
 

@@ -237,6 +237,30 @@ class Names(testbed.Case):
         together(*((f"{node}{p}", work, top, me, p, meets[p]) for p in range(pairs)
                    for me, (node, top) in enumerate((("a", self.da), ("b", self.db)))))
 
+    def test_exchange_of_an_open_directory(self):
+        """The kernel keeps its entry of the directory, wherever the first exchanges have left that."""
+        def exchange(top):
+            for _ in range(4):
+                renameat2(top / "p/one", top / "q/two", RENAME_EXCHANGE)
+
+        for name in map(str, range(rounds(30))):
+            here, there = self.da / name, self.db / name
+            for path in ("p", "q/two"):
+                os.makedirs(here / path)
+            (here / "p/one").write_bytes(b"file")
+            with opened(there / "q/two", os.O_RDONLY) as fd:
+                together(("a", exchange, here), ("b", exchange, there))
+                self.assertEqual(os.fstat(fd).st_ino, os.stat(there / "q/two").st_ino)
+
+    def test_rename_of_a_directory_that_moved_across_a_restart(self):
+        for path in ("p/d", "q", "r"):
+            os.makedirs(self.da / path)
+        with opened(self.db / "p/d", os.O_RDONLY) as fd:
+            self.bed.kill_serving("b")
+            os.rename(self.da / "p/d", self.da / "q/d")
+            os.rename(self.db / "q/d", self.db / "r/d")
+            self.assertEqual(os.fstat(fd).st_ino, os.stat(self.da / "r/d").st_ino)
+
     def test_exchange_of_file_and_directory(self):
         """Both nodes exchange a file and a directory of different parents, an even number of times."""
         count = rounds(100)

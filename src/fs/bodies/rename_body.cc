@@ -117,10 +117,9 @@ class Rename {
     return {};
   }
 
-  void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie,
-                 Ino old_parent) {
+  void put_entry(Transaction& txn, Side& side, const DirEntry& source, std::uint64_t cookie) {
     txn.put_entry(*side.dir, side.name, {source.ino, cookie, source.type});
-    result_.moves.push_back({side.dir, side.name, source, old_parent});
+    result_.moves.push_back({side.dir, side.name, source});
   }
 
   void moved(Transaction& txn, InodeState& inode, Ino parent) {
@@ -170,11 +169,11 @@ class Rename {
     if (whiteout) {
       const DirEntry entry{.ino = whiteout->ino,
                            .type = static_cast<std::uint8_t>(FileType::kChar)};
-      put_entry(txn, from_, entry, source.cookie, {});
+      put_entry(txn, from_, entry, source.cookie);
     } else {
       txn.erase_entry(*from_.dir, from_.name);
     }
-    put_entry(txn, to_, source, cookie, from_.inode->rec().parent);
+    put_entry(txn, to_, source, cookie);
     moved(txn, *from_.inode, to_.parent);
     return commit(txn, source.is_directory());
   }
@@ -182,8 +181,8 @@ class Rename {
   Renamed exchange() {
     Transaction txn = d_.writer.begin();
     const DirEntry one = *from_.entry, two = *to_.entry;
-    put_entry(txn, from_, two, one.cookie, to_.inode->rec().parent);
-    put_entry(txn, to_, one, two.cookie, from_.inode->rec().parent);
+    put_entry(txn, from_, two, one.cookie);
+    put_entry(txn, to_, one, two.cookie);
     moved(txn, *from_.inode, to_.parent);
     moved(txn, *to_.inode, from_.parent);
     return commit(txn, one.is_directory() - two.is_directory());

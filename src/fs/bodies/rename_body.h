@@ -25,7 +25,6 @@ struct Renamed {
     FamilyState* dir = nullptr;
     std::string_view name;
     DirEntry source;  // as it was before
-    Ino old_parent;   // of a directory
   };
   boost::container::static_vector<Move, 2> moves;
   StepNo step;  // 0 if nothing has changed

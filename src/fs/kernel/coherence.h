@@ -219,15 +219,15 @@ class KernelCoherence::Rename {
   Rename(KernelCoherence& kernel, std::int32_t thread, const RenameRequest& request);
   Result<void> admit();  // before the body
   // In the same attempt, for each entry that the body has stored: `source` is the entry that it
-  // replaces elsewhere, and `old_parent` the former parent of a directory.
-  void note_moved(FamilyState& dir, std::string_view name, const DirEntry& source, Ino old_parent);
+  // replaces elsewhere.
+  void note_moved(FamilyState& dir, std::string_view name, const DirEntry& source);
   void finish();  // after success
   bool wait();
 
  private:
   KernelParts& k_;
   const RenameRequest& request_;
-  const std::vector<Ino> stand_ins_;
+  const FoundNames::Found found_;
   std::optional<Family> stale_;
 };
 

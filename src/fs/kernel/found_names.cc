@@ -17,6 +17,9 @@ constexpr std::size_t kMostTold = 2;  // the old name and the new one
 
 void FoundNames::left(Name name, Ino file, Time now) {
   sweep(left_, left_sweep_, [&](const auto& l) { return l.second + kRemembered < now; });
+  sweep(last_left_, last_left_sweep_,
+        [&](const auto& l) { return l.second.second + kRemembered < now; });
+  last_left_[{name.directory, name.name}] = {file, now};
   left_[{file, name.directory, std::move(name.name)}] = now;
 }
 
@@ -55,10 +58,31 @@ void FoundNames::stood_in(std::int32_t pid, Ino file, Time now) {
   files.push_back(file);
 }
 
-std::vector<Ino> FoundNames::ended(std::int32_t pid) {
-  told_.erase(pid);
-  auto rename = renames_.extract(pid);
-  return rename.empty() ? std::vector<Ino>{} : std::move(rename.mapped().stand_ins);
+FoundNames::Found FoundNames::ended(std::int32_t pid) {
+  Found found;
+  if (auto rename = renames_.extract(pid)) found.stand_ins = std::move(rename.mapped().stand_ins);
+  if (const auto names = told_.extract(pid))
+    for (const Told& told : names.mapped())
+      if (told.file != Ino{}) found.uncached.emplace_back(told.name, told.file);
+  return found;
+}
+
+std::vector<Ino> FoundNames::unprotected(const Name& name, const Found& found) const {
+  std::vector<Ino> files;
+  for (const auto& [told, file] : found.uncached)
+    if (told == name) files.push_back(file);
+  if (const auto it = last_left_.find({name.directory, name.name}); it != last_left_.end())
+    files.push_back(it->second.first);
+  return files;
+}
+
+bool FoundNames::inspects_again(std::int32_t pid, const Name& name, Time now) {
+  const auto last = inspected_.extract(pid);
+  if (last && last.mapped().first == name && now <= last.mapped().second + kSecondWalk) return true;
+  sweep(inspected_, inspected_sweep_,
+        [&](const auto& i) { return i.second.second + kSecondWalk < now; });
+  inspected_[pid] = {name, now};
+  return false;
 }
 
 std::vector<FoundNames::Name> FoundNames::others(std::int32_t pid, const Name& name, Ino file,

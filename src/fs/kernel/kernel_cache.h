@@ -56,7 +56,8 @@ class KernelCache {
     kNone,          // it is in no rename, as far as can be told
     kPath,          // in a rename, on the way to one of the two directories
     kRevalidation,  // asks whether a name that it knows is still the same; if not, it asks again
-    kLookup         // asks for one of the two names
+    kLookup,        // asks for one of the two names
+    kInspection     // in no rename, but asks anew for the last name of a call like stat
   };
   virtual std::optional<RenameStep> rename_step(std::int32_t pid) const = 0;
   // True only if this waiting thread is in a call that keeps no reference to the inode, like stat.

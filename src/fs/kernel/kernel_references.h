@@ -17,7 +17,7 @@ class KernelReferences {
     std::uint64_t lookups = 0;
     Time last_lookup{};
     Ino parent;             // where the kernel first saw the inode
-    bool moved = false;     // a later entry had another parent
+    bool moved = false;     // the kernel may have it under another parent
     bool unlocked = false;  // its lock was released: the kernel may cache names that are gone
   };
 
@@ -43,6 +43,10 @@ class KernelReferences {
     if (it == references_.end()) return;
     if (it->second.parent != from) it->second.moved = true;
     it->second.parent = to;
+  }
+  // A local rename may have left the kernel's entry under either of its directories.
+  void note_misplaced(Ino ino) {
+    if (const auto it = references_.find(ino); it != references_.end()) it->second.moved = true;
   }
   void note_unlocked(Ino ino) {
     if (const auto it = references_.find(ino); it != references_.end()) it->second.unlocked = true;

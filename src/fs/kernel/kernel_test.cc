@@ -53,7 +53,11 @@ TEST(FoundNames, ARenameThatWasSentEndsIt) {
   EXPECT_FALSE(found.is_second_walk(1, kNow + 21s));
   EXPECT_FALSE(found.is_second_walk(2, kNow));
   found.stood_in(1, kFile, kNow);
-  EXPECT_EQ(found.ended(1), std::vector{kFile});
+  found.left(kOld, kElse, kNow);
+  const FoundNames::Found ended = found.ended(1);
+  EXPECT_EQ(ended.stand_ins, std::vector{kFile});
+  EXPECT_EQ(found.unprotected(kOld, ended), (std::vector{kFile, kElse}));
+  EXPECT_EQ(found.unprotected(kNew, ended), std::vector<Ino>{});
   EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});
   EXPECT_FALSE(found.is_second_walk(1, kNow));
 }

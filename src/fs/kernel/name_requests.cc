@@ -32,10 +32,13 @@ KernelCoherence::Lookup::Lookup(KernelCoherence& kernel, std::int32_t thread, In
 
 Result<std::vector<FoundNames::Name>> KernelCoherence::Lookup::other_names(Ino target) {
   std::vector<Name> others = k_.found_names.others(thread_, asked_, target, begin_);
-  moved_ = target.is_directory() && k_.references.cached_elsewhere(target, asked_.directory);
+  // Only an earlier process or epoch knew where the kernel has a directory without a reference.
+  moved_ = target.is_directory() &&
+           (k_.references.find(target) ? k_.references.cached_elsewhere(target, asked_.directory)
+                                       : k_.d.kernel.has_inode(target));
   needs_step_ = !step_ && (moved_ || !others.empty());
   if (needs_step_) return Reason::kWouldBlock;
-  if (step_ == RenameStep::kNone || step_ == RenameStep::kPath) others.clear();
+  if (step_ != RenameStep::kRevalidation && step_ != RenameStep::kLookup) others.clear();
   return others;
 }
 
@@ -68,11 +71,13 @@ Entry KernelCoherence::Lookup::reply_unlocked(FamilyState& dir, const DirEntry& 
 }
 
 Entry KernelCoherence::Lookup::finish(Entry reply) {
-  reply.stand_in = found_twice_ || (moved_ && step_ == RenameStep::kLookup);
-  if (reply.stand_in) {
-    reply.entry_timeout = reply.attr_timeout = Nanos{0};
-    k_.found_names.stood_in(thread_, reply.ino, rt::now());
-  }
+  // The kernel fails with ESTALE if it cannot move its entry of a directory at once. It never can
+  // within a rename between two directories, or while another thread is in one.
+  const bool for_rename = found_twice_ || (moved_ && step_ == RenameStep::kLookup);
+  if (for_rename) k_.found_names.stood_in(thread_, reply.ino, rt::now());
+  reply.stand_in = for_rename || (moved_ && step_ == RenameStep::kInspection &&
+                                  k_.found_names.inspects_again(thread_, asked_, rt::now()));
+  if (reply.stand_in) reply.entry_timeout = reply.attr_timeout = Nanos{0};
   k_.found_names.told(thread_, asked_, reply.ino, reply.entry_timeout.count() > 0, rt::now());
   return reply;
 }
@@ -88,13 +93,13 @@ bool KernelCoherence::Lookup::wait() {
     rt::sleep_for(pause);
   }
   if (!step_) step_ = RenameStep::kPath;  // not known: nothing is concluded from it
-  if (step_ == RenameStep::kNone) k_.found_names.ended(thread_);
+  if (step_ == RenameStep::kNone || step_ == RenameStep::kInspection) k_.found_names.ended(thread_);
   return true;
 }
 
 KernelCoherence::Rename::Rename(KernelCoherence& kernel, std::int32_t thread,
                                 const RenameRequest& request)
-    : k_(kernel.k_), request_(request), stand_ins_(k_.found_names.ended(thread)) {}
+    : k_(kernel.k_), request_(request), found_(k_.found_names.ended(thread)) {}
 
 Result<void> KernelCoherence::Rename::admit() {
   const Place &from = request_.from, &to = request_.to;
@@ -107,14 +112,22 @@ Result<void> KernelCoherence::Rename::admit() {
 }
 
 void KernelCoherence::Rename::note_moved(FamilyState& dir, std::string_view name,
-                                         const DirEntry& source, Ino old_parent) {
+                                         const DirEntry& source) {
   CachedReplies::note_moved(dir, name, source);
-  if (source.ino.is_directory()) k_.references.note_renamed(source.ino, old_parent, dir.dir()->ino);
+  const bool to_target = dir.dir()->ino == request_.to.parent;
+  const Place& origin = to_target ? request_.from : request_.to;
+  if (source.ino.is_directory())
+    k_.references.note_renamed(source.ino, origin.parent, dir.dir()->ino);
+  if (origin.parent == dir.dir()->ino) return;
+  // The kernel moves what it has found, which may be a stand-in or have been replaced since.
+  for (const Ino found :
+       k_.found_names.unprotected({origin.parent, std::string(origin.name)}, found_))
+    for (const Ino ino : {found, source.ino}) k_.references.note_misplaced(ino);
 }
 
 // The kernel has updated the attributes of a stand-in instead.
 void KernelCoherence::Rename::finish() {
-  for (const Ino ino : stand_ins_) k_.d.kernel.invalidate_attributes(ino);
+  for (const Ino ino : found_.stand_ins) k_.d.kernel.invalidate_attributes(ino);
 }
 
 bool KernelCoherence::Rename::wait() {

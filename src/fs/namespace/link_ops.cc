@@ -63,7 +63,7 @@ Result<void> LinkOps::rename_here(const Caller& caller, KernelCoherence::Rename&
       ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, caller, asked, barrier));
       d_.reply_cache.record(caller, asked.to.parent);
       for (const Renamed::Move& move : renamed.moves)
-        request.note_moved(*move.dir, move.name, move.source, move.old_parent);
+        request.note_moved(*move.dir, move.name, move.source);
       return renamed.step;
     });
     if (step) {
