@@ -178,7 +178,7 @@ Ino Client::readable_past_us() const {
 // What the kernel looks at before a rename, which it does not ask for if both names are of one
 // file.
 bool Client::is_one_file(const Op& op) {
-  using Step = fs::KernelCache::RenameStep;
+  using Step = fs::KernelCache::LookupStep;
   const auto look = [&](Step step, Ino directory, const std::string& name) {
     d_.kernel.begin_rename(caller_.pid, step);
     auto found = d_.daemon->fs().lookup(caller_, directory, name);

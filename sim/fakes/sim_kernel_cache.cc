@@ -65,10 +65,10 @@ void SimKernelCache::wait_for_pages(Ino ino, std::uint64_t offset, std::uint64_t
 }
 
 // The thread that asks needs a moment to go to sleep.
-std::optional<fs::KernelCache::RenameStep> SimKernelCache::rename_step(std::int32_t pid) const {
+std::optional<fs::KernelCache::LookupStep> SimKernelCache::lookup_step(std::int32_t pid) const {
   if (runtime_.random_below(4) == 0) return std::nullopt;
   const auto it = renaming_.find(pid);
-  return it == renaming_.end() ? RenameStep::kNone : it->second;
+  return it == renaming_.end() ? LookupStep::kNone : it->second;
 }
 
 bool SimKernelCache::expire_names(Ino directory, std::vector<std::string> names, Time deadline) {

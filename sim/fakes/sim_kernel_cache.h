@@ -56,7 +56,7 @@ class SimKernelCache final : public fs::KernelCache {
     std::erase_if(inodes, [this](Ino ino) { return inodes_.evict(ino); });
     return inodes;
   }
-  std::optional<RenameStep> rename_step(std::int32_t pid) const override;
+  std::optional<LookupStep> lookup_step(std::int32_t pid) const override;
   bool only_inspects(std::int32_t pid) const override {
     return !renaming_.contains(pid) && !opening_.contains(pid);
   }
@@ -149,7 +149,7 @@ class SimKernelCache final : public fs::KernelCache {
   // Around a LOOKUP of a thread that will keep a reference to the inode.
   void begin_open(std::int32_t pid) { opening_.insert(pid); }
   void end_open(std::int32_t pid) { opening_.erase(pid); }
-  void begin_rename(std::int32_t pid, RenameStep step) { renaming_[pid] = step; }
+  void begin_rename(std::int32_t pid, LookupStep step) { renaming_[pid] = step; }
   void end_rename(std::int32_t pid) { renaming_.erase(pid); }
 
   void forget_name(Ino parent, const std::string& name);
@@ -190,7 +190,7 @@ class SimKernelCache final : public fs::KernelCache {
   std::map<Ino, Size> sizes_;
   std::uint64_t learned_ = 1;
   std::function<Result<fs::AttrReply>(Ino)> answer_;
-  std::map<std::int32_t, RenameStep> renaming_;
+  std::map<std::int32_t, LookupStep> renaming_;
   std::set<std::int32_t> opening_;
   std::set<std::pair<Ino, std::uint64_t>> dirty_, under_writeback_;  // by page
   std::multiset<Ino> truncating_;

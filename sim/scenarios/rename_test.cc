@@ -15,7 +15,7 @@ TEST(Rename, RaceInBothWalksStillReachesTheDaemon) {
     ASSERT_EQ(a.create("two"), 0);
     const auto exchange = [&] { ASSERT_EQ(b.rename("one", "two", fs::RenameMode::kExchange), 0); };
     const fs::Caller caller{.pid = 7};
-    a.kernel().begin_rename(caller.pid, fs::KernelCache::RenameStep::kLookup);
+    a.kernel().begin_rename(caller.pid, fs::KernelCache::LookupStep::kLookup);
     const auto walk = [&] {
       const SimKernelCache::DirectoryLock lock(a.kernel(), kRootIno, {});
       const auto source = a.fs().lookup(caller, kRootIno, "one");
@@ -37,7 +37,7 @@ TEST(Rename, RaceInBothWalksStillReachesTheDaemon) {
 
 // Node a has the directory p/d in its kernel, and a thread that looks names up.
 struct MovedDirectory {
-  using Step = fs::KernelCache::RenameStep;
+  using Step = fs::KernelCache::LookupStep;
 
   explicit MovedDirectory(Cluster& cluster) : a(cluster.mount("a")), b(cluster.mount("b")) {
     for (const char* path : {"p", "p/d", "q"}) EXPECT_EQ(b.mkdir(path), 0);

@@ -153,23 +153,23 @@ bool is_inspection(long call) {
 // `syscall` holds the number of the call first. What io_uring and the kernel's own NFS server do
 // for others does not show there. The thread's kernel stack tells the steps apart. Where it cannot
 // be read (a kernel without CONFIG_STACKTRACE) each step of a rename counts as kLookup.
-std::optional<KernelCache::RenameStep> KernelCache::rename_step(std::int32_t pid) const {
-  if (pid <= 0) return RenameStep::kNone;  // not to be seen from here
+std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid) const {
+  if (pid <= 0) return LookupStep::kNone;  // not to be seen from here
   const std::string proc = "/proc/" + std::to_string(pid);
   std::string word;
   std::ifstream(proc + "/syscall") >> word;
   if (word == "running") return std::nullopt;
   const long call = word.empty() ? -1 : std::strtol(word.c_str(), nullptr, 10);
-  if (!is_rename(call) && !is_inspection(call)) return RenameStep::kNone;
+  if (!is_rename(call) && !is_inspection(call)) return LookupStep::kNone;
   std::string stack;
   std::getline(std::ifstream(proc + "/stack"), stack, '\0');
   const auto has = [&stack](const char* name) { return stack.find(name) != std::string::npos; };
-  const RenameStep step = has("link_path_walk")      ? RenameStep::kPath
-                          : has("dentry_revalidate") ? RenameStep::kRevalidation
-                                                     : RenameStep::kLookup;
+  const LookupStep step = has("link_path_walk")      ? LookupStep::kPath
+                          : has("dentry_revalidate") ? LookupStep::kRevalidation
+                                                     : LookupStep::kLookup;
   if (is_rename(call)) return step;
-  return step == RenameStep::kLookup && !stack.empty() ? RenameStep::kInspection
-                                                       : RenameStep::kNone;
+  return step == LookupStep::kLookup && !stack.empty() ? LookupStep::kInspection
+                                                       : LookupStep::kNone;
 }
 
 bool KernelCache::only_inspects(std::int32_t pid) const {

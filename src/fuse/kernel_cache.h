@@ -57,7 +57,7 @@ class KernelCache final : public fs::KernelCache {
   bool has_inode(Ino ino) override;
   bool can_evict() override;
   std::vector<Ino> evict(std::vector<Ino> inodes) override;
-  std::optional<RenameStep> rename_step(std::int32_t pid) const override;
+  std::optional<LookupStep> lookup_step(std::int32_t pid) const override;
   bool only_inspects(std::int32_t pid) const override;
   bool maps_direct() const override;
 

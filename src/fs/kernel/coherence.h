@@ -201,14 +201,14 @@ class KernelCoherence::Lookup {
   bool wait();
 
  private:
-  using RenameStep = KernelCache::RenameStep;
+  using LookupStep = KernelCache::LookupStep;
   Entry finish(Entry reply);
 
   KernelParts& k_;
   const std::int32_t thread_;
   const Name asked_;
   const Time begin_ = rt::now();
-  std::optional<RenameStep> step_;
+  std::optional<LookupStep> step_;
   bool needs_step_ = false;
   bool moved_ = false;        // the kernel caches the target directory under another parent
   bool found_twice_ = false;  // the thread may have the target under a name that is gone
@@ -228,6 +228,7 @@ class KernelCoherence::Rename {
   KernelParts& k_;
   const RenameRequest& request_;
   const FoundNames::Found found_;
+  const std::vector<Ino> stand_ins_;
   std::optional<Family> stale_;
 };
 

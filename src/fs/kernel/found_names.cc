@@ -9,7 +9,6 @@ namespace etcfs::fs {
 namespace {
 // Longer than a LOOKUP waits, unless the store is out of reach.
 constexpr Nanos kRemembered = std::chrono::seconds(60);
-constexpr Nanos kSecondWalk = std::chrono::seconds(20);  // it may wait for a dead node
 // From finding the old name in the cache to asking for the new one.
 constexpr Nanos kBetweenNames = std::chrono::seconds(1);
 constexpr std::size_t kMostTold = 2;  // the old name and the new one
@@ -41,48 +40,21 @@ void FoundNames::told(std::int32_t pid, Name name, Ino file, bool cached, Time n
   put_last(told_[pid], {std::move(name), file, now});
 }
 
-void FoundNames::walks_again(std::int32_t pid, Time now) {
-  sweep(renames_, renames_sweep_, [&](const auto& r) { return r.second.last + kRemembered < now; });
-  renames_[pid].last = now;
-}
-
-bool FoundNames::is_second_walk(std::int32_t pid, Time begin) const {
-  const auto it = renames_.find(pid);
-  return it != renames_.end() && begin <= it->second.last + kSecondWalk;
-}
-
-void FoundNames::stood_in(std::int32_t pid, Ino file, Time now) {
-  walks_again(pid, now);
-  std::vector<Ino>& files = renames_[pid].stand_ins;
-  if (files.size() == kMostTold) files.erase(files.begin());
-  files.push_back(file);
-}
-
 FoundNames::Found FoundNames::ended(std::int32_t pid) {
   Found found;
-  if (auto rename = renames_.extract(pid)) found.stand_ins = std::move(rename.mapped().stand_ins);
   if (const auto names = told_.extract(pid))
     for (const Told& told : names.mapped())
-      if (told.file != Ino{}) found.uncached.emplace_back(told.name, told.file);
+      if (told.file != Ino{}) found.emplace_back(told.name, told.file);
   return found;
 }
 
 std::vector<Ino> FoundNames::unprotected(const Name& name, const Found& found) const {
   std::vector<Ino> files;
-  for (const auto& [told, file] : found.uncached)
+  for (const auto& [told, file] : found)
     if (told == name) files.push_back(file);
   if (const auto it = last_left_.find({name.directory, name.name}); it != last_left_.end())
     files.push_back(it->second.first);
   return files;
-}
-
-bool FoundNames::inspects_again(std::int32_t pid, const Name& name, Time now) {
-  const auto last = inspected_.extract(pid);
-  if (last && last.mapped().first == name && now <= last.mapped().second + kSecondWalk) return true;
-  sweep(inspected_, inspected_sweep_,
-        [&](const auto& i) { return i.second.second + kSecondWalk < now; });
-  inspected_[pid] = {name, now};
-  return false;
 }
 
 std::vector<FoundNames::Name> FoundNames::others(std::int32_t pid, const Name& name, Ino file,

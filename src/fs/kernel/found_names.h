@@ -43,23 +43,12 @@ class FoundNames {
   void asks(std::int32_t pid, const Name& name, Time now);
   // It was answered with `file`; `cached`: the kernel may keep that.
   void told(std::int32_t pid, Name name, Ino file, bool cached, Time now);
-  // Its LOOKUP was answered with ESTALE: the second walk follows.
-  void walks_again(std::int32_t pid, Time now);
-  // If that walk fails in the kernel, this stays true for a few seconds.
-  bool is_second_walk(std::int32_t pid, Time begin) const;
-  // Its LOOKUP was answered with a stand-in for `file`.
-  void stood_in(std::int32_t pid, Ino file, Time now);
-  struct Found {
-    std::vector<Ino> stand_ins;                  // the inodes for which the thread got one
-    std::vector<std::pair<Name, Ino>> uncached;  // its last replies that the kernel may not keep
-  };
-  // RENAME, or what shows that the thread is in no rename any more.
+  using Found = std::vector<std::pair<Name, Ino>>;
+  // RENAME, or what shows that the thread is in no rename any more. Returns its last replies that
+  // the kernel may not keep.
   Found ended(std::int32_t pid);
   // What the kernel may have under this name without the cover of the directory's lock.
   std::vector<Ino> unprotected(const Name& name, const Found& found) const;
-  // The thread looks up a moved directory for a call like stat. True if this may be the call's
-  // second walk, because its previous such LOOKUP was of the same name and no second walk.
-  bool inspects_again(std::int32_t pid, const Name& name, Time now);
   // Under which `pid`, whose LOOKUP of `name` began at `begin`, may have found `file`.
   std::vector<Name> others(std::int32_t pid, const Name& name, Ino file, Time begin) const;
 
@@ -70,20 +59,13 @@ class FoundNames {
     Ino file;
     Time when;
   };
-  struct Rename {
-    Time last{};
-    std::vector<Ino> stand_ins;
-  };
   using LastNames = std::deque<Told>;  // the latest last
   static void put_last(LastNames& list, Told told);
 
   std::map<Left, Time> left_;
   std::map<std::pair<Ino, std::string>, std::pair<Ino, Time>> last_left_;  // by directory and name
   std::unordered_map<std::int32_t, LastNames> told_;
-  std::unordered_map<std::int32_t, Rename> renames_;
-  std::unordered_map<std::int32_t, std::pair<Name, Time>> inspected_;
-  std::size_t left_sweep_ = 0, last_left_sweep_ = 0;
-  std::size_t told_sweep_ = 0, renames_sweep_ = 0, inspected_sweep_ = 0;
+  std::size_t left_sweep_ = 0, last_left_sweep_ = 0, told_sweep_ = 0;
 };
 
 }  // namespace etcfs::fs

@@ -52,14 +52,14 @@ class KernelCache {
   virtual std::vector<Ino> evict(std::vector<Ino> inodes) = 0;
   // What this thread, whose LOOKUP is being answered, is doing. Nothing: it has not gone to sleep
   // yet, so that cannot be told; a moment later it can.
-  enum class RenameStep {
+  enum class LookupStep {
     kNone,          // it is in no rename, as far as can be told
     kPath,          // in a rename, on the way to one of the two directories
     kRevalidation,  // asks whether a name that it knows is still the same; if not, it asks again
     kLookup,        // asks for one of the two names
     kInspection     // in no rename, but asks anew for the last name of a call like stat
   };
-  virtual std::optional<RenameStep> rename_step(std::int32_t pid) const = 0;
+  virtual std::optional<LookupStep> lookup_step(std::int32_t pid) const = 0;
   // True only if this waiting thread is in a call that keeps no reference to the inode, like stat.
   virtual bool only_inspects(std::int32_t /*pid*/) const { return false; }
   // A descriptor that was opened for direct I/O can still be mapped shared.

@@ -48,18 +48,32 @@ TEST(FoundNames, WhatMayBeCachedIsTheKernels) {
 TEST(FoundNames, ARenameThatWasSentEndsIt) {
   FoundNames found;
   found.told(1, kOld, kFile, false, kNow);
-  found.walks_again(1, kNow);
-  EXPECT_TRUE(found.is_second_walk(1, kNow + 20s));
-  EXPECT_FALSE(found.is_second_walk(1, kNow + 21s));
-  EXPECT_FALSE(found.is_second_walk(2, kNow));
-  found.stood_in(1, kFile, kNow);
   found.left(kOld, kElse, kNow);
   const FoundNames::Found ended = found.ended(1);
-  EXPECT_EQ(ended.stand_ins, std::vector{kFile});
   EXPECT_EQ(found.unprotected(kOld, ended), (std::vector{kFile, kElse}));
   EXPECT_EQ(found.unprotected(kNew, ended), std::vector<Ino>{});
   EXPECT_EQ(found.others(1, kNew, kFile, kNow), Names{});
-  EXPECT_FALSE(found.is_second_walk(1, kNow));
+}
+
+TEST(SecondWalks, ARenameRetriesUntilItIsSent) {
+  SecondWalks walks;
+  walks.note_retry(1, kNow);
+  EXPECT_TRUE(walks.is_second_walk(1, kNow + 20s));
+  EXPECT_FALSE(walks.is_second_walk(1, kNow + 21s));
+  EXPECT_FALSE(walks.is_second_walk(2, kNow));
+  for (const Ino ino : {kDir, kFile, kElse}) walks.note_stand_in(1, ino, kNow);
+  EXPECT_EQ(walks.end_rename(1), (std::vector{kFile, kElse}));
+  EXPECT_FALSE(walks.is_second_walk(1, kNow));
+}
+
+TEST(SecondWalks, EverySecondInspectionOfANameIsARetry) {
+  SecondWalks walks;
+  EXPECT_FALSE(walks.inspects_again(1, kOld, kNow));
+  EXPECT_FALSE(walks.inspects_again(2, kOld, kNow));
+  EXPECT_TRUE(walks.inspects_again(1, kOld, kNow + 20s));
+  EXPECT_FALSE(walks.inspects_again(1, kOld, kNow + 20s));
+  EXPECT_FALSE(walks.inspects_again(1, kNew, kNow + 20s));
+  EXPECT_FALSE(walks.inspects_again(2, kOld, kNow + 21s));
 }
 
 TEST(PendingIo, OrdersOverlappingRequests) {

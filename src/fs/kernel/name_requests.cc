@@ -38,16 +38,16 @@ Result<std::vector<FoundNames::Name>> KernelCoherence::Lookup::other_names(Ino t
                                        : k_.d.kernel.has_inode(target));
   needs_step_ = !step_ && (moved_ || !others.empty());
   if (needs_step_) return Reason::kWouldBlock;
-  if (step_ != RenameStep::kRevalidation && step_ != RenameStep::kLookup) others.clear();
+  if (step_ != LookupStep::kRevalidation && step_ != LookupStep::kLookup) others.clear();
   return others;
 }
 
 Result<void> KernelCoherence::Lookup::note_name_gone() {
   // A failed revalidation only makes the kernel look the name up.
-  if (step_ == RenameStep::kRevalidation) return Reason::kStale;
-  found_twice_ = k_.found_names.is_second_walk(thread_, begin_);
+  if (step_ == LookupStep::kRevalidation) return Reason::kStale;
+  found_twice_ = k_.second_walks.is_second_walk(thread_, begin_);
   if (found_twice_) return {};
-  k_.found_names.walks_again(thread_, rt::now());
+  k_.second_walks.note_retry(thread_, rt::now());
   return Reason::kStale;
 }
 
@@ -73,10 +73,10 @@ Entry KernelCoherence::Lookup::reply_unlocked(FamilyState& dir, const DirEntry& 
 Entry KernelCoherence::Lookup::finish(Entry reply) {
   // The kernel fails with ESTALE if it cannot move its entry of a directory at once. It never can
   // within a rename between two directories, or while another thread is in one.
-  const bool for_rename = found_twice_ || (moved_ && step_ == RenameStep::kLookup);
-  if (for_rename) k_.found_names.stood_in(thread_, reply.ino, rt::now());
-  reply.stand_in = for_rename || (moved_ && step_ == RenameStep::kInspection &&
-                                  k_.found_names.inspects_again(thread_, asked_, rt::now()));
+  const bool for_rename = found_twice_ || (moved_ && step_ == LookupStep::kLookup);
+  if (for_rename) k_.second_walks.note_stand_in(thread_, reply.ino, rt::now());
+  reply.stand_in = for_rename || (moved_ && step_ == LookupStep::kInspection &&
+                                  k_.second_walks.inspects_again(thread_, asked_, rt::now()));
   if (reply.stand_in) reply.entry_timeout = reply.attr_timeout = Nanos{0};
   k_.found_names.told(thread_, asked_, reply.ino, reply.entry_timeout.count() > 0, rt::now());
   return reply;
@@ -88,18 +88,24 @@ bool KernelCoherence::Lookup::wait() {
   constexpr Nanos kFirstPause = 100us, kMaxPause = 250ms;
   if (!std::exchange(needs_step_, false)) return false;
   for (Nanos pause = kFirstPause; pause < kMaxPause; pause += pause / 4) {
-    step_ = k_.d.kernel.rename_step(thread_);
+    step_ = k_.d.kernel.lookup_step(thread_);
     if (step_) break;
     rt::sleep_for(pause);
   }
-  if (!step_) step_ = RenameStep::kPath;  // not known: nothing is concluded from it
-  if (step_ == RenameStep::kNone || step_ == RenameStep::kInspection) k_.found_names.ended(thread_);
+  if (!step_) step_ = LookupStep::kPath;  // not known: nothing is concluded from it
+  if (step_ == LookupStep::kNone || step_ == LookupStep::kInspection) {
+    k_.found_names.ended(thread_);
+    k_.second_walks.end_rename(thread_);
+  }
   return true;
 }
 
 KernelCoherence::Rename::Rename(KernelCoherence& kernel, std::int32_t thread,
                                 const RenameRequest& request)
-    : k_(kernel.k_), request_(request), found_(k_.found_names.ended(thread)) {}
+    : k_(kernel.k_),
+      request_(request),
+      found_(k_.found_names.ended(thread)),
+      stand_ins_(k_.second_walks.end_rename(thread)) {}
 
 Result<void> KernelCoherence::Rename::admit() {
   const Place &from = request_.from, &to = request_.to;
@@ -127,7 +133,7 @@ void KernelCoherence::Rename::note_moved(FamilyState& dir, std::string_view name
 
 // The kernel has updated the attributes of a stand-in instead.
 void KernelCoherence::Rename::finish() {
-  for (const Ino ino : found_.stand_ins) k_.d.kernel.invalidate_attributes(ino);
+  for (const Ino ino : stand_ins_) k_.d.kernel.invalidate_attributes(ino);
 }
 
 bool KernelCoherence::Rename::wait() {

@@ -9,6 +9,7 @@
 #include "fs/kernel/refused_pages.h"
 #include "fs/kernel/release_gate.h"
 #include "fs/kernel/reply_builder.h"
+#include "fs/kernel/second_walks.h"
 #include "fs/kernel/shared_files.h"
 #include "fs/kernel/split_appends.h"
 #include "fs/options.h"
@@ -40,6 +41,7 @@ struct KernelParts {
   KernelReferences references;
   InodeRetainer retainer;
   FoundNames found_names;
+  SecondWalks second_walks;
   StaleNames stale_names{d.memory};
   UnconfirmedReplies unconfirmed;
   PendingIo pending;
