@@ -47,8 +47,6 @@ void prune_all(int fd, std::span<const Ino> inodes) {
   }
 }
 
-bool is_in_kernel(int fd, Ino ino) { return notify_inval_inode(fd, ino, -1, 0) == 0; }
-
 }  // namespace
 
 struct KernelCache::Impl {
@@ -354,7 +352,7 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
 }
 
 bool KernelCache::has_inode(Ino ino) {
-  return impl_->descriptor >= 0 && is_in_kernel(impl_->descriptor, ino);
+  return impl_->descriptor >= 0 && probe_inode(impl_->descriptor, ino);
 }
 
 // The root is always in use, so pruning it only tests for the notification.
@@ -372,7 +370,7 @@ std::vector<Ino> KernelCache::evict(std::vector<Ino> inodes) {
   job->inodes = inodes;
   impl_->run_and_wait(impl_, {[fd = impl_->descriptor, job] {
                         prune_all(fd, job->inodes);
-                        std::erase_if(job->inodes, [fd](Ino i) { return !is_in_kernel(fd, i); });
+                        std::erase_if(job->inodes, [fd](Ino i) { return !probe_inode(fd, i); });
                         job->done = true;
                       }});
   return job->done ? job->inodes : inodes;  // not done: let_go() ended the wait

@@ -64,6 +64,15 @@ for what in (lambda: os.unlink(f"{top}/f"), lambda: os.rename(f"{top}/g", f"{top
         self.assertEqual([str(errno.EPERM)] * 3 + ["done"], said)
         self.assertEqual({"f", "g"}, set(os.listdir(self.b / "tmp")))
 
+    def test_the_new_owner_of_a_directory_after_a_restart(self):
+        (self.a / "given").mkdir()
+        with opened(self.b / "given", os.O_RDONLY):
+            self.bed.kill_serving("b")
+            os.chown(self.a / "given", NOBODY, NOBODY)
+            with self.nobody("os.chmod(sys.argv[1], 0o700)", self.b / "given") as p:
+                self.assertEqual(0, p.wait(timeout=20))
+        self.assertEqual(0o40700, os.stat(self.a / "given").st_mode)
+
     def test_a_fifo_that_is_open_has_attributes(self):
         os.mkfifo(self.a / "fifo")
         with opened(self.a / "fifo", os.O_RDWR) as fd:

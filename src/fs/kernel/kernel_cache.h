@@ -45,7 +45,7 @@ class KernelCache {
   // Asks the kernel to forget idle inodes (FORGETs follow), where it can. Does not block; does
   // nothing while it is still at the ones before.
   virtual void prune(std::vector<Ino> inodes) = 0;
-  // Whether the kernel has the inode, in use or only cached. Invalidates its attributes.
+  // Whether the kernel has the inode, in use or only cached.
   virtual bool has_inode(Ino ino) = 0;
   virtual bool can_evict() = 0;  // Linux 6.18 and later
   // Evicts those inodes that nothing uses, and returns the others in the given order. Blocks.
