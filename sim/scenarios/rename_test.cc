@@ -93,6 +93,31 @@ TEST(Rename, TheSecondWalkOfAStatGetsAStandInForAMovedDirectory) {
   });
 }
 
+// After a restart only the kernel knows the directory. The first walk of the stat fails there.
+TEST(Rename, AnInheritedDirectoryStaysMovedAfterItsFirstLookup) {
+  scenario({}, [](Cluster& cluster) {
+    MovedDirectory s(cluster);
+    const Ino directory = s.b.stat("p/d").ino;
+    s.a.kernel().inodes().get(directory);
+    s.a.fs().forget(directory, UINT64_MAX);
+    ASSERT_EQ(s.b.rename("p/d", "q/d"), 0);
+    EXPECT_FALSE(s.gets_stand_in(MovedDirectory::Step::kInspection, s.q, "d"));
+    s.a.fs().add_reference(directory, s.q);
+    EXPECT_TRUE(s.gets_stand_in(MovedDirectory::Step::kInspection, s.q, "d"));
+    EXPECT_TRUE(s.gets_stand_in(MovedDirectory::Step::kLookup, s.q, "d"));
+  });
+}
+
+// A rename within a stand-in would fail with ESTALE each time.
+TEST(Rename, AMovedDirectoryThatMayBeOnThePathGetsNoStandIn) {
+  scenario({}, [](Cluster& cluster) {
+    MovedDirectory s(cluster);
+    ASSERT_EQ(s.b.rename("p/d", "q/d"), 0);
+    for (const auto step : {MovedDirectory::Step::kPath, MovedDirectory::Step::kUnknown})
+      EXPECT_FALSE(s.gets_stand_in(step, s.q, "d"));
+  });
+}
+
 TEST(Rename, MovesTheInodeAndUpdatesTimes) {
   on_one_and_two_nodes([](Mount& a, Mount& b) {
     ASSERT_EQ(a.mkdir("d"), 0);

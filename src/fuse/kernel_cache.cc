@@ -149,8 +149,8 @@ bool is_inspection(long call) {
 }  // namespace
 
 // `syscall` holds the number of the call first. What io_uring and the kernel's own NFS server do
-// for others does not show there. The thread's kernel stack tells the steps apart. Where it cannot
-// be read (a kernel without CONFIG_STACKTRACE) each step of a rename counts as kLookup.
+// for others does not show there. The thread's kernel stack tells the steps apart. Reading it
+// needs CAP_SYS_ADMIN and a kernel with CONFIG_STACKTRACE.
 std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid) const {
   if (pid <= 0) return LookupStep::kNone;  // not to be seen from here
   const std::string proc = "/proc/" + std::to_string(pid);
@@ -161,13 +161,13 @@ std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid
   if (!is_rename(call) && !is_inspection(call)) return LookupStep::kNone;
   std::string stack;
   std::getline(std::ifstream(proc + "/stack"), stack, '\0');
+  if (stack.empty()) return is_rename(call) ? LookupStep::kUnknown : LookupStep::kNone;
   const auto has = [&stack](const char* name) { return stack.find(name) != std::string::npos; };
   const LookupStep step = has("link_path_walk")      ? LookupStep::kPath
                           : has("dentry_revalidate") ? LookupStep::kRevalidation
                                                      : LookupStep::kLookup;
   if (is_rename(call)) return step;
-  return step == LookupStep::kLookup && !stack.empty() ? LookupStep::kInspection
-                                                       : LookupStep::kNone;
+  return step == LookupStep::kLookup ? LookupStep::kInspection : LookupStep::kNone;
 }
 
 bool KernelCache::only_inspects(std::int32_t pid) const {

@@ -57,6 +57,7 @@ class KernelCache {
     kPath,          // in a rename, on the way to one of the two directories
     kRevalidation,  // asks whether a name that it knows is still the same; if not, it asks again
     kLookup,        // asks for one of the two names
+    kUnknown,       // in a rename, at any of these three steps
     kInspection     // in no rename, but asks anew for the last name of a call like stat
   };
   virtual std::optional<LookupStep> lookup_step(std::int32_t pid) const = 0;

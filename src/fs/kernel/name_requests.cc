@@ -38,7 +38,9 @@ Result<std::vector<FoundNames::Name>> KernelCoherence::Lookup::other_names(Ino t
                                        : k_.d.kernel.has_inode(target));
   needs_step_ = !step_ && (moved_ || !others.empty());
   if (needs_step_) return Reason::kWouldBlock;
-  if (step_ != LookupStep::kRevalidation && step_ != LookupStep::kLookup) others.clear();
+  const bool may_be_operand = step_ == LookupStep::kRevalidation || step_ == LookupStep::kLookup ||
+                              step_ == LookupStep::kUnknown;
+  if (!may_be_operand) others.clear();
   return others;
 }
 
@@ -75,8 +77,11 @@ Entry KernelCoherence::Lookup::finish(Entry reply) {
   // within a rename between two directories, or while another thread is in one.
   const bool for_rename = found_twice_ || (moved_ && step_ == LookupStep::kLookup);
   if (for_rename) k_.second_walks.note_stand_in(thread_, reply.ino, rt::now());
-  reply.stand_in = for_rename || (moved_ && step_ == LookupStep::kInspection &&
-                                  k_.second_walks.inspects_again(thread_, asked_, rt::now()));
+  reply.stand_in = for_rename;
+  if (!for_rename && moved_ && step_ == LookupStep::kInspection) {
+    reply.stand_in = k_.second_walks.inspects_again(thread_, asked_, rt::now());
+    if (!reply.stand_in) k_.references.note_found_elsewhere(reply.ino, asked_.directory);
+  }
   if (reply.stand_in) reply.entry_timeout = reply.attr_timeout = Nanos{0};
   k_.found_names.told(thread_, asked_, reply.ino, reply.entry_timeout.count() > 0, rt::now());
   return reply;
