@@ -7,11 +7,8 @@
 
 namespace etcfs::fs {
 namespace {
-// Longer than a LOOKUP waits, unless the store is out of reach.
-constexpr Nanos kRemembered = std::chrono::seconds(60);
 // From finding the old name in the cache to asking for the new one.
 constexpr Nanos kBetweenNames = std::chrono::seconds(1);
-constexpr std::size_t kMostTold = 2;  // the old name and the new one
 }  // namespace
 
 void FoundNames::left(Name name, Ino file, Time now) {
@@ -25,7 +22,7 @@ void FoundNames::left(Name name, Ino file, Time now) {
 void FoundNames::put_last(LastNames& list, Told told) {
   std::erase_if(list, [&](const Told& t) { return t.name == told.name; });
   list.push_back(std::move(told));
-  if (list.size() > kMostTold) list.pop_front();
+  if (list.size() > kNamesOfRename) list.pop_front();
 }
 
 void FoundNames::asks(std::int32_t pid, const Name& name, Time now) {

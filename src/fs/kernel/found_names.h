@@ -6,15 +6,15 @@
 // the inode from the old name to the new one before the kernel asks for the new one, both nodes are
 // told that they have moved it. So where the answer to a LOOKUP of a thread in a rename is an inode
 // that has just left another name, which that thread may have found before, it is ESTALE: the
-// kernel walks once more, and asks for each name, whatever it has in its cache. The kernel retries
-// only once, so in that second walk the answer is a stand-in for the inode (Entry::stand_in). The
-// kernel then sees two inodes and sends the RENAME, which gets the true result.
+// kernel walks once more, and asks for each name, whatever it has in its cache. SecondWalks tracks
+// that walk.
 //
 // The thread may have found a name in its cache, if that had run out by itself or could
 // not be expired while the LOOKUP waited, or by one of the LOOKUPs before, if the answer was not to
 // be cached.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <deque>
 #include <map>
@@ -35,6 +35,9 @@ class FoundNames {
     std::string name;
     bool operator==(const Name&) const = default;
   };
+  // Longer than a LOOKUP waits, unless etcd is out of reach.
+  static constexpr Nanos kRemembered = std::chrono::seconds(60);
+  static constexpr std::size_t kNamesOfRename = 2;  // the old name and the new one
 
   // The directory is being given up, and it is not known whether the kernel still goes by this
   // name.

@@ -48,10 +48,9 @@ class KernelReferences {
   void note_misplaced(Ino ino) {
     if (const auto it = references_.find(ino); it != references_.end()) it->second.moved = true;
   }
-  // Precedes the add() for a reply after which the kernel may fail to move its entry to `parent`.
-  void note_found_elsewhere(Ino ino, Ino parent) {
-    references_.try_emplace(ino, Reference{.parent = parent}).first->second.moved = true;
-  }
+  // Precedes the add() for a reply after which the kernel may fail to move its entry. Unlike
+  // note_misplaced(), it also marks an inode that only an earlier process has counted.
+  void note_found_elsewhere(Ino ino) { references_[ino].moved = true; }
   void note_unlocked(Ino ino) {
     if (const auto it = references_.find(ino); it != references_.end()) it->second.unlocked = true;
   }

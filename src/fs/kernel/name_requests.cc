@@ -80,7 +80,7 @@ Entry KernelCoherence::Lookup::finish(Entry reply) {
   reply.stand_in = for_rename;
   if (!for_rename && moved_ && step_ == LookupStep::kInspection) {
     reply.stand_in = k_.second_walks.inspects_again(thread_, asked_, rt::now());
-    if (!reply.stand_in) k_.references.note_found_elsewhere(reply.ino, asked_.directory);
+    if (!reply.stand_in) k_.references.note_found_elsewhere(reply.ino);
   }
   if (reply.stand_in) reply.entry_timeout = reply.attr_timeout = Nanos{0};
   k_.found_names.told(thread_, asked_, reply.ino, reply.entry_timeout.count() > 0, rt::now());

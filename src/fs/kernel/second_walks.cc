@@ -7,14 +7,11 @@
 namespace etcfs::fs {
 namespace {
 constexpr Nanos kSecondWalk = std::chrono::seconds(20);  // it may wait for a dead node
-// Longer than a LOOKUP waits, unless etcd is out of reach.
-constexpr Nanos kRenameRemembered = std::chrono::seconds(60);
-constexpr std::size_t kMaxStandIns = 2;  // for the old name and the new one
 }  // namespace
 
 void SecondWalks::note_retry(std::int32_t pid, Time now) {
   sweep(renames_, renames_sweep_,
-        [&](const auto& r) { return r.second.last + kRenameRemembered < now; });
+        [&](const auto& r) { return r.second.last + FoundNames::kRemembered < now; });
   renames_[pid].last = now;
 }
 
@@ -26,7 +23,7 @@ bool SecondWalks::is_second_walk(std::int32_t pid, Time begin) const {
 void SecondWalks::note_stand_in(std::int32_t pid, Ino file, Time now) {
   note_retry(pid, now);
   std::vector<Ino>& files = renames_[pid].stand_ins;
-  if (files.size() == kMaxStandIns) files.erase(files.begin());
+  if (files.size() == FoundNames::kNamesOfRename) files.erase(files.begin());
   files.push_back(file);
 }
 

@@ -1,5 +1,7 @@
 // SecondWalks: which threads are resolving a path for the second time after ESTALE. The kernel
-// retries only once, so their LOOKUPs get a stand-in instead of another ESTALE. See FoundNames.
+// retries only once, so their LOOKUPs get a stand-in (Entry::stand_in) instead of another ESTALE.
+// In a rename, the kernel then sees two inodes and sends the RENAME, which gets the true result.
+// FoundNames says when the first walk of a rename gets ESTALE.
 #pragma once
 
 #include <cstdint>
