@@ -140,8 +140,9 @@ int upgrade(const Context& context) {
     if (enabled == meta::kKnownFeatures) return finish(context, /*changed=*/false);
     if (!state->outdated.empty())
       return context.fail(fmt::format(
-          "these nodes were mounted by an older release: {}. Unmount each and mount it with this "
-          "release; for a node that is dead, run {}",
+          "these nodes were mounted by an older release: {}. Install this release on each, which "
+          "reloads its mounts. Unmount a mount that release 0.1 has made, and mount it again. For "
+          "a node that is dead, run {}",
           fmt::join(state->outdated, ", "), context.common.command("fenced NODE")));
     const meta::TxnOutcome outcome = enable_features(context, *state);
     if (!outcome.done()) return context.fail_etcd(outcome.reason);

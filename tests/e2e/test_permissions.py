@@ -224,7 +224,7 @@ class Upgrade(testbed.Case):
             run([*etcdctl, "put", f"{prefix}{kind}/old", os.fsdecode(value)])
         refused = self.bed.ctl("upgrade", check=False)
         self.assertEqual(1, refused.returncode)
-        self.assertIn("mounted by an older release: old.", refused.stdout)
+        self.assertIn("mounted by an older release: old. Install this release on each", refused.stdout)
         run([*etcdctl, "put", f"{prefix}epoch/old", "\x08\x02"])
 
         self.assertEqual([], self.bed.status()["features"])

@@ -52,7 +52,7 @@ Result<void> DataProbe::read_part(const meta::Extent& part) {
     if (block::block_crc(buffer_.data() + i * kBlockBytes) == bad->second)
       return Err(Reason::kChecksum,
                  fmt::format("wrong bytes at file offset {} (device block {}); this version of the "
-                             "file has no checksums, so reads return them",
+                             "file has no checksums, so reads return them and flatten keeps them",
                              (part.file_block + i) * kBlockBytes, bad->first));
   }
   return {};

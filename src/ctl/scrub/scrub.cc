@@ -87,7 +87,7 @@ void print_totals(const Context& context, const ScrubPass& pass) {
   if (pass.finding_count > pass.findings.size()) out << "The node's log has further findings.\n";
   const auto media = [](const meta::ScrubFinding& f) { return f.is_about_data(); };
   if (std::any_of(pass.findings.begin(), pass.findings.end(), media))
-    out << "Restore the unreadable files from a replica or a dump, and check the device.\n"
+    out << "Restore these files from an intact snapshot, a replica or a dump. Check the device.\n"
            "'etcfsctl salvage FILE OUTPUT' copies the readable parts of a file.\n";
   if (!std::all_of(pass.findings.begin(), pass.findings.end(), media))
     out << "To repair the metadata, unmount all nodes and run etcfsctl fsck --repair "
