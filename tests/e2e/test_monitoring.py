@@ -290,15 +290,19 @@ class Volumes(MonitoringCase):
         self.ctl("snapshot", "create", source, "s")
         self.ctl("snapshot", "schedule", source, "--weekly", "1")
         self.ctl("volume", "replicate", source, copy)
+        link, = json.loads(self.ctl("volume", "replicas", copy, "--json"))["replicas"]
+        replicated = datetime.fromisoformat(link["taken"]).timestamp()
         self.ctl("volume", "rollback", source, "s", "--discard", "--yes")
         taken = {snapshot["name"].partition("-")[0]: datetime.fromisoformat(snapshot["created"]).timestamp()
                  for snapshot in json.loads(self.ctl("snapshot", "list", source, "--json"))["snapshots"]}
+        # The sender reads the clock before it requests its snapshot.
+        self.assertTrue(taken["s"] <= replicated <= taken["replica"], (replicated, taken))
         week, monday = 7 * 86400, 4 * 86400
 
         self.mount("late")
         self.eventually({'volume="source"': taken["auto"] - (taken["auto"] - monday) % week + week},
                         lambda: self.samples("late", "volume_snapshot_due_timestamp_seconds"))
-        self.assertEqual({'volume="source"': taken["replica"], 'volume="copy"': taken["replica"]},
+        self.assertEqual({'volume="source"': replicated, 'volume="copy"': replicated},
                          self.samples("late", "volume_replica_timestamp_seconds"))
         self.assertIn(f'volume="source",volume_id="{volume["id"]}"', get(self.port("late"), "/metrics")[1])
 
