@@ -142,7 +142,7 @@ class Faults:
         for _ in range(pick.choice([1, 1, 1, 2])):
             with self.bed.partitioned(node, MEMBERS, deliver_late=pick.random() < 0.5):
                 time.sleep(pick.uniform(0, 1.5) * TTL_S)
-                if pick.random() < 0.2:
+                if pick.random() < 0.2 and "server" in self.names:
                     self.server(pick, node)
                 time.sleep(pick.uniform(0.8, 1.5) * TTL_S)
             time.sleep(pick.uniform(0, 0.5))
