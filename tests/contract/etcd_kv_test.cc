@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <cstdlib>
+#include <filesystem>
 #include <fstream>
 #include <numeric>
 
@@ -231,6 +232,46 @@ TEST(EtcdKv, ASilentEndpointIsLeftForTheNext) {
     });
     proxy.restore();
   }
+}
+
+std::size_t open_sockets() {
+  std::size_t count = 0;
+  std::error_code closed_meanwhile;
+  for (const auto& entry : std::filesystem::directory_iterator("/proc/self/fd"))
+    if (entry.is_socket(closed_meanwhile)) count++;
+  return count;
+}
+
+// A stopped server accepts connections, and completes their handshakes when it resumes.
+void expect_one_socket_per_member_after_pauses(std::size_t members) {
+  EtcdCluster cluster(members);
+  ASSERT_TRUE(cluster.start());
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    const std::size_t most = open_sockets() + members;
+    Client client(runtime, EtcdOptions{.endpoints = cluster.endpoints()});
+    put_surely(*client, "k", "1");
+    for (const Nanos pause : {1200ms, 1600ms, 1200ms, 1600ms, 2000ms, 5000ms}) {
+      for (std::size_t i = 0; i < members; i++) cluster.member(i).pause();
+      const Time end = rt::now() + pause;
+      while (client->range(RangeOp{.key = "k"}, Revision{}, end)) continue;  // until they stop
+      for (std::size_t i = 0; i < members; i++) cluster.member(i).resume();
+      for (int i = 0; i < 20; i++) EXPECT_EQ(get(*client, "k"), "1");
+    }
+    for (const Time end = soon(); open_sockets() > most && rt::now() < end; rt::sleep_for(50ms))
+      EXPECT_EQ(get(*client, "k"), "1");
+    EXPECT_LE(open_sockets(), most);
+  });
+}
+
+TEST(EtcdKv, PausesOfOneServerLeakNoConnection) {
+  REQUIRE_ETCD();
+  expect_one_socket_per_member_after_pauses(1);
+}
+
+TEST(EtcdKv, PausesOfAClusterLeakNoConnection) {
+  REQUIRE_ETCD();
+  expect_one_socket_per_member_after_pauses(3);
 }
 
 TEST(EtcdKv, ADestroyedClientLeavesNothingBehind) {

@@ -121,6 +121,7 @@ void Connection::note_failure(const grpc::Status& status, Nanos took) {
 
 void Connection::note_answer(Nanos took, bool by_quorum) {
   if (by_quorum) last_answer_ = runtime_.now();
+  channels_.close_unused();
   next_diagnosis_ = Time::max();
   explain({});
   silence_ =

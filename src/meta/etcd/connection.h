@@ -18,6 +18,7 @@
 
 #include "base/result.h"
 #include "etcd_rpc.grpc.pb.h"
+#include "meta/etcd/channel_keeper.h"
 #include "meta/etcd/credentials.h"
 #include "meta/etcd/endpoint.h"
 #include "meta/etcd/etcd_kv.h"
@@ -152,7 +153,7 @@ class Connection {
   void probe(std::size_t index, const EndpointPtr& endpoint, std::function<void()> then = {});
   bool usable(const Endpoint& endpoint) const;
   grpc::Status survey(Time until);
-  EndpointPtr new_channel(std::size_t index) const;
+  EndpointPtr new_channel(std::size_t index);
   void reload_tls(std::size_t index);
   // A single endpoint may be a load balancer: connects again, and switches if another member
   // replies.
@@ -170,6 +171,7 @@ class Connection {
   static constexpr Nanos kShortestFairWait = 500ms;
   static constexpr Nanos kReconnectInterval = 300ms, kLoginPause = 500ms;
   std::vector<EndpointPtr> endpoints_;  // a new channel replaces an element
+  ChannelKeeper channels_{credentials_, endpoints_};
   bool surveyed_;
   std::uint64_t cluster_id_ = 0;
   Revision newest_revision_;

@@ -148,8 +148,8 @@ grpc::Status Connection::select_endpoint(Time until) {
   return grpc::Status::OK;
 }
 
-EndpointPtr Connection::new_channel(std::size_t index) const {
-  return make_endpoint(endpoints_[index]->address, endpoints_[index]->server, credentials_);
+EndpointPtr Connection::new_channel(std::size_t index) {
+  return channels_.replacement_for(*endpoints_[index]);
 }
 
 void Connection::reload_tls(std::size_t index) {
