@@ -5,23 +5,35 @@
 namespace etcfs::meta::etcd {
 
 EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old) {
-  close_unused();
-  const auto is_spare = [&](const EndpointPtr& endpoint) {
-    return endpoint.use_count() == 1 && endpoint->address == old.address;
+  const auto fits = [&](const EndpointPtr& spare) {
+    return spare->address == old.address && spare->tls_version == credentials_.tls_version();
   };
-  if (std::ranges::count_if(kept_, is_spare) < kMaxUnused)
-    return kept_.emplace_back(make_endpoint(old.address, old.server, credentials_));
-  EndpointPtr spare = *std::ranges::find_if(kept_, is_spare);
-  spare->cluster_id.reset();
-  return spare;
+  // Behind a load balancer, a new connection might reach the silent member again.
+  const auto connected = std::ranges::find_if(spares_, [&](const EndpointPtr& spare) {
+    return fits(spare) && spare->channel->GetState(false) == GRPC_CHANNEL_READY;
+  });
+  if (connected != spares_.end()) return reuse(connected);
+  close_unused();
+  if (std::ranges::count_if(spares_, fits) >= kMaxSpares)
+    return reuse(std::ranges::find_if(spares_, fits));
+  return used_.emplace_back(make_endpoint(old.address, old.server, credentials_));
+}
+
+EndpointPtr ChannelKeeper::reuse(std::vector<EndpointPtr>::iterator spare) {
+  (*spare)->cluster_id.reset();
+  used_.push_back(*spare);
+  spares_.erase(spare);
+  return used_.back();
 }
 
 void ChannelKeeper::close_unused() {
-  std::erase_if(kept_, [this](const EndpointPtr& endpoint) {
-    if (endpoint.use_count() > 1) return false;
+  for (EndpointPtr& endpoint : used_)
+    if (endpoint.use_count() == 1) spares_.push_back(std::exchange(endpoint, nullptr));
+  std::erase(used_, nullptr);
+  std::erase_if(spares_, [this](const EndpointPtr& spare) {
     // A channel with replaced TLS files might never connect.
-    if (endpoint->tls_version != credentials_.tls_version()) return true;
-    const grpc_connectivity_state state = endpoint->channel->GetState(false);
+    if (spare->tls_version != credentials_.tls_version()) return true;
+    const grpc_connectivity_state state = spare->channel->GetState(false);
     return state == GRPC_CHANNEL_READY || state == GRPC_CHANNEL_IDLE;
   });
 }

@@ -171,7 +171,6 @@ class Connection {
   static constexpr Nanos kShortestFairWait = 500ms;
   static constexpr Nanos kReconnectInterval = 300ms, kLoginPause = 500ms;
   std::vector<EndpointPtr> endpoints_;  // a new channel replaces an element
-  ChannelKeeper channels_{credentials_, endpoints_};
   bool surveyed_;
   std::uint64_t cluster_id_ = 0;
   Revision newest_revision_;
@@ -182,6 +181,7 @@ class Connection {
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
   Credentials credentials_;
+  ChannelKeeper channels_{credentials_, endpoints_};
   std::size_t failures_ = 0;  // before the first reply
   Time next_diagnosis_{};     // Time::max() after the first reply
   Time next_warning_{};       // of an outage
