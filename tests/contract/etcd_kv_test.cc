@@ -248,19 +248,26 @@ void expect_one_socket_per_member_after_pauses(std::size_t members) {
   ASSERT_TRUE(cluster.start());
   rt::Runtime runtime;
   run_in_fiber(runtime, [&] {
-    const std::size_t most = open_sockets() + members;
-    Client client(runtime, EtcdOptions{.endpoints = cluster.endpoints()});
-    put_surely(*client, "k", "1");
-    for (const Nanos pause : {1200ms, 1600ms, 1200ms, 1600ms, 2000ms, 5000ms}) {
-      for (std::size_t i = 0; i < members; i++) cluster.member(i).pause();
-      const Time end = rt::now() + pause;
-      while (client->range(RangeOp{.key = "k"}, Revision{}, end)) continue;  // until they stop
-      for (std::size_t i = 0; i < members; i++) cluster.member(i).resume();
-      for (int i = 0; i < 20; i++) EXPECT_EQ(get(*client, "k"), "1");
+    Client bystander(runtime, EtcdOptions{.endpoints = cluster.endpoints()});  // keeps gRPC running
+    const std::size_t before = open_sockets();
+    {
+      Client client(runtime, EtcdOptions{.endpoints = cluster.endpoints()});
+      put_surely(*client, "k", "1");
+      for (const Nanos pause : {1200ms, 1600ms, 1200ms, 1600ms, 2000ms, 5000ms}) {
+        for (std::size_t i = 0; i < members; i++) cluster.member(i).pause();
+        const Time end = rt::now() + pause;
+        while (client->range(RangeOp{.key = "k"}, Revision{}, end)) continue;  // until they stop
+        for (std::size_t i = 0; i < members; i++) cluster.member(i).resume();
+        for (int i = 0; i < 20; i++) EXPECT_EQ(get(*client, "k"), "1");
+      }
+      rt::sleep_for(3s);  // the spare channels connect
+      const std::size_t most = before + members;
+      for (const Time end = soon(); open_sockets() > most && rt::now() < end; rt::sleep_for(50ms))
+        EXPECT_EQ(get(*client, "k"), "1");
+      EXPECT_LE(open_sockets(), most);
     }
-    for (const Time end = soon(); open_sockets() > most && rt::now() < end; rt::sleep_for(50ms))
-      EXPECT_EQ(get(*client, "k"), "1");
-    EXPECT_LE(open_sockets(), most);
+    for (const Time end = soon(); open_sockets() > before && rt::now() < end;) rt::sleep_for(50ms);
+    EXPECT_EQ(open_sockets(), before);
   });
 }
 
