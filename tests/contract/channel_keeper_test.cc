@@ -19,8 +19,9 @@ auto connect_deadline() { return std::chrono::system_clock::now() + 30s; }
 class ChannelKeeperTest : public ::testing::Test {
  protected:
   EndpointPtr replacement(const testing::EtcdServer& server) {
-    const std::string address = server.endpoint();
-    return keeper.replacement_for({.address = address, .server = *input::parse_endpoint(address)});
+    const std::string address = host + ":" + std::to_string(server.client_port());
+    return keeper.replacement_for({.address = address, .server = *input::parse_endpoint(address)},
+                                  now);
   }
 
   // Returns a channel that has failed to connect and has no user.
@@ -42,6 +43,8 @@ class ChannelKeeperTest : public ::testing::Test {
   }
 
   testing::EtcdServer etcd;
+  std::string host = "127.0.0.1";
+  Time now;
   Credentials credentials;
   ChannelKeeper keeper{credentials, {}};
 };
@@ -67,12 +70,33 @@ TEST_F(ChannelKeeperTest, ALongOutageUsesFourChannelsForEachAddressInTurn) {
   const testing::EtcdServer other;
   std::vector<WeakEndpoint> channels;
   for (std::size_t i = 0; i < 24; i++) {
+    now += 10s;
     const testing::EtcdServer& server = i % 2 == 0 ? etcd : other;
     const EndpointPtr latest = channels.emplace_back(failed_channel(server)).lock();
     ASSERT_TRUE(latest);
     EXPECT_EQ(latest->address, server.endpoint());
     EXPECT_EQ(std::ranges::count(channels, latest, &WeakEndpoint::lock), i / 8 + 1) << i;
   }
+}
+
+TEST_F(ChannelKeeperTest, OnlyOneConnectedSpareIsTried) {
+  const WeakEndpoint first = failed_channel(etcd), second = failed_channel(etcd);
+  ASSERT_NO_FATAL_FAILURE(start_and_connect(first));
+  ASSERT_TRUE(second.lock()->channel->WaitForConnected(connect_deadline()));
+  EXPECT_EQ(replacement(etcd), first.lock());
+  EXPECT_TRUE(second.expired());
+}
+
+TEST_F(ChannelKeeperTest, ANameGetsANewChannelEveryTwoSecondsAndKeepsEight) {
+  host = "localhost";
+  std::vector<WeakEndpoint> created;
+  for (int second = 0; second < 30; second++, now += 1s) {
+    const EndpointPtr latest = failed_channel(etcd).lock();
+    const bool is_new = std::ranges::count(created, latest, &WeakEndpoint::lock) == 0;
+    EXPECT_EQ(is_new, second < 4 || second % 2 == 1) << second;
+    if (is_new) created.push_back(latest);
+  }
+  EXPECT_EQ(std::ranges::count(created, false, &WeakEndpoint::expired), 8);
 }
 
 TEST_F(ChannelKeeperTest, AChangeOfTheTlsFilesDestroysTheSpares) {

@@ -4,7 +4,7 @@
 
 namespace etcfs::meta::etcd {
 
-EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old) {
+EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old, Time now) {
   const auto fits = [&](const EndpointPtr& spare) {
     return spare->address == old.address && spare->tls_version == credentials_.tls_version();
   };
@@ -12,11 +12,21 @@ EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old) {
   const auto connected = std::ranges::find_if(spares_, [&](const EndpointPtr& spare) {
     return fits(spare) && spare->channel->GetState(false) == GRPC_CHANNEL_READY;
   });
-  if (connected != spares_.end()) return reuse(connected);
+  EndpointPtr preferred = connected != spares_.end() ? reuse(connected) : nullptr;
   close_unused();
-  if (std::ranges::count_if(spares_, fits) >= kMaxSpares)
-    return reuse(std::ranges::find_if(spares_, fits));
+  if (preferred) return preferred;
+  const std::ptrdiff_t count = std::ranges::count_if(spares_, fits);
+  const auto first = std::ranges::find_if(spares_, fits);
+  if (count >= kMaxSpares && !lookup_due(old, now)) return reuse(first);
+  if (count >= kMaxSparesOfName) spares_.erase(first);
+  next_lookup_[old.address] = now + kLookupInterval;
   return used_.emplace_back(make_endpoint(old.address, old.server, credentials_));
+}
+
+bool ChannelKeeper::lookup_due(const Endpoint& endpoint, Time now) const {
+  if (input::parse_ip_address(endpoint.server.host)) return false;
+  const auto next = next_lookup_.find(endpoint.address);
+  return next == next_lookup_.end() || now >= next->second;
 }
 
 EndpointPtr ChannelKeeper::reuse(std::vector<EndpointPtr>::iterator spare) {

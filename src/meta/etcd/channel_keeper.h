@@ -2,10 +2,13 @@
 //
 // gRPC 1.51 never closes a connection whose handshake completes after its channel was destroyed.
 // A channel that has failed to connect keeps trying, so only a connected or idle one may go.
-// The exceptions are a change of the TLS files and the end of the client, which destroy any.
+// The exceptions are a change of the TLS files, the end of the client, and a host name that stays
+// unreachable: after failed lookups gRPC waits up to two minutes, unless the channel is new.
 #pragma once
 
 #include <cstddef>
+#include <map>
+#include <string>
 #include <utility>
 #include <vector>
 
@@ -20,18 +23,24 @@ class ChannelKeeper {
       : credentials_(credentials), used_(std::move(endpoints)) {}
 
   // Returns an endpoint with the address of `old` and another connection. It needs a probe.
-  EndpointPtr replacement_for(const Endpoint& old);
+  EndpointPtr replacement_for(const Endpoint& old, Time now);
+  // Whether the address is a host name that no new channel has looked up lately.
+  bool lookup_due(const Endpoint& endpoint, Time now) const;
   void close_unused();
 
  private:
   // For each address. A longer outage reuses the spares instead of adding channels.
   static constexpr std::ptrdiff_t kMaxSpares = 4;
+  // Lookups add channels up to this number. After that, each destroys a spare.
+  static constexpr std::ptrdiff_t kMaxSparesOfName = 8;
+  static constexpr Nanos kLookupInterval = 2s;
 
   EndpointPtr reuse(std::vector<EndpointPtr>::iterator spare);
 
   const Credentials& credentials_;
   std::vector<EndpointPtr> used_;
-  std::vector<EndpointPtr> spares_;  // unused; each tries to connect about once a second
+  std::vector<EndpointPtr> spares_;          // unused; each keeps trying to connect
+  std::map<std::string, Time> next_lookup_;  // by address
 };
 
 }  // namespace etcfs::meta::etcd

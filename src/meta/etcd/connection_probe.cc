@@ -16,6 +16,9 @@ grpc::Status timed_out() { return {grpc::StatusCode::DEADLINE_EXCEEDED, "Deadlin
 
 bool has_replied(const EndpointPtr& endpoint) { return endpoint->cluster_id.has_value(); }
 bool is_probing(const EndpointPtr& endpoint) { return endpoint->probing; }
+bool is_unreachable(const EndpointPtr& endpoint) {
+  return endpoint->channel->GetState(false) == GRPC_CHANNEL_TRANSIENT_FAILURE;
+}
 
 // The number of endpoints that have reported each cluster id.
 std::map<std::uint64_t, std::size_t> count_ids(const std::vector<EndpointPtr>& endpoints) {
@@ -106,7 +109,7 @@ grpc::Status Connection::survey(Time until) {
   if (surveyed_) return grpc::Status::OK;
   if (!any_reply()) {
     const grpc::Status failure = endpoints_[current_]->probe_status;
-    for (std::size_t i = 0; i < endpoints_.size(); i++) reload_tls(i);
+    for (std::size_t i = 0; i < endpoints_.size(); i++) renew_channel(i);
     return failure.ok() ? timed_out() : failure;
   }
   const auto ids = count_ids(endpoints_);
@@ -139,7 +142,7 @@ grpc::Status Connection::select_endpoint(Time until) {
       if (runtime_.now() - begun >= kShortestFairWait) leave_silent(index, begun);
     } else if (!left() && !endpoint->probe_status.ok()) {
       if (has_replied(endpoint)) try_other_member();
-      reload_tls(index);
+      renew_channel(index);
       leave_endpoint(index);
       if (++failures >= endpoints_.size()) return endpoint->probe_status;
     }
@@ -149,16 +152,24 @@ grpc::Status Connection::select_endpoint(Time until) {
 }
 
 EndpointPtr Connection::new_channel(std::size_t index) {
-  return channels_.replacement_for(*endpoints_[index]);
+  return channels_.replacement_for(*endpoints_[index], runtime_.now());
 }
 
-void Connection::reload_tls(std::size_t index) {
+void Connection::renew_channel(std::size_t index) {
   if (runtime_.now() >= next_tls_reload_) {
     next_tls_reload_ = runtime_.now() + kTlsReloadInterval;
     if (credentials_.reload_tls_files()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
   }
   if (endpoints_[index]->tls_version != credentials_.tls_version())
     endpoints_[index] = new_channel(index);
+  const EndpointPtr old = endpoints_[index];
+  if (!is_unreachable(old) || !channels_.lookup_due(*old, runtime_.now())) return;
+  // The old channel stays until the new one replies, because its addresses work without DNS.
+  const EndpointPtr fresh = new_channel(index);
+  probe(index, fresh, [this, index, old, fresh] {
+    if (old == endpoints_[index] && is_unreachable(old) && fresh->probe_status.ok())
+      endpoints_[index] = fresh;
+  });
 }
 
 // If the new connection leads to the same member, that member is only slow, and its calls go on.
