@@ -87,16 +87,16 @@ TEST_F(ChannelKeeperTest, OnlyOneConnectedSpareIsTried) {
   EXPECT_TRUE(second.expired());
 }
 
-TEST_F(ChannelKeeperTest, ANameGetsANewChannelEveryTwoSecondsAndKeepsEight) {
+TEST_F(ChannelKeeperTest, ANameGetsANewChannelEverySecondAndKeepsTwelve) {
   host = "localhost";
   std::vector<WeakEndpoint> created;
-  for (int second = 0; second < 30; second++, now += 1s) {
+  for (int i = 0; i < 40; i++, now += 500ms) {
     const EndpointPtr latest = failed_channel(etcd).lock();
     const bool is_new = std::ranges::count(created, latest, &WeakEndpoint::lock) == 0;
-    EXPECT_EQ(is_new, second < 4 || second % 2 == 1) << second;
+    EXPECT_EQ(is_new, i < 4 || i % 2 == 1) << i;
     if (is_new) created.push_back(latest);
   }
-  EXPECT_EQ(std::ranges::count(created, false, &WeakEndpoint::expired), 8);
+  EXPECT_EQ(std::ranges::count(created, false, &WeakEndpoint::expired), 12);
 }
 
 TEST_F(ChannelKeeperTest, AChangeOfTheTlsFilesDestroysTheSpares) {

@@ -2,10 +2,11 @@
 """Nodes know etcd by host names, which do not resolve while it is away, like those of deleted pods."""
 
 import os
+import signal
 import time
 
 import testbed
-from testbed import run
+from testbed import recorded_pid, run
 
 OLD, NEW = "127.0.0.2", "127.0.0.3"
 NAMES = {"a": "one.test", "b": "one.test,two.test,three.test"}
@@ -52,13 +53,22 @@ class Names(testbed.Case):
     def test_a_new_address_is_found_after_many_failed_lookups(self):
         self.outage(30, NEW)
         self.resolve_to(NEW)
-        time.sleep(6)  # gRPC's own lookups are about 17 seconds apart by now
+        time.sleep(8)  # gRPC's own lookups are about 17 seconds apart by now
         self.resolve_to(None)
         self.expect_commits()
 
     def test_the_old_address_works_while_the_names_do_not_resolve(self):
         self.outage(3, OLD)
         self.expect_commits()
+
+    def test_a_slow_member_stays_reachable_while_the_names_do_not_resolve(self):
+        self.resolve_to(None)
+        member = recorded_pid(self.bed.dir / "pids/etcd-0")
+        for _ in range(4):
+            os.kill(member, signal.SIGSTOP)
+            time.sleep(2)
+            os.kill(member, signal.SIGCONT)
+            self.expect_commits()
 
 
 if __name__ == "__main__":

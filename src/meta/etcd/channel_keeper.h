@@ -32,8 +32,8 @@ class ChannelKeeper {
   // For each address. A longer outage reuses the spares instead of adding channels.
   static constexpr std::ptrdiff_t kMaxSpares = 4;
   // Lookups add channels up to this number. After that, each destroys a spare.
-  static constexpr std::ptrdiff_t kMaxSparesOfName = 8;
-  static constexpr Nanos kLookupInterval = 2s;
+  static constexpr std::ptrdiff_t kMaxSparesOfName = 12;
+  static constexpr Nanos kLookupInterval = 1s;  // well below the TTL
 
   EndpointPtr reuse(std::vector<EndpointPtr>::iterator spare);
 

@@ -86,7 +86,7 @@ void Connection::leave_silent(std::size_t index, Time begun) {
   if (endpoints_.size() == 1) return try_other_member();
   leave_endpoint(index);
   cancel_calls(index);
-  endpoints_[index] = new_channel(index);
+  reconnect(index);
 }
 
 void Connection::cancel_calls(std::size_t index) {

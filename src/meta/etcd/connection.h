@@ -156,6 +156,7 @@ class Connection {
   EndpointPtr new_channel(std::size_t index);
   // After a failed probe: replaces a channel whose TLS files or resolved addresses may be outdated.
   void renew_channel(std::size_t index);
+  void reconnect(std::size_t index);
   // A single endpoint may be a load balancer: connects again, and switches if another member
   // replies.
   void try_other_member();

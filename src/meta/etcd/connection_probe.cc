@@ -162,12 +162,16 @@ void Connection::renew_channel(std::size_t index) {
   }
   if (endpoints_[index]->tls_version != credentials_.tls_version())
     endpoints_[index] = new_channel(index);
-  const EndpointPtr old = endpoints_[index];
-  if (!is_unreachable(old) || !channels_.lookup_due(*old, runtime_.now())) return;
-  // The old channel stays until the new one replies, because its addresses work without DNS.
-  const EndpointPtr fresh = new_channel(index);
+  if (is_unreachable(endpoints_[index]) && channels_.lookup_due(*endpoints_[index], runtime_.now()))
+    reconnect(index);
+}
+
+// The old channel stays until the new one replies, because its addresses work without DNS.
+void Connection::reconnect(std::size_t index) {
+  const EndpointPtr old = endpoints_[index], fresh = new_channel(index);
+  old->cluster_id.reset();
   probe(index, fresh, [this, index, old, fresh] {
-    if (old == endpoints_[index] && is_unreachable(old) && fresh->probe_status.ok())
+    if (old == endpoints_[index] && !usable(*old) && fresh->probe_status.ok())
       endpoints_[index] = fresh;
   });
 }
