@@ -11,9 +11,10 @@ add_executable(kv_contract kv_contract.cc kv_random.cc sim_kv_test.cc)
 target_link_libraries(kv_contract PRIVATE etcfs_kvbed GTest::gtest_main)
 etcfs_tests(kv_contract 300)
 
-add_executable(etcd_kv_test etcd_kv_test.cc etcd_kv_cluster_test.cc etcd_faults_test.cc channel_keeper_test.cc)
+add_executable(etcd_kv_test etcd_kv_test.cc etcd_kv_cluster_test.cc etcd_faults_test.cc etcd_reconnect_test.cc
+               channel_keeper_test.cc)
 target_link_libraries(etcd_kv_test PRIVATE etcfs_kvbed etcfs_cluster GTest::gtest_main)
-etcfs_test_group(. etcd_kv etcd_kv_cluster etcd_faults channel_keeper)
+etcfs_test_group(. etcd_kv etcd_kv_cluster etcd_faults etcd_reconnect channel_keeper)
 etcfs_tests(etcd_kv_test 240)
 
 # The Device seam: the simulated device, a file and a loop device (needs root, else skipped).

@@ -178,7 +178,7 @@ class Connection {
   Revision newest_revision_;
   std::set<std::string> reported_;  // cluster id mismatches that are in the log
   rt::Condition probed_;
-  Time next_reconnect_{}, next_tls_reload_{}, next_login_{};
+  Time last_reconnect_{}, next_tls_reload_{}, next_login_{};
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long

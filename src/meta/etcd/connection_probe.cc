@@ -176,17 +176,20 @@ void Connection::reconnect(std::size_t index) {
   });
 }
 
-// If the new connection leads to the same member, that member is only slow, and its calls go on.
+// If both connections lead to the same member, that member is only slow, and its calls go on.
 void Connection::try_other_member() {
   const Time begun = runtime_.now();
-  if (endpoints_.size() != 1 || begun < next_reconnect_) return;
-  next_reconnect_ = begun + kReconnectInterval;
+  // On an overloaded host, more connections would only delay the one that is being set up.
+  const Nanos interval = endpoints_[0]->probing ? silence_ : kReconnectInterval;
+  if (endpoints_.size() != 1 || begun < last_reconnect_ + interval) return;
+  last_reconnect_ = begun;
   const EndpointPtr fresh = new_channel(0);
   probe(0, fresh, [this, fresh, begun, old = endpoints_[0]] {
     if (old != endpoints_[0] || last_answer_ > begun || !usable(*fresh) ||
-        fresh->member_id == old->member_id)
+        (usable(*old) && fresh->member_id == old->member_id))
       return;
-    ETCFS_LOG_INFO("reconnected to another etcd member", log::field("endpoint", fresh->address));
+    if (fresh->member_id != old->member_id)
+      ETCFS_LOG_INFO("reconnected to another etcd member", log::field("endpoint", fresh->address));
     endpoints_[0] = fresh;
     cancel_calls(0);
     if (endpoint_changed_) endpoint_changed_();
