@@ -72,15 +72,15 @@ TEST(EtcdReconnect, ANewConnectionToTheSameMemberReplacesAStalledOne) {
   EXPECT_GE(member.connections(), 2U);
 }
 
-TEST(EtcdReconnect, CallsThatWaitForAProbeDoNotOpenAConnectionEach) {
+TEST(EtcdReconnect, NewConnectionsBackOffWhileAProbeIsPending) {
   StallingMember member(SIZE_MAX);
   rt::Runtime runtime;
   run_in_fiber(runtime, [&] {
     Client client(runtime, member.options());
     for (int i = 0; i < 10; i++) EXPECT_FALSE(client->range({.key = "k"}, {}, rt::now() + 600ms));
   });
-  EXPECT_GE(member.connections(), 2U);
-  EXPECT_LE(member.connections(), 4U);
+  EXPECT_GE(member.connections(), 4U);
+  EXPECT_LE(member.connections(), 8U);
 }
 
 }  // namespace

@@ -86,6 +86,7 @@ void Connection::leave_silent(std::size_t index, Time begun) {
   if (endpoints_.size() == 1) return try_other_member();
   leave_endpoint(index);
   cancel_calls(index);
+  endpoints_[index]->cluster_id.reset();
   reconnect(index);
 }
 
@@ -121,6 +122,7 @@ void Connection::note_failure(const grpc::Status& status, Nanos took) {
 
 void Connection::note_answer(Nanos took, bool by_quorum) {
   if (by_quorum) last_answer_ = runtime_.now();
+  reconnect_backoff_ = kReconnectInterval;
   channels_.close_unused();
   next_diagnosis_ = Time::max();
   explain({});

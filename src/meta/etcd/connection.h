@@ -182,6 +182,7 @@ class Connection {
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
+  Nanos reconnect_backoff_ = kReconnectInterval;
   Credentials credentials_;
   ChannelKeeper channels_{credentials_, endpoints_};
   std::size_t failures_ = 0;  // before the first reply

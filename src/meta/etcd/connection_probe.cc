@@ -167,33 +167,29 @@ void Connection::renew_channel(std::size_t index) {
 }
 
 // The old channel stays until the new one replies, because its addresses work without DNS.
+// If both lead to the same member, that member is only slow, and its calls go on.
 void Connection::reconnect(std::size_t index) {
   const EndpointPtr old = endpoints_[index], fresh = new_channel(index);
-  old->cluster_id.reset();
-  probe(index, fresh, [this, index, old, fresh] {
-    if (old == endpoints_[index] && !usable(*old) && fresh->probe_status.ok())
-      endpoints_[index] = fresh;
+  probe(index, fresh, [this, index, old, fresh, begun = runtime_.now()] {
+    if (old != endpoints_[index] || !fresh->probe_status.ok()) return;
+    const bool same_member = fresh->member_id == old->member_id;
+    if (usable(*old) && (same_member || last_answer_ > begun)) return;
+    if (!same_member && old->member_id != 0)
+      ETCFS_LOG_INFO("reconnected to another etcd member", log::field("endpoint", fresh->address));
+    endpoints_[index] = fresh;
+    cancel_calls(index);
+    if (index == current_ && endpoint_changed_) endpoint_changed_();
   });
 }
 
-// If both connections lead to the same member, that member is only slow, and its calls go on.
+// On an overloaded host, more connections would only delay a pending probe, so they back off.
 void Connection::try_other_member() {
-  const Time begun = runtime_.now();
-  // On an overloaded host, more connections would only delay the one that is being set up.
-  const Nanos interval = endpoints_[0]->probing ? silence_ : kReconnectInterval;
-  if (endpoints_.size() != 1 || begun < last_reconnect_ + interval) return;
-  last_reconnect_ = begun;
-  const EndpointPtr fresh = new_channel(0);
-  probe(0, fresh, [this, fresh, begun, old = endpoints_[0]] {
-    if (old != endpoints_[0] || last_answer_ > begun || !usable(*fresh) ||
-        (usable(*old) && fresh->member_id == old->member_id))
-      return;
-    if (fresh->member_id != old->member_id)
-      ETCFS_LOG_INFO("reconnected to another etcd member", log::field("endpoint", fresh->address));
-    endpoints_[0] = fresh;
-    cancel_calls(0);
-    if (endpoint_changed_) endpoint_changed_();
-  });
+  const bool probing = endpoints_[0]->probing;
+  const Nanos interval = probing ? reconnect_backoff_ : kReconnectInterval;
+  if (endpoints_.size() != 1 || runtime_.now() < last_reconnect_ + interval) return;
+  last_reconnect_ = runtime_.now();
+  if (probing) reconnect_backoff_ = std::min<Nanos>(interval * 3 / 2, kLastSilence);
+  reconnect(0);
 }
 
 }  // namespace etcfs::meta::etcd
