@@ -60,7 +60,7 @@ def cpu_seconds(pid: int) -> float:
 
 def measure(bed: testbed.Testbed, args: list[str], status: int = 0, daemon: Optional[int] = None) -> Cost:
     """Runs etcfsctl. `daemon` is the process that does the work for it, if any."""
-    etcd = testbed.recorded_pid(bed.dir / "pids" / "etcd-0")
+    etcd = bed.member_pid(0)
     etcd_before, daemon_before = cpu_seconds(etcd), cpu_seconds(daemon) if daemon else 0
     tool = bed.spawn("tool", [testbed.bin_dir() / "etcfsctl", *args, "--etcd", bed.endpoints, "--fs", bed.fs],
                      cwd=bed.dir)

@@ -73,7 +73,7 @@ class Base(testbed.Case):
 
     @contextlib.contextmanager
     def etcd_stopped(self):
-        etcd = testbed.recorded_pid(self.bed.dir / "pids" / "etcd-0")
+        etcd = self.bed.member_pid(0)
         os.kill(etcd, signal.SIGSTOP)
         try:
             yield

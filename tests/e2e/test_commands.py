@@ -197,7 +197,7 @@ class Commands(testbed.Case):
             self.assertIn("busy", p.communicate(timeout=20)[0])
             self.assertEqual(32, p.returncode)
         (point / "f").write_bytes(b"x")
-        etcd = testbed.recorded_pid(self.bed.dir / "pids" / "etcd-0")
+        etcd = self.bed.member_pid(0)
         os.kill(etcd, signal.SIGSTOP)
         try:
             p = self.umount(point)

@@ -6,7 +6,7 @@ import signal
 import time
 
 import testbed
-from testbed import recorded_pid, run
+from testbed import run
 
 OLD, NEW = "127.0.0.2", "127.0.0.3"
 NAMES = {"a": "one.test", "b": "one.test,two.test,three.test"}
@@ -63,7 +63,7 @@ class Names(testbed.Case):
 
     def test_a_slow_member_stays_reachable_while_the_names_do_not_resolve(self):
         self.resolve_to(None)
-        member = recorded_pid(self.bed.dir / "pids/etcd-0")
+        member = self.bed.member_pid(0)
         for _ in range(4):
             os.kill(member, signal.SIGSTOP)
             time.sleep(2)

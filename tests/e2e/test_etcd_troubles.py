@@ -10,7 +10,7 @@ import threading
 import time
 
 import testbed
-from testbed import recorded_pid, run, workers
+from testbed import run, workers
 
 
 class Worker(threading.Thread):
@@ -101,9 +101,6 @@ class Troubles(testbed.Case):
             f"{w.name_} {w.ended} turns, the longest {w.longest:.2f} s" for w in self.workers),
             file=sys.stderr)
 
-    def member_pid(self, i):
-        return recorded_pid(self.bed.dir / "pids" / f"etcd-{i}")
-
     def leader(self):
         for i, (client, _) in enumerate(self.bed.ports):
             metrics = testbed.http_get(client, "/metrics")
@@ -112,7 +109,7 @@ class Troubles(testbed.Case):
         self.fail("no leader")
 
     def pause(self, members, seconds):
-        pids = [self.member_pid(i) for i in members]
+        pids = [self.bed.member_pid(i) for i in members]
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         try:

@@ -63,6 +63,9 @@ class EtcdBed(Sandbox):
                             "--initial-cluster-token", self.dir.name, *self.etcd_args, peer_urls=peers)
         return self.spawn(f"etcd-{i}", self.on_host(f"etcd{i}", argv), env={**os.environ, **self.etcd_environment})
 
+    def member_pid(self, i):
+        return recorded_pid(self.pid_file(f"etcd-{i}"))
+
     def wait_member(self, i, seconds=30):
         def is_healthy():
             try:
@@ -71,7 +74,7 @@ class EtcdBed(Sandbox):
                 return False
 
         def has_ended():
-            return recorded_pid(self.pid_file(f"etcd-{i}")) is None
+            return self.member_pid(i) is None
 
         if not poll(lambda: is_healthy() or has_ended(), seconds, 0.05) or has_ended():
             raise BedError(f"etcd member {i} does not start\n{tail(self.log(f'etcd-{i}'))}")
