@@ -1,7 +1,8 @@
-// A client with one endpoint, whose connection is established but gets no reply to its probe.
+// A client whose connection to etcd is established but gets no more replies.
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 
+#include <atomic>
 #include <map>
 #include <mutex>
 #include <thread>
@@ -12,12 +13,17 @@
 namespace etcfs::testing {
 namespace {
 
-// Answers its first probe. After that, the first `stalled` connections fail reads and stall probes.
+enum class Reads { kFail, kHang };
+
+// From the first read on, the first `stalled` connections answer neither reads nor probes.
+// On later connections, a watch gets one event.
 class StallingMember final : etcdserverpb::KV::Service, etcdserverpb::Watch::Service {
  public:
-  explicit StallingMember(std::size_t stalled) : stalled_(stalled) {
+  explicit StallingMember(std::size_t stalled, Reads reads = Reads::kFail)
+      : stalled_(stalled), reads_(reads) {
     grpc::ServerBuilder builder;
     builder.AddListeningPort("127.0.0.1:0", grpc::InsecureServerCredentials(), &port_);
+    builder.AddChannelArgument(GRPC_ARG_HTTP2_MAX_PING_STRIKES, 0);  // etcd accepts our pings too
     builder.RegisterService(static_cast<etcdserverpb::KV::Service*>(this));
     builder.RegisterService(static_cast<etcdserverpb::Watch::Service*>(this));
     server_ = builder.BuildAndStart();
@@ -41,21 +47,37 @@ class StallingMember final : etcdserverpb::KV::Service, etcdserverpb::Watch::Ser
 
   grpc::Status Range(grpc::ServerContext* context, const etcdserverpb::RangeRequest* /*request*/,
                      etcdserverpb::RangeResponse* /*reply*/) override {
-    if (is_stalled(*context)) return {grpc::StatusCode::UNAVAILABLE, "etcdserver: leader changed"};
-    return grpc::Status::OK;
+    has_read_ = true;
+    if (!is_stalled(*context)) return grpc::Status::OK;
+    if (reads_ == Reads::kHang) return hang(*context);
+    return {grpc::StatusCode::UNAVAILABLE, "etcdserver: leader changed"};
   }
 
   grpc::Status Watch(grpc::ServerContext* context, Stream* stream) override {
-    const bool first = connections() == 0;
+    etcdserverpb::WatchRequest request;
+    if ((is_stalled(*context) && has_read_) || !stream->Read(&request)) return hang(*context);
     etcdserverpb::WatchResponse reply;
     reply.mutable_header()->set_cluster_id(1);
     reply.mutable_header()->set_member_id(2);
-    if (!is_stalled(*context) || first) stream->Write(reply);
-    while (!context->IsCancelled()) std::this_thread::sleep_for(10ms);
+    reply.set_watch_id(request.create_request().watch_id());
+    reply.set_created(true);
+    stream->Write(reply);
+    reply.set_created(false);
+    auto* changed = reply.add_events()->mutable_kv();
+    changed->set_key(request.create_request().key());
+    changed->set_mod_revision(1);
+    if (!is_stalled(*context)) stream->Write(reply);
+    return hang(*context);
+  }
+
+  static grpc::Status hang(const grpc::ServerContext& context) {
+    while (!context.IsCancelled()) std::this_thread::sleep_for(10ms);
     return grpc::Status::CANCELLED;
   }
 
   std::size_t stalled_;
+  Reads reads_;
+  std::atomic<bool> has_read_ = false;
   std::mutex mutex_;
   std::map<std::string, std::size_t> numbers_;  // of the connections, by the client's address
   int port_ = 0;
@@ -70,6 +92,30 @@ TEST(EtcdReconnect, ANewConnectionToTheSameMemberReplacesAStalledOne) {
     EXPECT_TRUE(client->range({.key = "k"}, {}, soon()));
   });
   EXPECT_GE(member.connections(), 2U);
+}
+
+TEST(EtcdReconnect, WatchesMoveToTheNewConnection) {
+  StallingMember member(1);
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(runtime, member.options());
+    Recorder recorder;
+    const auto watch = client->watch("k", {}, {}, recorder.on_batch(), recorder.on_lost(), soon());
+    ASSERT_TRUE(watch);
+    EXPECT_TRUE(client->range({.key = "k"}, {}, soon()));
+    EXPECT_TRUE(recorder.wait_events(1));
+  });
+}
+
+TEST(EtcdReconnect, ASilentConnectionIsReplacedAmongSeveralEndpoints) {
+  StallingMember first(1, Reads::kHang), second(1, Reads::kHang);
+  meta::EtcdOptions options = first.options();
+  options.endpoints.push_back(second.options().endpoints[0]);
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(runtime, options);
+    EXPECT_TRUE(client->range({.key = "k"}, {}, soon()));
+  });
 }
 
 TEST(EtcdReconnect, NewConnectionsBackOffWhileAProbeIsPending) {

@@ -158,7 +158,7 @@ class Connection {
   void renew_channel(std::size_t index);
   void reconnect(std::size_t index);
   // A single endpoint may be a load balancer: connects again, and switches if another member
-  // replies.
+  // replies or if the present connection is unusable.
   void try_other_member();
 
   // set once
@@ -182,7 +182,7 @@ class Connection {
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
-  Nanos reconnect_backoff_ = kReconnectInterval;
+  Nanos reconnect_backoff_ = kReconnectInterval;  // grows until a call succeeds
   Credentials credentials_;
   ChannelKeeper channels_{credentials_, endpoints_};
   std::size_t failures_ = 0;  // before the first reply
