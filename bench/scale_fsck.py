@@ -30,7 +30,7 @@ class Heartbeats:
         self._times: list[float] = []
         self._watch = subprocess.Popen(["etcdctl", "--endpoints", bed.endpoints, "watch", "-w", "json", "--prefix",
                                         f"/etcfs/{bed.fs}/beat/"], stdout=subprocess.PIPE)
-        testbed.record_pid(bed.dir / "pids" / "watch", self._watch.pid)
+        testbed.record_pid(bed.pid_file("watch"), self._watch.pid)
         threading.Thread(target=self._follow, daemon=True).start()
 
     def _follow(self) -> None:

@@ -73,7 +73,7 @@ class Server:
                 signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
                 if not select.select([process], [], [], START_WAIT_S)[0]:
                     raise testbed.BedError(f"the processes of {self.name} do not end")
-            testbed.wait_gone(self.bed.dir / "pids" / self.name, START_WAIT_S)
+            testbed.wait_gone(self.bed.pid_file(self.name), START_WAIT_S)
             self.pid = 0
 
     def argv(self, *words: Word) -> list[str]:

@@ -88,7 +88,7 @@ class Filesystem:
         if self.storage_server:
             for node in self.bed.dir.glob("nodes/*"):
                 testbed.unmount(self.bed.mountpoint(node.name))
-            testbed.kill_recorded(record := self.bed.dir / "pids" / self.storage_server)
+            testbed.kill_recorded(record := self.bed.pid_file(self.storage_server))
             testbed.wait_gone(record, testbed.KILL_WAIT_S)
             time.sleep(0.5)  # its other threads close their files after the main thread has ended
 
@@ -179,7 +179,7 @@ class Gluster(Filesystem):
             output(*volume, "start", "bench")
         finally:  # the brick is a daemon that outlives glusterd
             for pid_file in (home / "vols" / "bench").glob("*.pid"):
-                testbed.record_pid(bed.dir / "pids" / self.storage_server, int(pid_file.read_text()))
+                testbed.record_pid(bed.pid_file(self.storage_server), int(pid_file.read_text()))
 
     def client(self, point: pathlib.Path) -> list[object]:
         return ["glusterfs", "--no-daemon", f"--volfile-server={ADDRESS}", "--volfile-id=bench",

@@ -42,7 +42,7 @@ class DeadMount(testbed.Case):
 
     def end_node(self, sig):
         self.bed.signal(self.node, sig)
-        self.assertTrue(testbed.wait_gone(self.bed.dir / "pids" / f"node-{self.node}", 30))
+        self.assertTrue(testbed.wait_gone(self.bed.pid_file(f"node-{self.node}"), 30))
 
     def assert_read_fails(self):
         (self.b / self.node).write_bytes(NEW)

@@ -170,7 +170,7 @@ class Statfs(Base):
 
     def test_statfs_returns_while_etcd_hangs(self):
         before = self.await_inodes(1)
-        etcd = self.bed.dir / "pids" / "etcd-0"
+        etcd = self.bed.pid_file("etcd-0")
         testbed.kill_recorded(etcd, signal.SIGSTOP)
         try:
             for _ in range(8):  # before and after the node suspends itself

@@ -64,11 +64,11 @@ class MonitoringCase(testbed.Case):
 
     @contextlib.contextmanager
     def stopped(self, name):
-        testbed.kill_recorded(self.bed.dir / "pids" / name, signal.SIGSTOP)
+        testbed.kill_recorded(self.bed.pid_file(name), signal.SIGSTOP)
         try:
             yield
         finally:
-            testbed.kill_recorded(self.bed.dir / "pids" / name, signal.SIGCONT)
+            testbed.kill_recorded(self.bed.pid_file(name), signal.SIGCONT)
 
     def top_argv(self, *args):
         return [testbed.bin_dir() / "etcfsctl", "top", "--interval", "100ms", *args]

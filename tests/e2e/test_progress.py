@@ -104,7 +104,7 @@ class EtcdAway(testbed.Case):
 
     @contextlib.contextmanager
     def etcd_stopped(self):
-        pid = self.bed.dir / "pids" / "etcd-0"
+        pid = self.bed.pid_file("etcd-0")
         testbed.kill_recorded(pid, signal.SIGSTOP)
         try:
             yield

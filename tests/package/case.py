@@ -69,13 +69,13 @@ class Case(unittest.TestCase):
     def adopt(self, root, node, mountpoint):
         """Returns the pid of a mount's supervisor, which the bed will end."""
         pid = int(root.sh(f"cat /run/etcfs/$(mountpoint -d {mountpoint})").split()[0])
-        testbed.record_pid(self.bed.dir / "pids" / f"node-{node}", pid)
+        testbed.record_pid(self.bed.pid_file(f"node-{node}"), pid)
         return pid
 
     def unmount(self):
         for node in "ab":
             self.sh(f"umount /mnt/{node}")
-            self.assertTrue(testbed.wait_gone(self.bed.dir / "pids" / f"node-{node}", 60))
+            self.assertTrue(testbed.wait_gone(self.bed.pid_file(f"node-{node}"), 60))
 
     def unmount_and_check(self):
         self.unmount()

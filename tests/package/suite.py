@@ -207,7 +207,7 @@ class Guide(Case):
             second.sh("etcfsctl status --config /etc/etcfs/data.toml --fs other")
         for host in hosts:
             host.sh("umount /mnt/data")
-            self.assertTrue(testbed.wait_gone(self.bed.dir / "pids" / f"node-{host.path.name}", 60))
+            self.assertTrue(testbed.wait_gone(self.bed.pid_file(f"node-{host.path.name}"), 60))
 
 
 class Source(Case):
