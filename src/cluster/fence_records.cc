@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <vector>
 
-#include "meta/schema/records.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -13,28 +12,38 @@ constexpr std::size_t kArenasPerTxn = 60;  // any etcd takes as many compares an
 constexpr Nanos kPause = 20ms;
 }  // namespace
 
+Result<std::vector<OwnedArena>> owned_arenas(meta::Kv& kv, const meta::Keys& keys,
+                                             const NodeName& node, Epoch first, Epoch last,
+                                             Time deadline) {
+  const std::string prefix = keys.all("arena");
+  ETCFS_TRY(const meta::RangeReply reply,
+            kv.range({prefix, meta::prefix_end(prefix)}, Revision{}, deadline));
+  std::vector<OwnedArena> owned;
+  for (const meta::KeyValue& found : reply.kvs) {
+    Result<meta::Arena> arena = meta::decode_arena(found.value);
+    if (arena && arena->owner == node && first <= arena->owner_epoch && arena->owner_epoch <= last)
+      owned.push_back({found.key, found.mod_revision, std::move(*arena)});
+  }
+  return owned;
+}
+
 // Nobody but another that does the same, or a successor that takes them for itself, changes these
 // records: what fails is looked at again.
 Result<std::size_t> free_arenas(meta::Kv& kv, const meta::Keys& keys, const NodeName& node,
                                 Epoch first, Epoch last, Time deadline) {
-  const std::string prefix = keys.all("arena");
   std::size_t freed = 0;
   while (true) {
-    ETCFS_TRY(const meta::RangeReply reply,
-              kv.range({prefix, meta::prefix_end(prefix)}, Revision{}, deadline));
+    ETCFS_TRY(std::vector<OwnedArena> owned, owned_arenas(kv, keys, node, first, last, deadline));
     std::vector<meta::Txn> txns;
-    for (const meta::KeyValue& found : reply.kvs) {
-      Result<meta::Arena> arena = meta::decode_arena(found.value);
-      if (!arena || arena->owner != node || arena->owner_epoch < first || last < arena->owner_epoch)
-        continue;
-      arena->owner.clear();
-      arena->owner_epoch = {};
+    for (OwnedArena& found : owned) {
+      found.arena.owner.clear();
+      found.arena.owner_epoch = {};
       meta::Compare same;
       same.key = found.key;
       same.number = found.mod_revision.v;
       if (txns.empty() || txns.back().compares.size() == kArenasPerTxn) txns.emplace_back();
       txns.back().compares.push_back(std::move(same));
-      txns.back().success.emplace_back(meta::PutOp{found.key, meta::encode(*arena), 0});
+      txns.back().success.emplace_back(meta::PutOp{found.key, meta::encode(found.arena), 0});
     }
     if (txns.empty()) return freed;
     for (const meta::Txn& txn : txns) {

@@ -131,13 +131,17 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
   // The life that the beat names may be fenced, and still write.
   Epoch last{s->epoch.v - 1};
   if (s->beat) last = std::min(last, s->beat->ended ? s->beat->epoch : Epoch{s->beat->epoch.v - 1});
+  if (!options.earlier) last = s->epoch;
+  // Counted before the declaration, because the mounted nodes then free the same arenas.
+  const auto owned =
+      cluster::owned_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
+  if (!owned) return context.fail_etcd(owned.error());
   if (!options.earlier) {
     auto done = declare(context, node, *s);
     if (!done) return context.fail_etcd(done.error());
     if (!*done)
       return context.fail(fmt::format(
           "node '{}' changed its state meanwhile: check etcfsctl nodes, and try again", node));
-    last = s->epoch;
   }
   s = look(context, node);  // the node may have been preempted while the operator was asked
   if (!s) return context.fail_etcd(s.error());
@@ -146,12 +150,13 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
         cluster::HostRecords(context.kv, context.common.fs_name).forget_preempted(node);
     if (!done) return context.fail_etcd(done.error());
   }
-  auto arenas =
+  const auto freed =
       cluster::free_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
-  if (!arenas) return context.fail_etcd(arenas.error());
-  json.begin_object().field("name", node).field("freed_arenas", std::uint64_t{*arenas}).end();
+  if (!freed) return context.fail_etcd(freed.error());
+  const std::uint64_t arenas = owned->size();
+  json.begin_object().field("name", node).field("freed_arenas", arenas).end();
   if (!context.common.json)
-    context.out << fmt::format("node '{}': {} arenas are free again\n", node, *arenas);
+    context.out << fmt::format("node '{}': {} arenas are free again\n", node, arenas);
   return 0;
 }
 

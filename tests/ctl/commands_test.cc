@@ -8,13 +8,17 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <atomic>
 #include <cstring>
 #include <filesystem>
 #include <fstream>
+#include <latch>
 #include <regex>
 #include <sstream>
+#include <thread>
 
 #include "block/identity.h"
+#include "cluster/fence_records.h"
 #include "meta/etcd/etcd_kv.h"
 #include "tests/contract/etcd_server.h"
 
@@ -455,6 +459,40 @@ TEST_F(Ctl, FencedIsTheOperatorsWord) {
   EXPECT_TRUE(meta::decode_beat(get(keys().beat("a")))->ended);
   EXPECT_EQ(get(keys().fence("a")), "(absent)");
   EXPECT_EQ(meta::decode_arena(get(keys().arena(ArenaNo{3})))->owner, "b");
+}
+
+TEST_F(Ctl, FencedAlsoCountsTheArenasThatAMountedNodeFreesFirst) {
+  constexpr std::uint32_t kArenas = 600;  // several transactions, so that the two share the work
+  ASSERT_EQ(mkfs(image("disk", 64 * kMiB)).status, 0);
+  put(keys().epoch("a"), meta::encode_epoch(Epoch{2}));
+  put(keys().beat("a"), encode(meta::Beat{Epoch{1}, "b", "m", 1, 2}));
+  with_kv([&](meta::Kv& kv) {
+    meta::Txn txn;
+    for (std::uint32_t n = 1; n <= kArenas; n++) {
+      txn.success.emplace_back(
+          meta::PutOp{keys().arena(ArenaNo{n}), encode(meta::Arena{"a", Epoch{1}}), 0});
+      if (n % 100 != 0) continue;
+      ASSERT_TRUE(kv.txn(std::exchange(txn, {}), rt::now() + 10s).done());
+    }
+  });
+  std::atomic<bool> finished = false;
+  std::latch connected(1);
+  std::jthread mounted_node([&] {
+    with_kv([&](meta::Kv& kv) {
+      const auto declared = [&] {
+        const auto beat = kv.range({keys().beat("a"), {}}, Revision{}, rt::now() + 10s);
+        return beat && meta::decode_beat(beat->kvs.at(0).value)->ended;
+      };
+      EXPECT_FALSE(declared());
+      connected.count_down();
+      while (!finished && !declared()) rt::sleep_for(100us);
+      EXPECT_TRUE(cluster::free_arenas(kv, keys(), "a", Epoch{1}, Epoch{1}, rt::now() + 30s));
+    });
+  });
+  connected.wait();
+  const Outcome done = ctl("fenced", {"a", "--yes"});
+  finished = true;
+  EXPECT_EQ(done.out, "node 'a': 600 arenas are free again\n") << done.err;
 }
 
 TEST_F(Ctl, MkfsWaitsUntilAPreemptedHostIsDeclaredFenced) {
