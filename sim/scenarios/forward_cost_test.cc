@@ -36,6 +36,16 @@ TEST(Forwarding, AppendsToOneLogScale) {
 
 TEST(Forwarding, ChurnInOneDirectoryScales) { expect_scaling(churn, 3.5, 8); }
 
+// These handoffs are too slow for an ordinary offer, so only a trial can start a service.
+TEST(Forwarding, ResumesAfterABurstWithASlowEtcd) {
+  const auto work = [](Mount& mount, const std::string& process, int step) {
+    if (step == 0) mount.host().kv().set_options({.latency_min = 8ms, .latency_max = 12ms});
+    const int rounds = step == 40 && process == "n0" ? 200 : 1;
+    for (int round = 0; round < rounds; ++round) churn(mount, process, step);
+  };
+  EXPECT_LE(run_pattern(3, 5ms, work, 600).handoffs, 0.02);
+}
+
 TEST(Forwarding, BurstsAndMereReadersKeepTheLock) {
   EXPECT_LE(run_pattern(2, 20us, churn, 300).round_trips, 0.1);
   const auto read = [](Mount& mount, const std::string&, int) { (void)mount.get("s1"); };

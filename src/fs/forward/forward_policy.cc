@@ -57,7 +57,8 @@ bool Policy::should_offer(const Usage& usage, bool pauses, Time now) const {
 
 bool Policy::should_try(const Usage& usage, std::size_t waiters, Time now) const {
   return waiters >= kCrowd && now < usage.changed + kPolicyWindow && now >= usage.used + kIdle &&
-         usage.failures == 0 && now >= usage.ended + kTrialInterval && accepts(usage, now);
+         now >= usage.ended + std::max(kTrialInterval, backoff(usage.failures)) &&
+         accepts(usage, now);
 }
 
 bool Policy::accepts(const Usage& usage, Time now) const {

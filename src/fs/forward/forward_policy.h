@@ -62,7 +62,7 @@ class Policy {
   // ends.
   bool should_offer(const Usage& usage, bool pauses, Time now) const;
   // For a node that hands the lock to one of `waiters` nodes because its programs pause. With many
-  // nodes, the handoffs for should_offer() would take a long time.
+  // nodes, the handoffs for should_offer() would take a long time, and slow ones never suffice.
   bool should_try(const Usage& usage, std::size_t waiters, Time now) const;
   bool accepts(const Usage& usage, Time now) const;
   // A burst is faster under the lock, where changes need no commit each.

@@ -42,7 +42,6 @@ TEST(ForwardPolicy, TriesAtOnceIfSeveralNodesWaitForAWriterThatPauses) {
   EXPECT_FALSE(tries(1, [](Usage&) {}));
   EXPECT_FALSE(tries(2, [](Usage& u) { u.used = kPolicyNow; }));
   EXPECT_FALSE(tries(2, [](Usage& u) { u.changed = kPolicyNow - 1s; }));
-  EXPECT_FALSE(tries(2, [](Usage& u) { u.failures = 1; }));
   EXPECT_FALSE(tries(2, [](Usage& u) { u.ended = kPolicyNow - 1s; }));
 }
 
@@ -58,6 +57,18 @@ TEST(ForwardPolicy, BacksOffTwiceAsLongAfterEachFailure) {
   }
   EXPECT_EQ(Policy::failures_after(usage.failures, Review::kFailed, 5s), 1U);
   EXPECT_EQ(Policy::failures_after(usage.failures, Review::kUnneeded, 5s), 0U);
+}
+
+TEST(ForwardPolicy, TriesAgainAfterTheBackoff) {
+  const Policy policy(false);
+  Usage usage{.window = kPolicyNow, .used = kPolicyNow - 1ms, .changed = kPolicyNow - 1ms};
+  for (const Nanos pause : {2s, 2s, 4s, 8s, 16s, 32s, 64s, 64s}) {
+    usage.failures = Policy::failures_after(usage.failures, Review::kFailed, 100ms);
+    usage.ended = kPolicyNow - pause + 1ms;
+    EXPECT_FALSE(policy.should_try(usage, 2, kPolicyNow));
+    usage.ended = kPolicyNow - pause;
+    EXPECT_TRUE(policy.should_try(usage, 2, kPolicyNow));
+  }
 }
 
 TEST(ForwardPolicy, EndsAServiceThatIsIdleOnlyReadOrOftenInterrupted) {
