@@ -12,13 +12,13 @@ constexpr std::size_t kArenasPerTxn = 60;  // any etcd takes as many compares an
 constexpr Nanos kPause = 20ms;
 }  // namespace
 
-Result<std::vector<OwnedArena>> owned_arenas(meta::Kv& kv, const meta::Keys& keys,
-                                             const NodeName& node, Epoch first, Epoch last,
-                                             Time deadline) {
+Result<std::vector<StoredArena>> owned_arenas(meta::Kv& kv, const meta::Keys& keys,
+                                              const NodeName& node, Epoch first, Epoch last,
+                                              Time deadline) {
   const std::string prefix = keys.all("arena");
   ETCFS_TRY(const meta::RangeReply reply,
             kv.range({prefix, meta::prefix_end(prefix)}, Revision{}, deadline));
-  std::vector<OwnedArena> owned;
+  std::vector<StoredArena> owned;
   for (const meta::KeyValue& found : reply.kvs) {
     Result<meta::Arena> arena = meta::decode_arena(found.value);
     if (arena && arena->owner == node && first <= arena->owner_epoch && arena->owner_epoch <= last)
@@ -33,9 +33,9 @@ Result<std::size_t> free_arenas(meta::Kv& kv, const meta::Keys& keys, const Node
                                 Epoch first, Epoch last, Time deadline) {
   std::size_t freed = 0;
   while (true) {
-    ETCFS_TRY(std::vector<OwnedArena> owned, owned_arenas(kv, keys, node, first, last, deadline));
+    ETCFS_TRY(std::vector<StoredArena> owned, owned_arenas(kv, keys, node, first, last, deadline));
     std::vector<meta::Txn> txns;
-    for (OwnedArena& found : owned) {
+    for (StoredArena& found : owned) {
       found.arena.owner.clear();
       found.arena.owner_epoch = {};
       meta::Compare same;

@@ -13,16 +13,16 @@
 
 namespace etcfs::cluster {
 
-struct OwnedArena {
+struct StoredArena {
   std::string key;
   Revision mod_revision;
   meta::Arena arena;
 };
 
 // Reads the arenas that epochs [first, last] of the node own. Blocks.
-Result<std::vector<OwnedArena>> owned_arenas(meta::Kv& kv, const meta::Keys& keys,
-                                             const NodeName& node, Epoch first, Epoch last,
-                                             Time deadline);
+Result<std::vector<StoredArena>> owned_arenas(meta::Kv& kv, const meta::Keys& keys,
+                                              const NodeName& node, Epoch first, Epoch last,
+                                              Time deadline);
 
 // Gives the arenas that epochs [first, last] of the node still own to everybody, each by a compare
 // on its record; only once the device writes of all of them have ended. Returns how many this

@@ -109,6 +109,13 @@ Result<bool> declare(const Context& context, const NodeName& node, const Standin
   return outcome.reply.succeeded;
 }
 
+// The epoch that the heartbeat names may be fenced, and still write.
+Epoch last_earlier_epoch(const Standing& s) {
+  const Epoch previous{s.epoch.v - 1};
+  if (!s.beat) return previous;
+  return std::min(previous, s.beat->ended ? s.beat->epoch : Epoch{s.beat->epoch.v - 1});
+}
+
 int fenced(const Context& context, const NodeName& node, const FencedOptions& options, Json& json) {
   auto first = look(context, node);
   if (!first) return context.fail_etcd(first.error());
@@ -128,10 +135,7 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
         node));
   if (!options.yes && !confirmed(context, node, *s, options.earlier))
     return context.fail("nothing was done");
-  // The life that the beat names may be fenced, and still write.
-  Epoch last{s->epoch.v - 1};
-  if (s->beat) last = std::min(last, s->beat->ended ? s->beat->epoch : Epoch{s->beat->epoch.v - 1});
-  if (!options.earlier) last = s->epoch;
+  const Epoch last = options.earlier ? last_earlier_epoch(*s) : s->epoch;
   // Counted before the declaration, because the mounted nodes then free the same arenas.
   const auto owned =
       cluster::owned_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
