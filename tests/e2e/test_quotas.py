@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""User and group quotas through etcfsctl, on two nodes. sim/volumes/owners_test.cc has the races."""
+"""User and group quotas through etcfsctl, on several nodes. sim/volumes/owners_test.cc has the races."""
 
 import collections
 import errno
@@ -17,7 +17,7 @@ from testbed.linux_calls import as_user, outcome
 from testbed.raw_records import Records, message
 from testbed.workers import Counters, Team, opened
 
-ANN, BOB, STAFF = 61001, 61002, 61500
+ANN, BOB, CAROL, STAFF = 61001, 61002, 61003, 61500
 
 
 def fill(uid, path, chunk=BLOCK):
@@ -164,35 +164,6 @@ class Quotas(QuotaCase):
             self.assertEqual(0, fill(ANN, self.on_b / "new"))
         self.eventually(MIB, lambda: fill(ANN, self.on_b / "new", 16 * BLOCK))
 
-    def test_forwarded_calls_are_charged_to_their_caller(self):
-        def forwarded():
-            pages = (testbed.http_get(port, "/metrics", host) for host, port in self.bed.metrics_addresses.values())
-            return sum(int(re.search(r'^etcfs_forwarded_operations_total{.*outcome="done".*} (\d+)$', page, re.M)[1])
-                       for page in pages)
-
-        def use_up(volume, name):
-            for step in range(2):
-                overwrite(volume / f"{name}{step}", bytes(BLOCK))
-            results = outcome((volume / f"{name}2").touch), write_until(errno.EDQUOT, volume / f"{name}0", b"x")
-            for step in range(2):
-                (volume / f"{name}{step}").unlink()
-            return results
-
-        def work(uid, volume):
-            while not stop[0]:
-                self.eventually(("EDQUOT", BLOCK), lambda: as_user(uid, use_up, volume, uid))
-                time.sleep(0.005)
-
-        stop, before = Counters(1), forwarded()
-        self.ctl("quota", "set", self.on_a, "--user", str(ANN), "--user", str(BOB), "--size", "8K", "--inodes", "2")
-        with Team() as team:
-            team.go("a", work, ANN, self.on_a)
-            team.go("b", work, BOB, self.on_b)
-            self.eventually(True, lambda: forwarded() > before + 50)
-            stop[0] = 1
-            team.join()
-        self.assert_exact()
-
     def test_a_restart_and_a_dead_node(self):
         self.limit("user", ANN, "--size", "4M")
         as_user(ANN, (self.on_b / "dirty").write_bytes, bytes(MIB))
@@ -278,6 +249,41 @@ class Quotas(QuotaCase):
                 (1, "not on an EtcFS mount", self.bed.dir, "--user", "0", "--size", "1M")):
             self.assertIn(cause, self.ctl("quota", "set", *args, status=status).stderr)
         self.assertEqual({}, Records(self.bed).read("own"))
+
+
+class Forwarded(QuotaCase):
+    nodes = ("a", "b", "c")  # two nodes start a service only if their handoffs are fast
+
+    def test_forwarded_calls_are_charged_to_their_caller(self):
+        def forwarded():
+            pages = (testbed.http_get(port, "/metrics", host) for host, port in self.bed.metrics_addresses.values())
+            return sum(int(re.search(r'^etcfs_forwarded_operations_total{.*outcome="done".*} (\d+)$', page, re.M)[1])
+                       for page in pages)
+
+        def use_up(volume, name):
+            for step in range(2):
+                overwrite(volume / f"{name}{step}", bytes(BLOCK))
+            results = outcome((volume / f"{name}2").touch), write_until(errno.EDQUOT, volume / f"{name}0", b"x")
+            for step in range(2):
+                (volume / f"{name}{step}").unlink()
+            return results
+
+        def work(uid, volume):
+            while not stop[0]:
+                self.eventually(("EDQUOT", BLOCK), lambda: as_user(uid, use_up, volume, uid))
+                time.sleep(0.005)
+
+        self.create()
+        stop, before = Counters(1), forwarded()
+        users = dict(zip(self.nodes, (ANN, BOB, CAROL)))
+        self.ctl("quota", "set", self.on_a, *(f"--user={uid}" for uid in users.values()), "--size=8K", "--inodes=2")
+        with Team() as team:
+            for node, uid in users.items():
+                team.go(node, work, uid, self.bed.mountpoint(node) / "v")
+            self.eventually(True, lambda: forwarded() > before + 50)
+            stop[0] = 1
+            team.join()
+        self.assert_exact()
 
 
 class Upgrade(QuotaCase):
