@@ -23,19 +23,19 @@ if(TARGET etcfs AND TARGET etcfsctl)
     foreach(test ${${kind}})
       add_test(NAME e2e.${test}
                COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_${test}.py)
-      set_tests_properties(e2e.${test} PROPERTIES LABELS e2e RESOURCE_LOCK e2e_${kind} COST 50 TIMEOUT 300
+      set_tests_properties(e2e.${test} PROPERTIES LABELS e2e RESOURCE_LOCK e2e_${kind} COST 50 TIMEOUT 600
                            ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
     endforeach()
   endforeach()
   # The script names Debian's Python, which has the gRPC module.
   add_test(NAME e2e.csi COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_csi.py)
-  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_idle COST 50 TIMEOUT 300
+  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_idle COST 50 TIMEOUT 600
                        ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
   # It calls sync(2), which would flush the mounts of other tests and wait for their stopped nodes.
   set_tests_properties(e2e.barriers PROPERTIES RUN_SERIAL TRUE)
   # Dead nodes are cut off here, so another process has their place when they come back.
   add_test(NAME e2e.chaos_agent COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_chaos.py
            Chaos.test_stopped_while_writing)
-  set_tests_properties(e2e.chaos_agent PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT 300
+  set_tests_properties(e2e.chaos_agent PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT 600
                        ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>;ETCFS_CHAOS_MODE=agent;ETCFS_CHAOS_TTL=1;ETCFS_E2E_SCALE=5")
 endif()

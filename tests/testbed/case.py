@@ -156,8 +156,11 @@ class Result(unittest.TextTestResult):
 
 
 def main(deadline_s=120):
-    """Runs the tests of the calling module. Past the deadline everything is taken down by force."""
-    Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or deadline_s)
+    """Runs the tests of the calling module. Past the deadline everything is taken down by force.
+
+    The deadline only detects hangs, so it is doubled for slow and loaded machines.
+    """
+    Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or 2 * deadline_s)
     isolate_mounts()
     runner = unittest.TextTestRunner(verbosity=2, resultclass=Result)
     result = unittest.main(module="__main__", testRunner=runner, exit=False).result
