@@ -446,7 +446,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_extents(app, p);
   add_plain(app, p, "df", "Space and inodes, without a mount", &df);
   add_plain(app, p, "upgrade",
-            "Enable ACLs, inode flags, stamps and volumes; release 0.1 cannot mount it afterwards",
+            "Enable all features; cannot be undone, and earlier releases cannot mount it then",
             &upgrade);
   add_plain(app, p, "rescue",
             "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);

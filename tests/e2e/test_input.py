@@ -41,6 +41,7 @@ class Arguments(InputCase):
 
     def test_common_mistakes(self):
         self.refused(call("etcfsctl", "scrub", "stop", self.a), 2, "one of the commands start, status, cancel")
+        self.assertIn("cannot be undone, and earlier releases", call("etcfsctl", "upgrade", "--help")[1])
         self.assertIn("3 failure", call("etcfsctl", "scrub", "--help")[1])
         self.refused(call("etcfsctl", "trim", "/"), 1, "not an EtcFS mount\n")
         self.refused(call("etcfsctl", "trim", self.a), 1, "without the option discard\n")
