@@ -23,7 +23,7 @@ def project_files() -> list[Path]:
     found = []
     for directory, subdirectories, names in os.walk("."):
         subdirectories[:] = [name for name in subdirectories if (name == ".ci" or not name.startswith("."))
-                             and not Path(directory, name, "CMakeCache.txt").exists()]
+                             and not Path(directory, name, "CMakeFiles").exists()]
         found += [Path(directory, name) for name in names]
     return sorted(path for path in found if path.is_file() and not path.is_symlink())
 
