@@ -63,7 +63,9 @@ class QuotaCase(CtlCase):
         self.eventually(files_by_owner(volume or self.on_b), lambda: self.usage(volume))
 
 
-class Quotas(QuotaCase):
+class VolumeCase(QuotaCase):
+    """Each test gets a new volume, whose removal must leave no usage records."""
+
     def setUp(self):
         super().setUp()
         self.create()
@@ -75,6 +77,8 @@ class Quotas(QuotaCase):
                 self.ctl("volume", "remove", volume["path"], "--yes", "--force", "--wait")
         self.eventually({}, lambda: Records(self.bed).read("own"))
 
+
+class Quotas(VolumeCase):
     def test_limits_hold_across_nodes_and_only_for_their_owner(self):
         self.limit("user", ANN, "--size", "1M", "--inodes", "3")
         as_user(ANN, overwrite, self.on_a / "first", bytes(MIB // 4))
@@ -251,7 +255,7 @@ class Quotas(QuotaCase):
         self.assertEqual({}, Records(self.bed).read("own"))
 
 
-class Forwarded(QuotaCase):
+class Forwarded(VolumeCase):
     nodes = ("a", "b", "c")  # two nodes start a service only if their handoffs are fast
 
     def test_forwarded_calls_are_charged_to_their_caller(self):
@@ -273,7 +277,6 @@ class Forwarded(QuotaCase):
                 self.eventually(("EDQUOT", BLOCK), lambda: as_user(uid, use_up, volume, uid))
                 time.sleep(0.005)
 
-        self.create()
         stop, before = Counters(1), forwarded()
         users = dict(zip(self.nodes, (ANN, BOB, CAROL)))
         self.ctl("quota", "set", self.on_a, *(f"--user={uid}" for uid in users.values()), "--size=8K", "--inodes=2")
