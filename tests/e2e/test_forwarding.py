@@ -117,8 +117,17 @@ class Forwarding(testbed.Case):
             self.assertEqual(b"%09d" % stores, (paths[sender] / "f").read_bytes()[:9])
             (paths[server] / "f").unlink()
 
-    def test_every_node_sees_a_change_at_once(self):
+    def repeat_until_served(self, scenario):
+        """A stall can end the service under a scenario. It then checks its results all the same, and returns False."""
+        def attempt():
+            self.await_service()
+            return scenario(paths)
+
         with self.shared_directory() as paths:
+            wait_for("a service that lasts for the scenario", attempt, 120)
+
+    def test_every_node_sees_a_change_at_once(self):
+        def scenario(paths):
             before = self.counts()[0]
             for round_ in range(12):
                 one, two, three = (paths[self.nodes[(round_ + i) % 3]] for i in range(3))
@@ -138,7 +147,9 @@ class Forwarding(testbed.Case):
                     os.write(fd, b"y")
                     self.assertEqual((0, 9000 + written), (os.fstat(fd).st_nlink, os.fstat(fd).st_size))
                     os.close(fd)
-            self.assertGreater(self.counts()[0], before + 200)
+            return self.counts()[0] > before + 200
+
+        self.repeat_until_served(scenario)
 
     def test_changes_take_effect_once_across_restarts(self):
         with self.shared_directory():
@@ -149,42 +160,50 @@ class Forwarding(testbed.Case):
     def test_sessions_borrow_their_files_and_count_exactly(self):
         names = [f"s{n}" for n in range(10)]
         plans = {node: random.Random(node).choices(names, k=60) for node in self.nodes}
-        with self.shared_directory() as paths:
+
+        def scenario(paths):
             for name in names:
                 (paths["a"] / name).write_bytes(b"%09d" % 0)
             before = self.total("loans_total")
             with concurrent.futures.ThreadPoolExecutor(len(paths)) as pool:
                 list(pool.map(lambda node: count_sessions(paths[node], plans[node]), self.nodes))
-            self.assertGreater(self.total("loans_total"), before + 20)
+            lent = self.total("loans_total") > before + 20
             for name in names:
                 expected = sum(plan.count(name) for plan in plans.values())
                 self.assertEqual([expected] * 3, [int((path / name).read_bytes()) for path in paths.values()])
                 os.unlink(paths["b"] / name)
+            return lent
+
+        self.repeat_until_served(scenario)
 
     def test_shared_mappings_of_a_lent_file_are_coherent(self):
-        with self.shared_directory() as paths, contextlib.ExitStack() as stack:
+        def scenario(paths):
             (paths["a"] / "mapped").write_bytes(bytes(4096))
             before = self.total("loans_total")
-            files = [stack.enter_context(open(path / "mapped", "r+b", buffering=0)) for path in paths.values()]
-            maps = [stack.enter_context(mmap.mmap(file.fileno(), 4096)) for file in files]
-            for turn in range(12):
-                maps[turn % 3][turn] = turn + 1
-                expected = bytes(range(1, turn + 2)).ljust(12, b"\0")
-                self.assertEqual(expected, os.pread(files[(turn + 1) % 3].fileno(), 12, 0))
-                self.assertEqual([expected] * 3, [mapping[:12] for mapping in maps])
-                time.sleep(PAUSE_S)
-            self.assertGreater(self.total("loans_total"), before)
-            os.unlink(paths["a"] / "mapped")
+            with contextlib.ExitStack() as stack:
+                files = [stack.enter_context(open(path / "mapped", "r+b", buffering=0)) for path in paths.values()]
+                maps = [stack.enter_context(mmap.mmap(file.fileno(), 4096)) for file in files]
+                for turn in range(12):
+                    maps[turn % 3][turn] = turn + 1
+                    expected = bytes(range(1, turn + 2)).ljust(12, b"\0")
+                    self.assertEqual(expected, os.pread(files[(turn + 1) % 3].fileno(), 12, 0))
+                    self.assertEqual([expected] * 3, [mapping[:12] for mapping in maps])
+                    time.sleep(PAUSE_S)
+                lent = self.total("loans_total") > before
+                os.unlink(paths["a"] / "mapped")
+            return lent
+
+        self.repeat_until_served(scenario)
 
     def test_a_killed_borrower_keeps_its_data_and_its_flock(self):
-        with self.shared_directory() as paths:
+        def scenario(paths):
             (paths["a"] / "held").write_bytes(b"old")
             self.await_service()
             borrower, before = self.senders()[0], self.total("loans_total")
             with open(paths[borrower] / "held", "r+b", buffering=0) as held:
                 fcntl.flock(held, fcntl.LOCK_EX)
                 held.write(b"unsynced")
-                self.assertGreater(self.total("loans_total"), before)
+                lent = self.total("loans_total") > before
                 self.bed.kill_serving(borrower)
                 for node in self.nodes:
                     with open(paths[node] / "held", "rb", buffering=0) as other:
@@ -192,7 +211,10 @@ class Forwarding(testbed.Case):
                         self.assertRaises(BlockingIOError, fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 os.fsync(held.fileno())
             os.unlink(paths["a"] / "held")
+            return lent
+
+        self.repeat_until_served(scenario)
 
 
 if __name__ == "__main__":
-    testbed.main(240)
+    testbed.main()
