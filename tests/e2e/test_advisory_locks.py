@@ -503,4 +503,4 @@ class LocksOfADeadNode(LockCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

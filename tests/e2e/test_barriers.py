@@ -400,4 +400,4 @@ class Metrics(Base):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

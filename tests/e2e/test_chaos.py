@@ -481,4 +481,4 @@ class ChaosHistory(Base):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=int(280 * max(1, workers.scale())))
+    testbed.main(scale=workers.scale())

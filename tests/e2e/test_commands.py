@@ -274,4 +274,4 @@ class Commands(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=170)
+    testbed.main()

@@ -246,4 +246,4 @@ class Crash(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=160)
+    testbed.main()

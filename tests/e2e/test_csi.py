@@ -846,4 +846,4 @@ class Outages(CsiCase):
 
 
 if __name__ == "__main__":
-    testbed.main(240)
+    testbed.main()

@@ -267,4 +267,4 @@ class CutOffAlone(ThroughForwarder, testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

@@ -132,4 +132,4 @@ class Defrag(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=int(120 * workers.scale()))
+    testbed.main(scale=workers.scale())

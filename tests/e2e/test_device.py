@@ -131,4 +131,4 @@ class Kinds(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(120)
+    testbed.main()

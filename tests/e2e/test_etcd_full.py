@@ -146,4 +146,4 @@ class Alarm(Bed):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

@@ -73,4 +73,4 @@ class Names(testbed.Case):
 
 if __name__ == "__main__":
     testbed.isolate_network()
-    testbed.main(deadline_s=180)
+    testbed.main()

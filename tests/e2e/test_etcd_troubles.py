@@ -185,4 +185,4 @@ class CompactedAway(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=int(240 * max(1, workers.scale())))
+    testbed.main(scale=workers.scale())

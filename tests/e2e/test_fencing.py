@@ -118,4 +118,4 @@ class InPlace(Fencing):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

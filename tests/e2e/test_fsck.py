@@ -352,4 +352,4 @@ class StoredByTheRelease(FsckCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=280)
+    testbed.main()

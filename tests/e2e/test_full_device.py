@@ -182,4 +182,4 @@ class Statfs(Base):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=180)
+    testbed.main()

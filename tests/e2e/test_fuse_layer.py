@@ -337,4 +337,4 @@ class Ends(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(240)
+    testbed.main()

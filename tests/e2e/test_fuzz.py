@@ -55,4 +55,4 @@ class Fuzz(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(200 + 4 * int(KILLED_SECONDS))
+    testbed.main(scale=workers.scale())

@@ -77,4 +77,4 @@ class Growth(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=90)
+    testbed.main()

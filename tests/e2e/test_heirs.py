@@ -212,4 +212,4 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
 del test_cut_off  # its own tests
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=270)
+    testbed.main()

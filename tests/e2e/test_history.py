@@ -28,4 +28,4 @@ class History(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

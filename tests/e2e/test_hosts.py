@@ -190,4 +190,4 @@ class Hosts(testbed.Case):
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--restricted"]:
         exec_restricted(sys.argv[2:])
-    testbed.main(180)
+    testbed.main()

@@ -194,4 +194,4 @@ class InodeLifetime(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=250)
+    testbed.main()

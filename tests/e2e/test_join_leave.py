@@ -51,4 +51,4 @@ class JoinLeave(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=120)
+    testbed.main()

@@ -221,4 +221,4 @@ class RollingUpgrade(CtlCase):
 if __name__ == "__main__":
     if not testbed.release_bin_dir("b"):
         sys.exit("ETCFS_RELEASE_BIN must name the programs of a release; ./dev suite mixed sets it")
-    testbed.main(deadline_s=600)
+    testbed.main(scale=2)

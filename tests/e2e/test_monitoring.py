@@ -362,4 +362,4 @@ class Dashboard(MonitoringCase):
 
 
 if __name__ == "__main__":
-    testbed.main(240)
+    testbed.main()

@@ -298,4 +298,4 @@ class MountHandover(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(240)
+    testbed.main()

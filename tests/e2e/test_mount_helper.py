@@ -107,4 +107,4 @@ class MountHelper(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=170)
+    testbed.main()

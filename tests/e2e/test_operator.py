@@ -189,4 +189,4 @@ class Operator(CtlCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

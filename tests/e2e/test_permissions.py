@@ -241,4 +241,4 @@ class Upgrade(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

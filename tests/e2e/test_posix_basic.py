@@ -1152,4 +1152,4 @@ class Remount(PosixCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=170)
+    testbed.main()

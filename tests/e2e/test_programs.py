@@ -205,4 +205,4 @@ class Programs(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

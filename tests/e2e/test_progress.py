@@ -185,4 +185,4 @@ class EtcdAway(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=250)
+    testbed.main()

@@ -323,4 +323,4 @@ class Upgrade(QuotaCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

@@ -65,4 +65,4 @@ class Reattach(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

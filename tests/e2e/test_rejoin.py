@@ -312,4 +312,4 @@ class LostChanges(Fenced):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=280)
+    testbed.main()

@@ -562,4 +562,4 @@ class Features(TwoSites):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240 + 5 * KILLS)
+    testbed.main(scale=KILLS / 4)

@@ -227,4 +227,4 @@ class Restore(CtlCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=200)
+    testbed.main()

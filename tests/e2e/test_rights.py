@@ -83,4 +83,4 @@ for what in (lambda: os.unlink(f"{top}/f"), lambda: os.rename(f"{top}/g", f"{top
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=100)
+    testbed.main()

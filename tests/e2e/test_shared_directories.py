@@ -125,4 +125,4 @@ class SharedDirectories(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

@@ -552,4 +552,4 @@ class Budget(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

@@ -296,4 +296,4 @@ class UnderFire(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=int(SECONDS) + 150)
+    testbed.main(scale=SECONDS / 100)

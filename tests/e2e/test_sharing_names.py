@@ -574,4 +574,4 @@ class Names(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

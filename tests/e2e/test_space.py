@@ -97,4 +97,4 @@ class Space(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=90)
+    testbed.main()

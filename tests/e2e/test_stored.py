@@ -222,4 +222,4 @@ class Files2(StoredCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

@@ -419,4 +419,4 @@ class Supervised(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(280)
+    testbed.main()

@@ -379,4 +379,4 @@ class ThreeMembersOneNodeLeaves(testbed.Case):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=150)
+    testbed.main()

@@ -362,4 +362,4 @@ class Rejoin(Fenced, CtlCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

@@ -687,4 +687,4 @@ class Upgrade(CtlCase):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=240)
+    testbed.main()

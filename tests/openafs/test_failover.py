@@ -196,4 +196,4 @@ class SyncMount(Failover):
 
 
 if __name__ == "__main__":
-    testbed.main(deadline_s=900)
+    testbed.main(scale=3)

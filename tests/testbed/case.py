@@ -19,6 +19,8 @@ REFERENCE = bool(os.environ.get("ETCFS_E2E_REFERENCE"))
 not_on_ext4 = unittest.skipIf(REFERENCE, "ext4 has other limits")
 etcfs_only = unittest.skipIf(REFERENCE, "needs a daemon of ours")
 
+DEADLINE_S = 560  # below the TIMEOUT in tests/e2e/CMakeLists.txt, so that the bed cleans up before CTest kills it
+
 
 class Case(unittest.TestCase):
     """Tests on a bed with these nodes mounted as `self.a`, `self.b`, …
@@ -155,12 +157,12 @@ class Result(unittest.TextTestResult):
         pass
 
 
-def main(deadline_s=120):
+def main(scale=1):
     """Runs the tests of the calling module. Past the deadline everything is taken down by force.
 
-    The deadline only detects hangs, so it is doubled for slow and loaded machines.
+    The deadline only detects hangs. A module that runs longer than the usual few minutes multiplies it by `scale`.
     """
-    Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or 2 * deadline_s)
+    Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or DEADLINE_S * max(1, scale))
     isolate_mounts()
     runner = unittest.TextTestRunner(verbosity=2, resultclass=Result)
     result = unittest.main(module="__main__", testRunner=runner, exit=False).result
