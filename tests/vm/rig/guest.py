@@ -74,6 +74,8 @@ class Guest:
         state = cached(f"state-{self.name}-{self.kernel}", inputs, self._save_state)
         shutil.copy(state / "root.qcow2", self._overlay)
         self._start("-incoming", f"exec:cat {shlex.quote(str(state))}/memory")
+        wait_for(f"the saved state of {self.name}", self._has_loaded_state, BOOT_TIMEOUT, 0.05)
+        self.resume()
         self.wait_until_up()
         with self.process() as process:
             process(in_guest.renew_clock_and_entropy, time.time(), os.urandom(64))
@@ -82,8 +84,7 @@ class Guest:
 
     def wait_until_up(self) -> None:
         def connect() -> Process | None:
-            if not self.running():
-                raise Failure(f"QEMU has ended; see {self._directory / self.name}.console")
+            self._expect_running()
             try:
                 return Process(self.address, connect_timeout=0.2)
             except OSError:
@@ -157,11 +158,23 @@ class Guest:
             run("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", self._root, self._overlay)
         self._qemu = spawn([*self._command, *arguments], self._directory / f"{self.name}.console")
 
+    def _expect_running(self) -> None:
+        if not self.running():
+            raise Failure(f"QEMU has ended; see {self._directory / self.name}.console")
+
+    def _has_loaded_state(self) -> bool:
+        self._expect_running()
+        try:
+            return bool(self.monitor("query-status")["status"] != "inmigrate")
+        except ConnectionRefusedError:  # QEMU is still starting
+            return False
+
     def _save_state(self, entry: Path) -> None:
         self._overlay.unlink(missing_ok=True)
         self.boot()
         self.wait_until_up()
         self.run(f"{self._setup}\nudevadm settle; dmesg -n 7; sync", BOOT_TIMEOUT)
+        self.pause()  # QEMU 7.2 can miss a running TCG guest's stores, and then saves a damaged state.
         self.monitor("migrate-set-parameters", **{"max-bandwidth": 1 << 34})
         memory = shlex.quote(str(entry / "memory"))
         self.monitor("migrate", uri=f"exec:cat >{memory}.part && mv {memory}.part {memory}")
