@@ -33,6 +33,7 @@ class Result:
     name: str
     device: str
     kernels: tuple[str, str]
+    ttl: float
     seconds: float = 0
     takeovers: list[float] = dataclasses.field(default_factory=list)
     error: str | None = None
@@ -65,7 +66,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--kernel", type=kernel_pair, metavar="K[,K]", help=f"kernels of the nodes: {', '.join(KERNEL_SUITES)}")
     add("--deb", type=Path, metavar="FILE", help="the package to test (default: build one)")
     add("--arm64-deb", type=Path, metavar="FILE", help="the same for the arm64 scenarios")
-    add("--ttl", type=float, default=6, metavar="SECONDS", help="TTL of the nodes (default: 6)")
+    add("--ttl", type=float, default=6, metavar="SECONDS", help="least TTL of the nodes (default: 6)")
     add("--jobs", type=int, default=min(2, len(os.sched_getaffinity(0))), metavar="N",
         help="scenarios at a time; each needs a CPU and 3 GiB (default: %(default)s)")
     add("--output", type=Path, default=TOP / "build/vm", metavar="DIRECTORY", help="for logs and results.json")
@@ -104,10 +105,11 @@ def run_scenario(scenario: Scenario, settings: Settings, systems: dict[str, Syst
     directory = output / scenario.name
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir()
+    settings = dataclasses.replace(settings, ttl=max(settings.ttl, scenario.min_ttl))
     start = time.monotonic()
     with contextlib.closing(Cluster(settings, directory, scenario.device, scenario.kernels,
                                     system_of_a=systems.get(scenario.name))) as cluster:
-        result = Result(scenario.name, scenario.device, scenario.kernels, takeovers=cluster.takeovers)
+        result = Result(scenario.name, scenario.device, scenario.kernels, settings.ttl, takeovers=cluster.takeovers)
         try:
             cluster.start()
             if hold_at == "start":
@@ -140,13 +142,13 @@ def run_each(run: Callable[[Scenario], Result], scenarios: list[Scenario], jobs:
 
 
 def print_table(results: list[Result]) -> None:
-    row = "{:22}{:11}{:16}{:8}{:>6}  {}".format
-    print(row("SCENARIO", "DEVICE", "KERNELS", "RESULT", "TIME", "TAKEOVER min/median/max"))
+    row = "{:22}{:11}{:16}{:7}{:8}{:>6}  {}".format
+    print(row("SCENARIO", "DEVICE", "KERNELS", "TTL", "RESULT", "TIME", "TAKEOVER min/median/max"))
     for result in results:
         times = result.takeovers
         takeover = times and f"{min(times):.2f}/{statistics.median(times):.2f}/{max(times):.2f} s (n={len(times)})"
-        print(row(result.name, result.device, ", ".join(result.kernels), "FAILED" if result.error else "passed",
-                  f"{result.seconds:.0f} s", takeover or "").rstrip())
+        print(row(result.name, result.device, ", ".join(result.kernels), f"{result.ttl:g} s",
+                  "FAILED" if result.error else "passed", f"{result.seconds:.0f} s", takeover or "").rstrip())
 
 
 def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: Path) -> int:
@@ -173,7 +175,7 @@ def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: 
         (output / "results.json").write_text(json.dumps(report, indent=2) + "\n")
     print_table(results)
     passed = sum(not result.error for result in results)
-    say(f"{passed} of {len(results)} passed with a TTL of {settings.ttl:g} s; see {output}/results.json")
+    say(f"{passed} of {len(results)} passed; see {output}/results.json")
     return 0 if passed == len(results) else 1
 
 

@@ -11,6 +11,8 @@ from . import architectures, fencing, kernels, qualify, reservations, restarts, 
 
 OLD = ("6.1", "5.10")
 NEW = ("6.1", "recent")
+# A new serving process must send a heartbeat within the TTL. On an emulated CPU that can take more than 6 s.
+RESTART_TTL = 15
 
 
 @dataclass(frozen=True)
@@ -23,6 +25,7 @@ class Scenario:
     prepare: Callable[[Path, Path], None] | None = None
     alone: bool = False  # It needs several CPUs, so a concurrent scenario would miss its time limits.
     system_of_a: Callable[[Path], System] | None = None  # Gets the package, and replaces node a's usual system.
+    min_ttl: float = 0  # Overrides a shorter --ttl.
 
 
 SCENARIOS = [
@@ -39,7 +42,7 @@ SCENARIOS = [
     Scenario("fence-nvme-redirect", "nvme", OLD, partial(fencing.rounds, overwrite="redirect")),
     Scenario("last-survivor-scsi", "scsi", OLD, fencing.last_survivor),
     Scenario("last-survivor-nvme", "nvme", OLD, fencing.last_survivor),
-    Scenario("lost-path", "multipath", OLD, fencing.lost_path),
+    Scenario("lost-path", "multipath", OLD, fencing.lost_path, min_ttl=RESTART_TTL),
     Scenario("reattach", "scsi", OLD, fencing.reattach),
     Scenario("part-of-disk", "scsi", NEW, reservations.part_of_disk),
     Scenario("second-node", "scsi", OLD, reservations.second_node),
@@ -54,20 +57,22 @@ SCENARIOS = [
     Scenario("qualify-multipath", "multipath", NEW, qualify.multipath),
     Scenario("power-cut-scsi", "scsi", OLD, restarts.power_cut),
     Scenario("power-cut-nvme", "nvme", OLD, restarts.power_cut),
-    Scenario("sync-recent", "scsi", NEW, kernels.sync_then_power_off),
-    Scenario("sync-5.10-6.1", "scsi", OLD, partial(kernels.sync_then_power_off, both=True)),
-    Scenario("sync-6.12", "scsi", ("6.1", "6.12"), kernels.sync_then_power_off),
+    Scenario("sync-recent", "scsi", NEW, kernels.sync_then_power_off, min_ttl=RESTART_TTL),
+    Scenario("sync-5.10-6.1", "scsi", OLD, partial(kernels.sync_then_power_off, both=True), min_ttl=RESTART_TTL),
+    Scenario("sync-6.12", "scsi", ("6.1", "6.12"), kernels.sync_then_power_off, min_ttl=RESTART_TTL),
     Scenario("sync-no-barrier", "scsi", ("6.12", "6.1"), kernels.no_barrier,
              system_of_a=kernels.without_writers_of_mounted_devices),
-    Scenario("selinux", "scsi", OLD, selinux.enforcing, system_of_a=selinux.system),
-    Scenario("arm64-4k", "nvme", ("6.1", "arm64-4k"), partial(architectures.arm64, page_bytes=4096)),
-    Scenario("arm64-16k", "nvme", ("6.1", "arm64-16k"), partial(architectures.arm64, page_bytes=16384)),
+    Scenario("selinux", "scsi", OLD, selinux.enforcing, system_of_a=selinux.system, min_ttl=RESTART_TTL),
+    Scenario("arm64-4k", "nvme", ("6.1", "arm64-4k"), partial(architectures.arm64, page_bytes=4096),
+             min_ttl=RESTART_TTL),
+    Scenario("arm64-16k", "nvme", ("6.1", "arm64-16k"), partial(architectures.arm64, page_bytes=16384),
+             min_ttl=RESTART_TTL),
     Scenario("boot", "scsi", OLD, restarts.boot_and_shutdown),
-    Scenario("crash", "scsi", OLD, restarts.crash),
-    Scenario("upgrade", "scsi", OLD, restarts.package_upgrade),
+    Scenario("crash", "scsi", OLD, restarts.crash, min_ttl=RESTART_TTL),
+    Scenario("upgrade", "scsi", OLD, restarts.package_upgrade, min_ttl=RESTART_TTL),
     Scenario("removal", "scsi", OLD, restarts.package_removal),
     Scenario("service-killed", "scsi", OLD, partial(restarts.service_killed, whom="all")),
     Scenario("supervisor-killed", "scsi", OLD, partial(restarts.service_killed, whom="main")),
-    Scenario("oom", "nvme", NEW, restarts.oom_kill),
+    Scenario("oom", "nvme", NEW, restarts.oom_kill, min_ttl=RESTART_TTL),
     Scenario("terraform", "nvme", OLD, terraform.boot_scripts, terraform.prepare, alone=True),
 ]
