@@ -120,8 +120,10 @@ class Forwarding(testbed.Case):
     def repeat_until_served(self, scenario):
         """A stall can end the service under a scenario. It then checks its results all the same, and returns False."""
         def attempt():
-            self.await_service()
-            return scenario(paths)
+            served = scenario(paths)
+            if not served:
+                self.await_service()
+            return served
 
         with self.shared_directory() as paths:
             wait_for("a service that lasts for the scenario", attempt, 120)
@@ -198,7 +200,6 @@ class Forwarding(testbed.Case):
     def test_a_killed_borrower_keeps_its_data_and_its_flock(self):
         def scenario(paths):
             (paths["a"] / "held").write_bytes(b"old")
-            self.await_service()
             borrower, before = self.senders()[0], self.total("loans_total")
             with open(paths[borrower] / "held", "r+b", buffering=0) as held:
                 fcntl.flock(held, fcntl.LOCK_EX)
