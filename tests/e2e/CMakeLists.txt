@@ -37,5 +37,5 @@ if(TARGET etcfs AND TARGET etcfsctl)
   add_test(NAME e2e.chaos_agent COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_chaos.py
            Chaos.test_stopped_while_writing)
   set_tests_properties(e2e.chaos_agent PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT 600
-                       ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>;ETCFS_CHAOS_MODE=agent;ETCFS_CHAOS_TTL=1;ETCFS_E2E_SCALE=5")
+                       ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>;ETCFS_CHAOS_MODE=agent;ETCFS_CHAOS_TTL=1;ETCFS_E2E_SCALE=5;ETCFS_E2E_DEADLINE=560")
 endif()
