@@ -74,7 +74,7 @@ class Guest:
         state = cached(f"state-{self.name}-{self.kernel}", inputs, self._save_state)
         shutil.copy(state / "root.qcow2", self._overlay)
         self._start("-incoming", f"exec:cat {shlex.quote(str(state))}/memory")
-        wait_for(f"the saved state of {self.name}", self._has_loaded_state, BOOT_TIMEOUT, 0.05)
+        wait_for(f"the saved state of {self.name}", self._has_loaded_state, BOOT_TIMEOUT)
         self.resume()
         self.wait_until_up()
         with self.process() as process:

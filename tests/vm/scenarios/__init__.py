@@ -23,7 +23,7 @@ class Scenario:
     function: Callable[[Cluster], None]
     # Gets the package and the output directory before any guest starts, and may download.
     prepare: Callable[[Path, Path], None] | None = None
-    alone: bool = False  # It needs several CPUs, so a concurrent scenario would miss its time limits.
+    alone: bool = False  # It has limits in real time or needs several CPUs, so no other scenario runs beside it.
     system_of_a: Callable[[Path], System] | None = None  # Gets the package, and replaces node a's usual system.
     min_ttl: float = 0  # Overrides a shorter --ttl.
 
@@ -34,15 +34,15 @@ SCENARIOS = [
     Scenario("append-mapping", "scsi", OLD, sharing.append_mapping),
     Scenario("growth-scsi", "scsi", OLD, sharing.growth),
     Scenario("growth-nvme", "nvme", NEW, sharing.growth),
-    Scenario("control-scsi", "scsi", OLD, partial(fencing.control, pause=True)),
-    Scenario("control-nvme", "nvme", NEW, partial(fencing.control, pause=False)),
-    Scenario("fence-scsi-in-place", "scsi", OLD, partial(fencing.rounds, overwrite="in-place")),
-    Scenario("fence-scsi-redirect", "scsi", NEW, partial(fencing.rounds, overwrite="redirect")),
-    Scenario("fence-nvme-in-place", "nvme", NEW, partial(fencing.rounds, overwrite="in-place")),
-    Scenario("fence-nvme-redirect", "nvme", OLD, partial(fencing.rounds, overwrite="redirect")),
+    Scenario("control-scsi", "scsi", OLD, partial(fencing.control, pause=True), alone=True),
+    Scenario("control-nvme", "nvme", NEW, partial(fencing.control, pause=False), alone=True),
+    Scenario("fence-scsi-in-place", "scsi", OLD, partial(fencing.rounds, overwrite="in-place"), alone=True),
+    Scenario("fence-scsi-redirect", "scsi", NEW, partial(fencing.rounds, overwrite="redirect"), alone=True),
+    Scenario("fence-nvme-in-place", "nvme", NEW, partial(fencing.rounds, overwrite="in-place"), alone=True),
+    Scenario("fence-nvme-redirect", "nvme", OLD, partial(fencing.rounds, overwrite="redirect"), alone=True),
     Scenario("last-survivor-scsi", "scsi", OLD, fencing.last_survivor),
     Scenario("last-survivor-nvme", "nvme", OLD, fencing.last_survivor),
-    Scenario("lost-path", "multipath", OLD, fencing.lost_path, min_ttl=RESTART_TTL),
+    Scenario("lost-path", "multipath", OLD, fencing.lost_path, min_ttl=RESTART_TTL, alone=True),
     Scenario("reattach", "scsi", OLD, fencing.reattach),
     Scenario("part-of-disk", "scsi", NEW, reservations.part_of_disk),
     Scenario("second-node", "scsi", OLD, reservations.second_node),
