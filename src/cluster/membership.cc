@@ -59,7 +59,10 @@ void Membership::Impl::beat_loop() {
   // While none is proven they come more often: whoever lives is heard as soon as etcd is back.
   const auto until_next = [this] {
     const bool missed = rt::now() - last_beat > 2 * options.beat_interval;
-    return missed ? options.beat_interval / 5 : options.beat_interval;
+    // Each waits up to a TTL, and all that wait are sent at once when etcd returns.
+    const Nanos retry =
+        std::clamp<Nanos>(options.ttl / 30, options.beat_interval / 5, options.beat_interval);
+    return missed ? retry : options.beat_interval;
   };
   while (pause(until_next())) group->spawn([this] { beat_once(); });
 }

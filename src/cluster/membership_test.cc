@@ -393,6 +393,26 @@ TEST(Membership, CommonOutageFencesNobody) {
   }
 }
 
+// Each heartbeat can wait for a TTL, so their number per TTL is the backlog when etcd returns.
+TEST(Membership, HeartbeatsDuringAnOutageScaleWithTheTtl) {
+  for (const auto& [ttl, per_ttl] : {std::pair{3s, 30}, {9s, 30}, {30s, 60}}) {
+    run_sim(1, [ttl = ttl, per_ttl = per_ttl](rt::Runtime& runtime) {
+      sim::SimKvServer server(runtime);
+      int heartbeats = 0;
+      MembershipOptions options;
+      options.ttl = ttl;
+      options.healthy = [&] { return ++heartbeats > 0; };
+      Process a(server, "a", host("a"), {}, options);
+      a.join_and_start();
+      server.set_available(false);
+      rt::sleep_for(ttl);
+      heartbeats = 0;
+      rt::sleep_for(ttl);
+      EXPECT_NEAR(heartbeats, per_ttl, 1);
+    });
+  }
+}
+
 // A node dies, and the leader of etcd with it: those who live are heard again at once, the dead one
 // is out before another whole TTL has passed.
 TEST(Membership, DeadNodeIsFencedSoonAfterAnOutage) {
