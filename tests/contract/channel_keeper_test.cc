@@ -99,6 +99,35 @@ TEST_F(ChannelKeeperTest, ANameGetsANewChannelEverySecondAndKeepsTwelve) {
   EXPECT_EQ(std::ranges::count(created, false, &WeakEndpoint::expired), 12);
 }
 
+TEST_F(ChannelKeeperTest, ChannelsKeepBothConnectLimitsDuringALongOutage) {
+  host = "localhost";
+  for (int i = 0; i < 30; i++, now += 1s)
+    EXPECT_EQ(failed_channel(etcd).lock()->connect_limit, i % 2 == 0 ? kShortConnect : kLongConnect)
+        << i;
+}
+
+TEST_F(ChannelKeeperTest, EachOfSeveralEndpointsRacesOneChannelWithTheOtherLimit) {
+  const testing::EtcdServer other;
+  const auto endpoint_at = [&](const std::string& address) {
+    return make_endpoint(address, *input::parse_endpoint(address), credentials);
+  };
+  const EndpointPtr first = endpoint_at(etcd.endpoint()), second = endpoint_at(other.endpoint());
+  ChannelKeeper several{credentials, {first, second}};
+  const EndpointPtr spare = several.replacement_for(*first, now);
+  EXPECT_EQ(spare->connect_limit, kLongConnect);
+  spare->probing = true;
+  EXPECT_FALSE(several.replacement_for(*first, now + 10s));
+  EXPECT_TRUE(several.replacement_for(*second, now));
+}
+
+TEST_F(ChannelKeeperTest, AnAddressIsDueOneSecondAfterEachReplacement) {
+  for (int i = 0; i < 8; i++, now += 1s) {
+    const EndpointPtr latest = failed_channel(etcd).lock();
+    EXPECT_FALSE(keeper.replacement_due(*latest, now + 900ms)) << i;
+    EXPECT_TRUE(keeper.replacement_due(*latest, now + 1s)) << i;
+  }
+}
+
 TEST_F(ChannelKeeperTest, AChangeOfTheTlsFilesDestroysTheSpares) {
   const std::string ca_file = etcd.directory() + "/authority.pem";
   std::ofstream(ca_file) << "old";

@@ -1,4 +1,4 @@
-// A client whose connection to etcd is established but gets no more replies.
+// A client whose connection to etcd gets no more replies, or is slow to set up.
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 
@@ -9,6 +9,7 @@
 
 #include "etcd_rpc.grpc.pb.h"
 #include "tests/contract/kv_bed.h"
+#include "tests/contract/tcp_proxy.h"
 
 namespace etcfs::testing {
 namespace {
@@ -32,6 +33,8 @@ class StallingMember final : etcdserverpb::KV::Service, etcdserverpb::Watch::Ser
   meta::EtcdOptions options() const {
     return {.endpoints = {"127.0.0.1:" + std::to_string(port_)}};
   }
+  int port() const { return port_; }
+  void delay_probes(Nanos delay) { probe_delay_ = delay; }
   std::size_t connections() {
     const std::lock_guard lock(mutex_);
     return numbers_.size();
@@ -56,6 +59,7 @@ class StallingMember final : etcdserverpb::KV::Service, etcdserverpb::Watch::Ser
   grpc::Status Watch(grpc::ServerContext* context, Stream* stream) override {
     etcdserverpb::WatchRequest request;
     if ((is_stalled(*context) && has_read_) || !stream->Read(&request)) return hang(*context);
+    std::this_thread::sleep_for(probe_delay_.load());
     etcdserverpb::WatchResponse reply;
     reply.mutable_header()->set_cluster_id(1);
     reply.mutable_header()->set_member_id(2);
@@ -78,6 +82,7 @@ class StallingMember final : etcdserverpb::KV::Service, etcdserverpb::Watch::Ser
   std::size_t stalled_;
   Reads reads_;
   std::atomic<bool> has_read_ = false;
+  std::atomic<Nanos> probe_delay_ = Nanos(0);
   std::mutex mutex_;
   std::map<std::string, std::size_t> numbers_;  // of the connections, by the client's address
   int port_ = 0;
@@ -127,6 +132,51 @@ TEST(EtcdReconnect, NewConnectionsBackOffWhileAProbeIsPending) {
   });
   EXPECT_GE(member.connections(), 4U);
   EXPECT_LE(member.connections(), 8U);
+}
+
+// Like the heartbeats during an outage, the callers reach their deadlines in quick succession.
+void expect_reply_despite_short_deadlines(const meta::EtcdOptions& options,
+                                          TcpProxy* cut_at_first = nullptr) {
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(runtime, options);
+    const auto read = [&] { return client->range({.key = "k"}, {}, rt::now() + 600ms); };
+    if (cut_at_first) {
+      cut_at_first->cut();
+      EXPECT_FALSE(read());
+      cut_at_first->restore();
+    }
+    for (const Time end = rt::now() + 60s; !read();) ASSERT_LT(rt::now(), end);
+  });
+}
+
+TEST(EtcdReconnect, ASlowHandshakeCompletes) {
+  const StallingMember member(0);
+  const TcpProxy proxy(member.port(), 1500ms);
+  expect_reply_despite_short_deadlines({.endpoints = {proxy.endpoint()}});
+}
+
+TEST(EtcdReconnect, ASlowHandshakeCompletesAfterARefusal) {
+  const StallingMember member(0);
+  TcpProxy proxy(member.port(), 1500ms);
+  expect_reply_despite_short_deadlines({.endpoints = {proxy.endpoint()}}, &proxy);
+}
+
+TEST(EtcdReconnect, ASlowHandshakeWithAHostNameCompletes) {
+  const StallingMember member(0);
+  const TcpProxy proxy(member.port(), 1500ms);
+  expect_reply_despite_short_deadlines(
+      {.endpoints = {"localhost:" + std::to_string(proxy.port())}});
+}
+
+TEST(EtcdReconnect, ASlowProbeOutlastsSwitchesOfTheEndpoint) {
+  StallingMember first(0), second(0);
+  meta::EtcdOptions options{.cluster_id = 1};
+  for (StallingMember* member : {&first, &second}) {
+    member->delay_probes(2s);
+    options.endpoints.push_back(member->options().endpoints[0]);
+  }
+  expect_reply_despite_short_deadlines(options);
 }
 
 }  // namespace

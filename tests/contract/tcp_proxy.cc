@@ -22,7 +22,8 @@ sockaddr_in loopback(int port) {
 
 }  // namespace
 
-TcpProxy::TcpProxy(int target_port) : target_port_(target_port) {
+TcpProxy::TcpProxy(int target_port, std::chrono::milliseconds handshake_delay)
+    : target_port_(target_port), handshake_delay_(handshake_delay) {
   listener_ = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
   sockaddr_in address = loopback(0);
   socklen_t size = sizeof address;
@@ -86,11 +87,14 @@ void TcpProxy::run() {
   bool swallowed = false;
   while (!stop_) {
     std::vector<pollfd> polls = {{wake_[0], POLLIN, 0}, {listener_, POLLIN, 0}};
+    int timeout_ms = -1;
     for (const Pair& pair : pairs_) {
-      polls.push_back({pair.client, POLLIN, 0});
-      polls.push_back({pair.server, POLLIN, 0});
+      const bool held = std::chrono::steady_clock::now() < pair.held_until;
+      if (held) timeout_ms = 10;
+      polls.push_back({held ? -1 : pair.client, POLLIN, 0});
+      polls.push_back({held ? -1 : pair.server, POLLIN, 0});
     }
-    if (::poll(polls.data(), polls.size(), -1) < 0) continue;
+    if (::poll(polls.data(), polls.size(), timeout_ms) < 0) continue;
     if (polls[0].revents) {
       char byte;
       if (::read(wake_[0], &byte, 1) != 1) return;
@@ -116,7 +120,7 @@ void TcpProxy::run() {
       sockaddr_in address = loopback(target_port_);
       if (client >= 0 && server >= 0 && !cut_ &&
           ::connect(server, reinterpret_cast<sockaddr*>(&address), sizeof address) == 0) {
-        pairs_.push_back({client, server});
+        pairs_.push_back({client, server, std::chrono::steady_clock::now() + handshake_delay_});
       } else {
         ::close(client);
         ::close(server);

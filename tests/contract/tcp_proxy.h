@@ -3,6 +3,7 @@
 #pragma once
 
 #include <atomic>
+#include <chrono>
 #include <memory>
 #include <mutex>
 #include <string>
@@ -13,7 +14,8 @@ namespace etcfs::testing {
 
 class TcpProxy {
  public:
-  explicit TcpProxy(int target_port);
+  // Each connection passes nothing during its first `handshake_delay`.
+  explicit TcpProxy(int target_port, std::chrono::milliseconds handshake_delay = {});
   ~TcpProxy();
 
   int port() const { return port_; }
@@ -28,12 +30,14 @@ class TcpProxy {
  private:
   struct Pair {
     int client = -1, server = -1;
+    std::chrono::steady_clock::time_point held_until;
     bool dead = false;
   };
   void run();
   bool relay(int from, int to, bool throw_away);
 
   std::atomic<int> target_port_;
+  const std::chrono::milliseconds handshake_delay_;
   int listener_ = -1, port_ = 0, wake_[2] = {-1, -1};
   std::atomic<bool> stop_{false}, cut_{false}, swallow_{false};
   std::vector<Pair> pairs_;  // of the thread

@@ -20,12 +20,15 @@ namespace etcfs::meta::etcd {
 class ChannelKeeper {
  public:
   ChannelKeeper(const Credentials& credentials, std::vector<EndpointPtr> endpoints)
-      : credentials_(credentials), used_(std::move(endpoints)) {}
+      : credentials_(credentials),
+        has_alternatives_(endpoints.size() > 1),
+        used_(std::move(endpoints)) {}
 
   // Returns an endpoint with the address of `old` and another connection. It needs a probe.
+  // Returns null if other endpoints exist and an earlier replacement is still being probed.
   EndpointPtr replacement_for(const Endpoint& old, Time now);
-  // Whether the address is a host name that no new channel has looked up lately.
-  bool lookup_due(const Endpoint& endpoint, Time now) const;
+  // Whether an endpoint that cannot connect should try another channel now.
+  bool replacement_due(const Endpoint& endpoint, Time now) const;
   void close_unused();
 
  private:
@@ -33,14 +36,20 @@ class ChannelKeeper {
   static constexpr std::ptrdiff_t kMaxSpares = 4;
   // Lookups add channels up to this number. After that, each destroys a spare.
   static constexpr std::ptrdiff_t kMaxSparesOfName = 12;
-  static constexpr Nanos kLookupInterval = 1s;  // well below the TTL
+  static constexpr Nanos kChannelInterval = 1s;  // well below the TTL
 
+  // Whether the address is a host name that no new channel has looked up lately.
+  bool lookup_due(const Endpoint& endpoint, Time now) const;
+  // The channels of an address race with both limits. This returns the one that fewer of them have.
+  std::chrono::milliseconds rarer_connect_limit(const std::string& address) const;
   EndpointPtr reuse(std::vector<EndpointPtr>::iterator spare);
 
   const Credentials& credentials_;
+  // With several endpoints, one spare each is enough, and more handshakes only slow each other.
+  const bool has_alternatives_;
   std::vector<EndpointPtr> used_;
-  std::vector<EndpointPtr> spares_;          // unused; each keeps trying to connect
-  std::map<std::string, Time> next_lookup_;  // by address
+  std::vector<EndpointPtr> spares_;           // unused; each keeps trying to connect
+  std::map<std::string, Time> next_channel_;  // by address
 };
 
 }  // namespace etcfs::meta::etcd

@@ -150,11 +150,11 @@ class Connection {
   void cancel_calls(std::size_t index);
 
   // connection_probe.cc; only survey() blocks.
-  void probe(std::size_t index, const EndpointPtr& endpoint, std::function<void()> then = {});
+  void probe(const EndpointPtr& endpoint, std::function<void()> then = {});
   bool usable(const Endpoint& endpoint) const;
   grpc::Status survey(Time until);
   EndpointPtr new_channel(std::size_t index);
-  // After a failed probe: replaces a channel whose TLS files or resolved addresses may be outdated.
+  // After a failed probe: replaces a channel that cannot connect, or whose TLS files are outdated.
   void renew_channel(std::size_t index);
   void reconnect(std::size_t index);
   // A single endpoint may be a load balancer: connects again, and switches if another member
@@ -172,6 +172,9 @@ class Connection {
   // A deadline so short that any server may miss it says nothing about this one.
   static constexpr Nanos kShortestFairWait = 500ms;
   static constexpr Nanos kReconnectInterval = 300ms, kLoginPause = 500ms;
+  // Probes are tracked under this index. They outlast a switch of the endpoint, because on a slow
+  // host the next switch would always come before the reply.
+  static constexpr std::size_t kProbes = SIZE_MAX;
   std::vector<EndpointPtr> endpoints_;  // a new channel replaces an element
   bool surveyed_;
   std::uint64_t cluster_id_ = 0;

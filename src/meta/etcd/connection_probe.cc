@@ -47,12 +47,12 @@ std::string describe_ids(const std::vector<EndpointPtr>& endpoints) {
 
 // The probe creates a watch. Unlike Status, that gets a response header without a login or a role:
 // etcd sends one even when it denies the watch.
-void Connection::probe(std::size_t index, const EndpointPtr& endpoint, std::function<void()> then) {
+void Connection::probe(const EndpointPtr& endpoint, std::function<void()> then) {
   if (std::exchange(endpoint->probing, true)) return;
   auto call = std::make_shared<Exchange<pb::WatchRequest, pb::WatchResponse>>(
       *this, runtime_.now() + options_.attempt + silence_);
   call->request().mutable_create_request()->set_key("/etcfs/");
-  call->start(index, endpoint->watch->PrepareAsyncWatch(&call->context(), &queue_),
+  call->start(kProbes, endpoint->watch->PrepareAsyncWatch(&call->context(), &queue_),
               [this, endpoint, then = std::move(then)](const grpc::Status& status,
                                                        const pb::WatchResponse& reply) {
                 endpoint->probing = false;
@@ -97,7 +97,7 @@ bool Connection::usable(const Endpoint& endpoint) const {
 // over a mount without an id follows the majority of the listed endpoints, or waits.
 grpc::Status Connection::survey(Time until) {
   const bool strict = static_cast<bool>(options_.explain);
-  for (std::size_t i = 0; i < endpoints_.size(); i++) probe(i, endpoints_[i]);
+  for (std::size_t i = 0; i < endpoints_.size(); i++) probe(endpoints_[i]);
   const auto any_reply = [&] { return std::ranges::any_of(endpoints_, has_replied); };
   const auto complete = [&] {
     return surveyed_ || std::ranges::none_of(endpoints_, is_probing) ||
@@ -136,7 +136,7 @@ grpc::Status Connection::select_endpoint(Time until) {
     const EndpointPtr endpoint = endpoints_[index];
     const Time begun = runtime_.now();
     const auto left = [&] { return endpoint != endpoints_[current_]; };
-    probe(index, endpoint);
+    probe(endpoint);
     if (!probed_.wait_until(std::min<Time>(until, begun + silence_),
                             [&] { return !endpoint->probing || left(); })) {
       if (runtime_.now() - begun >= kShortestFairWait) leave_silent(index, begun);
@@ -161,8 +161,9 @@ void Connection::renew_channel(std::size_t index) {
     if (credentials_.reload_tls_files()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
   }
   if (endpoints_[index]->tls_version != credentials_.tls_version())
-    endpoints_[index] = new_channel(index);
-  if (is_unreachable(endpoints_[index]) && channels_.lookup_due(*endpoints_[index], runtime_.now()))
+    if (EndpointPtr fresh = new_channel(index)) endpoints_[index] = std::move(fresh);
+  if (is_unreachable(endpoints_[index]) &&
+      channels_.replacement_due(*endpoints_[index], runtime_.now()))
     reconnect(index);
 }
 
@@ -170,7 +171,8 @@ void Connection::renew_channel(std::size_t index) {
 // If both lead to the same member, that member is only slow, and its calls go on.
 void Connection::reconnect(std::size_t index) {
   const EndpointPtr old = endpoints_[index], fresh = new_channel(index);
-  probe(index, fresh, [this, index, old, fresh, begun = runtime_.now()] {
+  if (!fresh) return;
+  probe(fresh, [this, index, old, fresh, begun = runtime_.now()] {
     if (old != endpoints_[index] || !fresh->probe_status.ok()) return;
     const bool same_member = fresh->member_id == old->member_id;
     if (usable(*old) && (same_member || last_answer_ > begun)) return;

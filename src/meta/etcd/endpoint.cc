@@ -3,7 +3,7 @@
 namespace etcfs::meta::etcd {
 namespace {
 
-grpc::ChannelArguments channel_arguments() {
+grpc::ChannelArguments channel_arguments(std::chrono::milliseconds connect_limit) {
   grpc::ChannelArguments args;
   args.SetMaxReceiveMessageSize(-1);
   args.SetMaxSendMessageSize(-1);
@@ -17,7 +17,7 @@ grpc::ChannelArguments channel_arguments() {
   args.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, 2'000);
   args.SetInt(GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);
   args.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 50);
-  args.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, 1'000);  // so long may connecting take
+  args.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, static_cast<int>(connect_limit.count()));
   args.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 1'000);
   // An etcd pod gets a new address at each restart, and the default of 30 s can exceed the TTL.
   args.SetInt(GRPC_ARG_DNS_MIN_TIME_BETWEEN_RESOLUTIONS_MS, 1'000);
@@ -27,10 +27,11 @@ grpc::ChannelArguments channel_arguments() {
 }  // namespace
 
 EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
-                          const Credentials& credentials) {
+                          const Credentials& credentials, std::chrono::milliseconds connect_limit) {
   const TlsFiles& pem = credentials.tls_files();
   auto endpoint = std::make_shared<Endpoint>();
   endpoint->tls_version = credentials.tls_version();
+  endpoint->connect_limit = connect_limit;
   endpoint->address = address;
   endpoint->server = server;
   endpoint->server.tls = server.tls || credentials.has_tls_files();
@@ -38,7 +39,7 @@ EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& ser
       server.authority(),
       endpoint->server.tls ? grpc::SslCredentials({pem.ca.text, pem.key.text, pem.cert.text})
                            : grpc::InsecureChannelCredentials(),
-      channel_arguments());
+      channel_arguments(connect_limit));
   endpoint->kv = pb::KV::NewStub(endpoint->channel);
   endpoint->watch = pb::Watch::NewStub(endpoint->channel);
   endpoint->lease = pb::Lease::NewStub(endpoint->channel);

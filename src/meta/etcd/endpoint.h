@@ -3,6 +3,7 @@
 
 #include <grpcpp/grpcpp.h>
 
+#include <chrono>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -15,10 +16,15 @@
 
 namespace etcfs::meta::etcd {
 
+// How long one attempt to connect may take, including the TLS handshake.
+constexpr std::chrono::milliseconds kShortConnect{1'000};  // soon abandons a dead path
+constexpr std::chrono::milliseconds kLongConnect{10'000};  // enough for an overloaded host
+
 struct Endpoint {
   std::string address;
   input::Endpoint server;
   unsigned tls_version = 0;  // Credentials::tls_version() when the channel was made
+  std::chrono::milliseconds connect_limit = kShortConnect;
   std::shared_ptr<grpc::Channel> channel;
   std::unique_ptr<pb::KV::Stub> kv;
   std::unique_ptr<pb::Watch::Stub> watch;
@@ -35,6 +41,7 @@ using EndpointPtr = std::shared_ptr<Endpoint>;
 
 // The channel connects at its first call and shares its connection with no other channel.
 EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
-                          const Credentials& credentials);
+                          const Credentials& credentials,
+                          std::chrono::milliseconds connect_limit = kShortConnect);
 
 }  // namespace etcfs::meta::etcd
