@@ -99,11 +99,15 @@ TEST_F(ChannelKeeperTest, ANameGetsANewChannelEverySecondAndKeepsTwelve) {
   EXPECT_EQ(std::ranges::count(created, false, &WeakEndpoint::expired), 12);
 }
 
-TEST_F(ChannelKeeperTest, ChannelsKeepBothConnectLimitsDuringALongOutage) {
+TEST_F(ChannelKeeperTest, ALongOutageKeepsBothConnectLimitsAndDestroysOnlyShortOnes) {
   host = "localhost";
+  std::vector<WeakEndpoint> with_long_limit;
   for (int i = 0; i < 30; i++, now += 1s)
-    EXPECT_EQ(failed_channel(etcd).lock()->connect_limit, i % 2 == 0 ? kShortConnect : kLongConnect)
-        << i;
+    if (const EndpointPtr latest = failed_channel(etcd).lock();
+        latest->connect_limit == kLongConnect)
+      with_long_limit.push_back(latest);
+  EXPECT_EQ(with_long_limit.size(), 6U);
+  EXPECT_TRUE(std::ranges::none_of(with_long_limit, &WeakEndpoint::expired));
 }
 
 TEST_F(ChannelKeeperTest, EachOfSeveralEndpointsRacesOneChannelWithTheOtherLimit) {

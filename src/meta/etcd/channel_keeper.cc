@@ -25,7 +25,13 @@ EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old, Time now) {
   const std::ptrdiff_t count = std::ranges::count_if(spares_, fits);
   const auto first = std::ranges::find_if(spares_, fits);
   if (count >= (has_alternatives_ ? 1 : kMaxSpares) && !needs_lookup) return reuse(first);
-  if (count >= kMaxSparesOfName) spares_.erase(first);
+  if (count >= kMaxSparesOfName) {
+    // A spare with the long limit is more likely to complete its handshake later, and so to leak.
+    const auto brief = std::ranges::find_if(spares_, [&](const EndpointPtr& spare) {
+      return fits(spare) && spare->connect_limit == kShortConnect;
+    });
+    spares_.erase(brief != spares_.end() ? brief : first);
+  }
   next_channel_[old.address] = now + kChannelInterval;
   return used_.emplace_back(
       make_endpoint(old.address, old.server, credentials_, rarer_connect_limit(old.address)));

@@ -186,6 +186,12 @@ void Connection::reconnect(std::size_t index) {
 
 // On an overloaded host, more connections would only delay a pending probe, so they back off.
 void Connection::try_other_member() {
+  // A channel with the long limit takes more than a TTL to report that it cannot connect.
+  if (const Endpoint& only = *endpoints_[0]; endpoints_.size() == 1 &&
+                                             only.connect_limit == kLongConnect &&
+                                             only.channel->GetState(false) != GRPC_CHANNEL_READY &&
+                                             channels_.replacement_due(only, runtime_.now()))
+    return reconnect(0);
   const bool probing = endpoints_[0]->probing;
   const Nanos interval = probing ? reconnect_backoff_ : kReconnectInterval;
   if (endpoints_.size() != 1 || runtime_.now() < last_reconnect_ + interval) return;
