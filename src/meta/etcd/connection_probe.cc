@@ -97,7 +97,7 @@ bool Connection::usable(const Endpoint& endpoint) const {
 // over a mount without an id follows the majority of the listed endpoints, or waits.
 grpc::Status Connection::survey(Time until) {
   const bool strict = static_cast<bool>(options_.explain);
-  for (std::size_t i = 0; i < endpoints_.size(); i++) probe(endpoints_[i]);
+  for (const EndpointPtr& endpoint : endpoints_) probe(endpoint);
   const auto any_reply = [&] { return std::ranges::any_of(endpoints_, has_replied); };
   const auto complete = [&] {
     return surveyed_ || std::ranges::none_of(endpoints_, is_probing) ||
@@ -184,19 +184,18 @@ void Connection::reconnect(std::size_t index) {
   });
 }
 
-// On an overloaded host, more connections would only delay a pending probe, so they back off.
 void Connection::try_other_member() {
+  if (endpoints_.size() != 1) return;
+  const Endpoint& only = *endpoints_[0];
   // A channel with the long limit takes more than a TTL to report that it cannot connect.
-  if (const Endpoint& only = *endpoints_[0]; endpoints_.size() == 1 &&
-                                             only.connect_limit == kLongConnect &&
-                                             only.channel->GetState(false) != GRPC_CHANNEL_READY &&
-                                             channels_.replacement_due(only, runtime_.now()))
+  if (only.connect_limit == kLongConnect && only.channel->GetState(false) != GRPC_CHANNEL_READY &&
+      channels_.replacement_due(only, runtime_.now()))
     return reconnect(0);
-  const bool probing = endpoints_[0]->probing;
-  const Nanos interval = probing ? reconnect_backoff_ : kReconnectInterval;
-  if (endpoints_.size() != 1 || runtime_.now() < last_reconnect_ + interval) return;
+  // On an overloaded host, more connections would only delay a pending probe, so they back off.
+  const Nanos interval = only.probing ? reconnect_backoff_ : kReconnectInterval;
+  if (runtime_.now() < last_reconnect_ + interval) return;
   last_reconnect_ = runtime_.now();
-  if (probing) reconnect_backoff_ = std::min<Nanos>(interval * 3 / 2, kLastSilence);
+  if (only.probing) reconnect_backoff_ = std::min<Nanos>(interval * 3 / 2, kLastSilence);
   reconnect(0);
 }
 
