@@ -3,56 +3,65 @@
 #include <algorithm>
 
 namespace etcfs::meta::etcd {
+namespace {
 
-EndpointPtr ChannelKeeper::replacement_for(const Endpoint& old, Time now) {
-  const auto fits = [&](const EndpointPtr& spare) {
-    return spare->address == old.address && spare->tls_version == credentials_.tls_version();
+bool is_connected(const EndpointPtr& endpoint) {
+  return endpoint->channel->GetState(false) == GRPC_CHANNEL_READY;
+}
+
+}  // namespace
+
+EndpointPtr ChannelKeeper::candidate_for(const Endpoint& old, Time now) {
+  Address& address =
+      addresses_.try_emplace(old.address, HostLookup(old.server.host, resolver_)).first->second;
+  address.lookup.poll(now);
+  if (now < address.next_candidate) return nullptr;
+  const auto fits = [&](const EndpointPtr& other) {
+    return other.get() != &old && other->address == old.address && !is_outdated(*other);
   };
-  // For a host name, only a new channel restarts the interval, because only that makes a lookup.
-  if (input::parse_ip_address(old.server.host)) next_channel_[old.address] = now + kChannelInterval;
   // Behind a load balancer, a new connection might reach the silent member again.
-  const auto connected = std::ranges::find_if(spares_, [&](const EndpointPtr& spare) {
-    return fits(spare) && spare->channel->GetState(false) == GRPC_CHANNEL_READY;
-  });
-  EndpointPtr preferred = connected != spares_.end() ? reuse(connected) : nullptr;
+  const auto connected = std::ranges::find_if(
+      spares_, [&](const EndpointPtr& spare) { return fits(spare) && is_connected(spare); });
+  EndpointPtr candidate = connected != spares_.end() ? reuse(connected) : nullptr;
   close_unused();
-  if (preferred) return preferred;
-  const bool needs_lookup = lookup_due(old, now);
-  const auto races = [&](const EndpointPtr& other) {
-    return other.get() != &old && fits(other) && other->probing;
-  };
-  if (has_alternatives_ && !needs_lookup && std::ranges::any_of(used_, races)) return nullptr;
-  const std::ptrdiff_t count = std::ranges::count_if(spares_, fits);
-  const auto first = std::ranges::find_if(spares_, fits);
-  if (count >= (has_alternatives_ ? 1 : kMaxSpares) && !needs_lookup) return reuse(first);
-  if (count >= kMaxSparesOfName) {
-    // A spare with the long limit is more likely to complete its handshake later, and so to leak.
-    const auto brief = std::ranges::find_if(spares_, [&](const EndpointPtr& spare) {
-      return fits(spare) && spare->connect_limit == kShortConnect;
+  if (now >= address.last_created + HostLookup::kInterval)
+    std::erase_if(spares_, [&](const EndpointPtr& spare) {
+      return fits(spare) && is_failed_lookup(spare->probe_status);
     });
-    spares_.erase(brief != spares_.end() ? brief : first);
+
+  Nanos interval = kInterval;
+  std::ptrdiff_t connecting = std::ranges::count_if(spares_, fits);
+  for (const EndpointPtr& other : used_) {
+    if (!fits(other) || !other->probing) continue;
+    if (is_connected(other)) {
+      interval *= 2;  // more connections would delay this pending probe
+    } else {
+      connecting++;
+    }
   }
-  next_channel_[old.address] = now + kChannelInterval;
-  return used_.emplace_back(
-      make_endpoint(old.address, old.server, credentials_, rarer_connect_limit(old.address)));
+  // An outdated channel might never connect, so a further candidate takes its part in the race.
+  const std::ptrdiff_t limit = max_connecting_ + (is_outdated(old) ? 1 : 0);
+  if (!candidate && connecting < limit) candidate = create(old, now);
+  if (const auto spare = std::ranges::find_if(spares_, fits); !candidate && spare != spares_.end())
+    candidate = reuse(spare);
+  if (candidate) address.next_candidate = now + interval;
+  return candidate;
+}
+
+bool ChannelKeeper::is_outdated(const Endpoint& endpoint) const {
+  const auto address = addresses_.find(endpoint.address);
+  return endpoint.tls_version != credentials_.tls_version() ||
+         (address != addresses_.end() &&
+          endpoint.lookup_version != address->second.lookup.version());
 }
 
 std::chrono::milliseconds ChannelKeeper::rarer_connect_limit(const std::string& address) const {
   int surplus_of_short = 0;
   for (const auto* list : {&used_, &spares_})
     for (const EndpointPtr& endpoint : *list)
-      if (endpoint->address == address)
+      if (endpoint->address == address && !is_outdated(*endpoint))
         surplus_of_short += endpoint->connect_limit == kShortConnect ? 1 : -1;
   return surplus_of_short > 0 ? kLongConnect : kShortConnect;
-}
-
-bool ChannelKeeper::lookup_due(const Endpoint& endpoint, Time now) const {
-  return !input::parse_ip_address(endpoint.server.host) && replacement_due(endpoint, now);
-}
-
-bool ChannelKeeper::replacement_due(const Endpoint& endpoint, Time now) const {
-  const auto next = next_channel_.find(endpoint.address);
-  return next == next_channel_.end() || now >= next->second;
 }
 
 EndpointPtr ChannelKeeper::reuse(std::vector<EndpointPtr>::iterator spare) {
@@ -62,15 +71,22 @@ EndpointPtr ChannelKeeper::reuse(std::vector<EndpointPtr>::iterator spare) {
   return used_.back();
 }
 
+EndpointPtr ChannelKeeper::create(const Endpoint& old, Time now) {
+  EndpointPtr endpoint =
+      make_endpoint(old.address, old.server, credentials_, rarer_connect_limit(old.address));
+  Address& address = addresses_.at(old.address);
+  endpoint->lookup_version = address.lookup.version();
+  address.last_created = now;
+  return used_.emplace_back(std::move(endpoint));
+}
+
 void ChannelKeeper::close_unused() {
   for (EndpointPtr& endpoint : used_)
     if (endpoint.use_count() == 1) spares_.push_back(std::exchange(endpoint, nullptr));
   std::erase(used_, nullptr);
   std::erase_if(spares_, [this](const EndpointPtr& spare) {
-    // A channel with replaced TLS files might never connect.
-    if (spare->tls_version != credentials_.tls_version()) return true;
     const grpc_connectivity_state state = spare->channel->GetState(false);
-    return state == GRPC_CHANNEL_READY || state == GRPC_CHANNEL_IDLE;
+    return state == GRPC_CHANNEL_READY || state == GRPC_CHANNEL_IDLE || is_outdated(*spare);
   });
 }
 

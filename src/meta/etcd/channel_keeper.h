@@ -1,9 +1,11 @@
-// Keeps each channel to etcd until it is safe to destroy it.
+// Decides when an address of etcd gets another channel, and keeps each channel until it is safe to
+// destroy it.
 //
 // gRPC 1.51 never closes a connection whose handshake completes after its channel was destroyed.
 // A channel that has failed to connect keeps trying, so only a connected or idle one may go.
-// The exceptions are a change of the TLS files, the end of the client, and a host name that stays
-// unreachable: after failed lookups gRPC waits up to two minutes, unless the channel is new.
+// The exceptions are the end of the client, a channel without an address, and an outdated channel:
+// one that is older than the TLS files or than an address of its host name. After failed lookups,
+// gRPC waits up to two minutes before the next one, so only a new channel finds the address soon.
 #pragma once
 
 #include <cstddef>
@@ -14,42 +16,47 @@
 
 #include "meta/etcd/credentials.h"
 #include "meta/etcd/endpoint.h"
+#include "meta/etcd/host_lookup.h"
 
 namespace etcfs::meta::etcd {
 
 class ChannelKeeper {
  public:
-  ChannelKeeper(const Credentials& credentials, std::vector<EndpointPtr> endpoints)
+  static constexpr Nanos kInterval = 300ms;  // the shortest between two candidates for an address
+
+  ChannelKeeper(const Credentials& credentials, std::vector<EndpointPtr> endpoints,
+                Resolver resolver = system_resolver)
       : credentials_(credentials),
-        has_alternatives_(endpoints.size() > 1),
+        resolver_(std::move(resolver)),
+        max_connecting_(endpoints.size() > 1 ? 1 : 3),
         used_(std::move(endpoints)) {}
 
-  // Returns an endpoint with the address of `old` and another connection. It needs a probe.
-  // Returns null if other endpoints exist and an earlier replacement is still being probed.
-  EndpointPtr replacement_for(const Endpoint& old, Time now);
-  // Whether an endpoint that cannot connect should try another channel now.
-  bool replacement_due(const Endpoint& endpoint, Time now) const;
+  // Returns a candidate to replace `old`: the same address with another connection. The caller
+  // probes it. Returns null if it is too early, or if enough candidates are still connecting.
+  EndpointPtr candidate_for(const Endpoint& old, Time now);
   void close_unused();
 
  private:
-  // For each address. A longer outage reuses the spares instead of adding channels.
-  static constexpr std::ptrdiff_t kMaxSpares = 4;
-  // Lookups add channels up to this number. After that, each destroys a spare.
-  static constexpr std::ptrdiff_t kMaxSparesOfName = 12;
-  static constexpr Nanos kChannelInterval = 1s;  // well below the TTL
+  struct Address {
+    HostLookup lookup;
+    Time next_candidate{};
+    Time last_created{};
+  };
 
-  // Whether the address is a host name that no new channel has looked up lately.
-  bool lookup_due(const Endpoint& endpoint, Time now) const;
+  bool is_outdated(const Endpoint& endpoint) const;
   // The channels of an address race with both limits. This returns the one that fewer of them have.
   std::chrono::milliseconds rarer_connect_limit(const std::string& address) const;
   EndpointPtr reuse(std::vector<EndpointPtr>::iterator spare);
+  EndpointPtr create(const Endpoint& old, Time now);
 
   const Credentials& credentials_;
-  // With several endpoints, one spare each is enough, and more handshakes only slow each other.
-  const bool has_alternatives_;
+  const Resolver resolver_;
+  // For each address, besides the channel in use. Handshakes slow each other on an overloaded host.
+  // A single endpoint gets more, because it may be a load balancer with a silent member.
+  const std::ptrdiff_t max_connecting_;
   std::vector<EndpointPtr> used_;
-  std::vector<EndpointPtr> spares_;           // unused; each keeps trying to connect
-  std::map<std::string, Time> next_channel_;  // by address
+  std::vector<EndpointPtr> spares_;  // unused; each keeps trying to connect
+  std::map<std::string, Address> addresses_;
 };
 
 }  // namespace etcfs::meta::etcd

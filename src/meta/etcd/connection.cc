@@ -101,7 +101,7 @@ void Connection::await_reply(rt::Condition& finished, const bool& done, std::siz
   const auto is_done = [&] { return done; };
   if (finished.wait_until(begun + silence_, is_done)) return;
   leave_silent(index, begun);
-  while (!finished.wait_until(runtime_.now() + kReconnectInterval, is_done))
+  while (!finished.wait_until(runtime_.now() + ChannelKeeper::kInterval, is_done))
     if (last_answer_ <= begun) try_other_member();
 }
 
@@ -122,7 +122,6 @@ void Connection::note_failure(const grpc::Status& status, Nanos took) {
 
 void Connection::note_answer(Nanos took, bool by_quorum) {
   if (by_quorum) last_answer_ = runtime_.now();
-  reconnect_backoff_ = kReconnectInterval;
   channels_.close_unused();
   next_diagnosis_ = Time::max();
   explain({});
@@ -169,7 +168,7 @@ bool Connection::diagnose(const grpc::Status& status, Time deadline) {
       status.error_code() == grpc::StatusCode::CANCELLED ||
       status.error_message().starts_with("etcdserver: "))
     return false;
-  if (status.error_message().starts_with("DNS resolution failed")) {
+  if (is_failed_lookup(status)) {
     explain(status.error_message());
     return false;
   }

@@ -153,12 +153,10 @@ class Connection {
   void probe(const EndpointPtr& endpoint, std::function<void()> then = {});
   bool usable(const Endpoint& endpoint) const;
   grpc::Status survey(Time until);
-  EndpointPtr new_channel(std::size_t index);
-  // After a failed probe: replaces a channel that cannot connect, or whose TLS files are outdated.
-  void renew_channel(std::size_t index);
+  // Probes another channel if ChannelKeeper offers one. Switches to it if another member replies
+  // there, or if the present channel is unusable.
   void reconnect(std::size_t index);
-  // A single endpoint may be a load balancer: connects again, and switches if another member
-  // replies or if the present connection is unusable.
+  // A single endpoint may be a load balancer, so a new connection may reach another member.
   void try_other_member();
 
   // set once
@@ -171,7 +169,7 @@ class Connection {
   static constexpr Nanos kFirstSilence = 600ms, kLastSilence = 10s;
   // A deadline so short that any server may miss it says nothing about this one.
   static constexpr Nanos kShortestFairWait = 500ms;
-  static constexpr Nanos kReconnectInterval = 300ms, kLoginPause = 500ms;
+  static constexpr Nanos kLoginPause = 500ms;
   // Probes are tracked under this index. They outlast a switch of the endpoint, because on a slow
   // host the next switch would always come before the reply.
   static constexpr std::size_t kProbes = SIZE_MAX;
@@ -181,11 +179,10 @@ class Connection {
   Revision newest_revision_;
   std::set<std::string> reported_;  // cluster id mismatches that are in the log
   rt::Condition probed_;
-  Time last_reconnect_{}, next_tls_reload_{}, next_login_{};
+  Time next_tls_reload_{}, next_login_{};
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
-  Nanos reconnect_backoff_ = kReconnectInterval;  // grows until a call succeeds
   Credentials credentials_;
   ChannelKeeper channels_{credentials_, endpoints_};
   std::size_t failures_ = 0;  // before the first reply

@@ -16,9 +16,6 @@ grpc::Status timed_out() { return {grpc::StatusCode::DEADLINE_EXCEEDED, "Deadlin
 
 bool has_replied(const EndpointPtr& endpoint) { return endpoint->cluster_id.has_value(); }
 bool is_probing(const EndpointPtr& endpoint) { return endpoint->probing; }
-bool is_unreachable(const EndpointPtr& endpoint) {
-  return endpoint->channel->GetState(false) == GRPC_CHANNEL_TRANSIENT_FAILURE;
-}
 
 // The number of endpoints that have reported each cluster id.
 std::map<std::uint64_t, std::size_t> count_ids(const std::vector<EndpointPtr>& endpoints) {
@@ -109,7 +106,7 @@ grpc::Status Connection::survey(Time until) {
   if (surveyed_) return grpc::Status::OK;
   if (!any_reply()) {
     const grpc::Status failure = endpoints_[current_]->probe_status;
-    for (std::size_t i = 0; i < endpoints_.size(); i++) renew_channel(i);
+    for (std::size_t i = 0; i < endpoints_.size(); i++) reconnect(i);
     return failure.ok() ? timed_out() : failure;
   }
   const auto ids = count_ids(endpoints_);
@@ -141,8 +138,7 @@ grpc::Status Connection::select_endpoint(Time until) {
                             [&] { return !endpoint->probing || left(); })) {
       if (runtime_.now() - begun >= kShortestFairWait) leave_silent(index, begun);
     } else if (!left() && !endpoint->probe_status.ok()) {
-      if (has_replied(endpoint)) try_other_member();
-      renew_channel(index);
+      reconnect(index);
       leave_endpoint(index);
       if (++failures >= endpoints_.size()) return endpoint->probe_status;
     }
@@ -151,26 +147,14 @@ grpc::Status Connection::select_endpoint(Time until) {
   return grpc::Status::OK;
 }
 
-EndpointPtr Connection::new_channel(std::size_t index) {
-  return channels_.replacement_for(*endpoints_[index], runtime_.now());
-}
-
-void Connection::renew_channel(std::size_t index) {
+// The old channel stays until the new one replies, because its addresses work without DNS.
+// If both lead to the same member, that member is only slow, and its calls go on.
+void Connection::reconnect(std::size_t index) {
   if (runtime_.now() >= next_tls_reload_) {
     next_tls_reload_ = runtime_.now() + kTlsReloadInterval;
     if (credentials_.reload_tls_files()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
   }
-  if (endpoints_[index]->tls_version != credentials_.tls_version())
-    if (EndpointPtr fresh = new_channel(index)) endpoints_[index] = std::move(fresh);
-  if (is_unreachable(endpoints_[index]) &&
-      channels_.replacement_due(*endpoints_[index], runtime_.now()))
-    reconnect(index);
-}
-
-// The old channel stays until the new one replies, because its addresses work without DNS.
-// If both lead to the same member, that member is only slow, and its calls go on.
-void Connection::reconnect(std::size_t index) {
-  const EndpointPtr old = endpoints_[index], fresh = new_channel(index);
+  const EndpointPtr old = endpoints_[index], fresh = channels_.candidate_for(*old, runtime_.now());
   if (!fresh) return;
   probe(fresh, [this, index, old, fresh, begun = runtime_.now()] {
     if (old != endpoints_[index] || !fresh->probe_status.ok()) return;
@@ -185,18 +169,7 @@ void Connection::reconnect(std::size_t index) {
 }
 
 void Connection::try_other_member() {
-  if (endpoints_.size() != 1) return;
-  const Endpoint& only = *endpoints_[0];
-  // A channel with the long limit takes more than a TTL to report that it cannot connect.
-  if (only.connect_limit == kLongConnect && only.channel->GetState(false) != GRPC_CHANNEL_READY &&
-      channels_.replacement_due(only, runtime_.now()))
-    return reconnect(0);
-  // On an overloaded host, more connections would only delay a pending probe, so they back off.
-  const Nanos interval = only.probing ? reconnect_backoff_ : kReconnectInterval;
-  if (runtime_.now() < last_reconnect_ + interval) return;
-  last_reconnect_ = runtime_.now();
-  if (only.probing) reconnect_backoff_ = std::min<Nanos>(interval * 3 / 2, kLastSilence);
-  reconnect(0);
+  if (endpoints_.size() == 1) reconnect(0);
 }
 
 }  // namespace etcfs::meta::etcd

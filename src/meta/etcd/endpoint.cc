@@ -26,6 +26,10 @@ grpc::ChannelArguments channel_arguments(std::chrono::milliseconds connect_limit
 
 }  // namespace
 
+bool is_failed_lookup(const grpc::Status& status) {
+  return status.error_message().starts_with("DNS resolution failed");
+}
+
 EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
                           const Credentials& credentials, std::chrono::milliseconds connect_limit) {
   const TlsFiles& pem = credentials.tls_files();

@@ -23,7 +23,8 @@ constexpr std::chrono::milliseconds kLongConnect{10'000};  // enough for an over
 struct Endpoint {
   std::string address;
   input::Endpoint server;
-  unsigned tls_version = 0;  // Credentials::tls_version() when the channel was made
+  unsigned tls_version = 0;     // Credentials::tls_version() when the channel was made
+  unsigned lookup_version = 0;  // and HostLookup::version()
   std::chrono::milliseconds connect_limit = kShortConnect;
   std::shared_ptr<grpc::Channel> channel;
   std::unique_ptr<pb::KV::Stub> kv;
@@ -38,6 +39,9 @@ struct Endpoint {
   std::uint64_t member_id = 0;
 };
 using EndpointPtr = std::shared_ptr<Endpoint>;
+
+// Whether a call failed because its channel has no address for the host name.
+bool is_failed_lookup(const grpc::Status& status);
 
 // The channel connects at its first call and shares its connection with no other channel.
 EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& server,
