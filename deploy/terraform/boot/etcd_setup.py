@@ -13,6 +13,7 @@ MOUNT_UNIT = "srv-etcd.mount"
 DATA = MOUNTPOINT / "data"
 JOINED = MOUNTPOINT / "joined"  # Exists if the member was added to a running cluster.
 SERVICE = "etcfs-etcd.service"
+QUORUM_WAIT_S = 300  # A member replies only after it has loaded or copied its data.
 UNIT = """[Unit]
 Description=etcd for EtcFS
 Wants=network-online.target
@@ -51,11 +52,21 @@ class Member:
         if rejoin:
             self._rejoin()
         self._start(program)
-        try:
-            instance.etcdctl([self._client_urls[self._name]], "get", "health")
-        except SetupError as error:
-            raise SetupError(f"{self._name} has no quorum yet; see `journalctl -u {SERVICE}`\n{error}") from None
+        self._wait_for_quorum()
         say(f"{self._name} is healthy")
+
+    def _wait_for_quorum(self) -> None:
+        deadline = time.monotonic() + QUORUM_WAIT_S
+        while True:
+            try:
+                instance.etcdctl([self._client_urls[self._name]], "get", "health")
+                return
+            except SetupError as error:
+                problem = f"{self._name} has no quorum yet"
+                if time.monotonic() > deadline:
+                    raise SetupError(f"{problem}; see `journalctl -u {SERVICE}`\n{error}") from None
+                say(f"{problem}; waiting")
+                time.sleep(5)
 
     def _install(self) -> Path:
         instance.require_packages("etcd-client", "e2fsprogs")
