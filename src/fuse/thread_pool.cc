@@ -1,13 +1,13 @@
 #include "fuse/thread_pool.h"
 
 #include <pthread.h>
-#include <signal.h>
 #include <unistd.h>
 
 #include <chrono>
 #include <thread>
 #include <utility>
 
+#include "base/blocked_signals.h"
 #include "os/own_files.h"
 
 namespace etcfs::fuse {
@@ -59,11 +59,8 @@ void ThreadPool::submit(std::function<void()> job) {
   s.jobs.push_back(std::move(job));
   if (s.jobs.size() > s.idle && s.threads < s.most) {
     s.threads++;
-    sigset_t all, before;  // signals are the main thread's
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
+    const BlockedSignals blocked;
     std::thread(&ThreadPool::run, shared_).detach();
-    pthread_sigmask(SIG_SETMASK, &before, nullptr);
     return;
   }
   s.work.notify_one();

@@ -5,12 +5,12 @@
 
 #include <algorithm>
 #include <chrono>
-#include <csignal>
 #include <list>
 #include <mutex>
 #include <set>
 #include <thread>
 
+#include "base/blocked_signals.h"
 #include "base/text.h"
 
 namespace etcfs::ctl {
@@ -51,9 +51,7 @@ class WaitReporter {
 
   // If a resource limit prevents the thread, the command works without these lines.
   WaitReporter() {
-    sigset_t all, before;
-    ::sigfillset(&all);
-    ::pthread_sigmask(SIG_SETMASK, &all, &before);
+    const BlockedSignals blocked;
     pthread_attr_t attributes;
     ::pthread_attr_init(&attributes);
     ::pthread_attr_setstacksize(&attributes, kStackBytes);
@@ -61,7 +59,6 @@ class WaitReporter {
     pthread_t thread{};
     (void)::pthread_create(&thread, &attributes, run, this);  // layout: the runtime may be blocked
     ::pthread_attr_destroy(&attributes);
-    ::pthread_sigmask(SIG_SETMASK, &before, nullptr);
   }
 
   static void* run(void* self) {

@@ -1,12 +1,12 @@
 #include "meta/etcd/host_lookup.h"
 
 #include <netdb.h>
-#include <signal.h>
 
 #include <algorithm>
 #include <system_error>
 #include <thread>
 
+#include "base/blocked_signals.h"
 #include "input/endpoint.h"
 
 namespace etcfs::meta::etcd {
@@ -52,15 +52,12 @@ void HostLookup::collect(Addresses found) {
 void HostLookup::start() {
   std::packaged_task<Addresses(std::string)> task(resolver_);
   running_ = task.get_future();
-  sigset_t all, before;
-  ::sigfillset(&all);
-  ::pthread_sigmask(SIG_SETMASK, &all, &before);  // signals are the main thread's
+  const BlockedSignals blocked;
   try {
     std::thread(std::move(task), host_).detach();
   } catch (const std::system_error&) {
     running_ = {};  // a resource limit; the next interval tries again
   }
-  ::pthread_sigmask(SIG_SETMASK, &before, nullptr);
 }
 
 }  // namespace etcfs::meta::etcd
