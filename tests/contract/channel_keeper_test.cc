@@ -58,6 +58,16 @@ class ChannelKeeperTest : public ::testing::Test {
     ASSERT_TRUE(spare.lock()->channel->WaitForConnected(connect_deadline()));
   }
 
+  void use_tls() {
+    std::ofstream(ca_file) << "old";
+    credentials = *Credentials::load({.ca_file = ca_file});
+  }
+
+  bool replace_ca_file() {
+    std::ofstream(ca_file) << "new";
+    return credentials.reload_tls_files();
+  }
+
   struct Names {
     std::atomic<int> host_number = 1;  // 0: the lookup fails
     std::atomic<int> lookups = 0;
@@ -65,6 +75,7 @@ class ChannelKeeperTest : public ::testing::Test {
 
   const std::shared_ptr<Names> names = std::make_shared<Names>();
   testing::EtcdServer etcd;
+  const std::string ca_file = etcd.directory() + "/authority.pem";
   std::string host = "127.0.0.1";
   Time now;
   Credentials credentials;
@@ -186,27 +197,21 @@ TEST_F(ChannelKeeperTest, EachPendingProbeOnAConnectedChannelDoublesTheInterval)
 }
 
 TEST_F(ChannelKeeperTest, AChangeOfTheTlsFilesDestroysTheSpares) {
-  const std::string ca_file = etcd.directory() + "/authority.pem";
-  std::ofstream(ca_file) << "old";
-  credentials = *Credentials::load({.ca_file = ca_file});
+  use_tls();
   const WeakEndpoint spare = failed_channel(etcd);
   keeper.close_unused();
   ASSERT_FALSE(spare.expired());
-  std::ofstream(ca_file) << "new";
-  ASSERT_TRUE(credentials.reload_tls_files());
+  ASSERT_TRUE(replace_ca_file());
   EXPECT_EQ(replacement(etcd)->tls_version, 1U);
   EXPECT_TRUE(spare.expired());
 }
 
 TEST_F(ChannelKeeperTest, BothLimitsRaceToReplaceAnOutdatedChannel) {
-  const std::string ca_file = etcd.directory() + "/authority.pem";
-  std::ofstream(ca_file) << "old";
-  credentials = *Credentials::load({.ca_file = ca_file});
+  use_tls();
   const Endpoint at = in_use(etcd);
   const EndpointPtr old = make_endpoint(at.address, at.server, credentials, kLongConnect);
   ChannelKeeper several{credentials, {old, make_endpoint("127.0.0.2", at.server, credentials)}};
-  std::ofstream(ca_file) << "new";
-  ASSERT_TRUE(credentials.reload_tls_files());
+  ASSERT_TRUE(replace_ca_file());
   std::vector<EndpointPtr> candidates;
   for (const auto limit : {kShortConnect, kLongConnect}) {
     ASSERT_TRUE(candidates.emplace_back(several.candidate_for(*old, now += 1s)));

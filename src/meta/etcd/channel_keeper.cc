@@ -3,49 +3,48 @@
 #include <algorithm>
 
 namespace etcfs::meta::etcd {
-namespace {
-
-bool is_connected(const EndpointPtr& endpoint) {
-  return endpoint->channel->GetState(false) == GRPC_CHANNEL_READY;
-}
-
-}  // namespace
 
 EndpointPtr ChannelKeeper::candidate_for(const Endpoint& old, Time now) {
-  Address& address =
-      addresses_.try_emplace(old.address, HostLookup(old.server.host, resolver_)).first->second;
+  Address& address = addresses_.try_emplace(old.address, old.server.host, resolver_).first->second;
   address.lookup.poll(now);
   if (now < address.next_candidate) return nullptr;
-  const auto fits = [&](const EndpointPtr& other) {
-    return other.get() != &old && other->address == old.address && !is_outdated(*other);
-  };
+  EndpointPtr candidate = choose(old, now);
+  if (candidate) address.next_candidate = now + interval_for(old);
+  return candidate;
+}
+
+EndpointPtr ChannelKeeper::choose(const Endpoint& old, Time now) {
+  const auto fits = [&](const EndpointPtr& other) { return can_replace(old, *other); };
   // Behind a load balancer, a new connection might reach the silent member again.
-  const auto connected = std::ranges::find_if(
-      spares_, [&](const EndpointPtr& spare) { return fits(spare) && is_connected(spare); });
-  EndpointPtr candidate = connected != spares_.end() ? reuse(connected) : nullptr;
-  close_unused();
-  if (now >= address.last_created + HostLookup::kInterval)
+  const auto ready = std::ranges::find_if(
+      spares_, [&](const EndpointPtr& spare) { return fits(spare) && spare->connected(); });
+  EndpointPtr connected = ready != spares_.end() ? reuse(ready) : nullptr;
+  close_unused();  // destroys the other connected spares
+  if (now >= addresses_.at(old.address).last_created + HostLookup::kInterval)
     std::erase_if(spares_, [&](const EndpointPtr& spare) {
       return fits(spare) && is_failed_lookup(spare->probe_status);
     });
+  if (connected) return connected;
 
-  Nanos interval = kInterval;
-  std::ptrdiff_t connecting = std::ranges::count_if(spares_, fits);
-  for (const EndpointPtr& other : used_) {
-    if (!fits(other) || !other->probing) continue;
-    if (is_connected(other)) {
-      interval *= 2;  // more connections would delay this pending probe
-    } else {
-      connecting++;
-    }
-  }
+  const std::ptrdiff_t connecting = std::ranges::count_if(spares_, fits) +
+                                    std::ranges::count_if(used_, [&](const EndpointPtr& other) {
+                                      return fits(other) && other->probing && !other->connected();
+                                    });
   // An outdated channel might never connect, so a further candidate takes its part in the race.
-  const std::ptrdiff_t limit = max_connecting_ + (is_outdated(old) ? 1 : 0);
-  if (!candidate && connecting < limit) candidate = create(old, now);
-  if (const auto spare = std::ranges::find_if(spares_, fits); !candidate && spare != spares_.end())
-    candidate = reuse(spare);
-  if (candidate) address.next_candidate = now + interval;
-  return candidate;
+  if (connecting < max_connecting_ + (is_outdated(old) ? 1 : 0)) return create(old, now);
+  const auto spare = std::ranges::find_if(spares_, fits);
+  return spare != spares_.end() ? reuse(spare) : nullptr;
+}
+
+Nanos ChannelKeeper::interval_for(const Endpoint& old) const {
+  Nanos interval = kInterval;
+  for (const EndpointPtr& other : used_)
+    if (can_replace(old, *other) && other->probing && other->connected()) interval *= 2;
+  return interval;
+}
+
+bool ChannelKeeper::can_replace(const Endpoint& old, const Endpoint& other) const {
+  return &other != &old && other.address == old.address && !is_outdated(other);
 }
 
 bool ChannelKeeper::is_outdated(const Endpoint& endpoint) const {

@@ -38,11 +38,17 @@ class ChannelKeeper {
 
  private:
   struct Address {
+    Address(const std::string& host, const Resolver& resolver) : lookup(host, resolver) {}
+
     HostLookup lookup;
     Time next_candidate{};
     Time last_created{};
   };
 
+  EndpointPtr choose(const Endpoint& old, Time now);
+  // Each pending probe on a connected candidate doubles it: more connections would delay the probe.
+  Nanos interval_for(const Endpoint& old) const;
+  bool can_replace(const Endpoint& old, const Endpoint& other) const;
   bool is_outdated(const Endpoint& endpoint) const;
   // The channels of an address race with both limits. This returns the one that fewer of them have.
   std::chrono::milliseconds rarer_connect_limit(const std::string& address) const;

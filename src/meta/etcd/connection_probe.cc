@@ -86,8 +86,7 @@ grpc::Status Connection::check_reply(Endpoint& endpoint, const pb::ResponseHeade
 // because another server may have the address by then.
 bool Connection::usable(const Endpoint& endpoint) const {
   return surveyed_ && !endpoint.probing &&
-         (endpoint.cluster_id == cluster_id_ || endpoint.cluster_id == 0U) &&
-         endpoint.channel->GetState(false) == GRPC_CHANNEL_READY;
+         (endpoint.cluster_id == cluster_id_ || endpoint.cluster_id == 0U) && endpoint.connected();
 }
 
 // A new mount or a command has a user to explain a mismatch to, and fails. A process that takes

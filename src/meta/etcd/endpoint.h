@@ -37,6 +37,8 @@ struct Endpoint {
   grpc::Status probe_status;
   std::optional<std::uint64_t> cluster_id;  // empty: needs a probe; 0: a proxy left the id out
   std::uint64_t member_id = 0;
+
+  bool connected() const { return channel->GetState(false) == GRPC_CHANNEL_READY; }
 };
 using EndpointPtr = std::shared_ptr<Endpoint>;
 
