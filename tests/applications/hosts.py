@@ -22,6 +22,11 @@ PACKAGES = ("dbus", "libvirt-daemon-system", "libvirt-clients", "qemu-system-x86
             "samba", "samba-vfs-modules", "smbclient", "ctdb", "ethtool",
             "postgresql-15", "activemq", "default-jdk-headless", "dovecot-imapd", "openssh-server")
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
+# Shows where a host hangs. Only the last command needs an answer from systemd, and none needs one from EtcFS.
+SHOW_STATE = """set +e
+ps -eLo pid,tid,stat,time,wchan:32,comm
+cat /proc/1/syscall /proc/1/stack
+timeout 5 systemctl list-jobs --after"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -104,6 +109,7 @@ class Host:
     def save_logs(self) -> None:
         (self._logs / f"{self.name}.log").write_text(self.etcfs_log())
         if self.running():
+            (self._logs / f"{self.name}.state").write_text(self.attempt(SHOW_STATE)[1])
             (self._logs / f"{self.name}.journal").write_text(
                 run(*self.argv("journalctl --merge --no-pager -o short-precise")))
         testbed.run(["rsync", "-a", "--exclude=journal", f"{self._directory}/upper/var/log/", self._logs / self.name],
