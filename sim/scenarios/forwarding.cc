@@ -15,7 +15,6 @@
 #include "base/memory_file.h"
 #include "daemon/node.h"
 #include "fs/durability/sync_request.h"
-#include "fs/lifecycle/request_context.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/host/sim_host.h"
@@ -460,7 +459,6 @@ int request(Mount& mount, const std::string& what,
             const std::function<Result<void>(const fs::Effect&)>& replay) {
   const fs::Caller caller{.request = mount.next_request()};
   return mount.call(what, [&]() -> Result<void> {
-    const fs::RequestContext context;
     Result<void> result;
     if (const fs::Effect* found = mount.fs().effect_of(caller.request)) {
       const fs::Effect effect = *found;

@@ -4,6 +4,7 @@
 
 #include "base/memory_file.h"
 #include "daemon/node.h"
+#include "fs/lifecycle/request_context.h"
 #include "sim/host/sim_host.h"
 #include "sim/scenarios/cluster.h"
 
@@ -51,8 +52,12 @@ int Mount::call(const std::string& what, const std::function<Status()>& body) {
   rt::Future<Status> done;
   const auto holder = holders_.find(rt::Runtime::current().self());
   const fs::Handle lock = holder == holders_.end() || what == "close" ? 0 : holder->second;
+  const auto attempt = [&] {
+    const fs::RequestContext context;
+    return body();
+  };
   const auto request = [&] {
-    const Status result = serve(body, lock);
+    const Status result = serve(attempt, lock);
     if (cluster_.options().journal) host_->memory().commit();
     in_flight_.erase(number);
     done.set(result);
