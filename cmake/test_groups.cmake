@@ -11,6 +11,6 @@ etcfs_test_group(src/fs file/allocate file/components file/file_random file/writ
 etcfs_test_group(src/fs file/file_io file/space_admission file/together)
 etcfs_test_group(src/fs file/checksums file/far_out file/extents/record_layout)
 etcfs_test_group(src/fs kernel/kernel lifetime mount/mount namespace/namespace operations snapshots/snapshot_remover state)
-etcfs_test_group(src/fs forward/forward_policy kernel/inode_retainer quota/quota_escrow)
+etcfs_test_group(src/fs forward/activity forward/forward_policy kernel/inode_retainer quota/quota_escrow)
 etcfs_test_group(src/fuse init kernel_cache kill_watch reply recovery/request_journal tracking/request_tracker)
 etcfs_test_group(src/ctl backup/restore dump/dump output)

@@ -24,26 +24,39 @@ void churn(Mount& mount, const std::string& process, int step) {
   EXPECT_EQ(mount.unlink(name), 0);
 }
 
-TEST(Forwarding, AppendsToOneLogScale) {
-  std::map<Mount*, File> logs;
-  expect_scaling(
-      [&](Mount& mount, const std::string&, int step) {
-        if (step == 0) logs[&mount] = mount.open("s0", O_WRONLY | O_APPEND);
-        EXPECT_EQ(mount.write(logs.at(&mount), 0, std::string(100, 'x'), {.append = true}), 0);
-      },
-      1.1, 1.1);
+PatternStep appends() {
+  return [logs = std::map<Mount*, File>()](Mount& mount, const std::string&, int step) mutable {
+    if (step == 0) logs[&mount] = mount.open("s0", O_WRONLY | O_APPEND);
+    EXPECT_EQ(mount.write(logs.at(&mount), 0, std::string(100, 'x'), {.append = true}), 0);
+  };
 }
+
+PatternStep with_etcd_latency(Nanos latency, const PatternStep& work) {
+  return [=](Mount& mount, const std::string& process, int step) {
+    if (step == 0)
+      mount.host().kv().set_options(
+          {.latency_min = latency * 4 / 5, .latency_max = latency * 6 / 5});
+    work(mount, process, step);
+  };
+}
+
+TEST(Forwarding, AppendsToOneLogScale) { expect_scaling(appends(), 1.1, 1.1); }
 
 TEST(Forwarding, ChurnInOneDirectoryScales) { expect_scaling(churn, 3.5, 8); }
 
 // These handoffs are too slow for an ordinary offer, so only a trial can start a service.
 TEST(Forwarding, ResumesAfterABurstWithASlowEtcd) {
   const auto work = [](Mount& mount, const std::string& process, int step) {
-    if (step == 0) mount.host().kv().set_options({.latency_min = 8ms, .latency_max = 12ms});
     const int rounds = step == 40 && process == "n0" ? 200 : 1;
     for (int round = 0; round < rounds; ++round) churn(mount, process, step);
   };
-  EXPECT_LE(run_pattern(3, 5ms, work, 600).handoffs, 0.02);
+  EXPECT_LE(run_pattern(3, 5ms, with_etcd_latency(10ms, work), 600).handoffs, 0.02);
+}
+
+// Each change waits for the turns of all other nodes, which takes longer than the policy's window.
+TEST(Forwarding, StartsBehindALongQueue) {
+  for (const PatternStep& work : {appends(), PatternStep(churn)})
+    EXPECT_LE(run_pattern(16, 5ms, with_etcd_latency(10ms, work), 20).handoffs, 0.02);
 }
 
 TEST(Forwarding, BurstsAndMereReadersKeepTheLock) {

@@ -32,16 +32,18 @@ void Activity::Scope::begin(Activity& activity, Family family, Use use) {
   thread_ = calling_thread();
   Run& run = entry_->runs[thread_];
 
-  const bool change = use == Use::kChange || use == Use::kFileChange;
-  usage.pauses += run.add(change, now);
+  change_ = use == Use::kChange || use == Use::kFileChange;
+  usage.pauses += run.add(change_, now);
   usage.used = now;
-  if (change) usage.changed = now;
   if (run.is_burst()) usage.burst = now;
 }
 
+// A change counts from its end, because it may have waited long for the lock.
 void Activity::Scope::end() {
+  const Time now = rt::now();
   entry_->running--;
-  entry_->runs[thread_].last_end = rt::now();
+  entry_->runs[thread_].last_end = now;
+  if (change_) entry_->usage.changed = now;
 }
 
 void Activity::expire(Time now) {
@@ -49,7 +51,8 @@ void Activity::expire(Time now) {
   swept_ = now;
   std::erase_if(entries_, [now](const auto& item) {
     const Entry& entry = *item.second;
-    return now >= entry.needed + (entry.usage.failures > 0 ? kFailureLifetime : kUsageLifetime);
+    const Nanos lifetime = entry.usage.failures > 0 ? kFailureLifetime : kUsageLifetime;
+    return entry.running == 0 && now >= entry.needed + lifetime;
   });
 }
 

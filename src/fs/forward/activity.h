@@ -51,6 +51,7 @@ class Activity {
 
     std::shared_ptr<Entry> entry_;
     std::int32_t thread_ = 0;
+    bool change_ = false;
   };
 
   Usage& usage(Family family);  // from now on the family is recorded, for a while
