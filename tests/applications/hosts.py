@@ -13,7 +13,7 @@ from typing import Iterator
 import testbed
 from rig import debian
 from rig.host import Failure, run, wait_for
-from testbed import netbed
+from testbed import netbed, workers
 
 FS = "data"
 MOUNT = "/mnt/data"
@@ -25,7 +25,6 @@ ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8",
 # Shows where a host hangs. Only the last command needs an answer from systemd, and none needs one from EtcFS.
 SHOW_STATE = """set +e
 ps -eLo pid,tid,stat,time,wchan:32,comm
-cat /proc/1/syscall /proc/1/stack
 timeout 5 systemctl list-jobs --after"""
 
 
@@ -109,7 +108,8 @@ class Host:
     def save_logs(self) -> None:
         (self._logs / f"{self.name}.log").write_text(self.etcfs_log())
         if self.running():
-            (self._logs / f"{self.name}.state").write_text(self.attempt(SHOW_STATE)[1])
+            state = testbed.run(self.argv(SHOW_STATE), check=False, env=ENVIRONMENT).stdout
+            (self._logs / f"{self.name}.state").write_text(f"{workers.where(self._pid)}\n{state}")
             (self._logs / f"{self.name}.journal").write_text(
                 run(*self.argv("journalctl --merge --no-pager -o short-precise")))
         testbed.run(["rsync", "-a", "--exclude=journal", f"{self._directory}/upper/var/log/", self._logs / self.name],
