@@ -178,6 +178,7 @@ def update_node(cluster, site):
 def lose_member_data(cluster, site):
     cluster.target.run("systemctl stop etcfs-etcd; rm -r /srv/etcd/data; systemctl start etcfs-etcd")
     site.wait_for_log(cluster.target, "has already been bootstrapped")
+    expect_refusal(cluster.a, "flock /var/lib/etcfs-boot/etcd/lock timeout 15 etcfs-boot etcd", "for another run")
     expect_refusal(cluster.a, "etcfs-boot etcd --rejoin", "both other members must be healthy")
     cluster.target.run("etcfs-boot etcd --rejoin", TIMEOUT)
 
