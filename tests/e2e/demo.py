@@ -34,7 +34,7 @@ def stop(quiet=False):
         sys.exit(f"demo: {DIR} exists and is not the demo's; move it away or set ETCFS_DEMO_DIR")
     clean = testbed.teardown(DIR)
     if not quiet:
-        print("the demo is taken down" + ("" if clean else ", not everything went by itself"))
+        print("the demo is taken down" + ("" if clean else "; a busy mount or a stuck daemon was removed by force"))
     return clean
 
 
