@@ -31,11 +31,9 @@ PatternStep appends() {
   };
 }
 
-PatternStep with_etcd_latency(Nanos latency, const PatternStep& work) {
+PatternStep with_slow_etcd(const PatternStep& work) {
   return [=](Mount& mount, const std::string& process, int step) {
-    if (step == 0)
-      mount.host().kv().set_options(
-          {.latency_min = latency * 4 / 5, .latency_max = latency * 6 / 5});
+    if (step == 0) mount.kv().set_options({.latency_min = 8ms, .latency_max = 12ms});
     work(mount, process, step);
   };
 }
@@ -50,13 +48,13 @@ TEST(Forwarding, ResumesAfterABurstWithASlowEtcd) {
     const int rounds = step == 40 && process == "n0" ? 200 : 1;
     for (int round = 0; round < rounds; ++round) churn(mount, process, step);
   };
-  EXPECT_LE(run_pattern(3, 5ms, with_etcd_latency(10ms, work), 600).handoffs, 0.02);
+  EXPECT_LE(run_pattern(3, 5ms, with_slow_etcd(work), 600).handoffs, 0.02);
 }
 
 // Each change waits for the turns of all other nodes, which takes longer than the policy's window.
 TEST(Forwarding, StartsBehindALongQueue) {
   for (const PatternStep& work : {appends(), PatternStep(churn)})
-    EXPECT_LE(run_pattern(16, 5ms, with_etcd_latency(10ms, work), 20).handoffs, 0.02);
+    EXPECT_LE(run_pattern(16, 5ms, with_slow_etcd(work), 20).handoffs, 0.02);
 }
 
 TEST(Forwarding, BurstsAndMereReadersKeepTheLock) {
