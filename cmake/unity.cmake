@@ -34,6 +34,7 @@ endfunction()
 # Test sources that share a fixture or other large headers, named by their paths below `directory` without `_test.cc`.
 # A test source outside any group compiles alone.
 function(etcfs_test_group directory)
+  get_filename_component(directory ${directory} ABSOLUTE)  # CMake does not match ./x.cc with x.cc
   list(GET ARGN 0 first)
   string(MAKE_C_IDENTIFIER ${first} group)
   list(TRANSFORM ARGN REPLACE ".+" "${directory}/\\0_test.cc")
