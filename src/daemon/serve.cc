@@ -99,7 +99,7 @@ Result<void> check_settings(const Config& config, const std::string& mounted_uui
 }  // namespace
 
 int serve(const Config& config, Startup& startup, const Supervised& supervised) {
-  rt::Runtime runtime({.keep_cpus_awake = !config.power_saving});
+  rt::Runtime runtime({.keep_cpus_awake = !config.power_saving, .measure_holds = true});
   return ServingProcess(runtime, config, startup, supervised).run();
 }
 

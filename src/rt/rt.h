@@ -31,6 +31,7 @@ struct Options {
   std::uint64_t seed = 1;                // scheduler choices and Random of a simulated runtime
   std::size_t stack_bytes = 128 * 1024;  // mapped lazily, with a guard page, pooled
   bool keep_cpus_awake = false;          // while wake-ups follow each other closely; see rt/awake.h
+  bool measure_holds = false;            // on the thread of the metrics; see rt/hold_meter.h
 };
 
 class Runtime {

@@ -215,6 +215,7 @@ void Runtime::Impl::idle() {
 
 // Waits until a descriptor is ready, a function is posted or the next timer is due; or only looks.
 bool Runtime::Impl::poll(bool may_block) {
+  if (holds) holds->before_poll(now());
   timespec timeout{};
   bool forever = false;
   if (may_block) {
@@ -255,6 +256,7 @@ bool Runtime::Impl::poll(bool may_block) {
 }
 
 void Runtime::Impl::run_daemon() {
+  if (options.measure_holds) holds.emplace(now());
   std::size_t since_poll = 0;
   Time last_poll{};
   bool polled = true;
@@ -285,7 +287,7 @@ void Runtime::Impl::run_daemon() {
     // Also where a few fibers take turns and each has much to do.
     if (since_poll >= kBatch || t - last_poll >= kLongestWithoutPoll) {
       if (looked && ready_last.size() > 0 && !stopping) resume(ready_last.pop_front());
-      if (!polls.empty()) poll(/*may_block=*/false);
+      if (!polls.empty() || holds) poll(/*may_block=*/false);
       looked = ready_last.size() > 0;
       since_poll = 0;
       polled = true;

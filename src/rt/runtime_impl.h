@@ -21,6 +21,7 @@
 #include "base/assert.h"
 #include "rt/awake.h"
 #include "rt/busy_poll.h"
+#include "rt/hold_meter.h"
 #include "rt/random.h"
 #include "rt/rt.h"
 #include "rt/stack.h"
@@ -184,6 +185,7 @@ struct Runtime::Impl {
   int event_fd = -1;
   Awake awake;
   BusyPoll busy_poll;
+  std::optional<HoldMeter> holds;
   std::uint32_t next_generation = 1;
   std::unordered_map<int, std::shared_ptr<Poll>> polls;  // looked up only, never iterated
 
