@@ -93,17 +93,6 @@ std::optional<SystemCall> await_system_call(std::int32_t tid) {
   return fields ? std::optional(call) : std::nullopt;
 }
 
-// A line is "[<0>] name+0x1c/0x80". The compiler may have appended ".isra.0" or the like to a name.
-std::vector<std::string> read_kernel_stack(std::int32_t tid) {
-  std::istringstream lines(read_proc(tid, "stack"));
-  std::vector<std::string> functions;
-  for (std::string line; std::getline(lines, line);) {
-    const std::size_t name = line.find(' ') + 1;
-    functions.push_back(line.substr(name, line.find_first_of(".+", name) - name));
-  }
-  return functions;
-}
-
 std::int32_t process_of(std::int32_t tid) {
   std::int32_t pid = 0;
   status_field(read_proc(tid, "status"), "Tgid") >> pid;

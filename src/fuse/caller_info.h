@@ -29,8 +29,6 @@ struct SystemCall {
 // The call in which the thread waits for its reply. Absent if the thread is not visible. Blocks the
 // fiber until the thread has gone to sleep.
 std::optional<SystemCall> await_system_call(std::int32_t tid);
-// The functions on a sleeping thread's kernel stack, innermost first. Empty if it is unreadable.
-std::vector<std::string> read_kernel_stack(std::int32_t tid);
 
 // Absent if the thread is not visible, or if it acts under another identity than its own, as
 // overlayfs and the kernel's NFS server do. `uid` is the one in the request.

@@ -18,6 +18,7 @@
 #include "base/assert.h"
 #include "base/log.h"
 #include "fuse/notifier.h"
+#include "fuse/procfs/kernel_stack.h"
 #include "fuse/procfs/lease_breaker.h"
 #include "fuse/thread_pool.h"
 #include "rt/post_fd.h"
@@ -159,13 +160,11 @@ std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid
   if (word == "running") return std::nullopt;
   const long call = word.empty() ? -1 : std::strtol(word.c_str(), nullptr, 10);
   if (!is_rename(call) && !is_inspection(call)) return LookupStep::kNone;
-  std::string stack;
-  std::getline(std::ifstream(proc + "/stack"), stack, '\0');
+  const KernelStack stack = KernelStack::of(pid);
   if (stack.empty()) return is_rename(call) ? LookupStep::kUnknown : LookupStep::kNone;
-  const auto has = [&stack](const char* name) { return stack.find(name) != std::string::npos; };
-  const LookupStep step = has("link_path_walk")      ? LookupStep::kPath
-                          : has("dentry_revalidate") ? LookupStep::kRevalidation
-                                                     : LookupStep::kLookup;
+  const LookupStep step = stack.walks_to_parent() ? LookupStep::kPath
+                          : stack.revalidates()   ? LookupStep::kRevalidation
+                                                  : LookupStep::kLookup;
   if (is_rename(call)) return step;
   return step == LookupStep::kLookup ? LookupStep::kInspection : LookupStep::kNone;
 }

@@ -58,10 +58,9 @@ class Waiter:
         self.process = subprocess.Popen([sys.executable, "-c", code, str(path)],
                                         stdout=subprocess.PIPE, text=True)
         assert self.process.stdout.readline() == "waiting\n"
-        wchan = pathlib.Path(f"/proc/{self.process.pid}/wchan")
-        testbed.wait_for("the process to block",
-                         lambda: "fuse" in wchan.read_text() or "request_wait" in wchan.read_text(), 10,
-                         details=wchan.read_text)
+        call = pathlib.Path(f"/proc/{self.process.pid}/syscall")  # its number and arguments, while it sleeps
+        testbed.wait_for("the process to block", lambda: call.read_text().split()[2:3] == [hex(fcntl.F_SETLKW)], 10,
+                         details=call.read_text)
 
     def close(self):
         if self.process.poll() is None:

@@ -10,6 +10,7 @@ import signal
 import struct
 import subprocess
 import sys
+import time
 
 import testbed
 from testbed import mounts_under, run, wait_for
@@ -43,10 +44,20 @@ def is_locked(device):
     return struct.unpack("hhqqq", reply)[0] != fcntl.F_UNLCK
 
 
+def is_stuck(task):
+    def progress():
+        return [line for line in (task / "status").read_text().splitlines() if line.startswith(("State", "voluntary"))]
+
+    if "disk sleep" not in (before := progress())[0]:
+        return False
+    time.sleep(0.2)
+    return before == progress()
+
+
 def has_frozen_worker(pid):
     for task in pathlib.Path(f"/proc/{pid}/task").iterdir():
         try:
-            if (task / "comm").read_text() == "device-io\n" and "percpu" in (task / "wchan").read_text():
+            if (task / "comm").read_text() == "device-io\n" and is_stuck(task):
                 return True
         except (FileNotFoundError, ProcessLookupError):  # another thread has just ended
             continue

@@ -17,7 +17,8 @@ import subprocess
 import testbed
 from ctl_case import CtlCase
 from testbed import AT_FDCWD, run
-from testbed.linux_calls import as_user, checked, handle_of, open_by_handle, outcome
+from testbed.linux_calls import (as_user, become, checked, handle_of, in_child, kernel_shows_stacks, open_by_handle,
+                                 outcome)
 from testbed.workers import Counters, Team, opened
 
 BLOCK, MIB = 4096, 1 << 20
@@ -254,6 +255,32 @@ def decided_by_kernel(user):
     return results
 
 
+def other_outcomes(user, call, target):
+    """What may replace EROFS if the daemon cannot tell the purpose of a request from the caller's kernel stack."""
+    also = {"EACCES"} if user == STRANGER or call.startswith(("access 3", "access 7")) else set()  # with X_OK
+    directory = target in ("dir", "empty")
+    if call.startswith("access"):
+        also.add(0)
+    if call == "link" and directory:
+        also.add("EPERM")
+    if call == "connect":
+        also.add("ECONNREFUSED")
+    if call in ("unlink", "rmdir"):
+        if target == "absent":
+            also.add("ENOENT")
+        elif directory != (call == "rmdir"):
+            also.add("EISDIR" if directory else "ENOTDIR")
+    return also
+
+
+def with_hidden_stack(user, *args):
+    def body():
+        run(["mount", "--bind", "/dev/null", f"/proc/{os.getpid()}/stack"])  # ends with the process
+        become(user)
+        return outcomes(*args)
+    return in_child(body)
+
+
 class SnapshotViews(CtlCase):
     nodes = ("a", "b")
     device_size = "128M"
@@ -286,10 +313,15 @@ class SnapshotViews(CtlCase):
         run(["mount", "-o", "remount,ro", ext4])
         snapshot = self.snapshot(on_b)
         for user in (0, OWNER, STRANGER):
-            expected, got = (as_user(user, outcomes, top, on_b) for top in (ext4, snapshot))
-            with self.subTest(user=user):
-                expected |= decided_by_kernel(user)
-                self.assertEqual([], [(key, expected[key], got[key]) for key in expected if expected[key] != got[key]])
+            expected = as_user(user, outcomes, ext4, on_b) | decided_by_kernel(user)
+            runs = {"as it is": as_user(user, outcomes, snapshot, on_b)}
+            if kernel_shows_stacks():
+                self.assertEqual("EROFS", runs["as it is"]["access(2)", "file"])
+                runs["hidden"] = with_hidden_stack(user, snapshot, on_b)
+            for stack, got in runs.items():
+                with self.subTest(user=user, stack=stack):
+                    self.assertEqual([], [(key, right, got[key]) for key, right in expected.items() if got[key] != right
+                                          and not (right == "EROFS" and got[key] in other_outcomes(user, *key))])
 
     def test_a_snapshot_is_a_lower_layer_and_a_source_of_copies(self):
         on_a, on_b = self.volume()

@@ -76,6 +76,10 @@ def in_child(call, parent=lambda pid: None):
     return result
 
 
+def kernel_shows_stacks():
+    return os.path.exists("/proc/self/stack")
+
+
 def become(uid, groups=()):
     os.setgroups(groups)
     os.setgid(uid)

@@ -5,26 +5,11 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include <algorithm>
-#include <span>
-#include <string>
-#include <string_view>
-#include <vector>
-
 #include "fuse/caller_info.h"
+#include "fuse/procfs/kernel_stack.h"
 
 namespace etcfs::fuse {
 namespace {
-
-// The kernel functions that check the file or directory on which a call acts. The list excludes
-// the search of a path, and overlayfs, which checks a lower file for reading when its own file is
-// to be written.
-constexpr std::string_view kTargetCheckers[] = {
-    "do_faccessat", "may_open",     "may_o_create",     "lookup_open",    "may_create",
-    "may_delete",   "may_setattr",  "notify_change",    "vfs_create",     "vfs_mkdir",
-    "vfs_mknod",    "vfs_symlink",  "vfs_link",         "vfs_unlink",     "vfs_rmdir",
-    "vfs_tmpfile",  "vfs_truncate", "xattr_permission", "__vfs_setxattr", "__vfs_removexattr",
-    "vfs_rename",   "unix_find"};
 
 // An open checks a directory only to create a file in it.
 bool opens_to_write(std::uint64_t flags, bool directory) {
@@ -34,6 +19,11 @@ bool opens_to_write(std::uint64_t flags, bool directory) {
 
 bool asks_to_write(const SystemCall& call, bool directory) {
   switch (call.number) {
+#ifdef SYS_link
+    case SYS_link:
+#endif
+    case SYS_linkat:
+      return directory;  // a failed check of the source would give EPERM
     case SYS_faccessat:
     case SYS_faccessat2:
       return (call.arguments[2] & W_OK) != 0;
@@ -48,7 +38,6 @@ bool asks_to_write(const SystemCall& call, bool directory) {
     case SYS_mkdir:
     case SYS_mknod:
     case SYS_symlink:
-    case SYS_link:
     case SYS_unlink:
     case SYS_rmdir:
     case SYS_utime:
@@ -57,7 +46,6 @@ bool asks_to_write(const SystemCall& call, bool directory) {
     case SYS_mkdirat:
     case SYS_mknodat:
     case SYS_symlinkat:
-    case SYS_linkat:
     case SYS_unlinkat:
     case SYS_bind:
     case SYS_connect:
@@ -94,21 +82,6 @@ bool mode_denies_writing(const fs::Caller& caller, const fs::Attr& inode) {
   return caller.uid != 0 && !(inode.mode & (caller.uid == inode.uid ? S_IWUSR : S_IWGRP | S_IWOTH));
 }
 
-bool has_frame(std::span<const std::string> stack, std::string_view prefix) {
-  return std::ranges::any_of(
-      stack, [prefix](const std::string& name) { return name.starts_with(prefix); });
-}
-
-bool checks_target_of_call(std::span<const std::string> stack) {
-  auto frame = std::ranges::find(stack, "fuse_permission");
-  if (frame == stack.end()) return false;
-  frame = std::find_if(frame + 1, stack.end(),
-                       [](const std::string& name) { return !name.ends_with("inode_permission"); });
-  const auto is_checker = [&](std::string_view name) { return frame->starts_with(name); };
-  return frame != stack.end() && std::ranges::any_of(kTargetCheckers, is_checker) &&
-         !has_frame(stack, "ovl_");
-}
-
 }  // namespace
 
 bool is_write_check(const fs::Caller& caller, const fs::Attr& inode) {
@@ -119,15 +92,12 @@ bool is_write_check(const fs::Caller& caller, const fs::Attr& inode) {
   // A rename that the kernel permits gets its error from the request, which has both directories.
   const bool writes = renames(*call) ? mode_denies_writing(caller, inode)
                                      : asks_to_write(*call, S_ISDIR(inode.mode));
-  return writes && checks_target_of_call(read_kernel_stack(caller.pid));
+  return writes && KernelStack::of(caller.pid).checks_target(S_ISDIR(inode.mode));
 }
 
 bool is_removal_lookup(std::int32_t tid) {
   const std::optional<SystemCall> call = await_system_call(tid);
-  if (!call || !removes(*call)) return false;
-  const std::vector<std::string> stack = read_kernel_stack(tid);
-  return has_frame(stack, "fuse_lookup") && !has_frame(stack, "link_path_walk") &&
-         !has_frame(stack, "ovl_");
+  return call && removes(*call) && KernelStack::of(tid).looks_up_last_name();
 }
 
 }  // namespace etcfs::fuse

@@ -1,0 +1,35 @@
+// KernelStack: tells from a waiting thread's kernel stack why the kernel has sent its request.
+//
+// The stack may be unreadable, and the kernel's compiler may have inlined any function that is not
+// called through a pointer. An answer may therefore choose between correct replies, but no
+// guarantee rests on one. This is the only place that names the kernel's functions.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+namespace etcfs::fuse {
+
+class KernelStack {
+ public:
+  // Needs CAP_SYS_ADMIN and a kernel with CONFIG_STACKTRACE, and is empty otherwise.
+  static KernelStack of(std::int32_t tid);
+  explicit KernelStack(const std::string& text);  // of /proc/TID/stack
+
+  bool empty() const { return functions_.empty(); }
+  bool walks_to_parent() const;  // the name is not the last of its path
+  bool revalidates() const { return has("dentry_revalidate"); }
+  // Both are false for the requests that overlayfs makes for a lower layer.
+  bool looks_up_last_name() const;
+  // A permission check of what the call acts on, as opposed to a directory on the way there.
+  bool checks_target(bool directory) const;
+
+ private:
+  bool has(std::string_view part_of_name) const;
+
+  std::vector<std::string> functions_;  // the innermost first
+};
+
+}  // namespace etcfs::fuse
