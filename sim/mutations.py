@@ -311,6 +311,8 @@ SWITCHER = "src/fs/volumes/overwrite_switcher.cc"
 EDITOR, REPLACER = "src/fs/volumes/volume_editor.cc", "src/fs/volumes/volume_replacer.cc"
 ACCESS = "src/fs/jobs/access_follower.cc"
 VOLUME_MUTATIONS = [
+    ("rollback: a write without space waits for jobs", "src/fs/file/space_admission.cc",
+     "return !host_.may_change(volume);", "return false;", "AWriteWithoutSpaceDoesNot"),
     ("snapshot: R without acknowledgements", CREATOR,
      "  ETCFS_CHECK(await_freeze(intent, task));\n", "", "ContainsTheDirty"),
     ("snapshot: dead writers not awaited", CREATOR,
@@ -604,6 +606,8 @@ add_directed(FULL_CHUNK_MUTATIONS, "scenario_test FullChunks")
 RECLAIM, REJOIN, VERSIONS = (f"src/fs/rejoin/{name}.cc" for name in ("lock_reclaimer", "rejoin", "inode_versions"))
 PROOFS, OPEN_FILES = "src/fs/advisory/advisory_inherited.cc", "src/fs/open/open_file_table.cc"
 REJOIN_MUTATIONS = [
+    ("rejoin: an interrupted fsync leaves an error", "src/fs/data/syncer.cc",
+     "      d_.opens.note_failed_writeback(ino);", "d_.opens.note_write_error(ino);", "AnFsyncThatTheFence"),
     ("rejoin: no witness is stored", PROOFS, "d_.open_refs.store_witness(ino);", ";", "AWitness"),
     ("rejoin: a lock leaves the witness", "src/fs/open/open_references.cc",
      ".success = {meta::DeleteOp{key, {}}}", ".success = {}", "ALockThatAnother"),
@@ -845,6 +849,14 @@ add_directed([
     ("checksums: the scrubber trusts an old record", "src/cluster/scrub/media.cc",
      "if (!confirmed) continue;", "(void)confirmed;", "BlocksThatChangeOwner"),
 ], "scenario_test Scrub")
+add_directed([
+    ("last close: an old retention stays old", "src/fs/kernel/inode_retainer.cc",
+     "if (files_.open_by_user(ino)) retain", "if (false) retain", "MakesRoomAfter"),
+    ("last close: fallocate keeps its pin", "src/fs/data/range_ops.cc", "attempt)) continue;", "attempt)) {}",
+     "MakesRoomFor"),
+    ("last close: a write keeps its pin", "src/fs/data/write_op.cc", "attempt)) continue;", "attempt)) {}",
+     "MakesRoomFor"),
+], "scenario_test LastClose")
 add_directed([
     ("space: a recount defeats a claim", "src/block/space/arena_ownership.cc",
      "found.modified == expected.modified", "true", "ARecountDoesNot"),

@@ -8,7 +8,7 @@ target_compile_options(etcfs_sim_scenarios PRIVATE -O0)  # the run time is spent
 file(GLOB tests CONFIGURE_DEPENDS *_test.cc)
 add_executable(scenario_test ${tests})
 target_link_libraries(scenario_test PRIVATE etcfs_sim_scenarios etcfs_ctl GTest::gtest_main)
-etcfs_test_group(. create handoff inode_lifetime latency link lookup preallocation progress protocol rename synchronous unlink)
+etcfs_test_group(. create handoff inode_lifetime last_close latency link lookup preallocation progress protocol rename synchronous unlink)
 etcfs_test_group(. containment free_map)
 etcfs_test_group(. channel extent_records forward forward_cost forward_mapping loan lock_master rejoin reservation scrub shared_file tenant)
 etcfs_tests(scenario_test 300)

@@ -398,6 +398,16 @@ TEST(Rejoin, AWriteThatWaitsForASnapshotIsNoLoss) {
   });
 }
 
+TEST(Rejoin, AnFsyncThatTheFenceInterruptsSucceeds) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.cut_with_slow_device();
+    EXPECT_EQ(p.a.fsync(p.data), 0);
+    EXPECT_EQ(p.a.rejoins(), 1U);
+    EXPECT_EQ(p.b.get("d/data"), "new");
+  });
+}
+
 TEST(Rejoin, AHandoffThatTheFenceInterruptsIsNoLoss) {
   with_pair([](Pair& p) {
     EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);

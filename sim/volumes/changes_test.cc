@@ -121,6 +121,32 @@ TEST(Rollback, RepeatedOnesKeepTheSettingsAndOneOrigin) {
   });
 }
 
+// The write waits for a snapshot's release, which needs its node's acknowledgement. That node
+// acknowledges nothing until the volume's writes have ended.
+TEST(Rollback, AWriteWithoutSpaceDoesNotDelayIt) {
+  play({}, [](Scene& s) {
+    TestSnapshot& target = s.snapshot(s.a, s.volume);
+    TestVolume& other = s.new_volume();
+    s.ok(s.create(s.a, other));
+    s.write(s.a, other, 1, 150);
+    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
+    const auto creation = s.begin([&] { return s.create(s.b, s.new_snapshot(other)); });
+    barrier.await(s);
+    s.unlink(s.a, other, 1);
+    const auto write =
+        s.begin([&] { return s.change(s.a, s.volume, {.file = 2, .sectors = 150 * kBlock}); });
+    rt::sleep_for(300ms);
+    const Time begin = rt::now();
+    const auto rollback = s.begin([&] { return s.roll_back(s.a, target, /*keep=*/false); });
+    s.await("the abort", [&] { return !s.has(s.keys.intent()); });
+    barrier.open();
+    s.ok(s.join(rollback));
+    EXPECT_LT(rt::now() - begin, 5s);
+    EXPECT_EQ(s.join(creation), EBUSY);
+    EXPECT_EQ(s.join(write), kRolledBack);
+  });
+}
+
 TEST(Rollback, ItsNodeDiesAtEachWrite) {
   for (const auto& [kind, skip] : {std::pair{"job/change", 0},
                                    {"i", 0},

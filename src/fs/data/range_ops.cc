@@ -114,15 +114,19 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
 }
 
 Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocation& asked) {
-  ETCFS_TRY(const InodeRef target, d_.runner.regular_for_change(ino));
-  if (!permissions::may_write(target->rec(), /*append=*/asked.what == Allocation::What::kReserve))
-    return Reason::kPermission;
-  const Pin pin = d_.runner.pin(target);
-  if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);
-  ETCFS_TRY(const DataBody::Changed changed, d_.body.allocate(caller, target, asked));
-  d_.reply_cache.record(caller, ino);
-  if (changed.lost_privileges) d_.kernel.attributes_changed(ino);
-  return d_.body.finish_allocate(target, changed);
+  for (unsigned attempt = 1;; ++attempt) {
+    ETCFS_TRY(const InodeRef target, d_.runner.regular_for_change(ino));
+    if (!permissions::may_write(target->rec(), /*append=*/asked.what == Allocation::What::kReserve))
+      return Reason::kPermission;
+    const Pin pin = d_.runner.pin(target);
+    if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);
+    const auto changed = d_.body.allocate(caller, target, asked);
+    if (!changed && d_.runner.may_find_space(ino, changed.error(), attempt)) continue;
+    ETCFS_CHECK(changed);
+    d_.reply_cache.record(caller, ino);
+    if (changed->lost_privileges) d_.kernel.attributes_changed(ino);
+    return d_.body.finish_allocate(target, *changed);
+  }
 }
 
 Result<void> RangeOps::sync_if_synchronous(Ino ino, Handle handle) {

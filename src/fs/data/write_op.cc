@@ -22,22 +22,25 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
 Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle handle,
                                         KernelCoherence::Write& request, const WriteRequest& w,
                                         block::Buffer* buffer) {
-  ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
-  if (!permissions::may_write(file->rec(), w.append))
-    return request.refuse(file, Reason::kPermission);
+  for (unsigned attempt = 1;; ++attempt) {
+    ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
+    if (!permissions::may_write(file->rec(), w.append))
+      return request.refuse(file, Reason::kPermission);
 
-  const Pin pin = d_.runner.pin(file);
-  request.prepare(*file);
-  const auto written = d_.body.write(caller, file, w, buffer);
-  if (!written) {
-    const Result<std::size_t> reply = request.refuse(file, written.error());
-    return w.mapped ? reply : d_.lease.failure(written.error());
+    const Pin pin = d_.runner.pin(file);
+    request.prepare(*file);
+    const auto written = d_.body.write(caller, file, w, buffer);
+    if (!written) {
+      if (!w.mapped && d_.runner.may_find_space(ino, written.error(), attempt)) continue;
+      const Result<std::size_t> reply = request.refuse(file, written.error());
+      return w.mapped ? reply : d_.lease.failure(written.error());
+    }
+    d_.reply_cache.record(caller, ino, handle, w.data.size());
+    if (written->lost_privileges) d_.kernel.attributes_changed(ino);
+    d_.body.finish_write(file, w);
+    ETCFS_CHECK(request.complete(file, written->offset));
+    return w.data.size();
   }
-  d_.reply_cache.record(caller, ino, handle, w.data.size());
-  if (written->lost_privileges) d_.kernel.attributes_changed(ino);
-  d_.body.finish_write(file, w);
-  ETCFS_CHECK(request.complete(file, written->offset));
-  return w.data.size();
 }
 
 Result<InodeRef> WriteOp::lock(KernelCoherence::Write& request, Ino ino, bool mapped) {

@@ -31,7 +31,11 @@ bool InodeRetainer::in_use(Ino ino) {
 }
 
 bool InodeRetainer::protect(Ino ino) {
-  if (retained_.contains(ino)) return true;
+  if (const auto it = retained_.find(ino); it != retained_.end()) {
+    // At the last close, the file's space is about to be free however long it has been retained.
+    if (files_.open_by_user(ino)) retain(ino, it->second.handle, it->second.inherited);
+    return true;
+  }
   if (stopped_ || !files_.at_risk(ino) || !in_use(ino)) return false;
   retain(ino, files_.open(ino), /*inherited=*/false);
   return true;
@@ -94,6 +98,13 @@ void InodeRetainer::await_forget() {
   forgotten_.wait_until(rt::now() + kFirstCheck, [&] { return !retained_.contains(ino); });
 }
 
+// Age alone does not end the expectation of a file's space, because a check can come late.
+void InodeRetainer::note_still_used(Ino ino, Time at) {
+  const auto it = retained_.find(ino);
+  if (it != retained_.end() && at > it->second.since + kShortRetention)
+    it->second.expected_free.reset();
+}
+
 // The kernel sends no FORGET when its last user leaves a name in the cache, so it must be asked.
 void InodeRetainer::check_due() {
   const Time now = rt::now();
@@ -102,13 +113,14 @@ void InodeRetainer::check_due() {
   for (auto& [ino, retained] : retained_) {
     if (now < retained.next_check) continue;
     retained.next_check = now + std::min<Nanos>(now - retained.since, kMaxCheckInterval);
-    if (now > retained.since + kShortRetention) retained.expected_free.reset();
+    if (!kernel_.can_evict()) note_still_used(ino, now);
     const bool needed = files_.at_risk(ino) && !files_.open_by_user(ino) && in_use(ino);
     (needed ? to_evict : unneeded).push_back(ino);
   }
   for (const Ino ino : unneeded) release(ino);
   if (to_evict.empty() || !kernel_.can_evict()) return;
   std::vector<Ino> pinned = kernel_.evict(std::move(to_evict));
+  for (const Ino ino : pinned) note_still_used(ino, now);
   std::erase_if(pinned, [&](Ino ino) {
     const auto it = retained_.find(ino);
     return it == retained_.end() || now < it->second.since + kLongRetention;

@@ -57,6 +57,7 @@ class InodeRetainer {
   void retain(Ino ino, Handle handle, bool inherited);
   bool in_use(Ino ino);
   void release(Ino ino);
+  void note_still_used(Ino ino, Time at);
   void check_due();
   std::vector<Ino> evict_idle(std::vector<Ino> files);
 

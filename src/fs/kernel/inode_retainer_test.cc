@@ -154,6 +154,18 @@ TEST(InodeRetainer, WritersExpectTheSpaceOfAFileOnlyAtFirst) {
   });
 }
 
+TEST(InodeRetainer, WritersExpectTheSpaceOfAnEvictedFileUntilItsForget) {
+  with_retainer([](RetainerBed& bed) {
+    bed.kernel.inodes().on_forget([](Ino, std::uint64_t) {});
+    bed.cache(kFirstFile);
+    EXPECT_TRUE(bed.retainer.protect(kFirstFile));
+    rt::sleep_for(500ms);
+    EXPECT_EQ(bed.expected_frees(), 1);
+    bed.forget(kFirstFile, 1);
+    EXPECT_EQ(bed.expected_frees(), 0);
+  });
+}
+
 TEST(InodeRetainer, FilesThatStayInUseForASecondAreAnnouncedInOrder) {
   with_retainer([](RetainerBed& bed) {
     for (const Ino ino : {kSecondFile, kFirstFile}) {

@@ -30,7 +30,7 @@ Result<void> FileOpener::close(Handle handle) {
   const int flags = open->flags;
   if (!ino.is_directory() && !meta::in_snapshots(ino) && !(flags & O_PATH)) {
     d_.kernel.note_closing(ino);
-    if (d_.opens.info(ino)->handles == 1) d_.kernel.retain(ino);
+    if (d_.opens.info(ino)->user_handles == 1) d_.kernel.retain(ino);
   }
   const OpenInfo rest = d_.opens.close(handle);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);

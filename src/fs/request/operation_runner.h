@@ -91,6 +91,15 @@ class OperationRunner {
     return Pin(d_.attempts.cache, std::move(inode), what);
   }
 
+  // Whether a change that has failed under its pin must drop the pin and start again. A release
+  // that waits for the pin may have kept another node from deleting a file, and so from making
+  // room.
+  bool may_find_space(Ino file, Reason failure, unsigned attempt) const {
+    constexpr unsigned kAttempts = 3;
+    return failure == Reason::kNoSpace && attempt < kAttempts &&
+           d_.attempts.cache.file_lock(file) != LockMode::kExclusive;
+  }
+
   bool is_sync_mount() const { return d_.sync_mount || d_.forced_sync.covers_all(); }
   // True if a change of this file or directory has to commit before its reply.
   bool is_synchronous(Ino changed) const { return d_.sync_mount || d_.forced_sync.covers(changed); }
