@@ -197,6 +197,7 @@ class RollingUpgrade(CtlCase):
             program = self.install(node, testbed.release_bin_dir("b"))
             self.bed.mount_by(node, [program, *self.bed.mount_argv(node, "--foreground")[1:]])
         stop = threading.Event()
+        had_checksums = "0.2.0" not in testbed.run([program, "--version"]).stdout
         with concurrent.futures.ThreadPoolExecutor() as pool:
             writers = [pool.submit(self.keep_writing, here / here.name, there / here.name, stop)
                        for here, there in itertools.permutations((self.a, self.b))]
@@ -208,7 +209,8 @@ class RollingUpgrade(CtlCase):
                     self.bed.signal(node, signal.SIGUSR2)
                     self.bed.wait_for_log(node, " mounted ", logged)
                 self.assertIn("checksums", self.report("upgrade", self.a)["features"])
-                self.assertGreater(self.report("checksum", "add", self.a, "--rate", "8M")["added_bytes"], 5 * MIB)
+                added = self.report("checksum", "add", self.a, "--rate", "8M")["added_bytes"]
+                self.assertTrue(added == 0 if had_checksums else added > 5 * MIB, added)
                 self.ctl("scrub", "start", self.a, "--wait", "--data")
             finally:
                 stop.set()

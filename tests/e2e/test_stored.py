@@ -130,15 +130,18 @@ class Redirect2(Redirect1):
         for i in range(inodes):
             os.unlink(top / f"new{i}")
 
-    def modify(self):
-        self.assert_listing(self.a, "volume")
-        self.assert_listing(self.b, "snapshot")
+    def assert_features(self):
         for words in (("hold", "place", self.b / MONDAY, "audit"),
                       ("snapshot", "schedule", self.b / "volumes/home", "--hourly", "1")):
             self.refused("lacks the feature 'retention'; run etcfsctl upgrade", *words)
         for words in (("rollback", self.b / MONDAY), ("rename", self.b / "volumes/home", "other"),
                       ("flatten", self.b / "volumes/clone"), ("set", self.b / "volumes/home", "--read-only")):
             self.refused("lacks the feature 'volume-changes'; run etcfsctl upgrade", "volume", *words)
+
+    def modify(self):
+        self.assert_listing(self.a, "volume")
+        self.assert_listing(self.b, "snapshot")
+        self.assert_features()
         self.assert_snapshots(self.a)
         for name in ("home", "full"):
             self.assert_room(name)
@@ -192,14 +195,28 @@ class InPlace2(Redirect2):
     mkfs_args = ("0.2.0", "in-place")
 
 
+class Redirect3(Redirect2):
+    mkfs_args = ("0.3.0", "redirect")
+
+    def assert_features(self):
+        for verb in ("place", "release"):
+            self.ctl("hold", verb, self.b / MONDAY, "audit")
+
+
+class InPlace3(Redirect3):
+    mkfs_args = ("0.3.0", "in-place")
+
+
 @testbed.etcfs_only
 class Files2(StoredCase):
     """The backup file and the dumps, with the stored device and an empty etcd."""
 
+    mkfs_args = ("0.2.0",)
+
     @classmethod
     def set_up_nodes(cls, bed):
         bed.start_etcd()
-        stored_filesystem.unpack(bed, ARCHIVES / "0.2.0-redirect.tar.xz")
+        stored_filesystem.unpack(bed, ARCHIVES / f"{cls.mkfs_args[0]}-redirect.tar.xz")
 
     def test_restore(self):
         self.bed.ctl("restore", self.bed.dir / "backup.etcfs", "--device", self.bed.device, "--ttl", "0.5", "--yes")
@@ -219,6 +236,10 @@ class Files2(StoredCase):
             volume = self.report("volume", "restore", self.a, name, *files)
             self.assertEqual(limits[0]["home"], (volume["limit_bytes"], volume["limit_inodes"]))
             self.assert_tree(self.stored("trees")[snapshot], self.a / name, stored_filesystem.dumped_part)
+
+
+class Files3(Files2):
+    mkfs_args = ("0.3.0",)
 
 
 if __name__ == "__main__":
