@@ -45,6 +45,7 @@ def aio_write(fd, buffer, flags):
 class Base(testbed.Case):
     nodes = ()
     device_size = "4G"
+    sync_host = False  # sync(2) waits for every mount of the machine, so only test_host_sync.py calls it
 
     def mount(self, *args):
         self.node, self.port = self._testMethodName[5:45].replace("_", "-"), testbed.free_port()
@@ -100,7 +101,10 @@ class Barriers(Base):
         os.ftruncate(fd, len(data))
         with mmap.mmap(fd, 0) as mapping:
             mapping[:] = data
-            os.sync()
+            if self.sync_host:
+                os.sync()
+            else:
+                self.assertEqual(0, syncfs(self.d))
             self.assert_survives_death(self.f, data)
 
     def test_syncfs_keeps_the_page_cache(self):
@@ -181,7 +185,8 @@ class Barriers(Base):
 
     def test_barriers_wait_across_a_crash(self):
         self.mount("--ttl", "10")
-        for call in ("syncfs(0)", "sync() and 0", f"umount({bytes(self.point)})"):
+        for call in ("syncfs(0)", "sync() and 0" if self.sync_host else "syncfs(0)",
+                     f"umount({bytes(self.point)})"):
             with self.subTest(call), open(self.f, "ab", buffering=0) as f:
                 f.write(DATA)
                 with self.etcd_stopped():
@@ -273,7 +278,8 @@ class Losses(Base):
             self.assertEqual(0, syncfs(self.d))
         self.lose_a_write()
         self.assertIn(f" W lost changes ino={self.f.stat().st_ino} ", self.log())
-        os.sync()  # has no result, and must leave the report to syncfs
+        if self.sync_host:
+            os.sync()  # has no result, and must leave the report to syncfs
         self.bed.kill_serving(self.node)
         self.assertEqual([errno.EIO, 0], [syncfs(self.d), syncfs(self.d)])
         self.assertEqual([4, 1, 1, 1],
@@ -358,7 +364,8 @@ class WithoutSyncfs(Base):
             self.assertFalse(concurrent.futures.wait(calls, 0.3).done)
             self.bed.kill(self.node)
             self.assertIn(-1, [call.result(30) for call in calls])  # the kernel gives an error to one caller
-        os.sync()
+        if self.sync_host:
+            os.sync()
 
     def test_a_forced_unmount_while_the_next_process_joins(self):
         self.mount("--ttl", "10")

@@ -11,6 +11,8 @@ from .bed import Testbed
 from .cleanup import show_logs
 from .commands import BedError, run
 from .mounts import isolate_mounts, mounts_under
+from .netbed import NetBed
+from .network import isolate_network
 from .polling import poll
 
 # With ETCFS_E2E_REFERENCE=1 the nodes of a Case are bind mounts of one ext4: what the tests expect is
@@ -164,6 +166,9 @@ def main(scale=1):
     """
     Case.deadline_s = int(os.environ.get("ETCFS_E2E_DEADLINE") or DEADLINE_S * max(1, scale))
     isolate_mounts()
+    if any(isinstance(case, type) and issubclass(case, Case) and issubclass(case.bed_class, NetBed)
+           for case in vars(sys.modules["__main__"]).values()):
+        isolate_network()  # now, or earlier beds would be out of reach
     runner = unittest.TextTestRunner(verbosity=2, resultclass=Result)
     result = unittest.main(module="__main__", testRunner=runner, exit=False).result
     wrong = [] if Case.broken else [w for bed in Case.beds.values() for w in finish(bed)]
@@ -174,4 +179,5 @@ def main(scale=1):
             show_logs(bed.dir)
     for bed in Case.beds.values():
         bed.close()
+    print(f"CPU time: {sum(os.times()[:4]):.0f} s")  # for tests/e2e/costs.txt
     sys.exit(1 if wrong or not result.wasSuccessful() else 0)

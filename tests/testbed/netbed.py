@@ -10,6 +10,7 @@ import os
 import random
 import re
 
+from . import network
 from .bed import Testbed
 from .commands import run
 
@@ -20,6 +21,8 @@ class NetBed(Testbed):
     numbers = itertools.count()  # of the beds of this process
 
     def __init__(self, *args, **kw):
+        if not network.isolated:  # the bridge's subnet could shadow one of the host's
+            network.isolate_network()
         super().__init__(*args, **kw)
         self.tag = f"{os.getpid() & 0xffffff:x}{'ghijklmnopqrstuvwxyz'[next(NetBed.numbers)]}"
         self.bridge = f"etcfs{self.tag}"

@@ -8,12 +8,16 @@ import socket
 from .commands import BedError, run
 from .linux_calls import CLONE_NEWNET, libc
 
+isolated = False  # whether this process has left the host's network
+
 
 def isolate_network(other_namespaces=0):
     """Moves this process and its future children to a network namespace that has only loopback."""
+    global isolated
     if libc.unshare(CLONE_NEWNET | other_namespaces) != 0:
         raise BedError("cannot create a network namespace")
     run(["ip", "link", "set", "lo", "up"])
+    isolated = True
 
 
 def free_port():
