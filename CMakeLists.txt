@@ -88,27 +88,10 @@ if(BUILD_TESTING)
   target_link_libraries(etcfs_fail_on_skip PRIVATE etcfs_options GTest::gtest)
   add_custom_target(unit_tests)  # the test programs of src/ and sim/; their ctest label is "unit"
   set(test_dirs sim tests models bench)
+  include(cmake/tests.cmake)
   include(cmake/test_groups.cmake)
   find_program(GOLD ld.gold)  # a faster linker, for the test programs
 endif()
-
-# A program of GoogleTest tests. Their own code is not optimized: that is a third of the time to compile it.
-function(etcfs_tests program timeout)
-  target_compile_options(${program} PRIVATE -O0)
-  target_link_options(${program} PRIVATE $<$<AND:$<BOOL:${GOLD}>,$<CXX_COMPILER_ID:GNU>>:-fuse-ld=gold>)
-  etcfs_compile_groups(${program})
-  target_link_libraries(${program} PRIVATE GTest::gtest etcfs_fail_on_skip)
-  file(RELATIVE_PATH dir ${CMAKE_SOURCE_DIR} ${CMAKE_CURRENT_SOURCE_DIR})
-  set(label integration)
-  if(NOT dir MATCHES "^tests/")
-    set(label unit)
-    add_dependencies(unit_tests ${program})
-  endif()
-  if(ETCFS_ASAN)
-    math(EXPR timeout "${timeout} * 5")
-  endif()
-  gtest_discover_tests(${program} DISCOVERY_TIMEOUT 60 PROPERTIES TIMEOUT ${timeout} LABELS ${label})
-endfunction()
 
 # One static library per folder, one test program per folder: every x.cc goes into the library,
 # every x_test.cc into the program. A folder uses only those before it (tests/layout checks it).

@@ -4,8 +4,10 @@ model names. `passes:` must hold, `fails:` must break an assertion, else a rule 
 
   models/run.py [--quick] [MODEL ...]    --quick: of the broken variants only the first of each model
 
-Prints a table; 1 if a result is not the expected one."""
+Prints a table; 1 if a result is not the expected one. --quick reuses results from .cache/models while the model,
+this script and spin are unchanged."""
 import argparse
+import hashlib
 import pathlib
 import re
 import shutil
@@ -49,6 +51,18 @@ def search(model, names, where):
     return "holds", count
 
 
+def cached_search(model: pathlib.Path, names: list[str], reuse: bool) -> tuple[str, int]:
+    inputs = b"".join(pathlib.Path(path).read_bytes() for path in (model, __file__, shutil.which("spin")))
+    cached = HERE.parent / ".cache/models" / hashlib.sha256(inputs + " ".join(names).encode()).hexdigest()
+    if reuse and cached.exists() and (found := re.fullmatch(r"(holds|broken) (\d+)\n", cached.read_text())):
+        return found[1], int(found[2])
+    with tempfile.TemporaryDirectory(prefix="etcfs-model-") as where:
+        result, states = search(model, names, where)
+    cached.parent.mkdir(parents=True, exist_ok=True)
+    cached.write_text(f"{result} {states}\n")
+    return result, states
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true")
@@ -67,8 +81,7 @@ def main():
                 continue
             broken_seen |= not good
             begin = time.monotonic()
-            with tempfile.TemporaryDirectory(prefix="etcfs-model-") as where:
-                result, states = search(model, names, where)
+            result, states = cached_search(model, names, reuse=args.quick)
             expected = result == ("holds" if good else "broken")
             wrong += not expected
             name = " ".join(names) if names != ["1"] else "as designed"

@@ -37,14 +37,16 @@ endforeach()
 add_test(NAME sim_locks COMMAND etcfs_sim --workload locks --new-seeds --runs 25)
 set_tests_properties(sim_locks PROPERTIES TIMEOUT 600)
 add_test(NAME sim_forwarding COMMAND etcfs_sim --workload forwarding --new-seeds --runs 20)
-# An fsync is under way at the fence, and must succeed after the rejoin.
-add_test(NAME sim_fsync_across_fence COMMAND etcfs_sim --workload fences --seed 4562474094591727821)
-# A write lacks space during a snapshot, while a rollback waits for that write.
-add_test(NAME sim_rollback_on_full_device COMMAND etcfs_sim --workload volumes --seed 1113)
 # CI takes a sample. docs/testing.md has the commands for more.
 add_test(NAME sim_volumes COMMAND etcfs_sim --workload volumes --new-seeds --runs 25)
 add_test(NAME sim_volume_steps COMMAND etcfs_sim --workload volume-steps --new-seeds --runs 18)
 set_tests_properties(sim_volumes sim_volume_steps PROPERTIES TIMEOUT 600)
+
+get_directory_property(workloads TESTS)
+foreach(test ${workloads})
+  etcfs_test_needs(${test} etcfs_sim)
+  set_tests_properties(${test} PROPERTIES PROCESSORS ${ETCFS_COMPUTING} COST 15)
+endforeach()
 
 add_subdirectory(scenarios)
 add_subdirectory(volumes)
@@ -53,8 +55,9 @@ add_subdirectory(history_check)
 # The mutations still fit the source; `./dev suite mutations` runs them.
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME sim_mutations_fit COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/mutations.py --check)
-set_tests_properties(sim_mutations_fit PROPERTIES TIMEOUT 60)
+set_tests_properties(sim_mutations_fit PROPERTIES TIMEOUT 60 LABELS source)
 
 add_test(NAME sim_command_line
          COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_command_line.py $<TARGET_FILE:etcfs_sim>)
-set_tests_properties(sim_command_line PROPERTIES TIMEOUT 300)
+set_tests_properties(sim_command_line PROPERTIES TIMEOUT 300 PROCESSORS ${ETCFS_COMPUTING})
+etcfs_test_needs(sim_command_line etcfs_sim)

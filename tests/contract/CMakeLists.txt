@@ -22,6 +22,11 @@ add_executable(device_contract device_contract.cc device_bed.cc device_threads_t
 target_link_libraries(device_contract PRIVATE etcfs_simfakes)
 etcfs_tests(device_contract 240)
 
+# CI runs the unit tests only under ASan, which replaces the buffer pool by malloc.
+add_executable(buffer_pool_test ${CMAKE_SOURCE_DIR}/src/block/buffer_test.cc)
+target_link_libraries(buffer_pool_test PRIVATE etcfs_block GTest::gtest_main)
+etcfs_tests(buffer_pool_test 120 pool.)
+
 # The channel between nodes, on the simulated network and on TLS over loopback.
 add_executable(channel_contract channel_contract.cc)
 target_link_libraries(channel_contract PRIVATE etcfs_simfakes GTest::gtest_main)

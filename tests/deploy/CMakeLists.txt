@@ -6,6 +6,7 @@ foreach(name ebs_force_detach etcd_commands fetch_etcd node_setup)
 endforeach()
 add_test(NAME deploy.help_texts COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_help_texts.py)
 set_tests_properties(deploy.help_texts PROPERTIES TIMEOUT 120 ENVIRONMENT ETCFS_BIN=${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
+etcfs_test_needs(deploy.help_texts etcfs etcfsctl)
 # ./dev setup unpacks promtool into .cache/ unless it is installed.
 add_test(NAME deploy.alerts
          COMMAND ${CMAKE_COMMAND} -E env --modify PATH=path_list_append:${CMAKE_SOURCE_DIR}/.cache/prometheus/usr/bin

@@ -1,43 +1,49 @@
-# Tests on real mounts (root, /dev/fuse, loop devices): those that work most of the time one after another, and
-# beside them two series of those that mostly wait. The cost makes ctest begin with them. Each has a
-# deadline of its own (in the script) that comes before ctest's, so that it can say what hangs and clean up.
-if(TARGET etcfs AND TARGET etcfsctl)
-  find_package(Python3 REQUIRED COMPONENTS Interpreter)
-  add_executable(e2e_interval_timer interval_timer.c)
-  target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
-  add_executable(e2e_csi_store csi_store_test.cc)
-  target_compile_options(e2e_csi_store PRIVATE -O0)
-  target_link_libraries(e2e_csi_store PRIVATE etcfs_csi GTest::gtest_main)
-  set(timeout 600)
-  set(wait barriers chaos crash successor heirs etcd_troubles cut_off rejoin etcd_full fencing join_leave)
-  set(idle commands input mount_helper dead_mount etcd_setup reattach stored testbed hosts mount_handover backup requests)
-  list(APPEND idle scrub monitoring recovery operator volumes dump capacity extent_records)
-  set(work sharing rights programs sharing_names advisory_locks posix_basic two_nodes history sharing_fire fallocate defrag
-      space full_device fuse_layer fuzz device growth)
-  list(APPEND work permissions inode_lifetime linux_features progress reload shared_directories)
-  list(APPEND idle volume_changes)
-  list(APPEND work fsck containment forwarding shared_files)
-  list(APPEND idle snapshot_views csi_store shared_work peer_channel qualify)
-  list(APPEND wait retention etcd_names)
-  list(APPEND work checksums replication quotas)
-  foreach(kind wait idle work)
-    foreach(test ${${kind}})
-      add_test(NAME e2e.${test}
-               COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_${test}.py)
-      set_tests_properties(e2e.${test} PROPERTIES LABELS e2e RESOURCE_LOCK e2e_${kind} COST 50 TIMEOUT ${timeout}
-                           ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
-    endforeach()
-  endforeach()
-  # The script names Debian's Python, which has the gRPC module.
-  add_test(NAME e2e.csi COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_csi.py)
-  set_tests_properties(e2e.csi PROPERTIES LABELS e2e RESOURCE_LOCK e2e_idle COST 50 TIMEOUT ${timeout}
-                       ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>")
-  # It calls sync(2), which would flush the mounts of other tests and wait for their stopped nodes.
-  set_tests_properties(e2e.barriers PROPERTIES RUN_SERIAL TRUE)
-  # Dead nodes are cut off here, so another process has their place when they come back.
-  math(EXPR deadline "${timeout} - 40")  # the scale must not extend it
-  add_test(NAME e2e.chaos_agent COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_chaos.py
-           Chaos.test_stopped_while_writing)
-  set_tests_properties(e2e.chaos_agent PROPERTIES LABELS e2e RESOURCE_LOCK e2e_wait COST 50 TIMEOUT ${timeout}
-                       ENVIRONMENT "ETCFS_BIN=$<TARGET_FILE_DIR:etcfs>;ETCFS_CHAOS_MODE=agent;ETCFS_CHAOS_TTL=1;ETCFS_E2E_SCALE=5;ETCFS_E2E_DEADLINE=${deadline}")
-endif()
+# Tests on real mounts (root, /dev/fuse, loop devices). Each has a deadline of its own (in the script) that comes
+# before ctest's, so that it can say what hangs and clean up.
+find_package(Python3 REQUIRED COMPONENTS Interpreter)
+add_executable(e2e_interval_timer interval_timer.c)
+target_compile_options(e2e_interval_timer PRIVATE -Wall -Wextra -Werror)
+add_executable(e2e_csi_store csi_store_test.cc)
+target_compile_options(e2e_csi_store PRIVATE -O0)
+target_link_libraries(e2e_csi_store PRIVATE etcfs_csi GTest::gtest_main)
+
+set(timeout 600)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS costs.txt)
+
+# ctest starts the longest first, and as many at once as the CPUs can serve. One that costs.txt lacks counts as busy.
+function(etcfs_e2e name)
+  file(STRINGS costs.txt cost REGEX "^${name} ")
+  string(REGEX MATCH " ([0-9]+) ([0-9]+)" cost "${cost} 60 ${ETCFS_COMPUTING}")
+  add_test(NAME e2e.${name} COMMAND ${ARGN})
+  set_tests_properties(e2e.${name} PROPERTIES LABELS e2e COST ${CMAKE_MATCH_1} PROCESSORS ${CMAKE_MATCH_2}
+                       TIMEOUT ${timeout} ENVIRONMENT ETCFS_BIN=${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
+  etcfs_test_needs(e2e.${name} etcfs etcfsctl)
+endfunction()
+
+file(GLOB scripts CONFIGURE_DEPENDS test_*.py)
+foreach(script ${scripts})
+  string(REGEX REPLACE ".*/test_(.*)\\.py$" "\\1" name ${script})
+  if(name STREQUAL "csi")  # it names Debian's Python, which has the gRPC module
+    etcfs_e2e(${name} ${script})
+  elseif(NOT name MATCHES "^(host_sync|mixed)$")  # ./dev suite runs these
+    etcfs_e2e(${name} Python3::Interpreter ${script})
+  endif()
+endforeach()
+
+# Dead nodes are cut off here, so another process has their place when they come back.
+math(EXPR deadline "${timeout} - 40")  # the scale must not extend it
+etcfs_e2e(chaos_agent Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_chaos.py Chaos.test_stopped_while_writing)
+set_property(TEST e2e.chaos_agent APPEND PROPERTY ENVIRONMENT
+             ETCFS_CHAOS_MODE=agent ETCFS_CHAOS_TTL=1 ETCFS_E2E_SCALE=5 ETCFS_E2E_DEADLINE=${deadline})
+
+# The fuzzer drops the kernel's caches, and the others count on what is cached.
+set_tests_properties(e2e.fuzz PROPERTIES RUN_SERIAL TRUE)
+
+etcfs_test_needs(e2e.csi etcfs-csi)
+etcfs_test_needs(e2e.csi_store e2e_csi_store)
+etcfs_test_needs(e2e.fuzz etcfs_fuzz)
+etcfs_test_needs(e2e.input etcfs-csi)
+etcfs_test_needs(e2e.sharing_names e2e_interval_timer)
+etcfs_test_needs(e2e.volumes etcfs_fuzz)
+etcfs_test_needs(e2e.chaos etcfs_history_client etcfs_history_check)
+etcfs_test_needs(e2e.history etcfs_history_client etcfs_history_check)

@@ -1,7 +1,7 @@
 # The layout's promises: see check_layout.py.
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME layout COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/check_layout.py)
-set_tests_properties(layout PROPERTIES TIMEOUT 60)
+set_tests_properties(layout PROPERTIES TIMEOUT 60 LABELS source)
 
 # Every header compiles on its own. Those with a source x.cc are its first include (check_layout.py);
 # for each of the others there is a source here that includes nothing else. ./dev lint compiles them.
