@@ -13,7 +13,7 @@ etcfs_test_group(src/fs advisory/lock_list cache/entry_log durability/loss_ledge
                  snapshots/schedule_rules store/family_contents)
 etcfs_test_group(src/fs file/allocate file/components file/file_random file/write_back)
 etcfs_test_group(src/fs file/file_io file/space_admission file/together)
-etcfs_test_group(src/fs file/checksums file/far_out file/extents/record_layout)
+etcfs_test_group(src/fs file/checksums file/clusters file/far_out file/extents/extent_tree file/extents/record_layout)
 etcfs_test_group(src/fs kernel/kernel lifetime mount/mount namespace/namespace operations snapshots/snapshot_remover state)
 etcfs_test_group(src/fs forward/activity forward/forward_policy kernel/inode_retainer quota/quota_escrow)
 etcfs_test_group(src/fuse init kernel_cache kill_watch procfs/kernel_stack reply recovery/request_journal tracking/request_tracker)

@@ -130,19 +130,19 @@ MUTATIONS = [
     ("extents: untouched extents are merged", "src/fs/file/extent_map.cc",
      "(touched || last_touched_)", "(touched || last_touched_ || true)"),
     ("extents: records are not split", "src/fs/file/extents/record_layout.cc",
-     "if (!split(record, writes, max_keys)) unfinished", "if (false) unfinished"),
+     "if (!split(record, max_keys)) unfinished", "if (false) unfinished"),
     ("extents: records are not merged", "src/fs/file/extents/record_layout.cc",
      "> kMergedExtents)", "> kMergedExtents * 0)"),
     ("extents: a replaced record stays", "src/fs/file/extents/record_layout.cc",
-     "== 0) writes.erased.insert(record);", "== 0) return;"),
+     "== 0) writes_.erased.insert(record);", "== 0) (void)0;"),
     ("extents: a conversion stops halfway", "src/fs/file/extents/extent_update.cc",
      "while (!unfinished.empty())", "while (false)"),
     ("extents: ranges without the feature", "src/fs/file/extents/extent_update.cc",
      "& meta::kFeatureExtentRanges) != 0", "| meta::kFeatureExtentRanges) != 0"),
     ("extents: a tail is not merged", "src/fs/file/extents/extent_update.cc",
      "if (!previous.is_range ||", "if (true ||"),
-    ("extents: a misplaced extent is loaded", "src/fs/file/extents/extent_loader.cc",
-     "map.extents.back().file_block >= start.block", "false"),
+    ("extents: a misplaced extent is loaded", "src/fs/file/extents/extent_tree.cc",
+     "last.file_block < second.first.block", "true"),
     ("written in arenas of others", "src/fs/file/buffer/overwrite_policy.cc",
      "if (!owned || space_", "if (owned && space_"),
     ("blocks free before the commit", "src/block/space/deferred_free.cc",
@@ -454,10 +454,10 @@ VOLUME_MUTATIONS = [
     ("overwrite: the marks stay", SWITCHER,
      "volume::contains(*families, family);", "family.v == UINT64_MAX;", "OnlyFilesThatAre"),
     ("overwrite: the mode is not learned", "src/fs/file/ops/file_writer.cc",
-     "d_.host.learn_overwrite_mode(inode->rec().volume);", "(void)0;", "ANewEpochLearns"),
+     "d_.host.learn_overwrite_mode(inode.rec().volume);", "(void)0;", "ANewEpochLearns"),
     ("overwrite: the record changes without a recall", "src/fs/volumes/volume_service.cc",
-     "request.overwrite;\n    txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});\n",
-     "request.overwrite;\n    (void)id, (void)txn;\n", "TheNodesFollow"),
+     "txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});\n    return apply_",
+     "(void)id, (void)txn;\n    return apply_", "TheNodesFollow"),
     ("rollback: changes go on beside the kept snapshot", REPLACER,
      "Nodes::kRefuseChanges", "Nodes::kUnchanged", "AChangeIsRefusedOrKept"),
     ("rollback: the kept snapshot stays temporary", REPLACER,
@@ -493,7 +493,7 @@ VOLUME_MUTATIONS = [
     ("discard: pinned blocks count as free", "src/block/arena.cc",
      "mark_free(w, mask & ~pinned);", "mark_free(w, mask);", "TheBlocksOfASnapshotStay"),
     ("quota: splitting extents needs no room", "src/fs/file/extents/extent_store.cc",
-     "extents.size() < kFreeExtents ||", "extents.size() < 1000 * kFreeExtents ||", "ScatteredWrites"),
+     "extents.size() < kFreeExtents;", "extents.size() < 1000 * kFreeExtents;", "ScatteredWrites"),
     ("quota: an upgrade counts at two revisions", "src/volume/metadata_count.cc",
      "catalog.usage(id, at)", "catalog.usage(id)", "AnUpgradeCounts"),
     ("quota: a resize without a recall", "src/fs/volumes/volume_service.cc",
@@ -752,7 +752,21 @@ add_directed(SHARING_MUTATIONS, "scenario_test SharedFile")
 add_directed([("sharing: an older query is answered", "src/cluster/locks/lock_table.cc",
                " || *waiter->first_query_ > serial", "", "AnAnswerServes")], "cluster_test LockTableTest")
 add_directed([("extents: a deleted record is kept", "src/fs/file/extents/extent_loader.cc",
-               "reply.count != std::ssize(stored)", "false", "ReadsOnly")], "fs_test ExtentLoader")
+               "tree.erase(start);", "(void)start;", "ReadsOnly")], "fs_test ExtentLoader")
+add_directed([
+    ("extents: the record before a range is not read", "src/fs/file/extents/extent_tree.cc",
+     "keys.block > 0 &&", "false &&", "AWriteFarIntoAHole"),
+    ("extents: a truncate always uses device order", "src/fs/file/extents/extent_update.cc",
+     "< in_file_order;", "< 1000 * in_file_order;", "DeletingAFile"),
+], "fs_test ExtentTree")
+add_directed([
+    ("clusters: overlapping rounds do not wait", "src/fs/file/writeback/writeback.cc",
+     "job.turn.exclude_commits().unlock();", "(void)0;", "OverlappingWritebacks"),
+    ("clusters: written blocks count as padding", "src/fs/file/buffer/buffered_data.cc",
+     "if (segment->padding.any())", "if (false)", "ARejoinRepeats"),
+    ("clusters: a punch frees the data beside it", "src/fs/file/ops/cluster_fallocator.cc",
+     " || has_data(cluster.from, part.from)", "", "APunchFrees"),
+], "fs_test Clusters")
 
 # Forwarded operations. The fifth field is as above.
 FORWARD_MUTATIONS = [

@@ -188,6 +188,7 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
   config.fs.forwarding = forwards(options_) ? fs::Forwarding::kEager : fs::Forwarding::kOff;
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
+  if (options_.seed % 7 < 3) config.fs.clusters = {.min_file_bytes = 0, .outside_volumes = 4};
   if (!fence_agents_) return;
   config.fence_agent = slot.agent.get();
   config.fencing = {.time_limit = 3s, .first_pause = 200ms, .last_pause = 2s};

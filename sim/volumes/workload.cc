@@ -380,6 +380,7 @@ SimReport simulate_volumes(const SimOptions& options) {
       .configure = [&](daemon::NodeConfig& config) {
         config.discard = options.seed % 2 == 0;
         config.fs.schedule_hour = 5s;
+        if (options.seed % 3 != 0) config.fs.clusters = {.min_file_bytes = 0, .outside_volumes = 4};
         config.discard_bytes = 4 * kBlockBytes;
         if (small_steps) config.txn_ops_most = 24;
         if (small_steps) config.fs.step_changes = 2;

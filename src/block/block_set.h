@@ -53,6 +53,22 @@ class BlockSet {
     return parts;
   }
 
+  // The longest range around `block` that is wholly in the set, or wholly outside it.
+  struct Run {
+    Range range;
+    bool inside = false;
+  };
+  Run run_at(std::uint64_t block) const {
+    const auto next = runs_.upper_bound(block);
+    std::uint64_t gap = 0;
+    if (next != runs_.begin()) {
+      const auto [first, end] = *std::prev(next);
+      if (block < end) return {{first, end - first}, true};
+      gap = end;
+    }
+    return {{gap, (next == runs_.end() ? kAll.end() : next->first) - gap}, false};
+  }
+
   std::uint64_t count(Range range) const {
     std::uint64_t blocks = 0;
     for (const Range& part : inside(range)) blocks += part.blocks;

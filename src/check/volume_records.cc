@@ -66,6 +66,7 @@ std::uint64_t features_of(const meta::Volume& volume) {
   if (volume.metadata_limit != meta::MetadataLimit::kUncounted) bits |= meta::kFeatureMetadataQuota;
   if (volume.replica != meta::ReplicaRole{}) bits |= meta::kFeatureReplication;
   if (volume.overwrite) bits |= meta::kFeatureVolumeOverwrite;
+  if (volume.cluster_blocks != 0) bits |= meta::kFeatureClusters;
   if (!volume.holds.empty() || volume.schedule.active()) bits |= meta::kFeatureRetention;
   if (volume.lineage != VolumeId{} || volume.read_only || volume.replaced)
     bits |= meta::kFeatureVolumeChanges;

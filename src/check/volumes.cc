@@ -282,6 +282,9 @@ void check_volumes(const Image& image, Findings& out) {
   else if (missing & meta::kFeatureVolumeOverwrite)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "a volume has an overwrite mode, but the feature 'volume-overwrite' is off"});
+  else if (missing & meta::kFeatureClusters)
+    out.push_back({Code::kFeatureMissing, image.keys.super(),
+                   "a volume has a cluster size, but the feature 'clusters' is off"});
   else if (missing & meta::kFeatureRetention)
     out.push_back(
         {Code::kFeatureMissing, image.keys.super(),

@@ -24,6 +24,7 @@
 namespace etcfs::ctl {
 namespace {
 
+constexpr const char* kMove = "system.etcfs.move";
 constexpr std::uint64_t kPart = 8 * kMiB;
 constexpr unsigned kTries = 5;
 constexpr Nanos kPause = std::chrono::milliseconds(100);
@@ -43,6 +44,7 @@ class Defrag {
     out_ << files_ << " files, " << human_bytes(moved_) << " moved";
     if (busy_ > 0) out_ << ", " << busy_ << " parts left alone: heavy write load";
     if (full_ > 0) out_ << ", " << full_ << " parts left alone: no space to spare";
+    if (shared_ > 0) out_ << ", " << shared_ << " parts left alone: shared with a snapshot or clone";
     out_ << "\n";
     return unreadable_ ? kFailed : 0;
   }
@@ -59,6 +61,8 @@ class Defrag {
         ++busy_;
       } else if (error == ENOSPC) {
         ++full_;
+      } else if (error == EMLINK) {
+        ++shared_;
       } else if (error == EIO) {
         unreadable_ = true;
         err_ << "etcfsctl: " << escape_controls(path) << ": " << std::strerror(EIO)
@@ -76,7 +80,8 @@ class Defrag {
     const std::string request =
         std::to_string(ino) + ' ' + std::to_string(at) + ' ' + std::to_string(bytes);
     for (unsigned tries = 1;; ++tries) {
-      const int error = set_request(path, "system.etcfs.move", request, ::lsetxattr);
+      int error = set_request(path, kMove, request + " 1", ::lsetxattr);
+      if (error == EINVAL) error = set_request(path, kMove, request, ::lsetxattr);  // up to 0.3
       if (error == 0) {
         moved_ += bytes;
         pause_for(bytes, options_.rate_bytes);
@@ -89,7 +94,7 @@ class Defrag {
   const DefragOptions& options_;
   std::ostream& out_;
   std::ostream& err_;
-  std::uint64_t files_ = 0, moved_ = 0, busy_ = 0, full_ = 0;
+  std::uint64_t files_ = 0, moved_ = 0, busy_ = 0, full_ = 0, shared_ = 0;
   bool unreadable_ = false;
 };
 

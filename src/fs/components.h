@@ -89,6 +89,7 @@ struct Components : private FileHost {
              .dirty_bytes = options.dirty_bytes,
              .dirty_age = options.dirty_age,
              .many_pieces = options.mover.many_pieces,
+             .clusters = options.clusters,
              .step_changes = options.step_changes}};
 
   // lifecycle/

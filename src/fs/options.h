@@ -8,11 +8,16 @@
 
 namespace etcfs::fs {
 
+struct AllocationClusterOptions {
+  std::uint64_t min_file_bytes = 16 * kMiB;  // only larger files have allocation clusters
+  std::uint32_t outside_volumes = 1;         // their size in blocks; tests set it
+};
+
 struct MoverOptions {
   std::uint64_t rate = 16 * kMiB;          // of background moves, in bytes per second; 0: none
-  Nanos quiet = std::chrono::seconds(30);  // files changed more recently are skipped
+  Nanos quiet = std::chrono::seconds(30);  // a range or file is busy for so long after a commit
   Nanos look = std::chrono::seconds(10);   // interval between searches for work
-  std::size_t many_pieces = 8;             // files with fewer extents are skipped
+  std::size_t many_pieces = 8;             // ranges with fewer fragments are skipped
   std::uint64_t free_arenas = 8;           // evacuation starts if fewer than one in so many is free
 };
 
@@ -40,6 +45,7 @@ struct FsOptions {
   std::function<bool()> read_only = [] { return false; };  // a remount changes it
   std::chrono::seconds schedule_hour{3600};                // tests shorten it
   MoverOptions mover;
+  AllocationClusterOptions clusters;
   Forwarding forwarding = Forwarding::kAutomatic;
   Nanos in_place_grace{0};       // see cluster::LockService::Options
   std::uint64_t generation = 0;  // processes that had this epoch before this one

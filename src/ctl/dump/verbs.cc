@@ -175,6 +175,7 @@ class RestoreCommand {
               common.operands[1]) {
     request_.name = common.operands[1];
     request_.overwrite = options.limits.overwrite;
+    request_.cluster_blocks = options.limits.cluster_blocks;
   }
 
   // `etcd` is needed only for --base.
@@ -239,7 +240,8 @@ class RestoreCommand {
     ETCFS_CHECK(call(client,
                      {.operation = Operation::kListVolumes,
                       .volume = kRootFamily,
-                      .overwrite = request_.overwrite},
+                      .overwrite = request_.overwrite,
+                      .cluster_blocks = request_.cluster_blocks},
                      progress_));
     struct stat above {};
     for (std::string at = common_.operands[0];
@@ -373,6 +375,7 @@ Verb volume_restore_verb() {
   verb.options.push_back(flag_option("--check", options->check,
                                      "Only verify the input; takes no MOUNTPOINT and NAME"));
   verb.options.push_back(overwrite_option(options->limits));
+  verb.options.push_back(cluster_option(options->limits));
   verb.options.push_back(
       {.name = "-f,--file",
        .value_name = "FILE",

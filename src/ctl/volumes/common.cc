@@ -224,6 +224,27 @@ Option overwrite_option(Limits& limits, const std::string& default_text) {
           }};
 }
 
+Option cluster_option(Limits& limits, const std::string& default_text) {
+  return {
+      "--cluster-size", "SIZE",
+      "With 'in-place', the unit in which files above 16 MiB get new blocks: a power of two up "
+      "to 1M, or 'none' (default: " +
+          default_text + ")",
+      [&limits](const std::string& text) -> Result<void> {
+        const std::uint64_t bytes =
+            lower_case(trimmed(text)) == "none" ? kBlockBytes : input::parse_size(text).value_or(0);
+        if (bytes % kBlockBytes != 0 || !meta::is_cluster_size(bytes / kBlockBytes))
+          return invalid(in_quotes(text) + " is neither a power of two from 4K to 1M nor 'none'");
+        limits.cluster_blocks = static_cast<std::uint32_t>(bytes / kBlockBytes);
+        return {};
+      }};
+}
+
+std::uint64_t cluster_bytes(const meta::VolumeInfo& volume) {
+  const std::uint64_t blocks = volume.record.cluster_blocks;
+  return volume.overwrite == meta::Overwrite::kInPlace && blocks > 1 ? blocks * kBlockBytes : 0;
+}
+
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume) {
   const meta::Amount usage = volume.usage, limit = volume.record.limit;
   if (!usage.within({.blocks = limit.blocks}))
@@ -240,6 +261,8 @@ void warn_about_limits(std::ostream& err, const Limits& limits, const meta::Volu
     err << "etcfsctl: warning: the daemon is of an older release, and has ignored --metadata\n";
   if (limits.overwrite && !volume.overwrite)
     err << "etcfsctl: warning: the daemon is of an older release, and has ignored --overwrite\n";
+  if (limits.cluster_blocks != 0 && volume.record.cluster_blocks == 0)
+    err << "etcfsctl: warning: the daemon is of an older release, and has ignored --cluster-size\n";
   if (!usage.within({.metadata = limit.metadata}))
     err << fmt::format(
         "etcfsctl: warning: the volume has {} of metadata, which is above its limit of {}; new "
@@ -272,6 +295,8 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   json.field("automatic_metadata_limit", record.metadata_limit == meta::MetadataLimit::kAutomatic);
   volume.overwrite ? json.field("overwrite", overwrite_name(*volume.overwrite))
                    : json.null_field("overwrite");
+  cluster_bytes(volume) == 0 ? json.null_field("cluster_bytes")
+                             : json.field("cluster_bytes", cluster_bytes(volume));
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("lineage", record.lineage_of(volume.id).v).field("read_only", record.read_only);
   json.field("copy", record.replica.copy_of != 0);

@@ -75,11 +75,14 @@ meta::ControlReply call_with_progress(volume::Client& client, const meta::Contro
 meta::ControlReply send(volume::Client& client, const meta::ControlRequest& request,
                         std::ostream& err);
 
-// The values of --size, --inodes, --metadata and --overwrite, as in meta::ControlRequest.
+// The values of --size, --inodes, --metadata, --overwrite and --cluster-size, as in
+// meta::ControlRequest.
 struct Limits {
   std::optional<std::uint64_t> max_blocks, max_inodes, max_metadata;
   std::optional<meta::Overwrite> overwrite;
+  std::uint32_t cluster_blocks = 0;
 };
+Option cluster_option(Limits& limits, const std::string& default_text = "256K");
 Option overwrite_option(Limits& limits, const std::string& default_text = "as set by mkfs");
 // `limits` must live as long as the verb. The defaults appear in the help.
 std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
@@ -88,7 +91,8 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume);
 
 std::string size_text(std::int64_t blocks);
-std::string metadata_text(const meta::VolumeInfo& volume);  // the usage, and the limit if any
+std::uint64_t cluster_bytes(const meta::VolumeInfo& volume);  // 0 if none are in effect
+std::string metadata_text(const meta::VolumeInfo& volume);    // the usage, and the limit if any
 
 // Add the fields of `volume list --json` and `snapshot list --json` to the open object.
 void add_fields(Json& json, const meta::VolumeInfo& volume);

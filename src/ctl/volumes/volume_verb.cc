@@ -80,9 +80,11 @@ class VolumeCommand {
   }
 
   int set() {
-    if (!arguments_.limits.overwrite && !arguments_.read_only && !arguments_.read_write) {
+    if (!arguments_.limits.overwrite && arguments_.limits.cluster_blocks == 0 &&
+        !arguments_.read_only && !arguments_.read_write) {
       fail(err_,
-           "--read-only, --read-write or --overwrite is required (see etcfsctl volume set --help)");
+           "--cluster-size, --read-only, --read-write or --overwrite is required (see etcfsctl "
+           "volume set --help)");
       return kUsage;
     }
     if (arguments_.read_only && arguments_.read_write) {
@@ -220,6 +222,7 @@ class VolumeCommand {
     request.max_inodes = arguments_.limits.max_inodes;
     request.max_metadata = arguments_.limits.max_metadata;
     request.overwrite = arguments_.limits.overwrite;
+    request.cluster_blocks = arguments_.limits.cluster_blocks;
     if (arguments_.read_only || arguments_.read_write) request.read_only = arguments_.read_only;
     volume::Client client(mountpoint);
     const auto reply = send(client, request, err_);
@@ -244,6 +247,10 @@ class VolumeCommand {
                              human_bytes(static_cast<std::uint64_t>(limit.metadata));
       if (request.overwrite && volume.overwrite)
         settings += fmt::format(", with the overwrite mode {}", overwrite_name(*volume.overwrite));
+      if (request.cluster_blocks != 0)
+        settings += cluster_bytes(volume) == 0
+                        ? ", without clusters"
+                        : ", with clusters of " + human_bytes(cluster_bytes(volume));
       if (request.read_only) settings += *request.read_only ? ", read-only" : ", writable";
       out_ << fmt::format("{} volume {} (size limit: {}, inode limit: {}){}\n", action,
                           escape_controls(where.empty() ? name() : where),
@@ -312,6 +319,8 @@ class VolumeCommand {
       if (!record.holds.empty() && !volume.removing) where += " (held)";
       if (record.overwrite)
         where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
+      if (cluster_bytes(volume) != 0)
+        where += fmt::format(" (clusters {})", human_bytes(cluster_bytes(volume)));
       table.row({size_text(volume.usage.blocks),
                  record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
                  std::to_string(volume.usage.inodes),
@@ -388,6 +397,7 @@ Verb create_verb() {
   const auto arguments = std::make_shared<Arguments>();
   std::vector<Option> options = limit_options(arguments->limits, "none");
   options.push_back(overwrite_option(arguments->limits));
+  options.push_back(cluster_option(arguments->limits));
   return with_method(
       {.name = "create",
        .help = "Create an empty volume",
@@ -418,11 +428,13 @@ Verb set_verb() {
   const auto arguments = std::make_shared<Arguments>();
   return with_method(
       {.name = "set",
-       .help = "Make a volume read-only or writable, or change its overwrite mode",
+       .help = "Make a volume read-only or writable, or change its overwrite mode or cluster size",
        .options = {flag_option("--read-only", arguments->read_only,
                                "Refuse all changes of its files"),
                    flag_option("--read-write", arguments->read_write, "Accept changes again"),
-                   overwrite_option(arguments->limits, "unchanged")},
+                   overwrite_option(arguments->limits, "unchanged"),
+                   cluster_option(arguments->limits,
+                                  "unchanged, or 256K with --overwrite in-place")},
        .positionals = existing_volume_operands()},
       arguments, &VolumeCommand::set);
 }
@@ -444,6 +456,7 @@ Verb clone_verb() {
   std::vector<Option> options =
       limit_options(arguments->limits, "as in the snapshot", "as in the snapshot");
   options.push_back(overwrite_option(arguments->limits));
+  options.push_back(cluster_option(arguments->limits));
   options.push_back(
       flag_option("--read-only", arguments->read_only, "Refuse all changes of its files"));
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,

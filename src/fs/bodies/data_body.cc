@@ -33,7 +33,7 @@ bool DataBody::read_ahead(const InodeRef& inode) {
 // If the first read or write loaded a large map, the node that has the file open would wait for it.
 bool DataBody::prefetch_if_shared(const InodeRef& file) {
   const FamilyState* fam = d_.cache.find_family(file->ino.family());
-  return !file->extents_loaded() && fam && fam->peers.is_open(file->ino) &&
+  return file->rec().external_extents && fam && fam->peers.is_open(file->ino) &&
          d_.io.prefetch_extents(file);
 }
 

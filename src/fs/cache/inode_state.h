@@ -57,7 +57,6 @@ class InodeState {
   std::uint64_t size() const { return size_; }  // includes data that is not published yet
   StepNo stored_by() const { return stored_by_; }  // the last step of this process with the record
   bool has_unstored_times() const { return unstored_times_; }
-  bool extents_loaded() const { return extents_loaded_; }  // false: they are external, and not read
   bool loaded() const { return origin_ == Origin::kLoaded; }
   // Deleted, or no longer covered by this node's lock: operations start again.
   bool gone() const { return gone_; }
@@ -91,7 +90,7 @@ class InodeState {
   StepNo stored_by_;
   Time used_{};
   const Origin origin_;
-  bool gone_, extents_loaded_, unstored_times_ = false;
+  bool gone_, unstored_times_ = false;
 };
 using InodeRef = std::shared_ptr<InodeState>;
 

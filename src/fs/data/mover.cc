@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "fs/file/extents/fragmented_ranges.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 
@@ -13,13 +14,25 @@ namespace etcfs::fs {
 namespace {
 
 // A file is ours for as long as one part takes, and others may wait for it.
-constexpr std::uint64_t kPartBlocks = 8 * kMiB >> kBlockShift;
-constexpr unsigned kTries = 50;  // where much is being written
+constexpr std::uint64_t kPartBlocks = FragmentedRanges::kBlocks;
+constexpr std::size_t kRangesAtOnce = 64;
+constexpr std::size_t kQuietFragments = 32;  // of a range: as many as with allocation clusters
+constexpr unsigned kTries = 50;              // where much is being written
 constexpr Nanos kTryPause = std::chrono::milliseconds(100);
 constexpr unsigned kSparsePercent = 25;  // of an arena that is emptied without being asked for
 constexpr int kLooksBetween = 60;        // from one emptying to the next
 constexpr std::int64_t kPage = 1000;     // inodes in one look
 constexpr Nanos kPagePause = std::chrono::milliseconds(20);
+
+// By this factor the defragmenter works faster, and on less fragmented ranges.
+std::size_t urgency(double etcd_fill) {
+  return etcd_fill < 0.3 ? 1 : etcd_fill < 0.45 ? 2 : etcd_fill < 0.6 ? 4 : 8;
+}
+
+bool may_pass(Reason obstacle) {
+  return obstacle == Reason::kShared || obstacle == Reason::kWouldBlock ||
+         obstacle == Reason::kNoSpace || obstacle == Reason::kReadOnly;
+}
 
 bool parse(std::string_view text, std::initializer_list<std::uint64_t*> numbers) {
   const char* at = text.data();
@@ -69,7 +82,7 @@ Result<InodeRef> Mover::lock(Ino ino) const {
 // The next part from *block on that has data, and where it ends. Answers how many blocks were
 // moved; which null: all of it, if it is scattered.
 Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint64_t end,
-                                       const FileIo::Which& which) {
+                                       const FileIo::Which& which, bool keep_clusters) {
   const GatePass pass = d_.lifecycle.enter();  // the last write-back comes after us
   if (!pass) return Reason::kShutdown;
   ETCFS_TRY(const InodeRef file, lock(ino));
@@ -80,7 +93,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
   const std::uint64_t part_end = first + std::min(end - first, kPartBlocks);
   bool wanted = first < part_end;
   if (wanted && !which) {
-    ETCFS_TRY(wanted, d_.io.scattered(file, first, part_end));
+    ETCFS_TRY(wanted, d_.io.scattered(file, first, part_end, keep_clusters));
   }
   Result<std::uint64_t> moved = 0;
   if (wanted) moved = d_.io.relocate(file, first, part_end, which);
@@ -100,7 +113,7 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
       ETCFS_TRY(const bool used, used_elsewhere(ino));
       if (used) return Reason::kBusy;
     }
-    const Result<std::uint64_t> moved = move_part(ino, &block, end, which);
+    const Result<std::uint64_t> moved = move_part(ino, &block, end, which, /*keep_clusters=*/true);
     if (!moved) {
       if (moved.error() != Reason::kWouldBlock || ++tries == kTries) return moved.error();
       rest(kTryPause);
@@ -141,10 +154,26 @@ void Mover::run() {
 
 // Only what is ours now: whoever writes a file next notes it, too.
 void Mover::join_noted() {
-  for (const Ino ino : d_.io.take_noted(rt::now() - d_.options.quiet)) {
-    if (d_.cache.file_lock(ino) != LockMode::kExclusive) continue;
-    (void)move_file(ino, 0, UINT64_MAX, d_.options.rate, {});
-    if (d_.lifecycle.stopping()) return;
+  FragmentedRanges& noted = d_.io.fragmented();
+  const Time until = rt::now() + kLooksBetween * d_.options.look;  // arenas get their turn too
+  for (std::size_t postponed = 0; postponed < kRangesAtOnce && !job_ && rt::now() < until;) {
+    const std::size_t factor = urgency(d_.etcd_fill());
+    const auto ranges = noted.take({.quiet_since = rt::now() - d_.options.quiet,
+                                    .in_quiet_range = kQuietFragments / factor,
+                                    .in_busy_range = FragmentedRanges::kMaxFragments / factor},
+                                   kRangesAtOnce);
+    if (ranges.empty()) return;
+    for (const auto& [ino, first] : ranges) {
+      rt::yield_to_all();
+      if (d_.lifecycle.stopping()) return;
+      if (d_.cache.file_lock(ino) != LockMode::kExclusive) continue;
+      const std::uint64_t rate = std::min(d_.options.rate, UINT64_MAX / factor) * factor;
+      const Result<void> moved =
+          job_ ? Reason::kWouldBlock : move_file(ino, first, first + kPartBlocks, rate, {});
+      if (moved || !may_pass(moved.error())) continue;
+      noted.postpone({ino, first});
+      ++postponed;
+    }
   }
 }
 
@@ -233,14 +262,15 @@ Result<std::string> Mover::add_checksums(std::string_view request) {
 }
 
 Result<void> Mover::join(std::string_view request) {
-  std::uint64_t number = 0, first = 0, bytes = 0;
-  if (!parse(request, {&number, &first, &bytes}) || first > INT64_MAX ||
-      bytes > kPartBlocks << kBlockShift)
-    return Reason::kInvalid;
+  std::uint64_t number = 0, first = 0, bytes = 0, explains = 0;
+  const bool parsed = parse(request, {&number, &first, &bytes}) ||
+                      (parse(request, {&number, &first, &bytes, &explains}) && explains == 1);
+  if (!parsed || first > INT64_MAX || bytes > kPartBlocks << kBlockShift) return Reason::kInvalid;
   const Ino ino{number};
   ETCFS_CHECK(check_exists(ino));
   std::uint64_t block = first >> kBlockShift;
-  const auto moved = move_part(ino, &block, blocks_of(first + bytes), {});
+  const auto moved = move_part(ino, &block, blocks_of(first + bytes), {}, /*keep_clusters=*/false);
+  if (!moved && moved.error() == Reason::kShared && explains == 0) return Reason::kNoAttribute;
   if (!moved) return moved.error() == Reason::kWouldBlock ? Reason::kBusy : moved.error();
   return *moved > 0 ? Result<void>() : Reason::kNoAttribute;
 }

@@ -43,6 +43,7 @@ class Mover {
     OperationRunner& runner;
     MoverOptions options;
     std::function<bool()> read_only;
+    std::function<double()> etcd_fill = [] { return 0.0; };  // see FileHost
   };
   explicit Mover(const Deps& deps) : d_(deps) {}
   void run();  // the fiber that works in the background, until the filesystem stops
@@ -50,7 +51,8 @@ class Mover {
   // Requests of root, as values of extended attributes (names below). Of all: kInvalid.
   // "INO FIRST BYTES": joins that part of a file, 8 MiB at most. kNoAttribute: it is
   // not scattered; kBusy: much is to be written now (not EAGAIN, which the
-  // kernel takes for a filesystem without attributes); kNoSpace: there is none to spare. Blocks.
+  // kernel takes for a filesystem without attributes); kNoSpace: there is none to spare. With " 1"
+  // appended, kShared replaces kNoAttribute if a snapshot or a clone keeps the blocks. Blocks.
   Result<void> join(std::string_view request);
   // "PERCENT RATE" (1 MiB/s at least): begins to empty arenas of which at most so much is used, at
   // so many bytes a second. kBusy: that is under way already.
@@ -71,7 +73,7 @@ class Mover {
     std::uint64_t arenas = 0, bytes = 0, left = 0;
   };
   Result<std::uint64_t> move_part(Ino ino, std::uint64_t* block, std::uint64_t end,
-                                  const FileIo::Which& which);
+                                  const FileIo::Which& which, bool keep_clusters);
   Result<void> move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                          const FileIo::Which& which);
   Result<void> check_exists(Ino ino) const;

@@ -39,8 +39,8 @@ struct FileParts {
   const RecordStore records{node.world.keys, node.stream};
   LazyGroup fibers{"components"};
   rt::Condition work;
-  FragmentedFiles fragmented{8};
-  ExtentStore extents{{node.kv, records, node.space, node, fragmented, 10}};
+  FragmentedRanges fragmented{8};
+  ExtentStore extents{{node.kv, records, node.space, node, fragmented, fibers, 10}};
   BlockIo io{node.space, node.guarded, node.stream, node, fibers};
   ReadCache cache{node, io};
   OverwritePolicy policy{node.space, meta::Overwrite::kRedirect};
@@ -86,10 +86,10 @@ TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
     c.extents.commit(*c.file, {.changes = changes, .size = 200 * kBlockBytes});
     EXPECT_GE(c.node.stream.last_appended().v - before.v, 10u);
     ASSERT_TRUE(c.node.stream.sync());
-    EXPECT_EQ(c.fragmented.take(Time::max()), std::vector{kPartsFile});
-    ExtentStore::unload(*c.file);
-    EXPECT_TRUE(published(*c.file).empty());
-    ASSERT_TRUE(c.extents.load(c.file));
+    EXPECT_EQ(c.fragmented.take({Time::max()}, 1).at(0).file, kPartsFile);
+    c.extents.release(*c.file);
+    EXPECT_EQ(published(*c.file).size(), 0u);
+    ASSERT_TRUE(c.extents.load(c.file, 0, 1));
     EXPECT_EQ(published(*c.file).size(), 100u);
 
     Transaction txn(c.records);
@@ -288,7 +288,7 @@ TEST(Writeback, FailedFlushCommitsNothingAndKeepsTheData) {
     c.make_dirty(kSegmentBlocks, 1);  // a second request, so the round needs a flush
     c.node.device.fail_flushes(1);
     EXPECT_EQ(c.writeback.flush(c.file, false).error(), Reason::kIo);
-    EXPECT_TRUE(published(*c.file).empty());
+    EXPECT_EQ(published(*c.file).size(), 0u);
     ASSERT_TRUE(c.writeback.flush(c.file, false) && c.node.stream.sync());
     EXPECT_EQ(c.node.world.published(kPartsFile).read(0, 2 * kMiB),
               Bytes(c.file->size(), std::byte{7}));

@@ -51,14 +51,6 @@ std::span<const meta::Extent> extents_in(const Extents& extents, std::uint64_t f
                                      [end](const meta::Extent& e) { return e.file_block < end; })};
 }
 
-std::size_t count_fragments(std::span<const meta::Extent> extents, std::size_t most) {
-  std::size_t count = 0;
-  for (std::size_t i = 0; i < extents.size() && count < most; ++i)
-    count += i == 0 || extents[i - 1].file_end() != extents[i].file_block ||
-             extents[i - 1].device_block + extents[i - 1].blocks != extents[i].device_block;
-  return count;
-}
-
 MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end) {
   ETCFS_ASSERT(block < end);
   auto it = find_extent(extents, block);
@@ -164,16 +156,6 @@ bool valid_extents(const Extents& extents) {
     end = e.file_end();
   }
   return true;
-}
-
-std::span<const meta::Extent> extents_of_chunk(const Extents& extents, std::uint32_t chunk) {
-  auto first = std::lower_bound(
-      extents.begin(), extents.end(), chunk,
-      [](const meta::Extent& e, std::uint32_t c) { return meta::extent_chunk(e.file_block) < c; });
-  auto last = std::upper_bound(
-      first, extents.end(), chunk,
-      [](std::uint32_t c, const meta::Extent& e) { return c < meta::extent_chunk(e.file_block); });
-  return {first, last};
 }
 
 }  // namespace etcfs::fs

@@ -1,8 +1,5 @@
-// Extents of a file as a sorted vector without overlaps: look up, change, and the chunks of x/ that
-// they belong to. Pure functions, no I/O.
-//
-// An extent belongs to the chunk in which it begins and may reach beyond its end, so that switching
-// a file from inline to external extents writes at most as many chunks as there are extents.
+// Extents of a file as a sorted vector without overlaps: look up and change. Pure functions, no
+// I/O. ExtentTree divides those of a fragmented file among such vectors.
 #pragma once
 
 #include <cstdint>
@@ -39,8 +36,6 @@ Extents::const_iterator find_extent(const Extents& extents, std::uint64_t block)
 // The extents that overlap [first, end).
 std::span<const meta::Extent> extents_in(const Extents& extents, std::uint64_t first,
                                          std::uint64_t end);
-// How many extents do not continue their predecessor, both in the file and on the device.
-std::size_t count_fragments(std::span<const meta::Extent> extents, std::size_t most = SIZE_MAX);
 // How `block` is mapped, and for how many blocks from there, at most up to `end` (> block).
 MapRun map_at(const Extents& extents, std::uint64_t block, std::uint64_t end);
 // SEEK_DATA and SEEK_HOLE in a file of `size` bytes. `run_at` works like map_at().
@@ -59,7 +54,5 @@ std::uint64_t written_end(const Extents& extents);
 std::uint64_t mapped_blocks(const Extents& extents, std::uint64_t end);
 // Sorted, not empty, not overlapping, within what a file can have?
 bool valid_extents(const Extents& extents);
-// The extents that begin in the chunk.
-std::span<const meta::Extent> extents_of_chunk(const Extents& extents, std::uint32_t chunk);
 
 }  // namespace etcfs::fs

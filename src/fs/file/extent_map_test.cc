@@ -72,16 +72,19 @@ TEST(ExtentMap, TouchedChunksNameEveryChangedRecord) {
         changes.push_back({b, n, place, random() % 4 == 0});
         b += n + (random() % 2 ? 0 : random() % 30'000);
       }
-      RecordStarts stored, touched;
-      for (const MapChange& c : changes)
-        touched.merge(RecordLayout(m, stored).touched_by(c.file_block, c.blocks));
+      ExtentTree tree;
+      RecordLayout layout(tree);
+      layout.assign(m, /*as_range=*/false);
+      layout.take_writes();
+      RecordStarts touched;
+      for (const MapChange& c : changes) touched.merge(layout.touched_by(c.file_block, c.blocks));
       const Extents after = applied(m, changes);
       ASSERT_TRUE(valid_extents(after));
-      for (std::uint32_t c = 0; c < 16; ++c) {
-        if (touched.contains({std::uint64_t{c} << meta::kExtentChunkShift, false})) continue;
-        const auto x = extents_of_chunk(m, c), y = extents_of_chunk(after, c);
-        ASSERT_TRUE(std::equal(x.begin(), x.end(), y.begin(), y.end())) << "chunk " << c;
-      }
+      layout.apply(touched, changes);
+      ASSERT_EQ(ExtentView(tree).copy(), after);
+      const RecordLayout::Writes writes = layout.take_writes();
+      ASSERT_TRUE(std::ranges::includes(touched, writes.put));
+      ASSERT_TRUE(std::ranges::includes(touched, writes.erased));
       for (int probe = 0; probe < 200; ++probe) {
         std::uint64_t b = random() % (span + 100'000);
         if (probe % 2 && !changes.empty()) {

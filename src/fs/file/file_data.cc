@@ -9,8 +9,7 @@ InodeState::InodeState(Ino number, meta::Inode record, Origin origin)
       record_(std::move(record)),
       size_(record_.size),
       origin_(origin),
-      gone_(origin == Origin::kDetached),
-      extents_loaded_(!record_.external_extents) {
+      gone_(origin == Origin::kDetached) {
   if (origin == Origin::kLoaded) stored_ = InodeSummary::of(record_);
 }
 
@@ -19,7 +18,7 @@ InodeState::~InodeState() = default;
 void FileData::free_if_idle(InodeState& inode) {
   const FileData& data = *inode.data;
   if (data.users_ == 0 && data.buffered.empty() && !data.buffered.listed() &&
-      !data.truncate.pending() && data.extents.external().empty() && data.copies.empty() &&
+      !data.truncate.pending() && data.extents.tree().unread() && data.copies.empty() &&
       !data.expedite.queued() && !data.errors.has_unreported())
     inode.data.reset();
 }
@@ -27,7 +26,7 @@ void FileData::free_if_idle(InodeState& inode) {
 MapRun published_at(const InodeState& inode, std::uint64_t block, std::uint64_t end) {
   const std::uint64_t cut = void_block(inode);
   if (block >= cut) return {MapRun::Kind::kHole, end - block, 0};
-  return map_at(published(inode), block, std::min(end, cut));
+  return published(inode).at(block, std::min(end, cut));
 }
 
 std::vector<meta::DeviceRange> mapped_ranges(const InodeState& inode, std::uint64_t first,

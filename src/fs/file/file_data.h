@@ -73,10 +73,17 @@ class DataUse {
 };
 
 // The published extents of a regular file, wherever they are kept.
-inline const Extents& published(const InodeState& inode) {
-  static const Extents kNone;
-  if (!inode.rec().external_extents) return inode.rec().extents;
-  return inode.data ? inode.data->extents.external() : kNone;
+inline ExtentView published(const InodeState& inode) {
+  static const ExtentTree kUnread;
+  if (!inode.rec().external_extents) return ExtentView(inode.rec().extents);
+  return ExtentView(inode.data ? inode.data->extents.tree() : kUnread);
+}
+// The sum of their lengths. Releases before 0.3 do not store it, and then it needs all extents.
+inline std::optional<std::uint64_t> published_blocks(const InodeState& inode) {
+  const meta::Inode& rec = inode.rec();
+  if (!rec.external_extents) return meta::count_blocks(rec.extents);
+  if (published(inode).complete()) return inode.data->extents.tree().blocks();
+  return rec.external_blocks != 0 ? std::optional(rec.external_blocks) : std::nullopt;
 }
 // The first block that a pending cut makes void.
 inline std::uint64_t void_block(const InodeState& inode) {

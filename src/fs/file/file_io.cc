@@ -35,12 +35,12 @@ struct FileIo::Impl {
   meta::CommitStream& stream = d.store.stream;
   LazyGroup fibers{"file"};
   rt::Condition work;
-  FragmentedFiles fragmented{options.many_pieces};
-  ExtentStore extents{{d.kv, d.store, d.space, d.host, fragmented, options.step_changes}};
+  FragmentedRanges fragmented{options.many_pieces};
+  ExtentStore extents{{d.kv, d.store, d.space, d.host, fragmented, fibers, options.step_changes}};
   BlockIo io{d.space, d.device, stream, d.host, fibers};
   ReadCache cache{d.host, io, options.dirty_bytes / 2};
   FileReader reader{extents, io, cache};
-  OverwritePolicy policy{d.space, options.overwrite, d.quota};
+  OverwritePolicy policy{d.space, options.overwrite, d.quota, options.clusters};
   ReservationLedger ledger{d.space, d.host, d.quota,
                            [this](const SpaceAdmission::Writers& writers) {
                              return scheduler.flush_for_space(writers);
@@ -52,9 +52,11 @@ struct FileIo::Impl {
   Writeback writeback{{stream, d.space, d.host, extents, policy, ledger, buffer, io, checksummer,
                        committer, (kTimesAgeFactor * options.dirty_age)}};
   WritebackScheduler scheduler{{stream, d.host, buffer, writeback, work, options.dirty_age}};
+  ClusterPadder padder{{policy, ledger, buffer, reader}};
   FileWriter writer{
-      {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler}};
-  Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer}};
+      {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler, padder}};
+  ClusterFallocator clusters{{policy, padder, reader, writer, scheduler}};
+  Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer, clusters}};
   Relocator relocator{{d.space, extents, fragmented, ledger, buffer, io, reader, writeback}};
   SumAdder sum_adder{{stream, d.host, extents, policy, io, checksummer, writeback}};
 };
@@ -97,10 +99,15 @@ std::uint64_t FileIo::blocks512(const InodeState& inode) const {
   return FileReader::used_blocks(inode) * (kBlockBytes / 512);
 }
 std::uint64_t FileIo::mapped_blocks(const InodeState& inode) {
-  ETCFS_ASSERT(inode.extents_loaded() || !inode.rec().external_extents);
-  return meta::count_blocks(published(inode));
+  ETCFS_ASSERT(has_block_count(inode));
+  return *published_blocks(inode);
 }
-Result<void> FileIo::load_extents(const InodeRef& inode) { return impl_->extents.load(inode); }
+bool FileIo::has_block_count(const InodeState& inode) {
+  return published_blocks(inode).has_value();
+}
+Result<void> FileIo::load_extents(const InodeRef& inode) {
+  return impl_->extents.load(inode, 0, UINT64_MAX);
+}
 
 // --- Writing
 
@@ -186,13 +193,13 @@ void FileIo::wait_for_writeback() {
 Result<Extents> FileIo::committed_extents(const InodeRef& inode) {
   ETCFS_CHECK(flush(inode));
   ETCFS_CHECK(impl_->stream.sync());
-  ETCFS_CHECK(impl_->extents.load(inode));
-  return published(*inode);
+  ETCFS_CHECK(load_extents(inode));
+  return published(*inode).copy();
 }
 
 bool FileIo::has_extents(const InodeState& inode, const Extents& extents) {
-  return inode.extents_loaded() && !inode.pins.any() && !needs_flush(inode) &&
-         published(inode) == extents;
+  return published(inode).complete() && !inode.pins.any() && !needs_flush(inode) &&
+         published(inode).copy() == extents;
 }
 
 void FileIo::surrender_blocks(InodeState& inode, Transaction& txn) {
@@ -210,14 +217,16 @@ Result<std::uint64_t> FileIo::relocate(const InodeRef& inode, std::uint64_t firs
   return moved;
 }
 Result<AddedSums> FileIo::add_checksums(const InodeRef& inode, std::uint64_t first) {
-  if (!impl_->policy.mode_of(*inode).mode) impl_->d.host.learn_overwrite_mode(inode->rec().volume);
+  impl_->writer.learn_mode(*inode);
   if (!impl_->policy.mode_of(*inode).mode) return Reason::kBusy;
   return impl_->sum_adder.add(inode, first);
 }
-Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end) {
-  return impl_->relocator.is_fragmented(inode, first, end);
+Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
+                               bool keep_clusters) {
+  return impl_->relocator.is_fragmented(
+      inode, first, end, keep_clusters ? impl_->policy.cluster_blocks(*inode, inode->size()) : 1);
 }
-std::vector<Ino> FileIo::take_noted(Time before) { return impl_->fragmented.take(before); }
+FragmentedRanges& FileIo::fragmented() { return impl_->fragmented; }
 
 // --- Eviction and deletion
 
@@ -240,8 +249,7 @@ std::vector<Ino> FileIo::uncommitted_files() {
 std::deque<UncommittedWrite> FileIo::take_uncommitted() { return impl_->uncommitted.take(); }
 
 void FileIo::drop(InodeState& inode) {
-  impl_->extents.release(inode);
-  if (!inode.data) return;
+  if (!inode.data) return impl_->extents.release(inode);
   FileData& data = *inode.data;
   if (!data.buffered.dirty().empty() && !impl_->stream.fenced()) {
     // Only data that cannot be written may be lost.
@@ -249,6 +257,7 @@ void FileIo::drop(InodeState& inode) {
     log_lost_data(inode);
   }
   if (data.buffered.sets().empty()) impl_->buffer.discard(inode);
+  impl_->extents.release(inode);
   WriteBuffer::drop_journal(inode);
   data.errors.take();
   FileData::free_if_idle(inode);
@@ -257,12 +266,12 @@ void FileIo::drop(InodeState& inode) {
 bool FileIo::deletion_may_block(const InodeState& inode) const {
   const FileData* data = inode.data.get();
   if (data && (data->turns.in_use() || data->lock.in_use())) return true;
-  return !inode.extents_loaded() || !impl_->extents.can_erase_at_once(inode);
+  return !impl_->extents.can_erase_at_once(inode);
 }
 
 Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
   Impl& s = *impl_;
-  ETCFS_CHECK(s.extents.load(inode));
+  ETCFS_CHECK(load_extents(inode));
   const DataUse data(inode);
   const WritebackTurns::Exclusion no_writeback(data->turns);
   s.buffer.discard(*inode);

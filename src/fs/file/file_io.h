@@ -21,6 +21,7 @@
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
 #include "fs/file/file_host.h"
+#include "fs/options.h"
 #include "fs/quota/quota_ledger.h"
 #include "fs/store/transaction.h"
 #include "fs/types.h"
@@ -32,6 +33,7 @@
 
 namespace etcfs::fs {
 
+class FragmentedRanges;
 struct LegacyFile;
 struct UncommittedWrite;
 struct WriteReceipt;
@@ -58,7 +60,8 @@ class FileIo {
     meta::Overwrite overwrite;
     std::uint64_t dirty_bytes;            // bound over all files
     Nanos dirty_age;                      // background write-back begins at this age
-    std::size_t many_pieces = 8;          // from so many on take_noted() may name a file
+    std::size_t many_pieces = 8;          // from so many on a range is among fragmented()
+    AllocationClusterOptions clusters{};
     std::size_t step_changes = SIZE_MAX;  // of the map, in one step; tests want many steps
   };
   FileIo(const Deps& deps, const Options& options);
@@ -98,18 +101,19 @@ class FileIo {
   // changes. What is dirty is left alone, since it gets one anyway. which: the first part of a
   // range of the device that is to be moved, or one of length 0; null: all of it. Answers how many
   // blocks were moved. kNoSpace, kWouldBlock (others have much to write): before anything was done.
-  // Files that are being written go on: each megabyte is taken for itself.
+  // Files that are being written go on: each megabyte is taken for itself. kShared, without
+  // `which`: a snapshot or a clone keeps some of the blocks.
   using Which = std::function<block::DeviceRange(block::DeviceRange)>;
   Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                                  const Which& which = {});
   // Gives checksums to the next data from block `first` on that has none, at most 4 MiB. It
   // requires the feature. kNoSpace: this node has no block for them.
   Result<AddedSums> add_checksums(const InodeRef& inode, std::uint64_t first);
-  // Do these blocks lie in more pieces than they need to?
-  Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
-  // Files that lay in many pieces when they were published last, which was before that time. Each
-  // is answered once. Does not block.
-  std::vector<Ino> take_noted(Time before);
+  // Do these blocks lie in more pieces than they need to? With `keep_clusters`, each allocation
+  // cluster may be a piece.
+  Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
+                         bool keep_clusters = false);
+  FragmentedRanges& fragmented();
   void touch(const InodeRef& inode);  // its times are now, and go out with the next publication
   // Shrinks or grows. Bytes behind the new end are gone at once for readers; what that means in
   // etcd goes out with the next publication of the file, at the latest after dirty_age or by
@@ -161,9 +165,10 @@ class FileIo {
   Result<std::uint64_t> seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what);
   // st_blocks, counting dirty blocks that have no place yet.
   std::uint64_t blocks512(const InodeState& inode) const;
-  // The blocks in its extents, even beyond a pending truncate. It needs load_extents(), and does
-  // not block.
+  // The blocks in its extents, even beyond a pending truncate. It needs has_block_count(), which
+  // holds at the latest after load_extents(). Neither of the two blocks.
   static std::uint64_t mapped_blocks(const InodeState& inode);
+  static bool has_block_count(const InodeState& inode);
   Result<void> load_extents(const InodeRef& inode);
   // A regular file with anything to flush (dirty blocks, pending cut, times)? Does not block.
   bool is_dirty(const InodeState& inode) const;

@@ -432,9 +432,9 @@ TEST_P(EachMode, ManyExtentsGoOutsideAndComeBack) {
     EXPECT_TRUE(f->rec().extents.empty());
     EXPECT_EQ(n.io.blocks512(*f), 1600u);
     n.io.drop(*f);
-    EXPECT_FALSE(f->extents_loaded());
+    EXPECT_FALSE(f->data);
     auto g = n.load(kIno);
-    EXPECT_FALSE(g->extents_loaded());
+    EXPECT_FALSE(g->data);
     for (std::uint64_t i = 0; i < 200; ++i)
       ASSERT_EQ(n.read(g, i * 400 * kBlockBytes, 9000), m.read(i * 400 * kBlockBytes, 9000)) << i;
     for (std::uint64_t b : {400u, 80'000u - 400u, 7u}) {

@@ -38,6 +38,7 @@ class History {
     if (seed % 2 == 0) world_.super.incompatible_features |= meta::kFeatureChecksums;
     world_.put(world_.keys.super(), meta::encode(world_.super));
     switches_mode_ = seed % 4 == 0;
+    if (seed % 5 < 3) world_.clusters = {.min_file_bytes = 9000, .outside_volumes = 4U << seed % 5};
   }
 
   void go(unsigned incarnations) {

@@ -46,7 +46,6 @@ class FileRecord {
     limit_stored_size(0);
     discard_staged();
   }
-  void set_extents_loaded(bool loaded) { file_.extents_loaded_ = loaded; }
 
  private:
   InodeState& file_;

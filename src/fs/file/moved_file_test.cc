@@ -69,7 +69,7 @@ TEST(MovedFile, ArenasStayInTheModeRedirect) {
     const InodeRef file = b.load(kFirst);
     overwrite_block(b, file, kBlockBytes);
     rt::sleep_for(500ms);
-    EXPECT_TRUE(a.space.owns({published(*file).front().device_block, 1}));
+    EXPECT_TRUE(a.space.owns({published(*file).at(0, 1).device_block, 1}));
   });
 }
 
@@ -78,7 +78,7 @@ TEST(MovedFile, AnArenaThatTwoNodesWantMovesEverMoreRarely) {
     fill(a, kFirst, 4 * kMiB);
     fill(a, kSecond, 4 * kMiB);
     const InodeRef first = a.load(kFirst), second = b.load(kSecond);
-    const block::DeviceRange shared{published(*first).front().device_block, 1};
+    const block::DeviceRange shared{published(*first).at(0, 1).device_block, 1};
     unsigned moves = 0;
     bool on_a = true;
     for (std::uint64_t block = 0; block < 600; ++block, rt::sleep_for(100ms)) {

@@ -3,6 +3,7 @@
 // (docs/architecture/volume-changes.md).
 #pragma once
 
+#include "fs/file/file_io.h"
 #include "fs/jobs/job_board.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/volume_access.h"

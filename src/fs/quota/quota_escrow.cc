@@ -149,6 +149,7 @@ Result<void> QuotaEscrow::adopt_allowance(const QuotaId& id, QuotaAccount& accou
     const meta::Txn txn = store_allowance(id, *state, account.ceiling, kAllResources, mode);
     ETCFS_TRY(stored, d_.writer.attempt(txn));
     if (stored) account.overwrite.mode = mode;
+    account.overwrite.cluster_blocks = state->cluster_blocks;
     if (mode != state->overwrite) outdated_modes_.insert(id.volume);
   }
   account.tight = {};
@@ -269,6 +270,7 @@ Result<QuotaEscrow::Room> QuotaEscrow::update(const QuotaId& id, Amount more) {
     const Amount ceiling =
         more == Amount{} ? account->ceiling : raised_ceiling(state, *account, more);
     const Amount loosened = account->unannounced() + (ceiling - account->ceiling);
+    overwrite.cluster_blocks = state.cluster_blocks;
     const bool sets_mode = overwrite.awaits_allowance();
     const meta::Overwrite mode = sets_mode ? state.overwrite : *overwrite.mode;
     if (mode != state.overwrite && overwrite.phase == VolumeOverwrite::Phase::kSteady &&
@@ -282,7 +284,7 @@ Result<QuotaEscrow::Room> QuotaEscrow::update(const QuotaId& id, Amount more) {
     if (!stored) continue;
     account->ceiling = ceiling;
     account->unstored = false;
-    if (sets_mode) overwrite = {.mode = mode};
+    if (sets_mode) overwrite = {.mode = mode, .cluster_blocks = state.cluster_blocks};
     for (const meta::Resource part : meta::kResources)
       if (loosened.*part != 0) account->tight.*part = account->freeing.*part = 0;
     if (more == Amount{}) return Room::kEnough;

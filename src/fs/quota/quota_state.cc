@@ -8,6 +8,7 @@ Result<void> QuotaState::set_volume(const meta::KeyValue& stored) {
   ETCFS_TRY(const meta::Volume record, meta::decode_volume(stored.value));
   limit = record.limit;
   overwrite = record.overwrite.value_or(overwrite);
+  cluster_blocks = std::max(record.cluster_blocks, 1U);
   return {};
 }
 

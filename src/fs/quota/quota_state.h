@@ -20,6 +20,7 @@ struct QuotaState {
   Amount limit, folded;
   bool complete = true;  // false: the older files of this owner are being counted
   meta::Overwrite overwrite = meta::Overwrite::kRedirect;
+  std::uint32_t cluster_blocks = 1;
   std::map<std::pair<NodeName, Epoch>, Share> shares;
 
   Result<void> set_volume(const meta::KeyValue& stored);

@@ -19,6 +19,7 @@ struct VolumeOverwrite {
 
   std::optional<meta::Overwrite> mode;  // unknown until the node has an allowance
   Phase phase = Phase::kSteady;
+  std::uint32_t cluster_blocks = 1;  // nodes may differ in it, so a change needs no phases
 
   // `unreserved`: the data has been accepted without space for new blocks.
   bool allows_in_place(bool unreserved) const {

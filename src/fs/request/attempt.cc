@@ -198,7 +198,7 @@ Result<void> Attempt::require_transfer(const InodeRef& inode, std::uint32_t uid,
   if (inode->gone() || !ledger.counts_owners(from.volume)) return {};
   const auto givers = from.owners(), receivers = to.owners();
   if (givers == receivers) return {};
-  if (!inode->extents_loaded()) {
+  if (!FileIo::has_block_count(*inode)) {
     extents_ = inode;
     return Reason::kRetry;
   }

@@ -9,6 +9,7 @@
 #include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
 #include "fs/volumes/inherited_owners.h"
+#include "fs/volumes/overwrite_settings.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 #include "meta/schema/usage.h"
@@ -91,7 +92,7 @@ class VolumeLoader::Load {
                     .limit = requested_limit(request_, {}),
                     .created = wall_now().sec,
                     .label = request_.label};
-    if (request_.overwrite != d_.super.overwrite) info_.record.overwrite = request_.overwrite;
+    ETCFS_CHECK(apply_overwrite_settings(request_, d_.super.overwrite, d_.limits, info_.record));
     info_.record.read_only = request_.read_only.value_or(false);
     if (request_.replica && request_.operation == ControlOperation::kCreateVolume)
       info_.record.replica.copy_of = request_.replica->link;

@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "fs/snapshots/snapshot_list.h"
 #include "fs/volumes/directory_paths.h"
+#include "fs/volumes/overwrite_settings.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::fs {
@@ -96,6 +97,7 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   ETCFS_CHECK(require(meta::kFeatureVolumes));
   if (request.overwrite.value_or(d_.super.overwrite) != d_.super.overwrite)
     ETCFS_CHECK(require(meta::kFeatureVolumeOverwrite));
+  if (request.cluster_blocks != 0) ETCFS_CHECK(require(meta::kFeatureClusters));
   if (needs_changes(request)) ETCFS_CHECK(require(meta::kFeatureVolumeChanges));
   if (request.replica || ReplicaService::serves(op))
     for (const std::uint64_t feature : ReplicaService::kFeatures) ETCFS_CHECK(require(feature));
@@ -272,10 +274,8 @@ Result<meta::VolumeInfo> VolumeService::resize(const meta::ControlRequest& reque
 
 Result<meta::VolumeInfo> VolumeService::set(const meta::ControlRequest& request, Task& task) const {
   const auto set_mode = [&](VolumeId id, meta::Volume& record, meta::Txn& txn) {
-    if (request.overwrite && request.overwrite != record.overwrite.value_or(d_.super.overwrite))
-      record.overwrite = request.overwrite;
     txn.success.emplace_back(meta::PutOp{d_.catalog.keys().recall(id)});
-    return Result<void>();
+    return apply_overwrite_settings(request, d_.super.overwrite, d_.limits, record);
   };
   ETCFS_TRY(auto edited, request.read_only ? d_.changes.set_read_only(
                                                  request.volume, *request.read_only, set_mode, task)

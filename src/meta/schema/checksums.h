@@ -19,7 +19,7 @@ struct SumBlock {
   friend auto operator<=>(const SumBlock&, const SumBlock&) = default;
 };
 
-// Takes 16 bytes and moves cheaply, because a file's extents are one sorted vector.
+// Takes 16 bytes and moves cheaply, because extents are kept in sorted vectors.
 class Checksums {
  public:
   Checksums() = default;  // there are none

@@ -87,6 +87,7 @@ struct ControlRequest {
   Ino data_file, manifest_file;
   std::string label;                   // any bytes, at most kMaxLabelBytes
   std::optional<Overwrite> overwrite;  // a new volume has the filesystem's by default
+  std::uint32_t cluster_blocks = 0;    // see Volume; 0: unchanged, or the default
   std::optional<ReplicaMark> replica;
   ReplicaRole role;  // that the volume must still have
   std::uint64_t changes_bytes = 0;

@@ -22,11 +22,12 @@ inline constexpr std::uint64_t kFeatureRetention = 1024;
 inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kFeatureChecksums = 8192;
+inline constexpr std::uint64_t kFeatureClusters = 16384;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
-    kFeatureChecksums;
+    kFeatureChecksums | kFeatureClusters;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -44,6 +45,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureReplication) names.emplace_back("replication");
   if (bits & kFeatureOwnerQuota) names.emplace_back("owner-quota");
   if (bits & kFeatureChecksums) names.emplace_back("checksums");
+  if (bits & kFeatureClusters) names.emplace_back("clusters");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

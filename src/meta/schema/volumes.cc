@@ -4,6 +4,7 @@
 #include "meta/schema/bitmap.h"
 #include "meta/schema/control.h"
 #include "meta/schema/keys.h"
+#include "meta/schema/overwrite.h"
 #include "volumes.pb.h"
 
 namespace etcfs::meta {
@@ -40,6 +41,11 @@ Result<MetadataLimit> load_metadata_limit(std::uint32_t value) {
 
 std::uint32_t overwrite_number(std::optional<Overwrite> mode) {
   return mode ? static_cast<std::uint32_t>(*mode) : 0;
+}
+
+Result<std::uint32_t> load_cluster_blocks(std::uint32_t blocks) {
+  if (blocks != 0 && !is_cluster_size(blocks)) return Reason::kCorrupt;
+  return blocks;
 }
 
 Result<std::optional<Overwrite>> load_overwrite(std::uint32_t number) {
@@ -81,6 +87,7 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_generation(volume.replica.generation);
   out.set_metadata_limit(static_cast<std::uint32_t>(volume.metadata_limit));
   out.set_overwrite(overwrite_number(volume.overwrite));
+  out.set_cluster_blocks(volume.cluster_blocks);
   out.set_lineage(volume.lineage.v);
   out.set_read_only(volume.read_only);
   out.set_replaced(volume.replaced);
@@ -100,6 +107,7 @@ Result<Volume> load(const pb::Volume& in) {
   volume.lineage = VolumeId{in.lineage()};
   volume.read_only = in.read_only();
   volume.replaced = in.replaced();
+  ETCFS_TRY(volume.cluster_blocks, load_cluster_blocks(in.cluster_blocks()));
   volume.holds.insert(in.holds().begin(), in.holds().end());
   volume.schedule = {in.schedule().hourly(), in.schedule().daily(), in.schedule().weekly()};
   return volume;
@@ -343,6 +351,7 @@ std::string encode(const ControlRequest& request) {
   out.set_manifest_file(request.manifest_file.v);
   out.set_label(request.label);
   out.set_overwrite(overwrite_number(request.overwrite));
+  out.set_cluster_blocks(request.cluster_blocks);
   if (request.read_only) out.set_read_only(*request.read_only);
   out.set_discard(request.discard);
   out.set_hold(request.hold);
@@ -388,6 +397,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.schedule().has_daily()) request.daily = in.schedule().daily();
   if (in.schedule().has_weekly()) request.weekly = in.schedule().weekly();
   ETCFS_TRY(request.overwrite, load_overwrite(in.overwrite()));
+  ETCFS_TRY(request.cluster_blocks, load_cluster_blocks(in.cluster_blocks()));
   return request;
 }
 

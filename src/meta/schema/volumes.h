@@ -93,6 +93,8 @@ struct Volume {
   bool replaced = false;   // a rollback has left it behind; its lineage continues in another
   Holds holds;             // refuse its removal, and a rollback that keeps no snapshot
   Schedule schedule;
+  // The length of an allocation cluster in the mode `in-place`. 0: never chosen, 1: none.
+  std::uint32_t cluster_blocks = 0;
 
   // The identity of the volume with this record and number, which rollback and rename keep. It is
   // the key of snapshot names, and of all other records that belong to the volume as users see it.

@@ -4,6 +4,11 @@
 
 namespace etcfs::fs {
 
+bool only_moves(const SegmentMap& map) {
+  return !map.empty() &&
+         std::ranges::all_of(map, [](const auto& item) { return item.second.relocated; });
+}
+
 const Segment* find_segment(const SegmentMap& map, std::uint64_t block) {
   auto it = map.upper_bound(block);
   if (it == map.begin()) return nullptr;
@@ -52,9 +57,22 @@ bool BufferedData::moving(std::uint64_t block, std::uint64_t& end) const {
   return moves;
 }
 
-std::span<std::byte> BufferedData::writable(std::uint64_t block) {
+bool BufferedData::dirty_while_moving() const {
+  if (sets_.empty()) return false;
+  for (const auto& [first, segment] : dirty_)
+    for (std::uint64_t b = first, end = 0; b < segment.end(); b = end) {
+      end = segment.end();
+      if (moving(b, end)) return true;
+    }
+  return false;
+}
+
+std::span<std::byte> BufferedData::writable(std::uint64_t block, std::uint64_t end) {
   Segment* segment = find_segment(dirty_, block);
   if (!segment) return {};
+  if (segment->padding.any())
+    for (std::uint64_t b = block; b < std::min(end, segment->end()); ++b)
+      segment->padding.reset(b - segment->first);
   return {segment->at(block), (segment->end() - block) << kBlockShift};
 }
 

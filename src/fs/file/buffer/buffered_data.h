@@ -12,6 +12,7 @@
 // longer makes that block dirty first.
 #pragma once
 
+#include <bitset>
 #include <cstdint>
 #include <list>
 #include <map>
@@ -38,6 +39,8 @@ struct Piece {
   std::uint32_t end() const { return offset + blocks; }
 };
 
+inline constexpr std::uint32_t kSegmentBlocks = 256;  // at most
+
 struct Segment {
   std::uint64_t first = 0;   // file block
   std::uint32_t blocks = 0;  // in use; a cut shortens it
@@ -45,6 +48,7 @@ struct Segment {
   bool reserved = false;     // holds one reserved block of Space for each of its blocks
   bool relocated = false;    // to a new place, wherever it has been
   bool moves = false;        // in a write set: some piece is not over published bytes
+  std::bitset<kSegmentBlocks> padding;  // blocks that no program has written (see ClusterPadder)
   block::Buffer buffer;
   std::vector<Piece> pieces;        // in a write set: all that is written, cut or not
   std::vector<std::uint32_t> sums;  // of the blocks of the pieces, or empty
@@ -69,8 +73,8 @@ struct Segment {
   }
 };
 using SegmentMap = std::map<std::uint64_t, Segment>;  // by first block
-inline constexpr std::uint32_t kSegmentBlocks = 256;  // at most
 
+bool only_moves(const SegmentMap& map);  // it has segments, and all are relocated
 const Segment* find_segment(const SegmentMap& map, std::uint64_t block);
 inline Segment* find_segment(SegmentMap& map, std::uint64_t block) {
   return const_cast<Segment*>(find_segment(std::as_const(map), block));
@@ -116,6 +120,7 @@ class BufferedData {
   // True if a write set on its way gives `block` a new place; `end` is lowered to where that
   // changes.
   bool moving(std::uint64_t block, std::uint64_t& end) const;
+  bool dirty_while_moving() const;  // moving() holds for a dirty block
 
   const SegmentMap& dirty() const { return dirty_; }
   const std::list<WriteSet>& sets() const { return sets_; }  // oldest first
@@ -126,8 +131,9 @@ class BufferedData {
   std::uint64_t dirty_blocks() const { return dirty_blocks_; }
   std::uint64_t fresh_blocks() const { return fresh_blocks_; }  // see Segment; with write sets
 
-  // The bytes from `block` to the end of its dirty segment, for a writer. Empty if it is not dirty.
-  std::span<std::byte> writable(std::uint64_t block);
+  // The bytes from `block` to the end of its dirty segment, for a write that stops before block
+  // `end`. Empty if it is not dirty.
+  std::span<std::byte> writable(std::uint64_t block, std::uint64_t end);
   // After a fence, the caller may take the buffers. WriteBuffer::discard() must follow.
   SegmentMap& salvage() { return dirty_; }
 

@@ -10,6 +10,7 @@
 
 #include "block/space.h"
 #include "fs/file/file_data.h"
+#include "fs/options.h"
 #include "fs/quota/quota_ledger.h"
 
 namespace etcfs::fs {
@@ -18,12 +19,24 @@ class OverwritePolicy {
  public:
   // `mode` is the filesystem's. Without `volumes`, it applies to all files.
   OverwritePolicy(const block::Space& space, meta::Overwrite mode,
-                  const QuotaLedger* volumes = nullptr)
-      : space_(space), mode_(mode), volumes_(volumes) {}
+                  const QuotaLedger* volumes = nullptr, AllocationClusterOptions clusters = {})
+      : space_(space), mode_(mode), volumes_(volumes), clusters_(clusters) {}
 
   VolumeOverwrite mode_of(const InodeState& inode) const {
     const VolumeId volume = inode.rec().volume;
-    return volumes_ && volume != VolumeId{} ? volumes_->overwrite(volume) : VolumeOverwrite{mode_};
+    return volumes_ && volume != VolumeId{}
+               ? volumes_->overwrite(volume)
+               : VolumeOverwrite{.mode = mode_, .cluster_blocks = clusters_.outside_volumes};
+  }
+  // The data of an earlier process or epoch has been admitted as it is.
+  bool may_have_clusters(std::uint64_t size) const {
+    return size > clusters_.min_file_bytes && !space_.restoring();
+  }
+  // The length of the file's allocation clusters once it has `size` bytes; 1 if it has none.
+  std::uint64_t cluster_blocks(const InodeState& inode, std::uint64_t size) const {
+    if (!may_have_clusters(size)) return 1;
+    const VolumeOverwrite mode = mode_of(inode);
+    return mode.allows_in_place(/*unreserved=*/false) ? mode.cluster_blocks : 1;
   }
 
   // The target of new data from `block` on, for as long as it is uniform and at most up to `end`.
@@ -50,6 +63,7 @@ class OverwritePolicy {
   const block::Space& space_;
   const meta::Overwrite mode_;
   const QuotaLedger* const volumes_;
+  const AllocationClusterOptions clusters_;
 };
 
 }  // namespace etcfs::fs

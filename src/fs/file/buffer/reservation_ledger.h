@@ -5,6 +5,7 @@
 // creates (Segment::reserved). Callers keep inode.data alive.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <span>
 #include <utility>
@@ -95,7 +96,13 @@ class ReservationLedger {
     into.add(blocks);
     return {};
   }
-  // For the defragmenter, which gets blocks only while there are plenty.
+  // For the defragmenter and for padding, which get blocks only while there are plenty.
+  bool has_spare(std::uint64_t blocks) const {
+    return space_.unreserved_blocks() >= blocks + spare_headroom();
+  }
+  bool claim_spare(std::uint64_t blocks) {  // claims unowned arenas until has_spare(); may block
+    return space_.reserve_without_asking(0, blocks + spare_headroom()).has_value();
+  }
   bool reserve_spare(Reservation& into, std::uint64_t blocks) {
     if (!space_.reserve_spare(blocks)) return false;
     into.add(blocks);
@@ -125,6 +132,9 @@ class ReservationLedger {
   }
 
  private:
+  std::uint64_t spare_headroom() const {
+    return std::max(space_.spare_headroom(), space_.overwrite_reserve());
+  }
   static void charge(InodeState& inode, std::uint64_t blocks) {
     inode.data->reserved.count_ += blocks;
   }

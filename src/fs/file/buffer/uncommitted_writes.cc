@@ -9,6 +9,19 @@ namespace {
 // A commit that nobody waits for takes about 50 ms.
 constexpr Nanos kDropCommittedInterval = 60ms;
 
+// Leaves out padding: repeating it could only undo another write. Returns false if nothing is left.
+bool add_written_runs(const Segment& segment, std::vector<LegacySegment>& runs) {
+  const std::size_t before = runs.size();
+  for (std::uint32_t at = 0; at < segment.blocks; ++at) {
+    const std::uint32_t start = at;
+    while (at < segment.blocks && !segment.padding[at]) ++at;
+    const std::uint64_t first = segment.first + start;
+    if (at > start)
+      runs.push_back({.first = first, .blocks = at - start, .data = segment.at(first)});
+  }
+  return runs.size() > before;
+}
+
 }  // namespace
 
 // The sender of a forwarded write repeats it after a fence, so this node must not.
@@ -59,10 +72,7 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,
                              UncommittedWrite write) {
   // The old extents still have the bytes of a relocation, so nothing is lost without it.
-  const auto relocated = [](const auto& item) { return item.second.relocated; };
-  if (write.since == Time::max() && write.file.cut == UINT64_MAX && !segments.empty() &&
-      std::ranges::all_of(segments, relocated))
-    return;
+  if (write.since == Time::max() && write.file.cut == UINT64_MAX && only_moves(segments)) return;
   write.step = step;
   write.unnamed = inode.rec().nlink == 0;
   write.file.ino = inode.ino;
@@ -70,9 +80,7 @@ void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& s
   write.file.ctime = inode.rec().ctime;
   write.file.mode = inode.rec().mode;
   for (auto& [first, segment] : segments) {
-    if (segment.blocks == 0) continue;
-    write.file.segments.push_back(
-        {.first = first, .blocks = segment.blocks, .data = segment.buffer.data()});
+    if (!add_written_runs(segment, write.file.segments)) continue;
     bytes_ += segment.buffer.size();
     write.buffers.push_back(std::move(segment.buffer));
   }

@@ -59,6 +59,7 @@ Segment& copy_segment(SegmentMap& dirty, const Segment& from, std::uint64_t firs
   const std::size_t bytes = (end - first) << kBlockShift;
   Segment& copy = new_segment(dirty, first, block::Buffer::allocate(bytes), reserved);
   copy.blocks = static_cast<std::uint32_t>(end - first);
+  copy.padding = from.padding >> (first - from.first);
   std::memcpy(copy.buffer.data(), from.at(first), bytes);
   return copy;
 }
@@ -156,9 +157,10 @@ std::span<std::byte> WriteBuffer::add_blocks(InodeState& inode, std::uint64_t fi
                                              std::uint64_t blocks, SpaceReservation* reservation) {
   const bool reserved = reservation != nullptr;
   Segment* segment = first > 0 ? find_segment(inode.data->buffered.dirty_, first - 1) : nullptr;
-  if (!segment || segment->reserved != reserved || segment->blocks == segment->capacity()) {
+  if (!segment || segment->reserved != reserved || segment->blocks == segment->capacity() ||
+      segment->padding.any()) {
     // Sequential writers get ever larger segments, so that a large file needs few of them.
-    const std::uint64_t doubled = segment ? 2 * segment->capacity() : 0;
+    const std::uint64_t doubled = segment && segment->padding.none() ? 2 * segment->capacity() : 0;
     const std::uint64_t capacity =
         std::min<std::uint64_t>(std::max(blocks, doubled), kSegmentBlocks);
     segment = &new_segment(inode.data->buffered.dirty_, first,
@@ -174,6 +176,16 @@ void WriteBuffer::add_buffer(InodeState& inode, std::uint64_t first, std::uint64
   Segment& segment =
       new_segment(inode.data->buffered.dirty_, first, std::move(buffer), reservation != nullptr);
   extend(inode, segment, blocks, reservation);
+}
+
+void WriteBuffer::add_padding(InodeState& inode, std::uint64_t first,
+                              std::span<const std::byte> content, SpaceReservation* reservation) {
+  const std::uint64_t blocks = content.size() >> kBlockShift;
+  block::Buffer buffer = block::Buffer::allocate(content.size());
+  std::memcpy(buffer.data(), content.data(), content.size());
+  add_buffer(inode, first, blocks, std::move(buffer), reservation);
+  inode.data->buffered.dirty_.at(first).padding.set();
+  inode.data->copies.invalidate(first, first + blocks);
 }
 
 void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
@@ -246,9 +258,7 @@ void WriteBuffer::truncate(InodeState& inode, std::uint64_t new_size) {
   }
   inode.data->copies.invalidate(end);
   if (!data.dirty_.empty()) zero_beyond(data.dirty_.rbegin()->second, new_size);
-  const Extents& extents = published(inode);
-  const bool frees =
-      inode.data->extents.committing() || (!extents.empty() && extents.back().file_end() > end);
+  const bool frees = inode.data->extents.committing() || published(inode).end() > end;
   if (frees) ledger_.expect_truncate(inode);
   PendingTruncate& truncate = inode.data->truncate;
   if (inode.rec().size > new_size || truncate.pending() || frees) truncate.add(new_size);
@@ -296,7 +306,14 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
     set.segments.swap(data.dirty_);
     taken = data.dirty_blocks_;
   }
-  while (!data.dirty_.empty() && taken * kBlockBytes < max_bytes) {
+  // The segments of one allocation cluster stay together, so that they get one extent.
+  const auto splits_cluster = [&] {
+    const Segment &last = set.segments.rbegin()->second, &next = data.dirty_.begin()->second;
+    return last.end() == next.first && next.first % kSegmentBlocks != 0 &&
+           (last.padding.any() || next.padding.any());
+  };
+  while (!data.dirty_.empty() &&
+         (taken == 0 || taken * kBlockBytes < max_bytes || splits_cluster())) {
     taken += data.dirty_.begin()->second.blocks;
     set.segments.insert(set.segments.end(), data.dirty_.extract(data.dirty_.begin()));
   }

@@ -62,6 +62,8 @@ class WriteBuffer {
                                   SpaceReservation* reservation);
   void add_buffer(InodeState& inode, std::uint64_t first, std::uint64_t blocks,
                   block::Buffer buffer, SpaceReservation* reservation);
+  void add_padding(InodeState& inode, std::uint64_t first, std::span<const std::byte> content,
+                   SpaceReservation* reservation);
   // Adds unchanged data, which writeback moves to new blocks. Uses all of the reservation.
   void add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
                      SpaceReservation& reservation);

@@ -8,73 +8,70 @@
 #include "meta/schema/free_map.h"
 
 namespace etcfs::fs {
+namespace {
 
-void FragmentedFiles::note_commit(const InodeState& inode) {
-  const std::size_t extents = published(inode).size();
-  if (extents < min_extents_ || !is_fragmented(extents, blocks_of(inode.size()))) return;
-  // Checksums also divide contiguous data.
-  if (count_fragments(published(inode), min_extents_) < min_extents_) return;
-  if (committed_at_.size() < kMaxFiles || committed_at_.contains(inode.ino))
-    committed_at_[inode.ino] = rt::now();
-}
+// A write can fill its allocation cluster, and give new sums to the other extents of its window.
+// Their old sum blocks are freed unless an extent within another window's length refers to them.
+constexpr std::uint64_t kMarginBlocks = 2 * (kSegmentBlocks + meta::kSumSlots);
+static_assert(kMarginBlocks > kSegmentBlocks + FragmentedRanges::kBlocks);
+constexpr std::size_t kLeavesPerYield = 1024;
 
-std::vector<Ino> FragmentedFiles::take(Time committed_before) {
-  std::vector<Ino> files;
-  for (const auto& [ino, time] : committed_at_)
-    if (time < committed_before) files.push_back(ino);
-  for (const Ino ino : files) forget(ino);
-  return files;
-}
+}  // namespace
+
+ExtentStore::ExtentStore(const Deps& deps)
+    : d_(deps),
+      loader_({deps.kv, deps.records.keys, deps.records.stream, deps.host,
+               std::bind_front(&block::Space::note_unwritten, &deps.space)}) {}
 
 // --- Load
 
-Result<void> ExtentStore::load_external(const InodeRef& inode) {
+Result<void> ExtentStore::load_records(const InodeRef& inode, std::uint64_t first,
+                                       std::uint64_t end) {
+  const bool all = !published_blocks(*inode);
+  first = all ? 0 : first - std::min(first, kMarginBlocks);
+  end = all ? UINT64_MAX : end + std::min(UINT64_MAX - end, kMarginBlocks);
   const DataUse data(inode);
+  if (!data->extents.tree().missing(first, end)) return {};
   const std::lock_guard loading(data->extents.loading_);
-  if (inode->extents_loaded()) return {};
-  ETCFS_TRY(ExtentRecords map, loader_.load(inode->ino, inode->rec()));
-  if (inode->rec().external_extents) {
-    d_.space.note_unwritten(map.extents);
-    data->extents.assign(std::move(map.extents), std::move(map.records));
-    data->extents.read_at_ = map.current_at;
-  }
-  FileRecord(*inode).set_extents_loaded(true);
-  return {};
+  if (published(*inode).complete()) return {};
+  return loader_.load(*inode, data->extents.records_, first, end);
+}
+
+bool ExtentStore::prefetch(const InodeState& inode) {
+  return !published(inode).complete() && published(inode).size() == 0 && loader_.prefetch(inode);
 }
 
 void ExtentStore::release(InodeState& inode) {
-  if (inode.rec().external_extents && inode.extents_loaded() && inode.data) {
-    StoredExtents& stored = inode.data->extents;
-    if (!stored.external_.empty() && !stored.committing_)
-      loader_.retain(inode.ino,
-                     {std::move(stored.external_), std::move(stored.records_), stored.read_at_});
-  }
-  unload(inode);
-}
-
-void ExtentStore::unload(InodeState& inode) {
-  if (inode.rec().external_extents) FileRecord(inode).set_extents_loaded(false);
-  if (inode.data) inode.data->extents.assign({}, {});
+  if (!inode.data) return;
+  ExtentRecords map = std::exchange(inode.data->extents.records_, {});
+  if (!inode.data->extents.committing_) loader_.retain(inode.ino, map);
+  if (map.tree.leaves().size() <= kLeavesPerYield) return;
+  // Freeing millions of extents at once would hold up the event loop.
+  d_.fibers.get().spawn([tree = std::make_shared<ExtentTree>(std::move(map.tree))] {
+    while (!tree->leaves().empty()) {
+      tree->erase(tree->leaves().begin()->first);
+      if (tree->leaves().size() % kLeavesPerYield == 0) rt::yield_to_all();
+    }
+  });
 }
 
 // --- Commit
 
 bool ExtentStore::needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
   if (!inode.rec().external_extents) return inode.rec().extents.size() >= meta::kInlineExtents;
-  const std::uint32_t last = meta::extent_chunk(end - 1);
-  for (std::uint32_t chunk = meta::extent_chunk(first);; ++chunk) {
-    if (extents_of_chunk(published(inode), chunk).empty()) return true;
-    if (chunk == last) return false;
-  }
+  const ExtentTree::Leaves& records = inode.data->extents.tree().leaves();
+  return !records.contains(meta::record_for(records, first)) ||
+         !records.contains(meta::record_for(records, end - 1));
 }
 
 int ExtentStore::splits(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  const Extents& extents = published(inode);
+  const ExtentView extents = published(inode);
   const auto is_inside = [&](std::uint64_t block) {
-    const auto extent = find_extent(extents, block);
-    return extent != extents.end() && extent->file_block < block && block < void_block(inode);
+    const meta::Extent* extent = published_at(inode, block, block + 1).extent;
+    return extent && extent->file_block < block;
   };
-  return extents.size() < kFreeExtents || first >= end ? 0 : is_inside(first) + is_inside(end);
+  const bool few = extents.complete() && extents.size() < kFreeExtents;
+  return few || first >= end ? 0 : is_inside(first) + is_inside(end);
 }
 
 void ExtentStore::commit(InodeState& inode, const Commit& commit) {
@@ -87,14 +84,15 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   const bool times_due = inode.has_unstored_times() &&
                          (commit.min_times_age == Nanos(0) ||
                           data.buffered.times_since() + commit.min_times_age <= rt::now());
-  if (update.finish(commit.size, commit.truncate || times_due)) d_.fragmented.note_commit(inode);
+  update.finish(commit.size, commit.truncate || times_due);
+  if (!commit.only_moves) d_.fragmented.note(inode.ino, published(inode), commit.changes);
   data.extents.committing_ = false;
 }
 
 void ExtentStore::remap(InodeState& inode, std::span<const MapChange> changes) {
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kAtOnce, d_.max_changes);
   update.apply(changes, inode.rec().size);
-  if (update.finish(inode.rec().size, false)) d_.fragmented.note_commit(inode);
+  update.finish(inode.rec().size, false);
 }
 
 // --- Erase
@@ -109,12 +107,13 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
   std::optional<std::uint64_t> previous_map;
   std::optional<meta::RecordStart> previous_record;
   std::set<std::uint64_t> sum_maps;
-  for (const meta::Extent& e : published(inode)) {
+  for (const meta::Extent& e : published(inode).in(0, UINT64_MAX, max_extents + 1)) {
     const std::uint64_t first_map = e.device_block >> meta::kArenaChunkShift;
     const std::uint64_t last_map = (e.device_block + e.blocks - 1) >> meta::kArenaChunkShift;
     ops += meta::kKeysPerMapChunk * (last_map - first_map + (previous_map == first_map ? 0 : 1));
     if (inode.rec().external_extents) {
-      const meta::RecordStart record = meta::record_for(inode.data->extents.records_, e.file_block);
+      const meta::RecordStart record =
+          meta::record_for(inode.data->extents.tree().leaves(), e.file_block);
       if (std::exchange(previous_record, record) != record) ++ops;
     }
     if (e.owns_sum_block()) {
@@ -135,23 +134,25 @@ void ExtentStore::shrink_for_erase(InodeState& inode) {
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   update.keep_records();  // more of them might not fit erase()
   update.truncate(std::min(inode.rec().size, *prefix << kBlockShift));
-  if (update.finish(inode.rec().size, false)) d_.fragmented.note_commit(inode);
+  update.finish(inode.rec().size, false);
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {
   BlockChanges blocks;
   block::BlockSet sum_blocks;
-  for (const meta::Extent& e : published(inode)) {
+  const Extents extents = published(inode).copy();
+  for (const meta::Extent& e : extents) {
     (e.borrowed() ? blocks.returned : blocks.unmapped).push_back({e.device_block, e.blocks});
     if (e.owns_sum_block()) sum_blocks.add(e.sum_range());
   }
   blocks.freed_sum_blocks = sum_blocks.inside(block::BlockSet::kAll);
-  txn.count_extents(inode, -meta::extent_usage(published(inode)).metadata);
+  txn.count_extents(inode, -meta::extent_usage(extents).metadata);
   if (inode.data)
-    for (const meta::RecordStart record : inode.data->extents.records_)
+    for (const auto& [record, leaf] : inode.data->extents.tree().leaves())
       txn.erase_extents(inode.ino, record);
   update_free_map(txn, d_.space, inode, std::move(blocks));
   txn.erase_inode(inode);  // until here, its stored owner is charged
+  d_.fragmented.forget(inode.ino);
   clear(inode);
 }
 
@@ -163,7 +164,7 @@ void ExtentStore::surrender(InodeState& inode, Transaction& txn) {
 
 void ExtentStore::clear(InodeState& inode) {
   FileRecord(inode).clear();
-  unload(inode);
+  if (inode.data) inode.data->extents.records_ = {};
 }
 
 }  // namespace etcfs::fs

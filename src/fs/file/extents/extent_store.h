@@ -4,15 +4,16 @@
 #pragma once
 
 #include <cstdint>
-#include <map>
 #include <span>
 #include <string>
 #include <vector>
 
 #include "block/space.h"
 #include "fs/file/extents/extent_loader.h"
+#include "fs/file/extents/fragmented_ranges.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_host.h"
+#include "fs/lifecycle/fanout.h"
 #include "fs/store/transaction.h"
 #include "meta/kv.h"
 
@@ -23,26 +24,6 @@ namespace etcfs::fs {
 inline constexpr std::uint64_t kFarBlock = std::uint64_t{UINT32_MAX} << meta::kExtentChunkShift;
 inline constexpr std::size_t kMaxFarExtents = 4096;
 
-// The files that were fragmented at their last commit, as candidates for the defragmenter.
-class FragmentedFiles {
- public:
-  explicit FragmentedFiles(std::size_t min_extents) : min_extents_(min_extents) {}
-
-  static bool is_fragmented(std::uint64_t extents, std::uint64_t blocks) {
-    return extents > 1 + blocks / kGoodExtentBlocks;
-  }
-  void note_commit(const InodeState& inode);
-  void forget(Ino ino) { committed_at_.erase(ino); }
-  std::vector<Ino> take(Time committed_before);
-
- private:
-  static constexpr std::uint64_t kGoodExtentBlocks = 1024;  // longer ones are not worth a copy
-  static constexpr std::size_t kMaxFiles = 10'000;
-
-  const std::size_t min_extents_;
-  std::map<Ino, Time> committed_at_;
-};
-
 class ExtentStore {
  public:
   struct Commit {
@@ -52,6 +33,7 @@ class ExtentStore {
     Nanos min_times_age{0};   // younger timestamps get no transaction of their own
     std::uint64_t round = 0;  // of the write set, for the receipts of forwarded writes
     bool whole = false;       // see WriteSet
+    bool only_moves = false;  // the defragmenter has made all the changes
   };
 
   struct Deps {
@@ -59,22 +41,19 @@ class ExtentStore {
     RecordStore records;
     block::Space& space;
     FileHost& host;
-    FragmentedFiles& fragmented;
+    FragmentedRanges& fragmented;
+    LazyGroup& fibers;
     std::size_t max_changes;  // of the map, in one transaction
   };
-  explicit ExtentStore(const Deps& deps)
-      : d_(deps), loader_({deps.kv, deps.records.keys, deps.records.stream, deps.host}) {}
+  explicit ExtentStore(const Deps& deps);
 
-  // Makes published(*inode) valid. Blocks if the extents are not in memory.
-  Result<void> load(const InodeRef& inode) {
-    return inode->extents_loaded() ? Result<void>() : load_external(inode);
+  // Makes published(*inode) valid for the blocks [first, end), until the file's lock is released.
+  // This includes what a change of them can affect nearby. Blocks if records must be read.
+  Result<void> load(const InodeRef& inode, std::uint64_t first, std::uint64_t end) {
+    return published(*inode).complete() ? Result<void>() : load_records(inode, first, end);
   }
-  bool prefetch(const InodeState& inode) {  // see FileIo::prefetch_extents()
-    return !inode.extents_loaded() && loader_.prefetch(inode.ino);
-  }
-  static void unload(InodeState& inode);
-  // unload() for a file whose lock is being released. The next load reads only the changes.
-  void release(InodeState& inode);
+  bool prefetch(const InodeState& inode);  // see FileIo::prefetch_extents()
+  void release(InodeState& inode);         // the file's lock is being released
   void stop() { loader_.stop(); }
   // Whether new extents for these blocks would be the first of a chunk, and so may add a key to
   // etcd.
@@ -82,7 +61,9 @@ class ExtentStore {
   // How many extents a change of these blocks would split, as far as that needs metadata quota. A
   // file with few extents needs none, so that it can be overwritten in a volume at that limit.
   static int splits(const InodeState& inode, std::uint64_t first, std::uint64_t end);
-  bool can_erase_at_once(const InodeState& inode) const { return !erasable_prefix(inode); }
+  bool can_erase_at_once(const InodeState& inode) const {
+    return published(inode).complete() && !erasable_prefix(inode);
+  }
 
   // These functions need loaded extents and the file's commit turn. They append transactions to
   // the commit stream, and do not wait for etcd to commit them.
@@ -97,7 +78,7 @@ class ExtentStore {
   static constexpr std::size_t kFreeExtents = 16;
 
   static void clear(InodeState& inode);
-  Result<void> load_external(const InodeRef& inode);
+  Result<void> load_records(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
   std::optional<std::uint64_t> erasable_prefix(const InodeState& inode) const;
 
   const Deps d_;

@@ -20,6 +20,8 @@ constexpr std::size_t kKeyBytes = 128;
 // The tail of a file with more small extents than this is truncated in device order.
 constexpr std::size_t kManyFragments = 256;
 constexpr std::size_t kMaxTailBytes = kExtentBytes << meta::kExtentChunkShift;
+// A long update waits for etcd after so much, because each fsync of the node queues behind it.
+constexpr std::size_t kMaxQueuedBytes = kMiB;
 
 std::uint64_t map_chunk(std::uint64_t device_block) {
   return device_block >> meta::kArenaChunkShift;
@@ -58,6 +60,7 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
     : records_(records),
       space_(space),
       inode_(inode),
+      layout_(inode.data->extents.records_.tree),
       pace_(pace),
       max_changes_(max_changes),
       max_bytes_(records.stream.limits().txn_bytes / 10 * 9),
@@ -74,11 +77,6 @@ void ExtentUpdate::carry_receipts(std::uint64_t round, bool whole) {
   max_ops_ -= inode_.data->receipts.count(round);
 }
 
-Extents& ExtentUpdate::extents() const {
-  return inode_.rec().external_extents ? inode_.data->extents.external_
-                                       : FileRecord(inode_).inline_extents();
-}
-
 // --- Filling a batch
 
 void ExtentUpdate::start_batch() {
@@ -90,11 +88,11 @@ void ExtentUpdate::start_batch() {
 
 // An estimate of the keys after a split. commit() defers what does not fit to further transactions.
 std::size_t ExtentUpdate::record_keys(meta::RecordStart record) const {
-  return balances_ ? 1 + (layout().extents_of(record).size() + 1) / meta::kRecordExtents : 1;
+  return balances_ ? 1 + (layout_.extents_of(record).size() + 1) / meta::kRecordExtents : 1;
 }
 
 std::size_t ExtentUpdate::record_bytes(meta::RecordStart record) const {
-  return kKeyBytes + encoded_bytes(layout().extents_of(record));
+  return kKeyBytes + encoded_bytes(layout_.extents_of(record));
 }
 
 // Whether the batch can take these as well. Each map chunk may add keys of its arena, and each
@@ -166,7 +164,7 @@ void ExtentUpdate::add_change(const MapChange& change) {
 void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final_size) {
   for (const MapChange& change : changes) {
     for (std::uint64_t b = change.file_block; b < change.end();) {
-      const MapRun old = map_at(extents(), b, change.end());
+      const MapRun old = extents().at(b, change.end());
       const bool was_mapped = old.kind != MapRun::Kind::kHole;
       if (change.hole && !was_mapped) {
         b += old.blocks;
@@ -184,7 +182,7 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       if (change.sums.in_block() && change.sums.block().device_block != last_sum_block_)
         new_sums = {change.sums.block().device_block, 1};
       RecordStarts records;
-      if (inode_.rec().external_extents) records = layout().touched_by(b, n);
+      if (inode_.rec().external_extents) records = layout_.touched_by(b, n);
       if (batch_.started &&
           !fits({maps ? to : none, unmaps ? from : none, old_sums, new_sums}, records, 1)) {
         commit(std::max(inode_.rec().size, std::min(final_size, b << kBlockShift)), false);
@@ -210,21 +208,20 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
 
 // The size that matches the extents removed so far. It never exceeds the committed size.
 std::uint64_t ExtentUpdate::truncated_size(std::uint64_t new_size) const {
-  const std::uint64_t end = extents().empty() ? 0 : extents().back().file_end() << kBlockShift;
-  return std::min(inode_.rec().size, std::max(new_size, end));
+  return std::min(inode_.rec().size, std::max(new_size, extents().end() << kBlockShift));
 }
 
 void ExtentUpdate::truncate(std::uint64_t new_size) {
   const std::uint64_t end = blocks_of(new_size);
   const bool balances = std::exchange(balances_, false);  // records that will go are not split
-  while (!extents().empty() && extents().back().file_end() > end) {
+  while (extents().end() > end) {
     if (truncate_fragments(new_size)) continue;
-    const meta::Extent last = extents().back();
+    const meta::Extent last = extents().tail().back();
     const std::uint64_t device_end = last.device_block + last.blocks;
     const std::uint64_t in_map_chunk = (device_end - 1) % meta::kArenaChunkBlocks + 1;
     const std::uint64_t blocks = std::min({last.blocks, last.file_end() - end, in_map_chunk});
     const block::DeviceRange tail{device_end - blocks, blocks};
-    const RecordStarts records{meta::record_for(inode_.data->extents.records_, last.file_block)};
+    const RecordStarts records{meta::record_for(leaves(), last.file_block)};
     if (batch_.started && !fits({tail, last.sum_range()}, records, 0)) {
       commit(truncated_size(new_size), false);
       continue;
@@ -233,26 +230,49 @@ void ExtentUpdate::truncate(std::uint64_t new_size) {
     (last.borrowed() ? batch_.returned : batch_.unmapped).push_back(tail);
     add_records(records);
     drop_sums_of(last);
-    cut_extents(extents(), last.file_end() - blocks);
+    if (inode_.rec().external_extents)
+      layout_.cut_last_extent(last.file_end() - blocks);
+    else
+      cut_extents(FileRecord(inode_).inline_extents(), last.file_end() - blocks);
     batch_.metadata -= meta::extent_metadata(last);
-    if (blocks < last.blocks) batch_.metadata += meta::extent_metadata(extents().back());
+    if (blocks < last.blocks) batch_.metadata += meta::extent_metadata(extents().tail().back());
   }
   FileRecord(inode_).limit_stored_size(new_size);
   balances_ = balances;
 }
 
-// The tail is the last record that has extents, and the range records before it that lie beyond
+// The tail is the last record, and the range records before it that lie beyond
 // `end`, up to a number of extents that fits one record.
 std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
-  const RecordStarts& records = inode_.data->extents.records_;
-  auto first = records.find(meta::record_for(records, extents().back().file_block));
-  std::size_t bytes = encoded_bytes(layout().extents_of(*first));
-  for (; first != records.begin() && first->is_range; --first) {
-    const meta::RecordStart previous = *std::prev(first);
-    bytes += encoded_bytes(layout().extents_of(previous));
+  auto first = std::prev(leaves().end());
+  std::size_t bytes = encoded_bytes(first->second);
+  for (; first != leaves().begin() && first->first.is_range; --first) {
+    const auto& [previous, its_extents] = *std::prev(first);
+    bytes += encoded_bytes(its_extents);
     if (!previous.is_range || previous.block < end || bytes > kMaxTailBytes) break;
   }
-  return first->block;
+  return first->first.block;
+}
+
+// Whether freeing in device order sends fewer bytes to etcd. It rewrites each map chunk once, but
+// the rest of the tail in each transaction. File order rewrites a chunk in each transaction that
+// has one of its extents, and only the last record.
+bool ExtentUpdate::device_order_pays(const ExtentView::Refs& fragments) const {
+  if (fragments.size() <= std::min(kManyFragments, max_changes_)) return false;
+  const std::size_t chunks_per_step = max_ops_ / meta::kKeysPerMapChunk;
+  std::set<std::uint64_t> all, of_step;
+  std::size_t in_file_order = 0, changes = 0;
+  for (const meta::Extent& e : fragments) {
+    if (of_step.size() == chunks_per_step || ++changes % max_changes_ == 0) {
+      of_step.clear();
+      in_file_order += extents().tail().size() * kExtentBytes / 2;
+    }
+    if (!of_step.insert(map_chunk(e.device_block)).second) continue;
+    in_file_order += kMapChunkBytes;
+    all.insert(map_chunk(e.device_block));
+  }
+  const std::size_t rewrites = 2 + all.size() / chunks_per_step / 2;
+  return all.size() * kMapChunkBytes + rewrites * fragments.size() * kExtentBytes < in_file_order;
 }
 
 // Commits one transaction if the tail of the file is very fragmented, and returns whether it did.
@@ -263,24 +283,25 @@ std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
 // truncate, so that the file is never empty in between.
 bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   if (!inode_.rec().external_extents) return false;
-  if (extents().back().file_block < tail_.first_block)
+  if (extents().tail().back().file_block < tail_.first_block)
     tail_ = {start_of_tail(blocks_of(new_size)), true};
   if (!tail_.fragmented) return false;
-  const auto last = extents().end();
-  auto first = std::partition_point(extents().begin(), last, [&](const meta::Extent& e) {
-    return e.file_block < std::max(tail_.first_block, blocks_of(new_size));
-  });
+  const std::uint64_t start = std::max(tail_.first_block, blocks_of(new_size));
+  const ExtentView::Refs tail = extents().in(start, UINT64_MAX);
+  const auto last = tail.end();
+  auto first =
+      std::ranges::find_if(tail, [start](const meta::Extent& e) { return e.file_block >= start; });
   const std::size_t max_left = std::min(max_ops_ / meta::kKeysPerMapChunk - 4, max_changes_);
   for (std::set<std::uint64_t> left; first != last && left.size() < max_left; ++first) {
-    left.insert(map_chunk(first->device_block));
-    if (first->owns_sum_block()) left.insert(map_chunk(first->sum_range().block));
+    const meta::Extent& e = *first;
+    left.insert(map_chunk(e.device_block));
+    if (e.owns_sum_block()) left.insert(map_chunk(e.sum_range().block));
   }
-  std::vector<meta::Extent> fragments;
+  ExtentView::Refs fragments;
   std::copy_if(first, last, std::back_inserter(fragments),
                [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
-  // Checksums also divide contiguous data. A borrowed extent cannot be marked unwritten.
-  if (fragments.size() <= std::min(kManyFragments, max_changes_) ||
-      2 * count_fragments(fragments) < fragments.size() ||
+  // A borrowed extent cannot be marked unwritten.
+  if (!device_order_pays(fragments) ||
       std::any_of(first, last, [](const meta::Extent& e) { return e.borrowed(); })) {
     tail_.fragmented = false;
     return false;
@@ -289,14 +310,14 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
     commit(truncated_size(new_size), false);
     return true;
   }
-  const meta::RecordStart record = *inode_.data->extents.records_.rbegin();
+  const meta::RecordStart record = leaves().rbegin()->first;
   if (record.block > tail_.first_block) {
     merge_tail();
     return true;
   }
-  const std::uint64_t from = first->file_block;
+  const std::uint64_t from = first->get().file_block;
   add_records({record});
-  if (written_end(extents()) > from) {
+  if (written_end(extents().tail()) > from) {
     mark_unwritten(from);
   } else {
     unmap_in_device_order(std::move(fragments));
@@ -307,7 +328,8 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
 
 void ExtentUpdate::merge_tail() {
   Transaction merge(records_);
-  put_records(merge, layout().merge_tail(tail_.first_block, max_ops_ - 1));
+  layout_.merge_tail(tail_.first_block, max_ops_ - 1);
+  put_records(merge);
   merge.put_inode(inode_);
   merge.commit();
   pause();
@@ -316,7 +338,8 @@ void ExtentUpdate::merge_tail() {
 // Unlike apply_changes(), this merges no extents, which could change another record. They keep
 // their sums, because one transaction might not be able to free all the sum blocks.
 void ExtentUpdate::mark_unwritten(std::uint64_t from) {
-  for (auto e = extents().rbegin(); e != extents().rend() && e->file_block >= from; ++e) {
+  Extents& tail = layout_.edit(leaves().rbegin()->first);
+  for (auto e = tail.rbegin(); e != tail.rend() && e->file_block >= from; ++e) {
     if (e->unwritten()) continue;
     e->flags |= meta::Extent::kUnwritten;
     space_.set_unwritten({e->device_block, e->blocks}, true);
@@ -324,9 +347,8 @@ void ExtentUpdate::mark_unwritten(std::uint64_t from) {
 }
 
 // Adds as many fragments to the empty batch as fit.
-void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
-  std::sort(fragments.begin(), fragments.end(),
-            [](const auto& a, const auto& b) { return a.device_block < b.device_block; });
+void ExtentUpdate::unmap_in_device_order(ExtentView::Refs fragments) {
+  std::ranges::sort(fragments, {}, &meta::Extent::device_block);
   std::size_t bytes = batch_.inode_bytes + batch_.record_bytes;
   for (const meta::Extent& e : fragments) {
     bytes += kFreedRangeBytes * (1 + e.sum_range().blocks);
@@ -344,21 +366,16 @@ void ExtentUpdate::unmap_in_device_order(std::vector<meta::Extent> fragments) {
 
 // --- Commit
 
-bool ExtentUpdate::finish(std::uint64_t final_size, bool force) {
-  if (!batch_.started && !force && final_size == inode_.rec().size) return false;
-  commit(final_size, true);
-  return true;
+void ExtentUpdate::finish(std::uint64_t final_size, bool force) {
+  if (batch_.started || force || final_size != inode_.rec().size) commit(final_size, true);
 }
 
 void ExtentUpdate::commit(std::uint64_t size, bool last) {
-  batch_.metadata += apply_changes(extents(), batch_.changes);
-  if (auto& count = inode_.data->extents.blocks_; count && inode_.rec().external_extents) {
-    *count += count_blocks(batch_.mapped);
-    *count -= count_blocks(batch_.unmapped) + count_blocks(batch_.returned);
-  } else {
-    count.reset();
-  }
-  ETCFS_ASSERT(written_end(extents()) <= blocks_of(size));
+  batch_.metadata += inode_.rec().external_extents
+                         ? layout_.apply(batch_.records, batch_.changes)
+                         : apply_changes(FileRecord(inode_).inline_extents(), batch_.changes);
+  queued_bytes_ += batch_.record_bytes + batch_.map_chunks.size() * kMapChunkBytes;
+  ETCFS_ASSERT(written_end(extents().tail()) <= blocks_of(size));
   Transaction txn(records_);
   txn.edit(inode_).size = size;
   txn.count_extents(inode_, batch_.metadata);
@@ -375,11 +392,9 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   // Like every change of a record they rewrite the inode, which the scrubber relies on.
   while (!unfinished.empty()) {
     Transaction split(records_);
-    RecordLayout records = layout();
-    RecordLayout::Writes writes = records.update({*unfinished.begin()});
-    unfinished.erase(unfinished.begin());
-    unfinished.merge(records.balance(writes, max_ops_ - 1));
-    put_records(split, writes);
+    layout_.edit(unfinished.extract(unfinished.begin()).value());
+    unfinished.merge(layout_.balance(max_ops_ - 1));
+    put_records(split);
     split.put_inode(inode_);
     split.commit();
   }
@@ -391,53 +406,58 @@ std::vector<block::DeviceRange> ExtentUpdate::unused_sum_blocks() const {
   std::vector<block::DeviceRange> unused;
   for (const auto& [block, end] : batch_.old_sum_blocks) {
     const block::DeviceRange range{block, 1};
-    if (std::ranges::none_of(extents_in(extents(), end - std::min(end, meta::kSumSlots), end),
+    if (std::ranges::none_of(extents().in(end - std::min(end, meta::kSumSlots), end),
                              [range](const meta::Extent& e) { return e.sum_range() == range; }))
       block::append_range(unused, range);
   }
   return unused;
 }
 
-void ExtentUpdate::pause() const {
+void ExtentUpdate::pause() {
   if (pace_ != Pace::kYield) return;
   rt::yield();
+  if (queued_bytes_ >= kMaxQueuedBytes) {
+    queued_bytes_ = 0;
+    (void)records_.stream.sync();
+  }
   (void)records_.stream.wait_room();
 }
 
-void ExtentUpdate::put_records(Transaction& txn, const RecordLayout::Writes& writes) const {
+void ExtentUpdate::put_records(Transaction& txn) {
+  const RecordLayout::Writes writes = layout_.take_writes();
   for (const meta::RecordStart record : writes.erased) txn.erase_extents(inode_.ino, record);
   for (const meta::RecordStart record : writes.put)
-    txn.put_extents(inode_.ino, record, layout().extents_of(record));
+    txn.put_extents(inode_.ino, record, layout_.extents_of(record));
 }
 
 // Stores the changed records, and moves the extents into or out of the inode as needed. Returns the
 // records that are still to be split.
 RecordStarts ExtentUpdate::put_extents(Transaction& txn, bool last) {
   meta::Inode& rec = txn.edit(inode_);
-  StoredExtents& stored = inode_.data->extents;
+  const ExtentTree& tree = inode_.data->extents.tree();
   const std::size_t other_keys = 1 + meta::kKeysPerMapChunk * batch_.map_chunks.size();
+  const bool fits_inode = last && tree.extents() <= meta::kInlineExtents / 2 &&
+                          other_keys + leaves().size() + layout_.erased_keys() <= max_ops_;
   if (!rec.external_extents) {
     if (rec.extents.size() <= meta::kInlineExtents) return {};
-    stored.external_ = std::exchange(rec.extents, {});
+    layout_.assign(std::exchange(rec.extents, {}), balances_);
     rec.external_extents = true;
-    FileRecord(inode_).set_extents_loaded(true);
-    for (const meta::Extent& e : stored.external_)
-      batch_.records.insert(balances_ ? meta::RecordStart{0, true}
-                                      : meta::RecordStart::of_chunk(e.file_block));
-  } else if (stored.external_.empty() ||
-             (last && stored.external_.size() <= meta::kInlineExtents / 2 &&
-              other_keys + stored.records_.size() <= max_ops_)) {
-    put_records(txn, {.erased = std::exchange(stored.records_, {})});
-    rec.extents = std::exchange(stored.external_, {});
+  } else if (tree.complete() && (tree.extents() == 0 || fits_inode)) {
+    rec.extents = layout_.dissolve();
     rec.external_extents = false;
+    put_records(txn);
     return {};
   }
-  rec.external_blocks = stored.external_blocks();
-  RecordLayout records = layout();
-  RecordLayout::Writes writes = records.update(batch_.records);
+  if (tree.complete()) {
+    rec.external_blocks = tree.blocks();
+  } else if (rec.external_blocks != 0) {  // a damaged count ends as 0, which means unknown
+    rec.external_blocks += count_blocks(batch_.mapped);
+    rec.external_blocks -= std::min(rec.external_blocks,
+                                    count_blocks(batch_.unmapped) + count_blocks(batch_.returned));
+  }
   RecordStarts unfinished;
-  if (balances_) unfinished = records.balance(writes, max_ops_ - std::min(max_ops_, other_keys));
-  put_records(txn, writes);
+  if (balances_) unfinished = layout_.balance(max_ops_ - std::min(max_ops_, other_keys));
+  put_records(txn);
   return unfinished;
 }
 

@@ -54,8 +54,8 @@ class ExtentUpdate {
   // `changes` are sorted and disjoint. A change to a block's present location only sets its flags
   // and sums. The sum blocks of the changes are allocated, and not published yet.
   void apply(std::span<const MapChange> changes, std::uint64_t final_size);
-  // Commits the rest, and with `force` even an unchanged map. Returns whether it committed.
-  bool finish(std::uint64_t final_size, bool force);
+  // Commits the rest, and with `force` even an unchanged map.
+  void finish(std::uint64_t final_size, bool force);
 
  private:
   struct Batch {  // the next transaction
@@ -75,8 +75,8 @@ class ExtentUpdate {
     bool fragmented = false;
   };
 
-  Extents& extents() const;
-  RecordLayout layout() const { return {extents(), inode_.data->extents.records_}; }
+  ExtentView extents() const { return published(inode_); }
+  const ExtentTree::Leaves& leaves() const { return inode_.data->extents.tree().leaves(); }
   void start_batch();
   bool fits(std::initializer_list<block::DeviceRange> ranges, const RecordStarts& records,
             std::size_t changes) const;
@@ -89,18 +89,20 @@ class ExtentUpdate {
   std::size_t record_bytes(meta::RecordStart record) const;
   std::uint64_t start_of_tail(std::uint64_t end) const;
   std::uint64_t truncated_size(std::uint64_t new_size) const;
+  bool device_order_pays(const ExtentView::Refs& fragments) const;
   bool truncate_fragments(std::uint64_t new_size);
   void mark_unwritten(std::uint64_t from);
-  void unmap_in_device_order(std::vector<meta::Extent> fragments);
+  void unmap_in_device_order(ExtentView::Refs fragments);
   void commit(std::uint64_t size, bool last);
   RecordStarts put_extents(Transaction& txn, bool last);
-  void put_records(Transaction& txn, const RecordLayout::Writes& writes) const;
+  void put_records(Transaction& txn);
   void merge_tail();
-  void pause() const;
+  void pause();
 
   const RecordStore records_;
   block::Space& space_;
   InodeState& inode_;
+  RecordLayout layout_;
   const Pace pace_;
   const std::size_t max_changes_, max_bytes_;
   std::size_t max_ops_;
@@ -111,6 +113,7 @@ class ExtentUpdate {
   const std::size_t new_extent_bytes_;
   std::uint64_t last_sum_block_ = 0;  // that apply() has added; its changes are consecutive
   Tail tail_;
+  std::size_t queued_bytes_ = 0;  // an upper bound for the steps since the last wait for a commit
 };
 
 }  // namespace etcfs::fs

@@ -143,10 +143,12 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
 }
 
 // The loader stands for another node, which has the lock between this node's changes.
-ExtentRecords load_and_retain(ExtentLoader& loader) {
-  ExtentRecords map = loader.load(kLaidOutFile, {}).value();
-  loader.retain(kLaidOutFile, map);
-  return map;
+ExtentTree load_and_retain(ExtentLoader& loader, const InodeState& file) {
+  ExtentRecords map;
+  EXPECT_TRUE(loader.load(file, map, 0, UINT64_MAX));
+  ExtentTree tree = map.tree;
+  loader.retain(file.ino, map);
+  return tree;
 }
 
 TEST(ExtentLoader, ReadsOnlyTheChangedRecords) {
@@ -156,9 +158,9 @@ TEST(ExtentLoader, ReadsOnlyTheChangedRecords) {
     ExtentLoader loader({n.kv, w.keys, n.stream, n});
     const auto bytes_to_load = [&] {
       const std::uint64_t before = w.server.bytes_read();
-      const ExtentRecords map = load_and_retain(loader);
+      const ExtentTree map = load_and_retain(loader, *file);
       const std::uint64_t bytes = w.server.bytes_read() - before;
-      EXPECT_TRUE(map.extents == w.extents(kLaidOutFile));
+      EXPECT_TRUE(ExtentView(map).copy() == w.extents(kLaidOutFile));
       return bytes;
     };
     const std::uint64_t whole = bytes_to_load();
@@ -197,20 +199,23 @@ TEST(ExtentLoader, FollowsRandomChanges) {
           n.write(file, at + w.random(300) * kBlockBytes, Bytes(kBlockBytes));
         ASSERT_TRUE(n.fsync(file));
         if (!file->rec().external_extents || w.random(3) == 0) continue;
-        const ExtentRecords map = load_and_retain(loader);
+        const ExtentTree map = load_and_retain(loader, *file);
         const Records stored = records_in(w);
-        ASSERT_TRUE(map.extents == w.extents(kLaidOutFile))
+        ASSERT_TRUE(ExtentView(map).copy() == w.extents(kLaidOutFile))
             << "seed " << seed << ", round " << round;
-        ASSERT_EQ(map.records.size(), stored.chunks + stored.ranges);
+        ASSERT_EQ(map.leaves().size(), stored.chunks + stored.ranges);
       }
     });
   }
 }
 
 TEST(RetainedExtents, DropsTheOldestMapsBeyondItsLimit) {
+  Extents extents(RetainedExtents::kMaxExtents);
+  for (std::uint64_t i = 0; i < extents.size(); ++i) extents[i] = {i, 2 * i + 1, 1};
+  ExtentTree tree;
+  ASSERT_TRUE(tree.insert({0, true}, std::move(extents)));
   RetainedExtents retained;
-  for (std::uint32_t index = 1; index <= 3; ++index)
-    retained.retain(Ino(Family{1}, index), {.extents = Extents(RetainedExtents::kMaxExtents)});
+  for (std::uint32_t index = 1; index <= 3; ++index) retained.retain(Ino(Family{1}, index), {tree});
   EXPECT_FALSE(retained.take(Ino(Family{1}, 1)));
   EXPECT_TRUE(retained.take(Ino(Family{1}, 2)));
   EXPECT_TRUE(retained.take(Ino(Family{1}, 3)));
@@ -232,8 +237,9 @@ TEST(ExtentRecords, AFileAllOverTheDeviceIsTruncatedInFewSteps) {
     ASSERT_GE(free.size(), kExtents);
     const InodeRef file = n.create(kLaidOutFile);
     const DataUse data(file);
-    FragmentedFiles fragmented(SIZE_MAX);
-    ExtentStore store({n.kv, {w.keys, n.stream}, n.space, n, fragmented, SIZE_MAX});
+    FragmentedRanges fragmented(SIZE_MAX);
+    LazyGroup fibers("store");
+    ExtentStore store({n.kv, {w.keys, n.stream}, n.space, n, fragmented, fibers, SIZE_MAX});
     std::vector<MapChange> changes;
     for (std::size_t i = 0; i < free.size(); ++i)
       changes.push_back({i, 1, free[i * 7919 % free.size()].block});

@@ -7,16 +7,9 @@
 #include <map>
 #include <optional>
 
-#include "fs/file/extents/record_layout.h"
+#include "fs/file/extents/stored_extents.h"
 
 namespace etcfs::fs {
-
-// The contents of a file's x/ records.
-struct ExtentRecords {
-  Extents extents;
-  RecordStarts records;
-  Revision current_at;  // they include every change up to this revision, and perhaps later ones
-};
 
 class RetainedExtents {
  public:
@@ -25,14 +18,14 @@ class RetainedExtents {
   void retain(Ino file, ExtentRecords map) {
     take(file);
     while (extents_ > kMaxExtents) take(oldest_first_.front());
-    extents_ += map.extents.size();
+    extents_ += map.tree.extents();
     files_.emplace(file, Retained{std::move(map), oldest_first_.insert(oldest_first_.end(), file)});
   }
   bool contains(Ino file) const { return files_.contains(file); }
   std::optional<ExtentRecords> take(Ino file) {
     auto node = files_.extract(file);
     if (node.empty()) return std::nullopt;
-    extents_ -= node.mapped().map.extents.size();
+    extents_ -= node.mapped().map.tree.extents();
     oldest_first_.erase(node.mapped().position);
     return std::move(node.mapped().map);
   }

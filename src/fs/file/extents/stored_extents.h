@@ -3,22 +3,22 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
-#include <utility>
 
-#include "fs/file/extents/record_layout.h"
+#include "fs/file/extents/extent_tree.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs {
 
+// What has been read of a file's x/ records.
+struct ExtentRecords {
+  ExtentTree tree;
+  Revision current_at;  // they include every change up to this revision, and perhaps later ones
+  std::uint64_t page_blocks = 0;  // the range whose records should fill one reply; 0: unknown
+};
+
 class StoredExtents {
  public:
-  // The extents of a file that keeps them in x/ records, once they are loaded.
-  const Extents& external() const { return external_; }
-  std::uint64_t external_blocks() const {
-    if (!blocks_) blocks_ = meta::count_blocks(external_);
-    return *blocks_;
-  }
+  const ExtentTree& tree() const { return records_.tree; }
   // The committed size and extents are on their way to those of a write set.
   bool committing() const { return committing_; }
 
@@ -26,16 +26,7 @@ class StoredExtents {
   friend class ExtentStore;
   friend class ExtentUpdate;
 
-  void assign(Extents extents, RecordStarts records) {
-    external_ = std::move(extents);
-    records_ = std::move(records);
-    blocks_.reset();
-  }
-
-  Extents external_;
-  RecordStarts records_;                         // the x/ records that hold them
-  mutable std::optional<std::uint64_t> blocks_;  // their sum, once it was needed
-  Revision read_at_;                             // of the load, if there was one
+  ExtentRecords records_;
   rt::Mutex loading_;
   bool committing_ = false;
 };

@@ -10,7 +10,7 @@ namespace {
 
 // Limits of the work between two yields.
 constexpr std::uint64_t kMaxBatchBlocks = 64 * kGiB >> kBlockShift;
-constexpr std::size_t kMaxBatchChanges = 256;
+constexpr std::size_t kMaxBatchChanges = 256, kMaxSliceExtents = 16'384;
 
 MapChange unwritten_extent(std::uint64_t file_block, block::DeviceRange range) {
   return {.file_block = file_block,
@@ -48,7 +48,8 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
   if (request.offset > kMaxFileBytes || request.length > kMaxFileBytes - request.offset)
     return Reason::kFileTooBig;
   const std::uint64_t from = request.offset, to = from + request.length;
-  ETCFS_CHECK(d_.extents.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode, from >> kBlockShift, blocks_of(to)));
+  const std::uint64_t cluster = d_.clusters.prepare(inode, request);
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
@@ -57,18 +58,37 @@ Result<void> Fallocator::allocate(const InodeRef& inode, const Allocation& reque
     if (inode->gone()) return Reason::kStale;
     ETCFS_CHECK(d_.writeback.write_once(inode));
   }
+  ETCFS_CHECK(
+      d_.clusters.allocate(inode, request, cluster,
+                           std::bind_front(&Fallocator::change_bytes, this, inode, request.what)));
+  if (!request.keep_size && to > inode->size()) ETCFS_CHECK(d_.writer.grow(inode, to));
+  d_.buffer.touch(inode);
+  return {};
+}
+
+Result<void> Fallocator::change_bytes(const InodeRef& inode, Mode mode, std::uint64_t from,
+                                      std::uint64_t to) {
+  while (true) {
+    const auto extents = published(*inode).in(from >> kBlockShift, blocks_of(to), kMaxSliceExtents);
+    if (extents.size() < kMaxSliceExtents) return change_slice(inode, mode, from, to);
+    const std::uint64_t next = extents.back().get().file_block << kBlockShift;
+    ETCFS_CHECK(change_slice(inode, mode, std::exchange(from, next), next));
+    rt::yield_to_all();
+  }
+}
+
+Result<void> Fallocator::change_slice(const InodeRef& inode, Mode mode, std::uint64_t from,
+                                      std::uint64_t to) {
   const Blocks touched{from >> kBlockShift, blocks_of(to)};
   Blocks whole{blocks_of(from), to >> kBlockShift};
   // The last block has no bytes to preserve beyond the end of the file.
   if (to >= inode->size() && touched.end == blocks_of(inode->size())) whole.end = touched.end;
-  ETCFS_CHECK(change_blocks(inode, request.what, touched, whole));
-  if (request.what != Mode::kReserve) {
+  ETCFS_CHECK(change_blocks(inode, mode, touched, whole));
+  if (mode != Mode::kReserve) {
     ETCFS_CHECK(d_.writer.zero_within_block(inode, from, std::min(to, whole.first << kBlockShift)));
     if (whole.first <= whole.end)
       ETCFS_CHECK(d_.writer.zero_within_block(inode, whole.end << kBlockShift, to));
   }
-  if (!request.keep_size && to > inode->size()) ETCFS_CHECK(d_.writer.grow(inode, to));
-  d_.buffer.touch(inode);
   return {};
 }
 

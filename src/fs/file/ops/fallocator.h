@@ -2,7 +2,8 @@
 // read as zeros until a writeback commits them as written (I4). The order of its work matters:
 //
 // 1. A pending truncate commits, with the data written after it, so that the file is never empty.
-// 2. Space is reserved, so that a refused call changes nothing.
+// 2. Space is reserved, so that a refused call changes nothing. A range with very many extents
+//    takes steps 2 to 4 in slices.
 // 3. Whole blocks change while no writeback of the file runs. A crash leaves a prefix of them done.
 // 4. Partial blocks are zeroed by ordinary writes. On a full device, a punch has freed space by
 // now.
@@ -13,7 +14,7 @@
 #include <mutex>
 
 #include "fs/file/file_io.h"
-#include "fs/file/ops/file_writer.h"
+#include "fs/file/ops/cluster_fallocator.h"
 
 namespace etcfs::fs {
 
@@ -26,6 +27,7 @@ class Fallocator {
     WriteBuffer& buffer;
     Writeback& writeback;
     FileWriter& writer;
+    ClusterFallocator& clusters;
   };
   explicit Fallocator(const Deps& deps) : d_(deps) {}
 
@@ -41,6 +43,8 @@ class Fallocator {
   static std::uint64_t blocks_needed(const InodeState& inode, Mode mode, Blocks touched);
   static std::uint64_t growth(const InodeState& inode, Mode mode, Blocks touched);
   static Amount quota_of(const InodeState& inode, Mode mode, Blocks touched, Blocks whole);
+  Result<void> change_bytes(const InodeRef& inode, Mode mode, std::uint64_t from, std::uint64_t to);
+  Result<void> change_slice(const InodeRef& inode, Mode mode, std::uint64_t from, std::uint64_t to);
   Result<void> change_blocks(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole);
   Result<void> reserve(const InodeRef& inode, Mode mode, Blocks touched, Blocks whole,
                        SpaceReservation& reservation);

@@ -11,6 +11,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
+constexpr std::size_t kRunsPerYield = 4096, kMaxCountedExtents = 100'000;
 alignas(64) constexpr std::array<std::byte, 128 * kKiB> kHoleBytes{};
 
 void append_zeros(ReadReply& reply, std::size_t bytes) {
@@ -37,7 +38,7 @@ Result<ReadReply> FileReader::read(const InodeRef& inode, std::uint64_t offset, 
                                    bool keep) {
   ReadReply reply;
   if (offset >= inode->size() || size == 0) return reply;
-  ETCFS_CHECK(extents_.load(inode));
+  ETCFS_CHECK(extents_.load(inode, offset >> kBlockShift, blocks_of(offset + size)));
   const DataUse data(inode);
   const std::shared_lock lock(data->lock);
   if (offset >= inode->size()) return reply;
@@ -131,22 +132,28 @@ void FileReader::plan_reads(const InodeState& inode, std::uint64_t first, std::u
 }
 
 Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
-  ETCFS_CHECK(extents_.load(inode));
-  return seek_in(inode->size(), offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
-    return inode->data ? placed_at(*inode, block, end) : published_at(*inode, block, end);
-  });
+  Result<void> loaded;
+  std::size_t runs = 0;
+  const Result<std::uint64_t> found =
+      seek_in(inode->size(), offset, what, [&](std::uint64_t block, std::uint64_t end) {
+        if (++runs % kRunsPerYield == 0) rt::yield_to_all();
+        loaded = extents_.load(inode, block, block + 1);
+        if (!loaded) return MapRun{.blocks = end - block};
+        return inode->data ? placed_at(*inode, block, end) : published_at(*inode, block, end);
+      });
+  ETCFS_CHECK(loaded);
+  return found;
 }
 
 std::uint64_t FileReader::used_blocks(const InodeState& inode) {
-  const FileData* data = inode.data.get();
-  const bool external = inode.rec().external_extents;
-  if (!inode.extents_loaded() || (external && !data)) {
-    const std::uint64_t stored = inode.rec().external_blocks;  // releases before 0.3 omit it
-    return stored != 0 ? stored : blocks_of(inode.size());
-  }
-  const std::uint64_t end = void_block(inode), delayed = data ? data->buffered.fresh_blocks() : 0;
-  if (!external || end != UINT64_MAX) return mapped_blocks(published(inode), end) + delayed;
-  return data->extents.external_blocks() + delayed;
+  std::uint64_t blocks = published_blocks(inode).value_or(blocks_of(inode.size()));
+  if (!inode.data) return blocks;
+  const std::uint64_t cut = void_block(inode);
+  const ExtentView::Refs dropped = published(inode).in(cut, UINT64_MAX, kMaxCountedExtents);
+  for (const meta::Extent& e : dropped)
+    blocks -= std::min(blocks, e.file_end() - std::max(e.file_block, cut));
+  // An upper bound must do until more of a huge truncate has committed.
+  return std::min(blocks, cut) + inode.data->buffered.fresh_blocks();
 }
 
 }  // namespace etcfs::fs

@@ -48,6 +48,8 @@ struct FileWriter::Plan {
   std::optional<std::uint64_t> old_tail;
   std::map<std::uint64_t, block::Buffer> read_blocks;
   SpaceReservation reservation;
+  ClusterPadder::Padding padding;
+  bool pads = true;
   bool mapped = false;  // the writeback of stores that a program has made already
 };
 
@@ -100,7 +102,6 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
                                         const std::function<bool(std::uint64_t)>& admit) {
   if (bytes.empty()) return append ? inode->size() : offset;
   ETCFS_CHECK(d_.scheduler.throttle(inode, bytes.size()));
-  ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
@@ -117,6 +118,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   FileRecord(*inode).grow_to(plan.to);
+  d_.padder.add(*inode, plan.padding);
   d_.buffer.touch(inode, /*forwarded=*/admit != nullptr);
   if (data->buffered.dirty_blocks() * kBlockBytes >= kStreamingBytes) d_.scheduler.expedite(inode);
   return offset;
@@ -124,7 +126,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
 
 void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
                                  std::span<const std::byte> bytes) {
-  if (!d_.extents.load(inode)) return;
+  if (!d_.extents.load(inode, offset >> kBlockShift, blocks_of(offset + bytes.size()))) return;
   const DataUse data(inode);
   const std::uint64_t end = offset + bytes.size();
   for (std::uint64_t at = offset; at < end;) {
@@ -140,7 +142,7 @@ void FileWriter::write_allocated(const InodeRef& inode, std::uint64_t offset,
 
 Result<void> FileWriter::truncate(const InodeRef& inode, std::uint64_t new_size) {
   if (new_size > kMaxFileBytes) return Reason::kFileTooBig;
-  ETCFS_CHECK(d_.extents.load(inode));
+  ETCFS_CHECK(d_.extents.load(inode, new_size >> kBlockShift, UINT64_MAX));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   if (rt::cancelled()) return Reason::kInterrupted;
@@ -168,18 +170,32 @@ Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t 
   if (from >= to) return {};
   Plan plan(d_.ledger, *inode, from, to);
   if (placed_at(*inode, plan.first, plan.end).kind != MapRun::Kind::kData) return {};
+  plan.pads = false;  // that would fill the hole beside it again
   ETCFS_CHECK(prepare(inode, plan));
   copy_bytes(*inode, plan, std::span(kZeroBlock).first(to - from));
   return {};
 }
 
+// The bytes lie within the file, and within one allocation cluster.
+Result<void> FileWriter::write_zeros(const InodeRef& inode, std::uint64_t from, std::uint64_t to) {
+  Plan plan(d_.ledger, *inode, from, to);
+  ETCFS_CHECK(prepare(inode, plan));
+  copy_bytes(*inode, plan, std::vector<std::byte>(to - from));
+  d_.padder.add(*inode, plan.padding);
+  d_.buffer.touch(inode);
+  return {};
+}
+
 // --- The phase that blocks
 
+void FileWriter::learn_mode(const InodeState& inode) {
+  if (!d_.policy.mode_of(inode).mode) d_.host.learn_overwrite_mode(inode.rec().volume);
+}
+
 std::size_t far_extents(const InodeState& inode) {
-  const Extents& extents = published(inode);
-  const auto is_near = [](const meta::Extent& e) { return e.file_block < kFarBlock; };
+  const auto is_far = [](const meta::Extent& e) { return e.file_block >= kFarBlock; };
   auto count = static_cast<std::size_t>(
-      extents.end() - std::partition_point(extents.begin(), extents.end(), is_near));
+      std::ranges::count_if(published(inode).in(kFarBlock, UINT64_MAX), is_far));
   const auto add = [&](const SegmentMap& segments) {
     for (auto it = segments.lower_bound(kFarBlock); it != segments.end(); ++it)
       count += it->second.blocks;
@@ -190,7 +206,9 @@ std::size_t far_extents(const InodeState& inode) {
 }
 
 Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t end) {
-  if (blocks_of(end) <= kFarBlock || far_extents(*inode) < kMaxFarExtents) return {};
+  if (blocks_of(end) <= kFarBlock) return {};
+  ETCFS_CHECK(d_.extents.load(inode, kFarBlock, UINT64_MAX));
+  if (far_extents(*inode) < kMaxFarExtents) return {};
   ETCFS_CHECK(d_.writeback.write_once(inode));  // makes the count exact
   if (far_extents(*inode) >= kMaxFarExtents) return Reason::kFileTooBig;
   return {};
@@ -198,8 +216,12 @@ Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t 
 
 // Writeback changes the file while this blocks, so it repeats until nothing is missing.
 Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
-  // While the mode stays unknown, overwrites are redirected.
-  if (!d_.policy.mode_of(*inode).mode) d_.host.learn_overwrite_mode(inode->rec().volume);
+  ETCFS_CHECK(d_.extents.load(inode, std::min(plan.first, inode->size() >> kBlockShift), plan.end));
+  learn_mode(*inode);
+  // A lock release or a suspension may be waiting for mapped pages.
+  if (plan.pads)
+    plan.padding = d_.padder.prepare(*inode, plan.first, plan.end, std::max(inode->size(), plan.to),
+                                     /*may_wait=*/!plan.mapped);
   while (true) {
     plan.old_tail = plan.find_old_tail();
     std::vector<std::pair<std::uint64_t, std::byte*>> missing;
@@ -327,7 +349,7 @@ bool FileWriter::adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buff
 void FileWriter::copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes) {
   FileData& data = *inode.data;
   for (std::uint64_t b = plan.first; b < plan.end;) {
-    std::span<std::byte> dirty = data.buffered.writable(b);
+    std::span<std::byte> dirty = data.buffered.writable(b, plan.end);
     if (dirty.empty()) {
       const MapRun target = d_.policy.target(inode, b, data.buffered.next_dirty(b, plan.end));
       dirty = d_.buffer.add_blocks(inode, b, target.blocks, plan.reservation_for(target));

@@ -9,6 +9,7 @@
 #include <functional>
 #include <span>
 
+#include "fs/file/ops/cluster_padder.h"
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/writeback/writeback_scheduler.h"
 
@@ -29,6 +30,7 @@ class FileWriter {
     FileReader& reader;
     Writeback& writeback;
     WritebackScheduler& scheduler;
+    ClusterPadder& padder;
   };
   explicit FileWriter(const Deps& deps) : d_(deps) {}
 
@@ -40,9 +42,13 @@ class FileWriter {
                        std::span<const std::byte> bytes);
   Result<void> truncate(const InodeRef& inode, std::uint64_t new_size);
 
-  // For callers that have loaded the extents and hold the file's lock. All three may block.
+  // Waits briefly for the overwrite mode. While it stays unknown, overwrites are redirected.
+  void learn_mode(const InodeState& inode);
+
+  // For callers that have loaded the extents and hold the file's lock. They may block.
   Result<void> grow(const InodeRef& inode, std::uint64_t new_size);
   Result<void> zero_within_block(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
+  Result<void> write_zeros(const InodeRef& inode, std::uint64_t from, std::uint64_t to);
   Result<void> check_far_extents(const InodeRef& inode, std::uint64_t end);  // kFileTooBig
 
   // Never during the replay after a restart, whose data has been acknowledged.

@@ -7,6 +7,8 @@
 namespace etcfs::fs {
 namespace {
 
+constexpr std::uint64_t kGoodExtentBlocks = 1024;  // longer ones are not worth a copy
+
 // Advances `cursor` to the next clean data that `which` selects, and returns at most one segment of
 // it. The result is empty if there is none.
 block::DeviceRange next_to_move(const InodeState& inode, std::uint64_t& cursor, std::uint64_t end,
@@ -31,11 +33,23 @@ block::DeviceRange next_to_move(const InodeState& inode, std::uint64_t& cursor, 
   return {};
 }
 
+// How many blocks from `first` on are clean data, up to one segment.
+std::uint64_t clean_blocks(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  end = first + inode.data->buffered.memory_at(first, std::min(end, first + kSegmentBlocks)).blocks;
+  std::uint64_t b = first;
+  while (b < end) {
+    const MapRun run = published_at(inode, b, end);
+    if (run.kind != MapRun::Kind::kData) break;
+    b += run.blocks;
+  }
+  return b - first;
+}
+
 }  // namespace
 
-Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first,
-                                      std::uint64_t end) {
-  ETCFS_CHECK(d_.extents.load(inode));
+Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
+                                      std::uint64_t cluster_blocks) {
+  if (first < end) ETCFS_CHECK(d_.extents.load(inode, first, end));
   end = std::min(end, blocks_of(inode->size()));
   std::uint64_t fragments = 0, blocks = 0, next = 0;
   for (std::uint64_t b = first; b < end;) {
@@ -47,12 +61,14 @@ Result<bool> Relocator::is_fragmented(const InodeRef& inode, std::uint64_t first
     }
     b += run.blocks;
   }
-  return FragmentedFiles::is_fragmented(fragments, blocks);
+  // A few split clusters are not worth a copy either.
+  return fragments >
+         1 + (cluster_blocks > 1 ? blocks * 3 / 2 / cluster_blocks : blocks / kGoodExtentBlocks);
 }
 
 Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t first,
                                           std::uint64_t end, const FileIo::Which& which) {
-  ETCFS_CHECK(d_.extents.load(inode));
+  if (first < end) ETCFS_CHECK(d_.extents.load(inode, first, end));
   end = std::min(end, blocks_of(inode->size()));
   if (first >= end) return 0;
   if (d_.buffer.half_full() || d_.io.consecutive_failures() > 0) return Reason::kWouldBlock;
@@ -61,7 +77,7 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
   // Moving blocks that a snapshot keeps would free nothing. An evacuated arena has none.
   if (!which) {
     ETCFS_TRY(const bool shared, d_.space.any_pinned(mapped_ranges(*inode, first, end)));
-    if (shared) return 0;
+    if (shared) return Reason::kShared;
   }
   std::uint64_t moved = 0;
   Result<std::uint64_t> blocks = 0;
@@ -72,7 +88,7 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
     moved += *blocks;
   }
   if (moved > 0) (void)d_.writeback.write_once(inode);  // background writeback retries a failure
-  d_.fragmented.forget(inode->ino);  // if the free space is fragmented, another move would not help
+  if (!which && !inode->gone()) d_.fragmented.note_moved(inode->ino, published(*inode), first, end);
   return !blocks && blocks.error() == Reason::kChecksum ? blocks : moved;
 }
 
@@ -80,17 +96,20 @@ Result<std::uint64_t> Relocator::relocate(const InodeRef& inode, std::uint64_t f
 Result<std::uint64_t> Relocator::buffer_next(const InodeRef& inode, std::uint64_t& cursor,
                                              std::uint64_t end, const FileIo::Which& which) {
   const std::lock_guard lock(inode->data->lock);
-  const auto source = next_to_move(*inode, cursor, std::min(end, blocks_of(inode->size())), which);
-  if (source.blocks == 0) return 0;
+  end = std::min(end, blocks_of(inode->size()));
+  std::uint64_t blocks = next_to_move(*inode, cursor, end, which).blocks;
+  if (blocks == 0) return 0;
+  // The fsync of a running program may write each segment back alone.
+  if (!which) blocks = clean_blocks(*inode, cursor, end);
   SpaceReservation reservation(d_.ledger, *inode);
-  if (!d_.ledger.reserve_spare(reservation, source.blocks)) return Reason::kNoSpace;
+  if (!d_.ledger.reserve_spare(reservation, blocks)) return Reason::kNoSpace;
   // The blocks cannot change during the read: the lock excludes writers, and no write set has them.
-  block::Buffer content = block::Buffer::allocate(source.blocks << kBlockShift);
-  ETCFS_CHECK(d_.reader.read_blocks(*inode, cursor, cursor + source.blocks, content.data()));
+  block::Buffer content = block::Buffer::allocate(blocks << kBlockShift);
+  ETCFS_CHECK(d_.reader.read_blocks(*inode, cursor, cursor + blocks, content.data()));
   if (inode->gone()) return 0;  // the deletion has already discarded the file's dirty data
   d_.buffer.add_relocated(inode, cursor, std::move(content), reservation);
-  cursor += source.blocks;
-  return source.blocks;
+  cursor += blocks;
+  return blocks;
 }
 
 }  // namespace etcfs::fs

@@ -16,7 +16,7 @@ class Relocator {
   struct Deps {
     block::Space& space;
     ExtentStore& extents;
-    FragmentedFiles& fragmented;
+    FragmentedRanges& fragmented;
     ReservationLedger& ledger;
     WriteBuffer& buffer;
     const BlockIo& io;
@@ -25,7 +25,8 @@ class Relocator {
   };
   explicit Relocator(const Deps& deps) : d_(deps) {}
 
-  Result<bool> is_fragmented(const InodeRef& inode, std::uint64_t first, std::uint64_t end);
+  Result<bool> is_fragmented(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
+                             std::uint64_t cluster_blocks);
   Result<std::uint64_t> relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                                  const FileIo::Which& which);
 

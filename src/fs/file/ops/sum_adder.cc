@@ -6,6 +6,11 @@
 namespace etcfs::fs {
 namespace {
 
+// One call searches up to here, which is the end of a window.
+std::uint64_t end_of_search(std::uint64_t first) {
+  return first - first % meta::kSumSlots + 64 * meta::kSumSlots;
+}
+
 std::uint64_t end_of_window(std::uint64_t block) {
   return block - block % meta::kSumSlots + meta::kSumSlots;
 }
@@ -28,7 +33,6 @@ Extents select_runs(const InodeState& inode, std::uint64_t first, std::uint64_t 
 // With the lock, no write follows the writeback, so the device has the data as it will stay.
 Result<void> SumAdder::while_clean(const InodeRef& inode,
                                    const std::function<Result<void>()>& body) {
-  ETCFS_CHECK(d_.extents.load(inode));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);
   while (!inode->gone() && has_uncommitted_data(*inode))
@@ -39,6 +43,8 @@ Result<void> SumAdder::while_clean(const InodeRef& inode,
 
 Result<AddedSums> SumAdder::add(const InodeRef& inode, std::uint64_t first) {
   AddedSums result;
+  if (first >= blocks_of(inode->size())) return result;
+  ETCFS_CHECK(d_.extents.load(inode, first, end_of_search(first)));
   ETCFS_CHECK(while_clean(inode, [&]() -> Result<void> {
     const Extents runs = choose_runs(*inode, first, result);
     if (result.added > 0 && d_.host.metadata_is_full()) return Reason::kMetadataFull;
@@ -54,7 +60,8 @@ Extents SumAdder::choose_runs(const InodeState& inode, std::uint64_t first,
   std::uint64_t window_end = 0, saved = 0;
   const auto found = [&] { return result.added > 0 || saved > Checksummer::kWorthASumBlock; };
   const std::uint64_t end = blocks_of(inode.size());
-  for (std::uint64_t b = first; b < end && !(found() && b >= window_end);) {
+  std::uint64_t b = first;
+  while (b < std::min(end, end_of_search(first)) && !(found() && b >= window_end)) {
     if (b >= window_end) std::tie(window_end, saved) = std::pair(end_of_window(b), 0);
     MapRun run = published_at(inode, b, end);
     if (run.kind == MapRun::Kind::kData) {
@@ -69,8 +76,8 @@ Extents SumAdder::choose_runs(const InodeState& inode, std::uint64_t first,
     }
     b += run.blocks;
   }
+  if (const std::uint64_t next = found() ? window_end : b; next < end) result.next = next;
   if (!found()) return {};
-  if (window_end < end) result.next = window_end;
   return select_runs(inode, std::max(first, window_end - meta::kSumSlots), window_end,
                      [](const meta::Extent& e) { return !e.sums.in_block(); });
 }
@@ -81,10 +88,10 @@ Result<void> SumAdder::relocate(const InodeRef& inode, std::uint64_t first, std:
     return e.owns_sum_block() && which(e.sum_range()).blocks > 0;
   };
   for (std::uint64_t b = first; b < end; b = end_of_window(b)) {
-    const auto rest = extents_in(published(*inode), b, end);
+    const auto rest = published(*inode).in(b, end);
     const auto next = std::ranges::find_if(rest, wanted);
     if (next == rest.end()) break;
-    b = std::max(b, next->file_block);
+    b = std::max(b, next->get().file_block);
     ETCFS_CHECK(while_clean(
         inode, [&] { return add_to(*inode, select_runs(*inode, b, end_of_window(b), wanted)); }));
   }

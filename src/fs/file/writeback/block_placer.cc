@@ -98,13 +98,14 @@ std::uint32_t BlockPlacer::split_by_target(InodeState& inode, Segment& segment) 
 }
 
 // Data follows the preceding block of its file, or else the previous new file. Relocated data goes
-// wherever all of it fits.
+// wherever all of it fits, and so does an allocation cluster after a hole.
 void BlockPlacer::allocate(InodeState& inode, WriteSet& set, std::span<Segment* const> segments,
                            std::uint64_t blocks) {
   const Segment& head = *segments.front();
+  const bool has_clusters = policy_.cluster_blocks(inode, inode.size()) > 1;
   const std::uint64_t near =
       head.relocated || head.first == 0 ? 0 : block_after(inode, set, head.first - 1);
-  const bool at_cursor = near == 0 && !head.relocated;
+  const bool at_cursor = near == 0 && !head.relocated && !has_clusters;
   auto ranges = ledger_.allocate(inode, blocks, at_cursor ? cursor_ : near);
   if (at_cursor) cursor_ = ranges.back().end();
   assign_ranges(segments, ranges);

@@ -17,23 +17,23 @@ constexpr std::uint64_t kSumsPerYield = 512;
 std::uint64_t window_of(std::uint64_t block) { return block - block % kSumSlots; }
 
 // How many blocks directly before this one, within its window, have their sums in the record.
-std::uint64_t trailing_sums(const Extents& extents, std::uint64_t block) {
+std::uint64_t trailing_sums(ExtentView extents, std::uint64_t block) {
   std::uint64_t first = block;
-  const auto before = extents_in(extents, window_of(block), block);
-  for (auto e = before.rbegin(); e != before.rend(); ++e) {
-    if (e->file_end() < first || e->sums.values().empty()) break;
-    first = std::max(e->file_block, window_of(block));
+  while (first > window_of(block)) {
+    const meta::Extent* before = extents.at(first - 1, first).extent;
+    if (!before || before->sums.values().empty()) break;
+    first = std::max(before->file_block, window_of(block));
   }
   return block - first;
 }
 
 // [first, end) is a run of new data within one window.
 bool wants_sum_block(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  const Extents& extents = published(inode);
+  const ExtentView extents = published(inode);
   const std::uint64_t window = window_of(first), window_end = window + kSumSlots;
   const std::uint64_t cut = void_block(inode);
-  if (extents_in(extents, window, std::min(first, cut)).size() +
-          extents_in(extents, end, std::min(window_end, cut)).size() >
+  if (extents.in(window, std::min(first, cut), kMaxAdoptedExtents + 1).size() +
+          extents.in(end, std::min(window_end, cut), kMaxAdoptedExtents + 1).size() >
       kMaxAdoptedExtents)
     return false;
   if (end - first > meta::kRecordSums) return true;
@@ -153,7 +153,7 @@ void Checksummer::load_old_sums(const InodeState& inode, const WriteSet& set,
   std::set<meta::SumBlock> missing;
   for (const std::uint64_t window : windows)
     for (const meta::Extent& e :
-         extents_in(published(inode), window, std::min(window + kSumSlots, void_block(inode))))
+         published(inode).in(window, std::min(window + kSumSlots, void_block(inode))))
       if (e.owns_sum_block() && !is_replaced(e) && io_.reader().known_sums(e).empty())
         missing.insert(e.sums.block());
   io_.load_sums({missing.begin(), missing.end()});
@@ -162,7 +162,7 @@ void Checksummer::load_old_sums(const InodeState& inode, const WriteSet& set,
 // The slots outside the set are only a prediction, which adopt_extents() checks.
 void Checksummer::fill_table(const InodeState& inode, const WriteSet& set, std::uint64_t window,
                              block::SumTable& table) const {
-  for (const meta::Extent& e : extents_in(published(inode), window, window + kSumSlots))
+  for (const meta::Extent& e : published(inode).in(window, window + kSumSlots))
     copy_sums(io_.reader().known_sums(e), e.file_block, window, table);
   const auto overlay = [&](const WriteSet& from) {
     auto next = from.segments.upper_bound(window);

@@ -59,8 +59,8 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
                                           ? UncommittedWrite::Kind::kUnrepeatable
                                           : UncommittedWrites::kind_of(data.receipts, set.round);
   if (incomplete || bounds.failed) data.receipts.defer(data.truncate.next_round());
-  d_.extents.commit(
-      *inode, {bounds.truncates, changes, bounds.new_size, min_times_age, set.round, set.whole});
+  d_.extents.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age, set.round,
+                             set.whole, only_moves(set.segments)});
   if (bounds.failed) {
     data.errors.record_device_error();
     data.truncate.defer();

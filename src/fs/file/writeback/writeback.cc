@@ -28,6 +28,7 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   } running{*this, next_round_++};
   running_rounds_.insert(running.round);
 
+  for (Job& job : jobs) await_clusters(job);
   for (Job& job : jobs) job.result = reserve_missing(job.inode);
   for (Job& job : jobs) remove_sums(job);
   ensure_backed(jobs);
@@ -46,6 +47,13 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   }
 }
 
+// While an earlier round gives a cluster its blocks, newer data in it would get yet other ones.
+void Writeback::await_clusters(Job& job) const {
+  if (d_.policy.cluster_blocks(*job.inode, job.inode->size()) > 1 &&
+      job.data->buffered.dirty_while_moving())
+    job.turn.exclude_commits().unlock();
+}
+
 const Segment* Writeback::first_unreserved(const InodeState& inode) const {
   for (const auto& [first, segment] : inode.data->buffered.dirty())
     if (d_.policy.lacks_reservation(inode, segment)) return &segment;
@@ -54,7 +62,6 @@ const Segment* Writeback::first_unreserved(const InodeState& inode) const {
 
 // A segment that can no longer be written in place gets its arena back, or else a reservation.
 Result<void> Writeback::reserve_missing(const InodeRef& inode) {
-  ETCFS_CHECK(d_.extents.load(inode));
   while (const Segment* unreserved = first_unreserved(*inode)) {
     const std::uint64_t first = unreserved->first, blocks = unreserved->blocks;
     const auto ranges = d_.policy.writable_by_owner(*inode, first, first + blocks);

@@ -57,6 +57,7 @@ class Writeback {
   Result<void> run_single(const InodeRef& inode, bool data_only);
   const Segment* first_unreserved(const InodeState& inode) const;
   Result<void> reserve_missing(const InodeRef& inode);
+  void await_clusters(Job& job) const;
   void remove_sums(Job& job);
   void ensure_backed(std::span<Job> jobs);
   void begin_write_set(Job& job, std::uint64_t max_bytes);
