@@ -43,6 +43,13 @@ groups:
         for: 5m
         annotations:
           summary: "etcd's database is nearly full: from 80 % on nothing new can be created on {{ $labels.fs }}"
+      - alert: EtcfsCostlyFile
+        expr: >
+          max by (fs, inode, path) (etcfs_file_metadata_bytes) > on (fs) group_left max by (fs) (etcfs_etcd_quota_bytes) / 1000
+          and on (fs) etcfs_etcd_used_bytes / etcfs_etcd_quota_bytes > 0.4
+        for: 15m
+        annotations:
+          summary: "{{ $labels.path }} (inode {{ $labels.inode }}) on {{ $labels.fs }} is among the files that fill etcd"
       - alert: EtcfsSlowCommits
         expr: histogram_quantile(0.99, sum by (fs, node, le) (rate(etcfs_etcd_transaction_seconds_bucket[5m]))) > 0.25
         for: 5m

@@ -121,6 +121,20 @@ tests:
             exp_annotations: {summary: "etcd's database is nearly full: from 80 % on nothing new can be created on f"}
   - interval: 1m
     input_series:
+      - {series: 'etcfs_etcd_used_bytes{fs="f",node="a"}', values: 3900x9 4100x20}
+      - {series: 'etcfs_etcd_quota_bytes{fs="f",node="a"}', values: 10000x30}
+      - {series: 'etcfs_file_metadata_bytes{fs="f",node="a",inode="7",path="/vm"}', values: 11x30}
+      - {series: 'etcfs_file_metadata_bytes{fs="f",node="b",inode="7",path="/vm"}', values: 12x30}
+      - {series: 'etcfs_file_metadata_bytes{fs="f",node="a",inode="8",path="/small"}', values: 9x30}
+    alert_rule_test:
+      - {alertname: EtcfsCostlyFile, eval_time: 24m, exp_alerts: []}
+      - alertname: EtcfsCostlyFile
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {fs: f, inode: "7", path: /vm}
+            exp_annotations: {summary: "/vm (inode 7) on f is among the files that fill etcd"}
+  - interval: 1m
+    input_series:
       - {series: 'etcfs_etcd_transaction_seconds_bucket{fs="f",node="a",le="0.065536"}', values: 0+60x9 540x20}
       - {series: 'etcfs_etcd_transaction_seconds_bucket{fs="f",node="a",le="1.048576"}', values: 0+60x30}
       - {series: 'etcfs_etcd_transaction_seconds_bucket{fs="f",node="a",le="+Inf"}', values: 0+60x30}

@@ -16,7 +16,9 @@ StorageMonitor::StorageMonitor(meta::Kv& kv, const meta::Keys& keys,
     : kv_(kv),
       keys_(keys),
       listed_volumes_(listed_volumes),
-      task_(kStoragePollInterval, [this] { refresh(); }) {}
+      task_(kStoragePollInterval, [this] { refresh(); }) {
+  if (listed_volumes) costly_files_.emplace(kv, keys);
+}
 
 StorageMonitor::~StorageMonitor() { withdraw_volume_gauges(); }
 

@@ -5,6 +5,7 @@
 
 #include <optional>
 
+#include "cluster/monitoring/costly_file_gauges.h"
 #include "cluster/monitoring/volume_survey.h"
 #include "rt/periodic.h"
 
@@ -24,6 +25,7 @@ class StorageMonitor {
   const std::optional<std::size_t> listed_volumes_;
   VolumeSurvey survey_{kv_, keys_};
   Time surveyed_ = rt::now();
+  std::optional<CostlyFileGauges> costly_files_;
   rt::Periodic task_;
 };
 

@@ -14,7 +14,7 @@ namespace {
 
 class StorageGauges : public testing::Test {
  protected:
-  using Series = std::map<std::string, double>;  // by the label `volume`, or ""
+  using Series = std::map<std::string, double>;                           // by one label, or ""
   static constexpr std::int64_t kHour = 3600, kMonday = 2900 * 168 - 72;  // in hours
 
   void put(const std::string& key, const std::string& value) {
@@ -58,12 +58,12 @@ class StorageGauges : public testing::Test {
     runtime_.run();
   }
 
-  static Series gauge(const std::string& name) {
+  static Series gauge(const std::string& name, const std::string& by = "volume") {
     Series found;
     std::istringstream page(metrics::text("f", "a"));
     for (std::string line; std::getline(page, line);) {
       if (!line.starts_with("etcfs_" + name + '{')) continue;
-      const std::size_t label = line.find("volume=\""), begin = label + 8;
+      const std::size_t label = line.find(by + "=\""), begin = label + by.size() + 2;
       found[label == line.npos ? "" : line.substr(begin, line.find('"', begin) - begin)] =
           std::stod(line.substr(line.rfind(' ')));
     }
@@ -202,6 +202,29 @@ TEST_F(StorageGauges, WithoutTheMetricsOptionOnlyTheBackupsAreRead) {
     EXPECT_EQ(gauge("backup_last_completed_timestamp_seconds"), (Series{{"", 123}}));
     EXPECT_EQ(gauge("volumes"), Series{});
   });
+}
+
+TEST_F(StorageGauges, NameTheCostliestFilesOnceEtcdFills) {
+  std::uint32_t index = 0;
+  for (const std::uint32_t records : {3, 1200, 1, 700, 40, 2, 9}) {
+    const Ino file(kRootFamily, ++index);
+    put(keys_.inode(file), meta::encode(meta::Inode{.mode = 0100644, .nlink = 1}));
+    put(keys_.dirent(kRootIno, std::to_string(records)),
+        meta::encode(meta::Dirent{file, 8, meta::kFirstCookie + index}));
+    for (std::uint32_t chunk = 0; chunk < records; ++chunk)
+      put(keys_.extents(file, chunk), std::string(50 - keys_.extents(file, chunk).size(), 'x'));
+  }
+  metrics::set(metrics::Gauge::kEtcdQuotaBytes, 1000);
+  metrics::set(metrics::Gauge::kEtcdUsedBytes, 250);
+  monitor(1, [] {
+    EXPECT_EQ(gauge("file_metadata_bytes", "path"), Series{});
+    metrics::set(metrics::Gauge::kEtcdUsedBytes, 251);
+    rt::sleep_for(12s);
+    EXPECT_EQ(
+        gauge("file_metadata_bytes", "path"),
+        (Series{{"/1200", 120'000}, {"/700", 70'000}, {"/40", 4000}, {"/9", 900}, {"/3", 300}}));
+  });
+  metrics::set(metrics::Gauge::kEtcdUsedBytes, 0);
 }
 
 }  // namespace

@@ -29,6 +29,9 @@ inline Check verdict(std::string name, bool passed, Level level, std::string det
 void check_etcd(const Common& common, Checks& checks,
                 const std::function<void(const Context&)>& connected);
 
+// Names the files whose extents take the most room in etcd. Blocks.
+Check check_extents(const Context& context, std::uint64_t quota_bytes);
+
 // Connects to each live node from this host. Blocks.
 void check_peer_channel(const Overview& overview, Checks& checks);
 

@@ -153,7 +153,10 @@ void check_etcd(const Common& common, Checks& checks,
     checks.push_back(check_compaction(context));
     checks.push_back(common.fs_name.empty() ? Check{"etcd-rights", kSkipped, "give --fs"}
                                             : check_rights(context));
-    if (checks.back().level == kOk) connected(context);
+    if (checks.back().level != kOk) return;
+    checks.push_back(check_extents(context, input::parse_size(context.common.setting("etcd-quota"))
+                                                .value_or(cluster::EtcdCareOptions().quota_bytes)));
+    connected(context);
   });
   if (!reached)
     checks.push_back({"etcd", kError, reached.message(), "No node can mount until this works."});

@@ -271,7 +271,7 @@ void keep_contended(std::vector<Lock>& locks) {
 Result<void> arrange_by_path(const Context& context, Ino top, std::vector<Lock>& locks) {
   std::set<Ino> inodes{top};
   for (const Lock& lock : locks) inodes.insert(lock.ino);
-  PathFinder finder(context, std::move(inodes));
+  volume::PathFinder finder(reader_of(context), context.keys, std::move(inodes));
   for (Lock& lock : locks) {
     ETCFS_TRY(lock.path, finder.path_of(lock.type == "rename" ? kRootIno : lock.ino));
   }

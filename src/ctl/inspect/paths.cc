@@ -4,13 +4,10 @@
 
 #include <sstream>
 
-#include "meta/paged_range.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::ctl {
 namespace {
-
-constexpr std::size_t kMaxDirectoryScans = 500;  // then one scan of all entries is cheaper
 
 Result<std::string> value_of(const Context& context, const std::string& key) {
   ETCFS_TRY(const meta::RangeReply reply, context.kv.range({.key = key}, {}, context.deadline()));
@@ -25,16 +22,14 @@ Result<meta::Inode> load_inode(const Context& context, Ino ino) {
 
 }  // namespace
 
+volume::KeyReader reader_of(const Context& context) {
+  return
+      [&context](const meta::RangeOp& op) { return context.kv.range(op, {}, context.deadline()); };
+}
+
 Result<void> for_each_key(const Context& context, const std::string& prefix,
                           const std::function<Result<void>(const meta::KeyValue&)>& visit) {
-  meta::PagedRange pages({.key = prefix, .end = meta::prefix_end(prefix), .limit = 2000});
-  while (!pages.done()) {
-    ETCFS_TRY(const meta::RangeReply page,
-              context.kv.range(pages.request(), {}, context.deadline()));
-    pages.advance(page);
-    for (const meta::KeyValue& item : page.kvs) ETCFS_CHECK(visit(item));
-  }
-  return {};
+  return volume::for_each_key(reader_of(context), prefix, visit);
 }
 
 Result<Ino> resolve_path(const Context& context, Ino from, const std::string& path) {
@@ -53,44 +48,6 @@ Result<Ino> resolve_path(const Context& context, Ino from, const std::string& pa
     from = entry.ino;
   }
   return from;
-}
-
-Result<void> PathFinder::scan(const std::string& prefix) {
-  if (!scanned_.insert(prefix).second) return {};
-  return for_each_key(context_, prefix, [this](const meta::KeyValue& item) -> Result<void> {
-    const auto key = context_.keys.parse_dirent(item.key);
-    const auto entry = meta::decode_dirent(item.value);
-    if (key && entry && (entry->ino.is_directory() || wanted_.contains(entry->ino)))
-      links_.try_emplace(entry->ino, Link{key->directory, key->name});
-    return {};
-  });
-}
-
-// A file does not record its directory, but most files stay where they were created.
-Result<void> PathFinder::find_link(Ino ino) {
-  const std::string everything = context_.keys.all("d");
-  if (links_.contains(ino) || scanned_.contains(everything)) return {};
-  const auto inode = load_inode(context_, ino);
-  if (!inode && inode.error() != Reason::kNotFound && inode.error() != Reason::kCorrupt)
-    return inode.error();
-  if (!inode || inode->nlink == 0) return {};
-  if (scanned_.size() < kMaxDirectoryScans)
-    ETCFS_CHECK(
-        scan(context_.keys.entries(ino.is_directory() ? inode->parent : Ino(ino.family(), 0))));
-  return links_.contains(ino) ? Result<void>() : scan(everything);
-}
-
-Result<std::string> PathFinder::path_of(Ino ino) {
-  std::string path;
-  std::set<Ino> visited;  // renames between two reads can fake a cycle
-  while (ino != kRootIno) {
-    ETCFS_CHECK(find_link(ino));
-    const auto link = links_.find(ino);
-    if (link == links_.end() || !visited.insert(ino).second) return std::string();
-    path.insert(0, "/" + link->second.name);
-    ino = link->second.directory;
-  }
-  return path.empty() ? std::string("/") : path;
 }
 
 }  // namespace etcfs::ctl
