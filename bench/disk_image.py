@@ -7,7 +7,6 @@ The filesystems take turns. The daemon's CPU time includes its polling for reque
 import argparse
 import contextlib
 import json
-import os
 import pathlib
 import statistics
 import subprocess
@@ -16,6 +15,7 @@ import sys
 import cpu_state
 import testbed
 from comparison.filesystems import mount_ext4, mount_volume
+from costs import cpu_seconds
 
 FILE_SIZE = "512M"
 QUEUED = ["--ioengine=libaio", "--iodepth=16", "--direct=1"]
@@ -32,11 +32,6 @@ def fio(file: pathlib.Path, *options: str) -> tuple[int, float]:
                         "--end_fsync=1", "--output-format=json", "--thread", *options], 600).stdout
     job = json.loads(text[text.index("{"):])["jobs"][0]
     return job["read"]["total_ios"] + job["write"]["total_ios"], job["read"]["iops"] + job["write"]["iops"]
-
-
-def cpu_seconds(pid: int) -> float:
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def measure(files: list[pathlib.Path], daemon: int, options: list[str], runs: int) -> str:

@@ -18,7 +18,6 @@ import json
 import os
 import pathlib
 import random
-import re
 import signal
 import statistics
 import subprocess
@@ -29,6 +28,7 @@ from typing import Any
 
 import synthetic
 import testbed
+from costs import counters, cpu_seconds, memory_mib
 
 TASKS = ("operations", "walk", "volume")
 MEMORY_LIMIT_MIB, GROWTH_LIMIT = 512, 2
@@ -40,15 +40,6 @@ COSTS = {"seconds": ".3f", "daemon_cpu_s": ".3f", "etcd_cpu_s": ".3f", "etcd_req
 COLUMNS = {**COSTS, "daemon_mib": ".0f"}
 
 Figures = dict[str, float]
-
-
-def cpu_seconds(pid: int) -> float:
-    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
-
-
-def memory_mib(pid: int, field: str) -> float:
-    [kib] = re.findall(rf"{field}:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
-    return int(kib) / 1024
 
 
 class Filesystem:
@@ -89,22 +80,12 @@ class Filesystem:
                                              "--ttl", self._ttl)
         return point
 
-    def _counters(self, node: str) -> Figures:
-        metrics = testbed.http_get(self.bed.ports[0][0], "/metrics")
-
-        def total(name: str) -> float:
-            return sum(map(float, re.findall(rf"^{name}\S* (\S+)$", metrics, re.MULTILINE)))
-
-        return {"daemon_cpu_s": cpu_seconds(self.bed.serving(node)) if self.bed.pid(node) else 0,
-                "etcd_cpu_s": cpu_seconds(self._etcd), "etcd_requests": total("grpc_server_msg_received_total"),
-                "etcd_bytes": total("etcd_network_client_grpc_(?:sent|received)_bytes_total")}
-
     @contextlib.contextmanager
     def measured(self, node: str, rows: dict[str, Figures], name: str) -> Iterator[None]:
         """Adds a row with the costs of the block, and the daemon's peak memory since it started."""
-        before, begin = self._counters(node), time.monotonic()
+        before, begin = counters(self.bed, node), time.monotonic()
         yield
-        seconds, after = time.monotonic() - begin, self._counters(node)
+        seconds, after = time.monotonic() - begin, counters(self.bed, node)
         rows[name] = {"seconds": seconds, **{cost: after[cost] - before[cost] for cost in after},
                       "daemon_mib": memory_mib(self.bed.serving(node), "VmHWM")}
 

@@ -32,7 +32,7 @@ def suites(checkouts: dict[str, Path | None]) -> dict[str, Command]:
     """The shortest come first, so that a broken commit shows early."""
     found: dict[str, Command] = {name: ["./dev", name] for name in ("lint", "test", "models")}
     for name in ("sync", "etcd", "mixed", "package", "terraform", "openafs", "kubernetes", "applications", "sanitize",
-                 "vm", "mutations"):
+                 "vm", "aging", "mutations"):
         found[name] = ["./dev", "suite", name]
     found["package-extras"] = [*found["package"], "arm64", "workflow"]
     for name, checkout in checkouts.items():

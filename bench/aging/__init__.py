@@ -1,0 +1,1 @@
+"""The parts of ./dev suite aging. Each builds one kind of old filesystem at a given size, and measures it."""
