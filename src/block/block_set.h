@@ -1,8 +1,7 @@
-// A set of device blocks, stored as maximal runs.
+// A set of device blocks, stored as maximal runs. The runs lie in sorted arrays of bounded size, so
+// a set with millions of them takes about 24 bytes for each, and few calls to free().
 #pragma once
 
-#include <algorithm>
-#include <map>
 #include <vector>
 
 #include "meta/schema/records.h"
@@ -14,71 +13,39 @@ class BlockSet {
   using Range = meta::DeviceRange;
   static constexpr Range kAll{0, UINT64_MAX};
 
-  void add(Range range) {
-    if (range.blocks == 0) return;
-    auto run = runs_.upper_bound(range.block);
-    if (run != runs_.begin() && std::prev(run)->second >= range.block)
-      --run;
-    else
-      run = runs_.emplace_hint(run, range.block, range.end());
-    run->second = std::max(run->second, range.end());
-    for (auto next = std::next(run); next != runs_.end() && next->first <= run->second;) {
-      run->second = std::max(run->second, next->second);
-      next = runs_.erase(next);
-    }
-  }
+  void add(Range range);
 
   // The parts of `range` that are in the set, ascending.
-  std::vector<Range> inside(Range range) const {
-    std::vector<Range> parts;
-    auto run = runs_.upper_bound(range.block);
-    if (run != runs_.begin()) --run;
-    for (; run != runs_.end() && run->first < range.end(); ++run) {
-      const std::uint64_t first = std::max(run->first, range.block);
-      const std::uint64_t end = std::min(run->second, range.end());
-      if (first < end) parts.push_back({first, end - first});
-    }
-    return parts;
-  }
-
+  std::vector<Range> inside(Range range) const;
   // The parts of `range` that are not in the set, ascending.
-  std::vector<Range> outside(Range range) const {
-    std::vector<Range> parts;
-    std::uint64_t at = range.block;
-    for (const Range& part : inside(range)) {
-      if (at < part.block) parts.push_back({at, part.block - at});
-      at = part.end();
-    }
-    if (at < range.end()) parts.push_back({at, range.end() - at});
-    return parts;
-  }
+  std::vector<Range> outside(Range range) const;
 
   // The longest range around `block` that is wholly in the set, or wholly outside it.
   struct Run {
     Range range;
     bool inside = false;
   };
-  Run run_at(std::uint64_t block) const {
-    const auto next = runs_.upper_bound(block);
-    std::uint64_t gap = 0;
-    if (next != runs_.begin()) {
-      const auto [first, end] = *std::prev(next);
-      if (block < end) return {{first, end - first}, true};
-      gap = end;
-    }
-    return {{gap, (next == runs_.end() ? kAll.end() : next->first) - gap}, false};
-  }
+  Run run_at(std::uint64_t block) const;
 
-  std::uint64_t count(Range range) const {
-    std::uint64_t blocks = 0;
-    for (const Range& part : inside(range)) blocks += part.blocks;
-    return blocks;
-  }
-  std::size_t runs() const { return runs_.size(); }
-  bool empty() const { return runs_.empty(); }
+  std::uint64_t count(Range range) const;
+  std::size_t runs() const { return empty() ? 0 : runs_; }
+  bool empty() const { return leaves_.empty(); }
 
  private:
-  std::map<std::uint64_t, std::uint64_t> runs_;  // first block -> end
+  struct Leaf {
+    std::uint64_t end = 0;    // of its last run
+    std::vector<Range> runs;  // never empty
+  };
+  using Leaves = std::vector<Leaf>;
+
+  template <class Visit>
+  void for_each_part(Range range, const Visit& visit) const;
+  std::uint64_t absorb(std::vector<Range>& runs, std::vector<Range>::iterator first,
+                       std::uint64_t end);
+  void split(Leaves::iterator leaf);
+
+  Leaves leaves_;
+  std::size_t runs_ = 0;  // meaningless without leaves, as after a move
 };
 
 }  // namespace etcfs::block
