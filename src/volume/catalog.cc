@@ -4,6 +4,7 @@
 
 #include "meta/paged_range.h"
 #include "meta/patient_range.h"
+#include "rt/pacer.h"
 
 namespace etcfs::volume {
 namespace {
@@ -16,11 +17,16 @@ constexpr std::int64_t kPageKeys = 4000, kSmallPageKeys = 256;
 
 Result<void> visit_pages(const Catalog& catalog, meta::PagedRange pages, Revision at,
                          const Catalog::Visitor& visit) {
+  rt::Pacer pacer;
   while (!pages.done()) {
     ETCFS_TRY(meta::RangeReply page, catalog.read(pages.request(), at));
     if (at == Revision{}) at = page.revision;
     pages.advance(page);
-    for (KeyValue& stored : page.kvs) ETCFS_CHECK(visit(stored));
+    if (pages.request().limit <= kSmallPageKeys) pages.fit_limit(page);
+    for (KeyValue& stored : page.kvs) {
+      pacer.step_record(stored.value.size());
+      ETCFS_CHECK(visit(stored));
+    }
   }
   return {};
 }

@@ -6,7 +6,8 @@
 
 #include "base/text.h"
 #include "block/little_endian.h"
-#include "meta/schema/features.h"
+#include "volume/extent_cursor.h"
+#include "volume/extent_splitter.h"
 
 namespace etcfs::volume {
 namespace {
@@ -71,35 +72,63 @@ Result<std::uint64_t> Manifest::rank(Family family) const {
   return static_cast<std::uint64_t>(found - families_.begin());
 }
 
-Result<meta::Inode> Manifest::decode(Ino ino, std::string_view value) {
-  ETCFS_TRY(meta::Inode inode, meta::decode_inode(value));
-  if (!std::exchange(inode.external_extents, false)) return inode;
-  const auto append = [&inode](const TableReader::Record& record) -> Result<bool> {
-    ETCFS_TRY(const auto chunk, meta::decode_extents(record.value));
-    if (chunk.empty()) return Reason::kCorrupt;
-    if (!inode.extents.empty() && chunk.front().file_block < inode.extents.back().file_end())
-      return Reason::kCorrupt;
-    inode.extents.insert(inode.extents.end(), chunk.begin(), chunk.end());
-    return true;
-  };
-  ETCFS_CHECK(table_->scan(manifest_keys().extents_of(ino), append));
-  return inode;
-}
-
-Result<std::optional<meta::Inode>> Manifest::inode(Ino ino) {
+Result<std::optional<meta::Inode>> Manifest::stored_inode(Ino ino) {
   ETCFS_TRY(const auto value, table_->find(manifest_keys().inode(ino)));
   if (!value) return std::optional<meta::Inode>();
-  ETCFS_TRY(meta::Inode inode, decode(ino, *value));
+  ETCFS_TRY(meta::Inode inode, meta::decode_inode(*value));
   return std::optional(std::move(inode));
 }
 
-Result<void> Manifest::for_each_inode(const InodeVisitor& visit) {
+Result<void> Manifest::for_each_stored_inode(const InodeVisitor& visit) {
   return table_->scan(manifest_keys().all("i"), [&](const auto& record) -> Result<bool> {
     const std::optional<Ino> ino = manifest_keys().parse_inode(record.key);
     if (!ino) return Reason::kCorrupt;
-    ETCFS_TRY(meta::Inode inode, decode(*ino, record.value));
+    ETCFS_TRY(meta::Inode inode, meta::decode_inode(record.value));
     ETCFS_CHECK(visit(*ino, std::move(inode)));
+    pacer_.step_record(record.value.size());
     return true;
+  });
+}
+
+Result<Manifest::ExtentRecordRef> Manifest::extent_record(Ino ino, std::uint64_t position) {
+  ExtentRecordRef found;
+  const auto take = [&](const TableReader::Record& record) -> Result<bool> {
+    ExtentRecordRef& cached = decoded_[record.position % decoded_.size()];
+    found = cached;
+    if (found && found->position == record.position) return false;
+    ETCFS_TRY(auto extents, meta::decode_extents(record.value));
+    if (extents.empty()) return Reason::kCorrupt;
+    found = cached =
+        std::make_shared<const ExtentRecord>(ExtentRecord{record.position, std::move(extents)});
+    pacer_.step(found->extents.size());
+    return false;
+  };
+  ETCFS_CHECK(table_->scan(manifest_keys().extents_of(ino), take, position));
+  return found;
+}
+
+Result<void> Manifest::load_extents(Ino ino, meta::Inode& inode) {
+  if (!inode.external_extents) return {};
+  std::vector<meta::Extent> all;
+  ETCFS_CHECK(ExtentCursor(*this, ino, inode).for_each([&all](const meta::Extent& extent) {
+    all.push_back(extent);
+    return Result<void>();
+  }));
+  inode.extents = std::move(all);
+  inode.external_extents = false;
+  return {};
+}
+
+Result<std::optional<meta::Inode>> Manifest::inode(Ino ino) {
+  ETCFS_TRY(std::optional<meta::Inode> inode, stored_inode(ino));
+  if (inode) ETCFS_CHECK(load_extents(ino, *inode));
+  return inode;
+}
+
+Result<void> Manifest::for_each_inode(const InodeVisitor& visit) {
+  return for_each_stored_inode([&](Ino ino, meta::Inode inode) -> Result<void> {
+    ETCFS_CHECK(load_extents(ino, inode));
+    return visit(ino, std::move(inode));
   });
 }
 
@@ -155,20 +184,12 @@ std::vector<std::pair<meta::RecordStart, std::string>> split_extents(meta::Inode
   std::vector<std::pair<meta::RecordStart, std::string>> records;
   inode.external_extents = inode.extents.size() > meta::kInlineExtents;
   if (!inode.external_extents) return records;
-  const std::vector<meta::Extent> all = std::exchange(inode.extents, {});
-  inode.external_blocks = meta::count_blocks(all);
-  for (auto first = all.begin(); first != all.end();) {
-    auto start = meta::RecordStart::of_chunk(first->file_block);
-    auto limit = all.end();
-    if (features & meta::kFeatureExtentRanges) {
-      start = {first == all.begin() ? 0 : std::prev(first)->file_end(), true};
-      limit = first + std::min<std::ptrdiff_t>(meta::kRecordExtents, all.end() - first);
-    }
-    const auto end = std::find_if(
-        first, limit, [start](const meta::Extent& e) { return !start.reaches(e.file_block); });
-    records.emplace_back(start, meta::encode_extents({first, end}));
-    first = end;
-  }
+  ExtentSplitter splitter(features, [&records](meta::RecordStart start, std::string value) {
+    records.emplace_back(start, std::move(value));
+    return Result<void>();
+  });
+  for (meta::Extent& extent : inode.extents) (void)splitter.add(std::move(extent));
+  (void)splitter.finish(inode);  // this sink does not fail
   return records;
 }
 

@@ -2,12 +2,14 @@
 // records have the keys and values that they would have in etcd.
 #pragma once
 
+#include <array>
 #include <map>
 #include <set>
 
 #include "meta/schema/extent_records.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/volumes.h"
+#include "rt/pacer.h"
 #include "volume/table.h"
 
 namespace etcfs::volume {
@@ -46,6 +48,12 @@ class Manifest {
   };
   using EntryVisitor = std::function<Result<bool>(const Entry&)>;  // returns whether to continue
   using InodeVisitor = std::function<Result<void>(Ino, meta::Inode)>;
+  struct ExtentRecord {
+    std::uint64_t position = 0;         // in the table
+    std::vector<meta::Extent> extents;  // never empty
+    std::uint64_t end() const { return extents.back().file_end(); }
+  };
+  using ExtentRecordRef = std::shared_ptr<const ExtentRecord>;
 
   static Result<std::unique_ptr<Manifest>> open(ByteSource source, std::uint64_t size);
 
@@ -54,7 +62,13 @@ class Manifest {
   Result<std::uint64_t> rank(Family family) const;  // its index in families()
   Ino root() const { return {families_.front(), 0}; }
 
-  // The inodes that these return have all their extents in `extents`, however many there are.
+  // Inodes without their external extents, which an ExtentCursor reads.
+  Result<std::optional<meta::Inode>> stored_inode(Ino ino);
+  Result<void> for_each_stored_inode(const InodeVisitor& visit);
+  // The file's first x/ record from this position of the table on. Null if there is none.
+  Result<ExtentRecordRef> extent_record(Ino ino, std::uint64_t position);
+
+  // Inodes with all their extents in `extents`. There may be millions, so the daemon avoids these.
   Result<std::optional<meta::Inode>> inode(Ino ino);
   Result<void> for_each_inode(const InodeVisitor& visit);
 
@@ -70,12 +84,14 @@ class Manifest {
 
  private:
   explicit Manifest(std::unique_ptr<TableReader> table) : table_(std::move(table)) {}
-  Result<meta::Inode> decode(Ino ino, std::string_view value);
+  Result<void> load_extents(Ino ino, meta::Inode& inode);
   Result<void> scan_entries(const std::string& prefix, const EntryVisitor& visit,
                             std::uint64_t position);
 
   const std::unique_ptr<TableReader> table_;
   std::vector<Family> families_;
+  std::array<ExtentRecordRef, 8> decoded_;  // a cache, by position
+  rt::Pacer pacer_;
 };
 
 // Moves the extents out of an inode that has too many, and returns its x/ records in the form that

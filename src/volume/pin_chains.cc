@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "meta/paged_range.h"
+#include "rt/pacer.h"
 #include "volume/pins.h"
 
 namespace etcfs::volume {
@@ -31,6 +32,7 @@ Result<std::map<std::uint64_t, std::string>> fold_arena(const RangeReader& read,
                                                         const std::vector<SnapshotId>& sources,
                                                         Revision at) {
   std::map<std::uint64_t, std::string> parts, damaged;
+  rt::Pacer pacer;
   meta::PagedRange pages({keys.pin(arena, sources.front(), 0),
                           keys.pin(arena, sources.back(), UINT32_MAX), kChainPinsPerPage});
   while (!pages.done()) {
@@ -39,6 +41,7 @@ Result<std::map<std::uint64_t, std::string>> fold_arena(const RangeReader& read,
     for (const meta::KeyValue& stored : page.kvs) {
       const auto key = keys.parse(stored.key);
       if (!key || !std::ranges::binary_search(sources, key->snapshot)) continue;
+      pacer.step(parts[key->number].size() + stored.value.size());
       if (auto sum = toggled_pins(parts[key->number], stored.value); sum && !stored.value.empty())
         parts[key->number] = std::move(*sum);
       else

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "rt/pacer.h"
+
 namespace etcfs::volume {
 namespace {
 
@@ -16,17 +18,18 @@ std::vector<meta::PutOp> pin_records(const meta::VolumeKeys& keys, std::uint64_t
                                      SnapshotId id, const block::BlockSet& blocks) {
   const std::uint64_t part_blocks = std::min(arena_blocks, meta::kPinPartBlocks);
   std::vector<meta::PutOp> records;
-  std::uint64_t done = 0;  // the end of the last part
-  for (const meta::DeviceRange run : blocks.inside(block::BlockSet::kAll)) {
-    while (done < run.end()) {
-      const std::uint64_t first = std::max(done, run.block - run.block % part_blocks);
-      std::vector<meta::DeviceRange> ranges = blocks.inside({first, part_blocks});
-      for (meta::DeviceRange& range : ranges) range.block -= first;
-      const ArenaNo arena{static_cast<std::uint32_t>(first / arena_blocks)};
-      records.push_back(
-          {keys.pin(arena, id, first % arena_blocks / part_blocks), meta::encode_pins(ranges)});
-      done = first + part_blocks;
+  rt::Pacer pacer;
+  for (std::uint64_t first = 0;; first += part_blocks) {
+    if (const block::BlockSet::Run run = blocks.run_at(first); !run.inside) {
+      if (run.range.end() == block::BlockSet::kAll.end()) break;
+      first = run.range.end() - run.range.end() % part_blocks;
     }
+    std::vector<meta::DeviceRange> ranges = blocks.inside({first, part_blocks});
+    for (meta::DeviceRange& range : ranges) range.block -= first;
+    const ArenaNo arena{static_cast<std::uint32_t>(first / arena_blocks)};
+    records.push_back(
+        {keys.pin(arena, id, first % arena_blocks / part_blocks), meta::encode_pins(ranges)});
+    pacer.step(ranges.size());
   }
   return records;
 }

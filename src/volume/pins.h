@@ -7,7 +7,7 @@
 
 namespace etcfs::volume {
 
-// The pin/ keys and values that pin these blocks for a snapshot.
+// The pin/ keys and values that pin these blocks for a snapshot. May block.
 std::vector<meta::PutOp> pin_records(const meta::VolumeKeys& keys, std::uint64_t arena_blocks,
                                      SnapshotId id, const block::BlockSet& blocks);
 

@@ -4,6 +4,7 @@
 
 #include "block/identity.h"
 #include "block/little_endian.h"
+#include "rt/pacer.h"
 
 namespace etcfs::volume {
 namespace {
@@ -104,6 +105,10 @@ struct TableReader::Page {
     std::string_view value;  // in `bytes`
   };
   std::string_view key(const Row& row) const { return {keys.data() + row.key_at, row.key_bytes}; }
+  std::uint64_t rows_before(std::string_view bound) const {
+    const auto is_before = [&](const Row& row) { return key(row) < bound; };
+    return static_cast<std::uint64_t>(std::ranges::partition_point(rows, is_before) - rows.begin());
+  }
 
   Result<void> parse() {
     std::string previous, current;
@@ -139,7 +144,8 @@ Result<std::unique_ptr<TableReader>> TableReader::open(ByteSource source, std::u
 
 Result<void> TableReader::parse_index(std::string_view index, std::uint64_t page_bytes) {
   std::uint64_t offset = 0;
-  for (Input in(index); !in.empty();) {
+  rt::Pacer pacer;
+  for (Input in(index); !in.empty(); pacer.step()) {
     PageInfo info{.offset = offset, .position = records_};
     ETCFS_TRY(info.first_key, in.bytes(kMaxTableKeyBytes));
     ETCFS_TRY(info.bytes, in.number(kMaxPageBytes));
@@ -185,6 +191,15 @@ Result<std::optional<std::string>> TableReader::find(std::string_view key) {
   return value;
 }
 
+Result<std::uint64_t> TableReader::lower_bound(std::string_view key) {
+  const auto after = std::ranges::partition_point(
+      index_, [key](const PageInfo& info) { return info.first_key < key; });
+  if (after == index_.begin()) return std::uint64_t{0};
+  const auto number = static_cast<std::size_t>(after - index_.begin()) - 1;
+  ETCFS_TRY(const PageRef loaded, page(number));
+  return index_[number].position + loaded->rows_before(key);
+}
+
 Result<void> TableReader::scan(std::string_view prefix, const Visitor& visit,
                                std::uint64_t position) {
   const auto after = std::partition_point(index_.begin(), index_.end(), [&](const PageInfo& info) {
@@ -196,10 +211,7 @@ Result<void> TableReader::scan(std::string_view prefix, const Visitor& visit,
     if (info.first_key > prefix && !info.first_key.starts_with(prefix)) break;
     ETCFS_TRY(const PageRef loaded, page(n));
     const auto& rows = loaded->rows;
-    const auto match = std::partition_point(
-        rows.begin(), rows.end(), [&](const Page::Row& row) { return loaded->key(row) < prefix; });
-    auto i = std::max(static_cast<std::uint64_t>(match - rows.begin()),
-                      position - std::min(position, info.position));
+    auto i = std::max(loaded->rows_before(prefix), position - std::min(position, info.position));
     for (; i < rows.size(); ++i) {
       const Record record{loaded->key(rows[i]), rows[i].value, info.position + i};
       if (!record.key.starts_with(prefix)) return {};

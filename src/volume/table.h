@@ -52,6 +52,8 @@ class TableReader {
 
   std::uint64_t records() const { return records_; }
   Result<std::optional<std::string>> find(std::string_view key);
+  // The number of records whose keys are less than `key`.
+  Result<std::uint64_t> lower_bound(std::string_view key);
   // Visits the keys that begin with `prefix`, in order, except those before `position`.
   Result<void> scan(std::string_view prefix, const Visitor& visit, std::uint64_t position = 0);
 

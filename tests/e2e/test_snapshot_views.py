@@ -3,6 +3,7 @@
 
 import ctypes
 import fcntl
+import hashlib
 import itertools
 import mmap
 import os
@@ -390,6 +391,27 @@ class SnapshotViews(CtlCase):
             return {name for name in os.listdir(one) if os.lstat(one / name).st_ino == os.lstat(other / name).st_ino}
         self.assertEqual({"file", "sparse", "program"}, same_numbers(first, second))
         self.assertEqual(set(), same_numbers(second, on_b))
+
+    def test_a_file_with_many_extent_records_equals_its_snapshot_and_clone(self):
+        on_a, on_b = self.volume()
+        with open(on_a / "image", "wb", buffering=0) as image:
+            # The second pass fills the first holes, so that one run of data spans several records.
+            for blocks in range(3, 900, 2), range(4, 300, 2):
+                for block in blocks:
+                    os.pwrite(image.fileno(), struct.pack("I", block) * (BLOCK // 4), block * BLOCK)
+                os.fsync(image.fileno())
+            image.truncate(910 * BLOCK + 1)
+        snapshot = self.snapshot(on_b)
+        self.ctl("volume", "clone", snapshot, "image-clone")
+
+        def state(directory):
+            with open(directory / "image", "rb", buffering=0) as file:
+                fd = file.fileno()
+                seeks = [outcome(os.lseek, fd, at, whence)
+                         for at in range(0, 915 * BLOCK, BLOCK + 512) for whence in (os.SEEK_DATA, os.SEEK_HOLE)]
+                return os.fstat(fd).st_blocks, seeks, hashlib.sha256(os.pread(fd, 4 * MIB, 0)).digest()
+        self.assertEqual(state(on_a), state(snapshot))
+        self.assertEqual(state(on_a), state(self.a / "image-clone"))
 
     def test_tar_selects_changed_files_by_time(self):
         on_a, on_b = self.volume()

@@ -4,7 +4,7 @@
 
 #include "block/little_endian.h"
 #include "meta/schema/xattrs.h"
-#include "rt/rt.h"
+#include "rt/pacer.h"
 #include "volume/changes/writer.h"
 #include "volume/stored_manifest.h"
 
@@ -54,35 +54,35 @@ Result<void> DerivedManifest::open_base(const meta::SnapshotInfo& base) {
   return {};
 }
 
-Result<std::vector<meta::Extent>> DerivedManifest::staged_extents() const {
+Result<void> DerivedManifest::for_each_staged(
+    const std::function<void(const meta::Extent&)>& visit) const {
   const meta::Keys& keys = catalog_.tree_keys();
   ETCFS_TRY(const auto stored, catalog_.get(keys.inode(request_.data_file), at_));
   if (!stored) return Err(Reason::kNotFound, "the file with the changes has been deleted");
-  ETCFS_TRY(meta::Inode file, meta::decode_inode(stored->value));
+  ETCFS_TRY(const meta::Inode file, meta::decode_inode(stored->value));
   if (!S_ISREG(file.mode) || file.volume != VolumeId{})
     return invalid("the changes must be in a regular file outside any volume");
   const std::string* checkpoint = meta::find_xattr(file, volume::kCheckpointAttribute);
   if (!checkpoint || checkpoint->size() < 8 ||
       block::load_le(*checkpoint, 0) != request_.replica->id)
     return Err(Reason::kBusy, "the file has the changes of another transfer");
-  const auto append = [&file](const meta::KeyValue& record) -> Result<void> {
+  for (const meta::Extent& extent : file.extents) visit(extent);
+  if (!file.external_extents) return {};
+  const auto visit_record = [&visit](const meta::KeyValue& record) -> Result<void> {
     ETCFS_TRY(const auto extents, meta::decode_extents(record.value));
-    file.extents.insert(file.extents.end(), extents.begin(), extents.end());
+    for (const meta::Extent& extent : extents) visit(extent);
     return {};
   };
-  if (file.external_extents)
-    ETCFS_CHECK(catalog_.scan(keys.extents_of(request_.data_file), at_, append));
-  return std::move(file.extents);
+  return catalog_.scan(keys.extents_of(request_.data_file), at_, visit_record);
 }
 
 // The file has the table, and from the next block on the data.
 Result<void> DerivedManifest::open_changes() {
-  ETCFS_TRY(const auto extents, staged_extents());
   const std::uint64_t table_blocks = blocks_of(request_.changes_bytes);
   std::vector<meta::DeviceRange> table{{0, volume::kTokenBlocks}};  // which is never read
   std::uint64_t next = 0;
-  for (const meta::Extent& extent : extents) {
-    if (extent.unwritten() || extent.file_block != next) break;
+  ETCFS_CHECK(for_each_staged([&](const meta::Extent& extent) {
+    if (extent.unwritten() || extent.file_block != next) return;  // and so for all later ones
     next = extent.file_end();
     const std::uint64_t head =
         std::min(extent.blocks, table_blocks - std::min(table_blocks, extent.file_block));
@@ -90,7 +90,7 @@ Result<void> DerivedManifest::open_changes() {
     if (head < extent.blocks)
       data_.emplace_back(extent.slice(extent.file_block + head, extent.blocks - head)).file_block -=
           table_blocks;
-  }
+  }));
   auto source = volume::with_read_ahead(volume::manifest_source(device_, std::move(table)),
                                         request_.changes_bytes);
   auto opened = volume::TableReader::open(std::move(source), request_.changes_bytes);
@@ -104,10 +104,13 @@ Result<block::BlockSet> DerivedManifest::write(volume::ManifestWriter& out,
   const std::uint64_t expected =
       (base_ ? base_->table().records() : 0) + (changes_ ? changes_->records() : 0);
   const auto on_progress = [&](std::uint64_t records) {
-    rt::yield_to_all();
-    return task.report("writing records", records, expected);
+    return task.report("writing records", records, std::max(records, expected));
   };
-  auto applied = volume::apply_changes({base_.get(), changes_.get(), data_, on_progress}, out);
+  ETCFS_TRY(const auto stored, catalog_.get(catalog_.tree_keys().super(), at_));
+  ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
+  auto applied = volume::apply_changes(
+      {base_.get(), changes_.get(), data_, on_progress, super.incompatible_features}, out);
+  for (rt::Pacer pacer; !data_.empty(); pacer.step()) data_.pop_back();
   if (!applied && applied.error() == Reason::kCorrupt)
     return invalid("the resulting files are inconsistent (" + applied.message() +
                    "); run etcfsctl check on both sides");

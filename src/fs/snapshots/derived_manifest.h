@@ -26,7 +26,7 @@ class DerivedManifest {
  private:
   Result<void> check_unchanged(const meta::Volume& volume) const;
   Result<void> open_base(const meta::SnapshotInfo& base);
-  Result<std::vector<meta::Extent>> staged_extents() const;
+  Result<void> for_each_staged(const std::function<void(const meta::Extent&)>& visit) const;
   Result<void> open_changes();
 
   const volume::Catalog& catalog_;
@@ -35,7 +35,7 @@ class DerivedManifest {
   const Revision at_;
   std::unique_ptr<volume::Manifest> base_;
   std::unique_ptr<volume::TableReader> changes_;
-  std::vector<meta::Extent> data_;
+  std::deque<meta::Extent> data_;
   meta::Amount limit_;
   std::uint64_t numbering_ = 0;
 };

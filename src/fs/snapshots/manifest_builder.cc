@@ -9,6 +9,7 @@
 #include "block/little_endian.h"
 #include "fs/snapshots/derived_manifest.h"
 #include "meta/schema/quota_keys.h"
+#include "rt/pacer.h"
 #include "volume/manifest.h"
 
 namespace etcfs::fs {
@@ -22,7 +23,7 @@ constexpr std::size_t kWriteBytes = kMiB;
 // Each range changes up to six keys of the free map, and a part is one step.
 constexpr std::size_t kRangesPerPart = 3;
 constexpr std::size_t kTokenBytes = 32;
-constexpr std::uint64_t kManifestRecordsPerYield = 512;
+constexpr std::uint64_t kManifestRecordsPerReport = 512;
 
 // Appends bytes to the blocks that the snapshot's snapmap/ keys own.
 class BlockAppender {
@@ -175,10 +176,8 @@ class Builder {
 
   Result<void> scan(std::string_view kind, Result<void> (Builder::*add)(const KeyValue&)) {
     return catalog_.scan_tree(kind, families_, at_, [&](const KeyValue& stored) -> Result<void> {
-      if (++records_ % kManifestRecordsPerYield == 0) {
+      if (++records_ % kManifestRecordsPerReport == 0)
         ETCFS_CHECK(task_.report("reading records", records_, expected_records_));
-        rt::yield_to_all();
-      }
       return (this->*add)(stored);
     });
   }
@@ -196,6 +195,7 @@ class Builder {
       pinned_.add({e.device_block, e.blocks});
       pinned_.add(e.sum_range());
       snapshot_.usage.blocks += static_cast<std::int64_t>(e.blocks);
+      pacer_.step();
     }
     return dropped;
   }
@@ -260,6 +260,7 @@ class Builder {
   std::unordered_set<VolumeId> reclaimed_;
   std::unordered_set<Ino> orphans_;
   block::BlockSet pinned_;
+  rt::Pacer pacer_;
   bool is_derived_ = false, any_external_ = false;
   std::uint64_t records_ = 0, expected_records_ = 0;
   std::string key_;  // a buffer

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "meta/schema/features.h"
+#include "rt/pacer.h"
 #include "volume/bulk_writer.h"
 #include "volume/pin_chains.h"
 #include "volume/pins.h"
@@ -52,6 +53,7 @@ Result<std::vector<meta::PutOp>> PinStore::toggle(SnapshotId member,
                                                   std::span<const meta::PutOp> records) const {
   const std::size_t batch = std::min(kPartsPerRead, d_.stream.limits().txn_ops);
   std::vector<meta::PutOp> changed;
+  rt::Pacer pacer;
   while (changed.size() < records.size()) {
     std::size_t at = changed.size();
     std::vector<meta::KvOp> reads;
@@ -66,6 +68,7 @@ Result<std::vector<meta::PutOp>> PinStore::toggle(SnapshotId member,
       std::string_view before;
       if (old != found.end() && old->key == changed[at].key) before = (old++)->value;
       ETCFS_TRY(changed[at].value, volume::toggled_pins(before, records[at].value));
+      pacer.step(before.size() + records[at].value.size());
     }
   }
   return changed;

@@ -1,7 +1,7 @@
 #include "fs/snapshots/snapshot_list.h"
 
 #include "meta/schema/free_map.h"
-#include "rt/rt.h"
+#include "rt/pacer.h"
 #include "volume/pin_chains.h"
 #include "volume/pins.h"
 #include "volume/stored_manifest.h"
@@ -51,9 +51,10 @@ class ExclusiveSpace {
       for (const DeviceRange range : ranges) {
         for (const DeviceRange again : pinned_.inside(range)) shared_.add(again);
         pinned_.add(range);
+        pacer_.step();
       }
       if (repeats == 0 && snapshots_.contains(*id)) listed_.emplace_back(*id, ranges);
-      rt::yield_to_all();
+      pacer_.step();
     }
   }
 
@@ -63,6 +64,7 @@ class ExclusiveSpace {
     std::vector<DeviceRange> live;
     ETCFS_CHECK(meta::append_mapped(key->chunk, chunk.value, arena_.v * arena_blocks_, live));
     for (const DeviceRange range : live) shared_.add(range);
+    pacer_.step(live.size());
     return {};
   }
 
@@ -72,8 +74,10 @@ class ExclusiveSpace {
       ETCFS_CHECK(catalog_.scan(catalog_.tree_keys().arena_map(arena_), at_,
                                 [this](const meta::KeyValue& chunk) { return add_live(chunk); }));
     for (const auto& [id, ranges] : listed_)
-      for (const DeviceRange range : ranges)
+      for (const DeviceRange range : ranges) {
         snapshots_[id].exclusive_blocks += range.blocks - shared_.count(range);
+        pacer_.step();
+      }
     listed_.clear();
     pinned_ = shared_ = {};
     return {};
@@ -87,6 +91,7 @@ class ExclusiveSpace {
   ArenaNo arena_;
   std::map<SnapshotId, std::vector<DeviceRange>> stored_;
   block::BlockSet pinned_, shared_;
+  rt::Pacer pacer_;
   std::vector<std::pair<SnapshotId, std::vector<DeviceRange>>> listed_;
 };
 

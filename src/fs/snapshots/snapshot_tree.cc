@@ -22,11 +22,11 @@ Ino index_of(VolumeId volume) { return Ino{kIndexBase + volume.v}; }
 bool is_index(Ino ino) { return ino.family() < meta::kLastSnapshot; }
 VolumeId volume_of(Ino index) { return VolumeId{index.v - kIndexBase}; }
 
-Attr attr_of(Ino st_ino, const meta::Inode& rec) {
+Attr attr_of(FileSummary summary, const meta::Inode& rec) {
   const std::uint64_t size = S_ISDIR(rec.mode) ? kBlockBytes : rec.size + rec.symlink.size();
-  const std::uint64_t blocks512 = meta::count_blocks(rec.extents) * (kBlockBytes / 512);
-  return {st_ino,    rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
-          blocks512, rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
+  const std::uint64_t blocks512 = summary.blocks * (kBlockBytes / 512);
+  return {summary.st_ino, rec.mode, rec.uid,   rec.gid,   rec.nlink, size,
+          blocks512,      rec.rdev, rec.atime, rec.mtime, rec.ctime, rec.btime};
 }
 
 // Without cached attributes, each permission check of the kernel sends a GETATTR. That is the only
@@ -35,12 +35,24 @@ Nanos attr_timeout_of(const meta::Inode& rec) {
   return S_ISREG(rec.mode) || S_ISDIR(rec.mode) ? Nanos{0} : kTimeout;
 }
 
-Result<Entry> entry_of(SnapshotView& view, Ino ino) {
-  ETCFS_TRY(const auto inode, view.inode(ino));
-  return Entry{ino, attr_of(view.st_ino(ino, *inode), *inode), attr_timeout_of(*inode), kTimeout};
+// Like map_at(). May block.
+Result<MapRun> load_run(volume::ExtentCursor& extents, std::uint64_t block, std::uint64_t end) {
+  ETCFS_TRY(const meta::Extent* next, extents.find(block));
+  if (!next || next->file_block > block)
+    return MapRun{.blocks = (next ? std::min(next->file_block, end) : end) - block};
+  return MapRun{.kind = next->unwritten() ? MapRun::Kind::kUnwritten : MapRun::Kind::kData,
+                .blocks = std::min(next->file_end(), end) - block,
+                .device_block = next->device_block + (block - next->file_block),
+                .extent = next};
 }
 
 }  // namespace
+
+Result<Entry> SnapshotTree::entry_of(SnapshotView& view, Ino ino) {
+  ETCFS_TRY(const auto inode, view.inode(ino));
+  ETCFS_TRY(const FileSummary summary, d_.views.summary(view, ino, *inode));
+  return Entry{ino, attr_of(summary, *inode), attr_timeout_of(*inode), kTimeout};
+}
 
 template <class Body>
 auto SnapshotTree::with_view(Ino ino, const Body& body)
@@ -98,11 +110,11 @@ Result<VolumeId> SnapshotTree::lineage_of(Ino index) {
 Result<AttrReply> SnapshotTree::getattr(Ino ino) {
   if (!is_index(ino)) {
     ETCFS_TRY(const Entry entry,
-              with_view(ino, [ino](SnapshotView& view) { return entry_of(view, ino); }));
+              with_view(ino, [&](SnapshotView& view) { return entry_of(view, ino); }));
     return AttrReply{entry.attr, entry.attr_timeout};
   }
   ETCFS_TRY(const auto inode, record(ino));
-  return AttrReply{attr_of(ino, *inode), attr_timeout_of(*inode)};
+  return AttrReply{attr_of(FileSummary{ino}, *inode), attr_timeout_of(*inode)};
 }
 
 Result<Entry> SnapshotTree::lookup_handle(Ino ino) {
@@ -193,8 +205,9 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
     const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + bytes);
     block::Buffer& buffer =
         reply.owned.emplace_back(block::Buffer::scratch((end - first) << kBlockShift));
+    volume::ExtentCursor extents = view.extents(ino, *inode);
     for (std::uint64_t b = first; b < end;) {
-      const MapRun run = map_at(inode->extents, b, end);
+      ETCFS_TRY(const MapRun run, load_run(extents, b, end));
       const auto into =
           buffer.span().subspan((b - first) << kBlockShift, run.blocks << kBlockShift);
       if (run.kind == MapRun::Kind::kData)
@@ -221,9 +234,19 @@ Result<std::string> SnapshotTree::path_of(Ino ino) {
 }
 
 Result<std::uint64_t> SnapshotTree::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
-  ETCFS_TRY(const auto inode, record(ino));
-  return seek_in(inode->size, offset, what, [&inode](std::uint64_t block, std::uint64_t end) {
-    return map_at(inode->extents, block, end);
+  return with_view(ino, [&](SnapshotView& view) -> Result<std::uint64_t> {
+    ETCFS_TRY(const auto inode, view.inode(ino));
+    ETCFS_TRY(const FileSummary summary, d_.views.summary(view, ino, *inode));
+    volume::ExtentCursor extents = view.extents(ino, *inode);
+    Result<MapRun> run = MapRun{};
+    auto found = seek_in(inode->size, offset, what, [&](std::uint64_t block, std::uint64_t end) {
+      const MapRun rest{MapRun::Kind::kData, end - block};
+      if (summary.blocks == end) return rest;  // the file has no hole
+      run = load_run(extents, block, end);
+      return run.value_or(rest);
+    });
+    if (!run) return run.failure();
+    return found;
   });
 }
 

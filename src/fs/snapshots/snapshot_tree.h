@@ -59,6 +59,7 @@ class SnapshotTree final : public Tree {
   template <class Body>
   auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>()));
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
+  Result<Entry> entry_of(SnapshotView& view, Ino ino);
   Result<VolumeId> lineage_of(Ino index);
   Result<std::string> path_of(Ino ino);
   Result<Ino> parent_of(Ino directory);

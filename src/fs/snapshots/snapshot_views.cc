@@ -9,7 +9,7 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr std::size_t kMaxIdleViews = 8, kMaxCachedInodes = 256;
+constexpr std::size_t kMaxIdleViews = 8, kMaxCachedInodes = 256, kMaxSummaries = 32768;
 
 // The numbers of file versions: 60 bits of a hash above this base.
 constexpr std::uint64_t kVersionBase = Ino(meta::kFirstViewFamily, 0).v | std::uint64_t{1} << 60;
@@ -37,29 +37,36 @@ Ino SnapshotView::stored(Ino shown) const {
 // numbers. So the number covers the file's blocks, which cannot change while a snapshot has them.
 // Directories keep their own numbers for the same reason, and files with several links because
 // archivers would link them across snapshots.
-Ino SnapshotView::st_ino(Ino shown, const meta::Inode& inode) const {
-  if (!S_ISREG(inode.mode) || inode.nlink != 1) return shown;
+Result<FileSummary> SnapshotView::summarize(Ino shown, const meta::Inode& inode) {
+  FileSummary summary{shown};
   std::uint64_t hash = 0;
   const auto add = [&hash](auto... values) {
     ((hash = mix_version(hash, static_cast<std::uint64_t>(values))), ...);
   };
   add(stored(shown).v, inode.size, inode.ctime.sec, inode.ctime.nsec);
-  // Adding checksums divides the extents, but leaves the file as it is.
-  for (auto next = inode.extents.begin(); next != inode.extents.end();) {
-    meta::Extent run{next->file_block, next->device_block, next->blocks};
-    for (++next;
-         next != inode.extents.end() && !next->sums.empty() && next->file_block == run.file_end() &&
-         next->device_block == run.device_block + run.blocks;
-         ++next)
-      run.blocks += next->blocks;
-    add(run.file_block, run.device_block, run.blocks);
-  }
-  return Ino{kVersionBase | hash >> 4};
+  meta::Extent run;
+  const auto end_run = [&] {
+    if (run.blocks > 0) add(run.file_block, run.device_block, run.blocks);
+  };
+  ETCFS_CHECK(extents(shown, inode).for_each([&](const meta::Extent& next) {
+    // Adding checksums divides the extents, but leaves the file as it is.
+    if (next.sums.empty() || next.file_block != run.file_end() ||
+        next.device_block != run.device_block + run.blocks) {
+      end_run();
+      run = {next.file_block, next.device_block};
+    }
+    run.blocks += next.blocks;
+    summary.blocks += next.blocks;
+    return Result<void>();
+  }));
+  end_run();
+  if (S_ISREG(inode.mode) && inode.nlink == 1) summary.st_ino = Ino{kVersionBase | hash >> 4};
+  return summary;
 }
 
 Result<std::shared_ptr<const meta::Inode>> SnapshotView::inode(Ino shown) {
   if (const auto cached = inodes_.find(shown); cached != inodes_.end()) return cached->second;
-  ETCFS_TRY(std::optional<meta::Inode> inode, manifest_->inode(stored(shown)));
+  ETCFS_TRY(std::optional<meta::Inode> inode, manifest_->stored_inode(stored(shown)));
   if (!inode) return Reason::kStale;
   if (inodes_.size() >= kMaxCachedInodes) inodes_.clear();
   return inodes_[shown] = std::make_shared<const meta::Inode>(std::move(*inode));
@@ -107,6 +114,15 @@ Result<ViewRef> SnapshotViews::open(Family family) {
     views_.push_front(*loaded);
     return loaded;
   }
+}
+
+Result<FileSummary> SnapshotViews::summary(SnapshotView& view, Ino shown,
+                                           const meta::Inode& inode) {
+  if (!inode.external_extents) return view.summarize(shown, inode);
+  if (const auto cached = summaries_.find(shown); cached != summaries_.end()) return cached->second;
+  ETCFS_TRY(const FileSummary made, view.summarize(shown, inode));
+  if (summaries_.size() >= kMaxSummaries) summaries_.clear();
+  return summaries_[shown] = made;
 }
 
 // With a valid lease this epoch is current, so the blocks stay pinned until it has closed the view.

@@ -8,9 +8,15 @@
 #include "block/device.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "volume/catalog.h"
-#include "volume/manifest.h"
+#include "volume/extent_cursor.h"
 
 namespace etcfs::fs {
+
+// The fields of stat(2) that depend on all extents of a file.
+struct FileSummary {
+  Ino st_ino;  // an unchanged file has the same one in all snapshots
+  std::uint64_t blocks = 0;
+};
 
 class SnapshotView {
  public:
@@ -31,11 +37,14 @@ class SnapshotView {
   // Convert between the inode numbers in the manifest and those that the kernel sees.
   Result<Ino> shown(Ino stored) const;
   Ino stored(Ino shown) const;
-  // The number that stat(2) reports. An unchanged file has the same one in all snapshots.
-  Ino st_ino(Ino shown, const meta::Inode& inode) const;
 
-  // With all its extents. kStale if there is none. May block.
+  // Without its external extents. kStale if there is none. May block.
   Result<std::shared_ptr<const meta::Inode>> inode(Ino shown);
+  volume::ExtentCursor extents(Ino shown, const meta::Inode& inode) {
+    return {*manifest_, stored(shown), inode};
+  }
+  // Reads all extents; SnapshotViews::summary() has a cache. May block.
+  Result<FileSummary> summarize(Ino shown, const meta::Inode& inode);
 
   // The snapshot has been removed, so its blocks may have been reused.
   bool closed() const { return closed_; }
@@ -65,6 +74,8 @@ class SnapshotViews {
 
   // The snapshot whose files have this family. kStale if it has been removed. Blocks.
   Result<ViewRef> open(Family family);
+  // May block.
+  Result<FileSummary> summary(SnapshotView& view, Ino shown, const meta::Inode& inode);
   // Confirms what has been read of the view so far. kStale if it is closed. May block.
   Result<void> confirm(const SnapshotView& view) const;
   // Before this node acknowledges the removal. Does not block.
@@ -75,6 +86,8 @@ class SnapshotViews {
 
   const Deps d_;
   std::list<ViewRef> views_;  // the most recently used first
+  // Of files with external extents. They outlast the views: no inode number is used again.
+  std::unordered_map<Ino, FileSummary> summaries_;
   std::uint64_t removals_ = 0;
 };
 

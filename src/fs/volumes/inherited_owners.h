@@ -21,8 +21,12 @@ class InheritedOwners {
   // For the load job and its transaction.
   void announce(VolumeId id, meta::Job& job, meta::Txn& txn) const;
 
+  // If its extents are external, `external_blocks` must be right.
   void add(const meta::Inode& inode) {
-    if (!limits_.empty()) tally_.add(inode);
+    if (limits_.empty()) return;
+    const meta::Extent external{.blocks = inode.external_blocks};
+    tally_.add(inode);
+    if (inode.external_extents) tally_.add_extents(inode, {&external, 1});
   }
 
   // Puts the records, and waits until every node counts in the volume. Blocks.

@@ -1,6 +1,7 @@
 #include "fs/volumes/owner_limits.h"
 
 #include "fs/volumes/volume_loader.h"
+#include "volume/extent_cursor.h"
 #include "volume/owner_usage.h"
 #include "volume/replicas.h"
 #include "volume/stored_manifest.h"
@@ -23,10 +24,17 @@ Result<volume::OwnerAmounts> count_snapshot_owners(const OwnerLimits::Deps& d,
             volume::open_for_scan(d.catalog, d.device, snapshot.id, snapshot.record, at));
   volume::OwnerTally tally;
   std::uint64_t inodes = 0;
-  ETCFS_CHECK(manifest->for_each_inode([&](Ino, const meta::Inode& inode) {
-    tally.add(inode);
-    return note_counted(task, ++inodes, snapshot.record.usage);
-  }));
+  ETCFS_CHECK(
+      manifest->for_each_stored_inode([&](Ino ino, const meta::Inode& inode) -> Result<void> {
+        const auto add = [&](const meta::Extent& extent) {
+          tally.add_extents(inode, {&extent, 1});
+          return Result<void>();
+        };
+        tally.add(inode);
+        if (inode.external_extents)
+          ETCFS_CHECK(volume::ExtentCursor(*manifest, ino, inode).for_each(add));
+        return note_counted(task, ++inodes, snapshot.record.usage);
+      }));
   return tally.sums();
 }
 

@@ -36,27 +36,27 @@ Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
 }
 
 // The first file that needs a sum block takes it over. The others get their sums in the record.
-Result<void> StagedFiles::add_extent(Ino file, const meta::Extent& extent, Extents& out) {
+Result<void> StagedFiles::add_extent(Ino file, const meta::Extent& extent, const Sink& out) {
   const std::pair owner(file, extent.sum_end());
   if (!extent.sums.in_block() ||
-      sum_owners_.try_emplace(extent.sum_range().block, owner).first->second == owner) {
-    out.push_back(extent);
-    return {};
-  }
+      sum_owners_.try_emplace(extent.sum_range().block, owner).first->second == owner)
+    return out(extent);
   ETCFS_CHECK(d_.reader.load_sums(extent.sums.block()));
+  Extents parts;  // the sums may leave the cache while `out` blocks
   for (std::uint64_t b = extent.file_block; b < extent.file_end(); b += meta::kRecordSums) {
     meta::Extent& part =
-        out.emplace_back(extent.slice(b, std::min(meta::kRecordSums, extent.file_end() - b)));
+        parts.emplace_back(extent.slice(b, std::min(meta::kRecordSums, extent.file_end() - b)));
     part.sums = meta::Checksums(d_.reader.known_sums(part));
   }
+  for (meta::Extent& part : parts) ETCFS_CHECK(out(std::move(part)));
   return {};
 }
 
-Result<void> StagedFiles::place(Ino file, const meta::Extent& staged, Extents& out) {
+Result<void> StagedFiles::place(Ino file, const meta::Extent& staged, const Sink& out) {
   const meta::DeviceRange range{staged.device_block, staged.blocks};
   if (used_.count(range) != 0) return invalid("a staged block is used twice");
   used_.add(range);
-  for (std::uint64_t b = range.block; b < range.end();) {
+  for (std::uint64_t b = range.block; b < range.end(); pacer_.step()) {
     const MapRun run = map_at(extents_, b, range.end());
     if (run.kind != MapRun::Kind::kData)
       return invalid("an extent refers to data that is not staged");

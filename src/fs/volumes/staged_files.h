@@ -25,15 +25,16 @@ class StagedFiles {
   // Commits the data, and opens the manifest, which must not outlive this object. Blocks.
   Result<std::unique_ptr<volume::Manifest>> open();
 
-  // Appends the extents that hold these blocks of the data file. Each may be used only once.
+  using Sink = std::function<Result<void>(meta::Extent)>;
+  // Passes on the extents that hold these blocks of the data file. Each may be used only once.
   // May block.
-  Result<void> place(Ino file, const meta::Extent& staged, Extents& out);
+  Result<void> place(Ino file, const meta::Extent& staged, const Sink& out);
   // In the body of an operation: takes all blocks from the data file, which must be unchanged.
   Result<void> hand_over(Attempt& a, Transaction& txn);
 
  private:
   Result<InodeRef> lock(Ino ino) const;
-  Result<void> add_extent(Ino file, const meta::Extent& extent, Extents& out);
+  Result<void> add_extent(Ino file, const meta::Extent& extent, const Sink& out);
   Result<Extents> data_extents() const;
   Result<std::string> read_manifest(std::uint64_t offset, std::size_t length) const;
 
@@ -42,6 +43,7 @@ class StagedFiles {
   Extents extents_;
   block::BlockSet used_;  // blocks of the data file
   std::uint64_t unused_ = 0;
+  rt::Pacer pacer_;
   // By sum block: the file that takes it over, and the sum_end() of its extents.
   std::map<std::uint64_t, std::pair<Ino, std::uint64_t>> sum_owners_;
 };

@@ -14,6 +14,8 @@
 #include "meta/schema/features.h"
 #include "meta/schema/usage.h"
 #include "volume/bulk_writer.h"
+#include "volume/extent_cursor.h"
+#include "volume/extent_splitter.h"
 #include "volume/stored_manifest.h"
 
 namespace etcfs::fs {
@@ -226,17 +228,34 @@ class VolumeLoader::Load {
                                         {request_.mode, request_.uid, request_.gid});
       has_root_ = S_ISDIR(inode.mode);
     }
-    const auto is_far = [](const meta::Extent& e) { return e.file_block >= kFarBlock; };
-    if (std::count_if(inode.extents.begin(), inode.extents.end(), is_far) >
-        std::ptrdiff_t{kMaxFarExtents} + kFarSlack)
-      return Err(
-          Reason::kFileTooBig,
-          fmt::format("a file has more than {} extents beyond its first 256 PiB", kMaxFarExtents));
-    info_.usage = info_.usage + meta::inode_usage(inode) + meta::extent_usage(inode.extents);
+    info_.usage = info_.usage + meta::inode_usage(inode);
     owners_.add(inode);
-    for (auto& [start, value] : volume::split_extents(inode, d_.limits.known_features()))
-      ETCFS_CHECK(put(meta::extents_key(tree_keys_, ino, start), std::move(value)));
     return put(tree_keys_.inode(ino), meta::encode(inode));
+  }
+
+  // Puts the file's x/ records, or leaves its new extents in the inode.
+  Result<void> copy_extents(Ino stored, Ino ino, meta::Inode& inode) {
+    const auto put_record = [&](meta::RecordStart start, std::string value) {
+      return put(meta::extents_key(tree_keys_, ino, start), std::move(value));
+    };
+    volume::ExtentSplitter splitter(d_.limits.known_features(), put_record);
+    std::ptrdiff_t far = 0;
+    const auto add = [&](meta::Extent extent) -> Result<void> {
+      if (extent.file_block >= kFarBlock && ++far > std::ptrdiff_t{kMaxFarExtents} + kFarSlack)
+        return Err(Reason::kFileTooBig,
+                   fmt::format("a file has more than {} extents beyond its first 256 PiB",
+                               kMaxFarExtents));
+      meta::add_usage(info_.usage, meta::extent_usage({&extent, 1}));
+      return splitter.add(std::move(extent));
+    };
+    const auto copy = [&](meta::Extent extent) -> Result<void> {
+      if (staged_ && !extent.borrowed()) return staged_->place(stored, extent, add);
+      if (info_.record.origin == SnapshotId{}) return Reason::kCorrupt;
+      extent.flags = meta::Extent::kBorrowed;
+      return add(std::move(extent));
+    };
+    ETCFS_CHECK(volume::ExtentCursor(*manifest_, stored, inode).for_each(copy));
+    return splitter.finish(inode);
   }
 
   Result<void> copy_inode(Ino stored, meta::Inode inode) {
@@ -247,16 +266,8 @@ class VolumeLoader::Load {
       ETCFS_TRY(const Ino home, renumber(Ino(inode.birth_family, 0)));
       inode.birth_family = home.family();
     }
-    for (meta::Extent e : std::exchange(inode.extents, {})) {
-      if (staged_ && !e.borrowed()) {
-        ETCFS_CHECK(staged_->place(stored, e, inode.extents));
-        continue;
-      }
-      if (info_.record.origin == SnapshotId{}) return Reason::kCorrupt;
-      e.flags = meta::Extent::kBorrowed;
-      inode.extents.push_back(e);
-    }
     ETCFS_TRY(const Ino ino, renumber(stored));
+    ETCFS_CHECK(copy_extents(stored, ino, inode));
     return put_inode(ino, std::move(inode));
   }
 
@@ -291,7 +302,7 @@ class VolumeLoader::Load {
     if (manifest_) {
       ETCFS_CHECK(
           manifest_->for_each_entry([this](const auto& entry) { return copy_entry(entry); }));
-      ETCFS_CHECK(manifest_->for_each_inode(
+      ETCFS_CHECK(manifest_->for_each_stored_inode(
           [this](Ino ino, meta::Inode inode) { return copy_inode(ino, std::move(inode)); }));
     } else {
       ETCFS_CHECK(put_inode(Ino(info_.id, 0), empty_root()));

@@ -1,37 +1,17 @@
 #include "volume/changes/applier.h"
 
-#include <algorithm>
-#include <charconv>
-
+#include "volume/changes/extent_resolver.h"
 #include "volume/changes/record_cursor.h"
 #include "volume/changes/tree_check.h"
 #include "volume/changes/writer.h"
+#include "volume/extent_splitter.h"
 
 namespace etcfs::volume {
 namespace {
 
-constexpr std::uint64_t kRecordsPerProgress = 512;
+constexpr std::size_t kUnitsPerRecord = 4;  // see rt::Pacer
 
 Err bad_changes(std::string_view what) { return Err(Reason::kCorrupt, what); }
-
-// Appends the extents that have the blocks of `piece`, which are file blocks of `from`.
-Result<void> place_piece(const meta::Extent& piece, std::span<const meta::Extent> from,
-                         std::vector<meta::Extent>& out) {
-  if (piece.unwritten() || (!out.empty() && piece.file_block < out.back().file_end()))
-    return bad_changes("the extents of a file are invalid");
-  auto next = std::ranges::upper_bound(from, piece.device_block, {}, &meta::Extent::file_end);
-  for (std::uint64_t done = 0; done < piece.blocks; ++next) {
-    const std::uint64_t at = piece.device_block + done;
-    if (next == from.end() || next->file_block > at)
-      return bad_changes("a file refers to data that is missing");
-    const std::uint64_t blocks = std::min(piece.blocks - done, next->file_end() - at);
-    meta::Extent& placed = out.emplace_back(next->slice(at, blocks));
-    placed.file_block = piece.file_block + done;
-    placed.flags = 0;
-    done += blocks;
-  }
-  return {};
-}
 
 class ChangeApplier {
  public:
@@ -48,16 +28,17 @@ class ChangeApplier {
                       &ChangeApplier::change_entry));
     ETCFS_CHECK(merge({base, RecordCursor::Kind::kInodes}, "i", &ChangeApplier::keep_inode,
                       &ChangeApplier::change_inode));
-    ETCFS_CHECK(end_changed_inode());
     ETCFS_CHECK(check_.finish());
-    for (const auto& [key, value] : extent_records_) {
-      ETCFS_CHECK(count_record());
-      ETCFS_CHECK(out_.add(key, value));
-    }
+    for (const File& file : large_files_) ETCFS_CHECK(add_extent_records(file));
     return std::move(applied_);
   }
 
  private:
+  struct File {
+    Ino ino;
+    Ino in_base;      // if it is unchanged
+    std::string key;  // otherwise, in the changes
+  };
   using Keep = Result<void> (ChangeApplier::*)(const RecordCursor& old);
   using Change = Result<void> (ChangeApplier::*)(std::string_view key, std::string_view value);
 
@@ -81,9 +62,14 @@ class ChangeApplier {
     return keep_before(keys_.all(kind) + '~');
   }
 
+  Result<void> pace(std::size_t units) {
+    return pacer_.step(units) && source_.on_progress ? source_.on_progress(records_)
+                                                     : Result<void>();
+  }
+
   Result<void> count_record() {
-    if (++records_ % kRecordsPerProgress != 0 || !source_.on_progress) return {};
-    return source_.on_progress(records_);
+    ++records_;
+    return pace(kUnitsPerRecord);
   }
 
   Result<void> keep_entry(const RecordCursor& old) { return change_entry(old.key(), old.value()); }
@@ -98,84 +84,88 @@ class ChangeApplier {
   }
 
   Result<void> keep_inode(const RecordCursor& old) {
-    ETCFS_CHECK(end_changed_inode());
     const std::optional<Ino> ino = keys_.parse_inode(old.key());
     if (!ino) return Reason::kCorrupt;
     ETCFS_TRY(meta::Inode inode, old.inode());
-    return add_inode(*ino, inode, old.has_extent_records() ? std::string_view() : old.value());
+    if (old.has_extent_records()) return add_file({*ino, old.stored_ino()}, inode);
+    ETCFS_CHECK(count_inode(*ino, inode));
+    for (const meta::Extent& extent : inode.extents) ETCFS_CHECK(claim(extent));
+    return out_.add_inode(*ino, inode, old.value());
   }
 
   Result<void> change_inode(std::string_view key, std::string_view value) {
-    if (changed_ && key.starts_with(changed_->key + '/')) return add_pieces(key, value);
-    ETCFS_CHECK(end_changed_inode());
+    if (!pieces_prefix_.empty() && key.starts_with(pieces_prefix_)) return {};
     const std::optional<Ino> ino = keys_.parse_inode(key);
     if (!ino || meta::in_snapshots(*ino)) return bad_changes("an inode number is invalid");
     if (value.empty()) return {};
     ETCFS_TRY(meta::Inode inode, meta::decode_inode(value));
     if (!inode.extents.empty() || inode.external_extents)
       return bad_changes("an inode has extents of its own");
-    changed_ = Changed{std::string(key), *ino, std::move(inode)};
-    return {};
+    pieces_prefix_.assign(key) += '/';
+    return add_file({.ino = *ino, .key = std::string(key)}, inode);
   }
 
-  Result<void> add_pieces(std::string_view key, std::string_view value) {
-    const std::string_view digits = key.substr(key.rfind('/') + 1);
-    Ino source;
-    if (std::from_chars(digits.begin(), digits.end(), source.v, 16).ec != std::errc())
-      return bad_changes("an inode number is invalid");
-    if (source != Ino{} && source != lender_ && source_.base) {
-      ETCFS_TRY(auto inode, source_.base->inode(source));
-      lender_ = source;
-      lent_ = inode ? std::move(inode->extents) : std::vector<meta::Extent>();
-    }
-    ETCFS_TRY(const auto pieces, meta::decode_extents(value));
-    for (const meta::Extent& piece : pieces) {
-      if (piece.borrowed() && source == Ino{}) return bad_changes("an extent has no source");
-      ETCFS_CHECK(place_piece(piece,
-                              piece.borrowed() ? std::span(std::as_const(lent_)) : source_.data,
-                              changed_->inode.extents));
-    }
-    return {};
+  Result<void> visit_extents(const File& file, const ExtentResolver::Visitor& visit) {
+    return file.key.empty() ? resolver_.visit_kept(file.in_base, visit)
+                            : resolver_.visit_changed(file.key, visit);
   }
 
-  Result<void> end_changed_inode() {
-    if (!changed_) return {};
-    Changed changed = *std::exchange(changed_, std::nullopt);
-    return add_inode(changed.ino, changed.inode, {});
-  }
-
-  // `stored` is the encoded inode, if that is at hand.
-  Result<void> add_inode(Ino ino, meta::Inode& inode, std::string_view stored) {
-    ETCFS_CHECK(check_.add_inode(ino, inode));
-    ++applied_.usage.inodes;
-    for (const meta::Extent& extent : inode.extents) {
-      const meta::DeviceRange range{extent.device_block, extent.blocks};
-      if (applied_.blocks.count(range) != 0) return bad_changes("a block is used twice");
-      applied_.blocks.add(range);
-      applied_.blocks.add(extent.sum_range());
-      applied_.usage.blocks += static_cast<std::int64_t>(extent.blocks);
+  // The x/ records follow all inodes, so this reads only as far as it takes to tell if there are
+  // any.
+  Result<void> add_file(File file, meta::Inode& inode) {
+    const Ino ino = file.ino;
+    inode.extents.clear();
+    ETCFS_CHECK(visit_extents(file, [&inode](meta::Extent extent) -> Result<bool> {
+      inode.extents.push_back(std::move(extent));
+      return inode.extents.size() <= meta::kInlineExtents;
+    }));
+    ETCFS_CHECK(count_inode(ino, inode));
+    inode.external_extents = inode.extents.size() > meta::kInlineExtents;
+    if (inode.external_extents) {
+      inode.extents.clear();
+      large_files_.push_back(std::move(file));
     }
-    if (!stored.empty()) return out_.add_inode(ino, inode, stored);
-    for (auto& [start, value] : split_extents(inode))
-      extent_records_.emplace_back(meta::extents_key(keys_, ino, start), std::move(value));
+    for (const meta::Extent& extent : inode.extents) ETCFS_CHECK(claim(extent));
     return out_.add_inode(ino, inode);
   }
 
-  // An inode whose extents may still follow.
-  struct Changed {
-    std::string key;
-    Ino ino;
-    meta::Inode inode;
-  };
+  Result<void> add_extent_records(const File& file) {
+    const auto put = [&](meta::RecordStart start, const std::string& value) -> Result<void> {
+      ETCFS_CHECK(count_record());
+      return out_.add(meta::extents_key(keys_, file.ino, start), value);
+    };
+    ExtentSplitter splitter(source_.features, put);
+    ETCFS_CHECK(visit_extents(file, [&](meta::Extent extent) -> Result<bool> {
+      ETCFS_CHECK(claim(extent));
+      ETCFS_CHECK(splitter.add(std::move(extent)));
+      return true;
+    }));
+    meta::Inode unused;  // the readers of a manifest ignore external_blocks
+    return splitter.finish(unused);
+  }
+
+  Result<void> count_inode(Ino ino, const meta::Inode& inode) {
+    ++applied_.usage.inodes;
+    return check_.add_inode(ino, inode);
+  }
+
+  Result<void> claim(const meta::Extent& extent) {
+    const meta::DeviceRange range{extent.device_block, extent.blocks};
+    if (applied_.blocks.count(range) != 0) return bad_changes("a block is used twice");
+    applied_.blocks.add(range);
+    applied_.blocks.add(extent.sum_range());
+    applied_.usage.blocks += static_cast<std::int64_t>(extent.blocks);
+    return pace(1);
+  }
 
   const ChangeSource& source_;
   ManifestWriter& out_;
   const meta::Keys& keys_;
+  ExtentResolver resolver_{source_};
   TreeCheck check_;
-  std::optional<Changed> changed_;
-  Ino lender_;  // an inode of the base, and its extents
-  std::vector<meta::Extent> lent_;
-  std::vector<std::pair<std::string, std::string>> extent_records_;
+  std::string pieces_prefix_;  // of the last changed inode; the resolver reads these records
+  std::deque<File> large_files_;
+  rt::Pacer pacer_;
   AppliedChanges applied_;
   std::uint64_t records_ = 0;
 };

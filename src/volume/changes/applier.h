@@ -1,6 +1,8 @@
 // Makes a manifest from an older one and a table of changes (docs/format/replication.md).
 #pragma once
 
+#include <deque>
+
 #include "block/block_set.h"
 #include "volume/manifest.h"
 
@@ -10,9 +12,10 @@ struct ChangeSource {
   Manifest* base = nullptr;
   TableReader* changes = nullptr;  // null: there are none
   // Where the data that came with the changes is. Its first block is file block 0. Ascending.
-  std::span<const meta::Extent> data;
+  const std::deque<meta::Extent>& data;
   // Called often, with the number of records so far. Its error ends the work.
   std::function<Result<void>(std::uint64_t records)> on_progress;
+  std::uint64_t features = 0;  // of the filesystem that gets the result
 };
 
 struct AppliedChanges {

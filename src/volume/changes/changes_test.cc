@@ -2,6 +2,7 @@
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 
+#include "meta/schema/features.h"
 #include "tests/fixtures/tables.h"
 #include "volume/changes/applier.h"
 #include "volume/changes/writer.h"
@@ -117,7 +118,9 @@ struct Replica {
   std::string base, copy;  // the manifests of the common snapshot
   std::vector<std::uint64_t> device;
   std::string changes;
-  std::vector<meta::Extent> data;
+  std::deque<meta::Extent> data;
+  std::uint64_t features = 0;
+  std::function<Result<void>(std::uint64_t)> on_progress;
   bool cloned = false;
 
   WrittenChanges send(const std::string& manifest) {
@@ -142,7 +145,8 @@ struct Replica {
     ETCFS_TRY(const auto reader, TableReader::open(tables::source_of(table), table.size()));
     std::string result;
     ManifestWriter writer(tables::sink_to(result));
-    ETCFS_CHECK(apply_changes({open_manifest(copy).get(), reader.get(), data}, writer));
+    ETCFS_CHECK(apply_changes(
+        {open_manifest(copy).get(), reader.get(), data, on_progress, features}, writer));
     ETCFS_CHECK(writer.finish());
     return result;
   }
@@ -163,6 +167,7 @@ TEST(Changes, ACopyFollowsItsSourceAndGetsEachBlockOnce) {
     tables::Random random(seed);
     SourceTree tree;
     Replica replica;
+    replica.features = seed > 2 ? meta::kFeatureExtentRanges : 0;
     for (int round = 0; round < 8; ++round) {
       if (round % 3 == 2 && seed % 2 == 0) tree.directories.erase(tree.directories.begin());
       if (round % 3 == 2) tree.renumber();
@@ -188,6 +193,25 @@ TEST(Changes, NewNumbersAndUntouchedExtentsAreNotSent) {
   EXPECT_EQ(written.data.at(0).second.device_block, 4U);
   EXPECT_EQ(written.inodes, 1U);
   EXPECT_LT(written.bytes, 300U);
+}
+
+TEST(Changes, OneLargeFileIsAppliedInSlices) {
+  SourceTree tree;
+  SourceTree::Blocks& blocks = tree.directories[30][1].blocks;
+  for (std::uint64_t at = 0; at < 3 * rt::Pacer::kSliceUnits; ++at) blocks[2 * at] = at + 1;
+  Replica replica;
+  int slices = 0;
+  replica.on_progress = [&slices](std::uint64_t) {
+    ++slices;
+    return Result<void>();
+  };
+  replica.update(tree);
+  EXPECT_EQ(slices, 3);
+  EXPECT_EQ(replica.update(tree).inodes, 0U);
+  EXPECT_EQ(slices, 6);
+  std::swap(blocks[10], blocks[5000]);
+  EXPECT_EQ(replica.update(tree).data_blocks, 0U);
+  EXPECT_EQ(slices, 9);
 }
 
 TEST(Changes, ACloneMayHaveTheNumberOfItsSource) {

@@ -1,5 +1,7 @@
 #include "volume/changes/record_cursor.h"
 
+#include "meta/kv.h"
+
 namespace etcfs::volume {
 namespace {
 
@@ -17,14 +19,23 @@ Result<void> RecordCursor::advance() {
   return ++at_ == kCursorRows ? fill() : Result<void>();
 }
 
+// Reads the first record of each file.
 Result<void> RecordCursor::find_extent_records() {
-  return tree_.manifest->table().scan(manifest_keys().all("x"),
-                                      [this](const auto& record) -> Result<bool> {
-                                        const auto key = manifest_keys().parse_extents(record.key);
-                                        if (!key) return Reason::kCorrupt;
-                                        external_.insert(key->ino);
-                                        return true;
-                                      });
+  TableReader& table = tree_.manifest->table();
+  const meta::Keys& keys = manifest_keys();
+  for (std::uint64_t position = 0;;) {
+    std::optional<Ino> file;
+    const auto take = [&](const TableReader::Record& record) -> Result<bool> {
+      const auto key = keys.parse_extents(record.key);
+      if (!key) return Reason::kCorrupt;
+      file = key->ino;
+      return false;
+    };
+    ETCFS_CHECK(table.scan(keys.all("x"), take, position));
+    if (!file) return {};
+    if (!external_.insert(*file).second) return Reason::kCorrupt;
+    ETCFS_TRY(position, table.lower_bound(meta::prefix_end(keys.extents_of(*file))));
+  }
 }
 
 Result<void> RecordCursor::fill() {
@@ -79,15 +90,6 @@ Result<void> RecordCursor::renumber_inode(Row& row) const {
   row.key = manifest_keys().inode(ino);
   row.value = meta::encode(inode);
   return {};
-}
-
-Result<meta::Inode> RecordCursor::inode() const {
-  ETCFS_TRY(meta::Inode inode, meta::decode_inode(value()));
-  if (!std::exchange(inode.external_extents, false)) return inode;
-  ETCFS_TRY(auto whole, tree_.manifest->inode(stored_ino()));
-  if (!whole) return Reason::kCorrupt;
-  inode.extents = std::move(whole->extents);
-  return inode;
 }
 
 }  // namespace etcfs::volume

@@ -27,7 +27,7 @@ class RecordCursor {
   // The rest is only for inodes.
   Ino stored_ino() const { return rows_[at_].stored; }
   bool has_extent_records() const { return external_.contains(stored_ino()); }
-  Result<meta::Inode> inode() const;  // with all its extents; may block
+  Result<meta::Inode> inode() const { return meta::decode_inode(value()); }
 
  private:
   struct Row {

@@ -6,6 +6,8 @@
 
 #include <algorithm>
 
+#include "rt/pacer.h"
+
 namespace etcfs::volume {
 namespace {
 
@@ -20,21 +22,20 @@ Result<void> TreeCheck::add_entry(Ino directory, std::string_view name,
   if (!directory.is_directory()) return bad_tree(directory, "has entries, but is no directory");
   if (listed_.empty() || listed_.back() != directory) listed_.push_back(directory);
   if (name == meta::kSnapshotsName && has_reserved_name_ == Ino{}) has_reserved_name_ = directory;
-  links_.push_back({dirent.ino, directory, dirent.type});
+  links_.push({dirent.ino, directory, dirent.type});
   return {};
 }
 
 Result<void> TreeCheck::add_inode(Ino ino, const meta::Inode& inode) {
   const bool is_root = directories_.empty(), is_directory = S_ISDIR(inode.mode);
-  if (is_root) std::ranges::sort(links_, {}, &Link::target);
   if (is_directory != ino.is_directory() || (is_root && !is_directory) ||
       (!S_ISREG(inode.mode) && !inode.extents.empty()))
     return bad_tree(ino, "has the wrong type");
-  if (!links_.empty() && links_.front().target < ino)
-    return bad_tree(links_.front().target, "has an entry, but does not exist");
+  if (!links_.empty() && links_.top().target < ino)
+    return bad_tree(links_.top().target, "has an entry, but does not exist");
   std::uint32_t count = 0;
-  for (; !links_.empty() && links_.front().target == ino; links_.pop_front(), ++count) {
-    const Link& link = links_.front();
+  for (; !links_.empty() && links_.top().target == ino; links_.pop(), ++count) {
+    const Link& link = links_.top();
     if (link.type != IFTODT(inode.mode) || (is_directory && link.directory != inode.parent))
       return bad_tree(ino, "does not match its entry");
   }
@@ -55,17 +56,21 @@ TreeCheck::Directory* TreeCheck::find(Ino ino) {
 
 Result<void> TreeCheck::finish() {
   if (directories_.empty()) return Err(Reason::kCorrupt, "there is no root directory");
-  if (!links_.empty()) return bad_tree(links_.front().target, "has an entry, but does not exist");
+  if (!links_.empty()) return bad_tree(links_.top().target, "has an entry, but does not exist");
   if (has_reserved_name_ == directories_[0].ino)
     return bad_tree(has_reserved_name_, "has an entry with a reserved name");
-  for (const Ino ino : listed_)
+  rt::Pacer pacer;
+  for (const Ino ino : listed_) {
+    pacer.step();
     if (!find(ino)) return bad_tree(ino, "has entries, but does not exist");
+  }
   std::vector<Directory*> path;
   for (Directory& directory : directories_) {
     // Each parent has an entry, so it exists.
     for (Directory* at = &directory; !at->reached; at = find(at->parent)) {
       if (path.size() == directories_.size()) return bad_tree(at->ino, "is its own ancestor");
       path.push_back(at);
+      pacer.step();
     }
     for (Directory* passed : std::exchange(path, {})) passed->reached = true;
   }

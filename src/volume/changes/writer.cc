@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "volume/changes/record_cursor.h"
+#include "volume/extent_cursor.h"
 
 namespace etcfs::volume {
 namespace {
@@ -19,6 +20,48 @@ struct Piece {
   std::uint64_t from = 0;
 };
 
+void append_piece(std::vector<Piece>& pieces, const Piece& piece) {
+  if (!pieces.empty()) {
+    Piece& last = pieces.back();
+    if (last.source == piece.source && last.file_block + last.blocks == piece.file_block &&
+        last.from + last.blocks == piece.from) {
+      last.blocks += piece.blocks;
+      return;
+    }
+  }
+  pieces.push_back(piece);
+}
+
+// The extents of two versions of a file. Most are in both, and need no search by device block.
+struct ExtentDifference {
+  std::vector<Piece> common;
+  std::vector<meta::Extent> removed, added;
+};
+
+Result<ExtentDifference> compare_extents(Ino in_base, ExtentCursor before, ExtentCursor after) {
+  ExtentDifference found;
+  ETCFS_TRY(const meta::Extent* old, before.find(0));
+  ETCFS_TRY(const meta::Extent* now, after.find(0));
+  while (old || now) {
+    const bool same = old && now && old->file_block == now->file_block &&
+                      old->device_block == now->device_block && old->blocks == now->blocks;
+    const bool take_old = old && (!now || old->file_block <= now->file_block);
+    if (same)
+      append_piece(found.common, {now->file_block, now->blocks, in_base, now->file_block});
+    else if (take_old)
+      found.removed.push_back(*old);
+    else
+      found.added.push_back(*now);
+    if (take_old) {
+      ETCFS_TRY(old, before.find(old->file_end()));
+    }
+    if (same || !take_old) {
+      ETCFS_TRY(now, after.find(now->file_end()));
+    }
+  }
+  return found;
+}
+
 // Finds device blocks in the base. Two snapshots that have the same block have the same bytes.
 class BaseBlocks {
  public:
@@ -28,9 +71,8 @@ class BaseBlocks {
     std::uint64_t file_block = 0;
     std::uint64_t end() const { return device_block + blocks; }
   };
-  void add(Ino ino, const meta::Inode& inode) {
-    for (const meta::Extent& e : inode.extents)
-      runs_.push_back({e.device_block, e.blocks, ino, e.file_block});
+  void add(Ino ino, const meta::Extent& e) {
+    runs_.push_back({e.device_block, e.blocks, ino, e.file_block});
   }
   void sort() { std::ranges::stable_sort(runs_, {}, &Run::device_block); }
   void clear() { runs_.clear(); }
@@ -46,6 +88,7 @@ class BaseBlocks {
 
 std::string without_extents(meta::Inode inode) {
   inode.extents = {};
+  inode.external_extents = false;
   return meta::encode(inode);
 }
 
@@ -65,9 +108,11 @@ class ChangeWriter {
     // With the same numbers, a block can only be in the same inode.
     if (renumbered()) {
       ETCFS_CHECK(table_.add(kRenumberKey, meta::encode_number(base_.as.v)));
-      ETCFS_CHECK(base_.manifest->for_each_inode([this](Ino ino, const meta::Inode& inode) {
-        blocks_.add(ino, inode);
-        return Result<void>();
+      ETCFS_CHECK(base_.manifest->for_each_stored_inode([this](Ino ino, const meta::Inode& inode) {
+        return ExtentCursor(*base_.manifest, ino, inode).for_each([&](const meta::Extent& extent) {
+          blocks_.add(ino, extent);
+          return Result<void>();
+        });
       }));
       blocks_.sort();
     }
@@ -114,23 +159,42 @@ class ChangeWriter {
     if (old) {
       ETCFS_TRY(before, old->inode());
     }
+    // A new file's `before` is empty, so its cursor reads no manifest.
+    const Ino in_base = old ? old->stored_ino() : Ino{};
+    ETCFS_TRY(const ExtentDifference difference,
+              compare_extents(in_base, {old ? *base_.manifest : manifest_, in_base, before},
+                              {manifest_, now.stored_ino(), after}));
     if (!renumbered()) {
       blocks_.clear();
-      if (old) blocks_.add(old->stored_ino(), before);
+      for (const meta::Extent& extent : difference.removed) blocks_.add(in_base, extent);
       blocks_.sort();
     }
-    pieces_.clear();
-    for (const meta::Extent& extent : after.extents) split(now.stored_ino(), extent);
+    make_pieces(now.stored_ino(), difference);
     const auto in_place = [old](const Piece& piece) {
       return piece.source == old->stored_ino() && piece.from == piece.file_block;
     };
-    const bool same_data = old && count_blocks(before.extents) == count_blocks(after.extents) &&
+    const bool same_data = old &&
+                           count_blocks(difference.removed) == count_blocks(difference.added) &&
                            std::ranges::all_of(pieces_, in_place);
     const std::string attributes = without_extents(std::move(after));
     if (same_data && without_extents(std::move(before)) == attributes) return {};
     ++written_.inodes;
     ETCFS_CHECK(table_.add(now.key(), attributes));
     return write_pieces(now.key());
+  }
+
+  void make_pieces(Ino ino, const ExtentDifference& difference) {
+    pieces_.clear();
+    auto added = difference.added.begin();
+    const auto add_before = [&](std::uint64_t block) {
+      for (; added != difference.added.end() && added->file_block < block; ++added)
+        split(ino, *added);
+    };
+    for (const Piece& piece : difference.common) {
+      add_before(piece.file_block);
+      append_piece(pieces_, piece);
+    }
+    add_before(UINT64_MAX);
   }
 
   void split(Ino ino, meta::Extent rest) {
@@ -146,21 +210,9 @@ class ChangeWriter {
         written_.data.emplace_back(ino, rest.slice(rest.file_block, piece.blocks));
         piece.from = std::exchange(written_.data_blocks, written_.data_blocks + piece.blocks);
       }
-      add_piece(piece);
+      append_piece(pieces_, piece);
       rest = rest.slice(rest.file_block + piece.blocks, rest.blocks - piece.blocks);
     }
-  }
-
-  void add_piece(const Piece& piece) {
-    if (!pieces_.empty()) {
-      Piece& last = pieces_.back();
-      if (last.source == piece.source && last.file_block + last.blocks == piece.file_block &&
-          last.from + last.blocks == piece.from) {
-        last.blocks += piece.blocks;
-        return;
-      }
-    }
-    pieces_.push_back(piece);
   }
 
   // Each record refers to at most one inode of the base.
