@@ -115,6 +115,7 @@ Result<void> BlockAudit::audit(Revision base, Family end,
       for (const meta::Extent& e : extents_in(job_.keys(), kv)) {
         if (!e.borrowed()) note_owner(kv.key, {e.device_block, e.blocks});
         if (e.owns_sum_block()) note_owner(kv.key, e.sum_range());
+        job_.pacer().step();
       }
     }
     return {};

@@ -124,18 +124,26 @@ Result<void> Job::pace() {
   }
 }
 
-Result<void> Job::checkpoint(meta::ScrubStage stage, std::string cursor) {
-  if (rt::now() < checkpoint_due_ && facts_.size() < kPartFacts && stage == pass_.stage) return {};
-  std::uint64_t parts = pass_.journal_parts;
-  std::vector<meta::KvOp> put;
-  for (std::size_t at = 0; at < facts_.size(); at += kPartFacts) {
-    if (!put.empty()) ETCFS_CHECK(commit(std::exchange(put, {})));
-    const auto part = std::span(facts_).subspan(at, std::min(kPartFacts, facts_.size() - at));
-    put.emplace_back(
-        meta::PutOp{meta::scrub_journal_key(keys_, parts++), meta::encode_scrub_journal(part)});
+Result<void> Job::spill_facts() {
+  while (facts_.size() > kPartFacts) {
+    ETCFS_CHECK(
+        commit({meta::PutOp{meta::scrub_journal_key(keys_, pass_.journal_parts + spilled_parts_),
+                            meta::encode_scrub_journal(std::span(facts_).first(kPartFacts))}}));
+    ++spilled_parts_;
+    facts_.erase(facts_.begin(), facts_.begin() + kPartFacts);
   }
+  return {};
+}
+
+Result<void> Job::checkpoint(meta::ScrubStage stage, std::string cursor) {
+  ETCFS_CHECK(spill_facts());
+  if (rt::now() < checkpoint_due_ && spilled_parts_ == 0 && stage == pass_.stage) return {};
+  pass_.journal_parts += std::exchange(spilled_parts_, 0);
+  std::vector<meta::KvOp> put;
+  if (!facts_.empty())
+    put.emplace_back(meta::PutOp{meta::scrub_journal_key(keys_, pass_.journal_parts++),
+                                 meta::encode_scrub_journal(facts_)});
   facts_.clear();
-  pass_.journal_parts = parts;
   pass_.stage = stage;
   pass_.cursor = std::move(cursor);
   ETCFS_CHECK(commit(std::move(put)));
@@ -148,7 +156,10 @@ Result<void> Job::replay(const std::function<void(const meta::ScrubFact&)>& appl
     ETCFS_TRY(const meta::RangeReply reply, read({meta::scrub_journal_key(keys_, part)}));
     if (reply.kvs.empty()) return Reason::kCorrupt;
     ETCFS_TRY(const auto facts, meta::decode_scrub_journal(reply.kvs[0].value));
-    for (const meta::ScrubFact& fact : facts) apply(fact);
+    for (const meta::ScrubFact& fact : facts) {
+      apply(fact);
+      pacer_.step();
+    }
     ETCFS_CHECK(pace());
   }
   return {};

@@ -10,6 +10,7 @@
 #include "meta/guard.h"
 #include "meta/paged_range.h"
 #include "meta/schema/scrub.h"
+#include "rt/pacer.h"
 
 namespace etcfs::cluster::scrub {
 
@@ -32,6 +33,7 @@ class Job {
   meta::Kv& kv() { return kv_; }
   const meta::Keys& keys() const { return keys_; }
   meta::ScrubPass& pass() { return pass_; }
+  rt::Pacer& pacer() { return pacer_; }
   std::int64_t page_keys() const;
 
   // Reads never go back in time. They count towards the rate, but only pace() sleeps.
@@ -50,6 +52,8 @@ class Job {
   void set_urgent_work(std::function<Result<void>()> work) { urgent_work_ = std::move(work); }
 
   void note(const meta::ScrubFact& fact) { facts_.push_back(fact); }
+  // Stores the facts if they fill a part of the journal. It counts from the next checkpoint on.
+  Result<void> spill_facts();
   // Offers a point at which another node can resume, with all facts noted so far.
   Result<void> checkpoint(meta::ScrubStage stage, std::string cursor);
   Result<void> replay(const std::function<void(const meta::ScrubFact&)>& apply);
@@ -70,6 +74,8 @@ class Job {
   meta::ScrubState state_;
   meta::ScrubPass pass_;
   std::vector<meta::ScrubFact> facts_;
+  std::uint64_t spilled_parts_ = 0;  // since the last checkpoint
+  rt::Pacer pacer_;
   std::function<Result<void>()> urgent_work_;
   Revision newest_;
   Time ready_at_{}, commit_due_{}, checkpoint_due_;

@@ -29,10 +29,14 @@ Result<void> RecordSweep::run(Revision base) {
 // The device only grows, so reading super after the page cannot cause a finding.
 Result<void> RecordSweep::check_pins(Records page) {
   ETCFS_TRY(const meta::RangeReply super, job_.read({job_.keys().super()}));
-  page.insert(page.end(), super.kvs.begin(), super.kvs.end());
-  for (const check::Finding& finding :
-       check_records(job_.keys(), page, {Code::kRecordCorrupt, Code::kKeyUnknown}))
-    report_.add(finding);
+  for (meta::KeyValue& pin : page) {
+    job_.pacer().step(pin.value.size());
+    Records records = super.kvs;
+    records.insert(records.begin(), std::move(pin));
+    for (const check::Finding& finding :
+         check_records(job_.keys(), records, {Code::kRecordCorrupt, Code::kKeyUnknown}))
+      report_.add(finding);
+  }
   return {};
 }
 

@@ -12,7 +12,7 @@ namespace {
 
 using meta::ScrubStage;
 constexpr std::int64_t kCountPage = 10'000;
-constexpr std::size_t kExtentsPerYield = 1024;
+constexpr std::size_t kUnitsPerExtent = 2;  // see rt::Pacer; the checks decode each record again
 
 // Finds a part of a file that no x/ record accounts for. It may be a hole, or its record may have
 // been lost. A chunk record accounts for its chunk, and a range record for the blocks from its
@@ -232,9 +232,8 @@ Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
   if (extents.empty()) return {};
   volumes_.count(volume, meta::extent_usage(extents));
   const bool is_new = volumes_.is_new(owner_of(keys_, key).family());
-  std::size_t added = 0;
   for (const meta::Extent& e : extents) {
-    if (++added % kExtentsPerYield == 0) rt::yield_to_all();
+    job_.pacer().step(kUnitsPerExtent);
     meta::DeviceRange sums = e.sum_range();
     if (sums.blocks > 0 && !sum_blocks_.emplace(e.sum_end(), sums.block).second) sums = {};
     sum_blocks_.erase(sum_blocks_.begin(), sum_blocks_.lower_bound({e.file_block, 0}));
@@ -248,7 +247,7 @@ Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
         learn({meta::ScrubFact::kBlocks, {range.block, range.blocks}});
     }
   }
-  return {};
+  return job_.spill_facts();
 }
 
 // Extents move between the records of a file, so all of these are read at one revision. Every such

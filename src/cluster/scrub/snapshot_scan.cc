@@ -4,6 +4,7 @@
 
 #include <sstream>
 
+#include "volume/extent_cursor.h"
 #include "volume/stored_manifest.h"
 
 namespace etcfs::cluster::scrub {
@@ -101,29 +102,32 @@ Result<void> SnapshotScan::read_files(SnapshotId id) {
   auto source = volume::with_read_ahead(probe_.manifest_source(std::move(blocks)), bytes);
   ETCFS_TRY(manifest_, volume::Manifest::open(std::move(source), bytes));
   ETCFS_CHECK(manifest_->for_each_entry([](const auto&) -> Result<bool> { return true; }));
-  return manifest_->for_each_inode([&](Ino ino, const meta::Inode& inode) {
+  return manifest_->for_each_stored_inode([&](Ino ino, const meta::Inode& inode) {
     return ino < ino_ ? Result<void>() : read_file(id, ino, inode);
   });
 }
 
 Result<void> SnapshotScan::read_file(SnapshotId id, Ino ino, const meta::Inode& inode) {
   const std::string cursor = fmt::format("~{} {} {}", lineage_.v, snapshot_.v, ino.v);
-  const std::uint64_t from = ino == ino_ ? block_ : 0;
-  for (const meta::Extent& e : inode.extents)
-    for (auto at = std::max(from, e.file_block); at < e.file_end(); at += DataProbe::kReadBlocks) {
-      if (report_.due() || faults_.size() == kMaxPendingFaults) ETCFS_CHECK(report_faults(id));
-      if (faults_.empty()) {
-        std::tie(ino_, block_) = std::pair(ino, at);
-        ETCFS_CHECK(report_.advance(cursor, at));
-      }
-      ETCFS_TRY(auto fault, probe_.examine(DataProbe::part_at(e, at), true));
-      if (!fault) continue;
-      ETCFS_CHECK(live_record(id));
-      probe_.note_confirmed(*fault);
-      faults_.emplace(ino, std::move(*fault));
-      return {};
+  volume::ExtentCursor extents(*manifest_, ino, inode);
+  for (std::uint64_t at = ino == ino_ ? block_ : 0;;) {
+    ETCFS_TRY(const meta::Extent* extent, extents.find(at));
+    if (!extent) return {};
+    at = std::max(at, extent->file_block);
+    if (report_.due() || faults_.size() == kMaxPendingFaults) ETCFS_CHECK(report_faults(id));
+    if (faults_.empty()) {
+      std::tie(ino_, block_) = std::pair(ino, at);
+      ETCFS_CHECK(report_.advance(cursor, at));
     }
-  return {};
+    const meta::Extent part = DataProbe::part_at(*extent, at);
+    at = part.file_end();
+    ETCFS_TRY(auto fault, probe_.examine(part, true));
+    if (!fault) continue;
+    ETCFS_CHECK(live_record(id));
+    probe_.note_confirmed(*fault);
+    faults_.emplace(ino, std::move(*fault));
+    return {};
+  }
 }
 
 Result<void> SnapshotScan::report_faults(SnapshotId id) {

@@ -199,7 +199,11 @@ Result<void> VolumeAudit::read_at(meta::PagedRange pages, Revision at,
   while (!pages.done()) {
     ETCFS_TRY(const meta::RangeReply page, job_.read(pages.request(), at));
     pages.advance(page);
-    for (const KeyValue& kv : page.kvs) visit(kv);
+    if (pages.request().key.starts_with(job_.keys().all("x"))) pages.fit_limit(page);
+    for (const KeyValue& kv : page.kvs) {
+      visit(kv);
+      job_.pacer().step_record(kv.value.size());
+    }
     ETCFS_CHECK(job_.pace());
   }
   return {};
