@@ -842,6 +842,13 @@ LOAN_MUTATIONS = [
 ]
 add_directed(LOAN_MUTATIONS, "scenario_test Loans")
 
+add_directed([
+    ("manifest: an extent ends with its record's range", "src/volume/extent_cursor.cc",
+     "} while (lowest_ > block);", "} while (false);", "FindsWhat"),
+    ("manifest: overlapping records are read", "src/volume/extent_cursor.cc",
+     "if (next->extents.front().file_block < record_->end())", "if (false)", "Overlapping"),
+], "volume_test ExtentCursor")
+
 CHECKSUMMER = "src/fs/file/writeback/checksummer.cc"
 add_directed([
     ("checksums: data is not verified", "src/block/extent_reader.cc",
